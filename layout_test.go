@@ -15,19 +15,19 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/footprint", "internal/observe", "internal/option", "internal/platform", "internal/schemadiff", "internal/terminal", "internal/testkit"},
+	{"internal/footprint", "internal/observe", "internal/option", "internal/platform", "internal/schemadiff", "internal/testkit"},
 	{"internal/fault", "internal/lock", "internal/powercut", "internal/retry", "internal/web"},
 	{"store"},
 	{"outbox"},
 	{"internal/parked"},
 	{"relay", "consumer", "internal/intake"},
-	{"mirror", "event", "internal/appfile", "internal/admin", "internal/retention"},
-	{"broker", "internal/health"},
+	{"mirror", "event", "internal/appfile", "internal/health", "internal/retention"},
+	{"broker"},
 	{"internal/fleet"},
-	{"node", "internal/headquarters"},
+	{"node", "internal/admin", "internal/headquarters"},
 	{"outlogtest", "examples/orders", "internal/remote", "internal/deliver"},
 	{"internal/console", "internal/notify"},
-	{"ops"},
+	{"ops", "internal/terminal"},
 	{"internal/run", "internal/bench", "internal/trial"},
 	{"internal/cli"},
 	{""}, // main

@@ -14,8 +14,8 @@ import (
 	_ "modernc.org/sqlite" // driver "sqlite", for a file that no code of ours has touched
 
 	"outlog/examples/orders"
-	"outlog/internal/admin"
 	"outlog/internal/headquarters"
+	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/testkit"
 	"outlog/outbox"
@@ -173,8 +173,7 @@ func TestQueryPlans(t *testing.T) {
 	db := migrated(t)
 	t.Run("the oldest pending event is the first row after the cursor", func(t *testing.T) {
 		p := &planned{t: t, db: db.Reader()}
-		_, err := admin.OldestPending(t.Context(), p, 10, db.Now())
-		require.NoError(t, err)
+		require.Zero(t, health.OldestPending(t.Context(), p, 10, db.Now()))
 		require.Equal(t, []string{"SEARCH outbox USING INTEGER PRIMARY KEY (rowid>?)"}, p.plan)
 	})
 	t.Run("a history is one look-up by primary key per event", func(t *testing.T) {

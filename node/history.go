@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/admin"
+	"outlog/internal/health"
 )
 
 // Sample is how the relay and the consumers stood at one moment.
@@ -45,8 +45,7 @@ func (n *Node) History() []Sample {
 func (n *Node) sample(ctx context.Context, heldUp bool) {
 	s := Sample{At: time.Now().UTC(), HeldUp: heldUp}
 	add := func(name string, position int64) {
-		waits, _ := admin.OldestPending(ctx, n.db.Reader(), position, n.db.Now()) // an unreadable database shows in HeldUp
-		s.Parts = append(s.Parts, PartSample{name, position, time.Duration(waits * float64(time.Second))})
+		s.Parts = append(s.Parts, PartSample{name, position, health.OldestPending(ctx, n.db.Reader(), position, n.db.Now())})
 	}
 	status := n.Status()
 	switch {

@@ -7,7 +7,6 @@ import (
 	"os"
 	"time"
 
-	"outlog/internal/admin"
 	"outlog/internal/health"
 	"outlog/internal/platform"
 	"outlog/store"
@@ -78,7 +77,7 @@ func (n *Node) note(ctx context.Context, at time.Time, what, detail string) {
 		if at.IsZero() {
 			at = tx.Now()
 		}
-		return admin.Note(ctx, tx, at, what, detail)
+		return health.Note(ctx, tx, at, what, detail)
 	})
 	if err != nil {
 		n.opts.logger("health").Debug("not in the history", "what", what, "detail", detail, "error", err)
@@ -87,7 +86,7 @@ func (n *Node) note(ctx context.Context, at time.Time, what, detail string) {
 
 // lastHappening is the last entry of the history.
 func (n *Node) lastHappening(ctx context.Context) int64 {
-	last, err := admin.ReadHistory(ctx, n.db, 0, 1)
+	last, err := health.ReadHistory(ctx, n.db, 0, 1)
 	if err != nil || len(last) == 0 {
 		return 0
 	}
@@ -96,7 +95,7 @@ func (n *Node) lastHappening(ctx context.Context) int64 {
 
 // logHappenings logs the changes that people made since an entry, and returns the last one.
 func (n *Node) logHappenings(ctx context.Context, log *slog.Logger, seen int64) int64 {
-	list, err := admin.ReadHistory(ctx, n.db, seen, happenings)
+	list, err := health.ReadHistory(ctx, n.db, seen, happenings)
 	if err != nil {
 		return seen // the next look tries again
 	}

@@ -13,6 +13,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/health"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/store"
@@ -32,7 +33,7 @@ func TestPeopleAndDeathsLeaveATrace(t *testing.T) {
 		require.Equal(t, 1, lines.With(`msg="a person changed something" component=health what=paused consumer=a event="" detail=stocktaking`))
 		require.Equal(t, 1, lines.With(`reason="consumer a: paused by a person: stocktaking"`))
 		for range 3 { // as processes leave it that are killed
-			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return admin.Note(t.Context(), tx, tx.Now(), "started", "") }))
+			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return health.Note(t.Context(), tx, tx.Now(), "started", "") }))
 		}
 		require.True(t, slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Component == "node" }))
 		stop()
@@ -63,9 +64,9 @@ func TestOnlyTheHangingConsumerIsNamed(t *testing.T) {
 
 		// The database could not note the beginning of its own trouble.
 		time.Sleep(10 * time.Second)
-		past, err := admin.ReadHistory(t.Context(), n.Store(), 0, 100)
+		past, err := health.ReadHistory(t.Context(), n.Store(), 0, 100)
 		require.NoError(t, err)
-		i := slices.IndexFunc(past, func(h admin.Happening) bool { return h.What == "trouble" && strings.HasPrefix(h.Detail, "database: ") })
+		i := slices.IndexFunc(past, func(h health.Happening) bool { return h.What == "trouble" && strings.HasPrefix(h.Detail, "database: ") })
 		require.Positive(t, i)
 		require.Equal(t, "recovered", past[i+1].What)
 		require.Greater(t, past[i+1].At.Sub(past[i].At), 50*time.Second)

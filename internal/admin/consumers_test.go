@@ -14,6 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/health"
 	"outlog/internal/lock"
 	"outlog/node"
 	"outlog/outbox"
@@ -36,8 +37,8 @@ func TestConsumers(t *testing.T) {
 	require.Len(t, list, 1)
 	require.GreaterOrEqual(t, list[0].LagSeconds, 0.0)
 	list[0].LagSeconds, list[0].Retried = 0, nil
-	want := admin.Consumer{OnDead: "skip", Retrying: 1, Blocked: 1, Executing: 1, Skipped: []admin.Range{{After: 5, Through: 6}, {After: 5, Through: 6, Type: "Paid"}}, ResetPending: true,
-		Name: "mail", Position: 4, Generation: 1, Paused: true, Backlog: admin.Backlog{LagEvents: 1, Parked: 3, Dead: 1, Oldest: &admin.Failed{EventID: r.id("a/1"), Position: 1,
+	want := health.Consumer{OnDead: "skip", Retrying: 1, Blocked: 1, Executing: 1, Skipped: []health.Range{{After: 5, Through: 6}, {After: 5, Through: 6, Type: "Paid"}}, ResetPending: true,
+		Name: "mail", Position: 4, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 1, Parked: 3, Dead: 1, Oldest: &health.Failed{EventID: r.id("a/1"), Position: 1,
 			AggregateType: "order", AggregateID: "a", State: "dead", Attempts: 10, Error: "no such host 1", Since: time.UnixMicro(1).UTC()}}}
 	require.Equal(t, want, list[0], "the flag of a program that was killed does not make it run")
 
@@ -143,7 +144,7 @@ func TestReset(t *testing.T) {
 	r.waitApplied(n, "mail", last)
 	require.Equal(t, "a/1 c/1", r.effects("mail"))
 	list := r.consumers()
-	require.Equal(t, []admin.Range{{After: 1, Through: 3}}, list[0].Skipped)
+	require.Equal(t, []health.Range{{After: 1, Through: 3}}, list[0].Skipped)
 	require.True(t, list[0].Running)
 	_, err = r.reset("nobody", consumer.ResetRequest{To: "now"})
 	require.ErrorIs(t, err, consumer.ErrUnknown)

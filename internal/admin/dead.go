@@ -222,11 +222,3 @@ func behind(ctx context.Context, q store.Querier, consumer string, r *outbox.Rec
 }
 
 func instant(micros int64) time.Time { return time.UnixMicro(micros).UTC() }
-
-func maybe(micros sql.Null[int64]) *time.Time {
-	if !micros.Valid {
-		return nil
-	}
-	t := instant(micros.V)
-	return &t
-}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/health"
 	"outlog/internal/observe"
 	"outlog/outbox"
 	"outlog/store"
@@ -198,7 +199,7 @@ func publication(ctx context.Context, q store.Querier, r *outbox.Record) (p Publ
 	if err != nil {
 		return p, err
 	}
-	p.StreamSeq, p.PublishedAt = seq.V, maybe(at)
+	p.StreamSeq, p.PublishedAt = seq.V, health.NullTime(at)
 	var mirror, relay bool
 	if err := q.QueryRowContext(ctx, `SELECT max(name = 'mirror'), max(name = 'main' AND token >= 0) FROM outlog_relay`).Scan(&mirror, &relay); err != nil {
 		return p, err
@@ -217,7 +218,7 @@ func publication(ctx context.Context, q store.Querier, r *outbox.Record) (p Publ
 	if err != nil {
 		return p, err
 	}
-	if k.NextAttemptAt = maybe(due); parked {
+	if k.NextAttemptAt = health.NullTime(due); parked {
 		p.Parked = &k
 	}
 	p.Trouble, err = trouble(ctx, q, "relay", r)

@@ -14,6 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -176,7 +177,7 @@ func (r *rig) waitApplied(n *node.Node, name string, position int64) {
 }
 
 // consumers are what status says of them.
-func (r *rig) consumers() []admin.Consumer {
+func (r *rig) consumers() []health.Consumer {
 	r.t.Helper()
 	s, err := admin.ReadStatus(r.t.Context(), r.op)
 	require.NoError(r.t, err)

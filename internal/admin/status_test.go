@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/health"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -25,7 +26,7 @@ func TestReadStatus(t *testing.T) {
 
 	s, err := admin.ReadStatus(ctx, db)
 	require.NoError(t, err)
-	require.Equal(t, admin.Status{LogID: log.ID(), Consumers: []admin.Consumer{}}, s)
+	require.Equal(t, admin.Status{LogID: log.ID(), Cursors: health.Cursors{Consumers: []health.Consumer{}}}, s)
 
 	for _, eventType := range []string{"Created", "Created", "Renamed", "Created", "Renamed"} {
 		require.NoError(t, db.Update(ctx, func(tx *store.Tx) error {
@@ -55,8 +56,8 @@ func TestReadStatus(t *testing.T) {
 
 	s, err = admin.ReadStatus(ctx, db)
 	require.NoError(t, err)
-	failed := func(id string, position int64, state string, attempts int, since int64) *admin.Failed {
-		return &admin.Failed{EventID: id, Position: position, AggregateType: "thing", AggregateID: "1", State: state, Attempts: attempts, Since: time.Unix(since, 0).UTC()}
+	failed := func(id string, position int64, state string, attempts int, since int64) *health.Failed {
+		return &health.Failed{EventID: id, Position: position, AggregateType: "thing", AggregateID: "1", State: state, Attempts: attempts, Since: time.Unix(since, 0).UTC()}
 	}
 	later, relays := time.Unix(5, 0).UTC(), failed("a", 1, "retrying", 1, 2)
 	require.Equal(t, admin.Status{
@@ -64,16 +65,16 @@ func TestReadStatus(t *testing.T) {
 		Head:       5,
 		AppendRate: 5. / 60,
 		HeldBy:     &outbox.Holder{Kind: "parked", Name: "all", Position: 0},
-		Relay: admin.Relay{Position: 3, StreamSeq: 3, Token: 7,
-			Backlog: admin.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Oldest: relays, Retried: relays}},
-		Consumers: []admin.Consumer{
-			{Name: "all", Position: 5, Generation: 1, Backlog: admin.Backlog{Parked: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
-				OnDead: "block", Executing: 1, Blocked: 1, Skipped: []admin.Range{}},
-			{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: admin.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Later: 1, LaterFrom: &later},
-				OnDead: "block", Delayed: 1, Skipped: []admin.Range{}},
+		Relay: health.Relay{Position: 3, StreamSeq: 3, Token: 7,
+			Backlog: health.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Oldest: relays, Retried: relays}},
+		Consumers: []health.Consumer{
+			{Name: "all", Position: 5, Generation: 1, Backlog: health.Backlog{Parked: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
+				OnDead: "block", Executing: 1, Blocked: 1, Skipped: []health.Range{}},
+			{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Later: 1, LaterFrom: &later},
+				OnDead: "block", Delayed: 1, Skipped: []health.Range{}},
 		},
 	}, s)
-	parked, err := admin.ReadParked(ctx, db)
+	parked, err := health.ReadCursors(ctx, db.Reader(), false)
 	require.NoError(t, err)
 	require.Equal(t, relays, parked.Relay.Retried)
 	require.Equal(t, s.Consumers[0].Oldest, parked.Consumers[0].Oldest)

@@ -23,7 +23,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/examples/orders"
-	"outlog/internal/admin"
 	"outlog/internal/bench"
 	"outlog/internal/headquarters"
 	"outlog/internal/health"
@@ -194,7 +193,7 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 		return nil, err
 	}
 	err = n.Update(ctx, func(tx *store.Tx) error {
-		if err := admin.Note(ctx, tx, tx.Now(), "stopped", ""); err != nil {
+		if err := health.Note(ctx, tx, tx.Now(), "stopped", ""); err != nil {
 			return err
 		}
 		for i, id := range []string{sampleID, "", ""} {

@@ -13,6 +13,7 @@ import (
 	"outlog/consumer"
 	"outlog/examples/orders"
 	"outlog/internal/admin"
+	"outlog/internal/health"
 	"outlog/internal/lock"
 	"outlog/internal/trial"
 	"outlog/node"
@@ -47,7 +48,7 @@ func (c *consumersListCmd) Run(ctx context.Context, out output) error {
 	return show(out.Out, c.JSON, s.Consumers, printConsumers)
 }
 
-func printConsumers(w io.Writer, list []admin.Consumer) error {
+func printConsumers(w io.Writer, list []health.Consumer) error {
 	t := newList(w)
 	fmt.Fprintln(t, "NAME\tPOSITION\tBEHIND\tOLDEST\tSTATE\tDEAD\tRETRYING\tBLOCKED\tDELAYED\tON DEAD\tGENERATION\tSKIPPED")
 	for _, c := range list {
@@ -62,7 +63,7 @@ func printConsumers(w io.Writer, list []admin.Consumer) error {
 }
 
 // oldestText is the age of the first event after a cursor.
-func oldestText(b admin.Backlog) string {
+func oldestText(b health.Backlog) string {
 	if b.LagEvents == 0 {
 		return "-"
 	}

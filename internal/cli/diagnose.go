@@ -32,7 +32,7 @@ func (d *statusDocument) reasons() []health.Reason {
 		var list []health.Reason
 		for _, text := range r.HeldUp {
 			component, detail, _ := strings.Cut(text, ": ")
-			list = append(list, health.Reason{Component: component, Symptom: health.SymptomOf(component), Severity: health.Problem, NotReady: true, Detail: detail, Advice: "look at the service's log"})
+			list = append(list, health.Reason{Component: component, Symptom: symptomOf(component), Severity: health.Problem, NotReady: true, Detail: detail, Advice: "look at the service's log"})
 		}
 		return list
 	default:
@@ -42,9 +42,9 @@ func (d *statusDocument) reasons() []health.Reason {
 
 // storedFacts are those that a database tells without its node.
 func storedFacts(s admin.Status, deaths int, now time.Time) health.Facts {
-	f := health.Facts{Now: now, Deaths: deaths, Relay: health.Relay{Relay: s.Relay}}
+	f := health.Facts{Now: now, Deaths: deaths, Relay: health.RelayFacts{Relay: s.Relay}}
 	for _, c := range s.Consumers {
-		f.Consumers = append(f.Consumers, health.Consumer{Consumer: c})
+		f.Consumers = append(f.Consumers, health.ConsumerFacts{Consumer: c})
 	}
 	return f
 }
@@ -52,7 +52,7 @@ func storedFacts(s admin.Status, deaths int, now time.Time) health.Facts {
 // late reports events that have waited for long, at a node that cannot be asked
 // whether it moves.
 func late(s admin.Status) (list []health.Reason) {
-	add := func(component, symptom string, b admin.Backlog) {
+	add := func(component, symptom string, b health.Backlog) {
 		if waits := time.Duration(b.LagSeconds * float64(time.Second)); b.LagEvents > 0 && waits > lateAfter {
 			list = append(list, health.Reason{Component: component, Symptom: symptom, Severity: health.Problem,
 				Detail: fmt.Sprintf("%d events wait, the oldest for %s", b.LagEvents, ageText(waits)), Advice: "`outlog status --watch` shows whether it moves"})
@@ -94,7 +94,7 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 
 // abandoned reports consumers that the running program does not have, and that keep events
 // from being pruned.
-func abandoned(consumers []admin.Consumer) (list []health.Reason) {
+func abandoned(consumers []health.Consumer) (list []health.Reason) {
 	for _, c := range consumers {
 		if !c.Running && c.LagEvents > 0 {
 			list = append(list, health.Reason{Component: "consumer " + printable(c.Name), Symptom: health.Pruning, Severity: health.Warning,
@@ -128,4 +128,20 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`rm -r "+shellWord(bad)+"` when you have looked")
 	}
 	return list
+}
+
+// symptomOf is the usual symptom of a component, for a reason that does not name
+// one.
+func symptomOf(component string) string {
+	switch component {
+	case "database":
+		return health.NoWrites
+	case "disk":
+		return health.Filling
+	case "broker", "relay", "mirror", "stream":
+		return health.Unstreamed
+	case "headquarters":
+		return health.Apart
+	}
+	return health.Still
 }

@@ -23,9 +23,9 @@ import (
 
 // TestDiagnose: each state of a directory has its symptom, a healthy one none.
 func TestDiagnose(t *testing.T) {
-	late := admin.Backlog{LagEvents: 3, LagSeconds: 61}
-	event := &admin.Failed{AggregateType: "order", AggregateID: "1"}
-	dead, retried := admin.Backlog{Dead: 1, Oldest: event}, admin.Backlog{Parked: 1, Oldest: event, Retried: event}
+	late := health.Backlog{LagEvents: 3, LagSeconds: 61}
+	event := &health.Failed{AggregateType: "order", AggregateID: "1"}
+	dead, retried := health.Backlog{Dead: 1, Oldest: event}, health.Backlog{Parked: 1, Oldest: event, Retried: event}
 	stopped := func(s *statusDocument) { s.Owner, s.Running = nil, nil }
 	silent := func(s *statusDocument) { s.Running, s.RunningError = nil, "time-out" }
 	type want map[string]string
@@ -37,17 +37,17 @@ func TestDiagnose(t *testing.T) {
 		"healthy": {func(*statusDocument) {}, 0, want{}},
 		"catching up": {func(s *statusDocument) {
 			s.Relay.Backlog = late
-			s.Consumers = []admin.Consumer{{Backlog: late, Running: true}}
+			s.Consumers = []health.Consumer{{Backlog: late, Running: true}}
 		}, 0, want{}},
-		"a consumer of the past": {func(s *statusDocument) { s.Consumers = []admin.Consumer{{Backlog: late}, {}} }, 0, want{health.Pruning: health.Warning}},
+		"a consumer of the past": {func(s *statusDocument) { s.Consumers = []health.Consumer{{Backlog: late}, {}} }, 0, want{health.Pruning: health.Warning}},
 		"stopped":                {func(s *statusDocument) { stopped(s); s.Relay.Backlog = late }, 0, want{health.Stopped: health.Warning}},
 		"stopped, one dead":      {func(s *statusDocument) { stopped(s); s.Relay.Backlog = dead }, 0, want{health.Stopped: health.Warning, health.Dead: health.Problem}},
-		"stopped, one retried":   {func(s *statusDocument) { stopped(s); s.Consumers = []admin.Consumer{{Backlog: retried}} }, 0, want{health.Stopped: health.Warning, health.Retried: health.Warning}},
-		"stopped, one paused":    {func(s *statusDocument) { stopped(s); s.Consumers = []admin.Consumer{{Paused: true}} }, 0, want{health.Stopped: health.Warning, health.Still: health.Warning}},
+		"stopped, one retried":   {func(s *statusDocument) { stopped(s); s.Consumers = []health.Consumer{{Backlog: retried}} }, 0, want{health.Stopped: health.Warning, health.Retried: health.Warning}},
+		"stopped, one paused":    {func(s *statusDocument) { stopped(s); s.Consumers = []health.Consumer{{Paused: true}} }, 0, want{health.Stopped: health.Warning, health.Still: health.Warning}},
 		"not serving":            {func(s *statusDocument) { s.Owner.Address, s.Running = "", nil }, 0, want{health.Locked: health.Warning}},
 		"silent":                 {silent, 0, want{health.Silent: health.Problem}},
 		"silent, relay late":     {func(s *statusDocument) { silent(s); s.Relay.Backlog = late }, 0, want{health.Silent: health.Problem, health.Unstreamed: health.Problem}},
-		"silent, consumer late":  {func(s *statusDocument) { silent(s); s.Consumers = []admin.Consumer{{Backlog: late}} }, 0, want{health.Silent: health.Problem, health.Still: health.Problem}},
+		"silent, consumer late":  {func(s *statusDocument) { silent(s); s.Consumers = []health.Consumer{{Backlog: late}} }, 0, want{health.Silent: health.Problem, health.Still: health.Problem}},
 		"the node gives a reason": {func(s *statusDocument) {
 			s.Running.Health = []health.Reason{{Symptom: health.Holding, Severity: health.Problem, Advice: "wait"}}
 		}, 0, want{health.Holding: health.Problem}},
@@ -73,8 +73,8 @@ func TestDiagnose(t *testing.T) {
 }
 
 // failed is what is found of one consumer that a database knows.
-func failed(name string, b admin.Backlog) []health.Reason {
-	return (&statusDocument{Status: admin.Status{Consumers: []admin.Consumer{{Name: name, Backlog: b}}}}).reasons()
+func failed(name string, b health.Backlog) []health.Reason {
+	return (&statusDocument{Status: admin.Status{Cursors: health.Cursors{Consumers: []health.Consumer{{Name: name, Backlog: b}}}}}).reasons()
 }
 
 // TestUntakenTypeIsNamed: a type that no consumer has a route for, as after a slip of the
@@ -104,8 +104,8 @@ func TestUntakenTypeIsNamed(t *testing.T) {
 // TestWorkIsNoFailure: effects under way, and events that wait for their time, are
 // parked and need no person.
 func TestWorkIsNoFailure(t *testing.T) {
-	require.Empty(t, failed("mail", admin.Backlog{Parked: 27, Later: 20}))
-	require.NotEmpty(t, failed("mail", admin.Backlog{Dead: 1, Oldest: &admin.Failed{}}))
+	require.Empty(t, failed("mail", health.Backlog{Parked: 27, Later: 20}))
+	require.NotEmpty(t, failed("mail", health.Backlog{Dead: 1, Oldest: &health.Failed{}}))
 }
 
 // TestDiagnosePlaces: a directory that refuses writes is a problem, one that the

@@ -8,8 +8,8 @@ import (
 	"os"
 
 	"outlog/broker"
-	"outlog/internal/admin"
 	"outlog/internal/headquarters"
+	"outlog/internal/health"
 	runner "outlog/internal/run"
 	"outlog/store"
 )
@@ -74,7 +74,7 @@ func (c *sitesListCmd) Run(ctx context.Context, out output) error {
 		t := newList(w)
 		fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
 		for _, s := range sites {
-			fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", s.Name, second(s.LastSeen), s.Events, s.LagEvents, oldestText(admin.Backlog{LagSeconds: s.LagSeconds}), s.State)
+			fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", s.Name, second(s.LastSeen), s.Events, s.LagEvents, oldestText(health.Backlog{LagSeconds: s.LagSeconds}), s.State)
 		}
 		return t.Flush()
 	})

@@ -8,7 +8,6 @@ import (
 	"syscall"
 
 	"outlog/internal/health"
-	"outlog/internal/terminal"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -50,11 +49,11 @@ func errorLine(ctx context.Context, err error) string {
 	return line
 }
 
-// inDir is terminal.InDir for a directory that is not found without being named. That of
+// inDir is health.InDir for a directory that is not found without being named. That of
 // `outlog run` is empty when the application's file decides.
 func inDir(text, dir string) string {
 	if dir == "" || dir == defaultDir() {
 		return text
 	}
-	return terminal.InDir(text, dir)
+	return health.InDir(text, dir)
 }

@@ -8,7 +8,7 @@ import (
 	"io"
 	"math"
 
-	"outlog/internal/admin"
+	"outlog/internal/health"
 )
 
 type historyCmd struct {
@@ -32,14 +32,14 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	list, err := admin.ReadHistory(ctx, db, 0, cmp.Or(c.Limit, math.MaxInt32))
+	list, err := health.ReadHistory(ctx, db, 0, cmp.Or(c.Limit, math.MaxInt32))
 	if err != nil {
 		return err
 	}
 	return show(out.Out, c.JSON, list, printHistory)
 }
 
-func printHistory(w io.Writer, list []admin.Happening) error {
+func printHistory(w io.Writer, list []health.Happening) error {
 	t := newList(w)
 	fmt.Fprintln(t, "AT\tWHAT\tCONSUMER\tDETAIL\tEVENT")
 	for _, h := range list {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"outlog/internal/health"
 	"outlog/internal/terminal"
 )
 
@@ -39,8 +40,8 @@ var (
 	newBytes    = terminal.NewBytes
 	newSpinner  = terminal.NewSpinner
 	isTerminal  = terminal.Is
-	printable   = terminal.Printable
-	shellWord   = terminal.Word
+	printable   = health.Printable
+	shellWord   = health.Word
 )
 
 // stamp writes a time as people read it.

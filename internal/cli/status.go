@@ -111,7 +111,7 @@ func (c *statusCmd) Run(ctx context.Context, out output) error {
 // check answers a monitoring system, as its plug-ins do.
 func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error {
 	d, err := c.read(ctx, db)
-	status, text := exitOK, health.Summary(d.Health)
+	status, text := exitOK, admin.Summary(d.Health)
 	switch {
 	case err != nil:
 		status, text = exitUnknown, errorLine(ctx, err)
@@ -121,7 +121,7 @@ func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error 
 		status, text = exitUnknown, "The node was not asked: "+printable(d.RunningError)
 	case len(health.Sentences(d.Health)) > 0:
 		status = exitCritical
-	case text != health.Well:
+	case text != admin.Well:
 		status = exitWarning
 	}
 	if c.JSON && err == nil {
@@ -148,7 +148,7 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 		d.Owner = &owner
 		d.ask(ctx, c.Token)
 	}
-	if d.deaths, err = admin.Deaths(ctx, db, db.Now().Add(-time.Hour), held); err != nil {
+	if d.deaths, err = health.Deaths(ctx, db, db.Now().Add(-time.Hour), held); err != nil {
 		return d, err
 	}
 	if d.Bytes, err = c.sizes(); err != nil {
@@ -266,7 +266,7 @@ func (d *statusDocument) printProgress(w io.Writer) error {
 	}
 	fmt.Fprintf(t, "\tPOSITION\tBEHIND\tOLDEST\tPARKED\tDEAD\tSTATE%s\n", trend)
 	var notes []string
-	row := func(name string, position int64, b admin.Backlog, state string) {
+	row := func(name string, position int64, b health.Backlog, state string) {
 		alarm := ""
 		if b.Dead > 0 {
 			alarm = terminal.Alarm

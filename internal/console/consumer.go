@@ -7,12 +7,13 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/health"
 	"outlog/node"
 )
 
 // consumerPage is the page of one consumer.
 type consumerPage struct {
-	admin.Consumer
+	health.Consumer
 	Head    int64
 	Groups  []admin.DeadGroup // its dead letters
 	Letters []admin.DeadLetter
@@ -41,12 +42,12 @@ func (c *console) consumer(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	p := consumerPage{Head: s.Head, Samples: c.node.History()}
-	i := slices.IndexFunc(s.Consumers, func(c admin.Consumer) bool { return c.Name == name })
+	i := slices.IndexFunc(s.Consumers, func(c health.Consumer) bool { return c.Name == name })
 	switch {
 	case i >= 0:
 		p.Consumer = s.Consumers[i]
 	case name == "relay":
-		p.Consumer = admin.Consumer{Name: name, Position: s.Relay.Position, Backlog: s.Relay.Backlog, Running: true}
+		p.Consumer = health.Consumer{Name: name, Position: s.Relay.Position, Backlog: s.Relay.Backlog, Running: true}
 	default:
 		c.fail(w, r, fmt.Errorf("%w: %s", consumer.ErrUnknown, name))
 		return

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
+	"outlog/internal/health"
 )
 
 // entries is how much of the history is read for the page.
@@ -18,7 +18,7 @@ const entries = 2000
 // past is what happened, the latest first.
 type past struct {
 	Troubles []trouble
-	Actions  []admin.Happening
+	Actions  []health.Happening
 }
 
 // trouble is a time in which writes or events stood still. To is zero while it lasts, and
@@ -39,12 +39,12 @@ func (c *console) history(w http.ResponseWriter, r *http.Request) {
 }
 
 func (c *console) readPast(ctx context.Context) (past, error) {
-	list, err := admin.ReadHistory(ctx, c.node.Store(), 0, entries)
+	list, err := health.ReadHistory(ctx, c.node.Store(), 0, entries)
 	return sortPast(list), err
 }
 
 // sortPast brings the beginning and the end of each trouble together.
-func sortPast(list []admin.Happening) (p past) {
+func sortPast(list []health.Happening) (p past) {
 	open := map[string]int{} // part → its trouble that is not over
 	for _, h := range list {
 		part, _, _ := strings.Cut(h.Detail, ": ")
@@ -71,7 +71,7 @@ func sortPast(list []admin.Happening) (p past) {
 }
 
 // detail is what a person reads about a happening.
-func detail(h admin.Happening) string {
+func detail(h health.Happening) string {
 	var q consumer.ResetRequest
 	if h.What != "reset" || json.Unmarshal([]byte(h.Detail), &q) != nil {
 		return h.Detail

@@ -4,16 +4,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
+	"outlog/internal/health"
 
-	"outlog/internal/admin"
+	"github.com/stretchr/testify/require"
 )
 
 // TestSortPast: the beginning of a trouble and its end are one line, also when troubles
 // overlap. What ended with its process has no end.
 func TestSortPast(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 1, 2, minute, 0, 0, time.UTC) }
-	p := sortPast([]admin.Happening{
+	p := sortPast([]health.Happening{
 		{At: at(1), What: "trouble", Detail: "relay: held up for 5s: no server"},
 		{At: at(2), What: "trouble", Detail: "consumer a: held up"},
 		{At: at(3), What: "recovered", Detail: "relay: held up for 2m: no server"},

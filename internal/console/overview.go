@@ -38,14 +38,14 @@ const (
 )
 
 // Summary says in a sentence what works and what does not.
-func (o overview) Summary() string { return health.Summary(o.Node.Health) }
+func (o overview) Summary() string { return admin.Summary(o.Node.Health) }
 
 // Mood is the colour of the summary.
 func (o overview) Mood() string {
 	switch {
 	case len(o.Node.HeldUp) > 0:
 		return "bad"
-	case o.Summary() != health.Well:
+	case o.Summary() != admin.Well:
 		return "warn"
 	}
 	return "good"

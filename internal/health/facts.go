@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
 	"outlog/store"
 )
 
@@ -17,10 +16,10 @@ type Facts struct {
 	Broker   string // why the stream's server is down
 	Source   Spell  // why consumers do not read from the stream
 	// Relay is the relay, or in a mirror what takes its place.
-	Relay Relay
+	Relay RelayFacts
 	// Upstream is the relay to headquarters; with a zero Token there is none.
-	Upstream  Relay
-	Consumers []Consumer
+	Upstream  RelayFacts
+	Consumers []ConsumerFacts
 	Pruning   Spell
 	// Deaths is how often the process ended without an orderly stop in the last hour.
 	Deaths int
@@ -55,9 +54,9 @@ type Disk struct {
 	Narrow      string // why it will soon
 }
 
-// Relay is how far publication is.
-type Relay struct {
-	admin.Relay
+// RelayFacts is the stored and the live state of a relay.
+type RelayFacts struct {
+	Relay
 	Outage      Spell
 	Gone        bool   // the program has no such relay any more, and the log still keeps events for it
 	NeedsPerson bool   // the outage ends when a person has decided
@@ -65,9 +64,9 @@ type Relay struct {
 	Stands
 }
 
-// Consumer is a consumer in the database, in the program, or in both.
-type Consumer struct {
-	admin.Consumer
+// ConsumerFacts is a consumer in the database, in the program, or in both.
+type ConsumerFacts struct {
+	Consumer
 	Live *consumer.Status // null: no program that runs now has it
 	Stands
 }

@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/admin"
 	"outlog/internal/parked"
-	"outlog/internal/terminal"
 )
 
 // Patience is how long a part that has something to do may stand still before that
@@ -74,7 +72,7 @@ func (l *reasons) database(f Facts) {
 	}
 	if r := d.WAL.Oldest; r != nil && d.WAL.Bytes >= pinnedBytes && f.Now.Sub(r.Since) >= pinnedAfter {
 		l.notReady("database", WAL, r.Since, fmt.Sprintf("its write-ahead log has %d MiB, kept by a read that has run for %v: %s",
-			d.WAL.Bytes>>20, f.Now.Sub(r.Since).Round(time.Second), terminal.Printable(r.Query)), "end that read; a restart of the program does")
+			d.WAL.Bytes>>20, f.Now.Sub(r.Since).Round(time.Second), Printable(r.Query)), "end that read; a restart of the program does")
 	}
 }
 
@@ -149,12 +147,12 @@ func (s Stands) text(done string) string {
 	return fmt.Sprintf("nothing was %s for %v, and the oldest event waits for %v", done, s.Still.Round(time.Second), s.Waits.Round(time.Second))
 }
 
-func (l *reasons) consumer(now time.Time, c Consumer, writes bool) {
-	part, name := "consumer "+terminal.Printable(c.Name), terminal.Word(c.Name)
+func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
+	part, name := "consumer "+Printable(c.Name), Word(c.Name)
 	if s := c.Live; s != nil {
 		switch {
 		case s.Overdue:
-			l.notReady(part, Hanging, now.Add(-s.HandlingFor), fmt.Sprintf("its handler is at %s for %v", terminal.Printable(s.Handling), s.HandlingFor.Round(time.Second)),
+			l.notReady(part, Hanging, now.Add(-s.HandlingFor), fmt.Sprintf("its handler is at %s for %v", Printable(s.Handling), s.HandlingFor.Round(time.Second)),
 				"a restart of the program is safe; if it hangs at the same event again, see docs/troubleshooting.md")
 		case !writes: // it waits for the database, like all others
 		case Spell{Since: s.TroubleSince}.lasts(now, outageAfter):
@@ -168,7 +166,7 @@ func (l *reasons) consumer(now time.Time, c Consumer, writes bool) {
 	if c.Paused {
 		detail := "paused by a person"
 		if c.PausedReason != "" {
-			detail += ": " + terminal.Printable(c.PausedReason)
+			detail += ": " + Printable(c.PausedReason)
 		}
 		var since time.Time
 		if c.PausedSince != nil {
@@ -181,20 +179,20 @@ func (l *reasons) consumer(now time.Time, c Consumer, writes bool) {
 
 // setAside judges the events that a part could not deal with. Those that wait
 // for their time, or are at work for the first time, are no trouble.
-func (l *reasons) setAside(part, name string, b admin.Backlog, now time.Time, stands bool) {
+func (l *reasons) setAside(part, name string, b Backlog, now time.Time, stands bool) {
 	if f := b.Retried; f != nil {
-		aggregate := terminal.Printable(f.AggregateType + "/" + f.AggregateID)
-		advice := "`outlog explain " + terminal.Word(f.EventID) + "` shows the error and the next attempt"
+		aggregate := Printable(f.AggregateType + "/" + f.AggregateID)
+		advice := "`outlog explain " + Word(f.EventID) + "` shows the error and the next attempt"
 		if stands && now.Sub(f.Since) > progressAfter && !l.has(part) {
-			l.notReady(part, Retried, f.Since, fmt.Sprintf("aggregate %s is parked: %s", aggregate, terminal.Printable(f.Error)), advice)
+			l.notReady(part, Retried, f.Since, fmt.Sprintf("aggregate %s is parked: %s", aggregate, Printable(f.Error)), advice)
 		} else {
-			l.add(part, Retried, Warning, f.Since, fmt.Sprintf("an event of %s is tried again: %s", aggregate, terminal.Printable(f.Error)), advice)
+			l.add(part, Retried, Warning, f.Since, fmt.Sprintf("an event of %s is tried again: %s", aggregate, Printable(f.Error)), advice)
 		}
 	}
 	if f := b.Oldest; b.Dead > 0 && f != nil {
 		l.add(part, Dead, Problem, f.Since, fmt.Sprintf("%s, the first of %s: %s", count(b.Dead, "event is dead", "events are dead"),
-			terminal.Printable(f.AggregateType+"/"+f.AggregateID), terminal.Printable(f.Error)),
-			fmt.Sprintf("`outlog explain %s` shows why; then `outlog dead redrive --consumer %s` or `outlog dead discard --help`", terminal.Word(f.EventID), terminal.Word(name)))
+			Printable(f.AggregateType+"/"+f.AggregateID), Printable(f.Error)),
+			fmt.Sprintf("`outlog explain %s` shows why; then `outlog dead redrive --consumer %s` or `outlog dead discard --help`", Word(f.EventID), Word(name)))
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
 	"outlog/internal/testkit"
 	"outlog/store"
 )
@@ -19,11 +18,11 @@ var now = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 func ago(d time.Duration) time.Time { return now.Add(-d) }
 
 // named are consumers a, b, …, each with this state.
-func named(n int, live consumer.Status, s Stands) (list []Consumer) {
+func named(n int, live consumer.Status, s Stands) (list []ConsumerFacts) {
 	for i := range n {
 		c := live
 		c.Name = string(rune('a' + i))
-		list = append(list, Consumer{Consumer: admin.Consumer{Name: c.Name}, Live: &c, Stands: s})
+		list = append(list, ConsumerFacts{Consumer: Consumer{Name: c.Name}, Live: &c, Stands: s})
 	}
 	return list
 }
@@ -31,7 +30,7 @@ func named(n int, live consumer.Status, s Stands) (list []Consumer) {
 // TestJudge: each trouble is found, as what it is, and only at the part that
 // causes it.
 func TestJudge(t *testing.T) {
-	event := &admin.Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
+	event := &Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
 	stands := Stands{Still: time.Minute, Waits: time.Minute}
 	for name, c := range map[string]struct {
 		facts Facts
@@ -39,32 +38,32 @@ func TestJudge(t *testing.T) {
 	}{
 		"healthy": {Facts{Consumers: named(3, consumer.Status{}, Stands{Still: time.Hour})}, nil},
 		"writes fail, and so all wait": {Facts{Database: Database{Unwritable: errors.New("disk I/O error"), Since: ago(time.Second)},
-			Relay: Relay{Stands: stands, Outage: Spell{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, stands)},
+			Relay: RelayFacts{Stands: stands, Outage: Spell{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, stands)},
 			[]string{"database true " + NoWrites}},
-		"a callback holds the writer, and so all wait": {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Minute)}, Relay: Relay{Stands: stands}, Consumers: named(9, consumer.Status{}, stands)},
+		"a callback holds the writer, and so all wait": {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Minute)}, Relay: RelayFacts{Stands: stands}, Consumers: named(9, consumer.Status{}, stands)},
 			[]string{"database true " + Holding}},
 		"a short callback":                 {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Second / 2)}}, nil},
 		"the file is gone":                 {Facts{Database: Database{Unwritable: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + Replaced}},
 		"another program writes":           {Facts{Database: Database{Unwritable: store.ErrLocked}}, []string{"database true " + Busy}},
 		"a read keeps the WAL":             {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedBytes, Oldest: &store.Reading{Since: ago(pinnedAfter)}}}}, []string{"database true " + WAL}},
-		"the broker is down":               {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: Relay{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + Unstreamed}},
-		"the relay is held up":             {Facts{Relay: Relay{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + Unstreamed}},
-		"the relay is for a moment":        {Facts{Relay: Relay{Outage: Spell{ago(time.Second), "x"}}}, nil},
-		"the relay stands still":           {Facts{Relay: Relay{Stands: stands}}, []string{"relay true " + Unstreamed}},
-		"the mirror is held up":            {Facts{Relay: Relay{Relay: admin.Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + Unstreamed}},
+		"the broker is down":               {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + Unstreamed}},
+		"the relay is held up":             {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + Unstreamed}},
+		"the relay is for a moment":        {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Second), "x"}}}, nil},
+		"the relay stands still":           {Facts{Relay: RelayFacts{Stands: stands}}, []string{"relay true " + Unstreamed}},
+		"the mirror is held up":            {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + Unstreamed}},
 		"consumers without the stream":     {Facts{Source: Spell{ago(time.Minute), "permission denied"}}, []string{"stream false " + SourceDown}},
 		"a handler hangs":                  {Facts{Consumers: named(1, consumer.Status{Overdue: true, HandlingFor: time.Minute}, stands)}, []string{"consumer a true " + Hanging}},
 		"a consumer pauses by itself":      {Facts{Consumers: named(1, consumer.Status{PausedSince: ago(time.Second)}, Stands{})}, []string{"consumer a true " + Still}},
 		"a consumer stands still":          {Facts{Consumers: named(1, consumer.Status{}, stands)}, []string{"consumer a true " + Still}},
-		"a person paused it":               {Facts{Consumers: []Consumer{{Consumer: admin.Consumer{Name: "a", Paused: true}, Live: &consumer.Status{}, Stands: stands}}}, []string{"consumer a false " + Still}},
-		"paused by a person and by itself": {Facts{Consumers: []Consumer{{Consumer: admin.Consumer{Name: "a", Paused: true}, Live: &consumer.Status{PausedSince: ago(time.Second)}}}}, []string{"consumer a true " + Still}},
-		"dead":                             {Facts{Consumers: []Consumer{{Consumer: admin.Consumer{Name: "a", Backlog: admin.Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
-		"tried again": {Facts{Consumers: []Consumer{{Consumer: admin.Consumer{Name: "a", Backlog: admin.Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}}}},
+		"a person paused it":               {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Paused: true}, Live: &consumer.Status{}, Stands: stands}}}, []string{"consumer a false " + Still}},
+		"paused by a person and by itself": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Paused: true}, Live: &consumer.Status{PausedSince: ago(time.Second)}}}}, []string{"consumer a true " + Still}},
+		"dead":                             {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
+		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}}}},
 			[]string{"consumer a false " + Retried}},
-		"tried again, and nothing else moves": {Facts{Consumers: []Consumer{{Consumer: admin.Consumer{Name: "a", Backlog: admin.Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}, Stands: Stands{Still: time.Hour}}}},
+		"tried again, and nothing else moves": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}, Stands: Stands{Still: time.Hour}}}},
 			[]string{"consumer a true " + Retried}},
-		"refused by the broker":         {Facts{Relay: Relay{Relay: admin.Relay{Backlog: admin.Backlog{Dead: 1, Oldest: event}}}}, []string{"relay false " + Dead}},
-		"effects under way, and later":  {Facts{Consumers: []Consumer{{Consumer: admin.Consumer{Backlog: admin.Backlog{Parked: 5, Later: 2}}, Live: &consumer.Status{}}}}, nil},
+		"refused by the broker":         {Facts{Relay: RelayFacts{Relay: Relay{Backlog: Backlog{Dead: 1, Oldest: event}}}}, []string{"relay false " + Dead}},
+		"effects under way, and later":  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Backlog: Backlog{Parked: 5, Later: 2}}, Live: &consumer.Status{}}}}, nil},
 		"pruning fails":                 {Facts{Pruning: Spell{ago(time.Minute), "no such directory"}}, []string{"pruning false " + Pruning}},
 		"appends are refused":           {Facts{Disk: Disk{Spent: "63 of 64 MiB are used"}}, []string{"disk true " + Filling}},
 		"appends will be refused":       {Facts{Disk: Disk{Narrow: "58 of 64 MiB are used"}}, []string{"disk false " + Filling}},

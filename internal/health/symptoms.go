@@ -34,19 +34,3 @@ const (
 	ReadOnly   = "The directory cannot be written"
 	Memory     = "The directory is in memory"
 )
-
-// SymptomOf is the usual symptom of a component, for a reason that does not name
-// one.
-func SymptomOf(component string) string {
-	switch component {
-	case "database":
-		return NoWrites
-	case "disk":
-		return Filling
-	case "broker", "relay", "mirror", "stream":
-		return Unstreamed
-	case "headquarters":
-		return Apart
-	}
-	return Still
-}

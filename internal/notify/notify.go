@@ -87,7 +87,7 @@ func Run(ctx context.Context, n *node.Node, to *Target, log *slog.Logger) {
 		if ctx.Err() != nil {
 			return
 		}
-		if p.due(time.Now(), health.Summary(list)) {
+		if p.due(time.Now(), admin.Summary(list)) {
 			summary := p.seen
 			err := tell(ctx, n, to, summary, list)
 			p.tried(time.Now(), err == nil)
@@ -107,7 +107,7 @@ func Run(ctx context.Context, n *node.Node, to *Target, log *slog.Logger) {
 func tell(ctx context.Context, n *node.Node, to *Target, summary string, list []node.Reason) error {
 	ctx, cancel := context.WithTimeout(ctx, sendWithin)
 	defer cancel()
-	m := message{Text: summary, Summary: summary, Well: summary == health.Well, At: time.Now().UTC(), Log: n.Store().Path(), Health: list}
+	m := message{Text: summary, Summary: summary, Well: summary == admin.Well, At: time.Now().UTC(), Log: n.Store().Path(), Health: list}
 	m.Host, _ = os.Hostname()
 	for _, r := range list {
 		if r.Severity == health.Problem {
@@ -125,9 +125,9 @@ func tell(ctx context.Context, n *node.Node, to *Target, summary string, list []
 // notified is what the history calls a message.
 const notified = "notified"
 
-// lastTold is the summary of the last message, health.Well if there was none.
+// lastTold is the summary of the last message, admin.Well if there was none.
 func lastTold(ctx context.Context, db *store.DB) string {
-	told := health.Well
+	told := admin.Well
 	_, _ = store.Found(db.Reader().QueryRowContext(ctx, `SELECT error FROM outlog_attempts WHERE outcome = 'notified' ORDER BY id DESC LIMIT 1`), &told)
 	return told // at worst a message comes twice
 }
@@ -135,5 +135,5 @@ func lastTold(ctx context.Context, db *store.DB) string {
 func remember(ctx context.Context, db *store.DB, summary string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	return db.UpdateLazy(ctx, func(tx *store.Tx) error { return admin.Note(ctx, tx, tx.Now(), notified, summary) })
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, tx.Now(), notified, summary) })
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/admin"
 	"outlog/internal/deliver"
-	"outlog/internal/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -34,14 +34,14 @@ func TestPace(t *testing.T) {
 		most  int
 		last  string
 	}{
-		"once":          {func(s int) string { return pick(s >= 60 && s < 600, trouble) }, 2, health.Well},
-		"a blink":       {func(s int) string { return pick(s == 60, trouble) }, 2, health.Well},
+		"once":          {func(s int) string { return pick(s >= 60 && s < 600, trouble) }, 2, admin.Well},
+		"a blink":       {func(s int) string { return pick(s == 60, trouble) }, 2, admin.Well},
 		"every look":    {func(s int) string { return pick(s/5%2 == 1, trouble) }, 1, trouble},
-		"every 3 min":   {func(s int) string { return pick(s/180%2 == 1 && s < 80_000, trouble) }, 30, health.Well},
+		"every 3 min":   {func(s int) string { return pick(s/180%2 == 1 && s < 80_000, trouble) }, 30, admin.Well},
 		"two that swap": {func(s int) string { return pick(true, []string{trouble, "another"}[s/60%2]) }, 30, ""},
-		"never":         {func(int) string { return health.Well }, 0, health.Well},
+		"never":         {func(int) string { return admin.Well }, 0, admin.Well},
 	} {
-		p, now, told := newPace(health.Well, time.Now()), time.Now(), []int{}
+		p, now, told := newPace(admin.Well, time.Now()), time.Now(), []int{}
 		for s := 0; s < 24*60*60; s += 5 {
 			if at := now.Add(time.Duration(s) * time.Second); p.due(at, c.state(s)) {
 				p.tried(at, true)
@@ -62,7 +62,7 @@ func pick(is bool, trouble string) string {
 	if is {
 		return trouble
 	}
-	return health.Well
+	return admin.Well
 }
 
 // TestNotify: a dead letter is told once, also when the node starts again and when the
@@ -118,7 +118,7 @@ func TestNotify(t *testing.T) {
 		})
 		run(func(*node.Node) {})
 		require.Len(t, got, 2)
-		require.Contains(t, got[1], health.Well+"\n")
+		require.Contains(t, got[1], admin.Well+"\n")
 	})
 }
 

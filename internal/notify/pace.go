@@ -3,7 +3,7 @@ package notify
 import (
 	"time"
 
-	"outlog/internal/health"
+	"outlog/internal/admin"
 )
 
 const (
@@ -28,7 +28,7 @@ type pace struct {
 // newPace goes on after a restart, at which trouble may take a while to show again.
 func newPace(told string, now time.Time) *pace {
 	p := &pace{told: told, seen: told, since: now}
-	if told != health.Well {
+	if told != admin.Well {
 		p.trouble = now
 	}
 	return p
@@ -37,7 +37,7 @@ func newPace(told string, now time.Time) *pace {
 // due reports whether a summary is to be told now. Trouble is over when none was seen for
 // wellLasts.
 func (p *pace) due(now time.Time, summary string) bool {
-	if summary != health.Well {
+	if summary != admin.Well {
 		p.trouble = now
 	} else if now.Sub(p.trouble) < wellLasts {
 		summary = p.seen

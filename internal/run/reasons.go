@@ -7,7 +7,6 @@ import (
 	"outlog/consumer"
 	"outlog/internal/health"
 	"outlog/internal/intake"
-	"outlog/internal/terminal"
 	"outlog/node"
 )
 
@@ -22,7 +21,7 @@ func (r *Runner) reasons(ctx context.Context) []node.Reason {
 		if r.targets[name] == nil {
 			list = append(list, node.Reason{Component: "consumer " + name, Symptom: health.Pruning, Severity: health.Warning,
 				Detail: "no target has this name any more, and events stay in the log for it",
-				Advice: "`outlog consumers remove " + terminal.Word(name) + "` forgets it; with its target back in the configuration it goes on where it was"})
+				Advice: "`outlog consumers remove " + health.Word(name) + "` forgets it; with its target back in the configuration it goes on where it was"})
 		}
 	}
 	return list

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/health"
 )
 
 // TestStreamOnlyForReaders: without a program that could read a stream there is none, and
@@ -18,7 +19,7 @@ func TestStreamOnlyForReaders(t *testing.T) {
 	a, hook := newApp(t), newReceiver(t)
 	deliver := "deliver: { crm: { webhook: " + hook.url + " } }\n"
 	listen := "nats: { listen: 127.0.0.1:0, token: env:OUTLOG_TEST_TOKEN }\n"
-	relay := func(s *started) admin.Relay {
+	relay := func(s *started) health.Relay {
 		status, err := admin.ReadStatus(t.Context(), s.node.Store())
 		require.NoError(t, err)
 		return status.Relay

@@ -5,6 +5,7 @@ import (
 	"io"
 	"strings"
 
+	"outlog/internal/health"
 	"outlog/internal/terminal"
 	"outlog/store"
 )
@@ -83,7 +84,7 @@ func (p promises) print(t io.Writer) {
 func printFailed(t io.Writer, checks []store.Result) {
 	for _, c := range checks {
 		if !c.OK {
-			fmt.Fprintf(t, "verify\tFAILED\t%s: %s\n", c.Name, terminal.Printable(c.Detail))
+			fmt.Fprintf(t, "verify\tFAILED\t%s: %s\n", c.Name, health.Printable(c.Detail))
 		}
 	}
 }

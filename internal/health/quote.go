@@ -1,6 +1,4 @@
-// Package terminal makes text from a log safe to show on a terminal and to paste
-// into a shell.
-package terminal
+package health
 
 import (
 	"fmt"

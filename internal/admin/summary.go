@@ -1,8 +1,10 @@
-package health
+package admin
 
 import (
 	"slices"
 	"strings"
+
+	"outlog/internal/health"
 )
 
 // Well is the summary of a log without problems.
@@ -11,17 +13,17 @@ const Well = "Events move."
 // Summary says what works and what does not, in two sentences at most. The status page
 // begins with it, and it is what notifications say. It has no numbers or times, so the same
 // trouble always has the same summary. Warnings change nothing.
-func Summary(list []Reason) string {
+func Summary(list []health.Reason) string {
 	var consumers, sources []string
 	var stream, dead bool
 	other := ""
 	for _, r := range list {
 		kind, name, _ := strings.Cut(r.Component, " ")
 		switch {
-		case r.Severity != Problem:
-		case r.NotReady && r.Symptom != WAL && (kind == "database" || kind == "disk"):
+		case r.Severity != health.Problem:
+		case r.NotReady && r.Symptom != health.WAL && (kind == "database" || kind == "disk"):
 			return "Nothing can be stored now. What was stored is safe."
-		case r.Symptom == Dead:
+		case r.Symptom == health.Dead:
 			dead = true
 		case r.NotReady && kind == "consumer":
 			consumers = append(consumers, name)

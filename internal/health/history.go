@@ -1,4 +1,4 @@
-package admin
+package health
 
 import (
 	"context"
@@ -45,7 +45,7 @@ func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]H
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Happening) error {
 		var at int64
 		err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail)
-		h.At = instant(at)
+		h.At = time.UnixMicro(at).UTC()
 		return err
 	}, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error FROM outlog_attempts
 		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)

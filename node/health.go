@@ -11,10 +11,8 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
 	"outlog/internal/health"
 	"outlog/internal/platform"
-	"outlog/internal/terminal"
 )
 
 // Reason is one thing that is not as it should be: what it is about, since when,
@@ -47,7 +45,7 @@ func (n *Node) Health(ctx context.Context) []Reason {
 		dir = n.opts.Dir
 	}
 	for i := range list {
-		list[i].Advice = terminal.InDir(list[i].Advice, dir)
+		list[i].Advice = health.InDir(list[i].Advice, dir)
 	}
 	return list
 }
@@ -83,16 +81,13 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	if n.broker != nil && !s.BrokerUp {
 		f.Broker = cmp.Or(s.BrokerReason, "it is down")
 	}
-	parked, err := admin.ReadParked(ctx, n.db)
-	if err != nil {
-		f.Database.Unreadable = err
-	}
-	f.Relay.Relay = parked.Relay
-	if u := parked.Upstream; u != nil {
+	stored, err := n.cursors(ctx)
+	f.Relay.Relay, f.Database.Unreadable = stored.Relay, err
+	if u := stored.Upstream; u != nil {
 		f.Upstream.Relay, f.Upstream.Gone = *u, n.up == nil
 		f.Upstream.Outage = health.Spell{Since: s.Upstream.OutageSince, Why: s.Upstream.LastError}
 	}
-	f.Deaths, _ = admin.Deaths(ctx, n.db, n.db.Now().Add(-time.Hour), true)
+	f.Deaths, _ = health.Deaths(ctx, n.db, n.db.Now().Add(-time.Hour), true)
 	switch {
 	case n.relay != nil:
 		f.Relay.Outage = health.Spell{Since: s.Relay.OutageSince, Why: s.Relay.LastError}
@@ -106,7 +101,7 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 			f.Source = health.Spell{Since: c.SourceSince, Why: c.SourceError}
 		}
 	}
-	f.Consumers = n.consumerFacts(ctx, now, parked.Consumers, s.Consumers)
+	f.Consumers = n.consumerFacts(ctx, now, stored.Consumers, s.Consumers)
 	return f
 }
 
@@ -120,18 +115,41 @@ func withCause(err error, dir string) error {
 }
 
 // consumerFacts brings together what the database and the program know.
-func (n *Node) consumerFacts(ctx context.Context, now time.Time, stored []admin.Consumer, live []consumer.Status) (list []health.Consumer) {
+func (n *Node) consumerFacts(ctx context.Context, now time.Time, stored []health.Consumer, live []consumer.Status) (list []health.ConsumerFacts) {
 	for _, c := range stored {
-		list = append(list, health.Consumer{Consumer: c})
+		list = append(list, health.ConsumerFacts{Consumer: c})
 	}
 	for i := range live {
 		s := &live[i]
-		at := slices.IndexFunc(list, func(c health.Consumer) bool { return c.Name == s.Name })
+		at := slices.IndexFunc(list, func(c health.ConsumerFacts) bool { return c.Name == s.Name })
 		if at < 0 { // the database could not be read, or does not know it yet
 			at = len(list)
-			list = append(list, health.Consumer{Consumer: admin.Consumer{Name: s.Name, Paused: s.Paused}})
+			list = append(list, health.ConsumerFacts{Consumer: health.Consumer{Name: s.Name, Paused: s.Paused}})
 		}
 		list[at].Live, list[at].Stands = s, n.stands(ctx, now, s.MovedAt, s.Position)
 	}
 	return list
+}
+
+// stands returns for how long a part has not moved, and how long the first event after its
+// cursor has waited. That finds a loop that hangs, whatever the cause. The database is asked
+// only about a part that has not moved for a while.
+func (n *Node) stands(ctx context.Context, now, moved time.Time, cursor int64) (s health.Stands) {
+	if moved.IsZero() { // it has never run
+		return s
+	}
+	if s.Still = now.Sub(moved); s.Still > health.Patience {
+		s.Waits = health.OldestPending(ctx, n.db.Reader(), cursor, n.db.Now())
+	}
+	return s
+}
+
+// cursors reads the stored state of relays and consumers in one snapshot.
+func (n *Node) cursors(ctx context.Context) (health.Cursors, error) {
+	tx, err := n.db.Reader().BeginTx(ctx, nil)
+	if err != nil {
+		return health.Cursors{}, err
+	}
+	defer tx.Rollback()
+	return health.ReadCursors(ctx, tx, true)
 }

@@ -1,0 +1,63 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+
+	"outlog/internal/lock"
+	"outlog/store"
+)
+
+// Pause stops a consumer at the end of the batch it is in, and remembers why, if
+// a reason is given; Resume lets it go on. A handler that does not return for seconds is
+// interrupted. A running consumer notices within
+// consumer.Options.Poll, and before its next batch whatever happens. changed is
+// false when it was paused already, and the reason then stays what it was.
+//
+// Errors: ErrNoReason for one that is too long, consumer.ErrUnknown, or the store's.
+func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool, err error) {
+	if len(reason) > MaxReasonBytes {
+		return false, ErrNoReason
+	}
+	return setPaused(ctx, db, name, `UPDATE outlog_consumers SET paused = 1, paused_at = ?1, paused_reason = ?3, updated_at = ?1
+		WHERE name = ?2 AND paused = 0`, reason)
+}
+
+// Resume is the opposite of Pause.
+func Resume(ctx context.Context, db *store.DB, name, reason string) (changed bool, err error) {
+	if len(reason) > MaxReasonBytes {
+		return false, ErrNoReason
+	}
+	return setPaused(ctx, db, name, `UPDATE outlog_consumers SET paused = 0, paused_at = 0, paused_reason = ?3, updated_at = ?1
+		WHERE name = ?2 AND paused = 1`, reason)
+}
+
+// setPaused writes no column that a batch writes, so one that commits meanwhile
+// loses nothing to it, and the batch's own write leaves these alone.
+func setPaused(ctx context.Context, db *store.DB, name, update, reason string) (changed bool, err error) {
+	defer lock.Ask(db.Path())()
+	err = db.Update(ctx, func(tx *store.Tx) error {
+		n, err := store.Affected(tx.ExecContext(ctx, update, tx.Now().UnixMicro(), name, reason))
+		if changed = n == 1; err == nil && changed { // the history has the reason of a resume
+			_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = '' WHERE name = ? AND paused = 0`, name)
+		}
+		if err != nil || changed {
+			return err
+		}
+		return CheckKnown(ctx, tx, name)
+	})
+	if err != nil {
+		return false, fmt.Errorf("change consumer: %w", err)
+	}
+	return changed, nil
+}
+
+// CheckKnown returns consumer.ErrUnknown for a consumer that has never run here.
+func CheckKnown(ctx context.Context, q store.Querier, name string) error {
+	var ok bool
+	err := q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?)`, name).Scan(&ok)
+	if err == nil && !ok {
+		return unknown(name)
+	}
+	return err
+}
