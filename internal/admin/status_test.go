@@ -65,13 +65,15 @@ func TestReadStatus(t *testing.T) {
 		Head:       5,
 		AppendRate: 5. / 60,
 		HeldBy:     &outbox.Holder{Kind: "parked", Name: "all", Position: 0},
-		Relay: health.Relay{Position: 3, StreamSeq: 3, Token: 7,
-			Backlog: health.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Oldest: relays, Retried: relays}},
-		Consumers: []health.Consumer{
-			{Name: "all", Position: 5, Generation: 1, Backlog: health.Backlog{Parked: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
-				OnDead: "block", Executing: 1, Blocked: 1, Skipped: []health.Range{}},
-			{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Later: 1, LaterFrom: &later},
-				OnDead: "block", Delayed: 1, Skipped: []health.Range{}},
+		Cursors: health.Cursors{
+			Relay: health.Relay{Position: 3, StreamSeq: 3, Token: 7,
+				Backlog: health.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Oldest: relays, Retried: relays}},
+			Consumers: []health.Consumer{
+				{Name: "all", Position: 5, Generation: 1, Backlog: health.Backlog{Parked: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
+					OnDead: "block", Executing: 1, Blocked: 1, Skipped: []health.Range{}},
+				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Later: 1, LaterFrom: &later},
+					OnDead: "block", Delayed: 1, Skipped: []health.Range{}},
+			},
 		},
 	}, s)
 	parked, err := health.ReadCursors(ctx, db.Reader(), false)
