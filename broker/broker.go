@@ -26,6 +26,8 @@ type Broker struct {
 	secret string // of our own connections to a server that listens
 
 	running atomic.Bool
+	// hints says that Hints has the name Durable, so a consumer of that name may be deleted.
+	hints atomic.Bool
 	// suspects carries reasons to look at the server's health at once.
 	suspects chan suspicion
 	// strikes counts publishes in a row that the server never answered.

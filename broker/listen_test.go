@@ -204,7 +204,7 @@ func TestClientCannotTouchOurDurable(t *testing.T) {
 	b, _ := listening(t, NATS{})
 	denied := make(chan error, 1)
 	conn, js := olderClient(t, b, nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { denied <- err }))
-	source := b.Source(Durable, fromStart)
+	source := b.Hints(fromStart)
 	defer source.Close()
 	fetch(t, source, 10)
 	ours := b.StreamName() + "." + Durable

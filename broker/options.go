@@ -34,9 +34,8 @@ type Options struct {
 	// MaxMessage is the largest message, headers included, in bytes. 64 KiB to
 	// 64 MiB. Default 2 MiB. Headers alone may take up to 64 KiB of it.
 	MaxMessage int
-	// AckWait has no effect. Default 0.
-	//
-	// Deprecated: the broker awaits no acknowledgements of consumers.
+	// AckWait is how long the durable of a Source waits for an acknowledgement before it
+	// delivers a message again. From 100 ms. Default 30 s.
 	AckWait time.Duration
 	// PublishTimeout is how long an acknowledgement, or an answer of the
 	// server's API, is waited for. 10 ms to 5 min. Default 5 s.
@@ -80,6 +79,7 @@ func (o Options) withDefaults() (Options, error) {
 	o.Logger = option.Logger(o.Logger)
 	err := cmp.Or(
 		option.Range("MaxMessage", &o.MaxMessage, 2<<20, 64<<10, 64<<20),
+		option.Range("AckWait", &o.AckWait, 30*time.Second, 100*time.Millisecond, forever),
 		option.Range("PublishTimeout", &o.PublishTimeout, 5*time.Second, 10*time.Millisecond, 5*time.Minute),
 		option.Range("StartTimeout", &o.StartTimeout, time.Minute, 100*time.Millisecond, forever),
 		option.Range("StopTimeout", &o.StopTimeout, 10*time.Second, 100*time.Millisecond, forever),

@@ -89,7 +89,7 @@ func (p *publisher) Claim(ctx context.Context, mark string) error {
 	if err != nil {
 		return outage("claim the stream", l.why(err))
 	}
-	if p.broker.external() { // there may be a durable consumer of an earlier version
+	if p.broker.external() && p.broker.hints.Load() { // there may be a durable consumer of an earlier version
 		_ = l.js.DeleteConsumer(ctx, p.broker.stream, Durable)
 	}
 	if !p.broker.external() || older(l.conn.ConnectedServerVersion()) {

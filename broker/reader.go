@@ -20,34 +20,47 @@ const (
 	forgotten = 30 * time.Second
 )
 
-// reader reads the stream in order. The server keeps nothing about it: no durable
-// consumer, no acknowledgements. It is never repaired: after its end the caller opens
-// another one, from the place that it has reached.
+// reader reads the stream in order, through one consumer on the server. It is never repaired:
+// after its end the caller opens another one.
 type reader struct {
 	messages chan jetstream.Msg
 	life     context.Context // ends with the reader; its cause says why
 	end      context.CancelCauseFunc
 }
 
-// read opens a reader that begins at sequence from, 0 for the oldest message. name is the
-// name that the server shows; a consumer that has it is replaced. Empty: a random one.
-func (b *Broker) read(ctx context.Context, name string, from uint64, headersOnly bool, pull ...jetstream.PullConsumeOpt) (*reader, error) {
+// binding returns the consumer on the server that a reader pulls from.
+type binding func(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error)
+
+// temporary creates a consumer without acknowledgements, which the server forgets after its
+// reader has ended. It replaces a consumer of the same name; an empty name is a random one.
+func (b *Broker) temporary(name string, from uint64, headersOnly bool) binding {
+	return func(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
+		return b.replaceConsumer(ctx, js, from, jetstream.ConsumerConfig{Name: name, HeadersOnly: headersOnly,
+			AckPolicy: jetstream.AckNonePolicy, InactiveThreshold: forgotten, MemoryStorage: true, Replicas: 1})
+	}
+}
+
+// replaceConsumer creates a consumer that begins at sequence from, 0 for the oldest message.
+func (b *Broker) replaceConsumer(ctx context.Context, js jetstream.JetStream, from uint64, c jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+	if from > 0 {
+		c.DeliverPolicy, c.OptStartSeq = jetstream.DeliverByStartSequencePolicy, from
+	}
+	if c.Name != "" {
+		if err := js.DeleteConsumer(ctx, b.stream, c.Name); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
+			return nil, err
+		}
+	}
+	return js.CreateConsumer(ctx, b.stream, c)
+}
+
+// read opens a reader.
+func (b *Broker) read(ctx context.Context, bind binding, pull ...jetstream.PullConsumeOpt) (*reader, error) {
 	l, ctx, done, err := b.request(ctx, consumerName)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	c := jetstream.ConsumerConfig{Name: name, HeadersOnly: headersOnly, AckPolicy: jetstream.AckNonePolicy,
-		InactiveThreshold: forgotten, MemoryStorage: true, Replicas: 1}
-	if from > 0 {
-		c.DeliverPolicy, c.OptStartSeq = jetstream.DeliverByStartSequencePolicy, from
-	}
-	if name != "" {
-		if err := l.js.DeleteConsumer(ctx, b.stream, name); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
-			return nil, readError(l.why(err))
-		}
-	}
-	consumer, err := l.js.CreateConsumer(ctx, b.stream, c)
+	consumer, err := bind(ctx, l.js)
 	if err != nil {
 		return nil, readError(l.why(err))
 	}
@@ -94,7 +107,9 @@ func (r *reader) next(ctx context.Context, max int) ([]jetstream.Msg, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-r.life.Done():
-		return nil, context.Cause(r.life)
+		if len(r.messages) == 0 {
+			return nil, context.Cause(r.life)
+		}
 	}
 	for len(out) < max && len(r.messages) > 0 { // only next receives
 		out = append(out, <-r.messages)

@@ -31,7 +31,7 @@ func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) 
 	case tail.Msgs == 0:
 		return nil
 	}
-	r, err := b.read(ctx, "", 0, true, jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat))
+	r, err := b.read(ctx, b.temporary("", 0, true), jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat))
 	if err != nil {
 		return fmt.Errorf("scan: %w", err)
 	}

@@ -71,7 +71,7 @@ func (b *Broker) serve(ctx context.Context) error {
 		}
 		err = b.watch(ctx, health.check)
 	}
-	if ctx.Err() != nil {
+	if ctx.Err() != nil && b.hints.Load() {
 		b.endConsumers()
 	}
 	b.setDown(err)

@@ -15,13 +15,12 @@ import (
 	"outlog/outbox"
 )
 
-// maxBehind is how many messages a source may have before it. One that is further behind
-// begins again near the end: each message would only say once more that there is
-// something in the log, and cost as much as applying an event.
-const maxBehind = 16 * prefetch
+// maxLag is by how many messages a source may lag. Beyond that it skips to its start sequence:
+// each message would only repeat that the log has new events, and cost as much as applying one.
+const maxLag = 16 * prefetch
 
-// Durable is the name under which the embedded server shows what a node's consumers read
-// with. Clients may not touch it.
+// Durable is the name under which a node's consumers read the stream of the embedded server.
+// Clients may not touch it.
 const Durable = "consumers"
 
 // maxName bounds the name; the server allows 255 bytes.
@@ -29,19 +28,18 @@ const maxName = 200
 
 // Source tells consumers which events have come onto the stream. It keeps a pull request
 // open, so that a message is on its way to Fetch as soon as it is stored.
-//
-// Nothing is acknowledged to the server. What was applied is in the log's database, and a
-// consumer that misses a delivery finds the event in the log.
 type Source struct {
-	broker *Broker
-	name   string
-	start  func(ctx context.Context) (uint64, error)
-	at     atomic.Uint64 // sequence that Fetch has come to
+	broker  *Broker
+	name    string
+	durable bool // the server keeps its place and awaits acknowledgements
+	start   func(ctx context.Context) (uint64, error)
+	at      atomic.Uint64 // sequence that Fetch has come to
 
-	// Of Fetch: the last failure on an external server, and when to ask there again.
-	failure  error
-	failures int
-	again    time.Time
+	// Used by Fetch only:
+	skips    bool      // the next reader begins at the start sequence
+	failure  error     // the last one on an external server
+	failures int       // consecutive ones
+	again    time.Time // when to ask that server again
 
 	mu     sync.Mutex
 	reader *reader // nil before the first Fetch
@@ -50,20 +48,34 @@ type Source struct {
 
 var _ consumer.Source = (*Source)(nil)
 
-// Source returns a source that begins at the stream sequence that startSeq returns, 0 for
-// the oldest message. startSeq is asked again after an interruption, and when Fetch has
-// fallen far behind; the source then goes on there, or after its last delivery if that is
-// later. Two sources with one name disturb each other. Fetch must be called from one
-// goroutine at a time. What the source holds is released by Close, or when Run returns.
+// Source returns the durable consumer called name. The first Fetch creates it, and so does a
+// Fetch after the stream was rebuilt or the durable lags by more than 16,384 messages. A new
+// durable begins at the sequence that startSeq returns, 0 for the oldest message; after a
+// rebuild, earlier messages may come too. A delivery that is not acknowledged within
+// Options.AckWait comes again.
+//
+// Fetch must be called from one goroutine at a time. Close, or the end of Run, releases the
+// source; the durable stays.
 func (b *Broker) Source(name string, startSeq func(ctx context.Context) (uint64, error)) *Source {
-	return &Source{broker: b, name: token(name, maxName), start: startSeq}
+	return &Source{broker: b, name: token(name, maxName), durable: true, start: startSeq}
 }
 
-// Fetch blocks until there is at least one delivery, and returns up to max of those that
-// are there, in stream order. It returns none once it has reached the stream, at first and
-// after an interruption, which shows that a quiet stream answers. A delivery says which
-// event it is and no more; the LogID of a foreign message is "". Errors: ctx's error, ErrDown, ErrNoStream, ErrClosed, what
-// startSeq returned, and the client library's.
+// Hints returns a source without durable and acknowledgements, for consumers that find a missed
+// event in the log. After an interruption it goes on at startSeq, or after its last delivery if
+// that is later. Its Fetch returns no delivery each time it has reached the stream, which shows
+// that a quiet stream answers. A broker serves one such source, under the name Durable.
+//
+// For package node of this module.
+func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Source {
+	b.hints.Store(true)
+	return &Source{broker: b, name: Durable, start: startSeq}
+}
+
+// Fetch blocks until there is at least one delivery, and returns up to max of them in stream
+// order; redeliveries may come in between. A delivery has only the position and id of its
+// event; the LogID of a foreign message is "".
+//
+// Errors: ctx's, ErrDown, ErrNoStream, ErrClosed, startSeq's, and the client library's.
 func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error) {
 	if max < 1 {
 		return nil, fmt.Errorf("%w: max is %d, want at least 1", ErrInvalidOption, max)
@@ -73,7 +85,9 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 		return nil, err
 	}
 	if r == nil {
-		return nil, s.open(ctx)
+		if r, err = s.open(ctx); err != nil || !s.durable {
+			return nil, err
+		}
 	}
 	msgs, err := r.next(ctx, max)
 	if err != nil {
@@ -84,18 +98,20 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	for i, m := range msgs {
 		e := decode(m.Headers(), nil)
 		out[i] = consumer.Delivery{LogID: e.LogID, Record: outbox.Record{Position: e.Record.Position, EventID: e.Record.EventID}, Ack: func() error { return nil }}
+		if s.durable {
+			out[i].Ack = m.Ack
+		}
 		out[i].Seq, pending = sequence(m)
 	}
 	s.at.Store(out[len(out)-1].Seq)
-	if pending > maxBehind {
+	if pending > maxLag {
 		if from, err := s.start(ctx); err == nil && from > s.at.Load()+1 {
-			r.end(errBehind)
+			s.skips = true
+			r.end(ErrClosed)
 		}
 	}
 	return out, nil
 }
-
-var errBehind = errors.New("the source goes on near the end of the stream")
 
 // current returns the reader, nil if the next one is to be opened.
 func (s *Source) current() (*reader, error) {
@@ -104,70 +120,119 @@ func (s *Source) current() (*reader, error) {
 	switch {
 	case s.closed:
 		return nil, ErrClosed
-	case s.reader == nil || s.reader.life.Err() != nil:
+	case s.reader == nil, s.skips:
+		return nil, nil
+	case s.durable && len(s.reader.messages) > 0: // the next acknowledgement would cover them
+	case s.reader.life.Err() != nil:
 		return nil, nil
 	}
 	return s.reader, nil
 }
 
 // open opens the next reader.
-func (s *Source) open(ctx context.Context) error {
+func (s *Source) open(ctx context.Context) (*reader, error) {
 	if time.Now().Before(s.again) {
-		return s.failure
+		return nil, s.failure
 	}
-	if _, err := s.broker.up(); err != nil {
-		return err
+	bind, pull := s.bindHints, []jetstream.PullConsumeOpt{jetstream.PullHeartbeat(beat)}
+	if s.durable {
+		bind = s.bindDurable
+	} else if s.broker.external() {
+		pull = []jetstream.PullConsumeOpt{jetstream.PullExpiry(10 * time.Minute), jetstream.PullHeartbeat(30 * time.Second)}
 	}
-	from, err := s.start(ctx)
-	if err != nil {
-		return fmt.Errorf("start sequence: %w", err)
-	}
-	if from = max(from, s.at.Load()+1); from > 1 {
-		s.at.Store(from - 1)
-	}
-	var r *reader
-	if s.broker.external() {
-		// A copy of the database reads under the same name until its relay is held up.
-		r, err = s.broker.read(ctx, "", from, true, jetstream.PullMaxMessages(prefetch), jetstream.PullExpiry(10*time.Minute), jetstream.PullHeartbeat(30*time.Second))
-	} else {
-		r, err = s.broker.read(ctx, s.name, from, true, jetstream.PullMaxMessages(prefetch), jetstream.PullHeartbeat(beat))
-	}
+	r, err := s.broker.read(ctx, bind, append(pull, jetstream.PullMaxMessages(prefetch))...)
 	if err != nil {
 		s.backOff(err)
-		return err
+		return nil, err
 	}
-	s.failures = 0
+	s.failures, s.skips = 0, false
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		r.end(ErrClosed)
-		return ErrClosed
+		return nil, ErrClosed
 	}
 	s.reader = r
-	return nil
+	return r, nil
+}
+
+// bindHints creates a temporary consumer that begins after the last delivery or later.
+func (s *Source) bindHints(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
+	from, err := s.start(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("start sequence: %w", err)
+	}
+	from = max(from, s.at.Load()+1)
+	s.at.Store(from - 1)
+	name := s.name
+	if s.broker.external() { // a copy of the database would read under the same name
+		name = ""
+	}
+	return s.broker.temporary(name, from, true)(ctx, js)
+}
+
+// bindDurable returns the durable, and creates it if it is missing or has other settings.
+func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
+	want := jetstream.ConsumerConfig{Name: s.name, Durable: s.name, HeadersOnly: true, AckPolicy: jetstream.AckAllPolicy,
+		AckWait: s.broker.opts.AckWait, MaxDeliver: -1, MaxAckPending: maxLag}
+	c, err := js.Consumer(ctx, s.broker.stream, s.name)
+	switch {
+	case errors.Is(err, jetstream.ErrConsumerNotFound):
+	case err != nil, !s.skips && deliversAlike(c.CachedInfo().Config, want):
+		return c, err
+	}
+	from, err := s.start(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("start sequence: %w", err)
+	}
+	return s.broker.replaceConsumer(ctx, js, from, want)
+}
+
+// deliversAlike reports whether an existing durable delivers every message as want would.
+func deliversAlike(have, want jetstream.ConsumerConfig) bool {
+	return have.AckPolicy == want.AckPolicy && have.AckWait == want.AckWait && have.MaxDeliver == want.MaxDeliver &&
+		have.MaxAckPending == want.MaxAckPending && have.HeadersOnly && have.PauseUntil == nil &&
+		have.FilterSubject == "" && len(have.FilterSubjects) == 0
 }
 
 // backOff keeps a consumer that tries again each second from asking an external server as
 // often: the connection may be metered.
 func (s *Source) backOff(err error) {
-	if s.broker.external() && !errors.Is(err, ErrDown) {
+	if !s.durable && s.broker.external() && !errors.Is(err, ErrDown) {
 		s.failures++
 		s.failure, s.again = err, time.Now().Add(retry.Jitter(100*time.Millisecond, 5*time.Minute, s.failures))
 	}
 }
 
-// Drained blocks until Fetch has returned every message of the stream, or returns ctx's
-// error. A stream that does not exist holds no message.
+// Drained blocks until every message of the stream was delivered and, by a durable,
+// acknowledged; or it returns ctx's error. A stream that does not exist holds no message.
 func (s *Source) Drained(ctx context.Context) error {
 	for {
-		tail, err := s.broker.Tail(ctx)
-		if err == nil && (tail.Msgs == 0 || s.at.Load() >= tail.LastSeq) {
+		done, err := s.drained(ctx)
+		if done {
 			return nil
 		}
 		if !retry.Pause(ctx, 20*time.Millisecond) {
 			return errors.Join(ctx.Err(), err)
 		}
 	}
+}
+
+func (s *Source) drained(ctx context.Context) (bool, error) {
+	if !s.durable {
+		tail, err := s.broker.Tail(ctx)
+		return err == nil && (tail.Msgs == 0 || s.at.Load() >= tail.LastSeq), err
+	}
+	l, ctx, done, err := s.broker.request(ctx, consumerName)
+	if err != nil {
+		return false, err
+	}
+	defer done()
+	c, err := l.js.Consumer(ctx, s.broker.stream, s.name)
+	if err != nil {
+		return errors.Is(err, jetstream.ErrStreamNotFound), readError(err)
+	}
+	return c.CachedInfo().NumPending == 0 && c.CachedInfo().NumAckPending == 0, nil
 }
 
 // Close ends the source.

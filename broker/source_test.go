@@ -16,6 +16,18 @@ import (
 
 func fromStart(context.Context) (uint64, error) { return 0, nil }
 
+type newSource func(*Broker, func(context.Context) (uint64, error)) *Source
+
+// eachSource runs a test with both kinds of source.
+func eachSource(t *testing.T, test func(*testing.T, newSource)) {
+	t.Run("hints", func(t *testing.T) { test(t, (*Broker).Hints) })
+	t.Run("durable", func(t *testing.T) {
+		test(t, func(b *Broker, start func(context.Context) (uint64, error)) *Source {
+			return b.Source("a consumer.with *odd> name", start)
+		})
+	})
+}
+
 // fetch returns at least n deliveries.
 func fetch(t testing.TB, s *Source, n int) []consumer.Delivery {
 	t.Helper()
@@ -53,19 +65,21 @@ func requireOrder(t testing.TB, got []consumer.Delivery, firstSeq uint64, firstP
 }
 
 func TestFetchSaysWhichEventsInOrder(t *testing.T) {
-	b, p, _ := up(t, quick(t))
-	_, err := p.Append(t.Context(), 0, messages(1, 1000))
-	require.NoError(t, err)
-	s := b.Source("inventory", fromStart)
-	defer s.Close()
-	requireOrder(t, fetch(t, s, 1000), 1, 1)
-	_, err = s.Fetch(t.Context(), 0)
-	require.ErrorIs(t, err, ErrInvalidOption)
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, p, _ := up(t, quick(t))
+		_, err := p.Append(t.Context(), 0, messages(1, 1000))
+		require.NoError(t, err)
+		s := source(b, fromStart)
+		defer s.Close()
+		requireOrder(t, fetch(t, s, 1000), 1, 1)
+		_, err = s.Fetch(t.Context(), 0)
+		require.ErrorIs(t, err, ErrInvalidOption)
+	})
 }
 
 func TestFetchWaitsForTheFirstOnly(t *testing.T) {
 	b, p, _ := up(t, quick(t))
-	s := b.Source("inventory", fromStart)
+	s := b.Hints(fromStart)
 	defer s.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -93,15 +107,15 @@ func TestSourceStartsWhereItIsTold(t *testing.T) {
 	_, err := p.Append(t.Context(), 0, messages(1, 100))
 	require.NoError(t, err)
 	start := func(context.Context) (uint64, error) { return 51, nil }
-	s := b.Source("a consumer.with *odd> name", start)
+	s := b.Hints(start)
 	requireOrder(t, fetch(t, s, 50), 51, 51)
 	s.Close()
-	s = b.Source("a consumer.with *odd> name", start)
+	s = b.Hints(start)
 	defer s.Close()
 	requireOrder(t, fetch(t, s, 1), 51, 51)
 
 	wrong := errors.New("no such position")
-	broken := b.Source("broken", func(context.Context) (uint64, error) { return 0, wrong })
+	broken := b.Hints(func(context.Context) (uint64, error) { return 0, wrong })
 	_, err = broken.Fetch(t.Context(), 1)
 	require.ErrorIs(t, err, wrong)
 }
@@ -112,7 +126,7 @@ func TestSourceGoesOn(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 20))
 	require.NoError(t, err)
-	s := b.Source("inventory", fromStart)
+	s := b.Hints(fromStart)
 	defer s.Close()
 	requireOrder(t, fetch(t, s, 10), 1, 1)
 	restart(t, b)
@@ -126,145 +140,159 @@ func TestSourceGoesOn(t *testing.T) {
 }
 
 func TestSourceFollowsRebuiltStream(t *testing.T) {
-	b, p, _ := up(t, quick(t))
-	_, err := p.Append(t.Context(), 0, messages(1, 20))
-	require.NoError(t, err)
-	from := uint64(0)
-	s := b.Source("inventory", func(context.Context) (uint64, error) { return from, nil })
-	defer s.Close()
-	fetch(t, s, 20)
-	from = 1005
-	require.NoError(t, p.Recreate(t.Context(), 1000))
-	_, err = p.Append(t.Context(), 999, messages(1, 20))
-	require.NoError(t, err)
-	var got []consumer.Delivery
-	for len(got) < 15 {
-		for _, d := range fetchAgain(t, s, 1) {
-			require.GreaterOrEqual(t, d.Seq, uint64(1000), "nothing of the old stream is left")
-			if d.Seq >= from { // see Broker.Source about the earlier ones
-				got = append(got, d)
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, p, _ := up(t, quick(t))
+		_, err := p.Append(t.Context(), 0, messages(1, 20))
+		require.NoError(t, err)
+		from := uint64(0)
+		s := source(b, func(context.Context) (uint64, error) { return from, nil })
+		defer s.Close()
+		fetch(t, s, 20)
+		from = 1005
+		require.NoError(t, p.Recreate(t.Context(), 1000))
+		_, err = p.Append(t.Context(), 999, messages(1, 20))
+		require.NoError(t, err)
+		var got []consumer.Delivery
+		for len(got) < 15 {
+			for _, d := range fetchAgain(t, s, 1) {
+				require.GreaterOrEqual(t, d.Seq, uint64(1000), "nothing of the old stream is left")
+				if d.Seq >= from { // see Broker.Source about the earlier ones
+					got = append(got, d)
+				}
 			}
 		}
-	}
-	requireOrder(t, got, 1005, 6)
+		requireOrder(t, got, 1005, 6)
+	})
 }
 
-// TestFarBehindIsLeftOut: who has not fetched for long hears of the last message
+// TestLaggingSourceSkips: who has not fetched for long hears of the last message
 // soon, and of each that comes after it.
-func TestFarBehindIsLeftOut(t *testing.T) {
-	b, p, _ := up(t, quick(t))
-	last := uint64(0)
-	publish := func(n int) {
-		stored, err := p.Append(t.Context(), last, messages(int64(last)+1, n))
-		require.NoError(t, err)
-		last += uint64(stored)
-	}
-	s := b.Source("inventory", func(context.Context) (uint64, error) { return last, nil })
-	defer s.Close()
-	publish(1)
-	requireOrder(t, fetch(t, s, 1), 1, 1)
-	for last < maxBehind+2*prefetch {
-		publish(1000)
-	}
-	var got []consumer.Delivery
-	for len(got) == 0 || got[len(got)-1].Seq < last {
-		require.Less(t, len(got), 2*prefetch)
-		got = append(got, fetchAgain(t, s, 1)...)
-	}
-	from := last + 1
-	publish(100)
-	requireOrder(t, fetch(t, s, 100), from, int64(from))
+func TestLaggingSourceSkips(t *testing.T) {
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, p, _ := up(t, quick(t))
+		last := uint64(0)
+		publish := func(n int) {
+			stored, err := p.Append(t.Context(), last, messages(int64(last)+1, n))
+			require.NoError(t, err)
+			last += uint64(stored)
+		}
+		s := source(b, func(context.Context) (uint64, error) { return last, nil })
+		defer s.Close()
+		publish(1)
+		requireOrder(t, fetch(t, s, 1), 1, 1)
+		for last < maxLag+2*prefetch {
+			publish(1000)
+		}
+		var got []consumer.Delivery
+		for len(got) == 0 || got[len(got)-1].Seq < last {
+			require.Less(t, len(got), 2*prefetch)
+			got = append(got, fetchAgain(t, s, 1)...)
+		}
+		from := last + 1
+		publish(100)
+		requireOrder(t, fetch(t, s, 100), from, int64(from))
+	})
 }
 
-// TestFarBehindWithNothingToLeaveOut: where the new durable would begin in the same
+// TestLaggingSourceWithNothingToSkip: where the new durable would begin in the same
 // place, as it does while the relay may not publish, the old one goes on.
-func TestFarBehindWithNothingToLeaveOut(t *testing.T) {
-	b, p, _ := up(t, quick(t))
-	s := b.Source("inventory", fromStart)
-	defer s.Close()
-	const n = maxBehind + 2*prefetch
-	for last := 0; last < n; last += prefetch {
-		_, err := p.Append(t.Context(), uint64(last), messages(int64(last)+1, prefetch))
-		require.NoError(t, err)
-	}
-	const step = prefetch / 2 // the server delivers 1000 ahead of an acknowledgement
-	for last := 0; last < n; last += step {
-		got := fetch(t, s, step)
-		requireOrder(t, got, uint64(last)+1, int64(last)+1)
-		require.NoError(t, got[step-1].Ack())
-	}
+func TestLaggingSourceWithNothingToSkip(t *testing.T) {
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, p, _ := up(t, quick(t))
+		s := source(b, fromStart)
+		defer s.Close()
+		const n = maxLag + 2*prefetch
+		for last := 0; last < n; last += prefetch {
+			_, err := p.Append(t.Context(), uint64(last), messages(int64(last)+1, prefetch))
+			require.NoError(t, err)
+		}
+		const step = prefetch / 2 // the server delivers 1000 ahead of an acknowledgement
+		for last := 0; last < n; last += step {
+			got := fetch(t, s, step)
+			requireOrder(t, got, uint64(last)+1, int64(last)+1)
+			require.NoError(t, got[step-1].Ack())
+		}
+	})
 }
 
 func TestFetchFailsWhileBrokerIsDown(t *testing.T) {
-	b, p, stop := up(t, quick(t))
-	s := b.Source("inventory", fromStart)
-	_, err := p.Append(t.Context(), 0, messages(1, 1))
-	require.NoError(t, err)
-	fetch(t, s, 1)[0].Ack()
-	failed := make(chan error, 1)
-	go func() {
-		for {
-			if _, err := s.Fetch(context.Background(), 1); err != nil {
-				failed <- err
-				return
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, p, stop := up(t, quick(t))
+		s := source(b, fromStart)
+		_, err := p.Append(t.Context(), 0, messages(1, 1))
+		require.NoError(t, err)
+		fetch(t, s, 1)[0].Ack()
+		failed := make(chan error, 1)
+		go func() {
+			for {
+				if _, err := s.Fetch(context.Background(), 1); err != nil {
+					failed <- err
+					return
+				}
 			}
+		}()
+		stop()
+		select {
+		case err := <-failed:
+			require.Error(t, err)
+		case <-time.After(5 * time.Second):
+			require.FailNow(t, "Fetch hangs")
 		}
-	}()
-	stop()
-	select {
-	case err := <-failed:
-		require.Error(t, err)
-	case <-time.After(5 * time.Second):
-		require.FailNow(t, "Fetch hangs")
-	}
-	_, err = s.Fetch(t.Context(), 1)
-	require.ErrorIs(t, err, ErrDown)
-	s.Close()
-	s.Close()
-	_, err = s.Fetch(t.Context(), 1)
-	require.ErrorIs(t, err, ErrClosed)
+		_, err = s.Fetch(t.Context(), 1)
+		require.ErrorIs(t, err, ErrDown)
+		s.Close()
+		s.Close()
+		_, err = s.Fetch(t.Context(), 1)
+		require.ErrorIs(t, err, ErrClosed)
+	})
 }
 
 func TestFetchWithoutStream(t *testing.T) {
-	b, _ := run(t, quick(t))
-	require.NoError(t, b.WaitUp(deadline(t)))
-	s := b.Source("inventory", fromStart)
-	_, err := s.Fetch(t.Context(), 1)
-	require.ErrorIs(t, err, ErrNoStream)
-	require.ErrorIs(t, b.Scan(t.Context(), nil), ErrNoStream)
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, _ := run(t, quick(t))
+		require.NoError(t, b.WaitUp(deadline(t)))
+		s := source(b, fromStart)
+		_, err := s.Fetch(t.Context(), 1)
+		require.ErrorIs(t, err, ErrNoStream)
+		require.ErrorIs(t, b.Scan(t.Context(), nil), ErrNoStream)
+	})
 }
 
 func TestCloseEndsFetch(t *testing.T) {
-	b, _, _ := up(t, quick(t))
-	s := b.Source("inventory", fromStart)
-	ended := make(chan error, 1)
-	go func() {
-		_, err := s.Fetch(context.Background(), 1)
-		if err == nil {
-			_, err = s.Fetch(context.Background(), 1)
-		}
-		ended <- err
-	}()
-	require.Eventually(t, func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.reader != nil
-	}, 5*time.Second, time.Millisecond)
-	s.Close()
-	require.ErrorIs(t, <-ended, ErrClosed)
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, _, _ := up(t, quick(t))
+		s := source(b, fromStart)
+		ended := make(chan error, 1)
+		go func() {
+			_, err := s.Fetch(context.Background(), 1)
+			if err == nil {
+				_, err = s.Fetch(context.Background(), 1)
+			}
+			ended <- err
+		}()
+		require.Eventually(t, func() bool {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			return s.reader != nil
+		}, 5*time.Second, time.Millisecond)
+		s.Close()
+		require.ErrorIs(t, <-ended, ErrClosed)
+	})
 }
 
 func TestForeignMessagesAreDeliveredAsSuch(t *testing.T) {
-	b, p, _ := up(t, quick(t))
-	s := b.Source("inventory", fromStart)
-	defer s.Close()
-	require.NoError(t, b.PublishRaw(t.Context(), "outlog.stray", map[string][]string{hdrLog: {"testlog"}}, []byte("x")))
-	_, err := p.Append(t.Context(), 1, messages(1, 1))
-	require.NoError(t, err)
-	got := fetch(t, s, 2)
-	require.Empty(t, got[0].LogID)
-	require.EqualValues(t, 1, got[0].Seq)
-	require.Equal(t, "testlog", got[1].LogID)
+	eachSource(t, func(t *testing.T, source newSource) {
+		b, p, _ := up(t, quick(t))
+		s := source(b, fromStart)
+		defer s.Close()
+		require.NoError(t, b.PublishRaw(t.Context(), "outlog.stray", map[string][]string{hdrLog: {"testlog"}}, []byte("x")))
+		_, err := p.Append(t.Context(), 1, messages(1, 1))
+		require.NoError(t, err)
+		got := fetch(t, s, 2)
+		require.Empty(t, got[0].LogID)
+		require.EqualValues(t, 1, got[0].Seq)
+		require.Equal(t, "testlog", got[1].LogID)
+	})
 }
 
 func TestScanSeesTheWholeStream(t *testing.T) {
@@ -292,4 +320,46 @@ func TestScanSeesTheWholeStream(t *testing.T) {
 	}), wrong)
 	ctx, cancel := context.WithCancel(t.Context())
 	require.ErrorIs(t, b.Scan(ctx, func(uint64, relay.Message) error { cancel(); return nil }), context.Canceled)
+}
+
+// TestDurableRedeliversUnacknowledged checks redelivery after AckWait, after a restart of the
+// server, and in the next process.
+func TestDurableRedeliversUnacknowledged(t *testing.T) {
+	o := quick(t)
+	o.AckWait = 500 * time.Millisecond
+	b, p, stop := up(t, o)
+	_, err := p.Append(t.Context(), 0, messages(1, 20))
+	require.NoError(t, err)
+	s := b.Source(Durable, fromStart)
+	first, err := s.Fetch(deadline(t), 1)
+	require.NoError(t, err)
+	require.Len(t, first, 1, "the first Fetch delivers too")
+	require.NoError(t, fetch(t, s, 19)[8].Ack(), "acknowledges sequences 1 to 10")
+	requireRedelivered(t, s, 11, 20)
+	restart(t, b)
+	requireRedelivered(t, s, 11, 20)
+	stop()
+
+	b, _, _ = up(t, o)
+	s = b.Source(Durable, func(context.Context) (uint64, error) { return 0, errors.New("the durable knows its place") })
+	defer s.Close()
+	last := requireRedelivered(t, s, 11, 20)
+	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	require.ErrorIs(t, s.Drained(short), context.DeadlineExceeded)
+	require.NoError(t, last.Ack())
+	require.NoError(t, s.Drained(deadline(t)))
+}
+
+// requireRedelivered fetches until each sequence of a range has come, and no other. It returns
+// the delivery of the highest.
+func requireRedelivered(t *testing.T, s *Source, from, to uint64) consumer.Delivery {
+	t.Helper()
+	seen := map[uint64]consumer.Delivery{}
+	for uint64(len(seen)) <= to-from {
+		d := fetchAgain(t, s, 1)[0]
+		require.True(t, d.Seq >= from && d.Seq <= to, "sequence %d", d.Seq)
+		seen[d.Seq] = d
+	}
+	return seen[to]
 }

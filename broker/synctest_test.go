@@ -18,7 +18,7 @@ func TestBubble(t *testing.T) {
 		o := quick(t)
 		o.HealthInterval = time.Minute
 		b, p, stop := up(t, o)
-		s := b.Source(Durable, fromStart)
+		s := b.Hints(fromStart)
 		_, err := p.Append(t.Context(), 0, messages(1, 1))
 		require.NoError(t, err)
 		fetch(t, s, 1)

@@ -42,7 +42,7 @@ func (n *Node) Handle(o consumer.Options) error {
 	m := &member{}
 	if n.relay != nil { // else it follows the log without a source
 		if n.source == nil {
-			n.source = n.broker.Source(broker.Durable, n.startSeq)
+			n.source = n.broker.Hints(n.startSeq)
 			n.news = consumer.Share(n.source)
 			if n.opts.Failpoint != nil {
 				n.news = consumer.Share(faulty{n.source, n.opts.Failpoint})
