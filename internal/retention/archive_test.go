@@ -264,3 +264,14 @@ func TestCovers(t *testing.T) {
 	_, err = retention.OpenArchive(dir, logID, "csv")
 	require.ErrorIs(t, err, retention.ErrFormat)
 }
+
+// TestDamagedFileIsAnError checks that a damaged archive file cannot end the process that
+// compares it with the log.
+func TestDamagedFileIsAnError(t *testing.T) {
+	for _, f := range []retention.Format{retention.NDJSON, retention.Parquet} {
+		file := write(t, open(t, t.TempDir(), f), records(1, 100)...)
+		require.NoError(t, os.Truncate(file.Path, 100))
+		_, err := retention.ReadIDs(file.Path)
+		require.ErrorContains(t, err, file.Path)
+	}
+}

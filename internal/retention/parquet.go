@@ -5,6 +5,7 @@ package retention
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 
@@ -54,6 +55,11 @@ func (p parquetFile) add(records []outbox.Record) error {
 func (p parquetFile) close() error { return p.Close() }
 
 func readParquet(f *os.File, fn func(entry) error) (err error) {
+	defer func() { // the library panics at a damaged file
+		if p := recover(); p != nil {
+			err = fmt.Errorf("invalid Parquet file: %v", p)
+		}
+	}()
 	in := parquet.NewGenericReader[entry](f)
 	defer func() { err = errors.Join(err, in.Close()) }()
 	rows := make([]entry, 1000)
