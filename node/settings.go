@@ -112,7 +112,7 @@ func (o Options) relay(stream string) relay.Options {
 		}
 	}
 	r := o.Relay
-	r.Stream, r.MaxAge, r.External = stream, o.StreamMaxAge, o.NATS.URL != ""
+	r.Stream, r.MaxAge, r.External, r.Upstream = stream, o.StreamMaxAge, o.NATS.URL != "", false
 	r.Private = o.Synchronous == "NORMAL" && o.NATS.URL == "" && o.NATS.Listen == ""
 	r.DrainTimeout, r.TracerProvider, r.Logger, r.Failpoint = o.DrainTimeout, o.TracerProvider, o.logger("relay"), o.Failpoint
 	return r

@@ -37,6 +37,7 @@ func (o Options) upstreamLine() (*broker.Line, error) {
 func (o Options) upstreamRelay() relay.Options {
 	r := o.Relay
 	r.Stream, r.Upstream, r.BackoffMax = "headquarters", true, cmp.Or(r.BackoffMax, upstreamBackoff)
+	r.MaxAge, r.External, r.Private = 0, false, false
 	r.DrainTimeout, r.TracerProvider, r.Logger, r.Failpoint = o.DrainTimeout, o.TracerProvider, o.logger("upstream"), nil
 	return r
 }
