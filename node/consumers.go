@@ -45,7 +45,7 @@ func (n *Node) Handle(o consumer.Options) error {
 			n.source = n.broker.Hints(n.startSeq)
 			n.news = consumer.Share(n.source)
 			if n.opts.Failpoint != nil {
-				n.news = consumer.Share(faulty{n.source, n.opts.Failpoint})
+				n.news = consumer.Share(&faulty{Source: n.source, hook: n.opts.Failpoint})
 			}
 		}
 		m.source = n.news.Source()
@@ -154,6 +154,9 @@ func (n *Node) endConsumers() {
 func (n *Node) streamSource() *broker.Source {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if len(n.consumers) == 0 {
+		return nil
+	}
 	return n.source
 }
 

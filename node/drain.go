@@ -107,8 +107,10 @@ func (n *Node) drained(ctx context.Context) (busy string, err error) {
 		return busy, err
 	}
 	if source := n.streamSource(); source != nil {
-		if err := source.Drained(ctx); err != nil {
-			return "the stream has not delivered all it holds", err
+		soon, cancel := context.WithTimeout(ctx, drainPoll) // the last consumer may stop meanwhile
+		defer cancel()
+		if source.Drained(soon) != nil {
+			return "the stream has not delivered all it holds", nil
 		}
 	}
 	again, busy, err := n.moving(ctx)

@@ -139,3 +139,14 @@ func TestDrainSaysWhatMoves(t *testing.T) {
 	require.ErrorIs(t, n.Drain(t.Context()), node.ErrNotRunning)
 	require.NoError(t, n.Close())
 }
+
+// TestDrainAfterLastConsumerStopped checks that Drain does not wait for deliveries that no
+// consumer is left to fetch.
+func TestDrainAfterLastConsumerStopped(t *testing.T) {
+	n, _ := start(t, node.Options{}, recorder("a", "Placed"))
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	require.NoError(t, n.StopConsumer(ctx, "a"))
+	appendOne(t, n, "1", "Placed", 1)
+	require.NoError(t, n.Drain(ctx))
+}

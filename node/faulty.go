@@ -6,23 +6,23 @@ import (
 	"outlog/consumer"
 )
 
-// faulty is a source that doubles deliveries and loses acknowledgements when the failpoint
-// hook says so. The server delivers again whatever is not acknowledged.
+// faulty is a source that repeats deliveries when the failpoint hook says so: at once, or with
+// the next Fetch, as a server would after a lost acknowledgement.
 type faulty struct {
 	consumer.Source
-	hook func(point string) error
+	hook    func(point string) error
+	unacked []consumer.Delivery
 }
 
-func (f faulty) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
+func (f *faulty) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
+	if out, f.unacked = f.unacked, nil; out != nil {
+		return out, nil
+	}
 	got, err := f.Source.Fetch(ctx, max)
+	if len(got) > 0 && f.hook("source.ack") != nil {
+		f.unacked = got
+	}
 	for _, d := range got {
-		ack := d.Ack
-		d.Ack = func() error {
-			if f.hook("source.ack") != nil {
-				return nil
-			}
-			return ack()
-		}
 		out = append(out, d)
 		if f.hook("source.duplicate") != nil {
 			out = append(out, d)

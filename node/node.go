@@ -227,14 +227,14 @@ func (n *Node) Announce(httpAddress string) error { return n.lock.SetAddress(htt
 // behind.
 func (n *Node) Close() error {
 	n.mu.Lock()
-	cancel := n.cancel
+	cancel, source := n.cancel, n.source
 	n.isClosed = true
 	n.mu.Unlock()
 	if cancel != nil {
 		cancel()
 		<-n.stopped
 	}
-	if source := n.streamSource(); source != nil {
+	if source != nil {
 		source.Close()
 	}
 	if n.stuck.Load() {
