@@ -9,54 +9,57 @@ import (
 )
 
 // look finds out which events of the page are applied already, and which wait because an
-// earlier event of their aggregate is parked; an aggregate's first event never does. It also
-// proves that the page is all there is: a mirror's log also grows below its end.
-func (b *run) look() error {
-	var events, ask int
-	if b.anyParked {
-		ask = 1
+// earlier event of their aggregate is parked. It also proves that the page is all there is:
+// a mirror's log also grows below its end.
+func (b *run) look() (err error) {
+	low, high := b.page[0].EventID, b.page[0].EventID
+	for i := range b.page {
+		low, high = min(low, b.page[i].EventID), max(high, b.page[i].EventID)
 	}
-	var applied, waiting string
-	first, last := b.c.state.position, b.page[len(b.page)-1].Position
-	err := b.tx.Scan(b.ctx, selectLook[b.c.opts.OnDead], []any{first, last, b.c.opts.Name, ask}, func(v []driver.Value) bool {
-		n, _ := v[0].(int64)
-		events = int(n)
-		applied, _ = v[1].(string)
-		waiting, _ = v[2].(string)
+	args := []any{b.c.state.position, b.page[len(b.page)-1].Position, b.c.opts.Name}
+	var whole, overlaps bool
+	err = b.tx.Scan(b.ctx, selectPage, append(args, low, high), func(v []driver.Value) bool {
+		whole, overlaps = v[0] == int64(len(b.page)), v[1] != int64(0)
 		return true
 	})
-	if err == nil && events != len(b.page) {
+	if err == nil && !whole {
 		return errChanged
 	}
-	b.applied = positions(applied)
-	b.waiting = positions(waiting)
+	if err == nil && overlaps {
+		b.applied, err = b.positions(selectApplied, args...)
+	}
+	if err == nil && b.anyParked {
+		b.waiting, err = b.positions(selectWaiting[b.c.opts.OnDead], args...)
+	}
 	return err
 }
 
-// positions decodes a JSON array, which is empty nearly always.
-func positions(list string) map[int64]bool {
-	if list == "[]" {
-		return nil
-	}
-	var all []int64
-	_ = json.Unmarshal([]byte(list), &all) // SQLite wrote it
-	set := make(map[int64]bool, len(all))
-	for _, p := range all {
-		set[p] = true
-	}
-	return set
+// positions returns the positions that a query selects.
+func (b *run) positions(query string, args ...any) (map[int64]bool, error) {
+	set := map[int64]bool{}
+	return set, b.tx.Scan(b.ctx, query, args, func(v []driver.Value) bool {
+		position, _ := v[0].(int64)
+		set[position] = true
+		return true
+	})
 }
 
-// selectLook is the statement of look, by OnDead. One search per event and table,
-// however many events of an aggregate are parked.
-var selectLook = [...]string{Block: look(""), Skip: look(` AND state IN ('retrying', 'delayed', 'running', 'blocked')`)}
+// The statements of look, for consumer ?3.
+const (
+	fromPage = ` FROM outbox o WHERE position > ?1 AND position <= ?2`
+	// Ids mostly rise, so one search shows that the inbox has none of a page.
+	selectPage    = `SELECT count(*), EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?3 AND event_id BETWEEN ?4 AND ?5)` + fromPage
+	selectApplied = `SELECT position` + fromPage + ` AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?3 AND event_id = o.event_id) > 0`
+)
 
-func look(states string) string {
-	return `SELECT count(*), json_group_array(position) FILTER (WHERE applied), json_group_array(position) FILTER (WHERE waits) FROM (
-		SELECT position, EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?3 AND event_id = o.event_id) AS applied,
-			?4 AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
-				WHERE consumer = ?3 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id` + states + `) AS waits
-		  FROM outbox o WHERE position > ?1 AND position <= ?2)`
+// selectWaiting makes one search per event, however many events of its aggregate are parked,
+// and none for an aggregate's first event. Here and in selectApplied, "> 0" keeps SQLite from
+// making a join of the EXISTS.
+var selectWaiting = [...]string{Block: waiting(""), Skip: waiting(` AND state IN ('retrying', 'delayed', 'running', 'blocked')`)}
+
+func waiting(states string) string {
+	return `SELECT position` + fromPage + ` AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE consumer = ?3 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id` + states + `) > 0`
 }
 
 // fresh applies one event of the log, or parks it behind an earlier one of its aggregate,
@@ -110,7 +113,7 @@ func (b *run) writeInbox() error {
 	list, err := json.Marshal(b.inbox)
 	if err == nil {
 		_, err = b.tx.ExecContext(b.ctx, `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
-			SELECT ?, event_id, position, ? FROM outbox WHERE position IN (SELECT value FROM json_each(?))`, b.c.opts.Name, b.now.UnixMicro(), string(list))
+			SELECT ?, event_id, position, ? FROM json_each(?) CROSS JOIN outbox ON position = value`, b.c.opts.Name, b.now.UnixMicro(), string(list))
 	}
 	return err
 }

@@ -52,10 +52,11 @@ type branch struct {
 // hold keeps deliveries for a consumer that does not fetch now, but not more and more of
 // them: each later one leads to the same rows of the log.
 func (b *branch) hold(ds []Delivery) {
+	ds = slices.Clip(ds) // all branches get it, so the first append must copy
 	select {
 	case before := <-b.held:
 		if len(before) < fetchMax {
-			ds = slices.Concat(before, ds)
+			ds = append(before, ds...)
 		}
 	default:
 	}

@@ -121,11 +121,10 @@ func (k *conn) dropTemporary() error {
 //
 // For package consumer of this module.
 func (tx *Tx) Clean() error {
-	err := tx.raw(func(k *conn) error {
+	return tx.raw(func(k *conn) error {
 		if k.closeOpenRows(); k.dead {
-			return nil
+			return k.aborted()
 		}
-		return k.cleanUp()
+		return errors.Join(k.cleanUp(), k.err())
 	})
-	return errors.Join(err, tx.Err())
 }

@@ -93,16 +93,16 @@ func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *s
 // called has hidden the error: ErrTxAborted with the cause when SQLite has rolled the whole
 // transaction back, the first statement's error that IsUnavailable recognises, or
 // ErrForeignKey when a deferred foreign key is violated now.
-func (tx *Tx) Err() error {
-	return tx.raw(func(k *conn) error {
-		if k.dead {
-			return k.aborted()
-		}
-		if k.trouble != nil {
-			return k.trouble
-		}
-		return k.checkForeignKeys()
-	})
+func (tx *Tx) Err() error { return tx.raw((*conn).err) }
+
+func (k *conn) err() error {
+	if k.dead {
+		return k.aborted()
+	}
+	if k.trouble != nil {
+		return k.trouble
+	}
+	return k.checkForeignKeys()
 }
 
 // Of reports whether this is a transaction of db.
