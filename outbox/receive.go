@@ -2,10 +2,11 @@ package outbox
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"time"
+
+	"outlog/store"
 )
 
 // OccurredAt is the name of the header with the time at which a received event was
@@ -41,7 +42,7 @@ type Receipt struct {
 // source's place, up to which it has delivered, must be stored in the same transaction.
 //
 // Everything else is as for Append: limits, schemas, versions (this log's own, so leave
-// Event.Version 0) and errors, and that of Admit. Cost: three statements per event.
+// Event.Version 0) and errors, and that of Admit. Cost: two statements per event.
 //
 // For packages internal/headquarters and internal/intake of this module.
 func (l *Log) Receive(ctx context.Context, tx Execer, events ...Received) ([]Receipt, error) {
@@ -82,13 +83,14 @@ func (l *Log) receive(ctx context.Context, tx Execer, e Received, now time.Time)
 	if err != nil {
 		return r, err
 	}
-	r.Appended, r.Known, err = l.held(ctx, tx, p, false)
-	if r.Known && errors.Is(err, ErrEventConflict) {
-		r.Differs, err = true, nil
-	}
-	if err != nil || r.Known {
+	r.Appended, err = l.insert(ctx, tx, p, now)
+	if err == nil || store.IsUnavailable(err) {
 		return r, err
 	}
-	r.Appended, err = l.insert(ctx, tx, p, now)
-	return r, err
+	// Known events are rare, and a trigger refuses them.
+	a, known, conflict := l.held(ctx, tx, p, false)
+	if !known {
+		return r, err
+	}
+	return Receipt{Appended: a, Known: true, Differs: conflict != nil}, nil
 }

@@ -73,6 +73,7 @@ func (f *File) Read(ctx context.Context, after intake.Place) (b intake.Batch, er
 }
 
 func (f *File) read(ctx context.Context, after intake.Place) (b intake.Batch, err error) {
+	ctx = context.WithoutCancel(ctx)    // the read is short, and each statement that can be cancelled costs goroutines
 	tx, err := f.conn.BeginTx(ctx, nil) // one snapshot
 	if err != nil {
 		return b, err
@@ -96,12 +97,12 @@ func (f *File) read(ctx context.Context, after intake.Place) (b intake.Batch, er
 	if b.Last <= after.Number {
 		return b, nil
 	}
-	rows, err := tx.QueryContext(ctx, `SELECT `+f.table.columns+` FROM `+f.table.name+` WHERE `+f.table.id+` > ? ORDER BY `+f.table.id+` LIMIT ?`, after.Number, maxRows)
+	rows, err := tx.QueryContext(ctx, `SELECT `+f.table.columns+` FROM `+f.table.name+` WHERE `+f.table.id+` > ? ORDER BY `+f.table.id, after.Number)
 	if err != nil {
 		return b, err
 	}
 	defer rows.Close()
-	for size := 0; size < maxBytes && rows.Next(); {
+	for size := 0; size < maxBytes && len(b.Rows) < maxRows && rows.Next(); {
 		r, err := scanRow(rows.Scan)
 		if err != nil {
 			return b, err

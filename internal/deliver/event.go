@@ -20,13 +20,8 @@ type Event struct {
 func NewEvent(e consumer.Event[[]byte]) (Event, error) {
 	r := outbox.Record{Position: e.Position, EventID: e.ID, AggregateType: e.AggregateType, AggregateID: e.AggregateID, AggregateVersion: e.AggregateVersion,
 		Type: e.Type, SchemaVersion: e.SchemaVersion, ContentType: e.ContentType, CreatedAt: e.CreatedAt, Payload: e.Data}
-	if len(e.Headers) > 0 {
-		headers, err := json.Marshal(e.Headers)
-		if err != nil {
-			return Event{}, err
-		}
-		r.RawHeaders = string(headers)
-	}
-	body, err := json.Marshal(admin.NewEvent(&r, true))
+	document := admin.NewEvent(&r, true)
+	document.Headers = e.Headers
+	body, err := json.Marshal(document)
 	return Event{ID: e.ID, Type: e.Type, Body: body}, err
 }

@@ -2,6 +2,8 @@ package intake
 
 import (
 	"context"
+	"database/sql"
+	"encoding/json"
 	"fmt"
 	"time"
 
@@ -101,21 +103,29 @@ func Trim(ctx context.Context, db *store.DB, source Source, limit int64) (n int6
 }
 
 // removable returns the rows before a number that have come in and are not held.
-func removable(ctx context.Context, db *store.DB, rows []Row, before int64) (list []Place, err error) {
+func removable(ctx context.Context, db *store.DB, rows []Row, before int64) ([]Place, error) {
+	var ids []byte
+	names := []string{}
 	for i := range rows {
 		if rows[i].Number >= before {
 			break
 		}
 		id := eventID(rows[i].Key, rows[i].CreatedAt)
-		var may bool
-		err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)
-			AND NOT EXISTS (SELECT 1 FROM intake_held WHERE event_id = ? AND state <> 'discarded')`, id[:], id.String()).Scan(&may)
-		if err != nil {
-			return nil, err
-		}
-		if may {
-			list = append(list, rows[i].Place)
-		}
+		ids, names = append(ids, id[:]...), append(names, id.String())
 	}
-	return list, nil
+	list, err := json.Marshal(names)
+	if err != nil {
+		return nil, err
+	}
+	return store.All(ctx, db.Reader(), func(found *sql.Rows, p *Place) error {
+		var i int
+		err := found.Scan(&i)
+		*p = rows[i].Place
+		return err
+	}, selectRemovable, string(list), ids)
 }
+
+// selectRemovable takes ids as a JSON array and as one BLOB of 16 bytes each, and returns
+// indexes. It is one statement for all rows, because new rows wait meanwhile.
+const selectRemovable = `SELECT j.key FROM json_each(?1) j CROSS JOIN intake_known k ON k.event_id = substr(?2, 1 + 16 * j.key, 16)
+	WHERE NOT EXISTS (SELECT 1 FROM intake_held WHERE event_id = j.value AND state <> 'discarded')`
