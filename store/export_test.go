@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"time"
 
+	"modernc.org/sqlite"
+
 	"outlog/internal/platform"
 )
 
@@ -29,6 +31,15 @@ func WriterPragma(db *DB, name string) (v string, err error) {
 		return err
 	})
 	return v, err
+}
+
+// WriterCache returns the bytes of the writer's page cache.
+func WriterCache(db *DB) (bytes int, err error) {
+	err = db.writer.raw(func(k *conn) error {
+		bytes, _, err = k.Status(sqlite.DBStatusCacheUsed, false)
+		return err
+	})
+	return bytes, err
 }
 
 // KnownDurable reports up to where positions need no sync.

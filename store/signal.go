@@ -135,6 +135,7 @@ func (db *DB) Run(ctx context.Context) error {
 			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {
 				wrote = time.Now() // another connection is in the way: try again after the same time
 			}
+			db.writer.dropCache()
 		}
 		pause := wait
 		if time.Since(wrote) >= rest.after && !failing {

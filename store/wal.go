@@ -82,3 +82,13 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 	}
 	return busy == 0, nil
 }
+
+// dropCache frees the page cache of a writer that has nothing to do. That costs it nothing:
+// SQLite discards the cache anyway once another connection has emptied the log.
+func (w *writer) dropCache() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.held && !w.closed {
+		_ = w.raw(func(k *conn) error { return k.control("PRAGMA shrink_memory") })
+	}
+}

@@ -82,6 +82,22 @@ func TestIdleDatabaseEmptiesItsLog(t *testing.T) {
 	})
 }
 
+func TestIdleWriterFreesItsCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := watched(t, store.Options{})
+		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := tx.ExecContext(t.Context(), `CREATE TABLE large AS SELECT randomblob(2000000)`)
+			return err
+		}))
+		busy, err := store.WriterCache(db)
+		require.NoError(t, err)
+		time.Sleep(11 * time.Second)
+		idle, err := store.WriterCache(db)
+		require.NoError(t, err)
+		require.Less(t, idle, busy/10)
+	})
+}
+
 // TestEmptyingTheLogHidesNoCommit: it looks like none itself, and one that came
 // just before it is still seen after it.
 func TestEmptyingTheLogHidesNoCommit(t *testing.T) {

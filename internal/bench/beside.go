@@ -30,13 +30,14 @@ const eventsPerSecond = 200
 // backlog, and with nothing to do.
 func (b *Bench) beside(ctx context.Context) error {
 	var latency *hdrhistogram.Histogram
-	var rss, cpu, writes []float64
+	var idle idleCost
 	_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
-		latency, err = b.webhookLatency(ctx, dir, func(p Process) error {
+		latency, err = b.webhookLatency(ctx, dir, func(p Process) (err error) {
 			if b.size.idle == 0 {
 				return nil
 			}
-			return watchIdle(ctx, p.PID(), node.DatabasePath(filepath.Join(dir, "app.db.outlog")), b.size.idle, &rss, &cpu, &writes)
+			idle, err = watchIdle(ctx, p.PID(), node.DatabasePath(filepath.Join(dir, "app.db.outlog")), b.size.idle)
+			return err
 		})
 		return s, err
 	}})
@@ -44,9 +45,7 @@ func (b *Bench) beside(ctx context.Context) error {
 		return err
 	}
 	b.found("run", percentiles("committed to webhook", latency, 5, 25, 0)...)
-	if rss != nil {
-		b.found("run", figure("idle: processor", "%", cpu).atMost(0.5), figure("idle: resident", "MiB", rss).atMost(45))
-	}
+	b.found("run", idle.figures("idle: ", 0.5, 45)...)
 	return b.webhookBacklog(ctx)
 }
 

@@ -35,6 +35,7 @@ func (b *Bench) latency(ctx context.Context) error {
 		}
 		scenario := "latency at " + m.synchronous
 		b.found(scenario, percentiles("due to committed", h.commit, 0, 0, 0)...)
+		b.found(scenario, one("due to committed, p99.9 / p99", ratio, float64(h.commit.ValueAtQuantile(99.9))/float64(h.commit.ValueAtQuantile(99))).atMost(5))
 		b.found(scenario, percentiles("committed to both effects", h.effects, m.p50, m.p99, m.p999)...)
 	}
 	return nil

@@ -39,58 +39,64 @@ const mib = 1 << 20
 // idle measures a service that has nothing to do: after its first seconds, with
 // the write-ahead log emptied, for a time.
 func (b *Bench) idle(ctx context.Context) error {
-	var ready, rss, cpu, writes []float64
 	_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
 		begin := time.Now()
 		p, err := b.opts.Service.Start(ctx, dir)
 		if err != nil {
 			return s, err
 		}
-		ready = append(ready, ms(time.Since(begin)))
-		err = watchIdle(ctx, p.PID(), node.DatabasePath(dir), b.size.idle, &rss, &cpu, &writes)
+		b.found("idle", one("start to ready", "ms", ms(time.Since(begin))).atMost(150))
+		took, err := watchIdle(ctx, p.PID(), node.DatabasePath(dir), b.size.idle)
+		b.found("idle", append(took.figures("", 0.3, 35), one("changes of the database files", "", took.changes))...)
 		return s, errors.Join(err, p.Stop(ctx))
 	}})
 	if err != nil {
 		return err
 	}
-	b.found("idle", figure("start to ready", "ms", ready).atMost(150))
-	if rss != nil { // the system says what a process takes
-		b.found("idle", figure("processor", "%", cpu).atMost(0.5), figure("resident", "MiB", rss).atMost(45))
-	}
-	b.found("idle", figure("changes of the database files", "", writes))
 	if size, err := ownSize(); err == nil && stripped() {
 		b.found("idle", one("binary, stripped", "MiB", size/mib).atMost(40))
 	}
 	return nil
 }
 
-// settle is how long a started service may still have something to do: the
-// write-ahead log is emptied after five seconds.
-const settle = 8 * time.Second
+// idleAfter is how long a service may still have something to do after its work: it empties
+// the write-ahead log after five seconds, and gives memory back within ten.
+const idleAfter = 11 * time.Second
 
-func watchIdle(ctx context.Context, pid int, database string, d time.Duration, rss, cpu, writes *[]float64) error {
-	if !retry.Pause(ctx, settle) {
-		return ctx.Err()
+// idleCost is what a process took while it had nothing to do.
+type idleCost struct {
+	footprint.Footprint         // at the end; zero if the system does not say
+	processor           float64 // percent of one
+	changes             float64 // how many of the database's files changed
+}
+
+func (c idleCost) figures(prefix string, mostProcessor, mostMiB float64) []Figure {
+	if c.RSS == 0 {
+		return nil
 	}
-	before, ok := footprint.Of(pid)
+	return []Figure{one(prefix+"processor", "%", c.processor).atMost(mostProcessor),
+		one(prefix+"resident", "MiB", float64(c.RSS)/mib).atMost(mostMiB),
+		one(prefix+"resident without the program's file", "MiB", float64(c.Own)/mib)}
+}
+
+func watchIdle(ctx context.Context, pid int, database string, d time.Duration) (c idleCost, err error) {
+	if !retry.Pause(ctx, idleAfter) {
+		return c, ctx.Err()
+	}
+	before, _ := footprint.Of(pid)
 	files := fileTimes(database)
 	begin := time.Now()
 	if !retry.Pause(ctx, d) {
-		return ctx.Err()
+		return c, ctx.Err()
 	}
-	after, _ := footprint.Of(pid)
-	if ok {
-		*rss = append(*rss, float64(after.RSS)/mib)
-		*cpu = append(*cpu, 100*(after.CPU-before.CPU).Seconds()/time.Since(begin).Seconds())
-	}
-	changed := 0.0
+	c.Footprint, _ = footprint.Of(pid)
+	c.processor = 100 * (c.CPU - before.CPU).Seconds() / time.Since(begin).Seconds()
 	for i, at := range fileTimes(database) {
 		if at != files[i] {
-			changed++
+			c.changes++
 		}
 	}
-	*writes = append(*writes, changed)
-	return nil
+	return c, nil
 }
 
 // fileTimes says when the database, and its write-ahead log, were last written,

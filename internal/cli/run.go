@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"outlog/internal/appfile"
+	"outlog/internal/footprint"
 	"outlog/internal/lock"
 	runner "outlog/internal/run"
 	"outlog/node"
@@ -100,7 +101,7 @@ func (c *runCmd) config() (*runner.Config, error) {
 
 // Run delivers until the first signal, then stops in order.
 func (c *runCmd) Run(ctx context.Context, out output) error {
-	limitGarbage()
+	defer footprint.KeepSmall()()
 	logger := c.logger(out.Err)
 	config, err := c.config()
 	if err != nil {
@@ -108,6 +109,9 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 	}
 	if err := mayRun(ctx, config.Dir); err != nil {
 		return err
+	}
+	if config.Streams() {
+		footprint.CollectEarly()
 	}
 	provider, stopTracing, err := startTracing(ctx, logger.With(component, "tracing"), runner.StopTime)
 	if err != nil {

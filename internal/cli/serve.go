@@ -7,14 +7,13 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"os"
-	"runtime/debug"
 	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/examples/orders"
+	"outlog/internal/footprint"
 	"outlog/internal/lock"
 	notifier "outlog/internal/notify"
 	"outlog/internal/platform"
@@ -65,21 +64,10 @@ type readyDocument struct {
 
 const readyEvent = "ready"
 
-// garbage is how much may be added to Go's heap before it is collected, in percent
-// of what lives there. Half of that are blocks of the stream, which need no
-// collecting; Go's own 100 makes a service with much to do 30 MiB larger, and a tenth
-// faster. The environment's GOGC has precedence.
-const garbage = 40
-
-func limitGarbage() {
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(garbage)
-	}
-}
-
 // Run runs the order service until the first signal, then drains.
 func (c *serveCmd) Run(ctx context.Context, out output) error {
-	limitGarbage()
+	footprint.CollectEarly()
+	defer footprint.KeepSmall()()
 	logger := c.logger(out.Err)
 	log := logger.With(component, "serve")
 	o := c.options()

@@ -1,4 +1,5 @@
-// Package footprint says what a process takes of the machine, for benchmarks and trials.
+// Package footprint measures what a process takes of the machine, and keeps the memory of a
+// service small.
 package footprint
 
 import "time"
@@ -7,5 +8,6 @@ import "time"
 type Footprint struct {
 	CPU  time.Duration // user and system time, in steps of 10 ms
 	RSS  int64         // resident now, in bytes
+	Own  int64         // of RSS, what is not a file's: heap, stacks and SQLite's caches
 	Peak int64         // the most that was ever resident
 }

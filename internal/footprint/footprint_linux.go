@@ -26,12 +26,15 @@ func Of(pid int) (f Footprint, ok bool) {
 	return f, true
 }
 
-// memory reads the two sizes out of the status file.
+// memory reads the sizes out of the status file.
 func memory(status []byte) (f Footprint) {
 	for line := range bytes.Lines(status) {
 		var kib int64
 		if _, err := fmt.Sscanf(string(line), "VmRSS: %d kB", &kib); err == nil {
 			f.RSS = kib << 10
+		}
+		if _, err := fmt.Sscanf(string(line), "RssAnon: %d kB", &kib); err == nil {
+			f.Own = kib << 10
 		}
 		if _, err := fmt.Sscanf(string(line), "VmHWM: %d kB", &kib); err == nil {
 			f.Peak = kib << 10

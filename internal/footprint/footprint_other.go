@@ -4,3 +4,5 @@ package footprint
 
 // Of knows nothing on this system.
 func Of(int) (f Footprint, ok bool) { return f, false }
+
+func unmapProgram() {}

@@ -297,6 +297,6 @@ func (c *Config) value(d *document, path, text string) (string, error) {
 	return text, nil
 }
 
-// streams reports whether other programs may read the stream. Without them there is none:
+// Streams reports whether other programs may read the stream. Without them there is none:
 // the targets follow the log.
-func (c *Config) streams() bool { return c.NATS != (broker.NATS{}) || c.Site != "" }
+func (c *Config) Streams() bool { return c.NATS != (broker.NATS{}) || c.Site != "" }

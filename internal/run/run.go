@@ -64,7 +64,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 		migrations = append(migrations, headquarters.Migrations)
 	}
 	n, err := node.Open(ctx, node.Options{Dir: c.Dir, AllowNetworkFS: c.NetworkFS, NATS: c.NATS, Site: c.Site, Upstream: c.Upstream, Retention: c.Retention, MaxDisk: c.MaxDisk, DrainTimeout: StopTime,
-		NoBroker: !c.streams(), Migrations: migrations, Logger: o.Logger, TracerProvider: o.TracerProvider})
+		NoBroker: !c.Streams(), Migrations: migrations, Logger: o.Logger, TracerProvider: o.TracerProvider})
 	if errors.Is(err, broker.ErrInvalidOption) {
 		err = c.document.at("nats", "%v", err)
 	}
@@ -80,7 +80,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 
 func (r *Runner) open(ctx context.Context) error {
 	c := r.config
-	if !c.streams() {
+	if !c.Streams() {
 		if err := relay.Retire(ctx, r.node.Store()); err != nil {
 			return err
 		}

@@ -1,4 +1,4 @@
-package cli
+package footprint
 
 import (
 	"runtime/debug"
@@ -14,12 +14,12 @@ func TestGarbageIsLimitedUnlessGOGCIsSet(t *testing.T) {
 	percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 
 	t.Setenv("GOGC", "300")
-	limitGarbage()
+	CollectEarly()
 	metrics.Read(percent)
 	require.Equal(t, uint64(300), percent[0].Value.Uint64())
 
 	t.Setenv("GOGC", "")
-	limitGarbage()
+	CollectEarly()
 	metrics.Read(percent)
-	require.Equal(t, uint64(garbage), percent[0].Value.Uint64())
+	require.Equal(t, uint64(40), percent[0].Value.Uint64())
 }
