@@ -2,8 +2,6 @@ package relay
 
 import (
 	"context"
-	"database/sql"
-	"errors"
 	"fmt"
 
 	"outlog/store"
@@ -28,24 +26,17 @@ type Cursor struct {
 // that every earlier owner's writes fail from now on, and reads the cursor.
 func (r *Relay) claim(ctx context.Context) error {
 	return r.db.Update(ctx, func(tx *store.Tx) error {
-		var c Cursor
-		var token int64
-		err := tx.QueryRowContext(ctx, r.rows.in(`UPDATE outlog_relay SET token = token + 1 WHERE name = 'main'
-			RETURNING position, event_id, stream_seq, token`)).Scan(&c.Position, &c.EventID, &c.StreamSeq, &token)
-		if err == nil {
-			err = r.findEvent(ctx, tx, &c)
-		}
+		err := tx.QueryRowContext(ctx, r.rows.in(`UPDATE outlog_relay SET token = token + 1 WHERE name = 'main' RETURNING token`)).Scan(&r.token)
 		if err != nil {
 			return fmt.Errorf("claim the relay's cursor: %w", err)
 		}
-		r.cursor, r.token = c, token
-		return nil
+		r.cursor, err = r.stored(ctx, tx)
+		return err
 	})
 }
 
 // stored reads the stored cursor, also if another relay owns it.
-func (r *Relay) stored(ctx context.Context) (c Cursor, err error) {
-	q := r.db.Reader()
+func (r *Relay) stored(ctx context.Context, q store.Querier) (c Cursor, err error) {
 	err = q.QueryRowContext(ctx, r.rows.in(`SELECT position, event_id, stream_seq FROM outlog_relay WHERE name = 'main'`)).Scan(&c.Position, &c.EventID, &c.StreamSeq)
 	if err == nil {
 		err = r.findEvent(ctx, q, &c)
@@ -120,41 +111,4 @@ func (r *Relay) store(ctx context.Context, c Cursor, changes ...change) error {
 		}
 		return nil
 	})
-}
-
-// highestSeq is the highest stream sequence the relay ever had acknowledged.
-func (r *Relay) highestSeq(ctx context.Context) (seq uint64, err error) {
-	err = r.db.Reader().QueryRowContext(ctx, r.rows.in(`SELECT max(coalesce((SELECT max(last_stream_seq) FROM outlog_publications), 0),
-		(SELECT stream_seq FROM outlog_relay WHERE name = 'main'))`)).Scan(&seq)
-	return seq, err
-}
-
-// lookBehind finds the cursor that belongs to a stream that ends at seq, with this
-// message if it holds any; found is false when the log no longer knows.
-func (r *Relay) lookBehind(ctx context.Context, seq uint64, m *Message) (c Cursor, found bool, err error) {
-	var last int64
-	var lastSeq uint64
-	q := r.db.Reader()
-	err = q.QueryRowContext(ctx, r.rows.in(`SELECT last_position, last_stream_seq FROM outlog_publications
-		WHERE first_stream_seq <= ?1 AND last_stream_seq >= ?1`), seq).Scan(&last, &lastSeq)
-	if err == nil {
-		err = q.QueryRowContext(ctx, `SELECT position, event_id FROM outbox WHERE position <= ?
-			ORDER BY position DESC LIMIT 1 OFFSET ?`, last, lastSeq-seq).Scan(&c.EventPosition, &c.EventID)
-	}
-	if errors.Is(err, sql.ErrNoRows) && m != nil { // it was pruned, but the event of the next sequence was not
-		c.EventPosition, c.EventID = m.Record.Position, m.Record.EventID
-		err = q.QueryRowContext(ctx, r.rows.in(`SELECT last_position FROM outlog_publications, outlog_meta
-			WHERE first_stream_seq <= ?1 + 1 AND last_stream_seq > ?1 AND pruned_through >= ?2
-			  AND last_stream_seq - (SELECT count(*) FROM outbox WHERE position BETWEEN first_position AND last_position) = ?1`),
-			seq, c.EventPosition).Scan(&last)
-	}
-	if err == nil { // sequences rise with positions but for events that came late
-		err = q.QueryRowContext(ctx, r.rows.in(`SELECT max(?2, coalesce(max(last_position), 0)) FROM outlog_publications
-			WHERE last_stream_seq <= ?1`), seq, c.EventPosition).Scan(&c.Position)
-	}
-	if errors.Is(err, sql.ErrNoRows) {
-		return c, false, nil
-	}
-	c.StreamSeq = seq
-	return c, err == nil, err
 }

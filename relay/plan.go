@@ -48,7 +48,7 @@ const decide = "If the other one is gone for good, run `outlog identity keep`; i
 //
 // For packages internal/remote and node of this module.
 func (r *Relay) Plan(ctx context.Context) (Plan, error) {
-	c, err := r.stored(ctx)
+	c, err := r.stored(ctx, r.db.Reader())
 	if err != nil {
 		return Plan{}, err
 	}
@@ -73,8 +73,7 @@ func (r *Relay) Settle(ctx context.Context) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	d := r.describe(p, o)
-	return d, r.settle(ctx)
+	return r.describe(p, o), r.align(ctx)
 }
 
 // Recheck makes a running relay compare stream and log before it publishes
@@ -89,10 +88,9 @@ func (r *Relay) Recheck() {
 }
 
 func (r *Relay) describe(p plan, o observed) Plan {
-	d := Plan{Stream: r.opts.Stream, Action: p.action.String(), Reason: p.reason, Refused: r.mayNot(p, o),
+	return Plan{Stream: r.opts.Stream, Action: p.action.String(), Reason: p.reason, Refused: r.mayNot(p, o),
 		FromPosition: o.cursor.Position, ToPosition: p.cursor.Position, Messages: o.tail.Msgs, FirstSeq: o.tail.FirstSeq, LastSeq: o.tail.LastSeq,
 		NextSeq: p.cursor.StreamSeq + 1}
-	return d
 }
 
 // mayNot reports whether a plan would delete what is not ours.

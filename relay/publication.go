@@ -97,19 +97,9 @@ func (w rows) cutAfterSeq(q parked.Queue, c Cursor) change {
 		if err != nil {
 			return fmt.Errorf("park what the stream has lost: %w", err)
 		}
-		for _, s := range []struct {
-			query string
-			args  []any
-		}{
-			{`DELETE FROM outlog_publications WHERE first_stream_seq > ?`, []any{c.StreamSeq}},
-			{`UPDATE outlog_publications SET last_position = ?1, last_stream_seq = ?2 WHERE first_stream_seq <= ?2 AND last_stream_seq > ?2`,
-				[]any{c.EventPosition, c.StreamSeq}},
-		} {
-			if _, err := tx.ExecContext(ctx, w.in(s.query), s.args...); err != nil {
-				return fmt.Errorf("cut publications: %w", err)
-			}
-		}
-		return nil
+		return w.exec(ctx, tx, "cut publications", []any{c.StreamSeq, c.EventPosition},
+			`DELETE FROM outlog_publications WHERE first_stream_seq > ?1`,
+			`UPDATE outlog_publications SET last_position = ?2, last_stream_seq = ?1 WHERE first_stream_seq <= ?1 AND last_stream_seq > ?1`)
 	}
 }
 
@@ -118,19 +108,27 @@ func (w rows) cutAfterSeq(q parked.Queue, c Cursor) change {
 // that the cursor lies in, the events before it are pruned.
 func (w rows) cutAfterPosition(c Cursor) change {
 	return func(ctx context.Context, tx *store.Tx) error {
-		for _, s := range []struct {
-			query string
-			args  []any
-		}{
-			{`DELETE FROM outlog_publications WHERE last_position > ?`, []any{c.Position}},
-			{`DELETE FROM outlog_skips WHERE consumer = 'relay'`, nil},
-			{`INSERT INTO outlog_skips (consumer, after_position, through_position, skipped_at)
-				SELECT 'relay', pruned_through, ?1, ?2 FROM outlog_meta WHERE pruned_through < ?1`, []any{c.Position, tx.Now().UnixMicro()}},
-		} {
-			if _, err := tx.ExecContext(ctx, w.in(s.query), s.args...); err != nil {
-				return fmt.Errorf("cut publications: %w", err)
-			}
-		}
-		return nil
+		return w.exec(ctx, tx, "cut publications", []any{c.Position, tx.Now().UnixMicro()},
+			`DELETE FROM outlog_publications WHERE last_position > ?1`,
+			`DELETE FROM outlog_skips WHERE consumer = 'relay'`,
+			`INSERT INTO outlog_skips (consumer, after_position, through_position, skipped_at)
+				SELECT 'relay', pruned_through, ?1, ?2 FROM outlog_meta WHERE pruned_through < ?1`)
 	}
+}
+
+// Forget removes what is kept about the publication of the events up to a
+// position, in the transaction that prunes them. A window that goes on behind
+// it stays whole: sequences are counted from its end.
+//
+// For package internal/retention of this module.
+func Forget(ctx context.Context, tx *store.Tx, through int64) error {
+	for _, w := range []rows{ofStream, ofHeadquarters} {
+		err := w.exec(ctx, tx, "forget publications", []any{through},
+			`DELETE FROM outlog_publications WHERE first_position <= ?1 AND last_position <= ?1`,
+			`DELETE FROM outlog_skips WHERE consumer = 'relay' AND through_position <= ?1`)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

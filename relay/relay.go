@@ -249,7 +249,7 @@ func (r *Relay) sure(ctx context.Context) error {
 	if err := r.save(ctx); err != nil {
 		return err
 	}
-	if err := r.settle(ctx); err != nil {
+	if err := r.align(ctx); err != nil {
 		r.blame.doubt()
 		return err
 	}
@@ -269,13 +269,13 @@ func (r *Relay) nextWindow(ctx context.Context) (page []outbox.Record, entries [
 		if err != nil {
 			return nil, nil, err
 		}
-		if again, err := r.makeWay(ctx, entries); again || err != nil {
-			if err != nil {
-				return nil, nil, err
-			}
-			continue
+		again, err := r.makeWay(ctx, entries)
+		if err != nil {
+			return nil, nil, err
 		}
-		return page, entries, r.setAside(ctx, asides)
+		if !again {
+			return page, entries, r.setAside(ctx, asides)
+		}
 	}
 }
 

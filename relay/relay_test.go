@@ -217,10 +217,10 @@ func TestReconcile(t *testing.T) {
 			r.exec(`UPDATE outlog_relay SET position = 0, event_id = '', stream_seq = 0`)
 			r.exec(`DELETE FROM outlog_publications`)
 		}},
-		{"behind: the stream lost its tail", 1, 0, func(r *rig) {
+		{"atEnd: the stream lost its tail", 1, 0, func(r *rig) {
 			r.republish(20)
 		}},
-		{"behind: in the middle of what one relay published", 1, 0, func(r *rig) {
+		{"atEnd: in the middle of what one relay published", 1, 0, func(r *rig) {
 			r.republish(7)
 		}},
 		{"gone", 1, 0, func(r *rig) {

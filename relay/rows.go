@@ -1,9 +1,12 @@
 package relay
 
 import (
+	"context"
+	"fmt"
 	"strings"
 
 	"outlog/internal/parked"
+	"outlog/store"
 )
 
 // A log may have two relays: one to the stream, and one to headquarters. Each has its own
@@ -21,13 +24,20 @@ var (
 		"'main'", "'upstream'", "'relay'", "'"+parked.Upstream+"'")}
 )
 
-// both are the rows that a log may have.
-var both = []rows{ofStream, ofHeadquarters}
-
 // in returns a query, which is written for the relay to the stream, for these rows.
 func (w rows) in(query string) string {
 	if w.other == nil {
 		return query
 	}
 	return w.other.Replace(query)
+}
+
+// exec runs statements for these rows, each with the same numbered arguments. what begins the error.
+func (w rows) exec(ctx context.Context, tx *store.Tx, what string, args []any, statements ...string) error {
+	for _, s := range statements {
+		if _, err := tx.ExecContext(ctx, w.in(s), args...); err != nil {
+			return fmt.Errorf("%s: %w", what, err)
+		}
+	}
+	return nil
 }

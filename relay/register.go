@@ -2,30 +2,10 @@ package relay
 
 import (
 	"context"
-	"fmt"
 
 	"outlog/internal/parked"
 	"outlog/store"
 )
-
-// Forget removes what is kept about the publication of the events up to a
-// position, in the transaction that prunes them. A window that goes on behind
-// it stays whole: sequences are counted from its end.
-//
-// For package internal/retention of this module.
-func Forget(ctx context.Context, tx *store.Tx, through int64) error {
-	for _, query := range []string{
-		`DELETE FROM outlog_publications WHERE first_position <= ?1 AND last_position <= ?1`,
-		`DELETE FROM outlog_skips WHERE consumer = 'relay' AND through_position <= ?1`,
-	} {
-		for _, w := range both {
-			if _, err := tx.ExecContext(ctx, w.in(query), through); err != nil {
-				return fmt.Errorf("forget publications: %w", err)
-			}
-		}
-	}
-	return nil
-}
 
 // Register notes that a relay publishes this log, before the first one runs:
 // from then on nothing is pruned that it has not published.

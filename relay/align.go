@@ -1,0 +1,139 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+)
+
+// align makes stream and cursor match. When it returns nil the stream
+// ends exactly at the cursor. An owner that was taken over touches nothing: it
+// would compare the stream with a cursor of long ago.
+func (r *Relay) align(ctx context.Context) error {
+	if err := r.holds(ctx); err != nil {
+		return err
+	}
+	for {
+		if err := r.guard(ctx, r.db.Reader()); err != nil {
+			return fmt.Errorf("look at the stream: %w", err)
+		}
+		p, o, err := r.plan(ctx)
+		if err != nil {
+			return err
+		}
+		if r.mayNot(p, o) {
+			r.held = &hold{&ForeignStreamError{r.describe(p, o)}, o.tail, !o.stranger, time.Now().Add(farther * r.opts.BackoffMax)}
+			return r.held.err
+		}
+		if p.action != goOn {
+			if err := r.carryOut(ctx, p, o); err != nil {
+				return err
+			}
+			continue
+		}
+		if done, err := r.claimStream(ctx, o.tail); err != nil {
+			return err
+		} else if !done {
+			continue
+		}
+		r.setCursor(p.cursor)
+		if risk := cmp.Or(o.tail.Unfit, r.risk); risk != r.status.Load().Risk {
+			r.opts.Logger.Warn("the stream is not as it should be, and is used all the same", "reason", risk)
+			r.update(func(s *Status) { s.Risk = risk })
+		}
+		return nil
+	}
+}
+
+// carryOut changes the stream or the cursor as planned, and syncs the change.
+func (r *Relay) carryOut(ctx context.Context, p plan, o observed) (err error) {
+	switch p.action {
+	case advance:
+		for i := range p.pubs {
+			p.pubs[i].at = r.db.Now().UnixMicro()
+		}
+		err = r.store(ctx, p.cursor, r.rows.addPublications(p.pubs), r.clearParked(p.cleared))
+	case rewind:
+		err = r.store(ctx, p.cursor, r.rows.cutAfterSeq(r.parked, p.cursor))
+	case rebuild:
+		if err = r.pub.Recreate(ctx, p.firstSeq); err == nil {
+			err = r.hook("relay.after-recreate")
+		}
+		if err == nil {
+			err = r.store(ctx, p.cursor, r.rows.cutAfterPosition(p.cursor))
+		}
+	}
+	if err == nil { // what was done to the stream must not be forgotten
+		err = r.db.Sync()
+	}
+	if err != nil {
+		return err
+	}
+	if !(p.action == rebuild && o.highest == 0 && !o.tail.Exists) { // the first start is not news
+		how := []any{"action", p.action.String(), "because", p.reason,
+			"from_position", o.cursor.Position, "to_position", p.cursor.Position, "stream_seq", p.cursor.StreamSeq}
+		if p.action == rebuild && o.tail.Exists { // it may be the log that has lost something
+			r.opts.Logger.Warn("stream and log brought together, which contradicted each other", how...)
+		} else {
+			r.opts.Logger.Info("stream and log brought together", how...)
+		}
+		r.update(func(s *Status) { s.count(p.action) })
+	}
+	r.blame.doubt()
+	r.lookAt = time.Time{}
+	r.setCursor(p.cursor)
+	return nil
+}
+
+// looks is how often the relay looks at a stream that changes meanwhile.
+const looks = 10
+
+// plan looks at the stream and decides. It looks again before it decides to rebuild a
+// stream that has changed since: messages expire between two requests.
+func (r *Relay) plan(ctx context.Context) (p plan, o observed, err error) {
+	for range looks {
+		if o, err = r.observe(ctx); err != nil {
+			return p, o, fmt.Errorf("look at the stream: %w", err)
+		}
+		if p = reconcile(o); p.action != rebuild {
+			return p, o, nil
+		}
+		now, err := r.pub.Tail(ctx)
+		if err != nil {
+			return p, o, fmt.Errorf("look at the stream again: %w", err)
+		}
+		if now == o.tail {
+			p.cursor, err = r.rebuildFrom(ctx, p.firstSeq, o.cursor)
+			return p, o, err
+		}
+	}
+	return p, o, fmt.Errorf("look at the stream: %w: it changes all the time", ErrConflict)
+}
+
+// rebuildFrom returns the cursor before the first event that a new stream
+// should hold: one that was published less than MaxAge ago, or never. When it was
+// appended does not count: it may have waited for its time, or for the broker.
+//
+// One that came late lies among events that are too old, perhaps months of them,
+// which would all be published again with it. So it counts only if it lies less
+// than a window before the rest. To send it without them would hide from a mirror
+// that it lacks some.
+func (r *Relay) rebuildFrom(ctx context.Context, firstSeq uint64, old Cursor) (Cursor, error) {
+	c := Cursor{StreamSeq: firstSeq - 1}
+	query, args := `SELECT pruned_through FROM outlog_meta`, []any(nil)
+	if r.opts.MaxAge > 0 {
+		// What was on the stream before the first young publication is old. The time of
+		// each would not do: one by a wrong clock would hide all before it.
+		query = `WITH young AS (SELECT min(first_stream_seq) AS seq FROM outlog_publications WHERE published_at >= ?1),
+			old AS (SELECT coalesce(max(last_position), 0) AS through FROM outlog_publications, young WHERE first_stream_seq < seq)
+			SELECT max(pruned_through, coalesce((SELECT min(first_position) - 1 FROM outlog_publications
+				WHERE first_stream_seq >= seq AND first_position > through + 1 - ?3), ?2)) FROM outlog_meta, young, old`
+		args = append(args, r.db.Now().Add(-r.opts.MaxAge).UnixMicro(), old.Position, r.opts.WindowRows)
+	}
+	err := r.db.Reader().QueryRowContext(ctx, r.rows.in(query), args...).Scan(&c.Position)
+	if err == nil {
+		err = r.findEvent(ctx, r.db.Reader(), &c)
+	}
+	return c, err
+}
