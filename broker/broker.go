@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -104,7 +105,7 @@ func New(o Options) (*Broker, error) {
 		log:      o.Logger,
 		dir:      storeDir(o.Dir),
 		stream:   streamPrefix + cmp.Or(o.NATS.Name, o.LogID),
-		secret:   newSecret(),
+		secret:   rand.Text(),
 		suspects: make(chan suspicion, 1),
 		roused:   make(chan struct{}, 1),
 		rebuild:  make(chan struct{}, 1),
@@ -149,8 +150,10 @@ func (b *Broker) Run(ctx context.Context) error {
 		if time.Since(began) > 3*b.opts.BackoffMax {
 			failures = 1
 		}
-		if b.lost.Begins() {
-			b.logDown(err)
+		if begins := b.lost.Begins(); begins && b.external() {
+			b.log.Error("the NATS server cannot be reached", "reason", err)
+		} else if begins {
+			b.log.Error("the embedded server is down", "reason", err)
 		}
 		if !retry.Pause(ctx, retry.Jitter(b.opts.BackoffMin, b.opts.BackoffMax, failures)) {
 			return nil
@@ -159,22 +162,6 @@ func (b *Broker) Run(ctx context.Context) error {
 		b.state.Restarts++
 		b.mu.Unlock()
 	}
-}
-
-func (b *Broker) logDown(reason error) {
-	if b.external() {
-		b.log.Error("the NATS server cannot be reached", "reason", reason)
-		return
-	}
-	b.log.Error("the embedded server is down", "reason", reason)
-}
-
-func (b *Broker) logUp(after time.Duration) {
-	if b.external() {
-		b.log.Info("the NATS server is reached again", "after", after)
-		return
-	}
-	b.log.Info("the embedded server is up again", "after", after)
 }
 
 // once uses one server for as long as it is well.
@@ -274,8 +261,10 @@ func (b *Broker) WaitUp(ctx context.Context) error {
 func (b *Broker) StreamName() string { return b.stream }
 
 func (b *Broker) setUp(s *server.Server) {
-	if after, was := b.lost.Ends(); was {
-		b.logUp(after)
+	if after, was := b.lost.Ends(); was && b.external() {
+		b.log.Info("the NATS server is reached again", "after", after)
+	} else if was {
+		b.log.Info("the embedded server is up again", "after", after)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -57,6 +57,6 @@
 // about them. Two processes must never share a store
 // directory: the server takes no lock, the caller's lock on the database does it.
 //
-// Start reading in broker.go (Run), then server.go (start, watch), publisher.go
+// Start reading in broker.go (Run), then server.go, watch.go, publisher.go
 // (Append) and reader.go. The wire format is in codec.go.
 package broker

@@ -2,7 +2,6 @@ package broker
 
 import (
 	"cmp"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -154,6 +153,3 @@ func hash(secret string) (string, error) {
 	}
 	return string(h), nil
 }
-
-// newSecret has 128 bits of entropy.
-func newSecret() string { return rand.Text() }

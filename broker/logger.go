@@ -3,7 +3,7 @@ package broker
 import (
 	"fmt"
 	"log/slog"
-	"sync"
+	"sync/atomic"
 )
 
 // serverLogger writes the server's log to slog. It is also the only way to
@@ -15,8 +15,7 @@ type serverLogger struct {
 	// health is worth a look.
 	onError func()
 
-	mu    sync.Mutex
-	fatal string // the first fatal message
+	fatal atomic.Pointer[string] // the first fatal message
 }
 
 func (l *serverLogger) Noticef(format string, v ...any) { l.log.Debug(fmt.Sprintf(format, v...)) }
@@ -31,17 +30,6 @@ func (l *serverLogger) Errorf(format string, v ...any) {
 
 func (l *serverLogger) Fatalf(format string, v ...any) {
 	text := fmt.Sprintf(format, v...)
-	l.mu.Lock()
-	if l.fatal == "" {
-		l.fatal = text
-	}
-	l.mu.Unlock()
-	l.log.Error(text)
-	l.onError()
-}
-
-func (l *serverLogger) fatalText() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.fatal
+	l.fatal.CompareAndSwap(nil, &text)
+	l.Errorf("%s", text)
 }

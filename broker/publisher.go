@@ -337,14 +337,14 @@ func (p *publisher) message(m *relay.Message, last uint64) *nats.Msg {
 // waits for those behind the failure too: an answer that is still on its way
 // would make the relay's next look at the tail too early.
 func (p *publisher) collect(ctx context.Context, base uint64) (stored int, err error) {
-	behind := 0
+	later := 0
 	for i, f := range p.futures {
 		p.futures[i] = nil
 		ack, failure := await(ctx, f)
 		switch {
 		case err != nil:
 			if failure == nil {
-				behind++
+				later++
 			}
 		case failure != nil:
 			err = failure
@@ -354,8 +354,8 @@ func (p *publisher) collect(ctx context.Context, base uint64) (stored int, err e
 			stored++
 		}
 	}
-	if behind > 0 {
-		err = fmt.Errorf("%w; %d messages behind it were stored, so another writer came in between", err, behind)
+	if later > 0 {
+		err = fmt.Errorf("%w; %d messages behind it were stored, so another writer came in between", err, later)
 	}
 	return stored, err
 }

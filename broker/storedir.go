@@ -23,29 +23,35 @@ func (d storeDir) quarantined() string { return filepath.Clean(string(d)) + ".ba
 // whether the one that was there has been put into quarantine.
 func (d storeDir) prepare() (moved bool, err error) {
 	if err := d.make(); err != nil {
-		return false, err
+		return false, unusable(err)
 	}
-	if _, err := os.Stat(d.marker()); err == nil {
-		if moved, err = d.quarantine(); err != nil {
-			return moved, err
-		}
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return false, fmt.Errorf("%w: %w", ErrStoreDir, err)
+	if _, err = os.Stat(d.marker()); err == nil {
+		moved, err = d.quarantine()
+	} else if errors.Is(err, fs.ErrNotExist) {
+		err = nil
 	}
-	if err := d.removeIndexes(); err != nil {
-		return moved, fmt.Errorf("%w: remove index: %w", ErrStoreDir, err)
+	if err == nil {
+		err = d.removeIndexes()
 	}
-	return moved, d.mark()
+	if err == nil {
+		err = d.mark()
+	}
+	return moved, unusable(err)
+}
+
+// unusable wraps an error as ErrStoreDir; nil stays nil.
+func unusable(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", ErrStoreDir, err)
 }
 
 func (d storeDir) make() error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
-		return fmt.Errorf("%w: %w", ErrStoreDir, err)
+		return err
 	}
-	if err := os.Chmod(string(d), 0o700); err != nil {
-		return fmt.Errorf("%w: %w", ErrStoreDir, err)
-	}
-	return nil
+	return os.Chmod(string(d), 0o700)
 }
 
 // mark writes the marker. It reaches the disk before the server reads a byte of
@@ -53,20 +59,12 @@ func (d storeDir) make() error {
 func (d storeDir) mark() error {
 	f, err := os.OpenFile(d.marker(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrStoreDir, err)
+		return err
 	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("%w: %w", ErrStoreDir, err)
-	}
-	return nil
+	return errors.Join(f.Sync(), f.Close())
 }
 
-func (d storeDir) unmark() error {
-	if err := os.Remove(d.marker()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %w", ErrStoreDir, err)
-	}
-	return nil
-}
+func (d storeDir) unmark() error { return unusable(os.RemoveAll(d.marker())) }
 
 // quarantine moves the store beside itself and makes an empty one. One is kept,
 // the youngest. A store that holds nothing is left where it is, or a second
@@ -76,10 +74,10 @@ func (d storeDir) quarantine() (moved bool, err error) {
 		return false, nil
 	}
 	if err := os.RemoveAll(d.quarantined()); err != nil {
-		return false, fmt.Errorf("%w: remove the older quarantine: %w", ErrStoreDir, err)
+		return false, fmt.Errorf("remove the older quarantine: %w", err)
 	}
 	if err := os.Rename(string(d), d.quarantined()); err != nil {
-		return false, fmt.Errorf("%w: quarantine: %w", ErrStoreDir, err)
+		return false, fmt.Errorf("quarantine: %w", err)
 	}
 	return true, d.make()
 }

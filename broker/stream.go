@@ -22,7 +22,7 @@ const streamPrefix = "OUTLOG_"
 // streamConfig is what the stream is made with. Nothing can delete a message
 // from its middle; only its limits drop the oldest.
 func (b *Broker) streamConfig() jetstream.StreamConfig {
-	c := jetstream.StreamConfig{
+	return jetstream.StreamConfig{
 		Name:        b.stream,
 		Description: "outlog: the events of log " + b.opts.LogID,
 		Subjects:    []string{b.opts.NATS.Subject + ".>"},
@@ -36,7 +36,6 @@ func (b *Broker) streamConfig() jetstream.StreamConfig {
 		Duplicates:  minDuplicates,
 		DenyDelete:  true,
 	}
-	return c
 }
 
 // leastBytes is the size limit of a stream on an external server while it holds

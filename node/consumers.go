@@ -13,7 +13,7 @@ import (
 // member is one of the node's consumers.
 type member struct {
 	*consumer.Consumer
-	source consumer.Source    // its branch of Node.news, nil without a stream
+	source consumer.Source    // its branch of Node.shared, nil without a stream
 	cancel context.CancelFunc // ends the consumer; nil before it began
 	ended  chan struct{}      // closed when the consumer has ended
 }
@@ -43,12 +43,12 @@ func (n *Node) Handle(o consumer.Options) error {
 	if n.relay != nil { // else it follows the log without a source
 		if n.source == nil {
 			n.source = n.broker.Hints(n.startSeq)
-			n.news = consumer.Share(n.source)
+			n.shared = consumer.Share(n.source)
 			if n.opts.Failpoint != nil {
-				n.news = consumer.Share(&faulty{Source: n.source, hook: n.opts.Failpoint})
+				n.shared = consumer.Share(&faulty{Source: n.source, hook: n.opts.Failpoint})
 			}
 		}
-		m.source = n.news.Source()
+		m.source = n.shared.Source()
 	}
 	var err error
 	if m.Consumer, err = consumer.New(n.db, n.log, m.source, o); err != nil {
@@ -129,7 +129,7 @@ func (n *Node) member(name string) *member {
 func (n *Node) forget(m *member) {
 	n.consumers = slices.DeleteFunc(n.consumers, func(other *member) bool { return other == m })
 	if m.source != nil {
-		n.news.Leave(m.source)
+		n.shared.Leave(m.source)
 	}
 }
 

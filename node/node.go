@@ -44,7 +44,7 @@ type Node struct {
 	up      *relay.Relay   // to headquarters, nil without Site
 	line    *broker.Line   // its connection
 	source  *broker.Source // nil without relay or consumers; shared by all of them:
-	news    *consumer.Shared
+	shared  *consumer.Shared
 	mirror  *mirror.Mirror // nil but in a mirror
 	tap     *broker.Tap    // the mirror's
 	pruner  *retention.Loop
@@ -57,12 +57,11 @@ type Node struct {
 
 	mu        sync.Mutex
 	consumers []*member
-	begin     func(*member) // starts a member; nil unless the node runs
-	running   bool          // Run was called
-	over      bool          // Run has ended, or is ending
-	begun     chan struct{} // closed when Run has begun
-	stopped   chan struct{} // closed when Run has returned
-	cancel    context.CancelFunc
+	begin     func(*member)      // starts a member; nil unless the node runs
+	over      bool               // Run has ended, or is ending
+	begun     chan struct{}      // closed when Run has begun
+	stopped   chan struct{}      // closed when Run has returned
+	cancel    context.CancelFunc // ends Run; nil until Run is called
 	isClosed  bool
 	stuck     atomic.Bool // a handler did not return: the database cannot be closed
 	closed    sync.Once

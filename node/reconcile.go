@@ -28,7 +28,7 @@ func (n *Node) Reconcile(ctx context.Context) (relay.Plan, error) {
 		return relay.Plan{}, errNoRelay
 	}
 	n.mu.Lock()
-	running := n.running
+	running := n.cancel != nil
 	n.mu.Unlock()
 	if !running {
 		return n.relay.Settle(ctx)

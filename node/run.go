@@ -23,14 +23,14 @@ func (n *Node) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	n.mu.Lock()
-	if n.running || n.isClosed {
+	if n.cancel != nil || n.isClosed {
 		defer n.mu.Unlock()
 		if n.isClosed {
 			return ErrClosed
 		}
 		return ErrRunning
 	}
-	n.running, n.cancel = true, func() { cancel(nil) }
+	n.cancel = func() { cancel(nil) }
 	n.mu.Unlock()
 	close(n.begun)
 	defer close(n.stopped)
