@@ -86,8 +86,8 @@ func (c *Consumer) batch(ctx context.Context, p plan) (progress, error) {
 			b, p.page = nil, slices.Clone(p.page)
 		}
 		b.endSpans(false)
-		if b != nil && errors.Is(err, errGoexit) && b.unwound != nil {
-			err = b.unwound
+		if b != nil && errors.Is(err, errGoexit) && b.last != nil {
+			err = b.last
 		}
 		if p.failed = blamed(err); p.failed == nil {
 			return progress{}, err
@@ -103,7 +103,7 @@ type run struct {
 	tx       *store.Tx
 	now      time.Time
 	deadline time.Time
-	unwound  *failure // a handler that ended its goroutine
+	last     *failure // of the handler that ran last, which may have ended its goroutine
 	spans    []handled
 	progress progress
 	stop     bool
@@ -207,4 +207,50 @@ func (b *run) most() int {
 		return 2 * b.c.opts.BatchRows
 	}
 	return b.c.opts.BatchRows
+}
+
+// start marks a parked event as running. It begins after the commit.
+func (b *run) start(it *item) error {
+	b.progress.done++
+	it.alone = b.alone
+	if it.route.external {
+		b.progress.effects = append(b.progress.effects, *it)
+	} else {
+		b.progress.marked = append(b.progress.marked, it.EventID)
+	}
+	if it.fresh { // it was parked as running
+		return nil
+	}
+	return b.c.queue.Start(b.ctx, b.tx, it.EventID, b.alone)
+}
+
+// handle calls an event's handler, and reports whether it has succeeded. A failure ends the
+// batch; the event that failed in the run before this one is parked.
+func (b *run) handle(it *item) (ok bool, err error) {
+	if f := b.failed; f != nil && f.eventID == it.EventID {
+		b.stop = true
+		return false, b.park(it, f)
+	}
+	b.progress.done++
+	if f := b.call(it); f != nil {
+		return false, f
+	}
+	b.progress.applied = append(b.progress.applied, it.DueAt().UnixMicro())
+	return true, nil
+}
+
+// park records a failure of this batch, and parks the event unless the failure is an outage.
+func (b *run) park(it *item, f *failure) error {
+	p := &b.progress
+	p.failed, p.failure = it, f
+	if !f.parks() {
+		return nil
+	}
+	p.done++
+	b.anyParked = true
+	if !it.isParked {
+		p.parked++
+	}
+	p.again = p.again || it.isParked
+	return b.c.record(b.ctx, b.tx, it, f)
 }

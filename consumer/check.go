@@ -37,7 +37,7 @@ SELECT name, inbox_through FROM outlog_consumers WHERE inbox_through > position`
 	{"is parked although the inbox is pruned there", `
 SELECT k.consumer, k.position FROM outlog_parked k JOIN outlog_consumers c ON c.name = k.consumer WHERE k.position <= c.inbox_through
    AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`}, // where events come late
-	{"waits behind nothing", `
+	{"is blocked by no event", `
 SELECT k.consumer, k.position FROM outlog_parked k LEFT JOIN outlog_consumers c ON c.name = k.consumer WHERE k.state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e
  WHERE e.consumer = k.consumer AND NOT (e.state = 'dead' AND c.on_dead IS 'skip') AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
    AND (e.position < k.position OR e.state = 'running'))`},

@@ -96,7 +96,7 @@ func (c *Consumer) Name() string { return c.opts.Name }
 //
 // Errors: ErrNewTypes, ErrPruned, ErrInvalidOption, ErrRemoved, ErrStuck.
 func (c *Consumer) Run(ctx context.Context) error {
-	ctx = observe.Detach(ctx) // who runs a consumer causes none of its events
+	ctx = observe.Detach(ctx) // the caller's span is no parent of the events' spans
 	effectsCtx, cut := context.WithCancel(context.WithoutCancel(ctx))
 	defer cut()
 	effects := newEffects(ctx, effectsCtx, c)
@@ -109,7 +109,7 @@ func (c *Consumer) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if errors.Is(err, ErrNewTypes) || errors.Is(err, ErrPruned) { // unless the reset that mends it is asked for
+		if errors.Is(err, ErrNewTypes) || errors.Is(err, ErrPruned) { // unless a reset that resolves it was requested
 			switch served, e := c.serveRequest(ctx); {
 			case errors.Is(e, ErrStuck):
 				return e
@@ -141,139 +141,8 @@ func (c *Consumer) Run(ctx context.Context) error {
 	return err
 }
 
-// loop waits for a reason to look at the log, and applies what there is. While the source
-// is up, it says when to look. The consumer also looks by itself, at the log and at what
-// other programs ask of it: every Options.Poll, or every idlePace once nothing is committed
-// to the database, until the next commit.
-func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery, down <-chan error) error {
-	appended, unsubscribe := c.db.Subscribe()
-	defer unsubscribe()
-	committed, unsubscribeAll := c.db.SubscribeAll()
-	defer unsubscribeAll()
-	look, idle := time.NewTimer(0), false
-	defer look.Stop()
-	timer := time.NewTimer(0) // of parked events and pauses
-	defer timer.Stop()
-	sourceDown, roomMade := false, c.opts.RoomMade
-	for {
-		in, wake, stirred := deliveries, appended, committed
-		if len(c.waiting) >= fetchMax {
-			in = nil
-		}
-		if !sourceDown {
-			wake = nil
-		}
-		if !idle {
-			stirred = nil
-		}
-		timer.Reset(c.untilDue())
-		select {
-		case <-ctx.Done():
-			return nil
-		case ds := <-in:
-			if !c.receive(ds) {
-				continue
-			}
-		case why := <-down:
-			sourceDown = why != nil
-			c.setDown(why)
-		case <-wake:
-		case <-c.nudged: // an effect ended: there is room, and maybe its next is due
-			if c.effects.Load().hasRoom() {
-				_ = c.lookAtParked(ctx) // tick says what is wrong
-			}
-		case _, ok := <-roomMade:
-			if !ok {
-				roomMade = nil
-			}
-			_ = c.lookAtParked(ctx)
-		case <-timer.C:
-			_ = c.lookAtParked(ctx)
-		case <-stirred: // perhaps by another program, whose commit is noticed late
-			idle = false
-			look.Reset(c.opts.Poll / 2)
-			continue
-		case <-look.C:
-			select {
-			case <-committed:
-				idle = false
-			default:
-				idle = c.isIdle(ctx)
-			}
-			look.Reset(c.opts.Poll)
-			if idle {
-				look.Reset(idlePace)
-			}
-			if err := c.tick(ctx); err != nil {
-				return err
-			}
-		}
-		if ctx.Err() != nil {
-			return nil
-		}
-		if err := c.catchUp(ctx); err != nil {
-			return err
-		}
-	}
-}
-
-// idlePace is how often a consumer looks by itself while nothing is committed.
-const idlePace = time.Minute
-
-// isIdle reports whether only a commit can give the consumer anything to do: there is no
-// trouble, no effect under way, and no parked event, which a step of the clock may make due.
-func (c *Consumer) isIdle(ctx context.Context) bool {
-	return !c.unseen.Lasts() && !c.unserved.Lasts() && c.nextDue.IsZero() && !c.full && c.effects.Load().idle(ctx, 0)
-}
-
-// untilDue is how long until a parked event is due or a pause is over.
-func (c *Consumer) untilDue() time.Duration {
-	if d := c.pause.left(); d > 0 {
-		return d
-	}
-	if c.nextDue.IsZero() || c.state.paused || !c.effects.Load().hasRoom() { // the end of an effect nudges
-		return time.Hour
-	}
-	return c.nextDue.Sub(c.db.Now())
-}
-
-// tick looks for what other programs have done to the consumer: requests, a
-// pause or its end, and parked events made due. It only reads, unless there is
-// something to mend; what goes wrong is looked at again at the next tick.
-func (c *Consumer) tick(ctx context.Context) error {
-	c.ticked = time.Now()
-	if _, err := c.serveRequest(ctx); err != nil {
-		return err
-	}
-	if err := c.reload(ctx); errors.Is(err, ErrRemoved) {
-		return err
-	}
-	err := c.effects.Load().orphans(ctx)
-	if err == nil && time.Since(c.rescheduled) >= reschedulePolls*c.opts.Poll {
-		if err = c.queue.Reschedule(ctx, c.db); err == nil {
-			c.rescheduled = time.Now()
-		}
-	}
-	c.unseen.Tell(ctx, c.opts.Logger, errors.Join(err, c.lookAtParked(ctx)),
-		"parked events not looked at, trying again", "parked events looked at again", "consumer", c.opts.Name)
-	return nil
-}
-
-// reschedulePolls is after how many polls a consumer looks whether the clock was set back:
-// that reads the times of all parked events.
-const reschedulePolls = 5
-
-// lookAtParked finds out when the next parked event is due.
-func (c *Consumer) lookAtParked(ctx context.Context) error {
-	due, err := c.queue.NextDue(ctx, c.db.Reader())
-	if err == nil {
-		c.nextDue = due
-	}
-	return err
-}
-
 func (c *Consumer) hasApply() bool {
-	return slices.ContainsFunc(c.opts.Routes, func(r Route) bool { return r.apply != nil })
+	return slices.ContainsFunc(c.opts.Routes, func(r Route) bool { return !r.external })
 }
 
 // held reports whether the consumer must not begin anything now. Safe from any

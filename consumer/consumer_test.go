@@ -638,7 +638,7 @@ func TestCheckFindsDisagreement(t *testing.T) {
 		"inbox trimmed, row above it gone":  {`UPDATE outlog_consumers SET inbox_through = 1; DELETE FROM outlog_inbox WHERE position <= 2`, "position 2 is neither applied nor parked"},
 		"inbox trimmed too far":             {`UPDATE outlog_consumers SET inbox_through = 4`, "the consumer is not yet there"},
 		"inbox trimmed over a parked event": {`UPDATE outlog_consumers SET inbox_through = 3; DELETE FROM outlog_inbox; INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at) SELECT 'c', event_id, position, 'order', aggregate_id, 'dead', 0 FROM outbox WHERE position = 2`, "parked although the inbox is pruned there"},
-		"blocked by nothing":                {`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at) SELECT 'c', event_id, position, 'order', aggregate_id, 'blocked', 0 FROM outbox WHERE position = 1; DELETE FROM outlog_inbox WHERE position = 1`, "waits behind nothing"},
+		"blocked by nothing":                {`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at) SELECT 'c', event_id, position, 'order', aggregate_id, 'blocked', 0 FROM outbox WHERE position = 1; DELETE FROM outlog_inbox WHERE position = 1`, "is blocked by no event"},
 		"overtaken":                         {`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at) SELECT 'c', event_id, position, 'order', aggregate_id, 'dead', 0 FROM outbox WHERE position = 1; DELETE FROM outlog_inbox WHERE position = 1`, "earlier event of its aggregate is parked"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -3,7 +3,6 @@ package consumer
 import (
 	"context"
 	"database/sql"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -11,7 +10,6 @@ import (
 
 	"outlog/internal/observe"
 	"outlog/internal/parked"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -23,7 +21,7 @@ import (
 // instead of the parked one, or a recorded failure. A crash in between leaves the row
 // running, and the next start makes it due again, with its attempts unchanged:
 // so the handler may be called again with the same event id, never beside
-// itself. Later events of the aggregate park behind it, which is what keeps
+// itself. Later events of the aggregate are blocked by it, which is what keeps
 // them in order while aggregates run side by side.
 
 // effects runs the external effects of one consumer.
@@ -234,26 +232,13 @@ func (x *effects) call(e *effect) {
 	late := time.AfterFunc(c.opts.HandlerTimeout, func() { c.warnLate(&busy{e.Type, e.EventID, time.Now()}) })
 	start := time.Now()
 	ctx, span := c.span(ctx, observe.Do, &e.item, start)
-	returned := false
-	defer func() {
-		if p := recover(); p != nil {
-			e.failure = newFailure(e.EventID, panicked(p), string(debug.Stack()))
-		} else if !returned {
-			e.failure = newFailure(e.EventID, errGoexit, string(debug.Stack()))
-		}
+	c.invoke(ctx, nil, &e.item, func(f *failure) {
+		e.failure = f
 		late.Stop()
 		cancel()
 		c.handlers.Observe(int64(time.Since(start)))
-		c.endSpan(span, &e.item, e.failure, x.ctx.Err() != nil)
-	}()
-	data, err := e.route.decode(&e.Record)
-	if err == nil {
-		err = e.route.do(outbox.WithInput(ctx, c.opts.Name, &e.Record), data, e.attempts+1)
-	}
-	returned = true
-	if err != nil {
-		e.failure = newFailure(e.EventID, err, "")
-	}
+		c.endSpan(span, &e.item, f, x.ctx.Err() != nil)
+	})
 }
 
 // putBack makes an effect due that must not begin now: the consumer has been

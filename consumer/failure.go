@@ -20,7 +20,7 @@ type permanentError struct{ error }
 
 func (e *permanentError) Unwrap() error { return e.error }
 
-// Permanent marks err as one that no further attempt can mend: the event is
+// Permanent marks err as one that no further attempt can fix: the event is
 // dead at once.
 func Permanent(err error) error { return &permanentError{err} }
 

@@ -2,11 +2,11 @@ package consumer
 
 import (
 	"context"
-	"database/sql"
+	"encoding/json"
 	"fmt"
-	"math"
 	"time"
 
+	"outlog/internal/parked"
 	"outlog/store"
 )
 
@@ -81,47 +81,25 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 	return more, nil
 }
 
-// oldAttempts are the rows of history before ?1 that are no longer needed. They lie at
-// the lower end, up to the first that is younger; one with a future time was
-// made by a wrong clock. What was discarded stays for ever: it is the only
-// proof that an event was left out on purpose. A corrected payload stays as long as
-// its event.
-const oldAttempts = `SELECT id FROM outlog_attempts a
-	WHERE id < coalesce((SELECT min(id) FROM outlog_attempts WHERE at BETWEEN ?1 AND ?2), ?4) AND at < ?1 AND outcome <> 'discarded'
-	  AND (payload IS NULL OR position <= (SELECT pruned_through FROM outlog_meta))
-	  AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = a.consumer AND k.event_id = a.event_id) ORDER BY id LIMIT ?3`
-
 // TrimAttempts removes up to limit rows of the history of failed attempts that
 // are older than age, but for those of events that are parked now, and for
 // discarded ones. It reports whether there may be more.
 //
 // For package internal/retention of this module.
 func TrimAttempts(ctx context.Context, db *store.DB, age time.Duration, limit int) (more bool, err error) {
-	args := func(now time.Time) []any {
-		return []any{now.Add(-age).UnixMicro(), now.UnixMicro(), limit, int64(math.MaxInt64)}
-	}
-	var some bool
-	if err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (`+oldAttempts+`)`, args(db.Now())...).Scan(&some); err != nil || !some {
-		return false, err
-	}
-	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_attempts WHERE id IN (`+oldAttempts+`)`, args(tx.Now())...))
-		more = n == int64(limit)
-		return err
-	})
-	if err != nil {
-		return false, fmt.Errorf("trim the history of attempts: %w", err)
-	}
-	return more, nil
+	return parked.TrimHistory(ctx, db, age, limit)
 }
 
-// Names returns the consumers that have run on this database, by name.
-//
-// For packages internal/cli, internal/retention and internal/run of this module.
-func Names(ctx context.Context, db *sql.DB) (names []string, err error) {
-	names, err = store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers ORDER BY name`)
-	if err != nil {
-		return nil, fmt.Errorf("list consumers: %w", err)
+// writeInbox writes the inbox rows of the fresh events. One statement for all costs half
+// of one for each.
+func (b *run) writeInbox() error {
+	if len(b.inbox) == 0 {
+		return nil
 	}
-	return names, nil
+	list, err := json.Marshal(b.inbox)
+	if err == nil {
+		_, err = b.tx.ExecContext(b.ctx, `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+			SELECT ?, event_id, position, ? FROM json_each(?) CROSS JOIN outbox ON position = value`, b.c.opts.Name, b.now.UnixMicro(), string(list))
+	}
+	return err
 }

@@ -127,7 +127,7 @@ const (
 	Skip                // they go on
 )
 
-// NewTypes is what becomes of the events of a new type that lie behind the
+// NewTypes is what becomes of the events of a new type that lie at or below the
 // cursor of a consumer, so that it has passed over them.
 type NewTypes int
 
@@ -146,7 +146,7 @@ var (
 	ErrInvalidOption = errors.New("invalid option")
 	// ErrNewTypes is returned at start when the consumer has routes for event
 	// types that its last run did not have, so that events of those types may
-	// lie behind its cursor; the caller should start another consumer, reset this
+	// lie at or below its cursor; the caller should start another consumer, reset this
 	// one, or leave those events out with NewTypes: FromNow.
 	ErrNewTypes = errors.New("consumer has routes for new event types")
 	// ErrPruned is returned when a start position, or what a reset would have to
@@ -180,7 +180,7 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	least := o.BackoffMin // as it was given
 	attempts, longest := 20, 5*time.Minute
-	if slices.ContainsFunc(o.Routes, func(r Route) bool { return r.do != nil }) { // its service may be down for a weekend
+	if slices.ContainsFunc(o.Routes, func(r Route) bool { return r.external }) { // its service may be down for a weekend
 		attempts, longest = 25, 12*time.Hour
 	}
 	err := cmp.Or(

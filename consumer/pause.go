@@ -19,7 +19,7 @@ const (
 	pauseMax = time.Minute
 	// stormAfter is how many aggregates must fail in a row, none succeeding
 	// between, to make it a storm. Between two pauses as many are tried again,
-	// so that a few hundred poison events do not hold up what is behind them.
+	// so that a few hundred poison events do not hold up those after them.
 	stormAfter = 20
 	stormMax   = 10 * time.Second
 )

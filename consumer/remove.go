@@ -1,6 +1,7 @@
 package consumer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -30,8 +31,7 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 	r := Removed{Consumer: name}
 	var rest bool
 	err := db.Update(ctx, func(tx *store.Tx) (err error) {
-		if err := tx.QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1)
-			AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`, name).Scan(&rest); err != nil || rest {
+		if err := tx.QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil || rest {
 			return err
 		}
 		r.Parked, err = removeConsumer(ctx, tx, name)
@@ -48,28 +48,19 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 
 // removeConsumer deletes all but the inbox rows, and returns how many events were parked.
 func removeConsumer(ctx context.Context, tx *store.Tx, name string) (events int64, err error) {
-	q := parked.Queue{Consumer: name}
-	if events, err = q.Clear(ctx, tx, -1, "consumer removed: "); err != nil {
+	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_consumers WHERE name = ?`, name))
+	if err != nil || n != 1 {
+		return 0, cmp.Or(err, fmt.Errorf("%w: %s", ErrUnknown, name))
+	}
+	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_skips WHERE consumer = ?1;
+		UPDATE outlog_requests SET done_at = ?2, error = 'the consumer was removed' WHERE consumer = ?1 AND done_at = 0`, name, tx.Now().UnixMicro()); err != nil {
 		return 0, err
 	}
-	for _, query := range []string{
-		// A consumer of this name that starts over has discarded nothing.
-		`UPDATE outlog_attempts SET outcome = 'reset', error = 'consumer removed: discarded: ' || error
-			WHERE consumer = ?1 AND outcome = 'discarded' AND ?2 > 0`,
-		`UPDATE outlog_attempts SET payload = NULL WHERE consumer = ?1 AND payload IS NOT NULL AND ?2 > 0`, // nor corrected anything
-		`DELETE FROM outlog_skips WHERE consumer = ?1 AND ?2 > 0`,
-		`UPDATE outlog_requests SET done_at = ?2, error = 'the consumer was removed' WHERE consumer = ?1 AND done_at = 0`,
-	} {
-		if _, err := tx.ExecContext(ctx, query, name, tx.Now().UnixMicro()); err != nil {
-			return 0, err
-		}
-	}
-	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_consumers WHERE name = ?`, name))
-	if err == nil && n != 1 {
-		err = fmt.Errorf("%w: %s", ErrUnknown, name)
-	}
-	return events, err
+	return parked.Queue{Consumer: name}.Remove(ctx, tx)
 }
+
+// halfRemoved asks whether a removal was cut short.
+const halfRemoved = `SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1) AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`
 
 // removeChunk is how many inbox rows one transaction deletes.
 const removeChunk = 5000
@@ -92,8 +83,7 @@ func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, e
 // removeRest deletes what a removal that was cut short has left of a consumer.
 func removeRest(ctx context.Context, db *store.DB, name string) error {
 	var rest bool
-	err := db.Reader().QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1)
-		AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`, name).Scan(&rest)
+	err := db.Reader().QueryRowContext(ctx, halfRemoved, name).Scan(&rest)
 	if err == nil && rest {
 		_, err = removeInbox(ctx, db, name)
 	}

@@ -172,22 +172,16 @@ func (c *Consumer) undo(ctx context.Context, tx *store.Tx, target int64, q Reset
 	if _, err := c.queue.Clear(ctx, tx, target, ""); err != nil {
 		return fmt.Errorf("remove parked events: %w", err)
 	}
-	for _, step := range []struct{ what, query string }{
-		{"remove inbox rows", `DELETE FROM outlog_inbox WHERE consumer = ?1 AND position > ?2 AND ?3 > 0`},
-		{"forget skips", `DELETE FROM outlog_skips WHERE consumer = ?1 AND after_position >= ?2 AND ?3 > 0`},
-		{"shorten skips", `UPDATE outlog_skips SET through_position = ?2 WHERE consumer = ?1 AND through_position > ?2 AND ?3 > 0`},
-	} {
-		if _, err := tx.ExecContext(ctx, step.query, name, target, tx.Now().UnixMicro()); err != nil {
-			return fmt.Errorf("%s: %w", step.what, err)
-		}
+	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE consumer = ?1 AND position > ?2;
+		DELETE FROM outlog_skips WHERE consumer = ?1 AND after_position >= ?2;
+		UPDATE outlog_skips SET through_position = ?2 WHERE consumer = ?1 AND through_position > ?2`, name, target); err != nil {
+		return fmt.Errorf("remove inbox rows and skips: %w", err)
 	}
-	discarded := `UPDATE outlog_attempts SET outcome = 'reset', error = 'discarded: ' || error
-		WHERE consumer = ?1 AND position > ?2 AND outcome = 'discarded' AND ?3 > 0`
-	if q.KeepDiscarded {
-		discarded = `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
-			SELECT DISTINCT consumer, event_id, position, ?3 FROM outlog_attempts WHERE consumer = ?1 AND position > ?2 AND outcome = 'discarded'`
+	if !q.KeepDiscarded {
+		return c.queue.Undiscard(ctx, tx, target, "")
 	}
-	_, err := tx.ExecContext(ctx, discarded, name, target, tx.Now().UnixMicro())
+	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+		SELECT DISTINCT consumer, event_id, position, ? FROM outlog_attempts WHERE consumer = ? AND position > ? AND outcome = 'discarded'`, tx.Now().UnixMicro(), name, target)
 	return err
 }
 

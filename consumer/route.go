@@ -36,12 +36,9 @@ type Route struct {
 	eventType string         // of DoAny the types, joined with ", "
 	types     []string       // of DoAny, in which * stands for any text; else nil
 	matches   *regexp.Regexp // of DoAny: the types as one expression
-	// decode returns what the handler takes. Call it for each attempt: the handler may
-	// change that.
-	decode func(r *outbox.Record) (any, error)
-	// One of the two is set.
-	apply func(ctx context.Context, tx *store.Tx, data any, attempt int) error
-	do    func(ctx context.Context, data any, attempt int) error
+	external  bool           // of Do and DoAny: the handler runs outside of any transaction
+	// handle decodes an event and calls the handler. tx is nil for an external one.
+	handle func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error
 }
 
 // Type returns the event type the route is for; of DoAny the types, joined with ", ".
@@ -53,7 +50,7 @@ func (r Route) Type() string { return r.eventType }
 // tx, and must not wait for anything outside it: all writers wait meanwhile.
 //
 // An error undoes what the handler did and parks the event; later events of
-// the same aggregate wait behind it, other aggregates go on; see Permanent,
+// the same aggregate wait for it, other aggregates go on; see Permanent,
 // RetryAfter and Outage. The payload is decoded as JSON; one that does not
 // decode is dead at once. Events that the handler appends get ids derived from
 // e, so that applying e again appends nothing new.
@@ -61,8 +58,12 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 	if handler == nil {
 		return Route{eventType: eventType}
 	}
-	return Route{eventType: eventType, decode: decode[T], apply: func(ctx context.Context, tx *store.Tx, data any, attempt int) error {
-		return handler(ctx, tx, event[T](data, attempt))
+	return Route{eventType: eventType, handle: func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error {
+		e, err := decode[T](r, attempt)
+		if err != nil {
+			return Permanent(err) // it never will decode
+		}
+		return handler(ctx, tx, e)
 	}}
 }
 
@@ -78,9 +79,9 @@ func Do[T any](eventType string, handler func(ctx context.Context, e Event[T]) e
 	if handler == nil {
 		return Route{eventType: eventType}
 	}
-	return Route{eventType: eventType, decode: decode[T], do: func(ctx context.Context, data any, attempt int) error {
-		return handler(ctx, event[T](data, attempt))
-	}}
+	r := Apply(eventType, func(ctx context.Context, _ *store.Tx, e Event[T]) error { return handler(ctx, e) })
+	r.external = true
+	return r
 }
 
 // DoAny is Do for events of many types, with their payloads as they were appended:
@@ -99,60 +100,189 @@ func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) er
 	return r
 }
 
-// event is what decode has made.
-func event[T any](data any, attempt int) Event[T] {
-	e := data.(*Event[T])
-	e.Attempt = attempt
-	return *e
-}
-
-// decode returns an *Event[T]. What does not decode never will.
-func decode[T any](r *outbox.Record) (any, error) {
-	e := &Event[T]{ID: r.EventID, Position: r.Position, AggregateType: r.AggregateType, AggregateID: r.AggregateID,
-		AggregateVersion: r.AggregateVersion, Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, CreatedAt: r.CreatedAt}
-	var err error
-	if e.Headers, err = r.Headers(); err == nil {
+// decode returns a record as a handler takes it. Each attempt needs its own: the handler may
+// change it.
+func decode[T any](r *outbox.Record, attempt int) (e Event[T], err error) {
+	headers, err := r.Headers()
+	if err == nil {
 		_, err = r.NotBefore()
 	}
 	if err != nil {
-		return nil, Permanent(err)
+		return e, err
 	}
-	if raw, ok := any(&e.Data).(*[]byte); ok { // bytes are taken as they are
+	var data T
+	if raw, ok := any(&data).(*[]byte); ok { // bytes are taken as they are
 		*raw = bytes.Clone(r.Payload) // others read the record too
-		return e, nil
+	} else if err := json.Unmarshal(r.Payload, &data); err != nil {
+		return e, fmt.Errorf("decode payload of %s %s: %w", r.Type, r.EventID, err)
 	}
-	if err := json.Unmarshal(r.Payload, &e.Data); err != nil {
-		return nil, Permanent(fmt.Errorf("decode payload of %s %s: %w", r.Type, r.EventID, err))
-	}
-	return e, nil
+	return Event[T]{ID: r.EventID, Position: r.Position, AggregateType: r.AggregateType, AggregateID: r.AggregateID, AggregateVersion: r.AggregateVersion,
+		Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, Headers: headers, CreatedAt: r.CreatedAt, Attempt: attempt, Data: data}, nil
 }
 
-// through leads the events of a registered type through its upcasters before
-// the handler decodes them.
+// through leads the events of a registered type through its upcasters before they are
+// decoded. An event of an unknown version waits; any other that cannot be upcast is dead.
 func (r Route) through(reg *outbox.Registry) Route {
 	if !reg.Has(r.eventType) {
 		return r
 	}
-	decode := r.decode
-	r.decode = func(e *outbox.Record) (any, error) {
-		up, err := upcast(reg, e)
-		if err != nil {
-			return nil, err
+	handle := r.handle
+	r.handle = func(ctx context.Context, tx *store.Tx, e *outbox.Record, attempt int) error {
+		up, err := reg.Upcast(e)
+		switch {
+		case errors.Is(err, outbox.ErrUnknownVersion):
+			return &unknownError{err}
+		case err != nil:
+			return Permanent(err)
 		}
-		return decode(&up)
+		return handle(ctx, tx, &up, attempt)
 	}
 	return r
 }
 
-// upcast says what is to become of an event that cannot be upcast: one of an
-// unknown version waits, any other is dead at once.
-func upcast(reg *outbox.Registry, e *outbox.Record) (outbox.Record, error) {
-	up, err := reg.Upcast(e)
-	switch {
-	case errors.Is(err, outbox.ErrUnknownVersion):
-		err = &unknownError{err}
-	case err != nil:
-		err = Permanent(err)
+// Which events a consumer takes: those of a type that it has a route for. It stores
+// its types as GLOB patterns, in which only the * of a DoAny route is a wildcard, so
+// that SQL can ask the same question as Go.
+
+// routes are a consumer's routes.
+type routes struct {
+	one map[string]Route // by event type
+	any []Route          // of DoAny, for the types that one lacks
+}
+
+// of returns the route for an event type, the zero Route if there is none.
+func (rs *routes) of(eventType string) Route {
+	if r, ok := rs.one[eventType]; ok {
+		return r
 	}
-	return up, err
+	for _, r := range rs.any {
+		if r.matches.MatchString(eventType) {
+			return r
+		}
+	}
+	return Route{}
+}
+
+// exists reports whether a route is more than the zero Route.
+func (r Route) exists() bool { return r.handle != nil }
+
+// patterns returns the types of all routes as they are stored, in order.
+func (rs *routes) patterns() []string {
+	var all []string
+	for _, r := range rs.one {
+		all = append(all, r.patterns()...)
+	}
+	for _, r := range rs.any {
+		all = append(all, r.patterns()...)
+	}
+	slices.Sort(all)
+	return all
+}
+
+// patterns returns the types of a route as they are stored.
+func (r Route) patterns() []string {
+	if r.types == nil {
+		return []string{literal.Replace(r.eventType)}
+	}
+	all := make([]string, len(r.types))
+	for i, t := range r.types {
+		all[i] = wild.Replace(t)
+	}
+	return all
+}
+
+// GLOB has three special characters. Of those that people write, only * is one.
+var (
+	literal = strings.NewReplacer("*", "[*]", "?", "[?]", "[", "[[]")
+	wild    = strings.NewReplacer("?", "[?]", "[", "[[]")
+)
+
+// expression returns the types of a DoAny route as one regular expression.
+func expression(types []string) *regexp.Regexp {
+	quoted := make([]string, len(types))
+	for i, t := range types {
+		quoted[i] = strings.ReplaceAll(regexp.QuoteMeta(t), `\*`, `.*`)
+	}
+	return regexp.MustCompile(`^(?s:` + strings.Join(quoted, "|") + `)$`)
+}
+
+// Takes returns the SQL condition that an event is of a type that a consumer has a
+// route for. eventType and types are SQL expressions: the event's type, and the
+// consumer's column types. Most consumers have no wildcard, which makes it a look-up.
+//
+// For packages internal/admin, internal/cli and internal/run of this module.
+func Takes(eventType, types string) string {
+	return fmt.Sprintf(`(%[1]s IN (SELECT value FROM json_each(%[2]s)) OR substr(%[2]s, 2) GLOB '*[*?[]*'
+		AND EXISTS (SELECT 1 FROM json_each(%[2]s) WHERE %[1]s GLOB value))`, eventType, types)
+}
+
+// passedOver is a type that a consumer has a route for now, and had none for when it
+// came to events of it.
+type passedOver struct {
+	pattern string
+	first   int64 // position of the first of those events
+}
+
+// newTypes returns the types whose events the consumer has passed over so far. It may
+// read the log up to the cursor, so call it outside of a write transaction.
+func (c *Consumer) newTypes(ctx context.Context) (found []passedOver, err error) {
+	var encoded string
+	var position, start int64
+	known, err := store.Found(c.db.Reader().QueryRowContext(ctx, `SELECT types, position, start_position FROM outlog_consumers WHERE name = ?`, c.opts.Name),
+		&encoded, &position, &start)
+	if err != nil || !known {
+		return nil, err
+	}
+	var before []string
+	if err := json.Unmarshal([]byte(encoded), &before); err != nil {
+		return nil, fmt.Errorf("types of consumer %s: %w", c.opts.Name, err)
+	}
+	for _, p := range c.routes.patterns() {
+		if slices.Contains(before, p) {
+			continue
+		}
+		t := passedOver{pattern: p}
+		ok, err := store.Found(c.db.Reader().QueryRowContext(ctx, `SELECT position FROM outbox o
+			WHERE position > ?1 AND position <= ?2 AND type GLOB ?3 AND NOT `+Takes("type", "?4")+`
+			  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?5 AND event_id = o.event_id)
+			ORDER BY position LIMIT 1`, start, position, p, encoded, c.opts.Name), &t.first)
+		if err != nil {
+			return nil, fmt.Errorf("events of new type %s: %w", unescape(p), err)
+		}
+		if ok {
+			found = append(found, t)
+		}
+	}
+	return found, nil
+}
+
+// admit refuses new types, or notes that the consumer leaves out the events that it
+// has passed over. Types of DoAny are never refused.
+func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []passedOver, position int64) error {
+	for _, t := range found {
+		name := unescape(t.pattern)
+		if _, one := c.routes.one[name]; one && c.opts.NewTypes != FromNow {
+			return c.refuse(name, position)
+		}
+		if err := recordSkip(ctx, tx, c.opts.Name, t.pattern, t.first-1, position); err != nil {
+			return err
+		}
+		c.opts.Logger.Info("consumer leaves out earlier events of a new type", "consumer", c.opts.Name, "type", name, "through", position)
+	}
+	return nil
+}
+
+// unescape returns a stored type as its route has it.
+func unescape(pattern string) string {
+	return strings.NewReplacer("[*]", "*", "[?]", "?", "[[]", "[").Replace(pattern)
+}
+
+// refuse names only ways out that the consumer has.
+func (c *Consumer) refuse(eventType string, position int64) error {
+	reset := ""
+	if c.opts.Clear != nil {
+		reset = "reset it to handle them, "
+	}
+	return fmt.Errorf("%w: consumer %s has passed over events of type %s at or below its position %d: %sset NewTypes: FromNow to leave them out, or handle the type in a consumer of another name",
+		ErrNewTypes, c.opts.Name, eventType, position, reset)
 }

@@ -121,7 +121,7 @@ func (c *Consumer) signal() {
 	c.moved = make(chan struct{})
 }
 
-// inTrouble notes a failed batch, logs the first of a row, and returns how
+// inTrouble notes a failed batch, logs the first of a series, and returns how
 // long to wait.
 func (c *Consumer) inTrouble(err error) time.Duration {
 	c.failures++

@@ -29,7 +29,7 @@ func (w *writer) turn(c *call) (err error, joined bool) {
 	w.careful = max(0, w.careful-1)
 	if savepoint {
 		if err := w.raw(func(k *conn) error { return k.control("SAVEPOINT " + savepointName) }); err != nil {
-			return w.settle(false, err), false
+			return w.undoFailed(false, err), false
 		}
 	}
 	tx := &Tx{db: w.db, conn: w.conn, now: w.db.Now()}
@@ -38,13 +38,13 @@ func (w *writer) turn(c *call) (err error, joined bool) {
 	returned := false
 	defer func() {
 		if !returned { // panic or Goexit: the goroutine ends, the group goes on
-			_ = w.settle(savepoint, w.finish(tx, h, savepoint, errUnwound))
+			_ = w.undoFailed(savepoint, w.finish(tx, h, savepoint, errUnwound))
 		}
 	}()
 	err = runCallback(c.fn, tx)
 	returned = true
 	if err = w.finish(tx, h, savepoint, err); err != nil {
-		return w.settle(savepoint, err), false
+		return w.undoFailed(savepoint, err), false
 	}
 	w.appended = max(w.appended, tx.appended)
 	c.tx = tx
@@ -82,8 +82,8 @@ func (w *writer) finish(tx *Tx, h *hold, savepoint bool, err error) error {
 	return err
 }
 
-// settle undoes a failed callback in the cheapest way, and returns the error for its caller.
-func (w *writer) settle(savepoint bool, err error) error {
+// undoFailed undoes a failed callback in the cheapest way, and returns the error for its caller.
+func (w *writer) undoFailed(savepoint bool, err error) error {
 	var dead, wrote bool
 	undo := w.raw(func(k *conn) error {
 		dead, wrote, k.wrote = k.dead, k.wrote, false

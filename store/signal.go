@@ -1,11 +1,7 @@
 package store
 
 import (
-	"context"
-	"database/sql/driver"
-	"fmt"
 	"sync"
-	"time"
 )
 
 // signal tells followers that something may have been appended. A wake-up is a
@@ -47,105 +43,5 @@ func (s *signal) subscribe() (<-chan struct{}, func()) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.subs, c)
-	}
-}
-
-// Run looks for commits of other connections every watchMin after it has seen one, and
-// less and less often, down to every watchMax, while there are none. A look takes 4 µs, but
-// to wake an idle processor for it a hundred times that: after idleCheckpoint without a
-// commit Run asks the kernel to report the next write.
-const (
-	watchMin = 2 * time.Millisecond
-	watchMax = 100 * time.Millisecond
-	fileLook = time.Second // how often Run makes sure that the file is still there
-)
-
-// rest says after how long without a commit Run rests, and how often it looks even then,
-// should the kernel report nothing. A variable for tests.
-var rest = struct {
-	after, look time.Duration
-	begins      func()
-}{idleCheckpoint, 5 * time.Second, func() {}}
-
-// Run watches for commits that did not go through Update — of other processes
-// and of other connections in this one — and wakes the subscribers. While writes fail it
-// tries one each second, and it empties the write-ahead log of an idle database. It returns
-// nil when ctx ends, ErrNotSynced when a sync has failed, and ErrReplaced when the
-// file was removed or replaced: what is written after that would be lost with the
-// last connection, so Update refuses it from then on.
-func (db *DB) Run(ctx context.Context) error {
-	watch, err := db.reader.Conn(ctx)
-	if err != nil {
-		if ctx.Err() != nil {
-			return nil
-		}
-		return fmt.Errorf("watch for foreign commits: %w", err)
-	}
-	defer func() { _ = watch.Raw(func(any) error { return driver.ErrBadConn }) }() // closes it, with the settings that follow
-	err = watch.Raw(func(dc any) error {
-		k := dc.(*conn)
-		k.readings = nil // its short reads are of no interest
-		return k.configure(context.WithoutCancel(ctx), []pragma{{"busy_timeout", "1", "1"}})
-	})
-	if err != nil {
-		return err
-	}
-	var version, ownCommits int64
-	looked, tried, wrote, emptied := time.Now(), time.Now(), time.Now(), false
-	written, asked := newWritten(db.opts.Path), false
-	defer written.close()
-	wait := watchMax
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-timer.C:
-		case <-written.once: // its commit comes when it has synced
-			wait, wrote, asked = watchMin, time.Now(), false
-		}
-		if err := db.writer.refused().err; err != nil {
-			return err
-		}
-		if time.Since(looked) >= fileLook {
-			looked = time.Now()
-			if err := db.Replaced(); err != nil {
-				return err
-			}
-		}
-		failing := db.writer.failures.oldest().err != nil
-		if failing && time.Since(tried) >= retryWrite {
-			_ = db.UpdateLazy(ctx, writeNothing) // Trouble has the error
-			tried = time.Now()
-		}
-		own := db.writer.commits.Load()
-		var v int64
-		if err := watch.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&v); err == nil && v != version {
-			if own == ownCommits {
-				wait = watchMin
-			}
-			version, ownCommits, wrote, emptied = v, own, time.Now(), false
-			db.signal.fire()
-			db.commits.fire()
-		} else {
-			wait = min(2*wait, watchMax)
-		}
-		if !emptied && time.Since(wrote) >= idleCheckpoint && !db.opts.ExternalCheckpoint {
-			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {
-				wrote = time.Now() // another connection is in the way: try again after the same time
-			}
-			db.writer.dropCache()
-		}
-		pause := wait
-		if time.Since(wrote) >= rest.after && !failing {
-			rest.begins()
-			if asked {
-				pause = rest.look
-			} else { // and look once more, for a write before the kernel was asked
-				asked = written.ask()
-			}
-		}
-		timer.Reset(pause)
 	}
 }

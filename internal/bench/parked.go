@@ -10,7 +10,7 @@ import (
 	"outlog/store"
 )
 
-// parked measures what aggregates that wait behind a dead event cost the others.
+// parked measures what aggregates that wait for a dead event cost the others.
 func (b *Bench) parked(ctx context.Context) error {
 	n := b.size.log
 	var sides []side

@@ -90,7 +90,7 @@ func (b *Bench) pipeline(ctx context.Context) error {
 	return nil
 }
 
-// watchLag looks how far the slower consumer is behind, until stop adds the most
+// watchLag looks how far the slower consumer lags, until stop adds the most
 // to lags.
 func watchLag(nd *node.Node, head *atomic.Int64, lags *[]float64) (stop func()) {
 	over := make(chan struct{})

@@ -39,7 +39,7 @@ type serveFlags struct {
 	ReadToken      string        `placeholder:"TOKEN" help:"Token that may come instead of --token, for requests that change nothing."`
 	Synchronous    string        `default:"full" enum:"full,normal" placeholder:"MODE" help:"full: accepted orders survive power loss. normal: power loss may take the last ones (${default})."`
 	DrainTimeout   time.Duration `default:"5s" placeholder:"DURATION" help:"Bounds each step of an orderly stop (${default})."`
-	Retention      time.Duration `default:"0s" placeholder:"DURATION" help:"Prune events older than this that nobody needs; 0s keeps them for ever (${default})."`
+	Retention      time.Duration `default:"0s" placeholder:"DURATION" help:"Prune events older than this that no consumer needs; 0s keeps them for ever (${default})."`
 	RetentionBytes byteSize      `default:"0" placeholder:"BYTES" help:"Prune the oldest such events until the log is no larger; 0: whatever its size (${default})."`
 	MaxDisk        byteSize      `default:"0" placeholder:"BYTES" help:"Refuse orders before database and stream take more than this; 0: no limit (${default})."`
 	archiveFlags
@@ -48,7 +48,7 @@ type serveFlags struct {
 	Standby     bool          `help:"Wait while another process owns the directory, and take over when it ends."`
 	NATS        natsFlags     `embed:""`
 	siteFlags
-	AllowNetworkFS     bool `name:"allow-network-fs" help:"Use a directory on a network file system all the same."`
+	AllowNetworkFS     bool `name:"allow-network-fs" help:"Allow a directory on a network file system."`
 	ExternalCheckpoint bool `help:"Leave checkpoints of the database to another program, such as Litestream."`
 	notifyFlag
 	tokenFlag
@@ -138,7 +138,7 @@ func (c *serveFlags) options() node.Options {
 }
 
 // lastAnswers is for how long requests are still answered, with 503 and the reason, when
-// the database file is gone or the disk has failed to write: a restart alone does not mend
+// the database file is gone or the disk has failed to write: a restart alone does not fix
 // that, and clients and monitors learn why.
 const lastAnswers = 5 * time.Second
 

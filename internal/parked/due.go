@@ -59,11 +59,6 @@ func (q Queue) Get(ctx context.Context, rd store.Querier, eventID string) ([]Ite
 	return items(ctx, rd, `k.consumer = ? AND k.event_id = ?`, q.Consumer, eventID)
 }
 
-// Running returns up to limit events that are running, in log order.
-func (q Queue) Running(ctx context.Context, rd store.Querier, limit int) ([]Item, error) {
-	return items(ctx, rd, `k.consumer = ? AND k.state = 'running' ORDER BY k.position LIMIT ?`, q.Consumer, limit)
-}
-
 // NextDue returns when the earliest event is due, the zero time if none is.
 func (q Queue) NextDue(ctx context.Context, rd store.Querier) (time.Time, error) {
 	var at sql.NullInt64

@@ -3,6 +3,9 @@ package parked
 import (
 	"context"
 	"database/sql"
+	"fmt"
+	"math"
+	"time"
 
 	"outlog/store"
 )
@@ -74,6 +77,27 @@ func (q Queue) Clear(ctx context.Context, tx *store.Tx, after int64, why string)
 	return store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND position > ?`, q.Consumer, after))
 }
 
+// Undiscard makes the events after a position that a person has discarded count as reset, so
+// that the consumer handles them again.
+func (q Queue) Undiscard(ctx context.Context, tx *store.Tx, after int64, why string) error {
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET outcome = 'reset', error = ? || 'discarded: ' || error
+		WHERE consumer = ? AND position > ? AND outcome = 'discarded'`, why, q.Consumer, after)
+	return err
+}
+
+// Remove clears the queue of a consumer that is removed, and returns how many events were
+// parked. A new consumer of its name inherits no discard and no corrected payload.
+func (q Queue) Remove(ctx context.Context, tx *store.Tx) (events int64, err error) {
+	const why = "consumer removed: "
+	if err := q.Undiscard(ctx, tx, -1, why); err != nil {
+		return 0, err
+	}
+	if _, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET payload = NULL WHERE consumer = ? AND payload IS NOT NULL`, q.Consumer); err != nil {
+		return 0, err
+	}
+	return q.Clear(ctx, tx, -1, why)
+}
+
 // A corrected payload is part of the history: it came with a redrive, and the latest one
 // counts. It stays while the log holds the event, so that a consumer that is reset gets
 // it again. Other consumers and the stream get the payload of the log.
@@ -91,4 +115,34 @@ func (q Queue) Corrected(ctx context.Context, rd store.Querier, first, last int6
 		return err
 	}, `SELECT position, payload FROM outlog_attempts WHERE consumer = ? AND payload IS NOT NULL AND position BETWEEN ? AND ? ORDER BY id`, q.Consumer, first, last)
 	return payloads, err
+}
+
+// oldAttempts are the rows of history before ?1 that are no longer needed. They lie at
+// the lower end, up to the first that is younger; one with a future time was
+// made by a wrong clock. What was discarded stays for ever: it is the only
+// proof that an event was left out on purpose. A corrected payload stays as long as
+// its event.
+const oldAttempts = `SELECT id FROM outlog_attempts a
+	WHERE id < coalesce((SELECT min(id) FROM outlog_attempts WHERE at BETWEEN ?1 AND ?2), ?4) AND at < ?1 AND outcome <> 'discarded'
+	  AND (payload IS NULL OR position <= (SELECT pruned_through FROM outlog_meta))
+	  AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = a.consumer AND k.event_id = a.event_id) ORDER BY id LIMIT ?3`
+
+// TrimHistory removes up to limit entries of oldAttempts, and reports whether there may be more.
+func TrimHistory(ctx context.Context, db *store.DB, age time.Duration, limit int) (more bool, err error) {
+	args := func(now time.Time) []any {
+		return []any{now.Add(-age).UnixMicro(), now.UnixMicro(), limit, int64(math.MaxInt64)}
+	}
+	var some bool
+	if err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (`+oldAttempts+`)`, args(db.Now())...).Scan(&some); err != nil || !some {
+		return false, err
+	}
+	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_attempts WHERE id IN (`+oldAttempts+`)`, args(tx.Now())...))
+		more = n == int64(limit)
+		return err
+	})
+	if err != nil {
+		return false, fmt.Errorf("trim the history of attempts: %w", err)
+	}
+	return more, nil
 }

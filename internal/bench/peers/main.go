@@ -8,7 +8,7 @@
 // same effect row when the job is done, with the same SQLite library and the same
 // pragmas. What they promise differs: they are job queues for one reader, outlog
 // keeps a log for many, in order per aggregate, with a stream beside it. It is a
-// module of its own, because nobody who uses outlog needs them.
+// module of its own, because outlog itself does not need them.
 package main
 
 import (

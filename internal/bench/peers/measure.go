@@ -13,7 +13,7 @@ import (
 // callers is how many place orders at once.
 const callers = 64
 
-// append places orders from many callers for a time, with nobody at work.
+// append places orders from many callers for a time, with no worker running.
 func (o options) append(ctx context.Context, s system, r *result) error {
 	var next atomic.Int64
 	errs := make([]error, callers)
@@ -31,7 +31,7 @@ func (o options) append(ctx context.Context, s system, r *result) error {
 	return errors.Join(errs...)
 }
 
-// backlog is how many jobs wait when a drain begins: more than anybody but
+// backlog is how many jobs wait when a drain begins: more than any queue but
 // outlog does in the time.
 const backlog = 50_000
 

@@ -4,13 +4,75 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/debug"
 	"time"
 
 	"outlog/internal/lock"
+	"outlog/internal/observe"
 	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
 )
+
+// call runs the handler. Whatever it says, an unavailable database that one of
+// its statements met is what counts, and so is a transaction it broke.
+func (b *run) call(it *item) *failure {
+	start := time.Now()
+	at := &busy{it.Type, it.EventID, start}
+	b.c.busy.Store(at)
+	// Not cancelled when the consumer stops, which is not a failed attempt; but
+	// over when the handler is.
+	ctx, over := context.WithCancel(context.WithoutCancel(b.ctx))
+	ctx, span := b.c.span(ctx, observe.Apply, it, start)
+	b.c.invoke(ctx, b.tx, it, func(f *failure) {
+		over()
+		b.c.busy.CompareAndSwap(at, nil) // another's, if this one was left behind
+		if err := b.tx.Clean(); err != nil && (f == nil || store.IsUnavailable(err)) {
+			f = newFailure(it.EventID, err, "")
+		} else if f != nil && f.locked { // by the handler itself, which holds the writer of this one
+			f.kind = kindFailed
+		}
+		b.last = f
+		b.handled(span, it, f)
+		d := time.Since(start)
+		b.c.handlers.Observe(int64(d))
+		if d > slowHandler {
+			b.c.opts.Logger.Warn("slow handler held up all writers", "consumer", b.c.opts.Name, "type", it.Type,
+				"event", it.EventID, "held", d.Round(time.Millisecond))
+		}
+	})
+	return b.last
+}
+
+// invoke calls the handler of an event, and then ended with its failure, nil for a success.
+// It does so also if the handler panics, or ends the goroutine.
+func (c *Consumer) invoke(ctx context.Context, tx *store.Tx, it *item, ended func(*failure)) {
+	err := errGoexit
+	defer func() {
+		switch p := recover(); {
+		case p != nil:
+			ended(newFailure(it.EventID, panicked(p), string(debug.Stack())))
+		case err == errGoexit:
+			ended(newFailure(it.EventID, err, string(debug.Stack())))
+		case err != nil:
+			ended(newFailure(it.EventID, err, ""))
+		default:
+			ended(nil)
+		}
+	}()
+	if it.route.exists() {
+		err = it.route.handle(outbox.WithInput(ctx, c.opts.Name, &it.Record), tx, &it.Record, it.attempts+1)
+	} else {
+		err = Permanent(errNoRoute)
+	}
+}
+
+// errNoRoute is why a parked event is dead whose type the program no longer
+// handles.
+var errNoRoute = errors.New("the consumer has no route for this event type any more")
+
+// slowHandler is how long a handler may hold the database before it is named.
+const slowHandler = 50 * time.Millisecond
 
 // apart runs fn, which calls the program's code, on a goroutine of its own. So Goexit ends
 // that and not the consumer (errGoexit), and code that never returns is left behind, without
@@ -110,10 +172,3 @@ type busy struct {
 }
 
 func (b *busy) String() string { return b.eventType + " " + b.eventID }
-
-// setBusy notes which event is in an Apply handler.
-func (c *Consumer) setBusy(r *outbox.Record, since time.Time) *busy {
-	b := &busy{r.Type, r.EventID, since}
-	c.busy.Store(b)
-	return b
-}

@@ -1,0 +1,200 @@
+package consumer
+
+import (
+	"database/sql/driver"
+	"errors"
+	"time"
+
+	"outlog/internal/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Whose turn it is in a batch. An event of the log or a parked one is handled unless it is
+// applied already, an earlier one of its aggregate is parked, or its time has not come.
+
+// fresh applies one event of the log, or parks it if an earlier one of its aggregate is
+// parked, or starts its external effect. passed: the cursor may move over it.
+func (b *run) fresh(it *item) (passed bool, err error) {
+	if !it.route.exists() || b.applied[it.Position] {
+		return true, nil
+	}
+	wait := it.Wait(b.now)
+	switch {
+	case b.waiting[it.Position] || b.line[it.Aggregate()]:
+		return true, b.setAside(it, parked.Wait{State: parked.Blocked, Reason: "waits for an earlier event of its aggregate"})
+	case wait > 0:
+		return true, b.setAside(it, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+	case it.route.external && len(b.progress.effects) >= b.effects:
+		b.progress.full = true
+		return false, nil
+	case it.route.external || b.mark:
+		if err := b.setAside(it, parked.Wait{State: parked.Running}); err != nil {
+			return false, err
+		}
+		it.isParked, it.fresh = true, true
+		return true, b.start(it)
+	}
+	if ok, err := b.handle(it); err != nil || !ok {
+		return err == nil && b.progress.failure.parks(), err
+	}
+	b.inbox = append(b.inbox, it.Position)
+	return true, nil
+}
+
+// setAside parks a fresh event without an attempt.
+func (b *run) setAside(it *item, w parked.Wait) error {
+	b.anyParked = true
+	if w.State != parked.Running {
+		b.progress.parked++
+	}
+	if b.line == nil {
+		b.line = map[outbox.Aggregate]bool{}
+	}
+	b.line[it.Aggregate()] = true
+	return b.c.queue.Park(b.ctx, b.tx, &it.Record, w)
+}
+
+// handleParked handles the parked events that are due, and after each success the next
+// of its aggregate; or the one that an earlier batch has marked.
+func (b *run) handleParked() error {
+	if b.marked != "" {
+		found, err := b.c.queue.Get(b.ctx, b.tx, b.marked)
+		if err == nil && len(found) > 0 {
+			_, err = b.due(b.c.item(&found[0]))
+		}
+		return err
+	}
+	if !b.anyParked || b.skipParked {
+		return nil
+	}
+	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
+	b.crowded = len(due) == b.c.opts.BatchRows && b.c.hasApply()
+	for err == nil && len(due) > 0 && !b.over() {
+		var next string
+		if next, err = b.due(b.c.item(&due[0])); err != nil {
+			return err
+		}
+		due = due[1:]
+		if next != "" {
+			var released []parked.Item
+			released, err = b.c.queue.Get(b.ctx, b.tx, next)
+			due = append(released, due...)
+		}
+	}
+	return err
+}
+
+// item returns a parked event as an item. Its payload is read when its turn comes.
+func (c *Consumer) item(p *parked.Item) *item {
+	return &item{Record: p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts, reason: p.Reason}
+}
+
+// due applies a parked event whose time has come, or starts its external effect, and
+// returns the id of the event that this released.
+func (b *run) due(it *item) (next string, err error) {
+	if blocked, err := b.c.queue.Block(b.ctx, b.tx, &it.Record); err != nil || blocked {
+		return "", err
+	}
+	if it.missing {
+		return "", b.park(it, newFailure(it.EventID, Permanent(errMissing), ""))
+	}
+	effect := it.route.external
+	if effect && len(b.progress.effects) >= b.effects { // stays due
+		b.progress.full = true
+		if b.crowded { // but after those that were not read
+			err = b.c.queue.Postpone(b.ctx, b.tx, &it.Record, parked.Wait{State: parked.Retrying, Reason: it.reason})
+		}
+		return "", err
+	}
+	if err := b.load(it); err != nil {
+		return "", err
+	}
+	if wait := it.Wait(b.now); wait > 0 { // released early, or the clock was set back
+		return "", b.c.queue.Postpone(b.ctx, b.tx, &it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+	}
+	if effect || b.mark {
+		return "", b.start(it)
+	}
+	applied := false
+	if b.failed == nil || b.failed.eventID != it.EventID { // else it is parked again, and has no inbox row
+		n, err := store.Affected(b.tx.ExecContext(b.ctx, insertInbox, b.c.opts.Name, it.EventID, it.Position, b.now.UnixMicro()))
+		if err != nil {
+			return "", err
+		}
+		applied = n == 0 // before, and never twice
+	}
+	if !applied {
+		if ok, err := b.handle(it); err != nil || !ok {
+			return "", err
+		}
+	}
+	return b.c.queue.Done(b.ctx, b.tx, it.EventID)
+}
+
+// errMissing is why a parked event is dead that the log does not hold.
+var errMissing = errors.New("the event is not in the log any more")
+
+// load reads the rest of a parked event's row, with its corrected payload if it has one.
+func (b *run) load(it *item) error {
+	var at int64
+	err := b.tx.QueryRowContext(b.ctx, `SELECT `+parked.Payload+`, headers, created_at FROM outbox o WHERE position = ?2`, b.c.opts.Name, it.Position).Scan(&it.Payload, &it.RawHeaders, &at)
+	it.CreatedAt = time.UnixMicro(at).UTC()
+	return err
+}
+
+const insertInbox = `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING`
+
+// look finds out which events of the page are applied already, and which wait because an
+// earlier event of their aggregate is parked. It also proves that the page is all there is:
+// a mirror's log also grows below its end.
+func (b *run) look() (err error) {
+	low, high := b.page[0].EventID, b.page[0].EventID
+	for i := range b.page {
+		low, high = min(low, b.page[i].EventID), max(high, b.page[i].EventID)
+	}
+	args := []any{b.c.state.position, b.page[len(b.page)-1].Position, b.c.opts.Name}
+	var whole, overlaps bool
+	err = b.tx.Scan(b.ctx, selectPage, append(args, low, high), func(v []driver.Value) bool {
+		whole, overlaps = v[0] == int64(len(b.page)), v[1] != int64(0)
+		return true
+	})
+	if err == nil && !whole {
+		return errChanged
+	}
+	if err == nil && overlaps {
+		b.applied, err = b.positions(selectApplied, args...)
+	}
+	if err == nil && b.anyParked {
+		b.waiting, err = b.positions(selectWaiting[b.c.opts.OnDead], args...)
+	}
+	return err
+}
+
+// positions returns the positions that a query selects.
+func (b *run) positions(query string, args ...any) (map[int64]bool, error) {
+	set := map[int64]bool{}
+	return set, b.tx.Scan(b.ctx, query, args, func(v []driver.Value) bool {
+		position, _ := v[0].(int64)
+		set[position] = true
+		return true
+	})
+}
+
+// The statements of look, for consumer ?3.
+const (
+	fromPage = ` FROM outbox o WHERE position > ?1 AND position <= ?2`
+	// Ids mostly rise, so one search shows that the inbox has none of a page.
+	selectPage    = `SELECT count(*), EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?3 AND event_id BETWEEN ?4 AND ?5)` + fromPage
+	selectApplied = `SELECT position` + fromPage + ` AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?3 AND event_id = o.event_id) > 0`
+)
+
+// selectWaiting makes one search per event, however many events of its aggregate are parked,
+// and none for an aggregate's first event. Here and in selectApplied, "> 0" keeps SQLite from
+// making a join of the EXISTS.
+var selectWaiting = [...]string{Block: waiting(""), Skip: waiting(` AND state IN ('retrying', 'delayed', 'running', 'blocked')`)}
+
+func waiting(states string) string {
+	return `SELECT position` + fromPage + ` AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE consumer = ?3 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id` + states + `) > 0`
+}

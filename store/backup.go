@@ -1,0 +1,89 @@
+package store
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"modernc.org/sqlite"
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/platform"
+)
+
+// backupBeside copies the database next to itself and returns the copy's name.
+func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
+	path := fmt.Sprintf("%s.before-migration-%s", o.Path, o.Now().UTC().Format("20060102T150405.000000"))
+	return path, vacuumInto(ctx, db, path, o)
+}
+
+// Backup writes a consistent copy of the database to path, which must not
+// exist, while writers go on. The copy is one file of mode 0600. Its log goes on at
+// positions that the original will not reach soon, so that a follower can tell the events of
+// a restored copy from lost ones.
+func (db *DB) Backup(ctx context.Context, path string) error {
+	path = platform.Absolute(path)
+	plain := sql.OpenDB(&connector{path: db.opts.Path, Connector: mustConnector(db.opts.dsn()), role: rolePlain, pragma: db.opts.pragmas(rolePlain), readings: db.reads})
+	defer plain.Close()
+	if err := vacuumInto(ctx, plain, path, db.opts); err != nil {
+		return err
+	}
+	copied := sql.OpenDB(mustConnector(Options{Path: path}.dsn()))
+	_, err := copied.ExecContext(ctx, `UPDATE sqlite_sequence SET seq = seq + ? WHERE name = 'outbox' AND seq > 0
+		AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, restoredGap) // a mirror has the positions of its original
+	if err = errors.Join(err, copied.Close()); err != nil {
+		err = errors.Join(fmt.Errorf("leave a gap after the copied log: %w", err), os.Remove(path))
+	}
+	return err
+}
+
+// restoredGap is how many positions a copy leaves out; the log takes up to a million.
+const restoredGap = 500_000
+
+// copyPages copies the database page by page, without reading its tables. It does so in one
+// step, because a copy in several steps restarts at each write.
+func copyPages(ctx context.Context, db *sql.DB, path string) error {
+	c, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return c.Raw(func(dc any) error {
+		b, err := dc.(*conn).sqliteConn.(interface {
+			NewBackup(to string) (*sqlite.Backup, error)
+		}).NewBackup(Options{Path: path}.dsn())
+		if err != nil {
+			return err
+		}
+		_, err = b.Step(-1)
+		to, e := b.Commit()
+		if e != nil {
+			return errors.Join(err, e)
+		}
+		if err == nil { // one file, as VACUUM INTO makes it
+			_, err = to.(driver.ExecerContext).ExecContext(ctx, "PRAGMA journal_mode = DELETE", nil)
+		}
+		return errors.Join(err, to.Close())
+	})
+}
+
+func vacuumInto(ctx context.Context, db *sql.DB, path string, o Options) error {
+	if err := createFile(path); err != nil {
+		return err
+	}
+	_, err := db.ExecContext(ctx, "VACUUM INTO ?", path)
+	if Code(err)&0xff == sqlite3.SQLITE_ERROR { // such as a collation that only the application knows
+		err = copyPages(ctx, db, path)
+	}
+	if err == nil {
+		err = o.hook("store.after-copy")
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("copy to %s: %w", path, err), os.Remove(path))
+	}
+	return errors.Join(syncFile(path, os.O_RDWR), SyncDir(filepath.Dir(path)))
+}
