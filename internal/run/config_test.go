@@ -270,3 +270,14 @@ func TestMadeSecret(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode())
 }
+
+// TestConfigByAnyPath: paths in the file mean the same however the file itself is named.
+func TestConfigByAnyPath(t *testing.T) {
+	dir := filepath.Dir(write(t, example))
+	t.Chdir(dir)
+	for _, path := range []string{FileName, "./" + FileName, filepath.Join("..", filepath.Base(dir), FileName)} {
+		c, err := Read(path)
+		require.NoError(t, err, path)
+		require.Equal(t, []string{filepath.Join(dir, "send-mail")}, c.Targets[1].Command, path)
+	}
+}

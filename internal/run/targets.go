@@ -22,6 +22,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/deliver"
 	"outlog/internal/parked"
+	"outlog/internal/platform"
 )
 
 // Target is where events are delivered to: one of a webhook, a command, and workers
@@ -246,12 +247,13 @@ func isHeader(name string) bool {
 // program finds a command's program: beside the file if the name has a slash, else in
 // PATH.
 func (c *Config) program(name string) (string, error) {
-	if strings.ContainsRune(name, filepath.Separator) {
-		name = c.path(name)
+	bare := filepath.Base(name) == name
+	if !bare {
+		name = platform.Absolute(c.path(name)) // joining drops "./", and LookPath would search PATH
 	}
 	path, err := exec.LookPath(name)
 	if err != nil && !errors.Is(err, exec.ErrDot) {
-		if _, e := os.Stat(c.path(name)); e == nil && !strings.ContainsRune(name, filepath.Separator) {
+		if _, e := os.Stat(c.path(name)); e == nil && bare {
 			return "", fmt.Errorf("%s is not in PATH; write ./%[1]s for the file beside the configuration", name)
 		}
 		var found *exec.Error
@@ -260,6 +262,9 @@ func (c *Config) program(name string) (string, error) {
 		}
 		if info, e := os.Stat(name); e == nil && !info.IsDir() {
 			return "", errors.New(name + " may not be executed: `chmod +x` it")
+		}
+		if strings.Contains(filepath.Base(name), " ") {
+			return "", fmt.Errorf("%s: %w; separate program and arguments with commas", name, err)
 		}
 		return "", errors.New(name + ": " + err.Error())
 	}
