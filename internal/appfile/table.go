@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"outlog/outbox"
@@ -19,6 +20,9 @@ var columnNames = []string{"event_id", "aggregate_type", "aggregate_id", "type",
 	"created_at", "headers", "content_type", "schema_version"}
 
 const requiredColumns = 5
+
+// Columns returns the names that Options.Columns accepts as keys.
+func Columns() []string { return slices.Clone(columnNames) }
 
 // useInit is the fix for a table of the wrong shape.
 const useInit = "make it with the migration that `outlog init` prints"

@@ -58,9 +58,12 @@ var ErrGone = errors.New("the other side wants no events any more (410 Gone)")
 // is looked up.
 func CheckWebhook(u *url.URL, allow []netip.Prefix) error {
 	host := u.Hostname()
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
 	switch {
 	case u.Scheme != "http" && u.Scheme != "https" || host == "":
 		return errors.New("not an http or https URL")
+	case u.Port() != "" && (err != nil || port == 0):
+		return errors.New("the port must be 1 to 65535")
 	case u.User != nil:
 		return errors.New("user and password do not belong into the URL, which is shown: write headers: {Authorization: env:NAME}")
 	case u.Scheme == "https":

@@ -84,18 +84,27 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 	return r, nil
 }
 
+// firstRows reads the oldest rows of an application's file, and closes it.
+func (c *Config) firstRows(ctx context.Context, path string) (intake.Batch, error) {
+	source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.NetworkFS})
+	if err != nil {
+		return intake.Batch{}, err
+	}
+	batch, err := source.Read(ctx, intake.Place{})
+	return batch, errors.Join(err, source.Close())
+}
+
 // checkSource takes one look at a file, as a start would.
 func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bool) {
 	s := SourceReport{Path: path}
-	source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.NetworkFS})
+	err := folderExists(path)
 	if err == nil {
 		var batch intake.Batch
-		batch, err = source.Read(ctx, intake.Place{})
+		batch, err = c.firstRows(ctx, path)
 		s.State = fmt.Sprintf("can be read; %d rows in the outbox table", len(batch.Rows))
 		if len(batch.Rows) > 0 && batch.Rows[len(batch.Rows)-1].Number < batch.Last {
 			s.State = fmt.Sprintf("can be read; more than %d rows in the outbox table", len(batch.Rows))
 		}
-		err = errors.Join(err, source.Close())
 	}
 	switch {
 	case errors.Is(err, appfile.ErrOwned):
@@ -163,7 +172,7 @@ func (t *Target) report(ctx context.Context, db *store.DB, places map[string]int
 	case known:
 		r.Begins = fmt.Sprintf("goes on after position %d", r.Position)
 		return r, nil
-	case db == nil:
+	case db == nil && (t.Start == consumer.Now || t.Start == consumer.Beginning):
 		r.Begins = "begins with the oldest event"
 		return r, nil
 	case t.Start != consumer.Now:

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -140,6 +141,11 @@ func (c *Config) resolve(d *document) error {
 			fail(d.at("max_disk", "%q is not a size from 64MiB, such as 20GiB", f.MaxDisk))
 		}
 	}
+	for _, name := range slices.Sorted(maps.Keys(f.Columns)) {
+		if known := appfile.Columns(); !slices.Contains(known, name) {
+			fail(d.at("columns."+name, "unknown column; write outlog's name before the colon: %s", strings.Join(known, ", ")))
+		}
+	}
 	c.NetworkFS = f.NetworkFS
 	notify, err := c.value(d, "notify", f.Notify)
 	if c.Notify = notify; notify != "" && err == nil {
@@ -163,6 +169,9 @@ func (c *Config) resolveAccess(d *document) error {
 	if err := errors.Join(err, readErr); err != nil {
 		return err
 	}
+	if strings.ContainsAny(f.Public, "/ ,") {
+		return d.at("public_host", "invalid host name %q; write the name alone, such as shop.example.com", f.Public)
+	}
 	token = cmp.Or(token, os.Getenv("OUTLOG_TOKEN"))
 	if err := web.CheckListen(c.Access.Addr, token); err != nil && f.HTTP != "" {
 		return d.at("http", "%v", err)
@@ -185,15 +194,20 @@ func (c *Config) resolvePlaces(d *document) (errs []error) {
 	f := &d.values
 	for i, name := range f.Database {
 		path := c.path(name)
-		if name == "" || slices.Contains(c.Databases, path) {
+		if name == "" || slices.ContainsFunc(c.Databases, func(other string) bool { return realPath(other) == realPath(path) }) {
 			errs = append(errs, d.at("database", "number %d is empty or there twice", i+1))
 		}
+		errs = append(errs, c.checkPath(d, "database", name))
 		c.Databases = append(c.Databases, path)
 	}
 	c.Table, c.Columns, c.Dir = f.Table, f.Columns, f.Dir
 	switch {
 	case c.Dir != "":
+		errs = append(errs, c.checkPath(d, "dir", c.Dir))
 		c.Dir = c.path(c.Dir)
+		if info, err := os.Stat(c.Dir); err == nil && !info.IsDir() {
+			errs = append(errs, d.at("dir", "%s is not a directory; name the application's file with --db, or as database in %s", f.Dir, FileName))
+		}
 	case len(c.Databases) > 0:
 		c.Dir = near(appfile.Dir(c.Databases[0]))
 	default:
@@ -202,14 +216,26 @@ func (c *Config) resolvePlaces(d *document) (errs []error) {
 	return errs
 }
 
-// foldersExist returns an error if an application's folder is missing. The application's
+func realPath(path string) string { return platform.Resolve(platform.Absolute(path)) }
+
+// unexpanded matches what a shell or an ORM would expand: URLs, ~, variables and wildcards.
+var unexpanded = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[{A-Z]|%\w+%|\*|\?\w+=`)
+
+// checkPath refuses a name that needs expansion, unless a file has exactly that name.
+// outlog would wait for such a file for ever.
+func (c *Config) checkPath(d *document, key, name string) error {
+	if !unexpanded.MatchString(name) || isThere(c.path(name)) {
+		return nil
+	}
+	return d.at(key, "URLs, ~, variables and wildcards are not expanded; write a plain path")
+}
+
+// folderExists returns an error if the folder of an application's file is missing. The
 // file may come later, but a folder made for outlog's own files would be closed to an
 // application of another user.
-func (c *Config) foldersExist() error {
-	for _, path := range c.Databases {
-		if folder := filepath.Dir(path); !isThere(folder) {
-			return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
-		}
+func folderExists(path string) error {
+	if folder := filepath.Dir(path); !isThere(folder) {
+		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
 	}
 	return nil
 }
@@ -232,7 +258,7 @@ func near(path string) string {
 	return below
 }
 
-// resolveNATS leaves the rest of the checks to the broker.
+// resolveNATS checks the settings of the stream, as the broker does at a start.
 func (c *Config) resolveNATS(d *document) error {
 	n := d.values.NATS
 	token, err := c.secret(d, "nats.token", n.Token)
@@ -244,6 +270,9 @@ func (c *Config) resolveNATS(d *document) error {
 	}
 	c.NATS = broker.NATS{URL: n.URL, Replicas: n.Replicas, Subject: n.Subject, Name: n.Name, Listen: n.Listen, Token: token,
 		Creds: c.path(n.Creds), CA: c.path(n.CA), Cert: c.path(n.Cert), Key: c.path(n.Key)}
+	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil { // New does no I/O
+		return d.at("nats", "%v", err)
+	}
 	return nil
 }
 
@@ -265,7 +294,7 @@ func (c *Config) secret(d *document, path, reference string) (string, error) {
 	case kind == "env" && name != "":
 		value, ok := os.LookupEnv(name)
 		if !ok || value == "" {
-			return "", d.at(path, "the environment has no %s", name)
+			return "", d.at(path, "the environment has no %s; set it before outlog starts, or use file:PATH", name)
 		}
 		return value, nil
 	case kind == "file" && name != "":

@@ -140,6 +140,23 @@ var wrong = []struct {
 	{"database: app.db\nupstream: { site: shop-1, url: 'tls://me:hunter2@hub:4222' }\n", ":2:27: upstream.url: user and password", true},
 	{"dir: hq\ncollect: { url: 'tls://hub:4222', ids: mine }\n", `:2:35: collect.ids: "mine" is neither`, false},
 	{"dir: hq\ncollect: { url: 'tls://hub:4222', subject: 'up.*, up' }\n", `:2:35: collect.subject: "up" does not end in .*`, true},
+	{"database: sqlite:///app.db\n", ":1:1: database: URLs, ~", true},
+	{"database: file:./dev.db\n", ":1:1: database: URLs, ~", true},
+	{"database: ~/app.db\n", ":1:1: database: URLs, ~", true},
+	{"dir: ${STATE}/events\n", ":1:1: dir: URLs, ~", true},
+	{"dir: token\n", ":1:1: dir: token is not a directory", true},
+	{"database: a.db, b.db\n", ":1:11: a list needs brackets", true},
+	{"database: app.db\ncolumns: { order_id: aggregate_id }\n", ":2:12: columns.order_id: unknown column", true},
+	{"database: app.db\nnats: { listen: '127.0.0.1:4222' }\n", ":2:1: nats: ", true},
+	{"database: app.db\npublic_host: https://shop.example\n", ":2:1: public_host: invalid host name", true},
+	{"database: app.db\ndeliver:\n  crm:\n    types: A, B\n", ":4:12: a list needs brackets", false},
+	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    types: []\n", "types: the list is empty", false},
+	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    attempts: 0\n", "attempts: must be 1 to 1000", false},
+	{"database: app.db\ndeliver:\n  crm:\n    url: http://localhost\n", "did you mean webhook?", false},
+	{"database: app.db\ndeliver:\n  crm:\n    webhook: http://localhost:80800\n", "the port must be", true},
+	{"database: app.db\ndeliver:\n  crm:\n    secrets: env: CRM_NEW\n", "a space after a colon", false},
+	{"database: app.db\ndeliver:\n  crm:\n    secrets: [env: CRM_NEW]\n", "a space after a colon", false},
+	{"database: app.db\ndeliver:\n  crm:\n    command: [./send-mail --now]\n", "separate program and arguments", true},
 	{"database: app.db\nretention: soon\n", ":2:1: retention: ", false},
 	{"database: app.db\nmax_disk: 1MiB\n", ":2:1: max_disk: ", true},
 	{"database: app.db\nhttp: 0.0.0.0:7117\n", ":2:1: http: ", true},
@@ -250,6 +267,8 @@ func TestSettings(t *testing.T) {
 	require.Equal(t, Setting{"deliver.crm.timeout", "30s", "default"}, got["deliver.crm.timeout"])
 	require.Equal(t, Setting{"dir", c.Dir, "default"}, got["dir"])
 	require.NotContains(t, got, "deliver.reports.secrets")
+	require.NotContains(t, got, "deliver.reports.timeout")
+	require.Equal(t, c.Targets[2].Concurrency, got["deliver.reports.concurrency"].Value)
 }
 
 // TestMadeSecret: a secret is made once and stays.
@@ -280,4 +299,19 @@ func TestConfigByAnyPath(t *testing.T) {
 		require.NoError(t, err, path)
 		require.Equal(t, []string{filepath.Join(dir, "send-mail")}, c.Targets[1].Command, path)
 	}
+}
+
+// TestValuesKeepTheirSpelling also where they look like numbers.
+func TestValuesKeepTheirSpelling(t *testing.T) {
+	c, err := Read(write(t, `database: app.db
+deliver:
+  crm: { webhook: https://crm.example, headers: { X-Version: 1.10, X-Shop: 007 }, types: "Placed, Shop", attempts: 12 }
+  mail: { command: [./send-mail, 0644, 1.10, +4930123, True, null] }
+`))
+	require.NoError(t, err)
+	crm, mail := c.Targets[0], c.Targets[1]
+	require.EqualValues(t, map[string][]string{"X-Version": {"1.10"}, "X-Shop": {"007"}}, crm.Headers)
+	require.Equal(t, []string{"Placed, Shop"}, crm.Types)
+	require.Equal(t, 12, crm.Attempts)
+	require.Equal(t, []string{"0644", "1.10", "+4930123", "True", "null"}, mail.Command[1:])
 }

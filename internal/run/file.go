@@ -1,8 +1,11 @@
 package run
 
 import (
+	"strings"
+
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
+	"github.com/goccy/go-yaml/token"
 )
 
 // file is outlog.yaml as it is written. schema.json describes the same.
@@ -70,12 +73,17 @@ func (l *texts) UnmarshalYAML(node ast.Node) error {
 					whole.Value = pair.Key.GetToken().Value + ":" + value.Value
 					whole.Position = pair.Key.GetToken().Position
 					s.Values[i] = ast.String(&whole)
+				} else {
+					return &yaml.SyntaxError{Token: pair.Start, Message: spaceAfterColon}
 				}
 			}
 		}
 	}
 	return yaml.NodeToValue(node, (*[]string)(l))
 }
+
+// spaceAfterColon explains a value that YAML takes for a key with a value.
+const spaceAfterColon = "a value has a space after a colon; remove it, as in env:NAME, or put quotes around the value"
 
 // only is the pair of a mapping that has one.
 func only(node ast.Node) (*ast.MappingValueNode, bool) {
@@ -92,6 +100,9 @@ type list []string
 // UnmarshalYAML is yaml.NodeUnmarshaler.
 func (l *list) UnmarshalYAML(node ast.Node) error {
 	if _, ok := node.(ast.ScalarNode); ok && node.Type() != ast.NullType {
+		if t := node.GetToken(); t.Type == token.StringType && strings.Contains(t.Value, ",") {
+			return &yaml.SyntaxError{Token: t, Message: "a list needs brackets: [first, second]; put quotes around a single value with a comma"}
+		}
 		var one string
 		err := yaml.NodeToValue(node, &one)
 		*l = list{one}

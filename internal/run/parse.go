@@ -74,11 +74,33 @@ func parse(name string, text []byte, options ...yaml.DecodeOption) (*document, e
 		place := docs[1].Body.GetToken().Position
 		return nil, &Error{name, place.Line, place.Column, "a second document begins here; the file may have one"}
 	}
+	ast.Walk(spelling{}, docs[0].Body)
 	d.index("", docs[0].Body)
 	if err := yaml.NodeToValue(docs[0].Body, &d.values, options...); err != nil {
 		return nil, d.explain(err)
 	}
 	return d, nil
+}
+
+// spelling keeps values as they were typed. YAML would turn the argument 010 into 8, and
+// the header 1.10 into 1.1.
+type spelling struct{}
+
+// Visit is ast.Visitor.
+func (s spelling) Visit(node ast.Node) ast.Visitor {
+	switch n := node.(type) {
+	case *ast.MappingValueNode:
+		if kind := n.Value.Type(); kind == ast.IntegerType || kind == ast.FloatType {
+			n.Value = ast.String(n.Value.GetToken()) // the decoder converts it for a field that is a number
+		}
+	case *ast.SequenceNode: // all lists of the file hold texts
+		for i, item := range n.Values {
+			if kind := item.Type(); kind == ast.IntegerType || kind == ast.FloatType || kind == ast.BoolType || item.GetToken().Type == token.NullType {
+				n.Values[i] = ast.String(item.GetToken())
+			}
+		}
+	}
+	return s
 }
 
 // index notes where the keys below a node stand.
@@ -161,6 +183,8 @@ func (d *document) explain(err error) error {
 			e.Text = "here is a tab; YAML takes only spaces at the beginning of a line"
 		case strings.Contains(e.Text, "unexpected scalar value") || strings.Contains(e.Text, "alias"):
 			e.Text += `; a value that begins with * needs quotes: "*"`
+		case strings.Contains(e.Text, "not allowed in this context") && (t.Value == "env" || t.Value == "file"):
+			e.Text = spaceAfterColon
 		case strings.Contains(e.Text, "not allowed in this context"):
 			e.Text = "this line is not indented like its neighbours: all keys of one mapping begin in the same column"
 		case strings.Contains(e.Text, "unexpected key name"):
@@ -225,8 +249,14 @@ func keysAt(path string) []string {
 	return keys
 }
 
+// synonyms are keys of similar programs, with the key that outlog has for them.
+var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types", "retries": "attempts"}
+
 // nearest is the word that was probably meant, "" if none is near.
 func nearest(typed string, words []string) (near string) {
+	if word := synonyms[typed]; slices.Contains(words, word) {
+		return word
+	}
 	least := len(typed)/3 + 2
 	for _, w := range words {
 		if n := distance(strings.ToLower(typed), w); n < least {

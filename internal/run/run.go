@@ -12,7 +12,6 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/broker"
 	"outlog/internal/appfile"
 	"outlog/internal/deliver"
 	"outlog/internal/headquarters"
@@ -56,7 +55,7 @@ const StopTime = 5 * time.Second
 // Open opens the node of a configuration and looks at the application's files. A start
 // that cannot succeed fails here.
 func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
-	if err := c.foldersExist(); err != nil {
+	if err := c.mayStart(ctx); err != nil {
 		return nil, err
 	}
 	migrations := []store.Migrations{intake.Migrations}
@@ -65,9 +64,6 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	}
 	n, err := node.Open(ctx, node.Options{Dir: c.Dir, AllowNetworkFS: c.NetworkFS, NATS: c.NATS, Site: c.Site, Upstream: c.Upstream, Retention: c.Retention, MaxDisk: c.MaxDisk, DrainTimeout: StopTime,
 		NoBroker: !c.Streams(), Migrations: migrations, Logger: o.Logger, TracerProvider: o.TracerProvider})
-	if errors.Is(err, broker.ErrInvalidOption) {
-		err = c.document.at("nats", "%v", err)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -76,6 +72,22 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 		return nil, errors.Join(err, r.Close())
 	}
 	return r, nil
+}
+
+// mayStart refuses an unusable application's file before the first start makes a data
+// directory. Other commands would find that directory, and it may have the wrong owner.
+func (c *Config) mayStart(ctx context.Context) error {
+	first := !isThere(node.DatabasePath(c.Dir))
+	for _, path := range c.Databases {
+		err := folderExists(path)
+		if err == nil && first {
+			_, err = c.firstRows(ctx, path)
+		}
+		if err != nil && !errors.Is(err, intake.ErrAbsent) {
+			return err
+		}
+	}
+	return nil
 }
 
 func (r *Runner) open(ctx context.Context) error {

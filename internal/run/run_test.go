@@ -405,3 +405,51 @@ func TestFolderOfTheApplicationIsNotMade(t *testing.T) {
 	require.ErrorContains(t, err, "there is no folder "+filepath.Join(a.dir, "missing"))
 	require.NoDirExists(t, filepath.Join(a.dir, "missing"))
 }
+
+// TestCheckAgreesWithTheStart about unusable files, and the refused start leaves no data
+// directory.
+func TestCheckAgreesWithTheStart(t *testing.T) {
+	a := newApp(t)
+	a.config("")
+	a.exec(`ALTER TABLE outbox DROP COLUMN payload`)
+	for _, name := range []string{"missing/app.db", FileName, "app.db"} {
+		c, err := FromFlags(Flags{Databases: []string{filepath.Join(a.dir, name)}})
+		require.NoError(t, err)
+		report, err := c.Check(t.Context())
+		require.NoError(t, err)
+		require.False(t, report.OK, name)
+		_, err = Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
+		require.EqualError(t, err, report.Sources[0].State)
+		require.NoDirExists(t, c.Dir)
+	}
+}
+
+// TestReadyWhileTheTableIsRebuilt: /readyz names the missing table, and recovers with the
+// new one, whose row numbers start again.
+func TestReadyWhileTheTableIsRebuilt(t *testing.T) {
+	t.Parallel()
+	a, r := newApp(t), newReceiver(t)
+	s := launch(t, a.config("deliver: { crm: { webhook: "+r.url+" } }\n"))
+	answers := func(status int, text string) {
+		t.Helper()
+		require.Eventually(t, func() bool {
+			answer, err := http.Get("http://" + s.address + "/readyz")
+			if err != nil {
+				return false
+			}
+			defer answer.Body.Close()
+			body, err := io.ReadAll(answer.Body)
+			return err == nil && answer.StatusCode == status && strings.Contains(string(body), text)
+		}, time.Minute, 10*time.Millisecond)
+	}
+	a.emit("1", "OrderPlaced", "1")
+	before := r.next(t, 1)
+	var table string
+	require.NoError(t, a.db.QueryRow(`SELECT sql FROM sqlite_schema WHERE name = 'outbox'`).Scan(&table))
+	a.exec(`DROP TABLE outbox`)
+	answers(http.StatusServiceUnavailable, "has no table outbox")
+	a.exec(table)
+	a.emit("2", "OrderPlaced", "2")
+	require.NotEqual(t, before, r.next(t, 1))
+	answers(http.StatusOK, `"ready":true`)
+}

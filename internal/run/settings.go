@@ -66,10 +66,16 @@ func (c *Config) setting(name, key string, v reflect.Value) (s Setting, ok bool)
 		s.Value = c.Dir
 		return s, true
 	}
-	if strings.HasSuffix(name, ".secrets") && !strings.HasPrefix(name, "deliver.secrets") {
-		target := strings.TrimSuffix(strings.TrimPrefix(name, "deliver."), ".secrets")
+	target := strings.TrimSuffix(strings.TrimPrefix(name, "deliver."), "."+key)
+	switch t := c.document.values.Deliver[target]; {
+	case key == "secrets":
 		s.Value = "made by outlog; `outlog secret " + target + "` prints it"
-		return s, c.document.values.Deliver[target].Webhook != ""
+		return s, t.Webhook != ""
+	case key == "concurrency" && t.Pull:
+		s.Value = pullConcurrency
+		return s, true
+	case key == "timeout" && t.Pull:
+		return s, false
 	}
 	if s.Value, ok = usual[name]; !ok && strings.HasPrefix(name, "deliver.") {
 		s.Value, ok = usual[key]

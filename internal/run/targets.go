@@ -125,15 +125,19 @@ func (c *Config) target(d *document, name string, v target) (Target, error) {
 	if t.Pull {
 		t.Concurrency = cmp.Or(v.Concurrency, pullConcurrency)
 	}
+	given := func(key string) bool { return d.places[at+"."+key] != nil }
+	if given("types") && len(v.Types) == 0 {
+		fail("types", "the list is empty; name types, or leave the key out for all")
+	}
 	for _, pattern := range v.Types {
 		if pattern == "" {
 			fail("types", "a type is empty")
 		}
 	}
-	if t.Concurrency < 1 || t.Concurrency > 1024 {
+	if t.Concurrency < 1 || t.Concurrency > 1024 || given("concurrency") && v.Concurrency == 0 {
 		fail("concurrency", "must be 1 to 1024")
 	}
-	if t.Attempts < 1 || t.Attempts > 1000 {
+	if t.Attempts < 1 || t.Attempts > 1000 || given("attempts") && v.Attempts == 0 {
 		fail("attempts", "must be 1 to 1000")
 	}
 	if v.Timeout != "" {
