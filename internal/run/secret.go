@@ -8,7 +8,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
+	"outlog/internal/appfile"
 	"outlog/internal/deliver"
 	"outlog/store"
 )
@@ -42,7 +44,13 @@ func targetFile(dir, kind, target string) string {
 
 // keepSecret writes a secret to a file that appears whole, unless there is one.
 func keepSecret(dir, path string, s deliver.Secret) error {
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := os.Mkdir(dir, 0o700); err == nil {
+		model := strings.TrimSuffix(dir, appfile.DirSuffix) // the application's file
+		if model == dir || !isThere(model) {
+			model = filepath.Dir(dir)
+		}
+		giveAway(model, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
+	} else if !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	f, err := os.CreateTemp(dir, ".secret-*") // mode 0600
@@ -50,6 +58,7 @@ func keepSecret(dir, path string, s deliver.Secret) error {
 		return err
 	}
 	defer os.Remove(f.Name())
+	giveAway(dir, f.Chown)
 	_, err = f.WriteString(s.Reveal() + "\n")
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
