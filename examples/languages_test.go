@@ -149,6 +149,14 @@ func (p *place) deliver(order, receiver, worker []string) {
 	require.ElementsMatch(t, want, next(t, received, 3))
 	require.ElementsMatch(t, want, next(t, worked, 3))
 	require.Contains(t, p.do(outlog, "status"), "reports")
+
+	// The receiver accepts a request during a rotation, and refuses one with another secret.
+	p.env = append(p.env, "OTHER=whsec_"+strings.Repeat("QUFB", 12))
+	for secrets, answer := range map[string]string{"env:OTHER, env:WEBHOOK_SECRET": "accepted", "env:OTHER": "401 Unauthorized"} {
+		text := "database: app.db\ndeliver: { crm: { webhook: 'http://localhost:" + port + "', secrets: [" + secrets + "] } }\n"
+		require.NoError(t, os.WriteFile(filepath.Join(p.dir, "rotation.yaml"), []byte(text), 0o600))
+		require.Contains(t, p.do("sh", "-c", `"$0" send-test crm --file rotation.yaml || true`, outlog), answer)
+	}
 }
 
 func needs(t *testing.T, program string, args ...string) {
@@ -158,9 +166,19 @@ func needs(t *testing.T, program string, args ...string) {
 	}
 }
 
+// newPython returns the Python example with the official Standard Webhooks library. The Go
+// module of its makers, which other tests import, includes the Python package.
+func newPython(t *testing.T) *place {
+	dir, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Module.Dir}}", "github.com/standard-webhooks/standard-webhooks/libraries/go").Output()
+	require.NoError(t, err)
+	p := newPlace(t, "python")
+	p.env = append(p.env, "PYTHONPATH="+filepath.Join(strings.TrimSpace(string(dir)), "python"))
+	return p
+}
+
 func TestPython(t *testing.T) {
 	needs(t, "python3", "-c", "import sqlite3")
-	newPlace(t, "python").deliver([]string{"python3", "shop.py"}, []string{"python3", "receiver.py"}, []string{"python3", "-u", "worker.py"})
+	newPython(t).deliver([]string{"python3", "shop.py"}, []string{"python3", "receiver.py"}, []string{"python3", "-u", "worker.py"})
 }
 
 // TestPHP also has the receiver fail: that must not count as done, whatever PHP's settings are.
@@ -189,7 +207,7 @@ func TestDjango(t *testing.T) {
 		python = other
 	}
 	needs(t, python, "-c", "import django; assert django.VERSION >= (5, 1)")
-	p := newPlace(t, "python")
+	p := newPython(t)
 	require.NoError(t, os.CopyFS(p.dir, os.DirFS("python/django")))
 	p.do(python, "manage.py", "makemigrations", "--check", "--dry-run")
 	p.do(python, "manage.py", "migrate")

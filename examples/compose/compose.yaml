@@ -1,7 +1,7 @@
 # An application, outlog, and a receiver of its webhooks, each in a container.
 #
 #   CGO_ENABLED=0 go build -o examples/compose/outlog .     # in the root of the repository
-#   cd examples/compose && mkdir -p data
+#   cd examples/compose && sudo install -d -o 1000 -g 1000 data
 #   echo WEBHOOK_SECRET=whsec_$(openssl rand -base64 32) > .env
 #   docker compose up
 #
@@ -33,6 +33,6 @@ services:
 
   receiver:
     image: python:3-slim
-    command: [python, /app/receiver.py, "3000", "0.0.0.0"]
+    command: [sh, -c, "pip install standardwebhooks && exec python /app/receiver.py 3000 0.0.0.0"]
     environment: [WEBHOOK_SECRET]
     volumes: [../python:/app:ro]

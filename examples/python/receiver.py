@@ -1,41 +1,32 @@
-"""Receive webhooks and check who sent them, with the standard library alone.
+"""Receive webhooks and check who sent them.
 
+    pip install standardwebhooks
     WEBHOOK_SECRET=$(outlog secret crm) python3 receiver.py 3000
 """
 
-import base64
-import hashlib
-import hmac
-import json
 import os
 import sys
-import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-KEY = base64.b64decode(os.environ["WEBHOOK_SECRET"].removeprefix("whsec_"))
+from standardwebhooks import Webhook, WebhookVerificationError
 
-
-def is_genuine(headers, body):
-    """Check a request as the Standard Webhooks specification says."""
-    signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
-    want = "v1," + base64.b64encode(hmac.new(KEY, signed, hashlib.sha256).digest()).decode()
-    fresh = abs(time.time() - int(headers["webhook-timestamp"])) < 300
-    # While the secret is changed there are several signatures.
-    return fresh and any(hmac.compare_digest(want, have) for have in headers["webhook-signature"].split(" "))
+webhook = Webhook(os.environ["WEBHOOK_SECRET"])
 
 
 class Receiver(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"  # keeps the connection for the next event
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["Content-Length"]))
-        genuine = is_genuine(self.headers, body)
-        if genuine:
-            event = json.loads(body)
-            # An event may come again, with the same id: remember the ids of what you have done.
-            line = f"{event['event_id']} {event['type']} {event['aggregate_id']} {event['payload']}\n"
-            print(line, end="", flush=True)  # at once, because other threads print, too
-        self.send_response(204 if genuine else 401)
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        try:
+            event = webhook.verify(body, dict(self.headers))
+        except WebhookVerificationError as error:
+            self.send_error(401, str(error))
+            return
+        # An event may come again, with the same id: remember the ids of what you have done.
+        line = f"{event['event_id']} {event['type']} {event['aggregate_id']} {event['payload']}\n"
+        print(line, end="", flush=True)  # at once, because other threads print, too
+        self.send_response(204)
         self.end_headers()
 
     def log_message(self, *args):
