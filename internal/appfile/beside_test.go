@@ -2,6 +2,7 @@ package appfile_test
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -74,4 +75,29 @@ func TestApplicationIsNotDisturbed(t *testing.T) {
 			r.eventually(func() bool { return in.Status().Removed == transactions-1 }, "all rows but the newest are taken and removed")
 		})
 	}
+}
+
+// TestOldSQLite: an application with SQLite 3.31 or older makes the table, and still writes
+// after outlog has removed rows. OUTLOG_TEST_OLD_SQLITE names the shell of such a version.
+func TestOldSQLite(t *testing.T) {
+	shell := os.Getenv("OUTLOG_TEST_OLD_SQLITE")
+	if shell == "" {
+		t.Skip("OUTLOG_TEST_OLD_SQLITE is not set")
+	}
+	r := newRig(t, `PRAGMA user_version = 1`) // a file without tables
+	r.disconnect()
+	old := func(statements string) string {
+		cmd := exec.CommandContext(t.Context(), shell, "-bail", r.path)
+		cmd.Stdin = strings.NewReader(".timeout 60000\n" + statements)
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, string(out))
+		return string(out)
+	}
+	const insert = `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 1, 'OrderPlaced', '{}');`
+	old(ddl + insert + insert)
+	in := r.intake(intake.Options{})
+	r.run(in)
+	r.eventually(func() bool { return in.Status().Removed == 1 }, "the older row is removed")
+	require.Equal(t, "ok\n", old(insert+"PRAGMA integrity_check;"))
+	r.eventually(func() bool { return in.Status().Taken == 3 }, "the next row is taken")
 }
