@@ -24,32 +24,31 @@ type Broker struct {
 	log    *slog.Logger
 	dir    storeDir
 	stream string // the stream's name
-	secret string // of our own connections to a server that listens
+	secret string // password of the node's connections to a server that listens
 
 	running atomic.Bool
 	// hints says that Hints has the name Durable, so a consumer of that name may be deleted.
 	hints atomic.Bool
-	// suspects carries reasons to look at the server's health at once.
+	// suspects carries requests for an immediate health check.
 	suspects chan suspicion
 	// strikes counts publishes in a row that the server never answered.
 	strikes atomic.Int32
-	// idle says that nothing was published since the last regular look at the
-	// server's health; what ends that is told to roused.
+	// idle says that nothing was published since the last regular health check; the next
+	// publish signals roused.
 	idle   atomic.Bool
 	roused chan struct{}
 	// expected says that the stream was seen on this server, so its directory
 	// must be there.
 	expected atomic.Bool
-	// writers counts who has written to the stream, or begins to: publishers, and
-	// messages of PublishRaw.
+	// writers counts the publishers that have begun to write, and the calls of PublishRaw.
 	writers atomic.Int32
-	// rebuild is held while the stream is deleted and made again, and while
-	// health is judged: its directory and the server disagree in between.
+	// rebuild is held while the stream is recreated, and while health is checked: its
+	// directory and the server disagree in between.
 	rebuild chan struct{}
 	// refused counts starts in a row that failed with an error. Run's own.
 	refused int
-	lost    retry.Outage // of the server, from the first failure until it is up; Run's own
-	dial    dialer       // of our connections; Run's own
+	lost    retry.Outage // from the server's first failure until it is up; used by Run only
+	dial    dialer       // set by Run
 
 	linking sync.Mutex       // held while a connection is made
 	links   map[string]*link // by name; nil while there may be none
@@ -58,19 +57,19 @@ type Broker struct {
 	state   State
 	came    chan struct{}           // closed while the server is up
 	life    context.Context         // ends when the server goes down; its cause says why
-	end     context.CancelCauseFunc // of life
-	cut     context.CancelCauseFunc // ends what Run does with the server
+	end     context.CancelCauseFunc // ends life
+	cut     context.CancelCauseFunc // ends Run's use of the current server
 	held    chan struct{}           // closed when Run may start the server, nil: always
 	current *server.Server          // nil while down
 }
 
-// State is what a readiness page shows.
+// State is the broker's state, for readiness checks.
 type State struct {
 	// Up says that the server runs and its last health check passed.
 	Up bool
 	// Reason says in words why it is down; "" while it is up.
 	Reason string
-	// Err is the error behind Reason, for errors.Is.
+	// Err is Reason as an error, for errors.Is.
 	Err error
 	// Restarts counts starts of the server after the first, successful or not;
 	// of an external one, connections.
@@ -164,7 +163,7 @@ func (b *Broker) Run(ctx context.Context) error {
 	}
 }
 
-// once uses one server for as long as it is well.
+// once uses one server for as long as it is healthy.
 func (b *Broker) once(ctx context.Context) error {
 	ctx, cut := context.WithCancelCause(ctx)
 	defer cut(nil)
@@ -184,9 +183,9 @@ func (b *Broker) once(ctx context.Context) error {
 
 var errInterrupted = fmt.Errorf("%w: interrupted on purpose", ErrDown)
 
-// Interrupt stops the server, or leaves an external one alone, and returns once
-// it is down: it stays down until resume is called. For tests of what an outage
-// does. It waits for the broker to be up first; its error is ctx's.
+// Interrupt stops the server, or leaves an external one alone, and returns once it is down: it
+// stays down until resume is called. For tests of outages. It waits for the broker to be up
+// first; its error is ctx's.
 func (b *Broker) Interrupt(ctx context.Context) (resume func(), err error) {
 	if err := b.WaitUp(ctx); err != nil {
 		return nil, err

@@ -20,6 +20,9 @@ import (
 	"outlog/relay"
 )
 
+// logUpAgain is expected both present and absent, so a changed message fails a test.
+const logUpAgain = "the embedded server is up again"
+
 // quick are options for tests: everything that is a wait is short.
 func quick(t testing.TB) Options {
 	return Options{
@@ -381,11 +384,11 @@ func TestOutageIsTwoLines(t *testing.T) {
 	b, _ := run(t, o)
 	require.Eventually(t, func() bool { return b.State().Restarts > 2 }, 10*time.Second, time.Millisecond)
 	require.Equal(t, 1, log.With("the embedded server is down"))
-	require.Zero(t, log.With("up again"))
+	require.Zero(t, log.With(logUpAgain))
 	require.NoError(t, os.Remove(o.Dir))
 	require.NoError(t, b.WaitUp(deadline(t)))
 	require.Equal(t, 1, log.With("the embedded server is down"))
-	require.Equal(t, 1, log.With("the embedded server is up again"))
+	require.Equal(t, 1, log.With(logUpAgain))
 }
 
 // TestExternalServerRefusesForAWhile: it does not know us, because it was started
@@ -410,9 +413,8 @@ func TestExternalServerRefusesForAWhile(t *testing.T) {
 	require.NoError(t, b.WaitUp(deadline(t)))
 }
 
-// TestRunEndsWhileServerIsSilent: one that accepts and says nothing, as a balancer
-// does whose servers are away, keeps nobody from stopping, neither at the first
-// connection nor when one was lost.
+// TestRunEndsWhileServerIsSilent: a server that accepts and never answers, like a balancer
+// without backends, does not block a stop, at the first connection or a later one.
 func TestRunEndsWhileServerIsSilent(t *testing.T) {
 	o := quick(t)
 	o.NATS = NATS{Listen: "127.0.0.1:0", Token: testToken}

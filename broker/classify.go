@@ -27,9 +27,9 @@ func outage(what string, err error) error {
 	return fmt.Errorf("%s: %w: %w", what, relay.ErrOutage, err)
 }
 
-// classify turns the first failure of an append into the class that the relay
-// acts on. Only what is known to be the message's own fault is a refusal; every other
-// failure is an outage, which counts no attempt.
+// classify turns the first failure of an append into the class that the relay acts on. Only a
+// failure known to be the message's own fault is a refusal; every other failure is an outage,
+// which counts no attempt.
 func (p *publisher) classify(position int64, err error) error {
 	var api *jetstream.APIError
 	var whole unconfirmed

@@ -12,9 +12,9 @@ import (
 	"outlog/relay"
 )
 
-// The headers of a message: the CloudEvents NATS binding in binary mode, and
-// beside it what CloudEvents has no attribute for. The body is the payload,
-// byte for byte. Values are percent-encoded as the binding says.
+// The headers of a message: the CloudEvents NATS binding in binary mode, and outlog's own for
+// fields without a CloudEvents attribute. The body is the payload, byte for byte. Values are
+// percent-encoded as the binding says.
 //
 // A usual message is delivered with at most 14 headers, the two of NATS included: a
 // fifteenth makes the client library's header map grow once more, and reading a header
@@ -30,7 +30,7 @@ const (
 	hdrTime        = "ce-time"            // created_at, RFC 3339 in UTC with microseconds
 	hdrContentType = "ce-datacontenttype" // a content-type header could be taken for structured mode
 
-	hdrLog       = "outlog-log"            // the log's id: who wrote this
+	hdrLog       = "outlog-log"            // id of the log that the event belongs to
 	hdrPosition  = "outlog-position"       // place in the log
 	hdrPrev      = "outlog-prev"           // position of the outlog message before it on the stream; absent for the first
 	hdrVersion   = "outlog-version"        // aggregate version
@@ -95,7 +95,7 @@ func encode(prefix string, m *relay.Message, expect string) (string, nats.Header
 // %25.
 const noHeaders = "%"
 
-// omit writes n, or nothing where n is what an absent header means.
+// omit formats n, or returns "" if n is the value that an absent header stands for.
 func omit(n, absent int64) string {
 	if n == absent {
 		return ""

@@ -6,13 +6,12 @@
 //
 // # Model
 //
-// A Broker supervises one embedded NATS server, which listens nowhere unless
-// Options.NATS says so, or follows an external one. The embedded server is
-// started, watched, and started again in process after a failure; two
-// connections, one for the relay and one for the consumers, find the server that
-// runs now by themselves. The stream is a copy of the log, so the store is never
-// trusted: whatever looks damaged is thrown away, and the relay publishes it
-// again.
+// A Broker supervises one embedded NATS server, which listens nowhere unless Options.NATS says
+// so, or follows an external one. The embedded server is started, watched, and started again
+// in process after a failure; two connections, one for the relay and one for the consumers,
+// find the server that runs now by themselves. The stream is a copy of the log, so the store
+// is never trusted: a store that looks damaged is thrown away, and the relay publishes its
+// events again.
 //
 //	      start fails, or health fails
 //	   ┌──────────── backoff ◄───────────┐
@@ -24,7 +23,7 @@
 //
 // # Invariants
 //
-//  1. A message is stored only where the relay said, and none behind the first
+//  1. A message is stored only where the relay said, and none after the first
 //     that was refused: TestAppendAtWrongBaseIsConflict,
 //     TestTooLargeMessageLeavesExactPrefix, TestAppendAcrossRestartStoresPrefix.
 //     The one exception, another writer inside a window, is never silent:
@@ -45,15 +44,15 @@
 //     TestTokensAreUnambiguous, FuzzHeaders.
 //  7. A message that no relay wrote is never taken for one that it did:
 //     TestForeignMessagesHaveNoLog, FuzzDecode.
-//  8. A call ends with its context or with the server, and nothing is left behind
+//  8. A call ends with its context or with the server, and nothing keeps running
 //     after Run: TestAppendEndsWithContext, TestFetchFailsWhileBrokerIsDown,
 //     TestRunEndsWhileServerIsSilent, TestNothingIsLeftRunning.
 //
 // # Guarantees and non-guarantees
 //
 // An acknowledged message survives the death of the process. A power cut may take
-// the last second of them; the relay finds that at its next start. Consumers
-// and mirrors remember themselves how far they have read: the server keeps nothing
+// the last second of them; the relay finds that at its next start. A node's
+// consumers and mirrors remember themselves how far they have read: the server keeps nothing
 // about them. Two processes must never share a store
 // directory: the server takes no lock, the caller's lock on the database does it.
 //

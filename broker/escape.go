@@ -9,8 +9,8 @@ import (
 
 const upperHex = "0123456789ABCDEF"
 
-// escape writes every byte that keep does not want as %XX. What it returns is
-// printable ASCII without space, so it can hold no CR, LF or NUL.
+// escape writes every byte that keep does not want as %XX. The result is printable ASCII
+// without space, so it can hold no CR, LF or NUL.
 func escape(s string, keep *[256]bool) string {
 	n := 0
 	for i := 0; i < len(s); i++ {
@@ -79,10 +79,10 @@ func safeSet(safe func(byte) bool) *[256]bool {
 	return &set
 }
 
-// token turns any string into a valid NATS token of at most limit bytes. Two
-// strings never share one: letters, digits, '-' and '_' stand for themselves,
-// other bytes become %XX, the empty string becomes a lone '%', and what is
-// longer than limit is cut and ends in '~' and 128 bits of its SHA-256.
+// token turns any string into a valid NATS token of at most limit bytes. Two strings never
+// share one: letters, digits, '-' and '_' stand for themselves, other bytes become %XX, the
+// empty string becomes a lone '%', and a token longer than limit is cut and ends in '~' and
+// 128 bits of its SHA-256.
 func token(s string, limit int) string {
 	if s == "" {
 		return "%"

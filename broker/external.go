@@ -24,7 +24,7 @@ func (b *Broker) follow(ctx context.Context) error {
 
 // connected returns an error when a connection is lost.
 func (b *Broker) connected(context.Context) error {
-	b.strikes.Store(0) // the server is not ours to start again
+	b.strikes.Store(0) // an external server cannot be restarted from here
 	b.linking.Lock()
 	defer b.linking.Unlock()
 	for _, l := range b.links {

@@ -12,9 +12,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// clientUser is the user that clients of the embedded server log in as, with
-// NATS.Token as password; ourUser is who we are on it, with a secret of this
-// process.
+// clientUser is the user that clients of the embedded server log in as, with NATS.Token as
+// password; ourUser is the node's own user, with a secret of this process.
 const (
 	clientUser = "outlog"
 	ourUser    = "outlog-node"
@@ -62,10 +61,9 @@ func (b *Broker) access(o *server.Options) error {
 	return nil
 }
 
-// clientAccount gives clients an account apart from the stream's, which sees of that
-// one what reading needs. The server sends an answer to whatever subject the client
-// names, whatever the client may publish to; in an account of their own no stream
-// takes it up.
+// clientAccount gives clients their own account, which imports only the subjects needed to
+// read the stream. The server sends an answer to whatever subject the client names, whatever
+// the client may publish to; in an account of their own no stream takes it up.
 func clientAccount(o *server.Options, subject string) (*server.Account, error) {
 	// Beside a second account the first has a JetStream only if a configuration says
 	// so, and that may not name the global one, in whose directory the stream is.
@@ -107,7 +105,7 @@ func (b *Broker) readerPermissions() *server.Permissions {
 	}
 }
 
-// inProcessOptions are what our own connections to the embedded server need.
+// inProcessOptions returns the options of the node's connections to the embedded server.
 func (b *Broker) inProcessOptions() []nats.Option {
 	opts := []nats.Option{nats.SkipHostLookup(), nats.IgnoreDiscoveredServers()}
 	if b.opts.NATS.Listen != "" {
@@ -144,8 +142,8 @@ func (b *Broker) Listening() string {
 	return net.JoinHostPort(a.IP.String(), strconv.Itoa(a.Port))
 }
 
-// hash is what the server is given of a secret. It is long and random, so that
-// the cheapest hash will do; with a plain one the server would warn.
+// hash returns the bcrypt hash of a secret, for the server. It is long and random, so that the
+// cheapest hash will do; with a plain one the server would warn.
 func hash(secret string) (string, error) {
 	h, err := bcrypt.GenerateFromPassword([]byte(secret), bcrypt.MinCost)
 	if err != nil {

@@ -218,9 +218,9 @@ func TestClientCannotTouchOurDurable(t *testing.T) {
 	require.NoError(t, source.Drained(deadline(t)))
 }
 
-// TestDurablesLeftBehind: the server takes 11 ms to stop for each, so there may not be
+// TestAbandonedDurables: the server takes 11 ms to stop for each, so there may not be
 // many.
-func TestDurablesLeftBehind(t *testing.T) {
+func TestAbandonedDurables(t *testing.T) {
 	b, _ := listening(t, NATS{})
 	_, js := olderClient(t, b)
 	add := func(n int) error {

@@ -11,8 +11,7 @@ import (
 // Fatalf alone.
 type serverLogger struct {
 	log *slog.Logger
-	// onError is called after each error the server logs, as a hint that its
-	// health is worth a look.
+	// onError is called after each error the server logs, to request a health check.
 	onError func()
 
 	fatal atomic.Pointer[string] // the first fatal message

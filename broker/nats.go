@@ -11,9 +11,9 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// NATS opens a Broker to others: with URL it uses a server that is not ours,
-// with Listen others may use the embedded one. Not both. No field is ever
-// printed but Listen, Subject, Name, Replicas and the host of a URL.
+// NATS opens a Broker to others: with URL it uses an external server, with Listen others may
+// use the embedded one. Not both. No field is ever printed but Listen, Subject, Name, Replicas
+// and the host of a URL.
 type NATS struct {
 	// URL is where an external server with JetStream listens, or several of one
 	// cluster, separated by commas: nats://host:4222, tls://user:password@host:4222.
@@ -33,24 +33,24 @@ type NATS struct {
 	Name string
 	// Creds is a file of credentials (JWT and seed) that URL asks for. Empty: none.
 	Creds string
-	// Token is a secret. With URL it is what the server asks for; with Listen it
-	// is the password of the user "outlog", who may read the stream: 16 to 72
-	// characters, required. Printable ASCII without spaces. Empty: none.
+	// Token is a secret. With URL it is the server's token; with Listen it is the password of
+	// the user "outlog", which may read the stream: 16 to 72 characters, required. Printable
+	// ASCII without spaces. Empty: none.
 	Token string
 	// CA is a file of PEM certificates. With URL they vouch for the server
 	// instead of the system's; with Listen every client must show a certificate
 	// that they vouch for. Empty: the system's, and no client certificates.
 	CA string
-	// Cert and Key are PEM files: with URL what we show the server, with Listen
-	// the server's own. Listening off loopback needs them. Empty: none.
+	// Cert and Key are PEM files: with URL the client certificate, with Listen the server's
+	// own. Listening off loopback needs them. Empty: none.
 	Cert, Key string
 	// Listen is the host:port where clients may reach the embedded server; port 0
 	// picks a free one, see Broker.Listening. Empty: nowhere.
 	Listen string
 }
 
-// minToken is the shortest token that is not refused as guessable, maxPassword
-// the longest that a hash tells from another.
+// minToken is the shortest token that is not refused as guessable, maxPassword the longest
+// that bcrypt hashes completely.
 const minToken, maxPassword = 16, 72
 
 var (
@@ -137,7 +137,7 @@ func loopback(host string) bool {
 	return strings.EqualFold(host, "localhost") || err == nil && ip.Unmap().IsLoopback()
 }
 
-// connectOptions are what a connection to the server of URL needs.
+// connectOptions returns the options of a connection to the server at URL.
 func (n NATS) connectOptions() (opts []nats.Option) {
 	if n.Name != "" {
 		opts = append(opts, nats.CustomInboxPrefix("_INBOX_"+n.Name))

@@ -18,9 +18,9 @@ type Options struct {
 	// alone, and to one process: the caller holds the lock that says so, because
 	// the server takes none. Required, unless NATS.URL is given.
 	Dir string
-	// LogID is the id of the log that is published: 1 to 64 letters, digits, '-'
-	// and '_'. The stream is named after it, so that another log's messages can
-	// never be taken for ours. Required.
+	// LogID is the id of the log that is published: 1 to 64 letters, digits, '-' and '_'. The
+	// stream is named after it, so that another log's messages can never be taken for this
+	// one's. Required.
 	LogID string
 	// NATS names an external server to use instead of the embedded one, or lets clients
 	// use the embedded one. Zero: neither.
@@ -46,8 +46,8 @@ type Options struct {
 	// StopTimeout is how long the server may take to stop. From 100 ms.
 	// Default 10 s.
 	StopTimeout time.Duration
-	// HealthInterval is the time between two looks at the server's health, five
-	// times that while nothing is published. 10 ms to 1 min. Default 1 s.
+	// HealthInterval is the time between two health checks of the server, five times that
+	// while nothing is published. 10 ms to 1 min. Default 1 s.
 	HealthInterval time.Duration
 	// BackoffMin and BackoffMax bound the pause before the server is started
 	// again after a failure: exponential with full jitter. From 1 ms. Defaults

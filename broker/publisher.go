@@ -100,7 +100,7 @@ func (p *publisher) Claim(ctx context.Context, mark string) error {
 		changed, err := l.js.UpdateStream(ctx, want)
 		if err != nil {
 			want.Metadata = info.Config.Metadata
-			if reflect.DeepEqual(want, info.Config) && l.refused.Err() != nil { // all but the mark is as it should be
+			if reflect.DeepEqual(want, info.Config) && l.refused.Err() != nil { // only the mark is missing
 				return fmt.Errorf("%w: %w", relay.ErrNoMark, l.why(err))
 			}
 			return outage("give the stream its settings", l.why(err))
@@ -132,7 +132,7 @@ func (p *publisher) makeRoom(ctx context.Context, l *link, msgs []relay.Message)
 	if p.room -= size; p.room > size {
 		return
 	}
-	p.room = math.MaxInt64 // until the next look: a server without space would be asked each time
+	p.room = math.MaxInt64 // until the next Tail: a server without space would be asked each time
 	info, err := p.broker.info(ctx, l)
 	if err == nil {
 		info.State.Bytes += uint64(size)
@@ -193,19 +193,17 @@ func (p *publisher) get(ctx context.Context, l *link, seq uint64) (*jetstream.Ra
 // Errors: those that relay.Publisher names. Cost: two thirds of plain asynchronous
 // publishing where no other client writes, else as much as that.
 //
-// The chain of expected sequences has one weak place. If another writer's
-// message comes in between, the message at that place is refused, but the next
-// one expects the very sequence that the intruder took, and is stored. So the
-// first message goes ahead alone, which stops a window whose base is out of
-// date before it can do harm. An intruder in the middle of a window still lets
-// the rest pass behind one missing message; Append returns ErrConflict with the
-// prefix before it, and the relay, which compares contents, rebuilds the stream.
+// The chain of expected sequences has one weak place. If another writer's message comes in
+// between, the message at that place is refused, but the next one expects the very sequence
+// that the intruder took, and is stored. So the first message goes ahead alone, which stops a
+// window whose base is out of date before it can do harm. An intruder in the middle of a
+// window still lets the rest pass after one missing message; Append returns ErrConflict with
+// the prefix before it, and the relay, which compares contents, rebuilds the stream.
 //
-// Where no other client can write, a window that follows one acknowledged whole is
-// sent at once, and only its last message asks for an answer: it is at its
-// sequence only if all before it are at theirs. That halves what a message
-// costs. If it is not, nothing is said to be stored; the relay looks, and the
-// next window asks for every answer.
+// Where no other client can write, a window that follows one acknowledged whole is sent at
+// once, and only its last message asks for an answer: it is at its sequence only if all before
+// it are at theirs. That halves the cost per message. If it is not, no message is reported as
+// stored; the relay reconciles, and the next window asks for every answer.
 func (p *publisher) Append(ctx context.Context, base uint64, msgs []relay.Message) (stored int, err error) {
 	if len(msgs) == 0 {
 		return 0, nil
@@ -245,8 +243,8 @@ func (p *publisher) Append(ctx context.Context, base uint64, msgs []relay.Messag
 	return stored, refusal
 }
 
-// maxRecord is what a server's file store takes of one message with its headers.
-// It answers to a larger one as if its disk had failed.
+// maxRecord is the largest payload that a server's file store accepts. It answers to a larger
+// one as if its disk had failed.
 const maxRecord = 32<<20 - 128<<10
 
 // storable returns the messages before the first that no server can store, and why
@@ -270,7 +268,7 @@ func (p *publisher) quietly(ctx context.Context, l *link, base uint64, msgs []re
 	}
 	_, err := p.window(ctx, l, base+uint64(last), msgs[last:])
 	if err == nil && !p.broker.oneWriter() {
-		err = errOtherWriter // one of ours may be missing
+		err = errOtherWriter // a message of this window may be missing
 	}
 	if err != nil {
 		return 0, unconfirmed{err}
@@ -304,9 +302,9 @@ func (p *publisher) window(ctx context.Context, l *link, base uint64, msgs []rel
 	return stored, err
 }
 
-// send publishes msgs up to the first that the client refuses, and leaves their
-// futures in p.futures. No retries: a publish that is sent twice could be stored
-// behind one that came later.
+// send publishes msgs up to the first that the client refuses, and leaves their futures in
+// p.futures. No retries: a publish that is sent twice could be stored after one that came
+// later.
 func (p *publisher) send(ctx context.Context, l *link, base uint64, msgs []relay.Message) error {
 	p.futures = p.futures[:0]
 	opts := []jetstream.PublishOpt{
@@ -332,10 +330,9 @@ func (p *publisher) message(m *relay.Message, last uint64) *nats.Msg {
 	return &nats.Msg{Subject: subject, Header: header, Data: m.Record.Payload}
 }
 
-// collect waits for all futures and returns how many leading ones were
-// acknowledged with the sequence they had to get, and the first failure. It
-// waits for those behind the failure too: an answer that is still on its way
-// would make the relay's next look at the tail too early.
+// collect waits for all futures and returns how many leading ones were acknowledged with the
+// sequence they had to get, and the first failure. It waits for those after the failure too:
+// an answer that is still on its way would make the relay's next look at the tail too early.
 func (p *publisher) collect(ctx context.Context, base uint64) (stored int, err error) {
 	later := 0
 	for i, f := range p.futures {
@@ -355,7 +352,7 @@ func (p *publisher) collect(ctx context.Context, base uint64) (stored int, err e
 		}
 	}
 	if later > 0 {
-		err = fmt.Errorf("%w; %d messages behind it were stored, so another writer came in between", err, later)
+		err = fmt.Errorf("%w; %d later messages were stored, so another writer came in between", err, later)
 	}
 	return stored, err
 }

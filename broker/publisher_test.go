@@ -73,9 +73,9 @@ func TestTooLargeMessageLeavesExactPrefix(t *testing.T) {
 	}
 }
 
-// TestOneAnswerForAWindow: a window that follows one acknowledged whole asks for
-// one answer. When a message in it is not stored, none behind it is, no message
-// is blamed, and the next window finds out which it was.
+// TestOneAnswerForAWindow: a window that follows one acknowledged whole asks for one answer.
+// When a message in it is not stored, no later one is, no message is blamed, and the next
+// window finds out which it was.
 func TestOneAnswerForAWindow(t *testing.T) {
 	_, p, _ := up(t, quick(t))
 	answers := make(chan *nats.Msg, 1000)
@@ -114,8 +114,8 @@ func TestOneAnswerForAWindow(t *testing.T) {
 	}
 }
 
-// TestSecondWriterIsNoticed: as soon as somebody else may write, every message
-// has its answer, and a window that was under way is not believed.
+// TestSecondWriterIsNoticed: as soon as another client may write, every message has its
+// answer, and a window that was under way is not believed.
 func TestSecondWriterIsNoticed(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
@@ -166,7 +166,7 @@ func TestIntruderInsideWindowIsConflictWithPrefix(t *testing.T) {
 	inner := p.(*publisher)
 	n, err := inner.window(t.Context(), l, 9, messages(10, 5)) // as if position 10's place had just been taken
 	require.Zero(t, n)
-	require.ErrorContains(t, err, "4 messages behind it were stored")
+	require.ErrorContains(t, err, "4 later messages were stored")
 	require.ErrorIs(t, inner.classify(10, err), relay.ErrConflict)
 }
 
@@ -336,8 +336,8 @@ func TestChangedLimitsReachTheStream(t *testing.T) {
 	require.Equal(t, minDuplicates, info.Config.Duplicates)
 }
 
-// TestStopWhileTheStreamIsMade: whoever gives up first, nothing of the server is left
-// in the process.
+// TestStopWhileTheStreamIsMade: whether the caller or the broker stops first, nothing of the
+// server is left in the process.
 func TestStopWhileTheStreamIsMade(t *testing.T) {
 	before := goleak.IgnoreCurrent()
 	for i := range 60 {
@@ -364,8 +364,8 @@ func TestStopWhileTheStreamIsMade(t *testing.T) {
 	goleak.VerifyNone(t, before)
 }
 
-// TestPayloadAboveTheFileStoresLimit: the server answers to it as to a disk that fails,
-// and would for ever. What is before it in the window is stored.
+// TestPayloadAboveTheFileStoresLimit: the server answers to it as to a disk that fails, and
+// would for ever. Earlier messages of the window are stored.
 func TestPayloadAboveTheFileStoresLimit(t *testing.T) {
 	o := quick(t)
 	o.MaxMessage = 64 << 20

@@ -45,8 +45,8 @@ func (b *Broker) serve(ctx context.Context) error {
 	return err
 }
 
-// endConsumers removes what the node's consumers read with. Otherwise the server would
-// spend 50 ms of its stop on telling their pull request that it ends.
+// endConsumers deletes the consumer of Hints on the server. Otherwise the server would spend
+// 50 ms of its stop on telling their pull request that it ends.
 func (b *Broker) endConsumers() {
 	if l, err := b.link(consumerName); err == nil {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -55,22 +55,22 @@ func (b *Broker) endConsumers() {
 	}
 }
 
-// awaitRebuild waits for a stream that is being made, and lets none be made until the
-// returned function is called: a server that stops meanwhile would leave goroutines
-// behind which write into the store.
+// awaitRebuild waits for a stream that is being made, and lets none be made until the returned
+// function is called: a server that stops meanwhile would leave goroutines that write into the
+// store.
 func (b *Broker) awaitRebuild() (end func()) {
 	timer := time.NewTimer(b.opts.PublishTimeout)
 	defer timer.Stop()
 	select {
 	case b.rebuild <- struct{}{}:
 		return func() { <-b.rebuild }
-	case <-timer.C: // the server does not answer, or a look at its health hangs
+	case <-timer.C: // the server does not answer, or a health check hangs
 		return func() {}
 	}
 }
 
-// maxConsumers is how many consumers the stream may have, those that readers have left
-// behind included. Each makes a stop of the server 11 ms longer.
+// maxConsumers is how many consumers the stream may have, abandoned ones included. Each makes
+// a stop of the server 11 ms longer.
 const maxConsumers = 128
 
 func (b *Broker) serverOptions() (*server.Options, error) {
@@ -80,8 +80,8 @@ func (b *Broker) serverOptions() (*server.Options, error) {
 		NoSigs:     true, // signals belong to the program
 		JetStream:  true,
 		StoreDir:   string(b.dir),
-		// An acknowledgement means the page cache. The default would let a power
-		// cut take two minutes; the relay republishes what is younger than this.
+		// An acknowledgement means the page cache. The default would let a power cut take two
+		// minutes; the relay republishes the messages of the last second.
 		SyncInterval:       time.Second,
 		JetStreamMaxMemory: 64 << 20,
 		// The stream's own MaxBytes is the limit. One for the server would have to
@@ -139,8 +139,8 @@ func (b *Broker) start() (*server.Server, *serverLogger, error) {
 		if stopErr := b.stop(s); stopErr != nil {
 			return nil, nil, stopErr
 		}
-		// An error is no hang, so the marker goes; unless the store is refused so
-		// often that it must be the store's fault.
+		// The start did not hang, so the marker is removed, unless so many starts have failed
+		// that the store must be at fault.
 		if b.refused++; b.refused%maxRefused != 0 {
 			err = errors.Join(err, b.dir.unmark())
 		}

@@ -165,8 +165,8 @@ func TestSourceFollowsRebuiltStream(t *testing.T) {
 	})
 }
 
-// TestLaggingSourceSkips: who has not fetched for long hears of the last message
-// soon, and of each that comes after it.
+// TestLaggingSourceSkips: a source that has not fetched for long gets the last message soon,
+// and each that comes after it.
 func TestLaggingSourceSkips(t *testing.T) {
 	eachSource(t, func(t *testing.T, source newSource) {
 		b, p, _ := up(t, quick(t))

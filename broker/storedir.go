@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 )
 
-// storeDir is the broker's store directory. Its content is a copy of what the
-// log holds, so it is thrown away at the first doubt.
+// storeDir is the broker's store directory. Its content is a copy of the log, so it is thrown
+// away at the first doubt.
 type storeDir string
 
 // marker is the file that says a start has begun and not succeeded. It lives in
@@ -66,9 +66,9 @@ func (d storeDir) mark() error {
 
 func (d storeDir) unmark() error { return unusable(os.RemoveAll(d.marker())) }
 
-// quarantine moves the store beside itself and makes an empty one. One is kept,
-// the youngest. A store that holds nothing is left where it is, or a second
-// death during a start would replace the evidence by an empty directory.
+// quarantine moves the store beside itself and makes an empty one. Only the latest quarantined
+// store is kept. A store that holds nothing is left where it is, or a second death during a
+// start would replace the evidence by an empty directory.
 func (d storeDir) quarantine() (moved bool, err error) {
 	if held, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*"); len(held) == 0 {
 		return false, nil
@@ -82,9 +82,9 @@ func (d storeDir) quarantine() (moved bool, err error) {
 	return true, d.make()
 }
 
-// removeIndexes removes the server's summary of each stream. The server reads
-// the messages themselves then, which costs a moment and cannot hang: a damaged
-// message behind an intact index made it fill a hole of 2^60 sequences.
+// removeIndexes removes the server's summary of each stream. The server reads the messages
+// themselves then, which costs a moment and cannot hang: a damaged message with an intact
+// index can make it fill a hole of 2^60 sequences.
 func (d storeDir) removeIndexes() error {
 	found, err := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*/msgs/index.db")
 	if err != nil {

@@ -19,8 +19,8 @@ const minDuplicates = 100 * time.Millisecond
 // streamPrefix begins the name of every log's stream.
 const streamPrefix = "OUTLOG_"
 
-// streamConfig is what the stream is made with. Nothing can delete a message
-// from its middle; only its limits drop the oldest.
+// streamConfig returns the settings of a new stream. Nothing can delete a message from its
+// middle; only its limits drop the oldest.
 func (b *Broker) streamConfig() jetstream.StreamConfig {
 	return jetstream.StreamConfig{
 		Name:        b.stream,
@@ -137,8 +137,8 @@ func (b *Broker) recreate(ctx context.Context, l *link, firstSeq uint64, cleared
 	return true, nil
 }
 
-// replaceEmpty is recreate on a server that is not ours alone: a stream that
-// holds a message is left as it is.
+// replaceEmpty is recreate on an external server: a stream that holds a message is left as it
+// is.
 func (b *Broker) replaceEmpty(ctx context.Context, l *link, firstSeq uint64) (done bool, err error) {
 	info, err := b.info(ctx, l)
 	if err == nil && info.State.Msgs > 0 {
@@ -170,9 +170,8 @@ func older(version string) bool {
 	return err == nil && (major < 2 || major == 2 && minor < 10)
 }
 
-// deleteOtherLogs removes streams of other logs: the store belongs to one
-// database, so they are what is left of an earlier one, and they would keep the
-// subjects.
+// deleteOtherLogs removes streams of other logs: the store belongs to one database, so they
+// are left over from an earlier one, and they would keep the subjects.
 func (b *Broker) deleteOtherLogs(ctx context.Context, l *link) error {
 	names := l.js.StreamNames(ctx)
 	for name := range names.Name() {

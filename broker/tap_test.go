@@ -9,7 +9,7 @@ import (
 	"outlog/outbox"
 )
 
-// tapMany returns n messages behind a place, over errors as its caller would be.
+// tapMany returns n messages after a place, and retries after errors as a mirror does.
 func tapMany(t *testing.T, tap *Tap, place outbox.Place, n int) []mirror.Message {
 	t.Helper()
 	var out []mirror.Message
@@ -30,9 +30,8 @@ func requireTapped(t *testing.T, got []mirror.Message, firstSeq uint64, firstPos
 	}
 }
 
-// TestTap: it delivers payloads, from behind its place on, and from the oldest
-// message where the stream does not have the place; also when the server or the
-// stream is another one meanwhile.
+// TestTap: it delivers payloads, after its place, and from the oldest message where the stream
+// does not have the place; also when the server or the stream is another one meanwhile.
 func TestTap(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 9))

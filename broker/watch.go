@@ -12,12 +12,12 @@ import (
 	"outlog/internal/retry"
 )
 
-// suspicion is a reason to look at the server's health at once.
+// suspicion is a reason for an immediate health check.
 type suspicion struct {
 	reason string
-	// strike says that the server left publishes unanswered. A healthy server
-	// that does it twice in a row is started again too: a damaged message can
-	// keep it busy for ever while it looks well.
+	// strike says that the server left publishes unanswered. A healthy server that does it
+	// twice in a row is started again too: a damaged message can keep it busy for ever while
+	// it passes health checks.
 	strike bool
 }
 
@@ -77,11 +77,11 @@ func (b *Broker) watch(ctx context.Context, check func(context.Context) error) e
 
 const maxStrikes = 2
 
-// idleIntervals is how many intervals pass between two looks at a server to which
-// no relay publishes. What is published next is followed by a look within one.
+// idleIntervals is how many intervals pass between two health checks of a server to which no
+// relay publishes. After the next publish, a check follows within one interval.
 const idleIntervals = 5
 
-// health decides whether a running server is well.
+// health checks a running server.
 type health struct {
 	b      *Broker
 	server *server.Server
@@ -103,8 +103,7 @@ func newHealth(b *Broker, s *server.Server, logger *serverLogger) *health {
 	return h
 }
 
-// check returns the first complaint that is still there at a second look, or
-// that the server does not answer.
+// check returns an error if two consecutive checks of the server fail.
 func (h *health) check(ctx context.Context) error {
 	err := h.look(ctx)
 	if err == nil || !retry.Pause(ctx, h.b.opts.HealthInterval/4) {
@@ -113,8 +112,7 @@ func (h *health) check(ctx context.Context) error {
 	return h.look(ctx)
 }
 
-// look looks once, and does not wait longer for a server that hangs than for
-// one that stops.
+// look runs one check, within StopTimeout.
 func (h *health) look(ctx context.Context) error {
 	select {
 	case h.b.rebuild <- struct{}{}:

@@ -121,7 +121,7 @@ func (m *Mirror) begin(ctx context.Context) (err error) {
 // done is the outcome of a transaction.
 type done struct {
 	messages int // looked at
-	Status       // what to add
+	Status       // counts to add
 	place    outbox.Place
 	stop     error // a *GapError or *DivergedError that ended it early
 }

@@ -23,7 +23,7 @@ func TestMirror(t *testing.T) {
 		events := []outbox.Record{r.event(1, "a", 1), r.event(2, "b", 1), r.event(5, "a", 2)}
 		r.stream.publish(events[:2]...)
 		require.NoError(t, r.run(mirror.Options{}))
-		r.stream.do(func() { r.stream.msgs = append(r.stream.msgs, mirror.Message{Seq: 3}); r.stream.last = 3 }) // nobody's
+		r.stream.do(func() { r.stream.msgs = append(r.stream.msgs, mirror.Message{Seq: 3}); r.stream.last = 3 }) // not written by a relay
 		r.stream.publish(events[2])
 		m, stop := r.mirror(mirror.Options{})
 		require.NoError(t, stop())
@@ -36,8 +36,8 @@ func TestMirror(t *testing.T) {
 	})
 }
 
-// TestGap: what is missing is asked for again; what the stream does not have
-// stops the mirror, which names it, until a person accepts just that.
+// TestGap: missing events are requested again; if the stream lacks them, the mirror stops and
+// names the gap until a person accepts it.
 func TestGap(t *testing.T) {
 	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
 		events := r.events(1, 9)
@@ -71,7 +71,7 @@ func TestGap(t *testing.T) {
 	})
 }
 
-// leftOut is what the mirror has recorded as skipped.
+// leftOut returns the ranges that the mirror has recorded as skipped.
 func (r *rig) leftOut() (s string) {
 	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT coalesce(group_concat(after_position || '-' || through_position, ' '), '')
 		FROM outlog_skips WHERE consumer = 'relay'`).Scan(&s))
@@ -169,8 +169,7 @@ func TestNewMirror(t *testing.T) {
 	}
 }
 
-// TestDiverged: another past than the mirror's is not applied, nor is what
-// follows it.
+// TestDiverged: neither an event that contradicts the mirror nor a later one is applied.
 func TestDiverged(t *testing.T) {
 	for name, c := range map[string]struct {
 		stream func(r *rig, e []outbox.Record) []outbox.Record
@@ -198,8 +197,8 @@ func TestDiverged(t *testing.T) {
 	}
 }
 
-// TestDivergedFromWhatIsPruned: nothing is there to compare with, but what the
-// stream tells was created later than all that the mirror has had there.
+// TestDivergedFromWhatIsPruned: nothing is there to compare with, but the stream's event is
+// newer than all pruned ones.
 func TestDivergedFromWhatIsPruned(t *testing.T) {
 	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
 		e := r.events(1, 5)
@@ -213,9 +212,8 @@ func TestDivergedFromWhatIsPruned(t *testing.T) {
 	})
 }
 
-// TestPrunedAndNotDiverged: what comes late may have a newer id than those beside
-// it, if clients had made theirs before. What comes again may have been created by a
-// clock that was ahead.
+// TestPrunedAndNotDiverged: a late event may have a newer id than those beside it, if clients
+// had made theirs before. A redelivered event may have been created by a clock that was ahead.
 func TestPrunedAndNotDiverged(t *testing.T) {
 	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
 		e := r.events(1, 6)
@@ -287,7 +285,7 @@ func TestCommitFails(t *testing.T) {
 	}
 }
 
-// TestOptions: what New refuses.
+// TestOptions lists the options that New refuses.
 func TestOptions(t *testing.T) {
 	for _, o := range []mirror.Options{{}, {Log: "OUTLOG_" + logID}, {Log: logID, AcceptGap: -1}} {
 		_, err := mirror.New(nil, nil, nil, o)

@@ -28,9 +28,9 @@ type world struct {
 	stop   func() // mirror and consumer
 }
 
-// TestRandomStream: events come in order and late, messages again, streams anew,
-// the mirror ends and starts, prunes, and cannot reach the stream. Each event is
-// applied once, each aggregate in its order, and the mirror's log is the other's.
+// TestRandomStream: events come in order and late, messages are repeated, streams are rebuilt,
+// the mirror ends and starts, prunes, and cannot reach the stream. Each event is applied once,
+// each aggregate in its order, and the mirror's log is the other's.
 func TestRandomStream(t *testing.T) {
 	for range 2 {
 		seed := rand.Uint64()
@@ -159,7 +159,7 @@ func (w *world) prune() {
 	if len(old) == 0 {
 		return
 	}
-	_ = w.db.Update(context.Background(), func(tx *store.Tx) error { // refused where somebody needs one
+	_ = w.db.Update(context.Background(), func(tx *store.Tx) error { // refused if an event has a holder
 		if err := consumer.Forget(context.Background(), tx, horizon, old[len(old)-1].Position); err != nil {
 			return err
 		}

@@ -55,8 +55,8 @@ func (s *stream) publish(events ...outbox.Record) {
 	})
 }
 
-// rebuild makes the stream anew with these events; before is the position that
-// the first of them follows.
+// rebuild recreates the stream with these events; before is the position that the first of
+// them follows.
 func (s *stream) rebuild(before int64, events ...outbox.Record) {
 	s.do(func() {
 		s.msgs, s.prev, s.at = nil, before, -1

@@ -74,8 +74,8 @@ func eventuallyEmpty(t *testing.T, n *node.Node) {
 	}, 20*time.Second, 10*time.Millisecond)
 }
 
-// TestStreamAndLogApart brings stream and log apart in every way that is no
-// damage: crashes, restored copies, people.
+// TestStreamAndLogApart brings stream and log apart in every way other than damage: crashes,
+// restored copies, people.
 func TestStreamAndLogApart(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
@@ -128,10 +128,10 @@ func TestStreamAndLogApart(t *testing.T) {
 			replaceWith(t, dir, older)
 			replaceWith(t, filepath.Join(dir, "jetstream"), filepath.Join(oldest, "jetstream"))
 		}},
-		{"made anew by somebody", true, func(t *testing.T, dir string) {
+		{"recreated by another client", true, func(t *testing.T, dir string) {
 			onStream(t, dir, func(ctx context.Context, n *node.Node) { require.NoError(t, n.Broker().Publisher().Recreate(ctx, 1)) })
 		}},
-		{"deleted by somebody", true, func(t *testing.T, dir string) {
+		{"deleted by another client", true, func(t *testing.T, dir string) {
 			onStream(t, dir, func(ctx context.Context, n *node.Node) {
 				_ = n.Broker().PublishRaw(ctx, "$JS.API.STREAM.DELETE."+n.Broker().StreamName(), nil, nil) // its answer is none of a publish
 				tail, err := n.Broker().Tail(ctx)
@@ -139,13 +139,13 @@ func TestStreamAndLogApart(t *testing.T) {
 				require.False(t, tail.Exists)
 			})
 		}},
-		{"a message of nobody at the end", true, func(t *testing.T, dir string) {
+		{"a foreign message at the end", true, func(t *testing.T, dir string) {
 			onStream(t, dir, func(ctx context.Context, n *node.Node) {
 				require.NoError(t, n.Broker().PublishRaw(ctx, "outlog.order.Placed", nil, []byte("stray")))
 			})
 		}},
 		// Neither is a loss: the sequence goes on.
-		{"purged by somebody", false, func(t *testing.T, dir string) {
+		{"purged by another client", false, func(t *testing.T, dir string) {
 			onStream(t, dir, func(ctx context.Context, n *node.Node) {
 				_ = n.Broker().PublishRaw(ctx, "$JS.API.STREAM.PURGE."+n.Broker().StreamName(), nil, nil)
 				eventuallyEmpty(t, n)

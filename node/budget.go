@@ -32,8 +32,7 @@ type budget struct {
 	blind  retry.Outage // the loop's own
 }
 
-// budgetLook is how often. In one such time less than the reserve must be
-// written.
+// budgetLook is the time between two measurements. The reserve must last that long.
 const budgetLook = time.Second
 
 // budgetLevel is how much is left.
@@ -45,7 +44,7 @@ const (
 	budgetSpent              // only the reserve is left
 )
 
-// budgetState is the result of one look.
+// budgetState is the result of one measurement.
 type budgetState struct {
 	level budgetLevel
 	text  string
@@ -77,7 +76,7 @@ func (b *budget) judge(used, free int64, before budgetLevel) budgetState {
 	return s
 }
 
-// run looks until ctx ends.
+// run measures regularly until ctx ends.
 func (b *budget) run(ctx context.Context) {
 	if b == nil {
 		return
@@ -90,11 +89,11 @@ func (b *budget) run(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		b.blind.Tell(ctx, b.log, b.look(ctx), "the disk budget is not looked at", "the disk budget is looked at again")
+		b.blind.Tell(ctx, b.log, b.look(ctx), "disk usage cannot be measured", "disk usage is measured again")
 	}
 }
 
-// look measures and judges.
+// look measures the disk usage and updates the state.
 func (b *budget) look(ctx context.Context) error {
 	used, free, err := b.measure(ctx)
 	if err == nil {
@@ -104,7 +103,7 @@ func (b *budget) look(ctx context.Context) error {
 	return err
 }
 
-// last returns the result of the last look.
+// last returns the result of the last measurement.
 func (b *budget) last() (s budgetState) {
 	if b != nil && b.state.Load() != nil {
 		s = *b.state.Load()
@@ -145,8 +144,8 @@ func (b *budget) admit(ctx context.Context) error {
 	return nil
 }
 
-// newBudget returns nil without a limit. It looks once, so that the first Append meets the
-// right state.
+// newBudget returns nil without a limit. It measures once, so that the limit applies to the
+// first Append.
 func newBudget(ctx context.Context, db *store.DB, streamDir string, o Options) (*budget, error) {
 	if o.MaxDisk == 0 {
 		return nil, nil

@@ -18,7 +18,7 @@ import (
 	"outlog/store"
 )
 
-// setClock is a clock that somebody sets.
+// setClock is a clock that the test sets.
 type setClock struct{ ahead atomic.Int64 }
 
 func (c *setClock) now() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) }
@@ -97,7 +97,7 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 	}
 	last := place("x", "late", "y")
 	waitApplied(t, n, "b", last.Position)
-	// What failed is due, and not only when the wrong time comes.
+	// A failed event is due, and not only when the wrong time comes.
 	require.Eventually(t, func() bool { return parked() == 0 }, 20*time.Second, time.Millisecond)
 	waitApplied(t, n, "a", last.Position)
 	require.IsIncreasing(t, ids)
@@ -112,9 +112,8 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 	require.Empty(t, n.NotReady(t.Context()))
 }
 
-// TestNeverPublishedIsNotTooOld: events that waited for the broker while the
-// clock was decades behind reach the stream, although it is made anew when they
-// seem to be older than its MaxAge.
+// TestNeverPublishedIsNotTooOld: events that waited for the broker while the clock was decades
+// slow reach the stream, although it is rebuilt when they seem to be older than its MaxAge.
 func TestNeverPublishedIsNotTooOld(t *testing.T) {
 	var clock setClock
 	clock.set(time.Unix(30, 0))

@@ -58,7 +58,7 @@ func startServers(t *testing.T, n int) *servers {
 	return c
 }
 
-// freePort is one that nobody listens on.
+// freePort returns an unused port.
 func freePort(t *testing.T) int {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -145,9 +145,9 @@ func requireAllOnce(t *testing.T, n *node.Node, name string, last int64) {
 	requireStreamAgrees(t, n)
 }
 
-// TestCluster runs on three servers that are not the node's: the leader of the
-// stream dies while a window is under way, one is started again, the stream is
-// deleted, and somebody else publishes onto it.
+// TestCluster runs on three servers that are not the node's: the leader of the stream dies
+// while a window is under way, one is started again, the stream is deleted, and another client
+// publishes onto it.
 func TestCluster(t *testing.T) {
 	c := startServers(t, 3)
 	n, _ := c.external(3, node.Options{}, recorder("a", "Placed"))
@@ -175,7 +175,7 @@ func TestCluster(t *testing.T) {
 	last = appendMany(t, n, 10)
 	requireAllOnce(t, n, "a", last)
 
-	_, err = c.js().Publish(t.Context(), "outlog.order.Placed", []byte("by somebody else"))
+	_, err = c.js().Publish(t.Context(), "outlog.order.Placed", []byte("by another client"))
 	require.NoError(t, err)
 	last = appendMany(t, n, 10)
 	waitApplied(t, n, "a", last)
@@ -183,7 +183,7 @@ func TestCluster(t *testing.T) {
 	require.Contains(t, n.Status().Relay.LastError, "`outlog reconcile --dry-run`")
 	tail, err := n.Broker().Tail(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, last-10+1, tail.Msgs, "nothing was deleted, and nothing published behind it")
+	require.EqualValues(t, last-10+1, tail.Msgs, "nothing was deleted, and nothing published after it")
 
 	plan, err := n.Plan(t.Context())
 	require.NoError(t, err)

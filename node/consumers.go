@@ -160,8 +160,8 @@ func (n *Node) streamSource() *broker.Source {
 	return n.source
 }
 
-// startSeq is where on the stream the consumers' durable begins when the server
-// has none: with the last message, which tells at least how far the log goes.
+// startSeq returns the sequence at which the consumers' source begins: that of the last
+// published message, which wakes them for all earlier events too.
 func (n *Node) startSeq(ctx context.Context) (seq uint64, err error) {
 	err = n.db.Reader().QueryRowContext(ctx, `SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
 	return seq, err

@@ -23,8 +23,8 @@ import (
 	"outlog/store"
 )
 
-// The crash tests run this test binary again as a child that appends without
-// end, let it die, and look at what it left behind from a fresh node.
+// The crash tests run this test binary again as a child that appends without end, let it die,
+// and check its files from a fresh node.
 
 const childDir, childFailpoint = "OUTLOG_TEST_DIR", "OUTLOG_TEST_FAILPOINT"
 
@@ -164,8 +164,8 @@ func requireIntact(t *testing.T, dir string, acked []string) {
 }
 
 // requireAppliedOnce waits until a consumer has nothing left to do, and compares what it did
-// with the events that it should have applied: each once, in order per aggregate. What
-// was under way at a death of the process may come after other aggregates' events.
+// with the events that it should have applied: each once, in order per aggregate. An event
+// that was under way at a death of the process may come after other aggregates' events.
 func requireAppliedOnce(t *testing.T, n *node.Node, name string, want []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -253,9 +253,9 @@ func TestStreamDeletedBetweenRuns(t *testing.T) {
 	requireIntact(t, dir, acked)
 }
 
-// TestStrayMessagesAreNeverApplied puts onto the stream of a running node what
-// the log does not hold: a message of nobody, and one that bears the log's own
-// headers with a wrong ULID.
+// TestStrayMessagesAreNeverApplied puts onto the stream of a running node two messages that
+// the log does not hold: a foreign one, and one that bears the log's own headers with a wrong
+// ULID.
 func TestStrayMessagesAreNeverApplied(t *testing.T) {
 	n, _ := start(t, node.Options{}, recorder("a", "Placed"))
 	first := appendOne(t, n, "x", "Placed", 1)

@@ -24,8 +24,7 @@ import (
 // The tests in this file stop a node, damage what it left on disk in one way,
 // and start it again.
 
-// filledEvents is how many events filledBlocks leaves behind: three blocks of
-// the server's store.
+// filledEvents is how many events filledBlocks writes: three blocks of the server's store.
 const filledEvents = 150
 
 // filledBlocks makes a directory whose events are applied and published.
@@ -89,13 +88,13 @@ func flip(t *testing.T, block string, random *rand.Rand) string {
 	return fmt.Sprintf("bit %d of byte %d", bit, at)
 }
 
-// TestDamagedStream damages the store of the stream, and expects the next start
-// to see it and to mend it.
+// TestDamagedStream damages the store of the stream, and expects the next start to see it and
+// to repair it.
 func TestDamagedStream(t *testing.T) {
 	whole := filledBlocks(t)
 	type damage struct {
 		name   string
-		repair bool // stream and log have to be brought together
+		repair bool // stream and log have to be reconciled
 		do     func(t *testing.T, dir string)
 	}
 	remove := func(pattern string) func(*testing.T, string) {
@@ -191,12 +190,12 @@ func requireRepaired(t *testing.T, dir string, repair bool) {
 	repairs := n.Status().Relay.Reconciled
 	require.Equal(t, repair, repairs > 0, log.String())
 	require.LessOrEqual(t, repairs, int64(1))
-	require.EqualValues(t, repairs, log.With("stream and log brought together"))
+	require.EqualValues(t, repairs, log.With("stream and log reconciled")+log.With("stream did not match the log"))
 	requireWholeSince(t, n)
 	stop()
 }
 
-// requireWholeSince requires that no message is missing behind the first.
+// requireWholeSince requires that no message is missing after the first.
 func requireWholeSince(t *testing.T, n *node.Node) {
 	t.Helper()
 	var first, last, count uint64

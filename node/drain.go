@@ -13,19 +13,18 @@ import (
 	"outlog/store"
 )
 
-// drainPoll is how often Drain looks by itself: the stream's progress comes without
-// a signal.
+// drainPoll is how often Drain polls: the stream's progress comes without a signal.
 const drainPoll = time.Second
 
 // Drain blocks until nothing moves any more, and all of it is stored: every
 // event of the log is published and applied, or parked; the stream has
-// delivered all it holds, and got its acknowledgements; no external effect is
+// delivered all it holds; no external effect is
 // under way. A parked event is waited for if its next attempt comes before ctx's
 // deadline; one whose attempt comes later stays as it is. For tests, and for a
 // program that wants to end with nothing left to do; appends beside it prolong
 // it.
 //
-// It returns ctx's error with what still moved, or ErrNotRunning.
+// It returns ctx's error with the work that was left, or ErrNotRunning.
 func (n *Node) Drain(ctx context.Context) error {
 	commits, unsubscribe := n.db.SubscribeAll()
 	defer unsubscribe()
@@ -58,8 +57,7 @@ func (n *Node) drain(ctx context.Context, commits <-chan struct{}) error {
 	}
 }
 
-// beginWithin is how long after it a `go n.Run(ctx)` is believed to have been
-// forgotten.
+// beginWithin is how long a caller waits for a `go n.Run(ctx)` to begin.
 const beginWithin = time.Second
 
 // whileRunning calls wait with a context that ends with the node's Run, which

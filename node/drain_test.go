@@ -28,9 +28,8 @@ func failing(name string, errs ...error) consumer.Options {
 	return o
 }
 
-// TestDrain: ten virtual minutes are spent on waiting, and nothing is left to do: the
-// event that fails and those that wait behind it are applied, all is published,
-// and the cursor is stored.
+// TestDrain: ten virtual minutes are spent on waiting, and nothing is left to do: the event
+// that fails and those that it blocks are applied, all is published, and the cursor is stored.
 func TestDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		no := errors.New("no")
@@ -60,7 +59,7 @@ func TestDrainWithoutConsumers(t *testing.T) {
 	})
 }
 
-// TestDrainLeavesLateRetries: what comes after the deadline is not waited for.
+// TestDrainLeavesLateRetries: an attempt that is due after the deadline is not waited for.
 func TestDrainLeavesLateRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := start(t, node.Options{}, failing("a", consumer.RetryAfter(10*time.Minute, errors.New("no"))))
@@ -76,7 +75,7 @@ func TestDrainLeavesLateRetries(t *testing.T) {
 	})
 }
 
-// TestDrainAfterRename: nobody here tries again what a consumer of another name has
+// TestDrainAfterRename: Drain does not wait for events that a consumer of another name has
 // parked.
 func TestDrainAfterRename(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -128,7 +127,7 @@ func TestDrainSaysWhatMoves(t *testing.T) {
 		err := n.Drain(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "mail: "+e.ID+" is running")
-		require.ErrorContains(t, err, "its handler is at Placed") // what NotReady says
+		require.ErrorContains(t, err, "its handler has been processing Placed") // what NotReady says
 		close(ended)
 		require.NoError(t, n.Drain(t.Context()))
 		stop()

@@ -76,8 +76,8 @@ func TestForeignOutbox(t *testing.T) {
 	require.ErrorContains(t, err, "a table of its own named outbox; use another file")
 }
 
-// TestPythonAppends: another program, with another SQLite, stores an order and
-// its event; what it commits is delivered, and of what it rolls back nothing.
+// TestPythonAppends: another program, with another SQLite, stores an order and its event; only
+// committed events are delivered.
 func TestPythonAppends(t *testing.T) {
 	const strictTables = "import sqlite3, sys; sys.exit(sqlite3.sqlite_version_info < (3, 37))"
 	if exec.Command("python3", "-c", strictTables).Run() != nil {

@@ -39,8 +39,7 @@ const startFailed = 4
 // before it catches up.
 const afterPoint = 200
 
-// pointScene is what it takes to reach a point that a child does not come to by
-// itself.
+// pointScene is the setup needed to reach a point that a child does not come to by itself.
 type pointScene struct {
 	hit     int                                                  // that fails; 0: 20
 	prepare func(t *testing.T, dir string)                       // before the child
@@ -310,15 +309,15 @@ func TestFailpointTableIsComplete(t *testing.T) {
 		}
 	}
 	for _, p := range slices.Concat(fault.Points, fault.Surroundings) {
-		require.True(t, used[p], "nobody comes to %s", p)
+		require.True(t, used[p], "no code reaches %s", p)
 		delete(used, p)
 	}
 	require.Empty(t, used, "points that package fault does not list")
 }
 
-// TestCrash runs each cell of the table: what the table says happens, and
-// afterwards everything acknowledged is in the log and applied once, in order. An exit
-// leaves what a SIGKILL leaves, so only CI tries both.
+// TestCrash runs each cell of the table: the outcome is as listed, and afterwards everything
+// acknowledged is in the log and applied once, in order. An exit leaves what a SIGKILL leaves,
+// so only CI tries both.
 func TestCrash(t *testing.T) {
 	_, cells := failpointTable(t)
 	template := filled(t)

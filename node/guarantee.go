@@ -7,8 +7,8 @@ import (
 	"outlog/internal/platform"
 )
 
-// Guarantee says what a committed Update survives, and whether that is all it can
-// be.
+// Guarantee says what a committed Update survives, and whether that is the strongest
+// guarantee.
 func (n *Node) Guarantee() (text string, full bool) { return n.opts.Guarantee() }
 
 // Guarantee is that of a node with these options.

@@ -15,12 +15,11 @@ import (
 	"outlog/internal/platform"
 )
 
-// Reason is one thing that is not as it should be: what it is about, since when,
-// how bad it is, and what to do.
+// Reason is one health problem or warning, with its component, start, severity and advice.
 type Reason = health.Reason
 
-// healthWithin bounds the reads of a judgement: it must come while the database
-// is in trouble, too.
+// healthWithin bounds the reads of Health, which must also answer while the database is in
+// trouble.
 const healthWithin = 2 * time.Second
 
 // NotReady returns, in sentences, why writes fail or events stand still. It is
@@ -28,9 +27,9 @@ const healthWithin = 2 * time.Second
 // while events are dead. Health says more.
 func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(n.Health(ctx)) }
 
-// Health returns everything that is not as it should be, what stops events
-// first. GET /readyz, the outlog command, the status page, the metrics and the
-// node's log show the same reasons. It takes two seconds at most.
+// Health returns all problems and warnings, those that stop events first. GET /readyz, the
+// outlog command, the status page, the metrics and the node's log show the same reasons. It
+// takes two seconds at most.
 func (n *Node) Health(ctx context.Context) []Reason {
 	ctx, cancel := context.WithTimeout(ctx, healthWithin)
 	defer cancel()
@@ -56,8 +55,7 @@ func (n *Node) Health(ctx context.Context) []Reason {
 // For package internal/run of this module.
 func (n *Node) AddReasons(f func(ctx context.Context) []Reason) { n.reasons = append(n.reasons, f) }
 
-// facts gathers what the parts of the node say of themselves, and what the
-// database says about parked events.
+// facts gathers the live and the stored state of the node's parts.
 func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	s := n.Status()
 	f := health.Facts{Now: now}
@@ -114,7 +112,7 @@ func withCause(err error, dir string) error {
 	return err
 }
 
-// consumerFacts brings together what the database and the program know.
+// consumerFacts joins the stored and the live state of each consumer.
 func (n *Node) consumerFacts(ctx context.Context, now time.Time, stored []health.Consumer, live []consumer.Status) (list []health.ConsumerFacts) {
 	for _, c := range stored {
 		list = append(list, health.ConsumerFacts{Consumer: c})

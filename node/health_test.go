@@ -40,7 +40,7 @@ func TestReadinessNamesAStuckHandler(t *testing.T) {
 	n, _ := start(t, node.Options{}, o)
 	eventuallyReady(t, n)
 	a := appendOne(t, n, "1", "Placed", 1)
-	eventuallyNotReady(t, n, "consumer a: its handler is at Placed "+a.ID)
+	eventuallyNotReady(t, n, "consumer a: its handler has been processing Placed "+a.ID)
 	close(release)
 	eventuallyReady(t, n)
 }
@@ -142,8 +142,8 @@ func TestStuckHandlerDoesNotHoldUpTheStop(t *testing.T) {
 	require.ErrorIs(t, n.Close(), consumer.ErrStuck)
 }
 
-// TestNewDatabaseBesideOldStream: what is left of another database's stream
-// does not keep the new one from publishing.
+// TestNewDatabaseBesideOldStream: another database's stream does not keep the new one from
+// publishing.
 func TestNewDatabaseBesideOldStream(t *testing.T) {
 	dir := filled(t)
 	for _, suffix := range []string{"", "-wal", "-shm"} {

@@ -23,7 +23,7 @@ type PartSample struct {
 }
 
 const (
-	sampleEvery = 3 // looks at the health
+	sampleEvery = 3 // health checks
 	samplesKept = int(time.Hour/(sampleEvery*healthEvery)) + 1
 )
 
@@ -35,6 +35,8 @@ type history struct {
 
 // History returns samples of the last hour, one every 15 s since Run began, the
 // oldest first.
+//
+// For package internal/console of this module.
 func (n *Node) History() []Sample {
 	n.history.mu.Lock()
 	defer n.history.mu.Unlock()

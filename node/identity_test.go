@@ -15,8 +15,8 @@ import (
 )
 
 // TestCopyLeavesTheOriginalsStream: a copy of a database is started where it reaches the
-// original's stream. The copy is held up, whichever of the two starts first, and takes
-// orders all the same; the original goes on.
+// original's stream. The copy is held up, whichever of the two starts first, and still takes
+// orders; the original goes on.
 func TestCopyLeavesTheOriginalsStream(t *testing.T) {
 	for _, tc := range []struct {
 		name, subject string

@@ -11,9 +11,8 @@ import (
 // mirrors reports whether the node is a mirror of another log.
 func (o Options) mirrors() bool { return o.Mirror.Log != "" }
 
-// mirrored judges the options of a mirror, and refuses what belongs to the log
-// that it mirrors.
-func (e *OptionsError) mirrored(o Options) {
+// checkMirror checks the options of a mirror, and refuses those that belong to the mirrored log.
+func (e *OptionsError) checkMirror(o Options) {
 	if !o.mirrors() {
 		e.refuse(o.Mirror.Now || o.Mirror.AcceptGap != 0, "Mirror.Log", "", "must be given with the other options of Mirror: the id of the log that is mirrored")
 		return
@@ -21,10 +20,10 @@ func (e *OptionsError) mirrored(o Options) {
 	e.part("Mirror", o.Mirror.Check())
 	const theirs = "the stream is the mirrored log's"
 	e.refuse(o.NATS.URL == "" && !o.NoBroker, "NATS.URL", "", "must be given with Mirror.Log: where the stream of the mirrored log is")
-	e.refuse(o.NoBroker, "NoBroker", true, "must be off with Mirror.Log: a mirror lives by the stream")
+	e.refuse(o.NoBroker, "NoBroker", true, "must be off with Mirror.Log: a mirror reads the stream")
 	e.refuse(o.NATS.Replicas != 0, "NATS.Replicas", o.NATS.Replicas, "must not be given with Mirror.Log: "+theirs)
 	e.refuse(o.StreamMaxAge != 0, "StreamMaxAge", o.StreamMaxAge, "must not be given with Mirror.Log: "+theirs)
-	e.refuse(o.MaxDisk != 0, "MaxDisk", o.MaxDisk, "must not be given with Mirror.Log: nobody appends here who could be refused; RetentionBytes bounds a mirror")
+	e.refuse(o.MaxDisk != 0, "MaxDisk", o.MaxDisk, "must not be given with Mirror.Log: a mirror has no appends to refuse; RetentionBytes bounds a mirror")
 	e.refuse(o.StreamMaxBytes != defaultStreamMaxBytes && o.MaxDisk == 0, "StreamMaxBytes", o.StreamMaxBytes, "must not be given with Mirror.Log: "+theirs)
 	e.refuse(!reflect.ValueOf(o.Relay).IsZero(), "Relay", "", "must not be given with Mirror.Log: no relay runs in a mirror")
 }

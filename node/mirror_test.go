@@ -72,7 +72,7 @@ func TestMirror(t *testing.T) {
 	stream := filepath.Join(dir, "jetstream")
 	address := n.Broker().Listening()
 	stop()
-	require.NoError(t, os.RemoveAll(stream)) // the next start makes the stream anew
+	require.NoError(t, os.RemoveAll(stream)) // the next start rebuilds the stream
 	require.Eventually(t, func() bool { return !m.Status().BrokerUp }, 30*time.Second, time.Millisecond)
 	require.Contains(t, m.NotReady(t.Context())[0], "broker: NATS server "+address)
 	n, _ = start(t, node.Options{Dir: dir, NATS: broker.NATS{Listen: address, Token: readerToken}}, recorder("a", "Placed"))
@@ -157,7 +157,7 @@ func TestDelayedEventInAMirror(t *testing.T) {
 	require.Eventually(t, func() bool { return m.Status().Mirror.Late == 1 }, 30*time.Second, 5*time.Millisecond)
 }
 
-// TestMirrorOptions: what contradicts a mirror is named.
+// TestMirrorOptions: options that contradict a mirror are named.
 func TestMirrorOptions(t *testing.T) {
 	good := node.Options{Dir: "d", NATS: broker.NATS{URL: "nats://127.0.0.1"}, Mirror: mirror.Options{Log: "00000000000000aa"}}
 	require.NoError(t, good.Check())

@@ -15,9 +15,8 @@ import (
 	"outlog/store"
 )
 
-// TestMisuse: what a program does wrong is an error that says what to do
-// instead, at once, and nothing of it is stored. In a bubble a call that hangs
-// ends the test.
+// TestMisuse: each misuse is an error that says what to do instead, at once, and nothing of it
+// is stored. In a bubble a call that hangs ends the test.
 func TestMisuse(t *testing.T) {
 	event := outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Placed", Data: placed{}}
 	forgotten := recorder("a", "Placed")

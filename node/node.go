@@ -97,7 +97,7 @@ func Open(ctx context.Context, o Options) (*Node, error) {
 	dbPath, streamDir := o.Paths()
 	streamDir = platform.Absolute(streamDir) // the program may change its working directory
 	if err := store.Look(ctx, o.store(dbPath)); err != nil {
-		return nil, err // before there is a lock file beside what is not ours
+		return nil, err // before a lock file is created beside a foreign file
 	}
 	if o.Dir != "" {
 		if err := makeDir(o.Dir); err != nil {
@@ -221,9 +221,8 @@ var errNoRelay = errors.New("the node has no relay")
 // http://host:port, known to commands that run beside it. It refuses other URLs.
 func (n *Node) Announce(httpAddress string) error { return n.lock.SetAddress(httpAddress) }
 
-// Close stops Run if it runs, closes the database and gives the ownership up.
-// Further calls do nothing. It returns consumer.ErrStuck when Run left a handler
-// behind.
+// Close stops Run if it runs, closes the database and gives the ownership up. Further calls do
+// nothing. It returns consumer.ErrStuck if a handler was still running when Run returned.
 func (n *Node) Close() error {
 	n.mu.Lock()
 	cancel, source := n.cancel, n.source

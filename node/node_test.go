@@ -126,7 +126,7 @@ func TestEventReachesBothConsumers(t *testing.T) {
 	waitApplied(t, n, "b", last.Position)
 	require.Equal(t, []string{"1/1"}, effects(t, n, "a"))
 	require.Equal(t, []string{"1/1", "1/2"}, effects(t, n, "b"))
-	require.Eventually(t, func() bool { // the relay's cursor is written behind publishing
+	require.Eventually(t, func() bool { // the relay's cursor is written after publishing
 		r, err := n.VerifyStream(t.Context())
 		return err == nil && r.OK && r.Detail == "2 events at their sequences, from 1 to 2"
 	}, 5*time.Second, time.Millisecond)

@@ -59,9 +59,8 @@ type Options struct {
 	// Upstream is how the NATS servers are reached over which headquarters listens; they
 	// need no JetStream. URL, Creds, Token, CA, Cert and Key count.
 	Upstream broker.NATS
-	// Mirror fills this node's log from the stream of another one, at NATS.URL; nobody
-	// appends here, and no relay runs. Its Logger is the node's own. Zero: the log is
-	// its own.
+	// Mirror fills this node's log from the stream of another one, at NATS.URL; Append is
+	// refused, and no relay runs. Its Logger is the node's own. Zero: the log is its own.
 	Mirror mirror.Options
 	// StreamMaxAge is how long the stream keeps messages, from 1 s. 0: 7 days.
 	StreamMaxAge time.Duration
@@ -72,9 +71,8 @@ type Options struct {
 	// Stream, MaxAge, External, Upstream, Private, DrainTimeout, TracerProvider, Logger and Failpoint
 	// are the node's own.
 	Relay relay.Options
-	// Retention is how long an event stays in the log at least, from 1 min.
-	// 0: for ever. What a consumer has not read, what is parked and what is not
-	// published stays longer.
+	// Retention is how long an event stays in the log at least, from 1 min. 0: for ever.
+	// Events that are unread by a consumer, parked or unpublished stay longer.
 	Retention time.Duration
 	// RetentionBytes is the size of the log (payloads, headers, and 256 bytes for
 	// each event) above which the oldest events go, whatever their age, from 1 MiB.
@@ -90,9 +88,9 @@ type Options struct {
 	// ArchiveFormat is "ndjson" (NDJSON compressed with zstd) or "parquet".
 	// Empty: ndjson.
 	ArchiveFormat string
-	// InboxWindow is for how many positions below its cursor a consumer keeps
-	// inbox rows, from 1000. 0: 1000000. -1: all of them. They prove a second time
-	// what the cursor proves.
+	// InboxWindow is for how many positions below its cursor a consumer keeps inbox rows, from
+	// 1000. 0: 1000000. -1: all of them. The cursor alone already keeps those events from
+	// being applied again.
 	InboxWindow int64
 	// HistoryAge is how long failed attempts are remembered, from 1 h. 0: 2160 h.
 	// -1: for ever.
@@ -103,8 +101,8 @@ type Options struct {
 	// broker, relay, consumer, retention, disk or node. nil: warnings and errors go to
 	// slog.Default().
 	Logger *slog.Logger
-	// TracerProvider makes the spans of what is done with an event that is part of
-	// a trace. nil: none, but traces are passed on. The global one is not used.
+	// TracerProvider makes the spans for an event that is part of a trace. nil: none, but
+	// traces are passed on. The global one is not used.
 	TracerProvider trace.TracerProvider
 	// Now is the clock for timestamps. nil: time.Now.
 	Now func() time.Time

@@ -38,9 +38,9 @@ const (
 	powerOutsider = "OUTLOG_TEST_OUTSIDER"
 )
 
-// powerChild is what is recorded: two lives of a node under load, with another program
-// that appends at NORMAL beside it, also while the node appends nothing itself. The
-// first life ends in order, the second in the middle of its work.
+// powerChild is the recorded process: two lives of a node under load, with another program
+// that appends at NORMAL beside it, also while the node appends nothing itself. The first life
+// ends in order, the second in the middle of its work.
 func powerChild(dir, synchronous string) int {
 	for life := range 2 {
 		if err := powerLife(dir, synchronous, life); err != nil {
@@ -146,7 +146,7 @@ func inUpdate(n *node.Node) writes {
 	}
 }
 
-// inPool is what a library for database/sql does with store.OpenSQL.
+// inPool uses store.OpenSQL as a library for database/sql would.
 func inPool(pool *sql.DB) writes {
 	return func(ctx context.Context, fn func(outbox.Execer) error) error {
 		tx, err := pool.BeginTx(ctx, nil)
@@ -240,7 +240,7 @@ func recordPower(t *testing.T, synchronous string) *power {
 	require.Len(t, p.acked, 480)
 	require.Greater(t, len(p.published), 480)
 	for _, name := range r.Mapped {
-		require.Equal(t, "data/outlog.db-shm", name, "only what SQLite makes anew may be written through memory")
+		require.Equal(t, "data/outlog.db-shm", name, "only what SQLite recreates may be written through memory")
 	}
 	return p
 }
@@ -292,7 +292,7 @@ func (p *power) cut(t *testing.T, d *powercut.Disk, loss powercut.Loss) (dir str
 	return dir
 }
 
-// remains is what a database holds after a power cut.
+// remains is the content of a database after a power cut.
 type remains struct {
 	log     []string // event ids in order
 	orders  []string // sorted
@@ -361,10 +361,9 @@ func goOn(t *testing.T, dir string) *node.Node {
 	return n
 }
 
-// TestPowerCut: at FULL, whatever the moment and whatever is lost of what was
-// not synced, every acknowledged order and its event are there, nothing is on
-// the stream that is not in the log, and a node that goes on from there applies
-// every event once, in order.
+// TestPowerCut: at FULL, at any moment and with any loss of unsynced data, every acknowledged
+// order and its event are there, nothing is on the stream that is not in the log, and a node
+// that goes on from there applies every event once, in order.
 func TestPowerCut(t *testing.T) {
 	p := recordPower(t, "FULL")
 	d := p.Disk()
@@ -422,10 +421,10 @@ func TestPowerCutAtNormal(t *testing.T) {
 	t.Logf("%d acknowledged orders lost", lost)
 }
 
-// TestPowerCutBehindLyingDisk: from some moment on the database's syncs do
+// TestPowerCutWithLyingDisk: from some moment on the database's syncs do
 // nothing, and the stream keeps everything. So the stream holds events that the
 // log does not have; they are never applied, and the next start removes them.
-func TestPowerCutBehindLyingDisk(t *testing.T) {
+func TestPowerCutWithLyingDisk(t *testing.T) {
 	p := recordPower(t, "FULL")
 	ghosts := 0
 	for range 8 {

@@ -41,7 +41,7 @@ func TestBlockedLoopIsNotReady(t *testing.T) {
 				hangs.Store(true)
 				appendOne(t, n, "2", "Placed", 1) // the loop hangs before or after it
 				time.Sleep(time.Second)
-				if point != "consumer.after-handler" { // nobody can append any more
+				if point != "consumer.after-handler" { // appends are blocked now
 					require.Empty(t, n.NotReady(t.Context()))
 					appendOne(t, n, "3", "Placed", 1)
 					time.Sleep(20 * time.Second)
@@ -60,8 +60,8 @@ func TestBlockedLoopIsNotReady(t *testing.T) {
 	}
 }
 
-// TestOnlyParkedEventsMove: what fails again and again is named when it is all
-// that is left to do; what is dead waits for a person and is not.
+// TestOnlyParkedEventsMove: an event that keeps failing is named when it is all that is left
+// to do; a dead one waits for a person and is not.
 func TestOnlyParkedEventsMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		no := errors.New("no such warehouse\nin the list")
@@ -76,7 +76,7 @@ func TestOnlyParkedEventsMove(t *testing.T) {
 	})
 }
 
-// TestPausedByAPersonIsReady, whatever waits.
+// TestPausedByAPersonIsReady: the node is ready even while events wait.
 func TestPausedByAPersonIsReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := start(t, node.Options{}, recorder("a", "Placed"))

@@ -7,9 +7,9 @@ import (
 	"outlog/store"
 )
 
-// published iterates over the events that should be on the stream, by sequence:
-// those in publications. One that was parked at the relay comes later than its
-// position. It reads the log publication by publication, so that it holds no snapshot.
+// published iterates over the events that should be on the stream, by sequence: those in
+// publications. An event that was parked at the relay comes later than its position. It reads
+// the log publication by publication, so that it holds no snapshot.
 type published struct {
 	db      *sql.DB
 	through uint64 // the relay's stored sequence
@@ -31,8 +31,8 @@ type publishedEvent struct {
 	seq      uint64
 }
 
-// readPublished reads what was published, in one short transaction. It takes 24
-// bytes for each publication, that is for each write of the relay's cursor.
+// readPublished reads the publications, in one short transaction. It takes 24 bytes for each
+// publication, that is for each write of the relay's cursor.
 func readPublished(ctx context.Context, db *sql.DB) (*published, error) {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {

@@ -20,9 +20,8 @@ func (n *Node) Plan(ctx context.Context) (relay.Plan, error) {
 	return r.Plan(ctx)
 }
 
-// Reconcile brings stream and log together and returns what was to be done. A
-// running node does it by itself: its relay is told to. Errors: those of Plan,
-// *relay.ForeignStreamError.
+// Reconcile makes stream and log match, and returns the plan. In a running node the relay does
+// it, possibly after Reconcile has returned. Errors: those of Plan, *relay.ForeignStreamError.
 func (n *Node) Reconcile(ctx context.Context) (relay.Plan, error) {
 	if n.relay == nil {
 		return relay.Plan{}, errNoRelay

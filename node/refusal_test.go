@@ -23,10 +23,10 @@ func TestRefusedEventReachesLocalConsumers(t *testing.T) {
 			VALUES ('order', 'x', 'Placed', ?)`, `{"n":2}`+strings.Repeat(" ", 3<<20))
 		return err
 	}))
-	behind := appendOne(t, n, "x", "Placed", 3)
+	blocked := appendOne(t, n, "x", "Placed", 3)
 	last := appendOne(t, n, "y", "Placed", 4)
 	waitApplied(t, n, "a", last.Position)
-	waitApplied(t, n, "a", behind.Position)
+	waitApplied(t, n, "a", blocked.Position)
 	require.Equal(t, []string{"x/1", "x/2", "x/3", "y/1"}, effects(t, n, "a"))
 	require.Eventually(t, func() bool { return n.Status().Relay.Position == last.Position }, time.Minute, time.Millisecond)
 	require.Equal(t, 2, n.Status().Relay.Parked)
@@ -37,7 +37,7 @@ func TestRefusedEventReachesLocalConsumers(t *testing.T) {
 	require.Equal(t, "published parked parked published", states)
 	stop()
 
-	// The stream is made anew around what is parked.
+	// The stream is rebuilt without the parked events.
 	n, _ = start(t, node.Options{Dir: dir}, recorder("a", "Placed"))
 	require.NoError(t, n.Broker().WaitUp(t.Context()))
 	require.NoError(t, n.Broker().Publisher().Recreate(t.Context(), 1))

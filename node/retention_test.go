@@ -16,9 +16,9 @@ import (
 	"outlog/store"
 )
 
-// TestPrunedNode: a node whose published events are pruned goes on, and so does
-// its next start; what is left of the log is still found on the stream, and
-// what is missing there is still missed.
+// TestPrunedNode: a node whose published events are pruned goes on, and so does its next
+// start; the remaining events are still found on the stream, and missing ones are still
+// detected.
 func TestPrunedNode(t *testing.T) {
 	var ahead atomic.Int64
 	o := node.Options{Dir: t.TempDir(), Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }}

@@ -12,13 +12,12 @@ import (
 	"outlog/relay"
 )
 
-// Run moves events until ctx ends, then stops in order and returns nil. It
-// returns early with an error that no waiting can mend: another owner has
-// taken over, the database file was replaced, a mirror misses events or has
-// another past than the stream (mirror.ErrGap, mirror.ErrDiverged), a consumer's
-// options do not fit its past, the broker hangs, or a handler does not return
-// within the drain time (consumer.ErrStuck: the process must end). Broker and
-// database outages are not errors.
+// Run moves events until ctx ends, then stops in order and returns nil. It returns early with
+// an error that waiting cannot fix: another owner has taken over, the database file was
+// replaced, a mirror misses events or contradicts the stream (mirror.ErrGap,
+// mirror.ErrDiverged), a consumer's options do not fit its stored state, the broker hangs, or
+// a handler does not return within the drain time (consumer.ErrStuck: the process must end).
+// Broker and database outages are not errors.
 func (n *Node) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -126,8 +125,7 @@ func (f *failures) join() error {
 	return errors.Join(f.errs...)
 }
 
-// stage is a group of goroutines that end together, whatever happens to the
-// context that the others live by.
+// stage is a group of goroutines that end together, independently of other stages.
 type stage struct {
 	name   string
 	ctx    context.Context

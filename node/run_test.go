@@ -13,10 +13,10 @@ import (
 	"outlog/consumer"
 )
 
-// TestHaltBehindAStuckHandler: the relay has joined the transaction that a
-// handler does not return from. It is left behind after the drain time, and
-// named; without such a handler each part is waited for as long as it takes.
-func TestHaltBehindAStuckHandler(t *testing.T) {
+// TestHaltWithStuckHandler: the relay has joined the transaction that a handler does not
+// return from. It is abandoned after the drain time, and named; without such a handler each
+// part is waited for as long as it takes.
+func TestHaltWithStuckHandler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &Node{opts: Options{DrainTimeout: time.Second, Logger: slog.New(slog.DiscardHandler)}}
 		stageOf := func(d time.Duration) *stage {
@@ -35,6 +35,6 @@ func TestHaltBehindAStuckHandler(t *testing.T) {
 		n.halt(&failed, stageOf(time.Hour), stageOf(0))
 		require.Equal(t, time.Second, time.Since(began))
 		require.ErrorContains(t, failed.join(), "relay: "+consumer.ErrStuck.Error())
-		time.Sleep(time.Hour) // the one that was left behind
+		time.Sleep(time.Hour) // the one that was abandoned
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"outlog/relay"
 )
 
-// Refusal is why one option cannot be as it is.
+// Refusal describes one invalid option.
 type Refusal struct {
 	Field  string // of Options
 	Value  string // "" where it may hold a secret
@@ -25,9 +25,8 @@ func (r Refusal) String() string {
 	return fmt.Sprintf("%s = %s, %s", r.Field, r.Value, r.Reason)
 }
 
-// OptionsError is returned when options are out of their range or contradict
-// each other. It lists all of them, so that one start tells everything; it is an
-// ErrInvalidOption.
+// OptionsError is returned when options are out of their range or contradict each other. It
+// lists all of them, so that one start shows every mistake; it is an ErrInvalidOption.
 type OptionsError struct {
 	Refused []Refusal
 	parts   []error // of broker and relay, about their options
@@ -51,19 +50,19 @@ func (o Options) Check() error {
 	return err
 }
 
-// check judges options that have their defaults, StreamMaxAge aside.
+// check validates options that have their defaults, StreamMaxAge aside.
 func (o Options) check() error {
 	e := &OptionsError{}
 	e.refuse((o.Dir == "") == (o.DB == ""), "Dir", "", "exactly one of Dir and DB must be given")
 	e.refuse(o.Synchronous != "FULL" && o.Synchronous != "NORMAL",
 		"Synchronous", o.Synchronous, "must be FULL or NORMAL: with less a crash may damage the database")
 	e.refuse(o.DrainTimeout < time.Millisecond || o.DrainTimeout > 10*time.Minute, "DrainTimeout", o.DrainTimeout, "must be 1ms to 10m")
-	e.retention(o)
-	e.disk(o)
-	e.refuse(o.NoBroker && (o.NATS.URL != "" || o.NATS.Listen != ""), "NoBroker", true, "must be off with NATS.URL or NATS.Listen: without a broker nobody can connect to it")
-	e.mirrored(o)
-	e.parted(o)
-	e.upstreamed(o)
+	e.checkRetention(o)
+	e.checkDisk(o)
+	e.refuse(o.NoBroker && (o.NATS.URL != "" || o.NATS.Listen != ""), "NoBroker", true, "must be off with NATS.URL or NATS.Listen: both need a broker")
+	e.checkMirror(o)
+	e.checkParts(o)
+	e.checkUpstream(o)
 	if len(e.Refused) == 0 {
 		return nil
 	}
@@ -76,7 +75,7 @@ func (e *OptionsError) refuse(wrong bool, field string, value any, reason string
 	}
 }
 
-func (e *OptionsError) retention(o Options) {
+func (e *OptionsError) checkRetention(o Options) {
 	e.refuse(o.Retention != 0 && o.Retention < time.Minute, "Retention", o.Retention, "must be from 1m, or 0 for ever")
 	e.refuse(o.Retention >= time.Minute && o.Retention < o.StreamMaxAge, "Retention", o.Retention,
 		fmt.Sprintf("must be at least StreamMaxAge, %v: a stream that is built again from the log would lack what it had", o.StreamMaxAge))
@@ -86,7 +85,7 @@ func (e *OptionsError) retention(o Options) {
 	e.refuse(o.ArchiveFormat != string(retention.NDJSON) && o.ArchiveFormat != string(retention.Parquet), "ArchiveFormat", o.ArchiveFormat, "must be ndjson or parquet")
 }
 
-func (e *OptionsError) disk(o Options) {
+func (e *OptionsError) checkDisk(o Options) {
 	const least = 64 << 20
 	if o.MaxDisk == 0 {
 		return
@@ -118,8 +117,8 @@ func (o Options) relay(stream string) relay.Options {
 	return r
 }
 
-// parted asks the parts about their options: their constructors do nothing else.
-func (e *OptionsError) parted(o Options) {
+// checkParts asks the parts about their options: their constructors do nothing else.
+func (e *OptionsError) checkParts(o Options) {
 	if o.NoBroker {
 		return
 	}

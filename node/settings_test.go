@@ -77,8 +77,8 @@ func TestOptionsWithoutEffectAreNamed(t *testing.T) {
 	require.Equal(t, 1, log.With("option=Relay.DrainTimeout"))
 }
 
-// TestOptionsErrorIsTheBrokers: what a part refuses can be asked for by its own
-// error, and no secret is in the text.
+// TestOptionsErrorIsTheBrokers: errors.Is finds the error of the part that refused, and no
+// secret is in the text.
 func TestOptionsErrorIsTheBrokers(t *testing.T) {
 	err := node.Options{Dir: "d", NATS: broker.NATS{Listen: "0.0.0.0:4222", Token: "hush-hush-hush-hush"}}.Check()
 	require.ErrorIs(t, err, broker.ErrInsecure)

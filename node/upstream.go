@@ -42,10 +42,10 @@ func (o Options) upstreamRelay() relay.Options {
 	return r
 }
 
-// upstreamed judges the options about headquarters.
-func (e *OptionsError) upstreamed(o Options) {
+// checkUpstream checks the options about headquarters.
+func (e *OptionsError) checkUpstream(o Options) {
 	if o.Site == "" {
-		e.refuse(o.Upstream.URL != "", "Site", "", "must be given with Upstream.URL: headquarters tells its sites apart by their names")
+		e.refuse(o.Upstream.URL != "", "Site", "", "must be given with Upstream.URL: headquarters identifies sites by name")
 		return
 	}
 	e.refuse(!fleet.SiteForm.MatchString(o.Site), "Site", o.Site, "must be 1 to 64 letters, digits, '-' and '_'")

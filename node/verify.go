@@ -33,7 +33,7 @@ type StreamFault struct {
 	LastSeq       uint64    `json:"last_seq"`
 	FirstPosition int64     `json:"first_position,omitempty"` // of the events concerned, as far as they are known
 	LastPosition  int64     `json:"last_position,omitempty"`
-	EventID       string    `json:"event_id,omitempty"` // that the message bears
+	EventID       string    `json:"event_id,omitempty"` // in the message
 	Detail        string    `json:"detail"`
 }
 
@@ -168,7 +168,7 @@ func (a *audit) passTo(ctx context.Context, seq uint64) error {
 	return nil
 }
 
-// end looks whether the stream ends too early.
+// end checks whether the stream ends too early.
 func (a *audit) end(ctx context.Context) error {
 	if a.tail.LastSeq >= a.expected.through {
 		return nil
@@ -238,7 +238,7 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 		a.result.add(f, "sequence %d holds the event at position %d, the log published nothing there", seq, e.Position)
 	case e.Position <= a.highest && !late: // published after the cursor was stored
 		f.Kind = FaultOrder
-		a.result.add(f, "sequence %d holds the event at position %d, behind the one at position %d", seq, e.Position, a.highest)
+		a.result.add(f, "sequence %d holds the event at position %d, after the one at position %d", seq, e.Position, a.highest)
 	default:
 		a.agree++
 		a.highest = max(a.highest, e.Position)

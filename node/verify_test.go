@@ -41,7 +41,7 @@ func filled(t *testing.T) string {
 	return dir
 }
 
-// republish makes the stream anew from its changed messages.
+// republish recreates the stream from its changed messages.
 func republish(change func([]relay.Message) []relay.Message) func(*testing.T, string) {
 	return func(t *testing.T, dir string) {
 		onStream(t, dir, func(ctx context.Context, n *node.Node) {
@@ -60,16 +60,15 @@ func republish(change func([]relay.Message) []relay.Message) func(*testing.T, st
 	}
 }
 
-// TestVerifyStreamNamesFaults: what differs between stream and log is told
-// apart, and named with its place.
+// TestVerifyStreamNamesFaults: each difference between stream and log is reported with its
+// kind and place.
 func TestVerifyStreamNamesFaults(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		do   func(t *testing.T, dir string)
 		want []node.StreamFault // without event ids and details
 		text string             // of the result
-		// The next start looks at the end of the stream only, and mends what is
-		// wrong there.
+		// The next start looks at the end of the stream only, and repairs faults there.
 		remains bool
 	}{
 		{"nothing", func(*testing.T, string) {}, nil, "5 events at their sequences, from 1 to 5", false},
@@ -104,7 +103,7 @@ func TestVerifyStreamNamesFaults(t *testing.T) {
 			[]node.StreamFault{single(node.FaultOrder, 2, 3), single(node.FaultOrder, 3, 2)},
 			"2 order: sequence 2 holds the event at position 3, the log published the one at position 2 there", true},
 		{"one twice, at the end", republish(func(m []relay.Message) []relay.Message { return append(m, m[3]) }),
-			[]node.StreamFault{single(node.FaultOrder, 6, 4)}, "1 order: sequence 6 holds the event at position 4, behind the one at position 5", false},
+			[]node.StreamFault{single(node.FaultOrder, 6, 4)}, "1 order: sequence 6 holds the event at position 4, after the one at position 5", false},
 		{"one missing in the middle", republish(func(m []relay.Message) []relay.Message { return append(m[:2], m[3:]...) }), []node.StreamFault{
 			single(node.FaultOrder, 3, 4), single(node.FaultOrder, 4, 5), {Kind: node.FaultTail, FirstSeq: 5, LastSeq: 5, FirstPosition: 5, LastPosition: 5}},
 			"1 tail, 2 order: sequence 3", false},

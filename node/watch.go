@@ -13,18 +13,18 @@ import (
 )
 
 const (
-	// healthEvery is how often a running node looks at itself.
+	// healthEvery is how often a running node checks its health.
 	healthEvery = 5 * time.Second
 	// noteWithin bounds a write to the history: it must not hold up a stop.
 	noteWithin = time.Second
-	// happenings is how many entries of the history a look logs at most.
+	// happenings is how many entries of the history one check logs at most.
 	happenings = 100
 )
 
-// watchHealth judges the node's health until ctx ends. It logs when a reason begins and
-// when it ends, and the changes that people made beside this process. The history gets the reasons
-// that stop events, the start and the stop: a start without a stop is a process
-// that was killed.
+// watchHealth checks the node's health until ctx ends. It logs when a reason begins and when
+// it ends, and the changes that people made beside this process. The history gets the reasons
+// that stop events, the start and the stop: a start without a stop is a process that was
+// killed.
 func (n *Node) watchHealth(ctx context.Context) {
 	log, tick := n.opts.logger("health"), time.NewTicker(healthEvery)
 	defer tick.Stop()
@@ -97,7 +97,7 @@ func (n *Node) lastHappening(ctx context.Context) int64 {
 func (n *Node) logHappenings(ctx context.Context, log *slog.Logger, seen int64) int64 {
 	list, err := health.ReadHistory(ctx, n.db, seen, happenings)
 	if err != nil {
-		return seen // the next look tries again
+		return seen // the next check tries again
 	}
 	for _, h := range list {
 		seen = h.ID

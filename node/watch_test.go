@@ -19,8 +19,8 @@ import (
 	"outlog/store"
 )
 
-// TestPeopleAndDeathsLeaveATrace: what an operator does beside a running node is in
-// its log and in the history, and so are starts without a stop.
+// TestPeopleAndDeathsLeaveATrace: an operator's actions beside a running node are in its log
+// and in the history, and so are starts without a stop.
 func TestPeopleAndDeathsLeaveATrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lines testkit.Lines
@@ -54,7 +54,7 @@ func TestOnlyTheHangingConsumerIsNamed(t *testing.T) {
 		appendOne(t, n, "1", "Placed", 1)
 		time.Sleep(time.Minute)
 		for _, reason := range n.NotReady(t.Context()) {
-			require.Regexp(t, `^(consumer a: its handler is at Placed|database: the Update callback) `, reason)
+			require.Regexp(t, `^(consumer a: its handler has been processing Placed|database: the Update callback) `, reason)
 		}
 		require.NotEmpty(t, n.NotReady(t.Context()))
 		close(release)

@@ -31,7 +31,7 @@ type feed struct {
 	db   *store.DB
 	log  *outbox.Log
 	seat chan struct{} // one for each client that is served
-	turn chan struct{} // capacity 1: held by who reads the log
+	turn chan struct{} // capacity 1: held by the client that reads the log
 
 	patience time.Duration // for a client to take what it is sent
 	beat     time.Duration // between signs of life

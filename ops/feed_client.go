@@ -21,7 +21,7 @@ type client struct {
 	page   bytes.Buffer // what is to be sent next
 	events int          // in it
 	sent   int          // with these
-	more   bool         // the log goes on behind it
+	more   bool         // the log goes on after it
 	lastID int64        // highest position sent as an id
 }
 
@@ -38,9 +38,9 @@ const (
 	parting = time.Second
 )
 
-// next reads and encodes the next page when it is the client's turn. After it
-// everybody rests as long as it took: the write-ahead log can be used again only
-// while the client does not read, and the processor is for others first.
+// next reads and encodes the next page when it is the client's turn. After it all clients
+// pause as long as it took: the write-ahead log can be used again only while the client does
+// not read, and the processor is for others first.
 func (c *client) next(ctx context.Context) error {
 	select {
 	case c.feed.turn <- struct{}{}:

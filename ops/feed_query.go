@@ -14,7 +14,7 @@ import (
 	"outlog/outbox"
 )
 
-// query is what a client asks for.
+// query holds a client's parameters.
 type query struct {
 	after   int64
 	filter  outbox.Filter

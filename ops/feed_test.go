@@ -284,7 +284,7 @@ func TestSlowClient(t *testing.T) {
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF, "it does not take this for the end")
 }
 
-// TestTurns: who reads the log keeps the others waiting, and there is room for a
+// TestTurns: a client that reads the log keeps the others waiting, and there is room for a
 // number of clients.
 func TestTurns(t *testing.T) {
 	r := newRig(t)
@@ -306,8 +306,8 @@ func TestTurns(t *testing.T) {
 	require.Equal(t, "5", resp.Header.Get("Retry-After"))
 }
 
-// TestStop: a server stops at once, although clients follow and one of them does
-// not read; who has got all sees a proper end.
+// TestStop: a server stops at once, although clients follow and one of them does not read; a
+// client that has all events sees a proper end.
 func TestStop(t *testing.T) {
 	r := newRig(t)
 	mux := http.NewServeMux()

@@ -32,9 +32,9 @@ type adder func(value float64, labels ...string)
 // at that moment. So it costs nothing between scrapes, and takes no lock that a writer
 // waits for (TestScrape).
 //
-// A scrape in which the database could not
-// be read has outlog_database_readable 0, and what is known without it. Two are made at
-// a time; one that is made is out of the way of others, however slowly it is taken.
+// A scrape in which the database could not be read has outlog_database_readable 0, and the
+// metrics that need no database. Two are made at a time; one that is made is out of the way of
+// others, however slowly it is taken.
 func metricsHandler(n *node.Node) http.Handler {
 	r := prometheus.NewRegistry()
 	r.MustRegister(newCollector(n))

@@ -14,7 +14,7 @@ import (
 	"outlog/store"
 )
 
-// snapshot is what one scrape has read.
+// snapshot holds the values that one scrape has read.
 type snapshot struct {
 	node    node.Status
 	writer  store.Stats
@@ -34,7 +34,7 @@ type snapshot struct {
 	histogram func(h observe.Snapshot, labels ...string)
 }
 
-// logRows is what the database says about the log and its relay.
+// logRows is the stored state of the log and its relay.
 type logRows struct {
 	head, pruned, relay int64
 	relayLags           int64   // positions; 0 without a relay, as relayLag

@@ -137,7 +137,7 @@ var table = []metric{
 	ofConsumer("gauge", "outlog_consumer_database_trouble", "Whether the database keeps the consumer from going on.", func(c consumer.Status) float64 { return flag(!c.TroubleSince.IsZero()) }),
 	ofConsumer("gauge", "outlog_consumer_without_stream", "Whether the stream does not answer and the log is read instead.", func(c consumer.Status) float64 { return flag(c.SourceDown) }),
 	ofConsumer("counter", "outlog_consumer_applied_total", "Events applied.", func(c consumer.Status) float64 { return float64(c.Applied) }),
-	ofConsumer("counter", "outlog_consumer_parked_total", "Events set aside, those that wait behind another included.", func(c consumer.Status) float64 { return float64(c.Parked) }),
+	ofConsumer("counter", "outlog_consumer_parked_total", "Events parked, including blocked ones.", func(c consumer.Status) float64 { return float64(c.Parked) }),
 	ofConsumer("counter", "outlog_consumer_failed_total", "Attempts that failed and were counted.", func(c consumer.Status) float64 { return float64(c.Failed) }),
 	ofConsumer("counter", "outlog_consumer_outages_total", "Attempts that a handler called an outage, and that were not counted.", func(c consumer.Status) float64 { return float64(c.Outages) }),
 	ofConsumer("counter", "outlog_consumer_strays_total", "Deliveries that are not in the log, ignored.", func(c consumer.Status) float64 { return float64(c.Strays) }),

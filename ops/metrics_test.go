@@ -44,8 +44,8 @@ func event(id, text string) outbox.Event {
 	return outbox.Event{AggregateType: "order", AggregateID: id, Type: "Placed", Data: text}
 }
 
-// TestScrape: what happened is what is shown, also while a callback holds the
-// writer, which the scrape does not wait for.
+// TestScrape: the metrics are correct, also while a callback holds the writer, which the
+// scrape does not wait for.
 func TestScrape(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -91,8 +91,7 @@ func TestScrape(t *testing.T) {
 	}
 }
 
-// TestScrapeBesideSlowClients: those who do not take their answer keep nobody else from
-// getting one.
+// TestScrapeBesideSlowClients: clients that do not read their answer block no other.
 func TestScrapeBesideSlowClients(t *testing.T) {
 	n := newNode(t)
 	handler := metricsHandler(n.Node)
@@ -135,8 +134,7 @@ func TestScrapeShowsLag(t *testing.T) {
 	require.Contains(t, got, "\noutlog_broker_up 0\n")
 }
 
-// TestScrapeWithoutDatabase: what is known without it is shown, and that it
-// could not be read.
+// TestScrapeWithoutDatabase: the other metrics are shown, and the failure is reported.
 func TestScrapeWithoutDatabase(t *testing.T) {
 	t.Parallel()
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true})

@@ -35,13 +35,13 @@ type Options struct {
 	// Token has to come with every request but GET /healthz, as "Authorization:
 	// Bearer TOKEN". Off loopback it is required.
 	Token string
-	// ReadToken may come instead of Token, for requests that change nothing: for people
-	// who look, and for programs that watch. Empty: none.
+	// ReadToken may be given instead of Token, for requests that change nothing: for viewers
+	// and monitoring. Empty: none.
 	ReadToken string
 	// PublicHost is the host name by which a proxy on this machine, such as one for
 	// TLS, is reached, if it passes the Host header on. Empty: none.
 	PublicHost string
-	// Logger receives what goes wrong with a request. nil: the node's.
+	// Logger receives the errors of requests. nil: the node's.
 	Logger *slog.Logger
 }
 
@@ -87,9 +87,9 @@ func Handler(n *node.Node) http.Handler {
 	return mux
 }
 
-// Routes adds the answers to the mux of a server that the program has. It guards
-// nothing: who reaches them reads the log, and may have the stream rebuilt. The
-// outlog command finds the server when its address was given to n.Announce.
+// Routes adds the answers to the mux of a server that the program has. It checks no
+// credentials: any client that reaches the routes can read the log and have the stream
+// rebuilt. The outlog command finds the server when its address was given to n.Announce.
 func Routes(mux *http.ServeMux, n *node.Node) {
 	web.Health(mux, n.NotReady)
 	mux.Handle("GET /metrics", metricsHandler(n))

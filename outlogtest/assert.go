@@ -12,9 +12,9 @@ import (
 	"outlog/store"
 )
 
-// Appended fails the test unless the log holds exactly these events, in this
-// order. Of an event that is wanted only the fields that are set count; Data,
-// and a Payload that is JSON, are compared as JSON.
+// Appended fails the test unless the log holds exactly these events, in this order. Only the
+// fields that are set in an expected event are compared; Data, and a Payload that is JSON, are
+// compared as JSON.
 func (n *Node) Appended(want ...outbox.Event) {
 	n.t.Helper()
 	n.compare("the log", want, `FROM outbox o`)
@@ -31,8 +31,8 @@ func (n *Node) Applied(consumer string, want ...outbox.Event) {
 	}
 }
 
-// Dead fails the test unless exactly these events are dead at the consumer, or
-// at the "relay". Those that only wait behind a dead one are not dead.
+// Dead fails the test unless exactly these events are dead at the consumer, or at the "relay".
+// Events that a dead one blocks are not included.
 func (n *Node) Dead(consumer string, want ...outbox.Event) {
 	n.t.Helper()
 	n.compare("dead at "+consumer, want, `FROM outbox o JOIN outlog_parked k ON k.event_id = o.event_id AND k.consumer = ? AND k.state = 'dead'`, consumer)

@@ -33,7 +33,7 @@ func newWish(e outbox.Event) (wish, error) {
 	return w, nil
 }
 
-// met reports whether r is what is wanted.
+// met reports whether r meets the expectation.
 func (w *wish) met(r *outbox.Record) bool {
 	text := func(want, got string) bool { return want == "" || want == got }
 	if !w.NotBefore.IsZero() {
@@ -99,7 +99,7 @@ func exact(v any) any {
 	return v
 }
 
-// String shows what is set, and * for what is not.
+// String shows the fields that are set, and * for the others.
 func (w *wish) String() string {
 	version := "v*"
 	if w.Version != 0 {
@@ -137,8 +137,7 @@ func line(aggregate, version, eventType string, payload []byte, headers map[stri
 	return strings.Join(parts, " ")
 }
 
-// diff aligns what is wanted with what is there, with as few differences as
-// possible.
+// diff aligns the expected events with the actual ones, with as few differences as possible.
 func diff(want []wish, got []outbox.Record) (lines []string, same bool) {
 	// common[i][j] is how many of want[i:] are met in order in got[j:].
 	common := make([][]int, len(want)+1)

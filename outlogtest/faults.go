@@ -11,17 +11,17 @@ import (
 )
 
 var (
-	// ErrInjected is what FailAppend and FailCommit make the caller get.
+	// ErrInjected is the error that FailAppend and FailCommit cause.
 	ErrInjected = errors.New("outlogtest: injected failure")
-	// ErrCrashed is what everybody gets who writes to a node after its crash; the
-	// test should call Reopen.
+	// ErrCrashed is returned by every write to a node after its crash; the test should call
+	// Reopen.
 	ErrCrashed = errors.New("outlogtest: the node has crashed")
 )
 
 // Point is a place on the path of an event where a node can crash.
 type Point string
 
-// The points, in the order in which an event passes them. What has happened:
+// The points, in the order in which an event passes them. The state at each:
 const (
 	BeforeCommit  Point = fault.StoreBeforeCommit    // the callbacks of Update ran, nothing is stored
 	AfterCommit   Point = fault.StoreAfterCommit     // it is stored, the caller is not told
@@ -38,7 +38,7 @@ type countdown struct{ left atomic.Int64 }
 
 func (c *countdown) hit() bool { return c.left.Load() > 0 && c.left.Add(-1) == 0 }
 
-// faults is what is to go wrong with a node.
+// faults holds the failures that are planned for a node.
 type faults struct {
 	next      func(string) error // the test's own failpoints
 	appends   countdown
@@ -79,7 +79,7 @@ func (f *faults) reach(point string) error {
 	case fault.StoreCommit:
 		return injected(f.commits.hit())
 	}
-	if c := f.crash.Load(); c != nil && point != fault.StoreSync { // what is committed is there after a crash
+	if c := f.crash.Load(); c != nil && point != fault.StoreSync { // commits survive a crash
 		if point == string(c.point) && c.hits.hit() {
 			c.once.Do(func() { close(c.happened) })
 		}
@@ -113,7 +113,7 @@ func (f *faults) crashed() bool {
 	}
 }
 
-// end takes back what would keep a node from ending well.
+// end restores a lost broker, so that the node can stop in order.
 func (f *faults) end() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -127,8 +127,8 @@ func (f *faults) end() {
 // or no more.
 func (n *Node) DuplicateDeliveries(on bool) { n.faults.duplicate.Store(on) }
 
-// LoseAcks loses the next count acknowledgements of consumers: what they cover
-// is delivered again.
+// LoseAcks loses the next count acknowledgements of consumers: the messages that they cover
+// are delivered again.
 func (n *Node) LoseAcks(count int) { n.faults.lost.Store(int64(count)) }
 
 // FailAppend makes the nth call of Append from now, counted from 1, return
@@ -158,18 +158,17 @@ func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 	return resume
 }
 
-// CrashAt makes the node crash when it reaches point for the nth time from now,
-// counted from 1. Until Reopen nothing is stored or published any more, and who
-// writes gets ErrCrashed.
+// CrashAt makes the node crash when it reaches point for the nth time from now, counted from
+// 1. Until Reopen nothing is stored or published any more, and writes return ErrCrashed.
 func (n *Node) CrashAt(point Point, nth int) {
 	c := &crash{point: point, happened: make(chan struct{})}
 	c.hits.left.Store(int64(max(nth, 1)))
 	n.faults.crash.Store(c)
 }
 
-// Reopen waits for the crash that CrashAt has asked for, if any, closes the node
-// and opens it again on what it left. Without a crash it is an orderly restart.
-// Nothing else may use n meanwhile. The test fails if ctx ends before the crash.
+// Reopen waits for the crash that CrashAt has asked for, if any, closes the node and opens it
+// again on the same files. Without a crash it is an orderly restart. Nothing else may use n
+// meanwhile. The test fails if ctx ends before the crash.
 func (n *Node) Reopen(ctx context.Context) {
 	n.t.Helper()
 	if c := n.faults.crash.Load(); c != nil {

@@ -82,7 +82,7 @@ func (n *Node) exec(ctx context.Context, sql string) error {
 	})
 }
 
-// end stops the node and judges what is left.
+// end stops the node and checks its final state.
 func (n *Node) end() {
 	n.t.Helper()
 	n.faults.end()
@@ -123,10 +123,10 @@ func (n *Node) MustAppend(events ...outbox.Event) (out []outbox.Appended) {
 // patience bounds a Drain whose context has no deadline.
 const patience = time.Minute
 
-// Drain returns when nothing moves any more, and all of it is stored: see
-// node.Node.Drain. A retry that comes later than ctx's deadline, or without one
-// later than in a minute, is not waited for. If ctx ends first, or the minute,
-// the test fails, with what still moved.
+// Drain returns when nothing moves any more, and all of it is stored: see node.Node.Drain. A
+// retry that comes later than ctx's deadline, or without one later than in a minute, is not
+// waited for. If ctx or the minute ends first, the test fails and names the work that was
+// left.
 func (n *Node) Drain(ctx context.Context) {
 	n.t.Helper()
 	if _, ok := ctx.Deadline(); !ok {
@@ -136,7 +136,7 @@ func (n *Node) Drain(ctx context.Context) {
 	}
 	ctx, over := context.WithCancelCause(ctx)
 	defer over(nil)
-	if c := n.faults.crash.Load(); c != nil { // what has crashed may still wait for its broker
+	if c := n.faults.crash.Load(); c != nil { // a crashed node may still wait for its broker
 		go func() {
 			select {
 			case <-c.happened:

@@ -8,7 +8,7 @@ import (
 	"outlog/node"
 )
 
-// Option changes what New makes.
+// Option configures the node that New returns.
 type Option func(*config)
 
 type config struct {

@@ -137,7 +137,7 @@ func TestDead(t *testing.T) {
 	n.Applied("stock")
 }
 
-// failed is what an assertion says about a test that it fails.
+// failed returns the message of a failing assertion.
 type failed struct {
 	testing.TB
 	text []string
@@ -173,7 +173,7 @@ func TestDiffs(t *testing.T) {
 	f.text = nil
 }
 
-// TestSetFieldsAreCompared: what an assertion names has to be so, to the last digit.
+// TestSetFieldsAreCompared: each field that an assertion sets must match exactly.
 func TestSetFieldsAreCompared(t *testing.T) {
 	t.Parallel()
 	to := &failed{TB: t}

@@ -39,7 +39,7 @@ func (r *Relay) align(ctx context.Context) error {
 		}
 		r.setCursor(p.cursor)
 		if risk := cmp.Or(o.tail.Unfit, r.risk); risk != r.status.Load().Risk {
-			r.opts.Logger.Warn("the stream is not as it should be, and is used all the same", "reason", risk)
+			r.opts.Logger.Warn("the stream is used although its settings are unsafe", "reason", risk)
 			r.update(func(s *Status) { s.Risk = risk })
 		}
 		return nil
@@ -64,19 +64,19 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) (err error) {
 			err = r.store(ctx, p.cursor, r.rows.cutAfterPosition(p.cursor))
 		}
 	}
-	if err == nil { // what was done to the stream must not be forgotten
+	if err == nil { // a power loss must not undo the record of this change
 		err = r.db.Sync()
 	}
 	if err != nil {
 		return err
 	}
-	if !(p.action == rebuild && o.highest == 0 && !o.tail.Exists) { // the first start is not news
+	if !(p.action == rebuild && o.highest == 0 && !o.tail.Exists) { // the first start is not logged
 		how := []any{"action", p.action.String(), "because", p.reason,
 			"from_position", o.cursor.Position, "to_position", p.cursor.Position, "stream_seq", p.cursor.StreamSeq}
 		if p.action == rebuild && o.tail.Exists { // it may be the log that has lost something
-			r.opts.Logger.Warn("stream and log brought together, which contradicted each other", how...)
+			r.opts.Logger.Warn("stream did not match the log and was rebuilt", how...)
 		} else {
-			r.opts.Logger.Info("stream and log brought together", how...)
+			r.opts.Logger.Info("stream and log reconciled", how...)
 		}
 		r.update(func(s *Status) { s.count(p.action) })
 	}
@@ -86,7 +86,7 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) (err error) {
 	return nil
 }
 
-// looks is how often the relay looks at a stream that changes meanwhile.
+// looks bounds how often plan reads a stream that keeps changing.
 const looks = 10
 
 // plan looks at the stream and decides. It looks again before it decides to rebuild a
@@ -115,16 +115,15 @@ func (r *Relay) plan(ctx context.Context) (p plan, o observed, err error) {
 // should hold: one that was published less than MaxAge ago, or never. When it was
 // appended does not count: it may have waited for its time, or for the broker.
 //
-// One that came late lies among events that are too old, perhaps months of them,
-// which would all be published again with it. So it counts only if it lies less
-// than a window before the rest. To send it without them would hide from a mirror
-// that it lacks some.
+// An event that was published late lies among events that are too old, perhaps months of them,
+// which would all be published again with it. So it counts only if it lies less than a window
+// before the rest. To send it without them would hide from a mirror that it lacks some.
 func (r *Relay) rebuildFrom(ctx context.Context, firstSeq uint64, old Cursor) (Cursor, error) {
 	c := Cursor{StreamSeq: firstSeq - 1}
 	query, args := `SELECT pruned_through FROM outlog_meta`, []any(nil)
 	if r.opts.MaxAge > 0 {
-		// What was on the stream before the first young publication is old. The time of
-		// each would not do: one by a wrong clock would hide all before it.
+		// All messages before the first recent publication count as old. The time of each
+		// would not do: one by a wrong clock would hide all before it.
 		query = `WITH young AS (SELECT min(first_stream_seq) AS seq FROM outlog_publications WHERE published_at >= ?1),
 			old AS (SELECT coalesce(max(last_position), 0) AS through FROM outlog_publications, young WHERE first_stream_seq < seq)
 			SELECT max(pruned_through, coalesce((SELECT min(first_position) - 1 FROM outlog_publications

@@ -7,7 +7,7 @@ import (
 	"outlog/outbox"
 )
 
-// blame tells an event that the broker neither takes nor refuses from an outage.
+// blame decides whether a publish without an answer is the fault of one event or an outage.
 //
 // Both look alike: no answer comes. So an event that alone fails while others are stored is
 // at fault: the append before it was stored, then nothing but this event failed, and the next
@@ -57,10 +57,10 @@ func (b *blame) learn(events []entry, n int, err error) {
 	}
 }
 
-// doubt forgets what spoke against a single event: the stream is at fault.
+// doubt drops the evidence against a single event, because the stream is at fault.
 func (b *blame) doubt() { *b = blame{passed: b.passed, guilty: b.guilty} }
 
-// failed reports whether the first of the log's next events is what failed last.
+// failed reports whether the first of the log's next events failed last.
 func (b *blame) failed(next []entry) bool {
 	return len(next) > 0 && b.last.event != nil && b.last.event.EventID == next[0].EventID
 }

@@ -7,18 +7,17 @@ import (
 	"outlog/store"
 )
 
-// Cursor is how far the relay has come in the log, and what the stream ends
-// with.
+// Cursor is the relay's position in the log, with the stream's last message.
 type Cursor struct {
 	// Position: every event up to here is on the stream, parked, or skipped.
 	Position int64
-	// EventID is the last message on the stream, "" if there was none; with
-	// StreamSeq it proves that the stream is still the one we wrote.
+	// EventID is the last message on the stream, "" if there was none; with StreamSeq it
+	// proves that the stream is still the one that the relay wrote.
 	EventID   string
 	StreamSeq uint64
-	// EventPosition is that event's. It lies before Position when the events
-	// after it are parked, or when it was parked itself and came late. Not
-	// stored: event and stream tell it.
+	// EventPosition is that event's. It lies before Position when the events after it are
+	// parked, or when it was parked itself and came late. It is not stored, but derived from
+	// EventID.
 	EventPosition int64
 }
 
@@ -80,8 +79,8 @@ func (r *Relay) guarded(ctx context.Context, update func(context.Context, func(*
 	})
 }
 
-// secure is guarded for what the stream will rest on: a power loss must not take it back
-// once a later message is there, whatever Synchronous says.
+// secure runs fn like guarded and then syncs, regardless of Synchronous. Later messages depend
+// on the change, so a power loss must not undo it.
 func (r *Relay) secure(ctx context.Context, fn func(tx *store.Tx) error) error {
 	if err := r.guarded(ctx, r.db.Update, fn); err != nil {
 		return err
@@ -89,7 +88,7 @@ func (r *Relay) secure(ctx context.Context, fn func(tx *store.Tx) error) error {
 	return r.db.Sync()
 }
 
-// change is what a transaction does besides moving the cursor.
+// change is a write that commits together with the cursor.
 type change func(ctx context.Context, tx *store.Tx) error
 
 // store writes the cursor and applies changes in one transaction guarded by

@@ -22,9 +22,8 @@ func later(r *rig, aggregate string, wait time.Duration) {
 	}))
 }
 
-// TestDelayedEvent: nobody on the stream sees it before its time, nor the events
-// of its aggregate behind it, also when one of these has been waiting for
-// something else; others go on.
+// TestDelayedEvent: it is not published before its time, nor are the later events of its
+// aggregate, also when one of these has been waiting for something else; others go on.
 func TestDelayedEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newLog(t)
@@ -58,9 +57,9 @@ func TestDelayedEvent(t *testing.T) {
 	})
 }
 
-// TestBehindADelayedEvent: what is published behind one that waits does not claim to
-// follow it, or a mirror would miss it; after a restart, and on a new stream.
-func TestBehindADelayedEvent(t *testing.T) {
+// TestPublishAfterDelayedEvent: an event published after a delayed one does not claim to follow it,
+// or a mirror would miss it; after a restart, and on a new stream.
+func TestPublishAfterDelayedEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, s := newLog(t), &memory{first: 1}
 		o := relay.Options{MaxAge: time.Hour}
@@ -75,9 +74,8 @@ func TestBehindADelayedEvent(t *testing.T) {
 	})
 }
 
-// TestDelayedEventBehindAnother: one that waited behind a refused event still
-// waits for its time.
-func TestDelayedEventBehindAnother(t *testing.T) {
+// TestBlockedEventKeepsItsDelay: one that waited for a refused event still waits for its time.
+func TestBlockedEventKeepsItsDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newLog(t)
 		pub := &scripted{Publisher: &memory{first: 1}, fault: only("a", 1, refused)}
@@ -99,8 +97,8 @@ func TestDelayedEventBehindAnother(t *testing.T) {
 	})
 }
 
-// TestDelayedEventsHoldUpNoRetry: events that waited behind refused ones, and have to
-// wait on, cost those that are due no time.
+// TestDelayedEventsHoldUpNoRetry: events that waited for refused ones, and have to wait on,
+// cost those that are due no time.
 func TestDelayedEventsHoldUpNoRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newLog(t)
@@ -156,8 +154,8 @@ func (w *windows) Append(ctx context.Context, base uint64, msgs []relay.Message)
 	return n, err
 }
 
-// TestScheduledForOneMoment: they are published together, once, whether the answer
-// arrives or not; what waits behind one goes with it.
+// TestScheduledForOneMoment: they are published together, once, whether the answer arrives or
+// not; the events that they block go with them.
 func TestScheduledForOneMoment(t *testing.T) {
 	for name, lose := range map[string]bool{"answered": false, "answer lost": true} {
 		t.Run(name, func(t *testing.T) {

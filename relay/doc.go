@@ -4,12 +4,11 @@
 //
 // # Model
 //
-// The relay remembers how far it has come (its cursor: position, event id and
-// stream sequence). It reads a window of rows after the cursor and publishes
-// them with compare-and-append: message i is accepted only as the stream's
-// sequence base+i. So when one message is refused, lost or times out, none
-// behind it is stored, and of two relays exactly one wins. There is one
-// publishing path; a wake-up is only a nudge.
+// The relay remembers how far it has come (its cursor: position, event id and stream
+// sequence). It reads a window of rows after the cursor and publishes them with
+// compare-and-append: message i is accepted only as the stream's sequence base+i. So when one
+// message is refused, lost or times out, no later one is stored, and of two relays exactly one
+// wins. There is one publishing path; a wake-up is only a nudge.
 //
 //	read page ─► Durable ─► Append(base, window) ─► cursor in memory ─► save ─► outlog_relay
 //	   ▲                          │ any doubt                                  + outlog_publications
@@ -21,7 +20,7 @@
 // compares it with its cursor, first by sequence, then by content
 // (reconcile.go). A time-out proves nothing: the relay never retries blindly.
 //
-// # What cannot be published
+// # Refused events
 //
 // An event that the broker refuses is parked, and its aggregate with it; the
 // rest of the log goes on (park.go). Which failures count
@@ -40,7 +39,7 @@
 //  4. After reconcile the stream ends exactly at the cursor (TestReconcile).
 //  5. Each event up to the cursor is in one publication, parked, discarded, or
 //     was too old when the stream was rebuilt (check "published or pending").
-//  6. An outage uses up no attempts (TestOutageIsNobodysAttempt).
+//  6. An outage uses up no attempts (TestOutageCountsNoAttempt).
 //
 // Start reading at relay.go.
 package relay

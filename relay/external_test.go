@@ -39,7 +39,7 @@ func TestExternalStreamIsNotDeleted(t *testing.T) {
 		{"lost tail", "", func(_ *rig, s *memory) { s.cut(7) }},
 		{"gone", "", func(_ *rig, s *memory) { *s = memory{} }},
 		{"recreated empty", "", recreate(1)},
-		{"crash after it was made anew", "", recreate(5000)},
+		{"crash after it was recreated", "", recreate(5000)},
 		{"a stray message at the tail", "message 31 is not of this log", stray},
 		{"a stray message alone", "no longer knows", func(r *rig, s *memory) {
 			recreate(1)(r, s)
@@ -88,7 +88,7 @@ func TestExternalStreamIsNotDeleted(t *testing.T) {
 }
 
 // TestDroppedBeyondTheCursor: the limits of a small stream have dropped some of what was
-// published just before a crash. What is left says that it was the log's.
+// published just before a crash. The remaining messages show that the stream was the log's.
 func TestDroppedBeyondTheCursor(t *testing.T) {
 	r, s := newLog(t), &memory{}
 	r.append(30)
@@ -123,9 +123,9 @@ func TestDroppedMoreThanAWindow(t *testing.T) {
 	}
 }
 
-// TestLostTailBehindPrunedLog: the stream ends with the last event that was pruned. The
-// log, which begins behind it, is all that has to be published again.
-func TestLostTailBehindPrunedLog(t *testing.T) {
+// TestLostTailWithPrunedLog: the stream ends with the last event that was pruned. The log,
+// which begins after it, is all that has to be published again.
+func TestLostTailWithPrunedLog(t *testing.T) {
 	for name, through := range map[string]int{"between two publications": 3, "within one": 5} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

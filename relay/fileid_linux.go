@@ -6,9 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fileID tells a file from its copies: by its number in the file system and by the
-// time when it was made, which no copy takes along. It is "" where the file system
-// does not know that time, because its numbers may not last either.
+// fileID distinguishes a file from its copies by inode number and birth time. It is "" where
+// the file system does not know that time, because its numbers may not last either.
 func fileID(path string) string {
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &st); err != nil || st.Mask&unix.STATX_BTIME == 0 {

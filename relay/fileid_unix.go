@@ -8,8 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fileID tells a file from its copies, by its number in the file system and by the
-// time when it was made.
+// fileID distinguishes a file from its copies by inode number and birth time.
 func fileID(path string) string {
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil {

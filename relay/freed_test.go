@@ -87,10 +87,9 @@ func TestFreedByRedriveUnderSkip(t *testing.T) {
 	})
 }
 
-// a/1 is discarded between the relay's look at what is parked and the
-// transaction that parks a/2 behind it.
-// TestFreedWhileItIsParked: what an event waits for is discarded by another process
-// between the look at it and its being parked.
+// a/1 is discarded between the relay's look at what is parked and the transaction that parks
+// a/2 as blocked. TestFreedWhileItIsParked: another process discards the blocking event just
+// before the relay parks the next one.
 func TestFreedWhileItIsParked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newLog(t)
@@ -101,7 +100,8 @@ func TestFreedWhileItIsParked(t *testing.T) {
 		r.start(pub, o)
 		require.True(t, r.busy(func() bool { p := r.parked(); return len(p) == 1 && p[0] == "a/1 dead 1" }))
 		id := r.list(`SELECT event_id FROM outlog_parked`)[0]
-		// What admin.Discard does, in a transaction that takes a while, while the relay looks at a/2.
+		// Discard as admin.Discard does, in a transaction that takes a while, while the relay
+		// looks at a/2.
 		require.NoError(t, r.db.UpdateLazy(t.Context(), func(tx *store.Tx) error {
 			_, err := r.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: "a", Type: "Placed", Payload: []byte("1")})
 			return err

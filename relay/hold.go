@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// hold is what a person must decide, and what the relay saw when it found out. Until
-// something changes it asks the server seldom, and reads no message again.
+// hold is a conflict that a person must resolve, with the stream's state when the relay found
+// it. Until something changes it asks the server seldom, and reads no message again.
 type hold struct {
 	err   *ForeignStreamError
 	tail  Tail
@@ -14,8 +14,7 @@ type hold struct {
 	until time.Time
 }
 
-// holds returns why the relay still waits for a person, nil if it has to look at the
-// stream as a whole.
+// holds returns why the relay still waits for a person, nil if it has to reconcile again.
 func (r *Relay) holds(ctx context.Context) error {
 	h := r.held
 	if h == nil {

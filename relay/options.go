@@ -21,9 +21,8 @@ type Options struct {
 	WindowRows int
 	// WindowBytes bounds their payloads, 1 KiB to 64 MiB. 0: 4 MiB.
 	WindowBytes int
-	// Poll is the longest time without a look at what is parked, 10 ms to 1 min.
-	// 0: 1 s. At the log and the stream it looks after each append, and after five
-	// times Poll.
+	// Poll is the longest time between two checks of parked events, 10 ms to 1 min. 0: 1 s.
+	// Log and stream are checked after each append, and after five times Poll.
 	Poll time.Duration
 	// BackoffMax bounds the delay between tries while the broker is
 	// unavailable, 1 ms to 10 min. 0: 5 s.
@@ -46,11 +45,10 @@ type Options struct {
 	// with the first event published less than that ago, or up to a window before
 	// it with one that came late. 0: for ever.
 	MaxAge time.Duration
-	// External says that the stream lives on a server that is not ours alone. A
-	// missing or empty stream is still recreated, and a lost tail published
-	// again, but a stream that holds messages is never deleted: where that would
-	// be needed, the relay is held up by a *ForeignStreamError until a person has
-	// decided. Default: off, the stream is the relay's to delete.
+	// External says that the stream is on an external server. A missing or empty stream is
+	// still recreated, and a lost tail published again, but a stream that holds messages is
+	// never deleted: where that would be needed, the relay is held up by a *ForeignStreamError
+	// until a person has decided. Default: off, the stream is the relay's to delete.
 	External bool
 	// Upstream says that pub is headquarters. The relay then keeps its cursor, its
 	// publications and its parked events beside those of the relay to the stream, so that
@@ -71,7 +69,7 @@ type Options struct {
 	Failpoint func(point string) error
 }
 
-// OnDead is what a dead event does to the later ones of its aggregate.
+// OnDead says what a dead event does to the later ones of its aggregate.
 type OnDead int
 
 const (

@@ -15,10 +15,10 @@ import (
 // Events that the relay cannot publish, or not yet, are set aside in package parked, as
 // those of consumer 'relay', and the log goes on without them.
 //
-// An event is parked before anything later is published, in a transaction of its own.
-// The cursor may follow later: what is parked stays parked when the log is read again,
-// so neither a crash, nor a stream that lost its tail, nor a rebuild needs to know where
-// the cursor was when it was parked.
+// An event is parked before anything later is published, in a transaction of its own. The
+// cursor may follow later: a parked event stays parked when the log is read again, so neither
+// a crash, nor a stream that lost its tail, nor a rebuild needs to know where the cursor was
+// when it was parked.
 
 // aside is an event that is to be parked, and why.
 type aside struct {
@@ -78,7 +78,7 @@ func (r *Relay) setAside(ctx context.Context, asides []aside) error {
 	err := r.secure(ctx, func(tx *store.Tx) error {
 		for _, a := range asides {
 			err := r.parked.Park(ctx, tx, a.event, a.wait)
-			if err == nil && a.wait.State == parked.Blocked { // what it waits for may have been discarded since
+			if err == nil && a.wait.State == parked.Blocked { // the blocking event may have been discarded since
 				_, err = r.parked.Next(ctx, tx, a.event.Aggregate())
 			}
 			if err != nil {
@@ -99,8 +99,8 @@ func (r *Relay) postpone(ctx context.Context, e *outbox.Record, w parked.Wait) e
 	return r.secure(ctx, func(tx *store.Tx) error { return r.parked.Postpone(ctx, tx, e, w) })
 }
 
-// fail records a failed attempt of an event, and parks it if it is not parked. One that
-// was parked and is not any more was discarded meanwhile.
+// fail records a failed attempt of an event, and parks it if it is not parked. It does nothing
+// for an event that was discarded meanwhile.
 func (r *Relay) fail(ctx context.Context, e *outbox.Record, cause error, wasParked bool) error {
 	if err := r.hook("relay.before-park"); err != nil {
 		return err

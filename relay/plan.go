@@ -5,12 +5,12 @@ import (
 	"fmt"
 )
 
-// Plan is what a relay does when it starts so that stream and log match.
+// Plan describes how a starting relay makes stream and log match.
 type Plan struct {
 	Stream       string `json:"stream"`        // its name
 	Action       string `json:"action"`        // go on, advance, rewind, rebuild, or leave: it is another database's
 	Reason       string `json:"reason"`        // why, "" to go on
-	Refused      bool   `json:"refused"`       // a person must decide: the stream is not ours to delete
+	Refused      bool   `json:"refused"`       // a person must decide: the relay may not delete the stream
 	FromPosition int64  `json:"from_position"` // the cursor
 	ToPosition   int64  `json:"to_position"`   // the cursor to be
 	Messages     uint64 `json:"messages"`      // that the stream holds, and a rebuild would delete
@@ -93,7 +93,8 @@ func (r *Relay) describe(p plan, o observed) Plan {
 		NextSeq: p.cursor.StreamSeq + 1}
 }
 
-// mayNot reports whether a plan would delete what is not ours.
+// mayNot reports whether a plan would touch another database's stream, or delete messages on
+// an external server.
 func (r *Relay) mayNot(p plan, o observed) bool {
 	return p.action == leave || r.opts.External && p.action == rebuild && o.tail.Msgs > 0
 }

@@ -54,8 +54,8 @@ func (r *rig) comesToTerms(pub relay.Publisher, o relay.Options, position int64)
 	require.Equal(r.t, position, re.Status().Position)
 }
 
-// TestPowerCutAfterParking: a/1 is refused and parked, b/1 is published, and the power
-// fails. The relay still knows why a/1 is not on the stream, which it may not make anew.
+// TestPowerCutAfterParking: a/1 is refused and parked, b/1 is published, and the power fails.
+// The relay still knows why a/1 is not on the stream, which it may not rebuild.
 func TestPowerCutAfterParking(t *testing.T) {
 	r, cut, after := diskRigs(t, "NORMAL")
 	s := &memory{}
@@ -76,8 +76,8 @@ func TestPowerCutAfterParking(t *testing.T) {
 	after().comesToTerms(pub, o, 2)
 }
 
-// TestPowerCutAfterRecreate: the stream was lost, made anew and filled again, and the
-// power fails. The relay still knows that it is another one.
+// TestPowerCutAfterRecreate: the stream was lost, recreated and filled again, and the power
+// fails. The relay still knows that it is another one.
 func TestPowerCutAfterRecreate(t *testing.T) {
 	for _, synchronous := range []string{"NORMAL", "FULL"} {
 		t.Run(synchronous, func(t *testing.T) {

@@ -59,8 +59,8 @@ func publications(entries []entry, base uint64, at time.Time) (pubs []publicatio
 	return pubs
 }
 
-// addPublications writes publications. One that is there already was committed
-// by a write that was told that it had failed, and may have grown since.
+// addPublications writes publications. A publication may exist already, in a shorter form, if
+// an earlier write committed but reported a failure.
 func (w rows) addPublications(pubs []publication) change {
 	return func(ctx context.Context, tx *store.Tx) error {
 		for _, p := range pubs {
@@ -80,10 +80,9 @@ func (w rows) addPublications(pubs []publication) change {
 	}
 }
 
-// cutAfterSeq makes publications true again for a stream that has lost what
-// was behind the cursor's sequence. Lost events up to the cursor's position
-// came late; the relay does not read them again, so they are parked again, due
-// at once.
+// cutAfterSeq removes the publications after the cursor's sequence, which the stream has lost.
+// Lost events up to the cursor's position came late; the relay does not read them again, so
+// they are parked again, due at once.
 func (w rows) cutAfterSeq(q parked.Queue, c Cursor) change {
 	return func(ctx context.Context, tx *store.Tx) error {
 		lost, err := store.All(ctx, tx, func(rows *sql.Rows, e *outbox.Record) error {
@@ -103,9 +102,9 @@ func (w rows) cutAfterSeq(q parked.Queue, c Cursor) change {
 	}
 }
 
-// cutAfterPosition forgets publications behind the cursor of a stream that is
-// about to be filled again from there, and notes what it will never hold. Of one
-// that the cursor lies in, the events before it are pruned.
+// cutAfterPosition removes the publications after the cursor of a stream that is being
+// rebuilt, and records the earlier events as skipped. If the cursor lies inside a publication,
+// its earlier events are pruned.
 func (w rows) cutAfterPosition(c Cursor) change {
 	return func(ctx context.Context, tx *store.Tx) error {
 		return w.exec(ctx, tx, "cut publications", []any{c.Position, tx.Now().UnixMicro()},
@@ -116,9 +115,9 @@ func (w rows) cutAfterPosition(c Cursor) change {
 	}
 }
 
-// Forget removes what is kept about the publication of the events up to a
-// position, in the transaction that prunes them. A window that goes on behind
-// it stays whole: sequences are counted from its end.
+// Forget removes the publications of the events up to a position, in the transaction that
+// prunes them. A publication that extends past the position stays whole: sequences are counted
+// from its end.
 //
 // For package internal/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, through int64) error {

@@ -28,7 +28,7 @@ type Tail struct {
 	// Msgs is how many messages it holds. Nothing but its limits removes any,
 	// and those the oldest: fewer than the span of sequences is damage.
 	Msgs uint64
-	// Mark is what Claim wrote on the stream last, "" if nothing.
+	// Mark is the last mark that Claim wrote, "" if there is none.
 	Mark string
 	// Unfit names a setting by which the stream loses messages, "" if there is none.
 	Unfit string
@@ -52,10 +52,10 @@ type Publisher interface {
 	// Get returns the message at seq, or ErrNoMessage if the stream does not
 	// hold it (expired, purged, a hole).
 	Get(ctx context.Context, seq uint64) (Message, error)
-	// Append stores msgs[i] as sequence base+1+i, all in order: if one is not
-	// stored, none behind it is. It waits until all are acknowledged or one
-	// cannot be, and returns how many leading messages certainly are, and the
-	// failure. That proves nothing about the messages behind stored.
+	// Append stores msgs[i] as sequence base+1+i, all in order: if one is not stored, no later
+	// one is. It waits until all are acknowledged or one cannot be, and returns how many
+	// leading messages certainly are, and the failure. The remaining messages may or may not
+	// be stored.
 	Append(ctx context.Context, base uint64, msgs []Message) (stored int, err error)
 	// Recreate deletes the stream with all it holds and makes an empty one
 	// whose next sequence is firstSeq.
@@ -109,8 +109,8 @@ func (e *RefusedError) words() string {
 	return fmt.Sprintf("refused (code %d): %s", e.Code, e.Reason)
 }
 
-// ForeignStreamError says that a stream that is not the relay's to delete would
-// have to be deleted, and what would be done.
+// ForeignStreamError says that a stream needs a rebuild that the relay may not do; Plan
+// describes it.
 type ForeignStreamError struct{ Plan Plan }
 
 func (e *ForeignStreamError) Error() string {

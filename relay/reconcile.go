@@ -6,7 +6,7 @@ import (
 	"outlog/outbox"
 )
 
-// observed is all that reconcile looks at.
+// observed is the input of reconcile.
 type observed struct {
 	logID  string
 	cursor Cursor
@@ -22,8 +22,8 @@ type observed struct {
 	// parked holds the positions of those of beyond that are parked at the
 	// relay, by event id: they were sent late.
 	parked map[string]int64
-	// atEnd is where the log says the stream's last message belongs, when the
-	// stream is behind; nil when it does not know.
+	// atEnd is the cursor of the stream's last message, if the stream ends before the relay's
+	// cursor; nil if the log does not know it.
 	atEnd *Cursor
 	// highest is the highest sequence the relay ever had acknowledged.
 	highest uint64
@@ -41,11 +41,11 @@ const (
 	leave                 // it is another database's: touch nothing
 )
 
-// plan is what to do about a stream.
+// plan is the decision about a stream.
 type plan struct {
 	action   action
 	cursor   Cursor        // the new cursor
-	pubs     []publication // what advance found published
+	pubs     []publication // found on the stream by advance
 	cleared  []string      // ids of parked events among them
 	firstSeq uint64        // of the rebuilt stream
 	reason   string
@@ -55,8 +55,8 @@ type plan struct {
 // earlier relay still has under way expects a sequence below it and is refused.
 const seqMargin = 10_000
 
-// reconcile decides, from what was read alone, how the stream and the log's
-// cursor come together again: by sequence first, then by content.
+// reconcile decides, without I/O, how to make stream and cursor match. It compares sequences
+// first, then contents.
 func reconcile(o observed) plan {
 	switch {
 	case !o.tail.Exists:
@@ -102,8 +102,8 @@ func (o *observed) rebuild(reason string, args ...any) plan {
 // the log holds next, in their order, and parked ones in between.
 func (o *observed) ahead() plan {
 	p := plan{action: advance, cursor: o.cursor, reason: "it holds rows that were published just before a crash"}
-	// What the stream's limits have dropped beyond the cursor were the log's next
-	// events, if the first message that is left is the one behind as many.
+	// The stream's limits may have dropped n messages after the cursor. They were the log's
+	// next n events if the first remaining message is event n+1.
 	dropped := int(o.tail.FirstSeq) - int(o.cursor.StreamSeq) - 1
 	if dropped > 0 && dropped < min(len(o.beyond), len(o.next)) && o.beyond[dropped] != nil && o.beyond[dropped].Record.EventID == o.next[dropped].EventID {
 		for i := range dropped {

@@ -122,7 +122,7 @@ func TestReconcileTable(t *testing.T) {
 			plan{action: rebuild, firstSeq: 5 + seqMargin}},
 		{"behind, unknown", observed{cursor: at, tail: tail(1, 3), highest: 5, last: message("L", "C")},
 			plan{action: rebuild, firstSeq: 5 + seqMargin}},
-		{"emptied and recreated by somebody", observed{cursor: at, tail: tail(1, 0), highest: 5}, plan{action: rebuild, firstSeq: 5 + seqMargin}},
+		{"emptied and recreated by another client", observed{cursor: at, tail: tail(1, 0), highest: 5}, plan{action: rebuild, firstSeq: 5 + seqMargin}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			tc.o.logID = "L"

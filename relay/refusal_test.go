@@ -19,6 +19,9 @@ import (
 	"outlog/relay"
 )
 
+// logHeldUp is expected both present and absent, so a changed message fails a test.
+const logHeldUp = "relay is held up"
+
 // quick retries at once; slow does not retry within a test.
 var (
 	quick = relay.Options{RetryMin: time.Millisecond, RetryMax: 2 * time.Millisecond, BackoffMax: time.Millisecond, Poll: 10 * time.Millisecond}
@@ -30,13 +33,12 @@ const pendingEvents = `SELECT count(*) FROM outbox_status WHERE state = 'pending
 // notDue keeps a parked event from being due by chance: its delay has full jitter.
 const notDue = `UPDATE outlog_parked SET next_attempt_at = next_attempt_at + 3600000000, delay_us = delay_us + 7200000000 WHERE state = 'retrying'`
 
-// redriveAll is what `outlog dead redrive` does.
+// redriveAll acts like `outlog dead redrive`.
 const redriveAll = `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = 0, delay_us = 0 WHERE state = 'dead'`
 
-// TestRefusedEventIsParked: the real server refuses an event in the middle of a
-// window. What is before it is stored, its aggregate waits, others go on; it
-// stays so across a restart, and when the server has been set right the
-// aggregate follows in order.
+// TestRefusedEventIsParked: the real server refuses an event in the middle of a window.
+// Earlier events are stored, its aggregate waits, others go on; it stays so across a restart,
+// and when the server has been set right the aggregate follows in order.
 func TestRefusedEventIsParked(t *testing.T) {
 	r := newLog(t)
 	r.maxMessage = 64 << 10
@@ -54,7 +56,7 @@ func TestRefusedEventIsParked(t *testing.T) {
 	require.EqualValues(t, 1, re.Status().Refused)
 	require.EqualValues(t, 4, re.Status().Latency.Count, "the events published")
 	require.Equal(t, 1, log.With("refused by the broker"))
-	require.Zero(t, log.With("held up"), "a refusal is no outage")
+	require.Zero(t, log.With(logHeldUp), "a refusal is no outage")
 
 	r.exec(notDue)
 	r.of("a", "c")
@@ -165,10 +167,10 @@ func TestDiscarded(t *testing.T) {
 	require.Equal(t, []string{"a/1", "a/3", "b/1"}, sorted(r.stream(r.broker.Publisher())))
 }
 
-// TestOutageIsNobodysAttempt: an hour without the broker, or with a broker that
+// TestOutageCountsNoAttempt: an hour without the broker, or with a broker that
 // answers everything but publishes, uses no attempts, drains in order, and is
 // one line in the log at each end.
-func TestOutageIsNobodysAttempt(t *testing.T) {
+func TestOutageCountsNoAttempt(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
@@ -205,7 +207,7 @@ func TestOutageIsNobodysAttempt(t *testing.T) {
 				require.Empty(t, r.list(`SELECT * FROM outlog_attempts`))
 				require.Empty(t, r.parked())
 				require.Zero(t, re.Status().OutageSince)
-				require.Equal(t, 1, log.With("held up\""))
+				require.Equal(t, 1, log.With(logHeldUp))
 				require.Equal(t, 1, log.With("goes on"))
 				require.Equal(t, 1, log.With("held_up_for=1h0m"))
 				if name == "no answer" {
@@ -235,7 +237,7 @@ func TestRefusalDuringOutage(t *testing.T) {
 	pub.set(nil)
 	r.eventually(2, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
 	stop()
-	require.Equal(t, 1, log.With("held up\""))
+	require.Equal(t, 1, log.With(logHeldUp))
 	require.Equal(t, 1, log.With("goes on"))
 }
 
@@ -269,8 +271,8 @@ func TestStuckEvent(t *testing.T) {
 	require.Equal(t, []string{"a/1", "a/2"}, got[len(got)-2:])
 }
 
-// TestCrashAfterEveryPublish fails after each acknowledgement, before anything
-// is noted, parked events included: all progress is what reconcile finds.
+// TestCrashAfterEveryPublish fails after each acknowledgement, before anything is noted,
+// parked events included: all progress comes from reconcile.
 func TestCrashAfterEveryPublish(t *testing.T) {
 	r := newRig(t)
 	o := quick

@@ -24,9 +24,9 @@ type Relay struct {
 
 	tracer *observe.Tracer // nil: no spans
 
-	// Of the goroutine in Run:
+	// Used only by the goroutine in Run:
 	token   int64
-	cursor  Cursor    // what the stream ends with; runs ahead of the stored one
+	cursor  Cursor    // the end of the stream; runs ahead of the stored one
 	certain bool      // the stream ends at cursor; false after every doubt
 	sureAt  time.Time // when that was last seen
 	unsaved unsaved
@@ -38,16 +38,16 @@ type Relay struct {
 	mark    string // of this run, "" if the stream bears none
 	claimed bool   // the stream has its settings and the mark
 	risk    string // why it has no mark
-	held    *hold  // what a person must decide, nil if nothing
+	held    *hold  // nil unless a person must decide
 
 	// About events that cannot be published; see park.go, blame.go and retry.go.
 	parked   parked.Queue
 	blame    blame
 	lookAt   time.Time // when to look for parked events that are due
-	searchAt time.Time // when to look for what others have changed
+	searchAt time.Time // when to check for changes by other processes
 	draining bool      // Run ends: nothing is tried again
 
-	recheck chan struct{} // capacity 1: a caller wants to know whether the stream is as it should be
+	recheck chan struct{} // capacity 1: a caller asks for a reconcile
 	status  atomic.Pointer[Status]
 	latency *observe.Histogram
 }
@@ -55,24 +55,24 @@ type Relay struct {
 // Status is a relay's state, for people and metrics.
 type Status struct {
 	Position    int64     // every event up to here is on the stream, parked, or skipped
-	StreamSeq   uint64    // what the stream ends with
+	StreamSeq   uint64    // of the stream's last message
 	MovedAt     time.Time // when Position changed, or Run began
 	OutageSince time.Time // zero while the broker answers
 	LastError   string    // of the outage
 	NeedsPerson bool      // the outage ends when a person has decided; LastError says about what
-	Risk        string    // what loses messages of the stream for its other readers, "" if nothing does
-	Reconciled  int64     // how often stream and log had to be brought together:
+	Risk        string    // why other readers of the stream may miss messages, "" if they do not
+	Reconciled  int64     // how often stream and log were reconciled:
 	Advanced    int64     // the stream was ahead of the cursor,
 	Rewound     int64     // it had lost its tail,
 	Rebuilt     int64     // or it was not the log's
-	Parked      int       // events set aside, those that wait behind others included
+	Parked      int       // parked events, blocked ones included
 	Refused     int64     // attempts refused by the broker since New
 	// Latency is from append until the broker has acknowledged, in seconds, of
 	// the events published since New.
 	Latency observe.Snapshot
 }
 
-// count notes how stream and log were brought together.
+// count notes how stream and log were reconciled.
 func (s *Status) count(a action) {
 	s.Reconciled++
 	switch a {
@@ -149,8 +149,7 @@ func (r *Relay) Run(ctx context.Context) error {
 		if n > 0 {
 			continue
 		}
-		// Nothing to publish says nothing about what was: the stream may have been
-		// lost meanwhile.
+		// An idle relay still checks the stream, which may have been lost.
 		recheck := r.sureAt.Add(r.lookEvery())
 		poll.Reset(max(0, r.saveIn(min(time.Until(recheck), time.Until(r.lookAt)))))
 		select {
@@ -169,14 +168,13 @@ func (r *Relay) Run(ctx context.Context) error {
 // is still there.
 const recheckPolls = 5
 
-// farther is how many times as long it takes until it asks an external server, to
-// which it may be connected by mobile phone.
+// farther multiplies that time for an external server, whose connection may be metered.
 const farther = 60
 
 // heartbeat is after how many polls an idle relay asks headquarters.
 const heartbeat = 60
 
-// lookEvery is how long an idle relay trusts what it knows of the stream.
+// lookEvery returns the time between an idle relay's checks of the stream.
 func (r *Relay) lookEvery() time.Duration {
 	switch {
 	case r.opts.Upstream: // headquarters learns from it that this node runs
@@ -257,8 +255,8 @@ func (r *Relay) sure(ctx context.Context) error {
 	return nil
 }
 
-// nextWindow reads the page after the cursor and what of it is to be published. The rest
-// of it is parked when it returns.
+// nextWindow reads the page after the cursor, and returns it with the events to publish. The
+// rest of it is parked when it returns.
 func (r *Relay) nextWindow(ctx context.Context) (page []outbox.Record, entries []entry, err error) {
 	page, err = r.log.Read(ctx, r.cursor.Position, outbox.Page{Rows: r.opts.WindowRows, Bytes: r.opts.WindowBytes})
 	if err != nil || len(page) == 0 {
@@ -288,7 +286,7 @@ func (r *Relay) append(ctx context.Context, events []entry) (int, error) {
 		prev = events[i].Position
 		through = max(through, prev) // parked ones come in any order
 	}
-	// What others have seen must not vanish from the log in a power loss.
+	// Events that other readers have seen must not vanish from the log in a power loss.
 	if !r.opts.Private {
 		if err := r.db.Durable(through); err != nil {
 			return 0, err

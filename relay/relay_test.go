@@ -228,7 +228,7 @@ func TestReconcile(t *testing.T) {
 			require.NoError(r.t, os.RemoveAll(r.streamDir()))
 			r.startBroker()
 		}},
-		{"recreated empty by somebody", 1, 0, func(r *rig) {
+		{"recreated empty by another client", 1, 0, func(r *rig) {
 			require.NoError(r.t, r.broker.Publisher().Recreate(r.t.Context(), 1))
 		}},
 		{"a stray message at the tail", 1, 0, func(r *rig) {
@@ -340,8 +340,8 @@ func TestRebuildCountsFromPublication(t *testing.T) {
 	}
 }
 
-// TestRebuildDragsNoOldLogAlong: an event from long ago has just had its time when the
-// stream is lost. What was published between is not published again for its sake.
+// TestRebuildDragsNoOldLogAlong: an event from long ago has just had its time when the stream
+// is lost. The events in between are not published again because of it.
 func TestRebuildDragsNoOldLogAlong(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
@@ -370,8 +370,7 @@ func TestRebuildDragsNoOldLogAlong(t *testing.T) {
 	}
 }
 
-// TestRebuildAfterAWrongClock: what was published while the clock was years behind hides
-// nothing before it.
+// TestRebuildAfterAWrongClock: a publication dated years too early hides no earlier one.
 func TestRebuildAfterAWrongClock(t *testing.T) {
 	r, s := newLog(t), &memory{}
 	o := relay.Options{MaxAge: time.Hour, WindowRows: 1}
@@ -386,8 +385,8 @@ func TestRebuildAfterAWrongClock(t *testing.T) {
 	require.Len(t, r.stream(s), 7)
 }
 
-// TestRebuildBehindPrunedLog: the log begins in the middle of what was published at once.
-func TestRebuildBehindPrunedLog(t *testing.T) {
+// TestRebuildFromPrunedLog: the log begins in the middle of a publication.
+func TestRebuildFromPrunedLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, s := newLog(t), &memory{}
 		r.of("a", "b", "c", "d")
@@ -437,8 +436,8 @@ func (p *takeover) Append(ctx context.Context, base uint64, msgs []relay.Message
 	return n, err
 }
 
-// TestTwoRelaysNeverDouble runs two relays of two owners on one stream: whoever loses the
-// race for a sequence reconciles, and each event is on the stream once.
+// TestTwoRelaysNeverDouble runs two relays of two owners on one stream: the relay that loses
+// the race for a sequence reconciles, and each event is on the stream once.
 func TestTwoRelaysNeverDouble(t *testing.T) {
 	r := newRig(t)
 	r.append(500)

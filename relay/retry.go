@@ -12,9 +12,9 @@ import (
 	"outlog/store"
 )
 
-// due returns the parked events to send now, each with the blocked ones of its aggregate. One
-// that has failed before may fail again, and nothing after it would be stored: so there is at
-// most one, at the end.
+// due returns the parked events to send now, each with the blocked ones of its aggregate. An
+// event that has failed before may fail again, and nothing after it would be stored: so there
+// is at most one, at the end.
 func (r *Relay) due(ctx context.Context) (late []entry, err error) {
 	if r.draining || time.Now().Before(r.lookAt) {
 		return nil, nil
@@ -78,7 +78,7 @@ func (r *Relay) sendable(ctx context.Context, line []parked.Item, now time.Time,
 	return events, nil
 }
 
-// failures tells events that have failed, counted or not, from those that only waited.
+// failures returns how often an event has failed, including a failure that counted no attempt.
 func failures(it parked.Item) int {
 	if it.State == parked.Delayed && it.Reason != outbox.WaitsForTime {
 		return it.Attempts + 1
@@ -99,8 +99,8 @@ func (r *Relay) keep(ctx context.Context, e *outbox.Record, wait time.Duration) 
 	return kept, err
 }
 
-// catchUp notices now and then what other processes have changed, a clock that was set back,
-// and another OnDead.
+// catchUp periodically takes up changes by other processes, a clock that was set back, and a
+// changed OnDead.
 func (r *Relay) catchUp(ctx context.Context) error {
 	begun := time.Now()
 	if begun.Before(r.searchAt) {
@@ -135,7 +135,8 @@ func (r *Relay) rest(ctx context.Context, now time.Time) error {
 	return nil
 }
 
-// clearParked removes events that are on the stream, and makes due what waited for them.
+// clearParked removes events that are on the stream, and releases the events that they
+// blocked.
 func (r *Relay) clearParked(eventIDs []string) change {
 	return func(ctx context.Context, tx *store.Tx) error {
 		for _, id := range eventIDs {

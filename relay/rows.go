@@ -12,7 +12,7 @@ import (
 // A log may have two relays: one to the stream, and one to headquarters. Each has its own
 // row in outlog_relay, its own publications, and its own parked events.
 
-// rows names what a relay owns in the database.
+// rows selects the tables and rows of one relay.
 type rows struct {
 	queue string // of its parked events
 	other *strings.Replacer

@@ -7,9 +7,9 @@ import (
 	"outlog/outbox"
 )
 
-// unsaved is what the relay has published since it last stored the cursor. A crash loses
-// no event with it: the stream is then ahead of the stored cursor by events of the log, and
-// reconcile moves the cursor forward.
+// unsaved holds the publications since the cursor was last stored. A crash loses no event with
+// it: the stream is then ahead of the stored cursor by events of the log, and reconcile moves
+// the cursor forward.
 type unsaved struct {
 	pubs  []publication
 	late  []string  // ids of parked events among them
@@ -21,8 +21,8 @@ type unsaved struct {
 // callers that append.
 const saveEvery = 5 * time.Millisecond
 
-// passed moves the cursor past what of a page was set aside, or is among the events stored.
-// next are those of the page that were sent; parked ones came after them.
+// passed advances the cursor past the events of a page that were parked or stored. next are
+// the page's events that were sent; in stored, previously parked events follow them.
 func (r *Relay) passed(page []outbox.Record, stored, next []entry) {
 	c := r.cursor
 	for _, e := range page {
@@ -59,8 +59,8 @@ func (r *Relay) saveIn(longest time.Duration) time.Duration {
 	switch {
 	case r.unsaved.since.IsZero():
 		return longest
-	// Parked events are due until then. Headquarters tells no more than its last event,
-	// so the stored cursor may be at most a window behind it.
+	// Parked events are due until then. Headquarters reports only its last event, so the
+	// stored cursor may lag by at most a window.
 	case len(r.unsaved.late) > 0, r.opts.Upstream:
 		return 0
 	}

@@ -10,10 +10,9 @@ import (
 	"outlog/outbox"
 )
 
-// Each publication of an event that is part of a trace is a span there, under
-// the one that the event was appended in. Windows of others cost a look at each
-// one's headers. A window whose answer was lost, and which is found on the stream later,
-// has no spans.
+// Each publication of an event that is part of a trace is a span there, under the one that the
+// event was appended in. An event without a trace costs only a check of its headers. A window
+// whose answer was lost, and which is found on the stream later, has no spans.
 
 // span begins one, at the time when the window was sent; nil without a trace.
 func (r *Relay) span(ctx context.Context, e *outbox.Record) trace.Span {
@@ -22,7 +21,7 @@ func (r *Relay) span(ctx context.Context, e *outbox.Record) trace.Span {
 	return span
 }
 
-// traceStored makes the spans of events that were stored, behind a sequence.
+// traceStored makes the spans of events that were stored after sequence base.
 func (r *Relay) traceStored(ctx context.Context, events []entry, base uint64) {
 	if r.tracer == nil {
 		return

@@ -8,8 +8,8 @@ import (
 	"outlog/store"
 )
 
-// checks are what is so whenever nobody is writing, also in the middle of
-// fan-outs; `verify` and the tests run them.
+// checks are invariants that hold between transactions, also in the middle of fan-outs;
+// `verify` and the tests run them.
 var checks = []store.Check{
 	{Name: "who follows has every post delivered", Run: none(`
 		SELECT 'follower ' || w.follower_id || ' misses post ' || p.id

@@ -55,8 +55,8 @@ func (d demo) run(ctx context.Context) (err error) {
 	})
 }
 
-// live opens the service in dir, runs it while fn does, and closes it. What
-// nobody waits for is cut where it is.
+// live opens the service in dir, runs it while fn does, and closes it. Work that is still
+// under way is interrupted.
 func live(ctx context.Context, dir string, fn func(f *Feed) error) error {
 	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}})
 	if err != nil {
@@ -149,8 +149,8 @@ func (d demo) smallBesideBig(ctx context.Context, f *Feed) error {
 	return d.each(ctx, f, big.PostID, d.followers)
 }
 
-// each proves that a post is in so many feeds, once in each: the key allows no
-// second entry, and a check finds everybody who misses one.
+// each proves that a post is in so many feeds, once in each: the key allows no second entry,
+// and a check finds every feed that lacks it.
 func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) error {
 	results, err := f.Store().Verify(ctx)
 	if err != nil {
@@ -199,7 +199,7 @@ func (d demo) measure(ctx context.Context, f *Feed) error {
 	return nil
 }
 
-// size is what the database takes.
+// size returns the size of the database.
 func size(ctx context.Context, f *Feed) (int64, error) {
 	s, err := f.Store().Space(ctx)
 	return s.PageBytes * (s.Pages - s.Free), err

@@ -8,8 +8,8 @@ import (
 	"outlog/store"
 )
 
-// followersPage is the next page of those who follow ?1 after ?2. It is bounded
-// by the rows that are looked at: many followers may have come after the post.
+// followersPage is the next page of the followers of ?1 after ?2. It is bounded by the rows
+// that are looked at: many followers may have come after the post.
 const followersPage = ` FROM (SELECT follower_id, since_post FROM follows WHERE followee_id = ?1 AND follower_id > ?2 ORDER BY follower_id LIMIT ?3)`
 
 // deliver gives a post to the next page of followers, and appends the page after
@@ -19,7 +19,7 @@ func (f *Feed) deliver(ctx context.Context, tx *store.Tx, e consumer.Event[page]
 	p := e.Data
 	var exists bool
 	if err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM posts WHERE id = ?)`, p.PostID).Scan(&exists); err != nil || !exists {
-		return err // deleted meanwhile: nobody gets it any more
+		return err // deleted meanwhile: the fan-out ends
 	}
 	var followers int
 	var last string
@@ -27,8 +27,8 @@ func (f *Feed) deliver(ctx context.Context, tx *store.Tx, e consumer.Event[page]
 	if err != nil {
 		return fmt.Errorf("page of followers: %w", err)
 	}
-	// Who has it already keeps it: a page is done once, but an operator may reset
-	// the consumer by force.
+	// A feed that has the post already keeps it: a page is done once, but an operator may
+	// reset the consumer by force.
 	if _, err := tx.ExecContext(ctx, `INSERT INTO feed_entries (follower_id, post_id) SELECT follower_id, ?4`+followersPage+`
 		WHERE since_post < ?4 ON CONFLICT DO NOTHING`, p.AuthorID, p.After, f.page, p.PostID); err != nil {
 		return fmt.Errorf("deliver: %w", err)

@@ -32,8 +32,7 @@ type Feed struct {
 	between func(ctx context.Context, tx *store.Tx, p page) error
 }
 
-// pageSize holds the database for about five milliseconds, which is what a
-// writer of something else waits for at most.
+// pageSize holds the database for about five milliseconds, the longest wait of other writers.
 const pageSize = 500
 
 // New returns the service on n, whose consumer it adds.
@@ -51,8 +50,7 @@ type Entry struct {
 	CreatedAt time.Time `json:"created_at"`
 }
 
-// Follow makes follower get what followee posts from now on. It is nothing new
-// to one who follows already.
+// Follow makes follower get what followee posts from now on. Following twice changes nothing.
 func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return follow(ctx, tx, follower, followee) })
 }
@@ -66,7 +64,7 @@ func follow(ctx context.Context, tx *store.Tx, follower, followee string) error 
 	return nil
 }
 
-// Unfollow ends that. What is in the feed stays there.
+// Unfollow ends that. Posts that are in the feed stay there.
 func (f *Feed) Unfollow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return unfollow(ctx, tx, follower, followee) })
 }
@@ -78,10 +76,9 @@ func unfollow(ctx context.Context, tx *store.Tx, follower, followee string) erro
 	return nil
 }
 
-// Read returns up to limit entries of a feed, newest first, of posts older than
-// the one called before, or the newest if that is 0. next is the before of the
-// following page, 0 if this was the last. What comes into the feed meanwhile
-// moves no entry to another page.
+// Read returns up to limit entries of a feed, newest first, of posts older than the one called
+// before, or the newest if that is 0. next is the before of the following page, 0 if this was
+// the last. New posts move no entry to another page.
 func (f *Feed) Read(ctx context.Context, user string, before int64, limit int) (entries []Entry, next int64, err error) {
 	if before == 0 {
 		before = 1<<63 - 1

@@ -83,7 +83,7 @@ func (f *Feed) serveFollow(do func(ctx context.Context, follower, followee strin
 		follower, followee := r.PathValue("follower"), r.PathValue("followee")
 		err := errors.Join(checkName("follower", follower), checkName("followee", followee))
 		if err == nil && follower == followee {
-			err = &web.InputError{Status: http.StatusUnprocessableEntity, Field: "followee", Reason: "must be somebody else"}
+			err = &web.InputError{Status: http.StatusUnprocessableEntity, Field: "followee", Reason: "must be another user"}
 		}
 		if err == nil {
 			err = do(r.Context(), follower, followee)

@@ -72,8 +72,7 @@ func TestHTTP(t *testing.T) {
 	require.Regexp(t, `^\{"entries":\[\{"post_id":1,.*\}\],"next":0\}\n$`, want(200, "GET", "/feed/ada", ""))
 }
 
-// TestRefusals: what is refused, with which status, and for which field; and
-// nothing of it is stored.
+// TestRefusals checks status and field of each refused request, and that nothing is stored.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	do, r := client(t)

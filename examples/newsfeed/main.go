@@ -1,4 +1,4 @@
-// Newsfeed delivers what people write into the feeds of those who follow them.
+// Newsfeed delivers posts to the feeds of their authors' followers.
 //
 //	go run ./examples/newsfeed          proves what it promises, and ends
 //	go run ./examples/newsfeed serve    serves it over HTTP

@@ -42,7 +42,7 @@ func newRig(t *testing.T, pageSize int) *rig {
 	return r
 }
 
-// followers makes n users follow somebody.
+// followers makes n users follow an author.
 func (r *rig) followers(t *testing.T, followee string, n int) (users []string) {
 	for i := range n {
 		users = append(users, fmt.Sprintf("u%03d", i))
@@ -94,8 +94,8 @@ func TestAuthorWithoutFollowers(t *testing.T) {
 	require.False(t, at.IsZero(), "delivered to all there are")
 }
 
-// TestFollowWhileFanOutRuns: who comes after the post gets the next one, on
-// whatever page he would be; who goes gets it or not, depending on his page.
+// TestFollowWhileFanOutRuns: a user who follows after the post gets only the next one; a user
+// who unfollows may still get it, depending on the page.
 func TestFollowWhileFanOutRuns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
@@ -105,7 +105,7 @@ func TestFollowWhileFanOutRuns(t *testing.T) {
 			return nil
 		}
 		return errors.Join(follow(ctx, tx, "a", "star"), follow(ctx, tx, "z", "star"), // before this page, and after it
-			unfollow(ctx, tx, "u000", "star"), unfollow(ctx, tx, "u004", "star")) // who has it, and who has not
+			unfollow(ctx, tx, "u000", "star"), unfollow(ctx, tx, "u004", "star")) // with and without the post
 	}
 	post := r.post(t, "star")
 	r.Drain(t.Context())
@@ -165,7 +165,7 @@ func TestSmallFanOutDoesNotWait(t *testing.T) {
 		order = append(order, p.AuthorID)
 		return nil
 	}
-	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error { // one right behind the other
+	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error { // one right after the other
 		_, err := r.feed.post(t.Context(), tx, "star", "big")
 		if err == nil {
 			_, err = r.feed.post(t.Context(), tx, "friend", "small")
@@ -275,7 +275,7 @@ func TestPaging(t *testing.T) {
 	require.Equal(t, []int64{posts[6], posts[5], posts[4], posts[3], posts[2], posts[1], posts[0]}, got)
 }
 
-// TestChecksFindFaults: what the checks promise to find, they find.
+// TestChecksFindFaults breaks each invariant and expects its check to fail.
 func TestChecksFindFaults(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ damage, want string }{

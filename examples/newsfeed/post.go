@@ -52,8 +52,7 @@ func (f *Feed) post(ctx context.Context, tx *store.Tx, author, body string) (Ent
 	return Entry{PostID: id, AuthorID: author, Body: body, CreatedAt: time.UnixMicro(tx.Now().UnixMicro()).UTC()}, f.append(ctx, tx, PostPublished, page{PostID: id, AuthorID: author})
 }
 
-// Delete takes a post away: from every feed at once, because nobody can read it
-// any more, and its entries soon.
+// Delete hides a post from every feed at once; its entries are removed later.
 func (f *Feed) Delete(ctx context.Context, post int64) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return f.remove(ctx, tx, post) })
 }

@@ -14,8 +14,8 @@ type scene struct {
 	parkedCancel                   Receipt
 }
 
-// newScene has an order that is applied; one that is cancelled; one whose
-// cancellation is parked at both consumers; and one that nobody has seen.
+// newScene has an order that is applied; one that is cancelled; one whose cancellation is
+// parked at both consumers; and one that no consumer has seen.
 func newScene(t *testing.T) *scene {
 	s := &scene{rig: openDamaged(t)}
 	s.kept, s.cancelled, s.parked = s.place(book), s.place(book), s.place(book)
@@ -194,7 +194,7 @@ func TestChecksBesideConsumers(t *testing.T) {
 	r.cancel(placed[2].OrderID)
 	for _, name := range []string{Inventory, Notifications} {
 		for range 7 {
-			r.consume(name, 1, placed[2].EventID) // its cancellation is parked behind it
+			r.consume(name, 1, placed[2].EventID) // it blocks its cancellation
 			step()
 		}
 	}
@@ -204,8 +204,8 @@ func TestChecksBesideConsumers(t *testing.T) {
 	step()
 }
 
-// TestChecksFromAPrunedLog has consumers begin when part of the log is gone:
-// what was before is none of their business.
+// TestChecksFromAPrunedLog has consumers begin when part of the log is gone: the checks ignore
+// earlier events.
 func TestChecksFromAPrunedLog(t *testing.T) {
 	s := &scene{rig: openDamaged(t)}
 	old, both := s.place(book), s.place(book)

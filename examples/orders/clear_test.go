@@ -47,9 +47,8 @@ func (r *rig) history(random *rand.Rand, n int) (all []Receipt) {
 	return all
 }
 
-// TestClear undoes the effects after every position: what is left is what was
-// there when the consumer had come so far. Some events are parked, discarded
-// or skipped meanwhile.
+// TestClear undoes the effects after every position: the tables are as they were at that
+// position. Some events are parked, discarded or skipped meanwhile.
 func TestClear(t *testing.T) {
 	const events = 30
 	for _, o := range Consumers() {
@@ -79,7 +78,7 @@ func TestClear(t *testing.T) {
 					r.consume(o.Name, 1, list...)
 					at = append(at, r.effects(r.Reader(), o.Name))
 				}
-				// A parked event with nothing behind it is discarded.
+				// A parked event that blocks no other is discarded.
 				r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
 					SELECT consumer, event_id, position, 1, 'discarded', 'test', 1 FROM outlog_parked k WHERE NOT EXISTS
 						(SELECT 1 FROM outlog_parked l WHERE l.aggregate_id = k.aggregate_id AND l.position > k.position)`)
@@ -114,7 +113,7 @@ func TestClearFromAPrunedLog(t *testing.T) {
 		_, err := tx.ExecContext(t.Context(), `UPDATE reservations SET event_id = ? WHERE event_id = ''`, placed.EventID)
 		return err
 	}))
-	require.Equal(t, before, r.effects(r.Reader(), Inventory), "but for the id, which nobody remembers")
+	require.Equal(t, before, r.effects(r.Reader(), Inventory), "but for the id, which is not kept")
 	r.exec(`UPDATE outlog_consumers SET position = ?`, placed.Position)
 	r.exec(`DELETE FROM outlog_inbox WHERE event_id = ?`, cancelled.EventID)
 }

@@ -1,5 +1,5 @@
-// Package orders is an order service on outlog: what a user's own service
-// looks like, and what the binary serves.
+// Package orders is an order service on outlog: a model for your own service, and the one that
+// the binary serves.
 //
 // # Model
 //
@@ -22,11 +22,10 @@
 //
 // # Requests
 //
-// A request with an Idempotency-Key that was answered before gets that answer
-// again, for ever, also when both come at the same time (TestIdempotencyKey).
-// What is wrong with a request is said by field, and nothing is written
-// (TestRefused). The order exists when the answer is there; stock and
-// notifications follow.
+// A request with an Idempotency-Key that was answered before gets that answer again, for ever,
+// also when both come at the same time (TestIdempotencyKey). A refusal names the invalid
+// field, and nothing is written (TestRefused). The order exists when the answer is there;
+// stock and notifications follow.
 //
 // Start reading at place.go, then inventory.go.
 package orders

@@ -145,8 +145,8 @@ func idempotencyKey(r *http.Request) (string, error) {
 	return key, nil
 }
 
-// checkContentType refuses what is not JSON: forms are what a page of another
-// origin can send without asking.
+// checkContentType accepts only JSON, because a page of another origin can send a form without
+// a preflight request.
 func checkContentType(r *http.Request) error {
 	media, params, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
 	charset, given := params["charset"]

@@ -22,9 +22,8 @@ type member struct {
 	read func(path string) error
 }
 
-// parseOrder reads {"customer_id": …, "lines": [{"sku": …, "qty": …,
-// "unit_price_cents": …}, …]} and nothing else. What the values may be is
-// Order.check's to say.
+// parseOrder reads {"customer_id": …, "lines": [{"sku": …, "qty": …, "unit_price_cents": …},
+// …]} and nothing else. Order.check validates the values.
 func parseOrder(body []byte) (o Order, err error) {
 	r, err := newReader(body)
 	if err != nil {

@@ -62,9 +62,9 @@ func release(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCancelled]
 	return nil
 }
 
-// clearInventory undoes what reserve and release did for events after a
-// position. Rows of inventory stay, with nothing reserved if need be: what is
-// on hand is not the consumer's.
+// clearInventory undoes what reserve and release did for events after a position. Rows of
+// inventory stay, with nothing reserved if need be: the consumer does not own the stock on
+// hand.
 func clearInventory(ctx context.Context, tx *store.Tx, after int64) error {
 	for _, step := range []struct{ what, query string }{
 		{"lower reserved stock", `

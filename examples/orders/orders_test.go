@@ -26,7 +26,7 @@ type direct struct {
 
 func (d direct) Store() *store.DB { return d.DB }
 
-// WaitApplied waits for nobody: there are no consumers.
+// WaitApplied returns at once: there are no consumers.
 func (d direct) WaitApplied(ctx context.Context, _ string, _ int64) error {
 	<-ctx.Done()
 	return ctx.Err()
@@ -89,7 +89,7 @@ func (r *rig) cancel(orderID string) Receipt {
 	return receipt
 }
 
-// exec runs statements of somebody who knows no rules.
+// exec runs statements that bypass the service's rules.
 func (r *rig) exec(query string, args ...any) {
 	r.t.Helper()
 	require.NoError(r.t, r.Update(context.Background(), func(tx *store.Tx) error {
@@ -122,9 +122,8 @@ func decoded[T any](handle func(context.Context, *store.Tx, consumer.Event[T]) e
 	}
 }
 
-// consume leaves behind what a consumer does that applies the next events, up
-// to max of them. Events in parked are parked, and those of their aggregates
-// behind them.
+// consume simulates a consumer that applies up to max of the next events. Events in parked are
+// parked, and so are the later ones of their aggregates.
 func (r *rig) consume(name string, max int, parked ...string) {
 	r.t.Helper()
 	ctx := context.Background()
@@ -155,14 +154,14 @@ func (r *rig) consume(name string, max int, parked ...string) {
 }
 
 func applyOrPark(ctx context.Context, tx *store.Tx, name string, e outbox.Record, parked []string) error {
-	var behind bool
-	err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ? AND aggregate_id = ?)`, name, e.AggregateID).Scan(&behind)
+	var blocked bool
+	err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ? AND aggregate_id = ?)`, name, e.AggregateID).Scan(&blocked)
 	if err != nil {
 		return err
 	}
 	for _, id := range parked {
-		if behind || id == e.EventID {
-			state := map[bool]string{false: "retrying", true: "blocked"}[behind]
+		if blocked || id == e.EventID {
+			state := map[bool]string{false: "retrying", true: "blocked"}[blocked]
 			_, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, next_attempt_at, last_error, parked_at)
 				VALUES (?, ?, ?, 'order', ?, ?, 3, 1000000, 'shelf on fire', 1)`, name, e.EventID, e.Position, e.AggregateID, state)
 			return err
@@ -184,7 +183,7 @@ func (r *rig) server() *httptest.Server {
 	return srv
 }
 
-// answer is what a client gets.
+// answer is an HTTP response.
 type answer struct {
 	status int
 	header http.Header

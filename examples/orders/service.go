@@ -9,7 +9,7 @@ import (
 	"outlog/store"
 )
 
-// Outlog is what the service needs of a *node.Node.
+// Outlog is the part of *node.Node that the service uses.
 type Outlog interface {
 	Update(ctx context.Context, fn func(tx *store.Tx) error) error
 	Append(ctx context.Context, tx outbox.Execer, events ...outbox.Event) ([]outbox.Appended, error)

@@ -1,5 +1,5 @@
-// Projection keeps a read model (sales per day and customer) beside the rows
-// that it follows from, and builds it anew in two ways while sales go on.
+// Projection keeps a read model (sales per day and customer) beside the rows that it follows
+// from, and rebuilds it in two ways while sales go on.
 //
 //	go run ./examples/projection
 //
@@ -18,11 +18,10 @@
 // puts it in the old one's place (the old one stands still for that moment): readers never see half of a model
 // (TestReadersNeverSeeHalfAModel). That is for a model that changes.
 //
-// A model is right when it is what a query over the sales gives, of those that
-// its consumer has applied. Version.check says so at every moment; so does
-// verify. Both ways need the events from the first one on: a log that is pruned
-// refuses the reset (consumer.ErrPruned), and begins a new version at the oldest
-// event it has.
+// A model is correct if it equals a query over the sales that its consumer has applied.
+// Version.check says so at every moment; so does verify. Both ways need the events from the
+// first one on: a log that is pruned refuses the reset (consumer.ErrPruned), and begins a new
+// version at the oldest event it has.
 //
 // Start reading at projection.go, then serve.go.
 package main

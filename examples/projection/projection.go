@@ -75,9 +75,9 @@ type Version struct {
 	query string // what it should hold, out of the sales in "applied"
 }
 
-// Versions are the old one and the new one. Once nobody reads the old one, the
-// next deployment leaves it out and drops its table, and `outlog consumers
-// remove` frees its cursor.
+// Versions are the old one and the new one. Once the old one has no readers, the next
+// deployment leaves it out and drops its table, and `outlog consumers remove` frees its
+// cursor.
 var Versions = []Version{
 	{
 		Name: "sales-by-day-1", Table: "sales_by_day_1",

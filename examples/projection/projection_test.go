@@ -82,8 +82,7 @@ func (r *rig) exec(query string) {
 	}))
 }
 
-// TestResetWhileSalesGoOn: a model that has gone wrong is what the sales give
-// again, those included that were made meanwhile.
+// TestResetWhileSalesGoOn: a reset repairs a wrong model, including the sales made meanwhile.
 func TestResetWhileSalesGoOn(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, Versions[0])
@@ -131,9 +130,9 @@ func TestReadersNeverSeeHalfAModel(t *testing.T) {
 	require.Equal(t, before.sales+1, r.settled().sales)
 }
 
-// TestSwitchRefusesWhatIsBehind: a version that lacks a sale which readers may
+// TestSwitchRefusesLaggingVersion: a version that lacks a sale which readers may
 // have seen does not take over.
-func TestSwitchRefusesWhatIsBehind(t *testing.T) {
+func TestSwitchRefusesLaggingVersion(t *testing.T) {
 	t.Parallel()
 	broken := Versions[1]
 	broken.add = `INSERT INTO sales_by_day_3 VALUES (?1, ?2, ?3)`
@@ -150,7 +149,7 @@ func TestSwitchRefusesWhatIsBehind(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, s.sales)
 
-	r.reopen(Versions...) // mended
+	r.reopen(Versions...) // fixed
 	r.settled()
 	require.NoError(t, r.Switch(ctx, Versions[0], Versions[1]))
 	r.settled()

@@ -44,9 +44,9 @@ func (p *Projection) pass(ctx context.Context, from, to Version) error {
 	return nil
 }
 
-// Switch lets readers read another version, in one transaction: a reader sees
-// the old one or the new one, and whoever saw a sale in the old one sees it in
-// the new one. That is why it compares the two, in that same transaction.
+// Switch lets readers read another version, in one transaction: a reader sees the old one or
+// the new one, and every sale of the old one is in the new one. That is why it compares the
+// two, in that same transaction.
 func (p *Projection) Switch(ctx context.Context, from, to Version) error {
 	return p.Update(ctx, func(tx *store.Tx) error {
 		var behind bool
@@ -74,7 +74,7 @@ SELECT EXISTS (SELECT 1 FROM missing WHERE event_id NOT IN (SELECT event_id FROM
 // seen is what a reader finds in the model.
 type seen struct{ sales, cents int64 }
 
-// look reads all of it, as a reader would who knows of no versions.
+// look reads the whole model, like a reader that does not know about versions.
 func (p *Projection) look(ctx context.Context) (s seen, err error) {
 	err = p.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(sum(sales), 0), coalesce(sum(cents), 0) FROM sales_by_day`).Scan(&s.sales, &s.cents)
 	return s, err

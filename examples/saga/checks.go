@@ -8,8 +8,8 @@ import (
 	"outlog/store"
 )
 
-// checks are what must be so at every moment, also in the middle of a saga:
-// every step is one transaction.
+// checks are invariants that hold at every moment, also in the middle of a saga: every step is
+// one transaction.
 var checks = []store.Check{
 	{Name: "each order has what its last event says", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, asItsEvent) }},
 	{Name: "stock and money are all there", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, conserved) }},

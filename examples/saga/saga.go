@@ -29,7 +29,7 @@ const (
 // Order is the payload of every event: what the next step has to know.
 type Order struct {
 	CustomerID string `json:"customer_id"`
-	Address    string `json:"address"` // "": nobody can ship there
+	Address    string `json:"address"` // "": no carrier ships there
 	SKU        string `json:"sku"`
 	Qty        int64  `json:"qty"`
 	Cents      int64  `json:"cents"`
@@ -66,8 +66,8 @@ func (s Saga) Place(ctx context.Context, id string, o Order) error {
 	})
 }
 
-// Handle adds the services to the node: who does what about which event, and
-// what is said of it when it does not succeed.
+// Handle adds the services to the node: each with its event, its work, and the event that
+// reports its failure.
 func (s Saga) Handle() error {
 	for name, routes := range map[string][]consumer.Route{
 		"stock": {
@@ -101,9 +101,9 @@ func (s Saga) Handle() error {
 // event that says so, "" for none, and may note a reason in o.
 type work func(ctx context.Context, tx *store.Tx, id string, o *Order) (next string, err error)
 
-// step makes work the answer to an event, and its next event part of the same
-// transaction: whoever sees the one sees the other. When it has failed for as
-// often as patience says, refusal is appended instead, if there is one.
+// step makes work the answer to an event, and its next event part of the same transaction:
+// both commit or neither does. When it has failed for as often as patience says, refusal is
+// appended instead, if there is one.
 func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 	return consumer.Apply(eventType, func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) (err error) {
 		o, next := e.Data, refusal

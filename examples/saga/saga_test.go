@@ -124,16 +124,15 @@ func TestCompensation(t *testing.T) {
 	}
 }
 
-// TestChecksSeeHalfASaga: what must be so at every moment is really looked at,
-// and the program fails when it is not.
+// TestChecksSeeHalfASaga: the program fails when an invariant is broken.
 func TestChecksSeeHalfASaga(t *testing.T) {
 	for name, c := range map[string]struct{ tamper, check string }{
-		"shipped without payment":   {`DELETE FROM payments`, "each order has what its last event says"},
-		"reserved and nobody knows": {`UPDATE reservations SET order_id = 'x'`, "each order has what its last event says"},
-		"cancelled and shipped":     {`UPDATE orders SET state = 'cancelled'`, "each order has what its last event says"},
-		"stock from nowhere":        {`UPDATE stock SET free = free + 1`, "stock and money are all there"},
-		"money that went nowhere":   {`UPDATE accounts SET cents = cents - 1`, "stock and money are all there"},
-		"event that nobody caused": {`INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload) VALUES ('order', '1', 'OrderShipped', '{}')`,
+		"shipped without payment":       {`DELETE FROM payments`, "each order has what its last event says"},
+		"reserved for an unknown order": {`UPDATE reservations SET order_id = 'x'`, "each order has what its last event says"},
+		"cancelled and shipped":         {`UPDATE orders SET state = 'cancelled'`, "each order has what its last event says"},
+		"stock from nowhere":            {`UPDATE stock SET free = free + 1`, "stock and money are all there"},
+		"money that went nowhere":       {`UPDATE accounts SET cents = cents - 1`, "stock and money are all there"},
+		"event without a cause": {`INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload) VALUES ('order', '1', 'OrderShipped', '{}')`,
 			"each event was caused by the one before it"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -7,9 +7,8 @@ import (
 	"outlog/store"
 )
 
-// What the services do. Rows are inserted without "OR IGNORE", and a
-// compensation must find what it takes back: a step that ran twice, or never,
-// would fail and be seen.
+// The work of each service. Rows are inserted without "OR IGNORE", and a compensation must
+// find what it takes back: a step that ran twice, or never, would fail and be seen.
 
 func reserve(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
 	n, err := exec(ctx, tx, `UPDATE stock SET free = free - ?2 WHERE sku = ?1 AND free >= ?2`, o.SKU, o.Qty)

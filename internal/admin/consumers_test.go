@@ -21,7 +21,7 @@ import (
 	"outlog/store"
 )
 
-// TestConsumers reads everything there is to know, and who runs.
+// TestConsumers reads the state of each consumer, including whether it runs.
 func TestConsumers(t *testing.T) {
 	r := newRig(t)
 	r.append("a", "a", "b", "c")
@@ -203,7 +203,7 @@ func TestResetRefusals(t *testing.T) {
 	r.waitApplied(n, "late", last)
 }
 
-// TestResetWithoutAnOwner is not done, and not left behind either.
+// TestResetWithoutAnOwner: the reset is not done, and its request is withdrawn.
 func TestResetWithoutAnOwner(t *testing.T) {
 	r := newRig(t)
 	r.known("mail")
@@ -306,7 +306,7 @@ func TestResetLetsTypesGrow(t *testing.T) {
 	r.eventually("a/1 a/2 b/1", `SELECT coalesce(group_concat(aggregate || '/' || version, ' ' ORDER BY n), '') FROM effects`)
 }
 
-// TestRemove frees a consumer that nobody runs.
+// TestRemove frees a consumer that no program runs.
 func TestRemove(t *testing.T) {
 	r := newRig(t)
 	r.poison.Store("a/1", "no")
@@ -336,7 +336,7 @@ func TestRemove(t *testing.T) {
 	r.exec(`DELETE FROM effects WHERE consumer = 'mail'`)
 	n, _ = r.run(node.Options{NoBroker: true}, r.options("mail"))
 	r.waitApplied(n, "mail", last)
-	require.Equal(t, "a/1 a/2 b/1 c/1 d/1", r.effects("mail"), "one of that name begins anew")
+	require.Equal(t, "a/1 a/2 b/1 c/1 d/1", r.effects("mail"), "one of that name starts over")
 }
 
 // TestRemoveInSteps: a large inbox goes in several transactions.
@@ -353,8 +353,8 @@ func TestRemoveInSteps(t *testing.T) {
 	require.Equal(t, "0 0 0", r.ask(`SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked) || ' ' || (SELECT count(*) FROM outlog_consumers)`))
 }
 
-// TestChangeInterruptsAHandlerThatHangs: a handler that does not return holds the
-// database, and a person gets past its event all the same. Nothing counts as an attempt.
+// TestChangeInterruptsAHandlerThatHangs: a handler that does not return holds the database,
+// and a person can still get past its event. Nothing counts as an attempt.
 func TestChangeInterruptsAHandlerThatHangs(t *testing.T) {
 	r := newRig(t)
 	o, entered, leave := r.options("mail"), make(chan string, 9), make(chan struct{})

@@ -25,7 +25,7 @@ type DeadLetter struct {
 	Error            string    `json:"error"` // the last one's first line
 	Fingerprint      string    `json:"fingerprint"`
 	FailedAt         time.Time `json:"failed_at"`
-	Waiting          int64     `json:"waiting"` // events of its aggregate that are blocked behind it
+	Waiting          int64     `json:"waiting"` // later events of its aggregate that it blocks
 }
 
 const selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE b.consumer = k.consumer AND b.aggregate_type = k.aggregate_type
@@ -57,8 +57,8 @@ func ListDead(ctx context.Context, db *store.DB, consumer string, limit int) ([]
 	return list, nil
 }
 
-// checkPlace checks where dead letters are looked for, "" being everywhere: for a
-// name that no consumer has, none would sound like good news.
+// checkPlace returns an error for an unknown consumer; "" means all. An empty list for a
+// misspelt name would look like success.
 func checkPlace(ctx context.Context, q store.Querier, name string) error {
 	if name == "" || parked.IsRelay(name) {
 		return nil
@@ -113,12 +113,12 @@ type Place struct {
 	Attempts    int       `json:"attempts"` // since it was parked or last redriven
 	Fingerprint string    `json:"fingerprint,omitempty"`
 	History     []Attempt `json:"history"` // the oldest first
-	Waiting     int64     `json:"waiting"` // how many events are blocked behind it
-	Behind      []Behind  `json:"behind"`  // the first MaxBehind of them, in order
+	Waiting     int64     `json:"waiting"` // how many events it blocks
+	Blocked     []Blocked `json:"behind"`  // the first MaxBlocked of them, in order
 }
 
-// MaxBehind is how many waiting events ShowParked names.
-const MaxBehind = 100
+// MaxBlocked is how many waiting events ShowParked names.
+const MaxBlocked = 100
 
 // Attempt is one entry of an event's history at a place.
 type Attempt struct {
@@ -132,8 +132,8 @@ type Attempt struct {
 	Corrected *Body `json:"corrected,omitempty"`
 }
 
-// Behind is an event that waits behind another one.
-type Behind struct {
+// Blocked is an event that waits for an earlier one of its aggregate.
+type Blocked struct {
 	EventID          string `json:"event_id"`
 	Type             string `json:"type"`
 	AggregateVersion int64  `json:"aggregate_version"`
@@ -176,10 +176,10 @@ func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer str
 			return nil, err
 		}
 		if p.State == "" {
-			p.Behind = []Behind{}
+			p.Blocked = []Blocked{}
 			continue
 		}
-		if p.Waiting, p.Behind, err = behind(ctx, q, p.Consumer, r); err != nil {
+		if p.Waiting, p.Blocked, err = blockedBy(ctx, q, p.Consumer, r); err != nil {
 			return nil, err
 		}
 	}
@@ -206,18 +206,18 @@ func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]
 	}, selectHistory, consumer, eventID)
 }
 
-// behind returns how many events are blocked behind one, and the first of them.
-func behind(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (n int64, list []Behind, err error) {
+// blockedBy returns how many events r blocks, and the first of them.
+func blockedBy(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (n int64, list []Blocked, err error) {
 	const blocked = ` FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1
 		AND k.aggregate_type = ?2 AND k.aggregate_id = ?3 AND k.position > ?4 AND k.state = 'blocked'`
 	err = q.QueryRowContext(ctx, `SELECT count(*)`+blocked, consumer, r.AggregateType, r.AggregateID, r.Position).Scan(&n)
 	if err != nil {
 		return 0, nil, err
 	}
-	list, err = store.All(ctx, q, func(rows *sql.Rows, b *Behind) error {
+	list, err = store.All(ctx, q, func(rows *sql.Rows, b *Blocked) error {
 		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
 	}, `SELECT k.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), k.position`+blocked+` ORDER BY k.position LIMIT ?5`,
-		consumer, r.AggregateType, r.AggregateID, r.Position, MaxBehind)
+		consumer, r.AggregateType, r.AggregateID, r.Position, MaxBlocked)
 	return n, list, err
 }
 

@@ -61,7 +61,7 @@ func TestListAndShow(t *testing.T) {
 	require.NoError(t, err)
 	require.JSONEq(t, `"a"`, string(p.Payload))
 	require.Equal(t, []admin.Place{{Consumer: "mail", State: "dead", Attempts: 10, Fingerprint: "f00", History: []admin.Attempt{}, Waiting: 2,
-		Behind: []admin.Behind{{r.id("a/2"), "Placed", 2, 2}, {r.id("a/3"), "Placed", 3, 4}}}}, p.Places)
+		Blocked: []admin.Blocked{{r.id("a/2"), "Placed", 2, 2}, {r.id("a/3"), "Placed", 3, 4}}}}, p.Places)
 	p, err = admin.ShowParked(t.Context(), r.op, r.id("b/1"), "relay")
 	require.NoError(t, err)
 	require.Len(t, p.Places, 1)
@@ -154,7 +154,7 @@ func TestRedriveBesideANode(t *testing.T) {
 	require.Equal(t, "smtp 4711 down", p.Places[0].History[0].Error)
 }
 
-// TestTwoRedrivesAtOnce: every dead letter is redriven once, whoever does it.
+// TestTwoRedrivesAtOnce: every dead letter is redriven once, by either caller.
 func TestTwoRedrivesAtOnce(t *testing.T) {
 	const events = 450 // more than two transactions' worth
 	r := newRig(t)
@@ -177,9 +177,8 @@ func TestTwoRedrivesAtOnce(t *testing.T) {
 	require.Equal(t, "450", r.ask(`SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 0`))
 }
 
-// TestChainAfterRedrive: a hundred events behind a dead one need no poll each.
-// The consumers look at the database once a minute; what makes them look is
-// one event of another aggregate.
+// TestChainAfterRedrive: a hundred events blocked by a dead one need no poll each. The
+// consumers look at the database once a minute; one event of another aggregate wakes them.
 func TestChainAfterRedrive(t *testing.T) {
 	const chain = 100
 	for _, kind := range []string{"Apply", "Do"} {
@@ -229,8 +228,8 @@ func TestChainAfterRedrive(t *testing.T) {
 	}
 }
 
-// TestRedriveOfAnAppliedEvent: an event with an inbox row is never applied
-// again, even if somebody parks and redrives it.
+// TestRedriveOfAnAppliedEvent: an event with an inbox row is never applied again, even if it
+// is parked and redriven.
 func TestRedriveOfAnAppliedEvent(t *testing.T) {
 	r := newRig(t)
 	n, stop := r.run(node.Options{NoBroker: true}, r.options("mail"))
@@ -274,8 +273,8 @@ func TestRedriveKeepsOrder(t *testing.T) {
 	}
 }
 
-// TestDiscard gives a dead event up beside a running consumer: what waits behind
-// it goes on.
+// TestDiscard gives a dead event up beside a running consumer: the events that it blocked go
+// on.
 func TestDiscard(t *testing.T) {
 	r := newRig(t)
 	r.poison.Store("a/1", "never")

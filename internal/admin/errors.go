@@ -9,9 +9,8 @@ var (
 	// ErrNotFound is returned for an event that was never parked; the caller
 	// should look at the list of dead letters.
 	ErrNotFound = errors.New("no such dead letter")
-	// ErrSelector is returned for a selector that does not say what it means;
-	// the caller should give exactly one of an event, a fingerprint, a consumer
-	// and all.
+	// ErrSelector is returned for an empty or ambiguous selector; the caller should give
+	// exactly one of an event, a fingerprint, a consumer and all.
 	ErrSelector = errors.New("select one event, one fingerprint, one consumer, or all")
 	// ErrNoReason is returned for a discard without a reason, and for any reason
 	// that is too long.

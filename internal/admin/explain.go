@@ -30,9 +30,9 @@ type Explanation struct {
 	Effects []Link `json:"effects"`
 }
 
-// Publication is what the relay did with an event: state is pending, published,
-// parked, dead or skipped. In a mirror, which has no relay, it is received; in any other log
-// without one it is unpublished.
+// Publication is an event's state at the relay: pending, published, parked, dead or skipped.
+// In a mirror, which has no relay, it is received; in any other log without one it is
+// unpublished.
 type Publication struct {
 	State       string           `json:"state"`
 	StreamSeq   int64            `json:"stream_seq,omitempty"`
@@ -41,7 +41,7 @@ type Publication struct {
 	Trouble
 }
 
-// Fate is what a consumer did with an event.
+// Fate is an event's state at a consumer.
 type Fate struct {
 	consumer.Outcome
 	Attempts int   `json:"attempts"` // that are remembered, with the one that succeeded
@@ -50,12 +50,12 @@ type Fate struct {
 	Trouble
 }
 
-// Trouble is what went wrong with an event at one place.
+// Trouble holds an event's failures at one consumer or relay.
 type Trouble struct {
 	History  []Attempt `json:"history"`             // the oldest first
 	WaitsFor *Link     `json:"waits_for,omitempty"` // the event of its aggregate that holds it up
 	Why      string    `json:"why,omitempty"`       // that one's last error
-	Waiting  int64     `json:"waiting"`             // events that wait behind it
+	Waiting  int64     `json:"waiting"`             // how many events it blocks
 }
 
 // Link is another event.
@@ -69,7 +69,7 @@ type Link struct {
 	CreatedAt        time.Time `json:"created_at"`
 }
 
-// MaxEvents is how many events of each aggregate Explain tells of.
+// MaxEvents is how many events of each aggregate Explain returns.
 const MaxEvents = 100
 
 const (
@@ -77,10 +77,10 @@ const (
 	maxEffects = 100 // of each consumer
 )
 
-// Explain tells the life of the event with an id; or else of the events of all
-// aggregates with an id (alone, or as TYPE/ID); or else of the event at a position.
-// It reads one snapshot. more is how many events those aggregates have beyond the
-// first 100 of each. Errors: outbox.ErrNotFound.
+// Explain returns the history of the event with an id; or else of the events of all aggregates
+// with an id (alone, or as TYPE/ID); or else of the event at a position. It reads one
+// snapshot. more is how many events those aggregates have beyond the first 100 of each.
+// Errors: outbox.ErrNotFound.
 func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation, more int, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) error {
 		records, beyond, err := find(ctx, q, what)
@@ -156,10 +156,10 @@ func find(ctx context.Context, q store.Querier, what string) (found []outbox.Rec
 	if pruned > 0 {
 		gone = fmt.Sprintf("; events through position %d were pruned", pruned)
 	}
-	return nil, 0, fmt.Errorf("%w: %s is no event's id, no aggregate's and no position%s", outbox.ErrNotFound, what, gone)
+	return nil, 0, fmt.Errorf("%w: %s is not an event id, an aggregate id or a position%s", outbox.ErrNotFound, what, gone)
 }
 
-// aggregates returns those that text may name. It looks once for each type.
+// aggregates returns those that text may name. It does one look-up per aggregate type.
 func aggregates(ctx context.Context, q store.Querier, text string) ([]outbox.Aggregate, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) }, `
 WITH RECURSIVE types (type) AS (
@@ -256,10 +256,10 @@ func trouble(ctx context.Context, q store.Querier, consumer string, r *outbox.Re
 	if t.History, err = history(ctx, q, consumer, r.EventID); err != nil {
 		return t, err
 	}
-	if t.Waiting, _, err = behind(ctx, q, consumer, r); err != nil {
+	if t.Waiting, _, err = blockedBy(ctx, q, consumer, r); err != nil {
 		return t, err
 	}
-	// What holds up a blocked event is the first of its aggregate that is parked.
+	// A blocked event waits for the first parked event of its aggregate.
 	var first Link
 	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT event_id, position, last_error FROM outlog_parked
 		WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND position < ?4

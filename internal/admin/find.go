@@ -10,9 +10,9 @@ import (
 	"outlog/store"
 )
 
-// Named returns the events that what names, as Explain takes it: the id of an event,
-// an aggregate's, or a position. more is how many events the aggregates have beyond
-// the first 100 of each. Errors: outbox.ErrNotFound.
+// Named returns the events with a name, as Explain takes it: the id of an event, an
+// aggregate's, or a position. more is how many events the aggregates have beyond the first 100
+// of each. Errors: outbox.ErrNotFound.
 func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record, more int, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
 		list, more, err = find(ctx, q, what)
@@ -29,7 +29,7 @@ type Search struct {
 	Before       int64     // only at lower positions. 0: from the end
 }
 
-// Found is what one look has found.
+// Found is the result of one call of Find.
 type Found struct {
 	Events []Event // without payload
 	// Through is the lowest position that was looked at. Next goes on there; it is 0
@@ -38,8 +38,8 @@ type Found struct {
 }
 
 const (
-	searchRows   = 50                     // events found in one look
-	searchWithin = 250 * time.Millisecond // one look
+	searchRows   = 50                     // most events per call of Find
+	searchWithin = 250 * time.Millisecond // longest call of Find
 	searchChunk  = 2000                   // positions per statement
 )
 

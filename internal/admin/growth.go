@@ -49,9 +49,9 @@ const (
 	farsighted  = 7   // a span says something about the next seven
 )
 
-// Forecast extrapolates. What one event takes on the disk is the average of those
-// that are there: used bytes, of database and stream, for so many events. kept is
-// how long events are kept, 0 for ever: a log that is pruned stops growing.
+// Forecast extrapolates. An event's size is estimated as the used bytes of database and stream
+// divided by the number of events. kept is how long events are kept, 0 for ever: a log that is
+// pruned stops growing.
 func (g Growth) Forecast(used, events, free int64, kept time.Duration) (f Forecast) {
 	if g.Events < leastGrowth || events < leastGrowth || free < 0 {
 		return f

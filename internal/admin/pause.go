@@ -8,11 +8,10 @@ import (
 	"outlog/store"
 )
 
-// Pause stops a consumer at the end of the batch it is in, and remembers why, if
-// a reason is given; Resume lets it go on. A handler that does not return for seconds is
-// interrupted. A running consumer notices within
-// consumer.Options.Poll, and before its next batch whatever happens. changed is
-// false when it was paused already, and the reason then stays what it was.
+// Pause stops a consumer at the end of the batch it is in, and remembers why, if a reason is
+// given; Resume lets it go on. A handler that does not return for seconds is interrupted. A
+// running consumer notices within consumer.Options.Poll, and always before its next batch.
+// changed is false when it was paused already, and the reason is then kept.
 //
 // Errors: ErrNoReason for one that is too long, consumer.ErrUnknown, or the store's.
 func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool, err error) {

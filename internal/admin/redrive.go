@@ -23,7 +23,7 @@ type Selector struct {
 	All         bool
 }
 
-// Check returns ErrSelector unless the selector says what it means.
+// Check returns ErrSelector for an empty or ambiguous selector.
 func (s Selector) Check() error {
 	n := 0
 	for _, given := range []bool{s.EventID != "", s.Fingerprint != "", s.All, s.Consumer != "" && s.EventID == "" && s.Fingerprint == ""} {
@@ -85,8 +85,8 @@ func eachDead(ctx context.Context, db *store.DB, s Selector, fn func(*store.Tx, 
 	return done, nil
 }
 
-// keys reads what is selected. An event that was never parked, and a consumer
-// that never ran, are errors; one that is not dead (any more) is not.
+// keys reads the selected dead letters. An event that was never parked, and a consumer that
+// never ran, are errors; one that is not dead (any more) is not.
 func (s Selector) keys(ctx context.Context, q store.Querier) ([]deadKey, error) {
 	keys, err := store.All(ctx, q, func(rows *sql.Rows, k *deadKey) error {
 		return rows.Scan(&k.consumer, &k.eventID)
@@ -110,10 +110,10 @@ func (s Selector) keys(ctx context.Context, q store.Querier) ([]deadKey, error) 
 	return nil, err
 }
 
-// Redrive gives dead letters another chance: they are due now, with no attempt
-// counted, and what happened before stays in their history. One with an earlier
-// event of its aggregate still parked waits for that. It returns how many there
-// were; repeated or run twice at the same time, each counts once.
+// Redrive gives dead letters another chance: they are due now, with no attempt counted, and
+// earlier attempts stay in their history. A dead letter still waits for earlier parked events
+// of its aggregate. It returns how many there were; repeated or run twice at the same time,
+// each counts once.
 //
 // A running consumer takes them up within consumer.Options.Poll. The reason may be "".
 //

@@ -12,7 +12,7 @@ import (
 	"outlog/store"
 )
 
-// Removed is what the removal of a consumer took away.
+// Removed counts the rows that were deleted with a consumer.
 type Removed = consumer.Removed
 
 // Remove deletes an unused consumer, so that it no longer blocks pruning; see
@@ -51,8 +51,8 @@ func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 	return r, err
 }
 
-// unused returns ErrInUse when a live owner runs the consumer. One that starts between
-// this look and the removal ends with consumer.ErrRemoved.
+// unused returns ErrInUse when a live owner runs the consumer. A consumer that starts between
+// this check and the removal ends with consumer.ErrRemoved.
 func unused(ctx context.Context, db *store.DB, name string) error {
 	var running bool
 	_, err := store.Found(db.Reader().QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &running)

@@ -10,7 +10,7 @@ import (
 	"outlog/store"
 )
 
-// ResetResult is what a reset did.
+// ResetResult describes a completed reset.
 type ResetResult struct {
 	Consumer   string `json:"consumer"`
 	From       int64  `json:"from"`       // the cursor before
@@ -56,7 +56,7 @@ func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.Res
 // or the store's.
 func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 	err := consumer.AwaitReset(ctx, p.db.Reader(), p.ID)
-	late := context.WithoutCancel(ctx) // a request must not be left behind
+	late := context.WithoutCancel(ctx) // the request must not stay pending
 	if _, refused := errors.AsType[*consumer.RefusedError](err); err != nil && !refused {
 		if err = p.withdraw(late, err); err == nil {
 			err = consumer.AwaitReset(late, p.db.Reader(), p.ID)

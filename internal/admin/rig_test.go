@@ -176,7 +176,7 @@ func (r *rig) waitApplied(n *node.Node, name string, position int64) {
 	require.NoError(r.t, n.WaitApplied(ctx, name, position))
 }
 
-// consumers are what status says of them.
+// consumers returns the consumers of the status.
 func (r *rig) consumers() []health.Consumer {
 	r.t.Helper()
 	s, err := admin.ReadStatus(r.t.Context(), r.op)
@@ -190,8 +190,8 @@ func (r *rig) known(name string) {
 		SELECT ?, coalesce(max(position), 0), 0, '["Placed"]', 0, 0 FROM outbox`, name)
 }
 
-// park leaves behind a consumer, or the relay, that has parked these events
-// ("a/1 dead"), and applied all others.
+// park sets up a consumer, or the relay, that has parked these events ("a/1 dead"), and
+// applied all others.
 func (r *rig) park(name string, events ...string) {
 	r.t.Helper()
 	if name != "relay" {

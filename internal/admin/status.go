@@ -20,15 +20,15 @@ type Status struct {
 	PrunedThrough int64  `json:"pruned_through"` // events up to here may be gone
 	// AppendRate is events per second, of the last minute.
 	AppendRate float64 `json:"append_rate"`
-	// PrunableThrough is how far the log could be pruned now, and HeldBy what needs
-	// the event after that, null if nothing does.
+	// PrunableThrough is how far the log could be pruned now, and HeldBy the holder of the
+	// next event, null if it has none.
 	PrunableThrough int64          `json:"prunable_through"`
 	HeldBy          *outbox.Holder `json:"held_by"`
 	health.Cursors
 }
 
-// ReadStatus reads the status in one snapshot. Of each cursor it looks at the next 10,000
-// events; how many wait beyond is concluded from these.
+// ReadStatus reads the status in one snapshot. It counts up to 10,000 events after each
+// cursor, and extrapolates beyond that.
 func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
 	_, owned, err := lock.Holder(db.Path())
 	if err == nil {
@@ -115,7 +115,7 @@ func pending(ctx context.Context, q store.Querier, cursor int64, condition strin
 	return n + int64(float64(head-last)*float64(n)/float64(last-cursor)), nil
 }
 
-// readProgress reads how far the consumer lags, and what it left out.
+// readProgress reads how far the consumer lags, and the ranges that it skipped.
 func readProgress(ctx context.Context, q store.Querier, c *health.Consumer, now time.Time) (err error) {
 	takes := consumer.Takes("type", "(SELECT types FROM outlog_consumers WHERE name = ?2)")
 	if err := readLag(ctx, q, &c.Backlog, c.Position, takes, c.Name, now); err != nil {

@@ -13,7 +13,7 @@ import (
 	"outlog/store"
 )
 
-// TestReadStatus puts cursors at known places and reads what is behind them.
+// TestReadStatus puts cursors at known places and reads their lags.
 func TestReadStatus(t *testing.T) {
 	ctx := t.Context()
 	clock := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)

@@ -10,9 +10,9 @@ import (
 // Well is the summary of a log without problems.
 const Well = "Events move."
 
-// Summary says what works and what does not, in two sentences at most. The status page
-// begins with it, and it is what notifications say. It has no numbers or times, so the same
-// trouble always has the same summary. Warnings change nothing.
+// Summary says what works and what does not, in two sentences at most. The status page begins
+// with it, and notifications carry it. It has no numbers or times, so the same trouble always
+// has the same summary. Warnings change nothing.
 func Summary(list []health.Reason) string {
 	var consumers, sources []string
 	var stream, dead bool

@@ -20,7 +20,7 @@ type backupCmd struct {
 	To string `arg:"" name:"dir" type:"path" predictor:"dir" help:"New or empty directory; when the command has ended well, it is a data directory."`
 }
 
-// backupDocument is what backup prints.
+// backupDocument is the output of backup.
 type backupDocument struct {
 	Dir     string         `json:"dir"`
 	LogID   string         `json:"log_id"`

@@ -213,7 +213,7 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 	return os.ReadFile(node.DatabasePath(dir))
 })
 
-// called is what a command did.
+// called is the outcome of a command.
 type called struct {
 	status       int
 	stdout, errs string
@@ -285,8 +285,7 @@ func tree(t *testing.T) map[string]string {
 	return all
 }
 
-// unfit are what a data directory may be by mistake, and the hint that every
-// command gives which needs one.
+// unfit lists invalid data directories, each with the hint that commands give for it.
 var unfit = map[string]struct {
 	make  func(t *testing.T, dir string)
 	hint  string
@@ -319,7 +318,7 @@ var unfit = map[string]struct {
 	}, "use the newer program or restore a backup", false},
 }
 
-// change runs SQL on a database behind our own code's back.
+// change runs SQL on a database directly.
 func change(t *testing.T, dir, statements string) {
 	db, err := sql.Open("sqlite", node.DatabasePath(dir))
 	require.NoError(t, err)
@@ -359,8 +358,8 @@ func TestCommandsOnUnfitDirectories(t *testing.T) {
 	}
 }
 
-// TestCommandsBesideAnOwner who does not answer: those fail that must be the
-// owner, or ask it, and none disturbs it.
+// TestCommandsBesideAnOwner: if the owner does not answer, commands that need the ownership or
+// the owner's answer fail, and none disturbs it.
 func TestCommandsBesideAnOwner(t *testing.T) {
 	for address, o := range map[string]struct{ hint, symptom string }{
 		"":            {`pid \d+.*; (end|stop) it`, health.Locked},

@@ -32,12 +32,12 @@ type settingDocument struct {
 	Environment string `json:"environment"` // the variable that sets it
 }
 
-// configDocument is what config prints.
+// configDocument is the output of config.
 type configDocument struct {
 	Settings []settingDocument `json:"settings"` // in the order of serve --help
 }
 
-// Run prints the settings: for a person a line for each, in JSON all the same.
+// Run prints the settings, one per line or as JSON.
 func (c *configCmd) Run(line *kong.Context, out output) error {
 	switch {
 	case c.Schema:
@@ -114,8 +114,8 @@ func shown(f *kong.Flag) any {
 	}
 }
 
-// withoutSecrets is a list of URLs without users and passwords. What cannot be
-// read as a URL is not shown: its password may be anywhere.
+// withoutSecrets is a list of URLs without users and passwords. A value that is not a valid
+// URL is not shown: its password may be anywhere.
 func withoutSecrets(urls string) string {
 	list := strings.Split(urls, ",")
 	for i, s := range list {

@@ -63,8 +63,8 @@ func TestConfigKeepsSecrets(t *testing.T) {
 	require.Equal(t, "", got["nats-token"].Value)
 }
 
-// TestUnits: durations may be given in days, sizes in units, on the command line
-// and in the environment; what is neither is wrong usage.
+// TestUnits: durations may be given in days, sizes in units, on the command line and in the
+// environment; any other value is wrong usage.
 func TestUnits(t *testing.T) {
 	t.Setenv("OUTLOG_RETENTION_BYTES", "500MB")
 	t.Setenv("OUTLOG_HISTORY_AGE", "1d12h")

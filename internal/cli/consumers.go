@@ -87,7 +87,7 @@ type consumersResumeCmd struct {
 	Reason string `placeholder:"TEXT" help:"Why; the history shows it."`
 }
 
-// pausedDocument is what consumers pause and resume print.
+// pausedDocument is the output of consumers pause and resume.
 type pausedDocument struct {
 	Consumer string `json:"consumer"`
 	Paused   bool   `json:"paused"`
@@ -134,7 +134,7 @@ type consumersResetCmd struct {
 // resetTarget is where a consumer is reset to.
 type resetTarget string
 
-// UnmarshalText refuses what is no target.
+// UnmarshalText refuses an invalid target.
 func (r *resetTarget) UnmarshalText(text []byte) error {
 	*r = resetTarget(text)
 	if *r == "beginning" || *r == "now" {
@@ -150,7 +150,7 @@ func (c *consumersResetCmd) request() consumer.ResetRequest {
 	return consumer.ResetRequest{To: string(c.To), Force: c.Force, KeepDiscarded: c.KeepDiscarded, Reason: c.Reason}
 }
 
-// requestedDocument is what consumers reset --no-wait prints.
+// requestedDocument is the output of consumers reset --no-wait.
 type requestedDocument struct {
 	Consumer  string `json:"consumer"`
 	RequestID int64  `json:"request_id"`
@@ -264,7 +264,7 @@ type consumersRemoveCmd struct {
 // Run removes a consumer.
 func (c *consumersRemoveCmd) Run(ctx context.Context, out output) error {
 	if !c.Force && slices.Contains(trial.Consumers, c.Name) {
-		return fmt.Errorf("the order service has %[1]s: without its past it would repeat its effects, and fail; `outlog consumers reset %[1]s --to beginning` undoes them and begins anew, --force removes it all the same", c.Name)
+		return fmt.Errorf("the order service has %[1]s: without its past it would repeat its effects, and fail; `outlog consumers reset %[1]s --to beginning` undoes them and starts over, --force removes it anyway", c.Name)
 	}
 	db, err := c.openWriter(ctx)
 	if err != nil {
@@ -275,5 +275,5 @@ func (c *consumersRemoveCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, r, "%s removed: %d inbox rows, %d parked events; a program that has it begins anew, and repeats its effects\n", r.Consumer, r.Inbox, r.Parked)
+	return c.say(out.Out, r, "%s removed: %d inbox rows, %d parked events; a program that has it starts over, and repeats its effects\n", r.Consumer, r.Inbox, r.Parked)
 }

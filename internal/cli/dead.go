@@ -156,7 +156,7 @@ func printEvent(t io.Writer, e *admin.Event) {
 }
 
 func payloadText(b *admin.Body) string {
-	return printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64)))) // the second is no JSON: often that is why the event is dead
+	return printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64)))) // the second is not JSON: often that is why the event is dead
 }
 
 // printCorrection prints the payload that a redrive gave to a consumer.
@@ -175,10 +175,10 @@ func printPlace(t io.Writer, p admin.Place) {
 			fmt.Fprintf(t, "\t    %s\n", printable(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    ")))
 		}
 	}
-	for _, b := range p.Behind {
+	for _, b := range p.Blocked {
 		fmt.Fprintf(t, "waits\t%s at position %d, %s, version %d\n", printable(b.EventID), b.Position, printable(b.Type), b.AggregateVersion)
 	}
-	if more := p.Waiting - int64(len(p.Behind)); more > 0 {
+	if more := p.Waiting - int64(len(p.Blocked)); more > 0 {
 		fmt.Fprintf(t, "waits\tand %d more\n", more)
 	}
 }
@@ -228,7 +228,7 @@ func (c *deadRedriveCmd) Validate() error {
 	return c.deadSelector.Validate()
 }
 
-// redrivenDocument is what dead redrive prints.
+// redrivenDocument is the output of dead redrive.
 type redrivenDocument struct {
 	Redriven int `json:"redriven"`
 }
@@ -285,7 +285,7 @@ type deadDiscardCmd struct {
 	Reason string `required:"" placeholder:"TEXT" help:"Why; it is kept with the event."`
 }
 
-// discardedDocument is what dead discard prints.
+// discardedDocument is the output of dead discard.
 type discardedDocument struct {
 	Discarded int `json:"discarded"`
 }

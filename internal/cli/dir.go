@@ -31,8 +31,8 @@ const usualDir = "./outlog-data"
 // defaultDir is the data directory of a command line that does not name it.
 func defaultDir() string { return cmp.Or(os.Getenv("OUTLOG_DIR"), findDir()) }
 
-// findDir looks for the log that a person means who names none: here, then that of the
-// installed service.
+// findDir finds the log if no directory is given: first here, then that of the installed
+// service.
 func findDir() string {
 	dir := dirHere()
 	if _, err := os.Stat(runner.FileName); dir == "" && errors.Is(err, fs.ErrNotExist) && !isLog(usualDir) {
@@ -122,7 +122,7 @@ const patience = 15 * time.Second
 // openWriter opens the directory's database to change something beside a running
 // node or without one. It must be of this program's version.
 func (d dataDir) openWriter(ctx context.Context) (*store.DB, error) {
-	// Beside a service checkpoints are its own, or those of whom it leaves them to.
+	// While a service runs, checkpoints are left to it or to its external checkpointer.
 	_, beside, err := lock.Holder(d.database())
 	return store.Open(ctx, store.Options{Path: d.database(), NoMigrate: true, Readers: 2, CacheMiB: 8, ExternalCheckpoint: beside || err != nil,
 		BusyTimeout: patience})

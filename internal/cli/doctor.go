@@ -25,7 +25,7 @@ type doctorCmd struct {
 	serveFlags
 }
 
-// doctorDocument is what doctor prints.
+// doctorDocument is the output of doctor.
 type doctorDocument struct {
 	Healthy   bool            `json:"healthy"` // no finding is a problem
 	Guarantee string          `json:"guarantee"`
@@ -35,8 +35,8 @@ type doctorDocument struct {
 	Findings  []health.Reason `json:"findings"`
 }
 
-// Run examines the directory, beside a running node or without one. It leaves
-// nothing behind. It fails when a finding is a problem.
+// Run examines the directory, beside a running node or without one. It leaves no files. It
+// fails when a finding is a problem.
 func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	text, _ := c.options().Guarantee()
 	d := doctorDocument{Guarantee: text, Versions: readVersions(), Findings: c.examineSettings()}

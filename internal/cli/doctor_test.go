@@ -72,7 +72,7 @@ func TestDiagnose(t *testing.T) {
 	}
 }
 
-// failed is what is found of one consumer that a database knows.
+// failed returns the reasons for one stored consumer.
 func failed(name string, b health.Backlog) []health.Reason {
 	return (&statusDocument{Status: admin.Status{Cursors: health.Cursors{Consumers: []health.Consumer{{Name: name, Backlog: b}}}}}).reasons()
 }

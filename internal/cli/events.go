@@ -28,7 +28,7 @@ type eventsCmd struct {
 	Type      string        `placeholder:"TYPE" help:"Only events of this type."`
 	Site      string        `placeholder:"NAME" help:"Only events from this site, at headquarters."`
 	Payload   bool          `help:"Show payloads."`
-	Follow    bool          `short:"f" xor:"follow" help:"Go on with what is appended, until interrupted."`
+	Follow    bool          `short:"f" xor:"follow" help:"Print new events as they are appended, until interrupted."`
 }
 
 // aggregateArg is an aggregate as TYPE/ID.

@@ -6,8 +6,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// examples are what --help shows of a command: one for each question that it
-// answers.
+// examples are shown by a command's --help: one for each question that it answers.
 var examples = map[string][]string{
 	"serve":            {"outlog serve --dir /var/lib/orders --retention 30d --max-disk 20GiB"},
 	"init":             {"outlog init app.db", "outlog init app.db --for django"},

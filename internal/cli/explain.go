@@ -152,7 +152,7 @@ func printFate(t io.Writer, id, name, fate string, parked *consumer.Parked, trou
 		printCorrection(t, &a)
 	}
 	if trouble.Waiting > 0 {
-		fmt.Fprintf(t, "\t  later events of its aggregate wait behind it: %d\n", trouble.Waiting)
+		fmt.Fprintf(t, "\t  later events of its aggregate wait for it: %d\n", trouble.Waiting)
 	}
 }
 

@@ -39,8 +39,7 @@ func used(t *testing.T, dir string, look func(base string)) {
 	look(s.Address())
 }
 
-// TestFileModes: nobody but the owner reads what is in a data directory, even
-// where the mask would let all.
+// TestFileModes: only the owner can read a data directory, even with a permissive umask.
 func TestFileModes(t *testing.T) {
 	defer syscall.Umask(syscall.Umask(0))
 	root := t.TempDir()
@@ -49,7 +48,7 @@ func TestFileModes(t *testing.T) {
 		require.Eventually(t, func() bool {
 			modes := map[os.FileMode]int{}
 			require.NoError(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-				if errors.Is(err, fs.ErrNotExist) { // one that is written anew
+				if errors.Is(err, fs.ErrNotExist) { // a newly written one
 					return nil
 				}
 				require.NoError(t, err)
@@ -148,8 +147,8 @@ func TestWritersLeaveCheckpointsToTheService(t *testing.T) {
 	require.GreaterOrEqual(t, written(), int64(all))
 }
 
-// TestFilesOfAnotherUser: root does not take the stream away from the service, and
-// who may not look at the stream is told the rest.
+// TestFilesOfAnotherUser: root does not take the stream away from the service, and a user
+// without access to the stream still gets the other results.
 func TestFilesOfAnotherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make files of another user")

@@ -19,19 +19,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestFullDisk fills a small file system under a running service: under its
-// database, under its stream, under both. While there is no space an order is
-// accepted whole or answered 503 with Retry-After, and what is there can be
-// read; with space again everything goes on without a restart.
+// TestFullDisk fills a small file system under a running service: under its database, under
+// its stream, under both. While there is no space an order is accepted whole or answered 503
+// with Retry-After, and stored orders can be read; with space again everything goes on without
+// a restart.
 func TestFullDisk(t *testing.T) {
 	if err := trial.FillDiskImpossible(); err != nil {
 		t.Skip(err)
 	}
 	for _, c := range []struct {
-		name            string
-		small           string // below the data directory
-		roomy           string // below it again: not on the small disk
-		refused, behind bool   // orders are refused; the stream stays behind
+		name          string
+		small         string // below the data directory
+		roomy         string // below it again: not on the small disk
+		refused, lags bool   // orders are refused; the stream lags
 	}{
 		{"database", "", "jetstream", true, false},
 		{"stream", "jetstream", "", false, true},
@@ -73,7 +73,7 @@ func TestFullDisk(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, resp.Body.Close())
 			require.Equal(t, http.StatusOK, resp.StatusCode, "reads work")
-			if c.behind {
+			if c.lags {
 				require.Eventually(t, func() bool { return !ready(base) }, 30*time.Second, 20*time.Millisecond, "the stream is held up, and it says so")
 			}
 
@@ -96,7 +96,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// TestStoppedOnFullDisk: the database cannot even be read, and what is said is why.
+// TestStoppedOnFullDisk: the database cannot even be read, and the error says why.
 func TestStoppedOnFullDisk(t *testing.T) {
 	if err := trial.FillDiskImpossible(); err != nil {
 		t.Skip(err)

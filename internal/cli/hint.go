@@ -28,8 +28,8 @@ func is(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
-// errorLine is an error as it is shown: on one line, with what to do next. It is
-// empty when there is nobody to show it to: what reads our output has closed it.
+// errorLine is an error as it is shown: on one line, with what to do next. It is empty if the
+// reader of the output has closed the pipe.
 func errorLine(ctx context.Context, err error) string {
 	switch {
 	case errors.Is(err, syscall.EPIPE):

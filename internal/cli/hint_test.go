@@ -32,7 +32,7 @@ func TestErrorLine(t *testing.T) {
 		require.Equal(t, want, errorLine(t.Context(), err))
 	}
 	atWork(t, func(dir string) { settle(t, dir) })
-	require.NoError(t, os.Mkdir("data/outlog.db-wal", 0o700)) // SQLite may not open that, whoever it runs as
+	require.NoError(t, os.Mkdir("data/outlog.db-wal", 0o700)) // SQLite cannot open that, even as root
 	refused(t, exitFailed, "status --dir data", "unable to open.*; `ls -la` of the directory")
 	finds(t, "doctor --dir data", health.ReadOnly)
 	require.NotContains(t, call(t, t.Context(), "doctor --dir data").stdout, health.Busy)

@@ -25,7 +25,7 @@ type identityNewCmd struct {
 	jsonFlag
 }
 
-// identityDocument is what identity keep and new print.
+// identityDocument is the output of identity keep and new.
 type identityDocument struct {
 	LogID  string `json:"log_id"`
 	Stream string `json:"stream"` // unless --nats-name gives it another

@@ -12,7 +12,7 @@ import (
 // initCmd prints how an application makes its outbox table.
 type initCmd struct {
 	DB  string `arg:"" optional:"" name:"db" predictor:"file" help:"SQLite file of the application, to see whether it needs one."`
-	For string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"By what the application changes its tables: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
+	For string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"The application's migration tool: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
 }
 
 // Run writes nothing but its output: the table is the application's, and so is the tool.

@@ -46,7 +46,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output) error {
 	})
 }
 
-// heldDocument is what list --json prints.
+// heldDocument is the output of list --json.
 type heldDocument struct {
 	Held []intake.Held `json:"held"`
 }

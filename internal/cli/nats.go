@@ -2,7 +2,7 @@ package cli
 
 import "outlog/broker"
 
-// natsFlags say where the broker is, and who else may use it.
+// natsFlags say where the broker is, and which clients may use it.
 type natsFlags struct {
 	natsServerFlags
 	Listen string `name:"nats-listen" placeholder:"HOST:PORT" help:"Let NATS clients read the stream here, with user outlog and the token; off loopback with certificate and key only."`

@@ -7,16 +7,16 @@ import (
 	"os"
 )
 
-// What a service manager is told, see sd_notify(3).
+// Notifications for a service manager; see sd_notify(3).
 const (
 	stateReady     = "READY=1"
 	stateReloading = "RELOADING=1"
 	stateStopping  = "STOPPING=1"
 )
 
-// notify tells the service manager a state, if one started this process and wants to
-// know. There is no watchdog: a sign of life would only show that the process runs, and
-// a restart mends neither a full disk nor a receiver that is down.
+// notify tells the service manager a state, if one started this process and wants to know.
+// There is no watchdog: a sign of life would only show that the process runs, and a restart
+// fixes neither a full disk nor a receiver that is down.
 func notify(log *slog.Logger, state string) {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {

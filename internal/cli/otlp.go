@@ -92,7 +92,7 @@ func newOTLP() (*otlp, error) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig, err = otlpTLS()
 	return &otlp{url: u.String(), header: header, client: &http.Client{Transport: transport, Timeout: timeout,
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // with the headers, to whom?
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // a redirect could leak the headers
 	}}, errors.Join(append(errs, err)...)
 }
 
@@ -112,7 +112,7 @@ func parseHeaders(text string) (http.Header, bool) {
 	return h, true
 }
 
-// otlpTLS is whom the exporter trusts and what it shows.
+// otlpTLS returns the exporter's trusted roots and client certificate.
 func otlpTLS() (*tls.Config, error) {
 	c := &tls.Config{}
 	if variable, file := otlpVariable("CERTIFICATE"); file != "" {
@@ -144,8 +144,8 @@ func (o *otlp) Stop(context.Context) error {
 	return nil
 }
 
-// UploadTraces sends spans once. On the wire a request is what a TracesData is:
-// one repeated field, of the same type and number.
+// UploadTraces sends spans once. On the wire a request equals a TracesData: one repeated
+// field, of the same type and number.
 func (o *otlp) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSpans) error {
 	body, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: spans})
 	if err != nil {

@@ -31,7 +31,7 @@ func (f jsonFlag) say(w io.Writer, document any, format string, args ...any) err
 	})
 }
 
-// What commands print with.
+// Output helpers of the commands.
 var (
 	writeJSON   = terminal.WriteJSON
 	newTable    = terminal.NewTable

@@ -8,8 +8,8 @@ import (
 	"outlog/store"
 )
 
-// TestTextOfOthers: what another program has written into the database reaches no
-// terminal as it is, and no shell with a command that is to be pasted.
+// TestTextOfOthers: text that another program stored is escaped for the terminal, and quoted
+// in suggested commands.
 func TestTextOfOthers(t *testing.T) {
 	atWork(t, func(dir string) { settle(t, dir) })
 	db, err := store.Open(t.Context(), store.Options{Path: "data/outlog.db", NoMigrate: true})

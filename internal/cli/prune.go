@@ -123,7 +123,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string)
 	return t.Flush()
 }
 
-// heldText says who needs what, and what to do about it.
+// heldText says why events cannot be pruned, and what to do about it.
 func heldText(h outbox.Holder, dir string) string {
 	text, name := printable(h.String()), shellWord(h.Name)
 	switch {

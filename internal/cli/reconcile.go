@@ -18,7 +18,7 @@ type reconcileCmd struct {
 	DryRun bool            `help:"Say what would be done, and change nothing."`
 }
 
-// reconcileDocument is what reconcile prints.
+// reconcileDocument is the output of reconcile.
 type reconcileDocument struct {
 	relay.Plan
 	Words  string `json:"plan"`    // the plan in words

@@ -20,7 +20,7 @@ type secretCmd struct {
 	Target string `arg:"" help:"Name of a webhook target; that of run --webhook is webhook, that of --notify is notify."`
 }
 
-// secretDocument is what secret prints.
+// secretDocument is the output of secret.
 type secretDocument struct {
 	Target string `json:"target"`
 	Secret string `json:"secret"`
@@ -67,7 +67,7 @@ type sendTestCmd struct {
 	Type   string `default:"OutlogTest" placeholder:"TYPE" help:"Type of the event (${default})."`
 }
 
-// sendTestDocument is what send-test prints.
+// sendTestDocument is the output of send-test.
 type sendTestDocument struct {
 	Target string `json:"target"`
 	OK     bool   `json:"ok"`

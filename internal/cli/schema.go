@@ -10,7 +10,7 @@ import (
 )
 
 type schemaCmd struct {
-	Check schemaCheckCmd `cmd:"" help:"Say what a new version of a JSON Schema breaks: exit 0 if nothing, 1 if something, 2 if a file is no schema."`
+	Check schemaCheckCmd `cmd:"" help:"Say what a new version of a JSON Schema breaks: exit 0 if nothing, 1 if something, 2 if a file is not a schema."`
 }
 
 type schemaCheckCmd struct {
@@ -21,7 +21,7 @@ type schemaCheckCmd struct {
 	old, new schemadiff.Schema
 }
 
-// AfterApply reads the files: what is no schema is wrong usage.
+// AfterApply reads the files: an invalid schema is wrong usage.
 func (c *schemaCheckCmd) AfterApply() (err error) {
 	if c.old, err = readSchema(c.Old); err == nil {
 		c.new, err = readSchema(c.New)

@@ -86,9 +86,8 @@ func scriptServe(ts *testscript.TestScript, neg bool, args []string) {
 	fmt.Fprint(ts.Stdout(), line)
 }
 
-// scriptEnd ends the directory's server with SIGTERM. It must exit with status 0
-// and have written nothing more to stdout. What it logged can be matched with
-// stderr.
+// scriptEnd ends the directory's server with SIGTERM. It must exit with status 0 and have
+// written nothing more to stdout. Its log can be matched with stderr.
 func scriptEnd(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) == 1, "end DIR")
 	text := runningServers(ts)[args[0]].end(syscall.SIGTERM)

@@ -100,7 +100,7 @@ func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// scriptUntil repeats a command until what it prints matches.
+// scriptUntil repeats a command until its output matches.
 func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) > 1, "until REGEXP COMMAND [ARG...]")
 	want, err := regexp.Compile("(?m)" + args[0])
@@ -160,10 +160,10 @@ func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Check(p.Kill())
 		return
 	}
-	ts.Fatalf("nobody owns %s", dir)
+	ts.Fatalf("%s has no owner", dir)
 }
 
-// scriptSQL changes a database behind the service's back.
+// scriptSQL changes a database directly, bypassing the service.
 func scriptSQL(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) == 2, "sql DIR STATEMENTS")
 	db, err := sql.Open("sqlite", filepath.Join(ts.MkAbs(args[0]), "outlog.db"))

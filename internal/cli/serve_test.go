@@ -102,9 +102,8 @@ func TestStandbyStops(t *testing.T) {
 	require.NoError(t, cmd.Wait())
 }
 
-// TestLogLines: where nobody reads along, each line is JSON and names the
-// component it is from; and a part that logs about an event, a consumer or a
-// position says which.
+// TestLogLines: without a terminal, each line is JSON and names the component it is from; and
+// a part that logs about an event, a consumer or a position says which.
 func TestLogLines(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("no SIGTERM")

@@ -36,7 +36,7 @@ func (c *statusCmd) Validate() error {
 	return nil
 }
 
-// statusDocument is what status prints.
+// statusDocument is the output of status.
 type statusDocument struct {
 	Dir   string      `json:"dir"`
 	Owner *lock.Owner `json:"owner"` // null: no node is running
@@ -317,13 +317,13 @@ func (d *statusDocument) trend(name string, position, lag int64) string {
 	if d.before == nil {
 		return ""
 	}
-	was, wasBehind := d.before.Relay.Position, d.before.Relay.LagEvents
+	was, wasLag := d.before.Relay.Position, d.before.Relay.LagEvents
 	for _, c := range d.before.Consumers {
 		if printable(c.Name) == name {
-			was, wasBehind = c.Position, c.LagEvents
+			was, wasLag = c.Position, c.LagEvents
 		}
 	}
-	return "\t" + trendText(d.at.Sub(d.before.at).Seconds(), position-was, lag, wasBehind)
+	return "\t" + trendText(d.at.Sub(d.before.at).Seconds(), position-was, lag, wasLag)
 }
 
 func trendText(seconds float64, moved, lag, before int64) string {

@@ -34,7 +34,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 		owner = taken.Owner
 	}
 	if owner.Address == "" {
-		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP to ask; end it, and this command does without. A program of your own answers with ops.Serve, see docs/operations.md", dir.Dir, owner.PID)
+		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A program of your own answers with ops.Serve, see docs/operations.md", dir.Dir, owner.PID)
 	}
 	return ask(remote.Peer{Address: owner.Address, Token: token})
 }

@@ -20,10 +20,9 @@ import (
 	"outlog/internal/retry"
 )
 
-// serve traces when the standard variables of OpenTelemetry say so: where an
-// endpoint for OTLP is set, or OTEL_TRACES_EXPORTER=otlp. What the exporter heeds
-// is in otlp.go, the rest the SDK reads itself. There are no flags: these names
-// are everybody's.
+// serve traces when the standard variables of OpenTelemetry say so: where an endpoint for OTLP
+// is set, or OTEL_TRACES_EXPORTER=otlp. otlp.go reads the exporter's variables; the SDK reads
+// the others. There are no flags: these names are standard.
 
 const (
 	otelDisabled = "OTEL_SDK_DISABLED"
@@ -98,7 +97,7 @@ func startTracing(ctx context.Context, log *slog.Logger, limit time.Duration) (t
 	}
 	res, err := resource.New(ctx, resource.WithTelemetrySDK(),
 		resource.WithAttributes(semconv.ServiceName("outlog"), semconv.ServiceVersion(readVersions().Version)), resource.WithFromEnv())
-	if err != nil { // what could be read is in it
+	if err != nil { // it holds the attributes that could be read
 		log.Warn("trouble with traces", "error", err)
 	}
 	provider := sdk.NewTracerProvider(sdk.WithBatcher(&exporter{SpanExporter: otlp, log: log}), sdk.WithResource(res))

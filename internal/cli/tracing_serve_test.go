@@ -84,9 +84,9 @@ func TestServeExportsTraces(t *testing.T) {
 	require.Subset(t, names, []string{"POST /orders", "append OrderCreated", "publish OrderCreated", "apply OrderCreated"})
 }
 
-// TestDeadCollectorHarmsNobody: one that refuses, and one that never answers. The
+// TestDeadCollectorDoesNoHarm: one that refuses, and one that never answers. The
 // service works, says so once, and stops in time.
-func TestDeadCollectorHarmsNobody(t *testing.T) {
+func TestDeadCollectorDoesNoHarm(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close() // accepts and says nothing

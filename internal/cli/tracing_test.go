@@ -150,8 +150,8 @@ func TestTracingVariables(t *testing.T) {
 	}
 }
 
-// TestOTLPVariables: what the client is told by the variables for traces, or else
-// by those for all signals.
+// TestOTLPVariables: the client is configured by the variables for traces, or else by those
+// for all signals.
 func TestOTLPVariables(t *testing.T) {
 	t.Setenv(otlpEndpoint, "https://collector/base/")
 	t.Setenv("OTEL_EXPORTER_OTLP_HEADERS", "authorization=Basic%20aA==, x-tenant = a ,")
@@ -188,8 +188,8 @@ func TestOTLPRefused(t *testing.T) {
 	}
 }
 
-// TestOTLPErrorWithoutURL: what is logged about a collector that is down does not
-// say what its URL may hold.
+// TestOTLPErrorWithoutURL: the log line about an unreachable collector omits its URL, which
+// may hold secrets.
 func TestOTLPErrorWithoutURL(t *testing.T) {
 	collector := httptest.NewServer(nil)
 	collector.Close()

@@ -54,7 +54,7 @@ func (c *trimCmd) Run(ctx context.Context, out output) error {
 	return nil
 }
 
-// trimDocument is what --json prints.
+// trimDocument is the output of --json.
 type trimDocument struct {
 	Trimmed []trimmedFile `json:"trimmed"`
 }

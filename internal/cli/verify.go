@@ -24,7 +24,7 @@ type verifyCmd struct {
 	NoStream bool            `xor:"stream" help:"Do not compare the stream with the log."`
 }
 
-// verifyDocument is what verify prints.
+// verifyDocument is the output of verify.
 type verifyDocument struct {
 	OK     bool                `json:"ok"`
 	Checks []node.StreamResult `json:"checks"` // only the one of the stream names single faults

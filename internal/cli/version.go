@@ -15,7 +15,7 @@ type versionCmd struct {
 	jsonFlag
 }
 
-// versions is what version prints.
+// versions is the output of version.
 type versions struct {
 	Version    string `json:"version"` // "(devel)" when it was not built from a tagged version
 	Revision   string `json:"revision,omitempty"`

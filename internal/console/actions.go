@@ -20,7 +20,7 @@ import (
 	"outlog/store"
 )
 
-// action is what a person asks for. The first request shows Means; the second, with
+// action is a change that a person requests. The first request shows Means; the second, with
 // confirm set, does it.
 type action struct {
 	Do       string // a key of actions
@@ -34,10 +34,10 @@ type action struct {
 	Wrong    string // why it was not done, for another try
 }
 
-// actions is what can be done, and what the button says.
+// actions maps each action to the label of its button.
 var actions = map[string]string{"redrive": "Try again", "correct": "Try again with this payload", "discard": "Give up", "pause": "Pause", "resume": "Resume", "reset": "Reset"}
 
-// Button is what the button says.
+// Button returns the label of the action's button.
 func (a action) Button() string { return actions[a.Do] }
 
 // NeedsWhy reports whether a reason is required.
@@ -106,15 +106,15 @@ func (a action) means(ctx context.Context, db *store.DB) (string, error) {
 	}
 	switch a.Do {
 	case "redrive", "discard":
-		letters, behind, err := a.dead(ctx, db)
+		letters, blocked, err := a.dead(ctx, db)
 		if err != nil {
 			return "", err
 		}
 		if a.Do == "redrive" {
-			return fmt.Sprintf("%s handled again by %s, in order%s.", count(letters, "event is", "events are"), a.Consumer, waiting(behind, ", then %s for it")), nil
+			return fmt.Sprintf("%s handled again by %s, in order%s.", count(letters, "event is", "events are"), a.Consumer, waiting(blocked, ", then %s for it")), nil
 		}
 		return fmt.Sprintf("%s never handled by %s.%s Only a reset of the consumer brings back what was given up.",
-			count(letters, "event is", "events are"), a.Consumer, waiting(behind, " After that, %s now go on.")), nil
+			count(letters, "event is", "events are"), a.Consumer, waiting(blocked, " After that, %s now go on.")), nil
 	case "correct":
 		return "Only " + a.Consumer + " gets this payload. The log, the stream and all other consumers keep the event as it was appended.", nil
 	case "pause":
@@ -143,15 +143,15 @@ func waiting(n int64, format string) string {
 }
 
 // dead counts the dead letters that are meant, and the events that wait for them.
-func (a action) dead(ctx context.Context, db *store.DB) (letters, behind int64, err error) {
+func (a action) dead(ctx context.Context, db *store.DB) (letters, blocked int64, err error) {
 	err = db.Reader().QueryRowContext(ctx, `
 WITH meant AS (SELECT aggregate_type, aggregate_id FROM outlog_parked
 	WHERE state = 'dead' AND consumer = ?1 AND (?2 = '' OR event_id = ?2) AND (?3 = '' OR fingerprint = ?3))
 SELECT (SELECT count(*) FROM meant),
        (SELECT count(*) FROM outlog_parked b WHERE consumer = ?1 AND state = 'blocked'
            AND EXISTS (SELECT 1 FROM meant m WHERE m.aggregate_type = b.aggregate_type AND m.aggregate_id = b.aggregate_id))`,
-		a.Consumer, a.Event, a.Group).Scan(&letters, &behind)
-	return letters, behind, err
+		a.Consumer, a.Event, a.Group).Scan(&letters, &blocked)
+	return letters, blocked, err
 }
 
 // current is the payload that the consumer gets now, for people.
@@ -237,7 +237,7 @@ func (a action) run(ctx context.Context, db *store.DB, who string) (string, erro
 	defer cancel()
 	done, err := admin.Reset(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: reason})
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("nothing was changed: no program that runs has %s, or it is busy: %w", a.Consumer, err)
+		err = fmt.Errorf("nothing was changed: no running program has %s, or it is busy: %w", a.Consumer, err)
 	}
 	return fmt.Sprintf("%s goes on after position %s", a.Consumer, number(done.To)), err
 }

@@ -9,9 +9,9 @@
 //	/sites             the sites of a headquarters
 //	POST /act          an action, after a page that says what it means
 //
-// The pages need no script; one refreshes the first page in place, unless its reader is
-// busy with it. Links are relative, so the pages work below any path and behind a proxy.
-// Who may act is decided before a request gets here: see web.MayAct.
+// The pages need no script; one refreshes the first page in place, unless its reader is busy
+// with it. Links are relative, so the pages work below any path and behind a proxy. Permission
+// to act is checked before a request gets here: see web.MayAct.
 package console
 
 import (
@@ -73,7 +73,7 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 	})
 }
 
-// frame is what every page has.
+// frame holds the data that all pages share.
 type frame struct {
 	Name     string // of its template
 	Root     string // relative path of the first page's folder

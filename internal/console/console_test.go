@@ -21,14 +21,14 @@ import (
 
 const hostile = `<script>alert("x")</script>`
 
-// shop runs a node whose consumer gives up every order until mended is closed.
-func shop(t *testing.T) (n *node.Node, pages http.Handler, placed []outbox.Appended, mended chan struct{}) {
+// shop runs a node whose consumer gives up every order until fixed is closed.
+func shop(t *testing.T) (n *node.Node, pages http.Handler, placed []outbox.Appended, fixed chan struct{}) {
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true})
 	require.NoError(t, err)
-	mended = make(chan struct{})
+	fixed = make(chan struct{})
 	stock := func(context.Context, *store.Tx, consumer.Event[string]) error {
 		select {
-		case <-mended:
+		case <-fixed:
 			return nil
 		default:
 			return consumer.Permanent(errors.New("no tea " + hostile))
@@ -54,7 +54,7 @@ func shop(t *testing.T) (n *node.Node, pages http.Handler, placed []outbox.Appen
 		return nil
 	}))
 	require.ErrorIs(t, n.WaitApplied(t.Context(), "stock & co", placed[2].Position), consumer.ErrParked)
-	return n, http.StripPrefix("/status", Handler(n, slog.New(slog.DiscardHandler))), placed, mended
+	return n, http.StripPrefix("/status", Handler(n, slog.New(slog.DiscardHandler))), placed, fixed
 }
 
 func get(t *testing.T, pages http.Handler, target string) (*http.Response, string) {
@@ -99,19 +99,19 @@ func TestPages(t *testing.T) {
 	require.Equal(t, "event/"+placed[2].ID, answer.Header.Get("Location"))
 	answer, body := get(t, pages, "/status/find?q=nothing")
 	require.Equal(t, 404, answer.StatusCode)
-	require.Contains(t, body, "no event")
+	require.Contains(t, body, "is not an event id")
 }
 
 // TestActions: an action says first what it means; confirmed, it is done, and the
 // history says by whom and why.
 func TestActions(t *testing.T) {
-	n, pages, placed, mended := shop(t)
+	n, pages, placed, fixed := shop(t)
 	redrive := url.Values{"do": {"redrive"}, "consumer": {"stock & co"}, "event": {placed[0].ID}}
 	w := post(pages, redrive)
 	require.Equal(t, 200, w.Code)
 	require.Contains(t, w.Body.String(), "1 event is handled again by stock &amp; co, in order, then 1 event that waits for it.")
 
-	close(mended)
+	close(fixed)
 	redrive.Set("confirm", "yes")
 	require.Equal(t, 303, post(pages, redrive).Code)
 	for errors.Is(n.WaitApplied(t.Context(), "stock & co", placed[1].Position), consumer.ErrParked) {

@@ -15,7 +15,7 @@ import (
 // entries is how much of the history is read for the page.
 const entries = 2000
 
-// past is what happened, the latest first.
+// past returns the history, the latest entry first.
 type past struct {
 	Troubles []trouble
 	Actions  []health.Happening
@@ -70,7 +70,7 @@ func sortPast(list []health.Happening) (p past) {
 	return p
 }
 
-// detail is what a person reads about a happening.
+// detail returns the text shown for a history entry.
 func detail(h health.Happening) string {
 	var q consumer.ResetRequest
 	if h.What != "reset" || json.Unmarshal([]byte(h.Detail), &q) != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 // TestSortPast: the beginning of a trouble and its end are one line, also when troubles
-// overlap. What ended with its process has no end.
+// overlap. A trouble that ended with its process has no end time.
 func TestSortPast(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 1, 2, minute, 0, 0, time.UTC) }
 	p := sortPast([]health.Happening{

@@ -13,7 +13,7 @@ import (
 	"outlog/internal/admin"
 )
 
-// functions are what the templates write values with.
+// functions format values in the templates.
 var functions = template.FuncMap{
 	"age":    func(seconds float64) string { return span(time.Duration(seconds * float64(time.Second))) },
 	"since":  func(now, t time.Time) string { return span(now.Sub(t)) },

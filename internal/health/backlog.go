@@ -15,7 +15,7 @@ import (
 type Backlog struct {
 	LagEvents  int64   `json:"lag_events"`  // after the cursor, of the types it takes
 	LagSeconds float64 `json:"lag_seconds"` // age of the oldest of them, 0: there is none
-	Parked     int64   `json:"parked"`      // waiting for another attempt or for their time, or behind one that is
+	Parked     int64   `json:"parked"`      // waiting for another attempt, for their time, or for an earlier event
 	Dead       int64   `json:"dead"`        // waiting for a person
 	// Oldest is the first dead event in the log, else the first that failed and is
 	// tried again, else null. Fix that one first.
@@ -41,8 +41,8 @@ type Failed struct {
 	Since         time.Time `json:"since"` // when it died; of others, when they first failed
 }
 
-// readParked reads what is parked at a consumer or relay, and returns how many events are in
-// each state.
+// readParked reads the parked events of a consumer or relay, and returns how many events are
+// in each state.
 func (b *Backlog) readParked(ctx context.Context, q store.Querier, consumer string) (counts map[string]int64, err error) {
 	counts = map[string]int64{}
 	_, err = store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
@@ -66,7 +66,7 @@ func (b *Backlog) readParked(ctx context.Context, q store.Querier, consumer stri
 		}
 		b.LaterFrom = NullTime(later)
 	}
-	// What is at work for the first time, or waits for its time, has not failed.
+	// An event that runs for the first time, or waits for its time, has not failed.
 	if b.Parked > 0 {
 		if b.Retried, err = firstFailed(ctx, q, consumer, `state IN ('retrying', 'running', 'delayed') AND (attempts > 0 OR state = 'delayed') AND last_error <> ?2`); err != nil {
 			return nil, err

@@ -19,8 +19,8 @@ type Cursors struct {
 	Consumers []Consumer `json:"consumers"` // by name
 }
 
-// Relay is how far the stream lags behind the log. In the database of a mirror it
-// is what fills the log, and no event waits for it.
+// Relay is the stored state of a relay. In the database of a mirror it describes the mirror,
+// and no event waits for it.
 type Relay struct {
 	Mirror    bool   `json:"mirror,omitempty"`
 	Position  int64  `json:"position"`
@@ -48,13 +48,13 @@ type Consumer struct {
 	OnDead        string  `json:"on_dead"`        // block or skip
 	Retrying      int64   `json:"retrying"`       // waiting for another attempt
 	Delayed       int64   `json:"delayed"`        // waiting for their time, or for a program that knows their schema version
-	Blocked       int64   `json:"blocked"`        // waiting behind an earlier event of their aggregate
+	Blocked       int64   `json:"blocked"`        // waiting for an earlier event of their aggregate
 	Executing     int64   `json:"executing"`      // external effects under way
 	Skipped       []Range `json:"skipped"`        // left out: by resets to a later position, and of types new to it
 	ResetPending  bool    `json:"reset_pending"`  // a reset was asked for and is not done yet
 }
 
-// State says it in words: running, or what keeps it from that.
+// State returns "running", or the reasons why the consumer is not.
 func (c *Consumer) State() string {
 	var states []string
 	if !c.Running {

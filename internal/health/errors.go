@@ -10,8 +10,7 @@ import (
 	"outlog/store"
 )
 
-// What to do about an error of the database. Commands end their errors with
-// these, too.
+// Advice for errors of the database. Commands end their errors with these, too.
 const (
 	AdviceFull     = "free space outside the data directory, or remove old events with `outlog prune`, which has a reserve for that: docs/operations.md, A full disk"
 	AdviceDamaged  = "stop the service, keep a copy of the directory, and restore a backup: docs/operations.md, Backup"

@@ -7,15 +7,15 @@ import (
 	"outlog/store"
 )
 
-// Facts are what is known of a log, and of the node that owns it, at one moment.
-// A zero field is not known, or as it should be.
+// Facts describe a log, and the node that owns it, at one moment. A zero field means unknown
+// or healthy.
 type Facts struct {
 	Now      time.Time
 	Database Database
 	Disk     Disk
 	Broker   string // why the stream's server is down
 	Source   Spell  // why consumers do not read from the stream
-	// Relay is the relay, or in a mirror what takes its place.
+	// Relay describes the relay, or the mirror.
 	Relay RelayFacts
 	// Upstream is the relay to headquarters; with a zero Token there is none.
 	Upstream  RelayFacts
@@ -44,7 +44,7 @@ type Database struct {
 	Holder     string // Update callback that has the writer
 	HeldSince  time.Time
 	WAL        store.WAL
-	Risks      []error // what may damage it where it is
+	Risks      []error // dangers of its location
 }
 
 // Disk is the room on the disk of the database.
@@ -60,7 +60,7 @@ type RelayFacts struct {
 	Outage      Spell
 	Gone        bool   // the program has no such relay any more, and the log still keeps events for it
 	NeedsPerson bool   // the outage ends when a person has decided
-	Risk        string // what loses messages of the stream for its other readers
+	Risk        string // why other readers of the stream may miss messages
 	Stands
 }
 

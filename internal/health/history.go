@@ -36,8 +36,7 @@ func hasHistory(ctx context.Context, db *store.DB) (ok bool, err error) {
 	return ok, err
 }
 
-// ReadHistory returns what happened after an entry, the oldest first, and of more
-// than limit happenings the last ones.
+// ReadHistory returns the last limit entries after an entry, the oldest first.
 func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
 	if ok, err := hasHistory(ctx, db); err != nil || !ok {
 		return nil, err

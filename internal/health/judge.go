@@ -23,12 +23,11 @@ const (
 	manyDeaths    = 3               // in an hour
 )
 
-// Judge returns the reasons, what stops events first. An empty list is a healthy
-// log.
+// Judge returns the reasons in the order of Sort. An empty list is a healthy log.
 func Judge(f Facts) []Reason {
 	l := reasons{}
 	l.database(f)
-	writes := len(l) == 0 // else what stands still waits for the database
+	writes := len(l) == 0 // otherwise stalled parts only wait for the database
 	l.disk(f)
 	l.stream(f, writes)
 	if f.Upstream.Token > 0 {
@@ -89,14 +88,14 @@ func (l *reasons) disk(f Facts) {
 	}
 }
 
-// risks warns of what may damage a database where it is.
+// risks warns of dangers of the database's location.
 func (l *reasons) risks(list []error) {
 	for _, err := range list {
 		l.add("database", Risky, Warning, time.Time{}, err.Error(), "move the database to a directory of its own on a local disk: `outlog backup` makes a copy to go on with")
 	}
 }
 
-// stream judges what leads events to the stream and consumers to it.
+// stream checks broker, relay and the consumers' source.
 func (l *reasons) stream(f Facts, writes bool) {
 	relay := "relay"
 	if f.Relay.Mirror {
@@ -126,13 +125,13 @@ func (l *reasons) stream(f Facts, writes bool) {
 	l.setAside(relay, "relay", r.Backlog, f.Now, false)
 }
 
-// upstream judges the way to headquarters. A node goes on without it, so it is ready.
+// upstream checks the relay to headquarters. A node goes on without it, so it is ready.
 func (l *reasons) upstream(f Facts) {
 	const part = "headquarters"
 	u := f.Upstream
 	switch since := u.Outage.Since; {
 	case u.Gone:
-		l.add(part, Apart, Problem, time.Time{}, "this node is no site any more, and events stay in the log for headquarters",
+		l.add(part, Apart, Problem, time.Time{}, "this node is no longer a site, and events stay in the log for headquarters",
 			"start it with --site and --upstream again; or stop it, and `outlog consumers remove "+parked.Upstream+"` forgets headquarters")
 	case u.Outage.lasts(f.Now, apartAfter):
 		l.add(part, Apart, Warning, since, fmt.Sprintf("not reached for %v: %s", f.Now.Sub(since).Round(time.Second), u.Outage.Why),
@@ -152,13 +151,13 @@ func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
 	if s := c.Live; s != nil {
 		switch {
 		case s.Overdue:
-			l.notReady(part, Hanging, now.Add(-s.HandlingFor), fmt.Sprintf("its handler is at %s for %v", Printable(s.Handling), s.HandlingFor.Round(time.Second)),
+			l.notReady(part, Hanging, now.Add(-s.HandlingFor), fmt.Sprintf("its handler has been processing %s for %v", Printable(s.Handling), s.HandlingFor.Round(time.Second)),
 				"a restart of the program is safe; if it hangs at the same event again, see docs/troubleshooting.md")
 		case !writes: // it waits for the database, like all others
 		case Spell{Since: s.TroubleSince}.lasts(now, outageAfter):
 			l.notReady(part, Busy, s.TroubleSince, fmt.Sprintf("held up by the database for %v: %s", now.Sub(s.TroubleSince).Round(time.Second), s.LastError), "it goes on by itself when the database does")
 		case !s.PausedSince.IsZero():
-			l.notReady(part, Still, s.PausedSince, fmt.Sprintf("pauses by itself for %v: %s", now.Sub(s.PausedSince).Round(time.Second), s.PausedReason), "mend what its handlers need; it goes on by itself")
+			l.notReady(part, Still, s.PausedSince, fmt.Sprintf("pauses by itself for %v: %s", now.Sub(s.PausedSince).Round(time.Second), s.PausedReason), "fix the cause of the failures; it then resumes by itself")
 		case c.stand() && !c.Paused:
 			l.notReady(part, Still, now.Add(-c.Still), c.text("applied"), "restart the service: nothing is lost by it")
 		}
@@ -177,8 +176,8 @@ func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
 	l.setAside(part, c.Name, c.Backlog, now, c.Live != nil && !c.Paused && c.Still > progressAfter)
 }
 
-// setAside judges the events that a part could not deal with. Those that wait
-// for their time, or are at work for the first time, are no trouble.
+// setAside reports a part's retried and dead events. Those that wait for their time, or are at
+// work for the first time, are no trouble.
 func (l *reasons) setAside(part, name string, b Backlog, now time.Time, stands bool) {
 	if f := b.Retried; f != nil {
 		aggregate := Printable(f.AggregateType + "/" + f.AggregateID)
@@ -196,7 +195,7 @@ func (l *reasons) setAside(part, name string, b Backlog, now time.Time, stands b
 	}
 }
 
-// count is a number with the right form of what it counts.
+// count formats a number with the singular or plural.
 func count(n int64, one, many string) string {
 	if n == 1 {
 		return "1 " + one

@@ -1,7 +1,7 @@
-// Package health is the one judgement of how a log and the node that owns it
-// are. Judge turns Facts into Reasons. GET /readyz, `outlog status`, `outlog
-// doctor`, the status page, the metric outlog_health and the service's log all
-// show these reasons, in the same words.
+// Package health decides whether a log and the node that owns it are healthy. ReadCursors and
+// ReadHistory read the stored state; Judge turns Facts into Reasons. GET /readyz, `outlog
+// status`, `outlog doctor`, the status page, the metric outlog_health and the service's log
+// all show these reasons, in the same words.
 //
 // A reason names the part that causes the trouble. Parts that only wait for it
 // have no reason of their own: while the database takes no writes, no consumer
@@ -20,7 +20,7 @@ const (
 	Warning = "warning" // a person should know
 )
 
-// Reason is one thing that is not as it should be.
+// Reason is one problem or warning.
 type Reason struct {
 	// Symptom is a heading of docs/troubleshooting.md.
 	Symptom  string `json:"symptom"`
@@ -69,8 +69,8 @@ func (l reasons) has(component string) bool {
 	return slices.ContainsFunc(l, func(r Reason) bool { return r.Component == component })
 }
 
-// Sort puts what stops events first, then problems, then warnings. Of several
-// reasons with the same component and symptom it keeps the first.
+// Sort puts reasons that stop events first, then problems, then warnings. Of several reasons
+// with the same component and symptom it keeps the first.
 func Sort(l []Reason) []Reason {
 	rank := func(r Reason) int {
 		switch {

@@ -10,17 +10,17 @@ import (
 // and when it ends. The zero value is ready.
 type Watch struct {
 	mu    sync.Mutex
-	since map[key]time.Time // of the reasons at the last look
+	since map[key]time.Time // of the reasons at the last check
 	told  map[key]Reason    // logged, and not over yet
 }
 
-// key is what makes two reasons the same one at different times.
+// key identifies a reason across health checks.
 type key struct{ component, symptom string }
 
 func (r Reason) key() key { return key{r.Component, r.Symptom} }
 
-// Date fills in Since where Judge did not know it: the first look at which the
-// reason was there.
+// Date fills in Since where Judge did not know it: the time of the first check that found the
+// reason.
 func (w *Watch) Date(now time.Time, list []Reason) []Reason {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 	"outlog/internal/lock"
 )
 
-// TestOwnerOnFullDisk: who cannot say who it is, is not taken for its killed
+// TestOwnerOnFullDisk: an owner that cannot write its owner file is not taken for its killed
 // predecessor.
 func TestOwnerOnFullDisk(t *testing.T) {
 	dir := t.TempDir()

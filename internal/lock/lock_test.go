@@ -17,7 +17,7 @@ import (
 	"outlog/internal/lock"
 )
 
-// childFlag makes the test binary an owner of the database named behind it.
+// childFlag makes the test binary an owner of the database named after it.
 const childFlag = "-own-database"
 
 func TestMain(m *testing.M) {

@@ -18,7 +18,7 @@ type Owner struct {
 	StartedAt time.Time `json:"started_at"`     // UTC
 }
 
-// ErrHeld is what every HeldError is.
+// ErrHeld matches every HeldError.
 var ErrHeld = errors.New("the database has an owner")
 
 // HeldError is returned when the database has an owner already.

@@ -7,11 +7,11 @@ import (
 	"modernc.org/sqlite"
 )
 
-// errSwitch is what switching SQLite to open-file-description locks gave, which only
-// Linux has. With POSIX locks, any close of a database file elsewhere in the process
-// drops SQLite's, and another program may then delete the write-ahead log under this
-// one. The kind is fixed by the first file that any part of the program opens with the
-// library, so it is chosen when the package is initialised.
+// errSwitch is the result of switching SQLite to open-file-description locks, which only Linux
+// has. With POSIX locks, any close of a database file elsewhere in the process drops SQLite's,
+// and another program may then delete the write-ahead log under this one. The kind is fixed by
+// the first file that any part of the program opens with the library, so it is chosen when the
+// package is initialised.
 var _, errSwitch = sqlite.OFDLocking(true)
 
 // Fragile returns why SQLite's locks in this process end when any part of it closes

@@ -1,5 +1,5 @@
-// Package notify tells people who watch no monitoring system when the health of a node
-// changes, and when it is well again: it posts to a webhook or runs a command.
+// Package notify sends a message when the health of a node changes, and when it is well again:
+// it posts to a webhook or runs a command.
 //
 // # Invariants, each with its guard
 //
@@ -38,7 +38,7 @@ const (
 	sendWithin = 30 * time.Second
 )
 
-// Target is whom to tell: a webhook or a command.
+// Target is the receiver of messages: a webhook or a command.
 type Target struct {
 	name string // without what may be a secret
 	send func(ctx context.Context, e deliver.Event, text string) error
@@ -68,7 +68,7 @@ func Parse(text string, secret deliver.Secret) (*Target, error) {
 	}}, nil
 }
 
-// message is what a target gets.
+// message is the document sent to a target.
 type message struct {
 	Text    string        `json:"text"` // the summary, then a line for each reason
 	Summary string        `json:"summary"`
@@ -122,7 +122,7 @@ func tell(ctx context.Context, n *node.Node, to *Target, summary string, list []
 	return to.send(ctx, deliver.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: body}, m.Text)
 }
 
-// notified is what the history calls a message.
+// notified is the kind of a message's history entry.
 const notified = "notified"
 
 // lastTold is the summary of the last message, admin.Well if there was none.

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestProgramsStillCompile: what a released version exports is there, with the
-// same type.
+// TestProgramsStillCompile: every name that a released version exports exists, with the same
+// type.
 func TestProgramsStillCompile(t *testing.T) {
 	lines, err := API(t.Context())
 	require.NoError(t, err)

@@ -10,8 +10,8 @@
 //
 // All of it is written by ./write in a clone of that version.
 //
-// Adding to them is free. What is missing or differs fails the tests. A new
-// release adds a directory of its own; the older ones stay.
+// Adding to them is free. A missing or changed item fails the tests. A new release adds a
+// directory of its own; the older ones stay.
 package released
 
 import (

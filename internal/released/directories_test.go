@@ -56,8 +56,8 @@ func unpack(t *testing.T, version, name string) string {
 	return filepath.Join(dir, name)
 }
 
-// clock goes on from the time at which a directory was left: what was due later
-// then is due later now.
+// clock goes on from the time at which a directory was left: events that were not due then are
+// not due now.
 type clock struct {
 	left  time.Time
 	began time.Time
@@ -259,7 +259,7 @@ func TestMirrorGoesOn(t *testing.T) {
 		out, err := Append(t.Context(), n, "0", time.Time{}, Fact{N: 9})
 		require.NoError(t, err)
 		requireApplied(t, m, Stock, out[0].Position)
-		f.clock.ahead.Store(int64(366 * 24 * time.Hour)) // the delayed event and the one behind it come late
+		f.clock.ahead.Store(int64(366 * 24 * time.Hour)) // the delayed event and the one after it come late
 		require.Eventually(t, func() bool {
 			return query[int](t, m, `SELECT count(*) FROM effects`) == 2*int(out[0].Position)
 		}, 30*time.Second, 10*time.Millisecond)

@@ -20,8 +20,8 @@ func program(args ...string) (string, int) {
 	return stdout.String(), status
 }
 
-// internalPackage is what no program outside can write: the package of a type that it gets
-// through an exported field.
+// internalPackage matches the package of an internal type, which outside programs can use
+// through an exported field but cannot name.
 var internalPackage = regexp.MustCompile(`\binternal/\w+\.`)
 
 // requireLines: today's lines have all that the version listed.
@@ -47,8 +47,8 @@ func TestCommandLinesStillParse(t *testing.T) {
 	}
 }
 
-// TestOutputStaysReadable: exit statuses, JSON keys, routes and metrics are what scripts
-// and dashboards were written for.
+// TestOutputStaysReadable: exit statuses, JSON keys, routes and metrics stay as released, for
+// scripts and dashboards.
 func TestOutputStaysReadable(t *testing.T) {
 	for _, version := range versions(t) {
 		today := Documents(program, func(name string) string {

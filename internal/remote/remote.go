@@ -1,5 +1,5 @@
-// Package remote is what the outlog command asks a running node over HTTP, and
-// what that answers: Routes is the node's side, Peer the command's.
+// Package remote is the HTTP protocol between the outlog command and a running node: Routes is
+// the node's side, Peer the command's.
 package remote
 
 import (
@@ -40,8 +40,8 @@ func Routes(mux *http.ServeMux, n *node.Node) {
 	mux.HandleFunc("POST "+reconcilePath, reconcile)
 }
 
-// verify answers with what look returns. It looks for one client at a time and refuses
-// others meanwhile: several that read the whole stream would hold up the relay.
+// verify answers with what look returns. It serves one client at a time and refuses others
+// meanwhile: several that read the whole stream would hold up the relay.
 func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerFunc {
 	looking := make(chan struct{}, 1)
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -92,8 +92,8 @@ type Peer struct {
 	Token   string
 }
 
-// askWithin is how long a node may take to say how it is. What takes longer is
-// asked only of one that answers: status must say something just when it is stuck.
+// askWithin is how long a node may take to say how it is. Slow requests go only to a node that
+// has answered: status must work when the node is stuck.
 const askWithin = 3 * time.Second
 
 // Status asks how it is.
@@ -146,7 +146,7 @@ func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 	case http.StatusUnauthorized:
 		return fmt.Errorf("the node at %s answers %s; --token or OUTLOG_TOKEN gives its token", p.Address, resp.Status)
 	case http.StatusNotFound:
-		return fmt.Errorf("what answers at %s is not the node's side of this command; see docs/operations.md, A program of your own", p.Address)
+		return fmt.Errorf("the server at %s does not offer this command; see docs/operations.md, A program of your own", p.Address)
 	default:
 		return fmt.Errorf("the node at %s answers %s: %s", p.Address, resp.Status, web.ProblemDetail(body))
 	}

@@ -10,13 +10,13 @@ import (
 	"outlog/store"
 )
 
-// Status is what of a status only the running node knows.
+// Status is the part of a status that only the running node knows.
 type Status struct {
 	Guarantee string   `json:"guarantee"`
 	Stream    Stream   `json:"stream"`
 	HeldUp    []string `json:"held_up"` // why writes fail or events stand still
-	// Health is everything that is not as it should be; HeldUp has the sentences of
-	// what stops events. An older node sends only those.
+	// Health lists all problems and warnings; HeldUp has the sentences of those that stop
+	// events. An older node sends only those.
 	Health []node.Reason `json:"health,omitempty"`
 	// Consumers that pause by themselves.
 	Paused []Paused `json:"paused"`

@@ -13,7 +13,7 @@ import (
 	"outlog/node"
 )
 
-// TestVerifyOneAtATime: whoever asks meanwhile is refused.
+// TestVerifyOneAtATime: a concurrent request is refused.
 func TestVerifyOneAtATime(t *testing.T) {
 	looking, release := make(chan struct{}), make(chan struct{})
 	handler := verify(func(context.Context) (node.StreamResult, error) {
@@ -61,5 +61,5 @@ func TestNoProxy(t *testing.T) {
 	node := httptest.NewServer(http.NotFoundHandler())
 	defer node.Close()
 	_, err := Peer{Address: strings.TrimPrefix(node.URL, "http://"), Token: "hush"}.Status(t.Context())
-	require.ErrorContains(t, err, "not the node's side")
+	require.ErrorContains(t, err, "does not offer this command")
 }

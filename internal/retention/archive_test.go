@@ -95,7 +95,7 @@ func TestEventsComeBackAsTheyWere(t *testing.T) {
 	}
 }
 
-// TestOtherToolsReadNDJSON reads a file with nothing of ours.
+// TestOtherToolsReadNDJSON reads a file without this package.
 func TestOtherToolsReadNDJSON(t *testing.T) {
 	rs := records(1, 3)
 	rs[2].Payload = []byte{0xff}
@@ -188,8 +188,8 @@ func TestBuildTagLeavesParquetOut(t *testing.T) {
 	require.NoError(t, err, string(out))
 }
 
-// TestLeftoversGo: what a killed run has left is removed after a day; a younger file may
-// be another process's.
+// TestLeftoversGo: a killed run's temporary file is removed after a day; a younger file may be
+// another process's.
 func TestLeftoversGo(t *testing.T) {
 	dir := t.TempDir()
 	for name, age := range map[string]time.Duration{".outlog-archive-1.tmp": 25 * time.Hour, ".outlog-archive-2.tmp": time.Hour, "mine.tmp": 48 * time.Hour} {

@@ -89,8 +89,8 @@ func (l *Loop) round(ctx context.Context) {
 	}
 }
 
-// Trouble returns since when pruning fails, and why; the zero time while it works.
-// An event that has a holder is no trouble, see outbox.Holders. Safe from any goroutine.
+// Trouble returns since when pruning fails, and why; the zero time while it works. An event
+// that has a holder does not count as a failure; see outbox.Holders. Safe from any goroutine.
 func (l *Loop) Trouble() (since time.Time, reason string) {
 	if h := l.heldUp.Load(); h != nil {
 		return h.since, h.reason
@@ -101,7 +101,7 @@ func (l *Loop) Trouble() (since time.Time, reason string) {
 func (l *Loop) events(ctx context.Context) error {
 	o := l.opts.Options
 	if by, stepped := l.clock.stepped(l.db.Now()); stepped {
-		l.opts.Logger.Warn("the clock was set; no event is pruned for its age until it has gone right for an hour", "by", by.Round(time.Second))
+		l.opts.Logger.Warn("the clock was set; no event is pruned for its age until it has been steady for an hour", "by", by.Round(time.Second))
 	}
 	if l.clock.distrusted() {
 		o.OlderThan = 0

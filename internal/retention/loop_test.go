@@ -15,6 +15,9 @@ import (
 	"outlog/internal/retention"
 )
 
+// logGoesOn is expected both present and absent, so a changed message fails a test.
+const logGoesOn = "pruning goes on"
+
 // loop runs the loop of a node on r until the bubble's test ends. The rig's
 // clock goes with the bubble's.
 func (r *rig) loop(o retention.LoopOptions) (log *bytes.Buffer, pass func(time.Duration)) {
@@ -77,7 +80,7 @@ func (r *rig) count(query string) (n int) {
 	return n
 }
 
-// TestLoopKeepsEverything: that is what it does unless told otherwise.
+// TestLoopKeepsEverything: by default nothing is pruned.
 func TestLoopKeepsEverything(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
@@ -153,14 +156,14 @@ func TestHeldUpIsTwoLines(t *testing.T) {
 		log, pass := r.loop(retention.LoopOptions{HistoryAge: 90 * day})
 		pass(5 * time.Minute)
 		require.Equal(t, 1, strings.Count(log.String(), "pruning is held up"))
-		require.NotContains(t, log.String(), "pruning goes on")
+		require.NotContains(t, log.String(), logGoesOn)
 		since, reason := r.pruning.Trouble()
 		require.Equal(t, 4*time.Minute, time.Since(since).Round(time.Minute))
 		require.Contains(t, reason, "no such table: outlog_attempts")
 		r.exec(`ALTER TABLE away RENAME TO outlog_attempts`)
 		pass(5 * time.Minute)
 		require.Equal(t, 1, strings.Count(log.String(), "pruning is held up"))
-		require.Equal(t, 1, strings.Count(log.String(), "pruning goes on"))
+		require.Equal(t, 1, strings.Count(log.String(), logGoesOn))
 		since, reason = r.pruning.Trouble()
 		require.Zero(t, since)
 		require.Empty(t, reason)

@@ -37,16 +37,16 @@ type Options struct {
 	Archive *Archive
 	// MinArchive is how many events are worth a file; fewer stay in the log.
 	MinArchive int
-	// DryRun only looks.
+	// DryRun changes nothing.
 	DryRun bool
-	// Progress, when set, is told how many more events are done with.
+	// Progress, when set, is called with the number of events of each step.
 	Progress func(events int)
 	// Failpoint, when set, is called at the named points; an error ends the run
 	// there. For tests only.
 	Failpoint func(point string) error
 }
 
-// Result is what was pruned, or would be.
+// Result describes the events that were pruned, or would be.
 type Result struct {
 	DryRun  bool            `json:"dry_run"`
 	From    int64           `json:"from"`           // the horizon before

@@ -160,14 +160,14 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestWrongClocks: an event from the future keeps nothing behind it, one from
-// the past takes nothing with it.
+// TestWrongClocks: an event from the future keeps no later event, one from the past takes no
+// earlier event with it.
 func TestWrongClocks(t *testing.T) {
 	r := newRig(t)
 	r.append(5, 0)
 	r.at(1000*day, 2500) // more than a page
 	r.append(5, 2*day)   // through 2510
-	r.at(-1000*day, 5)   // their age is right for nobody else
+	r.at(-1000*day, 5)   // their age is right for no other event
 	r.append(5, 0)
 	r.at(1000*day, 5)
 	require.Equal(t, int64(2515), r.prune(older(day)).Through)
@@ -176,8 +176,7 @@ func TestWrongClocks(t *testing.T) {
 	require.Equal(t, int64(2530), r.prune(older(day)).Through)
 }
 
-// TestHeld: what somebody needs stays, whoever it is is named, and when he is
-// gone it goes.
+// TestHeld: an event with a holder stays until the holder is gone, and the holder is named.
 func TestHeld(t *testing.T) {
 	r := newRig(t)
 	r.append(3000, 10*day)
@@ -302,7 +301,7 @@ func TestHolderComesBetweenFileAndDeletion(t *testing.T) {
 	require.Equal(t, all, r.archived(d))
 }
 
-// TestNotArchivedIsNotDeleted: whatever keeps a file from being written.
+// TestNotArchivedIsNotDeleted: events stay if their file cannot be written.
 func TestNotArchivedIsNotDeleted(t *testing.T) {
 	r := newRig(t)
 	r.append(100, 10*day)

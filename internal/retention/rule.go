@@ -22,7 +22,7 @@ var ErrNoRule = errors.New("nothing says what to prune: name an age, a size or a
 
 func (r Rule) check() error {
 	if r.OlderThan < 0 || r.MaxBytes < 0 || r.Through < 0 {
-		return fmt.Errorf("%w; it is not negative", ErrNoRule)
+		return fmt.Errorf("%w; none may be negative", ErrNoRule)
 	}
 	if r == (Rule{}) {
 		return ErrNoRule
@@ -30,8 +30,8 @@ func (r Rule) check() error {
 	return nil
 }
 
-// eventBytes is what an event takes beside payload and headers, about: its
-// other columns, its indexes, its inbox rows.
+// eventBytes is the approximate size of an event without payload and headers: its other
+// columns, its indexes, its inbox rows.
 const eventBytes = 256
 
 // wrongClock is how far in the future an event's time must lie to say nothing

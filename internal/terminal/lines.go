@@ -9,12 +9,12 @@ import (
 	"golang.org/x/term"
 )
 
-// Alarm at the end of a line, behind its last cell, makes it red where colours are wanted.
-// Only Cut and Paint understand it.
+// Alarm at the end of a line, after its last cell, makes it red where colours are wanted. Only
+// Cut and Paint understand it.
 const Alarm = "\x01"
 
-// Cut makes a terminal show each line in one row: what is wider is cut off, so
-// that columns stay columns. A file or a pipe gets all.
+// Cut makes a terminal show each line in one row: wider lines are cut off, so that columns
+// stay columns. A file or a pipe gets all.
 func Cut(w io.Writer) io.Writer {
 	l := Paint(w).(*lines)
 	if f := terminalOf(w); f != nil {

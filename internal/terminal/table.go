@@ -19,8 +19,8 @@ func WriteJSON(w io.Writer, document any) error {
 // NewTable aligns tab-separated columns; Flush prints them.
 func NewTable(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(w, 0, 0, 2, ' ', 0) }
 
-// NewList is NewTable for many rows under a heading. What a terminal may be too
-// narrow for should come last.
+// NewList is NewTable for many rows under a heading. Put the least important columns last: a
+// narrow terminal cuts them off.
 func NewList(w io.Writer) *tabwriter.Writer { return NewTable(Cut(w)) }
 
 // Is reports whether a file is a terminal.

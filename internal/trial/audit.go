@@ -36,11 +36,11 @@ func AwaitQuiet(ctx context.Context, dir string, limit time.Duration) error {
 		if err != nil {
 			return err
 		}
-		behind := s.Relay.LagEvents
+		lag := s.Relay.LagEvents
 		for _, c := range s.Consumers {
-			behind += c.LagEvents + c.Parked
+			lag += c.LagEvents + c.Parked
 		}
-		if behind == 0 && len(s.Consumers) == len(Consumers) {
+		if lag == 0 && len(s.Consumers) == len(Consumers) {
 			return nil
 		}
 	}

@@ -118,7 +118,7 @@ func TestAuditFindsDamage(t *testing.T) {
 	}
 }
 
-// tamper changes a database behind everybody's back.
+// tamper changes a database directly.
 func tamper(t *testing.T, dir string, statement string) {
 	t.Helper()
 	db, err := sql.Open("sqlite", node.DatabasePath(dir))
@@ -131,7 +131,7 @@ func tamper(t *testing.T, dir string, statement string) {
 	require.NoError(t, db.Close())
 }
 
-// republish makes the stream anew from its changed messages.
+// republish recreates the stream from its changed messages.
 func republish(change func([]relay.Message) []relay.Message) func(*testing.T, *node.Node) {
 	return func(t *testing.T, n *node.Node) {
 		var all []relay.Message

@@ -41,22 +41,22 @@ func TestJudge(t *testing.T) {
 		change func(f *facts)
 		want   counts
 	}{
-		"kept":                      {func(f *facts) {}, counts{}},
-		"applied at the same time":  {func(f *facts) { f.applied["inventory"]["b2"] = 1 }, counts{}},
-		"event not in the log":      {func(f *facts) { delete(f.byVersion, "a"); delete(f.log, "a1") }, counts{lost: 1, ghosts: 4}},
-		"not applied":               {func(f *facts) { delete(f.applied["inventory"], "a1") }, counts{lost: 1}},
-		"parked":                    {func(f *facts) { put(f.parked, "notifications", "a1", true) }, counts{lost: 1}},
-		"no notification":           {func(f *facts) { delete(f.notices, "b2") }, counts{lost: 1}},
-		"reservation missing":       {func(f *facts) { delete(f.reserved, "a") }, counts{lost: 1}},
-		"reservation too small":     {func(f *facts) { f.reserved["a"]["x"] = stock{2, "a1"} }, counts{lost: 1}},
-		"cancelled, still reserved": {func(f *facts) { put(f.reserved, "b", "x", stock{5, "b1"}) }, counts{lost: 1}},
-		"reservation doubled":       {func(f *facts) { f.reserved["a"]["x"] = stock{6, "a1"} }, counts{duplicated: 1}},
-		"two notifications":         {func(f *facts) { f.notices["a1"] = 2 }, counts{duplicated: 1}},
-		"order nobody was told of":  {func(f *facts) { f.orders["c"] = true }, counts{duplicated: 1}},
-		"clock set back":            {func(f *facts) { f.applied["inventory"]["b2"] -= clockJump.Microseconds() }, counts{}},
-		"version 2 first":           {func(f *facts) { f.applied["inventory"]["b2"] = 0 }, counts{outOfOrder: 1}},
-		"applied, not in the log":   {func(f *facts) { f.applied["inventory"]["z"] = 9 }, counts{ghosts: 1}},
-		"notified, not in the log":  {func(f *facts) { f.notices["z"] = 1 }, counts{ghosts: 1}},
+		"kept":                       {func(f *facts) {}, counts{}},
+		"applied at the same time":   {func(f *facts) { f.applied["inventory"]["b2"] = 1 }, counts{}},
+		"event not in the log":       {func(f *facts) { delete(f.byVersion, "a"); delete(f.log, "a1") }, counts{lost: 1, ghosts: 4}},
+		"not applied":                {func(f *facts) { delete(f.applied["inventory"], "a1") }, counts{lost: 1}},
+		"parked":                     {func(f *facts) { put(f.parked, "notifications", "a1", true) }, counts{lost: 1}},
+		"no notification":            {func(f *facts) { delete(f.notices, "b2") }, counts{lost: 1}},
+		"reservation missing":        {func(f *facts) { delete(f.reserved, "a") }, counts{lost: 1}},
+		"reservation too small":      {func(f *facts) { f.reserved["a"]["x"] = stock{2, "a1"} }, counts{lost: 1}},
+		"cancelled, still reserved":  {func(f *facts) { put(f.reserved, "b", "x", stock{5, "b1"}) }, counts{lost: 1}},
+		"reservation doubled":        {func(f *facts) { f.reserved["a"]["x"] = stock{6, "a1"} }, counts{duplicated: 1}},
+		"two notifications":          {func(f *facts) { f.notices["a1"] = 2 }, counts{duplicated: 1}},
+		"order that no client knows": {func(f *facts) { f.orders["c"] = true }, counts{duplicated: 1}},
+		"clock set back":             {func(f *facts) { f.applied["inventory"]["b2"] -= clockJump.Microseconds() }, counts{}},
+		"version 2 first":            {func(f *facts) { f.applied["inventory"]["b2"] = 0 }, counts{outOfOrder: 1}},
+		"applied, not in the log":    {func(f *facts) { f.applied["inventory"]["z"] = 9 }, counts{ghosts: 1}},
+		"notified, not in the log":   {func(f *facts) { f.notices["z"] = 1 }, counts{ghosts: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f, list := history()

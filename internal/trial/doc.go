@@ -9,7 +9,7 @@ package trial
 
 import "io"
 
-// Result is what a trial ends with.
+// Result is the outcome of a trial.
 type Result interface {
 	// Kept reports whether every promise was kept.
 	Kept() bool

@@ -116,8 +116,8 @@ func (p *process) end(signal os.Signal) {
 	_ = p.cmd.Process.Signal(signal) // fails when it has ended
 }
 
-// plainEnvironment is ours without the settings of outlog and of tracing: they
-// are the user's, for the user's own service.
+// plainEnvironment is this process's environment without the settings of outlog and of
+// tracing: they are the user's, for the user's own service.
 func plainEnvironment() []string {
 	var env []string
 	for _, e := range os.Environ() {

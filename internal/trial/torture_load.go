@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// record is an order of the load and every answer about it, which is what the
-// outside check believes.
+// record is an order of the load and every answer about it; the audit relies on it.
 type record struct {
 	order
 	placed    []receipt // more than one: the key was sent again

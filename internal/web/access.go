@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Access says who may ask a server for what.
+// Access holds the credentials that a server accepts.
 type Access struct {
 	// Addr is the address that the server listens on, which CheckListen has looked at.
 	Addr string
@@ -24,8 +24,7 @@ type Access struct {
 	PublicHost string
 }
 
-// identify finds out who a request comes from. ok is false when its credentials are
-// missing or wrong.
+// identify authenticates a request. ok is false when its credentials are missing or wrong.
 func (a Access) identify(r *http.Request) (c caller, ok bool) {
 	if a.Token == "" {
 		return caller{}, true
@@ -47,7 +46,7 @@ func (a Access) identify(r *http.Request) (c caller, ok bool) {
 	return a.resume(cookie.Value, time.Now())
 }
 
-// judge compares a token with both that there are.
+// judge compares a token with the full and the read-only token.
 func (a Access) judge(name, token string) (caller, bool) {
 	switch {
 	case sameToken(token, a.Token):

@@ -1,8 +1,6 @@
-// Package web is what every HTTP handler of the program stands behind: who may
-// ask (guard.go, listen.go), what is wrong with a request (input.go), how a
-// refusal looks (problem.go, mux.go), what happens when a handler panics
-// (recover.go), which requests are traced (trace.go), and how a server begins and
-// ends (serve.go, health.go).
+// Package web has the parts that all HTTP servers of the program share: access control
+// (guard.go, listen.go), input checks (input.go), error responses (problem.go, mux.go), panic
+// recovery (recover.go), tracing (trace.go), and start and stop (serve.go, health.go).
 //
 // # Invariants, each with its guard
 //

@@ -7,10 +7,9 @@ import (
 	"strings"
 )
 
-// CheckListen refuses to listen on an address off loopback without a token:
-// everybody on the network could place orders and read the log. Names other than
-// localhost count as off loopback, whatever they resolve to now. It also refuses a
-// token that no client could send.
+// CheckListen refuses to listen on an address off loopback without a token: any host on the
+// network could place orders and read the log. Names other than localhost count as off
+// loopback, whatever they resolve to now. It also refuses a token that no client could send.
 func CheckListen(addr, token string) error {
 	refuse := func(reason string) error { return fmt.Errorf("listen on %q: %s", addr, reason) }
 	host, _, err := net.SplitHostPort(addr)

@@ -29,7 +29,7 @@ func Mux(mux *http.ServeMux) http.Handler {
 	})
 }
 
-// verdict keeps what a handler decides and drops what it writes.
+// verdict records a handler's status and headers, and drops its body.
 type verdict struct {
 	header http.Header
 	status int

@@ -5,7 +5,7 @@ import (
 	"net/http"
 )
 
-// caller is who a request comes from, as far as its guard has found out.
+// caller is the sender of a request, as identified by the guard.
 type caller struct {
 	name     string
 	readOnly bool
@@ -13,20 +13,20 @@ type caller struct {
 
 type callerKey struct{}
 
-// withCaller notes who a request comes from.
+// withCaller attaches the caller to a request.
 func withCaller(r *http.Request, c caller) *http.Request {
 	return r.WithContext(context.WithValue(r.Context(), callerKey{}, c))
 }
 
-// MayAct reports whether a request may change something. Where no guard has judged
-// it, the program around the handler has let it through for all it can do.
+// MayAct reports whether a request may change something. A request that passed no guard has
+// all rights: the surrounding program has admitted it.
 func MayAct(r *http.Request) bool {
 	c, _ := r.Context().Value(callerKey{}).(caller)
 	return !c.readOnly
 }
 
-// Caller is the name that came with the token, "" if none did. Nothing proves it: it
-// says in the history who wants to be remembered.
+// Caller is the name that came with the token, "" if none did. The name is not verified; it
+// only labels entries of the history.
 func Caller(r *http.Request) string {
 	if c, ok := r.Context().Value(callerKey{}).(caller); ok && c.name != "" {
 		return c.name

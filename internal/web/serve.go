@@ -24,11 +24,11 @@ const (
 	maxClients = 512
 )
 
-// Serve answers requests on ln with handler until ctx ends, then takes no new
-// ones and lets those in flight finish for up to drain; the rest are cut off,
-// their contexts cancelled, and the log says so. That is no error: any client can
-// bring it about, by not reading its answer. It closes ln. When there are too many
-// clients, one that asks nothing loses its place to the next; if all ask, that waits.
+// Serve answers requests on ln with handler until ctx ends, then takes no new ones and lets
+// those in flight finish for up to drain; the rest are cut off, their contexts cancelled, and
+// the log says so. That is not an error: any client can cause it by not reading its answer. It
+// closes ln. When there are too many clients, one that asks nothing loses its place to the
+// next; if all ask, that waits.
 func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain time.Duration, log *slog.Logger) error {
 	requests, cancelRequests := context.WithCancel(context.WithValue(context.WithoutCancel(ctx), stopKey{}, ctx))
 	defer cancelRequests()
@@ -126,7 +126,7 @@ func (c *clients) Close() error {
 	return c.Listener.Close()
 }
 
-// note is told by the server what becomes of a connection.
+// note tracks the state of a connection.
 func (c *clients) note(conn net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

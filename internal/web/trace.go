@@ -16,10 +16,9 @@ import (
 	"outlog/internal/observe"
 )
 
-// Trace makes a span of each request that comes with a trace, in the header
-// traceparent, or that may change something: there a trace begins. Probes,
-// scrapes and other reads begin none. It belongs behind Guard, so that nobody
-// makes spans who may not ask. Without a provider it is next.
+// Trace makes a span of each request that comes with a trace, in the header traceparent, or
+// that may change something: there a trace begins. Probes, scrapes and other reads begin none.
+// Put it inside Guard, so that refused requests make no spans. Without a provider it is next.
 func Trace(p trace.TracerProvider, next http.Handler) http.Handler {
 	if observe.TracingOff(p) {
 		return next
@@ -39,7 +38,7 @@ func Trace(p trace.TracerProvider, next http.Handler) http.Handler {
 		a := &answer{ResponseWriter: w}
 		defer func() { describe(span, r, a.status) }()
 		next.ServeHTTP(a, r)
-		a.begin(http.StatusOK) // what net/http makes of saying nothing
+		a.begin(http.StatusOK) // the default of net/http
 	})
 }
 

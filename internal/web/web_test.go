@@ -121,8 +121,8 @@ func TestGuard(t *testing.T) {
 	}
 }
 
-// TestGuardOnEveryInterface: nobody knows by which names others reach this machine;
-// without a token only loopback is asked for.
+// TestGuardOnEveryInterface: the names of this machine are unknown; without a token only
+// loopback is asked for.
 func TestGuardOnEveryInterface(t *testing.T) {
 	for _, addr := range []string{":80", "0.0.0.0:80", "[::]:80"} {
 		for token, status := range map[string]int{"": http.StatusMisdirectedRequest, "s3cret": http.StatusOK} {
@@ -361,7 +361,7 @@ func TestServeLimitsClients(t *testing.T) {
 		require.True(t, accepted)
 		_, accepted = connect()
 		require.False(t, accepted)
-		require.NoError(t, next.Close()) // its place is free, and whoever gets it keeps it
+		require.NoError(t, next.Close()) // its place is free, and the next connection keeps it
 		synctest.Wait()
 		_, err := io.WriteString(waits, "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		require.NoError(t, err)

@@ -1,5 +1,5 @@
-// Write lists what this version promises to programs, and makes data directories in
-// every state that a node can leave behind, each packed into a file:
+// Write lists what this version promises to programs, and makes data directories in every
+// state that a node can leave, each packed into a file:
 //
 //	go build -o outlog . && go run ./internal/released/write ./outlog DIR
 //
@@ -129,8 +129,8 @@ func lists(ctx context.Context, outlog released.Program, data func(string) strin
 
 // steps are the lives of an App in a directory.
 var steps = map[string]func(context.Context, string) error{
-	// Everything is applied and published, an hour ago: what was published just now
-	// cannot be pruned.
+	// Everything is applied and published, an hour ago: recently published events cannot be
+	// pruned.
 	"apply": func(ctx context.Context, dir string) error {
 		o := node.Options{Dir: dir, StreamMaxAge: forever, Now: func() time.Time { return time.Now().Add(-time.Hour) }}
 		return liveWith(ctx, released.App{Options: o}, func(n *node.Node) error {
