@@ -74,6 +74,12 @@ func TestRelease(t *testing.T) {
 	}
 	require.Regexp(t, `outlog +v1\.98\.7\n`, command(t, filepath.Join(root, "outlog"), "version"))
 
+	unit, err := os.ReadFile(filepath.Join(root, "outlog.service"))
+	require.NoError(t, err)
+	for _, line := range regexp.MustCompile(`(?m)^Exec\w+=(\S+)`).FindAllStringSubmatch(string(unit), -1) {
+		require.Contains(t, []string{"/usr/bin/outlog", "/bin/sh"}, line[1], "the packages depend on no other program")
+	}
+
 	var bom struct {
 		Components []struct{ Name, Version string }
 	}

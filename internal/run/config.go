@@ -248,7 +248,7 @@ func isThere(path string) bool {
 // near is a path as people in the working directory write it, if it is below that.
 func near(path string) string {
 	here, err := os.Getwd()
-	if err != nil {
+	if err != nil || here == filepath.Dir(here) { // a service runs in /, and its messages are read elsewhere
 		return path
 	}
 	below, err := filepath.Rel(platform.Resolve(here), path)

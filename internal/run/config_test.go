@@ -299,6 +299,10 @@ func TestConfigByAnyPath(t *testing.T) {
 		require.NoError(t, err, path)
 		require.Equal(t, []string{filepath.Join(dir, "send-mail")}, c.Targets[1].Command, path)
 	}
+	t.Chdir("/")
+	found, err := FindDir(filepath.Join(dir, FileName))
+	require.NoError(t, err)
+	require.Equal(t, filepath.Join(dir, "app.db.outlog"), found, "a service names the whole path")
 }
 
 // TestValuesKeepTheirSpelling also where they look like numbers.

@@ -6,5 +6,6 @@
 database: /var/lib/myapp/app.db
 
 deliver:
-  # The service reads secrets that are named here from /etc/outlog.env (NAME=value).
+  # Name secrets as file:PATH, or as env:NAME from /etc/outlog.env (NAME=value), which
+  # the service reads only when it starts.
   hook: { webhook: "http://localhost:3000/hook" }

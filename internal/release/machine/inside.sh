@@ -60,6 +60,7 @@ first() {
 	check "root does not read the file of another user" not systemctl start outlog
 	systemctl stop outlog
 
+	check "root may ask for a secret before the first start" outlog secret notify
 	mkdir -p /etc/systemd/system/outlog.service.d # as systemctl edit does
 	printf '[Service]\nUser=shop\n' >/etc/systemd/system/outlog.service.d/override.conf
 	systemctl daemon-reload
@@ -79,6 +80,7 @@ first() {
 	check "a wrong configuration is not reloaded" not systemctl reload outlog
 	sed -i '$d' /etc/outlog.yaml
 	check "a right one is" systemctl reload outlog
+	check "and the service has read it" until_true journalctl --unit=outlog --grep='configuration read again'
 
 	check "an upgrade" dpkg --install /check/outlog.deb
 	check "leaves the service running" running
