@@ -23,6 +23,9 @@ type binary struct {
 	info         *buildinfo.BuildInfo
 }
 
+// goarm is the oldest 32-bit ARM that a release runs on, as in Debian's armhf.
+const goarm = "7"
+
 // build builds a target.
 func build(root, work, target string) (*binary, error) {
 	b := &binary{root: root, path: filepath.Join(work, strings.ReplaceAll(target, "/", "_"))}
@@ -32,7 +35,7 @@ func build(root, work, target string) (*binary, error) {
 	}
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=true", "-ldflags=-s -w", "-o", b.path, ".")
 	cmd.Dir, cmd.Stderr = root, os.Stderr
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "GOOS="+b.goos, "GOARCH="+b.goarch)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "GOOS="+b.goos, "GOARCH="+b.goarch, "GOARM="+goarm)
 	if err := cmd.Run(); err != nil {
 		return nil, fmt.Errorf("build %s: %w", target, err)
 	}

@@ -41,12 +41,17 @@ func (b *binary) writePackage(out, format string, contents files.Contents) (err 
 	if err != nil {
 		return err
 	}
+	arch := b.goarch
+	if arch == "arm" {
+		arch += goarm // nfpm translates the name only with its version
+	}
 	info := nfpm.WithDefaults(&nfpm.Info{
-		Name: "outlog", Arch: b.goarch, Platform: "linux", Version: b.version, MTime: b.committed,
+		Name: "outlog", Arch: arch, Platform: "linux", Version: b.version, MTime: b.committed,
 		Section: "net", Priority: "optional", Maintainer: "outlog", License: "Apache-2.0",
 		Description: "transactional outbox beside an application with SQLite\nDelivers the events that an application commits with its data: to webhooks,\ncommands, workers and NATS clients, in order and without loss.",
 		Overridables: nfpm.Overridables{
-			Contents: contents,
+			Contents:   contents,
+			Recommends: []string{"ca-certificates"}, // for https webhooks
 			Scripts: nfpm.Scripts{
 				PostInstall: ownFile(b.root, "after-install.sh"), PreRemove: ownFile(b.root, "before-removal.sh"), PostRemove: ownFile(b.root, "after-removal.sh"),
 			},
