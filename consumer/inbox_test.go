@@ -50,3 +50,26 @@ func TestAppliedBeforeAmongOthers(t *testing.T) {
 	require.Equal(t, "z1 a1 b1 d1", r.effects("x"))
 	r.eventually("5", `SELECT count(*) FROM outlog_inbox`)
 }
+
+// TestAppliedBeforeWithAnIDOutOfOrder: ids of other programs need not rise, so the lowest or
+// highest id of a page may be in its middle.
+func TestAppliedBeforeWithAnIDOutOfOrder(t *testing.T) {
+	for _, id := range []string{"01A00000000000000000000000", "7ZZZZZZZZZZZZZZZZZZZZZZZZZ"} {
+		r := newRig(t, store.Options{})
+		r.append("a")
+		r.exec(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, created_at)
+			SELECT ?, aggregate_type, 'b', 1, 0, type, payload, created_at FROM outbox`, id)
+		last := r.append("c")
+		o := options("x", failing("x", fine))
+		o.Start = consumer.Now
+		c, stop := r.run(down{}, o)
+		require.NoError(t, r.wait(c, last))
+		stop()
+		r.exec(`UPDATE outlog_consumers SET position = 0, start_position = 0`)
+		r.exec(`INSERT INTO outlog_inbox VALUES ('x', ?, 2, 1)`, id)
+		c, stop = r.run(down{}, o)
+		require.NoError(t, r.wait(c, last))
+		stop()
+		require.Equal(t, "a1 c1", r.effects("x"))
+	}
+}
