@@ -36,20 +36,40 @@ func (b *Bench) append(ctx context.Context) error {
 		_, err := place(ctx, nd, i)
 		return err
 	})}
+	unchecked := side{"event without any check", "orders/s", func(ctx context.Context, dir string) (sample, error) {
+		if err := dropChecks(dir); err != nil {
+			return sample{}, err
+		}
+		return outlog.run(ctx, dir)
+	}}
 	orderOnly := side{"order without event", "orders/s", with(keepNothing)}
 	withRow := side{"order with a bare row", "orders/s", with(keepRow)}
 	byHand := side{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) { return groupCommit(dir, n) }}
 	alone := side{"one transaction each", "orders/s", func(_ context.Context, dir string) (sample, error) {
 		return commitEach(dir, callers, max(1, n/4/callers), 0)
 	}}
-	all, err := b.compare(ctx, b.size.rounds, outlog, orderOnly, withRow, byHand, alone)
+	all, err := b.compare(ctx, b.size.rounds, outlog, unchecked, orderOnly, withRow, byHand, alone)
 	if err != nil {
 		return err
 	}
 	b.found("append", all.rates(outlog), all.rates(byHand), all.rates(orderOnly), all.rates(alone), all.cpu(outlog, "per order"),
 		all.ratio(outlog, byHand).atLeast(0.85), all.ratio(outlog, alone).atLeast(10), all.ratio(outlog, withRow).atLeast(0.7),
-		all.ratio(outlog, orderOnly), all.ratio(withRow, orderOnly))
+		all.ratio(unchecked, withRow), all.ratio(outlog, orderOnly), all.ratio(withRow, orderOnly))
 	return nil
+}
+
+// dropChecks makes a log whose triggers refuse nothing, and only note each aggregate's version:
+// the least that a log with unique ids and versions must do.
+func dropChecks(dir string) error {
+	db, err := openBare(dir, "FULL")
+	if err != nil {
+		return err
+	}
+	_, err = db.exec(`DROP TRIGGER outbox_before_insert; DROP TRIGGER outbox_after_insert;
+		CREATE TRIGGER outbox_after_insert AFTER INSERT ON outbox BEGIN
+			REPLACE INTO outlog_aggregates VALUES (NEW.aggregate_type, NEW.aggregate_id, NEW.aggregate_version, NEW.position);
+		END`)
+	return errors.Join(err, db.close())
 }
 
 // groupCommit appends with a hand-written loop.

@@ -67,7 +67,7 @@ type scenario struct {
 func (b *Bench) all() []scenario {
 	n := b.size.rounds
 	return []scenario{
-		{"append", 5 * n, b.append},
+		{"append", 6 * n, b.append},
 		{"relay", 2 * n, b.relay},
 		{"consume", 3 * n, b.consume},
 		{"pipeline", 2 * n, b.pipeline},

@@ -157,7 +157,7 @@ func fill(ctx context.Context, dir string, n int) error {
 
 // fillWith appends the events of n orders, as fast as it can.
 func fillWith(ctx context.Context, nd *node.Node, n int, placed func(id string, seq int) outbox.Event) error {
-	const perCommit = 1000
+	const perCommit = 250 // more would be a slow callback on a slow machine
 	for done := 0; done < n; done += perCommit {
 		events := make([]outbox.Event, min(perCommit, n-done))
 		for i := range events {
