@@ -21,6 +21,8 @@ import (
 	_ "modernc.org/sqlite"
 
 	"outlog/internal/admin"
+	"outlog/internal/retry"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 )
 
@@ -69,18 +71,20 @@ type started struct {
 	t *testing.T
 	*Runner
 	address string
+	logged  *testkit.Lines // at all levels
 	stop    func()
 }
 
 // launch runs a configuration until the test ends, or stop is called.
 func launch(t *testing.T, c *Config) *started {
 	t.Helper()
-	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
+	logged := &testkit.Lines{}
+	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	ready, ended := make(chan string, 1), make(chan error, 1)
 	go func() { ended <- r.Run(ctx, func(address string) error { ready <- address; return nil }) }()
-	s := &started{t: t, Runner: r, stop: sync.OnceFunc(func() {
+	s := &started{t: t, Runner: r, logged: logged, stop: sync.OnceFunc(func() {
 		cancel()
 		require.NoError(t, <-ended)
 		require.NoError(t, r.Close())
@@ -452,4 +456,33 @@ func TestReadyWhileTheTableIsRebuilt(t *testing.T) {
 	a.emit("2", "OrderPlaced", "2")
 	require.NotEqual(t, before, r.next(t, 1))
 	answers(http.StatusOK, `"ready":true`)
+}
+
+// TestAttemptsTakeThreeDays by default, give or take the random part of each delay.
+func TestAttemptsTakeThreeDays(t *testing.T) {
+	var total time.Duration
+	for failed := 1; failed < defaultAttempts; failed++ {
+		total += retry.Backoff(backoffMin, backoffMax, failed)
+	}
+	require.InDelta(t, 72, total.Hours(), 9)
+}
+
+// TestLogHasNoPayloads, also of an invalid row, or when a failing target repeats them. Nor
+// does it have the path of a webhook, which may be a secret.
+func TestLogHasNoPayloads(t *testing.T) {
+	t.Parallel()
+	echo := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		http.Error(w, string(body), http.StatusInternalServerError)
+	}))
+	defer echo.Close()
+	a := newApp(t)
+	s := launch(t, a.config("deliver:\n  crm: { webhook: "+echo.URL+"/hunter2, attempts: 1 }\n  mail: { command: [sh, -c, 'cat; exit 1'], attempts: 1 }\n"))
+	a.emit("1", "OrderPlaced", `{hunter2`)
+	a.emit("2", "OrderPlaced", `"hunter2"`)
+	for _, failure := range []string{"a row cannot be an event", "500 Internal Server Error", "exit status 1"} {
+		require.Eventually(t, func() bool { return strings.Contains(s.logged.String(), failure) }, time.Minute, 10*time.Millisecond, failure)
+	}
+	s.stop()
+	require.NotContains(t, s.logged.String(), "hunter2")
 }

@@ -51,7 +51,7 @@ const (
 	// With these delays 24 of them take three days on average.
 	defaultAttempts = 25
 	backoffMin      = 10 * time.Second
-	backoffMax      = 11 * time.Hour
+	backoffMax      = 5*time.Hour + 45*time.Minute
 	// pullConcurrency bounds the events that workers have at once.
 	pullConcurrency = 1024
 )
