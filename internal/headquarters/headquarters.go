@@ -46,6 +46,8 @@ type Headquarters struct {
 	line *broker.Line
 	opts Options
 
+	turns *turns
+
 	apart atomic.Pointer[Outage] // the line is away
 
 	mu      sync.Mutex
@@ -83,7 +85,7 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 		o.Subjects = []string{fleet.Subject + ".*"}
 	}
 	o.Logger = option.Logger(o.Logger)
-	return &Headquarters{db: db, log: log, line: line, opts: o, seen: map[int64]sighting{}, strays: map[string]*stray{}}
+	return &Headquarters{db: db, log: log, line: line, opts: o, turns: newTurns(db), seen: map[int64]sighting{}, strays: map[string]*stray{}}
 }
 
 // room is for so many bytes of questions at a time: some ten thousand events, compressed,
@@ -95,10 +97,11 @@ const seenEvery = time.Second
 
 // Run takes events until ctx ends. A server that is away is no error: Outage tells it.
 func (h *Headquarters) Run(ctx context.Context) {
-	var notes sync.WaitGroup
+	var parts sync.WaitGroup
 	defer h.line.Close()
-	defer notes.Wait()
-	notes.Go(func() {
+	defer parts.Wait()
+	parts.Go(func() { h.turns.run(ctx) })
+	parts.Go(func() {
 		for retry.Pause(ctx, seenEvery) {
 			h.noteSeen(ctx)
 		}
@@ -177,8 +180,11 @@ func (h *Headquarters) stored(ctx context.Context, site string, err error) {
 // moved is the error of an answer that another headquarters gives: this one says nothing.
 const moved = "moved"
 
-// busy is the answer to a question that finds no room.
-var busy, _ = json.Marshal(fleet.Answer{Error: fleet.Unavailable, Reason: "it has much to do; this site's turn comes soon"})
+// errBusy is the reason given to a question that finds no room, or gets no turn in time.
+var errBusy = errors.New("it has much to do; this site's turn comes soon")
+
+// busy is errBusy as an answer.
+var busy, _ = json.Marshal(fleet.Answer{Error: fleet.Unavailable, Reason: errBusy.Error()})
 
 // answer answers one question, unless it is another headquarters' to answer.
 func (h *Headquarters) answer(ctx context.Context, subject string, data []byte) []byte {
@@ -216,7 +222,9 @@ func (h *Headquarters) reply(ctx context.Context, site string, data []byte) (a f
 	case "begin":
 		a, err = h.begin(ctx, site, q)
 	case "take":
-		a, err = h.take(ctx, site, q)
+		if !h.turns.do(ctx, len(q.Items), func() { a, err = h.take(ctx, site, q) }) {
+			return a, errBusy
+		}
 		h.follow(site, a.Error != fleet.Conflict)
 	default:
 		return fleet.Answer{Error: fleet.Invalid, Reason: fmt.Sprintf("headquarters does not know the question %q; it may need a newer version", q.Do)}, nil

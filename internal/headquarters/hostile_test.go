@@ -26,6 +26,7 @@ func asked(t testing.TB) (ask func(t testing.TB, site string, data []byte) fleet
 	line, err := broker.NewLine(broker.NATS{URL: "nats://127.0.0.1:1"}, "unused", nil)
 	require.NoError(t, err)
 	h = New(db, log, line, Options{})
+	go h.turns.run(t.Context())
 	return func(t testing.TB, site string, data []byte) (a fleet.Answer) {
 		require.NoError(t, json.Unmarshal(h.answer(t.Context(), "up."+site, data), &a))
 		return a

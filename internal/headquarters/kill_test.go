@@ -30,6 +30,11 @@ func freePort(t *testing.T) int {
 
 // cluster starts three NATS servers that know each other.
 func cluster(t *testing.T) (hubs []*hub, all broker.NATS) {
+	return clusterOf(t, func(*server.Options) {})
+}
+
+// clusterOf is cluster with a change to the options of each server.
+func clusterOf(t *testing.T, change func(*server.Options)) (hubs []*hub, all broker.NATS) {
 	var routes []*url.URL
 	ports := make([]int, 3)
 	for i := range ports {
@@ -38,7 +43,9 @@ func cluster(t *testing.T) (hubs []*hub, all broker.NATS) {
 	}
 	var urls []string
 	for i, port := range ports {
-		h := newHub(t, server.Options{ServerName: fmt.Sprint("hub-", i), Routes: routes, Cluster: server.ClusterOpts{Name: "hub", Host: "127.0.0.1", Port: port}})
+		o := server.Options{ServerName: fmt.Sprint("hub-", i), Routes: routes, Cluster: server.ClusterOpts{Name: "hub", Host: "127.0.0.1", Port: port}}
+		change(&o)
+		h := newHub(t, o)
 		hubs, urls = append(hubs, h), append(urls, h.nats().URL)
 	}
 	return hubs, broker.NATS{URL: strings.Join(urls, ",")}
