@@ -98,10 +98,13 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	s := &sites[0]
 	return c.write(out.Out, s, func(w io.Writer) error {
 		fmt.Fprintf(w, "%s is %s, last seen %s, %d events taken\n", s.Name, s.State, second(s.LastSeen), s.Events)
+		if !s.HeldSince.IsZero() {
+			fmt.Fprintf(w, "held up since %s\n", second(s.HeldSince))
+		}
 		for _, l := range s.Logs {
 			fmt.Fprintf(w, "\nlog %s of %s\n", printable(l.Name), printable(l.Host))
 			t := newTable(w)
-			fmt.Fprintf(t, "  since\t%s, last seen %s\n  taken\t%d events, up to position %d, %d after it\n", second(l.BeganAt), second(l.LastSeen), l.Events, l.Position, l.LagEvents)
+			fmt.Fprintf(t, "  since\t%s, last seen %s\n  taken\t%d events, up to position %d, %d to come\n", second(l.BeganAt), second(l.LastSeen), l.Events, l.Position, l.LagEvents)
 			if l.Parted {
 				fmt.Fprint(t, "  copy\tthis log and an earlier one each have events that the other lacks: a copied or restored directory. Headquarters takes all of them\n")
 			}
@@ -197,7 +200,7 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	}
 	collects, err := headquarters.Collects(ctx, db.Reader())
 	if err == nil && !collects {
-		err = fmt.Errorf("%s is no headquarters: `outlog run --collect` has never run there", d.Dir)
+		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there", d.Dir)
 	}
 	if err != nil {
 		return nil, errors.Join(err, db.Close())

@@ -126,14 +126,18 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 // after it.
 func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (a Answer, err error) {
 	q.Name, q.LogID, q.Host = u.name, u.logID, u.host
-	var oldest int64
+	var oldest, refused int64
 	err = u.db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT max(position) FROM outbox), 0),
-		coalesce((SELECT created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1), 0),
-		(SELECT count(*) FROM outlog_parked WHERE consumer = ? AND state <> 'delayed')`, cursor, parked.Upstream).Scan(&q.Head, &oldest, &q.Held)
+		coalesce((SELECT created_at FROM outbox WHERE position > ?1 ORDER BY position LIMIT 1), 0),
+		coalesce((SELECT created_at FROM outbox WHERE position = (SELECT min(position) FROM outlog_parked WHERE consumer = ?2 AND attempts > 0)), 0),
+		(SELECT count(*) FROM outlog_parked WHERE consumer = ?2 AND state <> 'delayed')`, cursor, parked.Upstream).Scan(&q.Head, &oldest, &refused, &q.Held)
 	if err != nil {
 		return a, err
 	}
-	if oldest > 0 {
+	if refused == 0 {
+		q.Held = 0 // they wait behind an event for later
+	}
+	if oldest = cmp.Or(refused, oldest); oldest != 0 {
 		q.Waits = max(1, (u.db.Now().UnixMicro()-oldest)/1000)
 	}
 	data, err := q.Encode()
@@ -148,7 +152,8 @@ func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (a Answer,
 		return Answer{}, fmt.Errorf("%w: headquarters gives an answer that this version cannot read: %w", relay.ErrOutage, err)
 	}
 	if a.Error == Unavailable || a.Error == Invalid {
-		return a, fmt.Errorf("%w: headquarters: %s", relay.ErrOutage, a.Reason)
+		// Not relay.ErrOutage: after several of those the relay suspects the event, and parks it.
+		return a, fmt.Errorf("headquarters: %s", a.Reason)
 	}
 	return a, nil
 }

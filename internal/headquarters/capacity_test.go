@@ -3,17 +3,14 @@ package headquarters_test
 import (
 	"flag"
 	"fmt"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
@@ -21,18 +18,6 @@ import (
 )
 
 var simulated = flag.Int("sites", 0, "measure headquarters with so many sites")
-
-func TestHubProcess(t *testing.T) {
-	_, n := inProcess(t)
-	u, err := url.Parse(n.URL)
-	require.NoError(t, err)
-	h := &hub{t: t, options: server.Options{Host: "127.0.0.1", NoSigs: true}}
-	h.options.Port, err = strconv.Atoi(u.Port())
-	require.NoError(t, err)
-	h.start()
-	fmt.Println("at work")
-	select {}
-}
 
 // TestCapacity measures headquarters, in a process of its own, with simulated sites: the
 // table in docs/fleet.md.
@@ -44,8 +29,8 @@ func TestCapacity(t *testing.T) {
 	const events = 200_000
 	size := min(100, events/sites)
 	batches := events / sites / size
-	dir, hub := t.TempDir(), broker.NATS{URL: fmt.Sprint("nats://127.0.0.1:", freePort(t))}
-	process(t, "TestHubProcess", dir, hub) // of its own, because each connection takes a file descriptor at both ends
+	address, _ := hubProcess(t, "") // of its own, because each connection takes a file descriptor at both ends
+	dir, hub := t.TempDir(), broker.NATS{URL: "nats://" + address}
 	process(t, "TestHeadquartersProcess", dir, hub)
 	lines := make([]*broker.Line, sites)
 	each := func(do func(site int)) time.Duration {

@@ -131,7 +131,9 @@ func crowd(t *testing.T, hub broker.NATS, sites, backlog int) (logs [][]outbox.R
 // merged log there. That is too little for a stream of 1 GiB for each site.
 func TestHubOf20GB(t *testing.T) {
 	sites, backlog := sized(25, 300), sized(20, 300)
-	hubs, all := clusterOf(t, func(o *server.Options) { o.JetStream, o.JetStreamMaxStore, o.StoreDir = true, 20_000_000_000/3, t.TempDir() })
+	hubs, all := cluster(t, func(o *server.Options) {
+		o.JetStream, o.JetStreamMaxStore, o.StoreDir = true, 20_000_000_000/3, t.TempDir()
+	})
 	eventually(t, "JetStream has a leader and three servers", func() bool {
 		return len(hubs[0].server.JetStreamClusterPeers())+len(hubs[1].server.JetStreamClusterPeers())+len(hubs[2].server.JetStreamClusterPeers()) == 3
 	})

@@ -16,6 +16,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/headquarters"
+	"outlog/internal/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -58,9 +59,9 @@ func TestUnion(t *testing.T) {
 
 // copiedShop returns the directory of shop-1, which has sold 10 times and does not run, and
 // a copy.
-func copiedShop(t *testing.T, hub *hub, h *collector) (dir, copied string) {
+func copiedShop(t *testing.T, all broker.NATS, h *collector) (dir, copied string) {
 	dir = t.TempDir()
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
+	s := open(t, "shop-1", all, node.Options{Dir: dir})
 	s.sell(10)
 	h.waitFor(10)
 	s.stop()
@@ -69,11 +70,11 @@ func copiedShop(t *testing.T, hub *hub, h *collector) (dir, copied string) {
 
 // TestCopiedNode runs a shop and a copy of its directory under one name.
 func TestCopiedNode(t *testing.T) {
-	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	dir, copied := copiedShop(t, hub, h)
-	original := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
-	twin := open(t, "shop-1", hub.nats(), node.Options{Dir: copied})
+	_, all := cluster(t)
+	h := collect(t, t.TempDir(), all, headquarters.Options{})
+	dir, copied := copiedShop(t, all, h)
+	original := open(t, "shop-1", all, node.Options{Dir: dir})
+	twin := open(t, "shop-1", all, node.Options{Dir: copied})
 	for range 5 {
 		original.sell(3)
 		twin.sell(2)
@@ -82,6 +83,9 @@ func TestCopiedNode(t *testing.T) {
 	eventually(t, "the copy is named", func() bool { return h.site("shop-1").State == headquarters.Copied })
 	s := h.site("shop-1")
 	require.Len(t, s.Logs, 2)
+	eventually(t, "neither is held up", func() bool {
+		return original.node.Status().Upstream.OutageSince.IsZero() && twin.node.Status().Upstream.OutageSince.IsZero()
+	})
 	require.Equal(t, s.Logs[0].LogID, s.Logs[1].LogID)
 	require.NotEqual(t, s.Logs[0].Host, s.Logs[1].Host)
 	require.EqualValues(t, 35, s.Events)
@@ -90,15 +94,15 @@ func TestCopiedNode(t *testing.T) {
 
 // TestRestoredNode runs a shop on yesterday's backup.
 func TestRestoredNode(t *testing.T) {
-	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	dir, backup := copiedShop(t, hub, h)
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
+	_, all := cluster(t)
+	h := collect(t, t.TempDir(), all, headquarters.Options{})
+	dir, backup := copiedShop(t, all, h)
+	s := open(t, "shop-1", all, node.Options{Dir: dir})
 	s.sell(5)
 	h.waitFor(15)
 	lost := s.events()
 	s.stop()
-	s = open(t, "shop-1", hub.nats(), node.Options{Dir: backup})
+	s = open(t, "shop-1", all, node.Options{Dir: backup})
 	s.sell(7)
 	requireUnion(t, h, lost, s.events())
 	require.True(t, h.site("shop-1").Logs[1].Parted)
@@ -107,35 +111,34 @@ func TestRestoredNode(t *testing.T) {
 // TestRestoredHeadquarters runs headquarters on yesterday's backup: the nodes send what it
 // lacks.
 func TestRestoredHeadquarters(t *testing.T) {
-	hub := newHub(t, server.Options{})
+	_, all := cluster(t)
 	dir := t.TempDir()
-	h := collect(t, dir, hub.nats(), headquarters.Options{})
-	first, second := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()}), open(t, "shop-2", hub.nats(), node.Options{Dir: t.TempDir()})
+	h := collect(t, dir, all, headquarters.Options{})
+	first, second := open(t, "shop-1", all, node.Options{Dir: t.TempDir()}), open(t, "shop-2", all, node.Options{Dir: t.TempDir()})
 	first.sell(10)
 	h.waitFor(10)
 	h.stop()
 	backup := copyDir(t, dir)
-	h = collect(t, dir, hub.nats(), headquarters.Options{})
+	h = collect(t, dir, all, headquarters.Options{})
 	first.sell(5)
 	second.sell(5) // whom the backup does not know
 	h.waitFor(20)
 	h.stop()
-	h = collect(t, backup, hub.nats(), headquarters.Options{})
+	h = collect(t, backup, all, headquarters.Options{})
 	first.sell(1)
 	requireUnion(t, h, first.events(), second.events())
 	require.Len(t, h.site("shop-1").Logs, 1)
 	require.False(t, h.site("shop-1").Logs[0].Parted)
 }
 
-// TestClocks has shops whose clocks are wrong, and headquarters that forgets events after a
-// minute.
+// TestClocks has shops whose clocks are wrong.
 func TestClocks(t *testing.T) {
-	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	_, all := cluster(t)
+	h := collect(t, t.TempDir(), all, headquarters.Options{})
 	var logs [][]outbox.Record
 	for name, year := range map[string]int{"shop-1970": 1970, "shop-2000": 2000, "shop-2090": 2090} {
 		at := time.Date(year, 1, 2, 0, 0, 0, 0, time.UTC)
-		s := open(t, name, hub.nats(), node.Options{Dir: t.TempDir(), Now: func() time.Time { return at }})
+		s := open(t, name, all, node.Options{Dir: t.TempDir(), Now: func() time.Time { return at }})
 		s.sell(5)
 		logs = append(logs, s.events())
 	}
@@ -145,11 +148,66 @@ func TestClocks(t *testing.T) {
 	}
 }
 
+// clock returns the time, ahead by a duration that the test sets.
+func clock() (now func() time.Time, ahead *atomic.Int64) {
+	ahead = &atomic.Int64{}
+	return func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }, ahead
+}
+
+// TestAwayLongerThanRetention brings back a shop whose events are older than its own
+// retention, and than all that headquarters has pruned.
+func TestAwayLongerThanRetention(t *testing.T) {
+	const week = 7 * 24 * time.Hour
+	prune := func(db *store.DB, log *outbox.Log, o retention.Options) int64 {
+		r, err := retention.Prune(t.Context(), db, log, o)
+		require.NoError(t, err)
+		return r.Events
+	}
+	weekly := retention.Options{Rule: retention.Rule{OlderThan: week}}
+	now, ahead := clock()
+	ahead.Store(int64(-6 * week))
+	dir := t.TempDir()
+	away := open(t, "shop-1", newHub(t, server.Options{}).nats(), node.Options{Dir: dir, Now: now}) // leads to no headquarters
+	away.sell(10)
+	eventually(t, "its own stream has them", func() bool {
+		held, err := outbox.Holders(t.Context(), away.node.Store().Reader(), 0, 10, time.Now(), outbox.Needs{})
+		return err == nil && len(held) <= 1
+	})
+	ahead.Store(0)
+	require.Zero(t, prune(away.node.Store(), away.node.Log(), weekly))
+	away.stop()
+
+	_, all := cluster(t)
+	h := collect(t, t.TempDir(), all, headquarters.Options{})
+	open(t, "shop-2", all, node.Options{Dir: t.TempDir()}).sell(5)
+	h.waitFor(5)
+	require.EqualValues(t, 5, prune(h.db, h.log, retention.Options{Rule: retention.Rule{Through: 5}, Needs: outbox.Needs{NoRelay: true}}))
+
+	back := open(t, "shop-1", all, node.Options{Dir: dir, Now: now})
+	require.Len(t, back.events(), 10)
+	requireUnion(t, h, back.events())
+	ahead.Store(int64(time.Hour))
+	eventually(t, "now the shop prunes", func() bool { return prune(back.node.Store(), back.node.Log(), weekly) > 0 })
+}
+
+// TestKeepIDs leaves aggregate ids as they are, and counts their versions over all sites.
+func TestKeepIDs(t *testing.T) {
+	hub := newHub(t, server.Options{})
+	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{KeepIDs: true})
+	open(t, "shard-1", hub.nats(), node.Options{Dir: t.TempDir()}).sell(1)
+	open(t, "shard-2", hub.nats(), node.Options{Dir: t.TempDir()}).sell(1)
+	h.waitFor(2)
+	for i, r := range h.events() {
+		require.Equal(t, "42", r.AggregateID)
+		require.EqualValues(t, i+1, r.AggregateVersion)
+	}
+}
+
 // TestForgottenEventsStayKnown copies a shop after headquarters has pruned its events.
 func TestForgottenEventsStayKnown(t *testing.T) {
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	dir, twin := copiedShop(t, hub, h)
+	dir, twin := copiedShop(t, hub.nats(), h)
 	s := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
 	s.sell(1)
 	h.waitFor(11)
@@ -165,11 +223,11 @@ func TestForgottenEventsStayKnown(t *testing.T) {
 // TestSameIDs has two shops whose applications number their events from 1, without a time:
 // both have an event with the same id.
 func TestSameIDs(t *testing.T) {
-	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	_, all := cluster(t)
+	h := collect(t, t.TempDir(), all, headquarters.Options{})
 	const id = "00000000000000000000000001"
 	for _, name := range []string{"shop-1", "shop-2"} {
-		s := open(t, name, hub.nats(), node.Options{Dir: t.TempDir()})
+		s := open(t, name, all, node.Options{Dir: t.TempDir()})
 		require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
 			_, err := s.node.Log().Receive(t.Context(), tx, outbox.Received{Event: outbox.Event{ID: id, AggregateType: "order", AggregateID: "42", Type: "Sold", Payload: []byte(`{}`)}})
 			return err
@@ -206,17 +264,27 @@ func TestNothingIsPrunedBeforeHeadquartersHasIt(t *testing.T) {
 // TestRefusedEvent: what headquarters cannot take holds up its aggregate alone, and the site
 // says why.
 func TestRefusedEvent(t *testing.T) {
+	now, ahead := clock()
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
+	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir(), Now: now})
+	eventually(t, "a site without events appears", func() bool { return h.number(`SELECT count(*) FROM fleet_logs`) == 1 })
+	require.Equal(t, headquarters.Current, h.site("shop-1").State)
 	long := outbox.Event{AggregateType: "order", AggregateID: strings.Repeat("9", outbox.MaxAggregateIDBytes), Type: "Sold", Payload: []byte(`{}`)}
 	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := s.node.Append(t.Context(), tx, long, long)
 		return err
 	}))
+	ahead.Store(int64(time.Hour))
+	held := func() bool {
+		site := h.site("shop-1")
+		return site.State == headquarters.Held && site.LagEvents == 2 && site.LagSeconds >= 3600
+	}
+	eventually(t, "the site is held by its first event", held)
 	s.sell(5)
 	h.waitFor(5)
-	eventually(t, "the site is held", func() bool { return h.site("shop-1").State == headquarters.Held })
+	eventually(t, "it stays so after later ones", func() bool { return h.number(`SELECT head FROM fleet_logs`) == 7 && held() })
+	require.WithinDuration(t, time.Now().Add(-time.Hour), h.site("shop-1").HeldSince, patience)
 	require.Contains(t, h.site("shop-1").Logs[0].Refused, "AggregateID")
 }
 
@@ -225,8 +293,10 @@ func TestNoRoom(t *testing.T) {
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	var full atomic.Bool
+	var refusals atomic.Int64
 	h.log.Admit(func(context.Context) error {
 		if full.Load() {
+			refusals.Add(1)
 			return fmt.Errorf("%w: the disk budget is used up", store.ErrUnavailable)
 		}
 		return nil
@@ -241,6 +311,8 @@ func TestNoRoom(t *testing.T) {
 	require.ErrorContains(t, h.hq.Outage().Err, "the disk budget is used up")
 	eventually(t, "so does the site", func() bool { return strings.Contains(s.node.Status().Upstream.LastError, "the disk budget is used up") })
 	h.waitFor(5)
+	eventually(t, "many tries", func() bool { return refusals.Load() > 8 })
+	require.Zero(t, s.node.Status().Upstream.Parked, "no event is at fault")
 	full.Store(false)
 	requireUnion(t, h, s.events())
 	require.Nil(t, h.hq.Outage())

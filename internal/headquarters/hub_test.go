@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"math/big"
 	"net"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 	"github.com/stretchr/testify/require"
 
@@ -124,7 +126,7 @@ func (f hubFiles) at(h *hub, creds string) broker.NATS {
 }
 
 // TestHubFiles runs the files of examples/fleet, on loopback: three servers, and a shop's
-// own.
+// own. A shop's credentials read and write nothing of another shop.
 func TestHubFiles(t *testing.T) {
 	f := readFiles(t, "shop-041", "shop-042")
 	var hubs []*hub
@@ -157,4 +159,20 @@ func TestHubFiles(t *testing.T) {
 		return strings.Contains(strings.ToLower(thief.node.Status().Upstream.LastError), "permissions violation")
 	})
 	requireUnion(t, hq, direct.events(), behindLeaf.events())
+
+	as := f.at(hubs[0], "shop-041")
+	conn, err := nats.Connect(as.URL, nats.RootCAs(as.CA), nats.UserCredentials(as.Creds), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	require.NoError(t, err)
+	defer conn.Close()
+	refused := func(err error, what, subject string) {
+		require.NoError(t, errors.Join(err, conn.Flush()))
+		require.ErrorContains(t, conn.LastError(), fmt.Sprintf("Violation for %s to %q", what, subject))
+	}
+	for _, subject := range []string{"up.shop-042", "up.*", "_INBOX_shop-042.>", "outlog.>", ">"} {
+		_, err := conn.SubscribeSync(subject)
+		refused(err, "Subscription", subject)
+	}
+	for _, subject := range []string{"up.shop-042", "_INBOX_shop-042.answer"} {
+		refused(conn.Publish(subject, nil), "Publish", subject)
+	}
 }

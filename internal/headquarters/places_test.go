@@ -17,7 +17,7 @@ import (
 func TestSplit(t *testing.T) {
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	dir, copied := copiedShop(t, hub, h)
+	dir, copied := copiedShop(t, hub.nats(), h)
 	original := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
 	twin := open(t, "shop-1", hub.nats(), node.Options{Dir: copied})
 	original.sell(2)

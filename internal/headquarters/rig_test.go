@@ -224,6 +224,7 @@ func requireUnion(t *testing.T, h *collector, shops ...[]outbox.Record) {
 		from, ok := headquarters.OriginOf(headers)
 		require.True(t, ok)
 		require.Equal(t, from.Site+"/"+w.AggregateID, r.AggregateID)
+		require.Equal(t, w.CreatedAt.UTC().Format(time.RFC3339Nano), headers[outbox.OccurredAt])
 		versions[r.AggregateID]++
 		require.Equal(t, versions[r.AggregateID], r.AggregateVersion)
 		line := r.AggregateID + " of " + from.Log

@@ -29,7 +29,8 @@ type Site struct {
 	LagEvents  int64     `json:"lag_events"`  // positions of its log that were not here when it was last seen
 	LagSeconds float64   `json:"lag_seconds"` // age of the oldest event that was not here then, 0: there was none
 	State      string    `json:"state"`
-	Logs       []Log     `json:"logs"` // the one that is in use last
+	HeldSince  time.Time `json:"held_since,omitzero"` // in state Held: since when the oldest refused event has waited
+	Logs       []Log     `json:"logs"`                // the one that is in use last
 }
 
 // Log is one log of a site: a second one appears when a site's directory was copied or
@@ -42,7 +43,7 @@ type Log struct {
 	LastSeen  time.Time `json:"last_seen"`
 	Events    int64     `json:"events"`     // that it brought first
 	Position  int64     `json:"position"`   // how far headquarters is in it
-	LagEvents int64     `json:"lag_events"` // positions after that
+	LagEvents int64     `json:"lag_events"` // positions after that, or refused events and those behind them
 	// Parted: it and the log before it each have events that the other one lacks.
 	Parted bool `json:"parted"`
 	// The site's events after MissingAfter, up to MissingThrough, were pruned there before
@@ -63,7 +64,7 @@ func Collects(ctx context.Context, q store.Querier) (is bool, err error) {
 }
 
 // Sites returns all sites by name, or the one with a name. A log that is not headquarters'
-// has none. Cost: a row for each log.
+// has none. A log without events is left out beside one that has some. Cost: a row for each log.
 func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (sites []Site, err error) {
 	if collects, err := Collects(ctx, q); err != nil || !collects {
 		return nil, err
@@ -78,14 +79,17 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 		err := rows.Scan(&r.site, &r.Name, &r.LogID, &r.Host, &began, &seen, &r.Events, &r.Position, &r.LagEvents, &r.Parted,
 			&r.MissingAfter, &r.MissingThrough, &r.RefusedID, &r.Refused, &waits, &r.moved)
 		r.BeganAt, r.LastSeen = at(began), at(seen)
-		if waits > 0 && r.LagEvents > 0 {
+		if waits != 0 && r.LagEvents > 0 {
 			r.waits = at(waits)
 		}
 		return err
-	}, `SELECT site, name, log_id, host, began_at, seen_at, taken, through, max(0, head - through), parted, missing_after, missing_through,
+	}, `SELECT site, name, log_id, host, began_at, seen_at, taken, through, CASE waits_since WHEN 0 THEN held ELSE max(held, head - through) END,
+			parted, missing_after, missing_through,
 			CASE WHEN held > 0 THEN refused_id ELSE '' END, CASE WHEN held > 0 THEN refused ELSE '' END, waits_since, moved
-		FROM fleet_logs
-		WHERE (?1 = '' OR site = ?1) AND last_seq >= first_seq ORDER BY site, seen_at, number`, name)
+		FROM fleet_logs l
+		WHERE (?1 = '' OR site = ?1)
+			AND (last_seq >= first_seq OR held > 0 OR NOT EXISTS (SELECT 1 FROM fleet_logs o WHERE o.site = l.site AND o.last_seq >= o.first_seq))
+		ORDER BY site, seen_at, number`, name)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +120,7 @@ func (s *Site) judge(now time.Time) {
 	case last.moved:
 		s.State = Moved
 	case last.RefusedID != "":
-		s.State = Held
+		s.State, s.HeldSince = Held, last.waits
 	case !silent && len(s.Logs) > 1 && together(last, &s.Logs[len(s.Logs)-2], now):
 		s.State = Copied
 	case silent:

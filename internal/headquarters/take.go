@@ -140,7 +140,7 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 	})
 	if err == nil && a.Exists {
 		if a.Error == fleet.Refused {
-			q.Held++ // as the node will find out
+			q.Held, q.Waits = max(q.Held, 1), max(q.Waits, 1) // as the node will find out
 		}
 		h.see(l.number, q)
 	}

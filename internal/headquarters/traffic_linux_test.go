@@ -30,6 +30,7 @@ type meter struct {
 	open    map[*net.TCPConn]*atomic.Bool // true: what it carries is lost
 	bytes   int64                         // of the connections that have ended
 	ended   int64                         // how many have
+	down    bool                          // new connections lead nowhere
 }
 
 func newMeter(t *testing.T, to string) *meter {
@@ -49,6 +50,7 @@ func (m *meter) pass(c *net.TCPConn, to string) {
 	lost := &atomic.Bool{}
 	m.mu.Lock()
 	m.open[c] = lost
+	lost.Store(m.down)
 	m.mu.Unlock()
 	if server, err := net.Dial("tcp", to); err == nil {
 		var both sync.WaitGroup
@@ -89,6 +91,22 @@ func (m *meter) lose() {
 	defer m.mu.Unlock()
 	for _, lost := range m.open {
 		lost.Store(true)
+	}
+}
+
+// cut makes open and new connections lead nowhere. restore resets them.
+func (m *meter) cut() (restore func()) {
+	m.mu.Lock()
+	m.down = true
+	m.mu.Unlock()
+	m.lose()
+	return func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.down = false
+		for c := range m.open {
+			_ = c.Close()
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -18,7 +19,6 @@ import (
 	"outlog/broker"
 	"outlog/internal/headquarters"
 	"outlog/node"
-	"outlog/outbox"
 )
 
 func freePort(t *testing.T) int {
@@ -28,23 +28,17 @@ func freePort(t *testing.T) int {
 	return ln.Addr().(*net.TCPAddr).Port
 }
 
-// cluster starts three NATS servers that know each other.
-func cluster(t *testing.T) (hubs []*hub, all broker.NATS) {
-	return clusterOf(t, func(*server.Options) {})
-}
-
-// clusterOf is cluster with a change to the options of each server.
-func clusterOf(t *testing.T, change func(*server.Options)) (hubs []*hub, all broker.NATS) {
-	var routes []*url.URL
-	ports := make([]int, 3)
-	for i := range ports {
-		ports[i] = freePort(t)
-		routes = append(routes, &url.URL{Scheme: "nats", Host: fmt.Sprint("127.0.0.1:", ports[i])})
-	}
+// cluster starts three NATS servers that know each other, with these changes to the options
+// of each.
+func cluster(t *testing.T, changes ...func(*server.Options)) (hubs []*hub, all broker.NATS) {
+	first := freePort(t)
 	var urls []string
-	for i, port := range ports {
-		o := server.Options{ServerName: fmt.Sprint("hub-", i), Routes: routes, Cluster: server.ClusterOpts{Name: "hub", Host: "127.0.0.1", Port: port}}
-		change(&o)
+	for i, port := range []int{first, server.RANDOM_PORT, server.RANDOM_PORT} {
+		o := server.Options{ServerName: fmt.Sprint("hub-", i), Cluster: server.ClusterOpts{Name: "hub", Host: "127.0.0.1", Port: port},
+			Routes: []*url.URL{{Scheme: "nats", Host: fmt.Sprint("127.0.0.1:", first)}}}
+		for _, change := range changes {
+			change(&o)
+		}
 		h := newHub(t, o)
 		hubs, urls = append(hubs, h), append(urls, h.nats().URL)
 	}
@@ -113,43 +107,19 @@ func TestShopProcess(t *testing.T) {
 	select {}
 }
 
-// TestKilled kills headquarters, a shop and one of three servers while shops sell: in the
-// end headquarters' log is the union of theirs.
-func TestKilled(t *testing.T) {
-	hubs, all := cluster(t)
-	hq, dir := t.TempDir(), t.TempDir()
-	killHeadquarters := process(t, "TestHeadquartersProcess", hq, all)
-	var shops []*shop
-	for _, name := range []string{"shop-1", "shop-2", "shop-3"} {
-		shops = append(shops, open(t, name, all, node.Options{Dir: t.TempDir()}))
-	}
-	round := func() {
-		t.Helper()
-		before := shops[0].node.Status().Upstream.Position
-		for _, s := range shops {
-			s.sell(30)
-		}
-		eventually(t, "headquarters goes on", func() bool { return shops[0].node.Status().Upstream.Position > before })
-	}
-	killShop := process(t, "TestShopProcess", dir, all)
-	round()
-	killHeadquarters()
-	killHeadquarters = process(t, "TestHeadquartersProcess", hq, all)
-	round()
-	killShop()
-	killShop = process(t, "TestShopProcess", dir, all)
-	hubs[0].stop()
-	round()
-	killHeadquarters()
-	killShop()
+// TestHubProcess runs a NATS server with the file hub.conf of its directory.
+func TestHubProcess(t *testing.T) {
+	dir, _ := inProcess(t)
+	o, err := server.ProcessConfigFile(filepath.Join(dir, "hub.conf"))
+	require.NoError(t, err)
+	(&hub{t: t, options: *o}).start()
+	fmt.Println("at work")
+	select {}
+}
 
-	h := collect(t, hq, all, headquarters.Options{})
-	logs := [][]outbox.Record{open(t, "shop-0", all, node.Options{Dir: dir}).events()}
-	for _, s := range shops {
-		logs = append(logs, s.events())
-	}
-	requireUnion(t, h, logs...)
-	for _, name := range []string{"shop-0", "shop-1", "shop-2", "shop-3"} {
-		require.Len(t, h.site(name).Logs, 1, "no kill looks like a copy")
-	}
+// hubProcess starts a NATS server in a process of its own, with more lines of configuration.
+func hubProcess(t *testing.T, config string) (address string, kill func()) {
+	dir, address := t.TempDir(), fmt.Sprint("127.0.0.1:", freePort(t))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "hub.conf"), fmt.Appendf(nil, "listen: %q\n%s\n", address, config), 0o600))
+	return address, process(t, "TestHubProcess", dir, broker.NATS{})
 }
