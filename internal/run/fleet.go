@@ -75,6 +75,10 @@ func (c *Config) resolveFleet(d *document) error {
 }
 
 func (c *Config) hub(d *document, key string, h Hub) (n broker.NATS, err error) {
+	if h.URL == "" {
+		flag := map[string]string{"upstream": "--upstream", "collect": "--nats-url"}[key]
+		return n, d.at(key, "the NATS servers are missing; set url (%s) to nats://host:port or tls://host:port", flag)
+	}
 	if strings.Contains(h.URL, "@") {
 		return n, d.at(key+".url", "user and password do not belong into the URL; use token or creds")
 	}
