@@ -20,13 +20,14 @@ machine:
 bench: build
 	rm -rf bench.tmp && ./outlog bench --dir bench.tmp $(ARGS); rm -rf bench.tmp
 
-# Runs that are too long for CI: faults of every kind, many orders, and random lives of
-# an application's file.
+# Runs that are too long for CI: faults of every kind, many orders, random lives of an
+# application's file, and 300 sites.
 soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
 	go test -timeout 60m -run TestLivesOfASource ./internal/intake -lives 150
 	OUTLOG_SOAK=1 go test -timeout 60m -run TestModel ./consumer
+	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/headquarters -soak
 
 ci:
 	.ci/run

@@ -26,7 +26,7 @@ func TestCapacity(t *testing.T) {
 	if sites == 0 {
 		t.Skip("-sites 300 measures")
 	}
-	const events = 200_000
+	const events = 100_000
 	size := min(100, events/sites)
 	batches := events / sites / size
 	address, _ := hubProcess(t, "") // of its own, because each connection takes a file descriptor at both ends

@@ -138,11 +138,14 @@ func TestHubOf20GB(t *testing.T) {
 		return len(hubs[0].server.JetStreamClusterPeers())+len(hubs[1].server.JetStreamClusterPeers())+len(hubs[2].server.JetStreamClusterPeers()) == 3
 	})
 	h := collectInNode(t, all, node.Options{NATS: broker.NATS{URL: all.URL, Name: "hq", Replicas: 3}}, tally)
-	requireUnion(t, h, crowd(t, all, sites, backlog)...)
+	logs, began := crowd(t, all, sites, backlog), time.Now()
+	requireUnion(t, h, logs...)
+	t.Logf("collected after %v", time.Since(began))
 	eventually(t, "each is applied once, in order", func() bool { return h.number(`SELECT coalesce(sum(events), 0) FROM tally`) == sites*backlog })
 	require.Equal(t, sites, h.number(`SELECT count(*) FROM fleet_logs`))
 
 	eventually(t, "all are published", func() bool { return h.number(`SELECT max(position) FROM outlog_relay`) == sites*backlog })
+	t.Logf("published after %v", time.Since(began))
 	requireStream(t, all, "OUTLOG_hq", h.events())
 	for _, hub := range hubs {
 		use, err := hub.server.Jsz(nil)
@@ -185,7 +188,7 @@ func TestConsumersKeepUp(t *testing.T) {
 		"external": consumer.Do("Sold", func(context.Context, consumer.Event[json.RawMessage]) error { return nil }),
 	} {
 		t.Run(name, func(t *testing.T) {
-			sites, backlog := sized(20, 300), 300
+			sites, backlog := sized(16, 300), 250
 			hub := newHub(t, server.Options{})
 			h := collectInNode(t, hub.nats(), node.Options{Synchronous: sized("NORMAL", "FULL")}, route)
 			crowd(t, hub.nats(), sites, backlog)

@@ -111,6 +111,7 @@ func TestRestoredNode(t *testing.T) {
 // TestRestoredHeadquarters runs headquarters on yesterday's backup: the nodes send what it
 // lacks.
 func TestRestoredHeadquarters(t *testing.T) {
+	t.Parallel() // it mostly waits
 	_, all := cluster(t)
 	dir := t.TempDir()
 	h := collect(t, dir, all, headquarters.Options{})
@@ -264,6 +265,7 @@ func TestNothingIsPrunedBeforeHeadquartersHasIt(t *testing.T) {
 // TestRefusedEvent: what headquarters cannot take holds up its aggregate alone, and the site
 // says why.
 func TestRefusedEvent(t *testing.T) {
+	t.Parallel() // it mostly waits
 	now, ahead := clock()
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})

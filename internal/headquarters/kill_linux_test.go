@@ -19,6 +19,7 @@ import (
 // TestKilled has 20 shops sell while their lines are cut, and while headquarters, a shop and
 // one of three servers are killed with -9. In the end headquarters' log is the union of theirs.
 func TestKilled(t *testing.T) {
+	t.Parallel() // it mostly waits
 	var direct, metered []string
 	var lines []*meter
 	var killServer func()

@@ -60,6 +60,7 @@ func TestSplit(t *testing.T) {
 // TestMove leads a site to another headquarters, with its place and the events that the
 // first one has.
 func TestMove(t *testing.T) {
+	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
 	first, other := collect(t, t.TempDir(), hub.nats(), headquarters.Options{}), t.TempDir()
 	second := collect(t, other, hub.nats(), headquarters.Options{Subjects: []string{"other.*"}})

@@ -138,6 +138,7 @@ func (m *meter) total() int64 {
 // TestDeadConnection: a site notices within seconds that its connection leads nowhere, and
 // makes another one.
 func TestDeadConnection(t *testing.T) {
+	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	line := newMeter(t, fmt.Sprintf("127.0.0.1:%d", hub.options.Port))
@@ -154,6 +155,7 @@ func TestDeadConnection(t *testing.T) {
 // TestTraffic measures what sites cost that have nothing to send, or cannot: with TLS and
 // credentials, as in docs/fleet.md.
 func TestTraffic(t *testing.T) {
+	t.Parallel() // it mostly waits
 	pace, lasts := time.Duration(20), 12*time.Second
 	if *traffic > 0 {
 		pace, lasts = 1, *traffic
