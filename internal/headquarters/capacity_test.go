@@ -58,6 +58,7 @@ func TestCapacity(t *testing.T) {
 				t.Error(err)
 			}
 		})
+		t.Logf("%d questions of %d events from each site: %v", batches, size, took)
 		return bytes, took
 	}
 	for i := range lines {

@@ -19,6 +19,7 @@
 //  3. A restored headquarters gets what it lacks (TestRestoredHeadquarters).
 //  4. An event of a site has the site's name from the subject, which credentials guard
 //     (TestHubFiles).
+//  5. Sites that catch up leave consumers their share of the writer (TestConsumersKeepUp).
 //
 // Start reading at take.go, and at upstream.go of package fleet.
 package headquarters

@@ -2,6 +2,7 @@ package headquarters
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"time"
@@ -16,8 +17,9 @@ import (
 // Simulate sends events of a site without a node: batches questions with size events each.
 // It returns how many bytes the questions had. size 0: one question as an idle site asks it.
 func Simulate(ctx context.Context, line *broker.Line, site string, batches, size int) (bytes int, err error) {
+	id := fmt.Sprintf("%x", sha256.Sum256([]byte(site))) // logs are looked up by name
 	ask := func(q fleet.Question) (a fleet.Answer, err error) {
-		q.Name, q.LogID, q.Host = "CAPACITY01", "00000000000000aa", site+":/var/lib/shop/outlog.db"
+		q.Name, q.LogID, q.Host = id[:10], id[:16], site+":/var/lib/shop/outlog.db"
 		data, err := q.Encode()
 		if err != nil {
 			return a, err

@@ -172,7 +172,7 @@ func TestAwayLongerThanRetention(t *testing.T) {
 	away.sell(10)
 	eventually(t, "its own stream has them", func() bool {
 		held, err := outbox.Holders(t.Context(), away.node.Store().Reader(), 0, 10, time.Now(), outbox.Needs{})
-		return err == nil && len(held) <= 1
+		return err == nil && !slices.ContainsFunc(held, func(h outbox.Holder) bool { return h.Name == "main" })
 	})
 	ahead.Store(0)
 	require.Zero(t, prune(away.node.Store(), away.node.Log(), weekly))
@@ -187,8 +187,10 @@ func TestAwayLongerThanRetention(t *testing.T) {
 	back := open(t, "shop-1", all, node.Options{Dir: dir, Now: now})
 	require.Len(t, back.events(), 10)
 	requireUnion(t, h, back.events())
-	ahead.Store(int64(time.Hour))
-	eventually(t, "now the shop prunes", func() bool { return prune(back.node.Store(), back.node.Log(), weekly) > 0 })
+	eventually(t, "now the shop prunes", func() bool {
+		ahead.Add(int64(time.Hour)) // events that were just published stay
+		return prune(back.node.Store(), back.node.Log(), weekly) > 0
+	})
 }
 
 // TestKeepIDs leaves aggregate ids as they are, and counts their versions over all sites.

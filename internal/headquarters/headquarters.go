@@ -88,9 +88,10 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 	return &Headquarters{db: db, log: log, line: line, opts: o, turns: newTurns(db), seen: map[int64]sighting{}, strays: map[string]*stray{}}
 }
 
-// room is for so many bytes of questions at a time: some ten thousand events, compressed,
-// which are stored within two seconds, or a thousand questions with one.
-const room = 256 << 10
+// room is for so many bytes of questions at a time: some 40,000 events, compressed, or
+// 4,000 questions with one. It bounds memory. A site that finds no room is refused at once,
+// so its backoff grows fast, and headquarters later waits for it with nothing to do.
+const room = 1 << 20
 
 // seenEvery is how often it is stored when sites were seen.
 const seenEvery = time.Second

@@ -40,13 +40,14 @@ func TestKilled(t *testing.T) {
 	var sold int64 // by each of them
 	sellUntil := func(what string, holds func() bool) {
 		eventually(t, what, func() bool {
-			time.Sleep(80 * time.Millisecond) // the pace of the load
+			time.Sleep(sized[time.Duration](80, 300) * time.Millisecond) // the pace of the load
 			for _, s := range shops {
 				s.sell(2)
 			}
 			sold += 2
 			return holds()
 		})
+		t.Logf("%s: %s", time.Now().Format(time.TimeOnly), what)
 	}
 	goOn := func() {
 		before := sold
