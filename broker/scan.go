@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outlog/internal/retry"
 	"outlog/relay"
 )
 
@@ -31,13 +32,22 @@ func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) 
 	case tail.Msgs == 0:
 		return nil
 	}
-	r, err := b.read(ctx, b.temporary("", 0, true), jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat))
+	return b.scan(ctx, 0, tail.LastSeq, scanRetries, fn)
+}
+
+// scanRetries is how often a scan opens another reader after its reader has failed. In a
+// cluster the first request can arrive before all servers know the consumer.
+const scanRetries = 5
+
+// scan calls fn for the messages after seq, up to last.
+func (b *Broker) scan(ctx context.Context, seq, last uint64, retries int, fn func(uint64, relay.Message) error) error {
+	r, err := b.read(ctx, b.temporary("", seq+1, true), jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat))
 	if err != nil {
 		return fmt.Errorf("scan: %w", err)
 	}
 	defer r.end(ErrClosed)
-	seq, pending := uint64(0), uint64(1)
-	for seq < tail.LastSeq {
+	pending := uint64(1)
+	for seq < last {
 		wait, cancel := context.WithTimeout(ctx, scanIdle)
 		msgs, err := r.next(wait, prefetch)
 		cancel()
@@ -46,15 +56,18 @@ func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) 
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case errors.Is(err, context.DeadlineExceeded):
-			if now, err := b.Tail(ctx); pending == 0 || err == nil && now.FirstSeq > tail.LastSeq {
+			if now, err := b.Tail(ctx); pending == 0 || err == nil && now.FirstSeq > last {
 				return nil
 			}
-			return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, tail.LastSeq)
+			return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, last)
+		case retries > 0 && !errors.Is(err, ErrDown):
+			retry.Pause(ctx, 100*time.Millisecond)
+			return b.scan(ctx, seq, last, retries-1, fn)
 		default:
 			return fmt.Errorf("scan: %w", err)
 		}
 		for _, m := range msgs {
-			if seq, pending = sequence(m); seq > tail.LastSeq {
+			if seq, pending = sequence(m); seq > last {
 				return nil
 			}
 			if err := fn(seq, decode(m.Headers(), nil)); err != nil {

@@ -363,3 +363,28 @@ func requireRedelivered(t *testing.T, s *Source, from, to uint64) consumer.Deliv
 	}
 	return seen[to]
 }
+
+// TestScanResumes deletes the scan's consumer on the server, and expects each message once.
+func TestScanResumes(t *testing.T) {
+	b, p, _ := up(t, quick(t))
+	const n = 10 * prefetch
+	for base := 0; base < n; base += prefetch {
+		_, err := p.Append(t.Context(), uint64(base), messages(int64(base)+1, prefetch))
+		require.NoError(t, err)
+	}
+	l, err := b.link(relayName)
+	require.NoError(t, err)
+	stream, err := l.js.Stream(t.Context(), b.stream)
+	require.NoError(t, err)
+	seen := uint64(0)
+	require.NoError(t, b.Scan(t.Context(), func(seq uint64, _ relay.Message) error {
+		if seen++; seen == 1 {
+			for name := range stream.ConsumerNames(t.Context()).Name() {
+				require.NoError(t, stream.DeleteConsumer(t.Context(), name))
+			}
+		}
+		require.Equal(t, seen, seq)
+		return nil
+	}))
+	require.EqualValues(t, n, seen)
+}
