@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/platform"
+	runner "outlog/internal/run"
 	"outlog/node"
 	"outlog/store"
 )
@@ -48,6 +49,9 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 	err = copyDatabase(ctx, db, partial, out)
 	if err == nil {
 		d.LogID, d.Head, d.Checks, err = checkCopy(ctx, partial, out)
+	}
+	if err == nil {
+		err = runner.CopySecrets(c.folder(), c.To)
 	}
 	if err == nil {
 		err = errors.Join(os.Rename(partial, final), store.SyncDir(c.To), store.SyncDir(filepath.Dir(c.To)))

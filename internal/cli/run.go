@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"outlog/internal/appfile"
@@ -187,7 +188,7 @@ func dirHere() string {
 		return ""
 	}
 	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // fails for a bad pattern
-	if len(dirs) == 1 && isLog(dirs[0]) {
+	if dirs = slices.DeleteFunc(dirs, func(dir string) bool { return !isLog(dir) }); len(dirs) == 1 {
 		return dirs[0]
 	}
 	return ""

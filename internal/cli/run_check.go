@@ -35,7 +35,11 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 }
 
 func printReport(w io.Writer, r runner.Report) error {
-	fmt.Fprintf(w, "%s can be used; the log is in %s\n\n", r.File, r.Dir)
+	verdict := "can"
+	if !r.OK {
+		verdict = "cannot"
+	}
+	fmt.Fprintf(w, "%s %s be used; the log is in %s\n\n", r.File, verdict, r.Dir)
 	t := newTable(w)
 	for _, s := range r.Sources {
 		fmt.Fprintf(t, "from\t%s\t%s\n", s.Path, printable(s.State))

@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"net/url"
+	"os"
 
 	"outlog/internal/appfile"
 	"outlog/internal/deliver"
@@ -16,7 +18,7 @@ type secretCmd struct {
 	configFile
 	jsonFlag
 	DB     string `name:"db" placeholder:"FILE" help:"SQLite file of the application, for a try without a configuration."`
-	Dir    string `predictor:"dir" env:"-" placeholder:"DIR" help:"Data directory of serve, for the secret of its --notify."`
+	Dir    string `predictor:"dir" env:"-" placeholder:"DIR" help:"Data directory of serve, or of run --dir."`
 	Target string `arg:"" help:"Name of a webhook target; that of run --webhook is webhook, that of --notify is notify."`
 }
 
@@ -40,10 +42,13 @@ func (c *secretCmd) Run(out output) error {
 
 func (c *secretCmd) find() (s deliver.Secret, err error) {
 	if c.DB != "" {
+		if _, err := os.Stat(c.DB); err != nil && !isLog(appfile.Dir(c.DB)) {
+			return s, fmt.Errorf("%w; --db names the application's SQLite file", err)
+		}
 		return runner.MadeSecret(appfile.Dir(c.DB), c.Target)
 	}
 	if c.Dir != "" {
-		return runner.MadeSecret(c.Dir, runner.NotifyTarget)
+		return runner.MadeSecret(cmp.Or(dataDir{c.Dir}.options().Dir, appfile.Dir(c.Dir)), c.Target)
 	}
 	config, err := c.readInstalled()
 	if err != nil {

@@ -68,3 +68,23 @@ func keepSecret(dir, path string, s deliver.Secret) error {
 	}
 	return store.SyncDir(dir)
 }
+
+// CopySecrets copies the made secrets to another data directory, so that receivers accept
+// the webhooks of a restored backup.
+func CopySecrets(from, to string) error {
+	names, err := fs.Glob(os.DirFS(from), "secret-"+strings.Repeat("[0-9a-f]", 16))
+	for _, name := range names {
+		text, err := os.ReadFile(filepath.Join(from, name))
+		if err != nil {
+			return err
+		}
+		s, err := deliver.ParseSecret(string(text))
+		if err == nil {
+			err = keepSecret(to, filepath.Join(to, name), s)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return err
+}
