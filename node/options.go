@@ -167,7 +167,9 @@ func (o Options) hook(point string) error {
 }
 
 // logger is for one part of the node.
-func (o Options) logger(component string) *slog.Logger { return o.Logger.With("component", component) }
+func (o Options) logger(component string) *slog.Logger {
+	return option.Logger(o.Logger).With("component", component)
+}
 
 // Logger returns Options.Logger for one component of the program, named in its lines.
 func (n *Node) Logger(component string) *slog.Logger { return n.opts.logger(component) }
