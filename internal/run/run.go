@@ -126,7 +126,7 @@ func (r *Runner) open(ctx context.Context) error {
 		}
 		r.log.Info("target", "name", t.Name, "to", t.To())
 	}
-	if len(c.Targets) == 0 && len(c.Databases) > 0 {
+	if len(c.Targets) == 0 && len(c.Databases) > 0 && c.Site == "" {
 		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; from: beginning delivers these events, too")
 	}
 	return nil
