@@ -1,0 +1,31 @@
+package cli_test
+
+import (
+	"testing"
+	"time"
+
+	nats "github.com/nats-io/nats-server/v2/server"
+	"github.com/rogpeppe/go-internal/testscript"
+	"github.com/stretchr/testify/require"
+)
+
+// TestFleet runs the scripts of testdata/fleet, with a NATS server at $HUB.
+func TestFleet(t *testing.T) {
+	hub, err := nats.NewServer(&nats.Options{Host: "127.0.0.1", Port: nats.RANDOM_PORT, NoSigs: true})
+	require.NoError(t, err)
+	hub.Start()
+	t.Cleanup(func() { hub.Shutdown(); hub.WaitForShutdown() })
+	require.True(t, hub.ReadyForConnections(time.Minute))
+	testscript.Run(t, testscript.Params{
+		Dir:                 "testdata/fleet",
+		RequireExplicitExec: true,
+		Setup: func(env *testscript.Env) error {
+			env.Values[runningKey] = running{}
+			env.Setenv("HUB", hub.ClientURL())
+			return nil
+		},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"append": scriptAppend, "http": scriptHTTP, "id": scriptID, "serve": scriptServe, "until": scriptUntil,
+		},
+	})
+}
