@@ -173,6 +173,11 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 		}
 	}
 	answer := func(m *nats.Msg) {
+		// Inboxes begin with "_", also those that a server has rewritten. With another subject
+		// the asker would use this connection's rights to publish where it may not.
+		if !strings.HasPrefix(m.Reply, "_") {
+			return
+		}
 		size := int64(len(m.Data) + 1)
 		if taken.Add(size) > max(a.Room, size) {
 			taken.Add(-size)

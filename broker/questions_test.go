@@ -1,11 +1,14 @@
 package broker
 
 import (
+	"context"
 	"errors"
 	"net"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/require"
 )
 
@@ -42,4 +45,33 @@ func TestRefusedConnectionsAreRare(t *testing.T) {
 	}
 	require.Len(t, connections, 3)
 	require.WithinDuration(t, time.Now().Add(longestRefusal), l.refusal.Load().until, time.Minute)
+}
+
+// TestAnswersGoToInboxesOnly: a site must not have headquarters publish onto a stream.
+func TestAnswersGoToInboxesOnly(t *testing.T) {
+	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: -1, NoSigs: true, NoLog: true})
+	require.NoError(t, err)
+	s.Start()
+	defer func() { s.Shutdown(); s.WaitForShutdown() }()
+	require.True(t, s.ReadyForConnections(time.Minute))
+	l, err := NewLine(NATS{URL: s.ClientURL()}, "test", nil)
+	require.NoError(t, err)
+	defer l.Close()
+	site, err := nats.Connect(s.ClientURL())
+	require.NoError(t, err)
+	defer site.Close()
+
+	ctx, stop := context.WithCancel(deadline(t))
+	defer stop()
+	asked := make(chan string, 2)
+	_ = l.Answer(ctx, []string{"up.*"}, Answers{Room: 1 << 10, // returns once all that it took is answered
+		Answer: func(_ context.Context, _ string, question []byte) []byte { asked <- string(question); return question },
+		Ready: func() {
+			defer stop()
+			require.NoError(t, site.PublishRequest("up.shop", "outlog.order.Placed", []byte("stream")))
+			_, err := site.RequestWithContext(ctx, "up.shop", []byte("inbox"))
+			require.NoError(t, err)
+		}})
+	require.Len(t, asked, 1)
+	require.Equal(t, "inbox", <-asked)
 }
