@@ -206,7 +206,7 @@ func (c *Config) resolvePlaces(d *document) (errs []error) {
 		errs = append(errs, c.checkPath(d, "dir", c.Dir))
 		c.Dir = c.path(c.Dir)
 		if info, err := os.Stat(c.Dir); err == nil && !info.IsDir() {
-			errs = append(errs, d.at("dir", "%s is not a directory; name the application's file with --db, or as database in %s", f.Dir, FileName))
+			errs = append(errs, d.at("dir", "%s is not a directory; --dir names another, and the application's file goes after --db, or as database into %s", f.Dir, FileName))
 		}
 	case len(c.Databases) > 0:
 		c.Dir = near(appfile.Dir(c.Databases[0]))
