@@ -51,8 +51,10 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	if n.relay != nil {
 		relays.run(func(ctx context.Context) {
-			_ = n.broker.WaitUp(ctx) // nothing to say about the stream before that
-			fail("relay", n.relay.Run(ctx))
+			// A stop soon after the start publishes the log like any other stop.
+			if n.broker.WaitUp(ctx) == nil || n.broker.AwaitStart(n.opts.DrainTimeout) {
+				fail("relay", n.relay.Run(ctx))
+			}
 		})
 	}
 	if n.up != nil {

@@ -24,7 +24,7 @@ type Cursor struct {
 // claim takes the relay's row for this owner: it raises the fencing token, so
 // that every earlier owner's writes fail from now on, and reads the cursor.
 func (r *Relay) claim(ctx context.Context) error {
-	return r.db.Update(ctx, func(tx *store.Tx) error {
+	err := r.db.Update(ctx, func(tx *store.Tx) error {
 		err := tx.QueryRowContext(ctx, r.rows.in(`UPDATE outlog_relay SET token = token + 1 WHERE name = 'main' RETURNING token`)).Scan(&r.token)
 		if err != nil {
 			return fmt.Errorf("claim the relay's cursor: %w", err)
@@ -32,6 +32,11 @@ func (r *Relay) claim(ctx context.Context) error {
 		r.cursor, err = r.stored(ctx, tx)
 		return err
 	})
+	if err == nil {
+		r.setCursor(r.cursor)
+		r.certain = false
+	}
+	return err
 }
 
 // stored reads the stored cursor, also if another relay owns it.

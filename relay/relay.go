@@ -117,12 +117,13 @@ func (r *Relay) Status() Status {
 // it publishes again.
 func (r *Relay) Run(ctx context.Context) error {
 	for err := r.claim(ctx); err != nil; err = r.claim(ctx) {
+		if errors.Is(err, ctx.Err()) {
+			return r.drain(ctx, false)
+		}
 		if ctx.Err() != nil || !retry.Pause(ctx, r.trouble(err)) {
 			return nil
 		}
 	}
-	r.setCursor(r.cursor)
-	r.certain = false
 	wake, unsubscribe := r.db.Subscribe()
 	defer unsubscribe()
 	poll := time.NewTimer(r.opts.Poll)
@@ -161,7 +162,7 @@ func (r *Relay) Run(ctx context.Context) error {
 			r.certain = r.certain && time.Now().Before(recheck)
 		}
 	}
-	return r.drain(ctx)
+	return r.drain(ctx, true)
 }
 
 // recheckPolls is after how many polls an idle relay looks whether the stream
@@ -321,12 +322,16 @@ func (r *Relay) append(ctx context.Context, events []entry) (int, error) {
 	return n, err
 }
 
-// drain publishes the rest of the log and stores the cursor.
-func (r *Relay) drain(ctx context.Context) error {
+// drain publishes the rest of the log and stores the cursor. It claims the cursor first if the
+// stop came before that.
+func (r *Relay) drain(ctx context.Context, claimed bool) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.opts.DrainTimeout)
 	defer cancel()
 	r.draining = true
 	n, err := 1, error(nil)
+	if !claimed {
+		err = r.claim(ctx)
+	}
 	for n > 0 && err == nil {
 		n, err = r.step(ctx)
 	}
