@@ -83,6 +83,7 @@ type conn struct {
 	path     string
 	readings *readings
 
+	running    int   // calls into SQLite that have not returned
 	inTx       bool  // a transaction has begun
 	dead       bool  // and SQLite has rolled it back by itself
 	cause      error // the error of the statement that did it

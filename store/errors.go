@@ -67,6 +67,10 @@ var (
 	// visible, and stays unless the power fails. A disk reports this only once, so every
 	// further Update is refused; the caller must end the process.
 	ErrNotSynced error = trouble{errors.New("committed, but the disk did not confirm it")}
+	// ErrSQLPanic is returned after a panic in an SQL function or collation that the program has
+	// registered. SQLite cannot finish that statement, so every further Update is refused;
+	// the caller must end the process. All commits are kept.
+	ErrSQLPanic error = trouble{errors.New("an SQL function of the program panicked inside SQLite: make it return an error, and restart")}
 	// ErrLocked is returned when another connection to the file, of this program or
 	// another one, held the write lock for longer than Options.BusyTimeout; end its
 	// transaction.
@@ -76,7 +80,8 @@ var (
 	// ErrInvalidOption is returned for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
 	// ErrUnavailable is matched, with errors.Is, by ErrClosed, ErrReplaced, ErrNotSynced,
-	// ErrLocked, and each error of this package's connections that IsUnavailable recognises.
+	// ErrSQLPanic, ErrLocked, and each error of this package's connections that IsUnavailable
+	// recognises.
 	ErrUnavailable = errors.New("database unavailable")
 )
 

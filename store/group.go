@@ -66,8 +66,16 @@ var runCallbackName = runtime.FuncForPC(reflect.ValueOf(runCallback).Pointer()).
 // the callback, which conn.leave may find.
 func (w *writer) finish(tx *Tx, h *hold, savepoint bool, err error) error {
 	tx.revoke()
-	var met error // of a statement, even if the callback has hidden it
-	err = w.raw(func(k *conn) error { met = k.trouble; return k.leave(savepoint, err) })
+	var met error   // of a statement, even if the callback has hidden it
+	intact := false // stays so if database/sql has closed the connection after a panic
+	err = w.raw(func(k *conn) error {
+		met, intact = k.trouble, k.running == 0
+		return k.leave(savepoint, err)
+	})
+	if !intact {
+		w.refuse(ErrSQLPanic)
+		err = ErrSQLPanic
+	}
 	if err != nil && met != nil {
 		w.failures.add(callbackKey(h.fn), met)
 	}
@@ -120,6 +128,9 @@ func (w *writer) restart() {
 
 // begin opens the group's transaction.
 func (w *writer) begin() error {
+	if err := w.refused().err; err != nil {
+		return err
+	}
 	w.failures.begin(time.Now())
 	err := w.raw((*conn).begin)
 	w.failures.begin(time.Time{})

@@ -28,7 +28,9 @@ func (r *rows) Next(dest []driver.Value) error {
 	if r.revoked {
 		return ErrTxDone
 	}
+	r.conn.running++
 	err := r.sqliteRows.Next(dest)
+	r.conn.running--
 	if err == io.EOF {
 		return err
 	}

@@ -25,11 +25,18 @@ func (k *conn) ExecContext(ctx context.Context, query string, args []driver.Name
 		return nil, err
 	}
 	defer s.release()
+	if len(args) == 1 {
+		if all, ok := args[0].Value.(*plainArgs); ok {
+			args = *all
+		}
+	}
 	k.readings.begin(k, query)
 	if k.role == roleSQL && (s.begins || s.ends) {
 		r, err = k.transact(ctx, s, args)
 	} else {
+		k.running++
 		r, err = s.stmt.(driver.StmtExecContext).ExecContext(ctx, args)
+		k.running--
 	}
 	return r, k.note(err)
 }
@@ -42,7 +49,9 @@ func (k *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	if err != nil {
 		return nil, err
 	}
+	k.running++
 	r, err := s.stmt.(driver.StmtQueryContext).QueryContext(ctx, args)
+	k.running--
 	if err != nil {
 		s.release()
 		return nil, k.note(err)
@@ -53,6 +62,35 @@ func (k *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	}
 	k.readings.begin(k, query)
 	return w, nil
+}
+
+// plainArgs are all arguments of a statement, in reused memory. They pass database/sql as one
+// argument, which it neither copies nor converts.
+type plainArgs []driver.NamedValue
+
+// set takes args, unless one of them needs the conversions of database/sql.
+func (p *plainArgs) set(args []any) bool {
+	*p = (*p)[:0]
+	for i, a := range args {
+		switch v := a.(type) {
+		case nil, string, []byte, int64, float64, bool:
+		case int:
+			a = int64(v)
+		default:
+			clear(*p)
+			return false
+		}
+		*p = append(*p, driver.NamedValue{Ordinal: i + 1, Value: a})
+	}
+	return true
+}
+
+// CheckNamedValue lets plainArgs pass, and leaves other values to database/sql.
+func (k *conn) CheckNamedValue(v *driver.NamedValue) error {
+	if _, ok := v.Value.(*plainArgs); ok {
+		return nil
+	}
+	return driver.ErrSkip
 }
 
 // scan calls row with the values of each row of a query, until it returns

@@ -38,6 +38,10 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 	if tx.done {
 		return nil, ErrTxDone
 	}
+	if all := &tx.db.writer.args; all.set(args) {
+		defer clear(*all)
+		return tx.conn.ExecContext(context.Background(), query, all)
+	}
 	return tx.conn.ExecContext(context.WithoutCancel(ctx), query, args...)
 }
 
