@@ -256,14 +256,14 @@ func (b *Broker) WaitUp(ctx context.Context) error {
 	}
 }
 
-// AwaitStart waits for the end of the first start or the first connection, but no longer than
-// limit. It reports whether the server is up.
+// AwaitStart waits for the end of the embedded server's first start, but no longer than
+// limit. It does not wait for an external server. It reports whether the server is up.
 //
 // For package node of this module.
 func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
 	for end := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
 		s := b.State()
-		if _, starting := s.Err.(notUp); !starting || time.Now().After(end) {
+		if _, starting := s.Err.(notUp); !starting || b.external() || time.Now().After(end) {
 			return s.Up
 		}
 	}

@@ -56,10 +56,20 @@ func subject(prefix string, r *outbox.Record) string {
 // encode returns the subject and the header of m. expect is the value of
 // Nats-Expected-Last-Sequence.
 func encode(prefix string, m *relay.Message, expect string) (string, nats.Header) {
-	r := &m.Record
 	h := make(nats.Header, 15)
+	setHeader(h, m, expect)
+	return subject(prefix, &m.Record), h
+}
+
+// setHeader makes h the header of m. h may be that of another message, whose memory it reuses.
+func setHeader(h nats.Header, m *relay.Message, expect string) {
+	r := &m.Record
 	set := func(name, value string) {
-		if value != "" {
+		if value == "" {
+			delete(h, name)
+		} else if old := h[name]; len(old) == 1 {
+			old[0] = value
+		} else {
 			h[name] = []string{value}
 		}
 	}
@@ -77,17 +87,19 @@ func encode(prefix string, m *relay.Message, expect string) (string, nats.Header
 	set(hdrExpected, expect)
 	if at := r.CreatedAt.UTC(); at.Year() >= 0 && at.Year() <= 9999 {
 		set(hdrTime, at.Format(timeLayout))
+		set(hdrCreatedAt, "")
 	} else {
+		set(hdrTime, "")
 		set(hdrCreatedAt, strconv.FormatInt(at.UnixMicro(), 10))
 	}
 	switch r.RawHeaders {
 	case "":
 		set(hdrHeaders, noHeaders)
 	case "{}":
+		set(hdrHeaders, "")
 	default:
 		set(hdrHeaders, escape(r.RawHeaders, jsonSafe))
 	}
-	return subject(prefix, r), h
 }
 
 // noHeaders stands for RawHeaders that are empty, because an absent header stands

@@ -49,6 +49,20 @@ func TestHeadersCarryAnyString(t *testing.T) {
 	}
 }
 
+// TestReusedHeaderKeepsNothing sets each optional header, and then a message without it.
+func TestReusedHeaderKeepsNothing(t *testing.T) {
+	usual, odd := message(1), message(7)
+	usual.Record.RawHeaders, usual.Record.ContentType = "{}", ""
+	odd.Record.RawHeaders, odd.Record.SchemaVersion = `{"a":"b"}`, 2
+	odd.Record.CreatedAt = odd.Record.CreatedAt.AddDate(10_000, 0, 0)
+	reused := nats.Header{}
+	for _, m := range []relay.Message{odd, usual, odd} {
+		setHeader(reused, &m, "6")
+		_, fresh := encode("outlog", &m, "6")
+		require.Equal(t, fresh, reused)
+	}
+}
+
 func TestHeadersFollowTheBinding(t *testing.T) {
 	m := message(7)
 	m.Record.AggregateType = "big order"

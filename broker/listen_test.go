@@ -209,7 +209,7 @@ func TestClientCannotTouchOurDurable(t *testing.T) {
 	fetch(t, source, 10)
 	ours := b.StreamName() + "." + Durable
 	for _, subject := range []string{"$JS.API.CONSUMER.CREATE." + ours, "$JS.API.CONSUMER.CREATE." + ours + ".outlog.>", "$JS.API.CONSUMER.DURABLE.CREATE." + ours,
-		"$JS.API.CONSUMER.DELETE." + ours, "$JS.API.CONSUMER.PAUSE." + ours, "$JS.API.CONSUMER.CREATE." + b.StreamName(), "$JS.API.CONSUMER.MSG.NEXT." + ours, "$JS.ACK." + ours + ".1.1.1.1.1"} {
+		"$JS.API.CONSUMER.DELETE." + ours, "$JS.API.CONSUMER.PAUSE." + ours, "$JS.API.CONSUMER.RESET." + ours, "$JS.API.CONSUMER.CREATE." + b.StreamName(), "$JS.API.CONSUMER.MSG.NEXT." + ours, "$JS.ACK." + ours + ".1.1.1.1.1"} {
 		require.NoError(t, conn.Publish(subject, nil))
 		requireDenied(t, denied, subject)
 	}

@@ -261,8 +261,12 @@ func storable(msgs []relay.Message) ([]relay.Message, error) {
 // quietly sends msgs and waits for one answer. It returns len(msgs) or 0.
 func (p *publisher) quietly(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
 	last := len(msgs) - 1
+	out := nats.Msg{Header: nats.Header{}} // PublishMsg keeps nothing of it
 	for i := range msgs[:last] {
-		if err := l.conn.PublishMsg(p.message(&msgs[i], base+uint64(i))); err != nil {
+		m := &msgs[i]
+		out.Subject, out.Data = subject(p.broker.opts.NATS.Subject, &m.Record), m.Record.Payload
+		setHeader(out.Header, m, strconv.FormatUint(base+uint64(i), 10))
+		if err := l.conn.PublishMsg(&out); err != nil {
 			return 0, unconfirmed{err}
 		}
 	}
@@ -324,7 +328,7 @@ func (p *publisher) send(ctx context.Context, l *link, base uint64, msgs []relay
 	return nil
 }
 
-// message is m on its way to the sequence after last; valid until the next call.
+// message is m on its way to the sequence after last.
 func (p *publisher) message(m *relay.Message, last uint64) *nats.Msg {
 	subject, header := encode(p.broker.opts.NATS.Subject, m, strconv.FormatUint(last, 10))
 	return &nats.Msg{Subject: subject, Header: header, Data: m.Record.Payload}

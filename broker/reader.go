@@ -53,8 +53,8 @@ func (b *Broker) replaceConsumer(ctx context.Context, js jetstream.JetStream, fr
 	return js.CreateConsumer(ctx, b.stream, c)
 }
 
-// read opens a reader.
-func (b *Broker) read(ctx context.Context, bind binding, pull ...jetstream.PullConsumeOpt) (*reader, error) {
+// read opens a reader that holds up to buffer messages for next.
+func (b *Broker) read(ctx context.Context, bind binding, buffer int, pull ...jetstream.PullConsumeOpt) (*reader, error) {
 	l, ctx, done, err := b.request(ctx, consumerName)
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func (b *Broker) read(ctx context.Context, bind binding, pull ...jetstream.PullC
 	if err != nil {
 		return nil, err
 	}
-	r := &reader{messages: make(chan jetstream.Msg, prefetch)}
+	r := &reader{messages: make(chan jetstream.Msg, buffer)}
 	r.life, r.end = context.WithCancelCause(life)
 	consume, err := consumer.Consume(r.deliver, append(pull, jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
 		if !errors.Is(err, jetstream.ErrConsumerLeadershipChanged) { // the client library goes on after that one only

@@ -19,6 +19,13 @@ import (
 // each message would only repeat that the log has new events, and cost as much as applying one.
 const maxLag = 16 * prefetch
 
+// A skip on the embedded server costs as much as a few deliveries. So hints from it are
+// fetched a few at a time, and skip to the end of each burst.
+const (
+	fewHints = 8
+	burst    = 3 * fewHints // more than can be on their way, so a skip never goes back
+)
+
 // Durable is the name under which a node's consumers read the stream of the embedded server.
 // Clients may not touch it.
 const Durable = "consumers"
@@ -37,6 +44,7 @@ type Source struct {
 
 	// Used by Fetch only:
 	skips    bool      // the next reader begins at the start sequence
+	skipped  uint64    // sequence that the last skip of a burst went to
 	failure  error     // the last one on an external server
 	failures int       // consecutive ones
 	again    time.Time // when to ask that server again
@@ -63,7 +71,8 @@ func (b *Broker) Source(name string, startSeq func(ctx context.Context) (uint64,
 // Hints returns a source without durable and acknowledgements, for consumers that find a missed
 // event in the log. After an interruption it goes on at startSeq, or after its last delivery if
 // that is later. Its Fetch returns no delivery each time it has reached the stream, which shows
-// that a quiet stream answers. A broker serves one such source, under the name Durable.
+// that a quiet stream answers. Of many messages that come at once it may deliver only the first
+// few and the last. A broker serves one such source, under the name Durable.
 //
 // For package node of this module.
 func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Source {
@@ -104,13 +113,32 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 		out[i].Seq, pending = sequence(m)
 	}
 	s.at.Store(out[len(out)-1].Seq)
-	if pending > maxLag {
+	if s.skipsBursts() {
+		s.skipBurst(ctx, pending)
+	} else if pending > maxLag {
 		if from, err := s.start(ctx); err == nil && from > s.at.Load()+1 {
 			s.skips = true
 			r.end(ErrClosed)
 		}
 	}
 	return out, nil
+}
+
+// skipsBursts reports whether the source gives hints from the embedded server.
+func (s *Source) skipsBursts() bool { return !s.durable && !s.broker.external() }
+
+// skipBurst makes the server go on at the last of the pending messages, if they are many.
+// After an error it delivers them all.
+func (s *Source) skipBurst(ctx context.Context, pending uint64) {
+	at := s.at.Load()
+	if pending <= burst || at < s.skipped { // it was sent before the last skip
+		return
+	}
+	if l, ctx, done, err := s.broker.request(ctx, consumerName); err == nil {
+		defer done()
+		s.skipped = at + pending
+		_, _ = l.js.ResetConsumerToSequence(ctx, s.broker.stream, s.name, s.skipped)
+	}
 }
 
 // current returns the reader, nil if the next one is to be opened.
@@ -140,12 +168,16 @@ func (s *Source) open(ctx context.Context) (*reader, error) {
 	} else if s.broker.external() {
 		pull = []jetstream.PullConsumeOpt{jetstream.PullExpiry(10 * time.Minute), jetstream.PullHeartbeat(30 * time.Second)}
 	}
-	r, err := s.broker.read(ctx, bind, append(pull, jetstream.PullMaxMessages(prefetch))...)
+	ahead := prefetch
+	if s.skipsBursts() {
+		ahead = fewHints
+	}
+	r, err := s.broker.read(ctx, bind, ahead, append(pull, jetstream.PullMaxMessages(ahead))...)
 	if err != nil {
 		s.backOff(err)
 		return nil, err
 	}
-	s.failures, s.skips = 0, false
+	s.failures, s.skips, s.skipped = 0, false, 0
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {

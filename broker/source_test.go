@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
@@ -21,11 +22,26 @@ type newSource func(*Broker, func(context.Context) (uint64, error)) *Source
 // eachSource runs a test with both kinds of source.
 func eachSource(t *testing.T, test func(*testing.T, newSource)) {
 	t.Run("hints", func(t *testing.T) { test(t, (*Broker).Hints) })
-	t.Run("durable", func(t *testing.T) {
-		test(t, func(b *Broker, start func(context.Context) (uint64, error)) *Source {
-			return b.Source("a consumer.with *odd> name", start)
-		})
+	t.Run("durable", func(t *testing.T) { test(t, durable) })
+}
+
+// eachWholeSource runs a test with the sources that deliver every message of a burst.
+func eachWholeSource(t *testing.T, test func(*testing.T, Options, newSource)) {
+	t.Run("external hints", func(t *testing.T) {
+		s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: -1, JetStream: true, StoreDir: t.TempDir(), NoLog: true, NoSigs: true})
+		require.NoError(t, err)
+		s.Start()
+		t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+		require.True(t, s.ReadyForConnections(time.Minute))
+		o := quick(t)
+		o.NATS.URL = s.ClientURL()
+		test(t, o, (*Broker).Hints)
 	})
+	t.Run("durable", func(t *testing.T) { test(t, quick(t), durable) })
+}
+
+func durable(b *Broker, start func(context.Context) (uint64, error)) *Source {
+	return b.Source("a consumer.with *odd> name", start)
 }
 
 // fetch returns at least n deliveries.
@@ -65,8 +81,8 @@ func requireOrder(t testing.TB, got []consumer.Delivery, firstSeq uint64, firstP
 }
 
 func TestFetchSaysWhichEventsInOrder(t *testing.T) {
-	eachSource(t, func(t *testing.T, source newSource) {
-		b, p, _ := up(t, quick(t))
+	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
+		b, p, _ := up(t, o)
 		_, err := p.Append(t.Context(), 0, messages(1, 1000))
 		require.NoError(t, err)
 		s := source(b, fromStart)
@@ -104,11 +120,11 @@ func TestFetchWaitsForTheFirstOnly(t *testing.T) {
 
 func TestSourceStartsWhereItIsTold(t *testing.T) {
 	b, p, _ := up(t, quick(t))
-	_, err := p.Append(t.Context(), 0, messages(1, 100))
+	_, err := p.Append(t.Context(), 0, messages(1, 70))
 	require.NoError(t, err)
 	start := func(context.Context) (uint64, error) { return 51, nil }
 	s := b.Hints(start)
-	requireOrder(t, fetch(t, s, 50), 51, 51)
+	requireOrder(t, fetch(t, s, 20), 51, 51)
 	s.Close()
 	s = b.Hints(start)
 	defer s.Close()
@@ -165,11 +181,41 @@ func TestSourceFollowsRebuiltStream(t *testing.T) {
 	})
 }
 
+// TestHintsSkipBursts fetches while windows of many sizes are published. The last message of
+// each is delivered, sequences only rise, and most messages are left out.
+func TestHintsSkipBursts(t *testing.T) {
+	b, p, _ := up(t, quick(t))
+	s := b.Hints(fromStart)
+	defer s.Close()
+	var last, at uint64
+	for size := 1; size < 1000; size += 1 + size/4 {
+		base, published := last, make(chan error, 1)
+		go func() {
+			_, err := p.Append(t.Context(), base, messages(int64(base)+1, size))
+			published <- err
+		}()
+		for last += uint64(size); at < last; {
+			d := fetch(t, s, 1)[0]
+			require.Greater(t, d.Seq, at)
+			at = d.Seq
+		}
+		require.NoError(t, <-published)
+	}
+	require.NoError(t, s.Drained(deadline(t)))
+
+	_, err := p.Append(t.Context(), last, messages(int64(last)+1, 1000))
+	require.NoError(t, err)
+	for delivered := 0; at < last+1000; delivered++ {
+		require.Less(t, delivered, 200)
+		at = fetch(t, s, 1)[0].Seq
+	}
+}
+
 // TestLaggingSourceSkips: a source that has not fetched for long gets the last message soon,
 // and each that comes after it.
 func TestLaggingSourceSkips(t *testing.T) {
-	eachSource(t, func(t *testing.T, source newSource) {
-		b, p, _ := up(t, quick(t))
+	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
+		b, p, _ := up(t, o)
 		last := uint64(0)
 		publish := func(n int) {
 			stored, err := p.Append(t.Context(), last, messages(int64(last)+1, n))
@@ -197,8 +243,8 @@ func TestLaggingSourceSkips(t *testing.T) {
 // TestLaggingSourceWithNothingToSkip: where the new durable would begin in the same
 // place, as it does while the relay may not publish, the old one goes on.
 func TestLaggingSourceWithNothingToSkip(t *testing.T) {
-	eachSource(t, func(t *testing.T, source newSource) {
-		b, p, _ := up(t, quick(t))
+	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
+		b, p, _ := up(t, o)
 		s := source(b, fromStart)
 		defer s.Close()
 		const n = maxLag + 2*prefetch

@@ -61,7 +61,7 @@ func Open(ctx context.Context, db *store.DB) (*Log, error) {
 //
 // For packages internal/admin and internal/cli of this module.
 func OpenReader(ctx context.Context, db *store.DB) (*Log, error) {
-	l := &Log{db: db}
+	l := &Log{db: db, tail: tail{turn: make(chan struct{}, 1)}}
 	if err := db.Reader().QueryRowContext(ctx, `SELECT log_id, `+isMirror+` FROM outlog_meta`).Scan(&l.id, &l.mirror); err != nil {
 		return nil, fmt.Errorf("read the log's id: %w", err)
 	}

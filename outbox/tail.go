@@ -15,10 +15,12 @@ const recordBytes = 400
 
 func (r *Record) size() int { return recordBytes + len(r.Payload) + len(r.RawHeaders) }
 
-// tail keeps the newest events that were read. The relay reads them first, and consumers
-// follow it closely, so they find them here. No event is ever inserted below others, so the
+// tail keeps the newest events that were read. Relay and consumers follow the same end of
+// the log, so all but the first find them here. No event is ever inserted below others, so the
 // tail never becomes stale. In a mirror that can happen: it has no tail.
 type tail struct {
+	turn chan struct{} // capacity 1: held by the follower that reads the next events for all
+
 	mu    sync.Mutex
 	after int64    // rows are all events after this position, up to the last of them
 	rows  []Record // shared with readers: only appended to
@@ -29,8 +31,16 @@ type tail struct {
 // come from memory. It may return fewer events than p allows, but none only if there are
 // none.
 //
-// For package consumer of this module.
+// For packages consumer and relay of this module.
 func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error) {
+	if l.tail.endsAt(after) { // one commit wakes all followers at once
+		select {
+		case l.tail.turn <- struct{}{}:
+			defer func() { <-l.tail.turn }()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 	if rows := l.tail.find(after, p); len(rows) > 0 {
 		return rows, nil
 	}
@@ -53,16 +63,30 @@ func (t *tail) find(after int64, p Page) []Record {
 	return rows[:n:n]
 }
 
+func (t *tail) endsAt(position int64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.end() == position
+}
+
+// end returns the position of the last event that was read. The caller holds t.mu.
+func (t *tail) end() int64 {
+	if len(t.rows) == 0 {
+		return t.after
+	}
+	return t.rows[len(t.rows)-1].Position
+}
+
 // add keeps events that were read after a position, unless the tail has newer ones.
 func (t *tail) add(after int64, rows []Record) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	end := t.after
-	if len(t.rows) > 0 {
-		end = t.rows[len(t.rows)-1].Position
-	}
+	end := t.end()
 	if after > end && len(rows) > 0 { // what lies between was not read
 		t.after, t.rows, t.bytes, end = after, nil, 0, after
+	}
+	if n := len(t.rows) + len(rows); n > cap(t.rows) { // append would copy them all four times as often
+		t.rows = append(make([]Record, 0, n+len(t.rows)), t.rows...)
 	}
 	for i := range rows {
 		if rows[i].Position > end {

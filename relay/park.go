@@ -32,6 +32,7 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 	if err != nil {
 		return nil, nil, fmt.Errorf("look for parked events: %w", err)
 	}
+	entries = make([]entry, 0, len(page))
 	waiting := map[outbox.Aggregate]bool{} // those that this page sets aside
 	joins, now := r.cursor.Position == r.cursor.EventPosition, r.db.Now()
 	for i := range page {

@@ -259,7 +259,11 @@ func (r *Relay) sure(ctx context.Context) error {
 // nextWindow reads the page after the cursor, and returns it with the events to publish. The
 // rest of it is parked when it returns.
 func (r *Relay) nextWindow(ctx context.Context) (page []outbox.Record, entries []entry, err error) {
-	page, err = r.log.Read(ctx, r.cursor.Position, outbox.Page{Rows: r.opts.WindowRows, Bytes: r.opts.WindowBytes})
+	read := r.log.Read
+	if r.blame.flows { // after a failure, blame must see all events that wait
+		read = r.log.Follow
+	}
+	page, err = read(ctx, r.cursor.Position, outbox.Page{Rows: r.opts.WindowRows, Bytes: r.opts.WindowBytes})
 	if err != nil || len(page) == 0 {
 		return nil, nil, err
 	}
