@@ -78,6 +78,7 @@ type conn struct {
 	stmts  map[string]*cachedStmt // by their text
 	cached int                    // length of the texts
 	open   []*rows                // rows not yet closed, writer only
+	args   []driver.NamedValue    // memory for exec
 
 	writer   *writer // of the same DB, for roleSQL
 	path     string

@@ -67,7 +67,7 @@ var runCallbackName = runtime.FuncForPC(reflect.ValueOf(runCallback).Pointer()).
 func (w *writer) finish(tx *Tx, h *hold, savepoint bool, err error) error {
 	tx.revoke()
 	var met error   // of a statement, even if the callback has hidden it
-	intact := false // stays so if database/sql has closed the connection after a panic
+	intact := false // stays so if database/sql has closed the connection
 	err = w.raw(func(k *conn) error {
 		met, intact = k.trouble, k.running == 0
 		return k.leave(savepoint, err)

@@ -25,11 +25,6 @@ func (k *conn) ExecContext(ctx context.Context, query string, args []driver.Name
 		return nil, err
 	}
 	defer s.release()
-	if len(args) == 1 {
-		if all, ok := args[0].Value.(*plainArgs); ok {
-			args = *all
-		}
-	}
 	k.readings.begin(k, query)
 	if k.role == roleSQL && (s.begins || s.ends) {
 		r, err = k.transact(ctx, s, args)
@@ -64,33 +59,29 @@ func (k *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	return w, nil
 }
 
-// plainArgs are all arguments of a statement, in reused memory. They pass database/sql as one
-// argument, which it neither copies nor converts.
-type plainArgs []driver.NamedValue
-
-// set takes args, unless one of them needs the conversions of database/sql.
-func (p *plainArgs) set(args []any) bool {
-	*p = (*p)[:0]
-	for i, a := range args {
-		switch v := a.(type) {
-		case nil, string, []byte, int64, float64, bool:
-		case int:
-			a = int64(v)
+// plain reports whether exec takes all arguments. Others need the conversions of database/sql.
+func plain(args []any) bool {
+	for _, a := range args {
+		switch a.(type) {
+		case nil, string, []byte, int, int64, float64, bool:
 		default:
-			clear(*p)
 			return false
 		}
-		*p = append(*p, driver.NamedValue{Ordinal: i + 1, Value: a})
 	}
 	return true
 }
 
-// CheckNamedValue lets plainArgs pass, and leaves other values to database/sql.
-func (k *conn) CheckNamedValue(v *driver.NamedValue) error {
-	if _, ok := v.Value.(*plainArgs); ok {
-		return nil
+// exec runs a statement with plain arguments, without the allocations of database/sql.
+func (k *conn) exec(query string, args []any) (driver.Result, error) {
+	k.args = k.args[:0]
+	for i, a := range args {
+		if n, ok := a.(int); ok {
+			a = int64(n)
+		}
+		k.args = append(k.args, driver.NamedValue{Ordinal: i + 1, Value: a})
 	}
-	return driver.ErrSkip
+	defer clear(k.args)
+	return k.ExecContext(context.Background(), query, k.args)
 }
 
 // scan calls row with the values of each row of a query, until it returns

@@ -38,11 +38,20 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 	if tx.done {
 		return nil, ErrTxDone
 	}
-	if all := &tx.db.writer.args; all.set(args) {
-		defer clear(*all)
-		return tx.conn.ExecContext(context.Background(), query, all)
+	if !plain(args) {
+		return tx.conn.ExecContext(context.WithoutCancel(ctx), query, args...)
 	}
-	return tx.conn.ExecContext(context.WithoutCancel(ctx), query, args...)
+	var r sql.Result
+	var panicked any
+	err := tx.conn.Raw(func(dc any) (err error) {
+		defer func() { panicked = recover() }() // Raw would close the connection, and wait for open rows
+		r, err = dc.(*conn).exec(query, args)
+		return err
+	})
+	if panicked != nil {
+		panic(panicked)
+	}
+	return r, err
 }
 
 // Scan is DB.Scan in the transaction, for few rows: all are read before the first

@@ -82,7 +82,6 @@ type writer struct {
 	began   time.Time // when it was begun
 	careful int       // how many more callbacks get a savepoint
 	lastGap time.Time // when the queue was last empty, or the writer last paused
-	args    plainArgs // of the statement that runs
 
 	appended int64 // the last position that the group was given, 0 if none
 
