@@ -91,7 +91,16 @@ func Handler(n *node.Node) http.Handler {
 // credentials: any client that reaches the routes can read the log and have the stream
 // rebuilt. The outlog command finds the server when its address was given to n.Announce.
 func Routes(mux *http.ServeMux, n *node.Node) {
-	web.Health(mux, n.NotReady)
+	web.Health(mux, func(ctx context.Context) (reasons, warnings []string) {
+		for _, r := range n.Health(ctx) {
+			if r.NotReady {
+				reasons = append(reasons, r.String())
+			} else {
+				warnings = append(warnings, r.String())
+			}
+		}
+		return reasons, warnings
+	})
 	mux.Handle("GET /metrics", metricsHandler(n))
 	pages := http.StripPrefix("/status", console.Handler(n, n.Logger("console")))
 	mux.Handle("GET /status", pages)

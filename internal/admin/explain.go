@@ -14,6 +14,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/health"
 	"outlog/internal/observe"
+	"outlog/internal/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -21,9 +22,10 @@ import (
 // Explanation is the whole life of one event.
 type Explanation struct {
 	Event
-	TraceID   string      `json:"trace_id,omitempty"` // of its header traceparent
-	Relay     Publication `json:"relay"`
-	Consumers []Fate      `json:"consumers"` // by name
+	TraceID      string       `json:"trace_id,omitempty"` // of its header traceparent
+	Relay        Publication  `json:"relay"`
+	Headquarters *Publication `json:"headquarters,omitempty"` // nil unless the node is a site
+	Consumers    []Fate       `json:"consumers"`              // by name
 	// Causes are the events that led to it, the first one first, as far as its
 	// headers and the log tell; Effects what consumers appended for it.
 	Causes  []Link `json:"causes"`
@@ -182,6 +184,9 @@ func explain(ctx context.Context, q store.Querier, r *outbox.Record) (x Explanat
 	if x.Relay, err = publication(ctx, q, r); err != nil {
 		return x, err
 	}
+	if x.Headquarters, err = upstream(ctx, q, r); err != nil {
+		return x, err
+	}
 	if x.Consumers, err = fates(ctx, q, r); err != nil {
 		return x, err
 	}
@@ -211,18 +216,51 @@ func publication(ctx context.Context, q store.Querier, r *outbox.Record) (p Publ
 	if !relay && p.State == "pending" {
 		p.State = "unpublished"
 	}
+	err = p.readParked(ctx, q, parked.Relay, r)
+	return p, err
+}
+
+// upstream returns an event's state at the relay to headquarters, nil if there is no such relay.
+func upstream(ctx context.Context, q store.Querier, r *outbox.Record) (*Publication, error) {
+	var cursor int64
+	if site, err := store.Found(q.QueryRowContext(ctx, `SELECT position FROM outlog_relay WHERE name = 'upstream'`), &cursor); !site {
+		return nil, err
+	}
+	var at sql.Null[int64]
+	_, err := store.Found(q.QueryRowContext(ctx, `SELECT iif(last_position >= ?1, published_at, NULL) FROM outlog_upstream_publications
+		WHERE first_position <= ?1 ORDER BY first_position DESC LIMIT 1`, r.Position), &at)
+	if err != nil {
+		return nil, err
+	}
+	p := &Publication{State: "pending"}
+	err = p.readParked(ctx, q, parked.Upstream, r)
+	switch {
+	case p.Parked != nil && p.Parked.State == parked.Dead:
+		p.State = "dead"
+	case p.Parked != nil:
+		p.State = "parked"
+	case at.Valid:
+		p.State, p.PublishedAt = "published", health.NullTime(at)
+	case r.Position <= cursor:
+		p.State = "skipped"
+	}
+	return p, err
+}
+
+// readParked sets Parked and Trouble for one of the relays.
+func (p *Publication) readParked(ctx context.Context, q store.Querier, relay string, r *outbox.Record) error {
 	var k consumer.Parked
 	var due sql.Null[int64]
-	parked, err := store.Found(q.QueryRowContext(ctx, `SELECT state, attempts, last_error,
-		CASE WHEN state IN ('retrying', 'delayed') THEN next_attempt_at END FROM outlog_parked WHERE consumer = 'relay' AND event_id = ?`, r.EventID), &k.State, &k.Attempts, &k.LastError, &due)
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT state, attempts, last_error,
+		CASE WHEN state IN ('retrying', 'delayed') THEN next_attempt_at END FROM outlog_parked WHERE consumer = ? AND event_id = ?`, relay, r.EventID), &k.State, &k.Attempts, &k.LastError, &due)
 	if err != nil {
-		return p, err
+		return err
 	}
-	if k.NextAttemptAt = health.NullTime(due); parked {
+	if k.NextAttemptAt = health.NullTime(due); found {
 		p.Parked = &k
 	}
-	p.Trouble, err = trouble(ctx, q, "relay", r)
-	return p, err
+	p.Trouble, err = trouble(ctx, q, relay, r)
+	return err
 }
 
 func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, error) {

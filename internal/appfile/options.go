@@ -20,7 +20,7 @@ type Options struct {
 	// Columns names the table's columns where they have other names than those of
 	// `outlog init`: for example aggregate_id: order_id.
 	Columns map[string]string
-	// AllowNetworkFS reads a file on a network file system all the same. Default:
+	// AllowNetworkFS allows a file on a network file system. Default:
 	// refuse it.
 	AllowNetworkFS bool
 	// Trim is for a command beside the process that takes the rows in: it does not claim

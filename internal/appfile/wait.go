@@ -60,7 +60,7 @@ func (f *File) pause(since time.Duration) time.Duration {
 	return lookIdle
 }
 
-// letGo closes the connection. What changes in the files by that is no news, unless
+// letGo closes the connection. It ignores the resulting changes of the files, unless
 // another program has committed meanwhile: then another look finds the difference.
 func (f *File) letGo() {
 	if err := f.detach(); err != nil {

@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -87,7 +88,11 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 	}
 	list = append(list, s.reasons()...)
 	if s.Running != nil {
-		list = append(list, abandoned(s.Consumers)...)
+		for _, a := range abandoned(s.Consumers) { // `outlog run` has named its own
+			if !slices.ContainsFunc(list, func(r health.Reason) bool { return r.Component == a.Component && r.Symptom == a.Symptom }) {
+				list = append(list, a)
+			}
+		}
 	}
 	return append(list, s.diagnoseDisk(f)...)
 }

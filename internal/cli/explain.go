@@ -13,6 +13,8 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/headquarters"
+	"outlog/internal/intake"
+	"outlog/internal/parked"
 	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -31,6 +33,9 @@ func (c *explainCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
+	if err := c.tellOfHeld(ctx, db, out.Err); err != nil {
+		return err
+	}
 	list, more, err := admin.Explain(ctx, db, c.What)
 	if err != nil {
 		return err
@@ -56,6 +61,19 @@ func rest(list []admin.Explanation) (commands []string) {
 		}
 	}
 	return commands
+}
+
+// tellOfHeld names a row of the application that has this id or aggregate, and is not in the log.
+func (c *explainCmd) tellOfHeld(ctx context.Context, db *store.DB, w io.Writer) error {
+	if takes, err := hasIntake(ctx, db); !takes {
+		return err
+	}
+	h, found, err := intake.FindHeld(ctx, db, c.What)
+	if found {
+		_, err = fmt.Fprintf(w, "outlog: row %d of %s is not in the log, it is %s: %s; %s\n", h.Number, printable(h.Source), h.State,
+			printable(h.Reason), inDir("see `outlog intake list`", c.Dir))
+	}
+	return err
 }
 
 // tellOfPosition says that a number was taken for an aggregate's id, where the
@@ -108,6 +126,13 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string) error {
 	}
 	if x.Relay.State != "unpublished" {
 		printFate(t, x.EventID, place, published, x.Relay.Parked, &x.Relay.Trouble, dir)
+	}
+	if h := x.Headquarters; h != nil {
+		sent := h.State + ": not at headquarters"
+		if h.PublishedAt != nil {
+			sent = fmt.Sprintf("stored at headquarters %s%s", stamp(*h.PublishedAt), later(x, *h.PublishedAt))
+		}
+		printFate(t, x.EventID, parked.Upstream, sent, h.Parked, &h.Trouble, dir)
 	}
 	for i := range x.Consumers {
 		c := &x.Consumers[i]

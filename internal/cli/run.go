@@ -82,6 +82,10 @@ func (c *runCmd) config() (*runner.Config, error) {
 	flags.Databases, flags.Dir, flags.Webhook = c.DB, c.Dir, c.Webhook
 	byFlags := len(c.DB) > 0 || c.Webhook != "" || c.Site != "" || c.Upstream != "" || c.Collect
 	switch {
+	case c.NATSURL != "" && !c.Collect:
+		return nil, errors.New("--nats-url needs --collect; a site names its servers with --upstream, and a stream on other servers is nats.url in outlog.yaml")
+	case c.NATSCreds != "" && !c.Collect && c.Upstream == "":
+		return nil, errors.New("--nats-creds needs --collect or --upstream; in outlog.yaml it is creds, beside url")
 	case byFlags && c.File != "":
 		return nil, errors.New("--db, --webhook, --site, --upstream and --collect are for a start without a configuration; leave --file out, or write them into it")
 	case byFlags:

@@ -100,7 +100,7 @@ func (p *Pull) Send(ctx context.Context, e Event) error {
 	case err := <-l.answer:
 		return err
 	case <-ctx.Done():
-		p.settle(l.receipt, nil)
+		p.endLease(l.receipt, nil)
 		return context.Cause(ctx)
 	}
 }
@@ -161,9 +161,9 @@ func (p *Pull) end(l *lease, err error) {
 	l.answer <- err
 }
 
-// settle ends a lease with what became of its event, and reports whether it was still
+// endLease ends a lease with what became of its event, and reports whether it was still
 // in force.
-func (p *Pull) settle(receipt string, err error) bool {
+func (p *Pull) endLease(receipt string, err error) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.leases[receipt]

@@ -47,8 +47,8 @@ func Routes(mux *http.ServeMux, find func(name string) *Pull) {
 		})
 	}
 	handle("", (*Pull).serveEvents)
-	handle("/ack", answering(func(p *Pull, receipt string, _ workerAnswer) bool { return p.settle(receipt, nil) }))
-	handle("/nack", answering(func(p *Pull, receipt string, a workerAnswer) bool { return p.settle(receipt, a.failure()) }))
+	handle("/ack", answering(func(p *Pull, receipt string, _ workerAnswer) bool { return p.endLease(receipt, nil) }))
+	handle("/nack", answering(func(p *Pull, receipt string, a workerAnswer) bool { return p.endLease(receipt, a.failure()) }))
 	handle("/extend", answering(func(p *Pull, receipt string, a workerAnswer) bool { return p.extend(receipt, a.lease) }))
 }
 
@@ -78,7 +78,7 @@ func (p *Pull) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	leases := p.ask(ctx, most, lease)
 	if r.Context().Err() != nil { // the worker has gone
 		for _, l := range leases {
-			p.settle(l.receipt, consumer.Later(errNoWorker, 0))
+			p.endLease(l.receipt, consumer.Later(errNoWorker, 0))
 		}
 		return nil
 	}

@@ -35,6 +35,19 @@ func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
 	if limit <= 0 {
 		limit = -1
 	}
+	return readHeld(ctx, db, `state IN ('dead', 'retrying') ORDER BY id LIMIT ?`, limit)
+}
+
+// FindHeld returns the first held row with an event id or an aggregate id, alone or as TYPE/ID.
+func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool, err error) {
+	list, err := readHeld(ctx, db, `state <> 'discarded' AND (event_id = upper(?1) OR ?1 IN (aggregate_id, aggregate_type || '/' || aggregate_id)) ORDER BY id LIMIT 1`, id)
+	if len(list) == 0 {
+		return h, false, err
+	}
+	return list[0], true, nil
+}
+
+func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held, error) {
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Held) error {
 		var at int64
 		err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type, &h.State, &h.Reason, &at, &h.Waiting)
@@ -42,7 +55,7 @@ func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
 		return err
 	}, `SELECT event_id, source, number, aggregate_type, aggregate_id, type, state, reason, held_at,
 			(SELECT count(*) FROM intake_held b WHERE b.aggregate_type = h.aggregate_type AND b.aggregate_id = h.aggregate_id AND b.state = 'blocked' AND b.id > h.id)
-		FROM intake_held h WHERE state IN ('dead', 'retrying') ORDER BY id LIMIT ?`, limit)
+		FROM intake_held h WHERE `+where, arg)
 	if err != nil {
 		return nil, fmt.Errorf("list held rows: %w", err)
 	}
@@ -120,11 +133,11 @@ func (in *Intake) countHeld(ctx context.Context) error {
 	return err
 }
 
-// settle does what a person has decided about rows of this source, and lets go those
-// that waited for them.
-func (in *Intake) settle(ctx context.Context) error {
+// retryDue tries the rows of this source that were redriven, and those that are no longer
+// blocked.
+func (in *Intake) retryDue(ctx context.Context) error {
 	for in.Status().Held > 0 {
-		h, found, err := in.nextSettled(ctx)
+		h, found, err := in.nextDue(ctx)
 		if err != nil || !found {
 			return errors.Join(err, in.countHeld(ctx))
 		}
@@ -142,9 +155,9 @@ type heldRow struct {
 	Row
 }
 
-// nextSettled returns the first row of this source that is to be tried: a person
+// nextDue returns the first row of this source that is to be tried: a person
 // asked for it, or no earlier one of its aggregate is held any more.
-func (in *Intake) nextSettled(ctx context.Context) (h heldRow, found bool, err error) {
+func (in *Intake) nextDue(ctx context.Context) (h heldRow, found bool, err error) {
 	var eventID string
 	var row []byte
 	found, err = store.Found(in.db.Reader().QueryRowContext(ctx, `SELECT id, event_id, row FROM intake_held h WHERE source = ? AND state IN ('retrying', 'blocked')

@@ -149,7 +149,7 @@ func (in *Intake) step(ctx context.Context) (more bool, err error) {
 			return false, err
 		}
 	}
-	if err := in.settle(ctx); err != nil {
+	if err := in.retryDue(ctx); err != nil {
 		return false, err
 	}
 	b, err := in.source.Read(ctx, in.place)

@@ -177,7 +177,7 @@ func (c *Config) resolveAccess(d *document) error {
 		return d.at("http", "%v", err)
 	}
 	if f.ReadToken != "" && token == "" {
-		return d.at("read_token", "without token anybody may change things; set token, too")
+		return d.at("read_token", "without token every client may make changes; set token, too")
 	}
 	if err := web.CheckListen(c.Access.Addr, readToken); readToken != "" && err != nil {
 		return d.at("read_token", "%v", err)

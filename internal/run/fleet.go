@@ -119,9 +119,9 @@ func (r *Runner) siteReasons(ctx context.Context) (list []node.Reason) {
 			Detail: o.Err.Error(), Advice: "events wait in the sites' logs, and follow by themselves once the cause ends"})
 	}
 	sites, _ := headquarters.Sites(ctx, r.node.Store().Reader(), "", r.node.Store().Now()) // the node itself tells of an unreadable log
-	for _, s := range []struct{ state, detail, advice string }{
-		{headquarters.Held, "an event is refused", "`outlog sites show %s` names the event and the reason"},
-		{headquarters.Copied, "two nodes run under one name", "`outlog sites show %s` names both; give one of them another --site"},
+	for _, s := range []struct{ state, symptom, detail, advice string }{
+		{headquarters.Held, health.Apart, "an event of site %s is refused", "`outlog sites show %s` names the event and the reason"},
+		{headquarters.Copied, health.Copied, "two nodes run under one name, %s", "`outlog sites show %s` names both; give one of them another --site"},
 	} {
 		n, first := 0, headquarters.Site{}
 		for _, site := range sites {
@@ -135,11 +135,8 @@ func (r *Runner) siteReasons(ctx context.Context) (list []node.Reason) {
 		if n == 0 {
 			continue
 		}
-		reason := node.Reason{Component: part, Symptom: health.Apart, Severity: health.Warning, Advice: fmt.Sprintf(s.advice, first.Name)}
-		reason.Detail = fmt.Sprintf("%s of site %s", s.detail, first.Name)
-		if s.state == headquarters.Copied {
-			reason.Detail = fmt.Sprintf("%s, %s", s.detail, first.Name)
-		}
+		reason := node.Reason{Component: part, Symptom: s.symptom, Severity: health.Warning,
+			Detail: fmt.Sprintf(s.detail, first.Name), Advice: fmt.Sprintf(s.advice, first.Name)}
 		if n > 1 {
 			reason.Detail += fmt.Sprintf(", and the same of %d more", n-1)
 		}

@@ -3,6 +3,7 @@ package run
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"outlog/consumer"
 	"outlog/internal/health"
@@ -27,9 +28,16 @@ func (r *Runner) reasons(ctx context.Context) []node.Reason {
 	return list
 }
 
+// rereadShown is for how long a warning says that a table was read again.
+const rereadShown = time.Hour
+
 func (r *Runner) unread() (list []node.Reason) {
 	for _, in := range r.intakes {
 		s := in.Status()
+		if time.Since(s.AgainAt) < rereadShown {
+			list = append(list, node.Reason{Component: "source " + s.Source, Symptom: health.Reread, Severity: health.Warning, Since: &s.AgainAt,
+				Detail: s.Again, Advice: "nothing, if you expected it: known rows are skipped, new ones become events"})
+		}
 		reason := node.Reason{Component: "source " + s.Source, Symptom: health.Unread, Severity: health.Problem, Since: &s.Since, Advice: "the reason says what to do; events wait in the file meanwhile"}
 		switch {
 		case s.State == intake.Waiting:

@@ -455,7 +455,8 @@ func TestReadyWhileTheTableIsRebuilt(t *testing.T) {
 	a.exec(table)
 	a.emit("2", "OrderPlaced", "2")
 	require.NotEqual(t, before, r.next(t, 1))
-	answers(http.StatusOK, `"ready":true`)
+	answers(http.StatusOK, `"ready":true,"reasons":[],"warnings":[`)
+	answers(http.StatusOK, "the table was emptied or rebuilt")
 }
 
 // TestAttemptsTakeThreeDays by default, give or take the random part of each delay.
