@@ -15,8 +15,8 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/footprint", "internal/observe", "internal/option", "internal/platform", "internal/schemadiff", "internal/testkit"},
-	{"internal/fault", "internal/lock", "internal/powercut", "internal/retry", "internal/web"},
+	{"internal/footprint", "internal/observe", "internal/option", "internal/platform", "internal/schemadiff"},
+	{"internal/fault", "internal/lock", "internal/powercut", "internal/retry", "internal/testkit", "internal/web"},
 	{"store"},
 	{"outbox"},
 	{"internal/parked"},

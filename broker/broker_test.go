@@ -183,7 +183,7 @@ func TestDownBeforeRunAndAfterIt(t *testing.T) {
 	require.NoError(t, b.WaitUp(deadline(t)))
 	require.ErrorIs(t, b.Run(ctx), ErrRunning)
 	cancel()
-	require.NoError(t, <-ended)
+	require.NoError(t, testkit.Receive(t, ended))
 	check()
 }
 
@@ -203,14 +203,14 @@ func TestStartIsNoFailure(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- b.Run(ctx) }()
-	<-starting
+	testkit.Receive(t, starting)
 	require.Equal(t, errStarting.Error(), b.State().Reason)
 	_, err = b.Publisher().Tail(t.Context())
 	require.ErrorContains(t, err, errStarting.Error(), "what the relay logs")
 	close(goOn)
 	require.NoError(t, b.WaitUp(deadline(t)))
 	cancel()
-	require.NoError(t, <-ended)
+	require.NoError(t, testkit.Receive(t, ended))
 }
 
 // TestStopAfterRequests: no request waits in the server when it stops.

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"outlog/internal/testkit"
 	"outlog/relay"
 )
 
@@ -353,13 +354,13 @@ func TestStopWhileTheStreamIsMade(t *testing.T) {
 				_ = b.Publisher().Recreate(deadline(t), 1)
 			}
 		}()
-		<-ctx.Done()
+		testkit.Receive(t, ctx.Done())
 		cancel()
 		if i%2 == 0 { // as the relay, which has ended before the broker stops
-			<-done
+			testkit.Receive(t, done)
 		}
 		stop()
-		<-done
+		testkit.Receive(t, done)
 	}
 	goleak.VerifyNone(t, before)
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"outlog/internal/testkit"
+
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/require"
@@ -73,5 +75,5 @@ func TestAnswersGoToInboxesOnly(t *testing.T) {
 			require.NoError(t, err)
 		}})
 	require.Len(t, asked, 1)
-	require.Equal(t, "inbox", <-asked)
+	require.Equal(t, "inbox", testkit.Receive(t, asked))
 }

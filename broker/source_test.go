@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/relay"
 )
@@ -115,7 +116,7 @@ func TestFetchWaitsForTheFirstOnly(t *testing.T) {
 	}()
 	_, err = p.Append(t.Context(), 0, messages(1, 1))
 	require.NoError(t, err)
-	requireOrder(t, <-got, 1, 1)
+	requireOrder(t, testkit.Receive(t, got), 1, 1)
 }
 
 func TestSourceStartsWhereItIsTold(t *testing.T) {
@@ -199,7 +200,7 @@ func TestHintsSkipBursts(t *testing.T) {
 			require.Greater(t, d.Seq, at)
 			at = d.Seq
 		}
-		require.NoError(t, <-published)
+		require.NoError(t, testkit.Receive(t, published))
 	}
 	require.NoError(t, s.Drained(deadline(t)))
 
@@ -322,7 +323,7 @@ func TestCloseEndsFetch(t *testing.T) {
 			return s.reader != nil
 		}, 5*time.Second, time.Millisecond)
 		s.Close()
-		require.ErrorIs(t, <-ended, ErrClosed)
+		require.ErrorIs(t, testkit.Receive(t, ended), ErrClosed)
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/fault"
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -27,7 +28,7 @@ func TestAckComesAfterCommit(t *testing.T) {
 	r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
 	last := r.append("a")
 	src.ch <- []consumer.Delivery{src.delivery(r, 1, last)}
-	<-gate.Reached()
+	testkit.Receive(t, gate.Reached())
 	require.Zero(t, src.acked.Load())
 	gate.Open()
 	require.NoError(t, r.wait(c, last))

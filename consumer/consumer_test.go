@@ -598,11 +598,11 @@ func TestStopCountsNoAttempt(t *testing.T) {
 		}
 		return effect(ctx, tx, "c", e)
 	}))
-	<-entered
+	testkit.Receive(t, entered)
 	stopped := make(chan struct{})
 	go func() { stop(); close(stopped) }()
 	close(leave)
-	<-stopped
+	testkit.Receive(t, stopped)
 	require.Contains(t, []string{"a1", "a1 b1"}, r.effects("c"))
 	r.eventually("0", `SELECT count(*) FROM outlog_parked`)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -63,7 +64,7 @@ func TestHandlersMayChangeTheirData(t *testing.T) {
 		}
 		return nil
 	}))
-	<-ended
+	testkit.Receive(t, ended)
 	stop()
 	require.Empty(t, changed)
 }

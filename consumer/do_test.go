@@ -331,7 +331,7 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 	o.Failpoint = fault.At("consumer.after-effect", 0, func() error { once.Do(func() { close(died) }); return errors.New("dead") })
 	o.DrainTimeout = 10 * time.Millisecond
 	_, stop := r.run(down{}, o)
-	<-died
+	testkit.Receive(t, died)
 	r.eventually("running blocked", `SELECT group_concat(state, ' ') FROM (SELECT state FROM outlog_parked ORDER BY position)`)
 	stop()
 	require.Equal(t, []string{"a1"}, p.got)
@@ -380,7 +380,7 @@ func TestPausedConsumerBeginsNoEffect(t *testing.T) {
 	o := doing(p)
 	o.Concurrency = 1
 	c, _ := r.run(down{}, o)
-	<-entered
+	testkit.Receive(t, entered)
 	r.eventually("4", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
 	r.exec(`UPDATE outlog_consumers SET paused = 1`)
 	require.Eventually(t, func() bool { return c.Status().Paused }, time.Minute, time.Millisecond)
@@ -415,7 +415,7 @@ func TestPutBackReleasesTheRedriven(t *testing.T) {
 	r.run(down{}, o)
 	r.eventually("dead", `SELECT state FROM outlog_parked WHERE position = 1`)
 	r.append("slow")
-	<-entered
+	testkit.Receive(t, entered)
 	r.append("a")
 	r.eventually("running", `SELECT state FROM outlog_parked WHERE position = 3`)
 	_, err := admin.Redrive(t.Context(), r.db, admin.Selector{All: true}, "")
@@ -439,11 +439,11 @@ func TestStopBeginsNoEffect(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- c.Run(ctx) }()
-	<-entered
+	testkit.Receive(t, entered)
 	r.eventually("3", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
 	cancel()
 	leave <- struct{}{}
-	require.NoError(t, <-done)
+	require.NoError(t, testkit.Receive(t, done))
 	require.Len(t, p.got, 1)
 	r.eventually("1 2", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked WHERE state = 'running' AND attempts = 0)`)
 	close(leave)
@@ -504,12 +504,12 @@ func TestResetWaitsForEffects(t *testing.T) {
 	o.DrainTimeout = 10 * time.Millisecond
 	o.Clear = func(context.Context, *store.Tx, int64) error { return nil }
 	r.run(down{}, o)
-	<-entered
+	testkit.Receive(t, entered)
 	require.ErrorContains(t, r.reset("beginning"), consumer.ErrEffectsRunning.Error())
 	close(leave)
 	r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
 	require.NoError(t, r.reset("beginning"))
-	<-entered
+	testkit.Receive(t, entered)
 	r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
 }
 

@@ -605,10 +605,10 @@ func TestStopNamesAStuckHandler(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- c.Run(ctx) }()
-	<-entered
+	testkit.Receive(t, entered)
 	require.Contains(t, c.Status().Handling, "Placed ")
 	cancel()
-	require.ErrorIs(t, <-done, consumer.ErrStuck)
+	require.ErrorIs(t, testkit.Receive(t, done), consumer.ErrStuck)
 	require.Contains(t, out.String(), "is left behind")
 	close(leave)
 	r.eventually("0 0", `SELECT (SELECT count(*) FROM outlog_parked) || ' ' || (SELECT count(*) FROM outlog_attempts)`)
@@ -634,9 +634,9 @@ func TestStopDuringAClearThatHangs(t *testing.T) {
 	require.NoError(t, r.wait(c, last))
 	_, err = admin.RequestReset(t.Context(), r.db, "c", consumer.ResetRequest{To: "beginning"})
 	require.NoError(t, err)
-	<-entered
+	testkit.Receive(t, entered)
 	cancel()
-	require.ErrorIs(t, <-done, consumer.ErrStuck)
+	require.ErrorIs(t, testkit.Receive(t, done), consumer.ErrStuck)
 	close(leave)
 	r.eventually("1 0", `SELECT position || ' ' || (SELECT done_at FROM outlog_requests) FROM outlog_consumers`)
 }
@@ -675,7 +675,7 @@ func TestWaitAppliedTellsWaitingFromFailed(t *testing.T) {
 		return nil
 	})}
 	c, _ := r.run(down{}, o)
-	<-entered
+	testkit.Receive(t, entered)
 	short, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	require.ErrorIs(t, c.WaitApplied(short, 1), context.DeadlineExceeded)

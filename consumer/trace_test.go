@@ -19,6 +19,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/observe"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -177,7 +178,7 @@ func TestRunIsInNoTrace(t *testing.T) {
 	go func() { done <- c.Run(ctx) }()
 	require.NoError(t, r.wait(c, last))
 	stop()
-	require.NoError(t, <-done)
+	require.NoError(t, testkit.Receive(t, done))
 	require.False(t, r.spanOfMore("a").IsValid())
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"
@@ -62,7 +63,7 @@ func onStream(t *testing.T, dir string, do func(ctx context.Context, n *node.Nod
 	require.NoError(t, n.Broker().WaitUp(ctx))
 	do(ctx, n)
 	cancel()
-	require.NoError(t, <-ended)
+	require.NoError(t, testkit.Receive(t, ended))
 	require.NoError(t, n.Close())
 }
 

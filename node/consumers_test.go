@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 )
 
@@ -52,7 +53,7 @@ func TestStopConsumerWaitsForItsHandler(t *testing.T) {
 		})}}
 	n, _ := start(t, node.Options{}, slow)
 	e := appendOne(t, n, "1", "Placed", 1)
-	<-entered
+	testkit.Receive(t, entered)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.ErrorIs(t, n.StopConsumer(ctx, "slow"), context.Canceled)

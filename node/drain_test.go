@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/store"
 )
@@ -135,7 +136,7 @@ func TestDrainSaysWhatMoves(t *testing.T) {
 	})
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir()})
 	require.NoError(t, err)
-	require.ErrorIs(t, n.Drain(t.Context()), node.ErrNotRunning)
+	require.ErrorIs(t, n.Drain(testkit.Limited(t)), node.ErrNotRunning)
 	require.NoError(t, n.Close())
 }
 

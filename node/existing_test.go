@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/store"
 )
@@ -97,7 +98,7 @@ place("lost"); db.rollback()
 place("kept"); db.commit()
 `, n.Store().Path()).CombinedOutput()
 	require.NoError(t, err, string(out))
-	require.NoError(t, n.Drain(t.Context()))
+	require.NoError(t, n.Drain(testkit.Limited(t)))
 	require.Equal(t, []string{"kept/1", "kept/2"}, effects(t, n, "a"))
 	var goods int
 	require.NoError(t, n.Store().Reader().QueryRow(`SELECT count(*) FROM goods`).Scan(&goods))

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"
@@ -134,9 +135,9 @@ func TestStuckHandlerDoesNotHoldUpTheStop(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- n.Run(ctx) }()
 	a := appendOne(t, n, "1", "Placed", 1)
-	<-entered
+	testkit.Receive(t, entered)
 	cancel()
-	err = <-done
+	err = testkit.Receive(t, done)
 	require.ErrorIs(t, err, consumer.ErrStuck)
 	require.ErrorContains(t, err, a.ID)
 	require.ErrorIs(t, n.Close(), consumer.ErrStuck)

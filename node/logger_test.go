@@ -32,7 +32,7 @@ func TestFailuresAreHeardOfWithoutALogger(t *testing.T) {
 	appendOne(t, n, "1", "Placed", 1)
 	require.Eventually(t, func() bool { return lines.With("no such shelf") > 0 }, 30*time.Second, 5*time.Millisecond)
 	stop()
-	require.NoError(t, <-ended)
+	require.NoError(t, testkit.Receive(t, ended))
 	require.NoError(t, n.Close())
 	require.Zero(t, lines.With("level=INFO")+lines.With("level=DEBUG"), lines.String())
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/testkit"
 	"outlog/mirror"
 	"outlog/node"
 	"outlog/outbox"
@@ -28,7 +29,7 @@ func publisher(t *testing.T, o node.Options) (n *node.Node, stop func(), of node
 	t.Helper()
 	o.NATS = broker.NATS{Listen: "127.0.0.1:0", Token: readerToken}
 	n, stop = start(t, o, recorder("a", "Placed"))
-	require.NoError(t, n.Broker().WaitUp(t.Context()))
+	require.NoError(t, n.Broker().WaitUp(testkit.Limited(t)))
 	of.NATS.URL = "nats://outlog:" + readerToken + "@" + n.Broker().Listening()
 	of.Mirror.Log = n.Log().ID()
 	return n, stop, of

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -80,7 +81,7 @@ func TestMisuse(t *testing.T) {
 			consumer.ErrInvalidOption, "consumer.Beginning, consumer.Now or consumer.At"},
 		"wait without Run": {func(t *testing.T, n *node.Node) error {
 			require.NoError(t, n.Handle(recorder("a", "Placed")))
-			return n.WaitApplied(t.Context(), "a", 1)
+			return n.WaitApplied(testkit.Limited(t), "a", 1)
 		}, node.ErrNotRunning, "call Run first"},
 		"Update after Close": {func(t *testing.T, n *node.Node) error {
 			require.NoError(t, n.Close())

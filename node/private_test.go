@@ -12,6 +12,7 @@ import (
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/fault"
+	"outlog/internal/testkit"
 	"outlog/node"
 )
 
@@ -39,13 +40,13 @@ func TestWhatLeavesWaitsForTheDisk(t *testing.T) {
 			goOn := sync.OnceFunc(func() { close(release) })
 			t.Cleanup(goOn) // before the node is stopped
 			appendOne(t, n, "x", "Placed", 1)
-			<-told
+			testkit.Receive(t, told)
 			require.Eventually(t, func() bool { return n.Status().Relay.Position == 1 }, time.Minute, time.Millisecond)
 
 			held.Store(true)
 			appendOne(t, n, "y", "Placed", 1)
 			if nats.Listen == "" {
-				require.NoError(t, n.WaitApplied(t.Context(), "a", 2))
+				require.NoError(t, n.WaitApplied(testkit.Limited(t), "a", 2))
 			}
 			select { // the relay's or the mailer's: one syncs, and the other waits for it
 			case <-syncs:
@@ -63,8 +64,8 @@ func TestWhatLeavesWaitsForTheDisk(t *testing.T) {
 				require.EqualValues(t, 1, published())
 			}
 			goOn()
-			<-told
-			require.NoError(t, n.WaitApplied(t.Context(), "a", 2))
+			testkit.Receive(t, told)
+			require.NoError(t, n.WaitApplied(testkit.Limited(t), "a", 2))
 		})
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/store"
 )
@@ -39,7 +40,7 @@ func TestRefusedEventReachesLocalConsumers(t *testing.T) {
 
 	// The stream is rebuilt without the parked events.
 	n, _ = start(t, node.Options{Dir: dir}, recorder("a", "Placed"))
-	require.NoError(t, n.Broker().WaitUp(t.Context()))
+	require.NoError(t, n.Broker().WaitUp(testkit.Limited(t)))
 	require.NoError(t, n.Broker().Publisher().Recreate(t.Context(), 1))
 	last = appendOne(t, n, "y", "Placed", 5)
 	waitApplied(t, n, "a", last.Position)

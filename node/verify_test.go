@@ -12,6 +12,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/fault"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -156,7 +157,7 @@ func TestNewsAfterALongBacklog(t *testing.T) {
 		consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error { return nil })}}
 	n, _ := start(t, node.Options{}, o)
 	first := appendOne(t, n, "first", "Placed", 0).Position
-	<-gate.Reached()
+	testkit.Receive(t, gate.Reached())
 	events := make([]outbox.Event, backlog)
 	for i := range events {
 		events[i] = outbox.Event{AggregateType: "order", AggregateID: strconv.Itoa(i), Type: "Placed", Data: placed{i}}

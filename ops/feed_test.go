@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/fault"
+	"outlog/internal/testkit"
 	"outlog/internal/web"
 	"outlog/outbox"
 	"outlog/store"
@@ -225,7 +226,7 @@ func TestResume(t *testing.T) {
 	r.append("Made")
 	r.prune(6)
 	r.append("Made")
-	<-r.turn
+	testkit.Receive(t, r.turn)
 	_, err = io.ReadAll(in)
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }
@@ -294,7 +295,7 @@ func TestTurns(t *testing.T) {
 	defer cancel()
 	c := client{feed: r.feed, reader: r.log.NewReader(0, outbox.Filter{})}
 	require.ErrorIs(t, c.next(ctx), context.DeadlineExceeded)
-	<-r.turn
+	testkit.Receive(t, r.turn)
 	require.NoError(t, c.next(t.Context()))
 	require.Equal(t, 1, c.events)
 

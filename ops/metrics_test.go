@@ -16,6 +16,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/outlogtest"
@@ -50,7 +51,7 @@ func TestScrape(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.MustAppend(event("a", "fine"), event("b", "poison"), event("b", "behind it"), event("c", "fine"))
-	n.Drain(t.Context())
+	n.Drain(testkit.Limited(t))
 	holds, release := make(chan struct{}), make(chan struct{})
 	held := make(chan error)
 	go func() {
@@ -60,10 +61,10 @@ func TestScrape(t *testing.T) {
 			return nil
 		})
 	}()
-	<-holds
+	testkit.Receive(t, holds)
 	got := scrape(t, n.Node)
 	close(release)
-	require.NoError(t, <-held)
+	require.NoError(t, testkit.Receive(t, held))
 	for _, line := range []string{
 		`outlog_not_ready_reasons 0`,
 		`outlog_database_readable 1`,
@@ -100,7 +101,7 @@ func TestScrapeBesideSlowClients(t *testing.T) {
 	for range 10 {
 		slow := slowWriter{httptest.NewRecorder(), make(chan struct{}), release}
 		go handler.ServeHTTP(slow, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
-		<-slow.begun
+		testkit.Receive(t, slow.begun)
 	}
 	w := httptest.NewRecorder()
 	handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
@@ -124,7 +125,7 @@ func (w slowWriter) Write(p []byte) (int, error) {
 func TestScrapeShowsLag(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	n.Drain(t.Context())
+	n.Drain(testkit.Limited(t))
 	restore := n.LoseBroker(t.Context())
 	defer restore()
 	n.MustAppend(event("a", "fine"))

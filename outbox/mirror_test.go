@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -45,7 +46,7 @@ func TestImport(t *testing.T) {
 	for i, e := range events {
 		require.NoError(t, imports(t, db, log, uint64(10+i), e))
 	}
-	<-woken
+	testkit.Receive(t, woken)
 	rows, err := log.Read(t.Context(), 0, outbox.Page{})
 	require.NoError(t, err)
 	want := []outbox.Record{events[0], events[4], events[3], events[1], events[2]}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/outlogtest"
 	"outlog/store"
@@ -30,7 +31,7 @@ func TestDeliveriesTwiceAndLostAcks(t *testing.T) {
 	n.LoseAcks(2)
 	for i := range 3 {
 		n.MustAppend(placed("1", i))
-		n.Drain(t.Context())
+		n.Drain(testkit.Limited(t))
 	}
 	n.Applied("stock", placed("1", 0), placed("1", 1), placed("1", 2))
 	once(t, n, 0, 1, 2)
@@ -45,7 +46,7 @@ func TestFailures(t *testing.T) {
 	require.NoError(t, update(n, placed("1", 3)))
 	n.FailCommit(2)
 	require.NoError(t, update(n, placed("1", 4)))
-	n.Drain(t.Context()) // which commits more than once, and appends nothing
+	n.Drain(testkit.Limited(t)) // which commits more than once, and appends nothing
 	undo := errors.New("undo")
 	require.ErrorIs(t, n.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := n.Append(t.Context(), tx, placed("1", 5))
@@ -53,7 +54,7 @@ func TestFailures(t *testing.T) {
 	}), undo)
 	require.ErrorIs(t, update(n, placed("1", 6)), outlogtest.ErrInjected)
 	require.NoError(t, update(n, placed("1", 7)))
-	n.Drain(t.Context())
+	n.Drain(testkit.Limited(t))
 	once(t, n, 1, 3, 4, 7)
 }
 
@@ -97,7 +98,7 @@ func TestCrash(t *testing.T) {
 			t.Parallel()
 			n := outlogtest.New(t, outlogtest.Schema(stockTable), stock())
 			n.MustAppend(placed("1", 1))
-			n.Drain(t.Context())
+			n.Drain(testkit.Limited(t))
 			n.CrashAt(point, 1)
 			err := update(n, placed("1", 2))
 			want := []outbox.Event{placed("1", 1), placed("1", 2)}
@@ -109,11 +110,11 @@ func TestCrash(t *testing.T) {
 				require.ErrorIs(t, err, outlogtest.ErrCrashed)
 			}
 			n.Reopen(t.Context())
-			n.Drain(t.Context())
+			n.Drain(testkit.Limited(t))
 			n.Appended(want...)
 			n.Applied("stock", want...)
 			n.Reopen(t.Context()) // in order
-			n.Drain(t.Context())
+			n.Drain(testkit.Limited(t))
 			once(t, n, []int{1, 2}[:len(want)]...)
 		})
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/outlogtest"
@@ -61,11 +62,11 @@ func once(t *testing.T, n *outlogtest.Node, want ...int) {
 func TestNew(t *testing.T) {
 	t.Parallel()
 	n := outlogtest.New(t, outlogtest.Schema(stockTable), stock())
-	n.Drain(t.Context()) // there is nothing to wait for
+	n.Drain(testkit.Limited(t)) // there is nothing to wait for
 	n.Appended()
 	n.MustAppend(placed("1", 2), placed("1", 3))
 	n.MustAppend(outbox.Event{AggregateType: "order", AggregateID: "2", Type: "OrderSeen", Payload: []byte("x"), ContentType: "text/plain"})
-	n.Drain(t.Context())
+	n.Drain(testkit.Limited(t))
 	n.Appended(placed("1", 2), outbox.Event{Version: 2}, outbox.Event{Type: "OrderSeen"})
 	n.Applied("stock", outbox.Event{Data: order{"tea", 2}}, outbox.Event{AggregateID: "1"})
 	n.Dead("stock")
@@ -132,7 +133,7 @@ func TestDead(t *testing.T) {
 	no := errors.New("no tea")
 	n := outlogtest.New(t, outlogtest.Schema(stockTable), stock(no, no, no))
 	n.MustAppend(placed("1", 1), placed("1", 2), outbox.Event{AggregateType: "order", AggregateID: "2", Version: 1, Type: "OrderSeen", Data: 1})
-	n.Drain(t.Context())
+	n.Drain(testkit.Limited(t))
 	n.Dead("stock", placed("1", 1))
 	n.Applied("stock")
 }
@@ -157,7 +158,7 @@ func TestDiffs(t *testing.T) {
 	e := placed("1", 1)
 	e.Headers = map[string]string{"traceparent": "x"}
 	n.MustAppend(e, placed("2", 2), outbox.Event{AggregateType: "order", AggregateID: "3", Type: "OrderSeen", Data: nil, Payload: []byte("{}")})
-	n.Drain(t.Context())
+	n.Drain(testkit.Limited(t))
 	require.Empty(t, f.text)
 	n.Appended(outbox.Event{AggregateID: "1", Headers: map[string]string{"traceparent": "x"}}, placed("2", 3), outbox.Event{Type: "OrderSeen"}, outbox.Event{Version: 7})
 	require.Equal(t, []string{`outlogtest: the log (- wanted, + is there):

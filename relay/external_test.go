@@ -160,7 +160,7 @@ func TestTakenOverOwnerTouchesNoStream(t *testing.T) {
 	require.Eventually(t, func() bool { return re.Status().Position == 3 && s.stored() == 3 }, time.Minute, time.Millisecond)
 	r.eventually(3, `SELECT position FROM outlog_relay`)
 	r.exec(`UPDATE outlog_relay SET token = token + 1`)
-	require.ErrorIs(t, <-done, relay.ErrFenced)
+	require.ErrorIs(t, testkit.Receive(t, done), relay.ErrFenced)
 	require.Equal(t, 3, s.stored())
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/retention"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -157,7 +158,7 @@ func TestStreamOrderIsLogOrder(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return re.Status().Position == int64(r.appended) }, 20*time.Second, time.Millisecond)
 	cancel()
-	require.NoError(t, <-done)
+	require.NoError(t, testkit.Receive(t, done))
 	require.Greater(t, pub.broken, 5)
 	r.requireStream(0)
 }
@@ -415,7 +416,7 @@ func TestFenced(t *testing.T) {
 	go func() { done <- re.Run(ctx) }()
 	require.Eventually(t, func() bool { return re.Status().Position == 10 }, time.Minute, time.Millisecond)
 	r.append(1) // whatever it does next, it finds out
-	require.ErrorIs(t, <-done, relay.ErrFenced)
+	require.ErrorIs(t, testkit.Receive(t, done), relay.ErrFenced)
 	var position int64
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT position FROM outlog_relay`).Scan(&position))
 	require.Zero(t, position, "the fenced owner must not have moved the cursor")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -22,7 +23,7 @@ func inCompany(t *testing.T, db *store.DB, fn func()) {
 	wg.Go(func() {
 		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { begun(); <-release; return insert(tx, 1) }))
 	})
-	<-holding
+	testkit.Receive(t, holding)
 	wg.Go(fn)
 	synctest.Wait()
 	require.Equal(t, 1, db.Stats().Waiting)

@@ -3,14 +3,15 @@ package store_test
 import (
 	"fmt"
 	"os"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/footprint"
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -116,12 +117,10 @@ func together(t testing.TB, db *store.DB, callbacks ...func(*store.Tx) error) {
 	wg.Go(func() {
 		_ = db.Update(t.Context(), func(tx *store.Tx) error { close(holding); <-release; return nil })
 	})
-	<-holding
+	testkit.Receive(t, holding)
 	for i, fn := range callbacks {
 		wg.Go(func() { errs[i] = db.Update(t.Context(), fn) })
-		for db.Stats().Waiting != i+1 {
-			runtime.Gosched()
-		}
+		require.Eventually(t, func() bool { return db.Stats().Waiting == i+1 }, time.Minute, 100*time.Microsecond)
 	}
 	close(release)
 	wg.Wait()

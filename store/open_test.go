@@ -319,7 +319,7 @@ func TestReplacedFileIsNoticed(t *testing.T) {
 			go func() { done <- db.Run(t.Context()) }()
 			require.NoError(t, db.Update(t.Context(), func(*store.Tx) error { return nil }))
 			require.NoError(t, replace(db.Path()))
-			require.ErrorIs(t, <-done, store.ErrReplaced)
+			require.ErrorIs(t, testkit.Receive(t, done), store.ErrReplaced)
 			err = db.Update(t.Context(), func(*store.Tx) error { return nil })
 			require.ErrorIs(t, err, store.ErrReplaced)
 			require.True(t, store.IsUnavailable(err))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -29,7 +30,7 @@ func TestStats(t *testing.T) {
 			return insert(tx, 0)
 		})
 	}()
-	<-entered
+	testkit.Receive(t, entered)
 	for i := range 3 {
 		go func() {
 			done <- db.Update(t.Context(), func(tx *store.Tx) error {
@@ -44,7 +45,7 @@ func TestStats(t *testing.T) {
 	close(release)
 	failed := 0
 	for range 4 {
-		if <-done != nil {
+		if testkit.Receive(t, done) != nil {
 			failed++
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -23,7 +24,7 @@ func TestTroubleWhileAnotherConnectionHoldsTheLock(t *testing.T) {
 	require.Empty(t, failed, "it is named before the caller gives up")
 	since, err := db.Trouble()
 	require.ErrorIs(t, err, store.ErrLocked)
-	require.ErrorIs(t, <-failed, store.ErrLocked)
+	require.ErrorIs(t, testkit.Receive(t, failed), store.ErrLocked)
 	still, err := db.Trouble()
 	require.ErrorIs(t, err, store.ErrLocked)
 	require.WithinDuration(t, since, still, 2*time.Second)

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -81,7 +82,7 @@ func TestScanCallsForeignCode(t *testing.T) {
 		defer close(ended)
 		_ = scan(func(*store.Tx, driver.Value) bool { runtime.Goexit(); return true })
 	}()
-	<-ended
+	testkit.Receive(t, ended)
 	require.NoError(t, scan(func(tx *store.Tx, v driver.Value) bool {
 		assert.NoError(t, insert(tx, int(v.(int64))))
 		return v != int64(2)
@@ -146,12 +147,12 @@ func TestWaitForTurnIsCancellable(t *testing.T) {
 	wg.Go(func() {
 		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { close(holding); <-release; return insert(tx, 1) }))
 	})
-	<-holding
+	testkit.Receive(t, holding)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancelled := make(chan error, 1)
 	go func() { cancelled <- db.Update(ctx, func(tx *store.Tx) error { return insert(tx, 2) }) }()
 	cancel()
-	require.ErrorIs(t, <-cancelled, context.Canceled)
+	require.ErrorIs(t, testkit.Receive(t, cancelled), context.Canceled)
 	name, _, ok := db.Holder()
 	require.True(t, ok)
 	require.Contains(t, name, "TestWaitForTurnIsCancellable")

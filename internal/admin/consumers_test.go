@@ -16,6 +16,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/health"
 	"outlog/internal/lock"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -369,7 +370,7 @@ func TestChangeInterruptsAHandlerThatHangs(t *testing.T) {
 	n, stop := r.run(node.Options{}, o)
 	defer close(leave)
 
-	<-entered
+	testkit.Receive(t, entered)
 	op, err := store.Open(t.Context(), store.Options{Path: r.op.Path(), NoMigrate: true, BusyTimeout: time.Minute})
 	require.NoError(t, err)
 	defer op.Close()
@@ -379,7 +380,7 @@ func TestChangeInterruptsAHandlerThatHangs(t *testing.T) {
 	_, err = admin.Resume(t.Context(), op, "mail", "")
 	require.NoError(t, err)
 
-	<-entered // the event runs again
+	testkit.Receive(t, entered) // the event runs again
 	reset, err := admin.Reset(t.Context(), op, "mail", consumer.ResetRequest{To: strconv.FormatInt(bad.Position, 10)})
 	require.NoError(t, err)
 	require.Equal(t, bad.Position, reset.To)

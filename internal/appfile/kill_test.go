@@ -16,6 +16,7 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/intake"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -77,7 +78,7 @@ func TestKilledAtRandom(t *testing.T) {
 	require.Eventually(t, func() bool { return len(events()) >= len(orders) }, time.Minute, 10*time.Millisecond)
 	require.Equal(t, orders, events())
 	cancel()
-	require.NoError(t, <-done)
+	require.NoError(t, testkit.Receive(t, done))
 	t.Log(len(orders), "orders")
 }
 

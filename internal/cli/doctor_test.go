@@ -16,6 +16,7 @@ import (
 	"outlog/internal/lock"
 	"outlog/internal/platform"
 	"outlog/internal/remote"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -95,7 +96,7 @@ func TestUntakenTypeIsNamed(t *testing.T) {
 		}))
 		require.NoError(t, n.WaitApplied(ctx, "mail", 1))
 		stop()
-		require.NoError(t, errors.Join(<-ended, n.Close()))
+		require.NoError(t, errors.Join(testkit.Receive(t, ended), n.Close()))
 		out := call(t, t.Context(), "doctor --dir "+dir).stdout
 		require.Equal(t, len(types) == 1, strings.Contains(out, "no consumer has a route for OrderPlcaed"), out)
 	}

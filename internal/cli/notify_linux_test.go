@@ -46,6 +46,6 @@ func TestServiceManagerIsTold(t *testing.T) {
 		}
 		stop()
 		require.Equal(t, "STOPPING=1", told(), line)
-		require.Equal(t, exitOK, <-ended, errs.String())
+		require.Equal(t, exitOK, testkit.Receive(t, ended), errs.String())
 	}
 }

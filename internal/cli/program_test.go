@@ -14,6 +14,7 @@ import (
 	"go.opentelemetry.io/otel/trace/noop"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/ops"
 	"outlog/outbox"
@@ -41,7 +42,7 @@ func ownProgram(t *testing.T, o node.Options, serve bool, consumers ...string) (
 		_, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "room", AggregateID: "1", Type: "Booked", Data: 1})
 		return err
 	}))
-	require.NoError(t, n.Drain(t.Context()))
+	require.NoError(t, n.Drain(testkit.Limited(t)))
 	return func() {
 		cancel()
 		require.NoError(t, <-served)

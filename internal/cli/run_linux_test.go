@@ -73,6 +73,6 @@ func TestRunSaysWhenItIsReady(t *testing.T) {
 			require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\n"), 0o600))
 		}
 		stop()
-		require.Equal(t, exitOK, <-ended, errs.String())
+		require.Equal(t, exitOK, testkit.Receive(t, ended), errs.String())
 	}
 }

@@ -105,7 +105,7 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) > 1, "until REGEXP COMMAND [ARG...]")
 	want, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
-	for began := time.Now(); time.Since(began) < 20*time.Second; {
+	for began := time.Now(); time.Since(began) < time.Minute; {
 		ts.Check(ts.Exec(args[1], args[2:]...))
 		if want.MatchString(ts.ReadFile("stdout")) {
 			return

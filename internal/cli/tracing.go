@@ -20,6 +20,8 @@ import (
 	"outlog/internal/retry"
 )
 
+const logTraceTrouble = "trouble with traces"
+
 // serve traces when the standard variables of OpenTelemetry say so: where an endpoint for OTLP
 // is set, or OTEL_TRACES_EXPORTER=otlp. otlp.go reads the exporter's variables; the SDK reads
 // the others. There are no flags: these names are standard.
@@ -89,7 +91,7 @@ func startTracing(ctx context.Context, log *slog.Logger, limit time.Duration) (t
 		return nil, func() {}, nil
 	}
 	otel.SetLogger(logr.FromSlogHandler(log.Handler()))
-	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn("trouble with traces", "error", err) }))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn(logTraceTrouble, "error", err) }))
 	client, _ := newOTLP() // the error is logged
 	otlp, err := otlptrace.New(ctx, client)
 	if err != nil {
@@ -98,7 +100,7 @@ func startTracing(ctx context.Context, log *slog.Logger, limit time.Duration) (t
 	res, err := resource.New(ctx, resource.WithTelemetrySDK(),
 		resource.WithAttributes(semconv.ServiceName("outlog"), semconv.ServiceVersion(readVersions().Version)), resource.WithFromEnv())
 	if err != nil { // it holds the attributes that could be read
-		log.Warn("trouble with traces", "error", err)
+		log.Warn(logTraceTrouble, "error", err)
 	}
 	provider := sdk.NewTracerProvider(sdk.WithBatcher(&exporter{SpanExporter: otlp, log: log}), sdk.WithResource(res))
 	log.Info("traces are exported", "endpoint", withoutSecrets(client.url))

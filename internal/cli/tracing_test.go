@@ -20,6 +20,7 @@ import (
 	"outlog/consumer"
 	"outlog/examples/orders"
 	"outlog/internal/observe"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -51,12 +52,12 @@ func TestOneTrace(t *testing.T) {
 	handler.ServeHTTP(answer, order)
 	require.Equal(t, http.StatusCreated, answer.Code)
 	for _, c := range []string{orders.Inventory, orders.Notifications, "packing"} {
-		require.NoError(t, n.WaitApplied(t.Context(), c, 1))
+		require.NoError(t, n.WaitApplied(testkit.Limited(t), c, 1))
 	}
-	require.NoError(t, n.WaitApplied(t.Context(), "carrier", 2))
-	require.NoError(t, n.Drain(t.Context())) // all is published too
+	require.NoError(t, n.WaitApplied(testkit.Limited(t), "carrier", 2))
+	require.NoError(t, n.Drain(testkit.Limited(t))) // all is published too
 	stop()
-	require.NoError(t, <-ran)
+	require.NoError(t, testkit.Receive(t, ran))
 
 	names := map[trace.SpanID]string{observe.ParseTraceparent(traceparent).SpanID(): "client"}
 	for _, s := range kept.GetSpans() {

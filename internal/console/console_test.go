@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -53,7 +54,7 @@ func shop(t *testing.T) (n *node.Node, pages http.Handler, placed []outbox.Appen
 		}
 		return nil
 	}))
-	require.ErrorIs(t, n.WaitApplied(t.Context(), "stock & co", placed[2].Position), consumer.ErrParked)
+	require.ErrorIs(t, n.WaitApplied(testkit.Limited(t), "stock & co", placed[2].Position), consumer.ErrParked)
 	return n, http.StripPrefix("/status", Handler(n, slog.New(slog.DiscardHandler))), placed, fixed
 }
 
@@ -114,7 +115,7 @@ func TestActions(t *testing.T) {
 	close(fixed)
 	redrive.Set("confirm", "yes")
 	require.Equal(t, 303, post(pages, redrive).Code)
-	for errors.Is(n.WaitApplied(t.Context(), "stock & co", placed[1].Position), consumer.ErrParked) {
+	for errors.Is(n.WaitApplied(testkit.Limited(t), "stock & co", placed[1].Position), consumer.ErrParked) {
 	}
 
 	discard := url.Values{"do": {"discard"}, "consumer": {"stock & co"}, "confirm": {"yes"}}

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"outlog/internal/testkit"
+
 	"github.com/stretchr/testify/require"
 )
 
@@ -63,7 +65,7 @@ func TestCommandEndsWithItsTime(t *testing.T) {
 	require.NoError(t, err)
 	defer alive.Close()
 	cancel()
-	require.ErrorContains(t, <-sent, "killed after its time was over")
+	require.ErrorContains(t, testkit.Receive(t, sent), "killed after its time was over")
 	requireEnds(t, alive)
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/fault"
+	"outlog/internal/testkit"
 )
 
 // childFlag makes the test binary reach StoreAfterCommit three times under the
@@ -87,7 +88,7 @@ func TestGate(t *testing.T) {
 	require.NoError(t, hook(fault.ConsumerAfterHandler))
 	passed := make(chan error)
 	go func() { passed <- hook(fault.ConsumerAfterHandler) }()
-	<-gate.Reached()
+	testkit.Receive(t, gate.Reached())
 	select {
 	case <-passed:
 		t.Fatal("went through a closed gate")
@@ -95,7 +96,7 @@ func TestGate(t *testing.T) {
 	}
 	gate.Open()
 	gate.Open()
-	require.NoError(t, <-passed)
+	require.NoError(t, testkit.Receive(t, passed))
 	require.NoError(t, gate.Wait())
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/lock"
+	"outlog/internal/testkit"
 )
 
 // childFlag makes the test binary an owner of the database named after it.
@@ -164,7 +165,7 @@ func TestStandby(t *testing.T) {
 		got <- err
 	}()
 	kill(t, child)
-	require.NoError(t, <-got)
+	require.NoError(t, testkit.Receive(t, got))
 }
 
 func TestHolderDoesNotDisturb(t *testing.T) {
@@ -192,7 +193,7 @@ func TestHolderDoesNotDisturb(t *testing.T) {
 		require.NoError(t, l.Release())
 	}
 	cancel()
-	<-done
+	testkit.Receive(t, done)
 }
 
 func TestFileModes(t *testing.T) {

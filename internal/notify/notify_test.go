@@ -20,6 +20,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/deliver"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -153,7 +154,7 @@ func TestTargets(t *testing.T) {
 	hook, err := Parse(server.URL+"/hook", deliver.NewSecret())
 	require.NoError(t, err)
 	require.NoError(t, hook.send(t.Context(), e, "text"))
-	r := <-got
+	r := testkit.Receive(t, got)
 	body, err := io.ReadAll(r.Body)
 	require.NoError(t, err)
 	require.Equal(t, string(e.Body), string(body))

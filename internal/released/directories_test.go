@@ -17,6 +17,7 @@ import (
 	"outlog/broker"
 	"outlog/examples/orders"
 	"outlog/internal/admin"
+	"outlog/internal/testkit"
 	"outlog/mirror"
 	"outlog/node"
 	"outlog/outbox"
@@ -253,7 +254,7 @@ func TestMirrorGoesOn(t *testing.T) {
 		const token = "a-token-of-sixteen-characters"
 		f, of := look(t, version, "log"), look(t, version, "mirror")
 		n, _ := runApp(t, node.Options{Dir: unpack(t, version, "log"), Now: f.clock.now, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: token}})
-		require.NoError(t, n.Broker().WaitUp(t.Context()))
+		require.NoError(t, n.Broker().WaitUp(testkit.Limited(t)))
 		m, _ := runApp(t, node.Options{Dir: unpack(t, version, "mirror"), Now: f.clock.now, Mirror: mirror.Options{Log: n.Log().ID()},
 			NATS: broker.NATS{URL: "nats://outlog:" + token + "@" + n.Broker().Listening()}})
 		out, err := Append(t.Context(), n, "0", time.Time{}, Fact{N: 9})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/node"
 )
 
@@ -29,10 +30,10 @@ func TestVerifyOneAtATime(t *testing.T) {
 	first := make(chan int)
 	for range 2 {
 		go func() { first <- ask() }()
-		<-looking
+		testkit.Receive(t, looking)
 		require.Equal(t, http.StatusServiceUnavailable, ask())
 		release <- struct{}{}
-		require.Equal(t, http.StatusOK, <-first)
+		require.Equal(t, http.StatusOK, testkit.Receive(t, first))
 	}
 }
 

@@ -222,12 +222,12 @@ func TestCorrectedPayloadIsDelivered(t *testing.T) {
 	s := launch(t, a.config("deliver: { crm: { webhook: "+r.url+", attempts: 1 } }\n"))
 	a.emit("17", "OrderPlaced", `{"qty":-1}`)
 	a.emit("17", "OrderPaid", "{}")
-	id := <-refused
+	id := testkit.Receive(t, refused)
 	require.Eventually(t, func() bool {
 		corrected, err := admin.Correct(t.Context(), s.node.Store(), id, "crm", []byte(`{"qty":1}`), "a typing mistake")
 		return err == nil && corrected
 	}, time.Minute, 10*time.Millisecond, "once the event is dead")
-	first := <-r.got
+	first := testkit.Receive(t, r.got)
 	require.Equal(t, id, first.EventID)
 	require.JSONEq(t, `{"qty":1}`, string(first.Payload))
 	require.Equal(t, []string{"{}"}, r.next(t, 1))
@@ -258,7 +258,7 @@ func TestReload(t *testing.T) {
 	require.Equal(t, []string{"1", "1"}, append(kept.next(t, 1), other.next(t, 1)...))
 
 	require.NoError(t, s.Reload(t.Context(), a.config("deliver: { kept: { webhook: "+kept.url+" }, new: { webhook: "+other.url+", types: B } }\n")))
-	require.NoError(t, s.node.WaitApplied(t.Context(), "new", 0))
+	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "new", 0))
 	a.emit("1", "A", "2")
 	a.emit("1", "B", "3")
 	require.Equal(t, []string{"2", "3"}, kept.next(t, 2))
@@ -312,7 +312,7 @@ func TestWorkerAnswersAfterARestart(t *testing.T) {
 	second := s.worker("", "")
 	require.Equal(t, "2", string(second.Events[0].Payload))
 	s.worker("/ack", second.receipts())
-	require.NoError(t, s.node.WaitApplied(t.Context(), "reports", 2))
+	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "reports", 2))
 }
 
 // nothing.
@@ -357,9 +357,9 @@ func TestCommandGetsEachEvent(t *testing.T) {
 	s := launch(t, a.config("deliver: { mail: { command: [./keep] }, crm: { webhook: "+srv.URL+" } }\n"))
 	a.emit("1", "OrderPlaced", `{"qty":1}`)
 	a.emit("1", "OrderPaid", `{"qty":2}`)
-	require.NoError(t, <-signed)
-	require.NoError(t, <-signed)
-	require.NoError(t, s.node.WaitApplied(t.Context(), "mail", 2))
+	require.NoError(t, testkit.Receive(t, signed))
+	require.NoError(t, testkit.Receive(t, signed))
+	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "mail", 2))
 	kept, err := os.ReadFile(filepath.Join(a.dir, "kept"))
 	require.NoError(t, err)
 	var want strings.Builder

@@ -1,3 +1,3 @@
-// Package testkit is for the tests of this module: it keeps what is logged, and says how
-// SQLite runs a statement, and whether tests run whole.
+// Package testkit has helpers for the tests of this module: captured logs, query plans, and
+// waits with a limit.
 package testkit

@@ -11,6 +11,7 @@ import (
 
 	"outlog/examples/orders"
 	"outlog/internal/remote"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"
@@ -45,7 +46,7 @@ func finished(t *testing.T) (string, []order) {
 	}
 	require.NoError(t, AwaitQuiet(ctx, dir, catchUp))
 	stop()
-	require.NoError(t, <-ended)
+	require.NoError(t, testkit.Receive(t, ended))
 	require.NoError(t, n.Close())
 	return dir, list
 }

@@ -16,6 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"outlog/internal/testkit"
+
 	"github.com/stretchr/testify/require"
 )
 
@@ -278,17 +280,17 @@ func TestServe(t *testing.T) {
 				}
 				answered <- err
 			}()
-			<-entered
+			testkit.Receive(t, entered)
 			cancel()
 			if c.finishes {
 				close(release)
-				require.NoError(t, <-stopped)
-				require.NoError(t, <-answered)
+				require.NoError(t, testkit.Receive(t, stopped))
+				require.NoError(t, testkit.Receive(t, answered))
 				return
 			}
-			require.NoError(t, <-stopped)
-			require.Error(t, <-answered)
-			<-cut
+			require.NoError(t, testkit.Receive(t, stopped))
+			require.Error(t, testkit.Receive(t, answered))
+			testkit.Receive(t, cut)
 		})
 	}
 }
@@ -315,10 +317,10 @@ func TestServeUnusedConnection(t *testing.T) {
 	conn, err := net.Dial("tcp", ln.Addr().String())
 	require.NoError(t, err)
 	defer conn.Close()
-	<-accepted
+	testkit.Receive(t, accepted)
 	start := time.Now()
 	cancel()
-	require.NoError(t, <-stopped)
+	require.NoError(t, testkit.Receive(t, stopped))
 	require.Less(t, time.Since(start), 4*time.Second)
 }
 
