@@ -110,20 +110,42 @@ func (h *Headquarters) Run(ctx context.Context) {
 	})
 	var trouble retry.Outage
 	for failed := 0; ctx.Err() == nil; failed++ {
-		err := h.line.Answer(ctx, h.opts.Subjects, broker.Answers{Answer: h.answer, Room: room, Busy: busy, Ready: func() {
+		err := h.listen(ctx, func() {
 			failed = 0
 			h.apart.Store(nil)
 			trouble.Tell(ctx, h.opts.Logger, nil, "", "sites reach headquarters again")
-		}})
+		})
 		if err == nil {
 			return
 		}
-		if h.apart.Load() == nil {
-			h.apart.Store(&Outage{Since: time.Now(), Err: fmt.Errorf("no site can reach it: %w", err)})
+		o := &Outage{Since: time.Now(), Err: fmt.Errorf("no site can reach it: %w", err)}
+		if last := h.apart.Load(); last != nil {
+			o.Since = last.Since
 		}
+		h.apart.Store(o)
 		trouble.Tell(ctx, h.opts.Logger, err, "no site can reach headquarters", "")
 		retry.Pause(ctx, retry.Jitter(50*time.Millisecond, 10*time.Second, failed+1))
 	}
+}
+
+// steadyAfter is how long a connection must last to end an outage. The line may report a
+// refused subscription just after it has reported that it listens.
+const steadyAfter = time.Second
+
+// listen answers questions until ctx or the connection ends. It calls steady once the
+// connection has lasted for steadyAfter, and never after it has returned.
+func (h *Headquarters) listen(ctx context.Context, steady func()) error {
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	connected, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return h.line.Answer(ctx, h.opts.Subjects, broker.Answers{Answer: h.answer, Room: room, Busy: busy, Ready: func() {
+		waiting.Go(func() {
+			if retry.Pause(connected, steadyAfter) {
+				steady()
+			}
+		})
+	}})
 }
 
 // Outage returns why headquarters takes no events, nil if it does. Safe from any goroutine.
