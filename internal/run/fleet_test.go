@@ -15,19 +15,37 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/headquarters"
+	"outlog/internal/health"
+	"outlog/store"
 )
 
-// TestSiteAndHeadquarters: a row of a shop's application comes out of a target of
-// headquarters.
-func TestSiteAndHeadquarters(t *testing.T) {
+// startHub starts a NATS server and returns its URL.
+func startHub(t *testing.T) string {
+	t.Helper()
 	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true})
 	require.NoError(t, err)
 	s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
 	require.True(t, s.ReadyForConnections(time.Minute))
-	hub := fmt.Sprintf("nats://127.0.0.1:%d", s.Addr().(*net.TCPAddr).Port)
+	return fmt.Sprintf("nats://127.0.0.1:%d", s.Addr().(*net.TCPAddr).Port)
+}
 
-	target, dir := newReceiver(t), t.TempDir()
+func TestCopiedSiteHasItsOwnSymptom(t *testing.T) {
+	hq := launch(t, newApp(t).config(fmt.Sprintf("collect: { url: %q }\n", startHub(t))))
+	require.NoError(t, hq.node.Store().Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at)
+			VALUES ('shop-1', 'original', 'log', 'a', 1, 1, 1, ?1), ('shop-1', 'copy', 'log', 'b', 1, 1, 2, ?1)`, tx.Now().UnixMicro())
+		return err
+	}))
+	reasons := hq.siteReasons(t.Context())
+	require.Len(t, reasons, 1)
+	require.Equal(t, health.Copied, reasons[0].Symptom)
+}
+
+// TestSiteAndHeadquarters: a row of a shop's application comes out of a target of
+// headquarters.
+func TestSiteAndHeadquarters(t *testing.T) {
+	hub, target, dir := startHub(t), newReceiver(t), t.TempDir()
 	path := filepath.Join(dir, FileName)
 	require.NoError(t, os.WriteFile(path, fmt.Appendf(nil, "dir: hq\nhttp: 127.0.0.1:0\ncollect: { url: %q }\ndeliver: { crm: { webhook: %q } }\n", hub, target.url), 0o600))
 	c, err := Read(path)
