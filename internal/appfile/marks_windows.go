@@ -1,6 +1,6 @@
 package appfile
 
-// removesWithWAL: who reads is not known here, so rows are removed only by `outlog trim`.
+// removesWithWAL: readers cannot be detected here, so rows are removed only by `outlog trim`.
 const removesWithWAL = false
 
 func (h *handles) holdReaders() bool { return false }

@@ -20,7 +20,7 @@ func syncDir(f *os.File) error {
 	return f.Sync()
 }
 
-// removesWithRollback: who reads such a file is not known here, so rows are removed only by
+// removesWithRollback: readers cannot be detected here, so rows are removed only by
 // `outlog trim`.
 const removesWithRollback = false
 

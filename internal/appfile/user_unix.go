@@ -22,7 +22,7 @@ func mayRead(path string, info fs.FileInfo) error {
 	if u, err := user.LookupId(owner); err == nil {
 		owner = u.Username
 	}
-	return fmt.Errorf("%w: %s is %s's, who could not write the files that a reader of another user leaves beside it; run outlog as %s", ErrUser, path, owner, owner)
+	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files that outlog would leave beside it; run outlog as %s", ErrUser, path, owner, owner)
 }
 
 // mayChown reports whether root has its usual right, which a container may lack.

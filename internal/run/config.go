@@ -160,7 +160,7 @@ func (c *Config) resolve(d *document) error {
 	return errors.Join(errs...)
 }
 
-// resolveAccess finds out who may use the HTTP server.
+// resolveAccess decides which clients may use the HTTP server.
 func (c *Config) resolveAccess(d *document) error {
 	f := &d.values
 	token, err := c.secret(d, "token", f.Token)
