@@ -94,7 +94,7 @@ func TestUntakenTypeIsNamed(t *testing.T) {
 			_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: "1", Type: "OrderPlcaed", Data: 1})
 			return err
 		}))
-		require.NoError(t, n.WaitApplied(ctx, "mail", 1))
+		require.NoError(t, n.WaitApplied(testkit.Limited(t), "mail", 1))
 		stop()
 		require.NoError(t, errors.Join(testkit.Receive(t, ended), n.Close()))
 		out := call(t, t.Context(), "doctor --dir "+dir).stdout

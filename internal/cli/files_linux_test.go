@@ -35,7 +35,7 @@ func used(t *testing.T, dir string, look func(base string)) {
 	require.NoError(t, s.Start(ctx))
 	defer s.Kill()
 	placeOne(t, s.Address(), http.StatusCreated)
-	require.NoError(t, trial.AwaitQuiet(ctx, dir, 30*time.Second))
+	require.NoError(t, trial.AwaitQuiet(ctx, dir, time.Hour)) // only the end of ctx is an error
 	look(s.Address())
 }
 

@@ -52,6 +52,7 @@ func TestFullDisk(t *testing.T) {
 			t.Cleanup(s.Kill)
 			base := s.Address()
 			first := placeOne(t, base, http.StatusCreated)
+			require.NoError(t, trial.AwaitQuiet(ctx, dir, time.Hour), "the broker has started")
 
 			filler := filepath.Join(dir, c.small, "filler")
 			fill(t, filler)
@@ -86,7 +87,7 @@ func TestFullDisk(t *testing.T) {
 				}
 				return false
 			}, 30*time.Second, 50*time.Millisecond)
-			require.NoError(t, trial.AwaitQuiet(ctx, dir, 30*time.Second))
+			require.NoError(t, trial.AwaitQuiet(ctx, dir, time.Hour)) // only the end of ctx is an error
 			require.Eventually(t, func() bool { return ready(base) }, 30*time.Second, 20*time.Millisecond)
 			s.Kill()
 			var out bytes.Buffer

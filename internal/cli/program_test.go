@@ -9,11 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/trace/noop"
 
 	"outlog/consumer"
+	"outlog/internal/lock"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/ops"
@@ -35,6 +37,10 @@ func ownProgram(t *testing.T, o node.Options, serve bool, consumers ...string) (
 	go func() { ran <- n.Run(ctx) }()
 	if serve {
 		go func() { served <- ops.Serve(ctx, n, ops.Options{}) }()
+		require.Eventually(t, func() bool {
+			owner, _, err := lock.Holder(n.Store().Path())
+			return err == nil && owner.Address != ""
+		}, testkit.Limit, time.Millisecond, "the commands need the address")
 	} else {
 		served <- nil
 	}
@@ -45,8 +51,8 @@ func ownProgram(t *testing.T, o node.Options, serve bool, consumers ...string) (
 	require.NoError(t, n.Drain(testkit.Limited(t)))
 	return func() {
 		cancel()
-		require.NoError(t, <-served)
-		require.NoError(t, <-ran)
+		require.NoError(t, testkit.Receive(t, served))
+		require.NoError(t, testkit.Receive(t, ran))
 		require.NoError(t, n.Close())
 	}
 }

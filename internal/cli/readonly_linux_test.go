@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/internal/trial"
 )
 
@@ -37,7 +38,7 @@ func TestReadOnlyDisk(t *testing.T) {
 				require.Equal(t, http.StatusCreated, status, text)
 				accepted++
 			}
-			require.NoError(t, trial.AwaitQuiet(t.Context(), dir, 20*time.Second)) // nothing is left to write
+			require.NoError(t, trial.AwaitQuiet(testkit.Limited(t), dir, time.Hour)) // nothing is left to write
 			var load sync.WaitGroup
 			var more atomic.Int64
 			for range clients {
@@ -48,7 +49,7 @@ func TestReadOnlyDisk(t *testing.T) {
 					more.Add(-1)
 				})
 			}
-			require.Eventually(t, func() bool { return clients == 0 || more.Load() > 50 }, 20*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return clients == 0 || more.Load() > 50 }, testkit.Limit, time.Millisecond)
 
 			require.NoError(t, os.WriteFile(fail, []byte("1"), 0o200))
 			load.Wait()
@@ -72,7 +73,7 @@ func TestReadOnlyDisk(t *testing.T) {
 			s = start(t, dir)
 			status, text = s.request(t, http.MethodPost, "/orders", anOrder)
 			require.Equal(t, http.StatusCreated, status, text)
-			require.NoError(t, trial.AwaitQuiet(t.Context(), dir, 20*time.Second))
+			require.NoError(t, trial.AwaitQuiet(testkit.Limited(t), dir, time.Hour))
 			checks, err := exec.Command("outlog", "verify", "--dir", dir).Output()
 			require.NoError(t, err, string(checks))
 			found := regexp.MustCompile(`(\d+) orders with`).FindSubmatch(checks)

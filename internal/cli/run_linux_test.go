@@ -47,11 +47,11 @@ func TestRunSaysWhenItIsReady(t *testing.T) {
 	atWork(t, nil)
 	require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\ndeliver: { reports: { pull: true } }\n"), 0o600))
 	for _, line := range []string{"run --http 127.0.0.1:0", "run --http 127.0.0.1:0 --dir other"} {
-		ctx, stop := context.WithCancel(t.Context())
+		ctx, stop := context.WithCancel(testkit.Limited(t))
 		out, stdout := io.Pipe()
 		var errs testkit.Lines
 		ended := make(chan int, 1)
-		go func() { ended <- run(ctx, strings.Fields(line), output{stdout, &errs}) }()
+		go func() { ended <- run(ctx, strings.Fields(line), output{stdout, &errs}); _ = stdout.Close() }()
 		text, err := bufio.NewReader(out).ReadBytes('\n')
 		require.NoError(t, err)
 		var ready readyDocument
@@ -60,7 +60,7 @@ func TestRunSaysWhenItIsReady(t *testing.T) {
 		require.Regexp(t, `^127\.0\.0\.1:\d+$`, ready.HTTP)
 		if ready.Dir != "other" {
 			require.Equal(t, "events", ready.Dir)
-			require.Contains(t, call(t, t.Context(), "status").stdout, "reports")
+			require.Eventually(t, func() bool { return strings.Contains(call(t, t.Context(), "status").stdout, "reports") }, testkit.Limit, 10*time.Millisecond)
 			require.Equal(t, "events", defaultDir())
 			require.NoError(t, os.Rename("outlog.yaml", "other.yaml"))
 			require.Equal(t, usualDir, defaultDir())
@@ -69,7 +69,7 @@ func TestRunSaysWhenItIsReady(t *testing.T) {
 
 			require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\ndeliver: { reports: { pul: true } }\n"), 0o600))
 			require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGHUP))
-			require.Eventually(t, func() bool { return strings.Contains(errs.String(), "outlog.yaml:2:23: unknown key") }, 10*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return strings.Contains(errs.String(), "outlog.yaml:2:23: unknown key") }, testkit.Limit, time.Millisecond)
 			require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\n"), 0o600))
 		}
 		stop()

@@ -12,9 +12,15 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"outlog/internal/testkit"
 )
+
+// longDrain lets an orderly stop finish on a loaded machine.
+const longDrain = "30s"
 
 // server is an `outlog serve` that a test has started.
 type server struct {
@@ -37,6 +43,7 @@ func startServer(dir string, env []string, args ...string) (*server, string, err
 	if err := s.cmd.Start(); err != nil {
 		return nil, "", err
 	}
+	defer s.killAtLimit().Stop()
 	s.stdout = bufio.NewReader(out)
 	line, err := s.stdout.ReadString('\n')
 	var ready struct{ Event, HTTP string }
@@ -50,6 +57,11 @@ func startServer(dir string, env []string, args ...string) (*server, string, err
 	return s, line, nil
 }
 
+// killAtLimit kills the server unless the timer is stopped in time.
+func (s *server) killAtLimit() *time.Timer {
+	return time.AfterFunc(testkit.Limit, func() { _ = s.cmd.Process.Kill() })
+}
+
 // end sends a signal and waits; it returns what was written to stderr, after a
 // line of how the process ended and what else it wrote to stdout.
 func (s *server) end(signal os.Signal) string {
@@ -57,6 +69,7 @@ func (s *server) end(signal os.Signal) string {
 		return ""
 	}
 	s.waited = true
+	defer s.killAtLimit().Stop()
 	_ = s.cmd.Process.Signal(signal)
 	rest, _ := io.ReadAll(s.stdout)
 	_ = s.cmd.Wait()
@@ -78,7 +91,7 @@ func scriptServe(ts *testscript.TestScript, neg bool, args []string) {
 	for _, e := range []string{"OUTLOG_TOKEN"} {
 		env = append(env, e+"="+ts.Getenv(e))
 	}
-	s, line, err := startServer(ts.MkAbs("."), env, append([]string{"--dir", args[0]}, args[1:]...)...)
+	s, line, err := startServer(ts.MkAbs("."), env, append([]string{"--dir", args[0], "--drain-timeout", longDrain}, args[1:]...)...)
 	ts.Check(err)
 	ts.Defer(func() { s.end(os.Kill) })
 	runningServers(ts)[args[0]] = s

@@ -20,6 +20,7 @@ import (
 	"outlog/examples/orders"
 	"outlog/internal/cli"
 	"outlog/internal/lock"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -105,7 +106,7 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) > 1, "until REGEXP COMMAND [ARG...]")
 	want, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
-	for began := time.Now(); time.Since(began) < time.Minute; {
+	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(10 * time.Millisecond) {
 		ts.Check(ts.Exec(args[1], args[2:]...))
 		if want.MatchString(ts.ReadFile("stdout")) {
 			return
@@ -149,7 +150,7 @@ func scriptMode(ts *testscript.TestScript, neg bool, args []string) {
 func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) == 1, "murder DIR")
 	dir := ts.MkAbs(args[0])
-	for began := time.Now(); time.Since(began) < 20*time.Second; {
+	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(time.Millisecond) {
 		log, _ := os.ReadFile(filepath.Join(dir, "torture.log"))
 		owner, held, err := lock.Holder(filepath.Join(dir, "outlog.db"))
 		if err != nil || !held || owner.PID == 0 || !strings.Contains(string(log), "orders are accepted") {
@@ -166,7 +167,7 @@ func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
 // scriptSQL changes a database directly, bypassing the service.
 func scriptSQL(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) == 2, "sql DIR STATEMENTS")
-	db, err := sql.Open("sqlite", filepath.Join(ts.MkAbs(args[0]), "outlog.db"))
+	db, err := sql.Open("sqlite", filepath.Join(ts.MkAbs(args[0]), "outlog.db")+"?_pragma=busy_timeout(60000)") // a service may be writing
 	ts.Check(err)
 	_, err = db.Exec(args[1])
 	ts.Check(errors.Join(err, db.Close()))

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/lock"
+	"outlog/internal/testkit"
 	"outlog/node"
 )
 
@@ -41,6 +42,7 @@ func TestSecondSignalExitsAtOnce(t *testing.T) {
 	conn, err := net.Dial("tcp", s.address())
 	require.NoError(t, err)
 	defer conn.Close()
+	require.NoError(t, conn.SetDeadline(time.Now().Add(testkit.Limit)))
 	_, err = fmt.Fprintf(conn, "POST /orders HTTP/1.1\r\nHost: %s\r\nContent-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n", s.address())
 	require.NoError(t, err)
 	began := make([]byte, len("HTTP/1.1 100 Continue"))
@@ -55,7 +57,7 @@ func TestSecondSignalExitsAtOnce(t *testing.T) {
 			_ = c.Close()
 		}
 		return err != nil
-	}, 10*time.Second, time.Millisecond, "the first signal must end listening")
+	}, testkit.Limit, time.Millisecond, "the first signal must end listening")
 	owner, held, err := lock.Holder(node.DatabasePath(dir))
 	require.NoError(t, err)
 	require.True(t, held)
@@ -66,7 +68,7 @@ func TestSecondSignalExitsAtOnce(t *testing.T) {
 // startStandby runs `outlog serve --standby` beside an owner of dir, and returns
 // when it waits.
 func startStandby(t *testing.T, dir string) (cmd *exec.Cmd, stdout *bufio.Reader) {
-	cmd = exec.Command("outlog", "serve", "--dir", dir, "--http", "127.0.0.1:0", "--standby")
+	cmd = exec.CommandContext(testkit.Limited(t), "outlog", "serve", "--dir", dir, "--http", "127.0.0.1:0", "--standby")
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	logged, err := cmd.StderrPipe()
@@ -108,7 +110,7 @@ func TestLogLines(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("no SIGTERM")
 	}
-	s := start(t, t.TempDir(), "--log-level", "debug")
+	s := start(t, t.TempDir(), "--log-level", "debug", "--drain-timeout", longDrain)
 	resp, err := http.Post(s.base+"/orders", "application/json", strings.NewReader(`{"customer_id":"c1","lines":[{"sku":"tea","qty":1,"unit_price_cents":450}]}`))
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())

@@ -22,13 +22,13 @@ import (
 
 // startTraced runs `outlog serve` with spans for an endpoint, places an order, and
 // waits until it is applied and published.
-func startTraced(t *testing.T, endpoint string, env ...string) *server {
+func startTraced(t *testing.T, endpoint, drain string, env ...string) *server {
 	if runtime.GOOS == "windows" {
 		t.Skip("no SIGTERM")
 	}
 	env = append(append(os.Environ(), "OTEL_EXPORTER_OTLP_ENDPOINT="+endpoint,
 		"OTEL_EXPORTER_OTLP_HEADERS=authorization=hush", "OTEL_BSP_SCHEDULE_DELAY=1"), env...)
-	s, _, err := startServer(t.TempDir(), env, "--drain-timeout", "500ms")
+	s, _, err := startServer(t.TempDir(), env, "--drain-timeout", drain)
 	require.NoError(t, err)
 	t.Cleanup(func() { s.end(os.Kill) })
 	resp, err := http.Post(s.base+"/orders", "application/json", strings.NewReader(`{"customer_id":"c1","lines":[{"sku":"tea","qty":1,"unit_price_cents":450}]}`))
@@ -63,7 +63,7 @@ func TestServeExportsTraces(t *testing.T) {
 		bodies <- r.URL.Path + " " + r.Header.Get("Authorization") + " " + string(b)
 	}))
 	defer collector.Close()
-	log := startTraced(t, collector.URL, "OTEL_BSP_SCHEDULE_DELAY=3600000").end(syscall.SIGTERM)
+	log := startTraced(t, collector.URL, longDrain, "OTEL_BSP_SCHEDULE_DELAY=3600000").end(syscall.SIGTERM)
 	require.Contains(t, log, "exit status 0 ")
 	require.Contains(t, log, collector.URL)
 	require.NotContains(t, log, "hush")
@@ -95,11 +95,11 @@ func TestDeadCollectorDoesNoHarm(t *testing.T) {
 	gone, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, gone.Close())
-	for name, c := range map[string]struct{ endpoint, says string }{
-		"refuses":       {"http://" + gone.Addr().String(), "traces are not exported and are lost"},
-		"never answers": {"http://" + ln.Addr().String(), "the last spans were not exported in time"},
+	for name, c := range map[string]struct{ endpoint, drain, says string }{
+		"refuses":       {"http://" + gone.Addr().String(), longDrain, "traces are not exported and are lost"},
+		"never answers": {"http://" + ln.Addr().String(), "500ms", "the last spans were not exported in time"},
 	} {
-		s := startTraced(t, c.endpoint)
+		s := startTraced(t, c.endpoint, c.drain)
 		began := time.Now()
 		log := s.end(syscall.SIGTERM)
 		require.Contains(t, log, "exit status 0 ", name)

@@ -9,8 +9,8 @@ import (
 	"outlog/internal/platform"
 )
 
-// limit bounds a wait that only the tested behaviour ends. A loaded machine stays far below it.
-const limit = 2 * time.Minute
+// Limit bounds a wait that only the tested behaviour ends. A loaded machine stays far below it.
+const Limit = 2 * time.Minute
 
 var errLimit = errors.New("the test has waited too long")
 
@@ -21,7 +21,7 @@ func Limited(t testing.TB) context.Context {
 		return t.Context()
 	}
 	ctx, cancel := context.WithCancelCause(t.Context())
-	timer := time.AfterFunc(limit, func() { cancel(errLimit) })
+	timer := time.AfterFunc(Limit, func() { cancel(errLimit) })
 	t.Cleanup(func() { timer.Stop() })
 	return ctx
 }
@@ -35,7 +35,7 @@ func Receive[T any](t testing.TB, c <-chan T) (value T) {
 	}
 	select {
 	case value = <-c:
-	case <-time.After(limit):
+	case <-time.After(Limit):
 		t.Fatal(errLimit)
 	}
 	return value
