@@ -118,7 +118,7 @@ func (r *rig) run(src consumer.Source, o consumer.Options) (c *consumer.Consumer
 	go func() { done <- c.Run(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(r.t, <-done)
+		require.NoError(r.t, testkit.Receive(r.t, done))
 	})
 	r.t.Cleanup(stop)
 	return c, stop

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -87,7 +88,11 @@ func TestLateEventBesideABatch(t *testing.T) {
 		}
 		first = false
 		importing.Go(func() { r.imports(4, 2) })
-		for r.db.Stats().Waiting == 0 {
+		for began := time.Now(); r.db.Stats().Waiting == 0; {
+			if time.Since(began) > testkit.Limit {
+				t.Error("the import never waits for the writer")
+				break
+			}
 			runtime.Gosched()
 		}
 		return errors.New("once")

@@ -24,6 +24,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -257,7 +258,7 @@ func (w *world) start() {
 
 func (w *world) stop() {
 	w.cancel()
-	require.NoError(w.t, <-w.done)
+	require.NoError(w.t, testkit.Receive(w.t, w.done))
 }
 
 func (w *world) fault(format string, args ...any) {

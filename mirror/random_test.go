@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/mirror"
 	"outlog/outbox"
 	"outlog/store"
@@ -65,7 +66,7 @@ func (w *world) begin() {
 	go func() { ended <- c.Run(ctx) }()
 	w.stop = func() {
 		cancel()
-		require.NoError(w.t, <-ended)
+		require.NoError(w.t, testkit.Receive(w.t, ended))
 		require.NoError(w.t, stopMirror())
 	}
 }

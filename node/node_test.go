@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -65,7 +66,7 @@ func start(t testing.TB, o node.Options, consumers ...consumer.Options) (n *node
 	go func() { done <- n.Run(run) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(t, <-done)
+		require.NoError(t, testkit.Receive(t, done))
 		verify(t, n)
 		require.NoError(t, n.Close())
 	})

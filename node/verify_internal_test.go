@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/retention"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -25,7 +26,7 @@ func TestVerifyStreamBesidePruning(t *testing.T) {
 	go func() { ended <- n.Run(running) }()
 	defer func() {
 		stop()
-		require.NoError(t, <-ended)
+		require.NoError(t, testkit.Receive(t, ended))
 		require.NoError(t, n.Close())
 	}()
 	require.NoError(t, n.Update(ctx, func(tx *store.Tx) error {
@@ -33,7 +34,7 @@ func TestVerifyStreamBesidePruning(t *testing.T) {
 		_, err := n.Append(ctx, tx, e, e, e, e, e)
 		return err
 	}))
-	require.NoError(t, n.Drain(ctx))
+	require.NoError(t, n.Drain(testkit.Limited(t)))
 
 	expected, err := readPublished(ctx, n.db.Reader())
 	require.NoError(t, err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -174,7 +175,7 @@ func (r *rig) start(pub relay.Publisher, o relay.Options) (re *relay.Relay, stop
 	go func() { done <- re.Run(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(r.t, <-done)
+		require.NoError(r.t, testkit.Receive(r.t, done))
 	})
 	r.t.Cleanup(stop)
 	return re, stop

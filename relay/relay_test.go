@@ -73,7 +73,7 @@ func (r *rig) startBroker() {
 	r.broker = b
 	r.stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(r.t, <-done)
+		require.NoError(r.t, testkit.Receive(r.t, done))
 	})
 }
 
@@ -103,7 +103,7 @@ func (r *rig) relay(pub relay.Publisher, o relay.Options) *relay.Relay {
 	go func() { done <- re.Run(ctx) }()
 	require.Eventually(r.t, func() bool { return re.Status().Position == head }, time.Minute, time.Millisecond)
 	cancel()
-	require.NoError(r.t, <-done)
+	require.NoError(r.t, testkit.Receive(r.t, done))
 	return re
 }
 

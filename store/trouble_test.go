@@ -57,5 +57,5 @@ func run(t *testing.T, db *store.DB) {
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- db.Run(ctx) }()
-	t.Cleanup(func() { stop(); require.NoError(t, <-ended) })
+	t.Cleanup(func() { stop(); require.NoError(t, testkit.Receive(t, ended)) })
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -32,7 +33,7 @@ func watched(t *testing.T, o store.Options) *store.DB {
 	go func() { done <- db.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
-		require.NoError(t, <-done)
+		require.NoError(t, testkit.Receive(t, done))
 		require.NoError(t, db.Close())
 	})
 	return db

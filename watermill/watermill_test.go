@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -29,7 +30,7 @@ func running(t *testing.T) *node.Node {
 	go func() { ended <- n.Run(ctx) }()
 	t.Cleanup(func() {
 		stop()
-		require.NoError(t, <-ended)
+		require.NoError(t, testkit.Receive(t, ended))
 		require.NoError(t, n.Close())
 	})
 	return n
@@ -73,7 +74,7 @@ func TestPublishInTransaction(t *testing.T) {
 		})
 		require.ErrorIs(t, err, end)
 	}
-	m := <-messages
+	m := testkit.Receive(t, messages)
 	require.Equal(t, `"committed"`, string(m.Payload))
 	m.Ack()
 }
@@ -92,15 +93,15 @@ func TestNackedMessageEnds(t *testing.T) {
 	delay.Message(late, delay.Until(due))
 	require.NoError(t, bus.Publisher().Publish("OrderPlaced", bad, late))
 	for range 3 {
-		m := <-messages
+		m := testkit.Receive(t, messages)
 		require.Equal(t, "bad", m.UUID)
 		m.Nack()
 	}
-	m := <-messages
+	m := testkit.Receive(t, messages)
 	require.Equal(t, "late", m.UUID)
 	require.False(t, time.Now().Before(due.Truncate(time.Second)))
 	m.Ack()
-	require.ErrorIs(t, n.WaitApplied(t.Context(), "group/OrderPlaced", 1), consumer.ErrParked)
+	require.ErrorIs(t, n.WaitApplied(testkit.Limited(t), "group/OrderPlaced", 1), consumer.ErrParked)
 
 	m = message.NewMessage("x", nil)
 	m.Metadata.Set(delay.DelayedUntilKey, "tomorrow")

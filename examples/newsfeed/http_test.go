@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/internal/web"
 )
 
@@ -131,13 +132,13 @@ func TestServe(t *testing.T) {
 	address, ended := make(chan string, 1), make(chan error, 1)
 	dir := t.TempDir()
 	go func() { ended <- serve(ctx, dir, "127.0.0.1:0", lines(address)) }()
-	base := strings.TrimSpace(<-address)
+	base := strings.TrimSpace(testkit.Receive(t, address))
 	resp, err := http.Post(base+"/posts", jsonType, strings.NewReader(`{"author_id":"a","body":"b"}`))
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())
 	require.Equal(t, http.StatusCreated, resp.StatusCode)
 	stop()
-	require.NoError(t, <-ended)
+	require.NoError(t, testkit.Receive(t, ended))
 	require.NoError(t, live(t.Context(), dir, func(f *Feed) error { return f.untilDelivered(t.Context(), 1) }))
 	require.ErrorContains(t, serve(t.Context(), dir, "0.0.0.0:0", io.Discard), "token")
 }

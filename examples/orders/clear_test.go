@@ -12,6 +12,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/store"
 )
@@ -140,7 +141,7 @@ func TestResetOnANode(t *testing.T) {
 	go func() { stopped <- n.Run(ctx) }()
 	defer func() {
 		cancel()
-		require.NoError(t, <-stopped)
+		require.NoError(t, testkit.Receive(t, stopped))
 		require.NoError(t, n.Close())
 	}()
 	count, err := admin.Discard(ctx, r.DB, admin.Selector{EventID: all[2].EventID}, "test")

@@ -12,6 +12,7 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/intake"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -101,7 +102,7 @@ func (r *rig) run(in *intake.Intake) (stop func()) {
 		if !stopped {
 			stopped = true
 			cancel()
-			require.NoError(r.t, <-done)
+			require.NoError(r.t, testkit.Receive(r.t, done))
 		}
 	}
 	r.t.Cleanup(stop)

@@ -41,7 +41,7 @@ func shop(t *testing.T) (n *node.Node, pages http.Handler, placed []outbox.Appen
 	go func() { ended <- n.Run(ctx) }()
 	t.Cleanup(func() {
 		stop()
-		require.NoError(t, <-ended)
+		require.NoError(t, testkit.Receive(t, ended))
 		require.NoError(t, n.Close())
 	})
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) (err error) {

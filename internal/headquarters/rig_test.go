@@ -16,6 +16,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/headquarters"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -109,7 +110,7 @@ func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options) *c
 		}
 		stopped = true
 		cancel()
-		<-done
+		testkit.Receive(t, done)
 		require.NoError(t, db.Close())
 	}
 	t.Cleanup(h.stop)
@@ -172,7 +173,7 @@ func open(t *testing.T, name string, n broker.NATS, o node.Options) *shop {
 		}
 		stopped = true
 		cancel()
-		require.NoError(t, <-done)
+		require.NoError(t, testkit.Receive(t, done))
 		require.NoError(t, nd.Close())
 	}
 	t.Cleanup(s.stop)

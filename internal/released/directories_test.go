@@ -126,7 +126,7 @@ func run(t *testing.T, o node.Options, open func(node.Options) (*node.Node, erro
 		if !stopped {
 			stopped = true
 			cancel()
-			require.NoError(t, <-ended)
+			require.NoError(t, testkit.Receive(t, ended))
 			require.NoError(t, n.Close())
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/retention"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -414,7 +415,7 @@ func (r *rig) begins(name string, start consumer.Start) bool {
 	case <-enough:
 	}
 	cancel()
-	require.NoError(r.t, <-ended)
+	require.NoError(r.t, testkit.Receive(r.t, ended))
 	var began int64
 	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT start_position FROM outlog_consumers WHERE name = ?`, name).Scan(&began))
 	for i, p := range got {
