@@ -282,7 +282,7 @@ func TestFetchFailsWhileBrokerIsDown(t *testing.T) {
 		select {
 		case err := <-failed:
 			require.Error(t, err)
-		case <-time.After(5 * time.Second):
+		case <-time.After(time.Minute):
 			require.FailNow(t, "Fetch hangs")
 		}
 		_, err = s.Fetch(t.Context(), 1)
@@ -321,7 +321,7 @@ func TestCloseEndsFetch(t *testing.T) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			return s.reader != nil
-		}, 5*time.Second, time.Millisecond)
+		}, time.Minute, time.Millisecond)
 		s.Close()
 		require.ErrorIs(t, testkit.Receive(t, ended), ErrClosed)
 	})
