@@ -70,6 +70,7 @@ func takesLong(w http.ResponseWriter) {
 // VerifyStream compares the stream with the log. A stream that cannot be read
 // fails the check.
 func VerifyStream(ctx context.Context, n *node.Node) (node.StreamResult, error) {
+	awaitBroker(n)
 	r, err := n.VerifyStream(ctx)
 	if err != nil && ctx.Err() == nil {
 		r.OK, r.Detail, err = false, err.Error(), nil
@@ -77,9 +78,18 @@ func VerifyStream(ctx context.Context, n *node.Node) (node.StreamResult, error) 
 	return r, err
 }
 
+// awaitBroker keeps a command from failing just after a start: a service is ready before its
+// broker is up.
+func awaitBroker(n *node.Node) {
+	if b := n.Broker(); b != nil {
+		b.AwaitStart(5 * time.Second)
+	}
+}
+
 // Reconcile plans, and does it unless it is a dry run. That a person must decide
 // is part of the plan.
 func Reconcile(ctx context.Context, n *node.Node, dryRun bool) (p relay.Plan, err error) {
+	awaitBroker(n)
 	if p, err = n.Plan(ctx); err != nil || dryRun || p.Refused {
 		return p, err
 	}
