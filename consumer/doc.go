@@ -34,7 +34,7 @@
 //
 // TestModel plays random histories against a model of all of them.
 //
-// Start reading at batch.go. loop.go decides when a batch runs, order.go which events it
+// Start reading at batch.go. loop.go decides when a batch runs, dispatch.go which events it
 // handles, and failure.go what becomes of a failed one, which package parked keeps.
 // effects.go runs what is outside the database.
 package consumer

@@ -17,7 +17,7 @@ import (
 //
 // A Do handler never runs in a transaction. The batch that comes to its event
 // parks it in state running and moves on; the effect starts after that commit,
-// and its result is stored in a later transaction (results.go): an inbox row
+// and its result is stored in a later transaction (effects_store.go): an inbox row
 // instead of the parked one, or a recorded failure. A crash in between leaves the row
 // running, and the next start makes it due again, with its attempts unchanged:
 // so the handler may be called again with the same event id, never beside

@@ -34,7 +34,7 @@ type Relay struct {
 	failed  int       // tries since then
 	sent    time.Time // when the last window was
 
-	// About a stream that others can reach; see identity.go and hold.go.
+	// About a stream that others can reach; see identity.go and foreign_stream.go.
 	mark    string // of this run, "" if the stream bears none
 	claimed bool   // the stream has its settings and the mark
 	risk    string // why it has no mark

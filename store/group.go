@@ -13,6 +13,16 @@ import (
 // failed one is undone, and how the transaction ends for all. The caller of each function
 // here must hold the baton.
 
+const (
+	maxGroup     = 256                   // callers per transaction
+	maxGroupTime = 10 * time.Millisecond // how long a group takes callers
+)
+
+// full reports whether the open transaction takes no more callers.
+func (w *writer) full() bool {
+	return w.open && (len(w.group) >= maxGroup || time.Since(w.began) >= maxGroupTime)
+}
+
 // turn runs c's callback. joined: the callback succeeded, and c must wait for the group's
 // outcome.
 func (w *writer) turn(c *call) (err error, joined bool) {

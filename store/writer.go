@@ -50,11 +50,9 @@ const (
 
 	carefulTurns = 1024 // callbacks that get a savepoint after one has failed
 
-	maxGroup     = 256                   // callers per transaction
-	maxGroupTime = 10 * time.Millisecond // how long a group takes callers
-	slowHold     = 50 * time.Millisecond // a callback longer than this is named in a warning
-	maxYields    = 8                     // how often a small group lets others run before it is committed
-	nestedAfter  = 50 * time.Millisecond // after this wait a caller checks whether it waits for itself
+	slowHold    = 50 * time.Millisecond // a callback longer than this is named in a warning
+	maxYields   = 8                     // how often a small group lets others run before it is committed
+	nestedAfter = 50 * time.Millisecond // after this wait a caller checks whether it waits for itself
 
 	// A saturated writer hardly ever leaves the file unlocked, and other processes look
 	// for that as seldom as every 100 ms. So after saturatedFor without an idle moment the
@@ -296,11 +294,6 @@ func (w *writer) first() int { return slices.IndexFunc(w.queue, w.admits) }
 
 // admits reports whether c may enter a transaction now.
 func (w *writer) admits(c *call) bool { return c.lazy || w.syncing == nil }
-
-// full reports whether the open transaction takes no more callers.
-func (w *writer) full() bool {
-	return w.open && (len(w.group) >= maxGroup || time.Since(w.began) >= maxGroupTime)
-}
 
 // drain reports on w.drained that a closed writer has nothing left to do.
 func (w *writer) drain() {
