@@ -183,7 +183,7 @@ func TestSecondSQLite(t *testing.T) {
 			t.Skip("no C compiler")
 		}
 		cmd := exec.CommandContext(t.Context(), "go", "run", "./testdata/program", filepath.Join(t.TempDir(), "app.db"))
-		cmd.Env = append(os.Environ(), "CGO_ENABLED="+cgo)
+		cmd.Env = append(os.Environ(), "CGO_ENABLED="+cgo, "CGO_CFLAGS=-O0") // optimising SQLite takes long
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, string(out))
 		require.Equal(t, said != "", strings.Contains(string(out), "second SQLite"), "cgo %s: %s", cgo, out)
