@@ -223,6 +223,9 @@ func TestLogLinesAreLogged(t *testing.T) {
 		}
 		b, err := os.ReadFile(file)
 		require.NoError(t, err)
+		for _, m := range regexp.MustCompile(`const (log\w+) = ("[^"]+")`).FindAllSubmatch(b, -1) {
+			b = bytes.ReplaceAll(b, m[1], m[2])
+		}
 		for _, m := range regexp.MustCompile(`\.(Info|Warn|Error)\("([^"]+)"`).FindAllSubmatch(b, -1) {
 			logged[strings.ToUpper(string(m[1]))+" `"+string(m[2])+"`"] = true
 		}
