@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"time"
 
@@ -98,7 +99,7 @@ func (b *Bench) openServiceLog(ctx context.Context, dir string, noBroker bool) (
 	if noBroker {
 		drain = 5 * time.Second
 	}
-	return node.Open(ctx, node.Options{Dir: dir, NoBroker: noBroker, DrainTimeout: drain,
+	return node.Open(ctx, node.Options{Dir: dir, NoBroker: noBroker, DrainTimeout: drain, Logger: slog.New(slog.DiscardHandler),
 		Migrations: []store.Migrations{b.opts.Service.Migrations, shopMigrations()}})
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -82,6 +83,7 @@ func (o orderPlaced) event() outbox.Event {
 // openNode opens a node in dir that knows the shop's tables.
 func openNode(ctx context.Context, dir string, o node.Options) (*node.Node, error) {
 	o.Dir, o.Migrations = dir, []store.Migrations{shopMigrations()}
+	o.Logger = slog.New(slog.DiscardHandler) // scenarios make dead events and hurried stops on purpose
 	return node.Open(ctx, o)
 }
 
