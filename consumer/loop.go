@@ -214,6 +214,9 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 			return false, false, nil
 		}
 	}
+	if n := len(p.page); n > c.opts.BatchRows/2 {
+		defer c.log.ReadAhead(ctx, p.page[n-1].Position, limit)()
+	}
 	from := c.state.position
 	did, err := c.batch(ctx, p)
 	if err != nil {

@@ -33,7 +33,7 @@ type tail struct {
 //
 // For packages consumer and relay of this module.
 func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error) {
-	if l.tail.endsAt(after) { // one commit wakes all followers at once
+	if after == l.tail.last() { // one commit wakes all followers at once
 		select {
 		case l.tail.turn <- struct{}{}:
 			defer func() { <-l.tail.turn }()
@@ -45,6 +45,18 @@ func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error)
 		return rows, nil
 	}
 	return l.Read(ctx, after, p)
+}
+
+// ReadAhead begins to read events after position last for the next Follow, while a caller with
+// a backlog works on the earlier ones. The caller must call wait.
+//
+// For packages consumer and relay of this module.
+func (l *Log) ReadAhead(ctx context.Context, last int64, rows int) (wait func()) {
+	var reading sync.WaitGroup
+	if end := l.tail.last(); end >= last && end < last+int64(rows) { // else they are there already, or would not be kept
+		reading.Go(func() { _, _ = l.Follow(ctx, end, Page{Rows: rows, Bytes: tailBytes / 4}) }) // the caller's own read reports an error
+	}
+	return reading.Wait
 }
 
 // find returns what the tail holds of a page, none if its first event is not there.
@@ -63,10 +75,11 @@ func (t *tail) find(after int64, p Page) []Record {
 	return rows[:n:n]
 }
 
-func (t *tail) endsAt(position int64) bool {
+// last is end for a caller without the lock.
+func (t *tail) last() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.end() == position
+	return t.end()
 }
 
 // end returns the position of the last event that was read. The caller holds t.mu.

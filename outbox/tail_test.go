@@ -168,3 +168,14 @@ func TestReadIsPlannedOnce(t *testing.T) {
 	}
 	require.Equal(t, 1, plans)
 }
+
+func TestReadAheadKeepsOnePageReady(t *testing.T) {
+	l := open(t)
+	l.add(t, 10)
+	_, err := l.Follow(t.Context(), 0, Page{Rows: 3})
+	require.NoError(t, err)
+	for range 2 {
+		l.ReadAhead(t.Context(), 3, 3)()
+		require.Equal(t, []int64{4, 5, 6}, positions(l.tail.find(3, Page{})))
+	}
+}

@@ -207,6 +207,9 @@ func (r *Relay) step(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+	if n := len(page); n > r.opts.WindowRows/2 {
+		defer r.log.ReadAhead(ctx, page[n-1].Position, r.opts.WindowRows)()
+	}
 	late, err := r.due(ctx)
 	if err != nil {
 		return 0, err
