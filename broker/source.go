@@ -134,9 +134,14 @@ func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 	if pending <= burst || at < s.skipped { // it was sent before the last skip
 		return
 	}
-	if l, ctx, done, err := s.broker.request(ctx, consumerName); err == nil {
-		defer done()
-		s.skipped = at + pending
+	l, ctx, done, err := s.broker.request(ctx, consumerName)
+	if err != nil {
+		return
+	}
+	defer done()
+	// pending is too high for a reader that began after the stream's end, as after a power cut.
+	if info, err := s.broker.info(ctx, l); err == nil && info.State.LastSeq > at+burst {
+		s.skipped = info.State.LastSeq
 		_, _ = l.js.ResetConsumerToSequence(ctx, s.broker.stream, s.name, s.skipped)
 	}
 }

@@ -212,6 +212,23 @@ func TestHintsSkipBursts(t *testing.T) {
 	}
 }
 
+// TestHintsAfterALostTail: a source that began after the stream's end gets the last message.
+func TestHintsAfterALostTail(t *testing.T) {
+	b, p, _ := up(t, quick(t))
+	_, err := p.Append(t.Context(), 0, messages(1, 10))
+	require.NoError(t, err)
+	s := b.Hints(func(context.Context) (uint64, error) { return 200, nil })
+	defer s.Close()
+	_, err = s.Fetch(deadline(t), 1)
+	require.NoError(t, err)
+	_, err = p.Append(t.Context(), 10, messages(11, 290))
+	require.NoError(t, err)
+	for at := uint64(0); at < 300; {
+		at = fetch(t, s, 1)[0].Seq
+	}
+	require.NoError(t, s.Drained(deadline(t)))
+}
+
 // TestLaggingSourceSkips: a source that has not fetched for long gets the last message soon,
 // and each that comes after it.
 func TestLaggingSourceSkips(t *testing.T) {

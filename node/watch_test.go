@@ -51,6 +51,7 @@ func TestOnlyTheHangingConsumerIsNamed(t *testing.T) {
 			return nil
 		})}
 		n, _ := start(t, node.Options{NoBroker: true}, hangs, recorder("b", "Placed"), recorder("c", "Placed"), recorder("d", "Placed"))
+		synctest.Wait() // else the note of the start may share the transaction that hangs
 		appendOne(t, n, "1", "Placed", 1)
 		time.Sleep(time.Minute)
 		for _, reason := range n.NotReady(t.Context()) {
