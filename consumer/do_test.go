@@ -360,6 +360,7 @@ func TestCommitThatReportsAnErrorLeavesNothingRunning(t *testing.T) {
 	r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
 	r.exec(`UPDATE outlog_consumers SET paused = 1`)
 	r.append("a")
+	time.Sleep(300 * time.Millisecond) // lets the consumer become idle
 	armed.Store(true)
 	_ = r.db.Update(t.Context(), func(tx *store.Tx) error { // the armed one, if the consumer was not faster
 		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 0`)

@@ -195,7 +195,9 @@ func (w *writer) commit() *unsynced {
 	} else {
 		w.failures.committed(w.group)
 		w.commits.Add(1)
-		err = w.db.opts.hook("store.after-commit")
+		if err = w.db.opts.hook("store.after-commit"); err != nil {
+			w.db.commits.fire() // it is committed, and an idle consumer would not look for a minute
+		}
 	}
 	w.ended()
 	if err != nil {
