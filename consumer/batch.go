@@ -22,14 +22,15 @@ import (
 
 // item is an event on its way through the consumer.
 type item struct {
-	outbox.Record
-	route    Route
-	isParked bool // it has a row in outlog_parked
-	missing  bool // and none in the log any more
-	attempts int  // failed ones so far
-	reason   string
-	alone    bool // it is a suspect; see suspect.go
-	fresh    bool // it was not parked before it began
+	*outbox.Record // of a page: shared with other readers
+	route          *Route
+	ahead          *slot // nil: it is not decoded ahead
+	isParked       bool  // it has a row in outlog_parked
+	missing        bool  // and none in the log any more
+	attempts       int   // failed ones so far
+	reason         string
+	alone          bool // it is a suspect; see suspect.go
+	fresh          bool // it was not parked before it began
 }
 
 // page is what the log holds after the cursor.

@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -95,4 +98,24 @@ func TestDecodingThatDoesNotReturn(t *testing.T) {
 			r.eventually(texts[tc.event], `SELECT aggregate_id FROM outlog_parked WHERE last_error LIKE ?`, tc.says)
 		})
 	}
+}
+
+// While the first handler of a batch is at work, the last event is decoded, and only then.
+func TestPageIsDecodedAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		texts, last := r.many("ahead", 100)
+		var decoded, early atomic.Int32
+		onDecode.Store(texts[99], func() { decoded.Add(1) })
+		c, _ := r.run(down{}, optionsOf("inventory", func(_ context.Context, _ *store.Tx, e consumer.Event[text]) error {
+			if e.AggregateID == texts[0] {
+				time.Sleep(time.Microsecond) // until all other goroutines wait
+				early.Store(decoded.Load())
+			}
+			return nil
+		}))
+		require.NoError(t, r.wait(c, last))
+		require.EqualValues(t, 1, early.Load())
+		require.EqualValues(t, 1, decoded.Load())
+	})
 }

@@ -52,7 +52,7 @@ func (b *run) setAside(it *item, w parked.Wait) error {
 		b.line = map[outbox.Aggregate]bool{}
 	}
 	b.line[it.Aggregate()] = true
-	return b.c.queue.Park(b.ctx, b.tx, &it.Record, w)
+	return b.c.queue.Park(b.ctx, b.tx, it.Record, w)
 }
 
 // handleParked handles the parked events that are due, and after each success the next
@@ -87,13 +87,13 @@ func (b *run) handleParked() error {
 
 // item returns a parked event as an item. Its payload is read when its turn comes.
 func (c *Consumer) item(p *parked.Item) *item {
-	return &item{Record: p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts, reason: p.Reason}
+	return &item{Record: &p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts, reason: p.Reason}
 }
 
 // due applies a parked event whose time has come, or starts its external effect, and
 // returns the id of the event that this released.
 func (b *run) due(it *item) (next string, err error) {
-	if blocked, err := b.c.queue.Block(b.ctx, b.tx, &it.Record); err != nil || blocked {
+	if blocked, err := b.c.queue.Block(b.ctx, b.tx, it.Record); err != nil || blocked {
 		return "", err
 	}
 	if it.missing {
@@ -103,7 +103,7 @@ func (b *run) due(it *item) (next string, err error) {
 	if effect && len(b.progress.effects) >= b.effects { // stays due
 		b.progress.full = true
 		if b.crowded { // but after those that were not read
-			err = b.c.queue.Postpone(b.ctx, b.tx, &it.Record, parked.Wait{State: parked.Retrying, Reason: it.reason})
+			err = b.c.queue.Postpone(b.ctx, b.tx, it.Record, parked.Wait{State: parked.Retrying, Reason: it.reason})
 		}
 		return "", err
 	}
@@ -111,7 +111,7 @@ func (b *run) due(it *item) (next string, err error) {
 		return "", err
 	}
 	if wait := it.Wait(b.now); wait > 0 { // released early, or the clock was set back
-		return "", b.c.queue.Postpone(b.ctx, b.tx, &it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+		return "", b.c.queue.Postpone(b.ctx, b.tx, it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
 	}
 	if effect || b.mark {
 		return "", b.start(it)

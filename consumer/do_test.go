@@ -348,28 +348,30 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 // TestCommitThatReportsAnErrorLeavesNothingRunning: the batch that started an
 // effect is stored although its commit failed for the caller.
 func TestCommitThatReportsAnErrorLeavesNothingRunning(t *testing.T) {
-	var armed atomic.Bool
-	r := newRig(t, store.Options{Failpoint: func(point string) error {
-		if point == "store.after-commit" && armed.CompareAndSwap(true, false) {
-			return errors.New("who knows")
-		}
-		return nil
-	}})
-	p := &endpoint{}
-	_, stop := r.run(down{}, doing(p))
-	r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
-	r.exec(`UPDATE outlog_consumers SET paused = 1`)
-	r.append("a")
-	time.Sleep(300 * time.Millisecond) // lets the consumer become idle
-	armed.Store(true)
-	_ = r.db.Update(t.Context(), func(tx *store.Tx) error { // the armed one, if the consumer was not faster
-		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 0`)
-		return err
+	synctest.Test(t, func(t *testing.T) {
+		var armed atomic.Bool
+		r := newRig(t, store.Options{Failpoint: func(point string) error {
+			if point == "store.after-commit" && armed.CompareAndSwap(true, false) {
+				return errors.New("who knows")
+			}
+			return nil
+		}})
+		p := &endpoint{}
+		_, stop := r.run(down{}, doing(p))
+		r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
+		r.exec(`UPDATE outlog_consumers SET paused = 1`)
+		r.append("a")
+		time.Sleep(300 * time.Millisecond) // lets the consumer become idle
+		armed.Store(true)
+		_ = r.db.Update(t.Context(), func(tx *store.Tx) error { // the armed one, if the consumer was not faster
+			_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 0`)
+			return err
+		})
+		armed.Store(true)
+		r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
+		armed.Store(false)
+		stop()
 	})
-	armed.Store(true)
-	r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
-	armed.Store(false)
-	stop()
 }
 
 // TestPausedConsumerBeginsNoEffect: those that wait for a slot wait longer.

@@ -14,8 +14,8 @@ import (
 // runs, and started beside itself.
 func TestEndOfAnEffectDoesNotForgetTheNext(t *testing.T) {
 	x := &effects{c: &Consumer{nudged: make(chan struct{}, 1)}, pending: map[string]*effect{}, ended: make(chan struct{})}
-	first := &effect{item: item{Record: outbox.Record{EventID: "e"}}}
-	again := &effect{item: item{Record: outbox.Record{EventID: "e"}}}
+	first := &effect{item: item{Record: &outbox.Record{EventID: "e"}}}
+	again := &effect{item: item{Record: &outbox.Record{EventID: "e"}}}
 	x.pending["e"] = first
 	x.pending["e"] = again
 	x.end(first)

@@ -185,7 +185,7 @@ func (c *Consumer) record(ctx context.Context, tx *store.Tx, it *item, f *failur
 		log.Warn("event waits for a program that knows its schema version", "version", it.SchemaVersion)
 	}
 	if f.excused || !f.tells() {
-		return c.queue.Postpone(ctx, tx, &it.Record, parked.Wait{State: state, For: delay, Reason: f.text})
+		return c.queue.Postpone(ctx, tx, it.Record, parked.Wait{State: state, For: delay, Reason: f.text})
 	}
 	dead := state == parked.Dead
 	if dead {
@@ -193,7 +193,7 @@ func (c *Consumer) record(ctx context.Context, tx *store.Tx, it *item, f *failur
 	} else {
 		log.Warn("event failed and is parked", "attempt", n, "error", retry.FirstLine(f.text), "next_in", delay.Round(time.Millisecond))
 	}
-	if err := c.queue.Fail(ctx, tx, &it.Record, parked.Failure{Attempt: n, Dead: dead, Retry: delay, Error: f.text, Stack: f.stack}); err != nil {
+	if err := c.queue.Fail(ctx, tx, it.Record, parked.Failure{Attempt: n, Dead: dead, Retry: delay, Error: f.text, Stack: f.stack}); err != nil {
 		return err
 	}
 	return c.hook("consumer.after-park")

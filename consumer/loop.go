@@ -217,12 +217,18 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	if n := len(p.page); n > c.opts.BatchRows/2 {
 		defer c.log.ReadAhead(ctx, p.page[n-1].Position, limit)()
 	}
+	if !p.mark && c.hasApply() { // a marked event is decoded in its own turn, in case that ends the process
+		defer p.page[:min(len(p.page), c.reach)].decodeAhead()()
+	}
 	from := c.state.position
 	did, err := c.batch(ctx, p)
 	if err != nil {
 		return false, false, err
 	}
 	c.committed(did)
+	if c.reach = limit; did.rows < len(p.page) {
+		c.reach = did.rows
+	}
 	if did.paused {
 		return false, false, nil
 	}
@@ -254,7 +260,7 @@ func (c *Consumer) nextPage(ctx context.Context, limit int) (page, error) {
 	rows, err := c.log.Follow(ctx, c.state.position, outbox.Page{Rows: limit, Bytes: maxPageBytes})
 	p := make(page, len(rows))
 	for i := range rows {
-		p[i] = item{Record: rows[i], route: c.routes.of(rows[i].Type)}
+		p[i] = item{Record: &rows[i], route: c.routes.of(rows[i].Type)}
 	}
 	if err != nil || len(p) == 0 {
 		return nil, err
@@ -262,7 +268,9 @@ func (c *Consumer) nextPage(ctx context.Context, limit int) (page, error) {
 	corrected, err := c.queue.Corrected(ctx, c.db.Reader(), p[0].Position, p[len(p)-1].Position)
 	for i := range p {
 		if payload, ok := corrected[p[i].Position]; ok { // only after a reset
-			p[i].Payload = payload
+			own := rows[i]
+			own.Payload = payload
+			p[i].Record = &own
 		}
 	}
 	return p, err

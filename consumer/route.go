@@ -1,10 +1,8 @@
 package consumer
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -37,9 +35,13 @@ type Route struct {
 	types     []string       // of DoAny, in which * stands for any text; else nil
 	matches   *regexp.Regexp // of DoAny: the types as one expression
 	external  bool           // of Do and DoAny: the handler runs outside of any transaction
-	// handle decodes an event and calls the handler. tx is nil for an external one.
-	handle func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error
+	// decode returns the call of the handler for an event. Each attempt needs its own: the
+	// handler may change what it is given.
+	decode func(r *outbox.Record, attempt int) (call, error)
 }
+
+// call is a handler with its decoded event. tx is nil for an external one.
+type call func(ctx context.Context, tx *store.Tx) error
 
 // Type returns the event type the route is for; of DoAny the types, joined with ", ".
 func (r Route) Type() string { return r.eventType }
@@ -58,12 +60,12 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 	if handler == nil {
 		return Route{eventType: eventType}
 	}
-	return Route{eventType: eventType, handle: func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error {
+	return Route{eventType: eventType, decode: func(r *outbox.Record, attempt int) (call, error) {
 		e, err := decode[T](r, attempt)
 		if err != nil {
-			return Permanent(err) // it never will decode
+			return nil, Permanent(err) // it never will decode
 		}
-		return handler(ctx, tx, e)
+		return func(ctx context.Context, tx *store.Tx) error { return handler(ctx, tx, *e) }, nil
 	}}
 }
 
@@ -100,58 +102,18 @@ func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) er
 	return r
 }
 
-// decode returns a record as a handler takes it. Each attempt needs its own: the handler may
-// change it.
-func decode[T any](r *outbox.Record, attempt int) (e Event[T], err error) {
-	headers, err := r.Headers()
-	if err == nil {
-		_, err = r.NotBefore()
-	}
-	if err != nil {
-		return e, err
-	}
-	var data T
-	if raw, ok := any(&data).(*[]byte); ok { // bytes are taken as they are
-		*raw = bytes.Clone(r.Payload) // others read the record too
-	} else if err := json.Unmarshal(r.Payload, &data); err != nil {
-		return e, fmt.Errorf("decode payload of %s %s: %w", r.Type, r.EventID, err)
-	}
-	return Event[T]{ID: r.EventID, Position: r.Position, AggregateType: r.AggregateType, AggregateID: r.AggregateID, AggregateVersion: r.AggregateVersion,
-		Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, Headers: headers, CreatedAt: r.CreatedAt, Attempt: attempt, Data: data}, nil
-}
-
-// through leads the events of a registered type through its upcasters before they are
-// decoded. An event of an unknown version waits; any other that cannot be upcast is dead.
-func (r Route) through(reg *outbox.Registry) Route {
-	if !reg.Has(r.eventType) {
-		return r
-	}
-	handle := r.handle
-	r.handle = func(ctx context.Context, tx *store.Tx, e *outbox.Record, attempt int) error {
-		up, err := reg.Upcast(e)
-		switch {
-		case errors.Is(err, outbox.ErrUnknownVersion):
-			return &unknownError{err}
-		case err != nil:
-			return Permanent(err)
-		}
-		return handle(ctx, tx, &up, attempt)
-	}
-	return r
-}
-
 // Which events a consumer takes: those of a type that it has a route for. It stores
 // its types as GLOB patterns, in which only the * of a DoAny route is a wildcard, so
 // that SQL can ask the same question as Go.
 
 // routes are a consumer's routes.
 type routes struct {
-	one map[string]Route // by event type
-	any []Route          // of DoAny, for the types that one lacks
+	one map[string]*Route // by event type
+	any []*Route          // of DoAny, for the types that one lacks
 }
 
 // of returns the route for an event type, the zero Route if there is none.
-func (rs *routes) of(eventType string) Route {
+func (rs *routes) of(eventType string) *Route {
 	if r, ok := rs.one[eventType]; ok {
 		return r
 	}
@@ -160,11 +122,13 @@ func (rs *routes) of(eventType string) Route {
 			return r
 		}
 	}
-	return Route{}
+	return &noRoute
 }
 
+var noRoute Route
+
 // exists reports whether a route is more than the zero Route.
-func (r Route) exists() bool { return r.handle != nil }
+func (r Route) exists() bool { return r.decode != nil }
 
 // patterns returns the types of all routes as they are stored, in order.
 func (rs *routes) patterns() []string {
