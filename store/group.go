@@ -151,6 +151,7 @@ func (w *writer) begin() error {
 		return err
 	}
 	w.open, w.began = true, time.Now()
+	w.owed = max(0, w.owed-w.began.Sub(w.freed))
 	return nil
 }
 
@@ -260,5 +261,9 @@ func (w *writer) rollback() {
 
 // ended notes that no transaction is open.
 func (w *writer) ended() {
+	if w.open {
+		w.freed = time.Now()
+		w.owed += w.freed.Sub(w.began) / (saturatedFor / gap)
+	}
 	w.open, w.appended = false, 0
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -141,7 +142,7 @@ func TestWriteThroughAnotherConnectionInACallback(t *testing.T) {
 				require.ErrorIs(t, write(), store.ErrNested)
 				there := make(chan error)
 				go store.Inside(func() { there <- write() })
-				require.ErrorIs(t, <-there, store.ErrNested)
+				require.ErrorIs(t, testkit.Receive(t, there), store.ErrNested)
 				return nil
 			}))
 		})

@@ -292,6 +292,26 @@ func TestSaturatedWriterLeavesGaps(t *testing.T) {
 	})
 }
 
+// TestPausesCountAsGaps: a writer that leaves the file unlocked a tenth of the time owes others nothing.
+func TestPausesCountAsGaps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := open(t, store.Options{})
+		const rounds, hold, pause = 20, 20 * time.Millisecond, 5 * time.Millisecond
+		began := time.Now()
+		for range rounds {
+			var wg sync.WaitGroup
+			for range 2 {
+				wg.Go(func() {
+					assert.NoError(t, db.UpdateLazy(t.Context(), func(*store.Tx) error { time.Sleep(hold); return nil }))
+				})
+			}
+			wg.Wait()
+			time.Sleep(pause)
+		}
+		require.Equal(t, rounds*(2*hold+pause), time.Since(began))
+	})
+}
+
 // saturated is how long the writer works without a pause.
 const saturated = 100 * time.Millisecond
 

@@ -55,8 +55,8 @@ const (
 	nestedAfter = 50 * time.Millisecond // after this wait a caller checks whether it waits for itself
 
 	// A saturated writer hardly ever leaves the file unlocked, and other processes look
-	// for that as seldom as every 100 ms. So after saturatedFor without an idle moment the
-	// writer pauses.
+	// for that as seldom as every 100 ms. So for each saturatedFor that the writer holds the
+	// lock it owes them a gap.
 	saturatedFor = 100 * time.Millisecond
 	gap          = 10 * time.Millisecond
 )
@@ -75,11 +75,12 @@ type writer struct {
 	drained chan struct{} // closed when closed, the baton is free and nothing is to be synced
 
 	// Only the holder of the baton uses these.
-	open    bool      // a transaction is open
-	group   []*call   // callers whose callbacks succeeded in it
-	began   time.Time // when it was begun
-	careful int       // how many more callbacks get a savepoint
-	lastGap time.Time // when the queue was last empty, or the writer last paused
+	open    bool          // a transaction is open
+	group   []*call       // callers whose callbacks succeeded in it
+	began   time.Time     // when it was begun
+	careful int           // how many more callbacks get a savepoint
+	freed   time.Time     // when the last one ended
+	owed    time.Duration // how long the file should be unlocked; see fairGap
 
 	appended int64 // the last position that the group was given, 0 if none
 
@@ -174,9 +175,6 @@ func (w *writer) acquire(c *call) outcome {
 		return outcome{err: w.refusal.err}
 	case !w.held && w.admits(c):
 		w.held = true
-		if len(w.queue) == 0 {
-			w.lastGap = time.Now()
-		}
 		w.mu.Unlock()
 		return outcome{run: true}
 	}
@@ -361,19 +359,12 @@ func (w *writer) failWaiting(err error) {
 	}
 }
 
-// fairGap leaves the file unlocked for a moment after the writer has been busy without
-// pause, so that other processes can write.
+// fairGap leaves the file unlocked for a moment, so that other processes can write, if callers
+// wait and the pauses between transactions have not added up to that.
 func (w *writer) fairGap() {
-	w.mu.Lock()
-	idle := len(w.queue) == 0
-	w.mu.Unlock()
-	now := time.Now()
-	switch {
-	case idle:
-		w.lastGap = now
-	case now.Sub(w.lastGap) > saturatedFor:
+	if w.owed-time.Since(w.freed) >= gap && w.waiting() > 0 {
 		time.Sleep(gap)
-		w.lastGap = time.Now()
+		w.owed = 0
 	}
 }
 
