@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -69,16 +70,21 @@ func (n *Node) noteAll(ctx context.Context, what string, list []Reason) {
 	}
 }
 
-// note adds to the history, if the database takes writes. A zero time is now.
+// note adds to the history, if the database takes writes. A zero time is now. It returns after
+// noteWithin even if its write shares a transaction with a callback that hangs.
 func (n *Node) note(ctx context.Context, at time.Time, what, detail string) {
 	ctx, cancel := context.WithTimeout(ctx, noteWithin)
 	defer cancel()
-	err := n.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		if at.IsZero() {
-			at = tx.Now()
-		}
-		return health.Note(ctx, tx, at, what, detail)
-	})
+	written := make(chan error, 1)
+	go func() {
+		written <- n.db.UpdateLazy(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, cmp.Or(at, tx.Now()), what, detail) })
+	}()
+	var err error
+	select {
+	case err = <-written:
+	case <-time.After(noteWithin):
+		err = context.DeadlineExceeded
+	}
 	if err != nil {
 		n.opts.logger("health").Debug("not in the history", "what", what, "detail", detail, "error", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/store"
 )
 
 // TestHaltWithStuckHandler: the relay has joined the transaction that a handler does not
@@ -36,5 +37,23 @@ func TestHaltWithStuckHandler(t *testing.T) {
 		require.Equal(t, time.Second, time.Since(began))
 		require.ErrorContains(t, failed.join(), "relay: "+consumer.ErrStuck.Error())
 		time.Sleep(time.Hour) // the one that was abandoned
+	})
+}
+
+// TestNoteDoesNotWaitForItsGroup: the health loop must go on to report the callback that hangs.
+func TestNoteDoesNotWaitForItsGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, err := Open(t.Context(), Options{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
+		require.NoError(t, err)
+		defer n.Close()
+		hold := func(d time.Duration) {
+			_ = n.db.UpdateLazy(t.Context(), func(*store.Tx) error { time.Sleep(d); return nil })
+		}
+		go hold(2 * time.Millisecond) // the note and the next callback join its transaction
+		synctest.Wait()
+		time.AfterFunc(time.Millisecond, func() { hold(time.Hour) })
+		began := time.Now()
+		n.note(t.Context(), time.Time{}, "trouble", "a test")
+		require.Equal(t, noteWithin, time.Since(began))
 	})
 }
