@@ -367,7 +367,6 @@ func goOn(t *testing.T, dir string) *node.Node {
 func TestPowerCut(t *testing.T) {
 	p := recordPower(t, "FULL")
 	d := p.Disk()
-	repeated := 0
 	cuts := 50
 	if testkit.Whole() {
 		cuts = 200
@@ -380,18 +379,24 @@ func TestPowerCut(t *testing.T) {
 			r := look(t, dir)
 			require.Empty(t, r.lacks(at(m, p.acked)), "acknowledged, and lost")
 			require.Empty(t, r.lacks(at(m, p.published)), "published, and lost")
-			if loss == powercut.Everything {
-				all := look(t, p.cut(t, d, powercut.Nothing))
-				if all.cursors["a"] > r.cursors["a"] || all.cursors["b"] > r.cursors["b"] {
-					repeated++
-				}
-			}
 			if i%10 == 0 {
 				goOn(t, dir)
 			}
 		})
 	}
-	require.Positive(t, repeated, "no power cut took a consumer's batch back: the recording proves nothing about it")
+
+	// Few moments have a batch that is not synced, so a sample may miss them all.
+	d = p.Disk()
+	for _, m := range p.moments(400) {
+		require.NoError(t, d.Advance(m))
+		dir := p.cut(t, d, powercut.Everything)
+		left, all := look(t, dir), look(t, p.cut(t, d, powercut.Nothing))
+		if all.cursors["a"] > left.cursors["a"] || all.cursors["b"] > left.cursors["b"] {
+			goOn(t, dir)
+			return
+		}
+	}
+	t.Fatal("no power cut took a consumer's batch back: the recording proves nothing about it")
 }
 
 // TestPowerCutAtNormal: without syncs, acknowledged orders are lost, which shows
