@@ -27,6 +27,9 @@ type Broker struct {
 	secret string // password of the node's connections to a server that listens
 
 	running atomic.Bool
+	// tried ends when the first start has succeeded or failed.
+	tried  context.Context
+	endTry context.CancelFunc
 	// hints says that Hints has the name Durable, so a consumer of that name may be deleted.
 	hints atomic.Bool
 	// suspects carries requests for an immediate health check.
@@ -99,7 +102,10 @@ func New(o Options) (*Broker, error) {
 	if err != nil {
 		return nil, err
 	}
+	tried, endTry := context.WithCancel(context.Background())
 	return &Broker{
+		tried:    tried,
+		endTry:   endTry,
 		opts:     o,
 		log:      o.Logger,
 		dir:      storeDir(o.Dir),
@@ -134,6 +140,7 @@ func (b *Broker) Run(ctx context.Context) error {
 		began := time.Now()
 		err := b.once(ctx)
 		b.setDown(err)
+		b.endTry()
 		if errors.Is(err, ErrStuck) {
 			return err
 		}
@@ -261,12 +268,13 @@ func (b *Broker) WaitUp(ctx context.Context) error {
 //
 // For packages internal/remote and node of this module.
 func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
-	for end := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
-		s := b.State()
-		if _, starting := s.Err.(notUp); !starting || b.external() || time.Now().After(end) {
-			return s.Up
+	if !b.external() {
+		select {
+		case <-b.tried.Done():
+		case <-time.After(limit):
 		}
 	}
+	return b.State().Up
 }
 
 // StreamName is the name of the stream: OUTLOG_ and NATS.Name or the log's id.
@@ -284,6 +292,7 @@ func (b *Broker) setUp(s *server.Server) {
 	b.life, b.end = context.WithCancelCause(context.Background())
 	b.state.Up, b.state.Reason, b.state.Err = true, "", nil
 	close(b.came)
+	b.endTry()
 }
 
 func (b *Broker) setDown(err error) {

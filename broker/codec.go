@@ -53,15 +53,8 @@ func subject(prefix string, r *outbox.Record) string {
 	return prefix + "." + token(r.AggregateType, maxToken) + "." + token(r.Type, maxToken)
 }
 
-// encode returns the subject and the header of m. expect is the value of
-// Nats-Expected-Last-Sequence.
-func encode(prefix string, m *relay.Message, expect string) (string, nats.Header) {
-	h := make(nats.Header, 15)
-	setHeader(h, m, expect)
-	return subject(prefix, &m.Record), h
-}
-
 // setHeader makes h the header of m. h may be that of another message, whose memory it reuses.
+// expect is the value of Nats-Expected-Last-Sequence.
 func setHeader(h nats.Header, m *relay.Message, expect string) {
 	r := &m.Record
 	set := func(name, value string) {

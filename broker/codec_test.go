@@ -193,3 +193,10 @@ func FuzzDecode(f *testing.F) {
 		require.True(t, got.LogID != "" || got.Record.Position == 0, "half a message")
 	})
 }
+
+// encode returns the subject and a new header of m.
+func encode(prefix string, m *relay.Message, expect string) (string, nats.Header) {
+	h := nats.Header{}
+	setHeader(h, m, expect)
+	return subject(prefix, &m.Record), h
+}

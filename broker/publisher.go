@@ -261,12 +261,9 @@ func storable(msgs []relay.Message) ([]relay.Message, error) {
 // quietly sends msgs and waits for one answer. It returns len(msgs) or 0.
 func (p *publisher) quietly(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
 	last := len(msgs) - 1
-	out := nats.Msg{Header: nats.Header{}} // PublishMsg keeps nothing of it
+	var out nats.Msg // PublishMsg keeps nothing of it
 	for i := range msgs[:last] {
-		m := &msgs[i]
-		out.Subject, out.Data = subject(p.broker.opts.NATS.Subject, &m.Record), m.Record.Payload
-		setHeader(out.Header, m, strconv.FormatUint(base+uint64(i), 10))
-		if err := l.conn.PublishMsg(&out); err != nil {
+		if err := l.conn.PublishMsg(p.message(&out, &msgs[i], base+uint64(i))); err != nil {
 			return 0, unconfirmed{err}
 		}
 	}
@@ -319,7 +316,7 @@ func (p *publisher) send(ctx context.Context, l *link, base uint64, msgs []relay
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		future, err := l.js.PublishMsgAsync(p.message(&msgs[i], base+uint64(i)), opts...)
+		future, err := l.js.PublishMsgAsync(p.message(new(nats.Msg), &msgs[i], base+uint64(i)), opts...)
 		if err != nil {
 			return err
 		}
@@ -328,10 +325,14 @@ func (p *publisher) send(ctx context.Context, l *link, base uint64, msgs []relay
 	return nil
 }
 
-// message is m on its way to the sequence after last.
-func (p *publisher) message(m *relay.Message, last uint64) *nats.Msg {
-	subject, header := encode(p.broker.opts.NATS.Subject, m, strconv.FormatUint(last, 10))
-	return &nats.Msg{Subject: subject, Header: header, Data: m.Record.Payload}
+// message makes out the message of m for the sequence after last. It reuses out's memory.
+func (p *publisher) message(out *nats.Msg, m *relay.Message, last uint64) *nats.Msg {
+	if out.Header == nil {
+		out.Header = make(nats.Header, 15)
+	}
+	out.Subject, out.Data = subject(p.broker.opts.NATS.Subject, &m.Record), m.Record.Payload
+	setHeader(out.Header, m, strconv.FormatUint(last, 10))
+	return out
 }
 
 // collect waits for all futures and returns how many leading ones were acknowledged with the
