@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/run"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 )
@@ -30,7 +31,12 @@ func (p inside) PID() int { return os.Getpid() }
 
 func (p inside) Stop(context.Context) error {
 	p.stop()
-	return <-p.done
+	select {
+	case err := <-p.done:
+		return err
+	case <-time.After(testkit.Limit):
+		return errors.New("the service does not stop")
+	}
 }
 
 func shopService() Service {
@@ -65,8 +71,12 @@ func runBeside(ctx context.Context, dir string) (Process, error) {
 	go func() {
 		p.done <- errors.Join(r.Run(ctx, func(string) error { close(ready); return nil }), r.Close())
 	}()
-	<-ready
-	return p, nil
+	select {
+	case <-ready:
+		return p, nil
+	case <-time.After(testkit.Limit):
+		return nil, errors.Join(errors.New("the service does not become ready"), p.Stop(ctx))
+	}
 }
 
 // TestEveryScenarioMeasures runs all but idle, which is long for a test.

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/ops"
 	"outlog/outbox"
@@ -62,7 +63,7 @@ func newShop(t *testing.T, o ops.Options) *shop {
 	go func() { ended <- ops.Serve(ctx, n, o) }()
 	t.Cleanup(func() {
 		stop()
-		require.NoError(t, errors.Join(<-ended, <-ended))
+		require.NoError(t, errors.Join(testkit.Receive(t, ended), testkit.Receive(t, ended)))
 		require.NoError(t, n.Close())
 	})
 	require.Eventually(t, func() bool {

@@ -129,13 +129,13 @@ func installed(t *testing.T, deb string) {
 
 	stop := startUnit(t, unit)
 	app("first")
-	require.Contains(t, <-received, `"first"`)
+	require.Contains(t, receive(t, received), `"first"`)
 	stop()
 
 	command(t, "dpkg", "--install", deb) // as an upgrade does
 	stop = startUnit(t, unit)
 	app("second")
-	second := <-received
+	second := receive(t, received)
 	require.Contains(t, second, `"second"`)
 	require.Contains(t, second, `"position":2`, "the log goes on")
 	stop()
@@ -195,6 +195,7 @@ func startUnit(t *testing.T, unit string) (stop func() string) {
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: "@" + socket, Net: "unixgram"})
 	require.NoError(t, err)
 	defer manager.Close()
+	require.NoError(t, manager.SetReadDeadline(time.Now().Add(waitLimit)))
 
 	var log bytes.Buffer
 	cmd := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-ec",
@@ -211,13 +212,26 @@ func startUnit(t *testing.T, unit string) (stop func() string) {
 	state := make([]byte, 100)
 	n, err := manager.Read(state)
 	if err != nil {
-		t.Fatalf("the service ended with %v before it was ready: %s", <-ended, log.String())
+		t.Fatalf("the service ended with %v before it was ready: %s", receive(t, ended), log.String())
 	}
 	require.Equal(t, "READY=1", string(state[:n]))
 	return func() string {
 		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
-		err := <-ended
+		err := receive(t, ended)
 		require.NoError(t, errors.Join(err), log.String())
 		return log.String()
 	}
+}
+
+// waitLimit bounds a wait that only the service ends.
+const waitLimit = 2 * time.Minute
+
+func receive[T any](t *testing.T, c <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-c:
+	case <-time.After(waitLimit):
+		t.Fatal("the service took too long")
+	}
+	return value
 }
