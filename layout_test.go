@@ -15,8 +15,8 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/footprint", "internal/observe", "internal/option", "internal/platform", "internal/schemadiff"},
-	{"internal/fault", "internal/lock", "internal/powercut", "internal/retry", "internal/testkit", "internal/web"},
+	{"internal/observe", "internal/platform"},
+	{"internal/fault", "internal/retry", "internal/testkit", "internal/web"},
 	{"store"},
 	{"outbox"},
 	{"internal/parked"},
@@ -25,8 +25,8 @@ var layers = [][]string{
 	{"broker"},
 	{"internal/fleet"},
 	{"node", "internal/admin", "internal/headquarters"},
-	{"outlogtest", "examples/orders", "internal/remote", "internal/deliver"},
-	{"internal/console", "internal/notify"},
+	{"outlogtest", "examples/orders", "internal/deliver"},
+	{"internal/console"},
 	{"ops", "internal/terminal"},
 	{"internal/run", "internal/bench", "internal/trial"},
 	{"internal/cli"},
@@ -100,6 +100,9 @@ func isTracingSDK(importPath string) bool {
 func TestImports(t *testing.T) {
 	for _, p := range listPackages(t) {
 		from, _ := name(p.ImportPath)
+		if strings.HasPrefix(from, "internal/") && !strings.HasPrefix(from, "internal/released") {
+			require.GreaterOrEqual(t, layerOf(from), 0, "%q has no place in layers: does its code belong to a package that has one?", from)
+		}
 		for _, imported := range p.Imports {
 			if isNATS(imported) {
 				require.Contains(t, natsImporters, from, "%q must not import %s", from, imported)

@@ -266,7 +266,7 @@ func (b *Broker) WaitUp(ctx context.Context) error {
 // AwaitStart waits for the end of the embedded server's first start, but no longer than
 // limit. It does not wait for an external server. It reports whether the server is up.
 //
-// For packages internal/remote and node of this module.
+// For packages internal/console and node of this module.
 func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
 	if !b.external() {
 		select {

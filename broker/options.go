@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"time"
 
-	"outlog/internal/option"
+	"outlog/internal/platform"
 )
 
 // Options configure a Broker. The zero value of every field but Dir and LogID
@@ -76,16 +76,16 @@ func (o Options) withDefaults() (Options, error) {
 	o.MaxBytes = cmp.Or(o.MaxBytes, 1<<30)
 	o.NATS.Subject = cmp.Or(o.NATS.Subject, "outlog")
 	o.NATS.Replicas = cmp.Or(o.NATS.Replicas, 1)
-	o.Logger = option.Logger(o.Logger)
+	o.Logger = platform.LoggerOption(o.Logger)
 	err := cmp.Or(
-		option.Range("MaxMessage", &o.MaxMessage, 2<<20, 64<<10, 64<<20),
-		option.Range("AckWait", &o.AckWait, 30*time.Second, 100*time.Millisecond, forever),
-		option.Range("PublishTimeout", &o.PublishTimeout, 5*time.Second, 10*time.Millisecond, 5*time.Minute),
-		option.Range("StartTimeout", &o.StartTimeout, time.Minute, 100*time.Millisecond, forever),
-		option.Range("StopTimeout", &o.StopTimeout, 10*time.Second, 100*time.Millisecond, forever),
-		option.Range("HealthInterval", &o.HealthInterval, time.Second, 10*time.Millisecond, time.Minute),
-		option.Range("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, forever),
-		option.Range("BackoffMax", &o.BackoffMax, max(10*time.Second, o.BackoffMin), o.BackoffMin, forever),
+		platform.Option("MaxMessage", &o.MaxMessage, 2<<20, 64<<10, 64<<20),
+		platform.Option("AckWait", &o.AckWait, 30*time.Second, 100*time.Millisecond, forever),
+		platform.Option("PublishTimeout", &o.PublishTimeout, 5*time.Second, 10*time.Millisecond, 5*time.Minute),
+		platform.Option("StartTimeout", &o.StartTimeout, time.Minute, 100*time.Millisecond, forever),
+		platform.Option("StopTimeout", &o.StopTimeout, 10*time.Second, 100*time.Millisecond, forever),
+		platform.Option("HealthInterval", &o.HealthInterval, time.Second, 10*time.Millisecond, time.Minute),
+		platform.Option("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, forever),
+		platform.Option("BackoffMax", &o.BackoffMax, max(10*time.Second, o.BackoffMin), o.BackoffMin, forever),
 	)
 	switch {
 	case err != nil:

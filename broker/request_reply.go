@@ -14,7 +14,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"outlog/internal/option"
+	"outlog/internal/platform"
 )
 
 // Line carries questions and answers over NATS servers that are not ours. They need no
@@ -82,7 +82,7 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 	if err := n.validate(); err != nil {
 		return nil, err
 	}
-	return &Line{nats: n, name: name, log: option.Logger(logger)}, nil
+	return &Line{nats: n, name: name, log: platform.LoggerOption(logger)}, nil
 }
 
 // Ask sends a question and returns the answer.

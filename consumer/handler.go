@@ -7,8 +7,8 @@ import (
 	"runtime/debug"
 	"time"
 
-	"outlog/internal/lock"
 	"outlog/internal/observe"
+	"outlog/internal/platform"
 	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -116,7 +116,7 @@ func (c *Consumer) apart(ctx context.Context, fn func() error) error {
 				c.busy.CompareAndSwap(b, nil)
 				return &failure{eventID: b.eventID, kind: kindPermanent, left: true,
 					text: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.patience())}
-			case took >= 2*lookEvery && lock.Asked(c.db.Path()):
+			case took >= 2*lookEvery && platform.OwnerAsked(c.db.Path()):
 				c.opts.Logger.Warn("a handler is interrupted, because a person's change waits for the database; its event runs again", "consumer", c.opts.Name, "type", b.eventType, "event", b.eventID)
 				c.busy.CompareAndSwap(b, nil)
 				return errInterrupted
@@ -133,7 +133,7 @@ var errInterrupted = errors.New("a handler was interrupted for a change that a p
 
 // awaitChange returns when the change is made that a handler was interrupted for.
 func (c *Consumer) awaitChange(ctx context.Context) {
-	for ctx.Err() == nil && lock.Asked(c.db.Path()) {
+	for ctx.Err() == nil && platform.OwnerAsked(c.db.Path()) {
 		retry.Pause(ctx, 20*time.Millisecond)
 	}
 	c.ticked = time.Time{} // it may be a reset

@@ -11,8 +11,8 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/option"
 	"outlog/internal/parked"
+	"outlog/internal/platform"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -184,15 +184,15 @@ func (o Options) withDefaults() (Options, error) {
 		attempts, longest = 25, 12*time.Hour
 	}
 	err := cmp.Or(
-		option.Range("BatchRows", &o.BatchRows, 512, 1, 4096),
-		option.Range("MaxAttempts", &o.MaxAttempts, attempts, 1, 1000),
-		option.Range("Concurrency", &o.Concurrency, 8, 1, 1024),
-		option.Range("BatchTime", &o.BatchTime, 10*time.Millisecond, time.Millisecond, time.Second),
-		option.Range("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, time.Hour),
-		option.Range("BackoffMax", &o.BackoffMax, max(longest, least), least, 24*time.Hour),
-		option.Range("HandlerTimeout", &o.HandlerTimeout, 30*time.Second, time.Millisecond, 24*time.Hour),
-		option.Range("DrainTimeout", &o.DrainTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
-		option.Range("Poll", &o.Poll, time.Second, 10*time.Millisecond, time.Minute),
+		platform.Option("BatchRows", &o.BatchRows, 512, 1, 4096),
+		platform.Option("MaxAttempts", &o.MaxAttempts, attempts, 1, 1000),
+		platform.Option("Concurrency", &o.Concurrency, 8, 1, 1024),
+		platform.Option("BatchTime", &o.BatchTime, 10*time.Millisecond, time.Millisecond, time.Second),
+		platform.Option("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, time.Hour),
+		platform.Option("BackoffMax", &o.BackoffMax, max(longest, least), least, 24*time.Hour),
+		platform.Option("HandlerTimeout", &o.HandlerTimeout, 30*time.Second, time.Millisecond, 24*time.Hour),
+		platform.Option("DrainTimeout", &o.DrainTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
+		platform.Option("Poll", &o.Poll, time.Second, 10*time.Millisecond, time.Minute),
 	)
 	if err != nil {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
@@ -203,6 +203,6 @@ func (o Options) withDefaults() (Options, error) {
 	if o.NewTypes != Refuse && o.NewTypes != FromNow {
 		return o, invalid("NewTypes", int(o.NewTypes), "Refuse or FromNow")
 	}
-	o.Logger = option.Logger(o.Logger)
+	o.Logger = platform.LoggerOption(o.Logger)
 	return o, nil
 }

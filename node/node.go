@@ -24,7 +24,6 @@ import (
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/health"
-	"outlog/internal/lock"
 	"outlog/internal/platform"
 	"outlog/internal/retention"
 	"outlog/mirror"
@@ -36,7 +35,7 @@ import (
 // Node is one owner of a database.
 type Node struct {
 	opts    Options
-	lock    *lock.Lock
+	lock    *platform.Lock
 	db      *store.DB
 	log     *outbox.Log
 	broker  *broker.Broker // nil with NoBroker
@@ -76,7 +75,7 @@ var (
 	ErrNotRunning = errors.New("the node does not run: call Run first")
 	// ErrOwned is returned by Open while another process, or another Node of this
 	// one, has the database; the caller should stop that, or set Options.Standby.
-	ErrOwned = lock.ErrHeld
+	ErrOwned = platform.ErrHeld
 	// ErrClosed is returned by Handle, Run and Update after Close.
 	ErrClosed = store.ErrClosed
 	// ErrNoConsumer is returned for a name that the node does not handle; the caller
@@ -120,11 +119,11 @@ func Open(ctx context.Context, o Options) (*Node, error) {
 	return n, nil
 }
 
-func acquire(ctx context.Context, dbPath string, standby bool) (*lock.Lock, error) {
+func acquire(ctx context.Context, dbPath string, standby bool) (*platform.Lock, error) {
 	if standby {
-		return lock.Wait(ctx, dbPath)
+		return platform.WaitToOwn(ctx, dbPath)
 	}
-	return lock.Acquire(dbPath)
+	return platform.Own(dbPath)
 }
 
 func (n *Node) open(ctx context.Context, dbPath, streamDir string) (err error) {

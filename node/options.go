@@ -10,7 +10,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/broker"
-	"outlog/internal/option"
 	"outlog/internal/platform"
 	"outlog/internal/retention"
 	"outlog/mirror"
@@ -136,7 +135,7 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	o.Archive = platform.Absolute(o.Archive)                     // the program may change its working directory
 	o.StreamMaxAge = cmp.Or(o.StreamMaxAge, defaultStreamMaxAge) // only one that was asked for can contradict Retention
-	o.Logger = option.Logger(o.Logger)
+	o.Logger = platform.LoggerOption(o.Logger)
 	return o, nil
 }
 
@@ -168,7 +167,7 @@ func (o Options) hook(point string) error {
 
 // logger is for one part of the node.
 func (o Options) logger(component string) *slog.Logger {
-	return option.Logger(o.Logger).With("component", component)
+	return platform.LoggerOption(o.Logger).With("component", component)
 }
 
 // Logger returns Options.Logger for one component of the program, named in its lines.

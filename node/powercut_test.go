@@ -21,7 +21,6 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/powercut"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -180,7 +179,7 @@ func powerOutside(path string) int {
 
 // power is a recorded run, and what it had promised by when.
 type power struct {
-	*powercut.Recording
+	*testkit.Recording
 	acked     map[string]int // event id → moment at which the caller was told
 	published map[string]int // event id → moment at which the stream's file was written
 	random    *rand.Rand
@@ -199,7 +198,7 @@ func forgetRecordings() {
 
 func recordPower(t *testing.T, synchronous string) *power {
 	t.Helper()
-	if err := powercut.Available(); err != nil {
+	if err := testkit.CanRecord(); err != nil {
 		t.Skip("THE POWER CUT IS NOT TESTED: ", err)
 	}
 	trace := os.Getenv("OUTLOG_TEST_TRACE")
@@ -212,12 +211,12 @@ func recordPower(t *testing.T, synchronous string) *power {
 		trace = filepath.Join(dir, "strace")
 		recorded[synchronous] = trace
 		env := []string{childDir + "=" + filepath.Join(dir, "data"), powerMode + "=" + synchronous, "GOMAXPROCS=2"}
-		require.NoError(t, powercut.Record(trace, t.Output(), env, os.Args[0]))
+		require.NoError(t, testkit.Record(trace, t.Output(), env, os.Args[0]))
 	}
 	t.Logf("OUTLOG_TEST_TRACE=%s", trace)
 	seed := testSeed(t)
 	began := time.Now()
-	r, err := powercut.Load(trace, filepath.Dir(trace))
+	r, err := testkit.LoadRecording(trace, filepath.Dir(trace))
 	require.NoError(t, err)
 	p := &power{Recording: r, acked: map[string]int{}, published: map[string]int{}, random: rand.New(rand.NewPCG(seed, 0))}
 	for _, s := range r.Said {
@@ -274,7 +273,7 @@ func (p *power) moments(n int) (chosen []int) {
 
 // cut writes what a power cut leaves, into a directory of its own that a data
 // directory is in.
-func (p *power) cut(t *testing.T, d *powercut.Disk, loss powercut.Loss) (dir string) {
+func (p *power) cut(t *testing.T, d *testkit.Disk, loss testkit.Loss) (dir string) {
 	t.Helper()
 	root := t.TempDir()
 	dir = filepath.Join(root, "data")
@@ -373,7 +372,7 @@ func TestPowerCut(t *testing.T) {
 	}
 	for i, m := range p.moments(cuts) {
 		require.NoError(t, d.Advance(m))
-		loss := powercut.AnyLoss(p.random)
+		loss := testkit.AnyLoss(p.random)
 		t.Run(fmt.Sprintf("%d %v", m, loss), func(t *testing.T) {
 			dir := p.cut(t, d, loss)
 			r := look(t, dir)
@@ -389,8 +388,8 @@ func TestPowerCut(t *testing.T) {
 	d = p.Disk()
 	for _, m := range p.moments(400) {
 		require.NoError(t, d.Advance(m))
-		dir := p.cut(t, d, powercut.Everything)
-		left, all := look(t, dir), look(t, p.cut(t, d, powercut.Nothing))
+		dir := p.cut(t, d, testkit.LoseEverything)
+		left, all := look(t, dir), look(t, p.cut(t, d, testkit.LoseNothing))
 		if all.cursors["a"] > left.cursors["a"] || all.cursors["b"] > left.cursors["b"] {
 			goOn(t, dir)
 			return
@@ -411,7 +410,7 @@ func TestPowerCutAtNormal(t *testing.T) {
 	}
 	for i, m := range p.moments(cuts) {
 		require.NoError(t, d.Advance(m))
-		loss := powercut.AnyLoss(p.random)
+		loss := testkit.AnyLoss(p.random)
 		t.Run(fmt.Sprintf("%d %v", m, loss), func(t *testing.T) {
 			dir := p.cut(t, d, loss)
 			r := look(t, dir)
@@ -441,9 +440,9 @@ func TestPowerCutWithLyingDisk(t *testing.T) {
 			require.NoError(t, d.Advance(lies))
 			d.Lie(func(name string) bool { return !strings.Contains(name, "jetstream") })
 			require.NoError(t, d.Advance(m))
-			dir := p.cut(t, d, powercut.Everything)
+			dir := p.cut(t, d, testkit.LoseEverything)
 			require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
-			require.NoError(t, os.Rename(filepath.Join(p.cut(t, d, powercut.Nothing), "jetstream"), filepath.Join(dir, "jetstream")))
+			require.NoError(t, os.Rename(filepath.Join(p.cut(t, d, testkit.LoseNothing), "jetstream"), filepath.Join(dir, "jetstream")))
 			gone := look(t, dir).lacks(at(m, p.published))
 			ghosts += len(gone)
 

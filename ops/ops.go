@@ -22,7 +22,6 @@ import (
 	"time"
 
 	"outlog/internal/console"
-	"outlog/internal/remote"
 	"outlog/internal/web"
 	"outlog/node"
 )
@@ -106,5 +105,5 @@ func Routes(mux *http.ServeMux, n *node.Node) {
 	mux.Handle("GET /status", pages)
 	mux.Handle("/status/", pages)
 	newFeed(n.Store(), n.Log()).Routes(mux)
-	remote.Routes(mux, n)
+	console.PeerRoutes(mux, n)
 }

@@ -9,7 +9,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/option"
+	"outlog/internal/platform"
 )
 
 // Options configures a Relay. The zero value of each field is its default.
@@ -82,14 +82,14 @@ var ErrInvalidOption = errors.New("invalid option")
 
 func (o Options) withDefaults() (Options, error) {
 	err := cmp.Or(
-		option.Range("WindowRows", &o.WindowRows, 2048, 1, 8192),
-		option.Range("WindowBytes", &o.WindowBytes, 4<<20, 1<<10, 64<<20),
-		option.Range("MaxAttempts", &o.MaxAttempts, 10, 1, 1000),
-		option.Range("Poll", &o.Poll, time.Second, 10*time.Millisecond, time.Minute),
-		option.Range("BackoffMax", &o.BackoffMax, 5*time.Second, time.Millisecond, 10*time.Minute),
-		option.Range("DrainTimeout", &o.DrainTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
-		option.Range("RetryMin", &o.RetryMin, time.Second, time.Millisecond, 24*time.Hour),
-		option.Range("RetryMax", &o.RetryMax, max(5*time.Minute, o.RetryMin), time.Millisecond, 24*time.Hour),
+		platform.Option("WindowRows", &o.WindowRows, 2048, 1, 8192),
+		platform.Option("WindowBytes", &o.WindowBytes, 4<<20, 1<<10, 64<<20),
+		platform.Option("MaxAttempts", &o.MaxAttempts, 10, 1, 1000),
+		platform.Option("Poll", &o.Poll, time.Second, 10*time.Millisecond, time.Minute),
+		platform.Option("BackoffMax", &o.BackoffMax, 5*time.Second, time.Millisecond, 10*time.Minute),
+		platform.Option("DrainTimeout", &o.DrainTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
+		platform.Option("RetryMin", &o.RetryMin, time.Second, time.Millisecond, 24*time.Hour),
+		platform.Option("RetryMax", &o.RetryMax, max(5*time.Minute, o.RetryMin), time.Millisecond, 24*time.Hour),
 	)
 	if err != nil {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
@@ -103,6 +103,6 @@ func (o Options) withDefaults() (Options, error) {
 	if o.MaxAge < 0 {
 		return o, fmt.Errorf("%w: MaxAge = %v, must not be negative", ErrInvalidOption, o.MaxAge)
 	}
-	o.Logger = option.Logger(o.Logger)
+	o.Logger = platform.LoggerOption(o.Logger)
 	return o, nil
 }

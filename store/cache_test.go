@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/footprint"
+	"outlog/internal/platform"
 	"outlog/store"
 )
 
@@ -15,7 +15,7 @@ import (
 func TestCacheTakesWhatItMay(t *testing.T) {
 	const mib = 1 << 20
 	resident := func() int64 {
-		f, ok := footprint.Of(os.Getpid())
+		f, ok := platform.FootprintOf(os.Getpid())
 		if !ok {
 			t.Skip("this system does not say what a process takes")
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/footprint"
+	"outlog/internal/platform"
 	"outlog/internal/testkit"
 	"outlog/store"
 )
@@ -95,7 +95,7 @@ func TestClean(t *testing.T) {
 func TestStatementsAreForgotten(t *testing.T) {
 	db := open(t, store.Options{})
 	taken := func() int64 {
-		f, ok := footprint.Of(os.Getpid())
+		f, ok := platform.FootprintOf(os.Getpid())
 		if !ok {
 			t.Skip("this system does not say what a process takes")
 		}

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"time"
 
-	"outlog/internal/option"
 	"outlog/internal/platform"
 )
 
@@ -68,9 +67,9 @@ func (o Options) withDefaults() (Options, error) {
 		return o, invalid("Synchronous", o.Synchronous, "FULL or NORMAL")
 	}
 	err := cmp.Or(
-		option.Range("Readers", &o.Readers, 4, 2, 64),
-		option.Range("CacheMiB", &o.CacheMiB, 16, 1, 4096),
-		option.Range("BusyTimeout", &o.BusyTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
+		platform.Option("Readers", &o.Readers, 4, 2, 64),
+		platform.Option("CacheMiB", &o.CacheMiB, 16, 1, 4096),
+		platform.Option("BusyTimeout", &o.BusyTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
 	)
 	if err != nil {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)

@@ -8,7 +8,7 @@ import (
 
 	"modernc.org/sqlite"
 
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 )
 
 // SQLite syncs with fdatasync from here on. It is as durable as fsync, without forcing the
@@ -17,7 +17,7 @@ var _, _ = sqlite.Fdatasync(true)
 
 // warnOfLocks warns if SQLite's locks end when the process closes the database file elsewhere.
 func (o Options) warnOfLocks() {
-	if err := lock.Fragile(); err != nil {
+	if err := platform.FragileLocks(); err != nil {
 		o.Logger.Warn("SQLite's locks end when any part of this program closes the database file; open it through SQLite only, and use no SQLite before package store is initialised",
 			"file", o.Path, "error", err)
 	}

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"os"
 
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 )
 
 // Whether the files that SQLite has open are still those of the database. What is
@@ -99,7 +99,7 @@ func isCopy(path string) bool {
 // bytesOf reads single bytes of a database file, 0 for one after its end. It returns nil if
 // this process may not open the file beside SQLite.
 func bytesOf(path string, offsets ...int64) []byte {
-	if !lock.MayLook() {
+	if !platform.MayLook() {
 		return nil
 	}
 	f, err := os.Open(path)

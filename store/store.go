@@ -17,7 +17,6 @@ import (
 
 	"modernc.org/sqlite"
 
-	"outlog/internal/lock"
 	"outlog/internal/platform"
 )
 
@@ -102,7 +101,7 @@ func (o Options) look(ctx context.Context) (existed bool, err error) {
 		err = o.checkPlace(existed)
 	}
 	if err == nil && existed {
-		err = lock.Elsewhere(o.Path)
+		err = platform.OwnedElsewhere(o.Path)
 	}
 	if err == nil && (fileSystem(o.Path).ReadOnly || fileSystem(filepath.Dir(o.Path)).ReadOnly) {
 		err = fmt.Errorf("%w: %s", ErrReadOnlyFS, o.Path)
@@ -146,7 +145,7 @@ func OpenReader(ctx context.Context, path string, migrations ...Migrations) (*DB
 	if _, err := o.checkFile(); err != nil {
 		return nil, err
 	}
-	if err := lock.Elsewhere(o.Path); err != nil {
+	if err := platform.OwnedElsewhere(o.Path); err != nil {
 		return nil, err
 	}
 	if o.immutable, err = immutable(o.Path); err != nil {

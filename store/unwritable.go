@@ -11,7 +11,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 )
 
 // Whether writes succeed now. Health needs this: while the database refuses every write, no
@@ -108,7 +108,7 @@ func (db *DB) Trouble() (since time.Time, err error) {
 		f = db.writer.failures.oldest()
 	}
 	if errors.Is(f.err, ErrLocked) {
-		switch pid := lock.Writing(db.opts.Path); pid {
+		switch pid := platform.WritingProcess(db.opts.Path); pid {
 		case 0:
 		case os.Getpid():
 			f.err = fmt.Errorf("%w: one of this program, whose transaction does not end", f.err)

@@ -15,7 +15,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/health"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -43,7 +43,7 @@ func TestConsumers(t *testing.T) {
 			AggregateType: "order", AggregateID: "a", State: "dead", Attempts: 10, Error: "no such host 1", Since: time.UnixMicro(1).UTC()}}}
 	require.Equal(t, want, list[0], "the flag of a program that was killed does not make it run")
 
-	l, err := lock.Acquire(filepath.Join(r.dir, "outlog.db"))
+	l, err := platform.Own(filepath.Join(r.dir, "outlog.db"))
 	require.NoError(t, err)
 	require.True(t, r.consumers()[0].Running)
 	require.NoError(t, l.Release())

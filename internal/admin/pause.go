@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/store"
 )
 
@@ -34,7 +34,7 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 // setPaused writes no column that a batch writes, so one that commits meanwhile
 // loses nothing to it, and the batch's own write leaves these alone.
 func setPaused(ctx context.Context, db *store.DB, name, update, reason string) (changed bool, err error) {
-	defer lock.Ask(db.Path())()
+	defer platform.AskOwner(db.Path())()
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		n, err := store.Affected(tx.ExecContext(ctx, update, tx.Now().UnixMicro(), name, reason))
 		if changed = n == 1; err == nil && changed { // the history has the reason of a resume

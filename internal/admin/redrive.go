@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"outlog/consumer"
-	"outlog/internal/lock"
 	"outlog/internal/parked"
+	"outlog/internal/platform"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -55,7 +55,7 @@ func eachDead(ctx context.Context, db *store.DB, s Selector, fn func(*store.Tx, 
 	if err != nil {
 		return 0, err
 	}
-	defer lock.Ask(db.Path())()
+	defer platform.AskOwner(db.Path())()
 	for len(keys) > 0 {
 		chunk := keys[:min(deadChunk, len(keys))]
 		keys = keys[len(chunk):]

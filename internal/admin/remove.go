@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"outlog/consumer"
-	"outlog/internal/lock"
 	"outlog/internal/parked"
+	"outlog/internal/platform"
 	"outlog/relay"
 	"outlog/store"
 )
@@ -26,7 +26,7 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 	if err := unused(ctx, db, name); err != nil {
 		return Removed{Consumer: name}, fmt.Errorf("remove: %w", err)
 	}
-	defer lock.Ask(db.Path())()
+	defer platform.AskOwner(db.Path())()
 	r, err := consumer.Remove(ctx, db, name)
 	if errors.Is(err, consumer.ErrUnknown) {
 		err = fmt.Errorf("remove: %w", unknown(name))
@@ -37,7 +37,7 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 // removeUpstream forgets headquarters.
 func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 	r.Consumer = parked.Upstream
-	owner, held, err := lock.Holder(db.Path())
+	owner, held, err := platform.OwnerOf(db.Path())
 	if err == nil && held {
 		err = fmt.Errorf("%w: a node runs (pid %d); stop it, remove headquarters, and start it without a site", ErrInUse, owner.PID)
 	}
@@ -59,7 +59,7 @@ func unused(ctx context.Context, db *store.DB, name string) error {
 	if err != nil || !running {
 		return err
 	}
-	owner, held, err := lock.Holder(db.Path())
+	owner, held, err := platform.OwnerOf(db.Path())
 	if err == nil && held {
 		err = fmt.Errorf("%w: %s is run by the owner of the database (pid %d); stop that, or take the consumer out of it", ErrInUse, name, owner.PID)
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"outlog/consumer"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/store"
 )
 
@@ -31,7 +31,7 @@ type PendingReset struct {
 //
 // Errors: consumer.ErrUnknown, or the store's.
 func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (*PendingReset, error) {
-	defer lock.Ask(db.Path())()
+	defer platform.AskOwner(db.Path())()
 	p := &PendingReset{db: db, name: name}
 	err := db.Update(ctx, func(tx *store.Tx) error {
 		known, err := store.Found(tx.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, name), &p.from)

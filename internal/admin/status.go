@@ -8,7 +8,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/health"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -30,7 +30,7 @@ type Status struct {
 // ReadStatus reads the status in one snapshot. It counts up to 10,000 events after each
 // cursor, and extrapolates beyond that.
 func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
-	_, owned, err := lock.Holder(db.Path())
+	_, owned, err := platform.OwnerOf(db.Path())
 	if err == nil {
 		err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
 			s, err = statusFrom(ctx, q, db.Now(), owned)

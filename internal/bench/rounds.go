@@ -8,7 +8,7 @@ import (
 	"runtime/pprof"
 	"time"
 
-	"outlog/internal/footprint"
+	"outlog/internal/platform"
 )
 
 // side is one way to do the work of a scenario.
@@ -39,7 +39,7 @@ func timed(fn func() (n int, err error)) (sample, error) {
 
 // processorTime is what this process has used of the processors.
 func processorTime() time.Duration {
-	f, _ := footprint.Of(os.Getpid())
+	f, _ := platform.FootprintOf(os.Getpid())
 	return f.CPU
 }
 

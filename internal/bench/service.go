@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/footprint"
+	"outlog/internal/platform"
 	"outlog/internal/retry"
 	"outlog/node"
 	"outlog/outbox"
@@ -65,9 +65,9 @@ const idleAfter = 11 * time.Second
 
 // idleCost is what a process took while it had nothing to do.
 type idleCost struct {
-	footprint.Footprint         // at the end; zero if the system does not say
-	processor           float64 // percent of one
-	changes             float64 // how many of the database's files changed
+	platform.Footprint         // at the end; zero if the system does not say
+	processor          float64 // percent of one
+	changes            float64 // how many of the database's files changed
 }
 
 func (c idleCost) figures(prefix string, mostProcessor, mostMiB float64) []Figure {
@@ -83,13 +83,13 @@ func watchIdle(ctx context.Context, pid int, database string, d time.Duration) (
 	if !retry.Pause(ctx, idleAfter) {
 		return c, ctx.Err()
 	}
-	before, _ := footprint.Of(pid)
+	before, _ := platform.FootprintOf(pid)
 	files := fileTimes(database)
 	begin := time.Now()
 	if !retry.Pause(ctx, d) {
 		return c, ctx.Err()
 	}
-	c.Footprint, _ = footprint.Of(pid)
+	c.Footprint, _ = platform.FootprintOf(pid)
 	c.processor = 100 * (c.CPU - before.CPU).Seconds() / time.Since(begin).Seconds()
 	for i, at := range fileTimes(database) {
 		if at != files[i] {
@@ -178,7 +178,7 @@ func (b *Bench) drain(ctx context.Context, dir string, n int) (d drain, err erro
 	}
 	d.ready = time.Since(begin)
 	first, all, err := watchDrain(ctx, dir, n, begin)
-	if f, ok := footprint.Of(p.PID()); ok {
+	if f, ok := platform.FootprintOf(p.PID()); ok {
 		d.peak = f.Peak
 	}
 	d.first, d.rate = first, float64(n)/all.Seconds()

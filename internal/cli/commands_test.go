@@ -26,7 +26,7 @@ import (
 	"outlog/internal/bench"
 	"outlog/internal/headquarters"
 	"outlog/internal/health"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -370,7 +370,7 @@ func TestCommandsBesideAnOwner(t *testing.T) {
 				continue
 			}
 			atWork(t, func(dir string) { settle(t, dir) })
-			l, err := lock.Acquire(node.DatabasePath("data"))
+			l, err := platform.Own(node.DatabasePath("data"))
 			require.NoError(t, err)
 			require.NoError(t, l.SetAddress(address))
 			for _, line := range s.lines(command, s.forms[:1]) {
@@ -383,7 +383,7 @@ func TestCommandsBesideAnOwner(t *testing.T) {
 					require.Zero(t, call(t, t.Context(), line).status, line)
 				}
 			}
-			_, held, err := lock.Holder(node.DatabasePath("data"))
+			_, held, err := platform.OwnerOf(node.DatabasePath("data"))
 			require.NoError(t, err)
 			require.True(t, held, command)
 			require.NoError(t, l.Release())

@@ -14,7 +14,7 @@ import (
 	"outlog/examples/orders"
 	"outlog/internal/admin"
 	"outlog/internal/health"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/internal/trial"
 	"outlog/node"
 	"outlog/store"
@@ -194,13 +194,13 @@ func (c *consumersResetCmd) leaveRequest(ctx context.Context, out output) error 
 }
 
 func (c *consumersResetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
-	_, held, err := lock.Holder(c.database())
+	_, held, err := platform.OwnerOf(c.database())
 	if err != nil {
 		return r, err
 	}
 	if !held {
 		r, err = c.resetAsOwner(ctx)
-		if _, taken := errors.AsType[*lock.HeldError](err); !taken { // by one that has started since
+		if _, taken := errors.AsType[*platform.HeldError](err); !taken { // by one that has started since
 			return r, err
 		}
 	}

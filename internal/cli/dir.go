@@ -13,7 +13,6 @@ import (
 	"github.com/alecthomas/kong"
 
 	"outlog/internal/appfile"
-	"outlog/internal/lock"
 	"outlog/internal/platform"
 	runner "outlog/internal/run"
 	"outlog/node"
@@ -116,14 +115,14 @@ func (d dataDir) openReader(ctx context.Context, migrations ...store.Migrations)
 }
 
 // patience is how long a command waits for the database: longer than the service takes to
-// interrupt a handler that hangs (lock.Ask).
+// interrupt a handler that hangs (platform.AskOwner).
 const patience = 15 * time.Second
 
 // openWriter opens the directory's database to change something beside a running
 // node or without one. It must be of this program's version.
 func (d dataDir) openWriter(ctx context.Context) (*store.DB, error) {
 	// While a service runs, checkpoints are left to it or to its external checkpointer.
-	_, beside, err := lock.Holder(d.database())
+	_, beside, err := platform.OwnerOf(d.database())
 	return store.Open(ctx, store.Options{Path: d.database(), NoMigrate: true, Readers: 2, CacheMiB: 8, ExternalCheckpoint: beside || err != nil,
 		BusyTimeout: patience})
 }

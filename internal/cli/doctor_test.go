@@ -12,10 +12,9 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/console"
 	"outlog/internal/health"
-	"outlog/internal/lock"
 	"outlog/internal/platform"
-	"outlog/internal/remote"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -60,8 +59,8 @@ func TestDiagnose(t *testing.T) {
 		"full some day":           {func(*statusDocument) {}, fullLater, want{}},
 		"set aside":               {func(s *statusDocument) { s.Bytes.Quarantine = 1 }, 0, want{health.Quarantine: health.Warning}},
 	} {
-		s := statusDocument{Dir: "data", Owner: &lock.Owner{PID: 1, Address: "127.0.0.1:1"},
-			Running: &remote.Status{Stream: remote.Stream{Name: "S", Up: true}}}
+		s := statusDocument{Dir: "data", Owner: &platform.Owner{PID: 1, Address: "127.0.0.1:1"},
+			Running: &console.Status{Stream: console.Stream{Name: "S", Up: true}}}
 		s.Bytes.Free = 1 << 40
 		c.change(&s)
 		got := want{}

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/health"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/internal/trial"
 	"outlog/store"
 )
@@ -94,7 +94,7 @@ func TestReadOnlyDirectory(t *testing.T) {
 		require.Equal(t, exitFailed, run(t.Context(), []string{"doctor", "--dir", dir}, output{&examined, t.Output()}))
 		require.Contains(t, examined.String(), health.ReadOnly)
 		require.Regexp(t, `file system +tmpfs`, examined.String())
-		_, held, err := lock.Holder(filepath.Join(dir, "outlog.db"))
+		_, held, err := platform.OwnerOf(filepath.Join(dir, "outlog.db"))
 		require.NoError(t, err)
 		require.False(t, held)
 	}
@@ -141,7 +141,7 @@ func TestWritersLeaveCheckpointsToTheService(t *testing.T) {
 	}
 	const all = 20 * 500_000
 	require.Less(t, written(), int64(all), "alone it does what it must")
-	l, err := lock.Acquire(d.database())
+	l, err := platform.Own(d.database())
 	require.NoError(t, err)
 	defer l.Release()
 	require.GreaterOrEqual(t, written(), int64(all))

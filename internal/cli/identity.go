@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/relay"
 )
 
@@ -55,7 +55,7 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	owner, err := lock.Acquire(c.database())
+	owner, err := platform.Own(c.database())
 	if err != nil {
 		return fmt.Errorf("stop the service first: %w", err)
 	}

@@ -15,7 +15,7 @@ import (
 	"go.opentelemetry.io/otel/trace/noop"
 
 	"outlog/consumer"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/ops"
@@ -38,7 +38,7 @@ func ownProgram(t *testing.T, o node.Options, serve bool, consumers ...string) (
 	if serve {
 		go func() { served <- ops.Serve(ctx, n, ops.Options{}) }()
 		require.Eventually(t, func() bool {
-			owner, _, err := lock.Holder(n.Store().Path())
+			owner, _, err := platform.OwnerOf(n.Store().Path())
 			return err == nil && owner.Address != ""
 		}, testkit.Limit, time.Millisecond, "the commands need the address")
 	} else {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"outlog/internal/remote"
+	"outlog/internal/console"
 	"outlog/node"
 	"outlog/relay"
 )
@@ -31,9 +31,9 @@ func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	var p relay.Plan
 	bar := newSpinner(out.Err, "bringing stream and log together")
 	err := onStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token, func(n *node.Node) (err error) {
-		p, err = remote.Reconcile(ctx, n, c.DryRun)
+		p, err = console.Reconcile(ctx, n, c.DryRun)
 		return err
-	}, func(peer remote.Peer) (err error) {
+	}, func(peer console.Peer) (err error) {
 		p, err = peer.Reconcile(ctx, c.DryRun)
 		return err
 	})

@@ -14,8 +14,7 @@ import (
 	"syscall"
 
 	"outlog/internal/appfile"
-	"outlog/internal/footprint"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	runner "outlog/internal/run"
 	"outlog/node"
 )
@@ -106,7 +105,7 @@ func (c *runCmd) config() (*runner.Config, error) {
 
 // Run delivers until the first signal, then stops in order.
 func (c *runCmd) Run(ctx context.Context, out output) error {
-	defer footprint.KeepSmall()()
+	defer platform.KeepSmall()()
 	logger := c.logger(out.Err)
 	config, err := c.config()
 	if err != nil {
@@ -116,7 +115,7 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if config.Streams() {
-		footprint.CollectEarly()
+		platform.CollectEarly()
 	}
 	provider, stopTracing, err := startTracing(ctx, logger.With(component, "tracing"), runner.StopTime)
 	if err != nil {
@@ -145,7 +144,7 @@ func mayRun(ctx context.Context, dir string) error {
 		return nil // the node says better what is wrong with it
 	}
 	defer db.Close()
-	if _, held, _ := lock.Holder(db.Path()); held {
+	if _, held, _ := platform.OwnerOf(db.Path()); held {
 		return nil // so it does about its owner
 	}
 	checks, err := applicationChecks(ctx, db)

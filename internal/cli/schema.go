@@ -6,7 +6,7 @@ import (
 	"io"
 	"os"
 
-	"outlog/internal/schemadiff"
+	"outlog/internal/admin"
 )
 
 type schemaCmd struct {
@@ -18,7 +18,7 @@ type schemaCheckCmd struct {
 	Old string `arg:"" help:"File with the JSON Schema of the old version."`
 	New string `arg:"" help:"File with the JSON Schema of the new version."`
 
-	old, new schemadiff.Schema
+	old, new admin.Schema
 }
 
 // AfterApply reads the files: an invalid schema is wrong usage.
@@ -29,12 +29,12 @@ func (c *schemaCheckCmd) AfterApply() (err error) {
 	return err
 }
 
-func readSchema(path string) (schemadiff.Schema, error) {
+func readSchema(path string) (admin.Schema, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return schemadiff.Schema{}, err
+		return admin.Schema{}, err
 	}
-	s, err := schemadiff.Parse(text)
+	s, err := admin.ParseSchema(text)
 	if err != nil {
 		err = fmt.Errorf("%s is not a JSON Schema: %w", path, err)
 	}
@@ -43,15 +43,15 @@ func readSchema(path string) (schemadiff.Schema, error) {
 
 // schemaReport is the document of schema check.
 type schemaReport struct {
-	Compatible bool                `json:"compatible"`
-	Breaking   int                 `json:"breaking"`
-	Changes    []schemadiff.Change `json:"changes"`
+	Compatible bool                 `json:"compatible"`
+	Breaking   int                  `json:"breaking"`
+	Changes    []admin.SchemaChange `json:"changes"`
 }
 
 // Run prints the differences and fails when one is breaking.
 func (c *schemaCheckCmd) Run(out output) error {
-	r := schemaReport{Changes: []schemadiff.Change{}}
-	for _, change := range schemadiff.Compare(c.old, c.new) {
+	r := schemaReport{Changes: []admin.SchemaChange{}}
+	for _, change := range admin.CompareSchemas(c.old, c.new) {
 		r.Changes = append(r.Changes, change)
 		if change.Breaking {
 			r.Breaking++

@@ -19,7 +19,7 @@ import (
 
 	"outlog/examples/orders"
 	"outlog/internal/cli"
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
@@ -129,7 +129,7 @@ func scriptID(ts *testscript.TestScript, neg bool, args []string) {
 // scriptHold owns a directory until the script ends.
 func scriptHold(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) == 1, "hold DIR")
-	l, err := lock.Acquire(filepath.Join(ts.MkAbs(args[0]), "outlog.db"))
+	l, err := platform.Own(filepath.Join(ts.MkAbs(args[0]), "outlog.db"))
 	ts.Check(err)
 	ts.Check(l.SetAddress("127.0.0.1:4711"))
 	ts.Defer(func() { ts.Check(l.Release()) })
@@ -152,7 +152,7 @@ func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
 	dir := ts.MkAbs(args[0])
 	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(time.Millisecond) {
 		log, _ := os.ReadFile(filepath.Join(dir, "torture.log"))
-		owner, held, err := lock.Holder(filepath.Join(dir, "outlog.db"))
+		owner, held, err := platform.OwnerOf(filepath.Join(dir, "outlog.db"))
 		if err != nil || !held || owner.PID == 0 || !strings.Contains(string(log), "orders are accepted") {
 			continue
 		}

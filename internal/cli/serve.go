@@ -13,9 +13,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/examples/orders"
-	"outlog/internal/footprint"
-	"outlog/internal/lock"
-	notifier "outlog/internal/notify"
 	"outlog/internal/platform"
 	"outlog/internal/retry"
 	runner "outlog/internal/run"
@@ -66,8 +63,8 @@ const readyEvent = "ready"
 
 // Run runs the order service until the first signal, then drains.
 func (c *serveCmd) Run(ctx context.Context, out output) error {
-	footprint.CollectEarly()
-	defer footprint.KeepSmall()()
+	platform.CollectEarly()
+	defer platform.KeepSmall()()
 	logger := c.logger(out.Err)
 	log := logger.With(component, "serve")
 	o := c.options()
@@ -82,7 +79,7 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 	}
 	defer stopTracing()
 	o.TracerProvider = provider
-	if owner, held, _ := lock.Holder(node.DatabasePath(c.Dir)); held && c.Standby {
+	if owner, held, _ := platform.OwnerOf(node.DatabasePath(c.Dir)); held && c.Standby {
 		log.Info("standing by until the owner of the directory ends", "dir", c.Dir, "owner_pid", owner.PID)
 	}
 	var n *node.Node
@@ -151,7 +148,7 @@ func (c *serveCmd) serve(ctx context.Context, n *node.Node, traces trace.TracerP
 		}
 	}
 	handler := c.handler(n, traces, logger)
-	var to *notifier.Target
+	var to *runner.Recipient
 	if c.Notify != "" {
 		var err error
 		if to, err = runner.Notifier(c.Dir, c.Notify); err != nil {
@@ -181,7 +178,7 @@ func (c *serveCmd) serve(ctx context.Context, n *node.Node, traces trace.TracerP
 	}()
 	if to != nil {
 		told := make(chan struct{})
-		go func() { defer close(told); notifier.Run(requests, n, to, logger.With(component, "notify")) }()
+		go func() { defer close(told); runner.Notify(requests, n, to, logger.With(component, "notify")) }()
 		defer func() { stopRequests(); <-told }()
 	}
 	announced := announce(requests, out, log, web.Reachable(ln.Addr()), c.Dir)

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/lock"
+	"outlog/internal/platform"
 	"outlog/internal/testkit"
 	"outlog/node"
 )
@@ -58,7 +58,7 @@ func TestSecondSignalExitsAtOnce(t *testing.T) {
 		}
 		return err != nil
 	}, testkit.Limit, time.Millisecond, "the first signal must end listening")
-	owner, held, err := lock.Holder(node.DatabasePath(dir))
+	owner, held, err := platform.OwnerOf(node.DatabasePath(dir))
 	require.NoError(t, err)
 	require.True(t, held)
 	require.Empty(t, owner.Address, "another program may have the port now")

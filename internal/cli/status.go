@@ -10,10 +10,9 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/console"
 	"outlog/internal/health"
-	"outlog/internal/lock"
 	"outlog/internal/platform"
-	"outlog/internal/remote"
 	"outlog/internal/retry"
 	"outlog/internal/terminal"
 	"outlog/store"
@@ -38,11 +37,11 @@ func (c *statusCmd) Validate() error {
 
 // statusDocument is the output of status.
 type statusDocument struct {
-	Dir   string      `json:"dir"`
-	Owner *lock.Owner `json:"owner"` // null: no node is running
+	Dir   string          `json:"dir"`
+	Owner *platform.Owner `json:"owner"` // null: no node is running
 	// Running is null when no node runs, or it cannot be asked: RunningError.
-	Running      *remote.Status `json:"running"`
-	RunningError string         `json:"running_error,omitempty"`
+	Running      *console.Status `json:"running"`
+	RunningError string          `json:"running_error,omitempty"`
 	admin.Status
 	Bytes sizes `json:"bytes"`
 	// WAL names the oldest read of the running node.
@@ -140,7 +139,7 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return d, err
 	}
-	owner, held, err := lock.Holder(c.database())
+	owner, held, err := platform.OwnerOf(c.database())
 	if err != nil {
 		return d, err
 	}
@@ -171,7 +170,7 @@ func (d *statusDocument) ask(ctx context.Context, token string) {
 		d.RunningError = "it serves no HTTP to ask"
 		return
 	}
-	r, err := remote.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
+	r, err := console.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
 	if err != nil {
 		d.RunningError = err.Error()
 		return
@@ -308,7 +307,7 @@ func (d *statusDocument) printProgress(w io.Writer) error {
 // pausesItself reports whether a consumer has paused because going on would do
 // harm.
 func (d *statusDocument) pausesItself(name string) bool {
-	return d.Running != nil && slices.ContainsFunc(d.Running.Paused, func(p remote.Paused) bool { return p.Consumer == name })
+	return d.Running != nil && slices.ContainsFunc(d.Running.Paused, func(p console.Paused) bool { return p.Consumer == name })
 }
 
 // trend says how fast a part moves since --watch last looked, and when it will have caught

@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"outlog/broker"
-	"outlog/internal/lock"
-	"outlog/internal/remote"
+	"outlog/internal/console"
+	"outlog/internal/platform"
 	"outlog/node"
 	"outlog/store"
 )
@@ -20,14 +20,14 @@ type tokenFlag struct {
 // onStream does something with the stream. It belongs to the directory's owner:
 // a running one is asked at its address; without one, this process is the owner
 // for a moment.
-func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(remote.Peer) error) error {
-	owner, held, err := lock.Holder(dir.database())
+func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(console.Peer) error) error {
+	owner, held, err := platform.OwnerOf(dir.database())
 	if err != nil {
 		return err
 	}
 	if !held {
 		err := withStream(ctx, dir, nats, asOwner)
-		taken, ok := errors.AsType[*lock.HeldError](err) // by one that has started since
+		taken, ok := errors.AsType[*platform.HeldError](err) // by one that has started since
 		if !ok {
 			return err
 		}
@@ -36,7 +36,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 	if owner.Address == "" {
 		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A program of your own answers with ops.Serve, see docs/operations.md", dir.Dir, owner.PID)
 	}
-	return ask(remote.Peer{Address: owner.Address, Token: token})
+	return ask(console.Peer{Address: owner.Address, Token: token})
 }
 
 // withStream calls fn with a node that owns the directory for a moment. Its broker
@@ -51,5 +51,5 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 	}
 	o := dir.options()
 	o.NATS = nats
-	return remote.AsOwner(ctx, o, fn)
+	return console.AsOwner(ctx, o, fn)
 }

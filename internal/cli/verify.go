@@ -10,7 +10,7 @@ import (
 	"outlog/consumer"
 	"outlog/examples/orders"
 	"outlog/internal/admin"
-	"outlog/internal/remote"
+	"outlog/internal/console"
 	"outlog/node"
 	"outlog/store"
 )
@@ -103,9 +103,9 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 // verifyStream compares the stream with the log.
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
 	err = onStream(ctx, dir, nats, token, func(n *node.Node) error {
-		r, err = remote.VerifyStream(ctx, n)
+		r, err = console.VerifyStream(ctx, n)
 		return err
-	}, func(peer remote.Peer) error {
+	}, func(peer console.Peer) error {
 		r, err = peer.VerifyStream(ctx)
 		return err
 	})

@@ -12,6 +12,8 @@
 // The pages need no script; one refreshes the first page in place, unless its reader is busy
 // with it. Links are relative, so the pages work below any path and behind a proxy. Permission
 // to act is checked before a request gets here: see web.MayAct.
+//
+// The outlog command asks a running node through the routes of peer.go.
 package console
 
 import (

@@ -10,7 +10,6 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/health"
 	"outlog/internal/platform"
-	"outlog/internal/remote"
 	"outlog/node"
 	"outlog/store"
 )
@@ -18,7 +17,7 @@ import (
 // overview is the first page.
 type overview struct {
 	admin.Status
-	Node     remote.Status
+	Node     Status
 	Dead     []admin.DeadGroup
 	MoreDead int           // groups that are not listed
 	Latest   []admin.Event // the newest first
@@ -88,7 +87,7 @@ func (c *console) overview(w http.ResponseWriter, r *http.Request) {
 
 func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	db := c.node.Store()
-	o.Node, o.Samples, o.Disk = remote.StatusOf(ctx, c.node), c.node.History(), sizesOf(ctx, db)
+	o.Node, o.Samples, o.Disk = StatusOf(ctx, c.node), c.node.History(), sizesOf(ctx, db)
 	if o.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return o, err
 	}

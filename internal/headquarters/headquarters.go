@@ -14,7 +14,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/fleet"
-	"outlog/internal/option"
+	"outlog/internal/platform"
 	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -84,7 +84,7 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 	if len(o.Subjects) == 0 {
 		o.Subjects = []string{fleet.Subject + ".*"}
 	}
-	o.Logger = option.Logger(o.Logger)
+	o.Logger = platform.LoggerOption(o.Logger)
 	return &Headquarters{db: db, log: log, line: line, opts: o, turns: newTurns(db), seen: map[int64]sighting{}, strays: map[string]*stray{}}
 }
 

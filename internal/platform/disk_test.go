@@ -23,7 +23,7 @@ func TestOf(t *testing.T) {
 }
 
 // TestResolve: a circle of links is left to whoever opens it. What else there is to
-// follow, lock.TestSymlink and store.TestOpenLink do.
+// follow, platform.TestSymlink and store.TestOpenLink do.
 func TestResolve(t *testing.T) {
 	for _, to := range []string{"circle", "missing/../circle"} {
 		circle := filepath.Join(platform.Resolve(t.TempDir()), "circle")

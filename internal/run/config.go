@@ -20,7 +20,6 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/appfile"
 	"outlog/internal/deliver"
-	notifier "outlog/internal/notify"
 	"outlog/internal/platform"
 	"outlog/internal/web"
 )
@@ -149,7 +148,7 @@ func (c *Config) resolve(d *document) error {
 	c.NetworkFS = f.NetworkFS
 	notify, err := c.value(d, "notify", f.Notify)
 	if c.Notify = notify; notify != "" && err == nil {
-		if _, wrong := notifier.Parse(notify, deliver.Secret{}); wrong != nil {
+		if _, wrong := parseRecipient(notify, deliver.Secret{}); wrong != nil {
 			err = d.at("notify", "%v", wrong)
 		}
 	}

@@ -5,7 +5,8 @@
 //	app.db ─► intake ─► log ─► a consumer for each target ─► webhook, command or worker
 //
 // parse.go reads the file, config.go and targets.go say what is in it, run.go puts the
-// parts together, and reload.go changes the targets while it runs.
+// parts together, and reload.go changes the targets while it runs. notify.go tells people
+// when health changes.
 //
 // # Invariants, each with its guard
 //

@@ -16,7 +16,6 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/headquarters"
 	"outlog/internal/intake"
-	notifier "outlog/internal/notify"
 	"outlog/internal/web"
 	"outlog/node"
 	"outlog/ops"
@@ -163,7 +162,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 		if err != nil {
 			return errors.Join(err, ln.Close())
 		}
-		parts.Go(func() { notifier.Run(serving, r.node, to, r.o.Logger.With("component", "notify")) })
+		parts.Go(func() { Notify(serving, r.node, to, r.o.Logger.With("component", "notify")) })
 	}
 	parts.Go(func() {
 		moved = r.node.Run(moving)
@@ -203,12 +202,12 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 const NotifyTarget = "notify"
 
 // Notifier returns whom text names, with the secret that outlog keeps in dir.
-func Notifier(dir, text string) (*notifier.Target, error) {
+func Notifier(dir, text string) (*Recipient, error) {
 	secret, err := MadeSecret(dir, NotifyTarget)
 	if err != nil {
 		return nil, err
 	}
-	return notifier.Parse(text, secret)
+	return parseRecipient(text, secret)
 }
 
 // registered waits until each target has its place in the log. Events that come in

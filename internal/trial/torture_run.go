@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/internal/footprint"
+	"outlog/internal/platform"
 	"outlog/internal/retry"
 	"outlog/internal/terminal"
 	"outlog/node"
@@ -93,7 +93,7 @@ func (t *torment) watchMemory(ctx context.Context, giveUp func(error)) {
 		if p == nil {
 			continue
 		}
-		now, _ := footprint.Of(p.cmd.Process.Pid) // nothing when it has just ended
+		now, _ := platform.FootprintOf(p.cmd.Process.Pid) // nothing when it has just ended
 		t.memory.Store(max(t.memory.Load(), now.Peak))
 		if now.Peak > rssLimit {
 			giveUp(fmt.Errorf("the service has taken %d MiB of memory, more than %d", now.Peak>>20, rssLimit>>20))

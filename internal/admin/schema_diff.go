@@ -1,0 +1,304 @@
+package admin
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math/big"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// What a new version of a JSON Schema breaks.
+//
+// A change is breaking when a payload that the old schema took may not be taken
+// by the new one, or when a field is gone that readers may use. Whatever it does
+// not understand and that differs is breaking too: it says so, and a person
+// decides. A field that the old schema does not describe is taken to be in no old
+// payload, or no field could ever be added.
+//
+// TestValidatorAgrees holds it to that: no payload of a random schema is refused by a
+// changed one that CompareSchemas calls compatible. schema_resolve.go expands references.
+
+// SchemaChange is one difference between two schemas.
+type SchemaChange struct {
+	Path     string `json:"path"` // of the field in a payload: a JSON Pointer with * for each element; "" is all of it
+	Breaking bool   `json:"breaking"`
+	Text     string `json:"text"`
+}
+
+// CompareSchemas returns the differences, sorted by path, in words.
+func CompareSchemas(old, new Schema) []SchemaChange {
+	d := &diff{}
+	switch {
+	case reflect.DeepEqual(old, new):
+	case old.dialect != new.dialect:
+		d.breaking("", "$schema is %s now, it was %s: the same keywords may mean something else", new.dialect, old.dialect)
+	case old.unclear != "" || new.unclear != "":
+		d.breaking("", "%s: what has changed cannot be told, so this counts as breaking", cmp.Or(old.unclear, new.unclear))
+	default:
+		d.schema("", old.root, new.root)
+	}
+	slices.SortStableFunc(d.changes, func(a, b SchemaChange) int { return strings.Compare(a.Path, b.Path) })
+	return d.changes
+}
+
+type diff struct {
+	changes []SchemaChange
+	within  []string // references whose targets, old and new, are being compared
+}
+
+func (d *diff) breaking(path, format string, args ...any) {
+	d.changes = append(d.changes, SchemaChange{path, true, fmt.Sprintf(format, args...)})
+}
+
+func (d *diff) harmless(path, format string, args ...any) {
+	d.changes = append(d.changes, SchemaChange{path, false, fmt.Sprintf(format, args...)})
+}
+
+// schema compares two schemas of the same place.
+func (d *diff) schema(path string, old, new any) {
+	switch {
+	case same(old, new) || old == false:
+		return
+	case new == false:
+		d.breaking(path, "nothing is allowed here any more")
+		return
+	}
+	o, n := object(old), object(new)
+	if n["unevaluatedProperties"] != nil || n["unevaluatedItems"] != nil {
+		d.breaking(path, "something differs beside unevaluatedProperties or unevaluatedItems, which depend on all of it, so this counts as breaking")
+		return
+	}
+	if from, _ := o[cycle].(string); from != "" && from == n[cycle] {
+		d.within = append(d.within, from)
+		defer func() { d.within = d.within[:len(d.within)-1] }()
+	}
+	d.types(path, o, n)
+	d.values(path, o, n)
+	d.fields(path, o, n)
+	for _, b := range bounds {
+		d.bound(path, b, o, n)
+	}
+	if (o["items"] != nil || n["items"] != nil) && !tuple(o) && !tuple(n) {
+		d.schema(path+"/*", orTrue(o["items"]), orTrue(n["items"]))
+	}
+	d.rest(path, o, n)
+}
+
+// object is a schema as a map: true has no rules.
+func object(schema any) map[string]any {
+	m, _ := schema.(map[string]any)
+	return m
+}
+
+// tuple reports whether items are described one by one, as up to draft 2019-09.
+func tuple(schema map[string]any) bool {
+	_, list := schema["items"].([]any)
+	return list
+}
+
+func orTrue(schema any) any {
+	if schema == nil {
+		return true
+	}
+	return schema
+}
+
+var allTypes = []string{"null", "boolean", "number", "string", "array", "object"}
+
+func typesOf(schema map[string]any) []string {
+	switch t := schema["type"].(type) {
+	case string:
+		return []string{t}
+	case []any:
+		return texts(t)
+	}
+	return allTypes
+}
+
+func texts(list any) (out []string) {
+	l, _ := list.([]any)
+	for _, v := range l {
+		s, _ := v.(string)
+		out = append(out, s)
+	}
+	return out
+}
+
+func takes(types []string, t string) bool {
+	return slices.Contains(types, t) || t == "integer" && slices.Contains(types, "number")
+}
+
+func (d *diff) types(path string, o, n map[string]any) {
+	before, after := typesOf(o), typesOf(n)
+	lost := slices.DeleteFunc(slices.Clone(before), func(t string) bool { return takes(after, t) })
+	won := slices.DeleteFunc(slices.Clone(after), func(t string) bool { return takes(before, t) })
+	if len(lost) > 0 {
+		d.breaking(path, "type is narrowed: %s is not allowed any more, %s is", strings.Join(lost, " or "), strings.Join(after, " or "))
+	} else if len(won) > 0 {
+		d.harmless(path, "type is widened by %s: programs that know only the old schema may not expect it", strings.Join(won, " and "))
+	}
+}
+
+// values compares enum, and const, which is an enum of one.
+func (d *diff) values(path string, o, n map[string]any) {
+	before, limited := valuesOf(o)
+	after, limits := valuesOf(n)
+	switch {
+	case limits && !limited:
+		d.breaking(path, "only certain values are allowed now: %s", strings.Join(after, ", "))
+	case limited && !limits:
+		d.harmless(path, "any value is allowed now")
+	default:
+		for _, v := range before {
+			if !slices.Contains(after, v) {
+				d.breaking(path, "the value %s is not allowed any more", v)
+			}
+		}
+		for _, v := range after {
+			if !slices.Contains(before, v) {
+				d.harmless(path, "the value %s is new: programs that know only the old schema may not expect it", v)
+			}
+		}
+	}
+}
+
+func valuesOf(schema map[string]any) (values []string, limited bool) {
+	list, limited := schema["enum"].([]any)
+	for _, v := range list {
+		b, _ := json.Marshal(v)
+		values = append(values, string(b))
+	}
+	if v, ok := schema["const"]; ok {
+		b, _ := json.Marshal(v)
+		if !limited || slices.Contains(values, string(b)) {
+			return []string{string(b)}, true
+		}
+		return nil, true // both hold, so there is none
+	}
+	return values, limited
+}
+
+// fields compares the fields of an object.
+func (d *diff) fields(path string, o, n map[string]any) {
+	before, after := object(o["properties"]), object(n["properties"])
+	needed, needs := texts(o["required"]), texts(n["required"])
+	at := func(field string) string {
+		return path + "/" + strings.NewReplacer("~", "~0", "/", "~1").Replace(field)
+	}
+	for _, f := range slices.Sorted(maps.Keys(before)) {
+		if new, ok := after[f]; ok {
+			d.schema(at(f), before[f], new)
+		} else {
+			d.breaking(at(f), "field is removed: readers may use it")
+		}
+	}
+	for _, f := range slices.Sorted(maps.Keys(after)) {
+		if _, ok := before[f]; ok {
+			continue
+		}
+		if o["patternProperties"] != nil {
+			d.breaking(at(f), "field is added: patternProperties may have allowed something else there")
+		}
+		if others := object(o["additionalProperties"]); len(others) > 0 {
+			d.schema(at(f), others, after[f])
+		}
+		if !slices.Contains(needs, f) {
+			d.harmless(at(f), "optional field is added")
+		}
+	}
+	for _, f := range needs {
+		if _, known := before[f]; slices.Contains(needed, f) {
+			continue
+		} else if known {
+			d.breaking(at(f), "field is required now: old events may not have it")
+		} else {
+			d.breaking(at(f), "required field is added: old events do not have it")
+		}
+	}
+	for _, f := range needed {
+		if _, ok := after[f]; ok && !slices.Contains(needs, f) {
+			d.harmless(at(f), "field is optional now: programs that know only the old schema may rely on it")
+		}
+	}
+	d.others(path, orTrue(o["additionalProperties"]), orTrue(n["additionalProperties"]))
+}
+
+// others compares what is allowed of fields that the schema does not name.
+func (d *diff) others(path string, old, new any) {
+	switch {
+	case old != false && new == false:
+		d.breaking(path, "additionalProperties: fields that the schema does not name are not allowed any more")
+	case old == false && new != false:
+		d.harmless(path, "additionalProperties: other fields are allowed now")
+	default:
+		d.schema(path+"/*", old, new)
+	}
+}
+
+// bounds are the keywords that limit a number: sign is 1 where a higher one
+// allows more.
+type limit struct {
+	keyword string
+	sign    int
+}
+
+var bounds = []limit{{"minimum", -1}, {"exclusiveMinimum", -1}, {"minLength", -1}, {"minItems", -1}, {"minProperties", -1},
+	{"maximum", 1}, {"exclusiveMaximum", 1}, {"maxLength", 1}, {"maxItems", 1}, {"maxProperties", 1}}
+
+func (d *diff) bound(path string, b limit, o, n map[string]any) {
+	before, had := numberOf(o[b.keyword])
+	after, has := numberOf(n[b.keyword])
+	switch {
+	case has && !had:
+		d.breaking(path, "%s is %v now, there was none", b.keyword, n[b.keyword])
+	case has && after.Cmp(before)*b.sign < 0:
+		d.breaking(path, "%s is %v now, it was %v", b.keyword, n[b.keyword], o[b.keyword])
+	case had && !has || had && after.Cmp(before) != 0:
+		d.harmless(path, "%s allows more now", b.keyword)
+	}
+}
+
+func numberOf(value any) (*big.Rat, bool) {
+	n, ok := value.(json.Number)
+	if !ok {
+		return nil, false
+	}
+	return new(big.Rat).SetString(string(n))
+}
+
+// understood are the keywords that are compared above.
+var understood = append([]string{"type", "enum", "const", "properties", "required", "additionalProperties", "items"}, silent...)
+
+// silent are those that say nothing about a payload.
+var silent = []string{"$schema", "$id", "id", "$defs", "definitions", "$anchor", "$comment", "title", "description", "default", "examples",
+	"deprecated", "readOnly", "writeOnly", cycle}
+
+// only are keywords that do nothing but refuse: without one, more is allowed.
+var only = []string{"pattern", "format", "multipleOf", "uniqueItems", "not", "allOf", "anyOf", "oneOf", "dependentRequired", "propertyNames"}
+
+// rest reports every other keyword that differs.
+func (d *diff) rest(path string, o, n map[string]any) {
+	keys := maps.Clone(o)
+	if keys == nil {
+		keys = map[string]any{}
+	}
+	maps.Copy(keys, n)
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		bound := slices.ContainsFunc(bounds, func(b limit) bool {
+			_, number := keys[key].(json.Number) // of draft 4, exclusiveMinimum is not
+			return b.keyword == key && number
+		})
+		switch _, kept := n[key]; {
+		case bound, slices.Contains(understood, key) && !(key == "items" && (tuple(o) || tuple(n))), same(o[key], n[key]):
+		case key == "$ref" && o[key] == n[key] && slices.Contains(d.within, n[key].(string)): // compared already, further up
+		case !kept && slices.Contains(only, key):
+			d.harmless(path, "%s is gone: more is allowed now", key)
+		default:
+			d.breaking(path, "%s differs: whether old events still match cannot be told, so this counts as breaking", key)
+		}
+	}
+}

@@ -1,0 +1,275 @@
+package admin
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math/big"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/santhosh-tekuri/jsonschema/v6"
+)
+
+// Schema is a JSON Schema with its references put in.
+type Schema struct {
+	root    any
+	dialect string // its $schema
+	unclear string // what in it makes references lead elsewhere than they say, if anything
+}
+
+// ParseSchema reads a JSON Schema. It returns an error when it is not one, or refers
+// to something outside it.
+func ParseSchema(document []byte) (Schema, error) {
+	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(document))
+	if err != nil {
+		return Schema{}, err
+	}
+	c := jsonschema.NewCompiler()
+	c.UseLoader(jsonschema.SchemeURLLoader{})
+	if err = c.AddResource("outlog:schema", doc); err == nil {
+		_, err = c.Compile("outlog:schema")
+	}
+	if err != nil {
+		return Schema{}, err
+	}
+	s := Schema{dialect: "https://json-schema.org/draft/2020-12/schema"}
+	if d, ok := object(doc)["$schema"].(string); ok {
+		s.dialect = strings.TrimSuffix(d, "#")
+	}
+	e := expansion{root: plain(doc), cycles: map[string]bool{}, moves: []string{"$id", "$schema", "$dynamicRef", "$recursiveRef"}}
+	if strings.Contains(s.dialect, "draft-04") {
+		e.moves = append(e.moves, "id")
+	}
+	for _, old := range []string{"draft-04", "draft-06", "draft-07"} {
+		e.refAlone = e.refAlone || strings.Contains(s.dialect, old)
+	}
+	s.root, err = e.expand(e.root, nil)
+	s.unclear = e.unclear
+	return s, err
+}
+
+// plain writes every number in one way, so that equal ones are the same text.
+func plain(value any) any {
+	switch v := value.(type) {
+	case json.Number:
+		if r, ok := new(big.Rat).SetString(string(v)); ok {
+			digits, _ := r.FloatPrec()
+			return json.Number(r.FloatString(digits))
+		}
+	case []any:
+		out := make([]any, len(v))
+		for i := range v {
+			out[i] = plain(v[i])
+		}
+		return out
+	case map[string]any:
+		out := make(map[string]any, len(v))
+		for k := range v {
+			out[k] = plain(v[k])
+		}
+		return out
+	}
+	return value
+}
+
+// Keywords that hold schemas: one, a list of them, or one for each name. What other
+// keywords hold is data, and a "$ref" in it is none.
+var (
+	holdOne = []string{"items", "additionalItems", "additionalProperties", "contains", "propertyNames", "not", "if", "then", "else",
+		"unevaluatedItems", "unevaluatedProperties"}
+	holdList = []string{"items", "prefixItems", "allOf", "anyOf", "oneOf"}
+	holdMap  = []string{"properties", "patternProperties", "dependentSchemas", "dependencies"}
+)
+
+// cycle is put into the target of a reference that leads back into itself: the
+// reference, which is left in there.
+const cycle = "(target of)"
+
+// maxNodes bounds an expanded schema: types that refer to each other make it grow
+// faster than exponentially.
+const maxNodes = 300_000
+
+type expansion struct {
+	root     any
+	nodes    int
+	refAlone bool            // draft 7 or older: keywords beside a $ref mean nothing, but the validator heeds some
+	moves    []string        // keywords that make references lead elsewhere
+	cycles   map[string]bool // references that were left in
+	unclear  string
+}
+
+// expand puts the targets in place of references. One that leads back into
+// itself stays.
+func (e *expansion) expand(schema any, through []string) (any, error) {
+	if e.nodes++; e.nodes > maxNodes {
+		return nil, fmt.Errorf("its types refer to each other in too many ways: more than %d parts with the references put in", maxNodes)
+	}
+	in, ok := schema.(map[string]any)
+	if !ok {
+		return schema, nil // true or false
+	}
+	for _, key := range e.moves {
+		inner := reflect.ValueOf(in).Pointer() != reflect.ValueOf(e.root).Pointer()
+		if _, has := in[key].(string); has && (inner || strings.HasSuffix(key, "Ref")) {
+			e.unclear = "it has " + key + " inside"
+		}
+	}
+	n := maps.Clone(in)
+	if ref, ok := n["$ref"].(string); ok {
+		if e.refAlone {
+			beside := n
+			maps.DeleteFunc(beside, func(key string, _ any) bool { return key == "$ref" || slices.Contains(silent, key) })
+			if n = map[string]any{"$ref": ref}; len(beside) > 0 {
+				n["what stands beside $ref"] = beside
+			}
+		}
+		if !slices.Contains(through, ref) {
+			return e.follow(ref, n, through)
+		}
+		e.cycles[ref] = true
+	}
+	for key, value := range n {
+		var err error
+		switch v := value.(type) {
+		case []any:
+			if slices.Contains(holdList, key) {
+				n[key], err = e.list(v, through)
+			}
+		case map[string]any:
+			if slices.Contains(holdMap, key) {
+				n[key], err = e.named(v, through)
+			} else if slices.Contains(holdOne, key) {
+				n[key], err = e.expand(v, through)
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return n, nil
+}
+
+func (e *expansion) list(schemas []any, through []string) (_ []any, err error) {
+	out := make([]any, len(schemas))
+	for i := range schemas {
+		if out[i], err = e.expand(schemas[i], through); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+func (e *expansion) named(schemas map[string]any, through []string) (_ map[string]any, err error) {
+	out := make(map[string]any, len(schemas))
+	for name := range schemas {
+		if out[name], err = e.expand(schemas[name], through); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// follow expands a schema with a reference: both its target and what stands beside it
+// hold.
+func (e *expansion) follow(ref string, schema map[string]any, through []string) (any, error) {
+	found, err := lookUp(e.root, ref)
+	if err != nil {
+		return nil, err
+	}
+	target, err := e.expand(found, append(slices.Clone(through), ref))
+	if err != nil {
+		return nil, err
+	}
+	delete(schema, "$ref")
+	expanded, err := e.expand(schema, through)
+	if err != nil {
+		return nil, err
+	}
+	beside := object(expanded)
+	t, ok := target.(map[string]any)
+	if !ok { // true or false
+		if target == true && len(beside) > 0 {
+			return beside, nil
+		}
+		return target, nil
+	}
+	if e.cycles[ref] {
+		t = maps.Clone(t)
+		t[cycle] = ref
+	}
+	if apart(t, beside) {
+		joined := maps.Clone(t)
+		maps.Copy(joined, beside)
+		return joined, nil
+	}
+	all, _ := beside["allOf"].([]any)
+	beside["allOf"] = append(slices.Clone(all), t)
+	return beside, nil
+}
+
+// together are keywords that depend on each other in one schema.
+var together = [][]string{{"properties", "patternProperties", "additionalProperties"}, {"items", "prefixItems", "additionalItems"},
+	{"if", "then", "else"}, {"contains", "minContains", "maxContains"}}
+
+// apart reports whether the keywords of two schemas mean the same in one.
+func apart(a, b map[string]any) bool {
+	has := func(m map[string]any) func(string) bool { return func(key string) bool { _, ok := m[key]; return ok } }
+	for key := range b {
+		if strings.HasPrefix(key, "unevaluated") || has(a)(key) && !slices.Contains(silent, key) {
+			return false
+		}
+	}
+	for _, keys := range together {
+		if slices.ContainsFunc(keys, has(a)) && slices.ContainsFunc(keys, has(b)) {
+			return false
+		}
+	}
+	return !has(a)("unevaluatedProperties") && !has(a)("unevaluatedItems") || len(b) == 0
+}
+
+// lookUp returns what a reference of the form #/a/b leads to.
+func lookUp(root any, ref string) (any, error) {
+	path, ok := strings.CutPrefix(ref, "#")
+	if !ok || path != "" && path[0] != '/' {
+		return nil, fmt.Errorf("reference %q: only those of the form #/$defs/name are understood", ref)
+	}
+	node := root
+	for _, token := range strings.Split(path, "/")[1:] {
+		token = strings.NewReplacer("~1", "/", "~0", "~").Replace(token)
+		m, ok := node.(map[string]any)
+		if !ok || m[token] == nil {
+			return nil, fmt.Errorf("reference %q leads nowhere", ref)
+		}
+		node = m[token]
+	}
+	return node, nil
+}
+
+// same reports whether two parts of schemas are equal, and refer to nothing around them
+// that may differ.
+func same(a, b any) bool { return reflect.DeepEqual(a, b) && !refersOut(a, nil) }
+
+// refersOut reports whether a reference was left in a part of a schema whose target is
+// not in it.
+func refersOut(node any, within []string) bool {
+	switch n := node.(type) {
+	case []any:
+		return slices.ContainsFunc(n, func(e any) bool { return refersOut(e, within) })
+	case map[string]any:
+		if ref, ok := n[cycle].(string); ok {
+			within = append(slices.Clone(within), ref)
+		}
+		if ref, ok := n["$ref"].(string); ok && !slices.Contains(within, ref) {
+			return true
+		}
+		for _, e := range n {
+			if refersOut(e, within) {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,8 +1,0 @@
-//go:build darwin || freebsd
-
-package lock
-
-import "golang.org/x/sys/unix"
-
-// Locks of the process, which any close of the file ends.
-const setLock, getLock = unix.F_SETLK, unix.F_GETLK

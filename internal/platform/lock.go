@@ -1,0 +1,177 @@
+package platform
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/gofrs/flock"
+)
+
+const (
+	// probeGrace is how long Own repeats itself before it believes that the
+	// lock is held: OwnerOf of another process has it for some microseconds.
+	probeGrace = 50 * time.Millisecond
+	retryEvery = 2 * time.Millisecond
+	// standbyPoll is how soon a standby notices that the owner is gone.
+	standbyPoll = 50 * time.Millisecond
+)
+
+// Lock is the ownership of one database. It is held until Release or the end
+// of the process.
+type Lock struct {
+	path string // of the database, links resolved: one database, one lock
+	file *flock.Flock
+	self *lockFile // the database file, locked against owners that have it under another name
+
+	mu       sync.Mutex
+	owner    Owner
+	released bool
+}
+
+// Own takes the ownership of the database at dbPath, whose directory must
+// exist; a database that does not is made, as an empty file. It returns a *HeldError
+// when another process, or another Lock of this one, has it.
+func Own(dbPath string) (*Lock, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), probeGrace)
+	defer cancel()
+	l, err := acquire(ctx, dbPath, retryEvery)
+	if errors.Is(err, errOtherName) {
+		return nil, &HeldError{Path: dbPath, OtherName: true}
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		owner, _ := readOwner(Resolve(dbPath)) // it may not have written the file yet
+		return nil, &HeldError{Path: dbPath, Owner: owner}
+	}
+	return l, err
+}
+
+// WaitToOwn is Own for a standby: it blocks until the owner is gone, which it
+// notices within 100 ms, or until ctx ends.
+func WaitToOwn(ctx context.Context, dbPath string) (*Lock, error) {
+	return acquire(ctx, dbPath, standbyPoll)
+}
+
+func acquire(ctx context.Context, dbPath string, every time.Duration) (*Lock, error) {
+	l := &Lock{path: Absolute(Resolve(dbPath)), owner: Owner{PID: os.Getpid(), StartedAt: time.Now().UTC().Truncate(time.Microsecond)}}
+	l.file = flock.New(l.path+".lock", flock.SetPermissions(0o600))
+	locked, err := l.file.TryLock() // at least once, however little time ctx leaves on a busy machine
+	if err == nil && !locked {
+		_, err = l.file.TryLockContext(ctx, every)
+	}
+	if err == nil {
+		l.self, err = lockSelf(ctx, l.path, every)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("lock %s: %w", dbPath, errors.Join(err, l.file.Close()))
+	}
+	// The lock is the ownership. An owner that cannot write its file, on a full disk, must
+	// still be able to start.
+	if writeOwner(l.path, l.owner) != nil {
+		_ = os.Remove(ownerFile(l.path)) // of a killed predecessor, whose pid another process may have by now
+	}
+	return l, nil
+}
+
+// errOtherName is why ctx ended in lockSelf.
+var errOtherName = errors.New("the file has an owner under another name")
+
+// lockSelf locks the database file, for the caller that has the lock of its name.
+func lockSelf(ctx context.Context, path string, every time.Duration) (*lockFile, error) {
+	empty, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
+	if err == nil {
+		err = empty.Close()
+	}
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	f, err := openToLock(path)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		ok, err := f.lock()
+		if ok {
+			return f, nil
+		}
+		if err != nil {
+			f.release()
+			return nil, fmt.Errorf("lock %s: %w", path, err)
+		}
+		select {
+		case <-ctx.Done():
+			f.release()
+			return nil, fmt.Errorf("%w: %w", errOtherName, ctx.Err())
+		case <-time.After(every):
+		}
+	}
+}
+
+// OwnedElsewhere returns a *HeldError when the database has an owner under another name
+// of its file: a hard link, or a mount of the file alone. SQLite finds the write-ahead
+// log by name, so a program that opens the file by this one damages it.
+func OwnedElsewhere(dbPath string) error {
+	if !usedElsewhere(Resolve(dbPath)) {
+		return nil
+	}
+	return &HeldError{Path: dbPath, OtherName: true}
+}
+
+// SetAddress makes the owner's HTTP address, host:port, known to OwnerOf. It takes
+// http://host:port too, and refuses other URLs: commands ask over HTTP.
+func (l *Lock) SetAddress(address string) error {
+	address = strings.TrimSuffix(strings.TrimPrefix(address, "http://"), "/")
+	if strings.Contains(address, "://") {
+		return fmt.Errorf("invalid address %q: use host:port of an HTTP server", address)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.released {
+		return fmt.Errorf("set address of %s: the lock was released", l.path)
+	}
+	l.owner.Address = address
+	return writeOwner(l.path, l.owner)
+}
+
+// Release gives the ownership up. Further calls do nothing.
+func (l *Lock) Release() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.released {
+		return nil
+	}
+	l.released = true
+	l.self.release()
+	err := os.Remove(ownerFile(l.path)) // before the unlock: after it, the file may be the successor's
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	return errors.Join(err, l.file.Close())
+}
+
+// OwnerOf returns the owner of the database at dbPath; held is false if it has none. For an
+// instant after an owner has started, Owner is zero, or its killed predecessor. OwnerOf
+// creates no file.
+func OwnerOf(dbPath string) (owner Owner, held bool, err error) {
+	path := Resolve(dbPath)
+	if _, err := os.Stat(path + ".lock"); errors.Is(err, fs.ErrNotExist) {
+		return Owner{}, false, nil
+	}
+	// A shared lock is refused while an owner has the exclusive one, and does
+	// not keep other processes from looking at the same time.
+	probe := flock.New(path+".lock", flock.SetFlag(os.O_RDONLY))
+	free, err := probe.TryRLock()
+	if err := errors.Join(err, probe.Close()); err != nil {
+		return Owner{}, false, fmt.Errorf("look for the owner of %s: %w", dbPath, err)
+	}
+	if free {
+		return Owner{}, false, nil
+	}
+	owner, err = readOwner(path)
+	return owner, true, err
+}

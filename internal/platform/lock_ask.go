@@ -1,0 +1,46 @@
+package platform
+
+import (
+	"os"
+	"strconv"
+	"sync"
+	"time"
+)
+
+const (
+	askEvery = time.Second
+	// askAge is the age at which the file counts as left by a command that was killed.
+	askAge = 10 * time.Second
+)
+
+func askFile(dbPath string) string { return Resolve(dbPath) + ".waiting" }
+
+// AskOwner asks the owner to interrupt a handler that does not return, for a person's change
+// that waits for the database. It asks only if the change takes longer than a second,
+// by a file beside the database. The caller must call done after the change.
+func AskOwner(dbPath string) (done func()) {
+	name, stop := askFile(dbPath), make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		tick := time.NewTicker(askEvery)
+		defer tick.Stop()
+		for asked := false; ; {
+			select {
+			case <-tick.C:
+				asked = os.WriteFile(name, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o600) == nil || asked
+			case <-stop:
+				if asked {
+					_ = os.Remove(name) // or it is ignored after askAge
+				}
+				return
+			}
+		}
+	})
+	return func() { close(stop); wg.Wait() }
+}
+
+// OwnerAsked reports whether a person's change waits for the database.
+func OwnerAsked(dbPath string) bool {
+	info, err := os.Stat(askFile(dbPath))
+	return err == nil && time.Since(info.ModTime()).Abs() < askAge
+}

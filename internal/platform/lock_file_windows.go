@@ -1,0 +1,41 @@
+package platform
+
+import (
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/windows"
+)
+
+// lockFile is an open database file.
+type lockFile struct{ handle windows.Handle }
+
+func openToLock(path string) (*lockFile, error) {
+	name, err := windows.UTF16PtrFromString(path)
+	if err != nil {
+		return nil, err
+	}
+	const share = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE | windows.FILE_SHARE_DELETE
+	h, err := windows.CreateFile(name, windows.GENERIC_READ|windows.GENERIC_WRITE, share, nil, windows.OPEN_EXISTING, 0, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open %s: %w", path, err)
+	}
+	return &lockFile{h}, nil
+}
+
+// lock locks a byte far from those that SQLite locks. It returns false if another owner
+// has locked it.
+func (f *lockFile) lock() (bool, error) {
+	at := &windows.Overlapped{OffsetHigh: 1 << 30}
+	err := windows.LockFileEx(f.handle, windows.LOCKFILE_EXCLUSIVE_LOCK|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, at)
+	if errors.Is(err, windows.ERROR_LOCK_VIOLATION) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// release closes the file, which unlocks it.
+func (f *lockFile) release() { _ = windows.CloseHandle(f.handle) }
+
+// usedElsewhere is not known here.
+func usedElsewhere(string) bool { return false }

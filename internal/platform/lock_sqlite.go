@@ -1,0 +1,31 @@
+package platform
+
+import (
+	"cmp"
+	"runtime"
+
+	"modernc.org/sqlite"
+)
+
+// errSwitch is the result of switching SQLite to open-file-description locks, which only Linux
+// has. With POSIX locks, any close of a database file elsewhere in the process drops SQLite's,
+// and another program may then delete the write-ahead log under this one. The kind is fixed by
+// the first file that any part of the program opens with the library, so it is chosen when the
+// package is initialised.
+var _, errSwitch = sqlite.OFDLocking(true)
+
+// FragileLocks returns why SQLite's locks in this process end when any part of it closes
+// the database file, nil if they do not or no others exist. Ask when a file is open:
+// only then does the library know whether the kernel and the file system have them.
+func FragileLocks() error {
+	if runtime.GOOS != "linux" || sqlite.OFDLockingEnabled() {
+		return nil
+	}
+	return cmp.Or(errSwitch, sqlite.ErrOFDLockingUnavailable)
+}
+
+// MayLook reports whether this process may open a database file beside SQLite and close it
+// again. Elsewhere that would end SQLite's locks.
+func MayLook() bool {
+	return runtime.GOOS == "windows" || runtime.GOOS == "linux" && sqlite.OFDLockingEnabled()
+}

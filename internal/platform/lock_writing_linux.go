@@ -1,0 +1,35 @@
+package platform
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// writeLock is the byte of -shm that SQLite locks to write.
+const writeLock = "120"
+
+// WritingProcess returns the process that holds the write lock of a database with a write-ahead log,
+// 0 if none does or the kernel does not tell. It opens none of the database's files.
+func WritingProcess(path string) (pid int) {
+	info, err := os.Stat(path + "-shm")
+	if err != nil {
+		return 0
+	}
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	locks, err := os.ReadFile("/proc/locks")
+	if !ok || err != nil {
+		return 0
+	}
+	inode := ":" + strconv.FormatUint(stat.Ino, 10)
+	for line := range strings.Lines(string(locks)) {
+		// 1: POSIX ADVISORY WRITE 4711 fe:00:9978183 120 120
+		f := strings.Fields(line)
+		if len(f) == 8 && f[3] == "WRITE" && f[6] == writeLock && f[7] == writeLock && strings.HasSuffix(f[5], inode) {
+			pid, _ = strconv.Atoi(f[4]) // the kernel wrote it
+			return pid
+		}
+	}
+	return 0
+}
