@@ -32,13 +32,14 @@ type effects struct {
 	most  int             // bounds pending
 	least int             // room that the next batch waits for
 
-	mu      sync.Mutex
-	pending map[string]*effect // by event id: started by a batch, result not yet stored
-	queue   []*effect          // those that no worker has taken yet
-	workers int                // goroutines that call handlers, at most Concurrency
-	results []*effect          // ended, and not yet in a transaction
-	storing bool               // a goroutine stores results
-	ended   chan struct{}      // closed and replaced when effects end
+	mu       sync.Mutex
+	pending  map[string]*effect // by event id: started by a batch, result not yet stored
+	queue    []*effect          // those that no worker has taken yet
+	workers  int                // goroutines that call handlers, at most Concurrency
+	detached int                // left their workers without a stored result, at most Concurrency
+	results  []*effect          // ended, and not yet in a transaction
+	storing  bool               // a goroutine stores results
+	ended    chan struct{}      // closed and replaced when effects end
 }
 
 // effect is one event on its way through its handler.
@@ -48,6 +49,7 @@ type effect struct {
 	durable    int64         // position that must be on disk first, the same for all of a batch
 	since      time.Time     // when its handler was called, zero before
 	leave      func()        // releases its part of trial
+	detached   bool          // it counts in effects.detached
 	failure    *failure      // how the handler ended; nil: it succeeded
 	err        error         // why the result is not stored
 	over       chan struct{} // closed when nothing of it is left to do; nil if nothing waits for that
@@ -210,6 +212,9 @@ func (x *effects) end(all ...*effect) {
 	}
 	x.mu.Lock()
 	for _, e := range all {
+		if e.detached {
+			x.detached--
+		}
 		if x.pending[e.EventID] == e { // else it has been started again since its result was stored
 			delete(x.pending, e.EventID)
 		}

@@ -27,7 +27,7 @@ func (x *effects) finish(e *effect) {
 		x.end(e)
 		return
 	}
-	waits := e.failure != nil || e.alone || x.unstored() >= x.c.opts.Concurrency
+	waits := e.failure != nil || e.alone || !x.detach(e)
 	if waits {
 		e.over = make(chan struct{})
 	}
@@ -41,11 +41,15 @@ func (x *effects) finish(e *effect) {
 	}
 }
 
-// unstored is how many effects have left their workers without a stored result.
-func (x *effects) unstored() int {
+// detach reports whether an effect may leave its worker before its result is stored, and counts
+// it if so.
+func (x *effects) detach(e *effect) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return len(x.pending) - len(x.queue) - x.workers
+	if e.detached = x.detached < x.c.opts.Concurrency; e.detached {
+		x.detached++
+	}
+	return e.detached
 }
 
 // keep passes a result on to the goroutine that stores them, and begins one if there is none.

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
@@ -86,7 +87,7 @@ func TestFewResultsWait(t *testing.T) {
 		synctest.Wait()
 		close(answer)
 		synctest.Wait()
-		require.EqualValues(t, 2*places, calls.Load())
+		assert.EqualValues(t, 2*places, calls.Load())
 		close(release)
 		r.eventually("60", `SELECT count(*) FROM outlog_inbox`)
 	})
