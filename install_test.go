@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"outlog/internal/testkit"
+
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 )
@@ -16,6 +18,7 @@ import (
 // TestInstallAsReadmeSays runs README.md's lines for other modules, word for word, in
 // an empty one. Git finds this source tree at the address that stands for HOST.
 func TestInstallAsReadmeSays(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	lines := regexp.MustCompile(`(?m)^go (?:mod edit|get) .*$`).FindAllString(documents(t)["README.md"], -1)
 	require.Len(t, lines, 2)

@@ -16,6 +16,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -149,6 +150,7 @@ func requireAllOnce(t *testing.T, n *node.Node, name string, last int64) {
 // while a window is under way, one is started again, the stream is deleted, and another client
 // publishes onto it.
 func TestCluster(t *testing.T) {
+	testkit.OnlyWhole(t)
 	c := startServers(t, 3)
 	n, _ := c.external(3, node.Options{}, recorder("a", "Placed"))
 	stream := n.Broker().StreamName()

@@ -366,10 +366,7 @@ func goOn(t *testing.T, dir string) *node.Node {
 func TestPowerCut(t *testing.T) {
 	p := recordPower(t, "FULL")
 	d := p.Disk()
-	cuts := 50
-	if testkit.Whole() {
-		cuts = 200
-	}
+	cuts := testkit.Sized(30, 200)
 	for i, m := range p.moments(cuts) {
 		require.NoError(t, d.Advance(m))
 		loss := testkit.AnyLoss(p.random)
@@ -404,10 +401,7 @@ func TestPowerCut(t *testing.T) {
 func TestPowerCutAtNormal(t *testing.T) {
 	p := recordPower(t, "NORMAL")
 	d := p.Disk()
-	lost, cuts := 0, 30
-	if testkit.Whole() {
-		cuts = 100
-	}
+	lost, cuts := 0, testkit.Sized(30, 100)
 	for i, m := range p.moments(cuts) {
 		require.NoError(t, d.Advance(m))
 		loss := testkit.AnyLoss(p.random)

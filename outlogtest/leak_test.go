@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"outlog/internal/testkit"
 	"outlog/outlogtest"
 )
 
@@ -41,7 +42,7 @@ func (e *ending) end() {
 	}
 }
 
-// TestNoLeak opens 500 nodes, a few at once, and sends an event through
+// TestNoLeak opens up to 500 nodes, a few at once, and sends an event through
 // every tenth. When their tests have ended nothing runs that did not before.
 func TestNoLeak(t *testing.T) {
 	before := goleak.IgnoreCurrent()
@@ -60,7 +61,7 @@ func TestNoLeak(t *testing.T) {
 			}
 		})
 	}
-	for i := range 500 {
+	for i := range testkit.Sized(40, 500) {
 		work <- i
 	}
 	close(work)

@@ -363,7 +363,7 @@ func TestRandomFaults(t *testing.T) {
 		require.NoError(t, err)
 		seeds = append(seeds, seed)
 	}
-	histories := 40
+	histories := testkit.Sized(10, 40)
 	if testing.Short() {
 		histories = 10
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/intake"
+	"outlog/internal/testkit"
 )
 
 // python runs a program of another language and library beside the test, with the
@@ -57,7 +58,7 @@ print(failed)
 // TestApplicationIsNotDisturbed: transactions that read and then write succeed, although
 // taken rows are removed meanwhile.
 func TestApplicationIsNotDisturbed(t *testing.T) {
-	const transactions = 1500
+	transactions := testkit.Sized[int64](300, 1500)
 	for _, c := range []struct {
 		mode    string
 		timeout int // s

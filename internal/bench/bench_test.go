@@ -81,6 +81,7 @@ func runBeside(ctx context.Context, dir string) (Process, error) {
 
 // TestEveryScenarioMeasures runs all but idle, which is long for a test.
 func TestEveryScenarioMeasures(t *testing.T) {
+	testkit.OnlyWhole(t)
 	names := slices.DeleteFunc(Scenarios(), func(name string) bool { return name == "idle" })
 	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: names, Service: shopService(), Beside: runBeside})
 	require.NoError(t, err)

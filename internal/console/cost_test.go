@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -50,6 +51,8 @@ func TestCost(t *testing.T) {
 	events := 200_000
 	if n, err := strconv.Atoi(os.Getenv("OUTLOG_TEST_EVENTS")); err == nil {
 		events = n
+	} else {
+		testkit.OnlyWhole(t)
 	}
 	n := filled(t, events, 10_000)
 	pages := http.StripPrefix("/status", Handler(n, slog.New(slog.DiscardHandler)))

@@ -187,9 +187,10 @@ func TestLeasesOutlastARestart(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "leases")
 			synctest.Test(t, func(t *testing.T) {
 				d := openDesk(path)
-				results := []<-chan error{d.send(t, "a"), d.send(t, "b"), d.send(t, "c"), d.send(t, "d")}
+				var results []<-chan error
 				receipt := map[string]string{}
-				for len(receipt) < 4 {
+				for _, id := range []string{"a", "b", "c", "d"} {
+					results = append(results, d.send(t, id))
 					got, ids := d.pull(t, "?lease=10s")
 					receipt[ids[0]] = got[0]
 				}
@@ -200,16 +201,20 @@ func TestLeasesOutlastARestart(t *testing.T) {
 				d = openDesk(path)
 				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["a"]))
 				require.Equal(t, 200, status, text)
-				a, b := d.send(t, "a"), d.send(t, "b")
-				got, _ := d.pull(t, "?wait=1s")
-				require.Empty(t, got, "no other worker gets them")
+				again := func(id string) <-chan error { // one at a time: RoomMade wakes one sender
+					result := d.send(t, id)
+					got, _ := d.pull(t, "?wait=1s")
+					require.Empty(t, got, "no other worker gets it")
+					return result
+				}
+				a, b := again("a"), again("b")
 				require.NoError(t, <-a, "answered before the consumer had sent it")
 				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["d"]))
 				require.Equal(t, 409, status, text)
 				time.Sleep(10 * time.Second)
 				require.ErrorIs(t, <-b, errLeaseOver)
 				c := d.send(t, "c")
-				got, _ = d.pull(t, "")
+				got, _ := d.pull(t, "")
 				require.Len(t, got, 1, "the lease ended before the consumer had sent it")
 				status, text = d.post(t, "/pull/reports/ack", receipts(got...))
 				require.Equal(t, 200, status, text)

@@ -196,7 +196,7 @@ func TestConsumersKeepUp(t *testing.T) {
 			eventually(t, "most events", func() bool { return h.head() >= sites*backlog*3/4 })
 			applied, head := h.applied(), h.head()
 			t.Logf("%d sites: %.0f events a second come in; the consumer is at %d of %d", sites, float64(head)/time.Since(began).Seconds(), applied, head)
-			require.Greater(t, applied, head/2)
+			require.Greater(t, applied, head/sized(4, 2)) // a short run varies more; without its share a consumer has a tenth
 		})
 	}
 }

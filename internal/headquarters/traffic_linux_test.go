@@ -17,6 +17,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/headquarters"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/relay"
 )
@@ -159,6 +160,8 @@ func TestTraffic(t *testing.T) {
 	pace, lasts := time.Duration(20), 12*time.Second
 	if *traffic > 0 {
 		pace, lasts = 1, *traffic
+	} else {
+		testkit.OnlyWhole(t)
 	}
 	names := []string{"idle", "unheard", "forbidden"}
 	f := readFiles(t, append(names, "other")...)

@@ -1,7 +1,26 @@
 package testkit
 
-import "os"
+import (
+	"os"
+	"testing"
+)
 
 // Whole reports whether long tests run to their full length: where the variable CI is set,
 // as .ci/run does. Elsewhere they take a sample.
 func Whole() bool { return os.Getenv("CI") != "" }
+
+// Sized returns whole where tests run to their full length, and else sample.
+func Sized[T any](sample, whole T) T {
+	if Whole() {
+		return whole
+	}
+	return sample
+}
+
+// OnlyWhole skips a long test that has no shorter form, unless tests run to their full length.
+func OnlyWhole(t testing.TB) {
+	t.Helper()
+	if !Whole() {
+		t.Skip("it is long; CI=true runs it")
+	}
+}
