@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"outlog/internal/health"
+	"outlog/internal/testkit"
 	"outlog/internal/trial"
 
 	"github.com/stretchr/testify/require"
@@ -38,6 +39,9 @@ func TestFullDisk(t *testing.T) {
 		{"both", "", "", true, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.lags {
+				testkit.OnlyWhole(t)
+			}
 			t.Parallel()
 			dir := filepath.Join(t.TempDir(), "data")
 			mountSmall(t, filepath.Join(dir, c.small), "size=24m")

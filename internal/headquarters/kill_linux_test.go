@@ -11,6 +11,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/headquarters"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -19,6 +20,9 @@ import (
 // TestKilled has 20 shops sell while their lines are cut, and while headquarters, a shop and
 // one of three servers are killed with -9. In the end headquarters' log is the union of theirs.
 func TestKilled(t *testing.T) {
+	if !*soak {
+		testkit.OnlyWhole(t)
+	}
 	t.Parallel() // it mostly waits
 	var direct, metered []string
 	var lines []*meter
