@@ -76,7 +76,7 @@ func (c *Consumer) batch(ctx context.Context, p plan) (progress, error) {
 		var b *run
 		err := c.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 			b.endSpans(false) // of a run whose transaction another writer broke
-			b = &run{c: c, ctx: ctx, tx: tx, now: tx.Now(), deadline: time.Now().Add(c.opts.BatchTime), plan: p}
+			b = &run{c: c, ctx: ctx, lasting: context.WithoutCancel(ctx), tx: tx, now: tx.Now(), deadline: time.Now().Add(c.opts.BatchTime), plan: p}
 			return c.apart(ctx, b.apply)
 		})
 		if err == nil {
@@ -101,6 +101,7 @@ type run struct {
 	plan
 	c        *Consumer
 	ctx      context.Context
+	lasting  context.Context // ctx without its end
 	tx       *store.Tx
 	now      time.Time
 	deadline time.Time

@@ -22,7 +22,7 @@ func (b *run) call(it *item) *failure {
 	b.c.busy.Store(at)
 	// Not cancelled when the consumer stops, which is not a failed attempt; but
 	// over when the handler is.
-	ctx, over := context.WithCancel(context.WithoutCancel(b.ctx))
+	ctx, over := context.WithCancel(b.lasting)
 	ctx, span := b.c.span(ctx, observe.Apply, it, start)
 	b.c.invoke(ctx, b.tx, it, func(f *failure) {
 		over()

@@ -222,10 +222,11 @@ func (l *Log) insert(ctx context.Context, tx Execer, p prepared, now time.Time) 
 			return Appended{}, versionConflict(p, last)
 		}
 	}
-	r, err := tx.ExecContext(ctx, `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position,
-			type, schema_version, content_type, payload, headers, created_at) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`,
-		p.ID, p.AggregateType, p.AggregateID, last+1, previous,
-		p.Type, p.SchemaVersion, p.ContentType, p.Payload, p.headers, now.UnixMicro())
+	query, args := insertUsual, []any{p.ID, p.AggregateType, p.AggregateID, last + 1, previous, p.Type, p.Payload, now.UnixMicro()}
+	if p.SchemaVersion != 1 || p.ContentType != jsonContentType || p.headers != "{}" {
+		query, args = insertAny, append(args, p.SchemaVersion, p.ContentType, p.headers)
+	}
+	r, err := tx.ExecContext(ctx, query, args...)
 	if err != nil && p.Version == 1 {
 		if last, _, look := lastOf(ctx, tx, p.AggregateType, p.AggregateID); look == nil && last > 0 {
 			return Appended{}, versionConflict(p, last)
@@ -240,6 +241,13 @@ func (l *Log) insert(ctx context.Context, tx Execer, p prepared, now time.Time) 
 	}
 	return Appended{ID: p.ID, Position: position, Version: last + 1}, err
 }
+
+// A column's default costs less than an argument.
+const (
+	insertInto  = `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, created_at`
+	insertUsual = insertInto + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
+	insertAny   = insertInto + `, schema_version, content_type, headers) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
+)
 
 func versionConflict(p prepared, last int64) error {
 	return fmt.Errorf("%w: %s %s is at version %d, the event says %d", ErrVersionConflict, p.AggregateType, p.AggregateID, last, p.Version)

@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -46,6 +47,9 @@ func (l *Log) Read(ctx context.Context, after int64, page Page) ([]Record, error
 	var out []Record
 	size := 0
 	err := l.db.Scan(ctx, selectPage, []any{after, page.Through}, func(v []driver.Value) bool {
+		if len(out) == 8 { // a burst: spare append most of its copies
+			out = slices.Grow(out, 256)
+		}
 		out = append(out, recordOf(v))
 		r := &out[len(out)-1]
 		size += len(r.Payload) + len(r.RawHeaders)
