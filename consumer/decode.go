@@ -7,6 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
+
+	jsonv2 "github.com/go-json-experiment/json"
+	jsonv1 "github.com/go-json-experiment/json/v1"
 
 	"outlog/outbox"
 	"outlog/store"
@@ -25,11 +29,34 @@ func decode[T any](r *outbox.Record, attempt int) (*Event[T], error) {
 		Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, Headers: headers, CreatedAt: r.CreatedAt, Attempt: attempt}
 	if raw, ok := any(&e.Data).(*[]byte); ok { // bytes are taken as they are
 		*raw = bytes.Clone(r.Payload) // others read the record too
-	} else if err := json.Unmarshal(r.Payload, &e.Data); err != nil {
+	} else if err := unmarshal(r.Payload, &e.Data); err != nil {
 		return nil, fmt.Errorf("decode payload of %s %s: %w", r.Type, r.EventID, err)
 	}
 	return e, nil
 }
+
+// unmarshal is json.Unmarshal into a zero value, in less than half the time. It tries the Go project's
+// newer decoder with the rules of encoding/json, and leaves all that it refuses to encoding/json.
+// FuzzUnmarshal compares the two.
+func unmarshal[T any](payload []byte, data *T) error {
+	if jsonv2.Unmarshal(payload, data, oldRules) == nil {
+		return nil
+	}
+	*data = *new(T)
+	return json.Unmarshal(payload, data)
+}
+
+var oldRules = jsonv2.JoinOptions(
+	jsonv1.DefaultOptionsV1(),
+	jsonv1.ReportErrorsWithLegacySemantics(false), // it would read each payload twice
+	jsonv1.StringifyWithLegacySemantics(false),    // it would take "NaN" for a number
+	jsonv2.WithUnmarshalers(jsonv2.JoinUnmarshalers(
+		jsonv2.UnmarshalFunc(func([]byte, *json.Number) error { return errNumber }),
+		jsonv2.UnmarshalFunc(func(b []byte, t *time.Time) error { return t.UnmarshalJSON(b) }),
+	)),
+)
+
+var errNumber = errors.New("only encoding/json knows its type Number")
 
 // through leads the events of a registered type through its upcasters before they are
 // decoded. An event of an unknown version waits; any other that cannot be upcast is dead.

@@ -11,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	jsonv1 "github.com/go-json-experiment/json/v1"
 	"github.com/oklog/ulid/v2"
 )
 
@@ -118,7 +119,7 @@ func checkPayload(payload []byte, contentType string, headers int) error {
 	if n := len(payload) + headers; n > MaxEventBytes {
 		return refuse("Payload", "", "and headers have %d bytes, the limit is %d", n, MaxEventBytes)
 	}
-	if isJSON(contentType) && (!json.Valid(payload) || !utf8.Valid(payload)) { // json.Valid takes any bytes in a string
+	if isJSON(contentType) && (!jsonv1.Valid(payload) || !utf8.Valid(payload)) { // Valid takes any bytes in a string
 		return refuse("Payload", string(payload), "is not valid JSON, which ContentType %q declares", contentType)
 	}
 	return nil
