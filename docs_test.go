@@ -368,8 +368,8 @@ func TestOptionsInConfiguration(t *testing.T) {
 	require.Empty(t, listed, "options that do not exist")
 }
 
-// constructed are what the constructors make of options that say nothing, by the
-// keys of optionStructs.
+// constructed returns what the constructors make of empty options, by the keys of
+// optionStructs.
 func constructed(t *testing.T) map[string]reflect.Value {
 	t.Helper()
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir()})
@@ -407,7 +407,7 @@ func TestDefaultsInConfiguration(t *testing.T) {
 			continue
 		}
 		opts, ok := made[strings.TrimSuffix(s.option[:at], ".Options")]
-		require.True(t, ok, "nobody constructs %s", s.option)
+		require.True(t, ok, "no constructor for %s", s.option)
 		switch field := opts.FieldByName(s.option[at+1:]); {
 		case field.CanInt():
 			require.Equal(t, defaultQuantity(t, s.def), field.Int(), "default of %s", s.option)

@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestExportedIsDocumented: whatever the packages for users export says what it
-// is, beginning with its name, as go doc shows it.
+// TestExportedIsDocumented: every exported name of the public packages has a doc
+// comment that begins with the name.
 func TestExportedIsDocumented(t *testing.T) {
 	for _, dir := range []string{"node", "event", "outbox", "consumer", "outlogtest", "store", "relay", "broker"} {
 		set := token.NewFileSet()
@@ -36,8 +36,8 @@ func TestExportedIsDocumented(t *testing.T) {
 	}
 }
 
-// undocumented are the exported names of a declaration that say nothing. In a
-// group one comment may be for all.
+// undocumented returns the exported names of a declaration that have no comment.
+// One comment may cover a whole group.
 func undocumented(d ast.Decl) (names []string) {
 	switch d := d.(type) {
 	case *ast.FuncDecl:
@@ -61,8 +61,8 @@ func undocumented(d ast.Decl) (names []string) {
 	return names
 }
 
-// exportedReceiver reports whether a function is one, or a method that users
-// reach by its type. Methods of well-known interfaces need no word.
+// exportedReceiver reports whether a function is a plain function, or a method of a
+// type that users can reach. Methods of well-known interfaces need no comment.
 func exportedReceiver(d *ast.FuncDecl) bool {
 	if d.Recv == nil {
 		return true

@@ -23,7 +23,7 @@ import (
 // logUpAgain is expected both present and absent, so a changed message fails a test.
 const logUpAgain = "the embedded server is up again"
 
-// quick are options for tests: everything that is a wait is short.
+// quick holds options for tests, with all waits short.
 func quick(t testing.TB) Options {
 	return Options{
 		Dir:            filepath.Join(t.TempDir(), "jetstream"),
@@ -187,7 +187,7 @@ func TestDownBeforeRunAndAfterIt(t *testing.T) {
 	check()
 }
 
-// TestStartIsNoFailure: the reason of a broker that is still starting says so.
+// TestStartIsNoFailure: a broker that is still starting gives that as its reason.
 func TestStartIsNoFailure(t *testing.T) {
 	o, starting, goOn := quick(t), make(chan struct{}), make(chan struct{})
 	o.Failpoint = func(point string) error {
@@ -375,8 +375,8 @@ func TestNothingIsLeftRunning(t *testing.T) {
 	}
 }
 
-// TestOutageIsTwoLines: a server that cannot start is tried again and again, and
-// logs its outage when it begins and when it is over.
+// TestOutageIsTwoLines: a server that cannot start is retried, and logs its outage
+// when it begins and when it is over.
 func TestOutageIsTwoLines(t *testing.T) {
 	o, log := quick(t), &testkit.Lines{}
 	o.Logger = log.Logger()
@@ -391,9 +391,9 @@ func TestOutageIsTwoLines(t *testing.T) {
 	require.Equal(t, 1, log.With(logUpAgain))
 }
 
-// TestExternalServerRefusesForAWhile: it does not know us, because it was started
-// before its accounts were there, or our credentials are renewed late. That is an
-// outage like any other, and ends with it.
+// TestExternalServerRefusesForAWhile: the server rejects the client, because it was
+// started before its accounts were there, or our credentials are renewed late. That
+// is an outage like any other, and the broker recovers when it ends.
 func TestExternalServerRefusesForAWhile(t *testing.T) {
 	o := quick(t)
 	o.NATS = NATS{Listen: "127.0.0.1:0", Token: testToken}

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestIdleServerIsLookedAtLess: and within a HealthInterval again once something
-// is published.
+// TestIdleServerIsLookedAtLess: an idle server is checked less often, and again
+// within a HealthInterval once something is published.
 func TestIdleServerIsLookedAtLess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, err := New(Options{Dir: t.TempDir(), LogID: "log", HealthInterval: time.Second})

@@ -150,8 +150,8 @@ func TestClientMayReadAndNothingElse(t *testing.T) {
 	require.Equal(t, 5, stored)
 }
 
-// TestClientOfAnOlderLibrary pulls the stream, more than it is sent without a word of
-// its own in between, and listens to what is published.
+// TestClientOfAnOlderLibrary pulls more of the stream than the server sends without a
+// further request, and listens to what is published.
 func TestClientOfAnOlderLibrary(t *testing.T) {
 	b, p := listening(t, NATS{})
 	conn, js := olderClient(t, b)
@@ -198,8 +198,8 @@ func TestNothingIsPushed(t *testing.T) {
 	require.EqualValues(t, 10, push.NumPending)
 }
 
-// TestClientCannotTouchOurDurable: neither what it does to the consumer nor what it
-// takes from it keeps the node from draining.
+// TestClientCannotTouchOurDurable: a client that changes the consumer or takes its
+// messages does not keep the node from draining.
 func TestClientCannotTouchOurDurable(t *testing.T) {
 	b, _ := listening(t, NATS{})
 	denied := make(chan error, 1)
@@ -354,7 +354,7 @@ func TestSecretsTravelOverTLSOnly(t *testing.T) {
 		{NATS{URL: "nats://127.0.0.1:1", Token: "t"}, false, true},
 		{NATS{URL: "nats://[::1]:1,nats://localhost:2", Token: "t"}, false, true},
 		{NATS{URL: "nats://me:secret@127.0.0.1"}, false, true},
-		{NATS{URL: "tls://example.org:1", Token: "t"}, false, false}, // the client library sees to it
+		{NATS{URL: "tls://example.org:1", Token: "t"}, false, false}, // the client library enforces it
 		{NATS{URL: "nats://example.org:1", Token: "t"}, true, false},
 		{NATS{URL: "nats://localhost,nats://10.0.0.1", Token: "t"}, true, false},
 		{NATS{URL: "nats://me:secret@10.0.0.1"}, true, false},
@@ -369,8 +369,8 @@ func TestSecretsTravelOverTLSOnly(t *testing.T) {
 	}
 }
 
-// TestPortInUseIsNoFaultOfTheStore: it is said, tried again, and the store is
-// left alone.
+// TestPortInUseIsNoFaultOfTheStore: the error is reported, the start is retried,
+// and the store is left alone.
 func TestPortInUseIsNoFaultOfTheStore(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

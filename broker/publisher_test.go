@@ -365,8 +365,8 @@ func TestStopWhileTheStreamIsMade(t *testing.T) {
 	goleak.VerifyNone(t, before)
 }
 
-// TestPayloadAboveTheFileStoresLimit: the server answers to it as to a disk that fails, and
-// would for ever. Earlier messages of the window are stored.
+// TestPayloadAboveTheFileStoresLimit: the server reports it like a disk failure, and would
+// do so on every retry. Earlier messages of the window are stored.
 func TestPayloadAboveTheFileStoresLimit(t *testing.T) {
 	o := quick(t)
 	o.MaxMessage = 64 << 20

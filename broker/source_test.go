@@ -137,8 +137,7 @@ func TestSourceStartsWhereItIsTold(t *testing.T) {
 	require.ErrorIs(t, err, wrong)
 }
 
-// TestSourceGoesOn: after its server was started again, with the message after the last
-// delivery.
+// TestSourceGoesOn: after a restart of its server, a source resumes after its last delivery.
 func TestSourceGoesOn(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 20))

@@ -10,9 +10,8 @@ import (
 	"outlog/internal/platform"
 )
 
-// TestBubble: a broker lives in a testing/synctest bubble, where ten
-// minutes are over at once. And it ends there without waiting for anything, also while a
-// source waits for messages.
+// TestBubble: a broker lives in a testing/synctest bubble, where ten minutes are over at
+// once. It also stops there without any wait, even while a source waits for messages.
 func TestBubble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := quick(t)

@@ -31,7 +31,7 @@ func requireTapped(t *testing.T, got []mirror.Message, firstSeq uint64, firstPos
 }
 
 // TestTap: it delivers payloads, after its place, and from the oldest message where the stream
-// does not have the place; also when the server or the stream is another one meanwhile.
+// does not have the place; also when the server or the stream has been replaced.
 func TestTap(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 9))

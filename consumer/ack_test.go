@@ -57,7 +57,7 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		last := r.append("z")
 		other, _ := r.run(second, o)
 		require.NoError(t, r.wait(other, last))
-		synctest.Wait() // it has had its first look, and takes nothing but what is delivered to it
+		synctest.Wait() // it has read the log once, and now handles only what is delivered to it
 		c, stop := r.run(first, dying)
 		last = r.append("y")
 		first.ch <- []consumer.Delivery{first.delivery(r, 2, last)}
@@ -85,13 +85,13 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 	})
 }
 
-// TestStaleBatchIsNotApplied: between reading the log and its transaction the
-// consumer was reset by somebody else.
+// TestStaleBatchIsNotApplied: the consumer is reset between its read of the log and
+// its transaction.
 func TestStaleBatchIsNotApplied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
 		src := newScript()
-		first := r.append("a") // before the first look: the next one is a minute away
+		first := r.append("a") // before the first poll: the next one is a minute away
 		c, _ := r.run(src, polling(options("c", failing("c", fine)), time.Minute))
 		require.NoError(t, r.wait(c, first))
 		synctest.Wait()
@@ -111,7 +111,7 @@ func TestStaleBatchIsNotApplied(t *testing.T) {
 	})
 }
 
-// TestAttemptsOutliveARestart: a restart is neither an attempt nor forgiveness.
+// TestAttemptsOutliveARestart: a restart neither counts as an attempt nor resets the count.
 func TestAttemptsOutliveARestart(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.append("a")

@@ -97,7 +97,7 @@ func TestLaterCountsNoAttempt(t *testing.T) {
 				handle := func(e consumer.Event[string]) error {
 					if e.Position == 1 {
 						if calls++; calls < 30 {
-							return fmt.Errorf("busy: %w", consumer.Later(errors.New("nobody is there"), time.Minute))
+							return fmt.Errorf("busy: %w", consumer.Later(errors.New("no worker is there"), time.Minute))
 						}
 						require.Equal(t, 1, e.Attempt)
 					}
@@ -136,7 +136,7 @@ func TestRoomBoundsEffects(t *testing.T) {
 		began <- e.AggregateID
 		return nil
 	})
-	o.Poll = time.Minute // so that only the channel can be what tells it
+	o.Poll = time.Minute // so that only the channel can wake it
 	o.Room, o.RoomMade = func() int { return int(demand.Load()) }, made
 	last := r.append("a", "b", "c")
 	c, _ := r.run(nil, o)
@@ -154,7 +154,7 @@ func TestRoomBoundsEffects(t *testing.T) {
 	require.NoError(t, r.wait(c, last))
 }
 
-// TestNames: people choose them.
+// TestNames checks consumer names, which users choose freely.
 func TestNames(t *testing.T) {
 	r := newRig(t, store.Options{})
 	for name, ok := range map[string]bool{"Ada's shop 2.0": true, "Überweisungen": true, "Relay": true, strings.Repeat("é", 64): true,

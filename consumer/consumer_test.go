@@ -224,8 +224,8 @@ func TestDeliveryWakesAConsumer(t *testing.T) {
 	})
 }
 
-// TestOldNewsPutOffNoLook: a stream that goes on delivering what is applied, or what
-// is not the log's, keeps nobody from looking at the log.
+// TestOldNewsPutOffNoLook: repeated deliveries of applied or foreign events do not
+// delay the consumer's next read of the log.
 func TestOldNewsPutOffNoLook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -276,7 +276,7 @@ func TestStraysAreNeverApplied(t *testing.T) {
 		r.append("z")
 		c, stop := r.run(src, o)
 		require.NoError(t, r.wait(c, 1))
-		synctest.Wait() // the first look is over
+		synctest.Wait() // the first poll is over
 		r.append("a")
 		ghost := strings.Repeat("0", 26)
 		foreign := src.deliver(r, 1, 0, "")
@@ -288,7 +288,7 @@ func TestStraysAreNeverApplied(t *testing.T) {
 		require.Eventually(t, func() bool { return src.acked.Load() == 4 }, time.Minute, time.Millisecond)
 		require.Equal(t, int64(4), c.Status().Strays)
 		require.Equal(t, "z1 a1", r.effects("c"))
-		last := r.append("b") // and the ghost's position, given out later, is nobody's
+		last := r.append("b") // an event that later gets the stray's position is not affected
 		src.ch <- []consumer.Delivery{src.delivery(r, 5, last)}
 		require.NoError(t, r.wait(c, last))
 		stop()
@@ -296,8 +296,8 @@ func TestStraysAreNeverApplied(t *testing.T) {
 	})
 }
 
-// TestParkedAggregateWaitsInOrder: while a's first event fails, a's later ones
-// wait behind it, and nobody else does.
+// TestParkedAggregateWaitsInOrder: while a's first event fails, a's later events
+// wait for it, and other aggregates do not.
 func TestParkedAggregateWaitsInOrder(t *testing.T) {
 	for name, trouble := range map[string]func() error{
 		"error":  func() error { return errors.New("not yet") },
@@ -332,7 +332,7 @@ func TestParkedAggregateWaitsInOrder(t *testing.T) {
 }
 
 // TestAlwaysDueHoldsUpNobody: an event that is due again as soon as it has failed
-// does not keep the consumer from hearing of new ones.
+// does not keep the consumer from seeing new ones.
 func TestAlwaysDueHoldsUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -346,7 +346,7 @@ func TestAlwaysDueHoldsUpNobody(t *testing.T) {
 		}))
 		o.MaxAttempts, o.Poll = 1000, time.Minute
 		c, _ := r.run(src, o)
-		synctest.Wait() // the first look is over
+		synctest.Wait() // the first poll is over
 		r.append("a", "b")
 		src.ch <- []consumer.Delivery{src.delivery(r, 1, 1)}
 		time.Sleep(time.Second)
@@ -488,8 +488,7 @@ func TestTwoConsumersEachGetAll(t *testing.T) {
 	require.Equal(t, "a1 b1", r.effects("c2"))
 }
 
-// TestCorruptRowIsParked: another program wrote headers that are no JSON; the
-// rest flows.
+// TestCorruptRowIsParked: another program wrote headers that are not JSON; other events go on.
 func TestCorruptRowIsParked(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.exec(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, headers, created_at) VALUES
@@ -566,8 +565,8 @@ func TestOptionsAreChecked(t *testing.T) {
 	require.NoError(t, err, "the default of one option makes way for the other")
 }
 
-// TestPauseInTheDatabase: whoever sets paused stops the consumer at its next
-// batch, and clearing it lets it go on.
+// TestPauseInTheDatabase: setting paused in the database stops the consumer at its
+// next batch, and clearing it lets it go on.
 func TestPauseInTheDatabase(t *testing.T) {
 	r := newRig(t, store.Options{})
 	last := r.append("a")

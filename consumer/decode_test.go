@@ -72,8 +72,8 @@ func TestHandlersMayChangeTheirData(t *testing.T) {
 	require.Empty(t, changed)
 }
 
-// Whatever decoding does, before the transaction or beside it, it is the event that
-// fails and not the program.
+// A failure in decoding, before or during the transaction, fails the event and not
+// the program.
 func TestDecodingThatDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {

@@ -39,7 +39,7 @@ func delaying(r *rig) map[string]consumer.Options {
 }
 
 // TestDelayedEvent: it is not delivered before its time, and then at once. Later
-// events of its aggregate wait behind it, others do not, and a restart makes no
+// events of its aggregate wait for it, others do not, and a restart makes no
 // difference.
 func TestDelayedEvent(t *testing.T) {
 	for _, kind := range []string{"apply", "do"} {
@@ -77,7 +77,7 @@ func TestDelayedEvent(t *testing.T) {
 				require.NoError(t, r.wait(c, wait))
 				require.Less(t, time.Since(due), time.Second)
 				r.eventually("a1 a2 a3 b1 b2 b3", others)
-				require.Less(t, c.Status().Latency.Sum, 1.5*3600, "the event behind it waited an hour, it did not")
+				require.Less(t, c.Status().Latency.Sum, 1.5*3600, "only the blocked event's hour counts as latency, not the delayed one's")
 				require.ErrorIs(t, c.WaitApplied(t.Context(), late), consumer.ErrParked)
 				time.Sleep(time.Hour)
 				require.NoError(t, r.wait(c, late))
@@ -112,8 +112,8 @@ func TestDelayedBehindAFailure(t *testing.T) {
 	})
 }
 
-// TestFailsSinceItFailed: the time that an event waited before is not part of it, or
-// it would be reported as one that is tried in vain for an hour.
+// TestFailsSinceItFailed: the failure time does not include an event's delay.
+// Otherwise the event would be reported as failing for an hour.
 func TestFailsSinceItFailed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -124,7 +124,7 @@ func TestFailsSinceItFailed(t *testing.T) {
 	})
 }
 
-// TestDelayedWhenTheClockStepsBack: its time is a time of the clock, not a span.
+// TestDelayedWhenTheClockStepsBack: NotBefore is a wall-clock time, not a duration.
 func TestDelayedWhenTheClockStepsBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var back time.Duration
@@ -142,7 +142,7 @@ func TestDelayedWhenTheClockStepsBack(t *testing.T) {
 	})
 }
 
-// TestDamagedNotBeforeIsDead: plain SQL can append one that says no time.
+// TestDamagedNotBeforeIsDead: plain SQL can append an event whose not_before is not a time.
 func TestDamagedNotBeforeIsDead(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.exec(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, headers, created_at)

@@ -126,8 +126,9 @@ func TestChainOfEffectsNeedsNoPolls(t *testing.T) {
 	})
 }
 
-// TestEffectBehindAnOutage: an hour of a dead endpoint kills nothing, counts
-// nothing, and is asked rarely; then all is done in order.
+// TestEffectBehindAnOutage: an endpoint that is down for an hour is called rarely,
+// and causes no dead letters and no counted attempts. Afterwards all events are
+// applied in order.
 func TestEffectBehindAnOutage(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
@@ -194,8 +195,8 @@ func TestOutageIsOneSpell(t *testing.T) {
 	})
 }
 
-// TestDefaultsOutlastAnOutage: also when the handler does not say Outage, five
-// minutes of a dead endpoint kill nothing.
+// TestDefaultsOutlastAnOutage: an endpoint that is down for five minutes causes no
+// dead letters, even if the handler does not return Outage.
 func TestDefaultsOutlastAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -236,7 +237,8 @@ func TestEffectMeetsDatabaseTrouble(t *testing.T) {
 	})
 }
 
-// TestOwnPoolMeetsALockedDatabase: nor is one that uses it through a pool of its own.
+// TestOwnPoolMeetsALockedDatabase: a Do handler that uses its own pool is not blamed
+// for a locked database.
 func TestOwnPoolMeetsALockedDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -249,7 +251,7 @@ func TestOwnPoolMeetsALockedDatabase(t *testing.T) {
 			if calls++; calls >= 15 {
 				return nil
 			}
-			require.NoError(t, r.db.Update(ctx, func(*store.Tx) error { // somebody else's transaction
+			require.NoError(t, r.db.Update(ctx, func(*store.Tx) error { // another caller's transaction
 				_, err = own.ExecContext(ctx, `DELETE FROM effects`)
 				return nil
 			}))
@@ -335,7 +337,7 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 	r.eventually("running blocked", `SELECT group_concat(state, ' ') FROM (SELECT state FROM outlog_parked ORDER BY position)`)
 	stop()
 	require.Equal(t, []string{"a1"}, p.got)
-	r.exec(`UPDATE outlog_consumers SET running = 1`) // as a process leaves it that was killed
+	r.exec(`UPDATE outlog_consumers SET running = 1`) // the state that a killed process leaves
 	o.Failpoint = nil
 	_, stop = r.run(down{}, o)
 	r.eventually("2", `SELECT count(*) FROM outlog_inbox`)
@@ -399,13 +401,13 @@ func TestPausedConsumerBeginsNoEffect(t *testing.T) {
 // waits for a later one of its aggregate, which an outage then keeps from beginning.
 func TestPutBackReleasesTheRedriven(t *testing.T) {
 	r := newRig(t, store.Options{})
-	var mended atomic.Bool
+	var repaired atomic.Bool
 	entered, leave := make(chan struct{}), make(chan struct{})
 	p := &endpoint{answer: func(_ context.Context, e consumer.Event[string]) error {
 		switch {
-		case e.AggregateID == "a" && !mended.Load():
+		case e.AggregateID == "a" && !repaired.Load():
 			return consumer.Permanent(errors.New("dead"))
-		case e.AggregateID == "slow" && mended.CompareAndSwap(false, true):
+		case e.AggregateID == "slow" && repaired.CompareAndSwap(false, true):
 			close(entered)
 			<-leave
 			return consumer.Outage(errors.New("no route to host"))
@@ -452,8 +454,8 @@ func TestStopBeginsNoEffect(t *testing.T) {
 	close(leave)
 }
 
-// TestDrainCutsOffSlowEffects: past the drain time a handler's context ends,
-// and that counts as nothing.
+// TestDrainCutsOffSlowEffects: past the drain time a handler's context ends, and no
+// attempt is counted.
 func TestDrainCutsOffSlowEffects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -465,7 +467,7 @@ func TestDrainCutsOffSlowEffects(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Contains(t, c.Status().Handling, "Placed ")
 		require.GreaterOrEqual(t, c.Status().HandlingFor, 50*time.Second)
-		require.False(t, c.Status().Overdue, "it may take an hour, and holds up nobody")
+		require.False(t, c.Status().Overdue, "it may take an hour, and holds up no other event")
 		start := time.Now()
 		stop()
 		require.WithinDuration(t, start.Add(3*time.Second), time.Now(), time.Second)
@@ -497,7 +499,8 @@ func TestEffectOfAnOlderGenerationIsNotRecorded(t *testing.T) {
 	})
 }
 
-// TestResetWaitsForEffects: and is refused when they do not end in time.
+// TestResetWaitsForEffects: a reset waits for running effects, and is refused when
+// they do not end in time.
 func TestResetWaitsForEffects(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.append("a")

@@ -89,11 +89,11 @@ func ExampleDo() {
 	// Output: attempt 1: mail for order 17, key of 26 letters
 }
 
-// What no other attempt would mend is dead at once, and waits for a person.
+// An error that a retry cannot fix makes the event dead at once. It then waits for a person.
 func ExamplePermanent() {
 	ctx := context.Background()
 	refuse := func(_ context.Context, _ *store.Tx, e consumer.Event[OrderPlaced]) error {
-		return consumer.Permanent(fmt.Errorf("nobody sells %s", e.Data.SKU))
+		return consumer.Permanent(fmt.Errorf("unknown SKU %s", e.Data.SKU))
 	}
 	n, position, end := newNode(ctx, consumer.Options{Name: "stock", Start: consumer.Beginning,
 		Routes: []consumer.Route{consumer.Apply("OrderPlaced", refuse)}})
@@ -103,5 +103,5 @@ func ExamplePermanent() {
 	fmt.Println(err)
 	// Output:
 	// true
-	// event is parked: position 1 is dead at consumer stock: nobody sells tea
+	// event is parked: position 1 is dead at consumer stock: unknown SKU tea
 }

@@ -102,7 +102,7 @@ func TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays(t *testing.T) {
 }
 
 // TestTroubleOfAnotherDatabaseIsAnAttempt: a SQLite file of the application's own is
-// missing. That is its event's failure, and holds up nobody else.
+// missing. That is its event's failure, and holds up no other event.
 func TestTroubleOfAnotherDatabaseIsAnAttempt(t *testing.T) {
 	missing := "file:" + filepath.Join(t.TempDir(), "tenant.db") + "?mode=ro"
 	lookUp := func(e consumer.Event[string]) error {
@@ -149,17 +149,17 @@ func TestDeferredForeignKeyBlamesItsEvent(t *testing.T) {
 	r.eventually("1", `SELECT count(*) FROM outlog_parked WHERE position = 2 AND last_error LIKE '%foreign key%'`)
 }
 
-// nobody is an error whose methods panic.
-type nobody struct{ text string }
+// nilError is an error whose methods panic.
+type nilError struct{ text string }
 
-func (n *nobody) Error() string { return n.text }
+func (n *nilError) Error() string { return n.text }
 
 func TestErrorsThatPanicAreFailures(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.append("bad", "good")
 	c, _ := r.run(down{}, options("c", failing("c", func(e consumer.Event[string]) error {
 		if e.AggregateID == "bad" {
-			return (*nobody)(nil)
+			return (*nilError)(nil)
 		}
 		return nil
 	})))
@@ -229,7 +229,7 @@ func TestStormPausesTheConsumer(t *testing.T) {
 }
 
 // TestPermanentFailuresAreNoStorm: many events that can never be applied are dead at
-// once, and what is behind them does not wait.
+// once, and later events do not wait.
 func TestPermanentFailuresAreNoStorm(t *testing.T) {
 	hopeless := func(consumer.Event[string]) error { return consumer.Permanent(errors.New("no use")) }
 	for name, route := range map[string]consumer.Route{
@@ -305,8 +305,8 @@ func TestDueEventsAreReadInTurn(t *testing.T) {
 	})
 }
 
-// TestManyBlocked: however many events wait behind a dead one, a batch does not read
-// them all for each that comes to wait with them.
+// TestManyBlocked: however many events a dead one blocks, a batch does not read them
+// all for each new one.
 func TestManyBlocked(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
@@ -428,8 +428,8 @@ func TestTimeZoneDoesNotMatter(t *testing.T) {
 	}
 }
 
-// TestChainIsReleasedAtOnce: once the first of a hundred succeeds the others
-// follow in the same breath, without a poll in between.
+// TestChainIsReleasedAtOnce: once the first of a hundred succeeds the others follow
+// at once, without a poll in between.
 func TestChainIsReleasedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -485,9 +485,9 @@ func TestFailingEventsDoNotStarveTheLog(t *testing.T) {
 	require.Less(t, before, 20, "the log has its turn after each failure")
 }
 
-// TestSkipLetsLaterEventsGo: a dead event blocks nobody under OnDead Skip, one
-// that is still being retried does; and one that is redriven with another
-// behind it is handled before that.
+// TestSkipLetsLaterEventsGo: under OnDead Skip a dead event blocks nothing, but one
+// that is still being retried does. A redriven event is handled before a later one
+// that is waiting.
 func TestSkipLetsLaterEventsGo(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.append("a", "a", "a")
@@ -510,9 +510,8 @@ func TestSkipLetsLaterEventsGo(t *testing.T) {
 	require.Equal(t, "a3 a1 a2", r.effects("c"))
 }
 
-// TestOnDeadMayChange: events that waited behind a dead one go on when the
-// consumer starts with OnDead Skip, and later ones wait again when it starts
-// with Block.
+// TestOnDeadMayChange: events that a dead one blocked go on when the consumer
+// starts with OnDead Skip, and later ones wait again when it starts with Block.
 func TestOnDeadMayChange(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.append("a", "a", "a")
@@ -548,8 +547,8 @@ func TestOnDeadMayChange(t *testing.T) {
 	require.ErrorContains(t, broken, "event at position 4 was applied although an earlier event of its aggregate is parked")
 }
 
-// TestParkedEventWithoutLogRow: somebody removed the row by force; the event is
-// dead with that reason and the consumer does not spin on it.
+// TestParkedEventWithoutLogRow: the log row was removed by force; the event is dead
+// with that reason and the consumer does not spin on it.
 func TestParkedEventWithoutLogRow(t *testing.T) {
 	db, err := store.Open(t.Context(), store.Options{Path: t.TempDir() + "/outlog.db", Synchronous: "NORMAL"})
 	require.NoError(t, err)
@@ -571,8 +570,7 @@ func TestParkedEventWithoutLogRow(t *testing.T) {
 	stop()
 }
 
-// TestHandlerContextEndsWithIt: what a handler leaves running sees that it is
-// over.
+// TestHandlerContextEndsWithIt: work that a handler leaves running sees its context end.
 func TestHandlerContextEndsWithIt(t *testing.T) {
 	r := newRig(t, store.Options{})
 	last := r.append("a")
@@ -587,8 +585,8 @@ func TestHandlerContextEndsWithIt(t *testing.T) {
 	require.ErrorIs(t, r.db.Update(left, func(*store.Tx) error { return nil }), context.Canceled)
 }
 
-// TestStopNamesAStuckHandler: a handler that never returns does not keep Run,
-// which says whose fault it is; what it was doing is not stored.
+// TestStopNamesAStuckHandler: a handler that never returns does not block Run,
+// whose error names it. Its work is not stored.
 func TestStopNamesAStuckHandler(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.append("a")
@@ -659,8 +657,8 @@ func TestConsumerBelowTheHorizonIsRefused(t *testing.T) {
 	require.ErrorIs(t, c.Run(t.Context()), consumer.ErrPruned)
 }
 
-// TestWaitAppliedTellsWaitingFromFailed: it waits for an event whose turn has
-// not come, and gives up on one that failed or waits behind one that did.
+// TestWaitAppliedTellsWaitingFromFailed: it waits for an event whose turn has not
+// come, and gives up on one that failed or is blocked by one that did.
 func TestWaitAppliedTellsWaitingFromFailed(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.append("a", "a")
@@ -681,7 +679,7 @@ func TestWaitAppliedTellsWaitingFromFailed(t *testing.T) {
 	require.ErrorIs(t, c.WaitApplied(short, 1), context.DeadlineExceeded)
 	short2, cancel2 := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel2()
-	require.ErrorIs(t, c.WaitApplied(short2, 2), context.DeadlineExceeded, "it waits behind one that is under way")
+	require.ErrorIs(t, c.WaitApplied(short2, 2), context.DeadlineExceeded, "it waits for an event that is running")
 	close(leave)
 	require.NoError(t, r.wait(c, 1))
 	require.ErrorIs(t, r.wait(c, 2), consumer.ErrParked)

@@ -47,7 +47,7 @@ func TestTrimInbox(t *testing.T) {
 	require.False(t, r.trim(1, 1))
 	r.eventually("5 7 8 9", inbox)
 	require.True(t, r.trim(0, 1))
-	require.False(t, r.trim(0, 1), "the parked event, and what is behind it")
+	require.False(t, r.trim(0, 1), "the parked event and later ones")
 	r.eventually("7 8 9", inbox)
 	r.exec(`DELETE FROM outlog_parked`)
 	r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at) SELECT 'c', event_id, 6, 1, 'discarded', '', 0 FROM outbox WHERE position = 6`)
@@ -69,9 +69,9 @@ func TestPrunedEventsStayOnce(t *testing.T) {
 	for i := range int64(5) {
 		old = append(old, src.delivery(r, uint64(i+1), i+1))
 	}
-	var mended atomic.Bool
+	var repaired atomic.Bool
 	o := options("c", failing("c", func(e consumer.Event[string]) error {
-		if e.AggregateID == "bad" && !mended.Load() {
+		if e.AggregateID == "bad" && !repaired.Load() {
 			return consumer.Permanent(errors.New("no"))
 		}
 		return nil
@@ -91,7 +91,7 @@ func TestPrunedEventsStayOnce(t *testing.T) {
 	c, stop = r.run(src, o)
 	src.ch <- old
 	src.ch <- old
-	mended.Store(true)
+	repaired.Store(true)
 	r.exec(`UPDATE outlog_parked SET state = 'retrying', next_attempt_at = 0, delay_us = 0 WHERE state = 'dead'`)
 	r.eventually("0", `SELECT count(*) FROM outlog_parked`)
 	r.append("a")

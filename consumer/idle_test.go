@@ -15,8 +15,8 @@ import (
 )
 
 // TestIdleConsumerIsWoken: after minutes without a commit it still applies within
-// Poll what the stream keeps to itself, and sees within Poll what another program
-// does to it.
+// Poll events that the stream does not deliver, and sees within Poll what another
+// program does to it.
 func TestIdleConsumerIsWoken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
@@ -39,7 +39,7 @@ func TestIdleConsumerIsWoken(t *testing.T) {
 		defer other.Close()
 		_, err := other.Exec(`UPDATE outlog_consumers SET paused = 1`)
 		require.NoError(t, err)
-		time.Sleep(o.Poll + 5*time.Second) // the kernel tells nobody in a bubble, so the store looks
+		time.Sleep(o.Poll + 5*time.Second) // a bubble gets no kernel notifications, so the store polls
 		require.True(t, c.Status().Paused)
 	})
 }
@@ -63,8 +63,8 @@ func TestCommitsPutOffNoLook(t *testing.T) {
 	}
 }
 
-// TestNotIdleWithParkedEvents: a step of the clock is noticed however long nobody
-// has written.
+// TestNotIdleWithParkedEvents: a step of the clock is noticed however long the
+// database has been idle.
 func TestNotIdleWithParkedEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var back atomic.Int64
@@ -87,8 +87,8 @@ func TestNotIdleWithParkedEvents(t *testing.T) {
 	})
 }
 
-// TestTroubleEndsWithoutNews: a consumer that could not look at the log is well again
-// once it can, though there is nothing new in it.
+// TestTroubleEndsWithoutNews: a consumer that could not read the log is healthy again
+// once it can, even without new events.
 func TestTroubleEndsWithoutNews(t *testing.T) {
 	r := newRig(t, store.Options{})
 	c, _ := r.run(nil, polling(options("c", failing("c", fine)), 20*time.Millisecond))

@@ -42,8 +42,8 @@ func (r *rig) imports(position, version int64) {
 	}))
 }
 
-// TestLateEvent: one that comes below the cursor is applied once, and not by
-// who begins behind it, nor by who has no route for its type.
+// TestLateEvent: an event that arrives below the cursor is applied once. A consumer
+// that starts after its position, or has no route for its type, does not apply it.
 func TestLateEvent(t *testing.T) {
 	r := newMirror(t)
 	r.imports(1, 1)

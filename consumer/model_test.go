@@ -89,7 +89,7 @@ func TestModelFoundBefore(t *testing.T) {
 	}
 }
 
-// foundBefore are seeds of histories that failed before something was mended.
+// foundBefore holds the seeds of histories that once exposed a bug.
 var foundBefore = []uint64{
 	578155118615 + 120, // under Skip, a redriven event ran beside a later one of its aggregate
 	346274974507,       // one that was discarded, and stayed so over a reset, was taken for applied out of order
@@ -124,7 +124,7 @@ type world struct {
 	events   map[string]*modelEvent // by id
 	order    []*modelEvent          // by position
 	counted  int                    // failures the handlers reported that count as attempts
-	repaired bool                   // handlers fail no more
+	repaired bool                   // handlers no longer fail
 	keep     bool                   // what the reset under way does to discarded events
 	faults   []string
 	doing    map[string]int // aggregates with an external effect under way
@@ -553,8 +553,8 @@ func (w *world) deadLetters(discard bool) {
 	require.Equal(w.t, 1, n)
 }
 
-// prune removes events that nobody needs any more, as retention does, or old
-// inbox rows of events that stay.
+// prune removes events that are no longer needed, as retention does, or old inbox
+// rows of events that stay.
 func (w *world) prune() {
 	ctx := w.t.Context()
 	if w.rng.IntN(2) == 0 {
@@ -584,8 +584,8 @@ func (w *world) prune() {
 	}
 }
 
-// settle waits until nothing moves any more: what is parked is dead or waits
-// behind something that is.
+// settle waits until the consumer is idle: every parked event is dead or blocked by
+// a dead one.
 func (w *world) settle() {
 	for range 10_000 {
 		var moving bool
@@ -640,8 +640,8 @@ func (w *world) verify() {
 	}
 }
 
-// finish repairs the handlers, redrives everything, and expects each event to
-// be applied that nobody gave up.
+// finish repairs the handlers, redrives everything, and expects every event that
+// was not discarded to be applied.
 func (w *world) finish() {
 	w.tell("repair")
 	w.mu.Lock()

@@ -83,8 +83,8 @@ func TestNewTypesFromNow(t *testing.T) {
 	require.Equal(t, "1 consumers, 5 applied, 0 parked, 0 left out", r.checkDetail())
 }
 
-// TestNewTypesLeaveOutOnlyTheirOwn: an event that the consumer had a route for
-// all along is missed when it is neither applied nor parked.
+// TestNewTypesLeaveOutOnlyTheirOwn: an event that the consumer had a route for all
+// along is reported as missing when it is neither applied nor parked.
 func TestNewTypesLeaveOutOnlyTheirOwn(t *testing.T) {
 	r, grown := growing(t)
 	grown.NewTypes = consumer.FromNow

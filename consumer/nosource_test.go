@@ -10,7 +10,7 @@ import (
 )
 
 // TestNoSource: a consumer without a stream is woken by the log itself, and not
-// only by its look at it once a minute.
+// only by its poll once a minute.
 func TestNoSource(t *testing.T) {
 	r := newRig(t, store.Options{})
 	first := r.append("1")

@@ -70,8 +70,8 @@ func TestResultsShareATransaction(t *testing.T) {
 	})
 }
 
-// TestFewResultsWait: while nothing can be stored, only as many handlers are called again after
-// a crash as have their place, and as many that have left theirs.
+// TestFewResultsWait: while no result can be stored, the handlers that a crash would repeat are
+// bounded: those that hold a slot, and as many again that have released theirs.
 func TestFewResultsWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const places = 4

@@ -45,14 +45,14 @@ func TestSharedSourceGivesEachConsumerAll(t *testing.T) {
 		require.Equal(t, []int64{1, 2, 3}, positions(<-got))
 		require.Equal(t, []int64{1, 2, 3}, positions(<-got))
 		synctest.Wait()
-		require.EqualValues(t, 3, src.acked.Load(), "nobody waits for the slow one")
+		require.EqualValues(t, 3, src.acked.Load(), "no consumer waits for the slow one")
 		ds, err := slow.Fetch(t.Context(), 10)
 		require.NoError(t, err)
 		require.Equal(t, []int64{1, 2, 3}, positions(ds))
 		require.NoError(t, ds[0].Ack())
 		require.EqualValues(t, 3, src.acked.Load())
 
-		// The one that fetches for all goes away; another takes over.
+		// When the consumer that fetches for all stops, another takes over.
 		ctx, cancel := context.WithCancel(t.Context())
 		gone := make(chan error)
 		go func() {

@@ -115,8 +115,8 @@ func child(path, kind string) error {
 	return errors.Join(<-done, db.Close())
 }
 
-// TestEventThatEndsTheProcessIsIsolated: after three ends under way and three more alone, an
-// event is dead without being run; all the others are applied.
+// TestEventThatEndsTheProcessIsIsolated: after three process deaths while it ran and three
+// more while it ran alone, an event is dead without being run; all the others are applied.
 func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 	for kind, events := range map[string][]string{
 		"apply":            {"a", "b", "killer", "c", "killer", "d"},
@@ -146,7 +146,7 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 				}
 				require.Equal(t, killerStatus, cmd.ProcessState.ExitCode(), "%s", out)
 			}
-			// The first end of an Apply handler is not known to be its own.
+			// The first death in an Apply handler cannot be attributed to its event.
 			require.LessOrEqual(t, ends, 7)
 			require.GreaterOrEqual(t, ends, 6)
 			db, err = store.Open(t.Context(), store.Options{Path: path, Synchronous: "NORMAL"})
@@ -171,8 +171,7 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 	}
 }
 
-// TestCleanStopsAreNoSuspicion: stopping in order, however often, isolates and
-// kills nothing.
+// TestCleanStopsAreNoSuspicion: graceful stops, however many, make no event suspect or dead.
 func TestCleanStopsAreNoSuspicion(t *testing.T) {
 	r := newRig(t, store.Options{})
 	last := r.append("a")
@@ -184,8 +183,8 @@ func TestCleanStopsAreNoSuspicion(t *testing.T) {
 	}
 }
 
-// dies is what the death of the process leaves of a consumer that has stopped: an effect that
-// was cut off is still running there.
+// dies gives a stopped consumer the state that a process death leaves: an interrupted effect
+// is still marked running.
 func (r *rig) dies() { r.exec(`UPDATE outlog_consumers SET running = 1`) }
 
 // TestInnocentLongEffect: an external effect that takes long is killed with the process again

@@ -183,7 +183,7 @@ func TestRunIsInNoTrace(t *testing.T) {
 }
 
 // BenchmarkApplyTraced applies a log, without a tracer, with one for events of no
-// trace, and with one for events that all are.
+// trace, and with one for traced events.
 func BenchmarkApplyTraced(b *testing.B) {
 	for _, way := range []struct {
 		name     string

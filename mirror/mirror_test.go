@@ -237,7 +237,7 @@ func TestPrunedAndNotDiverged(t *testing.T) {
 	})
 }
 
-// TestOutage: an outage is told once when it begins and once when it ends,
+// TestOutage: an outage is logged once when it begins and once when it ends,
 // however long it lasts.
 func TestOutage(t *testing.T) {
 	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
@@ -256,8 +256,8 @@ func TestOutage(t *testing.T) {
 	})
 }
 
-// TestCommitFails: before a commit nothing is stored, and one that happened and
-// was told to have failed is found.
+// TestCommitFails: before a commit nothing is stored, and a commit that succeeded
+// but reported an error is detected.
 func TestCommitFails(t *testing.T) {
 	for _, point := range []string{"store.before-commit", "store.after-commit"} {
 		t.Run(point, func(t *testing.T) {

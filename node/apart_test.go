@@ -75,8 +75,8 @@ func eventuallyEmpty(t *testing.T, n *node.Node) {
 	}, 20*time.Second, 10*time.Millisecond)
 }
 
-// TestStreamAndLogApart brings stream and log apart in every way other than damage: crashes,
-// restored copies, people.
+// TestStreamAndLogApart makes stream and log diverge in every way other than damage:
+// crashes, restored copies, people.
 func TestStreamAndLogApart(t *testing.T) {
 	for _, tc := range []struct {
 		name   string

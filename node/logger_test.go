@@ -15,8 +15,8 @@ import (
 	"outlog/store"
 )
 
-// TestFailuresAreHeardOfWithoutALogger: a handler that fails says so in the program's own
-// log, and all that is well says nothing.
+// TestFailuresAreHeardOfWithoutALogger: a handler that fails is reported in the program's
+// own log, and normal operation logs nothing.
 func TestFailuresAreHeardOfWithoutALogger(t *testing.T) {
 	var lines testkit.Lines
 	was := slog.Default()

@@ -97,8 +97,8 @@ func ends(t *testing.T, o node.Options) error {
 	return err
 }
 
-// TestMirrorStops: a stream that does not go on where the mirror is, or tells
-// another story, ends Run; the database is then as it was.
+// TestMirrorStops: a stream that does not continue at the mirror's place, or whose
+// events differ from the mirror's, ends Run; the database is then as it was.
 func TestMirrorStops(t *testing.T) {
 	dir := t.TempDir()
 	n, stop := start(t, node.Options{Dir: dir, StreamMaxAge: time.Second})

@@ -32,7 +32,7 @@ func init() {
 	ownerChild = func(dir, url string) int { return stoppedOwner(dir, url, os.Getenv(ownerPoint)) }
 }
 
-// fencedStatus is how an owner ends that has learnt that it is none any more.
+// fencedStatus is the exit status of an owner that has been fenced.
 const fencedStatus = 7
 
 // stoppedOwner appends 100 events and waits, at a point of the relay where it
@@ -69,10 +69,9 @@ func stoppedOwner(dir, url, point string) int {
 	return 1
 }
 
-// TestStoppedOwnerIsFenced: an owner is stopped, its lock is taken by force,
-// and another one goes on. When the first wakes up, what it has in hand is
-// refused by the stream, or its cursor by the token: it ends, and has changed
-// nothing.
+// TestStoppedOwnerIsFenced: an owner is stopped, its lock is taken by force, and
+// another one goes on. When the first wakes up, its pending window is refused by
+// the stream, or its cursor by the token: it ends, and has changed nothing.
 func TestStoppedOwnerIsFenced(t *testing.T) {
 	for _, point := range []string{fault.RelayBeforePublish, fault.RelayAfterPublish, fault.RelayBeforeCursor} {
 		t.Run(point, func(t *testing.T) {

@@ -396,8 +396,8 @@ func TestPowerCut(t *testing.T) {
 }
 
 // TestPowerCutAtNormal: without syncs, acknowledged orders are lost, which shows
-// that the recording bites; but whole, from the end, and nothing that was
-// published for others to read.
+// that the recording detects losses. They are lost whole and from the end, and none
+// had been published for others to read.
 func TestPowerCutAtNormal(t *testing.T) {
 	p := recordPower(t, "NORMAL")
 	d := p.Disk()

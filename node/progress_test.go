@@ -14,9 +14,9 @@ import (
 	"outlog/store"
 )
 
-// TestBlockedLoopIsNotReady: a loop that hangs, wherever it does, is found by
-// what waits and does not move; nothing is said before that is sure, and nothing
-// after it goes on.
+// TestBlockedLoopIsNotReady: a loop that hangs anywhere is detected because waiting
+// events do not move. Nothing is reported before that is certain, or after the loop
+// resumes.
 func TestBlockedLoopIsNotReady(t *testing.T) {
 	for point, want := range map[string]string{
 		"relay.before-publish":   "relay: nothing was published for ",

@@ -65,7 +65,7 @@ func TestContradictionsAreRefused(t *testing.T) {
 	}
 }
 
-// TestOptionsWithoutEffectAreNamed: the node runs, as it did when it said nothing.
+// TestOptionsWithoutEffectAreNamed: the node names them and still runs.
 func TestOptionsWithoutEffectAreNamed(t *testing.T) {
 	var log testkit.Lines
 	o := node.Options{Dir: t.TempDir(), Logger: log.Logger()}

@@ -148,8 +148,9 @@ func TestVerifyStreamBeforeTheFirstStart(t *testing.T) {
 	require.Equal(t, "nothing is published, and there is no stream", r.Detail)
 }
 
-// TestNewsAfterALongBacklog: a consumer that hears of nothing while 20,000 events are
-// published is not told of each of them later, but at once of what comes then.
+// TestNewsAfterALongBacklog: a consumer that fetches nothing while 20,000 events are
+// published does not get a delivery for each of them later, but gets the next event
+// at once.
 func TestNewsAfterALongBacklog(t *testing.T) {
 	const backlog = 20_000
 	gate := fault.NewGate() // between two batches, where a consumer holds up no writer

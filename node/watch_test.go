@@ -32,7 +32,7 @@ func TestPeopleAndDeathsLeaveATrace(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.Equal(t, 1, lines.With(`msg="a person changed something" component=health what=paused consumer=a event="" detail=stocktaking`))
 		require.Equal(t, 1, lines.With(`reason="consumer a: paused by a person: stocktaking"`))
-		for range 3 { // as processes leave it that are killed
+		for range 3 { // the state that killed processes leave
 			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return health.Note(t.Context(), tx, tx.Now(), "started", "") }))
 		}
 		require.True(t, slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Component == "node" }))

@@ -184,7 +184,7 @@ func TestResume(t *testing.T) {
 	event := func() (id string) {
 		t.Helper()
 		l := lines(t, in, 2)
-		for l[1] == "" { // a sign of life
+		for l[1] == "" { // a keep-alive
 			l = lines(t, in, 2)
 		}
 		require.Equal(t, []string{""}, lines(t, in, 1))
@@ -198,8 +198,7 @@ func TestResume(t *testing.T) {
 	require.Equal(t, "1", event())
 	require.Equal(t, "3", event())
 	r.append("Sold")
-	// A sign of life says how far the log was searched, also after the server's
-	// read time-out.
+	// A keep-alive says how far the log was searched, also after the server's read time-out.
 	for sign := ""; sign != "id: 4"; {
 		l := lines(t, in, 2)
 		require.Empty(t, l[1])
@@ -219,7 +218,7 @@ func TestResume(t *testing.T) {
 	require.Contains(t, string(body), "below the prune horizon: 3; the log begins after position 4")
 	in = bufio.NewReader(r.get("", sse).Body)
 	lines(t, in, 2)
-	require.Equal(t, "5", event(), "who asks for what there is gets it")
+	require.Equal(t, "5", event(), "a request for existing events is served")
 
 	// Pruning overtakes a client that is connected: the answer breaks off.
 	r.turn <- struct{}{}

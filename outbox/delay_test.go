@@ -90,7 +90,7 @@ func TestNotBeforeFromAnotherNow(t *testing.T) {
 	require.ErrorIs(t, err, outbox.ErrEventConflict)
 }
 
-// TestDamagedNotBefore: what says no time waits for nothing, and is reported.
+// TestDamagedNotBefore: an invalid time causes no delay, and is reported.
 func TestDamagedNotBefore(t *testing.T) {
 	for _, raw := range []string{`{"not_before":"soon"}`, `{"not_before":`, `{"not_before":1}`} {
 		r := outbox.Record{RawHeaders: raw, CreatedAt: noon}

@@ -22,8 +22,8 @@ func appendFrom(t *testing.T, db *store.DB, log *outbox.Log, consumer string, in
 	return out, err
 }
 
-// TestDerivedIDs: the same consumer, input and ordinal give the same id, with
-// the input's time, and any other another.
+// TestDerivedIDs: the same consumer, input and ordinal give the same id, with the
+// input's time, and any other combination gives a different id.
 func TestDerivedIDs(t *testing.T) {
 	db, log := open(t, store.Options{Synchronous: "NORMAL"})
 	_, err := add(t, db, log, event("1"), event("2"))
@@ -123,7 +123,7 @@ func TestUndoneAndAppendedAgain(t *testing.T) {
 		first := call(2)
 		require.Len(t, first, 5)
 		require.Equal(t, first, call(0), name)
-		if name == "Update" { // of another transaction nobody can tell how it ended when all was found
+		if name == "Update" { // for other transactions the log cannot tell the outcome when all events were found
 			require.Equal(t, first, call(1), name)
 		}
 	}

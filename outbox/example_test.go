@@ -11,8 +11,8 @@ import (
 	"outlog/store"
 )
 
-// Two events of one aggregate, appended with the rows they tell of, and a third
-// by somebody who has not seen the second.
+// Two events of one aggregate, appended with the rows they describe, and a third by
+// a caller that has not seen the second.
 func ExampleLog_Append() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "outbox")

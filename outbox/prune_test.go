@@ -12,8 +12,8 @@ import (
 	"outlog/store"
 )
 
-// TestPruneKeepsWhatIsNeeded: whoever needs an event is named, nothing is
-// deleted, and the event before it can go.
+// TestPruneKeepsWhatIsNeeded: the holder of an event is named, nothing is deleted,
+// and the event before it can go.
 func TestPruneKeepsWhatIsNeeded(t *testing.T) {
 	const consumer = `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('%s', %d, 0, '[]', 0, 0)`
 	const parked = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
@@ -24,22 +24,22 @@ func TestPruneKeepsWhatIsNeeded(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		setup []string
-		held  outbox.Holder // "" in Kind: nobody
+		held  outbox.Holder // "" in Kind: no holder
 		needs outbox.Needs
 	}{
-		"nobody":                   {},
-		"a consumer's cursor":      {setup: []string{fmt.Sprintf(consumer, "mail", 3), fmt.Sprintf(consumer, "stock", 9)}, held: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3}},
-		"a consumer that is past":  {setup: []string{fmt.Sprintf(consumer, "mail", 5)}},
-		"a paused consumer":        {setup: []string{fmt.Sprintf(consumer, "mail", 3), `UPDATE outlog_consumers SET paused = 1`}, held: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3}},
-		"an event that failed":     {setup: []string{fmt.Sprintf(consumer, "mail", 9), fmt.Sprintf(parked, "mail", "retrying", 4)}, held: outbox.Holder{Kind: "parked", Name: "mail", Position: 3}},
-		"a dead one at the relay":  {setup: []string{fmt.Sprintf(relay, 9), fmt.Sprintf(parked, "relay", "dead", 5)}, held: outbox.Holder{Kind: "parked", Name: "relay", Position: 4}},
-		"one parked behind it all": {setup: []string{fmt.Sprintf(consumer, "mail", 9), fmt.Sprintf(parked, "mail", "blocked", 6)}},
-		"the relay's cursor":       {setup: []string{fmt.Sprintf(relay, 2)}, held: outbox.Holder{Kind: "relay", Name: "main", Position: 2}},
-		"a relay that nobody runs": {setup: []string{fmt.Sprintf(relay, 2)}, needs: outbox.Needs{NoRelay: true}},
-		"what was just published":  {setup: []string{fmt.Sprintf(relay, 9), publication(1, 2, 1, time.Hour), publication(3, 9, 3, time.Second)}, held: outbox.Holder{Kind: "stream", Name: "main", Position: 2}},
-		"what was published":       {setup: []string{fmt.Sprintf(relay, 9), publication(1, 9, 1, 2*time.Minute)}},
-		"a late one":               {setup: []string{fmt.Sprintf(relay, 9), publication(1, 2, 1, time.Hour), publication(4, 9, 3, time.Hour), publication(3, 3, 9, time.Second)}, held: outbox.Holder{Kind: "stream", Name: "main", Position: 2}},
-		"a wrong clock's":          {setup: []string{fmt.Sprintf(relay, 9), publication(1, 5, 1, -1000*time.Hour), publication(6, 9, 6, time.Hour)}},
+		"no holder":               {},
+		"a consumer's cursor":     {setup: []string{fmt.Sprintf(consumer, "mail", 3), fmt.Sprintf(consumer, "stock", 9)}, held: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3}},
+		"a consumer that is past": {setup: []string{fmt.Sprintf(consumer, "mail", 5)}},
+		"a paused consumer":       {setup: []string{fmt.Sprintf(consumer, "mail", 3), `UPDATE outlog_consumers SET paused = 1`}, held: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3}},
+		"an event that failed":    {setup: []string{fmt.Sprintf(consumer, "mail", 9), fmt.Sprintf(parked, "mail", "retrying", 4)}, held: outbox.Holder{Kind: "parked", Name: "mail", Position: 3}},
+		"a dead one at the relay": {setup: []string{fmt.Sprintf(relay, 9), fmt.Sprintf(parked, "relay", "dead", 5)}, held: outbox.Holder{Kind: "parked", Name: "relay", Position: 4}},
+		"one parked after them":   {setup: []string{fmt.Sprintf(consumer, "mail", 9), fmt.Sprintf(parked, "mail", "blocked", 6)}},
+		"the relay's cursor":      {setup: []string{fmt.Sprintf(relay, 2)}, held: outbox.Holder{Kind: "relay", Name: "main", Position: 2}},
+		"a relay that is not run": {setup: []string{fmt.Sprintf(relay, 2)}, needs: outbox.Needs{NoRelay: true}},
+		"what was just published": {setup: []string{fmt.Sprintf(relay, 9), publication(1, 2, 1, time.Hour), publication(3, 9, 3, time.Second)}, held: outbox.Holder{Kind: "stream", Name: "main", Position: 2}},
+		"what was published":      {setup: []string{fmt.Sprintf(relay, 9), publication(1, 9, 1, 2*time.Minute)}},
+		"a late one":              {setup: []string{fmt.Sprintf(relay, 9), publication(1, 2, 1, time.Hour), publication(4, 9, 3, time.Hour), publication(3, 3, 9, time.Second)}, held: outbox.Holder{Kind: "stream", Name: "main", Position: 2}},
+		"a wrong clock's":         {setup: []string{fmt.Sprintf(relay, 9), publication(1, 5, 1, -1000*time.Hour), publication(6, 9, 6, time.Hour)}},
 		"a wrong clock's, the last": {setup: []string{fmt.Sprintf(relay, 9), publication(1, 9, 1, -1000*time.Hour)},
 			held: outbox.Holder{Kind: "stream", Name: "main", Position: 0}},
 	} {
@@ -95,8 +95,9 @@ func TestPruneTakesTheOldest(t *testing.T) {
 	require.Equal(t, events[2:], left)
 }
 
-// TestPrunedIDIsNotTakenForNew: a client's clock may be ahead of the log's. When its
-// event is pruned, its id is refused, by Append and by SQL, and no other one for its sake.
+// TestPrunedIDIsNotTakenForNew: a client's clock may be ahead of the log's. When its event
+// is pruned, its id is refused, by Append and by SQL, and no other id is refused because
+// of it.
 func TestPrunedIDIsNotTakenForNew(t *testing.T) {
 	now := time.Now()
 	db, log := open(t, store.Options{Now: func() time.Time { return now }})

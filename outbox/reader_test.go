@@ -101,7 +101,8 @@ func TestReader(t *testing.T) {
 	appendSome(6)
 	require.Equal(t, []int64{3001, 3004}, rest(t, one))
 
-	// Who was overtaken by pruning is told; who begins with what there is, is not.
+	// A reader that pruning has overtaken gets an error; one that starts at the oldest
+	// event does not.
 	slow, begin := log.NewReader(2, outbox.Filter{}), log.NewReader(0, outbox.Filter{})
 	history := log.NewReader(0, outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "1"}})
 	_, _, err = history.Next(t.Context()) // positions up to 598

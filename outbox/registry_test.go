@@ -39,7 +39,7 @@ func TestAppendChecksTheSchema(t *testing.T) {
 			`{"sum": 3}`:                      "/sum",
 			`{"sum": {"cents/all": "three"}}`: "/sum/cents~1all",
 			`[]`:                              "",
-			// What would take its time from all writers, or end the process.
+			// Payloads that would hold up all writers, or end the process.
 			`{"sum": {"cents/all": 1e1000001}}`:  "/sum/cents~1all",
 			`[1, 1E-99999999999999999999]`:       "/1",
 			`[` + strings.Repeat("7", 500) + `]`: "/0",
@@ -55,7 +55,7 @@ func TestAppendChecksTheSchema(t *testing.T) {
 		for _, v := range []int{1, 3} {
 			require.ErrorIs(t, appendOf(outbox.Event{Type: "Paid", SchemaVersion: v, Payload: []byte(`{"sum": {}}`)}), outbox.ErrUnknownVersion)
 		}
-		require.NoError(t, appendOf(outbox.Event{Type: "Other", SchemaVersion: 9, Payload: []byte(`[]`)}), "nobody registered it")
+		require.NoError(t, appendOf(outbox.Event{Type: "Other", SchemaVersion: 9, Payload: []byte(`[]`)}), "the type is not registered")
 		return appendOf(outbox.Event{Type: "Paid", Payload: []byte(`{"sum": {"cents/all": 3e+308}}`)})
 	}))
 	list, err := log.Read(t.Context(), 0, outbox.Page{})
@@ -78,7 +78,7 @@ func TestUpcastLeadsThroughTheChain(t *testing.T) {
 		outbox.Schema{Type: "Joined", Version: 3},
 		outbox.Schema{Type: "Joined", Version: 2, Upcast: outbox.Upcaster(func(o v1) (v2, error) {
 			if o.Name == "" {
-				return v2{}, errors.New("nobody")
+				return v2{}, errors.New("cannot upcast")
 			}
 			return v2{First: o.Name[:1], Last: o.Name[1:]}, nil
 		})},
@@ -92,7 +92,7 @@ func TestUpcastLeadsThroughTheChain(t *testing.T) {
 		require.Equal(t, payload, string(e.Payload))
 	}
 	_, err := r.Upcast(&outbox.Record{Type: "Joined", SchemaVersion: 1, Payload: []byte(`{}`)})
-	require.ErrorContains(t, err, "nobody")
+	require.ErrorContains(t, err, "cannot upcast")
 	_, err = r.Upcast(&outbox.Record{Type: "Joined", SchemaVersion: 5})
 	require.ErrorIs(t, err, outbox.ErrUnknownVersion)
 	up, err := r.Upcast(&outbox.Record{Type: "Left", SchemaVersion: 5})

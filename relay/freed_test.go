@@ -45,9 +45,7 @@ func often() relay.Options {
 	return relay.Options{RetryMin: time.Millisecond, RetryMax: 2 * time.Millisecond, BackoffMax: time.Millisecond, Poll: 200 * time.Millisecond}
 }
 
-// The broker never answers for a/1, which dies of that; with Skip a/2 goes on.
-// TestFreedUnderSkip: the second of an aggregate goes on when the first is dead because the broker never
-// answered for it.
+// TestFreedUnderSkip: the broker never answers for a/1, which becomes dead. With Skip, a/2 goes on.
 func TestFreedUnderSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newLog(t)
@@ -62,8 +60,7 @@ func TestFreedUnderSkip(t *testing.T) {
 	})
 }
 
-// With Skip, a person redrives the second of two dead events.
-// TestFreedByRedriveUnderSkip: of two dead events the second is redriven.
+// TestFreedByRedriveUnderSkip: with Skip, a person redrives the second of two dead events.
 func TestFreedByRedriveUnderSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newLog(t)
@@ -87,9 +84,8 @@ func TestFreedByRedriveUnderSkip(t *testing.T) {
 	})
 }
 
-// a/1 is discarded between the relay's look at what is parked and the transaction that parks
-// a/2 as blocked. TestFreedWhileItIsParked: another process discards the blocking event just
-// before the relay parks the next one.
+// TestFreedWhileItIsParked: another process discards a/1 between the relay's read of the
+// parked events and the transaction that parks a/2 as blocked.
 func TestFreedWhileItIsParked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newLog(t)

@@ -43,7 +43,7 @@ func diskRigs(t *testing.T, synchronous string) (r *rig, cut *atomic.Bool, after
 	return open(dir), cut, func() *rig { return open(disk) }
 }
 
-// comesToTerms starts a relay after the power cut, and wants it to go on by itself.
+// comesToTerms starts a relay after the power cut, and expects it to recover by itself.
 func (r *rig) comesToTerms(pub relay.Publisher, o relay.Options, position int64) {
 	re, stop := r.start(pub, o)
 	defer stop()

@@ -32,8 +32,8 @@ func pub(first, last int64, firstSeq, lastSeq uint64, joins bool) publication {
 	return publication{firstPosition: first, lastPosition: last, firstSeq: firstSeq, lastSeq: lastSeq, joins: joins}
 }
 
-// TestReconcileTable walks through every way in which stream and cursor can
-// stand to each other.
+// TestReconcileTable walks through every way in which stream and cursor can relate
+// to each other.
 func TestReconcileTable(t *testing.T) {
 	at := Cursor{Position: 7, EventID: "G", StreamSeq: 5, EventPosition: 7}
 	tail := func(first, last uint64) Tail {

@@ -353,8 +353,8 @@ func TestStreamLosesTailWithParkedEvents(t *testing.T) {
 }
 
 // TestRandomFaults runs a relay through refusals, time-outs that stored and that
-// did not, lost tails, lost streams, failed writes and restarts, then puts all
-// right: each event is on the stream once, in order of its aggregate.
+// did not, lost tails, lost streams, failed writes and restarts, then clears all
+// faults: each event is on the stream once, in order of its aggregate.
 // OUTLOG_TEST_SEED repeats one history.
 func TestRandomFaults(t *testing.T) {
 	seeds := []uint64{}

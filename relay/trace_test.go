@@ -65,8 +65,8 @@ func tracedEvent(aggregate string) outbox.Event {
 		Headers: map[string]string{"traceparent": fmt.Sprintf("00-%031d%s-b7ad6b7169203331-01", 1, aggregate)}}
 }
 
-// BenchmarkRelayTraced drains a log into a stream in memory, without a tracer,
-// with one for events of no trace, and with one for events that all are.
+// BenchmarkRelayTraced drains a log into a stream in memory, without a tracer, with
+// one for events of no trace, and with one for traced events.
 func BenchmarkRelayTraced(b *testing.B) {
 	for _, way := range []struct {
 		name     string

@@ -11,7 +11,7 @@ import (
 )
 
 // TestCacheTakesWhatItMay works on a table that is larger than the page cache, and
-// looks what that has taken of the machine's memory.
+// measures the memory that the cache has taken.
 func TestCacheTakesWhatItMay(t *testing.T) {
 	const mib = 1 << 20
 	resident := func() int64 {

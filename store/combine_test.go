@@ -14,8 +14,8 @@ import (
 	"outlog/store"
 )
 
-// inCompany calls fn while another caller has the writer, and lets that go on
-// when fn's Update waits behind it.
+// inCompany calls fn while another caller has the writer, and lets that go on when
+// fn's Update is queued.
 func inCompany(t *testing.T, db *store.DB, fn func()) {
 	holding, release := make(chan struct{}), make(chan struct{})
 	begun := sync.OnceFunc(func() { close(holding) }) // it may run again
@@ -31,14 +31,14 @@ func inCompany(t *testing.T, db *store.DB, fn func()) {
 	wg.Wait()
 }
 
-// hereIsTheCaller is found on the stack of whoever calls fn below it.
+// hereIsTheCaller calls fn, so that a test can find its name in fn's stack.
 //
 //go:noinline
 func hereIsTheCaller(fn func()) { fn(); runtime.KeepAlive(fn) }
 
-// TestUnwindingTakesItsCourseAtTheCaller: callbacks of those who wait run on one
-// goroutine. A panic there is not lost and ends nobody else: the callback runs
-// again where it was called from, with that stack.
+// TestUnwindingTakesItsCourseAtTheCaller: the callbacks of queued callers run on
+// one goroutine. A panic there is not lost and ends no other caller: the callback
+// runs again where it was called from, with that stack.
 func TestUnwindingTakesItsCourseAtTheCaller(t *testing.T) {
 	for name, unwind := range map[string]func(){"panic": func() { panic("no tea") }, "goexit": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
@@ -71,8 +71,8 @@ func TestUnwindingTakesItsCourseAtTheCaller(t *testing.T) {
 	}
 }
 
-// TestNestedInCompany: also a callback that runs on another goroutine than its
-// caller's is told, instead of waiting for itself.
+// TestNestedInCompany: a nested Update returns an error instead of deadlocking,
+// even if the callback is not on its caller's goroutine.
 func TestNestedInCompany(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := open(t, store.Options{})

@@ -66,7 +66,7 @@ func appends(id int) func(*store.Tx) error {
 	}
 }
 
-// TestOnlyWhoAskedWaitsForTheDisk looks what goes on while a group is synced.
+// TestOnlyWhoAskedWaitsForTheDisk checks what can proceed while a group is synced.
 func TestOnlyWhoAskedWaitsForTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk()
@@ -86,7 +86,7 @@ func TestOnlyWhoAskedWaitsForTheDisk(t *testing.T) {
 		for _, o := range []*outcome{first, second, third, durable, settle} {
 			require.False(t, o.over)
 		}
-		require.Equal(t, map[int]bool{1: true, 4: true}, stored(t, db), "nobody acts on what may be gone")
+		require.Equal(t, map[int]bool{1: true, 4: true}, stored(t, db), "no caller acts on data that is not synced")
 		require.EqualValues(t, 1, d.syncs.Load())
 
 		d.reply <- nil
@@ -121,8 +121,8 @@ func TestCloseWaitsForTheDisk(t *testing.T) {
 	})
 }
 
-// TestSyncs counts them: one for each group that somebody waits for, which is of
-// all that was committed before, and one for what came after it.
+// TestSyncs counts syncs: one for each group that a caller waits for, covering all
+// earlier commits, and one for what came after it.
 func TestSyncs(t *testing.T) {
 	for _, tc := range []struct {
 		synchronous                           string
@@ -169,7 +169,7 @@ func TestPositionGivenOutAgain(t *testing.T) {
 	require.EqualValues(t, 1, d.syncs.Load())
 }
 
-// TestALazyCallerInAGroup shares a transaction with one who waits for the disk.
+// TestALazyCallerInAGroup shares a transaction with a caller that waits for the disk.
 func TestALazyCallerInAGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk()
@@ -194,7 +194,7 @@ func TestALazyCallerInAGroup(t *testing.T) {
 }
 
 // TestFailedSyncIsTheEnd: a disk reports a failed sync once and may then confirm
-// what it has forgotten. So nobody is told that anything is durable any more.
+// what it has forgotten. So after that nothing is reported as durable.
 func TestFailedSyncIsTheEnd(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "outlog.db")
 	synctest.Test(t, func(t *testing.T) {

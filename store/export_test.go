@@ -73,8 +73,8 @@ func EmptyLog(ctx context.Context, db *DB, conn *sql.Conn) (done bool, err error
 	return db.truncate(ctx, conn)
 }
 
-// RestAtOnce makes Run rest as soon as nobody writes, and then look at nothing by
-// itself. It calls begins before each rest.
+// RestAtOnce makes Run rest as soon as writes stop, and not poll after that. It
+// calls begins before each rest.
 func RestAtOnce(t interface{ Cleanup(func()) }, begins func()) {
 	before := rest
 	rest.after, rest.look, rest.begins = 0, time.Hour, begins

@@ -85,7 +85,7 @@ func TestOpenMissing(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrMissing)
 }
 
-// TestOneReaderIsRefused: Run keeps it, and nobody else would ever read.
+// TestOneReaderIsRefused: Run holds one reader, so no other read could ever run.
 func TestOneReaderIsRefused(t *testing.T) {
 	_, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Readers: 1})
 	require.ErrorIs(t, err, store.ErrInvalidOption)
@@ -327,8 +327,8 @@ func TestReplacedFileIsNoticed(t *testing.T) {
 	}
 }
 
-// TestLogWithoutItsDatabase: somebody has moved the file away while it was in use,
-// and a supervisor starts the service again. The log with the newest commits stays.
+// TestLogWithoutItsDatabase: the file was moved away while it was in use, and a
+// supervisor starts the service again. The log with the newest commits stays.
 func TestLogWithoutItsDatabase(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "outlog.db")
 	commits := []byte("commits")

@@ -44,8 +44,8 @@ func TestOpenSQL(t *testing.T) {
 	})
 }
 
-// TestOpenSQLTakesTheLockAtOnce: a transaction that reads and then writes finds
-// no commit of somebody else in between, which SQLite would refuse without waiting.
+// TestOpenSQLTakesTheLockAtOnce: a transaction that reads and then writes finds no
+// other connection's commit in between, which SQLite would refuse without waiting.
 func TestOpenSQLTakesTheLockAtOnce(t *testing.T) {
 	db := open(t, store.Options{})
 	pool := db.OpenSQL()
@@ -65,8 +65,9 @@ func TestOpenSQLTakesTheLockAtOnce(t *testing.T) {
 	require.NoError(t, tx.Commit())
 }
 
-// TestOpenSQLAfterARollbackOfSQLites: what follows in a transaction that is no
-// more is not stored by itself, and its commit is an error; the next one works.
+// TestOpenSQLAfterARollbackOfSQLites: statements that follow SQLite's own rollback
+// are not autocommitted, and the commit returns an error. The next transaction
+// works.
 func TestOpenSQLAfterARollbackOfSQLites(t *testing.T) {
 	db := open(t, store.Options{})
 	pool := db.OpenSQL()

@@ -71,7 +71,7 @@ func TestGiveBack(t *testing.T) {
 	require.Less(t, st.Size(), 1000*before.PageBytes)
 }
 
-// TestGiveBackWithoutAutoVacuum: somebody else's database keeps its size, and
+// TestGiveBackWithoutAutoVacuum: an application's own database keeps its size, and
 // that is no error.
 func TestGiveBackWithoutAutoVacuum(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.db")

@@ -11,7 +11,7 @@ import (
 	"outlog/store"
 )
 
-// TestStats: a group of three behind one caller, one of which fails, then a
+// TestStats: a group of three after one caller, one of which fails, then a
 // callback that is slow.
 func TestStats(t *testing.T) {
 	db := open(t, store.Options{})

@@ -140,7 +140,7 @@ func updateHostileGroup(t *testing.T, synchronous string) {
 					require.Error(t, err)
 				default:
 					if kind == 1 && errors.Is(err, context.Canceled) {
-						break // its transaction died of another's fault, and by then it was cancelled
+						break // another callback killed its transaction, and by then it was cancelled
 					}
 					require.NoError(t, err)
 					mu.Lock()

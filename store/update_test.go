@@ -35,7 +35,7 @@ func TestTxRevoked(t *testing.T) {
 		return err
 	}))
 	require.False(t, rows.Next(), "rows must end with the callback")
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { // while somebody else's transaction is open
+	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { // while another caller's transaction is open
 		require.ErrorIs(t, insert(leaked, 3), store.ErrTxDone)
 		_, err := leaked.QueryContext(t.Context(), `SELECT 1`)
 		require.ErrorIs(t, err, store.ErrTxDone)
@@ -47,7 +47,7 @@ func TestTxRevoked(t *testing.T) {
 }
 
 // TestRowNotScannedDoesNotOutliveCallback leaves a read open the one way that
-// database/sql does not track; the store can be closed all the same.
+// database/sql does not track; the store can be closed anyway.
 func TestRowNotScannedDoesNotOutliveCallback(t *testing.T) {
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db")})
 	require.NoError(t, err)
@@ -139,7 +139,7 @@ func TestNestedUpdateIsAnError(t *testing.T) {
 	require.Equal(t, map[int]bool{1: true}, stored(t, db))
 }
 
-// TestWaitForTurnIsCancellable cancels a caller that waits behind a slow one.
+// TestWaitForTurnIsCancellable cancels a caller that waits for a slow one.
 func TestWaitForTurnIsCancellable(t *testing.T) {
 	db := open(t, store.Options{})
 	holding, release := make(chan struct{}), make(chan struct{})
@@ -261,7 +261,7 @@ func TestOutsiderGetsIn(t *testing.T) {
 	}
 }
 
-// TestSaturatedWriterLeavesGaps has somebody wait all the time, so that one
+// TestSaturatedWriterLeavesGaps keeps a caller queued all the time, so that one
 // transaction follows the other. The outsider looks at moments at which one is
 // open, unless the writer has paused.
 func TestSaturatedWriterLeavesGaps(t *testing.T) {
@@ -315,9 +315,9 @@ func TestPausesCountAsGaps(t *testing.T) {
 // saturated is how long the writer works without a pause.
 const saturated = 100 * time.Millisecond
 
-// TestFailureRunsTheGroupAgainOnce forms groups of four, the third of which
-// fails. Its first failure after a write takes the whole transaction; from then
-// on there are savepoints. One that wrote nothing disturbs nobody.
+// TestFailureRunsTheGroupAgainOnce forms groups of four, the third of which fails.
+// Its first failure after a write takes the whole transaction; from then on there
+// are savepoints. One that wrote nothing disturbs no other caller.
 func TestFailureRunsTheGroupAgainOnce(t *testing.T) {
 	synctest.Test(t, failureRunsTheGroupAgainOnce)
 }
@@ -378,7 +378,7 @@ func failureRunsTheGroupAgainOnce(t *testing.T) {
 // while the others are on their way.
 func TestCallersWhoComeBackShareASync(t *testing.T) {
 	const callers, rounds = 8, 20
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that nobody is on the way elsewhere
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that no caller is running on another core
 	db := open(t, store.Options{Synchronous: "FULL"})
 	round := func(r int) {
 		var others sync.WaitGroup

@@ -51,8 +51,8 @@ func write(t *testing.T, db *store.DB) {
 	}))
 }
 
-// TestIdleDatabaseEmptiesItsLog: once, when nobody has written for a while, and
-// not while somebody reads what is in it; a subscriber hears nothing of it.
+// TestIdleDatabaseEmptiesItsLog: the write-ahead log is emptied once, after a while
+// without writes, and not while a reader uses it. Subscribers are not woken.
 func TestIdleDatabaseEmptiesItsLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := watched(t, store.Options{})
@@ -131,7 +131,7 @@ func TestEmptyingTheLogHidesNoCommit(t *testing.T) {
 func TestExternalCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := watched(t, store.Options{ExternalCheckpoint: true})
-		for range 60 { // 6 MB: more than the 1000 pages after which SQLite would begin anew
+		for range 60 { // 6 MB: more than the 1000 pages after which SQLite would reset the log
 			write(t, db)
 		}
 		grown := walBytes(t, db)
@@ -175,8 +175,7 @@ func TestWALNamesTheOldestReading(t *testing.T) {
 	})
 }
 
-// TestWALPending: what is in the log and not in the database file, and when
-// that was last made less.
+// TestWALPending: what is in the log and not in the database file, and when that last shrank.
 func TestWALPending(t *testing.T) {
 	db := open(t, store.Options{ExternalCheckpoint: true})
 	write(t, db)

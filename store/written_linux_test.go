@@ -11,9 +11,9 @@ import (
 	"outlog/store"
 )
 
-// TestRestingStoreHearsOfCommits: when nobody writes Run looks at nothing by
-// itself, and still wakes the subscribers when another program commits, be it
-// just before Run asks the kernel to tell or after that.
+// TestRestingStoreHearsOfCommits: without writes Run does not poll, and still wakes
+// the subscribers when another program commits, whether just before or after Run
+// asks the kernel for notifications.
 func TestRestingStoreHearsOfCommits(t *testing.T) {
 	var db *store.DB
 	opened := make(chan struct{})
@@ -34,7 +34,8 @@ func TestRestingStoreHearsOfCommits(t *testing.T) {
 	}
 }
 
-// TestRestingStoreMissesItsFile: nor does it look whether the file is still there.
+// TestRestingStoreMissesItsFile: a resting store does not poll for its file, and
+// still notices when the file is gone.
 func TestRestingStoreMissesItsFile(t *testing.T) {
 	for name, take := range map[string]func(path string) error{
 		"removed": os.Remove,

@@ -217,7 +217,7 @@ func TestCrashes(t *testing.T) {
 	}
 }
 
-// TestRedrivenPage: a fan-out that has failed for good goes on where it stood.
+// TestRedrivenPage: a fan-out that was dead resumes at the same page.
 func TestRedrivenPage(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)

@@ -89,8 +89,8 @@ func routes(s *Service) http.Handler {
 	return mux
 }
 
-// TestOrderSurvivesACrash: wherever the node crashes, an order that was
-// accepted is reserved and told of once, and one that was not does not exist.
+// TestOrderSurvivesACrash: wherever the node crashes, an order that was accepted is
+// reserved and notified once, and one that was not does not exist.
 func TestOrderSurvivesACrash(t *testing.T) {
 	for _, point := range []outlogtest.Point{outlogtest.BeforeCommit, outlogtest.AfterPublish, outlogtest.AfterHandler, outlogtest.AfterApply} {
 		t.Run(string(point), func(t *testing.T) {

@@ -219,7 +219,7 @@ func decode[T any](t testing.TB, a answer) (v T) {
 	return v
 }
 
-// requireProblem holds a refusal to RFC 9457.
+// requireProblem checks a refusal against RFC 9457.
 func requireProblem(t testing.TB, a answer, status int, field string) {
 	t.Helper()
 	require.Equal(t, status, a.status, a.body)

@@ -10,8 +10,8 @@ import (
 	"outlog/node"
 )
 
-// TestQuickstart runs the program twice on one directory: the second run adds
-// an order, and applies the first one's event no second time.
+// TestQuickstart runs the program twice on one directory: the second run adds an
+// order, and does not apply the first event again.
 func TestQuickstart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

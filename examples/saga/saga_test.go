@@ -94,8 +94,7 @@ func count(t *testing.T, n *outlogtest.Node, reasons map[string]bool) {
 	}
 }
 
-// TestCompensation: each refusal is answered by what takes the steps before it
-// back, last first.
+// TestCompensation: each refusal undoes the steps before it, last first.
 func TestCompensation(t *testing.T) {
 	for name, c := range map[string]struct {
 		order Order

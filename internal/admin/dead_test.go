@@ -298,7 +298,7 @@ func TestDiscard(t *testing.T) {
 	r.verify()
 	count, err = admin.Redrive(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "")
 	require.NoError(t, err)
-	require.Zero(t, count, "it is given up for good")
+	require.Zero(t, count, "it is discarded permanently")
 }
 
 // TestDiscardAtTheRelay: the relay's dead letters block like a consumer's.

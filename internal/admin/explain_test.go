@@ -114,7 +114,7 @@ func TestExplainChain(t *testing.T) {
 }
 
 // TestExplainAfterARefusedAppend: a handler whose append was refused, and that
-// appended something else, has led to that.
+// appended something else, has the second event as its effect.
 func TestExplainAfterARefusedAppend(t *testing.T) {
 	r := newRig(t)
 	r.known("saga")
@@ -133,7 +133,7 @@ func TestExplainAfterARefusedAppend(t *testing.T) {
 	require.Equal(t, "Refused", effects[0].Type)
 }
 
-// TestExplainAnIDThatTwoAggregatesHave: both are told.
+// TestExplainAnIDThatTwoAggregatesHave: both are reported.
 func TestExplainAnIDThatTwoAggregatesHave(t *testing.T) {
 	r := newRig(t)
 	require.NoError(t, r.op.Update(t.Context(), func(tx *store.Tx) error {

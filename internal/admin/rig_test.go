@@ -20,8 +20,8 @@ import (
 	"outlog/store"
 )
 
-// rig is a data directory with a table of effects, beside which an operator
-// works through a database handle of his own, as a command does.
+// rig is a data directory with a table of effects, beside which an operator works
+// through a separate database handle, as a command does.
 type rig struct {
 	t      *testing.T
 	dir    string

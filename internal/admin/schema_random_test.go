@@ -167,9 +167,9 @@ func refuses(s *jsonschema.Schema, payload any) (refuses, known bool) {
 	return is, is || err == nil
 }
 
-// TestValidatorAgrees: where one schema takes a payload and a changed one refuses it, as
-// the validator says that Append uses, CompareSchemas reports something breaking. Fields that
-// are added are left out: old payloads are taken not to have them.
+// TestValidatorAgrees: if Append's validator accepts a payload under one schema and rejects
+// it under a changed one, CompareSchemas reports something breaking. Fields that are added
+// are left out: old payloads are assumed not to have them.
 func TestValidatorAgrees(t *testing.T) {
 	r := random{rand.New(rand.NewPCG(20, 26))}
 	compared, compatible := 0, 0

@@ -38,7 +38,7 @@ func (r *rig) python(program string, args ...any) string {
 const deferred = `
 import sqlite3, sys, time
 c = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)
-c.execute("select 1 from outbox").fetchone()  # while another program closes the file as the last one, nobody can begin
+c.execute("select 1 from outbox").fetchone()  # no transaction can begin while another program closes the last connection
 c.execute("pragma busy_timeout = " + sys.argv[2] + "000")
 failed = 0
 for i in range(int(sys.argv[3])):

@@ -41,7 +41,7 @@ func TestEveryCommitIsRead(t *testing.T) {
 }
 
 // TestReadIsSynced: rows are returned only when the application's commit is on the disk,
-// whatever it has done for that itself.
+// whether or not the application synced it.
 func TestReadIsSynced(t *testing.T) {
 	for mode, want := range map[string][]string{"wal": {"app.db", "app.db-wal", "."}, "delete": {"app.db", "."}, "persist": {"app.db", "app.db-journal", "."}} {
 		t.Run(mode, func(t *testing.T) {

@@ -24,7 +24,7 @@ func TestRowsBecomeEvents(t *testing.T) {
 }
 
 // TestRowsWithoutIdentity: rows whose event_id an ORM has filled with NULL, or with the text
-// of its default, are told apart by what they say.
+// of its default, are told apart by their content.
 func TestRowsWithoutIdentity(t *testing.T) {
 	r := newRig(t)
 	in := r.intake(intake.Options{})

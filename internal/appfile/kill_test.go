@@ -114,7 +114,7 @@ func TestIntakeProcess(t *testing.T) {
 		t.Skip("run by TestKilledAtRandom")
 	}
 	_, in := openIntake(t.Context(), t, dir)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // in case nobody kills it
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // in case it is not killed
 	defer cancel()
 	fmt.Println(in.Run(ctx))
 }

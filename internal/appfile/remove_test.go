@@ -13,7 +13,7 @@ import (
 )
 
 // TestRemovalKnowsItsRows: a row that has the number of one to be removed, but is another
-// one, stays; a row without an event_id is removed by what it says.
+// one, stays; a row without an event_id is removed by its content.
 func TestRemovalKnowsItsRows(t *testing.T) {
 	for _, mode := range []string{"wal", "delete"} {
 		for _, trim := range []bool{false, true} {

@@ -13,7 +13,7 @@ import (
 )
 
 // TestBackupOverStoppedFile: after the application has stopped, its file is complete
-// without -wal, and a backup that is copied over it is what it has.
+// without -wal, and a backup that is copied over it is not undone.
 func TestBackupOverStoppedFile(t *testing.T) {
 	r := newRig(t)
 	in := r.intake(intake.Options{Keep: true})

@@ -51,7 +51,7 @@ func TestFileOfAnotherUser(t *testing.T) {
 	r.connect()
 }
 
-// TestReadAsAnother is the other user of TestFileOfAnotherUser.
+// TestReadAsAnother runs as the other user in TestFileOfAnotherUser.
 func TestReadAsAnother(t *testing.T) {
 	path := os.Getenv("OUTLOG_TEST_FILE")
 	if path == "" {

@@ -38,10 +38,10 @@ const name = `a/b & "c" <i>`
 
 // shop is a running node whose consumer gives up each event with a payload that says so.
 type shop struct {
-	t      *testing.T
-	node   *node.Node
-	url    string      // of the status page
-	mended atomic.Bool // the consumer takes all events
+	t        *testing.T
+	node     *node.Node
+	url      string      // of the status page
+	repaired atomic.Bool // the consumer accepts all events
 }
 
 func newShop(t *testing.T, o ops.Options) *shop {
@@ -50,7 +50,7 @@ func newShop(t *testing.T, o ops.Options) *shop {
 	require.NoError(t, err)
 	s := &shop{t: t, node: n, url: "http://" + o.Listen + "/status"}
 	take := func(ctx context.Context, tx *store.Tx, e consumer.Event[string]) error {
-		if strings.Contains(e.Data, "bad") && !s.mended.Load() {
+		if strings.Contains(e.Data, "bad") && !s.repaired.Load() {
 			return consumer.Permanent(errors.New("out of stock: " + e.Data))
 		}
 		return nil
@@ -96,7 +96,7 @@ func (s *shop) append(aggregate string, payloads ...string) (ids []string) {
 	return ids
 }
 
-// free is an address that nobody listens on now.
+// free returns an unused address.
 func free(t *testing.T) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -52,7 +52,7 @@ type sample struct {
 	unknown []string
 	// asks: it must be the owner, or ask it.
 	asks bool
-	// finds: it says on stdout what is wrong with a database or its owner.
+	// finds: it prints on stdout what is wrong with a database or its owner.
 	finds bool
 }
 

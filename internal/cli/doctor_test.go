@@ -77,8 +77,8 @@ func failed(name string, b health.Backlog) []health.Reason {
 	return (&statusDocument{Status: admin.Status{Cursors: health.Cursors{Consumers: []health.Consumer{{Name: name, Backlog: b}}}}}).reasons()
 }
 
-// TestUntakenTypeIsNamed: a type that no consumer has a route for, as after a slip of the
-// pen. With a route that takes it there is no finding.
+// TestUntakenTypeIsNamed: a type that no consumer has a route for, as after a typo. With
+// a route that takes it there is no finding.
 func TestUntakenTypeIsNamed(t *testing.T) {
 	for _, types := range [][]string{{"OrderPlaced"}, {"OrderPlaced", "Order*"}} {
 		dir := t.TempDir()

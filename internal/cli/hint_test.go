@@ -42,7 +42,7 @@ func TestErrorLine(t *testing.T) {
 	require.Equal(t, "open it: context canceled", errorLine(t.Context(), wrap(context.Canceled)))
 }
 
-// TestInDir: a suggested command names the directory unless it finds it without.
+// TestInDir: a suggested command names the directory unless the command finds it by default.
 func TestInDir(t *testing.T) {
 	const text = "`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`"
 	require.Equal(t, text, inDir(text, "./outlog-data"))

@@ -118,7 +118,7 @@ func TestServeLeavesOtherLogsAlone(t *testing.T) {
 	}
 }
 
-// TestFrontPage: the address of serve shows a browser how the node is.
+// TestFrontPage: the address of serve shows a browser the status page.
 func TestFrontPage(t *testing.T) {
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true})
 	require.NoError(t, err)

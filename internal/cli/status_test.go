@@ -12,7 +12,7 @@ import (
 	"outlog/store"
 )
 
-// documents cancels a context when it was written to so often.
+// documents cancels a context after a given number of writes.
 type documents struct {
 	left   int
 	cancel context.CancelFunc

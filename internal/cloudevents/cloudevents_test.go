@@ -55,7 +55,7 @@ func TestRead(t *testing.T) {
 	require.Equal(t, "outlog/"+n.Log().ID()+"/order", got.Source())
 	require.Equal(t, "application/json", got.DataContentType())
 	require.Equal(t, record.CreatedAt, got.Time())
-	require.Empty(t, got.Extensions()) // outlog's own headers are none of CloudEvents' business
+	require.Empty(t, got.Extensions()) // outlog's own headers are not CloudEvents attributes
 	var data map[string]string
 	require.NoError(t, got.DataAs(&data))
 	require.Equal(t, map[string]string{"sku": "tea"}, data)

@@ -37,7 +37,7 @@ func TestVerifyOneAtATime(t *testing.T) {
 	}
 }
 
-// TestStreamInWords: each state of the stream is said as it is.
+// TestStreamInWords: each state of the stream is described correctly.
 func TestStreamInWords(t *testing.T) {
 	for want, s := range map[string]Stream{
 		"there is none: the node runs without a broker": {},

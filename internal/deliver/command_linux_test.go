@@ -54,7 +54,8 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	require.Equal(t, string(event.Body)+"\n"+event.ID+"\nOrderPlaced\n$(id); rm\n", string(got))
 }
 
-// TestCommandEndsWithItsTime: so does what it has started.
+// TestCommandEndsWithItsTime: a time-out kills the command and the processes that
+// it has started.
 func TestCommandEndsWithItsTime(t *testing.T) {
 	fifo := filepath.Join(t.TempDir(), "alive")
 	require.NoError(t, syscall.Mkfifo(fifo, 0o600))

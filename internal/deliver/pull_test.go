@@ -228,7 +228,7 @@ func TestLeasesOutlastARestart(t *testing.T) {
 	}
 }
 
-// TestBookStaysShort although many leases are over.
+// TestBookStaysShort: the lease file stays small although many leases have ended.
 func TestBookStaysShort(t *testing.T) {
 	b := book{path: filepath.Join(t.TempDir(), "leases")}
 	live := &lease{Event: Event{ID: "live"}, receipt: "r", until: time.Now().Add(time.Hour)}

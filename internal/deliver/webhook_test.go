@@ -159,8 +159,8 @@ func TestRetryAfter(t *testing.T) {
 	}
 }
 
-// TestNoConnectionIsAnOutage, and a connection without an answer is none: the event
-// may be what the other side dies of.
+// TestNoConnectionIsAnOutage: a failed connection is an outage. A connection
+// without an answer is not, because the event may be crashing the receiver.
 func TestNoConnectionIsAnOutage(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -14,8 +14,8 @@ import (
 	"outlog/internal/testkit"
 )
 
-// childFlag makes the test binary reach StoreAfterCommit three times under the
-// spec behind it.
+// childFlag makes the test binary reach StoreAfterCommit three times under the spec
+// that follows it.
 const childFlag = "-fail-at"
 
 func TestMain(m *testing.M) {

@@ -122,7 +122,7 @@ func TestRestoredHeadquarters(t *testing.T) {
 	backup := copyDir(t, dir)
 	h = collect(t, dir, all, headquarters.Options{})
 	first.sell(5)
-	second.sell(5) // whom the backup does not know
+	second.sell(5) // a shop that the backup does not know
 	h.waitFor(20)
 	h.stop()
 	h = collect(t, backup, all, headquarters.Options{})
@@ -261,7 +261,7 @@ func TestNothingIsPrunedBeforeHeadquartersHasIt(t *testing.T) {
 	eventually(t, "the stream has them", func() bool { return slices.Equal(holders(), []string{"relay upstream"}) })
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	h.waitFor(3)
-	eventually(t, "nobody needs them", func() bool { return len(holders()) == 0 })
+	eventually(t, "the events have no holder", func() bool { return len(holders()) == 0 })
 }
 
 // TestRefusedEvent: what headquarters cannot take holds up its aggregate alone, and the site

@@ -16,7 +16,7 @@ import (
 	"outlog/store"
 )
 
-// asked returns a way to ask a headquarters without a line.
+// asked returns a way to ask a headquarters without a connection.
 func asked(t testing.TB) (ask func(t testing.TB, site string, data []byte) fleet.Answer, h *Headquarters) {
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "hq.db"), Synchronous: "NORMAL", Migrations: []store.Migrations{Migrations}})
 	require.NoError(t, err)

@@ -180,7 +180,7 @@ func TestTraffic(t *testing.T) {
 		meters[name] = m
 	}
 	hq.waitFor(1)
-	time.Sleep(lasts / 4) // until sites that are held up try as seldom as they ever do
+	time.Sleep(lasts / 4) // until the sites that are held up have reached their longest backoff
 	begun := time.Now()
 	for name, m := range meters {
 		before[name] = m.total()

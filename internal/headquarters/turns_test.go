@@ -28,7 +28,7 @@ func TestTurns(t *testing.T) {
 		}
 		synctest.Wait()
 		require.True(t, turns.do(t.Context(), 1, func() {}))
-		require.Less(t, time.Since(began), 2*round, "a live event does not wait behind backlogs")
+		require.Less(t, time.Since(began), 2*round, "a live event does not wait for backlogs")
 		sites.Wait()
 		require.LessOrEqual(t, time.Since(began), longestWait+round, "each site has its answer in time")
 		require.EqualValues(t, longestWait/round, written.Load(), "without other callers the sites have the writer")

@@ -119,7 +119,7 @@ func TestFirstStart(t *testing.T) {
 			require.NoError(t, err)
 			r.follow()
 			r.insert(1, `{}`)
-			r.begin(intake.Options{From: intake.Now}) // it has no say any more
+			r.begin(intake.Options{From: intake.Now}) // it no longer applies
 			require.NoError(t, r.in.Check(t.Context()))
 			r.follow()
 			require.Len(t, r.events(), want)

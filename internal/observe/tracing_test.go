@@ -54,7 +54,7 @@ func TestContinue(t *testing.T) {
 	require.Equal(t, span, trace.SpanFromContext(ctx))
 	observe.FailSpan(span, "no")
 	span.End()
-	// Unsampled by who began the trace: not recorded, and still passed on.
+	// Not sampled where the trace began: not recorded, and still passed on.
 	ctx, span = tracer.Continue(t.Context(), `{"traceparent":"00-`+traceID+`-b7ad6b7169203331-00"}`, observe.Apply, e, at)
 	span.End()
 	require.Regexp(t, "^00-"+traceID+"-[0-9a-f]{16}-00$", observe.Traceparent(ctx))
@@ -74,7 +74,7 @@ func TestContinue(t *testing.T) {
 		"outlog.aggregate.type": "order", "outlog.aggregate.id": "42", "error.type": "_OTHER"}, attrs)
 }
 
-// TestDetach: the span of who started a program is not that of its events.
+// TestDetach: a program's events do not inherit the span under which it was started.
 func TestDetach(t *testing.T) {
 	require.Equal(t, t.Context(), observe.Detach(t.Context()))
 	in := trace.ContextWithSpanContext(t.Context(), observe.ParseTraceparent(sampled))

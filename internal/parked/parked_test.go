@@ -176,7 +176,7 @@ func TestDeathsOfAnEvent(t *testing.T) {
 		plain, suspects := due()
 		require.Equal(t, []int{0, 1}, []int{plain, suspects})
 	}
-	r.do(func(ctx context.Context, tx *store.Tx) error { // a stop in order says nothing
+	r.do(func(ctx context.Context, tx *store.Tx) error { // a graceful stop does not count
 		if err := r.queue.Start(ctx, tx, e[0].EventID, true); err != nil {
 			return err
 		}

@@ -22,8 +22,8 @@ func TestOf(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-// TestResolve: a circle of links is left to whoever opens it. What else there is to
-// follow, platform.TestSymlink and store.TestOpenLink do.
+// TestResolve: a cycle of links is left for the open call to report.
+// platform.TestSymlink and store.TestOpenLink cover other links.
 func TestResolve(t *testing.T) {
 	for _, to := range []string{"circle", "missing/../circle"} {
 		circle := filepath.Join(platform.Resolve(t.TempDir()), "circle")

@@ -14,7 +14,8 @@ import (
 	"outlog/outbox"
 )
 
-// ReadIDs returns positions and ids of a file's events, as a run reads them that finds it.
+// ReadIDs returns positions and ids of a file's events, as a run reads them when it finds
+// the file.
 func ReadIDs(path string) (out map[int64]string, err error) {
 	out = map[int64]string{}
 	err = ArchiveFile{Path: path}.each(func(e entry) error { out[e.Position] = e.EventID; return nil })

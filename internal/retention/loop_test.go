@@ -96,8 +96,8 @@ func TestLoopKeepsEverything(t *testing.T) {
 	})
 }
 
-// TestClockStep: when the clock is set by more than an hour, nothing goes for
-// its age for an hour; by less, or for its size, it does.
+// TestClockStep: when the clock is set by more than an hour, pruning by age stops
+// for an hour. A smaller step does not stop it, and pruning by size goes on.
 func TestClockStep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)

@@ -277,8 +277,8 @@ func TestArchiveBeforeDeletion(t *testing.T) {
 	}
 }
 
-// TestHolderComesBetweenFileAndDeletion: the events that he needs stay, though
-// they are archived, and are not archived again when they go.
+// TestHolderComesBetweenFileAndDeletion: the events that the holder needs stay,
+// though they are archived, and are not archived again when they go.
 func TestHolderComesBetweenFileAndDeletion(t *testing.T) {
 	r := newRig(t)
 	r.append(1000, 10*day)

@@ -9,7 +9,7 @@ import (
 	"outlog/internal/testkit"
 )
 
-// TestRowIsTwoLines: what fails is logged when it begins to, and when it works.
+// TestRowIsTwoLines: a repeated failure is logged twice: when it starts and when it ends.
 func TestRowIsTwoLines(t *testing.T) {
 	var log testkit.Lines
 	var o Outage

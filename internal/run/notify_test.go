@@ -27,7 +27,7 @@ import (
 )
 
 // TestPace: however trouble comes and goes, there are few messages, the first one comes
-// soon, and the last one says how it is.
+// soon, and the last one gives the current state.
 func TestPace(t *testing.T) {
 	const trouble = "Events are stored, but mail cannot go on."
 	for name, c := range map[string]struct {
@@ -66,8 +66,8 @@ func pick(is bool, trouble string) string {
 	return admin.Well
 }
 
-// TestNotify: a dead letter is told once, also when the node starts again and when the
-// first try fails; and so is the end of it.
+// TestNotify: a dead letter is reported once, also when the node starts again and when
+// the first try fails; and so is the end of it.
 func TestNotify(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex

@@ -154,7 +154,8 @@ func (r *receiver) next(t *testing.T, n int) (payloads []string) {
 	return payloads
 }
 
-// TestFirstTargetsBeginWithTheOldestEvent, targets that are added later with new ones.
+// TestFirstTargetsBeginWithTheOldestEvent: targets that are added later begin with new
+// events instead.
 func TestFirstTargetsBeginWithTheOldestEvent(t *testing.T) {
 	a, first, later := newApp(t), newReceiver(t), newReceiver(t)
 	a.emit("1", "OrderPlaced", "1")
@@ -270,7 +271,6 @@ func TestReload(t *testing.T) {
 	require.Equal(t, []string{"4", "4"}, append(kept.next(t, 1), other.next(t, 1)...), "nothing has changed")
 }
 
-// TestWorkersKeepTheOrder of an aggregate, and one that dies with its lease loses
 // leased is what a worker gets.
 type leased struct {
 	Events []struct {
@@ -315,7 +315,8 @@ func TestWorkerAnswersAfterARestart(t *testing.T) {
 	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "reports", 2))
 }
 
-// nothing.
+// TestWorkersKeepTheOrder: workers get the events of an aggregate in order, and no
+// event is lost when a worker dies with its lease.
 func TestWorkersKeepTheOrder(t *testing.T) {
 	a := newApp(t)
 	s := launch(t, a.config("deliver: { reports: { pull: true } }\n"))
@@ -335,7 +336,8 @@ func TestWorkersKeepTheOrder(t *testing.T) {
 	require.Equal(t, map[string][]string{"0": {"0", "2", "4"}, "1": {"1", "3", "5"}}, seen)
 }
 
-// TestCommandGetsEachEvent, and a signed webhook the secret that outlog has made.
+// TestCommandGetsEachEvent also checks that a webhook is signed with the secret
+// that outlog generated.
 func TestCommandGetsEachEvent(t *testing.T) {
 	a := newApp(t)
 	require.NoError(t, os.WriteFile(filepath.Join(a.dir, "keep"), []byte("#!/bin/sh\ncat >> kept\n"), 0o700))

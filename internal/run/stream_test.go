@@ -51,7 +51,7 @@ func TestStreamOnlyForReaders(t *testing.T) {
 	hook.next(t, 1)
 	status, err := admin.ReadStatus(t.Context(), s.node.Store())
 	require.NoError(t, err)
-	if h := status.HeldBy; h != nil { // what was published lately stays for a minute
+	if h := status.HeldBy; h != nil { // recently published events stay for a minute
 		require.Equal(t, "stream", h.Kind)
 	}
 }

@@ -52,7 +52,7 @@ func finished(t *testing.T) (string, []order) {
 }
 
 // TestAuditFindsDamage does to finished directories what a fault of outlog would
-// do, and looks whether the outside check counts it.
+// do, and checks that the outside check counts it.
 func TestAuditFindsDamage(t *testing.T) {
 	whole, list := finished(t)
 	first, second := list[0], list[1] // the first is cancelled
@@ -64,7 +64,7 @@ func TestAuditFindsDamage(t *testing.T) {
 		list   []order
 		gone   []string
 		want   promises
-		checks bool // verify is content: it knows nothing of the clients
+		checks bool // verify passes: it knows nothing of the clients
 	}{
 		"nothing":                       {checks: true},
 		"a notification is missing":     {sql: `DELETE FROM notifications WHERE event_id = ` + created, want: promises{Lost: 1}},

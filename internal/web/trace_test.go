@@ -75,7 +75,7 @@ func TestTrace(t *testing.T) {
 	}
 	kept.Reset()
 	do(t, h, "POST", "/write/1", "", nil)
-	require.Empty(t, kept.GetSpans(), "who may not ask makes no span")
+	require.Empty(t, kept.GetSpans(), "a refused request makes no span")
 	off := Trace(nil, http.NotFoundHandler())
 	require.IsType(t, http.NotFoundHandler(), off, "off is nothing in between")
 }

@@ -45,7 +45,7 @@ func do(t *testing.T, handler http.Handler, method, path, host string, header ht
 	return res, string(body)
 }
 
-// requireProblem holds a refusal to RFC 9457.
+// requireProblem checks a refusal against RFC 9457.
 func requireProblem(t *testing.T, res *http.Response, body string, status int, field string) {
 	t.Helper()
 	require.Equal(t, status, res.StatusCode, body)
@@ -324,8 +324,8 @@ func TestServeUnusedConnection(t *testing.T) {
 	require.Less(t, time.Since(start), 4*time.Second)
 }
 
-// TestServeLimitsClients: one client too many takes the place of one that asks nothing,
-// and waits while all ask.
+// TestServeLimitsClients: a client above the limit replaces an idle one, and waits if
+// none is idle.
 func TestServeLimitsClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := make(pipes)
