@@ -11,7 +11,7 @@ type verdict int
 
 const (
 	next     verdict = iota // the log's next event
-	late                    // an event below others that are here
+	late                    // an event at a lower position than others that are here
 	seen                    // here already
 	foreign                 // not written by a relay
 	missing                 // there are events before it that are not here

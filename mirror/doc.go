@@ -24,7 +24,7 @@
 //
 //	held already                               ► passed over
 //	next, and the event before it is held      ► imported
-//	below others: its relay had parked it      ► imported, and parked at the consumers
+//	late: its relay had parked it              ► imported, and parked at the consumers
 //	next, and the event before it is missing   ► the stream is read once more; then ErrGap
 //	another event than the mirror holds there  ► ErrDiverged
 //	not written by a relay                     ► passed over, counted

@@ -9,9 +9,9 @@ var (
 	// ErrInvalidOption is returned by New for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
 	// ErrGap is returned by Run when the stream lacks the next events: they have expired,
-	// or the mirror is new and the stream does not begin with the log. They will not come
-	// by waiting: the caller should find out what they were (the mirrored log has them)
-	// and go on without them, see Options.AcceptGap. See *GapError.
+	// or the mirror is new and the stream does not begin with the log. Waiting does not
+	// help: the caller should find out what they were (the mirrored log has them) and go
+	// on without them, see Options.AcceptGap. See *GapError.
 	ErrGap = errors.New("events are missing on the stream")
 	// ErrDiverged is returned by Run when the stream contradicts the mirror: the mirrored
 	// log was restored from an older backup and has other events since, or it is another

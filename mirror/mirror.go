@@ -19,7 +19,7 @@ type Mirror struct {
 	source Source
 	opts   Options
 
-	// Of the goroutine in Run:
+	// Owned by the goroutine in Run:
 	refused  bool // the messages fetched last were not imported
 	place    outbox.Place
 	begun    bool // place was read
@@ -47,7 +47,7 @@ const fetchMax = 512
 
 // Run imports the events of the stream until ctx ends, then returns nil. While the broker,
 // the stream or the database is unavailable, it backs off and tries again. It returns a
-// *GapError or a *DivergedError, which no waiting can cure.
+// *GapError or a *DivergedError, which waiting cannot fix.
 func (m *Mirror) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		err := m.step(ctx)
@@ -192,7 +192,7 @@ func (m *Mirror) take(ctx context.Context, tx *store.Tx, v verdict, why string, 
 	return consumer.Late(ctx, tx, r)
 }
 
-// leaveOut records the events that a person has accepted to lose, as far as positions show
+// leaveOut records the events whose loss a person has accepted, as far as positions show
 // them: those in between, and the late event before this one. See GapError.
 func (m *Mirror) leaveOut(ctx context.Context, tx *store.Tx, k outbox.Known, msg *Message) error {
 	if msg.Prev < k.Head {

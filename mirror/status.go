@@ -11,7 +11,7 @@ type Status struct {
 	Position    int64     // the highest imported since New, 0: none
 	Seq         uint64    // of the last message seen
 	Imported    int64     // events since New
-	Late        int64     // of them, those below others
+	Late        int64     // of them, the late ones
 	Seen        int64     // messages whose event was held already
 	Foreign     int64     // messages that no relay wrote
 	OutageSince time.Time // zero while stream and database answer

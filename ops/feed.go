@@ -24,8 +24,8 @@ import (
 //  2. A slow client harms no other: it holds no snapshot and no connection of the
 //     database while it is written to, what is kept for it is bounded, and it is cut
 //     off (TestSlowClient).
-//  3. Clients take turns in reading and encoding, so that all of them together are one
-//     reader of the database and busy with one core (TestTurns), and a stop does not
+//  3. Clients take turns in reading and encoding, so that together they use one
+//     database reader and one core (TestTurns), and a stop does not
 //     wait for them (TestStop).
 type feed struct {
 	db   *store.DB
@@ -33,8 +33,8 @@ type feed struct {
 	seat chan struct{} // one for each client that is served
 	turn chan struct{} // capacity 1: held by the client that reads the log
 
-	patience time.Duration // for a client to take what it is sent
-	beat     time.Duration // between signs of life
+	patience time.Duration // time for a client to read what it is sent
+	beat     time.Duration // between keep-alives
 }
 
 const (
@@ -49,8 +49,8 @@ func newFeed(db *store.DB, log *outbox.Log) *feed {
 }
 
 // Routes adds to mux GET /events, with the parameters after, since, type,
-// aggregate, limit, follow and payload, and GET /events/{id}, the whole life of
-// one event.
+// aggregate, limit, follow and payload, and GET /events/{id}, the history of one
+// event.
 func (f *feed) Routes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /events", f.serve)
 	mux.HandleFunc("GET /events/{id}", f.explain)

@@ -21,26 +21,26 @@ type client struct {
 	page   bytes.Buffer // what is to be sent next
 	events int          // in it
 	sent   int          // with these
-	more   bool         // the log goes on after it
+	more   bool         // the log has more events after it
 	lastID int64        // highest position sent as an id
 }
 
 const (
-	// breath is the least time between two reads of a client that has got all:
-	// under load each then finds many events.
+	// breath is the minimum time between two reads for a client that has caught up, so
+	// that under load each read finds many events.
 	breath = 10 * time.Millisecond
-	// look is when such a client looks again without being woken.
+	// look is how often such a client polls without being woken.
 	look = time.Second
-	// piece is how many bytes a client is given its time for.
+	// piece is how many bytes a client must read within one time-out.
 	piece = 32 << 10
 	// parting is how long a client may take to receive the end of its answer
 	// when the server stops.
 	parting = time.Second
 )
 
-// next reads and encodes the next page when it is the client's turn. After it all clients
-// pause as long as it took: the write-ahead log can be used again only while the client does
-// not read, and the processor is for others first.
+// next reads and encodes the next page when it is the client's turn. Afterwards all clients
+// pause for as long as that took: the write-ahead log can only be reset while no client
+// reads, and other work has priority for the CPU.
 func (c *client) next(ctx context.Context) error {
 	select {
 	case c.feed.turn <- struct{}{}:
@@ -89,9 +89,9 @@ func (c *client) encode(events []outbox.Record) error {
 // done reports whether the client has got as many events as it asked for.
 func (c *client) done() bool { return c.query.limit > 0 && c.sent == c.query.limit }
 
-// stream sends pages, the first of which is there, until there are no more, or
-// for ever. It returns nil when the answer may end where it is: it is complete,
-// or the server stops while the client has got all that there is.
+// stream sends pages, starting with the one already read, until there are no more,
+// or for ever. It returns nil when the answer may end where it is: it is complete,
+// or the server stops after the client has caught up.
 func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 	out := &patient{ctx: ctx, control: http.NewResponseController(w), w: w, patience: c.feed.patience}
 	defer out.leave()()
@@ -119,7 +119,7 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 		case !c.query.follow:
 			return nil
 		default:
-			c.page = bytes.Buffer{} // it may wait for long
+			c.page = bytes.Buffer{} // it may wait a long time
 			wait(ctx, breath, nil)
 			wait(ctx, min(look, c.feed.beat), wake)
 		}
@@ -133,7 +133,7 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 	}
 }
 
-// patient writes to a client, which has so long to take each piece.
+// patient writes to a client with a time-out for each piece.
 type patient struct {
 	ctx      context.Context
 	control  *http.ResponseController
@@ -156,8 +156,8 @@ func (p *patient) send(page []byte) error {
 	return p.control.Flush()
 }
 
-// leave sees to it that a stop does not wait for the client, and returns a
-// function that takes the deadlines back.
+// leave keeps a stop from waiting for the client. It returns a function that clears
+// the deadlines.
 func (p *patient) leave() func() {
 	attached := context.AfterFunc(p.ctx, func() { _ = p.control.SetWriteDeadline(time.Now().Add(parting)) })
 	return func() {

@@ -15,7 +15,7 @@ import (
 // scrapeTime bounds the reads of a scrape; Prometheus gives up after ten seconds.
 const scrapeTime = 5 * time.Second
 
-// metric is one of them, and where its values come from.
+// metric describes one metric and the source of its values.
 type metric struct {
 	name   string
 	kind   string // counter, gauge or histogram
@@ -33,8 +33,8 @@ type adder func(value float64, labels ...string)
 // waits for (TestScrape).
 //
 // A scrape in which the database could not be read has outlog_database_readable 0, and the
-// metrics that need no database. Two are made at a time; one that is made is out of the way of
-// others, however slowly it is taken.
+// metrics that need no database. At most two scrapes are computed at a time. A computed scrape
+// no longer holds up others, however slowly its client reads.
 func metricsHandler(n *node.Node) http.Handler {
 	r := prometheus.NewRegistry()
 	r.MustRegister(newCollector(n))

@@ -28,7 +28,7 @@ type snapshot struct {
 	log      logRows
 	cursors  []cursor
 	parked   []parked
-	sites    []headquarters.Site // none but at headquarters
+	sites    []headquarters.Site // empty except at headquarters
 	now      time.Time
 
 	histogram func(h observe.Snapshot, labels ...string)
@@ -56,7 +56,7 @@ type parked struct {
 	oldest          float64 // seconds
 }
 
-// started is when the program began, nearly.
+// started is roughly when the program began.
 var started = time.Now()
 
 func read(ctx context.Context, n *node.Node) *snapshot {

@@ -5,8 +5,8 @@
 //	GET /readyz        200 while events move as they should, else 503 and the reasons
 //	GET /metrics       for Prometheus
 //	GET /events        the log, as NDJSON or server-sent events
-//	GET /events/{id}   the whole life of one event
-//	GET /status        pages for people, to look and to act; Serve leads from / there
+//	GET /events/{id}   the history of one event
+//	GET /status        pages for people, to look and to act; Serve redirects / there
 //	/internal/...      for the commands status, verify, reconcile and doctor
 //
 // docs/operations.md says what is in them. Serve is a server for it; Routes adds it
@@ -47,9 +47,9 @@ type Options struct {
 // drain is how long requests may take once Serve was told to end.
 const drain = time.Second
 
-// Serve answers until ctx ends, on a goroutine of the caller's beside Run. It
-// refuses requests that ask for another host than loopback, Listen's (on every
-// interface: any) and PublicHost, or come from pages of other origins.
+// Serve answers until ctx ends, on the caller's goroutine, alongside Run. It
+// refuses requests for a host other than loopback, Listen's (on every interface:
+// any) and PublicHost, or come from pages of other origins.
 //
 // Errors: an address off loopback without a token, and the operating system's.
 func Serve(ctx context.Context, n *node.Node, o Options) error {
@@ -78,7 +78,7 @@ func Serve(ctx context.Context, n *node.Node, o Options) error {
 //	mux.Handle("/outlog/", http.StripPrefix("/outlog", ops.Handler(n)))
 //	err := n.Announce("127.0.0.1:8080/outlog") // for the outlog command
 //
-// Like Routes it guards nothing.
+// Like Routes, it checks no credentials.
 func Handler(n *node.Node) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /{$}", web.Home("status"))

@@ -16,7 +16,7 @@ import (
 	"outlog/outbox"
 )
 
-// wish is an event that is wanted, of which only the fields set count.
+// wish is an expected event. Only the fields that are set are compared.
 type wish struct {
 	outbox.Event
 	payload []byte // nil: any

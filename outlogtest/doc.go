@@ -26,8 +26,8 @@
 // DuplicateDeliveries, LoseAcks, FailAppend, FailCommit and LoseBroker make the node's
 // surroundings fail. CrashAt ends a node at a [Point] of its write path; Reopen opens it again
 // on the same files. A crash in this process is not SIGKILL: nothing is stored and nothing
-// published from that moment on, which is the same to the files, but your own goroutines live
-// on and get ErrCrashed.
+// published from that moment on, which has the same effect on the files, but your own
+// goroutines live on and get ErrCrashed.
 //
 // Start reading at New.
 package outlogtest

@@ -30,7 +30,7 @@ const (
 	BeforeCursor  Point = fault.RelayBeforeCursor    // the relay knows, and has not stored it
 	AfterHandler  Point = fault.ConsumerAfterHandler // handlers ran, nothing of it is stored
 	AfterApply    Point = fault.ConsumerAfterCommit  // their effect is stored, the stream is not told
-	AfterEffect   Point = fault.ConsumerAfterEffect  // an external effect has happened, that is not stored
+	AfterEffect   Point = fault.ConsumerAfterEffect  // an external effect has happened, its result is not stored
 )
 
 // countdown fails the n-th call of many.
@@ -51,7 +51,7 @@ type faults struct {
 	resume func() // of a broker that is lost
 }
 
-// crash is one that is to come, or has.
+// crash is a crash that is planned or has happened.
 type crash struct {
 	point    Point
 	hits     countdown
@@ -123,8 +123,7 @@ func (f *faults) end() {
 	}
 }
 
-// DuplicateDeliveries makes the stream deliver each message twice from now on,
-// or no more.
+// DuplicateDeliveries switches double delivery of each message on or off.
 func (n *Node) DuplicateDeliveries(on bool) { n.faults.duplicate.Store(on) }
 
 // LoseAcks loses the next count acknowledgements of consumers: the messages that they cover
@@ -140,8 +139,8 @@ func (n *Node) FailAppend(nth int) { n.faults.appends.left.Store(int64(nth)) }
 // time share a commit. 0: none.
 func (n *Node) FailCommit(nth int) { n.faults.commits.left.Store(int64(nth)) }
 
-// LoseBroker stops the broker, and starts it again when restore is called, or
-// the test ends. Appends and consumers go on without it, Drain does not return.
+// LoseBroker stops the broker, and starts it again when restore is called, or the
+// test ends. Appends and consumers go on without it, but Drain does not return.
 func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 	n.t.Helper()
 	b := n.Broker()

@@ -123,7 +123,7 @@ func (n *Node) MustAppend(events ...outbox.Event) (out []outbox.Appended) {
 // patience bounds a Drain whose context has no deadline.
 const patience = time.Minute
 
-// Drain returns when nothing moves any more, and all of it is stored: see node.Node.Drain. A
+// Drain returns when the node is idle and all its work is stored: see node.Node.Drain. A
 // retry that comes later than ctx's deadline, or without one later than in a minute, is not
 // waited for. If ctx or the minute ends first, the test fails and names the work that was
 // left.

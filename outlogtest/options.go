@@ -17,13 +17,13 @@ type config struct {
 	setup  []func(*node.Node) error
 }
 
-// With takes these options for the node. Its Dir and DB are the kit's own;
-// Synchronous is NORMAL unless given, because no power cut comes in a test;
+// With takes these options for the node. Its Dir and DB are set by this package;
+// Synchronous is NORMAL unless given, because tests have no power cuts;
 // DrainTimeout is 1 s unless given.
 func With(o node.Options) Option { return func(c *config) { c.node = o } }
 
 // Schema runs SQL in the new database, before the node runs: the tables that
-// handlers write to. An application with migrations gives those, in With.
+// handlers write to. An application with migrations passes them to With.
 func Schema(sql string) Option { return func(c *config) { c.schema = append(c.schema, sql) } }
 
 // Handle adds a consumer. If it sets neither BackoffMin nor BackoffMax, they are

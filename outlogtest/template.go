@@ -25,7 +25,7 @@ var templates struct {
 
 type template struct {
 	file  []byte
-	logID []byte // in the file, once: each copy gets another
+	logID []byte // occurs once in the file; each copy gets a new one
 }
 
 // newDatabase writes a migrated database into dir.

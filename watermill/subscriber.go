@@ -41,7 +41,7 @@ type delivery struct {
 	done  chan error // has room for it
 }
 
-// handle waits for a subscription that takes the event, and then for what it says.
+// handle waits for a subscription that takes the event, and then for its outcome.
 func (f *feed) handle(ctx context.Context, e consumer.Event[[]byte]) error {
 	d := delivery{e, make(chan error, 1)}
 	select {
@@ -99,7 +99,8 @@ func consumerName(group, topic string) string {
 
 // Subscriber receives the messages of a topic once for each group, from the oldest one on
 // when the group is new. Subscribers of one group share them. The messages of one
-// subscription come beside each other, up to Concurrency, unless their key orders them.
+// subscription are delivered concurrently, up to Concurrency, unless their key orders
+// them.
 func (b *Bus) Subscriber(group string) message.Subscriber {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &subscriber{bus: b, group: group, closed: ctx, close: cancel}

@@ -30,8 +30,8 @@ import (
 // Options configures a Bus.
 type Options struct {
 	// Key says which messages of a topic keep their order: those with the same key, one
-	// after the other. nil: messages are handled beside each other, in no order. A
-	// constant key orders the whole topic.
+	// after the other. nil: messages are handled concurrently, in no order. A constant
+	// key orders the whole topic.
 	Key func(topic string, m *message.Message) string
 	// Consumer has the settings of the subscribers, such as MaxAttempts, BackoffMax,
 	// Concurrency and OnDead. The bus sets Name, Routes and HandlerTimeout, and Start to
@@ -80,7 +80,8 @@ type publisher struct {
 // Close does nothing: the node is the caller's.
 func (publisher) Close() error { return nil }
 
-// Publish stores the messages. Once it returns, they survive what the node survives.
+// Publish stores the messages. Once it returns, they are as durable as any other
+// event of the node.
 func (p publisher) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
@@ -103,7 +104,7 @@ func (p publisher) Publish(topic string, messages ...*message.Message) error {
 	return p.node.Update(ctx, add)
 }
 
-// event makes an event of a message. What Watermill's package delay asks for is kept.
+// event makes an event of a message. It honours a delay set with Watermill's package delay.
 func (p publisher) event(topic string, m *message.Message) (outbox.Event, error) {
 	e := outbox.Event{AggregateType: topic, AggregateID: p.opts.Key(topic, m), Type: topic, ContentType: "application/octet-stream",
 		Payload: append([]byte{}, m.Payload...), Headers: maps.Clone(m.Metadata)}

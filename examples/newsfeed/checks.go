@@ -25,7 +25,7 @@ var checks = []store.Check{
 		        WHERE k.consumer = 'feeds' AND k.aggregate_type = 'post' AND k.aggregate_id = CAST(e.post_id AS TEXT)) LIMIT 1`)},
 }
 
-// none is a check that a query which looks for a fault finds none.
+// none returns a check that fails if the query finds a fault.
 func none(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string

@@ -20,8 +20,8 @@ type demo struct {
 
 func (d demo) say(format string, args ...any) { fmt.Fprintf(d.out, format+"\n", args...) }
 
-// run shows that a small fan-out does not wait for a big one, that a fan-out
-// which was cut goes on, that a deleted post goes, and measures.
+// run shows that a small fan-out does not wait for a big one, that an interrupted
+// fan-out resumes and that a deleted post disappears. It also measures throughput.
 func (d demo) run(ctx context.Context) (err error) {
 	dir, err := os.MkdirTemp("", "outlog-newsfeed")
 	if err != nil {
@@ -75,7 +75,7 @@ func live(ctx context.Context, dir string, fn func(f *Feed) error) error {
 	return errors.Join(err, <-ended, n.Close())
 }
 
-// until looks again and again: a wake-up per look would be more than it costs.
+// until polls, because a notification would cost more than the polling does.
 func until(ctx context.Context, fn func() (bool, error)) error {
 	for {
 		if done, err := fn(); done || err != nil {
@@ -149,8 +149,8 @@ func (d demo) smallBesideBig(ctx context.Context, f *Feed) error {
 	return d.each(ctx, f, big.PostID, d.followers)
 }
 
-// each proves that a post is in so many feeds, once in each: the key allows no second entry,
-// and a check finds every feed that lacks it.
+// each checks that a post is in the given number of feeds, once in each: the key allows no
+// second entry, and a check finds every feed that lacks it.
 func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) error {
 	results, err := f.Store().Verify(ctx)
 	if err != nil {

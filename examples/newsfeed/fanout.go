@@ -27,7 +27,7 @@ func (f *Feed) deliver(ctx context.Context, tx *store.Tx, e consumer.Event[page]
 	if err != nil {
 		return fmt.Errorf("page of followers: %w", err)
 	}
-	// A feed that has the post already keeps it: a page is done once, but an operator may
+	// A feed that already has the post keeps it: a page is done once, but an operator may
 	// reset the consumer by force.
 	if _, err := tx.ExecContext(ctx, `INSERT INTO feed_entries (follower_id, post_id) SELECT follower_id, ?4`+followersPage+`
 		WHERE since_post < ?4 ON CONFLICT DO NOTHING`, p.AuthorID, p.After, f.page, p.PostID); err != nil {

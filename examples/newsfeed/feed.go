@@ -21,7 +21,7 @@ func migrations() store.Migrations {
 	return store.Migrations{Table: "newsfeed_migrations", FS: files, Dir: "migrations"}
 }
 
-// ErrNotFound is returned for a post that does not exist, or no more.
+// ErrNotFound is returned for a post that does not exist, or no longer exists.
 var ErrNotFound = errors.New("there is no such post")
 
 // Feed is the service on one node.
@@ -32,7 +32,8 @@ type Feed struct {
 	between func(ctx context.Context, tx *store.Tx, p page) error
 }
 
-// pageSize holds the database for about five milliseconds, the longest wait of other writers.
+// pageSize is chosen so that a page holds the database, and delays other writers, for about
+// five milliseconds at most.
 const pageSize = 500
 
 // New returns the service on n, whose consumer it adds.
@@ -64,7 +65,7 @@ func follow(ctx context.Context, tx *store.Tx, follower, followee string) error 
 	return nil
 }
 
-// Unfollow ends that. Posts that are in the feed stay there.
+// Unfollow reverses Follow. Posts that are in the feed stay there.
 func (f *Feed) Unfollow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return unfollow(ctx, tx, follower, followee) })
 }
@@ -76,9 +77,9 @@ func unfollow(ctx context.Context, tx *store.Tx, follower, followee string) erro
 	return nil
 }
 
-// Read returns up to limit entries of a feed, newest first, of posts older than the one called
-// before, or the newest if that is 0. next is the before of the following page, 0 if this was
-// the last. New posts move no entry to another page.
+// Read returns up to limit entries of a feed, newest first, of posts older than the post with
+// id before; 0 starts at the newest. next is the value of before for the following page, 0
+// after the last page. New posts move no entry to another page.
 func (f *Feed) Read(ctx context.Context, user string, before int64, limit int) (entries []Entry, next int64, err error) {
 	if before == 0 {
 		before = 1<<63 - 1
@@ -101,7 +102,7 @@ func (f *Feed) Read(ctx context.Context, user string, before int64, limit int) (
 	return entries, next, nil
 }
 
-// deliveredAt is when the last follower had a post, zero if it is on its way.
+// deliveredAt returns when a post reached its last follower, or zero while the fan-out runs.
 func (f *Feed) deliveredAt(ctx context.Context, post int64) (t time.Time, err error) {
 	var at sql.NullInt64
 	err = f.Store().Reader().QueryRowContext(ctx, `SELECT delivered_at FROM posts WHERE id = ?`, post).Scan(&at)

@@ -143,7 +143,7 @@ func checkID(field, text string) (int64, error) {
 	return id, nil
 }
 
-// checkName accepts what needs no quoting anywhere.
+// checkName accepts only names that never need quoting.
 func checkName(field, name string) error {
 	plain := strings.IndexFunc(name, func(r rune) bool {
 		return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)

@@ -3,13 +3,13 @@
 //	go run ./examples/newsfeed          proves what it promises, and ends
 //	go run ./examples/newsfeed serve    serves it over HTTP
 //
-// A post and its event are one transaction. The consumer feeds takes the event
-// and walks through the author's followers, a page per transaction; each page
-// appends the event of the next one in its own transaction, so a crash goes on
-// at the page, and other posts get their turn between two pages.
+// A post and its event are one transaction. The consumer feeds takes the event and
+// walks through the author's followers, a page per transaction; each page appends
+// the event of the next one in its own transaction, so after a crash the fan-out
+// resumes at that page, and other posts get their turn between two pages.
 //
-// Start reading at post.go and fanout.go; README.md tells the whole way of a
-// post, and what happens where it is cut.
+// Start reading at post.go and fanout.go; README.md describes the path of a post,
+// and what happens when it is interrupted.
 package main
 
 import (

@@ -10,8 +10,8 @@ import (
 	"outlog/store"
 )
 
-// Event types, all of the aggregate of their post: pages of one post come one
-// after the other, and those of different posts do not wait for each other.
+// Event types. The aggregate of each is the post: pages of one post come one after
+// the other, and those of different posts do not wait for each other.
 const (
 	PostPublished    = "PostPublished"
 	FanOutContinued  = "FanOutContinued" // the next page of followers
@@ -19,7 +19,7 @@ const (
 	RemovalContinued = "RemovalContinued" // the next page of feeds
 )
 
-// page is the payload of them all: where in the list of followers to go on.
+// page is the payload of all these events: where to resume in the list of followers.
 type page struct {
 	PostID   int64  `json:"post_id"`
 	AuthorID string `json:"author_id"`

@@ -8,9 +8,8 @@ import (
 )
 
 // inventoryRules: reservations follow from the orders, and stock from the
-// reservations. An order that began before the consumer did is none of its
-// business. Both sides are added up per key in one pass: half the time of a
-// full join.
+// reservations. An order that began before the consumer did is ignored. Both sides
+// are added up per key in one pass: half the time of a full join.
 var inventoryRules = []rule{
 	{"order", `
 ` + unapplied(Inventory) + `,

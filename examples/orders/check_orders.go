@@ -7,9 +7,9 @@ import (
 	"outlog/store"
 )
 
-// orderRules use that an order has version 1 and OrderCreated, then version 2
-// and OrderCancelled. Pruned events are not missed: outlog_aggregates keeps
-// where each order's last one was, and each event where the one before was.
+// orderRules rely on the fact that an order has version 1 and OrderCreated, then
+// version 2 and OrderCancelled. Pruning hides nothing: outlog_aggregates keeps the
+// position of each order's last event, and each event that of its predecessor.
 var orderRules = []rule{
 	{"order", `
 SELECT * FROM (

@@ -11,9 +11,9 @@ import (
 )
 
 // Checks returns the service's consistency checks, for verify. Each reads one
-// snapshot, so it is right and strict beside a running node too: for every
-// event it knows from cursor, inbox and parked rows whether a consumer has
-// applied it. Cost: a few scans of each table, in line with its size.
+// snapshot, so it is exact even while a node runs: for every event it knows from
+// cursor, inbox and parked rows whether a consumer has applied it. Cost: a few
+// scans of each table, linear in its size.
 func Checks() []store.Check {
 	return []store.Check{
 		{Name: "orders and their events", Run: checkOrders},
@@ -22,8 +22,8 @@ func Checks() []store.Check {
 	}
 }
 
-// rule is one way in which data can be wrong: a query that returns the name
-// and the fault of each thing that is.
+// rule is a query that returns the name and the fault of each item that violates
+// one invariant.
 type rule struct{ subject, query string }
 
 // broken returns the first violation of the rules as an error.
@@ -82,9 +82,9 @@ const created = `CASE a.version WHEN 1 THEN a.last_position
 // progress is how far a consumer is.
 type progress struct {
 	ran     bool
-	start   int64 // events up to here are none of its business
+	start   int64 // the consumer ignores events up to this position
 	waiting int64 // events that it has not applied
-	counts  bool  // waiting has all of them: none may have been left out and then pruned
+	counts  bool  // waiting is complete: no event was left out and then pruned
 }
 
 func readProgress(ctx context.Context, q store.Querier, consumer string) (p progress, err error) {

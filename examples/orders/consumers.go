@@ -12,8 +12,7 @@ const (
 	Notifications = "notifications"
 )
 
-// Consumers returns what follows from the orders: the consumers inventory and
-// notifications.
+// Consumers returns the service's two consumers, inventory and notifications.
 func Consumers() []consumer.Options {
 	return []consumer.Options{
 		{Name: Inventory, Start: consumer.Beginning, Clear: clearInventory, Routes: []consumer.Route{

@@ -24,7 +24,7 @@
 //
 // A request with an Idempotency-Key that was answered before gets that answer again, for ever,
 // also when both come at the same time (TestIdempotencyKey). A refusal names the invalid
-// field, and nothing is written (TestRefused). The order exists when the answer is there;
+// field, and nothing is written (TestRefused). The order exists once the request is answered;
 // stock and notifications follow.
 //
 // Start reading at place.go, then inventory.go.

@@ -94,7 +94,7 @@ func (s *Service) answer(w http.ResponseWriter, r *http.Request, status int, v a
 	web.JSON(w, status, v)
 }
 
-// fail answers with the problem that err is.
+// fail answers with the problem document for err.
 func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 	input, isInput := errors.AsType[*InputError](err)
 	switch {

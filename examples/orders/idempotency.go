@@ -17,11 +17,11 @@ import (
 // MaxKeyBytes is how long an idempotency key may be.
 const MaxKeyBytes = 255
 
-// once runs do in a transaction, unless key has been used before: the same
-// request then gets the first receipt, another one ErrKeyReused. The key is
-// written in do's transaction, and callbacks run one after the other, so of
-// any number of requests at the same time one does the work. A request that
-// fails does not use its key up.
+// once runs do in a transaction, unless key has been used before: the same request
+// then gets the first receipt, and a different request gets ErrKeyReused. The key
+// is written in do's transaction, and callbacks run one after the other, so only
+// one of several concurrent requests does the work. A request that fails does not
+// use its key up.
 func (s *Service) once(ctx context.Context, key string, request []byte, do func(tx *store.Tx) (Receipt, error)) (r Receipt, err error) {
 	if err := checkKey(key); err != nil {
 		return Receipt{}, err

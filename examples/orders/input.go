@@ -180,8 +180,8 @@ func join(path, name string) string {
 	return path + "." + name
 }
 
-// shorten keeps a name that a client made up out of our answers' way, and
-// shows an empty one.
+// shorten truncates a client-supplied name for use in an answer, and makes an empty
+// name visible.
 func shorten(name string) string {
 	const limit = 64
 	if name == "" {

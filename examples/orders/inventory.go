@@ -91,10 +91,9 @@ const selectReserved = `
 SELECT r.sku, sum(r.qty) AS qty FROM outbox e JOIN reservations r ON r.order_id = e.aggregate_id
  WHERE e.position > ?1 AND e.aggregate_type = 'order' AND e.type = 'OrderCreated' GROUP BY r.sku`
 
-// selectReleased goes on from unapplied with the orders that were reserved up
-// to position ?1 and released after it. A reservation that is there was not
-// released, whatever the log says. The id of a pruned OrderCreated is not known
-// any more.
+// selectReleased continues unapplied with the orders that were reserved up to
+// position ?1 and released after it. A reservation that is there was not released,
+// whatever the log says. The id of a pruned OrderCreated is not known any more.
 const selectReleased = `,
 released (id, event_id) AS MATERIALIZED (
 SELECT e.aggregate_id, coalesce(c.event_id, '') FROM outlog_consumers i

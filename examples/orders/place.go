@@ -14,8 +14,8 @@ import (
 	"outlog/store"
 )
 
-// Limits of an order. There is none on the number of lines but the size of the
-// event, outbox.MaxEventBytes.
+// Limits of an order. The number of lines is limited only by the size of the event,
+// outbox.MaxEventBytes.
 const (
 	MaxNameBytes = 128           // customer_id, sku
 	MaxQty       = 1_000_000_000 // of a line: keeps every sum over orders far from overflowing

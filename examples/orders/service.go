@@ -23,8 +23,8 @@ type Service struct {
 	log *slog.Logger
 }
 
-// New returns the service on n, whose store must have the Migrations. log
-// receives what clients are not told; nil: nothing.
+// New returns the service on n, whose store must have the Migrations. log receives
+// the errors that are hidden from clients; nil discards them.
 func New(n Outlog, log *slog.Logger) *Service {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)

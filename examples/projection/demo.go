@@ -20,7 +20,7 @@ type demo struct {
 	out   io.Writer
 }
 
-// run builds the model, resets it, and replaces it, and judges it each time.
+// run builds the model, resets it and replaces it, and checks it after each step.
 func (d demo) run(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -78,7 +78,7 @@ func live(ctx context.Context, dir string, versions []Version, fn func(p *Projec
 	return errors.Join(err, <-ended, n.Close())
 }
 
-// judge waits until nothing moves, and runs all checks.
+// judge waits until the node is idle, then runs all checks.
 func (d demo) judge(ctx context.Context, p *Projection, what string) error {
 	if err := p.Drain(ctx); err != nil {
 		return err
@@ -120,8 +120,7 @@ func (p *Projection) reset(ctx context.Context, v Version) error {
 	return err
 }
 
-// beside does something again and again until fn has returned, and says how
-// often.
+// beside repeats an action until fn has returned, and counts the repetitions.
 func beside(fn, again func() error) (times int, err error) {
 	stop, ended := make(chan struct{}), make(chan error, 1)
 	go func() {

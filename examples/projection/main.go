@@ -1,5 +1,5 @@
-// Projection keeps a read model (sales per day and customer) beside the rows that it follows
-// from, and rebuilds it in two ways while sales go on.
+// Projection keeps a read model (sales per day and customer) next to the rows that it is
+// derived from, and rebuilds it in two ways while sales go on.
 //
 //	go run ./examples/projection
 //
@@ -12,11 +12,10 @@
 // needs no second table, and readers see the model grow from nothing. That is
 // for a model that is wrong (TestResetWhileSalesGoOn).
 //
-// Shadow and switch: another version of the model is another consumer with a
-// table of its own. It starts at the beginning, while the old one is kept up to
-// date and read. When it has applied all that the old one has, one transaction
-// puts it in the old one's place (the old one stands still for that moment): readers never see half of a model
-// (TestReadersNeverSeeHalfAModel). That is for a model that changes.
+// Shadow and switch: another version of the model is another consumer with a table of its own. It starts at
+// the beginning, while the old one is kept up to date and read. When it has applied all that the old one has,
+// one transaction puts it in the old one's place (the old one is held for that moment): readers never see half
+// of a model (TestReadersNeverSeeHalfAModel). That is for a model that changes.
 //
 // A model is correct if it equals a query over the sales that its consumer has applied.
 // Version.check says so at every moment; so does verify. Both ways need the events from the

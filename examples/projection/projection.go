@@ -32,7 +32,7 @@ type Sold struct {
 // Projection is the model on one node.
 type Projection struct {
 	*node.Node
-	held atomic.Pointer[string] // the name of the version that stands still, nil: none
+	held atomic.Pointer[string] // the name of the version that is held, nil: none
 }
 
 // Handle adds versions of the model to the node.
@@ -72,7 +72,7 @@ type Version struct {
 	Name  string // of its consumer
 	Table string // that it builds
 	add   string // adds a sale to it: day, customer, cents
-	query string // what it should hold, out of the sales in "applied"
+	query string // its expected content, computed from the sales in "applied"
 }
 
 // Versions are the old one and the new one. Once the old one has no readers, the next
@@ -93,8 +93,8 @@ var Versions = []Version{
 	},
 }
 
-// consumer returns the one that builds the version: from the first event on, and
-// again from there when it is reset.
+// consumer returns the consumer that builds the version. It starts at the first
+// event, also after a reset.
 func (p *Projection) consumer(v Version) consumer.Options {
 	return consumer.Options{Name: v.Name, Start: consumer.Beginning, Poll: 100 * time.Millisecond, // a reset begins sooner
 		Routes: []consumer.Route{consumer.Apply("Sold", func(ctx context.Context, tx *store.Tx, e consumer.Event[Sold]) error {
@@ -114,9 +114,8 @@ func (p *Projection) consumer(v Version) consumer.Options {
 
 var errHeld = errors.New("the version stands still, so that the next one can pass it")
 
-// check compares the table with what a query over the sales gives, of those
-// that the consumer has applied: so it is strict at every moment, also while the
-// model is built.
+// check compares the table with a query over the sales that the consumer has
+// applied. So it is exact at every moment, even while the model is being built.
 func (v Version) check() store.Check {
 	query := `WITH applied AS (SELECT date(s.sold_at / 1000000, 'unixepoch') AS day, s.customer_id, s.cents
 		  FROM sales s JOIN outlog_consumers c ON c.name = ?1

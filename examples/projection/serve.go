@@ -12,16 +12,16 @@ import (
 // the old one; the caller should let it catch up and try again.
 var ErrBehind = errors.New("the new version is behind the old one")
 
-// Serve switches as soon as the new version has caught up. Two consumers that
-// both follow a moving end would overtake each other for ever, so the old one
-// stands still for the moment in which the new one passes it.
+// Serve switches as soon as the new version has caught up. Two consumers that both
+// follow a moving end would overtake each other for ever, so the old one is held
+// until the new one has passed it.
 func (p *Projection) Serve(ctx context.Context, from, to Version) error {
-	if err := p.pass(ctx, from, to); err != nil { // this takes the time
+	if err := p.pass(ctx, from, to); err != nil { // this is the slow part
 		return err
 	}
 	p.held.Store(&from.Name)
 	defer p.held.Store(nil)
-	err := p.Switch(ctx, from, to) // a write: what the old one had begun before it stands still is stored now
+	err := p.Switch(ctx, from, to) // a write, so that any batch the old version began before it was held is committed
 	if !errors.Is(err, ErrBehind) {
 		return err
 	}
@@ -61,8 +61,8 @@ func (p *Projection) Switch(ctx context.Context, from, to Version) error {
 	})
 }
 
-// isBehind asks for an event that consumer ?1 has applied and ?2 has not: it is
-// above the one's cursor and not above the other's, or is parked.
+// isBehind looks for an event that consumer ?1 has applied and ?2 has not: it is
+// after the cursor of ?2 and at or below that of ?1, or is parked.
 const isBehind = `
 WITH missing AS (
   SELECT event_id FROM outbox WHERE type = 'Sold'

@@ -20,7 +20,7 @@ func main() { fmt.Println(run(context.Background(), "quickstart-data")) }
 func run(ctx context.Context, dir string) string {
 	n, err := node.Open(ctx, node.Options{Dir: dir})
 	must(err)
-	defer n.Close() // what is not yet on the stream, the next start publishes
+	defer n.Close() // the next start publishes what is not yet on the stream
 
 	// Your tables are in the same file. For real ones see node.Options.Migrations.
 	must(n.Update(ctx, func(tx *store.Tx) error {
@@ -46,7 +46,7 @@ func run(ctx context.Context, dir string) string {
 		return err
 	}))
 
-	// Nobody has to wait for a consumer. This program does, to show what it did.
+	// Waiting for a consumer is optional. This program waits to show the result.
 	must(n.WaitApplied(ctx, "stock", placed[0].Position))
 	var sum int
 	must(n.Store().Reader().QueryRowContext(ctx, `SELECT sum(reserved) FROM stock`).Scan(&sum))

@@ -42,7 +42,7 @@ UNION ALL
 SELECT 'there is an event of order ' || a.aggregate_id || ', and no order' FROM outlog_aggregates a
  WHERE a.aggregate_type = 'order' AND a.aggregate_id NOT IN (SELECT id FROM orders)`
 
-// conserved finds stock and money that came from nowhere or went there.
+// conserved finds stock and money that appeared or vanished.
 const conserved = `
 SELECT 'stock of ' || sku || ' is wrong' FROM stock s
  WHERE delivered <> free + (SELECT coalesce(sum(qty), 0) FROM reservations WHERE sku = s.sku)
@@ -50,8 +50,8 @@ UNION ALL
 SELECT 'account of ' || customer_id || ' is wrong' FROM accounts a
  WHERE opening_cents <> cents + (SELECT coalesce(sum(cents), 0) FROM payments WHERE customer_id = a.customer_id)`
 
-// chained finds events that do not name the event before them as their cause,
-// or the first one of their saga as what they belong to.
+// chained finds events that do not name their predecessor as their cause, or their
+// saga's first event as their correlation.
 const chained = `
 SELECT e.type || ' of order ' || e.aggregate_id || ' is not part of the chain' FROM outbox e
   JOIN outbox p ON p.position = e.previous_position

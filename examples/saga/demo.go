@@ -21,11 +21,11 @@ type demo struct {
 	orders int
 }
 
-// runs is how often the program's node is opened: all but the last time it is
-// closed while sagas are under way.
+// runs is how often the program opens its node. Each run but the last is closed
+// while sagas are under way.
 const runs = 3
 
-// run places the orders, lets all go wrong that may, and judges what is left.
+// run places the orders, injects every possible failure, and checks the result.
 func (d demo) run(ctx context.Context, out io.Writer) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -71,7 +71,7 @@ func (d demo) live(ctx context.Context, dir string, s *Saga, fn func() error) (e
 	return errors.Join(err, <-ended, s.Close())
 }
 
-// part is what happens in the i-th life of the node.
+// part does the work of the node's i-th run.
 func (d demo) part(ctx context.Context, s Saga, rng *rand.Rand, i int, out io.Writer, failed *atomic.Int64) error {
 	if i == 0 {
 		if err := s.begin(ctx, int64(d.orders)); err != nil {

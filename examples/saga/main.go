@@ -10,20 +10,19 @@
 //	              │                     └──────stock──► StockReleased ◄──────stock─────────────────┘
 //	              └───────────────────────► cancelled ◄──────┘
 //
-// A step that is refused is answered by those before it, which take back what
-// they did, last first. A step that only fails (the program makes one in four
-// fail, after it has done its work) is undone whole and tried again; one that
-// fails too often is refused. Compensations are tried until they succeed, so
-// every saga ends in shipped or cancelled, whatever fails, and never in between
-// (TestEverySagaEnds, also with crashes).
+// When a step is refused, the steps before it undo their work, last first. A step
+// that only fails (the program makes one in four fail, after it has done its work)
+// is undone whole and tried again; one that fails too often is refused.
+// Compensations are tried until they succeed, so every saga ends in shipped or
+// cancelled, whatever fails, and never in between (TestEverySagaEnds, also with
+// crashes).
 //
 // The payment is a row here. A real one happens outside the database: make that
 // step a consumer.Do, give the provider the event's id as idempotency key, and
 // append the answer in an Update of its own; with an id derived from the event
 // it is appended once.
 //
-// Start reading at saga.go, then services.go; checks.go says what is so at
-// every moment.
+// Start reading at saga.go, then services.go; checks.go has the invariants.
 package main
 
 import (

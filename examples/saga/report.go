@@ -8,7 +8,7 @@ import (
 	"io"
 )
 
-// report says how the sagas ended, shows two of them, and is an error unless
+// report says how the sagas ended, shows two of them, and returns an error unless
 // all of them have ended well.
 func (s Saga) report(ctx context.Context, out io.Writer) error {
 	if err := s.ends(ctx, out); err != nil {
@@ -82,9 +82,8 @@ func (s Saga) ends(ctx context.Context, out io.Writer) error {
 	return rows.Err()
 }
 
-// chain prints the events of an order's saga. They are found by what they have
-// in common, which need not be the order: the first event's id, which every
-// event it led to carries.
+// chain prints the events of an order's saga. It finds them not by the order but by
+// the first event's id, which every resulting event carries.
 func (s Saga) chain(ctx context.Context, out io.Writer, id string) error {
 	rows, err := s.Store().Reader().QueryContext(ctx, `SELECT e.type, e.event_id, coalesce(e.headers ->> 'causation_id', ''), coalesce(e.payload ->> 'reason', '') FROM outbox e
 		JOIN outbox first ON first.aggregate_type = 'order' AND first.aggregate_id = ? AND first.aggregate_version = 1

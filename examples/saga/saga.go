@@ -12,7 +12,7 @@ import (
 	"outlog/store"
 )
 
-// Event types. All of a saga are events of its order, so each comes after the
+// Event types. All events of a saga belong to its order, so each comes after the
 // one that led to it.
 const (
 	OrderPlaced     = "OrderPlaced"
@@ -33,18 +33,18 @@ type Order struct {
 	SKU        string `json:"sku"`
 	Qty        int64  `json:"qty"`
 	Cents      int64  `json:"cents"`
-	Reason     string `json:"reason,omitempty"` // of the refusal, from it on
+	Reason     string `json:"reason,omitempty"` // why the order was refused; set from the refusal on
 }
 
-// patience is how often a step is tried before it is refused instead. A step
-// that compensates has no such end: it is tried until it succeeds.
+// patience is how often a step is tried before it is refused instead. A step that
+// compensates has no such limit: it is tried until it succeeds.
 const patience = 3
 
 // Saga is the four services on one node.
 type Saga struct {
 	*node.Node
-	// Trouble is asked at the end of each step whether it fails, whatever it has
-	// done. nil: it does not.
+	// Trouble is called at the end of each step and decides whether the step fails.
+	// nil: no step fails.
 	Trouble func(eventType, orderID string, attempt int) error
 }
 
@@ -97,13 +97,13 @@ func (s Saga) Handle() error {
 	return nil
 }
 
-// work is what a service does about an event, in tx. It returns the type of the
-// event that says so, "" for none, and may note a reason in o.
+// work handles an event for a service, in tx. It returns the type of the event that
+// reports the result, "" for none, and may set a reason in o.
 type work func(ctx context.Context, tx *store.Tx, id string, o *Order) (next string, err error)
 
-// step makes work the answer to an event, and its next event part of the same transaction:
-// both commit or neither does. When it has failed for as often as patience says, refusal is
-// appended instead, if there is one.
+// step runs work for an event and appends the next event in the same transaction: both
+// commit or neither does. After patience failed attempts, refusal is appended instead, if
+// there is one.
 func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 	return consumer.Apply(eventType, func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) (err error) {
 		o, next := e.Data, refusal
@@ -124,9 +124,9 @@ func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 	})
 }
 
-// again says how a step that failed is tried again. One that compensates has no refusal. So
-// after some attempts it uses up no more of them: it ends when it succeeds, however long a
-// service is down.
+// again decides how a failed step is retried. A compensating step cannot be refused, so
+// after a few attempts its failures no longer count: it is retried until it succeeds,
+// however long a service is down.
 func again(attempt int, refusal string, err error) error {
 	if err == nil || refusal != "" || attempt < 10 {
 		return err
@@ -134,8 +134,8 @@ func again(attempt int, refusal string, err error) error {
 	return consumer.Later(err, time.Second)
 }
 
-// append says what has happened to an order. Within a step, outlog derives the
-// event's id from the event that led to it, and names that one as its cause.
+// append appends an event of an order. Within a step, outlog derives the event's id
+// from the event that led to it, and names that one as its cause.
 func (s Saga) append(ctx context.Context, tx *store.Tx, id, eventType string, o Order) error {
 	_, err := s.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: eventType, Data: o})
 	return err

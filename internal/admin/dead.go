@@ -12,7 +12,7 @@ import (
 	"outlog/store"
 )
 
-// DeadLetter is an event that a consumer has given up, or the relay.
+// DeadLetter is an event that a consumer or the relay has given up on.
 type DeadLetter struct {
 	Consumer         string    `json:"consumer"` // "relay": it cannot be published
 	EventID          string    `json:"event_id"`
@@ -22,7 +22,7 @@ type DeadLetter struct {
 	AggregateVersion int64     `json:"aggregate_version"`
 	Position         int64     `json:"position"`
 	Attempts         int       `json:"attempts"`
-	Error            string    `json:"error"` // the last one's first line
+	Error            string    `json:"error"` // first line of the last error
 	Fingerprint      string    `json:"fingerprint"`
 	FailedAt         time.Time `json:"failed_at"`
 	Waiting          int64     `json:"waiting"` // later events of its aggregate that it blocks
@@ -66,8 +66,8 @@ func checkPlace(ctx context.Context, q store.Querier, name string) error {
 	return CheckKnown(ctx, q, name)
 }
 
-// DeadGroup is the dead letters of one consumer with the same error, but for
-// the numbers and names in it.
+// DeadGroup holds the dead letters of one consumer whose errors differ only in
+// numbers and names.
 type DeadGroup struct {
 	Consumer      string    `json:"consumer"`
 	Fingerprint   string    `json:"fingerprint"`
@@ -109,7 +109,7 @@ type Parked struct {
 // Place is a consumer, or the relay, at which an event failed.
 type Place struct {
 	Consumer    string    `json:"consumer"`
-	State       string    `json:"state"`    // dead, retrying, blocked, running; "" when it is parked no more
+	State       string    `json:"state"`    // dead, retrying, blocked, running; "" when it is no longer parked
 	Attempts    int       `json:"attempts"` // since it was parked or last redriven
 	Fingerprint string    `json:"fingerprint,omitempty"`
 	History     []Attempt `json:"history"` // the oldest first
@@ -123,7 +123,7 @@ const MaxBlocked = 100
 // Attempt is one entry of an event's history at a place.
 type Attempt struct {
 	At      time.Time `json:"at"`
-	Attempt int       `json:"attempt"` // which, from 1; for outcomes other than failed how many there had been
+	Attempt int       `json:"attempt"` // from 1; for outcomes other than failed, the number of attempts so far
 	Outcome string    `json:"outcome"` // failed, redriven, discarded, reset
 	Error   string    `json:"error,omitempty"`
 	Stack   string    `json:"stack,omitempty"`

@@ -47,7 +47,7 @@ func NewEvent(r *outbox.Record, payload bool) Event {
 		AggregateType: r.AggregateType, AggregateID: r.AggregateID, AggregateVersion: r.AggregateVersion,
 		Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, CreatedAt: r.CreatedAt,
 	}
-	e.Headers, _ = r.Headers() // damaged ones must not hide the event
+	e.Headers, _ = r.Headers() // damaged headers must not hide the event
 	if payload {
 		e.Body = newBody(r.Payload)
 	}

@@ -26,8 +26,8 @@ type Explanation struct {
 	Relay        Publication  `json:"relay"`
 	Headquarters *Publication `json:"headquarters,omitempty"` // nil unless the node is a site
 	Consumers    []Fate       `json:"consumers"`              // by name
-	// Causes are the events that led to it, the first one first, as far as its
-	// headers and the log tell; Effects what consumers appended for it.
+	// Causes are the events that led to it, oldest first, as far as its headers and the
+	// log show. Effects are the events that consumers appended for it.
 	Causes  []Link `json:"causes"`
 	Effects []Link `json:"effects"`
 }
@@ -46,7 +46,7 @@ type Publication struct {
 // Fate is an event's state at a consumer.
 type Fate struct {
 	consumer.Outcome
-	Attempts int   `json:"attempts"` // that are remembered, with the one that succeeded
+	Attempts int   `json:"attempts"` // those on record, including the successful one
 	Position int64 `json:"position"` // the consumer's cursor
 	Paused   bool  `json:"paused"`   // by a person
 	Trouble
@@ -79,10 +79,10 @@ const (
 	maxEffects = 100 // of each consumer
 )
 
-// Explain returns the history of the event with an id; or else of the events of all aggregates
-// with an id (alone, or as TYPE/ID); or else of the event at a position. It reads one
-// snapshot. more is how many events those aggregates have beyond the first 100 of each.
-// Errors: outbox.ErrNotFound.
+// Explain returns the history of the event with the given id. If there is none, it tries the
+// id as an aggregate id (alone, or as TYPE/ID), then as a position. It reads one snapshot.
+// more is how many events those aggregates have beyond the first 100 of each. Errors:
+// outbox.ErrNotFound.
 func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation, more int, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) error {
 		records, beyond, err := find(ctx, q, what)
@@ -120,7 +120,7 @@ func inSnapshot(ctx context.Context, db *store.DB, fn func(store.Querier) error)
 	return fn(tx)
 }
 
-// find returns the events that are meant, and how many more there are.
+// find returns the matching events, and how many more there are.
 func find(ctx context.Context, q store.Querier, what string) (found []outbox.Record, more int, err error) {
 	r, err := outbox.GetFrom(ctx, q, strings.ToUpper(what))
 	if err == nil {
@@ -313,12 +313,12 @@ func trouble(ctx context.Context, q store.Querier, consumer string, r *outbox.Re
 	return t, nil
 }
 
-// causes follows causation ids up to an event that names none, or one that the
-// log does not have, or that came later and so was none.
+// causes follows the chain of causation ids. It stops at an event without one, and
+// at a cause that is not in the log or comes later than its effect.
 func causes(ctx context.Context, q store.Querier, r *outbox.Record) ([]Link, error) {
 	list := []Link{}
 	for e := *r; len(list) < maxCauses; {
-		headers, _ := e.Headers() // damaged ones end the chain
+		headers, _ := e.Headers() // damaged headers end the chain
 		cause, err := outbox.GetFrom(ctx, q, headers[outbox.CausationID])
 		if errors.Is(err, outbox.ErrNotFound) || err == nil && cause.Position >= e.Position {
 			break
@@ -333,9 +333,9 @@ func causes(ctx context.Context, q store.Querier, r *outbox.Record) ([]Link, err
 	return list, nil
 }
 
-// effects finds the events that consumers appended for an event by the ids that
-// they then give: nothing else in the log leads there. An append that was refused
-// leaves a gap in these ids.
+// effects finds the events that consumers appended for an event by their derived
+// ids: the log has no other link to them. An append that was refused leaves a gap
+// in these ids.
 func effects(ctx context.Context, q store.Querier, r *outbox.Record, consumers []Fate) ([]Link, error) {
 	list := []Link{}
 	for _, c := range consumers {

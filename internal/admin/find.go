@@ -10,9 +10,9 @@ import (
 	"outlog/store"
 )
 
-// Named returns the events with a name, as Explain takes it: the id of an event, an
-// aggregate's, or a position. more is how many events the aggregates have beyond the first 100
-// of each. Errors: outbox.ErrNotFound.
+// Named returns the events that match a name, as for Explain: an event id, an aggregate id or
+// a position. more is how many events the aggregates have beyond the first 100 of each.
+// Errors: outbox.ErrNotFound.
 func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record, more int, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
 		list, more, err = find(ctx, q, what)
@@ -24,7 +24,7 @@ func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record
 // Search looks for events, the newest first. Its zero value finds all.
 type Search struct {
 	Type         string    // of the event
-	Text         string    // that is in the payload or the headers, letter for letter
+	Text         string    // exact text in the payload or the headers
 	Since, Until time.Time // when it was appended, by the writer's clock
 	Before       int64     // only at lower positions. 0: from the end
 }
@@ -32,8 +32,8 @@ type Search struct {
 // Found is the result of one call of Find.
 type Found struct {
 	Events []Event // without payload
-	// Through is the lowest position that was looked at. Next goes on there; it is 0
-	// when nothing is left to look at.
+	// Through is the lowest position that was searched. Next is where to continue, 0
+	// when the search is complete.
 	Through, Next int64
 }
 
@@ -43,8 +43,8 @@ const (
 	searchChunk  = 2000                   // positions per statement
 )
 
-// Find looks for events for a quarter of a second at most, so that other
-// readers and writers go on however long the log is: the caller goes on with Before = Next.
+// Find searches for at most a quarter of a second, so that a long log does not hold up
+// other readers and writers. The caller continues with Before = Next.
 func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 	q := db.Reader()
 	var head, pruned int64
@@ -93,8 +93,9 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 }
 
 // firstAfter returns the first position whose event was appended after a time, from
-// lowest on; beyond if there is none. It halves the range, which needs a clock that
-// went forward: around a step back it may be off by the events of that time.
+// lowest on; beyond if there is none. It uses binary search, which assumes that the
+// clock only moved forward: around a step back, the result may be off by the events
+// of that period.
 func firstAfter(ctx context.Context, q store.Querier, micros, lowest, beyond int64) (int64, error) {
 	for lowest < beyond {
 		middle := lowest + (beyond-lowest)/2

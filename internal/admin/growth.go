@@ -14,8 +14,8 @@ type Growth struct {
 	Span   time.Duration // a week, or less if the log is younger
 }
 
-// growthSpan is how far back the growth is looked at: a burst is then an hour among
-// many.
+// growthSpan is the period over which growth is measured. It is long enough to
+// average out a burst.
 const growthSpan = 7 * 24 * time.Hour
 
 // ReadGrowth reads the growth of the last week. It trusts the times of the events.
@@ -39,14 +39,14 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 // Forecast is when the disk is full if the log goes on growing as it did.
 type Forecast struct {
 	BytesPerHour int64 `json:"bytes_per_hour"`
-	// Full is the time that is left; 0: the disk does not fill in ten years, or
-	// there is too little to tell.
+	// Full is the time that is left; 0: the disk does not fill in ten years, or there
+	// is too little data.
 	Full time.Duration `json:"full_ns"`
 }
 
 const (
-	leastGrowth = 100 // events that say something about the next ones
-	farsighted  = 7   // a span says something about the next seven
+	leastGrowth = 100 // minimum number of events for a forecast
+	farsighted  = 7   // a forecast reaches at most seven times the measured span
 )
 
 // Forecast extrapolates. An event's size is estimated as the used bytes of database and stream

@@ -11,7 +11,7 @@ import (
 // Pause stops a consumer at the end of the batch it is in, and remembers why, if a reason is
 // given; Resume lets it go on. A handler that does not return for seconds is interrupted. A
 // running consumer notices within consumer.Options.Poll, and always before its next batch.
-// changed is false when it was paused already, and the reason is then kept.
+// If the consumer was already paused, changed is false and the old reason is kept.
 //
 // Errors: ErrNoReason for one that is too long, consumer.ErrUnknown, or the store's.
 func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool, err error) {
@@ -31,8 +31,8 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 		WHERE name = ?2 AND paused = 1`, reason)
 }
 
-// setPaused writes no column that a batch writes, so one that commits meanwhile
-// loses nothing to it, and the batch's own write leaves these alone.
+// setPaused writes only columns that a batch does not write, so it and a concurrent
+// batch cannot overwrite each other.
 func setPaused(ctx context.Context, db *store.DB, name, update, reason string) (changed bool, err error) {
 	defer platform.AskOwner(db.Path())()
 	err = db.Update(ctx, func(tx *store.Tx) error {

@@ -13,9 +13,8 @@ import (
 	"outlog/store"
 )
 
-// Selector says which dead letters are meant: exactly one of EventID,
-// Fingerprint, Consumer and All is given, but that Consumer may narrow the
-// first two.
+// Selector selects dead letters. Set exactly one of EventID, Fingerprint, Consumer
+// and All, except that Consumer may also narrow the first two.
 type Selector struct {
 	EventID     string
 	Fingerprint string
@@ -37,16 +36,16 @@ func (s Selector) Check() error {
 	return nil
 }
 
-// deadKey is a dead letter that was selected, and may be dead no more.
+// deadKey identifies a selected dead letter, which may no longer be dead.
 type deadKey struct{ consumer, eventID string }
 
 // deadChunk is how many dead letters one transaction deals with, so that a
 // hundred thousand of them do not hold up the writer.
 const deadChunk = 200
 
-// eachDead calls fn for the selected dead letters, in order, deadChunk of them
-// per transaction, and returns for how many it reported true. When it fails,
-// that many are done already.
+// eachDead calls fn for the selected dead letters, in order, deadChunk of them per
+// transaction, and returns for how many it reported true. After an error, the count
+// says how many were done.
 func eachDead(ctx context.Context, db *store.DB, s Selector, fn func(*store.Tx, parked.Queue, string) (bool, error)) (done int, err error) {
 	if err := s.Check(); err != nil {
 		return 0, err
@@ -169,8 +168,8 @@ func Correct(ctx context.Context, db *store.DB, eventID, consumer string, payloa
 	return n == 1, err
 }
 
-// DeadAt returns the consumers at which an event is dead, or events with an error:
-// the other of the two is empty.
+// DeadAt returns the consumers at which an event is dead, or at which events with a
+// given error are. Pass one of the two and leave the other empty.
 func DeadAt(ctx context.Context, db *store.DB, eventID, fingerprint string) ([]string, error) {
 	return store.All(ctx, db.Reader(), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
 		`SELECT DISTINCT consumer FROM outlog_parked WHERE state = 'dead' AND (?1 = '' OR event_id = ?1) AND (?2 = '' OR fingerprint = ?2) ORDER BY consumer`,
@@ -180,10 +179,10 @@ func DeadAt(ctx context.Context, db *store.DB, eventID, fingerprint string) ([]s
 // MaxReasonBytes bounds the reason of an action.
 const MaxReasonBytes = 1000
 
-// Discard gives dead letters up for good: the event is never applied by that
-// consumer, the reason stays in its history, and the next event of its
-// aggregate goes on. Only a reset of the consumer brings it back, unless that
-// keeps discarded events. It returns how many there were, each counted once.
+// Discard drops dead letters permanently: the event is never applied by that
+// consumer, the reason stays in its history, and the next event of its aggregate
+// goes on. Only a reset of the consumer brings it back, unless that keeps discarded
+// events. It returns how many there were, each counted once.
 //
 // Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the
 // store's.

@@ -26,8 +26,8 @@ type PendingReset struct {
 	from int64
 }
 
-// RequestReset asks the program that handles a consumer to reset it, which it
-// does within consumer.Options.Poll when it runs, and else when it starts next.
+// RequestReset asks the program that handles a consumer to reset it. A running
+// program does so within consumer.Options.Poll, any other at its next start.
 //
 // Errors: consumer.ErrUnknown, or the store's.
 func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (*PendingReset, error) {

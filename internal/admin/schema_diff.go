@@ -11,16 +11,16 @@ import (
 	"strings"
 )
 
-// What a new version of a JSON Schema breaks.
+// This file finds the breaking changes between two versions of a JSON Schema.
 //
-// A change is breaking when a payload that the old schema took may not be taken
-// by the new one, or when a field is gone that readers may use. Whatever it does
-// not understand and that differs is breaking too: it says so, and a person
-// decides. A field that the old schema does not describe is taken to be in no old
-// payload, or no field could ever be added.
+// A change is breaking when the new schema may reject a payload that the old one
+// accepted, or when it removes a field that readers may use. A difference that the
+// comparison does not understand is also reported as breaking, and a person
+// decides. A field that the old schema does not describe is assumed to be absent
+// from old payloads; otherwise no field could ever be added.
 //
-// TestValidatorAgrees holds it to that: no payload of a random schema is refused by a
-// changed one that CompareSchemas calls compatible. schema_resolve.go expands references.
+// TestValidatorAgrees checks this: no payload of a random schema is refused by a changed
+// one that CompareSchemas calls compatible. schema_resolve.go expands references.
 
 // SchemaChange is one difference between two schemas.
 type SchemaChange struct {
@@ -177,7 +177,7 @@ func valuesOf(schema map[string]any) (values []string, limited bool) {
 		if !limited || slices.Contains(values, string(b)) {
 			return []string{string(b)}, true
 		}
-		return nil, true // both hold, so there is none
+		return nil, true // both must hold, so no value is allowed
 	}
 	return values, limited
 }
@@ -227,7 +227,7 @@ func (d *diff) fields(path string, o, n map[string]any) {
 	d.others(path, orTrue(o["additionalProperties"]), orTrue(n["additionalProperties"]))
 }
 
-// others compares what is allowed of fields that the schema does not name.
+// others compares the rules for fields that the schema does not name.
 func (d *diff) others(path string, old, new any) {
 	switch {
 	case old != false && new == false:
@@ -277,7 +277,7 @@ var understood = append([]string{"type", "enum", "const", "properties", "require
 var silent = []string{"$schema", "$id", "id", "$defs", "definitions", "$anchor", "$comment", "title", "description", "default", "examples",
 	"deprecated", "readOnly", "writeOnly", cycle}
 
-// only are keywords that do nothing but refuse: without one, more is allowed.
+// only lists the keywords that can only reject: removing one allows more.
 var only = []string{"pattern", "format", "multipleOf", "uniqueItems", "not", "allOf", "anyOf", "oneOf", "dependentRequired", "propertyNames"}
 
 // rest reports every other keyword that differs.

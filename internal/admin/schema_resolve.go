@@ -13,11 +13,11 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 )
 
-// Schema is a JSON Schema with its references put in.
+// Schema is a JSON Schema with its references expanded.
 type Schema struct {
 	root    any
 	dialect string // its $schema
-	unclear string // what in it makes references lead elsewhere than they say, if anything
+	unclear string // a keyword that changes where references lead, if there is one
 }
 
 // ParseSchema reads a JSON Schema. It returns an error when it is not one, or refers
@@ -75,8 +75,8 @@ func plain(value any) any {
 	return value
 }
 
-// Keywords that hold schemas: one, a list of them, or one for each name. What other
-// keywords hold is data, and a "$ref" in it is none.
+// Keywords that hold schemas: one, a list of them, or one for each name. Other
+// keywords hold data, in which "$ref" is not a reference.
 var (
 	holdOne = []string{"items", "additionalItems", "additionalProperties", "contains", "propertyNames", "not", "if", "then", "else",
 		"unevaluatedItems", "unevaluatedProperties"}
@@ -84,8 +84,8 @@ var (
 	holdMap  = []string{"properties", "patternProperties", "dependentSchemas", "dependencies"}
 )
 
-// cycle is put into the target of a reference that leads back into itself: the
-// reference, which is left in there.
+// cycle marks the target of a recursive reference. It holds that reference, which
+// stays unexpanded.
 const cycle = "(target of)"
 
 // maxNodes bounds an expanded schema: types that refer to each other make it grow
@@ -101,8 +101,7 @@ type expansion struct {
 	unclear  string
 }
 
-// expand puts the targets in place of references. One that leads back into
-// itself stays.
+// expand replaces references with their targets. A recursive reference stays.
 func (e *expansion) expand(schema any, through []string) (any, error) {
 	if e.nodes++; e.nodes > maxNodes {
 		return nil, fmt.Errorf("its types refer to each other in too many ways: more than %d parts with the references put in", maxNodes)
@@ -172,8 +171,7 @@ func (e *expansion) named(schemas map[string]any, through []string) (_ map[strin
 	return out, nil
 }
 
-// follow expands a schema with a reference: both its target and what stands beside it
-// hold.
+// follow expands a schema with a reference: both the target and the sibling keywords apply.
 func (e *expansion) follow(ref string, schema map[string]any, through []string) (any, error) {
 	found, err := lookUp(e.root, ref)
 	if err != nil {
@@ -214,7 +212,7 @@ func (e *expansion) follow(ref string, schema map[string]any, through []string) 
 var together = [][]string{{"properties", "patternProperties", "additionalProperties"}, {"items", "prefixItems", "additionalItems"},
 	{"if", "then", "else"}, {"contains", "minContains", "maxContains"}}
 
-// apart reports whether the keywords of two schemas mean the same in one.
+// apart reports whether the keywords of two schemas keep their meaning when merged into one.
 func apart(a, b map[string]any) bool {
 	has := func(m map[string]any) func(string) bool { return func(key string) bool { _, ok := m[key]; return ok } }
 	for key := range b {
@@ -252,8 +250,8 @@ func lookUp(root any, ref string) (any, error) {
 // that may differ.
 func same(a, b any) bool { return reflect.DeepEqual(a, b) && !refersOut(a, nil) }
 
-// refersOut reports whether a reference was left in a part of a schema whose target is
-// not in it.
+// refersOut reports whether a part of a schema has an unexpanded reference to a target
+// outside that part.
 func refersOut(node any, within []string) bool {
 	switch n := node.(type) {
 	case []any:

@@ -80,8 +80,8 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	return s, err
 }
 
-// appendRate is of the last minute, or of the last 10,000 events if these span
-// less. It trusts the times of the events.
+// appendRate measures the last minute, or the last 10,000 events if they span less.
+// It trusts the times of the events.
 func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, error) {
 	const sample = 10_000
 	var n, first int64
@@ -94,9 +94,8 @@ func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, e
 	return float64(n) / span.Seconds(), err
 }
 
-// countedRows is up to how many events after a cursor are counted one by one. How many
-// there are beyond is concluded from these, so that a status takes no longer the further
-// cursors lag.
+// countedRows is how many events after a cursor are counted exactly. The rest is
+// extrapolated, so that the cost of a status does not grow with the lag.
 const countedRows = 10_000
 
 // pending returns how many events after a cursor meet a condition on their column type and
@@ -108,7 +107,7 @@ func pending(ctx context.Context, q store.Querier, cursor int64, condition strin
 	switch {
 	case err != nil || rows < countedRows:
 		return n, err
-	case n == 0: // nothing can be concluded
+	case n == 0: // too little to extrapolate from
 		err := q.QueryRowContext(ctx, `SELECT count(*) FROM outbox WHERE position > ?1 AND (`+condition+`)`, cursor, arg).Scan(&n)
 		return n, err
 	}

@@ -9,8 +9,7 @@ import (
 //go:embed outbox/*.txt
 var definitions embed.FS
 
-// Tools are what Definition knows: plain SQL, and the tools by which applications change
-// their tables.
+// Tools lists the formats that Definition supports: plain SQL and several migration tools.
 var Tools = []string{"sql", "django", "rails", "alembic", "drizzle", "prisma", "laravel", "ef"}
 
 // Definition returns the outbox table as a tool needs it, with a comment that says what to

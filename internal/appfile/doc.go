@@ -10,9 +10,9 @@
 //  2. Only the file's owner reads it: the first reader of a file in WAL mode creates
 //     -shm and -wal, and the application could not write those of another user
 //     (TestFileOfAnotherUser).
-//  3. A look at the change counter costs two reads of some bytes and takes no lock. It
-//     is made after each notice of the operating system, until the counter changes:
-//     the notice comes before the commit is visible (TestEveryCommitIsRead).
+//  3. Polling the change counter costs two small reads and takes no lock. It is polled
+//     after each notification from the operating system until it changes, because
+//     the notification comes before the commit is visible (TestEveryCommitIsRead).
 //  4. What was read is synced before it is returned (TestReadIsSynced).
 //  5. A read is short: at most 500 rows, and its transaction ends before anything else
 //     is done.

@@ -29,7 +29,7 @@ var (
 	ErrInvalidOption = errors.New("invalid option")
 )
 
-// TableError says what is wrong with the outbox table, and how to put it right.
+// TableError says what is wrong with the outbox table, and how to fix it.
 type TableError struct {
 	Path, Table string
 	Problem     string
@@ -42,7 +42,7 @@ func (e *TableError) Error() string {
 
 func (e *TableError) Unwrap() error { return ErrTable }
 
-// absent is an error for what will be there later.
+// absent is an error for something that does not exist yet.
 func absent(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", intake.ErrAbsent, fmt.Sprintf(format, args...))
 }

@@ -29,12 +29,12 @@ type File struct {
 	db     *sql.DB // nil while no connection is open
 	conn   *sql.Conn
 	table  *table
-	schema int64 // PRAGMA schema_version that table was judged by
+	schema int64 // PRAGMA schema_version when table was checked
 
-	// What the file looked like before the last read, and before the connection for
-	// it was opened: while it still looks like either, there is nothing new.
+	// The state of the file before the last read, and before the connection for that
+	// read was opened. While the file matches either, it has no new rows.
 	seen, before look
-	changed      time.Time // when it last looked otherwise
+	changed      time.Time // when it last changed
 }
 
 // New returns the source for a file. It does no I/O.
@@ -49,8 +49,8 @@ func New(o Options) (*File, error) {
 // Name returns the file's path.
 func (f *File) Name() string { return f.opts.Path }
 
-// Bounds of a read: what is in memory at a time, and how long the application's -wal
-// cannot begin again.
+// Bounds of a read. They limit memory use, and how long the read keeps the
+// application's -wal from being reset.
 const (
 	maxRows  = 500
 	maxBytes = 8 << 20
@@ -130,7 +130,7 @@ func (f *File) find(ctx context.Context, q store.Querier, number int64) (r intak
 	return r, err == nil, err
 }
 
-// attach opens a connection, unless one is open to the file that has the name now.
+// attach opens a connection, unless one is already open to the file that is now at the path.
 func (f *File) attach(ctx context.Context) error {
 	info, err := os.Stat(f.opts.Path)
 	switch {
@@ -186,7 +186,7 @@ func uriPath(path string) string {
 	return path
 }
 
-// judge looks at the table again when the schema has changed.
+// judge checks the table again if the schema has changed.
 func (f *File) judge(ctx context.Context) error {
 	var version int64
 	if err := f.conn.QueryRowContext(ctx, `PRAGMA schema_version`).Scan(&version); err != nil {
@@ -217,7 +217,7 @@ func (f *File) detach() error {
 	return err
 }
 
-// Close lets go of the file.
+// Close releases the file.
 func (f *File) Close() error {
 	err := f.detach()
 	f.handles.release()

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// look is what shows, without a lock, that another connection has committed.
+// look holds the values that reveal, without a lock, a commit by another connection.
 type look struct {
 	size     int64
 	modified time.Time
@@ -28,7 +28,7 @@ type handles struct {
 	indexInfo fs.FileInfo
 }
 
-// open opens the file that info is of, and claims it for this process.
+// open opens the file that info describes, and claims it for this process.
 func (h *handles) open(info fs.FileInfo) error {
 	if h.same(info) {
 		return nil
@@ -50,10 +50,10 @@ func (h *handles) open(info fs.FileInfo) error {
 	return nil
 }
 
-// same reports whether info is of the open file.
+// same reports whether info describes the open file.
 func (h *handles) same(info fs.FileInfo) bool { return h.file != nil && os.SameFile(h.fileInfo, info) }
 
-// look looks at the files. What cannot be read looks like nothing.
+// look reads the current state of the files. An unreadable file gives empty values.
 func (h *handles) look() (l look) {
 	if info, err := os.Stat(h.path); err == nil {
 		l.size, l.modified = info.Size(), info.ModTime()
@@ -95,8 +95,8 @@ func (h *handles) release() {
 	h.file, h.fileInfo = nil, nil
 }
 
-// sync makes durable what was read: the application's commit need not be, and an event
-// must not be delivered whose order a power cut takes back.
+// sync makes the rows that were read durable. The application may not have synced its
+// commit, and an event must not be delivered if a power cut can still undo its order.
 func (h *handles) sync() error {
 	if err := syncs.data(h.file); err != nil {
 		return err
@@ -109,7 +109,7 @@ func (h *handles) sync() error {
 	return syncPath(filepath.Dir(h.path), syncs.dir) // a deleted journal that came back would undo its commit
 }
 
-// syncs are the system's calls. A variable for tests.
+// syncs are the system calls, in a variable so that tests can replace them.
 var syncs = struct{ data, dir func(*os.File) error }{syncData, syncDir}
 
 // syncPath syncs a file if it is there.

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// removesWithWAL says that holdReaders can.
+// removesWithWAL says that holdReaders works on this system.
 const removesWithWAL = true
 
 // Bytes of -shm that SQLite locks: the five read marks to read, and one for as long as a
@@ -24,10 +24,10 @@ const frames, framesInFile = 16, 96
 // to the process, so that of its own connection is no obstacle.
 func (h *handles) holdReaders() bool { return h.index != nil && h.lockReadMarks(unix.F_WRLCK) }
 
-// losesReaders reports whether the next commit would let go of the read marks for a moment,
-// while another process has a connection: SQLite does that when it begins the write-ahead
-// log again, because all of it is in the database file. The next commit of the other program
-// ends this state.
+// losesReaders reports whether the next commit would release the read marks for a moment,
+// while another process has a connection: SQLite does that when it resets the write-ahead
+// log, once all of it is in the database file. The next commit of the other program ends
+// this state.
 func (h *handles) losesReaders() bool {
 	var b [framesInFile + 4]byte
 	if _, err := h.index.ReadAt(b[:], 0); err != nil {

@@ -8,16 +8,16 @@ import (
 	"github.com/fsnotify/fsnotify"
 )
 
-// notices says when another program writes to the file, its -wal or its -journal: the
-// operating system tells.
+// notices delivers the operating system's notifications of writes to the file, its
+// -wal or its -journal.
 type notices struct {
 	written chan struct{} // capacity 1
-	blind   bool          // the system tells nothing
+	blind   bool          // the system gives no notifications
 	watcher *fsnotify.Watcher
 	ended   chan struct{}
 }
 
-// watch begins to listen. Where that fails, the file has to be looked at more often.
+// watch subscribes to notifications. If that fails, the file must be polled more often.
 func watch(path string, log *slog.Logger) *notices {
 	n := &notices{written: make(chan struct{}, 1), ended: make(chan struct{})}
 	w, err := fsnotify.NewWatcher()
@@ -48,7 +48,7 @@ func (n *notices) run(path string) {
 			if !strings.HasPrefix(e.Name, path) {
 				continue
 			}
-		case _, ok := <-n.watcher.Errors: // notices were lost: look
+		case _, ok := <-n.watcher.Errors: // notifications were lost: check the file
 			if !ok {
 				return
 			}

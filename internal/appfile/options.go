@@ -23,8 +23,8 @@ type Options struct {
 	// AllowNetworkFS allows a file on a network file system. Default:
 	// refuse it.
 	AllowNetworkFS bool
-	// Trim is for a command beside the process that takes the rows in: it does not claim
-	// the file, and Remove waits for its turn where it would leave rows alone. Default: off.
+	// Trim is for a command that runs alongside the intake process. The command does not
+	// claim the file, and Remove waits for its turn instead of skipping rows. Default: off.
 	Trim bool
 	// Logger receives the messages about the file. nil: none.
 	Logger *slog.Logger

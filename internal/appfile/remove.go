@@ -18,8 +18,8 @@ import (
 const removeRows = 100
 
 // Remove deletes rows from the table, in short transactions, as long as no other process
-// reads the file. A program that has read and then wants to write would be refused by
-// SQLite if another program had committed in between.
+// reads the file. Otherwise SQLite would refuse the write of a program whose transaction
+// began with a read before the deletion committed.
 func (f *File) Remove(ctx context.Context, rows []intake.Place) (n int, err error) {
 	if err := f.attach(ctx); err != nil {
 		return 0, errors.Join(err, f.detach())
@@ -29,7 +29,7 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (n int, err erro
 		return 0, err
 	}
 	remove, timeout, synchronous := f.removeAlone, time.Duration(0), 2
-	if mode == "wal" { // the deletion need not reach the disk: the rows would come back, and are known
+	if mode == "wal" { // the deletion need not be synced: rows that come back are recognised
 		remove, synchronous = f.removeHoldingReaders, 1
 	}
 	if f.opts.Trim {
@@ -89,7 +89,7 @@ func (f *File) removeHoldingReaders(ctx context.Context, rows []intake.Place) (n
 		return 0, err
 	}
 	defer tx.Rollback()                          // does nothing after Commit
-	query, args, err := f.removal(ctx, tx, rows) // it reads, so our own connection has its lock
+	query, args, err := f.removal(ctx, tx, rows) // this reads, so our own connection takes its lock
 	if err != nil || !f.handles.holdReaders() {
 		return 0, err
 	}
@@ -137,8 +137,8 @@ func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Plac
 	return n, nil
 }
 
-// removal is the statement that deletes rows by number and event_id: under a number
-// alone another row may be by now.
+// removal is the statement that deletes rows by number and event_id, because the
+// number alone may by now belong to another row.
 func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place) (query string, args []any, err error) {
 	var exists bool
 	if err := q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM `+f.table.name+`)`).Scan(&exists); err != nil {
@@ -173,7 +173,7 @@ func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place
 	return `DELETE FROM ` + f.table.name + ` WHERE ` + strings.Join(either, " OR "), args, nil
 }
 
-// unlessBusy forgets that the file was in use: the rows are removed another time.
+// unlessBusy ignores the error that the file was in use: the rows are removed later.
 func unlessBusy(err error) error {
 	if store.Code(err)&0xff == sqlite3.SQLITE_BUSY {
 		return nil

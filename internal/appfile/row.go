@@ -72,7 +72,7 @@ func wholeNumber(s string) string {
 	return s
 }
 
-// contentKey identifies a row that has no event_id by all that it says.
+// contentKey identifies a row that has no event_id by its whole content.
 func contentKey(r *intake.Row) string {
 	b, _ := json.Marshal([]any{r.Number, r.CreatedAt, r.Event.AggregateType, r.Event.AggregateID, r.Event.Type, r.Event.Payload}) // strings, bytes and times
 	sum := sha256.Sum256(b)
@@ -83,8 +83,8 @@ const contentKeyPrefix = "row-"
 
 func isContentKey(key string) bool { return strings.HasPrefix(key, contentKeyPrefix) }
 
-// parseHeaders reads a JSON object. A value that is no string is kept as its JSON text,
-// with all digits of its numbers.
+// parseHeaders reads a JSON object. A value that is not a string is kept as its JSON
+// text, with all digits of its numbers.
 func parseHeaders(s string) (map[string]string, error) {
 	if s == "" {
 		return nil, nil
@@ -108,7 +108,7 @@ func parseHeaders(s string) (map[string]string, error) {
 // of CURRENT_TIMESTAMP.
 var layouts = []string{"2006-01-02 15:04:05", time.RFC3339, "2006-01-02 15:04:05Z07:00", "2006-01-02T15:04:05", "2006-01-02 15:04:05 -07:00", "2006-01-02 15:04", "2006-01-02"}
 
-// instant reads a time in any common form, a zero one where it cannot.
+// instant parses a time in any common format. It returns the zero time if it cannot.
 func instant(v any) time.Time {
 	switch v := v.(type) {
 	case int64:

@@ -9,12 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// claimedByte is what a reader of the file locks in it, far above the bytes that SQLite
-// locks. The lock goes with the file, whatever path leads to it, and the kernel releases
-// it when the process ends.
+// claimedByte is the byte that an outlog process locks to claim the file, far above the
+// bytes that SQLite locks. The lock goes with the file, whatever path leads to it, and
+// the kernel releases it when the process ends.
 const claimedByte = 0x7fffffff_00000000
 
-// openClaimed opens the file for this process alone, among those of outlog.
+// openClaimed opens the file and locks out other outlog processes.
 func openClaimed(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -26,21 +26,21 @@ func openClaimed(path string) (*os.File, error) {
 		_ = f.Close()
 		return nil, fmt.Errorf("%w: %s; stop the other one", ErrOwned, path)
 	}
-	return f, nil // a file system without such locks lets all read
+	return f, nil // without such locks, every process may read
 }
 
 func syncData(f *os.File) error { return unix.Fdatasync(int(f.Fd())) }
 
 func syncDir(f *os.File) error { return f.Sync() }
 
-// removesWithRollback says that othersRead knows.
+// removesWithRollback says that othersRead works on this system.
 const removesWithRollback = true
 
 // Bytes of the database file that SQLite locks to read it.
 const shared, sharedCount = 0x40000002, 510
 
 // othersRead reports whether another program reads a file with a rollback journal. Our own
-// connection must not.
+// connection must not be reading.
 func (h *handles) othersRead() bool {
 	l := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: shared, Len: sharedCount}
 	err := unix.FcntlFlock(h.file.Fd(), unix.F_OFD_GETLK, &l)

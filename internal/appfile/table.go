@@ -12,7 +12,7 @@ import (
 	"outlog/store"
 )
 
-// DefaultTable is the name of the outbox table where nothing names another.
+// DefaultTable is the default name of the outbox table.
 const DefaultTable = "outbox"
 
 // Columns that an outbox table may have. The first five are required.
@@ -43,7 +43,7 @@ type column struct {
 	pk         int
 }
 
-// judge finds out how to read the table.
+// judge inspects the table and works out how to read it.
 func judge(ctx context.Context, q store.Querier, o Options) (*table, error) {
 	fail := func(problem, fix string) (*table, error) {
 		return nil, &TableError{Path: o.Path, Table: o.Table, Problem: problem, Fix: fix}
@@ -93,9 +93,9 @@ func judge(ctx context.Context, q store.Querier, o Options) (*table, error) {
 			return fail(fmt.Sprintf("has rows without an identity: column %s has no default", own), "SQLite cannot add one later: "+useInit)
 		case found && name == "event_id" && c.def.Valid && !callsFunction(c.def.String):
 			return fail(fmt.Sprintf("gives all rows the same identity: the default of column %s is a constant", own), "drop the table if a schema dump has made it, and "+useInit)
-		case found && name == "payload": // one that no event can have is not read into memory
+		case found && name == "payload": // a value too large for an event is not read into memory
 			selected = append(selected, fmt.Sprintf("CASE WHEN length(%[1]s) <= %[2]d THEN %[1]s END, length(%[1]s)", quote(c.name), outbox.MaxEventBytes))
-		case found: // + takes the declared type away, by which the driver would convert
+		case found: // + drops the declared type, which would make the driver convert the value
 			selected = append(selected, "+"+quote(c.name))
 		case o.Columns[name] != "" || i < requiredColumns:
 			return fail(fmt.Sprintf("has no column %s", own), fmt.Sprintf("name the one that it has for %s under columns:, or %s", name, useInit))
@@ -119,7 +119,7 @@ func find(columns []column, name string) (column, bool) {
 	return column{}, false
 }
 
-// quoted and comments may say AUTOINCREMENT without meaning it.
+// quoted text and comments may contain the word AUTOINCREMENT.
 var noise = regexp.MustCompile(`(?s)'[^']*'|"[^"]*"|\x60[^\x60]*\x60|\[[^\]]*\]|--[^\n]*|/\*.*?\*/`)
 
 func hasAutoincrement(ddl string) bool {

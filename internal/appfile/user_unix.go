@@ -12,7 +12,7 @@ import (
 )
 
 // mayRead returns ErrUser unless the -shm and -wal files that a reader may create will
-// belong to the file's owner: SQLite gives them to him if it runs as root.
+// belong to the file's owner: under root, SQLite hands them to that owner.
 func mayRead(path string, info fs.FileInfo) error {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok || int(st.Uid) == os.Geteuid() || os.Geteuid() == 0 && mayChown(int(st.Uid), int(st.Gid)) {

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// quiet is after how long without a change the connection is closed.
+// quiet is how long the connection stays open without a change.
 const quiet = 100 * time.Millisecond
 
-// How often the file is looked at. The notice of a write comes before its commit is
+// Polling intervals. The notification of a write comes before its commit is
 // visible, mostly by less than a millisecond, and by more if the disk is slow.
 const (
 	lookSoon  = time.Millisecond
@@ -47,7 +47,7 @@ func (f *File) Wait(ctx context.Context) {
 	}
 }
 
-// pause is the time to the next look, so long after the last notice.
+// pause returns the time until the next poll, given the time since the last notification.
 func (f *File) pause(since time.Duration) time.Duration {
 	switch {
 	case since < soon:
@@ -61,7 +61,7 @@ func (f *File) pause(since time.Duration) time.Duration {
 }
 
 // letGo closes the connection. It ignores the resulting changes of the files, unless
-// another program has committed meanwhile: then another look finds the difference.
+// another program has committed meanwhile: then the next poll finds the difference.
 func (f *File) letGo() {
 	if err := f.detach(); err != nil {
 		f.opts.Logger.Warn("the application's file was not closed in order", "error", err)

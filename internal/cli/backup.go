@@ -31,8 +31,8 @@ type backupDocument struct {
 	Checks  []store.Result `json:"checks"`
 }
 
-// Run copies the database, beside a running node or without one, checks the
-// copy, and gives it its name only then. The stream is left out: it is rebuilt.
+// Run copies the database, whether or not a node is running, checks the copy, and
+// only then gives it its final name. The stream is left out: it is rebuilt.
 func (c *backupCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openReader(ctx)
 	if err != nil {
@@ -100,7 +100,7 @@ func copySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
 	return bytes, err
 }
 
-// copyDatabase copies, and shows how far it is by the size of the copy.
+// copyDatabase copies, and shows progress based on the size of the copy.
 func copyDatabase(ctx context.Context, db *store.DB, to string, out output) error {
 	size, err := copySize(ctx, db)
 	if err != nil {

@@ -29,8 +29,7 @@ type benchCmd struct {
 	floors bench.Floors
 }
 
-// AfterApply reads the floors: a file without them is wrong usage, and so is a
-// scenario that there is not.
+// AfterApply reads the floors. A file without floors and an unknown scenario are usage errors.
 func (c *benchCmd) AfterApply() (err error) {
 	if _, err = bench.New(bench.Options{Only: c.Only}); err == nil && c.Check != "" {
 		c.floors, err = bench.ReadFloors(c.Check)
@@ -38,7 +37,7 @@ func (c *benchCmd) AfterApply() (err error) {
 	return err
 }
 
-// Run measures outlog beside SQLite and JetStream without it.
+// Run measures outlog, and plain SQLite and JetStream for comparison.
 func (c *benchCmd) Run(ctx context.Context, out output) (err error) {
 	dir, temporary, err := newDataDir("bench", c.Dir)
 	if err != nil {
@@ -86,8 +85,8 @@ func measure(ctx context.Context, o bench.Options, bar io.Writer) (bench.Report,
 	return b.Run(ctx, p.Add)
 }
 
-// check compares a short run with the floors. What is below is measured once
-// more: machines have bad moments, a slower program has them always.
+// check compares a short run with the floors. A result below its floor is measured
+// once more: noise passes, a regression does not.
 func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error {
 	o.Size = bench.Smoke
 	report, err := measure(ctx, o, out.Err)
@@ -142,7 +141,7 @@ func printBench(w io.Writer, r bench.Report) error {
 	return t.Flush()
 }
 
-// number writes a value with its unit, in as many digits as mean something.
+// number formats a value with its unit and only its significant digits.
 func number(v float64, unit string) string {
 	if unit != "x" {
 		unit = " " + unit

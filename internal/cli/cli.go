@@ -60,7 +60,7 @@ type commands struct {
 	Version    versionCmd    `cmd:"" group:"Other:" help:"Show the version of this program and of its parts."`
 }
 
-// output is where a command writes: documents to Out, words to Err.
+// output is where a command writes: documents to Out, messages to Err.
 type output struct {
 	Out, Err io.Writer
 }
@@ -134,8 +134,7 @@ func newParser(ctx context.Context, out output, exit func(int)) *kong.Kong {
 	return parser
 }
 
-// usualWords understands what other programs answer, too: --version, and help
-// with a command.
+// usualWords accepts two common forms: --version, and help followed by a command.
 func usualWords(args []string) []string {
 	switch {
 	case len(args) == 1 && args[0] == "--version":

@@ -14,8 +14,8 @@ import (
 	"outlog/consumer"
 )
 
-// completionCmd prints what makes a shell complete command lines: it then runs
-// this program with the line in the environment, see completeLine.
+// completionCmd prints the shell script for command-line completion. The shell then
+// runs this program with the line in the environment; see completeLine.
 type completionCmd struct {
 	Shell string `arg:"" enum:"bash,zsh,fish" help:"bash, zsh or fish."`
 }
@@ -51,7 +51,7 @@ func (c *completionCmd) Run(out output) error {
 	return err
 }
 
-// completeLine prints what may follow, and ends the program, when a shell asks.
+// completeLine prints the possible completions and exits, if a shell is asking for them.
 func completeLine(ctx context.Context, parser *kong.Kong) {
 	if os.Getenv("COMP_LINE") == "" {
 		return
@@ -63,8 +63,8 @@ func completeLine(ctx context.Context, parser *kong.Kong) {
 	}))
 }
 
-// consumerNames are those of the directory that a command line is about. It has
-// no one to report an error to.
+// consumerNames returns the consumers in the directory that a command line refers
+// to. It ignores errors: completion cannot show them.
 func consumerNames(ctx context.Context, a complete.Args) []string {
 	dir := dataDir{defaultDir()}
 	for i, word := range a.Completed {

@@ -91,7 +91,7 @@ type consumersResumeCmd struct {
 type pausedDocument struct {
 	Consumer string `json:"consumer"`
 	Paused   bool   `json:"paused"`
-	Changed  bool   `json:"changed"` // false: it was so already
+	Changed  bool   `json:"changed"` // false: it was already in that state
 }
 
 // Run pauses a consumer.
@@ -200,7 +200,7 @@ func (c *consumersResetCmd) reset(ctx context.Context) (r admin.ResetResult, err
 	}
 	if !held {
 		r, err = c.resetAsOwner(ctx)
-		if _, taken := errors.AsType[*platform.HeldError](err); !taken { // by one that has started since
+		if _, taken := errors.AsType[*platform.HeldError](err); !taken { // by an owner that has started since
 			return r, err
 		}
 	}
@@ -212,10 +212,10 @@ func (c *consumersResetCmd) reset(ctx context.Context) (r admin.ResetResult, err
 	return admin.Reset(ctx, db, c.Name, c.request())
 }
 
-// resetAsOwner runs the one consumer, without a broker, until it is reset. It
-// may get some way from there before it is stopped.
+// resetAsOwner runs the one consumer, without a broker, until it is reset. The
+// consumer may apply some events after the reset before it is stopped.
 func (c *consumersResetCmd) resetAsOwner(ctx context.Context) (r admin.ResetResult, err error) {
-	db, err := c.openWriter(ctx) // a directory that is not there must not be made
+	db, err := c.openWriter(ctx) // a missing directory must not be created
 	if err != nil {
 		return r, err
 	}

@@ -17,7 +17,7 @@ import (
 	"outlog/store"
 )
 
-// deadCmd is about events that a consumer, or the relay, has given up.
+// deadCmd handles events that a consumer or the relay has given up on.
 type deadCmd struct {
 	List    deadListCmd    `cmd:"" default:"withargs" help:"List dead letters, or groups of equal errors."`
 	Show    deadShowCmd    `cmd:"" help:"Show an event that failed: payload, every attempt, and the events that wait for it."`
@@ -33,7 +33,7 @@ type deadListCmd struct {
 	Limit    int    `default:"100" placeholder:"N" help:"Show at most this many; 0: all (${default})."`
 }
 
-// Validate refuses what no list can have.
+// Validate refuses invalid list flags.
 func (c *deadListCmd) Validate() error {
 	if c.Limit < 0 {
 		return errors.New("--limit is not negative")
@@ -265,7 +265,8 @@ func (c *deadRedriveCmd) redrive(ctx context.Context, db *store.DB) (int, error)
 	return 1, nil
 }
 
-// readPayload reads what an event may hold, and a byte more: then it is refused as too large.
+// readPayload reads up to the payload limit plus one byte, so that a larger payload is
+// refused.
 func readPayload(name string) ([]byte, error) {
 	f := os.Stdin
 	if name != "-" {

@@ -18,7 +18,7 @@ type demoCmd struct {
 	Seed   uint64 `default:"0" placeholder:"N" help:"Makes orders and moments of killing repeatable; 0: random."`
 }
 
-// Validate refuses numbers that make no demonstration.
+// Validate refuses numbers with which the demo cannot run.
 func (c *demoCmd) Validate() error {
 	switch {
 	case c.Orders < 1 || c.Orders > 10_000_000:
@@ -29,8 +29,8 @@ func (c *demoCmd) Validate() error {
 	return nil
 }
 
-// Run places orders with a service that it kills again and again, and then
-// looks from outside whether every promise was kept.
+// Run places orders with a service that it kills repeatedly, then checks from
+// outside that every promise was kept.
 func (c *demoCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
 	run := trial.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run

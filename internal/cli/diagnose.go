@@ -11,7 +11,7 @@ import (
 	"outlog/internal/health"
 )
 
-// Above these a figure is a finding.
+// Thresholds above which a figure becomes a finding.
 const (
 	lateAfter = time.Minute
 	largeWAL  = 256 << 20
@@ -19,8 +19,8 @@ const (
 	fullLater = 30 * 24 * time.Hour
 )
 
-// reasons is the judgement of the node that runs; without one to ask, it is made
-// here, of what the database says.
+// reasons returns the running node's health reasons. If no node can be asked, it
+// derives them from the database.
 func (d *statusDocument) reasons() []health.Reason {
 	switch r := d.Running; {
 	case r == nil:
@@ -41,7 +41,7 @@ func (d *statusDocument) reasons() []health.Reason {
 	}
 }
 
-// storedFacts are those that a database tells without its node.
+// storedFacts reads the facts that the database provides without a node.
 func storedFacts(s admin.Status, deaths int, now time.Time) health.Facts {
 	f := health.Facts{Now: now, Deaths: deaths, Relay: health.RelayFacts{Relay: s.Relay}}
 	for _, c := range s.Consumers {
@@ -50,8 +50,8 @@ func storedFacts(s admin.Status, deaths int, now time.Time) health.Facts {
 	return f
 }
 
-// late reports events that have waited for long, at a node that cannot be asked
-// whether it moves.
+// late reports events that have waited a long time, when the node cannot be asked
+// about its progress.
 func late(s admin.Status) (list []health.Reason) {
 	add := func(component, symptom string, b health.Backlog) {
 		if waits := time.Duration(b.LagSeconds * float64(time.Second)); b.LagEvents > 0 && waits > lateAfter {

@@ -24,7 +24,7 @@ type dataDir struct {
 	Dir string `default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory, or the database file of a program that keeps its log in one of its own (${default})."`
 }
 
-// usualDir is the data directory where nothing names another.
+// usualDir is the data directory if none is configured.
 const usualDir = "./outlog-data"
 
 // defaultDir is the data directory of a command line that does not name it.
@@ -50,8 +50,8 @@ func dirOf(command *kong.Context) string {
 	return defaultDir()
 }
 
-// newDataDir makes the directory that a command fills, or accepts an empty one:
-// never existing data. Without a name it is a temporary one.
+// newDataDir makes the directory that a command fills, or accepts an empty one. It
+// never uses a directory that holds data. Without a name it is a temporary one.
 func newDataDir(command, name string) (dir string, temporary bool, err error) {
 	if name == "" {
 		dir, err = os.MkdirTemp("", "outlog-"+command+"-") // mode 0700
@@ -70,9 +70,9 @@ func newDataDir(command, name string) (dir string, temporary bool, err error) {
 	return dir, false, err
 }
 
-// options are those of a node on the directory, or on the database file that was
-// named instead: one with a stream beside it is that of a data directory, and one with
-// a data directory beside it is an application's.
+// options returns the options of a node on the directory, or on the database file that
+// was named instead. A file with a stream next to it belongs to a data directory; a
+// file with a data directory next to it belongs to an application.
 func (d dataDir) options() node.Options {
 	if info, err := os.Stat(d.Dir); err != nil || !info.Mode().IsRegular() {
 		return node.Options{Dir: d.Dir}
@@ -108,8 +108,7 @@ func (d dataDir) stream() string {
 // folder is the directory that the database is in.
 func (d dataDir) folder() string { return filepath.Dir(d.database()) }
 
-// openReader opens the directory's database for reading, beside a running node
-// or without one.
+// openReader opens the directory's database for reading, whether or not a node is running.
 func (d dataDir) openReader(ctx context.Context, migrations ...store.Migrations) (*store.DB, error) {
 	return store.OpenReader(ctx, d.database(), migrations...)
 }
@@ -118,8 +117,8 @@ func (d dataDir) openReader(ctx context.Context, migrations ...store.Migrations)
 // interrupt a handler that hangs (platform.AskOwner).
 const patience = 15 * time.Second
 
-// openWriter opens the directory's database to change something beside a running
-// node or without one. It must be of this program's version.
+// openWriter opens the directory's database for writing, whether or not a node is
+// running. The database must be at this program's version.
 func (d dataDir) openWriter(ctx context.Context) (*store.DB, error) {
 	// While a service runs, checkpoints are left to it or to its external checkpointer.
 	_, beside, err := platform.OwnerOf(d.database())

@@ -19,7 +19,7 @@ import (
 	"outlog/store"
 )
 
-// doctorCmd takes the flags of serve: it judges the settings too.
+// doctorCmd takes the flags of serve: it checks the settings too.
 type doctorCmd struct {
 	jsonFlag
 	serveFlags
@@ -35,7 +35,7 @@ type doctorDocument struct {
 	Findings  []health.Reason `json:"findings"`
 }
 
-// Run examines the directory, beside a running node or without one. It leaves no files. It
+// Run examines the directory, whether or not a node is running. It leaves no files. It
 // fails when a finding is a problem.
 func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	text, _ := c.options().Guarantee()

@@ -7,15 +7,16 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// The settings of serve have twins in the environment, OUTLOG_DIR and the like,
-// which all commands heed: docs/configuration.md. A flag that says what a single
+// The settings of serve have matching environment variables, such as OUTLOG_DIR,
+// which all commands honour: docs/configuration.md. A flag that says what a single
 // command shows or does has none: a variable meant for something else would
 // silently change the answer.
 
-// jsonName is the flag whose twin changes the form of all answers.
+// jsonName is the flag whose environment variable changes the format of all output.
 const jsonName = "json"
 
-// keepSettings takes the twins away from all flags but the settings of serve.
+// keepSettings removes the environment variable from every flag that is not a
+// setting of serve.
 func keepSettings(app *kong.Application) {
 	settings := map[string]bool{jsonName: true}
 	leaves := app.Leaves(false)
@@ -35,8 +36,8 @@ func keepSettings(app *kong.Application) {
 	}
 }
 
-// serveOwnLog makes serve begin a log of its own where the other commands find the one of
-// `outlog run`.
+// serveOwnLog makes serve create its own log, even where the other commands would find
+// the log of `outlog run`.
 func serveOwnLog(app *kong.Application) {
 	for _, leaf := range app.Leaves(false) {
 		for _, f := range leaf.Flags {
@@ -48,7 +49,7 @@ func serveOwnLog(app *kong.Application) {
 	}
 }
 
-// dropEmptyVariables makes an empty setting of the environment an unset one.
+// dropEmptyVariables treats an empty environment variable as unset.
 func dropEmptyVariables() {
 	for _, e := range os.Environ() {
 		if name, value, _ := strings.Cut(e, "="); value == "" && strings.HasPrefix(name, "OUTLOG_") {

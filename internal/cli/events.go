@@ -56,7 +56,7 @@ func (s *sinceArg) UnmarshalText(text []byte) error {
 	return err
 }
 
-// Validate refuses what no log can have.
+// Validate refuses flag values that no log can match.
 func (c *eventsCmd) Validate() error {
 	if c.After < 0 || c.Limit != nil && *c.Limit < 0 {
 		return errors.New("--after and --limit are not negative")
@@ -96,11 +96,11 @@ func (c *eventsCmd) filter() (f outbox.Filter) {
 	return f
 }
 
-// followPoll is how often the log is looked at for more.
+// followPoll is how often the log is polled for new events.
 const followPoll = 100 * time.Millisecond
 
-// each calls show for every selected event, in log order. Being interrupted is
-// how following ends.
+// each calls show for every selected event, in log order. An interrupt is the
+// normal way to stop following.
 func (c *eventsCmd) each(ctx context.Context, db *store.DB, log *outbox.Log, show func(*outbox.Record) error) error {
 	reader, shown, limit := log.NewReader(c.After, c.filter()), 0, 100
 	switch {
@@ -144,12 +144,12 @@ func (c *eventsCmd) each(ctx context.Context, db *store.DB, log *outbox.Log, sho
 
 // isFrom reports whether headquarters has an event from this site.
 func isFrom(r *outbox.Record, site string) bool {
-	headers, _ := r.Headers() // damaged ones name none
+	headers, _ := r.Headers() // damaged headers name no site
 	from, _ := headquarters.OriginOf(headers)
 	return from.Site == site
 }
 
-// printer shows events, each at once.
+// printer prints each event immediately.
 func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
 	if c.JSON {
 		return func(r *outbox.Record) error { return writeJSON(w, admin.NewEvent(r, c.Payload)) }

@@ -26,7 +26,7 @@ type explainCmd struct {
 	What string `arg:"" name:"event" help:"Id of an event, or of an order (of any aggregate: also TYPE/ID), or a position."`
 }
 
-// Run tells the life of one event, or of each event of an aggregate.
+// Run prints the history of one event, or of each event of an aggregate.
 func (c *explainCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openReader(ctx)
 	if err != nil {
@@ -63,7 +63,7 @@ func rest(list []admin.Explanation) (commands []string) {
 	return commands
 }
 
-// tellOfHeld names a row of the application that has this id or aggregate, and is not in the log.
+// tellOfHeld reports an application row that has this id or aggregate and is not in the log.
 func (c *explainCmd) tellOfHeld(ctx context.Context, db *store.DB, w io.Writer) error {
 	if takes, err := hasIntake(ctx, db); !takes {
 		return err
@@ -76,8 +76,8 @@ func (c *explainCmd) tellOfHeld(ctx context.Context, db *store.DB, w io.Writer) 
 	return err
 }
 
-// tellOfPosition says that a number was taken for an aggregate's id, where the
-// event at that position is another one.
+// tellOfPosition points out that a number was read as an aggregate id, if a
+// different event is at that position.
 func (c *explainCmd) tellOfPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
 	position, err := strconv.ParseInt(c.What, 10, 64)
 	if err != nil || slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.Position == position }) {
@@ -158,7 +158,7 @@ func fateText(x *admin.Explanation, c *admin.Fate) string {
 	return c.State
 }
 
-// later says how long after the commit something was, if the clocks allow.
+// later formats the time since the commit, if the clocks allow.
 func later(x *admin.Explanation, at time.Time) string {
 	if d := at.Sub(x.CreatedAt); d >= 0 {
 		return fmt.Sprintf(", %s later", ageText(d))

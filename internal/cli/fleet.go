@@ -33,8 +33,8 @@ func (f fleetFlags) flags() runner.Flags {
 	return runner.Flags{Site: f.Site, Upstream: f.Upstream, Collect: f.Collect, NATS: f.NATSURL, Creds: f.NATSCreds, IDs: f.CollectIDs}
 }
 
-// upstream is how headquarters is reached. What clients of the embedded server need is not
-// for it.
+// upstream returns the connection options for headquarters, without the settings for
+// clients of the embedded server.
 func (f siteFlags) upstream(n natsFlags) broker.NATS {
 	if f.Upstream == "" {
 		return broker.NATS{}
@@ -47,7 +47,7 @@ func (f siteFlags) upstream(n natsFlags) broker.NATS {
 }
 
 type sitesCmd struct {
-	List   sitesListCmd   `cmd:"" default:"withargs" help:"List the sites: when each was last seen, and how far headquarters is behind it."`
+	List   sitesListCmd   `cmd:"" default:"withargs" help:"List the sites: when each was last seen, and how far headquarters lags."`
 	Show   sitesShowCmd   `cmd:"" help:"Show a site's logs: how far headquarters is in each, copies, and what holds events up."`
 	Split  sitesSplitCmd  `cmd:"" help:"Give a log of a site, such as that of a copied directory, another site's name from here on."`
 	Export sitesExportCmd `cmd:"" help:"Stop taking events from sites, and print what import at another headquarters needs."`

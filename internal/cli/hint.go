@@ -12,8 +12,7 @@ import (
 	"outlog/store"
 )
 
-// hints say what to do next about errors that do not say it themselves. The
-// first that fits is used.
+// hints give the next step for errors that do not include one. The first match is used.
 var hints = []struct {
 	fits func(error) bool
 	hint string
@@ -49,8 +48,8 @@ func errorLine(ctx context.Context, err error) string {
 	return line
 }
 
-// inDir is health.InDir for a directory that is not found without being named. That of
-// `outlog run` is empty when the application's file decides.
+// inDir is health.InDir for a directory that has to be named on the command line. For
+// `outlog run`, dir is "" when it follows from the application's file.
 func inDir(text, dir string) string {
 	if dir == "" || dir == defaultDir() {
 		return text

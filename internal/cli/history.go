@@ -17,7 +17,7 @@ type historyCmd struct {
 	Limit int `default:"100" placeholder:"N" help:"Show at most this many, the latest; 0: all (${default})."`
 }
 
-// Validate refuses what no history can have.
+// Validate refuses invalid history flags.
 func (c *historyCmd) Validate() error {
 	if c.Limit < 0 {
 		return errors.New("--limit is not negative")

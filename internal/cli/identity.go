@@ -50,7 +50,7 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 
 // Run gives the log another id. A running node would go on with the old one.
 func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
-	db, err := c.openWriter(ctx) // a directory that is not there must not be made
+	db, err := c.openWriter(ctx) // a missing directory must not be created
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ type initCmd struct {
 	For string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"The application's migration tool: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
 }
 
-// Run writes nothing but its output: the table is the application's, and so is the tool.
+// Run only prints: the application creates the table, with its own tool.
 func (c *initCmd) Run(ctx context.Context, out output) error {
 	if c.DB != "" {
 		ready, err := hasOutbox(ctx, c.DB)
@@ -34,8 +34,8 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 	return err
 }
 
-// hasOutbox reports whether a file has a table that can be read. One that is being read by
-// another process has.
+// hasOutbox reports whether a file has a readable outbox table. A file that another
+// process has claimed counts as having one.
 func hasOutbox(ctx context.Context, path string) (bool, error) {
 	file, err := appfile.New(appfile.Options{Path: path})
 	if err != nil {

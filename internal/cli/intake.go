@@ -57,7 +57,7 @@ type oneOrAll struct {
 	All     bool   `help:"All dead rows."`
 }
 
-// Validate refuses to guess.
+// Validate refuses an ambiguous selection.
 func (o *oneOrAll) Validate() error {
 	if (o.EventID == "") != o.All {
 		return errors.New("say which: an event id or --all")

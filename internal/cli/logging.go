@@ -23,8 +23,8 @@ func (f logFlags) logger(w io.Writer) *slog.Logger {
 	return slog.New(slog.NewJSONHandler(w, o))
 }
 
-// readableDuration writes a duration with three digits, as 5.72s, and not as 5719283012,
-// which JSON would have, or 5.719283012s.
+// readableDuration writes a duration with three digits: 5.72s, not 5719283012 (as in
+// JSON) or 5.719283012s.
 func readableDuration(_ []string, a slog.Attr) slog.Attr {
 	if a.Value.Kind() != slog.KindDuration {
 		return a

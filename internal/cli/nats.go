@@ -8,8 +8,7 @@ type natsFlags struct {
 	Listen string `name:"nats-listen" placeholder:"HOST:PORT" help:"Let NATS clients read the stream here, with user outlog and the token; off loopback with certificate and key only."`
 }
 
-// natsServerFlags are those that every command needs which looks at the stream
-// without a running service.
+// natsServerFlags are for commands that read the stream without a running service.
 type natsServerFlags struct {
 	URL      string `name:"nats-url" placeholder:"URL" help:"Use the NATS servers at these addresses, separated by commas, instead of the embedded one."`
 	Replicas int    `name:"nats-replicas" default:"1" placeholder:"N" help:"Servers of the cluster that keep the stream (${default})."`
@@ -26,8 +25,8 @@ func (f natsServerFlags) options() broker.NATS {
 	return broker.NATS{URL: f.URL, Replicas: f.Replicas, Subject: f.Subject, Name: f.Name, Creds: f.Creds, Token: f.Token, CA: f.CA, Cert: f.Cert, Key: f.Key}
 }
 
-// broker are the options of the node's own broker. upstream: without a URL the credentials
-// are for headquarters.
+// broker returns the options of the node's own broker. With upstream set and no URL, the
+// credentials are for headquarters.
 func (f natsFlags) broker(upstream bool) broker.NATS {
 	o := f.natsServerFlags.options()
 	if upstream && f.URL == "" {
@@ -37,8 +36,8 @@ func (f natsFlags) broker(upstream bool) broker.NATS {
 	return o
 }
 
-// onlyServer is without what concerns clients of the embedded server: a command
-// that starts it for a moment lets no client in.
+// onlyServer drops the settings for clients of the embedded server: a command that
+// starts the server briefly accepts no clients.
 func (f natsServerFlags) onlyServer() broker.NATS {
 	if f.URL == "" {
 		return broker.NATS{Subject: f.Subject}

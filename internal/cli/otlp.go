@@ -19,10 +19,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// otlp sends spans over OTLP/HTTP, in Protobuf. It is the client of the SDK's
-// exporter in place of otlptracehttp, which links all of gRPC, 2 MB, to use none
-// of it. There are no retries: spans that are not taken are lost, so that a stop
-// does not wait for a collector that is not there.
+// otlp sends spans over OTLP/HTTP, in Protobuf. It replaces otlptracehttp as the
+// client of the SDK's exporter, because that package links 2 MB of gRPC code
+// without using it. There are no retries: spans that are not accepted are lost, so
+// that a stop does not wait for a collector that is not there.
 type otlp struct {
 	client *http.Client
 	url    string
@@ -40,8 +40,8 @@ func otlpVariable(name string) (variable, value string) {
 	return variable, value
 }
 
-// otlpURL is where spans are sent. given is false when no variable says it. An
-// error is an errTracingVariable, and the URL is then the usual one.
+// otlpURL is where spans are sent. given is false when no variable sets it. An
+// error is an errTracingVariable, and the URL is then the default.
 func otlpURL() (u *url.URL, given bool, err error) {
 	variable, endpoint := otlpVariable("ENDPOINT")
 	u, err = url.Parse(endpoint)

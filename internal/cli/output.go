@@ -10,7 +10,7 @@ import (
 	"outlog/internal/terminal"
 )
 
-// jsonFlag is the flag of all commands that can speak to programs.
+// jsonFlag is the flag of all commands that can print JSON.
 type jsonFlag struct {
 	JSON bool `name:"json" help:"Print one line of JSON per document."`
 }
@@ -23,7 +23,7 @@ func (f jsonFlag) write(w io.Writer, document any, print func(io.Writer) error) 
 	return print(w)
 }
 
-// say is write for what people read in one sentence.
+// say is write for a document whose text form is one sentence.
 func (f jsonFlag) say(w io.Writer, document any, format string, args ...any) error {
 	return f.write(w, document, func(w io.Writer) error {
 		_, err := fmt.Fprintf(w, format, args...)

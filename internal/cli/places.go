@@ -19,7 +19,7 @@ type place struct {
 	Refused string `json:"refused,omitempty"` // why nothing can be written there
 }
 
-// places are the directories that the service writes to, as far as they are there.
+// places returns those of the service's writable directories that exist.
 func (c *serveFlags) places() (list []place) {
 	data := dataDir{c.Dir}
 	dirs := []string{data.folder()}

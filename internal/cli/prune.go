@@ -38,7 +38,7 @@ func (a archiveFlags) open(log *outbox.Log) (*retention.Archive, error) {
 	return retention.OpenArchive(a.Archive, log.ID(), retention.Format(a.ArchiveFormat))
 }
 
-// Validate refuses what would prune nothing.
+// Validate refuses flags that would prune nothing.
 func (c *pruneCmd) Validate() error {
 	if c.OlderThan < 0 || c.Through < 0 {
 		return errors.New("--older-than and --through are not negative")
@@ -49,7 +49,7 @@ func (c *pruneCmd) Validate() error {
 	return nil
 }
 
-// Run prunes beside a running node or without one. On a full disk it gives up the
+// Run prunes whether or not a node is running. On a full disk it gives up the
 // reserve that the service keeps: SQLite needs room to delete.
 func (c *pruneCmd) Run(ctx context.Context, out output) error {
 	err := c.prune(ctx, out)
@@ -64,7 +64,8 @@ func (c *pruneCmd) Run(ctx context.Context, out output) error {
 	return c.prune(ctx, out)
 }
 
-// prune prunes in transactions that each look what still needs an event.
+// prune deletes in several transactions, each of which checks again which events
+// are still needed.
 func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	db, err := c.openWriter(ctx)
 	if err != nil {

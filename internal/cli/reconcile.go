@@ -25,8 +25,8 @@ type reconcileDocument struct {
 	DryRun bool   `json:"dry_run"` // nothing was changed
 }
 
-// Run brings stream and log together, as a start of the service does, or says
-// how. It fails when a person must decide.
+// Run reconciles the stream with the log, as a start of the service does, or prints
+// the plan. It fails when a person must decide.
 func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	var p relay.Plan
 	bar := newSpinner(out.Err, "bringing stream and log together")

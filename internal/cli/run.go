@@ -33,7 +33,7 @@ type runCmd struct {
 	logFlags
 }
 
-// notifyFlag is whom a node tells of changes of its health.
+// notifyFlag names the recipient of a node's health notifications.
 type notifyFlag struct {
 	Notify string `placeholder:"URL|COMMAND" help:"Tell this webhook or command when the health changes, and when all is well again."`
 }
@@ -73,7 +73,7 @@ func (f configFile) read() (*runner.Config, error) {
 	return c, err
 }
 
-// config is the configuration of the file or the command line, with what flags change.
+// config returns the configuration from the file or the command line, with the flags applied.
 func (c *runCmd) config() (*runner.Config, error) {
 	var config *runner.Config
 	var err error
@@ -103,7 +103,7 @@ func (c *runCmd) config() (*runner.Config, error) {
 	return config, config.Listen(c.HTTP, c.Token)
 }
 
-// Run delivers until the first signal, then stops in order.
+// Run delivers until the first signal, then stops gracefully.
 func (c *runCmd) Run(ctx context.Context, out output) error {
 	defer platform.KeepSmall()()
 	logger := c.logger(out.Err)
@@ -141,11 +141,11 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 func mayRun(ctx context.Context, dir string) error {
 	db, err := dataDir{dir}.openReader(ctx)
 	if err != nil {
-		return nil // the node says better what is wrong with it
+		return nil // the node reports this error more precisely
 	}
 	defer db.Close()
 	if _, held, _ := platform.OwnerOf(db.Path()); held {
-		return nil // so it does about its owner
+		return nil // likewise for errors about the owner
 	}
 	checks, err := applicationChecks(ctx, db)
 	if err == nil && checks != nil {
@@ -154,7 +154,7 @@ func mayRun(ctx context.Context, dir string) error {
 	return err
 }
 
-// reload reads the configuration again at each SIGHUP. The function ends that.
+// reload reads the configuration again at each SIGHUP. The returned function stops it.
 func (c *runCmd) reload(ctx context.Context, r *runner.Runner, log *slog.Logger) func() {
 	asked := make(chan os.Signal, 1)
 	signal.Notify(asked, syscall.SIGHUP) // Windows never sends it
@@ -197,8 +197,8 @@ func dirHere() string {
 	return ""
 }
 
-// dirInstalled is the data directory of the installed service, or "". It may be closed to
-// this user: then the command says so.
+// dirInstalled is the data directory of the installed service, or "". If this user cannot
+// access it, the command reports that.
 func dirInstalled() string {
 	dir, err := runner.FindDir(installedConfig)
 	if err == nil {

@@ -9,7 +9,7 @@ import (
 	runner "outlog/internal/run"
 )
 
-// checkCmd judges a configuration before it is used.
+// checkCmd validates a configuration before it is used.
 type checkCmd struct {
 	configFile
 	jsonFlag

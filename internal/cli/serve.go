@@ -96,8 +96,8 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 	return errors.Join(c.serve(ctx, n, provider, logger, out), n.Close())
 }
 
-// mayServe refuses a log that another program works on: the order service would
-// add its tables and consumers. What else is wrong with it the node says better.
+// mayServe refuses a log that another program works on: the order service would add
+// its tables and consumers. The node reports any other problem with the log.
 func (c *serveCmd) mayServe(ctx context.Context) error {
 	db, err := dataDir{c.Dir}.openReader(ctx)
 	if err != nil {
@@ -134,8 +134,8 @@ func (c *serveFlags) options() node.Options {
 	}
 }
 
-// lastAnswers is for how long requests are still answered, with 503 and the reason, when
-// the database file is gone or the disk has failed to write: a restart alone does not fix
+// lastAnswers is how long requests are still answered, with 503 and the reason, when the
+// database file is gone or the disk has failed to write: a restart alone does not fix
 // that, and clients and monitors learn why.
 const lastAnswers = 5 * time.Second
 
@@ -200,7 +200,8 @@ func (c *serveCmd) handler(n *node.Node, traces trace.TracerProvider, log *slog.
 	return web.Recover(log.With(component, "http"), web.Guard(web.Trace(traces, web.Mux(mux)), web.Access{Addr: c.HTTP, Token: c.Token, ReadToken: c.ReadToken, PublicHost: c.PublicHost}))
 }
 
-// logGuarantee says it at every start: as a warning when it is less than it could be.
+// logGuarantee logs the guarantee at every start, as a warning if it is weaker than
+// it could be.
 func (c *serveCmd) logGuarantee(n *node.Node, log *slog.Logger) {
 	on := platform.FileSystemOf(c.Dir)
 	text, full := n.Guarantee()

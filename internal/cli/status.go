@@ -27,7 +27,7 @@ type statusCmd struct {
 	Check    bool          `help:"For monitoring: one line, and status 0 if all is well, 1 if there is a problem, 2 if writes or events stand still or no node runs, 3 if that is not known."`
 }
 
-// Validate refuses what no watch can have.
+// Validate refuses invalid watch flags.
 func (c *statusCmd) Validate() error {
 	if c.Interval < 100*time.Millisecond {
 		return errors.New("--interval is at least 100ms")
@@ -46,8 +46,8 @@ type statusDocument struct {
 	Bytes sizes `json:"bytes"`
 	// WAL names the oldest read of the running node.
 	WAL store.WAL `json:"wal"`
-	// Health is everything that is not as it should be: the judgement of the running
-	// node, or that of this command. It is left out when there is nothing.
+	// Health lists all problems and warnings, as judged by the running node or else by
+	// this command. It is left out when there is nothing.
 	Health []health.Reason `json:"health,omitempty"`
 
 	deaths int // of its processes, in the last hour
@@ -66,7 +66,7 @@ type sizes struct {
 	Free       int64 `json:"disk_free"` // -1: not known
 }
 
-// Run prints the status, once or again and again.
+// Run prints the status, once or repeatedly.
 func (c *statusCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openReader(ctx)
 	if err != nil {
@@ -212,7 +212,7 @@ func (d *statusDocument) print(w io.Writer) error {
 	if d.Running != nil {
 		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
 	}
-	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // that is over in a minute
+	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // this clears within a minute
 		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, heldText(*d.HeldBy, d.Dir))
 	}
 	fmt.Fprintf(t, "on disk\tdatabase %s, WAL %s, stream %s", bytesText(d.Bytes.Database), bytesText(d.Bytes.WAL), bytesText(d.Bytes.Stream))
@@ -255,8 +255,7 @@ func (d *statusDocument) printNode(t io.Writer) {
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Running.Guarantee)
 }
 
-// printProgress prints how far relay and consumers are, and then what there is to
-// say about them.
+// printProgress prints the progress of the relay and the consumers, followed by notes on them.
 func (d *statusDocument) printProgress(w io.Writer) error {
 	t := newList(w)
 	trend := ""

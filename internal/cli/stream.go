@@ -17,9 +17,9 @@ type tokenFlag struct {
 	Token string `placeholder:"TOKEN" help:"Token of the HTTP server."`
 }
 
-// onStream does something with the stream. It belongs to the directory's owner:
-// a running one is asked at its address; without one, this process is the owner
-// for a moment.
+// onStream runs an operation on the stream, which belongs to the directory's owner.
+// It asks a running owner at its address; without one, this process becomes the
+// owner briefly.
 func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(console.Peer) error) error {
 	owner, held, err := platform.OwnerOf(dir.database())
 	if err != nil {
@@ -27,7 +27,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 	}
 	if !held {
 		err := withStream(ctx, dir, nats, asOwner)
-		taken, ok := errors.AsType[*platform.HeldError](err) // by one that has started since
+		taken, ok := errors.AsType[*platform.HeldError](err) // by an owner that has started since
 		if !ok {
 			return err
 		}
@@ -40,8 +40,8 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 }
 
 // withStream calls fn with a node that owns the directory for a moment. Its broker
-// writes files, which root would make its own: the service could not open the
-// stream any more.
+// writes files. Under root they would belong to root, and the service could no
+// longer open the stream.
 func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*node.Node) error) (err error) {
 	if err := store.Look(ctx, store.Options{Path: dir.database(), NoMigrate: true}); err != nil {
 		return err // node.Open would make or migrate it

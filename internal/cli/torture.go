@@ -18,7 +18,7 @@ type tortureCmd struct {
 	Seed uint64        `default:"0" placeholder:"N" help:"Repeats a schedule of faults; 0: random."`
 }
 
-// Validate refuses a time in which nothing can be shown.
+// Validate refuses a duration that is too short to show anything.
 func (c *tortureCmd) Validate() error {
 	if c.For < time.Second || c.For > 24*time.Hour {
 		return errors.New("--for is 1s to 24h")
@@ -26,8 +26,8 @@ func (c *tortureCmd) Validate() error {
 	return nil
 }
 
-// Run places orders with a service that it hurts in every way it can, and then
-// looks from outside whether every promise was kept.
+// Run places orders with a service while injecting every kind of fault, then checks
+// from outside that every promise was kept.
 func (c *tortureCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
 	run := trial.Torture{For: c.For, Seed: c.Seed}.Run

@@ -81,8 +81,8 @@ func ignoredVariables() error {
 	return errors.Join(unknown, err)
 }
 
-// startTracing returns the provider of spans, nil if none are asked for, and how
-// to stop it: that sends what is left, within limit.
+// startTracing returns the provider of spans, nil if none are asked for, and a stop
+// function that sends the remaining spans within limit.
 func startTracing(ctx context.Context, log *slog.Logger, limit time.Duration) (trace.TracerProvider, func(), error) {
 	if err := ignoredVariables(); err != nil {
 		log.Warn("variables of OpenTelemetry are ignored", "error", err)
@@ -123,7 +123,7 @@ type exporter struct {
 
 func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
-	// A time-out is told, too.
+	// A time-out is logged too.
 	e.outage.Tell(context.WithoutCancel(ctx), e.log, err, "traces are not exported and are lost", "traces are exported again")
 	return nil
 }

@@ -10,8 +10,8 @@ import (
 	"outlog/internal/trial"
 )
 
-// judged is a command that tries a service in a directory of its own, and judges
-// from outside whether every promise was kept.
+// judged is a command that tests a service in its own directory, and checks from
+// outside that every promise was kept.
 type judged struct {
 	jsonFlag
 	name string // of the command

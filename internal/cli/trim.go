@@ -12,14 +12,14 @@ import (
 	"outlog/store"
 )
 
-// trimCmd removes rows that `outlog run` could not, because the application never rests.
+// trimCmd removes rows that `outlog run` could not, because the application is never idle.
 type trimCmd struct {
 	dataDir
 	jsonFlag
 	Table string `placeholder:"NAME" help:"Name of the outbox table, if it is another one (outbox)."`
 }
 
-// Run works beside a running node or without one.
+// Run works whether or not a node is running.
 func (c *trimCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openWriter(ctx)
 	if err != nil {

@@ -1,4 +1,4 @@
 package cli
 
-// asItsUser refuses no user: there is no root.
+// asItsUser accepts every user: Windows has no root.
 func asItsUser(string) error { return nil }

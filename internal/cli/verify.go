@@ -27,7 +27,7 @@ type verifyCmd struct {
 // verifyDocument is the output of verify.
 type verifyDocument struct {
 	OK     bool                `json:"ok"`
-	Checks []node.StreamResult `json:"checks"` // only the one of the stream names single faults
+	Checks []node.StreamResult `json:"checks"` // only the stream check lists individual faults
 }
 
 // Run runs all checks, also beside a running node, and fails when one does.
@@ -128,7 +128,7 @@ func program(ctx context.Context, db *store.DB) (string, error) {
 	return map[bool]string{true: "a program without consumers"}[used], err
 }
 
-// applicationChecks are those of the order service, if the database is its.
+// applicationChecks returns the order service's checks, if the database belongs to it.
 func applicationChecks(ctx context.Context, db *store.DB) ([]store.Check, error) {
 	var served bool
 	err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, orders.Migrations().Table).Scan(&served)

@@ -52,9 +52,9 @@ func readVersions() versions {
 // module is the path of this module.
 const module = "outlog"
 
-// read takes over what the build knows of this module, which is the program's own or
-// one that it depends on. A module that was replaced by a directory has no version, and
-// without a tag Go makes one up: v0.0.0, a time, and the first digits of the revision.
+// read copies the build information of this module, which may be the main module or a
+// dependency. A module that was replaced by a directory has no version, and without a
+// tag Go makes one up: v0.0.0, a time, and the first digits of the revision.
 func (v *versions) read(info *debug.BuildInfo) {
 	ours := &info.Main
 	for _, m := range info.Deps {

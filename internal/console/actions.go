@@ -31,7 +31,7 @@ type action struct {
 	Payload  string // correct
 	Reason   string
 	Means    string
-	Wrong    string // why it was not done, for another try
+	Wrong    string // why it failed, shown for another try
 }
 
 // actions maps each action to the label of its button.
@@ -51,7 +51,7 @@ func (a action) Back() string {
 	return "consumer/" + url.PathEscape(a.Consumer)
 }
 
-// maxForm is room for a payload, each byte of which may take three.
+// maxForm allows for a payload in which every byte is encoded as three.
 const maxForm = 3*outbox.MaxEventBytes + 16<<10
 
 func (c *console) act(w http.ResponseWriter, r *http.Request) {
@@ -134,7 +134,7 @@ func count(n int64, one, many string) string {
 	return number(n) + " " + many
 }
 
-// waiting puts events that wait into a text, which is "" if there are none.
+// waiting formats the number of waiting events, or returns "" if there are none.
 func waiting(n int64, format string) string {
 	if n == 0 {
 		return ""
@@ -142,7 +142,7 @@ func waiting(n int64, format string) string {
 	return fmt.Sprintf(format, count(n, "event that waits", "events that wait"))
 }
 
-// dead counts the dead letters that are meant, and the events that wait for them.
+// dead counts the selected dead letters, and the events that wait for them.
 func (a action) dead(ctx context.Context, db *store.DB) (letters, blocked int64, err error) {
 	err = db.Reader().QueryRowContext(ctx, `
 WITH meant AS (SELECT aggregate_type, aggregate_id FROM outlog_parked
@@ -204,7 +204,7 @@ func (a action) resetMeans(ctx context.Context, db *store.DB) (string, error) {
 // reset.
 const resetWithin = 20 * time.Second
 
-// run does it and says what was done.
+// run carries out the action and describes the result.
 func (a action) run(ctx context.Context, db *store.DB, who string) (string, error) {
 	reason := a.Reason
 	if who != "" {

@@ -1,17 +1,17 @@
-// Package console is the pages by which people look at a running node and put
-// right what is stuck.
+// Package console serves the web pages on which an operator inspects a running node
+// and repairs what is stuck.
 //
 //	/                  health, parts, the last hour, dead letters, the latest events
 //	/find              events by id, aggregate, type, time and text
-//	/event/{id}        the whole life of one event
+//	/event/{id}        the history of one event
 //	/consumer/{name}   one consumer, with pause, resume and reset
 //	/history           what people and processes have done
 //	/sites             the sites of a headquarters
 //	POST /act          an action, after a page that says what it means
 //
-// The pages need no script; one refreshes the first page in place, unless its reader is busy
-// with it. Links are relative, so the pages work below any path and behind a proxy. Permission
-// to act is checked before a request gets here: see web.MayAct.
+// The pages work without JavaScript. One script refreshes the first page in place, unless the
+// user is interacting with it. Links are relative, so the pages work below any path and behind
+// a proxy. Permission to act is checked before a request gets here: see web.MayAct.
 //
 // The outlog command asks a running node through the routes of peer.go.
 package console
@@ -82,7 +82,7 @@ type frame struct {
 	Title    string
 	Now      time.Time
 	MayAct   bool
-	Who      string // that asks, "" if not known
+	Who      string // the user who asks, "" if unknown
 	LoggedIn bool
 	Sites    bool   // there is a page for them
 	Done     string // what the last action did
@@ -108,10 +108,10 @@ func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name,
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
-	_, _ = body.WriteTo(w) // a client that has gone needs no answer
+	_, _ = body.WriteTo(w) // a client that has disconnected needs no answer
 }
 
-// root is the way from the page that was asked for to the first page's folder.
+// root returns the relative path from the requested page to the first page's folder.
 func root(r *http.Request) string {
 	below := strings.TrimPrefix(r.URL.EscapedPath(), "/")
 	asked, _, _ := strings.Cut(r.RequestURI, "?")

@@ -16,7 +16,7 @@ type finding struct {
 	Query url.Values
 	admin.Found
 	More int    // events of the named aggregates that are not listed
-	Next string // the query that goes on, "" at the end
+	Next string // the query for the next page, "" at the end
 }
 
 func (c *console) find(w http.ResponseWriter, r *http.Request) {

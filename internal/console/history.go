@@ -43,7 +43,7 @@ func (c *console) readPast(ctx context.Context) (past, error) {
 	return sortPast(list), err
 }
 
-// sortPast brings the beginning and the end of each trouble together.
+// sortPast pairs the beginning and the end of each trouble.
 func sortPast(list []health.Happening) (p past) {
 	open := map[string]int{} // part → its trouble that is not over
 	for _, h := range list {

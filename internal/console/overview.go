@@ -29,7 +29,7 @@ type overview struct {
 // sizes are bytes, -1 if they are not known.
 type sizes struct{ Free, Database, WAL int64 }
 
-// The first page lists so many of each.
+// How many of each the first page lists.
 const (
 	latestEvents   = 15
 	latestTroubles = 5

@@ -63,7 +63,7 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 	}
 }
 
-// takesLong has the server wait longer for an answer that reads the whole stream.
+// takesLong extends the server's deadline for an answer that reads the whole stream.
 func takesLong(w http.ResponseWriter) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
 }
@@ -87,8 +87,8 @@ func awaitBroker(n *node.Node) {
 	}
 }
 
-// Reconcile plans, and does it unless it is a dry run. That a person must decide
-// is part of the plan.
+// Reconcile makes a plan and, unless this is a dry run, carries it out. If a person
+// must decide, the plan says so.
 func Reconcile(ctx context.Context, n *node.Node, dryRun bool) (p relay.Plan, err error) {
 	awaitBroker(n)
 	if p, err = n.Plan(ctx); err != nil || dryRun || p.Refused {
@@ -103,18 +103,18 @@ type Peer struct {
 	Token   string
 }
 
-// askWithin is how long a node may take to say how it is. Slow requests go only to a node that
-// has answered: status must work when the node is stuck.
+// askWithin is how long a node may take to report its status. Slow requests go only to a node
+// that has answered: status must work when the node is stuck.
 const askWithin = 3 * time.Second
 
-// Status asks how it is.
+// Status requests the node's status.
 func (p Peer) Status(ctx context.Context) (s Status, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askWithin)
 	defer cancel()
 	return s, p.ask(ctx, http.MethodGet, statusPath, &s)
 }
 
-// VerifyStream asks for that of the node.
+// VerifyStream asks the node to run VerifyStream.
 func (p Peer) VerifyStream(ctx context.Context) (r node.StreamResult, err error) {
 	if _, err = p.Status(ctx); err == nil {
 		err = p.ask(ctx, http.MethodGet, verifyPath, &r)
@@ -122,7 +122,7 @@ func (p Peer) VerifyStream(ctx context.Context) (r node.StreamResult, err error)
 	return r, err
 }
 
-// Reconcile asks for that of the node.
+// Reconcile asks the node to run Reconcile.
 func (p Peer) Reconcile(ctx context.Context, dryRun bool) (plan relay.Plan, err error) {
 	method := map[bool]string{true: http.MethodGet, false: http.MethodPost}[dryRun]
 	if _, err = p.Status(ctx); err == nil {

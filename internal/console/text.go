@@ -48,7 +48,7 @@ var fates = map[string]string{
 	"passed_over": "takes no events of this type, or began later",
 }
 
-// span is a duration as people say it, to two places at most.
+// span formats a duration for people, with at most two units.
 func span(d time.Duration) string {
 	switch {
 	case d < time.Minute:
@@ -94,7 +94,7 @@ func size(n int64) string {
 	return strconv.FormatFloat(value, 'f', places, 64) + " " + []string{"B", "KiB", "MiB", "GiB", "TiB"}[unit]
 }
 
-// prose shows what stands between backticks as code.
+// prose renders text between backticks as code.
 func prose(text string) template.HTML {
 	var b strings.Builder
 	for i, part := range strings.Split(text, "`") {
@@ -116,8 +116,8 @@ func icon(f frame) template.URL {
 	return template.URL("data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'><circle cx='4' cy='4' r='4' fill='" + colour + "'/></svg>")
 }
 
-// policy lets a page use its own style sheet and script, and nothing else, whatever text
-// of an event might bring along.
+// policy lets a page use its own style sheet and script, and nothing else, whatever an
+// event's text contains.
 var policy = func() string {
 	sum := sha256.Sum256([]byte(style))
 	return "default-src 'none'; style-src 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) +

@@ -21,8 +21,8 @@ type Command struct {
 	Env  []string // as os.Environ has it
 }
 
-// exitLater is the exit status that asks for a later attempt, and counts none:
-// EX_TEMPFAIL of sysexits.h.
+// exitLater is the exit status that asks for a later attempt, without counting this
+// one: EX_TEMPFAIL of sysexits.h.
 const exitLater = 75
 
 // outputTime is how long output is waited for once the program has ended: something
@@ -30,13 +30,13 @@ const exitLater = 75
 const outputTime = time.Second
 
 // Send runs the program once. When ctx ends, it is killed with all that it has
-// started. Its error says to a consumer what to do:
+// started. Its error tells the consumer what to do:
 //
 //   - the program cannot be started, or ends with 75: an outage, which is not the
 //     event's fault;
 //   - any other status but 0, or a signal: the attempt has failed.
 //
-// The first line of an error is free of what the program writes.
+// The first line of an error never contains the program's output.
 func (c Command) Send(ctx context.Context, e Event) error {
 	var kept head
 	cmd := exec.CommandContext(ctx, c.Path, c.Args...)

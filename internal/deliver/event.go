@@ -8,7 +8,7 @@ import (
 	"outlog/outbox"
 )
 
-// Event is an event as a target is handed it.
+// Event is an event as it is passed to a target.
 type Event struct {
 	ID   string // ULID, the same at each attempt
 	Type string

@@ -10,20 +10,20 @@ import (
 	"syscall"
 )
 
-// The guard follows one rule: what the operator typed is allowed, what something
-// else leads to is not. The operator types a host. If that is an address, or a name
-// that only exists on this machine or network, local addresses are what it means. A
-// public name belongs to the operator of its DNS, who could point it at the operator's
-// own network.
+// The guard follows one rule: a destination that the operator typed is allowed, one
+// that is reached indirectly is not. The operator types a host. If that is an address,
+// or a name that only exists on this machine or network, local addresses are allowed.
+// A public name is controlled by the owner of its DNS, who could point it at the
+// operator's own network.
 
-// reach is from where an address can be reached.
+// reach classifies an address by where it can be reached from.
 type reach int
 
 const (
 	public   reach = iota
 	loopback       // this machine
 	private        // this network
-	closed         // nothing that takes webhooks: link-local, metadata, multicast, reserved
+	closed         // never a webhook receiver: link-local, metadata, multicast, reserved
 )
 
 var (
@@ -47,8 +47,8 @@ func within(list []netip.Prefix, ip netip.Addr) bool {
 	return slices.ContainsFunc(list, func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
-// bare returns the address that packets to ip end at: without a zone, and the IPv4
-// address that an IPv6 one stands for.
+// bare returns the effective destination of ip: it drops the zone, and unwraps an
+// IPv4 address that is embedded in an IPv6 one.
 func bare(ip netip.Addr) netip.Addr {
 	ip = ip.Unmap().WithZone("")
 	if b := ip.As16(); nat64.Contains(ip) {
@@ -117,8 +117,8 @@ func (g guard) check(ip netip.Addr) error {
 	return fmt.Errorf("%w: if %s is right, name it under allow", errAddress, ip)
 }
 
-// control is a net.Dialer's: it sees the address after all look-ups, at the moment
-// when it counts.
+// control is the Control function of a net.Dialer: it sees the resolved address
+// just before connecting.
 func (g guard) control(_, address string, _ syscall.RawConn) error {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {

@@ -10,15 +10,15 @@ import (
 )
 
 // book is the file that leases are written to, so that a worker may answer after a restart
-// of this process. It is not synced: a power cut ends workers, too. What cannot be written
-// is a lease that ends with this process, and its event is handed out again.
+// of this process. It is not synced: a power cut ends workers, too. A lease that cannot be
+// written ends with this process, and its event is handed out again.
 type book struct {
 	path string // "": leases end with this process
 	file *os.File
 	size int
 }
 
-// bookSize is from how many bytes on the file is written again, without leases that are over.
+// bookSize is the size above which the file is rewritten without the leases that have ended.
 const bookSize = 1 << 20
 
 // entry is a line of a book: a lease that has begun or was extended, or without Until one
@@ -56,8 +56,8 @@ func (b *book) open() (map[string]entry, error) {
 	return leases, nil
 }
 
-// write adds an entry. all are the leases in force, with which the file begins again once it
-// is long.
+// write adds an entry. all holds the active leases, with which the file is rewritten once it
+// is too long.
 func (b *book) write(e entry, all map[string]*lease) {
 	if b.path == "" {
 		return

@@ -14,8 +14,8 @@ import (
 // Pull hands events to workers that ask for them. An event is leased to a worker: if
 // the lease ends before the worker has answered, the event goes to the next.
 //
-// A lease outlasts this process, in the file that NewPull names: the next one knows it, and
-// keeps its event for the worker that has it.
+// Leases survive a restart in the file given to NewPull: the next process keeps each event
+// for the worker that has it.
 type Pull struct {
 	made chan struct{} // capacity 1: there is a new request
 
@@ -23,8 +23,8 @@ type Pull struct {
 	closed bool
 	asking []*request        // in order of arrival
 	leases map[string]*lease // by receipt
-	// earlier are leases of a process before this one, by their event, until the consumer
-	// sends that.
+	// earlier holds the leases of the previous process, by event, until the consumer
+	// sends that event.
 	earlier map[string]*lease
 	book    book
 }
@@ -38,7 +38,7 @@ type request struct {
 	full   chan struct{} // closed with the last one that fits
 }
 
-// lease is an event in the hands of a worker.
+// lease is an event that a worker holds.
 type lease struct {
 	Event
 	receipt string
@@ -47,8 +47,8 @@ type lease struct {
 	answer  chan error // capacity 1: what becomes of the event
 }
 
-// gather is how long a request that has got an event waits for more: events that one
-// look at the log finds arrive together.
+// gather is how long a request that has got an event waits for more: events from one
+// read of the log arrive together.
 const gather = 2 * time.Millisecond
 
 var (
@@ -62,8 +62,8 @@ func NewPull(path string) *Pull {
 	return &Pull{made: make(chan struct{}, 1), leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: path}}
 }
 
-// Open puts the leases into force that a process before this one gave. It comes before all
-// other calls, and after the end of that process.
+// Open restores the leases of the previous process. Call it after that process has ended,
+// and before any other method.
 func (p *Pull) Open() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -89,8 +89,8 @@ func (p *Pull) Room() (n int) {
 // RoomMade is consumer.Options.RoomMade.
 func (p *Pull) RoomMade() <-chan struct{} { return p.made }
 
-// Send gives an event to the worker that waits longest, and returns what that makes of
-// it. Without a worker the event is due again at once.
+// Send gives an event to the worker that has waited longest, and returns that worker's
+// result. Without a worker the event is due again at once.
 func (p *Pull) Send(ctx context.Context, e Event) error {
 	l := p.hand(e)
 	if l == nil {
@@ -105,7 +105,7 @@ func (p *Pull) Send(ctx context.Context, e Event) error {
 	}
 }
 
-// begin puts a lease into force. Guarded by mu.
+// begin activates a lease. The caller must hold mu.
 func (p *Pull) begin(l *lease, d time.Duration) {
 	l.until = time.Now().Add(d)
 	l.timer = time.AfterFunc(d, func() { p.expire(l) })
@@ -141,7 +141,7 @@ func (p *Pull) hand(e Event) *lease {
 }
 
 // expire ends a lease whose time is over, unless it was extended meanwhile. It counts
-// as an attempt: the event may be what its workers die of.
+// as an attempt: the event may be crashing its workers.
 func (p *Pull) expire(l *lease) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -151,7 +151,7 @@ func (p *Pull) expire(l *lease) {
 	}
 }
 
-// end ends a lease that is still in force. Guarded by mu.
+// end ends an active lease. The caller must hold mu.
 func (p *Pull) end(l *lease, err error) {
 	l.timer.Stop()
 	delete(p.leases, l.receipt)
@@ -186,7 +186,7 @@ func (p *Pull) extend(receipt string, d time.Duration) bool {
 	return l != nil
 }
 
-// ask waits for events, at most until ctx ends. None is no error.
+// ask waits for events until ctx ends. Getting none is not an error.
 func (p *Pull) ask(ctx context.Context, most int, d time.Duration) []*lease {
 	r := &request{most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
 	p.mu.Lock()
@@ -216,8 +216,8 @@ func (p *Pull) ask(ctx context.Context, most int, d time.Duration) []*lease {
 	return r.leases
 }
 
-// Close lets no stop wait for workers, and hands out no more events. Leases stay in force
-// for the next process.
+// Close stops handing out events, so that a shutdown does not wait for workers. Leases
+// stay active for the next process.
 func (p *Pull) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

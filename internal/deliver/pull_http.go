@@ -70,7 +70,7 @@ func (p *Pull) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime)) // without one the answer is cut off early, which the lease survives
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime)) // without it the answer is cut off early, but the lease remains
 	running, release := web.UntilStop(r.Context())
 	defer release()
 	ctx, cancel := context.WithTimeout(running, wait)
@@ -111,7 +111,7 @@ type workerAnswer struct {
 	after, lease time.Duration
 }
 
-// failure is what a nack makes of an event.
+// failure returns the error that a nack stands for.
 func (a *workerAnswer) failure() error {
 	text := strings.ToValidUTF8(a.Error[:min(len(a.Error), keptBytes)], "\uFFFD")
 	err := errors.New("the worker has refused it")
@@ -124,8 +124,8 @@ func (a *workerAnswer) failure() error {
 	return err
 }
 
-// answering makes a handler of what is done with each receipt. One whose lease is over
-// does not keep the others from being taken.
+// answering returns a handler that applies an action to each receipt. A receipt whose
+// lease has ended does not affect the others.
 func answering(take func(p *Pull, receipt string, a workerAnswer) bool) func(*Pull, http.ResponseWriter, *http.Request) error {
 	return func(p *Pull, w http.ResponseWriter, r *http.Request) error {
 		a, err := readAnswer(w, r)

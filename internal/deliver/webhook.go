@@ -26,7 +26,7 @@ type WebhookOptions struct {
 	Secrets []Secret
 	// Headers are sent with each request.
 	Headers http.Header
-	// Allow are addresses that a public name may lead to although they are local.
+	// Allow lists local addresses that a public name may resolve to.
 	Allow []netip.Prefix
 	// Connections are kept open for the next request.
 	Connections int
@@ -50,7 +50,7 @@ const (
 	maxRetryAfter = 24 * time.Hour
 )
 
-// ErrGone is returned when the other side wants no events any more (410): the caller
+// ErrGone is returned when the receiver no longer wants events (410): the caller
 // should pause the target.
 var ErrGone = errors.New("the other side wants no events any more (410 Gone)")
 
@@ -94,14 +94,14 @@ func NewWebhook(o WebhookOptions) *Webhook {
 // Close closes the connections that are kept open.
 func (w *Webhook) Close() { w.client.CloseIdleConnections() }
 
-// Send posts one event. Its error says to a consumer what to do:
+// Send posts one event. Its error tells the consumer what to do:
 //
 //   - no connection: an outage, which is not the event's fault;
 //   - 410: ErrGone;
 //   - 429 or 503 with Retry-After: later, without counting the attempt;
-//   - any other answer but 2xx, and none: the attempt has failed.
+//   - any other answer except 2xx, or no answer: the attempt has failed.
 //
-// The first line of an error is free of what the other side answers.
+// The first line of an error never contains the receiver's answer.
 func (w *Webhook) Send(ctx context.Context, e Event) error {
 	var connected atomic.Bool // the transport may try a second connection
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
@@ -145,7 +145,7 @@ func (w *Webhook) request(ctx context.Context, e Event, now time.Time) *http.Req
 	return r
 }
 
-// judge makes an error of an answer, nil for 2xx.
+// judge converts an answer to an error, nil for 2xx.
 func judge(resp *http.Response, answer []byte) error {
 	if resp.StatusCode/100 == 2 {
 		return nil

@@ -17,7 +17,7 @@ import (
 // returns fails the step that follows the point.
 type Hook = func(point string) error
 
-// The points. What has happened when one is reached:
+// The points, each with the state when it is reached:
 const (
 	NodeAfterLock         = "node.after-lock"         // the database is owned, and not opened
 	StoreAfterCopy        = "store.after-copy"        // a copy of the database is written, and not synced
@@ -40,7 +40,7 @@ const (
 	ConsumerAfterClear    = "consumer.after-clear"    // a reset has undone its effects, nothing is committed
 )
 
-// Points of the surroundings. An error from the hook is the failure itself:
+// Points at which a node's surroundings fail. An error from the hook is the failure itself:
 const (
 	NodeAppend      = "node.append"      // a call of node.Append fails
 	StoreCommit     = "store.commit"     // the commit of a group that appended events fails
@@ -59,8 +59,8 @@ var Points = []string{
 	ConsumerAfterHandler, ConsumerAfterPark, ConsumerAfterCommit, ConsumerAfterEffect, ConsumerAfterMark, ConsumerAfterClear,
 }
 
-// At does something at the n-th time, from 1, that point is reached, and
-// nothing at any other time. n = 0: every time.
+// At runs an action only the n-th time that point is reached, counted from 1. n =
+// 0: every time.
 func At(point string, n int, do func() error) Hook {
 	var hits atomic.Int64
 	return func(reached string) error {

@@ -12,7 +12,7 @@ import (
 // Action is the failure that a Spec causes at its point.
 type Action string
 
-// The actions. ExitStatus is the status of an exit, to be told from others.
+// The actions. ExitStatus is the status of an exit, chosen to differ from other statuses.
 const (
 	ActionError Action = "error" // return ErrInjected
 	ActionExit  Action = "exit"  // os.Exit(ExitStatus)

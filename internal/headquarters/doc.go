@@ -13,7 +13,7 @@
 // # Invariants, each with its guard
 //
 //  1. Each event comes in once, in order per aggregate, whatever is killed (TestKilled).
-//  2. Of a copied or restored site all events of both sides come in (TestCopiedNode,
+//  2. All events of both versions of a copied or restored site come in (TestCopiedNode,
 //     TestRestoredNode), also after headquarters has pruned the common ones
 //     (TestForgottenEventsStayKnown).
 //  3. A restored headquarters gets what it lacks (TestRestoredHeadquarters).

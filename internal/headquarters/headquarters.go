@@ -48,23 +48,24 @@ type Headquarters struct {
 
 	turns *turns
 
-	apart atomic.Pointer[Outage] // the line is away
+	apart atomic.Pointer[Outage] // the connection is down
 
 	mu      sync.Mutex
-	seen    map[int64]sighting // of logs, since it was last stored
+	seen    map[int64]sighting // by log, since it was last stored
 	full    *Outage            // events cannot be stored
 	storing retry.Outage       // the same, for the log
 	strays  map[string]*stray  // by site
 }
 
-// stray counts the questions of a site in a row that go on where this headquarters is not. A
-// node looks after each, so there is one, unless another headquarters answers it.
+// stray counts a site's consecutive questions that do not continue at this headquarters'
+// place. A node reconciles after each, so the count stays at one unless another headquarters
+// is answering it.
 type stray struct {
 	since time.Time
 	count int
 }
 
-// strayed is from how many on another headquarters is named.
+// strayed is the count at which a second headquarters is reported.
 const strayed = 3
 
 // Outage is why headquarters takes no events.
@@ -88,15 +89,15 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 	return &Headquarters{db: db, log: log, line: line, opts: o, turns: newTurns(db), seen: map[int64]sighting{}, strays: map[string]*stray{}}
 }
 
-// room is for so many bytes of questions at a time: some 40,000 events, compressed, or
-// 4,000 questions with one. It bounds memory. A site that finds no room is refused at once,
-// so its backoff grows fast, and headquarters later waits for it with nothing to do.
+// room is how many bytes of questions are held at a time: some 40,000 events, compressed,
+// or 4,000 questions with one. It bounds memory. A site that finds no room is refused at
+// once, so its backoff grows fast, and headquarters later waits for it with nothing to do.
 const room = 1 << 20
 
-// seenEvery is how often it is stored when sites were seen.
+// seenEvery is how often the sightings of sites are stored.
 const seenEvery = time.Second
 
-// Run takes events until ctx ends. A server that is away is no error: Outage tells it.
+// Run takes events until ctx ends. An unreachable server is not an error: Outage reports it.
 func (h *Headquarters) Run(ctx context.Context) {
 	var parts sync.WaitGroup
 	defer h.line.Close()
@@ -128,8 +129,8 @@ func (h *Headquarters) Run(ctx context.Context) {
 	}
 }
 
-// steadyAfter is how long a connection must last to end an outage. The line may report a
-// refused subscription just after it has reported that it listens.
+// steadyAfter is how long a connection must last to end an outage. The connection may
+// report a refused subscription just after it has reported that it listens.
 const steadyAfter = time.Second
 
 // listen answers questions until ctx or the connection ends. It calls steady once the
@@ -156,7 +157,7 @@ func (h *Headquarters) Outage() *Outage {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.full != nil && time.Since(h.full.last) > SilentAfter {
-		h.full = nil // the site that would show its end is away
+		h.full = nil // the site that would show that it is over is offline
 	}
 	if h.full != nil {
 		return h.full
@@ -169,7 +170,7 @@ func (h *Headquarters) Outage() *Outage {
 	return nil
 }
 
-// follow notes whether a site's question went on where this headquarters is.
+// follow records whether a site's question continued at this headquarters' place.
 func (h *Headquarters) follow(site string, follows bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -200,7 +201,7 @@ func (h *Headquarters) stored(ctx context.Context, site string, err error) {
 	h.full = &o
 }
 
-// moved is the error of an answer that another headquarters gives: this one says nothing.
+// moved is the error for a question that another headquarters answers: this one stays silent.
 const moved = "moved"
 
 // errBusy is the reason given to a question that finds no room, or gets no turn in time.
@@ -219,7 +220,7 @@ func (h *Headquarters) answer(ctx context.Context, subject string, data []byte) 
 	if a.Error == moved {
 		return nil
 	}
-	text, _ := json.Marshal(a) // it has no value that fails
+	text, _ := json.Marshal(a) // none of its values can fail
 	return text
 }
 
@@ -235,7 +236,7 @@ func (h *Headquarters) reply(ctx context.Context, site string, data []byte) (a f
 	case "look":
 		l, found, err := find(ctx, h.db.Reader(), site, q.Name)
 		if err != nil {
-			return a, err // a node that hears of no log would begin another one
+			return a, err // a node that is told its log is unknown would begin another one
 		}
 		if !found {
 			return unknown(ctx, h.db.Reader(), site, a)
@@ -258,7 +259,7 @@ func (h *Headquarters) reply(ctx context.Context, site string, data []byte) (a f
 	return a, err
 }
 
-// check refuses what no node sends.
+// check refuses a question that no real node would send.
 func check(q *fleet.Question, site string) error {
 	switch {
 	case !fleet.SiteForm.MatchString(site):
@@ -285,7 +286,7 @@ func (h *Headquarters) see(log int64, q *fleet.Question) {
 	h.mu.Unlock()
 }
 
-// noteSeen stores what see remembered. Nothing is lost with it in a power cut.
+// noteSeen stores what see remembered. Losing it in a power cut does no harm.
 func (h *Headquarters) noteSeen(ctx context.Context) {
 	h.mu.Lock()
 	seen := h.seen

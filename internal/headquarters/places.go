@@ -19,12 +19,12 @@ var (
 	ErrUnknown = errors.New("no such site or log")
 	// ErrTaken is returned by Split for a name that another site has.
 	ErrTaken = errors.New("there is a site of that name")
-	// ErrFile is returned by Import for what Export has not written, or not to its end.
+	// ErrFile is returned by Import for a file that is incomplete or not from Export.
 	ErrFile = errors.New("not a whole file of `outlog sites export`")
 )
 
-// Split makes a log of a site a site of its own: the events that it brings from then on have
-// the new name. Its node may go on under the old one.
+// Split turns one of a site's logs into a separate site. Its later events have the new name.
+// Its node may keep using the old one.
 //
 // Errors: fleet.ErrSite, ErrUnknown, ErrTaken.
 func Split(ctx context.Context, db *store.DB, site, log, as string) error {
@@ -63,8 +63,8 @@ type line struct {
 const idsInLine = 5000
 
 // Export writes where headquarters is in the logs of sites, and which of their events it
-// knows. From then on it takes nothing from them: Import at another headquarters goes on
-// there, or here. Cost: a look at each event that ever came in.
+// knows. From then on it accepts nothing from them, until Import resumes from the file,
+// here or at another headquarters. Cost: one read of each event ever received.
 //
 // Errors: ErrUnknown, and those of w.
 func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) error {
@@ -145,9 +145,9 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	return errors.Join(out.Encode(line{End: true}), buffer.Flush())
 }
 
-// Import makes headquarters go on where another one was in the logs of sites, as Export has
-// written it, and returns how many logs these are. One that this headquarters takes events
-// from already stays as it is, so a file can be imported again after a failure.
+// Import resumes the logs of sites from a file that Export wrote, and returns the number of
+// logs. A log that this headquarters takes events from already stays as it is, so a file
+// can be imported again after a failure.
 //
 // Errors: ErrFile.
 func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {

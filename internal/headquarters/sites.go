@@ -13,12 +13,12 @@ const (
 	Moved   = "moved"   // its place was exported for another headquarters
 	Held    = "held"    // headquarters refuses one of its events; the others go on
 	Copied  = "copied"  // two nodes run under its name
-	Silent  = "silent"  // it was not heard of for SilentAfter
+	Silent  = "silent"  // it has not been heard from for SilentAfter
 	Behind  = "behind"  // events are on their way
-	Current = "current" // headquarters has all that the site had when it was last heard of
+	Current = "current" // headquarters has all that the site had at its last contact
 )
 
-// SilentAfter is how long a site may say nothing: an idle one asks every minute.
+// SilentAfter is how long a site may stay silent: an idle one asks every minute.
 const SilentAfter = 3 * time.Minute
 
 // Site is a site as headquarters knows it.
@@ -30,7 +30,7 @@ type Site struct {
 	LagSeconds float64   `json:"lag_seconds"` // age of the oldest event that was not here then, 0: there was none
 	State      string    `json:"state"`
 	HeldSince  time.Time `json:"held_since,omitzero"` // in state Held: since when the oldest refused event has waited
-	Logs       []Log     `json:"logs"`                // the one that is in use last
+	Logs       []Log     `json:"logs"`                // the one in use comes last
 }
 
 // Log is one log of a site: a second one appears when a site's directory was copied or
@@ -43,7 +43,7 @@ type Log struct {
 	LastSeen  time.Time `json:"last_seen"`
 	Events    int64     `json:"events"`     // that it brought first
 	Position  int64     `json:"position"`   // how far headquarters is in it
-	LagEvents int64     `json:"lag_events"` // positions after that, or refused events and those behind them
+	LagEvents int64     `json:"lag_events"` // positions after that, or refused events and those they block
 	// Parted: it and the log before it each have events that the other one lacks.
 	Parted bool `json:"parted"`
 	// The site's events after MissingAfter, up to MissingThrough, were pruned there before

@@ -23,7 +23,7 @@ const (
 	LogHeader      = "site_log"      // which of the site's logs, as `outlog sites show` lists them
 )
 
-// siteLog is a row of fleet_logs, as far as taking events needs it.
+// siteLog holds the columns of fleet_logs that are needed to take events.
 type siteLog struct {
 	number            int64
 	site, name, logID string
@@ -65,7 +65,7 @@ func (l *siteLog) answer() fleet.Answer {
 	return fleet.Answer{Exists: true, FirstSeq: l.firstSeq, LastSeq: l.lastSeq, EventID: l.eventID, Position: l.position}
 }
 
-// begin makes room for a log, and removes what a crash of its node has left unused.
+// begin makes room for a log, and removes unused logs that a crash of its node has left.
 func (h *Headquarters) begin(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		var err error
@@ -88,8 +88,8 @@ func (h *Headquarters) begin(ctx context.Context, site string, q *fleet.Question
 	return a, err
 }
 
-// take puts events into the log and moves the place of their site's log behind them, in one
-// transaction, which is on disk when take returns.
+// take puts events into the log and advances the place of their site's log past them, in
+// one transaction, which is on disk when take returns.
 func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	var l siteLog
 	err = h.db.Update(ctx, func(tx *store.Tx) (err error) {
@@ -163,8 +163,8 @@ func (l *siteLog) noteMissing(ctx context.Context, tx *store.Tx, prev int64) err
 	return err
 }
 
-// takeEvent puts an event into the log unless it has come in before, and moves the site's
-// log behind it. reason says why it cannot be taken.
+// takeEvent puts an event into the log unless it has come in before, and advances the
+// site's log past it. reason says why it cannot be taken.
 func (h *Headquarters) takeEvent(ctx context.Context, tx *store.Tx, l *siteLog, e *fleet.Event) (reason string, err error) {
 	id, err := ulid.ParseStrict(e.ID)
 	if err != nil {
@@ -190,8 +190,8 @@ func (h *Headquarters) takeEvent(ctx context.Context, tx *store.Tx, l *siteLog, 
 }
 
 // receive puts an event into the log under its id. If another site has used the id for an
-// event of its own, such as one that was made from the row number 1, this one gets another
-// id, always the same.
+// event of its own, such as one that was made from the row number 1, this event gets a
+// different, deterministic id.
 func (h *Headquarters) receive(ctx context.Context, tx *store.Tx, l *siteLog, e *fleet.Event, id ulid.ULID) (isNew bool, reason string, err error) {
 	for {
 		n, err := store.Affected(tx.ExecContext(ctx, `INSERT INTO fleet_known (event_id, log) VALUES (?, ?) ON CONFLICT DO NOTHING`, id[:], l.number))

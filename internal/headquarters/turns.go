@@ -27,10 +27,10 @@ type turn struct {
 }
 
 const (
-	roundEvents = 256 // a round takes no further question of a queue above this
-	liveEvents  = 8   // a question with no more events does not wait behind backlogs
+	roundEvents = 256 // a round takes no more questions from a queue above this
+	liveEvents  = 8   // a question with at most this many events does not wait for backlogs
 
-	// longestWait is below the 3 s that a site waits for an answer at least.
+	// longestWait is less than 3 s, the shortest time that a site waits for an answer.
 	longestWait = 2 * time.Second
 
 	othersShare = 3                      // after a round, others get up to this multiple of its time,

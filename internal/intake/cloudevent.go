@@ -188,7 +188,7 @@ func (a attributes) event(data []byte) (e Posted, err error) {
 	return e, nil
 }
 
-// lastPart is what of a URI comes after its last slash: "order" of /shop/order.
+// lastPart returns the part of a URI after its last slash: "order" for /shop/order.
 func lastPart(uri string) string {
 	path := uri
 	if u, err := url.Parse(uri); err == nil {

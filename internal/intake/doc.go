@@ -26,8 +26,8 @@
 //
 // PostHandler takes events as CloudEvents 1.0 from programs whose data is in no SQLite file.
 //
-// Such a program gives up what an outbox is for: its own commit and the event are two
-// steps. Between them it may die, and then either the event is missing or it tells of
+// Such a program loses the guarantee of an outbox: its own commit and the event are two
+// steps. Between them it may die, and then either the event is missing or it reports
 // something that never happened. It should post after its commit, repeat until it gets an
 // answer, and use the same id each time.
 //

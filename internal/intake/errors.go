@@ -6,8 +6,8 @@ import (
 )
 
 var (
-	// ErrAbsent is wrapped by what a source returns that is not there yet. The
-	// intake waits for it.
+	// ErrAbsent is wrapped by the error of a source that does not exist yet. The intake
+	// waits for the source.
 	ErrAbsent = errors.New("not there yet")
 	// ErrFrom is returned by Check for a source with many rows of which the log
 	// knows none; the caller should say with Options.From where to begin. See

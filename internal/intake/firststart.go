@@ -8,8 +8,8 @@ import (
 	"outlog/store"
 )
 
-// begin finds out where to go on in the source. write lets it store that: from then
-// on Options.From has no say.
+// begin finds where to resume in the source. If write is set it stores that place,
+// and Options.From no longer applies.
 func (in *Intake) begin(ctx context.Context, write bool) error {
 	found, err := store.Found(in.db.Reader().QueryRowContext(ctx, `SELECT number, key FROM intake_sources WHERE name = ?`, in.source.Name()),
 		&in.place.Number, &in.place.Key)
@@ -22,7 +22,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	}
 	absent := err
 	// A source that the log knows under another name, because its folder was moved,
-	// goes on without a question.
+	// resumes without asking.
 	known, err := in.anyKnown(ctx, b.Rows)
 	switch {
 	case err != nil:
@@ -41,8 +41,8 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	return errors.Join(err, absent)
 }
 
-// passOver makes the rows that the source has now known, without making events of
-// them. All of it is one transaction: a start that is killed halfway would leave the
+// passOver marks the source's current rows as known, without making events of them.
+// All of it is one transaction: a start that is killed halfway would leave the
 // others to the next one, which would take them for new.
 func (in *Intake) passOver(ctx context.Context, first Batch) error {
 	var place Place

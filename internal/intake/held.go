@@ -62,9 +62,9 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held,
 	return list, nil
 }
 
-// Redrive asks the running intake to try a dead row again ("" for all of them), as
-// the source has it then: an application may have corrected it. It returns how many
-// there were. Errors: ErrNotHeld, or the store's.
+// Redrive asks the running intake to try a dead row again ("" for all of them),
+// with the content that it then has in the source: the application may have
+// corrected it. It returns how many there were. Errors: ErrNotHeld, or the store's.
 func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
 	return decide(ctx, db, eventID, `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead' AND (?1 = '' OR event_id = ?1)`)
 }
@@ -72,7 +72,7 @@ func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
 // MaxReasonBytes bounds the reason of a discard.
 const MaxReasonBytes = 1000
 
-// Discard gives a dead row up for good ("" for all of them): it never becomes an
+// Discard drops a dead row permanently ("" for all of them): it never becomes an
 // event, and the next row of its aggregate goes on once the intake runs. It returns
 // how many there were. Errors: ErrNoReason, ErrNotHeld, or the store's.
 func Discard(ctx context.Context, db *store.DB, eventID, reason string) (int64, error) {
@@ -172,8 +172,8 @@ func (in *Intake) nextDue(ctx context.Context) (h heldRow, found bool, err error
 	return h, true, json.Unmarshal(row, &h.Row)
 }
 
-// retry tries a held row again, as the source has it now. One that is gone from there
-// is tried as it was.
+// retry tries a held row again, with its current content in the source. If the source
+// no longer has the row, the stored copy is used.
 func (in *Intake) retry(ctx context.Context, h heldRow) error {
 	now, found, err := in.source.Find(ctx, h.Place)
 	if err != nil {

@@ -38,7 +38,7 @@ func PostHandler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog
 	})
 }
 
-// fail answers with the problem that err is.
+// fail answers with the problem document for err.
 func fail(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err error) {
 	input, isInput := errors.AsType[*web.InputError](err)
 	switch {

@@ -40,7 +40,7 @@ const (
 	Now       = "now"
 )
 
-// manyRows is from how many rows on a first start asks where to begin.
+// manyRows is the number of rows above which a first start asks where to begin.
 const manyRows = 100
 
 // Intake takes the rows of one source into a log.
@@ -50,7 +50,7 @@ type Intake struct {
 	source Source
 	opts   Options
 
-	// Of the goroutine in Run:
+	// Owned by the goroutine in Run:
 	place   Place
 	begun   bool // place was read
 	outage  retry.Outage
@@ -86,10 +86,10 @@ func (in *Intake) Check(ctx context.Context) error {
 	return errors.Join(err, in.source.Close())
 }
 
-// Run takes what the source has until ctx ends, then returns nil. Trouble with the
-// source or the database is no error of Run: Status tells it, and Run tries again.
+// Run takes the source's rows until ctx ends, then returns nil. Trouble with the
+// source or the database does not end Run: Status reports it, and Run tries again.
 func (in *Intake) Run(ctx context.Context) error {
-	commits, stop := in.db.SubscribeAll() // a person may have asked for a row that is held
+	commits, stop := in.db.SubscribeAll() // a person may have redriven a held row
 	defer stop()
 	for ctx.Err() == nil {
 		more, err := in.step(ctx)
@@ -106,15 +106,15 @@ func (in *Intake) Run(ctx context.Context) error {
 	return in.source.Close()
 }
 
-// How long Run waits after a failure: at least, and while nothing changes in a source
-// that is absent or cannot be read.
+// How long Run waits after a failure: the minimum, and the wait while an absent or
+// unreadable source does not change.
 const (
 	retryEvery     = 250 * time.Millisecond
 	retryUnchanged = 10 * time.Second
 )
 
-// wait returns when there may be rows, or after limit if there is one; while rows are
-// held also after a commit, which may be a person's decision about them.
+// wait returns when there may be rows, or after limit if there is one. While rows are
+// held it also returns after a commit, which may be a person's decision about them.
 func (in *Intake) wait(ctx context.Context, commits <-chan struct{}, limit time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -138,7 +138,7 @@ func (in *Intake) wait(ctx context.Context, commits <-chan struct{}, limit time.
 	watch.Wait()
 }
 
-// step takes what comes next. more reports that there may be more at once.
+// step takes the next rows. more reports that further rows may be ready.
 func (in *Intake) step(ctx context.Context) (more bool, err error) {
 	if !in.begun {
 		if err := in.begin(ctx, true); err != nil {

@@ -23,8 +23,8 @@ const removeAtOnce = 2000
 // removal is what was last removed, and when to do it again.
 type removal struct {
 	due     time.Time
-	pause   time.Duration // since the last one met another program, longer each time; else removeMin
-	through Place         // where the intake stood when all before that was removed
+	pause   time.Duration // grows each time a removal meets another program; otherwise removeMin
+	through Place         // the intake's place when all earlier rows had been removed
 }
 
 // untilRemoval returns the time until rows are to be removed, 0 if there are none.
@@ -35,8 +35,8 @@ func (in *Intake) untilRemoval() time.Duration {
 	return max(time.Until(in.removal.due), 1)
 }
 
-// remove deletes rows from the source that the log has, if that is due. It reports
-// whether it has read the source.
+// remove deletes from the source the rows that are in the log, if a removal is due.
+// It reports whether it has read the source.
 func (in *Intake) remove(ctx context.Context) (read bool, err error) {
 	if in.untilRemoval() != 1 {
 		return false, nil
@@ -79,7 +79,7 @@ func Trim(ctx context.Context, db *store.DB, source Source, limit int64) (n int6
 			return n, false, err
 		}
 		if len(taken) > 0 {
-			if !synced { // what is deleted there must not vanish here
+			if !synced { // rows deleted from the source must be durable in the log
 				if err := db.Sync(); err != nil {
 					return n, false, err
 				}

@@ -11,8 +11,8 @@ import (
 type Source interface {
 	// Name identifies the source in the log's database and in messages.
 	Name() string
-	// Read returns the rows after a place, at most some hundred, without waiting
-	// for any. A power cut does not take back what it returns.
+	// Read returns the rows after a place, at most a few hundred, without waiting for
+	// any. A power cut does not take back what it returns.
 	//
 	// An error that wraps ErrAbsent says that the source is not there yet.
 	Read(ctx context.Context, after Place) (Batch, error)
@@ -24,7 +24,7 @@ type Source interface {
 	// Remove deletes rows if that harms no other program now, and reports how many
 	// it has deleted.
 	Remove(ctx context.Context, rows []Place) (int, error)
-	// Close lets go of the source. It may be read again afterwards.
+	// Close releases the source. It may be read again afterwards.
 	Close() error
 }
 
@@ -45,8 +45,8 @@ type Row struct {
 // Batch is the result of a read.
 type Batch struct {
 	Rows []Row
-	// Again says why the rows are from the source's beginning although the place was
-	// a later one; "" if they are not.
+	// Again says why the read restarted at the source's beginning instead of the given
+	// place; "" if it did not.
 	Again string
 	// Last is the highest number in the source, 0 if it is empty.
 	Last int64

@@ -17,7 +17,7 @@ const (
 	Failing   State = "failing"   // the source cannot be read, or the log not written
 )
 
-// Status is what an intake tells about itself.
+// Status is the state of an intake.
 type Status struct {
 	Source string    `json:"source"`
 	State  State     `json:"state"`
@@ -29,7 +29,7 @@ type Status struct {
 	Taken   int64 `json:"taken"`   // rows that became events since the start
 	Known   int64 `json:"known"`   // rows that had come in before
 	Held    int64 `json:"held"`    // rows that are dead, or wait for such a row, now; of all sources
-	Dead    int64 `json:"dead"`    // the dead ones of them
+	Dead    int64 `json:"dead"`    // how many of them are dead
 	Removed int64 `json:"removed"` // rows deleted from the source since the start
 
 	Again   string    `json:"again,omitempty"`   // why the source was last read again from its beginning

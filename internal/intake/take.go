@@ -18,7 +18,7 @@ type taken struct{ events, known, held int64 }
 // transaction. A power cut takes back both, so the transaction need not wait for
 // the disk; rows are removed from the source only after it has confirmed.
 func (in *Intake) take(ctx context.Context, b Batch) error {
-	var place Place // of an empty source none
+	var place Place // none for an empty source
 	if len(b.Rows) > 0 {
 		place = b.Rows[len(b.Rows)-1].Place
 	}
@@ -94,7 +94,7 @@ func (in *Intake) append(ctx context.Context, tx *store.Tx, id ulid.ULID, r *Row
 	receipts, err := in.log.Receive(ctx, tx, e)
 	invalid, isInvalid := errors.AsType[*outbox.InvalidEventError](err)
 	switch {
-	case isInvalid: // without what the log says around it
+	case isInvalid: // only the cause, without the log's wrapping
 		return invalid.Error(), nil
 	case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
 		return err.Error(), nil
@@ -104,7 +104,7 @@ func (in *Intake) append(ctx context.Context, tx *store.Tx, id ulid.ULID, r *Row
 	return "", err
 }
 
-// learn makes an event known, and reports whether it was not.
+// learn records an event as known, and reports whether it was new.
 func learn(ctx context.Context, tx *store.Tx, id ulid.ULID) (isNew bool, err error) {
 	n, err := store.Affected(tx.ExecContext(ctx, `INSERT INTO intake_known (event_id) VALUES (?) ON CONFLICT DO NOTHING`, id[:]))
 	return n == 1, err

@@ -1,5 +1,5 @@
-// Package released holds what released versions promised to the programs and
-// directories of their users, and tests today's code against it.
+// Package released records the compatibility promises of released versions, and
+// tests the current code against them.
 //
 // testdata has a directory for each released version:
 //
@@ -10,7 +10,7 @@
 //
 // All of it is written by ./write in a clone of that version.
 //
-// Adding to them is free. A missing or changed item fails the tests. A new release adds a
+// Additions are allowed. A missing or changed item fails the tests. A new release adds a
 // directory of its own; the older ones stay.
 package released
 

@@ -27,7 +27,7 @@ var (
 )
 
 // Commands lists each command with each of its flags, as --help shows them, and with its
-// environment variables as far as serve has them: docs/configuration.md names these.
+// environment variables where serve has them too: docs/configuration.md names these.
 func Commands(outlog Program) (lines []string) {
 	serve, _ := outlog("serve", "--help")
 	help, _ := outlog("--help")
@@ -108,8 +108,8 @@ func Answers(n *node.Node) (lines []string, err error) {
 	return unique(lines), nil
 }
 
-// keys lists the members of JSON documents by path, with their types; none if it is
-// another text.
+// keys lists the members of JSON documents by path, with their types; none if the
+// text is not JSON.
 func keys(text string) []string {
 	found := map[string]bool{}
 	for dec := json.NewDecoder(bytes.NewReader([]byte(text))); ; {

@@ -26,7 +26,7 @@ type Report struct {
 	Dir     string         `json:"dir"`
 	Sources []SourceReport `json:"sources"`
 	Targets []TargetReport `json:"targets"`
-	// TakenOut are names that the log has a place for and the file no target.
+	// TakenOut lists the targets that have a place in the log but are no longer in the file.
 	TakenOut []string `json:"taken_out"`
 }
 
@@ -48,7 +48,7 @@ type TargetReport struct {
 	Begins   string   `json:"begins"` // the same in words
 }
 
-// Check looks at what a configuration names, and changes nothing.
+// Check inspects everything that a configuration refers to, and changes nothing.
 func (c *Config) Check(ctx context.Context) (Report, error) {
 	r := Report{OK: true, File: c.File, Dir: c.Dir}
 	for _, path := range c.Databases {

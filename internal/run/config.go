@@ -41,7 +41,7 @@ type Config struct {
 	NATS      broker.NATS
 	Site      string // "" if the node is no site
 	Upstream  broker.NATS
-	Collect   broker.NATS // with an URL the node is headquarters
+	Collect   broker.NATS // with a URL the node is headquarters
 	// CollectSubjects and KeepIDs are those of fleet.Options.
 	CollectSubjects []string
 	KeepIDs         bool
@@ -184,8 +184,8 @@ func (c *Config) resolveAccess(d *document) error {
 	return nil
 }
 
-// keeps says that taken rows stay: a table that was there before outlog may have other
-// readers.
+// keeps says that taken rows are not deleted: a table that was there before outlog may
+// have other readers.
 func (c *Config) keeps() bool { return c.Table != "" || len(c.Columns) > 0 }
 
 // resolvePlaces finds databases and data directory.
@@ -230,8 +230,8 @@ func (c *Config) checkPath(d *document, key, name string) error {
 }
 
 // folderExists returns an error if the folder of an application's file is missing. The
-// file may come later, but a folder made for outlog's own files would be closed to an
-// application of another user.
+// file may come later, but a folder made for outlog's own files would be inaccessible
+// to an application that runs as another user.
 func folderExists(path string) error {
 	if folder := filepath.Dir(path); !isThere(folder) {
 		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
@@ -244,7 +244,7 @@ func isThere(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// near is a path as people in the working directory write it, if it is below that.
+// near returns a path relative to the working directory, if it is below it.
 func near(path string) string {
 	here, err := os.Getwd()
 	if err != nil || here == filepath.Dir(here) { // a service runs in /, and its messages are read elsewhere
@@ -275,7 +275,7 @@ func (c *Config) resolveNATS(d *document) error {
 	return nil
 }
 
-// path is a path as the file means it.
+// path resolves a path from the configuration file.
 func (c *Config) path(name string) string {
 	if name == "" || filepath.IsAbs(name) || c.File == "" {
 		return name
@@ -283,7 +283,7 @@ func (c *Config) path(name string) string {
 	return filepath.Join(filepath.Dir(c.File), name)
 }
 
-// secret reads what a reference leads to. The value itself never stands in the file,
+// secret resolves a reference to a secret. The value itself is never in the file,
 // which people copy, commit and show to each other.
 func (c *Config) secret(d *document, path, reference string) (string, error) {
 	kind, name, _ := strings.Cut(reference, ":")
@@ -317,7 +317,7 @@ func (c *Config) Listen(address, token string) error {
 	return web.CheckListen(a.Addr, a.Token)
 }
 
-// value is a text of the file, or what it refers to.
+// value returns a literal from the file, or resolves a reference.
 func (c *Config) value(d *document, path, text string) (string, error) {
 	if strings.HasPrefix(text, "env:") || strings.HasPrefix(text, "file:") {
 		return c.secret(d, path, text)

@@ -17,15 +17,16 @@ import (
 type live struct {
 	Target
 	options consumer.Options
-	pull    *deliver.Pull // nil but for a pull target
+	pull    *deliver.Pull // nil except for a pull target
 	close   func()
 }
 
 // sender hands one event over; see package deliver for what its error says.
 type sender func(ctx context.Context, e deliver.Event) error
 
-// NewSender returns what delivers to a webhook or command, and what releases it. dir is
-// the data directory, which has the secret of a webhook without one.
+// NewSender returns a function that delivers to a webhook or command, and one that
+// releases its resources. dir is the data directory, which has the secret of a webhook
+// without one.
 func NewSender(t Target, dir string) (func(ctx context.Context, e deliver.Event) error, func(), error) {
 	if t.Webhook == nil {
 		c := deliver.Command{Path: t.Command[0], Args: t.Command[1:], Dir: t.Dir, Env: os.Environ()}
@@ -74,7 +75,7 @@ func (r *Runner) prepare(t Target) (*live, error) {
 	return l, nil
 }
 
-// handing makes a consumer's handler of a sender.
+// handing turns a sender into a consumer's handler.
 func (r *Runner) handing(name string, send sender) func(context.Context, consumer.Event[[]byte]) error {
 	return func(ctx context.Context, e consumer.Event[[]byte]) error {
 		document, err := deliver.NewEvent(e)

@@ -85,7 +85,7 @@ func (l *texts) UnmarshalYAML(node ast.Node) error {
 // spaceAfterColon explains a value that YAML takes for a key with a value.
 const spaceAfterColon = "a value has a space after a colon; remove it, as in env:NAME, or put quotes around the value"
 
-// only is the pair of a mapping that has one.
+// only returns the pair of a mapping that has exactly one.
 func only(node ast.Node) (*ast.MappingValueNode, bool) {
 	if m, ok := node.(*ast.MappingNode); ok && len(m.Values) == 1 {
 		return m.Values[0], true

@@ -107,8 +107,9 @@ func (r *Runner) openHeadquarters() error {
 	return nil
 }
 
-// siteReasons are what is wrong with the way to the sites, and with sites: one for each
-// state. A silent site is none: shops close at night. Metrics tell of it.
+// siteReasons reports problems with the connection to the sites, and with sites: one
+// reason for each state. A silent site is not a problem, because shops close at night;
+// metrics show it.
 func (r *Runner) siteReasons(ctx context.Context) (list []node.Reason) {
 	const part = "headquarters"
 	if r.headquarters == nil {
@@ -118,7 +119,7 @@ func (r *Runner) siteReasons(ctx context.Context) (list []node.Reason) {
 		list = append(list, node.Reason{Component: part, Symptom: health.Apart, Severity: health.Problem, Since: &o.Since, NotReady: true,
 			Detail: o.Err.Error(), Advice: "events wait in the sites' logs, and follow by themselves once the cause ends"})
 	}
-	sites, _ := headquarters.Sites(ctx, r.node.Store().Reader(), "", r.node.Store().Now()) // the node itself tells of an unreadable log
+	sites, _ := headquarters.Sites(ctx, r.node.Store().Reader(), "", r.node.Store().Now()) // the node itself reports an unreadable log
 	for _, s := range []struct{ state, symptom, detail, advice string }{
 		{headquarters.Held, health.Apart, "an event of site %s is refused", "`outlog sites show %s` names the event and the reason"},
 		{headquarters.Copied, health.Copied, "two nodes run under one name, %s", "`outlog sites show %s` names both; give one of them another --site"},

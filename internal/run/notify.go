@@ -29,8 +29,8 @@ import (
 //
 //  1. There is one message for each change, with the sentence that the status page
 //     begins with (TestNotify).
-//  2. Trouble that comes and goes makes no storm: the time between messages doubles up to
-//     an hour, and then the latest state is told (TestPace).
+//  2. Trouble that comes and goes causes no flood: the time between messages doubles up to
+//     an hour, and then the latest state is sent (TestPace).
 //  3. A restart repeats nothing and forgets nothing: the last message is in the history
 //     of the log (TestNotify).
 
@@ -80,7 +80,7 @@ type message struct {
 	Health  []node.Reason `json:"health"`
 }
 
-// Notify tells to of each change of n's health until ctx ends.
+// Notify sends each change of n's health to the recipient until ctx ends.
 func Notify(ctx context.Context, n *node.Node, to *Recipient, log *slog.Logger) {
 	p, stored := newPace(lastTold(ctx, n.Store()), time.Now()), true
 	for retry.Pause(ctx, lookEvery) {
@@ -99,7 +99,7 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, log *slog.Logger) 
 			log.Info("notification sent", "to", to.name, "summary", summary)
 			stored = false
 		}
-		if !stored { // the database may be what was in trouble
+		if !stored { // the database itself may have been the problem
 			stored = remember(ctx, n.Store(), p.told) == nil
 		}
 	}

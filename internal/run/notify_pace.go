@@ -7,25 +7,25 @@ import (
 )
 
 const (
-	troubleLasts = 10 * time.Second // before it is told
+	troubleLasts = 10 * time.Second // before it is reported
 	wellLasts    = time.Minute      // before trouble is over
-	// The time between two messages begins with the first, doubles with each message, and
-	// ends at the second. After two quiet hours it begins with the first again.
+	// The interval between messages starts at the first value and doubles with each
+	// message, up to the second. After two quiet hours it starts over.
 	shortestGap = time.Minute
 	longestGap  = time.Hour
 )
 
-// pace decides when a summary is told.
+// pace decides when a summary is sent.
 type pace struct {
 	told    string    // last
-	seen    string    // at the last look,
+	seen    string    // at the last check,
 	since   time.Time // since when
-	trouble time.Time // last look at which there was some
+	trouble time.Time // last check that found trouble
 	last    time.Time // message that was tried
 	gap     time.Duration
 }
 
-// newPace goes on after a restart, at which trouble may take a while to show again.
+// newPace resumes after a restart, when trouble may take a while to show again.
 func newPace(told string, now time.Time) *pace {
 	p := &pace{told: told, seen: told, since: now}
 	if told != admin.Well {
@@ -34,8 +34,8 @@ func newPace(told string, now time.Time) *pace {
 	return p
 }
 
-// due reports whether a summary is to be told now. Trouble is over when none was seen for
-// wellLasts.
+// due reports whether a summary should be sent now. Trouble is over when none was seen
+// for wellLasts.
 func (p *pace) due(now time.Time, summary string) bool {
 	if summary != admin.Well {
 		p.trouble = now
@@ -48,7 +48,7 @@ func (p *pace) due(now time.Time, summary string) bool {
 	return p.seen != p.told && now.Sub(p.since) >= troubleLasts && now.Sub(p.last) >= p.gap
 }
 
-// tried notes a message about what was seen last.
+// tried records an attempt to send the latest summary.
 func (p *pace) tried(now time.Time, sent bool) {
 	if now.Sub(p.last) > 2*longestGap {
 		p.gap = 0

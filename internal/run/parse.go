@@ -29,7 +29,7 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("%s:%d:%d: %s", e.File, e.Line, e.Column, e.Text)
 }
 
-// document is a parsed file that still knows where everything stands.
+// document is a parsed file with the location of each key.
 type document struct {
 	file   string
 	values file
@@ -103,7 +103,7 @@ func (s spelling) Visit(node ast.Node) ast.Visitor {
 	return s
 }
 
-// index notes where the keys below a node stand.
+// index records the locations of the keys below a node.
 func (d *document) index(path string, node ast.Node) {
 	if anchor, ok := node.(*ast.AnchorNode); ok {
 		node = anchor.Value
@@ -194,7 +194,7 @@ func (d *document) explain(err error) error {
 	return e
 }
 
-// forms are how to write what belongs somewhere.
+// forms show the expected syntax of each kind of value.
 var forms = map[ast.NodeType]string{ast.MappingType: "{ key: value }, or lines of key: value that are indented", ast.SequenceType: "[first, second]"}
 
 func kindOf(t reflect.Type) string {
@@ -207,7 +207,7 @@ func kindOf(t reflect.Type) string {
 	return "of the right kind"
 }
 
-// unknown is about a key that the file may not have there.
+// unknown returns the error for a key that is not allowed at its place.
 func (d *document) unknown(key *token.Token) string {
 	path := key.Value
 	for p, place := range d.places {
@@ -266,7 +266,7 @@ func nearest(typed string, words []string) (near string) {
 	return near
 }
 
-// distance is how many characters must be typed, removed or replaced to make b of a.
+// distance returns the edit distance between a and b.
 func distance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

@@ -11,11 +11,10 @@ import (
 	"outlog/node"
 )
 
-// reasons are what is wrong with the application's files, and what is left of targets
-// that were taken out.
+// reasons reports problems with the application's files, and leftovers of removed targets.
 func (r *Runner) reasons(ctx context.Context) []node.Reason {
 	list := r.unread()
-	names, _ := consumer.Names(ctx, r.node.Store().Reader()) // the node itself tells of an unreadable log
+	names, _ := consumer.Names(ctx, r.node.Store().Reader()) // the node itself reports an unreadable log
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range names {
@@ -28,7 +27,7 @@ func (r *Runner) reasons(ctx context.Context) []node.Reason {
 	return list
 }
 
-// rereadShown is for how long a warning says that a table was read again.
+// rereadShown is how long a warning says that a table was read again.
 const rereadShown = time.Hour
 
 func (r *Runner) unread() (list []node.Reason) {

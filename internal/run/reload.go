@@ -7,9 +7,9 @@ import (
 	"slices"
 )
 
-// Reload puts another configuration into force while the node runs: targets are added,
-// changed and taken out. One that was taken out keeps its place in the log. If the
-// configuration cannot be used, the old one stays in force as it is.
+// Reload applies a new configuration while the node runs: it adds, changes and removes
+// targets. A removed target keeps its place in the log. If the new configuration
+// cannot be used, the old one stays in force unchanged.
 func (r *Runner) Reload(ctx context.Context, c *Config) error {
 	if err := r.config.fixed(c); err != nil {
 		return err
@@ -64,7 +64,7 @@ func (r *Runner) end(ctx context.Context, keep []string) (ended []string, errs [
 	return ended, errs
 }
 
-// fixed returns an error if another configuration changes what takes a restart.
+// fixed returns an error if a new configuration changes a setting that needs a restart.
 func (c *Config) fixed(other *Config) error {
 	var errs []error
 	for _, v := range []struct {

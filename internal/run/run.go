@@ -43,7 +43,7 @@ type Runner struct {
 
 	headquarters *headquarters.Headquarters // nil if it is not one
 
-	mu      sync.Mutex // of what a reload changes:
+	mu      sync.Mutex // guards what a reload changes:
 	config  *Config
 	targets map[string]*live
 }
@@ -139,8 +139,8 @@ func (r *Runner) Close() error {
 	return r.node.Close()
 }
 
-// Run delivers until ctx ends, then stops in order. It calls ready with the address of
-// its HTTP server once events come in; an error of that ends it.
+// Run delivers until ctx ends, then stops gracefully. It calls ready with the address
+// of its HTTP server once events come in; an error from ready ends Run.
 func (r *Runner) Run(ctx context.Context, ready func(address string) error) error {
 	c := r.config
 	ln, err := net.Listen("tcp", c.Access.Addr)
@@ -174,7 +174,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	})
 	if err = r.registered(serving); err == nil {
 		for _, in := range r.intakes {
-			intakes.Go(func() { _ = in.Run(serving) }) // it has no errors but those of its status
+			intakes.Go(func() { _ = in.Run(serving) }) // it reports errors only through its status
 		}
 		if r.headquarters != nil {
 			intakes.Go(func() { r.headquarters.Run(serving) })
@@ -187,7 +187,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	intakes.Wait()
 	r.mu.Lock()
 	for _, l := range r.targets {
-		l.close() // workers keep no stop waiting
+		l.close() // a stop does not wait for workers
 	}
 	r.mu.Unlock()
 	stopMoving()
@@ -201,7 +201,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 // NotifyTarget is the name under which the signing secret of notifications is kept.
 const NotifyTarget = "notify"
 
-// Notifier returns whom text names, with the secret that outlog keeps in dir.
+// Notifier returns the recipient that text names, with the secret that outlog keeps in dir.
 func Notifier(dir, text string) (*Recipient, error) {
 	secret, err := MadeSecret(dir, NotifyTarget)
 	if err != nil {

@@ -35,14 +35,14 @@ func MadeSecret(dir, target string) (deliver.Secret, error) {
 	return s, nil
 }
 
-// targetFile is the path of a file that outlog keeps for a target, whose name may be none
-// that a file can have.
+// targetFile is the path of a file that outlog keeps for a target, whose name may not be
+// a valid file name.
 func targetFile(dir, kind, target string) string {
 	name := sha256.Sum256([]byte(target))
 	return filepath.Join(dir, kind+"-"+hex.EncodeToString(name[:8]))
 }
 
-// keepSecret writes a secret to a file that appears whole, unless there is one.
+// keepSecret writes a secret to a file atomically, unless the file exists.
 func keepSecret(dir, path string, s deliver.Secret) error {
 	if err := os.Mkdir(dir, 0o700); err == nil {
 		model := strings.TrimSuffix(dir, appfile.DirSuffix) // the application's file
@@ -69,8 +69,8 @@ func keepSecret(dir, path string, s deliver.Secret) error {
 	return store.SyncDir(dir)
 }
 
-// CopySecrets copies the made secrets to another data directory, so that receivers accept
-// the webhooks of a restored backup.
+// CopySecrets copies the generated secrets to another data directory, so that receivers
+// accept the webhooks of a restored backup.
 func CopySecrets(from, to string) error {
 	names, err := fs.Glob(os.DirFS(from), "secret-"+strings.Repeat("[0-9a-f]", 16))
 	for _, name := range names {

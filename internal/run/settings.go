@@ -15,7 +15,7 @@ type Setting struct {
 	Source string `json:"source"` // default, or the file with its line
 }
 
-// usual are the values of keys that a file need not have.
+// usual holds the defaults of optional keys.
 var usual = map[string]any{
 	"table": "outbox", "retention": "for ever", "max_disk": "no limit", "http": DefaultHTTP, "allow_network_fs": false, "nats.subject": "outlog", "nats.replicas": 1,
 	"concurrency": defaultConcurrency, "timeout": defaultTimeout.String(), "attempts": defaultAttempts, "on_dead": "block", "from": "now",

@@ -30,7 +30,7 @@ import (
 type Target struct {
 	Name        string
 	Webhook     *url.URL
-	Secrets     []deliver.Secret // none: one that outlog has made
+	Secrets     []deliver.Secret // none: outlog generates one
 	Headers     http.Header
 	Allow       []netip.Prefix
 	Command     []string // with an absolute path
@@ -67,7 +67,7 @@ func (t *Target) Kind() string {
 	return "command"
 }
 
-// To says where events go, without what may be a secret.
+// To returns the destination of events, without anything that may be a secret.
 func (t *Target) To() string {
 	switch {
 	case t.Webhook != nil:
@@ -78,7 +78,7 @@ func (t *Target) To() string {
 	return "workers at /pull/" + url.PathEscape(t.Name)
 }
 
-// Same reports whether two targets need no change to become each other.
+// Same reports whether two targets have the same settings.
 func (t *Target) Same(other *Target) bool {
 	a, b := *t, *other
 	a.Start, b.Start = consumer.Start{}, consumer.Start{} // it matters once
@@ -236,7 +236,7 @@ func (c *Config) webhook(d *document, at string, v target, t *Target) error {
 	return errors.Join(errs...)
 }
 
-// isSecret reports whether a header's value is one, as far as its name tells.
+// isSecret reports whether a header's name suggests that its value is a secret.
 func isSecret(header string) bool {
 	header = strings.ToLower(header)
 	return slices.ContainsFunc([]string{"authorization", "cookie", "token", "key", "secret", "password"}, func(part string) bool { return strings.Contains(header, part) })

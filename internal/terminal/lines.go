@@ -30,7 +30,7 @@ func Paint(w io.Writer) io.Writer {
 	return &lines{w: w, colour: terminalOf(w) != nil && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
 }
 
-// terminalOf returns the terminal that a writer leads to, nil if it is none.
+// terminalOf returns the terminal that a writer leads to, nil if there is none.
 func terminalOf(w io.Writer) *os.File {
 	if s, ok := w.(*Screen); ok {
 		w = s.file
@@ -41,7 +41,7 @@ func terminalOf(w io.Writer) *os.File {
 	return nil
 }
 
-// lines changes lines. Each is written when it is complete.
+// lines is a writer that transforms each line, and writes it once it is complete.
 type lines struct {
 	w      io.Writer
 	width  int // 0: lines keep theirs
@@ -70,8 +70,8 @@ func (l *lines) Write(p []byte) (int, error) {
 	}
 }
 
-// Screen shows one text after the other in the same place of a terminal. It takes a text
-// as a whole, so nothing flickers.
+// Screen shows one text after the other in the same place of a terminal. It draws each
+// text in one piece, so nothing flickers.
 type Screen struct {
 	bytes.Buffer
 	file *os.File

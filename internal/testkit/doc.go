@@ -21,7 +21,7 @@
 //
 // Memory that is mapped is not seen. Recording.Mapped names the files that were
 // mapped for writing, so that a test can see that there is only SQLite's -shm,
-// which holds nothing that counts.
+// which holds no durable data.
 //
 // Start reading at Record, then Disk.Cut.
 package testkit

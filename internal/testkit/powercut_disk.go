@@ -25,13 +25,13 @@ type Disk struct {
 type node struct {
 	dir     bool
 	now     map[string]*node // of a directory: as the program sees it
-	names   map[string]*node // as it is on the disk for sure
+	names   map[string]*node // what is certainly on the disk
 	data    []byte           // of a file, the same
 	pending []change         // since then, in order
 }
 
-// change is one that is not yet on the disk for sure: of a directory, the names
-// that it sets, nil for one it removes; of a file, bytes or its size.
+// change is a change that may not be on the disk yet. For a directory it holds the
+// names that are set (nil for a removed name); for a file, bytes or a new size.
 type change struct {
 	at, until int
 	names     map[string]*node
@@ -49,8 +49,8 @@ func (r *Recording) Disk() *Disk {
 	return &Disk{rec: r, root: newDir(), lies: func(string) bool { return false }}
 }
 
-// Lie makes syncs of these files, from now on, do nothing, like a disk that
-// says it has written what is in its cache.
+// Lie makes syncs of these files do nothing from now on, like a disk that reports
+// cached data as written.
 func (d *Disk) Lie(about func(name string) bool) { d.lies = about }
 
 // Advance goes on to a later moment.
@@ -152,7 +152,7 @@ func set(names, to map[string]*node) {
 	}
 }
 
-// sync makes safe what had returned before the sync began.
+// sync makes durable the changes that had returned before the sync began.
 func (n *node) sync(began int) {
 	kept := n.pending[:0]
 	for _, c := range n.pending {
@@ -187,7 +187,7 @@ func (c *change) on(data []byte) []byte {
 type Loss int
 
 const (
-	LoseEverything Loss = iota // nothing was written behind the program's back
+	LoseEverything Loss = iota // nothing unsynced was written
 	LoseNothing                // all of it is there, as after kill -9
 	LoseTail                   // all calls before some moment were written, none after
 	LoseSome                   // any subset of the calls
@@ -212,7 +212,7 @@ func (d *Disk) Cut(dir string, loss Loss, random *rand.Rand) error {
 type cut struct {
 	loss   Loss
 	random *rand.Rand
-	chance float64 // that a call is kept, of LoseSome and LoseSectors
+	chance float64 // probability that a call is kept, for LoseSome and LoseSectors
 	before int     // the first moment that is lost, of LoseTail
 }
 

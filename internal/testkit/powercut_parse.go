@@ -32,7 +32,7 @@ type Said struct {
 	Text string
 }
 
-// Moments is how many there are, from 0, when nothing has happened.
+// Moments returns the number of moments. At moment 0 nothing has happened.
 func (r *Recording) Moments() int { return r.ends }
 
 // Written calls fn for each write to a file of the directory, with the moment
@@ -159,9 +159,8 @@ func cutLast(s, sep string) (before, after string, ok bool) {
 // failed reports whether the call returned an error, or nothing ("?").
 func (c *call) failed() bool { return strings.HasPrefix(c.ret, "-") || strings.HasPrefix(c.ret, "?") }
 
-// add turns a call into steps. positions are those of the files that are
-// written from where the last write ended; two descriptors of one file that are
-// both written so are not told apart.
+// add turns a call into steps. positions holds the offsets of files that are
+// written sequentially; two such descriptors of one file are not told apart.
 func (r *Recording) add(c *call, positions map[string]int64) error {
 	if c.failed() {
 		return nil
@@ -217,7 +216,8 @@ func (r *Recording) add(c *call, positions map[string]int64) error {
 	return nil
 }
 
-// written is what a write has written: less than it wanted, if it said so.
+// written returns the bytes that a write stored, which for a short write are fewer
+// than requested.
 func (c *call) written() []byte {
 	data := text(c.args[1])
 	if n, err := strconv.Atoi(c.ret); err == nil && n < len(data) {

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// traced are the calls that change a file, all of them: one that this package
-// does not model and that touches the directory is an error. A question mark
-// lets strace pass over what this processor does not have.
+// traced lists all calls that change a file. A call that touches the directory and
+// that this package does not model is an error. A question mark lets strace skip
+// calls that this architecture lacks.
 var traced = []string{"openat", "?open", "?creat", "?openat2", "lseek", "write", "pwrite64", "writev", "pwritev", "pwritev2",
 	"ftruncate", "truncate", "fallocate", "copy_file_range", "sendfile", "splice", "mmap",
 	"fsync", "fdatasync", "sync_file_range", "?rename", "?renameat", "renameat2", "?unlink", "unlinkat",
@@ -21,8 +21,7 @@ func strace(to string, args ...string) *exec.Cmd {
 		"-e", "signal=none", "-e", "trace=" + strings.Join(traced, ",")}, args...)...)
 }
 
-// CanRecord returns why nothing can be recorded here: strace is missing, or
-// must not trace. nil if it can.
+// CanRecord returns an error if strace is missing or is not allowed to trace.
 func CanRecord() error {
 	out, err := strace(os.DevNull, "true").CombinedOutput()
 	if err != nil {

@@ -9,7 +9,8 @@ import (
 	"outlog/internal/platform"
 )
 
-// Limit bounds a wait that only the tested behaviour ends. A loaded machine stays far below it.
+// Limit is the time-out for waiting on the behaviour under test. A loaded machine stays far
+// below it.
 const Limit = 2 * time.Minute
 
 var errLimit = errors.New("the test has waited too long")

@@ -72,7 +72,7 @@ type stock struct {
 	eventID string
 }
 
-// promises counts those that were broken.
+// promises counts the broken promises.
 type promises struct {
 	Lost       int `json:"lost"`         // events of accepted orders that a consumer has not applied, or that are not on the stream
 	Duplicated int `json:"duplicated"`   // effects applied more than once, events more than once on the stream
@@ -96,9 +96,9 @@ type verdict struct {
 // kept reports whether nothing is broken.
 func (v *verdict) kept() bool { return v.promises == promises{} && allOK(v.checks) }
 
-// audit judges a node's files and stream by what the clients were told: list are the
-// orders that must be there, and gone the events that must not, because an older copy
-// of the database was put back.
+// audit checks a node's files and stream against the answers that the clients got.
+// list has the orders that must be there. gone has the events that must not, because
+// an older copy of the database was restored.
 func audit(ctx context.Context, o node.Options, list []order, gone []string) (v verdict, err error) {
 	db, err := store.OpenReader(ctx, node.DatabasePath(o.Dir))
 	if err != nil {
@@ -243,8 +243,8 @@ func (f *facts) outOfOrder() (n int) {
 	return n
 }
 
-// streamHoldsAll is a number of orders' events that surely fits into the limits
-// of the stream, so that all must be there.
+// streamHoldsAll is a number of order events that certainly fits within the
+// stream's limits, so that none may be missing.
 const streamHoldsAll = 1_000_000
 
 // scanner reads a stream; it is the broker.

@@ -39,7 +39,7 @@ func newOrder(seed uint64, i int) order {
 // Order returns the body of the i-th order of a seed.
 func Order(seed uint64, i int) orders.Order { return newOrder(seed, i).body }
 
-// client speaks HTTP with a serve process that comes and goes.
+// client sends HTTP requests to a serve process that may restart.
 type client struct {
 	server *Server
 	http   *http.Client
@@ -52,7 +52,7 @@ func newClient(server *Server) *client {
 	return &client{server, &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: clients}}}
 }
 
-// together runs do for so many clients at once. The first error ends them all, and
+// together runs do for several clients at once. The first error ends them all, and
 // so does a server that ends by itself.
 func (c *client) together(ctx context.Context, n int, do func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -82,7 +82,7 @@ type answer struct {
 	run int // of serve, from 1
 }
 
-// refusal is an answer that no repetition changes.
+// refusal is an answer that a retry would not change.
 type refusal struct {
 	status int
 	detail string
@@ -105,8 +105,8 @@ func (c *client) cancelOrder(ctx context.Context, o *order) (answer, error) {
 // and did not answer.
 const sendAgain = 10 * time.Millisecond
 
-// send posts a document, with the same key each time, until it is answered by
-// other than a server error. Errors: *refusal, ctx's.
+// send posts a document, with the same key each time, until the answer is not a
+// server error. Errors: *refusal, ctx's.
 func (c *client) send(ctx context.Context, path, key string, document any, want int) (answer, error) {
 	body, err := json.Marshal(document)
 	if err != nil {

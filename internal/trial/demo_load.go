@@ -74,7 +74,7 @@ func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
 	}
 }
 
-// kill kills the server, on which the other clients go on, and starts it again.
+// kill kills the server while the other clients keep sending, and starts it again.
 func (l *demoLoad) kill(ctx context.Context) error {
 	l.killing.Lock()
 	defer l.killing.Unlock()

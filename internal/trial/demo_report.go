@@ -22,7 +22,7 @@ type demoDocument struct {
 
 	cancelled int
 	checks    []store.Result
-	cleanStop error // why the last stop was not in order
+	cleanStop error // why the last stop was not graceful
 }
 
 func (d *demoDocument) Kept() bool { return d.OK }

@@ -1,7 +1,7 @@
-// Package trial tries the order service as a whole: a child process under load is
-// killed and hurt, and afterwards an audit compares what the clients were told
-// with what the files hold. It counts what was lost, applied twice, applied out
-// of order, or applied without an event.
+// Package trial tests the order service as a whole. It kills a child process under
+// load and injects faults. Afterwards an audit compares what the clients were told
+// with what the files hold. It counts what was lost, applied twice, applied out of
+// order, or applied without an event.
 //
 // Demo and Torture are the trials, Server is the child process, Client places
 // orders, and audit.go judges.

@@ -9,14 +9,14 @@ import (
 	"outlog/store"
 )
 
-// Faults that serve commits itself, because nothing outside the process can. Torture
+// Faults that serve injects itself, because nothing outside the process can. Torture
 // asks for one with the hidden flag --fault.
 const (
 	OpenSavepoints = "savepoints"
 	JumpingClock   = "clock"
 )
 
-// Inject makes a node that is not open yet suffer from a fault.
+// Inject sets up a fault in a node that is not open yet.
 func Inject(fault string, o *node.Options) {
 	if fault == JumpingClock {
 		o.Now = jumpingClock(time.Now())
@@ -24,7 +24,7 @@ func Inject(fault string, o *node.Options) {
 }
 
 // jumpingClock returns a clock that is right for a second after start, a day ahead for
-// two seconds, and from then on a day late.
+// two seconds, and from then on a day slow.
 func jumpingClock(start time.Time) func() time.Time {
 	return func() time.Time {
 		now := time.Now()

@@ -27,7 +27,7 @@ const (
 // has another port.
 type Server struct {
 	dir     string
-	flags   []string // beside those that every start has
+	flags   []string // in addition to those that every start has
 	Name    string   // of the program, as the process is told
 	stderr  lastBytes
 	log     io.Writer  // gets stderr too
@@ -183,8 +183,7 @@ func (s *Server) Kill() {
 	}
 }
 
-// Stop asks the process to drain and end, and returns an error if it did not
-// do so in order.
+// Stop asks the process to drain and end, and returns an error if it did not stop gracefully.
 func (s *Server) Stop(ctx context.Context) error {
 	if runtime.GOOS == "windows" { // which has no SIGTERM
 		s.Kill()

@@ -13,7 +13,7 @@ import (
 	"outlog/node"
 )
 
-// Torture hurts a service in every way that it can.
+// Torture injects every kind of fault into a service.
 type Torture struct {
 	For  time.Duration // how long faults are injected
 	Seed uint64        // of the schedule of faults

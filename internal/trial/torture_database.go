@@ -17,7 +17,7 @@ import (
 
 const (
 	// noticeWithin is how long the service may accept orders after its database was
-	// taken away: it looks at each sync, and this is for answers under way.
+	// taken away: it checks at each sync, and this allows for answers in flight.
 	noticeWithin = 2 * time.Second
 	// endWithin is how long it may then run, to tell its clients why.
 	endWithin = 20 * time.Second
@@ -37,7 +37,7 @@ func (t *torment) restoreDatabase(ctx context.Context, random *rand.Rand) error 
 	return t.putBack(ctx)
 }
 
-// emptyDatabase cuts the database to nothing, as a command for a fresh one does,
+// emptyDatabase truncates the database, as a command that creates a fresh one does,
 // and puts back a copy when the service has ended.
 func (t *torment) emptyDatabase(ctx context.Context, random *rand.Rand) error {
 	if err := t.copyAndGoOn(ctx, random); err != nil {
@@ -163,7 +163,7 @@ func (t *torment) putBack(ctx context.Context) error {
 	return t.server.Start(ctx)
 }
 
-// undo notes that all runs so far have only r left.
+// undo records that only r is left of all runs so far.
 func (t *torment) undo(r restore) {
 	t.server.mu.Lock()
 	r.run = t.server.runs

@@ -40,7 +40,7 @@ var faultKinds = []faultKind{
 	{"no_descriptors", "no file can be opened for some time", (*torment).takeDescriptors, takeDescriptorsImpossible},
 }
 
-// down ends the service: mostly as SIGKILL does, sometimes in order.
+// down ends the service: mostly as SIGKILL does, sometimes gracefully.
 func (t *torment) down(ctx context.Context, random *rand.Rand) error {
 	if random.IntN(4) == 0 {
 		return t.server.Stop(ctx)
@@ -64,8 +64,7 @@ func (t *torment) freeze(ctx context.Context, random *rand.Rand) error {
 	return p.thaw()
 }
 
-// damage makes a fault of something that is done to the stream's files while
-// the service is down.
+// damage returns a fault that alters the stream's files while the service is down.
 func damage(do func(*torment, *rand.Rand) error) func(*torment, context.Context, *rand.Rand) error {
 	return func(t *torment, ctx context.Context, random *rand.Rand) error {
 		if err := t.down(ctx, random); err != nil {
@@ -125,8 +124,8 @@ func (t *torment) flipBits(random *rand.Rand) error {
 	return f.Close()
 }
 
-// pick chooses a file of the stream that is not empty: as often a file of
-// messages as any other. "" if there is none.
+// pick chooses a file of the stream that is not empty: half of the time a message
+// file. "" if there is none.
 func (t *torment) pick(random *rand.Rand) (name string, size int64, err error) {
 	sizes := map[string]int64{}
 	var blocks, others []string

@@ -17,7 +17,7 @@ import (
 	"outlog/internal/retry"
 )
 
-// fullDisk is a tmpfs that lies over the data directory while it is small.
+// fullDisk is a small tmpfs that is temporarily mounted over the data directory.
 type fullDisk struct {
 	memory string // where the tmpfs is mounted, "" for nowhere
 	over   bool   // it is over the data directory too
@@ -141,8 +141,8 @@ func (d *fullDisk) release(t *torment) {
 	}
 }
 
-// replaceFiles makes a data directory what another is; the log of the torture
-// stays.
+// replaceFiles replaces the content of a data directory with that of another,
+// except for the torture's log.
 func replaceFiles(from, to string) error {
 	entries, err := os.ReadDir(to)
 	if err != nil {
@@ -164,7 +164,7 @@ func replaceFiles(from, to string) error {
 
 func takeDescriptorsImpossible() error { return nil }
 
-// takeDescriptors lets the running service open nothing for a while.
+// takeDescriptors keeps the running service from opening file descriptors for a while.
 func (t *torment) takeDescriptors(ctx context.Context, random *rand.Rand) error {
 	p, _ := t.server.current()
 	var limit unix.Rlimit

@@ -100,7 +100,7 @@ func (l *tortureLoad) deal(ctx context.Context, r *record, random *rand.Rand) er
 // restore is an older copy of the database that was put back, or what a fault has
 // left of the database.
 type restore struct {
-	run    int             // of serve, the last before it
+	run    int             // the last run of serve before it
 	copied time.Time       // when making the copy began
 	holds  map[string]bool // event ids in the copy, or in what is left
 	had    map[string]bool // event ids that may be gone although they are older than copied

@@ -23,7 +23,7 @@ const (
 	rssLimit = 512 << 20
 )
 
-// torment hurts a service under load.
+// torment injects faults into a service under load.
 type torment struct {
 	seed       uint64
 	dir        string
@@ -31,7 +31,7 @@ type torment struct {
 	server     *Server
 	load       *tortureLoad
 	log        *slog.Logger
-	memory     atomic.Int64 // the most the service has taken
+	memory     atomic.Int64 // the service's peak memory
 	disk       fullDisk
 	impossible []string // kinds of faults left out, and why
 
@@ -60,8 +60,8 @@ func newTorment(seed uint64, dir, copies string, log *slog.Logger) *torment {
 func (t *torment) stream() string   { return filepath.Join(t.dir, "jetstream") }
 func (t *torment) database() string { return node.DatabasePath(t.dir) }
 
-// run injects faults under load for so long, and ends with a last kill, so that
-// the service has looked at everything before it is judged.
+// run injects faults under load for the given time, and ends with a last kill, so
+// that the service has looked at everything before it is judged.
 func (t *torment) run(ctx context.Context, long time.Duration, bar terminal.Progress) error {
 	defer bar.Finish()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -85,7 +85,7 @@ func (t *torment) run(ctx context.Context, long time.Duration, bar terminal.Prog
 	return errors.Join(context.Cause(ctx), ignore(last, context.Cause(ctx)))
 }
 
-// watchMemory looks until ctx ends, and gives up on a service that takes too much:
+// watchMemory polls until ctx ends, and gives up on a service that takes too much:
 // one wrong bit in a file must not cost the machine its memory.
 func (t *torment) watchMemory(ctx context.Context, giveUp func(error)) {
 	for retry.Pause(ctx, 50*time.Millisecond) {
@@ -102,7 +102,7 @@ func (t *torment) watchMemory(ctx context.Context, giveUp func(error)) {
 	}
 }
 
-// ignore is err, unless it says the same as known.
+// ignore returns err, or nil if it matches known.
 func ignore(err, known error) error {
 	if known != nil && errors.Is(err, known) {
 		return nil

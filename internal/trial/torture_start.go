@@ -50,8 +50,7 @@ func (t *torment) startWithoutTempDir(ctx context.Context, random *rand.Rand) er
 	return t.server.Start(ctx, "TMPDIR="+none, "TMP="+none, "TEMP="+none)
 }
 
-// startWithFault starts the service with a fault that it commits itself, until its next
-// start.
+// startWithFault starts the service with a fault that it injects itself, until its next start.
 func startWithFault(fault string) func(*torment, context.Context, *rand.Rand) error {
 	return func(t *torment, ctx context.Context, random *rand.Rand) error {
 		if err := t.down(ctx, random); err != nil {

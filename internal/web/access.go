@@ -14,11 +14,11 @@ import (
 
 // Access holds the credentials that a server accepts.
 type Access struct {
-	// Addr is the address that the server listens on, which CheckListen has looked at.
+	// Addr is the address that the server listens on, which CheckListen has checked.
 	Addr string
-	// Token comes with every request but GET /healthz. Empty: none is needed.
+	// Token is required for every request except GET /healthz. Empty: none is needed.
 	Token string
-	// ReadToken may come instead, for requests that change nothing. Empty: none.
+	// ReadToken is accepted instead, for requests that change nothing. Empty: none.
 	ReadToken string
 	// PublicHost is the name by which a proxy on this machine is reached. Empty: none.
 	PublicHost string
@@ -120,20 +120,20 @@ func logout(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// SeeOther leads to a relative address. http.Redirect would make it absolute, without the
-// path that a proxy has taken away.
+// SeeOther redirects to a relative address. http.Redirect would make it absolute, without
+// the path that a proxy has taken away.
 func SeeOther(w http.ResponseWriter, relative string) {
 	w.Header().Set("Location", relative)
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// Home leads from the path that it is mounted at to another one below the same folder.
+// Home redirects from the path that it is mounted at to another one below the same folder.
 func Home(relative string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SeeOther(w, relative) })
 }
 
-// login answers a login form, and a browser that has no session with one. It reports
-// false for all other requests.
+// login handles a submitted login form, and shows the form to a browser without a
+// session. It reports false for all other requests.
 func (a Access) login(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method == http.MethodPost && r.URL.RawQuery == loginQuery {
 		r.Body = http.MaxBytesReader(w, r.Body, 4<<10)
@@ -173,5 +173,5 @@ func loginForm(w http.ResponseWriter, wrong string) {
 	h.Set("Cache-Control", "no-store")
 	h.Set("WWW-Authenticate", `Bearer realm="outlog"`) // not Basic, for which the browser would show a window of its own
 	w.WriteHeader(http.StatusUnauthorized)
-	_ = loginPage.Execute(w, wrong) // a client that has gone needs no answer
+	_ = loginPage.Execute(w, wrong) // a client that has disconnected needs no answer
 }

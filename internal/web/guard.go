@@ -66,8 +66,8 @@ func hostName(host string) string {
 	return strings.ToLower(host)
 }
 
-// isLiveness excepts the one answer that says nothing but that the process
-// serves: supervisors ask for it and need not know the token.
+// isLiveness reports whether a request is the liveness probe. It needs no token:
+// supervisors send it, and the answer only shows that the process is serving.
 func isLiveness(r *http.Request) bool {
 	return r.URL.Path == livenessPath && (r.Method == http.MethodGet || r.Method == http.MethodHead)
 }

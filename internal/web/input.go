@@ -11,7 +11,7 @@ import (
 type InputError struct {
 	Status int    // of an HTTP answer: 400, 413, 415 or 422
 	Field  string // "lines[0].qty", a header's name, or the whole: "body"
-	Reason string // reads on from Field
+	Reason string // completes a sentence that begins with Field
 }
 
 func (e *InputError) Error() string { return e.Field + " " + e.Reason }
@@ -21,8 +21,8 @@ func Refuse(field, reason string) error {
 	return &InputError{Status: http.StatusBadRequest, Field: field, Reason: reason}
 }
 
-// ReadBody reads a request's body of up to limit bytes, which field stands for in
-// the *InputError about it.
+// ReadBody reads a request's body of up to limit bytes. field names the body in an
+// *InputError.
 func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, field string) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {

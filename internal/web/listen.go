@@ -35,8 +35,8 @@ func isLoopback(host string) bool {
 	return err == nil && ip.Unmap().IsLoopback()
 }
 
-// Announced tells announce where programs on this machine find ln, and "" before ln is
-// closed: a program that took the port then would be sent the token.
+// Announced calls announce with the local address of ln, and with "" before ln is
+// closed. Otherwise a program that took the port then would be sent the token.
 func Announced(ln net.Listener, announce func(addr string) error) (net.Listener, error) {
 	return announced{ln, announce}, announce(Reachable(ln.Addr()))
 }

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Mux makes the answers that mux itself gives for an unknown path (404) or
-// method (405, with Allow) problem documents like all others.
+// Mux turns the 404 and 405 answers of mux itself (the latter with Allow) into
+// problem documents.
 func Mux(mux *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h, pattern := mux.Handler(r)

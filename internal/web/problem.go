@@ -44,7 +44,7 @@ func writeJSON(w http.ResponseWriter, status int, contentType string, v any) {
 	_, _ = w.Write(append(body, '\n')) // the client is gone
 }
 
-// ProblemDetail returns the detail of a problem document, or the quoted body if it is none.
+// ProblemDetail returns the detail of a problem document, or the quoted body if it is not one.
 func ProblemDetail(body []byte) string {
 	var p problem
 	if json.Unmarshal(body, &p) == nil && p.Detail != "" {

@@ -27,8 +27,8 @@ const (
 // Serve answers requests on ln with handler until ctx ends, then takes no new ones and lets
 // those in flight finish for up to drain; the rest are cut off, their contexts cancelled, and
 // the log says so. That is not an error: any client can cause it by not reading its answer. It
-// closes ln. When there are too many clients, one that asks nothing loses its place to the
-// next; if all ask, that waits.
+// closes ln. At the connection limit, an idle connection is closed to admit the next; if none
+// is idle, the new one waits.
 func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain time.Duration, log *slog.Logger) error {
 	requests, cancelRequests := context.WithCancel(context.WithValue(context.WithoutCancel(ctx), stopKey{}, ctx))
 	defer cancelRequests()
@@ -107,7 +107,7 @@ func (c *clients) wait(is bool) {
 	}
 }
 
-// drop ends an unused connection. Guarded by mu.
+// drop ends an unused connection. The caller must hold mu.
 func (c *clients) drop(conn net.Conn) {
 	c.waiting = false
 	delete(c.unused, conn)
@@ -149,8 +149,8 @@ func (c *clients) note(conn net.Conn, state http.ConnState) {
 
 type stopKey struct{}
 
-// UntilStop returns a context that ends with the request, or already when the
-// server begins to stop: for answers that would never end by themselves. The
+// UntilStop returns a context that ends with the request, or as soon as the server
+// begins to stop: for answers that would never end by themselves. The returned
 // function releases it.
 func UntilStop(request context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(request)

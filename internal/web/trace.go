@@ -16,9 +16,10 @@ import (
 	"outlog/internal/observe"
 )
 
-// Trace makes a span of each request that comes with a trace, in the header traceparent, or
-// that may change something: there a trace begins. Probes, scrapes and other reads begin none.
-// Put it inside Guard, so that refused requests make no spans. Without a provider it is next.
+// Trace makes a span for each request that has a traceparent header, and begins a trace for
+// each other request that may change something. Probes, scrapes and other reads begin none.
+// Put it inside Guard, so that refused requests make no spans. Without a provider it returns
+// next.
 func Trace(p trace.TracerProvider, next http.Handler) http.Handler {
 	if observe.TracingOff(p) {
 		return next
@@ -42,7 +43,7 @@ func Trace(p trace.TracerProvider, next http.Handler) http.Handler {
 	})
 }
 
-// method is a request's, but that unknown ones have no name.
+// method returns a request's method, or a placeholder for an unknown one.
 func method(r *http.Request) (name string, attr attribute.KeyValue) {
 	known := []string{http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete, http.MethodOptions}
 	if !slices.Contains(known, r.Method) {
@@ -51,8 +52,8 @@ func method(r *http.Request) (name string, attr attribute.KeyValue) {
 	return r.Method, semconv.HTTPRequestMethodKey.String(r.Method)
 }
 
-// describe ends the span of a request whose answer is over: with status 0 it has
-// panicked before it began to answer.
+// describe ends the span of a request that has been answered. Status 0 means that
+// the handler panicked before it began to answer.
 func describe(span trace.Span, r *http.Request, status int) {
 	status = cmp.Or(status, http.StatusInternalServerError)
 	if _, route, ok := strings.Cut(r.Pattern, " "); ok { // the mux has found one

@@ -127,7 +127,7 @@ func lists(ctx context.Context, outlog released.Program, data func(string) strin
 	return nil
 }
 
-// steps are the lives of an App in a directory.
+// steps are the successive runs of an App in a directory.
 var steps = map[string]func(context.Context, string) error{
 	// Everything is applied and published, an hour ago: recently published events cannot be
 	// pruned.
@@ -142,7 +142,7 @@ var steps = map[string]func(context.Context, string) error{
 			return n.Drain(ctx)
 		})
 	},
-	// One event of each state of a parked one.
+	// One parked event in each state.
 	"park": func(ctx context.Context, dir string) error {
 		return live(ctx, dir, fail, func(n *node.Node) error {
 			_, err := released.Append(ctx, n, "retrying", time.Time{}, released.Fact{N: 1, Want: "retry"}, released.Fact{N: 2})
@@ -220,7 +220,7 @@ func live(ctx context.Context, dir string, handle func(string, released.Fact) er
 	return liveWith(ctx, released.App{Options: node.Options{Dir: dir, StreamMaxAge: forever}, Handle: handle}, do)
 }
 
-// liveWith runs an App until do returns, then stops it in order.
+// liveWith runs an App until do returns, then stops it gracefully.
 func liveWith(ctx context.Context, a released.App, do func(*node.Node) error) error {
 	n, err := a.Open(ctx)
 	if err != nil {
