@@ -1,6 +1,6 @@
 -- The whole schema of an outlog database, as a fresh one has it today.
 --
--- This file is for reading. The migrations are what runs (store/migrations for
+-- This file is for reading. The migrations create the schema (store/migrations for
 -- the core, examples/orders/migrations for the order service,
 -- internal/intake/migrations for the intake, internal/headquarters/migrations for
 -- headquarters); schema_test.go proves that both give the same tables, indexes,
@@ -20,7 +20,7 @@
 -- The log (package outbox)
 ------------------------------------------------------------------------------
 
--- What the log knows about itself: one row.
+-- The log's metadata: one row.
 CREATE TABLE outlog_meta (
     id INTEGER PRIMARY KEY CONSTRAINT outlog_meta_one_row CHECK (id = 1), -- 1
     log_id TEXT NOT NULL, -- names this log on a stream: 16 hexadecimal digits, made once
@@ -34,7 +34,7 @@ VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 8640
 
 -- Ids of pruned events that were made by a clock ahead of the log's. Raising
 -- pruned_created_at to their time would refuse the ids of every other writer until
--- then. A row goes when pruned_created_at has reached its time.
+-- then. A row is deleted when pruned_created_at has reached its time.
 CREATE TABLE outlog_pruned_ids (
     event_id TEXT NOT NULL PRIMARY KEY -- refused if it is supplied again
 ) STRICT, WITHOUT ROWID;
@@ -47,7 +47,7 @@ CREATE TABLE outlog_late (
     head INTEGER NOT NULL -- highest position that the mirror had received by then: a reader that stopped below it has not seen the event
 ) STRICT;
 
--- Where each aggregate stands. Kept for ever, also when its events are pruned:
+-- Each aggregate's last event. Kept for ever, also when its events are pruned:
 -- otherwise its versions would start at 1 again. Only the triggers of outbox
 -- write it.
 CREATE TABLE outlog_aggregates (
@@ -60,10 +60,10 @@ CREATE TABLE outlog_aggregates (
 
 -- The log: one row per event, written in the transaction that made it true.
 --
--- What it does without, and why:
+-- What it omits, and why:
 --   * A state column (pending, published, …). It would double the writes per
---     event. The relay keeps one cursor; what lies behind it is published, and
---     outbox_status shows that as a column.
+--     event. The relay keeps one cursor; events at or below it are published,
+--     and outbox_status shows that as a column.
 --   * An index for finding pending events. They are the rows after the cursor,
 --     and position is the rowid: the table is that index.
 --   * An index on created_at. The age of the oldest pending event is the age of
@@ -73,10 +73,10 @@ CREATE TABLE outlog_aggregates (
 --     position of its predecessor instead, and outlog_aggregates the last one:
 --     a history of n events is n look-ups by rowid.
 --   * A foreign key to the business row: the log outlives it.
--- TestQueryPlans holds us to this.
+-- TestQueryPlans checks this.
 CREATE TABLE outbox (
     position INTEGER PRIMARY KEY AUTOINCREMENT, -- place in the log, and the rowid. SQLite has one writer at a time, so rows appear in this order and a cursor cannot skip one. AUTOINCREMENT: a position is never given out again, also after everything was pruned
-    event_id TEXT NOT NULL CONSTRAINT outbox_event_id_unique UNIQUE CONSTRAINT outbox_event_id CHECK (length(event_id) = 26), -- ULID: what the event is known by outside this file. Its time orders nothing; it keeps this index dense
+    event_id TEXT NOT NULL CONSTRAINT outbox_event_id_unique UNIQUE CONSTRAINT outbox_event_id CHECK (length(event_id) = 26), -- ULID: the event's identity outside this file. Its time orders nothing; it keeps this index dense
     aggregate_type TEXT NOT NULL CONSTRAINT outbox_aggregate_type CHECK (aggregate_type <> ''), -- kind of entity the event is about
     aggregate_id TEXT NOT NULL CONSTRAINT outbox_aggregate_id CHECK (aggregate_id <> ''), -- which one. Order is kept per aggregate
     aggregate_version INTEGER NOT NULL CONSTRAINT outbox_aggregate_version CHECK (aggregate_version >= 1), -- the aggregate's version after this event: from 1, without gaps
@@ -104,11 +104,11 @@ END;
 -- before, a cursor would never see it; far above, it would use up the numbers.
 -- AFTER, because the rowid is not known earlier; SQLite raises sqlite_sequence
 -- only after this, so it still holds the value before.
--- Then notes where the aggregate stands, and refuses an event that does not
--- follow its last one, whoever writes it: order per aggregate rests on it. One
--- statement looks and writes: it changes nothing for an event that does not
--- follow, and makes version 1 of an aggregate that had none. Each appended event
--- pays for all this, so no statement here does less than it could.
+-- Then updates outlog_aggregates, and refuses an event that does not follow the
+-- aggregate's last one, whichever program writes it: order per aggregate depends
+-- on this. One statement both checks and writes: it changes nothing for an event
+-- that does not follow, and stores version 1 for a new aggregate. The trigger runs
+-- for every appended event, so each statement does as much as it can.
 CREATE TRIGGER outbox_after_insert AFTER INSERT ON outbox
 BEGIN
     SELECT RAISE(ABORT, 'outlog: positions are given out by the log')
@@ -125,7 +125,7 @@ BEGIN
            (SELECT version FROM outlog_aggregates WHERE aggregate_type = NEW.aggregate_type AND aggregate_id = NEW.aggregate_id) END;
 END;
 
--- An event is a fact: what was published cannot be unsaid. To correct one,
+-- An event is a fact: what was published cannot be retracted. To correct one,
 -- append another.
 CREATE TRIGGER outbox_no_update BEFORE UPDATE ON outbox
 BEGIN
@@ -145,7 +145,7 @@ END;
 
 -- What went onto the stream: one row per window of published events, not per
 -- event. A window ends wherever an event was passed over, so that the sequence
--- of each event can be counted out. One that was parked and published later is a
+-- of each event can be computed. One that was parked and published later is a
 -- window of its own, with a higher sequence than events after it.
 CREATE TABLE outlog_publications (
     first_position INTEGER PRIMARY KEY, -- first event of the window
@@ -166,17 +166,17 @@ CREATE TABLE outlog_upstream_publications (
     CONSTRAINT outlog_upstream_publications_range CHECK (last_position >= first_position AND last_stream_seq >= first_stream_seq)
 ) STRICT;
 
--- Where the relay stands. Written once per window, only under the token.
+-- The relay's cursor. Written once per window, only under the token.
 CREATE TABLE outlog_relay (
     name TEXT NOT NULL PRIMARY KEY, -- main; upstream for the relay to headquarters; or mirror in the database of a mirror: then it says which message of the other log's stream was seen last
     position INTEGER NOT NULL DEFAULT 0, -- cursor: all events up to here are published, parked, or skipped (discarded, or too old when the stream was rebuilt)
     event_id TEXT NOT NULL DEFAULT '', -- the last event published, usually the one at the cursor; with stream_seq it proves that the stream is still the one we wrote
     stream TEXT NOT NULL DEFAULT '', -- the stream's name
     stream_seq INTEGER NOT NULL DEFAULT 0, -- sequence of the last message published: the next one is appended only if the stream ends there
-    token INTEGER NOT NULL DEFAULT 0, -- fencing token: each new owner of the database raises it once, and writes of an older one are refused. 0: no relay has run; below 0: none does any more
-    file TEXT NOT NULL DEFAULT '', -- the file that this database was in when mark was written: a copy is another, and its marks say nothing
-    mark TEXT NOT NULL DEFAULT '', -- for upstream the name of this log's line at headquarters; else random text that this run left on the stream of an external server, '*' to accept the stream whatever it bears
-    mark_before TEXT NOT NULL DEFAULT '' -- what the stream bore before: it still does if the process died in between
+    token INTEGER NOT NULL DEFAULT 0, -- fencing token: each new owner of the database raises it once, and writes of an older one are refused. 0: no relay has run; below 0: no relay runs any more
+    file TEXT NOT NULL DEFAULT '', -- the file that this database was in when mark was written: a copy is a different file, so its marks are void
+    mark TEXT NOT NULL DEFAULT '', -- for upstream the name of this log's line at headquarters; else random text that this run left on the stream of an external server, '*' to accept the stream whatever its mark
+    mark_before TEXT NOT NULL DEFAULT '' -- the stream's previous mark: it still has it if the process died in between
 ) STRICT, WITHOUT ROWID;
 
 INSERT INTO outlog_relay (name) VALUES ('main');
@@ -185,17 +185,17 @@ INSERT INTO outlog_relay (name) VALUES ('main');
 -- The consumers (package consumer)
 ------------------------------------------------------------------------------
 
--- Where each consumer stands.
+-- Each consumer's cursor and state.
 CREATE TABLE outlog_consumers (
     name TEXT NOT NULL PRIMARY KEY CONSTRAINT outlog_consumers_name CHECK (name <> '' AND name <> 'relay'), -- the consumer's name for ever; relay is taken (see outlog_parked)
     position INTEGER NOT NULL, -- cursor: all events up to here are applied or parked
-    start_position INTEGER NOT NULL, -- where it began: events up to here are none of its business
+    start_position INTEGER NOT NULL, -- where it began: it ignores events up to here
     generation INTEGER NOT NULL DEFAULT 1, -- raised by each reset: a batch that began before it does not commit after it
-    inbox_through INTEGER NOT NULL DEFAULT 0, -- its inbox rows of events up to here may be gone: they are below the cursor and not parked, which says as well that they are applied
+    inbox_through INTEGER NOT NULL DEFAULT 0, -- its inbox rows of events up to here may be gone: they are below the cursor and not parked, which also proves that they are applied
     paused INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_paused CHECK (paused IN (0, 1)), -- 1: takes no new events
     paused_at INTEGER NOT NULL DEFAULT 0, -- since when, 0 while it is not paused
-    paused_reason TEXT NOT NULL DEFAULT '', -- what the person said who paused it
-    types TEXT NOT NULL, -- event types it had routes for when it last ran; a new one needs a decision about the events behind the cursor
+    paused_reason TEXT NOT NULL DEFAULT '', -- the reason given for the pause
+    types TEXT NOT NULL, -- event types it had routes for when it last ran; a new one needs a decision about the events at or below the cursor
     on_dead TEXT NOT NULL DEFAULT 'block' CONSTRAINT outlog_consumers_on_dead CHECK (on_dead IN ('block', 'skip')), -- whether a dead event makes the later ones of its aggregate wait
     unordered_through INTEGER NOT NULL DEFAULT 0, -- up to here on_dead was skip once, so later events of a dead one's aggregate may be applied
     running INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_running CHECK (running IN (0, 1)), -- 1: it runs, or the process died while it ran and has not begun again
@@ -210,31 +210,31 @@ CREATE TABLE outlog_consumers (
 -- key starts with the consumer and ends with a rising id: inserts go to the end
 -- of each consumer's range.
 CREATE TABLE outlog_inbox (
-    consumer TEXT NOT NULL, -- who applied it
-    event_id TEXT NOT NULL, -- what
+    consumer TEXT NOT NULL, -- the consumer that applied it
+    event_id TEXT NOT NULL, -- the event
     position INTEGER NOT NULL, -- where it is in the log
     applied_at INTEGER NOT NULL, -- when
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
--- Events set aside: the failed ones and those that wait behind them, because
+-- Events set aside: the failed ones and those that they block, because
 -- order per aggregate is kept. A consumer's cursor passes over a parked event;
--- this row is then what remembers it.
+-- only this row then remembers it.
 --
 --   state     retrying   failed, and due again at next_attempt_at
 --             running    its external effect is under way, or was when the process died
---             dead       failed for good: a person redrives or discards it
+--             dead       failed permanently: a person redrives or discards it
 --             blocked    an earlier event of its aggregate is parked
---             delayed    waits for its own time (header not_before), until next_attempt_at; or at the relay, for proof that it is the event the broker fails for, and not the broker; or at a consumer, without a next_attempt_at, for a program that knows its schema version
+--             delayed    waits for its own time (header not_before), until next_attempt_at; or at the relay, for proof that the event is at fault and not the broker; or at a consumer, without a next_attempt_at, for a program that knows its schema version
 CREATE TABLE outlog_parked (
-    consumer TEXT NOT NULL, -- who parked it; 'relay' for an event the broker refuses, 'relay:upstream' for one that headquarters refuses
+    consumer TEXT NOT NULL, -- the consumer that parked it; 'relay' for an event the broker refuses, 'relay:upstream' for one that headquarters refuses
     event_id TEXT NOT NULL, -- the event
     position INTEGER NOT NULL, -- its place in the log: parked events of an aggregate are released in this order
-    aggregate_type TEXT NOT NULL, -- its aggregate, copied so that those behind it are found here
+    aggregate_type TEXT NOT NULL, -- its aggregate, copied so that the events it blocks are found here
     aggregate_id TEXT NOT NULL, -- its aggregate
     state TEXT NOT NULL CONSTRAINT outlog_parked_state CHECK (state IN ('running', 'retrying', 'blocked', 'delayed', 'dead')), -- see above
     attempts INTEGER NOT NULL DEFAULT 0, -- attempts made so far; outages are not attempts
-    next_attempt_at INTEGER, -- when it is due (retrying, delayed); says nothing in other states
+    next_attempt_at INTEGER, -- when it is due (retrying, delayed); meaningless in other states
     delay_us INTEGER NOT NULL DEFAULT 0, -- the delay that led to next_attempt_at: if that lies further ahead than this, the clock was set back, and it is due now
     last_error TEXT NOT NULL DEFAULT '', -- why the last attempt failed
     fingerprint TEXT NOT NULL DEFAULT '', -- the same for errors that differ only in numbers, ids and quoted text
@@ -252,7 +252,7 @@ CREATE INDEX outlog_parked_due ON outlog_parked (consumer, state, next_attempt_a
 CREATE INDEX outlog_parked_dead ON outlog_parked (consumer, position, fingerprint, failed_at) WHERE state = 'dead';
 -- Whether an event's aggregate has something parked before it, and what comes after a
 -- released one: one search for each state, however many are parked. The key begins with
--- what differs, because comparing keys is most of a search.
+-- the most selective column, because comparing keys is most of a search.
 CREATE INDEX outlog_parked_aggregate ON outlog_parked (aggregate_id, aggregate_type, consumer, state, position);
 
 -- The history: every failed attempt, what became of a parked event when a person
@@ -280,15 +280,15 @@ CREATE INDEX outlog_attempts_history ON outlog_attempts (id) WHERE outcome <> 'f
 -- What other programs ask of the one that handles a consumer.
 CREATE TABLE outlog_requests (
     id INTEGER PRIMARY KEY AUTOINCREMENT, -- in the order they were made; never given out twice
-    consumer TEXT NOT NULL, -- of whom
-    verb TEXT NOT NULL CONSTRAINT outlog_requests_verb CHECK (verb IN ('reset')), -- what
+    consumer TEXT NOT NULL, -- the consumer concerned
+    verb TEXT NOT NULL CONSTRAINT outlog_requests_verb CHECK (verb IN ('reset')), -- the action
     argument TEXT NOT NULL, -- JSON
     requested_at INTEGER NOT NULL, -- when
     done_at INTEGER NOT NULL DEFAULT 0, -- when it was done or refused, 0 before
     error TEXT NOT NULL DEFAULT '' -- why it was refused
 ) STRICT;
 
--- What people do is noted, whatever they do it with.
+-- Operator actions are recorded, whichever tool makes them.
 CREATE TRIGGER outlog_consumers_paused AFTER UPDATE OF paused ON outlog_consumers
 WHEN OLD.paused <> NEW.paused
 BEGIN
@@ -308,11 +308,11 @@ BEGIN
     INSERT INTO outlog_attempts (at, outcome, consumer, error) VALUES (NEW.done_at, NEW.verb, NEW.consumer, NEW.argument);
 END;
 
--- What a consumer left out: ranges behind a reset to a later position, and the
--- events of a new type from before it had it; for 'relay', what was too old for
--- the stream when it was rebuilt. verify shows them.
+-- What a consumer left out: ranges skipped by a reset to a later position, and the
+-- events of a new type from before it had a route; for 'relay', what was too old
+-- for the stream when it was rebuilt. verify shows them.
 CREATE TABLE outlog_skips (
-    consumer TEXT NOT NULL, -- whose
+    consumer TEXT NOT NULL, -- the consumer, or 'relay'
     after_position INTEGER NOT NULL, -- the cursor before
     through_position INTEGER NOT NULL, -- and after
     type TEXT NOT NULL DEFAULT '', -- only events of this type; '' means all
@@ -352,12 +352,12 @@ CREATE VIEW outbox_append AS
 SELECT event_id, aggregate_type, aggregate_id, type, schema_version, content_type, payload, headers FROM outbox;
 
 -- Refuses, while the writer can still correct it, an event that no consumer could
--- read or that would be a second one of its kind:
---   * an event_id that Append would refuse: no ULID, too far ahead, or pruned;
+-- read or that would be a duplicate:
+--   * an event_id that Append would refuse: not a ULID, too far ahead, or pruned;
 --   * an aggregate_id that is a real number and not whole. Some drivers bind every
 --     number as a real one, so a whole one becomes the text of an integer: 5.0 and
 --     5 are one aggregate;
---   * headers that are not a JSON object of strings, or name no time in not_before;
+--   * headers that are not a JSON object of strings, or have an invalid not_before;
 --   * a payload as text where the file stores text as UTF-16.
 -- Names and sizes are not checked, nor whether the payload is what content_type says.
 -- Then fills in what the writer need not know: the ULID (48 bits of time in ten
@@ -441,7 +441,7 @@ CREATE TABLE order_lines (
 ) STRICT, WITHOUT ROWID;
 
 -- Answers already given to requests with an Idempotency-Key. The key is the
--- client's and random: the only such index here, and only for those who ask.
+-- client's and random: the only such index here, and only for requests that have one.
 CREATE TABLE idempotency_keys (
     key TEXT NOT NULL PRIMARY KEY CONSTRAINT idempotency_keys_key CHECK (key <> ''), -- as the client sent it
     request BLOB NOT NULL CONSTRAINT idempotency_keys_request CHECK (length(request) = 32), -- SHA-256 of what was asked: the same key for something else is refused
@@ -455,7 +455,7 @@ CREATE TABLE idempotency_keys (
 -- is a backorder.
 CREATE TABLE inventory (
     sku TEXT NOT NULL PRIMARY KEY CONSTRAINT inventory_sku CHECK (sku <> ''), -- the article; an unknown one appears with its first order
-    on_hand INTEGER NOT NULL DEFAULT 0 CONSTRAINT inventory_on_hand CHECK (on_hand >= 0), -- in the warehouse; set by whoever counts it
+    on_hand INTEGER NOT NULL DEFAULT 0 CONSTRAINT inventory_on_hand CHECK (on_hand >= 0), -- in the warehouse; set from a stock count
     reserved INTEGER NOT NULL DEFAULT 0 CONSTRAINT inventory_reserved CHECK (reserved >= 0) -- sum of qty in reservations
 ) STRICT, WITHOUT ROWID;
 
@@ -484,7 +484,7 @@ CREATE TABLE notifications (
 -- The intake (package intake), in the log of `outlog run`
 ------------------------------------------------------------------------------
 
--- Where the intake stands in each source.
+-- The intake's place in each source.
 CREATE TABLE intake_sources (
     name TEXT NOT NULL PRIMARY KEY CONSTRAINT intake_sources_name CHECK (name <> ''), -- the source: for a SQLite file its path
     number INTEGER NOT NULL, -- number of the last row taken, 0 for none
@@ -516,7 +516,7 @@ CREATE TABLE intake_held (
     type TEXT NOT NULL, -- as far as the row names it
     row BLOB NOT NULL, -- the row as JSON
     state TEXT NOT NULL CONSTRAINT intake_held_state CHECK (state IN ('dead', 'blocked', 'retrying', 'discarded')), -- see above
-    reason TEXT NOT NULL DEFAULT '', -- why it cannot be an event; for a discarded one what the person said
+    reason TEXT NOT NULL DEFAULT '', -- why it cannot be an event; for a discarded one the reason given
     held_at INTEGER NOT NULL -- when it was read
 ) STRICT;
 -- Whether an aggregate has a row that is held, and the next one of it.
@@ -555,12 +555,12 @@ CREATE TABLE fleet_logs (
     parted INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_parted CHECK (parted IN (0, 1)), -- 1: it has events that the log before it lacks, and lacks some of that one
     refused_id TEXT NOT NULL DEFAULT '', -- the event that was refused last
     refused TEXT NOT NULL DEFAULT '', -- why
-    held INTEGER NOT NULL DEFAULT 0, -- how many events the node has set aside because they were refused, and behind such ones
+    held INTEGER NOT NULL DEFAULT 0, -- how many events the node has set aside because they were refused, or are blocked by a refused one
     head INTEGER NOT NULL DEFAULT 0, -- highest position of the node's log, as the node last said
     waits_since INTEGER NOT NULL DEFAULT 0, -- when the oldest event that was not here then was appended, 0: there was none
     began_at INTEGER NOT NULL, -- when it began here
     seen_at INTEGER NOT NULL, -- when the node last asked
-    via TEXT NOT NULL DEFAULT '', -- the site as whom its node asks, if it was split from that one
+    via TEXT NOT NULL DEFAULT '', -- the site name that its node still uses, if it was split from that one
     moved INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_moved CHECK (moved IN (0, 1)), -- 1: its place is at another headquarters, nothing is taken from it here
     CONSTRAINT fleet_logs_unique UNIQUE (site, name)
 ) STRICT;
