@@ -156,7 +156,7 @@ func (b *Broker) Run(ctx context.Context) error {
 		if time.Since(began) > 3*b.opts.BackoffMax {
 			failures = 1
 		}
-		if begins := b.lost.Begins(); begins && b.external() {
+		if begins := b.lost.Fail(err); begins && b.external() {
 			b.log.Error("the NATS server cannot be reached", "reason", err)
 		} else if begins {
 			b.log.Error("the embedded server is down", "reason", err)
@@ -281,7 +281,7 @@ func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
 func (b *Broker) StreamName() string { return b.stream }
 
 func (b *Broker) setUp(s *server.Server) {
-	if after, was := b.lost.Ends(); was && b.external() {
+	if after, was := b.lost.End(); was && b.external() {
 		b.log.Info("the NATS server is reached again", "after", after)
 	} else if was {
 		b.log.Info("the embedded server is up again", "after", after)

@@ -43,11 +43,10 @@ type Source struct {
 	at      atomic.Uint64 // sequence that Fetch has come to
 
 	// Used by Fetch only:
-	skips    bool      // the next reader begins at the start sequence
-	skipped  uint64    // sequence that the last skip of a burst went to
-	failure  error     // the last one on an external server
-	failures int       // consecutive ones
-	again    time.Time // when to ask that server again
+	skips   bool         // the next reader begins at the start sequence
+	skipped uint64       // sequence that the last skip of a burst went to
+	refused retry.Outage // by an external server
+	again   time.Time    // when to ask that server again
 
 	mu     sync.Mutex
 	reader *reader // nil before the first Fetch
@@ -164,8 +163,8 @@ func (s *Source) current() (*reader, error) {
 
 // open opens the next reader.
 func (s *Source) open(ctx context.Context) (*reader, error) {
-	if time.Now().Before(s.again) {
-		return nil, s.failure
+	if _, err := s.refused.Last(); time.Now().Before(s.again) {
+		return nil, err
 	}
 	bind, pull := s.bindHints, []jetstream.PullConsumeOpt{jetstream.PullHeartbeat(beat)}
 	if s.durable {
@@ -182,7 +181,8 @@ func (s *Source) open(ctx context.Context) (*reader, error) {
 		s.backOff(err)
 		return nil, err
 	}
-	s.failures, s.skips, s.skipped = 0, false, 0
+	s.refused.End()
+	s.skips, s.skipped = false, 0
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -236,8 +236,8 @@ func deliversAlike(have, want jetstream.ConsumerConfig) bool {
 // often: the connection may be metered.
 func (s *Source) backOff(err error) {
 	if !s.durable && s.broker.external() && !errors.Is(err, ErrDown) {
-		s.failures++
-		s.failure, s.again = err, time.Now().Add(retry.Jitter(100*time.Millisecond, 5*time.Minute, s.failures))
+		s.refused.Fail(err)
+		s.again = time.Now().Add(s.refused.Delay(100*time.Millisecond, 5*time.Minute))
 	}
 }
 

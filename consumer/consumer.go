@@ -38,7 +38,6 @@ type Consumer struct {
 	nextDue     time.Time    // of the earliest parked event
 	unseen      retry.Outage // parked events cannot be looked at
 	unserved    retry.Outage // a reset cannot be done yet
-	failures    int          // batches in a row that met database trouble
 
 	generation atomic.Int64
 	paused     atomic.Bool
@@ -46,7 +45,9 @@ type Consumer struct {
 	busy       atomic.Pointer[busy]
 	effects    atomic.Pointer[effects] // of the current Run
 	pause      pauser
-	nudged     chan struct{} // capacity 1: look at the parked events
+	trouble    retry.Outage // of the database
+	sourceDown retry.Outage
+	nudged     chan struct{} // capacity 1: an effect has ended, or the source is down or back
 	latency    *observe.Histogram
 	handlers   *observe.Histogram
 
@@ -129,9 +130,8 @@ func (c *Consumer) Run(ctx context.Context) error {
 	fetchCtx, stopFetch := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	deliveries := make(chan []Delivery)
-	down := make(chan error)
-	wg.Go(func() { c.fetch(fetchCtx, deliveries, down) })
-	err := c.loop(ctx, deliveries, down)
+	wg.Go(func() { c.fetch(fetchCtx, deliveries) })
+	err := c.loop(ctx, deliveries)
 	stopFetch()
 	wg.Wait()
 	effects.drain(cut)
@@ -151,7 +151,7 @@ func (c *Consumer) hasApply() bool {
 // goroutine.
 func (c *Consumer) held() bool { return c.paused.Load() || c.pause.left() > 0 }
 
-// nudge makes the loop look at the parked events.
+// nudge makes the loop look at the log and the parked events.
 func (c *Consumer) nudge() {
 	select {
 	case c.nudged <- struct{}{}:

@@ -97,7 +97,7 @@ func (x *effects) store() {
 func (x *effects) storeAlone(e *effect) {
 	defer x.end(e)
 	var held retry.Outage
-	for failures := 1; ; failures++ {
+	for {
 		if errors.Is(e.err, errChanged) {
 			x.c.opts.Logger.Warn("an external effect ended after its event was reset, removed or taken over", "consumer", x.c.opts.Name, "event", e.EventID)
 			return
@@ -111,7 +111,7 @@ func (x *effects) storeAlone(e *effect) {
 		if x.ctx.Err() != nil {
 			return
 		}
-		retry.Pause(x.ctx, retry.Jitter(10*time.Millisecond, time.Second, failures)+time.Millisecond)
+		retry.Pause(x.ctx, held.Delay(10*time.Millisecond, time.Second)+time.Millisecond)
 		if e.err = x.c.hook("consumer.after-effect"); e.err == nil {
 			x.storeAll([]*effect{e})
 		}

@@ -13,7 +13,7 @@ import (
 // is up, it says when to look. The consumer also looks by itself, at the log and at what
 // other programs ask of it: every Options.Poll, or every idlePace once nothing is committed
 // to the database, until the next commit.
-func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery, down <-chan error) error {
+func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error {
 	appended, unsubscribe := c.db.Subscribe()
 	defer unsubscribe()
 	committed, unsubscribeAll := c.db.SubscribeAll()
@@ -22,13 +22,13 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery, down 
 	defer look.Stop()
 	timer := time.NewTimer(0) // of parked events and pauses
 	defer timer.Stop()
-	sourceDown, roomMade := false, c.opts.RoomMade
+	roomMade := c.opts.RoomMade
 	for {
 		in, wake, stirred := deliveries, appended, committed
 		if len(c.waiting) >= fetchMax {
 			in = nil
 		}
-		if !sourceDown {
+		if !c.sourceDown.Lasts() {
 			wake = nil
 		}
 		if !idle {
@@ -42,11 +42,8 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery, down 
 			if !c.receive(ds) {
 				continue
 			}
-		case why := <-down:
-			sourceDown = why != nil
-			c.setDown(why)
 		case <-wake:
-		case <-c.nudged: // an effect ended: there is room, and maybe its next is due
+		case <-c.nudged: // after an effect there is room, and its next may be due
 			if c.effects.Load().hasRoom() {
 				_ = c.lookAtParked(ctx) // tick says what is wrong
 			}
@@ -278,7 +275,7 @@ func (c *Consumer) nextPage(ctx context.Context, limit int) (page, error) {
 
 // exhausted notes that the cursor is at the end of the log and no parked event is due.
 func (c *Consumer) exhausted(ctx context.Context) {
-	if c.failures > 0 { // of a look at the log: no batch will say that it is over
+	if c.trouble.Lasts() { // of a look at the log: no batch will say that it is over
 		c.recovered(c.state)
 	}
 	c.acknowledge(c.state.position, nil, true)

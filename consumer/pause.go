@@ -1,6 +1,7 @@
 package consumer
 
 import (
+	"errors"
 	"log/slog"
 	"sync"
 	"time"
@@ -12,7 +13,7 @@ import (
 // A consumer pauses itself when going on would do harm: after a handler's
 // Outage, and when the events of many aggregates fail in a row, which no event
 // is to blame for. Each pause is longer than the one before; a success ends
-// the spell, or that nothing is left to do.
+// the series, and so does having nothing left to do.
 
 const (
 	pauseMin = 100 * time.Millisecond
@@ -29,11 +30,11 @@ type pauser struct {
 	log  *slog.Logger
 	name string
 
+	outage retry.Outage // the series of pauses
+
 	mu     sync.Mutex
 	until  time.Time
-	since  time.Time // when the spell began, zero if there is none
-	times  int       // pauses in it
-	reason string
+	times  int                           // pauses since the last success
 	storm  bool                          // events of many aggregates fail, and none has succeeded since
 	failed map[outbox.Aggregate]struct{} // in a row
 }
@@ -47,14 +48,12 @@ func (p *pauser) left() time.Duration {
 
 func (p *pauser) begin(reason string, top time.Duration) {
 	if time.Until(p.until) > 0 {
-		return // the same spell, reported by a handler that ran beside the first
+		return // the same cause, reported by a handler that ran beside the first
 	}
 	p.times++
 	d := pauseMin + retry.Jitter(pauseMin, top-pauseMin, p.times)
 	p.until = time.Now().Add(d)
-	p.reason = reason
-	if p.since.IsZero() {
-		p.since = time.Now()
+	if p.outage.Fail(errors.New(reason)) {
 		p.log.Warn("consumer pauses by itself", "consumer", p.name, "reason", reason, "first_pause", d.Round(time.Millisecond))
 	}
 }
@@ -82,7 +81,7 @@ func (p *pauser) failure(a outbox.Aggregate, f *failure) {
 	}
 }
 
-// success ends the spell, unless it is of an effect that began before the pause did: that
+// success ends the series, unless it is of an effect that began before the pause did: that
 // says nothing about the cause.
 func (p *pauser) success() {
 	p.mu.Lock()
@@ -95,7 +94,7 @@ func (p *pauser) success() {
 	}
 }
 
-// idle ends the spell when nothing is left that could succeed, because the events that failed
+// idle ends the series when nothing is left that could succeed, because the events that failed
 // are dead. They still count as failures in a row.
 func (p *pauser) idle() {
 	p.mu.Lock()
@@ -107,9 +106,8 @@ func (p *pauser) idle() {
 }
 
 func (p *pauser) end() {
-	if !p.since.IsZero() {
-		p.log.Info("consumer goes on", "consumer", p.name, "paused_for", time.Since(p.since).Round(time.Millisecond))
-		p.since, p.reason = time.Time{}, ""
+	if after, was := p.outage.End(); was {
+		p.log.Info("consumer goes on", "consumer", p.name, "paused_for", after)
 	}
 }
 
@@ -118,11 +116,4 @@ func (p *pauser) storms() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.storm
-}
-
-// spell says since when and why the consumer pauses by itself.
-func (p *pauser) spell() (since time.Time, reason string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.since, p.reason
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -56,7 +57,7 @@ func (c *Consumer) serveRequest(ctx context.Context) (done bool, err error) {
 		return false, nil
 	}
 	if !found {
-		c.unserved.Ends() // withdrawn
+		c.unserved.End() // withdrawn
 		return false, nil
 	}
 	err = c.reset(ctx, id, argument)
@@ -246,8 +247,6 @@ func WithdrawReset(ctx context.Context, tx outbox.Execer, id int64, now time.Tim
 // AwaitReset returns nil when the request is done, a *RefusedError that says why
 // when it was refused, or ctx's error.
 func AwaitReset(ctx context.Context, db *sql.DB, id int64) error {
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
 	for {
 		var done int64
 		var refusal string
@@ -260,9 +259,7 @@ func AwaitReset(ctx context.Context, db *sql.DB, id int64) error {
 		if done != 0 {
 			return nil
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !retry.Pause(ctx, 20*time.Millisecond) {
 			return fmt.Errorf("the program that handles the consumer has not done it yet: %w", ctx.Err())
 		}
 	}

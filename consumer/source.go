@@ -35,38 +35,31 @@ type Source interface {
 	Fetch(ctx context.Context, max int) ([]Delivery, error)
 }
 
-// fetch reads deliveries from the source and says when it goes down and comes
-// back.
-func (c *Consumer) fetch(ctx context.Context, deliveries chan<- []Delivery, down chan<- error) {
-	say := func(why error) {
-		select {
-		case down <- why:
-		case <-ctx.Done():
-		}
-	}
+// fetch passes deliveries from the source to the loop, and nudges it when the source goes down
+// or comes back.
+func (c *Consumer) fetch(ctx context.Context, deliveries chan<- []Delivery) {
 	if c.source == nil {
-		say(errNoSource)
+		c.sourceDown.Fail(errNoSource)
+		c.nudge()
 		return
 	}
-	for failures := 0; ctx.Err() == nil; {
+	for ctx.Err() == nil {
 		ds, err := c.source.Fetch(ctx, fetchMax)
 		if err != nil {
-			if failures++; failures == 1 {
-				say(err)
+			if ctx.Err() == nil && c.sourceDown.Fail(err) {
+				c.nudge()
 			}
-			retry.Pause(ctx, retry.Jitter(10*time.Millisecond, time.Second, failures))
+			retry.Pause(ctx, c.sourceDown.Delay(10*time.Millisecond, time.Second))
 			continue
 		}
-		if failures > 0 {
-			failures = 0
-			say(nil)
+		if _, was := c.sourceDown.End(); was {
+			c.nudge()
 		}
-		if len(ds) == 0 {
-			continue
-		}
-		select {
-		case deliveries <- ds:
-		case <-ctx.Done():
+		if len(ds) > 0 {
+			select {
+			case deliveries <- ds:
+			case <-ctx.Done():
+			}
 		}
 	}
 }

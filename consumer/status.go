@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"outlog/internal/observe"
-	"outlog/internal/retry"
 )
 
 // What a consumer says of itself, and what it learns from a batch or an effect
@@ -46,7 +45,10 @@ func (c *Consumer) Status() Status {
 	c.mu.Unlock()
 	s.Strays = c.stray.Load()
 	s.Latency, s.Handlers = c.latency.Snapshot(), c.handlers.Snapshot()
-	s.PausedSince, s.PausedReason = c.pause.spell()
+	s.PausedSince, s.PausedReason = c.pause.outage.Status()
+	s.TroubleSince, s.LastError = c.trouble.Status()
+	s.SourceSince, s.SourceError = c.sourceDown.Status()
+	s.SourceDown = !s.SourceSince.IsZero()
 	b, within := c.busy.Load(), holdsTooLong
 	if x := c.effects.Load(); b == nil && x != nil {
 		b, within = x.oldest(), c.opts.HandlerTimeout
@@ -124,40 +126,23 @@ func (c *Consumer) signal() {
 // inTrouble notes a failed batch, logs the first of a series, and returns how
 // long to wait.
 func (c *Consumer) inTrouble(err error) time.Duration {
-	c.failures++
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.status.TroubleSince.IsZero() {
-		c.status.TroubleSince = time.Now()
+	if c.trouble.Fail(err) {
 		c.opts.Logger.Warn("consumer is held up by the database", "consumer", c.opts.Name, "position", c.state.position, "error", err)
 	}
-	c.status.LastError = err.Error()
-	return retry.Jitter(5*time.Millisecond, time.Second, c.failures) + time.Millisecond
+	return c.trouble.Delay(5*time.Millisecond, time.Second) + time.Millisecond
 }
 
-// recovered publishes the consumer's state and ends a spell of trouble.
+// recovered publishes the consumer's state and ends trouble of the database.
 func (c *Consumer) recovered(now state) {
-	c.failures = 0
+	if after, was := c.trouble.End(); was {
+		c.opts.Logger.Info("consumer goes on", "consumer", c.opts.Name, "held_up_for", after)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := &c.status
-	if !s.TroubleSince.IsZero() {
-		c.opts.Logger.Info("consumer goes on", "consumer", c.opts.Name, "held_up_for", time.Since(s.TroubleSince).Round(time.Millisecond))
-		s.TroubleSince, s.LastError = time.Time{}, ""
-	}
 	if s.Position != now.position || s.Paused != now.paused || s.MovedAt.IsZero() {
 		s.MovedAt = time.Now()
 	}
 	s.Position, s.Paused = now.position, now.paused
 	c.signal()
-}
-
-// setDown notes why the stream does not answer, nil when it does again.
-func (c *Consumer) setDown(why error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.status.SourceDown, c.status.SourceSince, c.status.SourceError = why != nil, time.Time{}, ""
-	if why != nil {
-		c.status.SourceSince, c.status.SourceError = time.Now(), why.Error()
-	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"outlog/consumer"
 	"outlog/internal/retry"
@@ -20,13 +21,12 @@ type Mirror struct {
 	opts   Options
 
 	// Owned by the goroutine in Run:
-	refused  bool // the messages fetched last were not imported
-	place    outbox.Place
-	begun    bool // place was read
-	asked    bool // the stream was read again for a gap since the last import
-	failures int  // in a row
-	outage   retry.Outage
+	refused bool // the messages fetched last were not imported
+	place   outbox.Place
+	begun   bool // place was read
+	asked   bool // the stream was read again for a gap since the last import
 
+	outage retry.Outage
 	status atomic.Pointer[Status]
 }
 
@@ -52,10 +52,10 @@ func (m *Mirror) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		err := m.step(ctx)
 		switch {
-		case ctx.Err() != nil:
+		case ctx.Err() != nil, err == nil && m.refused:
 		case err == nil:
-			if !m.refused {
-				m.recovered()
+			if after, was := m.outage.End(); was {
+				m.opts.Logger.Info("the mirror goes on", "seq", m.place.Seq, "held_up_for", after)
 			}
 		case errors.Is(err, ErrGap) && !m.asked:
 			m.asked = true
@@ -64,7 +64,10 @@ func (m *Mirror) Run(ctx context.Context) error {
 			m.opts.Logger.Error("the mirror stops", "error", err)
 			return err
 		default:
-			retry.Pause(ctx, m.trouble(err))
+			if m.outage.Fail(err) {
+				m.opts.Logger.Warn("the mirror is held up", "seq", m.place.Seq, "error", err)
+			}
+			retry.Pause(ctx, m.outage.Delay(10*time.Millisecond, time.Second))
 		}
 	}
 	return nil

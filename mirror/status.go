@@ -2,8 +2,6 @@ package mirror
 
 import (
 	"time"
-
-	"outlog/internal/retry"
 )
 
 // Status is a mirror's state, for people and metrics.
@@ -19,7 +17,11 @@ type Status struct {
 }
 
 // Status returns the mirror's state. Safe from any goroutine.
-func (m *Mirror) Status() Status { return *m.status.Load() }
+func (m *Mirror) Status() Status {
+	s := *m.status.Load()
+	s.OutageSince, s.LastError = m.outage.Status()
+	return s
+}
 
 func (s *Status) add(d done) {
 	s.Position, s.Seq = max(s.Position, d.Position), d.place.Seq
@@ -29,30 +31,9 @@ func (s *Status) add(d done) {
 	s.Foreign += d.Foreign
 }
 
-// trouble records a failed try, logs the start of an outage, and returns how long to
-// wait.
-func (m *Mirror) trouble(err error) time.Duration {
-	m.failures++
-	if m.outage.Begins() {
-		m.opts.Logger.Warn("the mirror is held up", "seq", m.place.Seq, "error", err)
-		m.update(func(s *Status) { s.OutageSince = time.Now() })
-	}
-	m.update(func(s *Status) { s.LastError = err.Error() })
-	return retry.Jitter(10*time.Millisecond, time.Second, m.failures)
-}
-
-// recovered logs the end of an outage.
-func (m *Mirror) recovered() {
-	m.failures = 0
-	if after, was := m.outage.Ends(); was {
-		m.opts.Logger.Info("the mirror goes on", "seq", m.place.Seq, "held_up_for", after)
-		m.update(func(s *Status) { s.OutageSince, s.LastError = time.Time{}, "" })
-	}
-}
-
 // update changes the status. Only the goroutine in Run does.
 func (m *Mirror) update(fn func(*Status)) {
-	s := m.Status()
+	s := *m.status.Load()
 	fn(&s)
 	m.status.Store(&s)
 }

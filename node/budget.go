@@ -78,17 +78,7 @@ func (b *budget) judge(used, free int64, before budgetLevel) budgetState {
 
 // run measures regularly until ctx ends.
 func (b *budget) run(ctx context.Context) {
-	if b == nil {
-		return
-	}
-	tick := time.NewTicker(budgetLook)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for b != nil && retry.Pause(ctx, budgetLook) {
 		b.blind.Tell(ctx, b.log, b.look(ctx), "disk usage cannot be measured", "disk usage is measured again")
 	}
 }

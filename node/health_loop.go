@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/health"
 	"outlog/internal/platform"
+	"outlog/internal/retry"
 	"outlog/store"
 )
 
@@ -27,17 +28,11 @@ const (
 // that stop events, the start and the stop: a start without a stop is a process that was
 // killed.
 func (n *Node) watchHealth(ctx context.Context) {
-	log, tick := n.opts.logger("health"), time.NewTicker(healthEvery)
-	defer tick.Stop()
+	log := n.opts.logger("health")
 	seen := n.lastHappening(ctx)
 	n.note(ctx, time.Time{}, "started", fmt.Sprintf("pid %d", os.Getpid()))
 	defer n.note(context.WithoutCancel(ctx), time.Time{}, "stopped", fmt.Sprintf("pid %d", os.Getpid()))
-	for look := 0; ; look++ {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for look := 0; retry.Pause(ctx, healthEvery); look++ {
 		if err := platform.KeepReserve(n.db.Path()); err != nil {
 			log.Debug("no reserve for a full disk", "error", err)
 		}

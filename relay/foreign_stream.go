@@ -2,6 +2,7 @@ package relay
 
 import (
 	"context"
+	"errors"
 	"time"
 )
 
@@ -37,4 +38,10 @@ func (r *Relay) holds(ctx context.Context) error {
 	}
 	h.until = time.Now().Add(farther * r.opts.BackoffMax)
 	return h.err
+}
+
+// needsPerson reports whether an outage lasts until a person decides.
+func needsPerson(err error) bool {
+	_, ok := errors.AsType[*ForeignStreamError](err)
+	return ok
 }

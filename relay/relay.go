@@ -30,8 +30,7 @@ type Relay struct {
 	certain bool      // the stream ends at cursor; false after every doubt
 	sureAt  time.Time // when that was last seen
 	unsaved unsaved
-	outage  time.Time // since when the broker is unavailable, zero if it is not
-	failed  int       // tries since then
+	failed  int       // tries in a row
 	sent    time.Time // when the last window was
 
 	// About a stream that others can reach; see identity.go and foreign_stream.go.
@@ -49,6 +48,7 @@ type Relay struct {
 
 	recheck chan struct{} // capacity 1: a caller asks for a reconcile
 	status  atomic.Pointer[Status]
+	outage  retry.Outage // of the broker or the database
 	latency *observe.Histogram
 }
 
@@ -105,6 +105,9 @@ func New(db *store.DB, log *outbox.Log, pub Publisher, o Options) (*Relay, error
 func (r *Relay) Status() Status {
 	s := *r.status.Load()
 	s.Latency = r.latency.Snapshot()
+	if since, err := r.outage.Last(); err != nil {
+		s.OutageSince, s.LastError, s.NeedsPerson = since, err.Error(), needsPerson(err)
+	}
 	return s
 }
 
@@ -355,22 +358,15 @@ func (r *Relay) drain(ctx context.Context, claimed bool) error {
 // trouble notes a failed try, logs the start of an outage, and returns how
 // long to wait.
 func (r *Relay) trouble(err error) time.Duration {
-	if errors.Is(err, ErrConflict) && r.failed == 0 {
-		r.failed++
+	if r.failed++; r.failed == 1 && errors.Is(err, ErrConflict) {
 		return 0 // reconcile at once, but not in a tight loop
 	}
-	begins := r.outage.IsZero()
-	if begins {
-		r.outage = time.Now()
-	}
-	_, person := errors.AsType[*ForeignStreamError](err)
-	if person && !r.status.Load().NeedsPerson {
+	_, before := r.outage.Last()
+	if begins := r.outage.Fail(err); needsPerson(err) && !needsPerson(before) {
 		r.opts.Logger.Error("relay is held up until a person decides about the stream", "position", r.cursor.Position, "error", err)
 	} else if begins {
 		r.opts.Logger.Warn("relay is held up", "position", r.cursor.Position, "error", err)
 	}
-	r.update(func(s *Status) { s.OutageSince, s.LastError, s.NeedsPerson = r.outage, err.Error(), person })
-	r.failed++
 	return retry.Jitter(20*time.Millisecond, r.opts.BackoffMax, r.failed)
 }
 
@@ -379,7 +375,7 @@ func (r *Relay) trouble(err error) time.Duration {
 // many events the last step got further with.
 func (r *Relay) unanswered(ctx context.Context, n int) bool {
 	e := r.blame.last.event
-	if e == nil || r.outage.IsZero() {
+	if e == nil || !r.outage.Lasts() {
 		return false
 	}
 	if n > 0 {
@@ -392,12 +388,9 @@ func (r *Relay) unanswered(ctx context.Context, n int) bool {
 // recovered logs the end of an outage.
 func (r *Relay) recovered() {
 	r.failed = 0
-	if r.outage.IsZero() {
-		return
+	if after, was := r.outage.End(); was {
+		r.opts.Logger.Info("relay goes on", "position", r.cursor.Position, "held_up_for", after)
 	}
-	r.opts.Logger.Info("relay goes on", "position", r.cursor.Position, "held_up_for", time.Since(r.outage).Round(time.Millisecond))
-	r.outage = time.Time{}
-	r.update(func(s *Status) { s.OutageSince, s.LastError, s.NeedsPerson = time.Time{}, "", false })
 }
 
 func (r *Relay) setCursor(c Cursor) {

@@ -113,8 +113,7 @@ func startTracing(ctx context.Context, log *slog.Logger, limit time.Duration) (t
 	}, nil
 }
 
-// exporter logs when exports begin to fail and when they work again. Its caller
-// is one goroutine at a time.
+// exporter logs when exports begin to fail and when they work again.
 type exporter struct {
 	sdk.SpanExporter
 	log    *slog.Logger

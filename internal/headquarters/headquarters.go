@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"outlog/broker"
@@ -48,13 +47,13 @@ type Headquarters struct {
 
 	turns *turns
 
-	apart atomic.Pointer[Outage] // the connection is down
+	apart retry.Outage // the connection is down
+	full  retry.Outage // events cannot be stored
 
-	mu      sync.Mutex
-	seen    map[int64]sighting // by log, since it was last stored
-	full    *Outage            // events cannot be stored
-	storing retry.Outage       // the same, for the log
-	strays  map[string]*stray  // by site
+	mu     sync.Mutex
+	seen   map[int64]sighting // by log, since it was last stored
+	tried  time.Time          // when events were last to be stored
+	strays map[string]*stray  // by site
 }
 
 // stray counts a site's consecutive questions that do not continue at this headquarters'
@@ -72,8 +71,6 @@ const strayed = 3
 type Outage struct {
 	Since time.Time
 	Err   error
-
-	last time.Time // when it was last noticed
 }
 
 // sighting is what a question says beside its events.
@@ -109,23 +106,13 @@ func (h *Headquarters) Run(ctx context.Context) {
 		}
 		h.noteSeen(context.WithoutCancel(ctx))
 	})
-	var trouble retry.Outage
-	for failed := 0; ctx.Err() == nil; failed++ {
-		err := h.listen(ctx, func() {
-			failed = 0
-			h.apart.Store(nil)
-			trouble.Tell(ctx, h.opts.Logger, nil, "", "sites reach headquarters again")
-		})
+	for ctx.Err() == nil {
+		err := h.listen(ctx, func() { h.apart.Tell(ctx, h.opts.Logger, nil, "", "sites reach headquarters again") })
 		if err == nil {
 			return
 		}
-		o := &Outage{Since: time.Now(), Err: fmt.Errorf("no site can reach it: %w", err)}
-		if last := h.apart.Load(); last != nil {
-			o.Since = last.Since
-		}
-		h.apart.Store(o)
-		trouble.Tell(ctx, h.opts.Logger, err, "no site can reach headquarters", "")
-		retry.Pause(ctx, retry.Jitter(50*time.Millisecond, 10*time.Second, failed+1))
+		h.apart.Tell(ctx, h.opts.Logger, err, "no site can reach headquarters", "")
+		retry.Pause(ctx, h.apart.Delay(50*time.Millisecond, 10*time.Second))
 	}
 }
 
@@ -151,16 +138,14 @@ func (h *Headquarters) listen(ctx context.Context, steady func()) error {
 
 // Outage returns why headquarters takes no events, nil if it does. Safe from any goroutine.
 func (h *Headquarters) Outage() *Outage {
-	if o := h.apart.Load(); o != nil {
-		return o
+	if since, err := h.apart.Last(); err != nil {
+		return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.full != nil && time.Since(h.full.last) > SilentAfter {
-		h.full = nil // the site that would show that it is over is offline
-	}
-	if h.full != nil {
-		return h.full
+	// The site that would show that it is over may be offline.
+	if since, err := h.full.Last(); err != nil && time.Since(h.tried) <= SilentAfter {
+		return &Outage{since, fmt.Errorf("events of sites cannot be stored: %w", err)}
 	}
 	for site, s := range h.strays {
 		if s.count >= strayed {
@@ -189,16 +174,8 @@ func (h *Headquarters) follow(site string, follows bool) {
 func (h *Headquarters) stored(ctx context.Context, site string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.storing.Tell(ctx, h.opts.Logger, err, "events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
-	if err == nil {
-		h.full = nil
-		return
-	}
-	o := Outage{Since: time.Now(), Err: fmt.Errorf("events of sites cannot be stored: %w", err), last: time.Now()}
-	if h.full != nil {
-		o.Since = h.full.Since
-	}
-	h.full = &o
+	h.tried = time.Now()
+	h.full.Tell(ctx, h.opts.Logger, err, "events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
 }
 
 // moved is the error for a question that another headquarters answers: this one stays silent.

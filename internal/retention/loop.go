@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	"outlog/consumer"
@@ -44,13 +43,6 @@ type Loop struct {
 	clock   clock
 	filed   time.Time // when an archive file was last written, or the loop began
 	trouble retry.Outage
-	heldUp  atomic.Pointer[heldUp] // nil: the last round did all there was to do
-}
-
-// heldUp says since when no round has succeeded, with the last error.
-type heldUp struct {
-	since  time.Time
-	reason string
 }
 
 // NewLoop returns the loop of a node. It does no I/O.
@@ -61,16 +53,8 @@ func NewLoop(db *store.DB, log *outbox.Log, o LoopOptions) *Loop {
 // Run prunes every minute until ctx ends. It logs a failure and tries again.
 func (l *Loop) Run(ctx context.Context) {
 	l.clock.stepped(l.db.Now()) // from here on
-	t := time.NewTimer(every)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-		}
+	for retry.Pause(ctx, every) {
 		l.round(ctx)
-		t.Reset(every)
 	}
 }
 
@@ -78,25 +62,11 @@ func (l *Loop) Run(ctx context.Context) {
 func (l *Loop) round(ctx context.Context) {
 	err := errors.Join(l.events(ctx), l.inboxes(ctx), l.history(ctx))
 	l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is held up", "pruning goes on")
-	if err == nil {
-		l.heldUp.Store(nil)
-	} else if ctx.Err() == nil {
-		since := time.Now()
-		if before := l.heldUp.Load(); before != nil {
-			since = before.since
-		}
-		l.heldUp.Store(&heldUp{since, err.Error()})
-	}
 }
 
 // Trouble returns since when pruning fails, and why; the zero time while it works. An event
 // that has a holder does not count as a failure; see outbox.Holders. Safe from any goroutine.
-func (l *Loop) Trouble() (since time.Time, reason string) {
-	if h := l.heldUp.Load(); h != nil {
-		return h.since, h.reason
-	}
-	return time.Time{}, ""
-}
+func (l *Loop) Trouble() (since time.Time, reason string) { return l.trouble.Status() }
 
 func (l *Loop) events(ctx context.Context) error {
 	o := l.opts.Options
@@ -150,19 +120,15 @@ func (l *Loop) history(ctx context.Context) error {
 // repeat calls fn until there is no more to do, and leaves the database to
 // others in between.
 func repeat(ctx context.Context, fn func() (more bool, err error)) error {
-	for more := true; more; {
+	for {
 		start := time.Now()
-		var err error
-		if more, err = fn(); err != nil {
+		if more, err := fn(); err != nil || !more {
 			return err
 		}
-		if more {
-			if !retry.Pause(ctx, min(rest*time.Since(start), time.Second)) {
-				return ctx.Err()
-			}
+		if !retry.Pause(ctx, min(rest*time.Since(start), time.Second)) {
+			return ctx.Err()
 		}
 	}
-	return nil
 }
 
 // clock notices that the time was set, by comparing it with a clock that cannot

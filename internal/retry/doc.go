@@ -1,4 +1,4 @@
 // Package retry holds what the relay, the consumers and others share after a failed
 // attempt: how long to wait (backoff.go), how to keep and group the error (errors.go), and
-// how to log a failure that repeats (outage.go).
+// since when a failure repeats (outage.go).
 package retry

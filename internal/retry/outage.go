@@ -3,42 +3,78 @@ package retry
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"time"
 )
 
-// Outage is one such row. Its zero value is none; it serves one goroutine.
-type Outage struct{ since time.Time }
-
-// Lasts reports whether a row is under way.
-func (o *Outage) Lasts() bool { return !o.since.IsZero() }
-
-// Begins notes a failure and reports whether it is the first of a row.
-func (o *Outage) Begins() bool {
-	if o.Lasts() {
-		return false
-	}
-	o.since = time.Now()
-	return true
+// Outage is a series of failures that no success has ended. The zero value is none. It is safe
+// for concurrent use, so a status can be read from it beside the loop that tries again.
+type Outage struct {
+	mu       sync.Mutex
+	since    time.Time
+	err      error // of the last failure
+	failures int
 }
 
-// Ends notes a success: it reports whether that ends a row, and how long it was.
-func (o *Outage) Ends() (after time.Duration, was bool) {
-	if !o.Lasts() {
-		return 0, false
+// Fail notes a failure, and reports whether it begins the outage.
+func (o *Outage) Fail(err error) (begins bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.failures++; o.failures == 1 {
+		o.since = time.Now()
 	}
-	after = time.Since(o.since).Round(time.Millisecond)
-	o.since = time.Time{}
-	return after, true
+	o.err = err
+	return o.failures == 1
 }
 
-// Tell logs a failure if it is the first of a row, and with no err the end of one.
-// What fails once ctx has ended fails because of that, and is not told.
+// End notes a success. It reports whether there was an outage, and how long it lasted.
+func (o *Outage) End() (after time.Duration, was bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if was = o.failures > 0; was {
+		after = time.Since(o.since).Round(time.Millisecond)
+	}
+	o.since, o.err, o.failures = time.Time{}, nil, 0
+	return after, was
+}
+
+// Last returns when the outage began, and its last error; nil if there is no outage.
+func (o *Outage) Last() (since time.Time, err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.since, o.err
+}
+
+// Status is Last for a status: the reason is "" if there is no outage.
+func (o *Outage) Status() (since time.Time, reason string) {
+	since, err := o.Last()
+	if err != nil {
+		reason = err.Error()
+	}
+	return since, reason
+}
+
+// Lasts reports whether there is an outage.
+func (o *Outage) Lasts() bool {
+	_, err := o.Last()
+	return err != nil
+}
+
+// Delay returns the Jitter for the failures so far.
+func (o *Outage) Delay(low, top time.Duration) time.Duration {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return Jitter(low, top, max(o.failures, 1))
+}
+
+// Tell notes how a try ended, and logs the beginning and the end of an outage. It ignores a
+// failure after ctx has ended, because that is the cause.
 func (o *Outage) Tell(ctx context.Context, log *slog.Logger, err error, fails, works string, attrs ...any) {
 	if err != nil {
-		if ctx.Err() == nil && o.Begins() {
+		if ctx.Err() == nil && o.Fail(err) {
 			log.Warn(fails, append(attrs, "error", err)...)
 		}
-	} else if after, was := o.Ends(); was {
+	} else if after, was := o.End(); was {
 		log.Info(works, append(attrs, "after", after)...)
 	}
 }
