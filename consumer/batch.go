@@ -24,10 +24,9 @@ import (
 type item struct {
 	*outbox.Record // of a page: shared with other readers
 	route          *Route
-	ahead          *slot // nil: it is not decoded ahead
-	isParked       bool  // it has a row in outlog_parked
-	missing        bool  // and none in the log any more
-	attempts       int   // failed ones so far
+	isParked       bool // it has a row in outlog_parked
+	missing        bool // and none in the log any more
+	attempts       int  // failed ones so far
 	reason         string
 	alone          bool // it is a suspect; see suspect.go
 	fresh          bool // it was not parked before it began

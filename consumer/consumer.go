@@ -31,7 +31,6 @@ type Consumer struct {
 	marked      []string     // ids of the events that it has marked, handled one by one
 	full        bool         // the last batch lacked room for an external effect
 	logsTurn    bool         // the next batch leaves parked events alone
-	reach       int          // how many events of a page the next batch is likely to handle
 	ticked      time.Time    // when tick last ran
 	rescheduled time.Time    // when reschedule last looked
 	waiting     []Delivery   // delivered, not yet acked, in stream order
@@ -77,7 +76,6 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess}
 	c.pause.log, c.pause.name = o.Logger, o.Name
 	c.status.Name = o.Name
-	c.reach = o.BatchRows
 	for _, r := range o.Routes {
 		if r.types != nil {
 			c.routes.any = append(c.routes.any, &r)

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	jsonv2 "github.com/go-json-experiment/json"
@@ -64,68 +63,16 @@ func (r Route) through(reg *outbox.Registry) Route {
 	if !reg.Has(r.eventType) {
 		return r
 	}
-	decode := r.decode
-	r.decode = func(e *outbox.Record, attempt int) (call, error) {
+	handle := r.handle
+	r.handle = func(ctx context.Context, tx *store.Tx, e *outbox.Record, attempt int) error {
 		up, err := reg.Upcast(e)
 		switch {
 		case errors.Is(err, outbox.ErrUnknownVersion):
-			return nil, &unknownError{err}
+			return &unknownError{err}
 		case err != nil:
-			return nil, Permanent(err)
+			return Permanent(err)
 		}
-		return decode(&up, attempt)
+		return handle(ctx, tx, &up, attempt)
 	}
 	return r
-}
-
-// fewEvents are not worth a goroutine that decodes them.
-const fewEvents = 16
-
-// decodeAhead decodes the events of Apply routes on another goroutine until stop is called,
-// so that their batch holds up other writers for less time. Upcasters and UnmarshalJSON are the
-// program's code, so nothing waits for that goroutine, and its failures are dropped: the batch
-// decodes each event that is not ready, and judges a failure as it does a handler's.
-func (p page) decodeAhead() (stop func()) {
-	if len(p) < fewEvents {
-		return func() {}
-	}
-	slots := make([]slot, len(p))
-	for i := range p {
-		p[i].ahead = &slots[i]
-	}
-	var stopped atomic.Bool
-	go func() {
-		defer func() { _ = recover() }()
-		for i := 0; i < len(p) && !stopped.Load(); i++ {
-			if r, s := p[i].route, &slots[i]; r.exists() && !r.external && s.state.Load() == slotEmpty {
-				s.call, _ = r.decode(p[i].Record, 1)
-				s.state.CompareAndSwap(slotEmpty, slotReady)
-			}
-		}
-	}()
-	return func() { stopped.Store(true) }
-}
-
-// slot passes a call from decodeAhead to the batch, at most once.
-type slot struct {
-	state atomic.Int32
-	call  call // nil: the event did not decode
-}
-
-const (
-	slotEmpty = iota
-	slotReady
-	slotTaken
-)
-
-// handle calls the handler of an event.
-func (it *item) handle(ctx context.Context, tx *store.Tx) error {
-	if s := it.ahead; s != nil && s.state.Swap(slotTaken) == slotReady && s.call != nil {
-		return s.call(ctx, tx)
-	}
-	call, err := it.route.decode(it.Record, it.attempts+1)
-	if err != nil {
-		return err
-	}
-	return call(ctx, tx)
 }

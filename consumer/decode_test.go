@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -72,8 +69,7 @@ func TestHandlersMayChangeTheirData(t *testing.T) {
 	require.Empty(t, changed)
 }
 
-// A failure in decoding, before or during the transaction, fails the event and not
-// the program.
+// A failure in decoding fails the event and not the program.
 func TestDecodingThatDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -98,24 +94,4 @@ func TestDecodingThatDoesNotReturn(t *testing.T) {
 			r.eventually(texts[tc.event], `SELECT aggregate_id FROM outlog_parked WHERE last_error LIKE ?`, tc.says)
 		})
 	}
-}
-
-// While the first handler of a batch is at work, the last event is decoded, and only then.
-func TestPageIsDecodedAhead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		texts, last := r.many("ahead", 100)
-		var decoded, early atomic.Int32
-		onDecode.Store(texts[99], func() { decoded.Add(1) })
-		c, _ := r.run(down{}, optionsOf("inventory", func(_ context.Context, _ *store.Tx, e consumer.Event[text]) error {
-			if e.AggregateID == texts[0] {
-				time.Sleep(time.Microsecond) // until all other goroutines wait
-				early.Store(decoded.Load())
-			}
-			return nil
-		}))
-		require.NoError(t, r.wait(c, last))
-		require.EqualValues(t, 1, early.Load())
-		require.EqualValues(t, 1, decoded.Load())
-	})
 }

@@ -61,7 +61,7 @@ func (c *Consumer) invoke(ctx context.Context, tx *store.Tx, it *item, ended fun
 		}
 	}()
 	if it.route.exists() {
-		err = it.handle(outbox.WithInput(ctx, c.opts.Name, it.Record), tx)
+		err = it.route.handle(outbox.WithInput(ctx, c.opts.Name, it.Record), tx, it.Record, it.attempts+1)
 	} else {
 		err = Permanent(errNoRoute)
 	}

@@ -214,18 +214,12 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	if n := len(p.page); n > c.opts.BatchRows/2 {
 		defer c.log.ReadAhead(ctx, p.page[n-1].Position, limit)()
 	}
-	if !p.mark && c.hasApply() { // a marked event is decoded in its own turn, in case that ends the process
-		defer p.page[:min(len(p.page), c.reach)].decodeAhead()()
-	}
 	from := c.state.position
 	did, err := c.batch(ctx, p)
 	if err != nil {
 		return false, false, err
 	}
 	c.committed(did)
-	if c.reach = limit; did.rows < len(p.page) {
-		c.reach = did.rows
-	}
 	if did.paused {
 		return false, false, nil
 	}

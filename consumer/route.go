@@ -35,13 +35,9 @@ type Route struct {
 	types     []string       // of DoAny, in which * stands for any text; else nil
 	matches   *regexp.Regexp // of DoAny: the types as one expression
 	external  bool           // of Do and DoAny: the handler runs outside of any transaction
-	// decode returns the call of the handler for an event. Each attempt needs its own: the
-	// handler may change what it is given.
-	decode func(r *outbox.Record, attempt int) (call, error)
+	// handle decodes an event and calls the handler. tx is nil for an external one.
+	handle func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error
 }
-
-// call is a handler with its decoded event. tx is nil for an external one.
-type call func(ctx context.Context, tx *store.Tx) error
 
 // Type returns the event type the route is for; of DoAny the types, joined with ", ".
 func (r Route) Type() string { return r.eventType }
@@ -60,12 +56,12 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 	if handler == nil {
 		return Route{eventType: eventType}
 	}
-	return Route{eventType: eventType, decode: func(r *outbox.Record, attempt int) (call, error) {
+	return Route{eventType: eventType, handle: func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error {
 		e, err := decode[T](r, attempt)
 		if err != nil {
-			return nil, Permanent(err) // it never will decode
+			return Permanent(err) // it never will decode
 		}
-		return func(ctx context.Context, tx *store.Tx) error { return handler(ctx, tx, *e) }, nil
+		return handler(ctx, tx, *e)
 	}}
 }
 
@@ -128,7 +124,7 @@ func (rs *routes) of(eventType string) *Route {
 var noRoute Route
 
 // exists reports whether a route is more than the zero Route.
-func (r Route) exists() bool { return r.decode != nil }
+func (r Route) exists() bool { return r.handle != nil }
 
 // patterns returns the types of all routes as they are stored, in order.
 func (rs *routes) patterns() []string {
