@@ -61,12 +61,7 @@ type Options struct {
 	Failpoint func(point string) error
 }
 
-func (o Options) hook(point string) error {
-	if o.Failpoint == nil {
-		return nil
-	}
-	return o.Failpoint(point)
-}
+func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoint, point) }
 
 var logIDForm = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 

@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/observe"
 	"outlog/internal/parked"
+	"outlog/internal/platform"
 	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -157,9 +158,4 @@ func (c *Consumer) nudge() {
 	}
 }
 
-func (c *Consumer) hook(point string) error {
-	if c.opts.Failpoint == nil {
-		return nil
-	}
-	return c.opts.Failpoint(point)
-}
+func (c *Consumer) hook(point string) error { return platform.Failpoint(c.opts.Failpoint, point) }

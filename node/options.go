@@ -157,13 +157,7 @@ func (o Options) store(path string) store.Options {
 		Migrations: o.Migrations, Logger: o.logger("store"), Now: o.Now, Failpoint: o.Failpoint}
 }
 
-// hook calls the failpoint hook, if there is one.
-func (o Options) hook(point string) error {
-	if o.Failpoint == nil {
-		return nil
-	}
-	return o.Failpoint(point)
-}
+func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoint, point) }
 
 // logger is for one part of the node.
 func (o Options) logger(component string) *slog.Logger {

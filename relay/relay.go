@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/observe"
 	"outlog/internal/parked"
+	"outlog/internal/platform"
 	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -410,9 +411,4 @@ func (r *Relay) update(fn func(*Status)) {
 	r.status.Store(&s)
 }
 
-func (r *Relay) hook(point string) error {
-	if r.opts.Failpoint == nil {
-		return nil
-	}
-	return r.opts.Failpoint(point)
-}
+func (r *Relay) hook(point string) error { return platform.Failpoint(r.opts.Failpoint, point) }

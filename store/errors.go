@@ -3,9 +3,10 @@ package store
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"syscall"
+
+	"outlog/internal/platform"
 
 	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
@@ -182,12 +183,7 @@ func (k *conn) whyNotWritten(err error) error {
 	if Code(err) != ioErrWrite || k.path == "" {
 		return err
 	}
-	f, e := os.CreateTemp(filepath.Dir(k.path), ".outlog-room-*")
-	if e == nil {
-		_, e = f.Write(make([]byte, 64<<10))
-		_, _ = f.Close(), os.Remove(f.Name())
-	}
-	if errors.Is(e, syscall.ENOSPC) || errors.Is(e, syscall.EDQUOT) {
+	if e := platform.TryWrite(filepath.Dir(k.path)); errors.Is(e, syscall.ENOSPC) || errors.Is(e, syscall.EDQUOT) {
 		return fmt.Errorf("%w: %w", errNoRoom, err)
 	}
 	return err

@@ -249,13 +249,7 @@ func (db *DB) Now() time.Time { return db.opts.Now().UTC().Truncate(time.Microse
 // NewID returns a new ULID, greater than every one returned before.
 func (db *DB) NewID() string { return db.ids.next() }
 
-// hook calls the failpoint hook, if there is one.
-func (o Options) hook(point string) error {
-	if o.Failpoint == nil {
-		return nil
-	}
-	return o.Failpoint(point)
-}
+func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoint, point) }
 
 // Close waits for running Update calls, refuses further ones, and closes the
 // database.

@@ -105,7 +105,7 @@ func (c *runCmd) config() (*runner.Config, error) {
 
 // Run delivers until the first signal, then stops gracefully.
 func (c *runCmd) Run(ctx context.Context, out output) error {
-	defer platform.KeepSmall()()
+	defer keepSmall()()
 	logger := c.logger(out.Err)
 	config, err := c.config()
 	if err != nil {
@@ -115,7 +115,7 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if config.Streams() {
-		platform.CollectEarly()
+		collectEarly()
 	}
 	provider, stopTracing, err := startTracing(ctx, logger.With(component, "tracing"), runner.StopTime)
 	if err != nil {

@@ -63,8 +63,8 @@ const readyEvent = "ready"
 
 // Run runs the order service until the first signal, then drains.
 func (c *serveCmd) Run(ctx context.Context, out output) error {
-	platform.CollectEarly()
-	defer platform.KeepSmall()()
+	collectEarly()
+	defer keepSmall()()
 	logger := c.logger(out.Err)
 	log := logger.With(component, "serve")
 	o := c.options()

@@ -3,7 +3,7 @@
 //   - lock.go makes one process the owner of a database.
 //   - filesystem.go, resolve.go and space.go say what a file is on, where it is, and how much
 //     room is left; reserve.go keeps room for a full disk.
-//   - footprint.go measures a process, and footprint_small.go keeps its memory small.
+//   - footprint.go measures a process.
 //   - option.go gives options their defaults.
 //   - synctest.go says whether a test's time is virtual.
 //

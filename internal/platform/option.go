@@ -1,7 +1,10 @@
 package platform
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"log/slog"
 	"time"
 )
 
@@ -15,4 +18,30 @@ func Option[T int | time.Duration](field string, value *T, usual, low, top T) er
 		return fmt.Errorf("%s = %v, must be %v to %v", field, *value, low, top)
 	}
 	return nil
+}
+
+// LoggerOption gives an option that is nil its default: warnings and errors go to slog.Default().
+func LoggerOption(l *slog.Logger) *slog.Logger {
+	return cmp.Or(l, slog.New(warnings{slog.Default().Handler()}))
+}
+
+// warnings drops what is less than a warning.
+type warnings struct{ slog.Handler }
+
+func (w warnings) Enabled(ctx context.Context, level slog.Level) bool {
+	return level >= slog.LevelWarn && w.Handler.Enabled(ctx, level)
+}
+
+func (w warnings) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return warnings{w.Handler.WithAttrs(attrs)}
+}
+
+func (w warnings) WithGroup(name string) slog.Handler { return warnings{w.Handler.WithGroup(name)} }
+
+// Failpoint calls the option of that name at a point, if it is set.
+func Failpoint(hook func(point string) error, point string) error {
+	if hook == nil {
+		return nil
+	}
+	return hook(point)
 }

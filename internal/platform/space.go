@@ -1,6 +1,11 @@
 package platform
 
-import "errors"
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
 
 // ErrSpaceUnknown is returned where the operating system is not asked.
 var ErrSpaceUnknown = errors.New("free space is not known on this system")
@@ -9,4 +14,33 @@ var ErrSpaceUnknown = errors.New("free space is not known on this system")
 type Space struct {
 	Free  int64 // for this user
 	Total int64
+}
+
+// Used adds up the files below path. It opens none of them; one that vanishes
+// meanwhile counts nothing, and so does a path that is not there.
+func Used(path string) (bytes int64, err error) {
+	err = filepath.WalkDir(path, func(_ string, d fs.DirEntry, err error) error {
+		var info fs.FileInfo
+		if err == nil && !d.IsDir() {
+			info, err = d.Info()
+		}
+		if info != nil && err == nil {
+			bytes += info.Size()
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return err
+	})
+	return bytes, err
+}
+
+// TryWrite writes a file of 64 KiB into a directory and removes it.
+func TryWrite(dir string) error {
+	f, err := os.CreateTemp(dir, ".outlog-try-*")
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(make([]byte, 64<<10))
+	return errors.Join(err, f.Close(), os.Remove(f.Name()))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"outlog/internal/platform"
 	"outlog/outbox"
 )
 
@@ -28,10 +29,7 @@ func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Ext
 		return nil, err
 	}
 	r.result.Files = append(r.result.Files, f.Path)
-	if r.Failpoint != nil {
-		err = r.Failpoint("retention.after-archive")
-	}
-	return events, err
+	return events, platform.Failpoint(r.Failpoint, "retention.after-archive")
 }
 
 // readPage bounds one read, so that no read is long.

@@ -1,4 +1,4 @@
-package platform
+package cli
 
 import (
 	"bytes"
@@ -6,15 +6,17 @@ import (
 	"sync"
 	"testing"
 
+	"outlog/internal/platform"
+
 	"github.com/stretchr/testify/require"
 )
 
 func TestGiveBack(t *testing.T) {
 	var pool sync.Pool
 	pool.Put(bytes.NewBuffer(bytes.Repeat([]byte{1}, 64<<20)))
-	before, _ := FootprintOf(os.Getpid())
+	before, _ := platform.FootprintOf(os.Getpid())
 	giveBack()
-	after, _ := FootprintOf(os.Getpid())
+	after, _ := platform.FootprintOf(os.Getpid())
 	require.Greater(t, before.Own-after.Own, int64(48<<20))
 }
 

@@ -1,6 +1,8 @@
-package platform
+package cli
 
 import (
+	"runtime/debug"
+	"runtime/metrics"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -19,9 +21,25 @@ func TestMemoryIsGivenBackOnceAfterWork(t *testing.T) {
 			{0, 0}, {workFrom, 0}, {idleBelow, 0}, {100, 1}, {100, 1}, {idleBelow, 1}, {0, 1}, {workFrom, 1}, {0, 2},
 		} {
 			allocated.Add(step.allocates)
-			time.Sleep(lookEvery)
+			time.Sleep(idleLook)
 			synctest.Wait()
 			require.Equal(t, step.calls, calls.Load(), "step %d", i)
 		}
 	})
+}
+
+func TestGarbageIsLimitedUnlessGOGCIsSet(t *testing.T) {
+	before := debug.SetGCPercent(300)
+	defer debug.SetGCPercent(before)
+	percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
+
+	t.Setenv("GOGC", "300")
+	collectEarly()
+	metrics.Read(percent)
+	require.Equal(t, uint64(300), percent[0].Value.Uint64())
+
+	t.Setenv("GOGC", "")
+	collectEarly()
+	metrics.Read(percent)
+	require.Equal(t, uint64(40), percent[0].Value.Uint64())
 }

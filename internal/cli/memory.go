@@ -1,4 +1,4 @@
-package platform
+package cli
 
 import (
 	"os"
@@ -8,27 +8,27 @@ import (
 	"time"
 )
 
-// CollectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set. It
+// collectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set. It
 // is for a service with a stream, whose blocks are half of its heap under load and need no
 // collecting: Go's own 100 % makes it 30 MiB larger, and a tenth faster.
-func CollectEarly() {
+func collectEarly() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(40)
 	}
 }
 
-// A process that allocates less than idleBelow in lookEvery is idle. It gives memory back if
+// A process that allocates less than idleBelow in idleLook is idle. It gives memory back if
 // it has allocated workFrom since it last did.
 const (
-	lookEvery = 5 * time.Second
+	idleLook = 5 * time.Second
 	idleBelow = 512 << 10
 	workFrom  = 4 << 20
 )
 
-// KeepSmall gives memory back whenever this process has become idle, until stop is called. Go
+// keepSmall gives memory back whenever this process has become idle, until stop is called. Go
 // alone keeps the heap of the last burst for minutes. It is for a program's main: a library
 // must leave that to its host.
-func KeepSmall() (stop func()) {
+func keepSmall() (stop func()) {
 	runtime.MemProfileRate = 0 // no command reads that profile, and its table grows to 1.4 MiB
 	stopped := make(chan struct{})
 	go afterWork(stopped, allocated, giveBack)
@@ -37,7 +37,7 @@ func KeepSmall() (stop func()) {
 
 // afterWork calls do each time that the process has become idle after work.
 func afterWork(stop <-chan struct{}, allocated func() uint64, do func()) {
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(idleLook)
 	defer tick.Stop()
 	var atLook, atDo uint64
 	for {
