@@ -20,7 +20,9 @@ import (
 // Line carries questions and answers over NATS servers that are not ours. They need no
 // JetStream. It connects when it is used, and again at the next use after the connection
 // ended, so a server that is away, or a permission that is missing, is noticed by the
-// caller alone, who decides when to try again.
+// caller alone, which decides when to try again.
+//
+// For packages internal/fleet, internal/headquarters, internal/run and node of this module.
 type Line struct {
 	nats NATS
 	name string
@@ -68,6 +70,8 @@ type contact struct {
 const lineTimeout, leastPatience, mostPatience = 10 * time.Second, 3 * time.Second, time.Minute
 
 // ErrTooLarge is returned by Ask for a question that the server does not take.
+//
+// For package internal/fleet of this module.
 var ErrTooLarge = errors.New("larger than the NATS server takes")
 
 // NewLine returns a line to the servers of n.URL. The connection is shown on the server
@@ -144,7 +148,9 @@ func (l *Line) wait(d time.Duration) time.Duration {
 	return l.patience
 }
 
-// Answers says how Answer answers.
+// Answers configures Line.Answer.
+//
+// For package internal/headquarters of this module.
 type Answers struct {
 	// Answer returns the answer to a question, nil for none. It is called from many
 	// goroutines.

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,10 +40,7 @@ func (b *Broker) serve(ctx context.Context) error {
 	b.setDown(err)
 	defer b.awaitRebuild()()
 	b.closeLinks()
-	if stopErr := b.stop(s); stopErr != nil {
-		return stopErr
-	}
-	return err
+	return cmp.Or(b.stop(s), err)
 }
 
 // endConsumers deletes the consumer of Hints on the server. Otherwise the server would spend
@@ -59,12 +57,10 @@ func (b *Broker) endConsumers() {
 // function is called: a server that stops meanwhile would leave goroutines that write into the
 // store.
 func (b *Broker) awaitRebuild() (end func()) {
-	timer := time.NewTimer(b.opts.PublishTimeout)
-	defer timer.Stop()
 	select {
 	case b.rebuild <- struct{}{}:
 		return func() { <-b.rebuild }
-	case <-timer.C: // the server does not answer, or a health check hangs
+	case <-time.After(b.opts.PublishTimeout): // the server does not answer, or a health check hangs
 		return func() {}
 	}
 }
@@ -135,7 +131,7 @@ func (b *Broker) start() (*server.Server, *serverLogger, error) {
 	if err := b.startWithin(s.Start); err != nil {
 		return nil, nil, err
 	}
-	if err := ready(s, logger); err != nil {
+	if err = ready(s, logger); err != nil {
 		if stopErr := b.stop(s); stopErr != nil {
 			return nil, nil, stopErr
 		}
@@ -146,15 +142,11 @@ func (b *Broker) start() (*server.Server, *serverLogger, error) {
 		}
 		return nil, nil, err
 	}
-	err = b.opts.hook("broker.after-start")
-	if err == nil {
+	if err = b.opts.hook("broker.after-start"); err == nil {
 		err = b.dir.unmark()
 	}
 	if err != nil {
-		if stopErr := b.stop(s); stopErr != nil {
-			return nil, nil, stopErr
-		}
-		return nil, nil, err
+		return nil, nil, cmp.Or(b.stop(s), err)
 	}
 	return s, logger, nil
 }
@@ -176,12 +168,10 @@ func within(limit time.Duration, fn func()) bool {
 		fn()
 		close(returned)
 	}()
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
 	select {
 	case <-returned:
 		return true
-	case <-timer.C:
+	case <-time.After(limit):
 		return false
 	}
 }

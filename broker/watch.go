@@ -35,10 +35,8 @@ func (b *Broker) suspect(s suspicion) {
 
 // cleared says that the server acknowledged a publish.
 func (b *Broker) cleared() {
-	if b.strikes.Load() != 0 {
-		b.strikes.Store(0)
-	}
-	if b.idle.Load() && b.idle.CompareAndSwap(true, false) {
+	b.strikes.Store(0)
+	if b.idle.Swap(false) {
 		select {
 		case b.roused <- struct{}{}:
 		default:

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -104,13 +105,8 @@ func (n *Node) StopConsumer(ctx context.Context, name string) error {
 //
 // Errors: consumer.ErrUnknown, ctx's.
 func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
-	n.mu.Lock()
-	handled := n.member(name) != nil
-	n.mu.Unlock()
-	if handled {
-		if err := n.StopConsumer(ctx, name); err != nil {
-			return err
-		}
+	if err := n.StopConsumer(ctx, name); err != nil && !errors.Is(err, ErrNoConsumer) {
+		return err
 	}
 	_, err := consumer.Remove(ctx, n.db, name)
 	return err

@@ -32,8 +32,6 @@ func (n *Node) Drain(ctx context.Context) error {
 }
 
 func (n *Node) drain(ctx context.Context, commits <-chan struct{}) error {
-	look := time.NewTicker(drainPoll)
-	defer look.Stop()
 	reason := "it has just begun"
 	for {
 		busy, err := n.drained(ctx)
@@ -49,7 +47,7 @@ func (n *Node) drain(ctx context.Context, commits <-chan struct{}) error {
 		}
 		select {
 		case <-commits:
-		case <-look.C:
+		case <-time.After(drainPoll):
 		case <-ctx.Done():
 			reasons := append([]string{reason}, n.NotReady(context.WithoutCancel(ctx))...)
 			return fmt.Errorf("drain: %w: %s", context.Cause(ctx), strings.Join(reasons, "; "))
@@ -66,13 +64,11 @@ func (n *Node) whileRunning(ctx context.Context, wait func(context.Context) erro
 	n.mu.Lock()
 	closed := n.isClosed
 	n.mu.Unlock()
-	select {
-	case <-n.stopped:
+	if n.running.Err() != nil {
 		return ErrNotRunning
-	default:
-		if closed {
-			return ErrClosed
-		}
+	}
+	if closed {
+		return ErrClosed
 	}
 	select {
 	case <-n.begun:
@@ -83,13 +79,7 @@ func (n *Node) whileRunning(ctx context.Context, wait func(context.Context) erro
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	go func() {
-		select {
-		case <-n.stopped:
-			cancel(ErrNotRunning)
-		case <-ctx.Done():
-		}
-	}()
+	defer context.AfterFunc(n.running, func() { cancel(ErrNotRunning) })()
 	err := wait(ctx)
 	if err != nil && errors.Is(context.Cause(ctx), ErrNotRunning) && !errors.Is(err, ErrNotRunning) {
 		return fmt.Errorf("%w (%w)", ErrNotRunning, err)

@@ -56,10 +56,11 @@ type Node struct {
 
 	mu        sync.Mutex
 	consumers []*member
-	begin     func(*member)      // starts a member; nil unless the node runs
-	over      bool               // Run has ended, or is ending
-	begun     chan struct{}      // closed when Run has begun
-	stopped   chan struct{}      // closed when Run has returned
+	begin     func(*member)   // starts a member; nil unless the node runs
+	over      bool            // Run has ended, or is ending
+	begun     chan struct{}   // closed when Run has begun
+	running   context.Context // ends when Run has returned
+	returned  context.CancelFunc
 	cancel    context.CancelFunc // ends Run; nil until Run is called
 	isClosed  bool
 	stuck     atomic.Bool // a handler did not return: the database cannot be closed
@@ -103,7 +104,8 @@ func Open(ctx context.Context, o Options) (*Node, error) {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 	}
-	n := &Node{opts: o, begun: make(chan struct{}), stopped: make(chan struct{})}
+	n := &Node{opts: o, begun: make(chan struct{})}
+	n.running, n.returned = context.WithCancel(context.Background())
 	if n.lock, err = acquire(ctx, dbPath, o.Standby); err != nil {
 		return nil, err
 	}
@@ -229,7 +231,7 @@ func (n *Node) Close() error {
 	n.mu.Unlock()
 	if cancel != nil {
 		cancel()
-		<-n.stopped
+		<-n.running.Done()
 	}
 	if source != nil {
 		source.Close()

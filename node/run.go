@@ -30,7 +30,7 @@ func (n *Node) Run(ctx context.Context) error {
 	n.cancel = func() { cancel(nil) }
 	n.mu.Unlock()
 	close(n.begun)
-	defer close(n.stopped)
+	defer n.returned()
 
 	// Each stage has its own context, so that they can end one after the other.
 	var failed failures

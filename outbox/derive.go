@@ -105,14 +105,10 @@ func (in *input) id(o ordinal) string { return DerivedID(in.consumer, in.Record,
 //
 // For package internal/admin of this module.
 func DerivedID(consumer string, r *Record, ordinal uint64) string {
-	h := sha256.New()
-	h.Write([]byte(consumer + "\x00" + r.EventID + "\x00"))
-	var n [8]byte
-	binary.BigEndian.PutUint64(n[:], ordinal)
-	h.Write(n[:])
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(consumer+"\x00"+r.EventID+"\x00"), ordinal))
 	var u ulid.ULID
 	_ = u.SetTime(ulid.Timestamp(r.CreatedAt)) // fails after the year 10889
-	_ = u.SetEntropy(h.Sum(nil)[:10])
+	_ = u.SetEntropy(sum[:10])
 	return u.String()
 }
 

@@ -84,17 +84,11 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 		list, _ := json.Marshal(r.past[:min(len(r.past), readerRows)])
 		where, from = ` WHERE position IN (SELECT value FROM json_each(?)) ORDER BY position LIMIT ?`, string(list)
 	}
-	through, pruned, late, bytes := r.after, int64(-1), int64(0), 0
-	err = r.log.db.Scan(ctx, `SELECT `+columns+`, (SELECT pruned_through FROM outlog_meta), `+r.lastLate()+` FROM outbox`+where, []any{from, int64(readerScan)}, func(v []driver.Value) bool {
+	through, pruned, late := r.after, int64(-1), int64(0)
+	found, _, err = r.scan(ctx, `SELECT `+columns+`, (SELECT pruned_through FROM outlog_meta), `+r.lastLate()+` FROM outbox`+where, []any{from, int64(readerScan)}, func(v []driver.Value) {
+		through, _ = v[0].(int64)
 		pruned, _ = v[12].(int64)
 		late, _ = v[13].(int64)
-		rec := recordOf(v)
-		if r.filter.match(&rec) {
-			found = append(found, rec)
-		}
-		through = rec.Position
-		bytes += len(rec.Payload) + len(rec.RawHeaders)
-		return len(found) < readerRows && bytes < readerBytes
 	})
 	if err == nil && pruned < 0 { // there was no row to say it
 		err = r.log.db.Reader().QueryRowContext(ctx, `SELECT pruned_through, `+r.lastLate()+` FROM outlog_meta`).Scan(&pruned, &late)
@@ -114,12 +108,12 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 	return found, r.advance(through), nil
 }
 
-// missed returns events that came below the reader's position, by rows of outlog_late up
-// to through. Those above its position are read in their place.
-func (r *Reader) missed(ctx context.Context, through int64) (found []Record, err error) {
-	bytes, full := 0, false
-	err = r.log.db.Scan(ctx, readLate, []any{r.late, through, r.after}, func(v []driver.Value) bool {
-		r.late, _ = v[12].(int64)
+// scan returns the events of a query that the filter selects, and calls seen for each row that
+// it reads. full: it has stopped at the limits of Next.
+func (r *Reader) scan(ctx context.Context, query string, args []any, seen func([]driver.Value)) (found []Record, full bool, err error) {
+	bytes := 0
+	err = r.log.db.Scan(ctx, query, args, func(v []driver.Value) bool {
+		seen(v)
 		rec := recordOf(v)
 		if r.filter.match(&rec) {
 			found = append(found, rec)
@@ -128,6 +122,13 @@ func (r *Reader) missed(ctx context.Context, through int64) (found []Record, err
 		full = len(found) == readerRows || bytes >= readerBytes
 		return !full
 	})
+	return found, full, err
+}
+
+// missed returns events that came below the reader's position, by rows of outlog_late up
+// to through. Those above its position are read in their place.
+func (r *Reader) missed(ctx context.Context, through int64) ([]Record, error) {
+	found, full, err := r.scan(ctx, readLate, []any{r.late, through, r.after}, func(v []driver.Value) { r.late, _ = v[12].(int64) })
 	if err != nil {
 		return nil, fmt.Errorf("read late events: %w", err)
 	}

@@ -141,7 +141,7 @@ func checkName(field, value string, limit int) error {
 		return refuse(field, value, "has %d bytes, the limit is %d", len(value), limit)
 	case !utf8.ValidString(value):
 		return refuse(field, value, "is not valid UTF-8")
-	case strings.ContainsFunc(value, func(r rune) bool { return unicode.IsControl(r) }):
+	case strings.ContainsFunc(value, unicode.IsControl):
 		return refuse(field, value, "contains a control character")
 	}
 	return nil

@@ -61,7 +61,7 @@ func (r *Relay) findEvent(ctx context.Context, q store.Querier, c *Cursor) error
 }
 
 // guard fails with ErrFenced when another owner has taken over. Every write
-// transaction of the relay begins with it or with the cursor.
+// transaction of the relay begins with it.
 func (r *Relay) guard(ctx context.Context, q store.Querier) error {
 	var token int64
 	if err := q.QueryRowContext(ctx, r.rows.in(`SELECT token FROM outlog_relay WHERE name = 'main'`)).Scan(&token); err != nil {
@@ -93,26 +93,14 @@ func (r *Relay) secure(ctx context.Context, fn func(tx *store.Tx) error) error {
 	return r.db.Sync()
 }
 
-// change is a write that commits together with the cursor.
-type change func(ctx context.Context, tx *store.Tx) error
-
-// store writes the cursor and applies changes in one transaction guarded by
-// the token. A power loss may take it back: reconcile finds the cursor again.
-func (r *Relay) store(ctx context.Context, c Cursor, changes ...change) error {
-	return r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		n, err := store.Affected(tx.ExecContext(ctx, r.rows.in(`UPDATE outlog_relay SET position = ?, event_id = ?, stream = ?, stream_seq = ?
-			WHERE name = 'main' AND token = ?`), c.Position, c.EventID, r.opts.Stream, c.StreamSeq, r.token))
-		if err == nil && n != 1 {
-			err = ErrFenced
+// store writes the cursor in one transaction with the changes that belong to it. A power loss
+// may take it back: reconcile finds the cursor again.
+func (r *Relay) store(ctx context.Context, c Cursor, changes func(tx *store.Tx) error) error {
+	return r.guarded(ctx, r.db.UpdateLazy, func(tx *store.Tx) error {
+		if err := r.rows.exec(ctx, tx, "write the relay's cursor", []any{c.Position, c.EventID, r.opts.Stream, int64(c.StreamSeq)},
+			`UPDATE outlog_relay SET position = ?, event_id = ?, stream = ?, stream_seq = ? WHERE name = 'main'`); err != nil {
+			return err
 		}
-		if err != nil {
-			return fmt.Errorf("write the relay's cursor: %w", err)
-		}
-		for _, apply := range changes {
-			if err := apply(ctx, tx); err != nil {
-				return err
-			}
-		}
-		return nil
+		return changes(tx)
 	})
 }

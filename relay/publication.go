@@ -59,60 +59,60 @@ func publications(entries []entry, base uint64, at time.Time) (pubs []publicatio
 	return pubs
 }
 
-// addPublications writes publications. A publication may exist already, in a shorter form, if
-// an earlier write committed but reported a failure.
-func (w rows) addPublications(pubs []publication) change {
-	return func(ctx context.Context, tx *store.Tx) error {
-		for _, p := range pubs {
-			n, err := store.Affected(tx.ExecContext(ctx, w.in(`INSERT INTO outlog_publications
-				(first_position, last_position, first_stream_seq, last_stream_seq, published_at) VALUES (?, ?, ?, ?, ?)
-				ON CONFLICT (first_position) DO UPDATE SET last_position = excluded.last_position, last_stream_seq = excluded.last_stream_seq,
-					published_at = excluded.published_at WHERE first_stream_seq = excluded.first_stream_seq`),
-				p.firstPosition, p.lastPosition, p.firstSeq, p.lastSeq, p.at))
-			if err == nil && n != 1 {
-				err = fmt.Errorf("position %d is on the stream at another sequence than %d", p.firstPosition, p.firstSeq)
-			}
-			if err != nil {
-				return fmt.Errorf("write publication: %w", err)
-			}
+// published writes publications, and removes the events among them that were parked, which
+// releases those that they blocked. A publication may exist already, in a shorter form, if an
+// earlier write committed but reported a failure.
+func (r *Relay) published(ctx context.Context, tx *store.Tx, pubs []publication, late []string) error {
+	for _, p := range pubs {
+		n, err := store.Affected(tx.ExecContext(ctx, r.rows.in(`INSERT INTO outlog_publications
+			(first_position, last_position, first_stream_seq, last_stream_seq, published_at) VALUES (?, ?, ?, ?, ?)
+			ON CONFLICT (first_position) DO UPDATE SET last_position = excluded.last_position, last_stream_seq = excluded.last_stream_seq,
+				published_at = excluded.published_at WHERE first_stream_seq = excluded.first_stream_seq`),
+			p.firstPosition, p.lastPosition, p.firstSeq, p.lastSeq, p.at))
+		if err == nil && n != 1 {
+			err = fmt.Errorf("position %d is on the stream at another sequence than %d", p.firstPosition, p.firstSeq)
 		}
-		return nil
+		if err != nil {
+			return fmt.Errorf("write publication: %w", err)
+		}
 	}
+	for _, id := range late {
+		if _, err := r.parked.Done(ctx, tx, id); err != nil {
+			return fmt.Errorf("clear parked event: %w", err)
+		}
+	}
+	return nil
 }
 
 // cutAfterSeq removes the publications after the cursor's sequence, which the stream has lost.
 // Lost events up to the cursor's position came late; the relay does not read them again, so
 // they are parked again, due at once.
-func (w rows) cutAfterSeq(q parked.Queue, c Cursor) change {
-	return func(ctx context.Context, tx *store.Tx) error {
-		lost, err := store.All(ctx, tx, func(rows *sql.Rows, e *outbox.Record) error {
-			return rows.Scan(&e.EventID, &e.Position, &e.AggregateType, &e.AggregateID)
-		}, w.in(`SELECT o.event_id, o.position, o.aggregate_type, o.aggregate_id
-			  FROM outlog_publications p JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
-			 WHERE p.first_stream_seq > ? AND o.position <= ?`), c.StreamSeq, c.Position)
-		for i := 0; i < len(lost) && err == nil; i++ {
-			err = q.Park(ctx, tx, &lost[i], parked.Wait{State: parked.Retrying, Reason: "the stream has lost it"})
-		}
-		if err != nil {
-			return fmt.Errorf("park what the stream has lost: %w", err)
-		}
-		return w.exec(ctx, tx, "cut publications", []any{c.StreamSeq, c.EventPosition},
-			`DELETE FROM outlog_publications WHERE first_stream_seq > ?1`,
-			`UPDATE outlog_publications SET last_position = ?2, last_stream_seq = ?1 WHERE first_stream_seq <= ?1 AND last_stream_seq > ?1`)
+func (r *Relay) cutAfterSeq(ctx context.Context, tx *store.Tx, c Cursor) error {
+	lost, err := store.All(ctx, tx, func(rows *sql.Rows, e *outbox.Record) error {
+		return rows.Scan(&e.EventID, &e.Position, &e.AggregateType, &e.AggregateID)
+	}, r.rows.in(`SELECT o.event_id, o.position, o.aggregate_type, o.aggregate_id
+		  FROM outlog_publications p JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
+		 WHERE p.first_stream_seq > ? AND o.position <= ?`), c.StreamSeq, c.Position)
+	for i := 0; i < len(lost) && err == nil; i++ {
+		err = r.parked.Park(ctx, tx, &lost[i], parked.Wait{State: parked.Retrying, Reason: "the stream has lost it"})
 	}
+	if err != nil {
+		return fmt.Errorf("park what the stream has lost: %w", err)
+	}
+	return r.rows.exec(ctx, tx, "cut publications", []any{c.StreamSeq, c.EventPosition},
+		`DELETE FROM outlog_publications WHERE first_stream_seq > ?1`,
+		`UPDATE outlog_publications SET last_position = ?2, last_stream_seq = ?1 WHERE first_stream_seq <= ?1 AND last_stream_seq > ?1`)
 }
 
 // cutAfterPosition removes the publications after the cursor of a stream that is being
 // rebuilt, and records the earlier events as skipped. If the cursor lies inside a publication,
 // its earlier events are pruned.
-func (w rows) cutAfterPosition(c Cursor) change {
-	return func(ctx context.Context, tx *store.Tx) error {
-		return w.exec(ctx, tx, "cut publications", []any{c.Position, tx.Now().UnixMicro()},
-			`DELETE FROM outlog_publications WHERE last_position > ?1`,
-			`DELETE FROM outlog_skips WHERE consumer = 'relay'`,
-			`INSERT INTO outlog_skips (consumer, after_position, through_position, skipped_at)
-				SELECT 'relay', pruned_through, ?1, ?2 FROM outlog_meta WHERE pruned_through < ?1`)
-	}
+func (r *Relay) cutAfterPosition(ctx context.Context, tx *store.Tx, c Cursor) error {
+	return r.rows.exec(ctx, tx, "cut publications", []any{c.Position, tx.Now().UnixMicro()},
+		`DELETE FROM outlog_publications WHERE last_position > ?1`,
+		`DELETE FROM outlog_skips WHERE consumer = 'relay'`,
+		`INSERT INTO outlog_skips (consumer, after_position, through_position, skipped_at)
+			SELECT 'relay', pruned_through, ?1, ?2 FROM outlog_meta WHERE pruned_through < ?1`)
 }
 
 // Forget removes the publications of the events up to a position, in the transaction that

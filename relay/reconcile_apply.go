@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"outlog/store"
 )
 
 // align makes stream and cursor match. When it returns nil the stream
@@ -53,15 +55,15 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) (err error) {
 		for i := range p.pubs {
 			p.pubs[i].at = r.db.Now().UnixMicro()
 		}
-		err = r.store(ctx, p.cursor, r.rows.addPublications(p.pubs), r.clearParked(p.cleared))
+		err = r.store(ctx, p.cursor, func(tx *store.Tx) error { return r.published(ctx, tx, p.pubs, p.cleared) })
 	case rewind:
-		err = r.store(ctx, p.cursor, r.rows.cutAfterSeq(r.parked, p.cursor))
+		err = r.store(ctx, p.cursor, func(tx *store.Tx) error { return r.cutAfterSeq(ctx, tx, p.cursor) })
 	case rebuild:
 		if err = r.pub.Recreate(ctx, p.firstSeq); err == nil {
 			err = r.hook("relay.after-recreate")
 		}
 		if err == nil {
-			err = r.store(ctx, p.cursor, r.rows.cutAfterPosition(p.cursor))
+			err = r.store(ctx, p.cursor, func(tx *store.Tx) error { return r.cutAfterPosition(ctx, tx, p.cursor) })
 		}
 	}
 	if err == nil { // a power loss must not undo the record of this change

@@ -3,7 +3,6 @@ package relay
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -133,17 +132,4 @@ func (r *Relay) rest(ctx context.Context, now time.Time) error {
 	}
 	r.lookAt = time.Now().Add(wait)
 	return nil
-}
-
-// clearParked removes events that are on the stream, and releases the events that they
-// blocked.
-func (r *Relay) clearParked(eventIDs []string) change {
-	return func(ctx context.Context, tx *store.Tx) error {
-		for _, id := range eventIDs {
-			if _, err := r.parked.Done(ctx, tx, id); err != nil {
-				return fmt.Errorf("clear parked event: %w", err)
-			}
-		}
-		return nil
-	}
 }

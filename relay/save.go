@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"outlog/outbox"
+	"outlog/store"
 )
 
 // unsaved holds the publications since the cursor was last stored. A crash loses no event with
@@ -74,7 +75,7 @@ func (r *Relay) save(ctx context.Context) error {
 	}
 	err := r.hook("relay.before-cursor")
 	if err == nil {
-		err = r.store(ctx, r.cursor, r.rows.addPublications(r.unsaved.pubs), r.clearParked(r.unsaved.late))
+		err = r.store(ctx, r.cursor, func(tx *store.Tx) error { return r.published(ctx, tx, r.unsaved.pubs, r.unsaved.late) })
 	}
 	if err == nil && r.opts.Upstream {
 		err = r.db.Sync()

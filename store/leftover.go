@@ -88,23 +88,13 @@ func (k *conn) cleanUp() error {
 }
 
 func (k *conn) dropTemporary() error {
-	k.internal = true
-	defer func() { k.internal = false }()
 	// Triggers and views before tables, the newest table first: it may refer to older ones.
 	drops, err := k.texts(context.Background(), `SELECT format('DROP %s IF EXISTS temp."%w"', type, name) FROM sqlite_temp_schema
 		WHERE type <> 'index' AND name NOT LIKE 'sqlite\_%' ESCAPE '\' ORDER BY type = 'table', rowid DESC`)
 	if err != nil {
 		return err
 	}
-	run := func(queries ...string) error {
-		for _, query := range queries {
-			if _, err := k.sqliteConn.ExecContext(context.Background(), query, nil); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	if err := run(drops...); err != nil {
+	if err := k.control(strings.Join(drops, ";")); err != nil {
 		return err
 	}
 	left, err := k.texts(context.Background(), "SELECT name FROM sqlite_temp_schema")
@@ -112,7 +102,7 @@ func (k *conn) dropTemporary() error {
 		return err
 	}
 	// AUTOINCREMENT leaves temp.sqlite_sequence, which hides the real one and cannot be dropped.
-	return run("PRAGMA writable_schema = ON", "DELETE FROM sqlite_temp_schema", "PRAGMA writable_schema = RESET")
+	return k.control("PRAGMA writable_schema = ON; DELETE FROM sqlite_temp_schema; PRAGMA writable_schema = RESET")
 }
 
 // Clean closes open rows and savepoints, and drops temporary tables, views and triggers, as

@@ -59,10 +59,8 @@ func (o Options) pragmas(r role) []pragma {
 // unknown names and impossible values silently.
 func (k *conn) configure(ctx context.Context, settings []pragma) error {
 	for _, p := range settings {
-		if p.value != "" {
-			if _, err := k.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", p.name, p.value), nil); err != nil {
-				return fmt.Errorf("set %s: %w", p.name, err)
-			}
+		if _, err := k.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", p.name, p.value), nil); err != nil {
+			return fmt.Errorf("set %s: %w", p.name, err)
 		}
 		got, err := k.readPragma(ctx, p.name)
 		if err != nil {

@@ -3,6 +3,7 @@ package store
 import (
 	"database/sql/driver"
 	"io"
+	"slices"
 )
 
 // sqliteRows is what every modernc result set implements.
@@ -42,33 +43,17 @@ func (r *rows) Close() error {
 		return nil
 	}
 	r.closed = true
-	err := r.sqliteRows.Close()
-	r.stmt.release()
-	for i, o := range r.conn.open {
-		if o == r {
-			last := len(r.conn.open) - 1
-			r.conn.open[i] = r.conn.open[last]
-			r.conn.open = r.conn.open[:last]
-			break
-		}
-	}
-	return err
-}
-
-func (r *rows) revoke() {
-	r.revoked = true
-	if !r.closed {
-		r.closed = true
-		_ = r.sqliteRows.Close()
-		r.stmt.release()
-	}
+	r.conn.open = slices.DeleteFunc(r.conn.open, func(other *rows) bool { return other == r })
+	defer r.stmt.release()
+	return r.sqliteRows.Close()
 }
 
 // closeOpenRows ends the reads a callback left open, so that none outlives it.
 func (k *conn) closeOpenRows() {
-	for _, r := range k.open {
-		r.revoke()
+	open := k.open
+	k.open = nil
+	for _, r := range open {
+		r.revoked = true
+		_ = r.Close()
 	}
-	clear(k.open)
-	k.open = k.open[:0]
 }

@@ -61,14 +61,10 @@ func (k *conn) giveBack(pages int64) (left int64, err error) {
 
 // spare is how many pages could be given back.
 func (k *conn) spare() (int64, error) {
-	auto, err := k.readPragma(context.Background(), "auto_vacuum")
-	if err != nil || auto != "2" {
-		return 0, err
-	}
-	free, err := k.readPragma(context.Background(), "freelist_count")
+	free, err := k.texts(context.Background(), "SELECT iif(auto_vacuum = 2, freelist_count, 0) FROM pragma_auto_vacuum, pragma_freelist_count")
 	if err != nil {
 		return 0, err
 	}
-	n, err := strconv.ParseInt(free, 10, 64)
+	n, err := strconv.ParseInt(free[0], 10, 64)
 	return max(0, n-keptFree), err
 }
