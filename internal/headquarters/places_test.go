@@ -21,6 +21,7 @@ func TestSplit(t *testing.T) {
 	original := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
 	twin := open(t, "shop-1", hub.nats(), node.Options{Dir: copied})
 	original.sell(2)
+	h.waitFor(12) // the node that comes second gets the new log
 	twin.sell(3)
 	h.waitFor(15)
 	eventually(t, "the copy is named", func() bool { return h.site("shop-1").State == headquarters.Copied })
