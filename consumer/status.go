@@ -30,6 +30,7 @@ type Status struct {
 	Handling     string    // type and id of the event in a handler now, the longest there, "" if none
 	HandlingFor  time.Duration
 	Overdue      bool // that handler has taken longer than it should
+	NoRoom       bool // Options.Room keeps the next external effect from beginning
 	// Latency is from append until the effect was stored, and Handlers the time
 	// spent in handlers, in seconds, of the events of this process.
 	Latency, Handlers observe.Snapshot
@@ -143,6 +144,6 @@ func (c *Consumer) recovered(now state) {
 	if s.Position != now.position || s.Paused != now.paused || s.MovedAt.IsZero() {
 		s.MovedAt = time.Now()
 	}
-	s.Position, s.Paused = now.position, now.paused
+	s.Position, s.Paused, s.NoRoom = now.position, now.paused, c.full && c.opts.Room != nil
 	c.signal()
 }

@@ -158,6 +158,8 @@ func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
 			l.notReady(part, Busy, s.TroubleSince, fmt.Sprintf("held up by the database for %v: %s", now.Sub(s.TroubleSince).Round(time.Second), s.LastError), "it goes on by itself when the database does")
 		case !s.PausedSince.IsZero():
 			l.notReady(part, Still, s.PausedSince, fmt.Sprintf("pauses by itself for %v: %s", now.Sub(s.PausedSince).Round(time.Second), s.PausedReason), "fix the cause of the failures; it then resumes by itself")
+		case c.stand() && !c.Paused && s.NoRoom:
+			l.notReady(part, NoWorker, now.Add(-c.Still), "no worker asks for events: "+c.text("applied"), "start a worker, or find out what the workers wait for; the events stay in the log")
 		case c.stand() && !c.Paused:
 			l.notReady(part, Still, now.Add(-c.Still), c.text("applied"), "restart the service: nothing is lost by it")
 		}
@@ -189,14 +191,14 @@ func (l *reasons) setAside(part, name string, b Backlog, now time.Time, stands b
 		}
 	}
 	if f := b.Oldest; b.Dead > 0 && f != nil {
-		l.add(part, Dead, Problem, f.Since, fmt.Sprintf("%s, the first of %s: %s", count(b.Dead, "event is dead", "events are dead"),
+		l.add(part, Dead, Problem, f.Since, fmt.Sprintf("%s, the first of %s: %s", Count(b.Dead, "event is dead", "events are dead"),
 			Printable(f.AggregateType+"/"+f.AggregateID), Printable(f.Error)),
 			fmt.Sprintf("`outlog explain %s` shows why; then `outlog dead redrive --consumer %s` or `outlog dead discard --help`", Word(f.EventID), Word(name)))
 	}
 }
 
-// count formats a number with the singular or plural.
-func count(n int64, one, many string) string {
+// Count formats a number with the singular or plural.
+func Count(n int64, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}

@@ -55,6 +55,8 @@ func TestJudge(t *testing.T) {
 		"a handler hangs":                  {Facts{Consumers: named(1, consumer.Status{Overdue: true, HandlingFor: time.Minute}, stands)}, []string{"consumer a true " + Hanging}},
 		"a consumer pauses by itself":      {Facts{Consumers: named(1, consumer.Status{PausedSince: ago(time.Second)}, Stands{})}, []string{"consumer a true " + Still}},
 		"a consumer stands still":          {Facts{Consumers: named(1, consumer.Status{}, stands)}, []string{"consumer a true " + Still}},
+		"its workers are away":             {Facts{Consumers: named(1, consumer.Status{NoRoom: true}, stands)}, []string{"consumer a true " + NoWorker}},
+		"its workers are busy":             {Facts{Consumers: named(1, consumer.Status{NoRoom: true}, Stands{})}, nil},
 		"a person paused it":               {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Paused: true}, Live: &consumer.Status{}, Stands: stands}}}, []string{"consumer a false " + Still}},
 		"paused by a person and by itself": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Paused: true}, Live: &consumer.Status{PausedSince: ago(time.Second)}}}}, []string{"consumer a true " + Still}},
 		"dead":                             {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},

@@ -2,7 +2,7 @@ package run
 
 import (
 	"context"
-	"fmt"
+	"slices"
 	"time"
 
 	"outlog/consumer"
@@ -13,7 +13,7 @@ import (
 
 // reasons reports problems with the application's files, and leftovers of removed targets.
 func (r *Runner) reasons(ctx context.Context) []node.Reason {
-	list := r.unread()
+	list := append(r.unread(), r.refusedRows(ctx)...)
 	names, _ := consumer.Names(ctx, r.node.Store().Reader()) // the node itself reports an unreadable log
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -44,13 +44,29 @@ func (r *Runner) unread() (list []node.Reason) {
 			reason.Detail, reason.Advice = "waiting for the application: "+s.Reason, "start the application, or run its migrations"
 		case s.State == intake.Failing:
 			reason.Detail, reason.NotReady = s.Reason, true
-		case s.Dead > 0:
-			reason.Detail = fmt.Sprintf("%d rows cannot become events, and %d later rows of their aggregates wait", s.Dead, s.Held-s.Dead)
-			reason.Advice = "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog intake redrive ID`"
 		default:
 			continue
 		}
 		list = append(list, reason)
 	}
 	return list
+}
+
+// refusedRows reports rows that cannot become events, under the source of the oldest.
+func (r *Runner) refusedRows(ctx context.Context) []node.Reason {
+	if len(r.intakes) == 0 {
+		return nil
+	}
+	oldest, _ := intake.ListHeld(ctx, r.node.Store(), 1) // the node itself reports an unreadable log
+	i := slices.IndexFunc(r.intakes, func(in *intake.Intake) bool { return len(oldest) > 0 && in.Status().Source == oldest[0].Source })
+	s := r.intakes[max(i, 0)].Status() // each counts the rows of all sources
+	if len(oldest) == 0 || s.Dead == 0 {
+		return nil
+	}
+	detail := health.Count(s.Dead, "row cannot become an event", "rows cannot become events")
+	if later := s.Held - s.Dead; later > 0 {
+		detail += ", and " + health.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
+	}
+	return []node.Reason{{Component: "source " + oldest[0].Source, Symptom: health.Rows, Severity: health.Problem, Since: &oldest[0].HeldAt, Detail: detail,
+		Advice: "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog intake redrive ID`"}}
 }

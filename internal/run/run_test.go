@@ -21,8 +21,10 @@ import (
 	_ "modernc.org/sqlite"
 
 	"outlog/internal/admin"
+	"outlog/internal/health"
 	"outlog/internal/retry"
 	"outlog/internal/testkit"
+	"outlog/node"
 	"outlog/outbox"
 )
 
@@ -488,4 +490,42 @@ func TestLogHasNoPayloads(t *testing.T) {
 	}
 	s.stop()
 	require.NotContains(t, s.logged.String(), "hunter2")
+}
+
+// A row that is no event is reported as that, from its own time on: the file is still read.
+func TestRefusedRowIsNamed(t *testing.T) {
+	a, r := newApp(t), newReceiver(t)
+	s := launch(t, a.config("deliver: { crm: { webhook: "+r.url+" } }\n"))
+	before := time.Now().Truncate(time.Microsecond)
+	says := func(detail string) node.Reason {
+		t.Helper()
+		var list []node.Reason
+		require.Eventually(t, func() bool {
+			list = s.reasons(t.Context())
+			return len(list) == 1 && list[0].Detail == detail
+		}, time.Minute, 10*time.Millisecond)
+		return list[0]
+	}
+	a.emit("1", "OrderPlaced", "{qty:4}")
+	first := says("1 row cannot become an event")
+	require.Equal(t, health.Rows, first.Symptom)
+	require.False(t, first.Since.Before(before))
+	a.emit("1", "OrderPaid", "{}")
+	a.emit("2", "OrderPlaced", "{}")
+	r.next(t, 1)
+	require.Equal(t, first.Since, says("1 row cannot become an event, and 1 later row of the same aggregate waits").Since)
+}
+
+// A target says that it waits for workers, and only while it does.
+func TestTargetWithoutWorkers(t *testing.T) {
+	a := newApp(t)
+	s := launch(t, a.config("deliver: { reports: { pull: true } }\n"))
+	waits := func() bool { return s.node.Status().Consumers[0].NoRoom }
+	require.False(t, waits())
+	a.emit("1", "OrderPlaced", "{}")
+	require.Eventually(t, waits, time.Minute, 10*time.Millisecond)
+	answer, err := http.Post("http://"+s.address+"/pull/reports", "", nil)
+	require.NoError(t, err)
+	require.NoError(t, answer.Body.Close())
+	require.Eventually(t, func() bool { return !waits() }, time.Minute, 10*time.Millisecond)
 }
