@@ -53,7 +53,7 @@ func Summary(list []health.Reason) string {
 		text = other
 	}
 	if dead {
-		text += " Some were given up and wait for you."
+		text += " Dead letters wait for you."
 	}
 	return text
 }

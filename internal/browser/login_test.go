@@ -31,7 +31,7 @@ func TestLoginBehindAProxy(t *testing.T) {
 	tab := tab(t, chromium, 390, true)
 	login := func(token string) {
 		do(t, tab, chromedp.Navigate(proxy.URL+"/shop/outlog/"), chromedp.SendKeys(`//input[@name="name"]`, "Ada"),
-			chromedp.SendKeys(`//input[@name="token"]`, token+kb.Enter), chromedp.Query(`//h2[starts-with(., "Given up")]`, chromedp.NodeVisible))
+			chromedp.SendKeys(`//input[@name="token"]`, token+kb.Enter), chromedp.Query(`//h2[starts-with(., "Dead letters")]`, chromedp.NodeVisible))
 	}
 	login("may-read")
 	require.Zero(t, ask(t, tab, chromedp.Evaluate[int](`document.querySelectorAll("main button").length`)))

@@ -217,7 +217,7 @@ func (a action) run(ctx context.Context, db *store.DB, who string) (string, erro
 	case "correct":
 		done, err := admin.Correct(ctx, db, a.Event, a.Consumer, compact(a.Payload), reason)
 		if !done {
-			return "The event was not given up any more, so nothing changed", err
+			return "The event is not a dead letter any more, so nothing changed", err
 		}
 		return a.Consumer + " gets the event with the corrected payload", err
 	case "discard":

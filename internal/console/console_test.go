@@ -80,8 +80,8 @@ func TestPages(t *testing.T) {
 	for target, want := range map[string][]string{
 		"/status":                                    {"wait for you", "no tea &lt;script&gt;", `href="status/event/`, `action="status/act"`},
 		"/status/":                                   {`href="./event/`, `action="./act"`},
-		"/status/event/" + placed[0].ID:              {"gave it up after 1 attempt", "green", "1 later event of its aggregate waits for it", `action="./../act"`},
-		"/status/consumer/stock%20&%20co":            {"has given up 2 events", "Try again…"},
+		"/status/event/" + placed[0].ID:              {"as a dead letter after 1 attempt", "green", "1 later event of its aggregate waits for it", `action="./../act"`},
+		"/status/consumer/stock%20&%20co":            {"has 2 dead letters", "Try again…"},
 		"/status/find?text=green":                    {placed[0].ID, placed[2].ID, "That is all"},
 		"/status/find?type=Other":                    {"none"},
 		"/status/find?since=1h&until=1h":             {"none"},

@@ -39,7 +39,7 @@ var functions = template.FuncMap{
 	},
 }
 
-// fates say what became of an event at a consumer that has not set it aside.
+// fates say what became of an event at a consumer that has not parked it.
 var fates = map[string]string{
 	"applied":     "has handled it",
 	"discarded":   "will not handle it: a person gave it up",
@@ -91,7 +91,7 @@ func size(n int64) string {
 	if value >= 100 || unit == 0 {
 		places = 0
 	}
-	return strconv.FormatFloat(value, 'f', places, 64) + " " + []string{"B", "KiB", "MiB", "GiB", "TiB"}[unit]
+	return strconv.FormatFloat(value, 'f', places, 64) + "\u00a0" + []string{"B", "KiB", "MiB", "GiB", "TiB"}[unit]
 }
 
 // prose renders text between backticks as code.

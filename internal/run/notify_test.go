@@ -110,7 +110,7 @@ func TestNotify(t *testing.T) {
 		})
 		run(func(*node.Node) {})
 		require.Len(t, got, 1)
-		require.Contains(t, got[0], "Events move. Some were given up and wait for you.\nconsumer mail: 1 event is dead")
+		require.Contains(t, got[0], "Events move. Dead letters wait for you.\nconsumer mail: 1 event is dead")
 		run(func(n *node.Node) {
 			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 				_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_parked WHERE 1`)
