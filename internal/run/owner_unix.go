@@ -4,6 +4,8 @@ package run
 
 import (
 	"os"
+	"os/user"
+	"strconv"
 	"syscall"
 )
 
@@ -14,4 +16,21 @@ func giveAway(model string, chown func(uid, gid int) error) {
 		owner := info.Sys().(*syscall.Stat_t)
 		_ = chown(int(owner.Uid), int(owner.Gid)) // root in a container may lack the right, and keeps the file
 	}
+}
+
+// ownerBesideRoot returns the owner of a file if the process runs as root and the file is
+// another user's, else "".
+func ownerBesideRoot(path string) string {
+	info, err := os.Stat(path)
+	if err != nil || os.Geteuid() != 0 {
+		return ""
+	}
+	uid := strconv.Itoa(int(info.Sys().(*syscall.Stat_t).Uid))
+	if uid == "0" {
+		return ""
+	}
+	if u, err := user.LookupId(uid); err == nil {
+		return u.Username
+	}
+	return uid
 }

@@ -15,6 +15,7 @@ import (
 	"outlog/internal/appfile"
 	"outlog/internal/deliver"
 	"outlog/internal/headquarters"
+	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/web"
 	"outlog/node"
@@ -74,8 +75,12 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 }
 
 // mayStart refuses an unusable application's file before the first start makes a data
-// directory. Other commands would find that directory, and it may have the wrong owner.
+// directory. Other commands would find that directory, and it may have the wrong owner. It
+// also refuses root in the data directory of another user.
 func (c *Config) mayStart(ctx context.Context) error {
+	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" {
+		return fmt.Errorf("the log in %s belongs to %s, who could not open the files that root would add; run outlog as that user", c.Dir, owner)
+	}
 	first := !isThere(node.DatabasePath(c.Dir))
 	for _, path := range c.Databases {
 		err := folderExists(path)
@@ -109,6 +114,10 @@ func (r *Runner) open(ctx context.Context) error {
 			return err
 		}
 		r.intakes = append(r.intakes, in)
+		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
+			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
+				"advice", "before you run outlog as that user: `chown -R "+health.Word(owner)+" "+health.Word(c.Dir)+"`")
+		}
 	}
 	if err := r.openHeadquarters(); err != nil {
 		return err
