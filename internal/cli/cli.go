@@ -92,8 +92,9 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	completeLine(ctx, parser)
 	command, err := parser.Parse(usualWords(args))
 	if err != nil {
-		return usage(parser, err, out)
+		return usage(parser, err, len(args) == 0, out)
 	}
+	noteOtherLogs(command, out.Err)
 	err = command.Run()
 	if status, ok := errors.AsType[exitError](err); ok {
 		return int(status)
@@ -145,12 +146,12 @@ func usualWords(args []string) []string {
 	return args
 }
 
-// usage prints how the command is used, and what was wrong. Only a line without a
-// command gets the list of commands.
-func usage(parser *kong.Kong, err error, out output) int {
+// usage prints how the command is used, and what was wrong. Only a bare `outlog`
+// gets the list of commands.
+func usage(parser *kong.Kong, err error, bare bool, out output) int {
 	parser.Stdout = out.Err
 	if wrong, ok := errors.AsType[*kong.ParseError](err); ok {
-		if wrong.Context.Empty() {
+		if bare {
 			_ = wrong.Context.PrintUsage(true)
 		} else {
 			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, wrong.Context)

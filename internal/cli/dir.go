@@ -5,9 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/alecthomas/kong"
@@ -21,7 +24,7 @@ import (
 
 // dataDir is the flag of all commands that work on an existing directory.
 type dataDir struct {
-	Dir string `default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory, or the database file of a program that keeps its log in one of its own (${default})."`
+	Dir string `aliases:"db" default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory, or the database file of a program that keeps its log in one of its own (${default})."`
 }
 
 // usualDir is the data directory if none is configured.
@@ -34,10 +37,37 @@ func defaultDir() string { return cmp.Or(os.Getenv("OUTLOG_DIR"), findDir()) }
 // service.
 func findDir() string {
 	dir := dirHere()
-	if _, err := os.Stat(runner.FileName); dir == "" && errors.Is(err, fs.ErrNotExist) && !isLog(usualDir) {
+	if _, err := os.Stat(runner.FileName); dir == "" && notHere(err) && !isLog(usualDir) {
 		dir = dirInstalled()
 	}
 	return cmp.Or(dir, usualDir)
+}
+
+// notHere reports whether err says that the working directory has no such file. A directory that
+// this user may not enter has none, as after `sudo -u` in root's home.
+func notHere(err error) bool {
+	_, closed := os.Stat(".")
+	return errors.Is(err, fs.ErrNotExist) || err != nil && closed != nil
+}
+
+// logsHere returns the data directories that are beside applications' files here.
+func logsHere() []string {
+	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // fails for a bad pattern
+	return slices.DeleteFunc(dirs, func(dir string) bool { return !isLog(dir) })
+}
+
+// noteOtherLogs names the logs in the working directory that a command passes over because its
+// line names none.
+func noteOtherLogs(command *kong.Context, w io.Writer) {
+	flags := command.Selected().Flags
+	i := slices.IndexFunc(flags, func(f *kong.Flag) bool { return f.Name == "dir" && f.Default == usualDir })
+	if i < 0 || command.Selected().Name == "serve" || os.Getenv("OUTLOG_DIR") != "" ||
+		slices.ContainsFunc(command.Path, func(p *kong.Path) bool { return p.Flag == flags[i] }) {
+		return
+	}
+	if others := logsHere(); len(others) > 0 {
+		fmt.Fprintf(w, "outlog: using %s; --dir names another log, such as %s\n", usualDir, printable(strings.Join(others, " or ")))
+	}
 }
 
 // dirOf is the directory that a parsed command line is about.

@@ -9,11 +9,8 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"path/filepath"
-	"slices"
 	"syscall"
 
-	"outlog/internal/appfile"
 	"outlog/internal/platform"
 	runner "outlog/internal/run"
 	"outlog/node"
@@ -62,13 +59,12 @@ func (f configFile) readInstalled() (*runner.Config, error) {
 
 // read reads the configuration. Errors: errNoConfiguration, or what is wrong with it.
 func (f configFile) read() (*runner.Config, error) {
-	name := f.File
-	if name == "" {
-		name = runner.FileName
-	}
-	c, err := runner.Read(name)
-	if errors.Is(err, fs.ErrNotExist) && f.File == "" {
+	c, err := runner.Read(cmp.Or(f.File, runner.FileName))
+	switch {
+	case f.File == "" && notHere(err):
 		err = errNoConfiguration
+	case errors.Is(err, fs.ErrNotExist):
+		err = fmt.Errorf("%w; --file names the configuration, which is %s by default", err, runner.FileName)
 	}
 	return c, err
 }
@@ -190,8 +186,7 @@ func dirHere() string {
 	if !errors.Is(err, fs.ErrNotExist) || isLog(usualDir) {
 		return ""
 	}
-	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // fails for a bad pattern
-	if dirs = slices.DeleteFunc(dirs, func(dir string) bool { return !isLog(dir) }); len(dirs) == 1 {
+	if dirs := logsHere(); len(dirs) == 1 {
 		return dirs[0]
 	}
 	return ""

@@ -5,14 +5,17 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	runner "outlog/internal/run"
 	"outlog/internal/testkit"
@@ -36,8 +39,33 @@ func TestInstalledServiceIsFound(t *testing.T) {
 	require.Contains(t, call(t, t.Context(), "status").stdout, filepath.Join(at, "events"))
 	require.Contains(t, call(t, t.Context(), "check").stdout, installedConfig)
 	require.Contains(t, call(t, t.Context(), "serve --help").stdout, usualDir)
+	closed(t, at, func() {
+		require.Equal(t, filepath.Join(at, "events"), defaultDir())
+		config, err := configFile{}.readInstalled()
+		require.NoError(t, err)
+		require.Equal(t, installedConfig, config.File)
+	})
 	require.NoError(t, os.WriteFile(runner.FileName, []byte("dir: mine\n"), 0o600))
 	require.Equal(t, usualDir, defaultDir(), "the configuration here comes first")
+}
+
+// closed calls fn as a user who may read the folder open, and may not enter the working directory.
+func closed(t *testing.T, open string, fn func()) {
+	here, err := os.Getwd()
+	require.NoError(t, err)
+	require.NoError(t, os.Chmod(here, 0))
+	defer func() { require.NoError(t, os.Chmod(here, 0o700)) }()
+	if os.Geteuid() == 0 { // root enters every directory
+		require.NoError(t, os.Chmod(filepath.Dir(open), 0o755))
+		require.NoError(t, filepath.WalkDir(open, func(path string, _ fs.DirEntry, _ error) error { return os.Chown(path, 4711, 4711) }))
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		require.NoError(t, unix.Setfsuid(4711))
+		defer unix.Setfsuid(0)
+	}
+	_, err = os.Stat(".")
+	require.ErrorIs(t, err, fs.ErrPermission)
+	fn()
 }
 
 // TestRunSaysWhenItIsReady: one line on stdout, with the address and the directory that
