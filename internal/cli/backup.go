@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/intake"
 	"outlog/internal/platform"
 	runner "outlog/internal/run"
 	"outlog/node"
@@ -67,16 +68,32 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 	if c.JSON {
 		return writeJSON(out.Out, d)
 	}
-	next := "`outlog serve --dir " + shellWord(c.To) + "` starts from it"
-	if other, err := program(ctx, db); err != nil {
-		return err
-	} else if other != "" {
-		next = fmt.Sprintf("%s is the copy, for %s", final, printable(other))
+	next, err := c.nextStep(ctx, db)
+	if err == nil {
+		_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %.1f s\n%s\n", c.To, bytesText(d.Bytes), d.LogID, d.Head, len(d.Checks), d.Seconds, next)
 	}
-	_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %.1f s\n%s\n"+
-		"on an external NATS server, first run `outlog identity keep --dir COPY` if the copy replaces the original, or `outlog identity new --dir COPY` if it runs beside it\n",
-		c.To, bytesText(d.Bytes), d.LogID, d.Head, len(d.Checks), d.Seconds, next)
 	return err
+}
+
+// nextStep says how to start from the copy of db.
+func (c *backupCmd) nextStep(ctx context.Context, db *store.DB) (string, error) {
+	to := shellWord(c.To)
+	next := "`outlog serve --dir " + to + "` starts from it"
+	other, err := program(ctx, db)
+	if err != nil {
+		return "", err
+	}
+	beside, err := hasMigrations(ctx, db, intake.Migrations)
+	switch {
+	case beside:
+		next = "`outlog run --dir " + to + "` starts from it, with the original's configuration"
+	case other != "":
+		next = fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(c.To), printable(other))
+	}
+	if c.publishesOutside(ctx) {
+		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if it runs beside it", to)
+	}
+	return next, err
 }
 
 // prepare makes the directory, if it has room for the copy.

@@ -56,8 +56,11 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	owner, err := platform.Own(c.database())
+	if held, ok := errors.AsType[*platform.HeldError](err); ok && !held.OtherName {
+		return fmt.Errorf("stop the service first (pid %d): it would go on with the old id", held.Owner.PID)
+	}
 	if err != nil {
-		return fmt.Errorf("stop the service first: %w", err)
+		return err
 	}
 	defer func() { err = errors.Join(err, owner.Release()) }()
 	id, err := relay.NewStream(ctx, db)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 
 	"outlog/broker"
 	"outlog/internal/console"
@@ -49,7 +51,20 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 	if err := asItsUser(dir.database()); err != nil {
 		return err
 	}
+	if _, err := os.Stat(dir.stream()); nats.URL == "" && errors.Is(err, fs.ErrNotExist) && dir.publishesOutside(ctx) {
+		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service", dir.Dir) // an embedded one would move the cursor
+	}
 	o := dir.options()
 	o.NATS = nats
 	return console.AsOwner(ctx, o, fn)
+}
+
+// publishesOutside reports whether the log has been published to an external NATS server: only
+// then does the relay keep a mark.
+func (d dataDir) publishesOutside(ctx context.Context) (marked bool) {
+	if db, err := d.openReader(ctx); err == nil {
+		defer db.Close()
+		_ = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&marked) // an older log has no marks
+	}
+	return marked
 }

@@ -130,10 +130,15 @@ func program(ctx context.Context, db *store.DB) (string, error) {
 
 // applicationChecks returns the order service's checks, if the database belongs to it.
 func applicationChecks(ctx context.Context, db *store.DB) ([]store.Check, error) {
-	var served bool
-	err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, orders.Migrations().Table).Scan(&served)
+	served, err := hasMigrations(ctx, db, orders.Migrations())
 	if err != nil || !served {
 		return nil, err
 	}
 	return orders.Checks(), nil
+}
+
+// hasMigrations reports whether a set of migrations has ever run on a database.
+func hasMigrations(ctx context.Context, db *store.DB, m store.Migrations) (has bool, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, m.Table).Scan(&has)
+	return has, err
 }
