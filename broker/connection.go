@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -22,8 +23,19 @@ type link struct {
 	refused context.Context
 }
 
-// why returns the permission that was missing, or else err.
-func (l *link) why(err error) error { return cmp.Or(context.Cause(l.refused), err) }
+// why returns the permission that was missing, or else err with its remedy.
+func (l *link) why(err error) error { return cmp.Or(context.Cause(l.refused), withRemedy(err)) }
+
+// withRemedy adds what to do to errors of the client library that a wrong setting causes.
+func withRemedy(err error) error {
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		return fmt.Errorf("%w; name the authority's certificate with --nats-ca, ca in outlog.yaml, or NATS.CA", err)
+	}
+	if errors.Is(err, nats.ErrNoResponders) {
+		return fmt.Errorf("%w; JetStream is starting, or is off for this server or account (nats-server -js)", err)
+	}
+	return err
+}
 
 // dialer reaches the server for the client library.
 type dialer func(network, address string) (net.Conn, error)
@@ -105,7 +117,7 @@ func (b *Broker) newLink(name string) (*link, error) {
 	)...)
 	if err != nil {
 		refuse(err)
-		return nil, err
+		return nil, withRemedy(err)
 	}
 	js, err := jetstream.New(conn,
 		jetstream.WithPublishAsyncTimeout(b.opts.PublishTimeout),

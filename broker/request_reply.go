@@ -281,7 +281,7 @@ func (l *Line) connect(ctx context.Context) (*contact, error) {
 	if ended := !keep(); ended && err == nil {
 		err = ctx.Err()
 	}
-	if err != nil {
+	if err = withRemedy(err); err != nil {
 		if reached && ctx.Err() == nil {
 			l.refuse(err)
 		}

@@ -158,7 +158,7 @@ func (b *Broker) replaceEmpty(ctx context.Context, l *link, firstSeq uint64) (do
 	config.FirstSeq = firstSeq
 	_, err = l.js.CreateStream(ctx, config)
 	if api := (*jetstream.APIError)(nil); errors.As(err, &api) && api.ErrorCode == codeSubjectOverlap {
-		err = fmt.Errorf("%w: another stream has the subjects %s.>; give this log a NATS.Subject of its own", err, b.opts.NATS.Subject)
+		err = fmt.Errorf("%w: another stream has the subjects %s.>; give this log its own with --nats-subject, nats.subject in outlog.yaml, or NATS.Subject", err, b.opts.NATS.Subject)
 	}
 	return err == nil, err
 }

@@ -29,7 +29,7 @@ const (
 	AfterPublish  Point = fault.RelayAfterPublish    // it is on the stream, and the relay does not know
 	BeforeCursor  Point = fault.RelayBeforeCursor    // the relay knows, and has not stored it
 	AfterHandler  Point = fault.ConsumerAfterHandler // handlers ran, nothing of it is stored
-	AfterApply    Point = fault.ConsumerAfterCommit  // their effect is stored, the stream is not told
+	AfterApply    Point = fault.ConsumerAfterCommit  // their effect is stored, the consumer has not gone on
 	AfterEffect   Point = fault.ConsumerAfterEffect  // an external effect has happened, its result is not stored
 )
 
@@ -126,8 +126,8 @@ func (f *faults) end() {
 // DuplicateDeliveries switches double delivery of each message on or off.
 func (n *Node) DuplicateDeliveries(on bool) { n.faults.duplicate.Store(on) }
 
-// LoseAcks loses the next count acknowledgements of consumers: the messages that they cover
-// are delivered again.
+// LoseAcks makes the consumers get the next count batches of messages a second time, as after
+// lost acknowledgements.
 func (n *Node) LoseAcks(count int) { n.faults.lost.Store(int64(count)) }
 
 // FailAppend makes the nth call of Append from now, counted from 1, return

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"sync/atomic"
@@ -55,7 +56,9 @@ func (d demo) run(ctx context.Context, out io.Writer) (err error) {
 
 // live opens s's node, runs it while fn does, and closes it.
 func (d demo) live(ctx context.Context, dir string, s *Saga, fn func() error) (err error) {
-	s.Node, err = node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}})
+	// Handlers fail on purpose here, and each failed attempt would be a warning.
+	errorsOnly := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+	s.Node, err = node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}, Logger: errorsOnly})
 	if err != nil {
 		return err
 	}

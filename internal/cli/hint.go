@@ -7,6 +7,7 @@ import (
 	"strings"
 	"syscall"
 
+	"outlog/broker"
 	"outlog/internal/health"
 	"outlog/outbox"
 	"outlog/store"
@@ -19,6 +20,7 @@ var hints = []struct {
 }{
 	{is(store.ErrMissing), "`outlog serve` makes one, --dir names another directory"},
 	{is(outbox.ErrNotFound), "`outlog events` lists those that are there"},
+	{is(broker.ErrInsecure), "OUTLOG_NATS_TOKEN sets the token, --nats-cert and --nats-key the certificate"},
 	{is(syscall.ENOTDIR), "--dir names another"},
 	{is(store.ErrNotSynced), "look at the disk, which failed to write; what was committed is there again after a start, unless the power fails before"},
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/broker"
 	"outlog/internal/health"
 	"outlog/outbox"
 	"outlog/store"
@@ -21,11 +22,12 @@ func TestErrorLine(t *testing.T) {
 	wrap := func(err error) error { return fmt.Errorf("open it: %w", err) }
 	for want, err := range map[string]error{
 		"open it: no database here; `outlog serve` makes one, --dir names another directory": wrap(store.ErrMissing),
-		"open it: not an outlog database":                                    wrap(store.ErrForeign), // those say it themselves
-		"open it: no such event; `outlog events` lists those that are there": wrap(outbox.ErrNotFound),
-		"open it: database unavailable; " + health.AdviceDisk:                wrap(store.ErrUnavailable),
-		"open it: read-only file system; " + health.AdviceReadOnly:           wrap(syscall.EROFS),
-		"open it: permission denied; " + health.AdviceOwner:                  wrap(syscall.EACCES),
+		"open it: not an outlog database":                                                                          wrap(store.ErrForeign), // those say it themselves
+		"open it: no such event; `outlog events` lists those that are there":                                       wrap(outbox.ErrNotFound),
+		"open it: database unavailable; " + health.AdviceDisk:                                                      wrap(store.ErrUnavailable),
+		"open it: read-only file system; " + health.AdviceReadOnly:                                                 wrap(syscall.EROFS),
+		"open it: permission denied; " + health.AdviceOwner:                                                        wrap(syscall.EACCES),
+		"open it: insecure listener; OUTLOG_NATS_TOKEN sets the token, --nats-cert and --nats-key the certificate": wrap(broker.ErrInsecure),
 		"one; two; three": errors.Join(errors.New("one\ntwo"), errors.New("three")),
 		"":                wrap(&fs.PathError{Op: "write", Path: "/dev/stdout", Err: syscall.EPIPE}),
 	} {

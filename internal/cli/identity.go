@@ -57,7 +57,7 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	defer func() { err = errors.Join(err, db.Close()) }()
 	owner, err := platform.Own(c.database())
 	if held, ok := errors.AsType[*platform.HeldError](err); ok && !held.OtherName {
-		return fmt.Errorf("stop the service first (pid %d): it would go on with the old id", held.Owner.PID)
+		return fmt.Errorf("the service (pid %d) would go on with the old id; stop it first", held.Owner.PID)
 	}
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -18,6 +19,12 @@ type checkCmd struct {
 // Run says what the configuration would do, and ends with 1 if it could not be used.
 func (c *checkCmd) Run(ctx context.Context, out output) error {
 	config, err := c.readInstalled()
+	if _, inFile := errors.AsType[*runner.Error](err); inFile { // a line for each, as editors read them
+		for line := range strings.Lines(err.Error()) {
+			fmt.Fprintf(out.Err, "outlog: %s\n", printable(strings.TrimSuffix(line, "\n")))
+		}
+		return errReported
+	}
 	if err != nil {
 		return err
 	}

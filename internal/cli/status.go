@@ -213,7 +213,13 @@ func (d *statusDocument) print(w io.Writer) error {
 		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
 	}
 	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // this clears within a minute
-		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, heldText(*d.HeldBy, d.Dir))
+		text := heldText(*d.HeldBy, d.Dir)
+		if slices.ContainsFunc(d.Consumers, func(c health.Consumer) bool {
+			return d.HeldBy.Kind == "consumer" && c.Name == d.HeldBy.Name && c.Running
+		}) {
+			text = printable(d.HeldBy.String()) // it needs time, not removal
+		}
+		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, text)
 	}
 	fmt.Fprintf(t, "on disk\tdatabase %s, WAL %s, stream %s", bytesText(d.Bytes.Database), bytesText(d.Bytes.WAL), bytesText(d.Bytes.Stream))
 	if d.Bytes.Free >= 0 {

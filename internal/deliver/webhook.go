@@ -61,7 +61,7 @@ func CheckWebhook(u *url.URL, allow []netip.Prefix) error {
 	port, err := strconv.ParseUint(u.Port(), 10, 16)
 	switch {
 	case u.Scheme != "http" && u.Scheme != "https" || host == "":
-		return errors.New("not an http or https URL")
+		return errors.New("not an http or https URL; begin it with https://, or http:// on this machine")
 	case u.Port() != "" && (err != nil || port == 0):
 		return errors.New("the port must be 1 to 65535")
 	case u.User != nil:

@@ -94,7 +94,9 @@ func FromFlags(o Flags) (*Config, error) {
 	if o.Collect {
 		f.Collect = collect{Hub: Hub{URL: o.NATS, Creds: o.Creds}, IDs: o.IDs}
 	}
-	d := &document{file: "command line", values: f}
+	d := &document{file: "command line", values: f, flags: map[string]string{"database": "--db", "dir": "--dir", "deliver.webhook.webhook": "--webhook",
+		"upstream": "--upstream", "upstream.url": "--upstream", "upstream.site": "--site", "upstream.creds": "--nats-creds",
+		"collect": "--collect", "collect.url": "--nats-url", "collect.ids": "--collect-ids", "collect.creds": "--nats-creds"}}
 	c := &Config{document: d}
 	return c, c.resolve(d)
 }
@@ -272,7 +274,19 @@ func (c *Config) resolveNATS(d *document) error {
 	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil { // New does no I/O
 		return d.at("nats", "%v", err)
 	}
-	return nil
+	return filesExist(d, "nats", c.NATS)
+}
+
+// filesExist refuses credentials and certificates that are not there. Otherwise the node would
+// start, and fail at each connection.
+func filesExist(d *document, key string, n broker.NATS) error {
+	var errs []error
+	for _, f := range [][2]string{{"creds", n.Creds}, {"ca", n.CA}, {"cert", n.Cert}, {"key", n.Key}} {
+		if f[1] != "" && !isThere(f[1]) {
+			errs = append(errs, d.at(key+"."+f[0], "there is no file %s", f[1]))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // path resolves a path from the configuration file.

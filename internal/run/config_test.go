@@ -30,6 +30,7 @@ func write(t *testing.T, text string) string {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "send-mail"), []byte("#!/bin/sh\n"), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "no-program"), nil, 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "region-1.creds"), nil, 0o600))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte("from-a-file\n"), 0o600))
 	t.Setenv("CRM_NEW", deliver.NewSecret().Reveal())
 	t.Setenv("CRM_OLD", deliver.NewSecret().Reveal())
@@ -318,4 +319,16 @@ deliver:
 	require.Equal(t, []string{"Placed, Shop"}, crm.Types)
 	require.Equal(t, 12, crm.Attempts)
 	require.Equal(t, []string{"0644", "1.10", "+4930123", "True", "null"}, mail.Command[1:])
+}
+
+// An error in a flag names the flag.
+func TestFlagErrors(t *testing.T) {
+	for want, flags := range map[string]Flags{
+		"--webhook: not an http or https URL; begin it": {Dir: "events", Webhook: "localhost:3000/hook"},
+		"--nats-creds: there is no file nope.creds":     {Dir: "events", Site: "shop-1", Upstream: "tls://hub.example:4222", Creds: "nope.creds"},
+		"--site: ": {Dir: "events", Site: "shop.1", Upstream: "tls://hub.example:4222"},
+	} {
+		_, err := FromFlags(flags)
+		require.ErrorContains(t, err, want)
+	}
 }

@@ -90,7 +90,7 @@ func (c *Config) hub(d *document, key string, h Hub) (n broker.NATS, err error) 
 	if _, err := broker.NewLine(n, key, nil); err != nil {
 		return n, d.at(key, "%v", err)
 	}
-	return n, nil
+	return n, filesExist(d, key, n)
 }
 
 // openHeadquarters makes the part that takes the events of sites.

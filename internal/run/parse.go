@@ -34,12 +34,16 @@ type document struct {
 	file   string
 	values file
 	places map[string]*token.Position // of keys, by their path, such as deliver.crm.webhook
+	flags  map[string]string          // instead, of a command line
 }
 
 // at returns an error about the value at a path, or about the nearest thing above it
 // that is there.
 func (d *document) at(path, format string, args ...any) error {
 	e := &Error{File: d.file, Text: path + ": " + fmt.Sprintf(format, args...)}
+	if flag := d.flags[path]; flag != "" {
+		e.File, e.Text = flag, fmt.Sprintf(format, args...)
+	}
 	for p, more := path, true; more; p, more = above(p) {
 		if place := d.places[p]; place != nil {
 			e.Line, e.Column = place.Line, place.Column

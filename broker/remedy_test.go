@@ -1,0 +1,38 @@
+package broker
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/stretchr/testify/require"
+)
+
+func TestServerWithoutJetStreamIsNamed(t *testing.T) {
+	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
+	require.NoError(t, err)
+	s.Start()
+	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+	require.True(t, s.ReadyForConnections(time.Minute))
+	o := quick(t)
+	o.NATS = NATS{URL: s.ClientURL()}
+	b, _ := run(t, o)
+	require.NoError(t, b.WaitUp(deadline(t)))
+	_, err = b.Tail(deadline(t))
+	require.ErrorContains(t, err, "nats-server -js")
+}
+
+func TestUnknownAuthorityNamesTheSetting(t *testing.T) {
+	cert, key := selfSigned(t)
+	hub, _ := listening(t, NATS{Listen: "127.0.0.1:0", Token: testToken, Cert: cert, Key: key})
+	o := quick(t)
+	o.NATS = NATS{URL: "tls://" + hub.Listening()}
+	b, _ := run(t, o)
+	require.Eventually(t, func() bool { return strings.Contains(b.State().Reason, "--nats-ca") }, time.Minute, time.Millisecond)
+
+	line, err := NewLine(o.NATS, "site", nil)
+	require.NoError(t, err)
+	_, err = line.Ask(deadline(t), "up.site", nil)
+	require.ErrorContains(t, err, "--nats-ca")
+}
