@@ -116,3 +116,15 @@ func TestUTF16(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrForeign)
 	require.ErrorContains(t, err, "UTF-16")
 }
+
+// database returns the content of a database with a log.
+func database(t *testing.T) []byte {
+	path := filepath.Join(t.TempDir(), "outlog.db")
+	db, err := store.Open(t.Context(), store.Options{Path: path})
+	require.NoError(t, err)
+	require.Empty(t, db.Risks())
+	require.NoError(t, db.Close())
+	content, err := os.ReadFile(path)
+	require.NoError(t, err)
+	return content
+}

@@ -41,18 +41,6 @@ func TestFileWithSeveralNames(t *testing.T) {
 	}
 }
 
-// database returns the content of a database with a log.
-func database(t *testing.T) []byte {
-	path := filepath.Join(t.TempDir(), "outlog.db")
-	db, err := store.Open(t.Context(), store.Options{Path: path})
-	require.NoError(t, err)
-	require.Empty(t, db.Risks())
-	require.NoError(t, db.Close())
-	content, err := os.ReadFile(path)
-	require.NoError(t, err)
-	return content
-}
-
 // TestFailedWriteIsAFullDiskOnlyIfItIs: SQLite has one error for a quota, a limit on the
 // size of files, and a dying disk.
 func TestFailedWriteIsAFullDiskOnlyIfItIs(t *testing.T) {

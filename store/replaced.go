@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"runtime"
 
 	"outlog/internal/platform"
 )
@@ -19,6 +20,12 @@ import (
 type openedFile struct {
 	path string
 	info os.FileInfo
+}
+
+// is reports whether now describes the same file. Windows lets no program remove or replace a
+// file that SQLite has open, and os.SameFile there is false for one that it cannot open.
+func (f openedFile) is(now os.FileInfo) bool {
+	return runtime.GOOS == "windows" || os.SameFile(f.info, now)
 }
 
 // remember notes which files the connections have open.
@@ -48,7 +55,7 @@ func (db *DB) Replaced() error {
 		switch {
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			continue
-		case err == nil && os.SameFile(f.info, now) && (f.path != db.opts.Path || now.Size() > 0 && (db.wpool == nil || !db.overwritten())):
+		case err == nil && f.is(now) && (f.path != db.opts.Path || now.Size() > 0 && (db.wpool == nil || !db.overwritten())):
 			continue
 		}
 		err = fmt.Errorf("%w: %s", ErrReplaced, f.path)
