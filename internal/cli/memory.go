@@ -20,7 +20,7 @@ func collectEarly() {
 // A process that allocates less than idleBelow in idleLook is idle. It gives memory back if
 // it has allocated workFrom since it last did.
 const (
-	idleLook = 5 * time.Second
+	idleLook  = 5 * time.Second
 	idleBelow = 512 << 10
 	workFrom  = 4 << 20
 )
