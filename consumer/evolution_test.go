@@ -66,7 +66,7 @@ func evolving(do bool, r *rig) consumer.Options {
 const given = `SELECT coalesce(group_concat(aggregate || ' ' || consumer || version, ', ' ORDER BY aggregate, n), '') FROM effects`
 
 // TestOldEventsAreUpcast: handlers get every version as the newest one, one by
-// one, in a batch that is decoded ahead, and again after a reset.
+// one, in a large batch, and again after a reset.
 func TestOldEventsAreUpcast(t *testing.T) {
 	r := newRig(t, store.Options{})
 	for i := range 40 {
