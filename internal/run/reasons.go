@@ -58,9 +58,12 @@ func (r *Runner) refusedRows(ctx context.Context) []node.Reason {
 		return nil
 	}
 	oldest, _ := intake.ListHeld(ctx, r.node.Store(), 1) // the node itself reports an unreadable log
-	i := slices.IndexFunc(r.intakes, func(in *intake.Intake) bool { return len(oldest) > 0 && in.Status().Source == oldest[0].Source })
+	if len(oldest) == 0 {
+		return nil
+	}
+	i := slices.IndexFunc(r.intakes, func(in *intake.Intake) bool { return in.Status().Source == oldest[0].Source })
 	s := r.intakes[max(i, 0)].Status() // each counts the rows of all sources
-	if len(oldest) == 0 || s.Dead == 0 {
+	if s.Dead == 0 {
 		return nil
 	}
 	detail := health.Count(s.Dead, "row cannot become an event", "rows cannot become events")
