@@ -59,8 +59,11 @@ func TestReadOnlyDisk(t *testing.T) {
 			status, text = s.request(t, http.MethodGet, "/readyz", "")
 			require.Equal(t, http.StatusServiceUnavailable, status)
 			require.Contains(t, text, "read-only file system")
-			said, err := exec.Command("outlog", "status", "--dir", dir).Output()
-			require.NoError(t, err)
+			var errs strings.Builder
+			cmd := exec.Command("outlog", "status", "--dir", dir)
+			cmd.Stderr = &errs
+			said, err := cmd.Output()
+			require.NoError(t, err, errs.String())
 			require.Contains(t, string(said), "read-only file system")
 			require.Contains(t, s.end(syscall.SIGTERM), "read-only file system")
 			refused, err := exec.Command("outlog", "serve", "--dir", dir, "--http", "127.0.0.1:0").CombinedOutput()
