@@ -78,7 +78,7 @@ func eventuallyEmpty(t *testing.T, n *node.Node) {
 // TestStreamAndLogApart makes stream and log diverge in every way other than damage:
 // crashes, restored copies, people.
 func TestStreamAndLogApart(t *testing.T) {
-	for _, tc := range []struct {
+	for _, tc := range testkit.Sample([]struct {
 		name   string
 		repair bool
 		do     func(t *testing.T, dir string)
@@ -158,7 +158,7 @@ func TestStreamAndLogApart(t *testing.T) {
 				eventuallyEmpty(t, n)
 			})
 		}},
-	} {
+	}) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			dir := filled(t)

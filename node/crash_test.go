@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/fault"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -237,7 +238,7 @@ func TestRandomKill(t *testing.T) {
 	random := rand.New(rand.NewPCG(testSeed(t), 0))
 	dir := prepareDir(t)
 	var acked []string
-	for range 5 {
+	for range testkit.Sized(2, 5) {
 		acked = append(acked, runChild(t, dir, "", 1+random.IntN(1500))...)
 	}
 	requireIntact(t, dir, acked)

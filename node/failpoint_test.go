@@ -316,15 +316,14 @@ func TestFailpointTableIsComplete(t *testing.T) {
 }
 
 // TestCrash runs each cell of the table: the outcome is as listed, and afterwards everything
-// acknowledged is in the log and applied once, in order. An exit leaves what a SIGKILL leaves,
-// so only CI tries both.
+// acknowledged is in the log and applied once, in order.
 func TestCrash(t *testing.T) {
 	_, cells := failpointTable(t)
 	template := filled(t)
-	for _, c := range cells {
-		if c.want == "—" || c.action == fault.ActionExit && !testkit.Whole() {
-			continue
-		}
+	cells = slices.DeleteFunc(cells, func(c cell) bool {
+		return c.want == "—" || c.action == fault.ActionExit && !testkit.Whole() // an exit leaves what a SIGKILL leaves
+	})
+	for _, c := range testkit.Sample(cells) {
 		t.Run(c.point+"/"+string(c.action), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()

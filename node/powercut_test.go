@@ -399,10 +399,11 @@ func TestPowerCut(t *testing.T) {
 // that the recording detects losses. They are lost whole and from the end, and none
 // had been published for others to read.
 func TestPowerCutAtNormal(t *testing.T) {
+	testkit.OnlyWhole(t) // it needs a recording of its own
 	p := recordPower(t, "NORMAL")
 	d := p.Disk()
-	lost, cuts := 0, testkit.Sized(30, 100)
-	for i, m := range p.moments(cuts) {
+	lost := 0
+	for i, m := range p.moments(100) {
 		require.NoError(t, d.Advance(m))
 		loss := testkit.AnyLoss(p.random)
 		t.Run(fmt.Sprintf("%d %v", m, loss), func(t *testing.T) {
@@ -425,7 +426,7 @@ func TestPowerCutAtNormal(t *testing.T) {
 func TestPowerCutWithLyingDisk(t *testing.T) {
 	p := recordPower(t, "FULL")
 	ghosts := 0
-	for range 8 {
+	for range testkit.Sized(3, 8) {
 		promised := slices.Sorted(maps.Values(p.published))
 		lies := promised[p.random.IntN(len(promised)-50)]
 		m := promised[len(promised)-1-p.random.IntN(40)]

@@ -39,7 +39,7 @@ func TestKilledAtRandom(t *testing.T) {
 	require.NoError(t, app.Close())
 
 	random := rand.New(rand.NewPCG(1, 0))
-	for range 6 {
+	for range testkit.Sized(2, 6) {
 		shop := exec.Command(python, "-u", "-c", shop, path)
 		commits, err := shop.StdoutPipe()
 		require.NoError(t, err)

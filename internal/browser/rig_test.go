@@ -167,6 +167,8 @@ func ask[T any](t *testing.T, tab context.Context, step chromedp.Action[T]) T {
 // call sends a command of the browser's protocol.
 func call[P, R any](t *testing.T, tab context.Context, command cdp.Command[P, R], params P) {
 	t.Helper()
-	_, err := chromedp.Call(tab, command, params)
+	ctx, cancel := context.WithTimeout(tab, patience)
+	defer cancel()
+	_, err := chromedp.Call(ctx, command, params)
 	require.NoError(t, err)
 }

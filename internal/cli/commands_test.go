@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -27,6 +28,7 @@ import (
 	"outlog/internal/headquarters"
 	"outlog/internal/health"
 	"outlog/internal/platform"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -328,8 +330,9 @@ func change(t *testing.T, dir, statements string) {
 
 // TestCommandsOnUnfitDirectories: each command refuses each of them.
 func TestCommandsOnUnfitDirectories(t *testing.T) {
-	for name, u := range unfit {
+	for _, name := range testkit.Sample(slices.Sorted(maps.Keys(unfit))) {
 		t.Run(name, func(t *testing.T) {
+			u := unfit[name]
 			if u.make == nil {
 				atWork(t, nil)
 			} else {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -41,6 +42,12 @@ func TestScripts(t *testing.T) {
 			env.Values[runningKey] = running{}
 			env.Setenv("OUTLOG_LOG_FORMAT", "text")
 			return nil
+		},
+		Condition: func(name string) (bool, error) {
+			if name != "whole" {
+				return false, fmt.Errorf("unknown condition %s", name)
+			}
+			return testkit.Whole(), nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){ // a name of testscript's own, such as stop or kill, would never be called
 			"append": scriptAppend,

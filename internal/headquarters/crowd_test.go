@@ -22,6 +22,7 @@ import (
 	"outlog/internal/fleet"
 	"outlog/internal/headquarters"
 	"outlog/internal/retention"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -130,6 +131,9 @@ func crowd(t *testing.T, hub broker.NATS, sites, backlog int) (logs [][]outbox.R
 // TestHubOf20GB collects over three servers that may store 20 GB together, and puts the
 // merged log there. That is too little for a stream of 1 GiB for each site.
 func TestHubOf20GB(t *testing.T) {
+	if !*soak {
+		testkit.OnlyWhole(t)
+	}
 	sites, backlog := sized(25, 300), sized(20, 300)
 	hubs, all := cluster(t, func(o *server.Options) {
 		o.JetStream, o.JetStreamMaxStore, o.StoreDir = true, 20_000_000_000/3, t.TempDir()
@@ -183,6 +187,9 @@ func requireStream(t *testing.T, hub broker.NATS, name string, log []outbox.Reco
 
 // TestConsumersKeepUp compares a consumer's cursor with the log while many sites catch up.
 func TestConsumersKeepUp(t *testing.T) {
+	if !*soak {
+		testkit.OnlyWhole(t)
+	}
 	for name, route := range map[string]consumer.Route{
 		"database": tally,
 		"external": consumer.Do("Sold", func(context.Context, consumer.Event[json.RawMessage]) error { return nil }),

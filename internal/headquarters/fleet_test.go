@@ -24,6 +24,7 @@ import (
 
 // TestUnion cuts the line, and stops headquarters and a node, while shops sell.
 func TestUnion(t *testing.T) {
+	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
 	dir := t.TempDir()
 	h := collect(t, dir, hub.nats(), headquarters.Options{})
@@ -70,6 +71,7 @@ func copiedShop(t *testing.T, all broker.NATS, h *collector) (dir, copied string
 
 // TestCopiedNode runs a shop and a copy of its directory under one name.
 func TestCopiedNode(t *testing.T) {
+	t.Parallel() // it mostly waits
 	_, all := cluster(t)
 	h := collect(t, t.TempDir(), all, headquarters.Options{})
 	dir, copied := copiedShop(t, all, h)

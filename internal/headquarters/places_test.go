@@ -15,6 +15,7 @@ import (
 
 // TestSplit gives a copy that runs another site's name, at headquarters alone.
 func TestSplit(t *testing.T) {
+	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	dir, copied := copiedShop(t, hub.nats(), h)

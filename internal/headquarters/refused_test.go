@@ -13,6 +13,7 @@ import (
 // TestRefusedSubscription checks that a missing permission is one outage, which lasts until
 // the permission is given.
 func TestRefusedSubscription(t *testing.T) {
+	t.Parallel() // it mostly waits
 	allow := func(subject string) []*server.User {
 		return []*server.User{{Username: "hq", Password: "secret", Permissions: &server.Permissions{Subscribe: &server.SubjectPermission{Allow: []string{subject}}}}}
 	}

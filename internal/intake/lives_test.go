@@ -13,10 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/intake"
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
-var lives = flag.Int("lives", 8, "how many lives TestLivesOfASource runs")
+var lives = flag.Int("lives", testkit.Sized(3, 8), "how many lives TestLivesOfASource runs")
 
 // TestLivesOfASource: whatever an application and its owner do to the file, each row
 // that the intake could see becomes one event.

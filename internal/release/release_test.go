@@ -27,7 +27,9 @@ import (
 func command(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	var stderr bytes.Buffer
-	cmd := exec.CommandContext(t.Context(), name, args...)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*waitLimit) // a build from an empty cache is among them
+	defer cancel()
+	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	require.NoError(t, err, "%s %v: %s%s", name, args, out, stderr.String())
@@ -174,6 +176,7 @@ func startApplication(t *testing.T, folder string) func(payload string) {
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
 		require.NoError(t, in.Close())
+		defer time.AfterFunc(waitLimit, func() { _ = cmd.Process.Kill() }).Stop()
 		require.NoError(t, cmd.Wait())
 	})
 	return func(payload string) {

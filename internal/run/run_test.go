@@ -88,7 +88,7 @@ func launch(t *testing.T, c *Config) *started {
 	go func() { ended <- r.Run(ctx, func(address string) error { ready <- address; return nil }) }()
 	s := &started{t: t, Runner: r, logged: logged, stop: sync.OnceFunc(func() {
 		cancel()
-		require.NoError(t, <-ended)
+		require.NoError(t, testkit.Receive(t, ended))
 		require.NoError(t, r.Close())
 	})}
 	t.Cleanup(s.stop)

@@ -24,3 +24,12 @@ func OnlyWhole(t testing.TB) {
 		t.Skip("it is long; CI=true runs it")
 	}
 }
+
+// Sample returns all cases of a long table where tests run to their full length, and else
+// every third.
+func Sample[T any](cases []T) (some []T) {
+	for i := 0; i < len(cases); i += Sized(3, 1) {
+		some = append(some, cases[i])
+	}
+	return some
+}
