@@ -25,6 +25,7 @@ import (
 	"net/http"
 	"path"
 	"strings"
+	"sync"
 	"time"
 
 	"outlog/consumer"
@@ -41,7 +42,10 @@ var files embed.FS
 //go:embed pages/style.css
 var style string
 
-var pages = template.Must(template.New("").Funcs(functions).ParseFS(files, "pages/*.html"))
+// pages are parsed when the first is shown, so that a program that shows none starts sooner.
+var pages = sync.OnceValue(func() *template.Template {
+	return template.Must(template.New("").Funcs(functions).ParseFS(files, "pages/*.html"))
+})
 
 // console serves the pages of a node.
 type console struct {
@@ -97,7 +101,7 @@ func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name,
 		f.Done = r.URL.Query().Get("done")
 	}
 	var body bytes.Buffer
-	if err := pages.ExecuteTemplate(&body, name, f); err != nil {
+	if err := pages().ExecuteTemplate(&body, name, f); err != nil {
 		web.Problem(w, http.StatusInternalServerError, "", err.Error(), "")
 		return
 	}
