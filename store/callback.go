@@ -3,18 +3,23 @@ package store
 import (
 	"reflect"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 )
 
-// hold is the callback that holds up other writers, and since when.
-type hold struct {
-	fn    func(*Tx) error
-	since time.Time
-}
+// runCallback calls fn. insideUpdate finds it on the stack.
+//
+//go:noinline
+func runCallback(fn func(*Tx) error, tx *Tx) error { return fn(tx) }
 
-func (h *hold) name() string {
-	n := runtime.FuncForPC(reflect.ValueOf(h.fn).Pointer()).Name()
+var runCallbackName = runtime.FuncForPC(reflect.ValueOf(runCallback).Pointer()).Name()
+
+// callbackKey identifies the code of a callback, whatever variables it has captured.
+func callbackKey(fn func(*Tx) error) uintptr { return reflect.ValueOf(fn).Pointer() }
+
+func callbackName(fn func(*Tx) error) string {
+	n := runtime.FuncForPC(callbackKey(fn)).Name()
 	return n[strings.LastIndexByte(n, '/')+1:]
 }
 
@@ -22,11 +27,11 @@ func (h *hold) name() string {
 //
 // For packages internal/admin, internal/cli and ops of this module.
 func (db *DB) Holder() (name string, since time.Time, ok bool) {
-	h := db.writer.holder.Load()
-	if h == nil {
+	tx := db.writer.holder.Load()
+	if tx == nil {
 		return "", time.Time{}, false
 	}
-	return h.name(), h.since, true
+	return callbackName(tx.fn), tx.since, true
 }
 
 // Inside runs fn as a part of the Update callback that waits for it on another
@@ -52,14 +57,7 @@ func insideUpdate() bool {
 		pcs = make([]uintptr, 2*n+256)
 		n = runtime.Callers(2, pcs)
 	}
-	frames := runtime.CallersFrames(pcs[:n])
-	for {
-		f, more := frames.Next()
-		if f.Function == runCallbackName {
-			return true
-		}
-		if !more {
-			return false
-		}
-	}
+	return slices.ContainsFunc(pcs[:n], func(pc uintptr) bool {
+		return runtime.FuncForPC(pc-1).Name() == runCallbackName // pc is the address after the call
+	})
 }

@@ -142,6 +142,13 @@ func (k *conn) begin() error {
 	return nil
 }
 
+// end notes that a COMMIT or ROLLBACK follows: a rollback from here on is not SQLite's own.
+// It reports whether SQLite has ended the transaction before.
+func (k *conn) end() (dead bool) {
+	dead, k.inTx, k.dead = k.dead, false, false
+	return dead
+}
+
 // leave ends a callback that returned err, and closes what it left open. It returns an error
 // too if the transaction is gone, or if a deferred foreign key is violated: COMMIT would then
 // fail for the whole group.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"sync"
+	"sync/atomic"
 )
 
 // Commits and the disk. The writer's connection commits without a sync. The writer then
@@ -20,22 +20,10 @@ import (
 type durable struct {
 	log     *os.File      // the write-ahead log, which stays the same file while the writer's connection is open
 	syncing chan struct{} // capacity 1: one sync at a time, because the system reports a failure only once
-	mu      sync.Mutex
-	through int64
+	through atomic.Int64  // all events up to here are on the disk; only the holder of syncing raises it
 }
 
-// note records that all events up to a position are on the disk.
-func (d *durable) note(through int64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.through = max(d.through, through)
-}
-
-func (d *durable) knows(through int64) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return through <= d.through
-}
+func (d *durable) knows(through int64) bool { return through <= d.through.Load() }
 
 // Durable returns once all events up to position through, which must be committed, are on
 // disk. It syncs the write-ahead log, or waits for a sync under way, unless this process has
@@ -55,11 +43,7 @@ func (db *DB) Durable(through int64) error {
 	if d.knows(through) { // another caller has synced them meanwhile
 		return nil
 	}
-	err := db.syncLog()
-	if err == nil {
-		d.note(through)
-	}
-	return err
+	return db.syncLog(through)
 }
 
 // Settle waits for a sync under way. Each earlier commit of an Update is then durable, or its
@@ -79,27 +63,34 @@ func (db *DB) Settle() {
 // Errors: ErrNotSynced, ErrReplaced.
 //
 // For packages internal/intake, internal/retention, internal/run and relay of this module.
-func (db *DB) Sync() error {
+func (db *DB) Sync() error { return db.sync(0) }
+
+// sync is Sync that also notes the events up to a position, which must be committed, as durable.
+func (db *DB) sync(through int64) error {
 	db.durable.syncing <- struct{}{}
 	defer func() { <-db.durable.syncing }()
-	return db.syncLog()
+	return db.syncLog(through)
 }
 
-// syncLog is Sync for a caller that holds durable.syncing.
-func (db *DB) syncLog() error {
-	if err := db.writer.refused().err; err != nil { // a disk may report a failure once, and forget what it had
+// syncLog is sync for a caller that holds durable.syncing.
+func (db *DB) syncLog(through int64) error {
+	if err := db.writer.refused(); err != nil { // a disk may report a failure once, and forget what it had
 		return err
 	}
 	err := fdatasync(db.durable.log)
 	if err == nil {
 		err = db.opts.hook("store.sync")
 	}
-	if err == nil {
-		return db.Replaced() // a file without a name is lost, synced or not
+	if err != nil {
+		err = fmt.Errorf("%w: %w", ErrNotSynced, err)
+		db.writer.refuse(err)
+		return err
 	}
-	err = fmt.Errorf("%w: %w", ErrNotSynced, err)
-	db.writer.refuse(err)
-	return err
+	if err := db.Replaced(); err != nil { // a file without a name is lost, synced or not
+		return err
+	}
+	db.durable.through.Store(max(through, db.durable.through.Load()))
+	return nil
 }
 
 // syncFile syncs a file or directory that is not open.

@@ -43,7 +43,7 @@ func WriterCache(db *DB) (bytes int, err error) {
 }
 
 // KnownDurable reports up to where positions need no sync.
-func KnownDurable(db *DB) (through int64) { return db.durable.through }
+func KnownDurable(db *DB) (through int64) { return db.durable.through.Load() }
 
 // TryPragma opens a connection with one more setting.
 func TryPragma(ctx context.Context, path, name, value string) error {

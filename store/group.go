@@ -1,10 +1,9 @@
 package store
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"reflect"
-	"runtime"
 	"slices"
 	"time"
 )
@@ -23,58 +22,39 @@ func (w *writer) full() bool {
 	return w.open && (len(w.group) >= maxGroup || time.Since(w.began) >= maxGroupTime)
 }
 
-// turn runs c's callback. joined: the callback succeeded, and c must wait for the group's
-// outcome.
-func (w *writer) turn(c *call) (err error, joined bool) {
+// turn runs c's callback. If it returns nil, c has joined the group and must wait for the
+// group's outcome.
+func (w *writer) turn(c *call) (err error) {
 	if err := c.ctx.Err(); err != nil {
-		return err, false
+		return err
 	}
 	if !w.open {
 		if err := w.begin(); err != nil {
 			w.failWaiting(err)
-			return err, false
+			return err
 		}
 	}
 	savepoint := w.careful > 0 && len(w.group) > 0 // the first needs none: a rollback undoes it alone
 	w.careful = max(0, w.careful-1)
 	if savepoint {
 		if err := w.raw(func(k *conn) error { return k.control("SAVEPOINT " + savepointName) }); err != nil {
-			return w.undoFailed(false, err), false
+			return w.undoFailed(false, err)
 		}
 	}
-	tx := &Tx{db: w.db, conn: w.conn, now: w.db.Now()}
-	h := &hold{fn: c.fn, since: time.Now()}
-	w.holder.Store(h)
-	returned := false
-	defer func() {
-		if !returned { // panic or Goexit: the goroutine ends, the group goes on
-			_ = w.undoFailed(savepoint, w.finish(tx, h, savepoint, errUnwound))
-		}
-	}()
-	err = runCallback(c.fn, tx)
-	returned = true
-	if err = w.finish(tx, h, savepoint, err); err != nil {
-		return w.undoFailed(savepoint, err), false
-	}
-	w.appended = max(w.appended, tx.appended)
-	c.tx = tx
-	w.group = append(w.group, c)
-	return nil, true
+	c.tx = &Tx{db: w.db, conn: w.conn, now: w.db.Now(), fn: c.fn, since: time.Now()}
+	w.holder.Store(c.tx)
+	err = errUnwound // after a panic or Goexit the goroutine ends, and the group goes on
+	defer func() { err = w.finish(c, savepoint, err) }()
+	return runCallback(c.fn, c.tx)
 }
 
 // errUnwound stands for a callback that did not return.
 var errUnwound = errors.New("callback did not return")
 
-// runCallback calls fn. insideUpdate finds it on the stack.
-//
-//go:noinline
-func runCallback(fn func(*Tx) error, tx *Tx) error { return fn(tx) }
-
-var runCallbackName = runtime.FuncForPC(reflect.ValueOf(runCallback).Pointer()).Name()
-
-// finish ends a callback's hold on its transaction, and returns the error of
-// the callback, which conn.leave may find.
-func (w *writer) finish(tx *Tx, h *hold, savepoint bool, err error) error {
+// finish ends a callback's hold on its transaction: c joins the group, or its work is undone.
+// It returns the error of the callback, which conn.leave may find.
+func (w *writer) finish(c *call, savepoint bool, err error) error {
+	tx := c.tx
 	tx.revoke()
 	var met error   // of a statement, even if the callback has hidden it
 	intact := false // stays so if database/sql has closed the connection
@@ -87,17 +67,17 @@ func (w *writer) finish(tx *Tx, h *hold, savepoint bool, err error) error {
 		err = ErrSQLPanic
 	}
 	if err != nil && met != nil {
-		w.failures.add(callbackKey(h.fn), met)
+		w.failures.add(callbackKey(c.fn), met)
 	}
 	tx.undone = err != nil
 	w.holder.Store(nil)
-	d := time.Since(h.since)
-	w.counts.holds.Observe(int64(d))
-	if d > slowHold {
-		w.counts.slowHold(h.name())
-		w.db.opts.Logger.Warn("slow Update callback held up all writers", "callback", h.name(), "held", d)
+	w.countHold(tx)
+	if err != nil {
+		return w.undoFailed(savepoint, err)
 	}
-	return err
+	w.appended = max(w.appended, tx.appended)
+	w.group = append(w.group, c)
+	return nil
 }
 
 // undoFailed undoes a failed callback in the cheapest way, and returns the error for its caller.
@@ -108,10 +88,7 @@ func (w *writer) undoFailed(savepoint bool, err error) error {
 		if dead || !savepoint {
 			return nil
 		}
-		if e := k.control("ROLLBACK TO " + savepointName); e != nil {
-			return e
-		}
-		return k.control("RELEASE " + savepointName)
+		return k.control("ROLLBACK TO " + savepointName + "; RELEASE " + savepointName)
 	})
 	if dead && !errors.Is(err, ErrTxAborted) {
 		err = fmt.Errorf("%w (the transaction is gone)", err)
@@ -138,21 +115,26 @@ func (w *writer) restart() {
 
 // begin opens the group's transaction.
 func (w *writer) begin() error {
-	if err := w.refused().err; err != nil {
+	if err := w.refused(); err != nil {
 		return err
 	}
 	w.failures.begin(time.Now())
 	err := w.raw((*conn).begin)
 	w.failures.begin(time.Time{})
 	if err != nil {
-		w.counts.failed.Add(1)
-		err = fmt.Errorf("begin: %w", locked(err))
-		w.failures.add(forAll, err)
-		return err
+		return w.failed("begin", locked(err))
 	}
 	w.open, w.began = true, time.Now()
 	w.owed = max(0, w.owed-w.began.Sub(w.freed))
 	return nil
+}
+
+// failed counts a BEGIN or COMMIT that has failed, and returns the error for the callers.
+func (w *writer) failed(step string, err error) error {
+	err = fmt.Errorf("%s: %w", step, err)
+	w.counts.failed.Add(1)
+	w.failures.add(forAll, err)
+	return err
 }
 
 // commit commits the open transaction and tells the lazy callers. It returns the group if
@@ -165,43 +147,17 @@ func (w *writer) commit() *unsynced {
 		w.rollback()
 		return nil
 	}
-	err := w.db.opts.hook("store.before-commit")
-	if err == nil && w.appended != 0 {
-		err = w.db.opts.hook("store.commit")
-	}
-	if err == nil {
-		err = w.refused().err
-	}
+	g, err := w.tryCommit()
 	if err != nil {
 		w.rollback()
 		w.tell(err)
 		return nil
 	}
-	g := &unsynced{callers: len(w.group), began: time.Now(), appended: w.appended, over: make(chan struct{})}
-	err = w.raw(func(k *conn) error {
-		if k.dead {
-			return k.aborted()
-		}
-		if k.undone { // that position too, perhaps, and the next event that gets it may not be synced
-			g.appended = -1
-		}
-		k.inTx = false // a rollback from here on is the COMMIT's own
-		return k.control("COMMIT")
-	})
-	if err != nil {
-		err = fmt.Errorf("commit: %w", err)
-		w.counts.failed.Add(1)
-		w.failures.add(forAll, err)
-		w.rollback()
-	} else {
-		w.failures.committed(w.group)
-		w.commits.Add(1)
-		if err = w.db.opts.hook("store.after-commit"); err != nil {
-			w.db.commits.fire() // it is committed, and an idle consumer would not look for a minute
-		}
-	}
 	w.ended()
-	if err != nil {
+	w.failures.committed(w.group)
+	w.commits.Add(1)
+	if err := w.db.opts.hook("store.after-commit"); err != nil {
+		w.db.commits.fire() // it is committed, and an idle consumer would not look for a minute
 		w.tell(err)
 		return nil
 	}
@@ -228,6 +184,31 @@ func (w *writer) commit() *unsynced {
 	return g
 }
 
+// tryCommit sends the COMMIT. After an error the caller must roll back.
+func (w *writer) tryCommit() (*unsynced, error) {
+	err := w.db.opts.hook("store.before-commit")
+	if err == nil && w.appended != 0 {
+		err = w.db.opts.hook("store.commit")
+	}
+	if err := cmp.Or(err, w.refused()); err != nil {
+		return nil, err
+	}
+	g := &unsynced{callers: len(w.group), began: time.Now(), appended: w.appended, over: make(chan struct{})}
+	err = w.raw(func(k *conn) error {
+		if dead := k.end(); dead {
+			return k.aborted()
+		}
+		if k.undone { // that position too, perhaps, and the next event that gets it may not be synced
+			g.appended = -1
+		}
+		return k.control("COMMIT")
+	})
+	if err != nil {
+		return nil, w.failed("commit", err)
+	}
+	return g, nil
+}
+
 // committed counts a commit that has ended.
 func (w *writer) committed(g *unsynced) {
 	w.counts.commits.Observe(int64(time.Since(g.began)))
@@ -249,21 +230,14 @@ func (w *writer) rollback() {
 		c.tx.undone = true
 	}
 	_ = w.raw(func(k *conn) error {
-		dead := k.dead
-		k.inTx, k.dead = false, false
-		if dead {
-			return nil
-		}
-		return k.control("ROLLBACK") // fails if a failed COMMIT has done it already
+		k.end()
+		return k.control("ROLLBACK") // fails if SQLite has done it already
 	})
 	w.ended()
 }
 
-// ended notes that no transaction is open.
+// ended notes that the open transaction is over.
 func (w *writer) ended() {
-	if w.open {
-		w.freed = time.Now()
-		w.owed += w.freed.Sub(w.began) / (saturatedFor / gap)
-	}
-	w.open, w.appended = false, 0
+	w.open, w.appended, w.freed = false, 0, time.Now()
+	w.owed += w.freed.Sub(w.began) / (saturatedFor / gap)
 }

@@ -44,18 +44,14 @@ type sqlTx struct {
 }
 
 func (t sqlTx) Commit() error {
-	if t.conn.dead {
-		t.conn.inTx, t.conn.dead = false, false
+	if dead := t.conn.end(); dead {
 		return t.conn.aborted()
 	}
-	t.conn.inTx = false // a rollback from here on is the COMMIT's own
 	return own(t.Tx.Commit())
 }
 
 func (t sqlTx) Rollback() error {
-	dead := t.conn.dead
-	t.conn.inTx, t.conn.dead = false, false
-	if dead {
+	if dead := t.conn.end(); dead {
 		return nil
 	}
 	return t.Tx.Rollback()
@@ -78,7 +74,7 @@ func (k *conn) transact(ctx context.Context, s *cachedStmt, args []driver.NamedV
 // back. One that ends the transaction is the last that gets it.
 func (k *conn) endDead(query string) error {
 	if k.role == roleSQL && traitsOf(query).ends {
-		k.inTx, k.dead = false, false
+		k.end()
 	}
 	return k.aborted()
 }

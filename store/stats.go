@@ -2,8 +2,8 @@ package store
 
 import (
 	"maps"
-	"sync"
 	"sync/atomic"
+	"time"
 
 	"outlog/internal/observe"
 )
@@ -25,30 +25,33 @@ type Stats struct {
 type counts struct {
 	failed                 atomic.Int64
 	commits, groups, holds *observe.Histogram
-
-	mu   sync.Mutex
-	slow map[string]int64
+	slow                   map[string]int64 // under the writer's mu; the names are those of functions in the program, so they are few
 }
 
-func newCounts() *counts {
-	return &counts{commits: observe.Durations(), groups: observe.Sizes(), holds: observe.Durations(), slow: map[string]int64{}}
+func newCounts() counts {
+	return counts{commits: observe.Durations(), groups: observe.Sizes(), holds: observe.Durations(), slow: map[string]int64{}}
 }
 
-// slowHold counts a callback that held the writer for too long. The names are
-// those of functions in the program, so they are few.
-func (c *counts) slowHold(name string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.slow[name]++
+// countHold counts a callback that has ended, and names it if it held the writer for too long.
+func (w *writer) countHold(tx *Tx) {
+	held := time.Since(tx.since)
+	w.counts.holds.Observe(int64(held))
+	if held > slowHold {
+		name := callbackName(tx.fn)
+		w.mu.Lock()
+		w.counts.slow[name]++
+		w.mu.Unlock()
+		w.db.opts.Logger.Warn("slow Update callback held up all writers", "callback", name, "held", held)
+	}
 }
 
 // Stats returns what the writer has done since Open.
 func (db *DB) Stats() Stats {
-	c := db.writer.counts
-	s := Stats{Waiting: db.writer.waiting(), Failed: c.failed.Load(), Commits: c.commits.Snapshot(), Groups: c.groups.Snapshot(), Holds: c.holds.Snapshot()}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s.Slow = maps.Clone(c.slow)
+	w, c := db.writer, &db.writer.counts
+	s := Stats{Failed: c.failed.Load(), Commits: c.commits.Snapshot(), Groups: c.groups.Snapshot(), Holds: c.holds.Snapshot()}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	s.Waiting, s.Slow = len(w.queue), maps.Clone(c.slow)
 	return s
 }
 

@@ -40,7 +40,7 @@ func newDB(o Options, readers int) *DB {
 	db := &DB{opts: o, signal: newSignal(), commits: newSignal(), reads: newReadings(), ids: newIDSource(o.Now),
 		durable: durable{syncing: make(chan struct{}, 1)}, checks: []Check{integrityCheck}}
 	db.reader = openPool(o, roleReader, readers, db.reads)
-	db.writer = &writer{db: db, drained: make(chan struct{}), counts: newCounts(), failures: newFailures()}
+	db.writer = &writer{db: db, drained: make(chan struct{}), counts: newCounts(), failures: failures{by: map[uintptr]failure{}}}
 	return db
 }
 

@@ -18,6 +18,8 @@ type Tx struct {
 	mu       sync.Mutex // held during each statement, so that revoke is final
 	conn     *sql.Conn
 	now      time.Time
+	fn       func(*Tx) error // the callback
+	since    time.Time       // when it began to hold up other writers
 	done     bool
 	undone   bool
 	appended int64 // the last log position given out, 0 if none

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"reflect"
 	"sync"
 	"time"
 
@@ -39,10 +38,6 @@ type failure struct {
 	since, last time.Time
 	err         error
 }
-
-func newFailures() *failures { return &failures{by: map[uintptr]failure{}} }
-
-func callbackKey(fn func(*Tx) error) uintptr { return reflect.ValueOf(fn).Pointer() }
 
 // begin notes when a BEGIN is sent, and the zero time when it is answered.
 func (f *failures) begin(at time.Time) {
@@ -103,10 +98,10 @@ func (f *failures) oldest() (oldest failure) {
 // 1 s, ErrReplaced, ErrNotSynced, or SQLite's (see IsFull and IsReadOnly); all are
 // ErrUnavailable. Holder names a callback that keeps other writers waiting.
 func (db *DB) Trouble() (since time.Time, err error) {
-	f := db.writer.refused()
-	if f.err == nil {
-		f = db.writer.failures.oldest()
+	if f := db.writer.refusal.Load(); f != nil {
+		return f.since, f.err
 	}
+	f := db.writer.failures.oldest()
 	if errors.Is(f.err, ErrLocked) {
 		switch pid := platform.WritingProcess(db.opts.Path); pid {
 		case 0:

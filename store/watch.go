@@ -62,7 +62,7 @@ func (db *DB) Run(ctx context.Context) error {
 		case <-written.once: // its commit comes when it has synced
 			wait, wrote, asked = watchMin, time.Now(), false
 		}
-		if err := db.writer.refused().err; err != nil {
+		if err := db.writer.refused(); err != nil {
 			return err
 		}
 		if time.Since(looked) >= fileLook {

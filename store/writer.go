@@ -71,7 +71,6 @@ type writer struct {
 	syncing *unsynced // the group that waits for the disk, nil if none does
 	crowd   int       // size of recent durable groups
 	closed  bool
-	refusal failure       // the error of every further caller, if it has one
 	drained chan struct{} // closed when closed, the baton is free and nothing is to be synced
 
 	// Only the holder of the baton uses these.
@@ -84,10 +83,11 @@ type writer struct {
 
 	appended int64 // the last position that the group was given, 0 if none
 
-	holder   atomic.Pointer[hold]
-	commits  atomic.Int64 // commits of this writer
-	counts   *counts
-	failures *failures
+	holder   atomic.Pointer[Tx]      // of the callback that runs
+	refusal  atomic.Pointer[failure] // the error of every further caller, nil if there is none
+	commits  atomic.Int64            // commits of this writer
+	counts   counts
+	failures failures
 }
 
 // unsynced is a group that is committed and visible, and not yet on the disk.
@@ -105,7 +105,7 @@ type call struct {
 	fn   func(*Tx) error
 	lazy bool         // the caller does not wait for the disk
 	own  bool         // fn runs on its caller's goroutine, because it did not return on another one
-	tx   *Tx          // of its last run, once that is in the group
+	tx   *Tx          // of its last run
 	wake chan outcome // capacity 1: at most one is under way
 }
 
@@ -145,7 +145,7 @@ func (db *DB) UpdateLazy(ctx context.Context, fn func(*Tx) error) error {
 func (w *writer) update(c *call) error {
 	o := w.acquire(c)
 	for o.run {
-		if err, joined := w.runOwn(c); !joined {
+		if err := w.runOwn(c); err != nil {
 			return err
 		}
 		o = <-c.wake
@@ -155,7 +155,7 @@ func (w *writer) update(c *call) error {
 
 // runOwn runs c's callback on its caller's goroutine, which holds the baton, and passes the
 // baton on however the callback ends.
-func (w *writer) runOwn(c *call) (err error, joined bool) {
+func (w *writer) runOwn(c *call) error {
 	defer w.next()
 	return w.turn(c)
 }
@@ -170,9 +170,9 @@ func (w *writer) acquire(c *call) outcome {
 	case w.closed:
 		w.mu.Unlock()
 		return outcome{err: ErrClosed}
-	case w.refusal.err != nil:
-		defer w.mu.Unlock()
-		return outcome{err: w.refusal.err}
+	case w.refused() != nil:
+		w.mu.Unlock()
+		return outcome{err: w.refused()}
 	case !w.held && w.admits(c):
 		w.held = true
 		w.mu.Unlock()
@@ -303,12 +303,11 @@ func (w *writer) drain() {
 // sync puts a group on the disk and tells its callers. If the baton is free after that and
 // callers wait, the caller of sync holds it, and must run c's callback if c is not nil.
 func (w *writer) sync(g *unsynced) (c *call) {
-	err := w.db.Sync()
+	err := w.db.sync(g.appended)
 	if err != nil {
 		w.counts.failed.Add(1)
 		w.failWaiting(err)
 	} else {
-		w.db.durable.note(g.appended)
 		w.committed(g)
 	}
 	for _, c := range g.calls {
@@ -339,12 +338,10 @@ func (w *writer) runFor(c *call) (returned bool) {
 			w.next()
 		}
 	}()
-	err, joined := w.turn(c)
-	returned = true
-	if !joined {
+	if err := w.turn(c); err != nil {
 		c.wake <- outcome{err: err}
 	}
-	return returned
+	return true
 }
 
 // failWaiting fails all waiting callers, because the database cannot be written. Otherwise
@@ -373,20 +370,17 @@ func (w *writer) raw(fn func(*conn) error) error {
 	return w.conn.Raw(func(dc any) error { return fn(dc.(*conn)) })
 }
 
-// refused returns the error of every further Update, and since when.
-func (w *writer) refused() failure {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.refusal
+// refused returns the error of every further Update, nil if there is none.
+func (w *writer) refused() error {
+	if f := w.refusal.Load(); f != nil {
+		return f.err
+	}
+	return nil
 }
 
-// refuse makes every further Update fail with err, and every commit.
+// refuse makes every further Update fail with err, and every commit. The first error stays.
 func (w *writer) refuse(err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.refusal.err == nil {
-		w.refusal = failure{since: time.Now(), err: err}
-	}
+	w.refusal.CompareAndSwap(nil, &failure{since: time.Now(), err: err})
 }
 
 // close refuses new callers, waits until the others are done, and closes SQLite's connection.
