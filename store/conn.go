@@ -37,7 +37,11 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		return nil, own(err)
 	}
 	k := &conn{sqliteConn: dc.(sqliteConn), role: c.role, readings: c.readings, writer: c.writer, path: c.path, stmts: map[string]*cachedStmt{}}
-	if err := k.configure(ctx, c.pragma); err != nil {
+	err = k.configure(ctx, c.pragma)
+	if err == nil && c.role == roleWriter {
+		err = dc.(sqlite.AuthorizerRegisterer).RegisterAuthorizer(k.authorize)
+	}
+	if err != nil {
 		_ = dc.Close()
 		return nil, own(err)
 	}
@@ -45,12 +49,6 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		// After SQLite has ended a transaction by itself, later statements must not
 		// run in autocommit: invariant 3 of the package doc.
 		dc.(sqlite.HookRegisterer).RegisterRollbackHook(func() { k.dead, k.cause, k.rolledBack = k.inTx, nil, true })
-	}
-	if c.role == roleWriter {
-		if err := dc.(sqlite.AuthorizerRegisterer).RegisterAuthorizer(k.authorize); err != nil {
-			_ = dc.Close()
-			return nil, err
-		}
 	}
 	return k, nil
 }

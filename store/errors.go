@@ -133,7 +133,8 @@ func IsUnavailable(err error) bool {
 // IsFull reports whether err says that the disk, a quota, or the database's page
 // limit, is full.
 func IsFull(err error) bool {
-	return Code(err)&0xff == sqlite3.SQLITE_FULL || errors.Is(err, errNoRoom) || Code(err) == ioErrShmSize
+	// SHMSIZE: no room for the -shm, which the first to open a database makes.
+	return Code(err)&0xff == sqlite3.SQLITE_FULL || errors.Is(err, errNoRoom) || Code(err) == sqlite3.SQLITE_IOERR_SHMSIZE
 }
 
 // IsDamaged reports whether err says that the file's contents are not what
@@ -156,11 +157,6 @@ func IsReadOnly(err error) bool {
 	return Code(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, ErrReadOnlyFS)
 }
 
-const (
-	ioErrWrite   = sqlite3.SQLITE_IOERR | 3<<8
-	ioErrShmSize = sqlite3.SQLITE_IOERR | 19<<8 // no room for the -shm, which the first to open a database makes
-)
-
 // IsConstraint reports whether err is a violated constraint or a RAISE(ABORT)
 // of a trigger.
 func IsConstraint(err error) bool { return Code(err)&0xff == sqlite3.SQLITE_CONSTRAINT }
@@ -180,7 +176,7 @@ var errNoRoom = errors.New("no room on the disk")
 // error is the same for a full quota and a dying disk, so it tries to write beside the
 // database.
 func (k *conn) whyNotWritten(err error) error {
-	if Code(err) != ioErrWrite || k.path == "" {
+	if Code(err) != sqlite3.SQLITE_IOERR_WRITE || k.path == "" {
 		return err
 	}
 	if e := platform.TryWrite(filepath.Dir(k.path)); errors.Is(e, syscall.ENOSPC) || errors.Is(e, syscall.EDQUOT) {

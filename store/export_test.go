@@ -27,7 +27,7 @@ func OpenOutsider(path string, patience time.Duration) (*sql.DB, error) {
 // WriterPragma reads a setting of the writer's connection.
 func WriterPragma(db *DB, name string) (v string, err error) {
 	err = db.writer.raw(func(k *conn) error {
-		v, err = k.readPragma(context.Background(), name)
+		v, err = k.text(context.Background(), "PRAGMA "+name)
 		return err
 	})
 	return v, err
@@ -51,7 +51,7 @@ func TryPragma(ctx context.Context, path, name, value string) error {
 	if err != nil {
 		return err
 	}
-	c := &connector{Connector: mustConnector(o.dsn()), role: rolePlain, pragma: append(o.pragmas(rolePlain), pragma{name, value, value})}
+	c := &connector{Connector: mustConnector(o.dsn()), role: rolePlain, pragma: append(o.pragmas(rolePlain), pragma{name, value})}
 	k, err := c.Connect(ctx)
 	if err != nil {
 		return err

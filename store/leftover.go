@@ -89,16 +89,16 @@ func (k *conn) cleanUp() error {
 
 func (k *conn) dropTemporary() error {
 	// Triggers and views before tables, the newest table first: it may refer to older ones.
-	drops, err := k.texts(context.Background(), `SELECT format('DROP %s IF EXISTS temp."%w"', type, name) FROM sqlite_temp_schema
-		WHERE type <> 'index' AND name NOT LIKE 'sqlite\_%' ESCAPE '\' ORDER BY type = 'table', rowid DESC`)
+	drops, err := k.text(context.Background(), `SELECT ifnull(group_concat(format('DROP %s IF EXISTS temp."%w"', type, name), ';' ORDER BY type = 'table', rowid DESC), '')
+		FROM sqlite_temp_schema WHERE type <> 'index' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'`)
 	if err != nil {
 		return err
 	}
-	if err := k.control(strings.Join(drops, ";")); err != nil {
+	if err := k.control(drops); err != nil {
 		return err
 	}
-	left, err := k.texts(context.Background(), "SELECT name FROM sqlite_temp_schema")
-	if err != nil || len(left) == 0 {
+	left, err := k.text(context.Background(), "SELECT count(*) FROM sqlite_temp_schema")
+	if err != nil || left == "0" {
 		return err
 	}
 	// AUTOINCREMENT leaves temp.sqlite_sequence, which hides the real one and cannot be dropped.

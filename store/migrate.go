@@ -128,7 +128,7 @@ func (o Options) migrationPragmas(existed bool) []pragma {
 	if existed {
 		return o.pragmas(rolePlain)
 	}
-	return append([]pragma{{"auto_vacuum", "2", "2"}}, o.pragmas(rolePlain)...)
+	return append([]pragma{{"auto_vacuum", "2"}}, o.pragmas(rolePlain)...)
 }
 
 // checkVersion refuses a database of a newer program, or of another kind; for a reader also

@@ -10,8 +10,8 @@ import (
 	"strconv"
 )
 
-// pragma is a setting and the value it must read back as.
-type pragma struct{ name, value, want string }
+// pragma is a setting and its value, spelled as SQLite reads it back.
+type pragma struct{ name, value string }
 
 // cacheCost is how much memory a cached page takes, in pages: SQLite keeps 0.3 KiB
 // beside each, and the allocator of the driver then gives it the next power of two.
@@ -27,30 +27,28 @@ func (o Options) pragmas(r role) []pragma {
 	if r == roleReader {
 		cache /= 16
 	}
-	ms := strconv.FormatInt(o.BusyTimeout.Milliseconds(), 10)
-	kib := strconv.Itoa(-cache)
-	ps := []pragma{{"busy_timeout", ms, ms}}
+	ps := []pragma{{"busy_timeout", strconv.FormatInt(o.BusyTimeout.Milliseconds(), 10)}}
 	if r == roleReader {
-		ps = append(ps, pragma{"query_only", "1", "1"})
+		ps = append(ps, pragma{"query_only", "1"})
 	} else {
 		pages := "1000"
 		if o.ExternalCheckpoint {
 			pages = "0"
 		}
 		if !o.immutable { // a read-only file has no log and gets none
-			ps = append(ps, pragma{"journal_mode", "WAL", "wal"})
+			ps = append(ps, pragma{"journal_mode", "wal"})
 		}
-		ps = append(ps, pragma{"wal_autocheckpoint", pages, pages})
+		ps = append(ps, pragma{"wal_autocheckpoint", pages})
 	}
 	ps = append(ps,
-		pragma{"synchronous", sync, sync},
-		pragma{"foreign_keys", "1", "1"},
-		pragma{"cache_size", kib, kib},
-		pragma{"journal_size_limit", "67108864", "67108864"},
-		pragma{"recursive_triggers", "0", "0"},
+		pragma{"synchronous", sync},
+		pragma{"foreign_keys", "1"},
+		pragma{"cache_size", strconv.Itoa(-cache)},
+		pragma{"journal_size_limit", "67108864"},
+		pragma{"recursive_triggers", "0"},
 	)
 	if runtime.GOOS == "darwin" { // there, fsync alone does not reach the disk
-		ps = append(ps, pragma{"fullfsync", "1", "1"}, pragma{"checkpoint_fullfsync", "1", "1"})
+		ps = append(ps, pragma{"fullfsync", "1"}, pragma{"checkpoint_fullfsync", "1"})
 	}
 	return ps
 }
@@ -62,40 +60,27 @@ func (k *conn) configure(ctx context.Context, settings []pragma) error {
 		if _, err := k.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", p.name, p.value), nil); err != nil {
 			return fmt.Errorf("set %s: %w", p.name, err)
 		}
-		got, err := k.readPragma(ctx, p.name)
+		got, err := k.text(ctx, "PRAGMA "+p.name)
 		if err != nil {
 			return fmt.Errorf("read back %s: %w", p.name, err)
 		}
-		if got != p.want {
-			return fmt.Errorf("%w: %s is %q, want %q", ErrPragma, p.name, got, p.want)
+		if got != p.value {
+			return fmt.Errorf("%w: %s is %q, want %q", ErrPragma, p.name, got, p.value)
 		}
 	}
 	return nil
 }
 
-// readPragma returns the value of a setting, "" if SQLite does not know its name.
-func (k *conn) readPragma(ctx context.Context, name string) (string, error) {
-	values, err := k.texts(ctx, "PRAGMA "+name)
-	if err != nil || len(values) == 0 {
-		return "", err
-	}
-	return values[0], nil
-}
-
-// texts runs a query past the cache of statements, and returns the first column of its rows.
-func (k *conn) texts(ctx context.Context, query string) (all []string, err error) {
+// text runs a query for one value past the cache of statements. It returns "" if there is no
+// row, as for a setting that SQLite does not know.
+func (k *conn) text(ctx context.Context, query string) (string, error) {
 	rows, err := k.sqliteConn.QueryContext(ctx, query, nil)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	values := make([]driver.Value, len(rows.Columns()))
-	for err = rows.Next(values); err == nil; err = rows.Next(values) {
-		if len(values) > 0 {
-			all = append(all, fmt.Sprint(values[0]))
-		}
-	}
-	if err == io.EOF {
+	row := []driver.Value{""}
+	if err = rows.Next(row); err == io.EOF {
 		err = nil
 	}
-	return all, errors.Join(err, rows.Close())
+	return fmt.Sprint(row[0]), errors.Join(err, rows.Close())
 }

@@ -3,7 +3,6 @@ package store
 import (
 	"context"
 	"fmt"
-	"strconv"
 )
 
 // Space is how the pages of the database are used.
@@ -34,37 +33,24 @@ const keptFree = 256
 //
 // For package internal/retention of this module.
 func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
+	if left, err = tx.spare(); err != nil || left == 0 {
+		return 0, err
+	}
 	err = tx.raw(func(k *conn) error {
-		if k.dead {
-			return k.aborted()
-		}
-		left, err = k.giveBack(pages)
-		k.note(err)
+		k.internal = true
+		defer func() { k.internal = false }()
+		_, err := k.exec(fmt.Sprintf("PRAGMA incremental_vacuum(%d)", min(pages, left)), nil)
 		return err
 	})
-	return left, err
-}
-
-func (k *conn) giveBack(pages int64) (left int64, err error) {
-	spare, err := k.spare()
-	if err != nil || spare == 0 {
-		return 0, err
-	}
-	k.internal = true
-	defer func() { k.internal = false }()
-	// One row per page: a statement that is not read to its end frees one page.
-	if _, err := k.texts(context.Background(), fmt.Sprintf("PRAGMA incremental_vacuum(%d)", min(pages, spare))); err != nil {
-		return 0, err
-	}
-	return k.spare()
-}
-
-// spare is how many pages could be given back.
-func (k *conn) spare() (int64, error) {
-	free, err := k.texts(context.Background(), "SELECT iif(auto_vacuum = 2, freelist_count, 0) FROM pragma_auto_vacuum, pragma_freelist_count")
 	if err != nil {
 		return 0, err
 	}
-	n, err := strconv.ParseInt(free[0], 10, 64)
-	return max(0, n-keptFree), err
+	return tx.spare()
+}
+
+// spare is how many pages could be given back.
+func (tx *Tx) spare() (pages int64, err error) {
+	err = tx.QueryRowContext(context.Background(), `SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
+		FROM pragma_auto_vacuum, pragma_freelist_count`, keptFree).Scan(&pages)
+	return pages, err
 }

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bufio"
 	"crypto/rand"
 	"sync"
 	"time"
@@ -22,7 +21,7 @@ type idSource struct {
 }
 
 func newIDSource(now func() time.Time) *idSource {
-	return &idSource{now: now, entropy: ulid.Monotonic(bufio.NewReader(rand.Reader), 0)} // each id takes a few bytes
+	return &idSource{now: now, entropy: ulid.Monotonic(rand.Reader, 0)} // it buffers: each id takes a few bytes
 }
 
 func (s *idSource) next() string {

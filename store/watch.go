@@ -42,7 +42,7 @@ func (db *DB) Run(ctx context.Context) error {
 	err = watch.Raw(func(dc any) error {
 		k := dc.(*conn)
 		k.readings = nil // its short reads are of no interest
-		return k.configure(context.WithoutCancel(ctx), []pragma{{"busy_timeout", "1", "1"}})
+		return k.configure(context.WithoutCancel(ctx), []pragma{{"busy_timeout", "1"}})
 	})
 	if err != nil {
 		return err
