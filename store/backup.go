@@ -72,7 +72,7 @@ func copyPages(ctx context.Context, db *sql.DB, path string) error {
 }
 
 func vacuumInto(ctx context.Context, db *sql.DB, path string, o Options) error {
-	if err := createFile(path); err != nil {
+	if err := platform.CreateFile(path); err != nil {
 		return err
 	}
 	_, err := db.ExecContext(ctx, "VACUUM INTO ?", path)

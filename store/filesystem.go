@@ -73,7 +73,7 @@ func immutable(path string) (bool, error) {
 	if _, err := os.Stat(path + "-shm"); err == nil || !fileSystem(path).ReadOnly && platform.Writable(path) {
 		return false, nil
 	}
-	if st, err := os.Stat(path + "-wal"); err == nil && st.Size() > 0 {
+	if wal, _ := walBytes(path); wal > 0 {
 		return false, fmt.Errorf("%w: %s-wal holds commits, and %s-shm is missing; copy it to where it may be written", ErrReadOnlyFS, path, path)
 	}
 	return true, nil

@@ -16,6 +16,8 @@ import (
 
 	"github.com/pressly/goose/v3"
 	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/platform"
 )
 
 // Migrations is one set of versioned schema changes: goose SQL files
@@ -44,10 +46,17 @@ func (o Options) migrations() []Migrations {
 	return append([]Migrations{{Table: coreTable, FS: coreFiles, Dir: "migrations"}}, o.Migrations...)
 }
 
-// migrate brings all sets up to date. An existing file is copied first.
+// migrate creates the database file if it is missing, and brings all sets up to date. An
+// existing file is copied first.
 func migrate(ctx context.Context, o Options, existed bool) (err error) {
-	db := sql.OpenDB(&connector{path: o.Path, Connector: mustConnector(o.dsn()), role: rolePlain, pragma: o.migrationPragmas(existed)})
-	db.SetMaxOpenConns(1)
+	if err := platform.CreateFile(o.Path); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	var first []pragma
+	if !existed { // space management can only be chosen before the first table
+		first = []pragma{{"auto_vacuum", "2"}}
+	}
+	db := openPool(o, rolePlain, 1, nil, first...)
 	defer func() { err = errors.Join(err, db.Close()) }()
 	// Large sorts write files, and a service must not need another directory than its own.
 	dir := strings.ReplaceAll(filepath.Dir(o.Path), "'", "''")
@@ -65,7 +74,7 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		if err != nil {
 			return fmt.Errorf("migrations of %s: %w", m.Table, err)
 		}
-		ran, _, err := appliedVersions(ctx, db, m.Table)
+		ran, err := appliedVersions(ctx, db, m.Table)
 		if err != nil {
 			return err
 		}
@@ -122,102 +131,97 @@ func up(ctx context.Context, o Options, providers []*goose.Provider, backup stri
 	return nil
 }
 
-// migrationPragmas are the writer's, and for a new file the space management
-// that can only be chosen before the first table.
-func (o Options) migrationPragmas(existed bool) []pragma {
-	if existed {
-		return o.pragmas(rolePlain)
+// checkSchema refuses a database of a newer program, or of another kind; for a reader also
+// an older one, and one without a log.
+func checkSchema(ctx context.Context, db *sql.DB, o Options, reader bool) (hasLog bool, err error) {
+	if hasLog, err = checkLog(ctx, db, o.Path, reader); err != nil {
+		return false, err
 	}
-	return append([]pragma{{"auto_vacuum", "2"}}, o.pragmas(rolePlain)...)
+	for _, m := range o.migrations() {
+		if err := m.checkVersion(ctx, db, o.Path, reader); err != nil {
+			return false, err
+		}
+	}
+	return hasLog, nil
 }
 
-// checkVersion refuses a database of a newer program, or of another kind; for a reader also
-// an older one.
-func checkVersion(ctx context.Context, db *sql.DB, o Options, reader bool) error {
-	for i, m := range o.migrations() {
-		ran, exists, err := appliedVersions(ctx, db, m.Table)
-		if Code(err)&0xff == sqlite3.SQLITE_NOTADB {
-			return foreign(o.Path, "is no SQLite database, or an encrypted one")
+// checkVersion compares the set's files with the versions that have run in the database.
+func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, reader bool) error {
+	ran, err := appliedVersions(ctx, db, m.Table)
+	if err != nil {
+		return err
+	}
+	files, err := versions(m)
+	if err != nil {
+		return err
+	}
+	applied, known := slices.Max(ran), slices.Max(files)
+	if applied > known {
+		return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; use the newer program or restore a backup",
+			ErrNewer, path, applied, m.Table, known)
+	}
+	for _, v := range files {
+		if v < applied && !slices.Contains(ran, v) {
+			return invalid("Migrations", fmt.Sprintf("version %d of %s", v, m.Table),
+				fmt.Sprintf("above %d, which has run in %s; give the new file a higher number", applied, path))
 		}
-		if err != nil {
-			return err
-		}
-		if i == 0 {
-			if err := checkWhole(ctx, db, o.Path, slices.Max(ran) > 0); err != nil {
-				return err
-			}
-		}
-		if !exists && i == 0 {
-			if taken, err := hasTable(ctx, db, "outbox"); err != nil {
-				return err
-			} else if taken {
-				return foreign(o.Path, "has a table of its own named outbox")
-			}
-			if reader {
-				return foreign(o.Path, "has no log in it")
-			}
-			var encoding string
-			if err := db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err != nil {
-				return err
-			} else if encoding != "UTF-8" {
-				return foreign(o.Path, "stores text as "+encoding+", and the log needs UTF-8")
-			}
-		}
-		files, err := versions(m)
-		if err != nil {
-			return err
-		}
-		applied, known := slices.Max(ran), slices.Max(files)
-		if applied > known {
-			return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; use the newer program or restore a backup",
-				ErrNewer, o.Path, applied, m.Table, known)
-		}
-		for _, v := range files {
-			if v < applied && !slices.Contains(ran, v) {
-				return invalid("Migrations", fmt.Sprintf("version %d of %s", v, m.Table),
-					fmt.Sprintf("above %d, which has run in %s; give the new file a higher number", applied, o.Path))
-			}
-		}
-		if reader && applied < known && (i > 0 || applied < oldestReadable) {
-			return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; run `outlog serve` once to migrate it",
-				ErrOlder, o.Path, applied, m.Table, known)
-		}
+	}
+	if reader && applied < known && (m.Table != coreTable || applied < oldestReadable) {
+		return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; run `outlog serve` once to migrate it",
+			ErrOlder, path, applied, m.Table, known)
 	}
 	return nil
 }
 
-// checkWhole refuses a database with only a part of the log's schema. Some migration tools
-// drop tables that they do not know.
-func checkWhole(ctx context.Context, db *sql.DB, path string, migrated bool) error {
-	names, err := All(ctx, db, func(r *sql.Rows, name *string) error { return r.Scan(name) }, `SELECT name FROM sqlite_schema
-		WHERE type IN ('table', 'view') AND (name GLOB 'outlog_*' OR name IN ('outbox', 'outbox_status', 'outbox_append')) AND name <> ? ORDER BY type, name`, coreTable)
+// checkLog reports whether the database has a log. It refuses one that cannot take a log, and
+// one with only a part of the log's schema: some migration tools drop tables that they do not know.
+func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog bool, err error) {
+	ran, err := appliedVersions(ctx, db, coreTable)
+	if Code(err)&0xff == sqlite3.SQLITE_NOTADB {
+		return false, foreign(path, "is no SQLite database, or an encrypted one")
+	}
 	if err != nil {
-		return fmt.Errorf("read schema: %w", err)
+		return false, err
 	}
-	has := func(name string) bool { return slices.Contains(names, name) }
-	whole := has("outlog_meta") && has("outbox") && has("outlog_aggregates")
-	if migrated && whole || !migrated && (len(names) == 0 || slices.Equal(names, []string{"outbox"})) {
-		return nil
-	}
-	return fmt.Errorf("%w: %s has only a part of the log's schema left (%s), as a tool leaves it that drops tables; restore a backup, or drop these to begin a new log",
-		ErrForeign, path, strings.Join(names, ", "))
-}
-
-// appliedVersions returns the versions of a set that have run in the database, and 0.
-func appliedVersions(ctx context.Context, db *sql.DB, table string) (applied []int64, exists bool, err error) {
-	if exists, err = hasTable(ctx, db, table); err != nil || !exists {
-		return []int64{0}, exists, err
-	}
-	applied, err = All(ctx, db, func(r *sql.Rows, v *int64) error { return r.Scan(v) }, `SELECT version_id FROM "`+table+`" WHERE is_applied`)
-	return append(applied, 0), true, err
-}
-
-func hasTable(ctx context.Context, db *sql.DB, name string) (ok bool, err error) {
-	err = db.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ?)`, name).Scan(&ok)
+	names, err := All(ctx, db, func(r *sql.Rows, name *string) error { return r.Scan(name) }, `SELECT name FROM sqlite_schema
+		WHERE type IN ('table', 'view') AND (name GLOB 'outlog_*' OR name IN ('outbox', 'outbox_status', 'outbox_append')) ORDER BY type, name`)
 	if err != nil {
 		return false, fmt.Errorf("read schema: %w", err)
 	}
-	return ok, nil
+	has := func(name string) bool { return slices.Contains(names, name) }
+	hasLog, migrated := has(coreTable), slices.Max(ran) > 0
+	names = slices.DeleteFunc(names, func(name string) bool { return name == coreTable })
+	switch {
+	case migrated && has("outlog_meta") && has("outbox") && has("outlog_aggregates"):
+		return true, nil
+	case migrated || len(names) > 0 && !slices.Equal(names, []string{"outbox"}):
+		return false, fmt.Errorf("%w: %s has only a part of the log's schema left (%s), as a tool leaves it that drops tables; restore a backup, or drop these to begin a new log",
+			ErrForeign, path, strings.Join(names, ", "))
+	case hasLog: // its first migration has not ended
+		return true, nil
+	case has("outbox"):
+		return false, foreign(path, "has a table of its own named outbox")
+	case reader:
+		return false, foreign(path, "has no log in it")
+	}
+	var encoding string
+	if err = db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err == nil && encoding != "UTF-8" {
+		err = foreign(path, "stores text as "+encoding+", and the log needs UTF-8")
+	}
+	return false, err
+}
+
+// appliedVersions returns the versions of a set that have run in the database, and 0.
+func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, error) {
+	exists, err := Found(db.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ?`, table), new(int))
+	if err != nil {
+		return nil, fmt.Errorf("read schema: %w", err)
+	}
+	if !exists {
+		return []int64{0}, nil
+	}
+	applied, err := All(ctx, db, func(r *sql.Rows, v *int64) error { return r.Scan(v) }, `SELECT version_id FROM "`+table+`" WHERE is_applied`)
+	return append(applied, 0), err
 }
 
 // markUp is the line above the statements of a migration.

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"os"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -21,16 +20,6 @@ func (o Options) warnOfLocks() {
 		o.Logger.Warn("SQLite's locks end when any part of this program closes the database file; open it through SQLite only, and use no SQLite before package store is initialised",
 			"file", o.Path, "error", err)
 	}
-}
-
-// createFile makes an empty file that only its owner may read. It never opens one
-// that is there: closing that again would drop SQLite's locks where it has POSIX ones.
-func createFile(path string) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
-	if err != nil {
-		return err
-	}
-	return f.Close()
 }
 
 // Two SQLite libraries in one process know nothing of each other's locks: on POSIX

@@ -54,8 +54,11 @@ func Open(ctx context.Context, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-
-	if err := o.prepareFile(ctx); err != nil {
+	existed, err := o.look(ctx)
+	if err == nil && !o.NoMigrate {
+		err = migrate(ctx, o, existed)
+	}
+	if err != nil {
 		return nil, err
 	}
 	o.Path = platform.Absolute(o.Path) // the program may change its working directory
@@ -110,26 +113,11 @@ func (o Options) look(ctx context.Context) (existed bool, err error) {
 		return existed, err
 	}
 	db := openPool(o, roleReader, 1, nil)
-	err = checkVersion(ctx, db, o, o.NoMigrate)
-	if err == nil {
-		var hasLog bool
-		if hasLog, err = hasTable(ctx, db, coreTable); err == nil && !hasLog {
-			err = o.checkPlace(false)
-		}
+	hasLog, err := checkSchema(ctx, db, o, o.NoMigrate)
+	if err == nil && !hasLog {
+		err = o.checkPlace(false)
 	}
 	return existed, errors.Join(err, db.Close())
-}
-
-// prepareFile creates the database file if it is missing, and brings its schema up to date.
-func (o Options) prepareFile(ctx context.Context) error {
-	existed, err := o.look(ctx)
-	if err != nil || o.NoMigrate {
-		return err
-	}
-	if err := createFile(o.Path); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return migrate(ctx, o, existed)
 }
 
 // OpenReader opens an existing database for reading only, beside a running
@@ -155,8 +143,7 @@ func OpenReader(ctx context.Context, path string, migrations ...Migrations) (*DB
 	o.Path = platform.Absolute(o.Path)
 	db := newDB(o, 2)
 	db.writer.closed = true
-	err = checkVersion(ctx, db.reader, named, true)
-	if err == nil {
+	if _, err = checkSchema(ctx, db.reader, named, true); err == nil {
 		err = db.remember("")
 	}
 	if err != nil {
@@ -169,29 +156,26 @@ func OpenReader(ctx context.Context, path string, migrations ...Migrations) (*DB
 // its write-ahead log is there, it returns ErrReplaced: SQLite would delete the log.
 func (o Options) checkFile() (existed bool, err error) {
 	st, err := os.Stat(o.Path)
+	existed = err == nil && st.Size() > 0
+	wal, _ := walBytes(o.Path)
 	switch {
-	case err == nil && st.IsDir():
-		return true, foreign(o.Path, "is a directory")
-	case err == nil && st.Size() > 0:
-		if wal, e := os.Stat(o.Path + "-wal"); e == nil && wal.Size() > 0 && isCopy(o.Path) {
-			err = fmt.Errorf("%w: %s is a backup, and %[2]s-wal holds commits of the file that was there before", ErrReplaced, o.Path)
-		}
-		return true, err
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return false, err
-	}
-	if wal, e := os.Stat(o.Path + "-wal"); e == nil && wal.Size() > 0 {
+	case err == nil && st.IsDir():
+		return true, foreign(o.Path, "is a directory")
+	case wal > 0 && !existed:
 		return false, fmt.Errorf("%w: %s-wal holds commits of it", ErrReplaced, o.Path)
-	}
-	if err != nil && (o.MustExist || o.NoMigrate) {
+	case wal > 0 && isCopy(o.Path):
+		return true, fmt.Errorf("%w: %s is a backup, and %[2]s-wal holds commits of the file that was there before", ErrReplaced, o.Path)
+	case err != nil && (o.MustExist || o.NoMigrate):
 		return false, fmt.Errorf("%w: %s", ErrMissing, o.Path)
 	}
-	return false, nil
+	return existed, nil
 }
 
-// openPool returns a pool of connections with the settings of their role.
-func openPool(o Options, r role, size int, reads *readings) *sql.DB {
-	p := sql.OpenDB(&connector{path: o.Path, Connector: mustConnector(o.dsn()), role: r, pragma: o.pragmas(r), readings: reads})
+// openPool returns a pool of connections with the settings of their role, after the first ones.
+func openPool(o Options, r role, size int, reads *readings, first ...pragma) *sql.DB {
+	p := sql.OpenDB(&connector{path: o.Path, Connector: mustConnector(o.dsn()), role: r, pragma: append(first, o.pragmas(r)...), readings: reads})
 	p.SetMaxOpenConns(size)
 	p.SetMaxIdleConns(size)
 	return p

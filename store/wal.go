@@ -58,8 +58,10 @@ func (db *DB) WAL(ctx context.Context) (w WAL, err error) {
 // WALBytes is the size of the write-ahead log, 0 when there is none.
 //
 // For package node of this module.
-func (db *DB) WALBytes() (int64, error) {
-	st, err := os.Stat(db.opts.Path + "-wal")
+func (db *DB) WALBytes() (int64, error) { return walBytes(db.opts.Path) }
+
+func walBytes(database string) (int64, error) {
+	st, err := os.Stat(database + "-wal")
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}

@@ -83,11 +83,7 @@ var errOtherName = errors.New("the file has an owner under another name")
 
 // lockSelf locks the database file, for the caller that has the lock of its name.
 func lockSelf(ctx context.Context, path string, every time.Duration) (*lockFile, error) {
-	empty, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
-	if err == nil {
-		err = empty.Close()
-	}
-	if err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := CreateFile(path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
 	f, err := openToLock(path)

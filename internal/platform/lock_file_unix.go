@@ -39,9 +39,8 @@ func openFile(path string, flags int) (*lockFile, error) {
 	}
 	// By its inode a directory is the same in each container that mounts it.
 	name := fnv.New64a()
-	if st, ok := dir.Sys().(*syscall.Stat_t); ok {
-		fmt.Fprintf(name, "%d %d %s", st.Dev, st.Ino, filepath.Base(path))
-	}
+	st := dir.Sys().(*syscall.Stat_t)
+	fmt.Fprintf(name, "%d %d %s", st.Dev, st.Ino, filepath.Base(path))
 	return &lockFile{fd, firstName + 1 + int64(name.Sum64()%(names-2))}, nil
 }
 

@@ -2,6 +2,7 @@ package platform
 
 import (
 	"cmp"
+	"os"
 	"runtime"
 
 	"modernc.org/sqlite"
@@ -28,4 +29,14 @@ func FragileLocks() error {
 // again. Elsewhere that would end SQLite's locks.
 func MayLook() bool {
 	return runtime.GOOS == "windows" || runtime.GOOS == "linux" && sqlite.OFDLockingEnabled()
+}
+
+// CreateFile makes an empty file that only its owner may read. It never opens one
+// that is there: closing that again would drop SQLite's locks where it has POSIX ones.
+func CreateFile(path string) error {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	return f.Close()
 }

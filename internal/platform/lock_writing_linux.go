@@ -17,12 +17,8 @@ func WritingProcess(path string) (pid int) {
 	if err != nil {
 		return 0
 	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	locks, err := os.ReadFile("/proc/locks")
-	if !ok || err != nil {
-		return 0
-	}
-	inode := ":" + strconv.FormatUint(stat.Ino, 10)
+	locks, _ := os.ReadFile("/proc/locks") // without /proc nothing is known
+	inode := ":" + strconv.FormatUint(info.Sys().(*syscall.Stat_t).Ino, 10)
 	for line := range strings.Lines(string(locks)) {
 		// 1: POSIX ADVISORY WRITE 4711 fe:00:9978183 120 120
 		f := strings.Fields(line)

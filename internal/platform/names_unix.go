@@ -15,11 +15,7 @@ func Links(path string) int {
 	if err != nil {
 		return 0
 	}
-	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok {
-		return 1
-	}
-	return int(st.Nlink)
+	return int(info.Sys().(*syscall.Stat_t).Nlink)
 }
 
 // Writable reports whether this user may write to a file.
