@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -38,19 +39,17 @@ func traitsOf(query string) traits {
 	q = strings.Trim(q, "; \t\r\n")
 	first, last := verb(q), verb(q[strings.LastIndexByte(q, ';')+1:])
 	t.begins = first == "begin"
-	t.ends = last == "commit" || last == "end" || last == "rollback" && !strings.Contains(q, " to ")
+	// The body of a trigger ends with END too.
+	t.ends = last == "commit" || last == "end" && !has("trigger") || last == "rollback" && !strings.Contains(q, " to ")
 	t.locks = slices.Contains([]string{"insert", "update", "delete", "replace", "create", "drop", "alter"}, first) || t.begins && has("immediate")
 	return t
 }
 
+// firstWord matches a statement up to the end of its first word, after spaces and comments.
+var firstWord = regexp.MustCompile(`(?s)^(?:\s|--[^\n]*|/\*.*?\*/)*([a-z]*)`)
+
 // verb returns the first word of a statement in lower case.
-func verb(q string) string {
-	q = strings.TrimSpace(q)
-	if end := strings.IndexFunc(q, func(r rune) bool { return r < 'a' || r > 'z' }); end >= 0 {
-		return q[:end]
-	}
-	return q
-}
+func verb(q string) string { return firstWord.FindStringSubmatch(q)[1] }
 
 // enter notes what a callback's statement may leave on the connection, before it runs.
 func (k *conn) enter(s *cachedStmt) error {

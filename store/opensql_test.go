@@ -149,3 +149,30 @@ func TestWriteThroughAnotherConnectionInACallback(t *testing.T) {
 		})
 	}
 }
+
+// TestOpenSQLIsNotMisledByText: a comment hides neither the beginning of a transaction nor its
+// end, and the END of a trigger does not end it.
+func TestOpenSQLIsNotMisledByText(t *testing.T) {
+	for name, c := range map[string]struct{ begin, inside, end string }{
+		"comment before BEGIN":    {"-- name: Begin :exec\nBEGIN", "SELECT 1", "ROLLBACK"},
+		"comment before ROLLBACK": {"BEGIN", "SELECT 1", "/* one */ /* two\n */ ROLLBACK"},
+		"trigger":                 {"BEGIN", "CREATE TRIGGER nothing_more AFTER DELETE ON t BEGIN SELECT 1; END", "ROLLBACK"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			db := open(t, store.Options{})
+			pool := db.OpenSQL()
+			defer pool.Close()
+			conn, err := pool.Conn(t.Context())
+			require.NoError(t, err)
+			defer conn.Close()
+			do := func(query string) error { _, err := conn.ExecContext(t.Context(), query); return err }
+			require.NoError(t, do(c.begin))
+			require.NoError(t, do(c.inside))
+			require.Error(t, do("INSERT OR ROLLBACK INTO t (id) VALUES (1), (1)"))
+			require.ErrorIs(t, do("INSERT INTO t (id) VALUES (2)"), store.ErrTxAborted)
+			require.ErrorIs(t, do(c.end), store.ErrTxAborted)
+			require.NoError(t, do("INSERT INTO t (id) VALUES (3)"))
+			require.Equal(t, map[int]bool{3: true}, stored(t, db))
+		})
+	}
+}
