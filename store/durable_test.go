@@ -2,6 +2,7 @@ package store_test
 
 import (
 	"bytes"
+	"context"
 	"database/sql"
 	"errors"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/fault"
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -212,7 +214,9 @@ func TestFailedSyncIsTheEnd(t *testing.T) {
 		synctest.Wait()
 		d.slow.Store(false)
 		require.ErrorIs(t, first.err, syscall.EIO)
-		later := map[string]error{"the caller": first.err, "who waited": waiting.err, "Update": update(3).err, "Durable": db.Durable(1), "Run": db.Run(t.Context()),
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
+		defer cancel()
+		later := map[string]error{"the caller": first.err, "who waited": waiting.err, "Update": update(3).err, "Durable": db.Durable(1), "Run": db.Run(ctx),
 			"UpdateLazy": db.UpdateLazy(t.Context(), func(tx *store.Tx) error { return insert(tx, 4) })}
 		for who, err := range later {
 			require.ErrorIs(t, err, store.ErrNotSynced, who)

@@ -123,7 +123,7 @@ func together(t testing.TB, db *store.DB, callbacks ...func(*store.Tx) error) {
 		require.Eventually(t, func() bool { return db.Stats().Waiting == i+1 }, time.Minute, 100*time.Microsecond)
 	}
 	close(release)
-	wg.Wait()
+	join(t, &wg)
 	for i, err := range errs {
 		require.NoError(t, err, "callback %d", i)
 	}

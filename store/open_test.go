@@ -1,6 +1,7 @@
 package store_test
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 	"testing/fstest"
+	"testing/synctest"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -256,8 +258,9 @@ func TestIDsRise(t *testing.T) {
 	now := time.Date(2026, 3, 29, 1, 59, 0, 0, time.UTC)
 	db := open(t, store.Options{Now: func() time.Time { return now }})
 	last := ""
-	for i := range 200_000 {
-		if i == 100_000 {
+	ids := testkit.Sized(20_000, 200_000)
+	for i := range ids {
+		if i == ids/2 {
 			now = now.Add(-time.Hour)
 		}
 		id := db.NewID()
@@ -312,17 +315,21 @@ func TestReplacedFileIsNoticed(t *testing.T) {
 		"replaced": func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db")})
-			require.NoError(t, err)
-			defer db.Close()
-			done := make(chan error, 1)
-			go func() { done <- db.Run(t.Context()) }()
-			require.NoError(t, db.Update(t.Context(), func(*store.Tx) error { return nil }))
-			require.NoError(t, replace(db.Path()))
-			require.ErrorIs(t, testkit.Receive(t, done), store.ErrReplaced)
-			err = db.Update(t.Context(), func(*store.Tx) error { return nil })
-			require.ErrorIs(t, err, store.ErrReplaced)
-			require.True(t, store.IsUnavailable(err))
+			synctest.Test(t, func(t *testing.T) {
+				db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db")})
+				require.NoError(t, err)
+				defer db.Close()
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+				defer cancel()
+				done := make(chan error, 1)
+				go func() { done <- db.Run(ctx) }()
+				require.NoError(t, db.Update(t.Context(), func(*store.Tx) error { return nil }))
+				require.NoError(t, replace(db.Path()))
+				require.ErrorIs(t, testkit.Receive(t, done), store.ErrReplaced)
+				err = db.Update(t.Context(), func(*store.Tx) error { return nil })
+				require.ErrorIs(t, err, store.ErrReplaced)
+				require.True(t, store.IsUnavailable(err))
+			})
 		})
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -37,6 +38,14 @@ func open(t testing.TB, o store.Options) *store.DB {
 		return err
 	}))
 	return db
+}
+
+// join waits for goroutines, or fails the test after the limit.
+func join(t testing.TB, wg *sync.WaitGroup) {
+	t.Helper()
+	done := make(chan struct{})
+	go func() { wg.Wait(); close(done) }()
+	testkit.Receive(t, done)
 }
 
 func insert(tx *store.Tx, id int) error {
@@ -153,7 +162,7 @@ func updateHostileGroup(t *testing.T, synchronous string) {
 			}
 		})
 	}
-	wg.Wait()
+	join(t, &wg)
 	require.Equal(t, want, stored(t, db))
 }
 

@@ -157,7 +157,7 @@ func TestWaitForTurnIsCancellable(t *testing.T) {
 	require.True(t, ok)
 	require.Contains(t, name, "TestWaitForTurnIsCancellable")
 	close(release)
-	wg.Wait()
+	join(t, &wg)
 	require.Equal(t, map[int]bool{1: true}, stored(t, db))
 }
 
@@ -236,7 +236,7 @@ func TestOutsiderGetsIn(t *testing.T) {
 	db := open(t, store.Options{Synchronous: "NORMAL"})
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	defer wg.Wait()
+	defer join(t, &wg)
 	defer cancel()
 	var next sync.Mutex
 	id := 0
@@ -380,16 +380,17 @@ func TestCallersWhoComeBackShareASync(t *testing.T) {
 	const callers, rounds = 8, 20
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that no caller is running on another core
 	db := open(t, store.Options{Synchronous: "FULL"})
+	limit := testkit.Limited(t)
 	round := func(r int) {
 		var others sync.WaitGroup
-		defer others.Wait()
+		defer join(t, &others)
 		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
 			for c := 1; c < callers; c++ {
 				others.Go(func() {
 					assert.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, r*callers+c) }))
 				})
 			}
-			for r == 0 && db.Stats().Waiting < callers-1 { // the first group is whole, and what the next are measured by
+			for r == 0 && db.Stats().Waiting < callers-1 && limit.Err() == nil { // the first group is whole, and what the next are measured by
 				runtime.Gosched()
 			}
 			return insert(tx, r*callers)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -52,7 +53,7 @@ func TestRestingStoreMissesItsFile(t *testing.T) {
 			db, err := store.Open(t.Context(), store.Options{Path: path})
 			require.NoError(t, err)
 			defer db.Close()
-			require.ErrorIs(t, db.Run(t.Context()), store.ErrReplaced)
+			require.ErrorIs(t, db.Run(testkit.Limited(t)), store.ErrReplaced)
 		})
 	}
 }

@@ -50,9 +50,12 @@ func startOwner(t *testing.T, dbPath string) *exec.Cmd {
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	line, err := bufio.NewReader(out).ReadString('\n')
-	require.NoError(t, err)
-	require.Equal(t, "held <nil>\n", line)
+	said := make(chan string, 1)
+	go func() {
+		line, _ := bufio.NewReader(out).ReadString('\n') // after an error it is incomplete
+		said <- line
+	}()
+	require.Equal(t, "held <nil>\n", testkit.Receive(t, said))
 	return cmd
 }
 
