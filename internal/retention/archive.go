@@ -3,11 +3,15 @@ package retention
 import (
 	"errors"
 	"fmt"
+	"io"
+	"iter"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
+
+	"outlog/outbox"
 )
 
 // Format is how events are written.
@@ -38,23 +42,27 @@ var (
 type Archive struct {
 	path   string
 	logID  string
-	format Format
-	create func(dir, pattern string) (file, error)
+	ending string // of the names of new files
+	encode func(io.Writer, iter.Seq[*outbox.Record]) error
 }
 
 // OpenArchive returns the archive in the directory path, which is made with mode 0700
 // if it is not there. It may hold the archives of several logs.
 func OpenArchive(path, logID string, format Format) (*Archive, error) {
-	if format != NDJSON && format != Parquet {
+	d := &Archive{path: path, logID: logID, ending: "ndjson.zst", encode: writeNDJSON}
+	switch {
+	case format == NDJSON:
+	case format != Parquet:
 		return nil, fmt.Errorf("%w: %q", ErrFormat, format)
-	}
-	if format == Parquet && errNoParquet != nil {
+	case errNoParquet != nil:
 		return nil, errNoParquet
+	default:
+		d.ending, d.encode = "parquet", writeParquet
 	}
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, fmt.Errorf("archive directory: %w", err)
 	}
-	return &Archive{path: path, logID: logID, format: format, create: createTemp}, nil
+	return d, nil
 }
 
 // ArchiveFile is one file of an archive.
@@ -65,18 +73,13 @@ type ArchiveFile struct {
 
 var fileName = regexp.MustCompile(`^outlog-([A-Za-z0-9_-]+)-([0-9]{19})-([0-9]{19})\.(ndjson\.zst|parquet)$`)
 
-func (d *Archive) fileName(first, last int64) string {
-	ending := map[Format]string{NDJSON: "ndjson.zst", Parquet: "parquet"}[d.format]
-	return fmt.Sprintf("outlog-%s-%019d-%019d.%s", d.logID, first, last, ending)
-}
-
-// Files returns the files of this log, in the order of their first positions.
-func (d *Archive) Files() ([]ArchiveFile, error) {
-	entries, err := os.ReadDir(d.path) // sorted by name
+// Covers returns the file of this log that goes furthest of those that hold the event at
+// position; ok is false if there is none.
+func (d *Archive) Covers(position int64) (f ArchiveFile, ok bool, err error) {
+	entries, err := os.ReadDir(d.path)
 	if err != nil {
-		return nil, fmt.Errorf("read archive: %w", err)
+		return f, false, fmt.Errorf("read archive: %w", err)
 	}
-	var files []ArchiveFile
 	for _, e := range entries {
 		m := fileName.FindStringSubmatch(e.Name())
 		if m == nil || m[1] != d.logID {
@@ -84,21 +87,11 @@ func (d *Archive) Files() ([]ArchiveFile, error) {
 		}
 		first, _ := strconv.ParseInt(m[2], 10, 64)
 		last, _ := strconv.ParseInt(m[3], 10, 64)
-		files = append(files, ArchiveFile{filepath.Join(d.path, e.Name()), first, last})
-	}
-	return files, nil
-}
-
-// Covers returns the file that goes furthest of those that hold the event at
-// position; ok is false if there is none.
-func (d *Archive) Covers(position int64) (f ArchiveFile, ok bool, err error) {
-	files, err := d.Files()
-	for _, have := range files {
-		if have.First <= position && position <= have.Last && have.Last >= f.Last {
-			f, ok = have, true
+		if first <= position && position <= last && last >= f.Last {
+			f, ok = ArchiveFile{filepath.Join(d.path, e.Name()), first, last}, true
 		}
 	}
-	return f, ok, err
+	return f, ok, nil
 }
 
 // entry identifies an event of a file, to compare it with the log.
@@ -107,29 +100,15 @@ type entry struct {
 	EventID  string `json:"event_id" parquet:"event_id"`
 }
 
-// each calls fn for every event of the file, in log order.
-func (f ArchiveFile) each(fn func(entry) error) (err error) {
-	in, err := os.Open(f.Path)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, in.Close()) }()
+// entries returns the events of the file, in log order.
+func (f ArchiveFile) entries() ([]entry, error) {
 	read := readNDJSON
 	if strings.HasSuffix(f.Path, ".parquet") {
 		read = readParquet
 	}
-	if err := read(in, fn); err != nil {
-		return fmt.Errorf("read archive %s: %w", f.Path, err)
+	entries, err := read(f.Path)
+	if err != nil {
+		return nil, fmt.Errorf("read archive %s: %w", f.Path, err)
 	}
-	return nil
+	return entries, nil
 }
-
-// file is the part of *os.File that writing needs; tests replace it.
-type file interface {
-	Write([]byte) (int, error)
-	Sync() error
-	Close() error
-	Name() string
-}
-
-func createTemp(dir, pattern string) (file, error) { return os.CreateTemp(dir, pattern) } // mode 0600

@@ -84,6 +84,9 @@ func TestEventsComeBackAsTheyWere(t *testing.T) {
 			got, err := retention.ReadArchive(file.Path)
 			require.NoError(t, err)
 			require.Len(t, got, len(want))
+			ids, err := retention.ReadIDs(file.Path)
+			require.NoError(t, err)
+			require.Equal(t, len(want), len(ids), "a run reads all row groups")
 			for i := range got {
 				if len(want[i].Payload) == 0 {
 					require.Empty(t, got[i].Payload)

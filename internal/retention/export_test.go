@@ -4,7 +4,9 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"iter"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -18,7 +20,10 @@ import (
 // the file.
 func ReadIDs(path string) (out map[int64]string, err error) {
 	out = map[int64]string{}
-	err = ArchiveFile{Path: path}.each(func(e entry) error { out[e.Position] = e.EventID; return nil })
+	entries, err := ArchiveFile{Path: path}.entries()
+	for _, e := range entries {
+		out[e.Position] = e.EventID
+	}
 	return out, err
 }
 
@@ -82,14 +87,19 @@ func restore(r outbox.Record, raw map[string][]byte) outbox.Record {
 // FailAfter makes the files that d creates take only n more bytes, then fail as
 // a full disk does.
 func (d *Archive) FailAfter(n int, err error) {
-	d.create = func(dir, pattern string) (file, error) {
-		f, e := os.CreateTemp(dir, pattern)
-		return &fullFile{File: f, left: n, err: err}, e
+	encode := d.encode
+	d.encode = func(w io.Writer, records iter.Seq[*outbox.Record]) error {
+		return encode(&fullFile{Writer: w, left: n, err: err}, records)
 	}
 }
 
+// Files returns the paths of the archive's files, in the order of their first positions.
+func (d *Archive) Files() ([]string, error) {
+	return filepath.Glob(filepath.Join(d.path, "outlog-"+d.logID+"-*"))
+}
+
 type fullFile struct {
-	*os.File
+	io.Writer
 	left int
 	err  error
 }
@@ -98,5 +108,5 @@ func (f *fullFile) Write(b []byte) (int, error) {
 	if f.left -= len(b); f.left < 0 {
 		return 0, f.err
 	}
-	return f.File.Write(b)
+	return f.Writer.Write(b)
 }

@@ -3,6 +3,7 @@ package retention
 import (
 	"encoding/json"
 	"io"
+	"iter"
 	"os"
 	"time"
 	"unicode/utf8"
@@ -23,59 +24,44 @@ type line struct {
 	Raw map[string][]byte `json:"raw,omitempty"`
 }
 
-type ndjson struct {
-	zip *zstd.Encoder
-	enc *json.Encoder
-}
-
-func newNDJSON(w io.Writer) (*ndjson, error) {
+func writeNDJSON(w io.Writer, records iter.Seq[*outbox.Record]) error {
 	zip, err := zstd.NewWriter(w, zstd.WithEncoderConcurrency(1))
 	if err != nil {
-		return nil, err
+		return err
 	}
-	enc := json.NewEncoder(zip)
-	enc.SetEscapeHTML(false)
-	return &ndjson{zip, enc}, nil
-}
-
-func (n *ndjson) add(records []outbox.Record) error {
-	for i := range records {
-		if err := n.enc.Encode(toLine(&records[i])); err != nil {
+	lines := json.NewEncoder(zip)
+	lines.SetEscapeHTML(false)
+	for r := range records {
+		l := line{CreatedAt: r.CreatedAt, PayloadBase64: r.Payload}
+		l.columns, l.Raw = columnsOf(r)
+		if utf8.Valid(r.Payload) {
+			l.Payload, l.PayloadBase64 = new(string(r.Payload)), nil
+		}
+		if err := lines.Encode(l); err != nil {
 			return err
 		}
 	}
-	return nil
+	return zip.Close()
 }
 
-func (n *ndjson) close() error { return n.zip.Close() }
-
-func toLine(r *outbox.Record) line {
-	l := line{CreatedAt: r.CreatedAt}
-	l.columns, l.Raw = columnsOf(r)
-	if utf8.Valid(r.Payload) {
-		text := string(r.Payload)
-		l.Payload = &text
-	} else {
-		l.PayloadBase64 = r.Payload
+func readNDJSON(path string) (entries []entry, err error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
 	}
-	return l
-}
-
-func readNDJSON(f *os.File, fn func(entry) error) error {
+	defer f.Close()
 	zip, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer zip.Close()
 	for lines := json.NewDecoder(zip); ; {
 		var e entry
 		if err := lines.Decode(&e); err == io.EOF {
-			return nil
+			return entries, nil
 		} else if err != nil {
-			return err
+			return nil, err
 		}
-		if err := fn(e); err != nil {
-			return err
-		}
+		entries = append(entries, e)
 	}
 }

@@ -5,11 +5,13 @@ package retention
 import (
 	"fmt"
 	"io"
-	"os"
+	"iter"
+
+	"outlog/outbox"
 )
 
 var errNoParquet = fmt.Errorf("%w: this program was built without Parquet (build tag noparquet)", ErrFormat)
 
-func newParquet(io.Writer) (encoder, error) { return nil, errNoParquet }
+func writeParquet(io.Writer, iter.Seq[*outbox.Record]) error { return errNoParquet }
 
-func readParquet(*os.File, func(entry) error) error { return errNoParquet }
+func readParquet(string) ([]entry, error) { return nil, errNoParquet }

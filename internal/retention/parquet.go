@@ -4,10 +4,9 @@ package retention
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
-	"os"
+	"iter"
 
 	"github.com/parquet-go/parquet-go"
 
@@ -28,53 +27,29 @@ type row struct {
 // is written.
 const rowGroup = 10_000
 
-type parquetFile struct{ *parquet.GenericWriter[row] }
-
 // errNoParquet is set in a program that was built without Parquet.
 var errNoParquet error
 
-func newParquet(w io.Writer) (encoder, error) {
-	return parquetFile{parquet.NewGenericWriter[row](w, parquet.Compression(&parquet.Zstd), parquet.CreatedBy("outlog", "1", ""), parquet.MaxRowsPerRowGroup(rowGroup))}, nil
-}
-
-func (p parquetFile) add(records []outbox.Record) error {
-	rows := make([]row, len(records))
-	for i := range records {
-		r := &records[i]
+func writeParquet(w io.Writer, records iter.Seq[*outbox.Record]) error {
+	out := parquet.NewGenericWriter[row](w, parquet.Compression(&parquet.Zstd), parquet.CreatedBy("outlog", "1", ""), parquet.MaxRowsPerRowGroup(rowGroup))
+	for r := range records {
 		c, raw := columnsOf(r)
-		rows[i] = row{c, r.CreatedAt.UnixMicro(), r.Payload, "{}"}
+		rawJSON := []byte("{}")
 		if raw != nil {
-			b, _ := json.Marshal(raw)
-			rows[i].Raw = string(b)
+			rawJSON, _ = json.Marshal(raw)
+		}
+		if _, err := out.Write([]row{{c, r.CreatedAt.UnixMicro(), r.Payload, string(rawJSON)}}); err != nil {
+			return err
 		}
 	}
-	_, err := p.Write(rows)
-	return err
+	return out.Close()
 }
 
-func (p parquetFile) close() error { return p.Close() }
-
-func readParquet(f *os.File, fn func(entry) error) (err error) {
-	defer func() { // the library panics at a damaged file
+func readParquet(path string) (entries []entry, err error) {
+	defer func() { // the library may panic at a damaged file
 		if p := recover(); p != nil {
 			err = fmt.Errorf("invalid Parquet file: %v", p)
 		}
 	}()
-	in := parquet.NewGenericReader[entry](f)
-	defer func() { err = errors.Join(err, in.Close()) }()
-	rows := make([]entry, 1000)
-	for {
-		n, err := in.Read(rows)
-		for _, e := range rows[:n] {
-			if err := fn(e); err != nil {
-				return err
-			}
-		}
-		if err == io.EOF {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-	}
+	return parquet.ReadFile[entry](path)
 }

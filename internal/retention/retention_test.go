@@ -211,10 +211,10 @@ func (r *rig) archived(d *retention.Archive) (ids []string) {
 	require.NoError(r.t, err)
 	last := int64(0)
 	for _, f := range files {
-		events, err := retention.ReadArchive(f.Path)
+		events, err := retention.ReadArchive(f)
 		require.NoError(r.t, err)
 		for _, e := range events {
-			require.Greater(r.t, e.Position, last, "%s", f.Path)
+			require.Greater(r.t, e.Position, last, "%s", f)
 			last = e.Position
 			ids = append(ids, e.EventID)
 		}

@@ -3,6 +3,7 @@ package retention
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"outlog/internal/platform"
 	"outlog/outbox"
@@ -20,7 +21,7 @@ func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Ext
 	}
 	if have {
 		events = before(events, f.Last)
-		return events, r.compare(f, events)
+		return events, compare(f, events)
 	}
 	if len(events) < r.MinArchive {
 		return nil, nil
@@ -32,13 +33,9 @@ func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Ext
 	return events, platform.Failpoint(r.Failpoint, "retention.after-archive")
 }
 
-// readPage bounds one read, so that no read is long.
-var readPage = outbox.Page{Rows: 500, Bytes: 8 << 20}
-
 // write stores events in a new file.
 func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, error) {
-	page := readPage
-	page.Through = events[len(events)-1].Position
+	page := outbox.Page{Rows: 500, Bytes: 8 << 20, Through: events[len(events)-1].Position} // so that no read is long
 	after, n := events[0].Position-1, 0
 	return r.Archive.Write(func() ([]outbox.Record, error) {
 		if after >= page.Through {
@@ -57,21 +54,20 @@ func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, e
 }
 
 // compare makes sure that a file holds events.
-func (r *run) compare(f ArchiveFile, events []outbox.Extent) error {
-	n := 0
-	err := f.each(func(e entry) error {
-		switch {
-		case n == len(events) || e.Position < events[0].Position:
-			return nil
-		case e.Position != events[n].Position || e.EventID != validText(events[n].EventID):
-			return fmt.Errorf("%w: %s has event %s at position %d, the log has %s at position %d", ErrConflict,
-				f.Path, e.EventID, e.Position, events[n].EventID, events[n].Position)
-		}
-		n++
-		return nil
-	})
-	if err == nil && n < len(events) {
-		err = fmt.Errorf("%w: %s lacks the event at position %d", ErrConflict, f.Path, events[n].Position)
+func compare(f ArchiveFile, events []outbox.Extent) error {
+	filed, err := f.entries()
+	if err != nil {
+		return err
 	}
-	return err
+	filed = slices.DeleteFunc(filed, func(e entry) bool { return e.Position < events[0].Position })
+	for i, e := range events {
+		if i == len(filed) {
+			return fmt.Errorf("%w: %s lacks the event at position %d", ErrConflict, f.Path, e.Position)
+		}
+		if filed[i] != (entry{e.Position, validText(e.EventID)}) {
+			return fmt.Errorf("%w: %s has event %s at position %d, the log has %s at position %d", ErrConflict,
+				f.Path, filed[i].EventID, filed[i].Position, e.EventID, e.Position)
+		}
+	}
+	return nil
 }

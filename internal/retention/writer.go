@@ -12,27 +12,49 @@ import (
 	"outlog/store"
 )
 
-// encoder is a format.
-type encoder interface {
-	add(records []outbox.Record) error
-	close() error
-}
-
 // Write makes a file of the events that next returns, page after page in log order,
 // until it returns none. When Write returns nil the file survives a power cut;
 // otherwise there is none, or at worst a whole one. Errors: next's, ErrNotStored.
-func (d *Archive) Write(next func() ([]outbox.Record, error)) (ArchiveFile, error) {
+func (d *Archive) Write(next func() ([]outbox.Record, error)) (f ArchiveFile, err error) {
 	d.sweep()
-	tmp, err := d.create(d.path, temporary)
+	tmp, err := os.CreateTemp(d.path, temporary) // mode 0600
 	if err != nil {
-		return ArchiveFile{}, fmt.Errorf("%w: %w", ErrNotStored, err)
+		return f, fmt.Errorf("%w: %w", ErrNotStored, err)
 	}
-	f, err := d.write(tmp, next)
-	if err != nil {
-		_, _ = tmp.Close(), os.Remove(tmp.Name())
-		return ArchiveFile{}, err
+	var page []outbox.Record
+	var unread error
+	err = d.encode(tmp, func(yield func(*outbox.Record) bool) {
+		for page, unread = next(); unread == nil && len(page) > 0; page, unread = next() {
+			f.First, f.Last = cmp.Or(f.First, page[0].Position), page[len(page)-1].Position
+			for i := range page {
+				if !yield(&page[i]) {
+					return
+				}
+			}
+		}
+	})
+	if err == nil && unread == nil {
+		if err = d.finish(tmp, &f); err == nil {
+			return f, nil
+		}
 	}
-	return f, nil
+	_, _ = tmp.Close(), os.Remove(tmp.Name())
+	return ArchiveFile{}, cmp.Or(unread, fmt.Errorf("%w: %w", ErrNotStored, err))
+}
+
+// finish syncs a temporary file, and only then gives it its name.
+func (d *Archive) finish(tmp *os.File, f *ArchiveFile) error {
+	if f.First == 0 {
+		return errors.New("no events")
+	}
+	if err := errors.Join(tmp.Sync(), tmp.Close()); err != nil {
+		return err
+	}
+	f.Path = filepath.Join(d.path, fmt.Sprintf("outlog-%s-%019d-%019d.%s", d.logID, f.First, f.Last, d.ending))
+	if err := os.Rename(tmp.Name(), f.Path); err != nil {
+		return err
+	}
+	return store.SyncDir(d.path)
 }
 
 // temporary is the pattern of a file's name while it is written.
@@ -50,41 +72,4 @@ func (d *Archive) sweep() {
 			_ = os.Remove(filepath.Join(d.path, e.Name())) // the next run tries again
 		}
 	}
-}
-
-func (d *Archive) write(tmp file, next func() ([]outbox.Record, error)) (f ArchiveFile, err error) {
-	var enc encoder
-	if d.format == Parquet {
-		enc, err = newParquet(tmp)
-	} else {
-		enc, err = newNDJSON(tmp)
-	}
-	for err == nil {
-		records, failed := next()
-		if failed != nil {
-			return f, failed
-		}
-		if len(records) == 0 {
-			break
-		}
-		f.First, f.Last = cmp.Or(f.First, records[0].Position), records[len(records)-1].Position
-		err = enc.add(records)
-	}
-	if err == nil && f.First == 0 {
-		err = errors.New("no events")
-	}
-	if err == nil {
-		err = errors.Join(enc.close(), tmp.Sync(), tmp.Close())
-	}
-	if err == nil { // only now it has its name
-		f.Path = filepath.Join(d.path, d.fileName(f.First, f.Last))
-		err = os.Rename(tmp.Name(), f.Path)
-	}
-	if err == nil {
-		err = store.SyncDir(d.path)
-	}
-	if err != nil {
-		err = fmt.Errorf("%w: %w", ErrNotStored, err)
-	}
-	return f, err
 }
