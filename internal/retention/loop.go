@@ -38,7 +38,7 @@ type Loop struct {
 	db    *store.DB
 	log   *outbox.Log
 	opts  LoopOptions
-	sizer *sizer
+	sizer sizer
 
 	clock   clock
 	filed   time.Time // when an archive file was last written, or the loop began
@@ -47,21 +47,17 @@ type Loop struct {
 
 // NewLoop returns the loop of a node. It does no I/O.
 func NewLoop(db *store.DB, log *outbox.Log, o LoopOptions) *Loop {
-	return &Loop{db: db, log: log, opts: o, sizer: &sizer{log: log}, filed: time.Now()}
+	return &Loop{db: db, log: log, opts: o, filed: time.Now()}
 }
 
-// Run prunes every minute until ctx ends. It logs a failure and tries again.
+// Run prunes every minute until ctx ends. It logs a failure and tries again. It writes
+// nothing when nothing has expired.
 func (l *Loop) Run(ctx context.Context) {
-	l.clock.stepped(l.db.Now()) // from here on
+	l.clock = clock{wall: l.db.Now(), steady: time.Now()}
 	for retry.Pause(ctx, every) {
-		l.round(ctx)
+		err := errors.Join(l.events(ctx), l.inboxes(ctx), l.history(ctx))
+		l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is held up", "pruning goes on")
 	}
-}
-
-// round prunes once. It writes nothing when nothing has expired.
-func (l *Loop) round(ctx context.Context) {
-	err := errors.Join(l.events(ctx), l.inboxes(ctx), l.history(ctx))
-	l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is held up", "pruning goes on")
 }
 
 // Trouble returns since when pruning fails, and why; the zero time while it works. An event
@@ -82,7 +78,7 @@ func (l *Loop) events(ctx context.Context) error {
 	if time.Since(l.filed) < fileWithin {
 		o.MinArchive = fileEvents
 	}
-	r, err := prune(ctx, l.db, l.log, o, l.sizer)
+	r, err := prune(ctx, l.db, l.log, o, &l.sizer)
 	if len(r.Files) > 0 {
 		l.filed = time.Now()
 	}
@@ -98,16 +94,12 @@ func (l *Loop) inboxes(ctx context.Context) error {
 		return nil
 	}
 	names, err := consumer.Names(ctx, l.db.Reader())
-	if err != nil {
-		return err
-	}
 	for _, name := range names {
-		err := repeat(ctx, func() (bool, error) { return consumer.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
-		if err != nil {
-			return err
+		if err == nil {
+			err = repeat(ctx, func() (bool, error) { return consumer.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
 		}
 	}
-	return nil
+	return err
 }
 
 func (l *Loop) history(ctx context.Context) error {
@@ -125,8 +117,8 @@ func repeat(ctx context.Context, fn func() (more bool, err error)) error {
 		if more, err := fn(); err != nil || !more {
 			return err
 		}
-		if !retry.Pause(ctx, min(rest*time.Since(start), time.Second)) {
-			return ctx.Err()
+		if err := pause(ctx, time.Since(start)); err != nil {
+			return err
 		}
 	}
 }
@@ -142,11 +134,9 @@ type clock struct {
 // much.
 func (c *clock) stepped(wall time.Time) (by time.Duration, ok bool) {
 	steady := time.Now()
-	if !c.wall.IsZero() {
-		by = wall.Sub(c.wall) - steady.Sub(c.steady)
-	}
+	by = wall.Sub(c.wall) - steady.Sub(c.steady)
 	c.wall, c.steady = wall, steady
-	if ok = by > step || by < -step; ok {
+	if ok = by.Abs() > step; ok {
 		c.until = steady.Add(distrust)
 	}
 	return by, ok

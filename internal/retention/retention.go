@@ -1,9 +1,11 @@
 package retention
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sort"
 	"time"
 
 	"outlog/consumer"
@@ -74,84 +76,67 @@ type run struct {
 // Errors: ErrNoRule, ErrNotStored, ErrConflict, ctx's, or the
 // store's. The Result is true in any case.
 func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Result, error) {
-	return prune(ctx, db, log, o, &sizer{log: log})
+	return prune(ctx, db, log, o, &sizer{})
 }
 
 func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, s *sizer) (Result, error) {
 	r := &run{Options: o, db: db, log: log, sizer: s, rows: 100,
 		result: Result{DryRun: o.DryRun, Held: []outbox.Holder{}, Files: []string{}}}
-	err := r.check()
-	if err == nil {
-		err = r.all(ctx)
+	if err := r.all(ctx); err != nil {
+		return r.result, fmt.Errorf("prune: %w", err)
 	}
-	if err != nil {
-		err = fmt.Errorf("prune: %w", err)
-	}
-	return r.result, err
+	return r.result, nil
 }
 
 func (r *run) all(ctx context.Context) error {
-	var size int64
-	var err error
-	if r.MaxBytes > 0 {
-		if size, err = r.sizer.size(ctx); err != nil {
-			return err
-		}
-	}
-	if r.result.From, err = r.log.Horizon(ctx); err != nil {
+	if err := r.check(); err != nil {
 		return err
 	}
-	r.result.Through = r.result.From
-	for {
-		events, err := r.gather(ctx, size)
+	err := r.look(ctx)
+	r.result.From = r.result.Through
+	for err == nil {
+		var events []outbox.Extent
+		if events, err = r.gather(ctx); len(events) > 0 && r.Archive != nil && !r.DryRun {
+			events, err = r.archive(ctx, events)
+		}
 		if err != nil || len(events) == 0 {
 			return errors.Join(err, r.giveBack(ctx))
 		}
-		if r.Archive != nil && !r.DryRun {
-			if events, err = r.archive(ctx, events); err != nil || len(events) == 0 {
-				return errors.Join(err, r.giveBack(ctx))
-			}
-		}
-		before := r.result.Through
-		if err := r.delete(ctx, events); err != nil {
-			return err
-		}
-		for _, e := range events {
-			if e.Position <= r.result.Through {
-				size -= e.Bytes + eventBytes
-			}
-		}
-		if r.result.Through == before { // an event has got a holder since gather
-			return nil
+		err = r.delete(ctx, events)
+		// Since gather, an event has got a holder or another process has pruned: gather again.
+		if _, held := errors.AsType[*outbox.HeldError](err); held || errors.Is(err, outbox.ErrHorizonMoved) {
+			err = r.look(ctx)
 		}
 	}
+	return err
+}
+
+// look reads where the log begins, and its size if the rule has one.
+func (r *run) look(ctx context.Context) (err error) {
+	if r.result.Through, err = r.log.Horizon(ctx); err != nil || r.MaxBytes == 0 {
+		return err
+	}
+	return r.sizer.update(ctx, r.log, r.result.Through)
 }
 
 // gather returns the oldest events that have expired and have no holder: one page, or for
 // an archive one file.
-func (r *run) gather(ctx context.Context, size int64) (events []outbox.Extent, err error) {
-	after, bytes := r.result.Through, int64(0)
-	for {
+func (r *run) gather(ctx context.Context) (events []outbox.Extent, err error) {
+	for after := r.result.Through; ; after = events[len(events)-1].Position {
 		page, err := r.log.Extents(ctx, after, chunkRows)
-		if err != nil {
-			return nil, err
-		}
-		free, err := r.expired(ctx, r.log, page, size, r.db.Now())
 		if err == nil {
-			free, err = r.unneeded(ctx, after, free)
+			page, err = r.expired(ctx, r.log, page, r.sizer.bytes-sizeOf(events), r.db.Now())
+		}
+		if err == nil {
+			page, err = r.unneeded(ctx, after, page)
 		}
 		if err != nil {
 			return nil, err
 		}
-		events = append(events, free...)
-		for _, e := range free {
-			bytes += e.Bytes
-			size -= e.Bytes + eventBytes
-		}
-		if len(free) < chunkRows || r.Archive == nil || len(events) >= fileRows || bytes >= fileBytes {
+		events = append(events, page...)
+		if len(page) < chunkRows || r.Archive == nil || len(events) >= fileRows || bytesOf(events) >= fileBytes {
 			return events, nil
 		}
-		after = events[len(events)-1].Position
 	}
 }
 
@@ -170,53 +155,42 @@ func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent)
 
 // before returns the leading events up to a position.
 func before(events []outbox.Extent, through int64) []outbox.Extent {
-	n := 0
-	for n < len(events) && events[n].Position <= through {
-		n++
-	}
-	return events[:n]
+	return events[:sort.Search(len(events), func(i int) bool { return events[i].Position > through })]
 }
 
-// delete removes events in as many transactions as it takes. It stops before an event that
-// has got a holder since.
+// delete removes events in as many transactions as it takes.
 func (r *run) delete(ctx context.Context, events []outbox.Extent) error {
 	for len(events) > 0 {
-		n := min(r.rows, len(events))
-		took := time.Duration(0)
-		if !r.DryRun {
-			var err error
-			took, err = r.chunk(ctx, events[:n])
-			if held, is := errors.AsType[*outbox.HeldError](err); is {
-				r.result.Held = []outbox.Holder{held.By}
-				if events = before(events[:n], held.By.Position); len(events) == 0 {
-					return nil
-				}
-				continue
-			}
-			if errors.Is(err, outbox.ErrHorizonMoved) { // another process has pruned them
-				r.sizer.known = false
-				r.result.Through, err = r.log.Horizon(ctx)
-				return err
-			}
-			if err != nil {
-				return err
-			}
+		chunk := events[:min(r.rows, len(events))]
+		events = events[len(chunk):]
+		took, err := r.transact(ctx, chunk)
+		if err != nil {
+			return err
 		}
-		r.count(events[:n])
-		events = events[n:]
-		if err := r.pause(ctx, took, n); err != nil {
+		r.count(chunk)
+		if took > 0 { // find out how many events can be deleted without holding up others for long
+			r.rows = min(max(int(int64(len(chunk))*int64(chunkTime)/int64(took)), r.rows/2, chunkRowsMin), 2*r.rows, chunkRows)
+		}
+		if err := pause(ctx, took); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// chunk is one transaction. A power cut may take it back, whole.
-func (r *run) chunk(ctx context.Context, events []outbox.Extent) (took time.Duration, err error) {
+// transact deletes events in one transaction. A power cut may take it back, whole.
+func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.Duration, err error) {
+	if r.DryRun {
+		return 0, nil
+	}
 	first, last := events[0].Position, events[len(events)-1].Position
 	err = r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		start := time.Now()
 		defer func() { took = time.Since(start) }()
+		var moved bool // then the log was smaller than gather took it to be
+		if err := tx.QueryRowContext(ctx, `SELECT pruned_through <> ? FROM outlog_meta`, r.result.Through).Scan(&moved); err != nil || moved {
+			return cmp.Or(err, outbox.ErrHorizonMoved)
+		}
 		if err := consumer.Forget(ctx, tx, first-1, last); err != nil {
 			return err
 		}
@@ -235,24 +209,15 @@ func (r *run) chunk(ctx context.Context, events []outbox.Extent) (took time.Dura
 func (r *run) count(events []outbox.Extent) {
 	r.result.Through = events[len(events)-1].Position
 	r.result.Events += int64(len(events))
-	for _, e := range events {
-		r.result.Bytes += e.Bytes
-	}
-	if !r.DryRun {
-		r.sizer.pruned(events)
-	}
+	r.result.Bytes += bytesOf(events)
+	r.sizer.pruned(events)
 	if r.Progress != nil {
 		r.Progress(len(events))
 	}
 }
 
-// pause leaves the database to others for most of the time, and finds out how
-// many events can be deleted without holding them up for long.
-func (r *run) pause(ctx context.Context, took time.Duration, events int) error {
-	if r.DryRun || took == 0 {
-		return ctx.Err()
-	}
-	r.rows = min(max(int(int64(events)*int64(chunkTime)/int64(took)), r.rows/2, chunkRowsMin), 2*r.rows, chunkRows)
+// pause leaves the database to others for most of the time, after a transaction that took so long.
+func pause(ctx context.Context, took time.Duration) error {
 	retry.Pause(ctx, min(rest*took, time.Second))
 	return ctx.Err()
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -159,6 +160,24 @@ func TestRules(t *testing.T) {
 		_, err := retention.Prune(t.Context(), r.db, r.log, retention.Options{Rule: rule})
 		require.ErrorIs(t, err, retention.ErrNoRule)
 	}
+}
+
+// TestSizeBesideAnotherPruner: events that another process prunes between two pages of a run
+// count towards the size, so the run takes none that the rule keeps.
+func TestSizeBesideAnotherPruner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		r.append(3000, 0)
+		o := retention.Options{Rule: retention.Rule{MaxBytes: 500 * (4 + 2 + 256)}}
+		pruned := 0
+		o.Progress = func(events int) {
+			if pruned += events; pruned == 1000 {
+				r.prune(retention.Options{Rule: retention.Rule{Through: 1500}})
+			}
+		}
+		require.Equal(t, int64(2500), r.prune(o).Through)
+		require.Equal(t, 500, r.left())
+	})
 }
 
 // TestWrongClocks: an event from the future keeps no later event, one from the past takes no

@@ -49,22 +49,16 @@ func (r Rule) expired(ctx context.Context, log *outbox.Log, page []outbox.Extent
 	cutoff := now.Add(-r.OlderThan)
 	n := 0
 	for i, e := range page {
-		size -= e.Bytes + eventBytes
 		switch {
-		case e.Position <= r.Through, r.MaxBytes > 0 && size+e.Bytes+eventBytes > r.MaxBytes:
+		case e.Position <= r.Through, r.MaxBytes > 0 && size > r.MaxBytes, r.OlderThan > 0 && e.CreatedAt.Before(cutoff):
 			n = i + 1
-		case r.OlderThan == 0:
-			return page[:n], nil
-		case e.CreatedAt.After(now.Add(wrongClock)):
-			continue
-		case e.CreatedAt.Before(cutoff):
-			n = i + 1
-		default:
+		case r.OlderThan == 0, !e.CreatedAt.After(now.Add(wrongClock)):
 			return page[:n], nil
 		}
+		size -= e.Bytes + eventBytes
 	}
-	if n == len(page) || r.OlderThan == 0 {
-		return page[:n], nil
+	if n == len(page) {
+		return page, nil
 	}
 	at, found, err := log.NextBefore(ctx, page[len(page)-1].Position, now.Add(wrongClock))
 	if err == nil && found && at.Before(cutoff) {
@@ -73,44 +67,45 @@ func (r Rule) expired(ctx context.Context, log *outbox.Log, page []outbox.Extent
 	return page[:n], err
 }
 
+// bytesOf adds up the payloads and headers of events.
+func bytesOf(events []outbox.Extent) (bytes int64) {
+	for _, e := range events {
+		bytes += e.Bytes
+	}
+	return bytes
+}
+
+// sizeOf is how much events count towards Rule.MaxBytes.
+func sizeOf(events []outbox.Extent) int64 { return bytesOf(events) + eventBytes*int64(len(events)) }
+
 // sizer adds up the log once, and from then on only new events.
 type sizer struct {
-	log           *outbox.Log
-	known         bool
 	from, through int64 // the events counted: those after from, up to through
-	bytes         int64
+	bytes         int64 // their sizeOf
 }
 
 // sizePage is how many events are added up at a time.
 const sizePage = 10_000
 
-// size returns the bytes of the log: payloads, headers, and 256 for each event.
+// update counts the events of a log that begins after horizon.
 // Cost: it reads every event's row once, about 1 µs each.
-func (s *sizer) size(ctx context.Context) (int64, error) {
-	horizon, err := s.log.Horizon(ctx)
-	if err != nil {
-		return 0, err
-	}
-	if !s.known || s.from != horizon { // another process has pruned
-		*s = sizer{log: s.log, known: true, from: horizon, through: horizon}
+func (s *sizer) update(ctx context.Context, log *outbox.Log, horizon int64) error {
+	if s.from != horizon { // another process has pruned
+		*s = sizer{from: horizon, through: horizon}
 	}
 	for {
-		page, err := s.log.Extents(ctx, s.through, sizePage)
+		page, err := log.Extents(ctx, s.through, sizePage)
 		if err != nil || len(page) == 0 {
-			return s.bytes, err
+			return err
 		}
-		for _, e := range page {
-			s.bytes += e.Bytes + eventBytes
-		}
+		s.bytes += sizeOf(page)
 		s.through = page[len(page)-1].Position
 	}
 }
 
 // pruned takes events off the sum.
 func (s *sizer) pruned(events []outbox.Extent) {
-	for _, e := range events {
-		s.bytes -= e.Bytes + eventBytes
-	}
+	s.bytes -= sizeOf(events)
 	s.from = events[len(events)-1].Position
 	s.through = max(s.through, s.from)
 }
