@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -82,8 +83,9 @@ func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs)
 		return nil
 	}
 	first, last := events[0].Position, events[len(events)-1].Position
-	var horizon, oldest int64
-	err := tx.QueryRowContext(ctx, `SELECT pruned_through, coalesce((SELECT min(position) FROM outbox WHERE position > pruned_through), 0) FROM outlog_meta`).Scan(&horizon, &oldest)
+	var horizon, remembered, oldest, count int64
+	err := tx.QueryRowContext(ctx, `SELECT pruned_through, pruned_created_at, coalesce((SELECT min(position) FROM outbox WHERE position > pruned_through), 0),
+		(SELECT count(*) FROM outbox WHERE position BETWEEN ? AND ?) FROM outlog_meta`, first, last).Scan(&horizon, &remembered, &oldest, &count)
 	if err != nil {
 		return err
 	}
@@ -91,45 +93,43 @@ func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs)
 		return ErrHorizonMoved
 	}
 	held, err := Holders(ctx, tx, horizon, last, tx.Now(), n)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if len(held) > 0 {
+	case len(held) > 0:
 		return &HeldError{held[0]}
+	case count != int64(len(events)):
+		return fmt.Errorf("%d events were to be pruned through position %d, there are %d", len(events), last, count)
 	}
-	// A mirror may have received events that were below the horizon already.
-	if _, err := tx.ExecContext(ctx, `DELETE FROM outbox WHERE position <= ?`, horizon); err != nil {
+	newest, ahead := l.newest(events, time.UnixMicro(remembered), tx.Now())
+	ids, _ := json.Marshal(ahead)
+	var next ulid.ULID // the first of the millisecond after newest
+	if err := next.SetTime(ulid.Timestamp(newest) + 1); err != nil {
 		return err
 	}
-	newest, ahead := l.newest(events, tx.Now())
-	if _, err := tx.ExecContext(ctx, `UPDATE outlog_meta SET pruned_through = ?, pruned_created_at = max(pruned_created_at, ?)`,
-		last, newest.UnixMicro()); err != nil {
-		return err
-	}
-	if err := rememberIDs(ctx, tx, ahead); err != nil {
-		return err
-	}
-	if l.mirror {
-		if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_late WHERE position <= ?`, last); err != nil {
+	for _, query := range []string{
+		`UPDATE outlog_meta SET pruned_through = ?1, pruned_created_at = ?2`,
+		`DELETE FROM outbox WHERE position <= ?1`, // also what a mirror has received below the horizon
+		`DELETE FROM outlog_late WHERE position <= ?1`,
+		`INSERT OR IGNORE INTO outlog_pruned_ids (event_id) SELECT value FROM json_each(?3)`,
+		`DELETE FROM outlog_pruned_ids WHERE event_id < ?4`, // the log remembers nothing of their time any more
+	} {
+		if _, err := tx.ExecContext(ctx, query, last, newest.UnixMicro(), string(ids), next.String()); err != nil {
 			return err
 		}
 	}
-	gone, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outbox WHERE position <= ?`, last))
-	if err == nil && gone != int64(len(events)) {
-		return fmt.Errorf("%d events were to be pruned through position %d, there are %d", len(events), last, gone)
-	}
-	return err
+	return nil
 }
 
 // newest returns what the log has to remember of events, for ErrEventTooOld: the latest
-// time in their ids, and the ids that were made by a clock ahead of the log's. One such
-// clock must not make the ids of all others too old. Ids further ahead than Append
-// accepts need not be remembered.
+// time in their ids, unless latest is later, and the ids that were made by a clock ahead of
+// the log's. One such clock must not make the ids of all others too old. Ids further ahead
+// than Append accepts need not be remembered.
 //
 // Nothing is appended to a mirror. It asks whether an event was created after all of
 // these, which an id does not say, and one of these itself must never seem to be.
-func (l *Log) newest(events []Extent, now time.Time) (latest time.Time, ahead []string) {
-	latest = time.UnixMicro(0)
+func (l *Log) newest(events []Extent, latest, now time.Time) (time.Time, []string) {
+	ahead := []string{}
 	for _, e := range events {
 		t := idTime(e.EventID)
 		switch {
@@ -153,25 +153,6 @@ func (l *Log) newest(events []Extent, now time.Time) (latest time.Time, ahead []
 // fastClock is by how much the time in an event's id may be ahead of its CreatedAt
 // before the id is remembered by itself. The log's own ids are ahead by milliseconds.
 const fastClock = time.Second
-
-// rememberIDs keeps ids of pruned events until the log remembers nothing of their time.
-func rememberIDs(ctx context.Context, tx *store.Tx, ids []string) error {
-	for _, id := range ids {
-		if _, err := tx.ExecContext(ctx, `INSERT OR IGNORE INTO outlog_pruned_ids (event_id) VALUES (?)`, id); err != nil {
-			return err
-		}
-	}
-	var horizon int64
-	if err := tx.QueryRowContext(ctx, `SELECT pruned_created_at FROM outlog_meta`).Scan(&horizon); err != nil {
-		return err
-	}
-	var first ulid.ULID // of the millisecond after the horizon
-	if err := first.SetTime(uint64(horizon/1000) + 1); err != nil {
-		return err
-	}
-	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_pruned_ids WHERE event_id < ?`, first.String())
-	return err
-}
 
 // NextBefore returns the time of the first event after position after that was
 // created before a time.

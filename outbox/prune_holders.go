@@ -19,18 +19,15 @@ type Holder struct {
 
 // String describes the holder in a sentence.
 func (h Holder) String() string {
-	switch h.Kind {
-	case "consumer":
+	switch {
+	case h.Kind == "consumer":
 		return fmt.Sprintf("consumer %s has not read past position %d", h.Name, h.Position)
-	case "parked":
+	case h.Kind == "parked":
 		return fmt.Sprintf("the event at position %d is parked at %s", h.Position+1, h.Name)
-	case "stream":
+	case h.Kind == "stream":
 		return fmt.Sprintf("the events after position %d were published less than %v ago", h.Position, settled)
-	case "relay":
-		if h.Name == "upstream" {
-			return fmt.Sprintf("headquarters has not confirmed past position %d", h.Position)
-		}
-		fallthrough
+	case h.Kind == "relay" && h.Name == "upstream":
+		return fmt.Sprintf("headquarters has not confirmed past position %d", h.Position)
 	default:
 		return fmt.Sprintf("the relay has not published past position %d", h.Position)
 	}
