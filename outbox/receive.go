@@ -34,36 +34,30 @@ type Receipt struct {
 	Differs bool
 }
 
-// Receive appends events of a source in the caller's transaction, in order. The
-// result has one element per event.
+// Receive appends an event of a source in the caller's transaction.
 //
 // An event whose ID is in the log is passed over. Any other is appended, however old
 // its ID is and whatever the source's clock says: also one that was pruned. So the
 // source's place, up to which it has delivered, must be stored in the same transaction.
 //
 // Everything else is as for Append: limits, schemas, versions (this log's own, so leave
-// Event.Version 0) and errors, and that of Admit. Cost: two statements per event.
+// Event.Version 0) and errors, and that of Admit. Cost: two statements.
 //
 // For packages internal/headquarters and internal/intake of this module.
-func (l *Log) Receive(ctx context.Context, tx Execer, events ...Received) ([]Receipt, error) {
+func (l *Log) Receive(ctx context.Context, tx Execer, e Received) (r Receipt, err error) {
 	if l.admit != nil {
 		if err := l.admit(ctx); err != nil {
-			return nil, err
+			return r, err
 		}
 	}
 	now, err := l.begin(ctx, tx)
 	if err != nil {
-		return nil, err
+		return r, err
 	}
-	out := make([]Receipt, 0, len(events))
-	for i, e := range events {
-		r, err := l.receive(ctx, tx, e, now)
-		if err != nil {
-			return nil, fmt.Errorf("receive event %d of %d (%s %s): %w", i+1, len(events), e.Type, e.ID, err)
-		}
-		out = append(out, r)
+	if r, err = l.receive(ctx, tx, e, now); err != nil {
+		return Receipt{}, fmt.Errorf("receive event (%s %s): %w", e.Type, e.ID, err)
 	}
-	return out, nil
+	return r, nil
 }
 
 func (l *Log) receive(ctx context.Context, tx Execer, e Received, now time.Time) (r Receipt, err error) {

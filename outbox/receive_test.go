@@ -19,9 +19,16 @@ func received(aggregate string, at time.Time) outbox.Received {
 }
 
 func receive(t *testing.T, db *store.DB, log *outbox.Log, events ...outbox.Received) (out []outbox.Receipt, err error) {
-	err = db.Update(t.Context(), func(tx *store.Tx) (err error) {
-		out, err = log.Receive(t.Context(), tx, events...)
-		return err
+	err = db.Update(t.Context(), func(tx *store.Tx) error {
+		out = nil
+		for _, e := range events {
+			r, err := log.Receive(t.Context(), tx, e)
+			if err != nil {
+				return err
+			}
+			out = append(out, r)
+		}
+		return nil
 	})
 	return out, err
 }

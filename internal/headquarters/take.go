@@ -206,8 +206,8 @@ func (h *Headquarters) receive(ctx context.Context, tx *store.Tx, l *siteLog, e 
 				return false, err.Error(), undo
 			case err != nil:
 				return false, "", err
-			case !r[0].Differs:
-				return !r[0].Known, "", nil
+			case !r.Differs:
+				return !r.Known, "", nil
 			}
 		} else if same, err := l.has(ctx, tx, e, id); same || err != nil {
 			return false, "", err

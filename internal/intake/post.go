@@ -54,7 +54,7 @@ func post(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *Post
 	if err != nil {
 		return r, err
 	}
-	r.EventID, r.Position = stored[0].ID, stored[0].Position
+	r.EventID, r.Position = stored.ID, stored.Position
 	_, err = tx.ExecContext(ctx, `INSERT INTO intake_posted (key, event_id, received_at) VALUES (?, ?, ?)`, key, r.EventID, tx.Now().UnixMicro())
 	return r, err
 }

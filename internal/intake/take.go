@@ -91,14 +91,14 @@ func (in *Intake) append(ctx context.Context, tx *store.Tx, id ulid.ULID, r *Row
 	}
 	e := outbox.Received{Event: r.Event, CreatedAt: r.CreatedAt}
 	e.ID = id.String()
-	receipts, err := in.log.Receive(ctx, tx, e)
+	receipt, err := in.log.Receive(ctx, tx, e)
 	invalid, isInvalid := errors.AsType[*outbox.InvalidEventError](err)
 	switch {
 	case isInvalid: // only the cause, without the log's wrapping
 		return invalid.Error(), nil
 	case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
 		return err.Error(), nil
-	case err == nil && receipts[0].Differs:
+	case err == nil && receipt.Differs:
 		return "the log has another event with this id", nil
 	}
 	return "", err
