@@ -34,23 +34,11 @@ type prepared struct {
 	headers string
 }
 
-// prepare is the function of this name, with the registry's schemas.
+// prepare fills in defaults and checks the schema and every limit but that of an id's
+// time, for which see seen. An event gets the headers in added that it does not have; no
+// limit counts them, so that no event is refused because it is traced, for example.
 func (l *Log) prepare(e Event, added map[string]string, now time.Time) (prepared, error) {
-	if e.SchemaVersion == 0 {
-		e.SchemaVersion = l.registry.newest(e.Type)
-	}
-	p, err := prepare(e, added, now)
-	if err == nil {
-		err = l.registry.check(&p.Event)
-	}
-	return p, err
-}
-
-// prepare fills in defaults and checks every limit but that of an id's time, for
-// which see seen. An event gets the headers in added that it does not have; no limit
-// counts them, so that no event is refused because it is traced, for example.
-func prepare(e Event, added map[string]string, now time.Time) (prepared, error) {
-	e.SchemaVersion = cmp.Or(e.SchemaVersion, 1)
+	e.SchemaVersion = cmp.Or(e.SchemaVersion, l.registry.newest(e.Type), 1)
 	e.ContentType = cmp.Or(e.ContentType, jsonContentType)
 	if e.Payload == nil && e.Data != nil {
 		b, err := json.Marshal(e.Data)
@@ -112,6 +100,9 @@ func prepare(e Event, added map[string]string, now time.Time) (prepared, error) 
 		maps.Copy(all, given)
 		headers, err = encodeHeaders(all)
 	}
+	if err == nil {
+		err = l.registry.check(&e)
+	}
 	return prepared{e, headers}, err
 }
 
@@ -161,10 +152,7 @@ func encodeHeaders(h map[string]string) (string, error) {
 		}
 	}
 	b, err := json.Marshal(h)
-	if err != nil {
-		return "", refuse("Headers", "", "cannot be marshalled: %v", err)
-	}
-	return string(b), nil
+	return string(b), err
 }
 
 func isJSON(contentType string) bool {

@@ -49,7 +49,10 @@ func Open(ctx context.Context, db *store.DB) (*Log, error) {
 	var floor, seq int64
 	err = db.Reader().QueryRowContext(ctx, floorSQL).Scan(&floor, &seq)
 	if err == nil && floor > seq {
-		err = db.Update(ctx, func(tx *store.Tx) error { return raiseSequence(ctx, tx, floor) })
+		err = db.Update(ctx, func(tx *store.Tx) error {
+			_, err := tx.ExecContext(ctx, raiseSQL, floor)
+			return err
+		})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("raise the log's sequence: %w", err)
@@ -77,17 +80,11 @@ SELECT max((SELECT pruned_through FROM outlog_meta),
            coalesce((SELECT max(last_position) FROM outlog_publications), 0)),
        coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'outbox'), 0)`
 
-// raiseSequence makes the next position floor+1. The table has no unique key,
-// and no row before the first append.
-func raiseSequence(ctx context.Context, tx *store.Tx, floor int64) error {
-	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE sqlite_sequence SET seq = ?1 WHERE name = 'outbox' AND seq < ?1`, floor))
-	if err != nil || n > 0 {
-		return err
-	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO sqlite_sequence (name, seq)
-		SELECT 'outbox', ?1 WHERE NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE name = 'outbox')`, floor)
-	return err
-}
+// raiseSQL makes the next position ?1 + 1. The table has no unique key, and no row before
+// the first append.
+const raiseSQL = `
+UPDATE sqlite_sequence SET seq = ?1 WHERE name = 'outbox' AND seq < ?1;
+INSERT INTO sqlite_sequence (name, seq) SELECT 'outbox', ?1 WHERE NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE name = 'outbox')`
 
 // Use makes Append and consumers apply a registry; nil removes it. Call it before the
 // log is shared between goroutines.

@@ -222,22 +222,14 @@ func schemaError(e *Event, wrong *jsonschema.ValidationError) error {
 		wrong = wrong.Causes[0]
 	}
 	field := slices.Clone(wrong.InstanceLocation)
-	if name := fieldOf(wrong.ErrorKind); name != "" {
-		field = append(field, name)
+	switch k := wrong.ErrorKind.(type) { // name the field that is missing from an object, or too much in it
+	case *kind.Required:
+		field = append(field, k.Missing[0])
+	case *kind.AdditionalProperties:
+		field = append(field, k.Properties[0])
 	}
 	return &SchemaError{Type: e.Type, Version: e.SchemaVersion, Field: pointer(field),
 		Reason: wrong.ErrorKind.LocalizedString(message.NewPrinter(language.English))}
-}
-
-// fieldOf is the field that is missing from an object, or too much in it.
-func fieldOf(k jsonschema.ErrorKind) string {
-	switch k := k.(type) {
-	case *kind.Required:
-		return k.Missing[0]
-	case *kind.AdditionalProperties:
-		return k.Properties[0]
-	}
-	return ""
 }
 
 // pointer writes a place in a document as a JSON Pointer.

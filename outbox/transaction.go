@@ -51,12 +51,10 @@ func inTransaction(ctx context.Context, q Execer) (in bool, err error) {
 	if err := q.QueryRowContext(ctx, setting).Scan(&in); err != nil || in {
 		return in, err
 	}
-	if _, err := q.ExecContext(ctx, setting+` = 1`); err != nil {
-		in = errors.Is(err, store.ErrControl) // the transaction of an Update callback, in another type
-		if in {
-			err = nil
-		}
-		return in, err
+	if _, err := q.ExecContext(ctx, setting+` = 1`); errors.Is(err, store.ErrControl) {
+		return true, nil // the transaction of an Update callback, in another type
+	} else if err != nil {
+		return false, err
 	}
 	var id int
 	err = errors.Join(q.QueryRowContext(ctx, `SELECT id FROM outlog_meta`).Scan(&id), q.QueryRowContext(ctx, setting).Scan(&in))
