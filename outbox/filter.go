@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -60,7 +59,7 @@ func (l *Log) NewReader(after int64, f Filter) *Reader {
 // returns also what a mirror has received since then below that position. The client
 // may have seen the last of these already.
 //
-// For package internal/console of this module.
+// For package ops of this module.
 func (l *Log) Resume(after int64, f Filter) *Reader {
 	return &Reader{log: l, filter: f, after: after, resume: true}
 }
@@ -204,12 +203,10 @@ func (r *Reader) findSince(ctx context.Context) error {
 	for low < high {
 		var position, at int64
 		middle := low + (high-low)/2
-		err := r.log.db.Reader().QueryRowContext(ctx, `SELECT position, created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1`, middle).
-			Scan(&position, &at)
+		found, err := store.Found(r.log.db.Reader().QueryRowContext(ctx,
+			`SELECT position, created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1`, middle), &position, &at)
 		switch {
-		case errors.Is(err, sql.ErrNoRows): // pruned meanwhile
-			return nil
-		case err != nil:
+		case !found: // an error, or pruned meanwhile
 			return err
 		case at < r.filter.Since.UnixMicro():
 			low = position
@@ -221,17 +218,10 @@ func (r *Reader) findSince(ctx context.Context) error {
 	return nil
 }
 
-// findPast finds where the aggregate's events are, from the last one backwards:
-// one row read per event.
-func (r *Reader) findPast(ctx context.Context) error {
-	var err error
-	r.past, err = store.All(ctx, r.log.db.Reader(), func(rows *sql.Rows, at *int64) error { return rows.Scan(at) }, `
-WITH RECURSIVE chain (at) AS (
-	SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ?1 AND aggregate_id = ?2
-	UNION ALL
-	SELECT o.previous_position FROM chain CROSS JOIN outbox o ON o.position = chain.at WHERE chain.at > ?3
-)
-SELECT at FROM chain WHERE at > ?3 ORDER BY at`, r.filter.Aggregate.Type, r.filter.Aggregate.ID, r.after)
+// findPast finds where the aggregate's events are.
+func (r *Reader) findPast(ctx context.Context) (err error) {
+	r.past, err = store.All(ctx, r.log.db.Reader(), func(rows *sql.Rows, at *int64) error { return rows.Scan(at) },
+		chainSQL+`SELECT at FROM chain WHERE at > ?3 ORDER BY at`, r.filter.Aggregate.Type, r.filter.Aggregate.ID, r.after)
 	if err == nil && len(r.past) == 0 {
 		r.after = max(r.after, r.head)
 	}

@@ -125,19 +125,21 @@ func AggregateFrom(ctx context.Context, q store.Querier, a Aggregate) ([]Record,
 	out, err := store.All(ctx, q, func(rows *sql.Rows, r *Record) (err error) {
 		*r, err = scanRecord(rows)
 		return err
-	}, `
-WITH RECURSIVE chain (at) AS (
-	SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?
-	UNION ALL
-	SELECT o.previous_position FROM chain CROSS JOIN outbox o ON o.position = chain.at
-)
-SELECT `+columns+`
-  FROM chain CROSS JOIN outbox ON position = at ORDER BY position`, a.Type, a.ID) // CROSS: never scan the log
+	}, chainSQL+`SELECT `+columns+` FROM chain CROSS JOIN outbox ON position = at ORDER BY position`, a.Type, a.ID, 0)
 	if err != nil {
 		return nil, fmt.Errorf("read aggregate: %w", err)
 	}
 	return out, nil
 }
+
+// chainSQL follows the events of the aggregate ?1, ?2 from the last one back to position ?3:
+// one row read per event. CROSS: never scan the log.
+const chainSQL = `
+WITH RECURSIVE chain (at) AS (
+	SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ?1 AND aggregate_id = ?2
+	UNION ALL
+	SELECT o.previous_position FROM chain CROSS JOIN outbox o ON o.position = chain.at WHERE chain.at > ?3
+) `
 
 // idTime is the time a ULID carries; it orders nothing.
 func idTime(id string) time.Time {
