@@ -70,10 +70,7 @@ func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 	case used:
 		return fmt.Errorf("%w: this database holds a log of its own, %s; a mirror needs an empty one", ErrMirror, id)
 	}
-	if _, err := tx.ExecContext(ctx, `UPDATE outlog_meta SET log_id = ?`, logID); err != nil {
-		return err
-	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO outlog_relay (name) VALUES ('mirror')`)
+	_, err = tx.ExecContext(ctx, `UPDATE outlog_meta SET log_id = ?; INSERT INTO outlog_relay (name) VALUES ('mirror')`, logID)
 	return err
 }
 
@@ -114,10 +111,8 @@ func guardMirror(ctx context.Context, tx *store.Tx) error {
 		if strings.TrimSpace(have) == want {
 			continue
 		}
-		for _, query := range []string{`DROP TRIGGER IF EXISTS ` + name, want} {
-			if _, err := tx.ExecContext(ctx, query); err != nil {
-				return err
-			}
+		if _, err := tx.ExecContext(ctx, `DROP TRIGGER IF EXISTS `+name+`; `+want); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -181,14 +176,9 @@ func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) erro
 	if err != nil {
 		return err
 	}
-	payload := r.Payload
-	if payload == nil {
-		payload = []byte{}
-	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO outbox (position, event_id, aggregate_type, aggregate_id, aggregate_version, previous_position,
-			type, schema_version, content_type, payload, headers, created_at) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`,
+	_, err = tx.ExecContext(ctx, `INSERT INTO outbox (`+columns+`) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, coalesce(?, x''), ?, ?)`,
 		r.Position, r.EventID, r.AggregateType, r.AggregateID, r.AggregateVersion, previous,
-		r.Type, r.SchemaVersion, r.ContentType, payload, r.RawHeaders, r.CreatedAt.UnixMicro())
+		r.Type, r.SchemaVersion, r.ContentType, r.Payload, r.RawHeaders, r.CreatedAt.UnixMicro())
 	if err == nil && previous > r.Position {
 		err = link(ctx, tx, r.Position, previous)
 	}
