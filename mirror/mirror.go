@@ -1,9 +1,11 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -33,10 +35,10 @@ type Mirror struct {
 // New returns a mirror that fills log, which outbox.OpenMirror has opened. It does no
 // I/O.
 func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Mirror, error) {
-	o, err := o.withDefaults()
-	if err != nil {
+	if err := o.Check(); err != nil {
 		return nil, err
 	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	m := &Mirror{db: db, log: log, source: source, opts: o}
 	m.status.Store(&Status{})
 	return m, nil
@@ -81,11 +83,9 @@ func (m *Mirror) step(ctx context.Context) error {
 		}
 	}
 	msgs, err := m.source.Fetch(ctx, m.place, fetchMax)
-	for err == nil && len(msgs) > 0 {
-		var n int
-		n, err = m.batch(ctx, msgs)
+	if err == nil && len(msgs) > 0 {
+		err = m.batch(ctx, msgs)
 		m.refused = err != nil
-		msgs = msgs[n:]
 	}
 	if err != nil { // the rest of the fetched messages is not imported
 		m.source.Restart()
@@ -117,54 +117,49 @@ func (m *Mirror) begin(ctx context.Context) (err error) {
 		m.place = last.place()
 	}
 	m.begun = true
-	m.update(func(s *Status) { s.Seq = m.place.Seq })
+	m.status.Store(&Status{Seq: m.place.Seq})
 	return nil
 }
 
-// done is the outcome of a transaction.
+// done is the mirror's state as a transaction leaves it.
 type done struct {
-	messages int // looked at
-	Status       // counts to add
-	place    outbox.Place
-	stop     error // a *GapError or *DivergedError that ended it early
+	Status
+	place outbox.Place
+	stop  error // a *GapError or *DivergedError that ended it early
 }
 
-// batch imports messages in one transaction. It returns how many are done.
-func (m *Mirror) batch(ctx context.Context, msgs []Message) (int, error) {
+// batch imports messages in one transaction, up to the first that it cannot take.
+func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
+	before := m.status.Load()
 	var d done
 	err := m.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		d = done{place: m.place}
-		for i := range msgs {
-			k, err := m.log.Known(ctx, tx, &msgs[i].Record, msgs[i].Prev)
-			if err != nil {
+		d = done{Status: *before, place: m.place}
+		for i := 0; i < len(msgs) && d.stop == nil; i++ {
+			if err := m.take(ctx, tx, &msgs[i], &d); err != nil {
 				return err
 			}
-			v, why := decide(m.opts.Log, k, &msgs[i])
-			if err := m.take(ctx, tx, v, why, k, &msgs[i], &d); err != nil {
-				return err
-			}
-			if d.stop != nil {
-				break
-			}
-			d.messages++
 		}
 		return m.log.Pass(ctx, tx, d.place)
 	})
 	if err != nil {
-		return 0, fmt.Errorf("import: %w", err)
+		return fmt.Errorf("import: %w", err)
 	}
-	m.place = d.place
-	if d.Imported > 0 {
+	if d.Imported > before.Imported {
 		m.asked = false
 	}
-	m.update(func(s *Status) { s.add(d) })
-	return d.messages, d.stop
+	m.place, d.Seq = d.place, d.place.Seq
+	m.status.Store(&d.Status)
+	return d.stop
 }
 
-// take carries out the verdict on a message.
-func (m *Mirror) take(ctx context.Context, tx *store.Tx, v verdict, why string, k outbox.Known, msg *Message, d *done) (err error) {
+// take judges a message and carries out the verdict.
+func (m *Mirror) take(ctx context.Context, tx *store.Tx, msg *Message, d *done) error {
 	r := &msg.Record
-	accepted := v == missing && m.opts.AcceptGap == r.Position
+	k, err := m.log.Known(ctx, tx, r, msg.Prev)
+	if err != nil {
+		return err
+	}
+	v, why := decide(m.opts.Log, k, msg)
 	switch {
 	case v == foreign:
 		d.Foreign++
@@ -172,10 +167,10 @@ func (m *Mirror) take(ctx context.Context, tx *store.Tx, v verdict, why string, 
 	case v == diverged:
 		d.stop = &DivergedError{Position: r.Position, EventID: r.EventID, Seq: msg.Seq, Reason: why}
 		return nil
-	case v == missing && !accepted:
+	case v == missing && m.opts.AcceptGap != r.Position:
 		d.stop = &GapError{After: k.Head, Before: r.Position, Prev: msg.Prev, AfterSeq: d.place.Seq, Seq: msg.Seq}
 		return nil
-	case accepted:
+	case v == missing:
 		m.opts.Logger.Warn("a gap is accepted", "after_seq", d.place.Seq, "before_seq", msg.Seq)
 		if err := m.leaveOut(ctx, tx, k, msg); err != nil {
 			return err
@@ -187,7 +182,7 @@ func (m *Mirror) take(ctx context.Context, tx *store.Tx, v verdict, why string, 
 		return nil
 	}
 	d.Imported++
-	d.Position = r.Position
+	d.Position = max(d.Position, r.Position)
 	if err := m.log.Import(ctx, tx, r, d.place); err != nil || r.Position > k.Head {
 		return err
 	}

@@ -36,6 +36,18 @@ func TestMirror(t *testing.T) {
 	})
 }
 
+// TestStatusAfterALateEvent: the position is the highest, also when a batch ends below it.
+func TestStatusAfterALateEvent(t *testing.T) {
+	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
+		late := r.event(2, "b", 1)
+		late.Payload, late.ContentType = nil, "text/plain" // an empty payload may arrive as nil
+		r.stream.publish(r.event(1, "a", 1), r.event(3, "a", 2), late)
+		m, stop := r.mirror(mirror.Options{})
+		require.NoError(t, stop())
+		require.Equal(t, mirror.Status{Position: 3, Seq: 3, Imported: 3, Late: 1}, m.Status())
+	})
+}
+
 // TestGap: missing events are requested again; if the stream lacks them, the mirror stops and
 // names the gap until a person accepts it.
 func TestGap(t *testing.T) {

@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"cmp"
 	"fmt"
 	"log/slog"
 	"regexp"
@@ -24,19 +23,13 @@ type Options struct {
 
 var idForm = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
-func (o Options) withDefaults() (Options, error) {
-	if !idForm.MatchString(o.Log) {
-		return o, fmt.Errorf("%w: Log = %q, must be the id of a log, 16 hexadecimal digits", ErrInvalidOption, o.Log)
-	}
-	if o.AcceptGap < 0 {
-		return o, fmt.Errorf("%w: AcceptGap = %d, must be a position, or 0", ErrInvalidOption, o.AcceptGap)
-	}
-	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	return o, nil
-}
-
 // Check reports what New would refuse.
 func (o Options) Check() error {
-	_, err := o.withDefaults()
-	return err
+	if !idForm.MatchString(o.Log) {
+		return fmt.Errorf("%w: Log = %q, must be the id of a log, 16 hexadecimal digits", ErrInvalidOption, o.Log)
+	}
+	if o.AcceptGap < 0 {
+		return fmt.Errorf("%w: AcceptGap = %d, must be a position, or 0", ErrInvalidOption, o.AcceptGap)
+	}
+	return nil
 }

@@ -1,8 +1,6 @@
 package mirror
 
-import (
-	"time"
-)
+import "time"
 
 // Status is a mirror's state, for people and metrics.
 type Status struct {
@@ -21,19 +19,4 @@ func (m *Mirror) Status() Status {
 	s := *m.status.Load()
 	s.OutageSince, s.LastError = m.outage.Status()
 	return s
-}
-
-func (s *Status) add(d done) {
-	s.Position, s.Seq = max(s.Position, d.Position), d.place.Seq
-	s.Imported += d.Imported
-	s.Late += d.Late
-	s.Seen += d.Seen
-	s.Foreign += d.Foreign
-}
-
-// update changes the status. Only the goroutine in Run does.
-func (m *Mirror) update(fn func(*Status)) {
-	s := *m.status.Load()
-	fn(&s)
-	m.status.Store(&s)
 }
