@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/retention"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 )
 
@@ -73,14 +74,14 @@ func list(t *testing.T, dir string) (names []string) {
 func TestEventsComeBackAsTheyWere(t *testing.T) {
 	for _, f := range []retention.Format{retention.NDJSON, retention.Parquet} {
 		t.Run(string(f), func(t *testing.T) {
-			want := records(5, 25_000)
+			want := records(5, testkit.Sized(11_000, 25_000)) // more than a page and a row group
 			want[1].Payload, want[1].ContentType = []byte{0, 0xff, '\n', 1}, "application/octet-stream"
 			want[2].Payload = []byte{}
 			want[3].AggregateID = "not \xff text" // of another program
 			want[3].RawHeaders = "{damaged"
 			file := write(t, open(t, t.TempDir(), f), want...)
 			require.Equal(t, int64(5), file.First)
-			require.Equal(t, int64(25_004), file.Last)
+			require.Equal(t, int64(4+len(want)), file.Last)
 			got, err := retention.ReadArchive(file.Path)
 			require.NoError(t, err)
 			require.Len(t, got, len(want))
@@ -184,6 +185,7 @@ func TestReadsParquetWithoutRaw(t *testing.T) {
 
 // TestBuildTagLeavesParquetOut: it is a fifth of a program that does not need it.
 func TestBuildTagLeavesParquetOut(t *testing.T) {
+	t.Parallel()
 	deps, err := exec.Command("go", "list", "-tags", "noparquet", "-deps", "outlog/node").Output()
 	require.NoError(t, err)
 	require.NotContains(t, string(deps), "parquet")

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/retention"
+	"outlog/internal/testkit"
 )
 
 // logGoesOn is expected both present and absent, so a changed message fails a test.
@@ -60,12 +61,13 @@ func TestLoop(t *testing.T) {
 		r.consumer("c", 6000)
 		r.exec(`INSERT INTO outlog_inbox SELECT 'c', event_id, position, 0 FROM outbox`)
 		r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at) VALUES ('c', 'x', 1, 1, 'failed', '', 0)`)
-		log, pass := r.loop(retention.LoopOptions{Options: older(3 * day), InboxWindow: 1000, HistoryAge: 90 * day})
+		wait := testkit.Sized(20*time.Minute, day) // until the first events expire
+		log, pass := r.loop(retention.LoopOptions{Options: older(2*day + wait), InboxWindow: 1000, HistoryAge: 90 * day})
 		pass(3 * time.Minute)
 		require.Equal(t, 6000, r.left())
 		require.Equal(t, 1000, r.count(`SELECT count(*) FROM outlog_inbox`))
 		require.Zero(t, r.count(`SELECT count(*) FROM outlog_attempts`))
-		pass(day + 5*time.Minute)
+		pass(wait + 5*time.Minute)
 		require.Equal(t, 3000, r.left())
 		require.Contains(t, log.String(), `msg="events pruned" events=`)
 		before := r.written()

@@ -112,6 +112,16 @@ func older(d time.Duration) retention.Options {
 	return retention.Options{Rule: retention.Rule{OlderThan: d}}
 }
 
+// unpaused runs a test in virtual time, where pruning does not pause and its transactions keep
+// their first size. Where tests run whole, it runs in real time.
+func unpaused(t *testing.T, test func(*testing.T)) {
+	if testkit.Whole() {
+		test(t)
+	} else {
+		synctest.Test(t, test)
+	}
+}
+
 // TestRules: each rule prunes what it says, the oldest first, and a dry run
 // says the same and prunes nothing.
 func TestRules(t *testing.T) {
@@ -129,30 +139,32 @@ func TestRules(t *testing.T) {
 		"size, none to spare":        {retention.Rule{MaxBytes: 1 << 40}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			r.append(1000, 2*day)
-			r.append(1000, 3*day)
-			r.append(1000, day)
-			r.append(1000, 0)
-			o := retention.Options{Rule: c.rule, DryRun: true}
-			planned := r.prune(o)
-			require.Equal(t, 4000, r.left())
-			o.DryRun = false
-			told := 0
-			o.Progress = func(events int) { told += events }
-			done := r.prune(o)
-			require.EqualValues(t, done.Events, told)
-			if c.rule.MaxBytes > 0 && c.through > 0 { // payloads of one to three digits
-				require.InDelta(t, c.through, done.Through, 20)
-				c.through = done.Through
-			}
-			require.Equal(t, c.through, done.Through)
-			require.Equal(t, c.through, done.Events)
-			require.Equal(t, int(4000-c.through), r.left())
-			require.Empty(t, done.Held)
-			planned.DryRun = false
-			require.Equal(t, done, planned)
-			require.Zero(t, r.prune(o).Events, "a second time there is nothing to do")
+			unpaused(t, func(t *testing.T) {
+				r := newRig(t)
+				r.append(1000, 2*day)
+				r.append(1000, 3*day)
+				r.append(1000, day)
+				r.append(1000, 0)
+				o := retention.Options{Rule: c.rule, DryRun: true}
+				planned := r.prune(o)
+				require.Equal(t, 4000, r.left())
+				o.DryRun = false
+				told := 0
+				o.Progress = func(events int) { told += events }
+				done := r.prune(o)
+				require.EqualValues(t, done.Events, told)
+				if c.rule.MaxBytes > 0 && c.through > 0 { // payloads of one to three digits
+					require.InDelta(t, c.through, done.Through, 20)
+					c.through = done.Through
+				}
+				require.Equal(t, c.through, done.Through)
+				require.Equal(t, c.through, done.Events)
+				require.Equal(t, int(4000-c.through), r.left())
+				require.Empty(t, done.Held)
+				planned.DryRun = false
+				require.Equal(t, done, planned)
+				require.Zero(t, r.prune(o).Events, "a second time there is nothing to do")
+			})
 		})
 	}
 	for _, rule := range []retention.Rule{{}, {OlderThan: -1}, {Through: -1}} {
@@ -183,6 +195,7 @@ func TestSizeBesideAnotherPruner(t *testing.T) {
 // TestWrongClocks: an event from the future keeps no later event, one from the past takes no
 // earlier event with it.
 func TestWrongClocks(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	r.append(5, 0)
 	r.at(1000*day, 2500) // more than a page
@@ -198,6 +211,7 @@ func TestWrongClocks(t *testing.T) {
 
 // TestHeld: an event with a holder stays until the holder is gone, and the holder is named.
 func TestHeld(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	r.append(3000, 10*day)
 	r.consumer("mail", 1500)
@@ -255,6 +269,7 @@ func (r *rig) ids() (ids []string) {
 // the last deletion; every event is in the archive once, whenever it ended, and
 // none is deleted before.
 func TestArchiveBeforeDeletion(t *testing.T) {
+	t.Parallel()
 	for _, f := range []retention.Format{retention.NDJSON, retention.Parquet} {
 		t.Run(string(f), func(t *testing.T) {
 			r := newRig(t)
@@ -364,9 +379,11 @@ func TestFewEventsAreNotWorthAFile(t *testing.T) {
 // consumers come that want all there is: each gets every event from where it
 // began, or is told that it cannot, and no new event is lost.
 func TestBesideAppendsAndNewConsumers(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
-	r.append(4000, 10*day)
-	ctx, cancel := context.WithCancel(t.Context())
+	old := testkit.Sized(1500, 4000) // more than a page
+	r.append(old, 10*day)
+	ctx, cancel := context.WithCancel(testkit.Limited(t))
 	defer cancel()
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -377,7 +394,7 @@ func TestBesideAppendsAndNewConsumers(t *testing.T) {
 	var done atomic.Bool
 	wg.Go(func() {
 		defer done.Store(true)
-		for horizon := int64(0); horizon < 4000 && ctx.Err() == nil; {
+		for horizon := 0; horizon < old && ctx.Err() == nil; {
 			require.NoError(t, r.db.Reader().QueryRow(`SELECT pruned_through FROM outlog_meta`).Scan(&horizon))
 			if _, err := retention.Prune(ctx, r.db, r.log, older(day)); ctx.Err() == nil {
 				require.NoError(t, err)
@@ -396,8 +413,10 @@ func TestBesideAppendsAndNewConsumers(t *testing.T) {
 			refused++
 		}
 	}
+	timedOut := context.Cause(ctx)
 	cancel()
 	wg.Wait()
+	require.NoError(t, timedOut)
 	require.NotZero(t, began)
 	t.Log(began, "consumers began,", refused, "were refused")
 	var head, horizon, left int64
@@ -432,6 +451,8 @@ func (r *rig) begins(name string, start consumer.Start) bool {
 		require.ErrorIs(r.t, err, consumer.ErrPruned)
 		return false
 	case <-enough:
+	case <-time.After(testkit.Limit):
+		r.t.Error("the consumer has not applied ten events")
 	}
 	cancel()
 	require.NoError(r.t, testkit.Receive(r.t, ended))
@@ -453,12 +474,14 @@ func (silent) Fetch(context.Context, int) ([]consumer.Delivery, error) {
 
 // TestFileShrinks: the space of pruned events goes back to the file system.
 func TestFileShrinks(t *testing.T) {
-	r := newRig(t)
-	r.append(20_000, 10*day)
-	before, err := r.db.Space(t.Context())
-	require.NoError(t, err)
-	r.prune(older(day))
-	after, err := r.db.Space(t.Context())
-	require.NoError(t, err)
-	require.Less(t, after.Pages, before.Pages/2)
+	unpaused(t, func(t *testing.T) {
+		r := newRig(t)
+		r.append(20_000, 10*day)
+		before, err := r.db.Space(t.Context())
+		require.NoError(t, err)
+		r.prune(older(day))
+		after, err := r.db.Space(t.Context())
+		require.NoError(t, err)
+		require.Less(t, after.Pages, before.Pages/2)
+	})
 }
