@@ -95,13 +95,14 @@ func TestTailJoinsPages(t *testing.T) {
 func TestTailNeverSkips(t *testing.T) {
 	l := open(t)
 	const events = 500
+	ctx := testkit.Limited(t)
 	var wg sync.WaitGroup
 	wg.Go(func() { l.add(t, events) })
 	for follower := range 4 {
 		wg.Go(func() {
 			rng := rand.New(rand.NewPCG(1, uint64(follower)))
 			for at := int64(0); at < events; {
-				rows, err := l.Follow(context.Background(), at, Page{Rows: rng.IntN(50), Bytes: rng.IntN(2000)})
+				rows, err := l.Follow(ctx, at, Page{Rows: rng.IntN(50), Bytes: rng.IntN(2000)})
 				if err != nil {
 					t.Error(err)
 					return
