@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var update = flag.Bool("update", false, "write THIRD_PARTY.txt instead of comparing it")
+var update = flag.Bool("update", false, "write generated files instead of comparing them")
 
 // targets are the systems that the binary is built for: some link modules that
 // others do not.

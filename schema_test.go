@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pressly/goose/v3"
 	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite" // driver "sqlite", for a file that no code of ours has touched
 
@@ -57,14 +56,9 @@ func TestSchemaFile(t *testing.T) {
 // its writers may go on as before.
 func TestFirstVersionMigrates(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "old.db")
-	old, err := sql.Open("sqlite", path)
-	require.NoError(t, err)
-	p, err := goose.NewProvider(goose.DialectSQLite3, old, os.DirFS("store/migrations"), goose.WithTableName("outlog_migrations"), goose.WithDisableGlobalRegistry(true))
-	require.NoError(t, err)
-	_, err = p.UpTo(t.Context(), 1)
-	require.NoError(t, err)
+	old := stepByStep(t, path, 1)
 	const insert = `INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload) VALUES ('order', '1', 'Placed', 'not JSON')`
-	_, err = old.Exec(insert)
+	_, err := old.Exec(insert)
 	require.NoError(t, err)
 	require.NoError(t, old.Close())
 

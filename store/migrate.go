@@ -31,11 +31,15 @@ type Migrations struct {
 
 func (m Migrations) files() (fs.FS, error) { return fs.Sub(m.FS, cmp.Or(m.Dir, ".")) }
 
-//go:embed migrations/*.sql
+//go:embed migrations
 var coreFiles embed.FS
 
 // coreTable remembers which of the log's own migrations have run.
 const coreTable = "outlog_migrations"
+
+// squashed holds what they make as one migration, for a database without a log. SQLite reads
+// the whole schema again for each ALTER TABLE, which would be most of a first start.
+const squashed = "migrations/squashed"
 
 // oldestReadable is the lowest version of them whose tables this program can read
 // and write: commands work beside an older service.
@@ -66,6 +70,13 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 
 	var providers []*goose.Provider // of the sets with something to do
 	for _, m := range o.migrations() {
+		ran, err := appliedVersions(ctx, db, m.Table)
+		if err != nil {
+			return err
+		}
+		if m.Table == coreTable && slices.Max(ran) == 0 {
+			m.Dir = squashed
+		}
 		files, err := m.files()
 		if err != nil {
 			return fmt.Errorf("migrations of %s: %w", m.Table, err)
@@ -73,10 +84,6 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		p, err := goose.NewProvider(goose.DialectSQLite3, db, files, goose.WithTableName(m.Table), goose.WithDisableGlobalRegistry(true))
 		if err != nil {
 			return fmt.Errorf("migrations of %s: %w", m.Table, err)
-		}
-		ran, err := appliedVersions(ctx, db, m.Table)
-		if err != nil {
-			return err
 		}
 		if slices.Max(ran) < p.ListSources()[len(p.ListSources())-1].Version {
 			providers = append(providers, p)
