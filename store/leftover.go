@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
-	"slices"
 	"strings"
 )
 
@@ -24,9 +22,6 @@ type traits struct {
 	savepoint bool // begins or ends a savepoint
 	rollsBack bool
 	temporary bool // makes a temporary table, view or trigger
-	locks     bool // takes the write lock, if no transaction has it
-	begins    bool // begins a transaction
-	ends      bool // ends one
 }
 
 func traitsOf(query string) traits {
@@ -35,21 +30,8 @@ func traitsOf(query string) traits {
 	}
 	q := strings.ToLower(query)
 	has := func(word string) bool { return strings.Contains(q, word) }
-	t := traits{writes: true, savepoint: has("savepoint"), rollsBack: has("rollback"), temporary: has("temp") && has("create")}
-	q = strings.Trim(q, "; \t\r\n")
-	first, last := verb(q), verb(q[strings.LastIndexByte(q, ';')+1:])
-	t.begins = first == "begin"
-	// The body of a trigger ends with END too.
-	t.ends = last == "commit" || last == "end" && !has("trigger") || last == "rollback" && !strings.Contains(q, " to ")
-	t.locks = slices.Contains([]string{"insert", "update", "delete", "replace", "create", "drop", "alter"}, first) || t.begins && has("immediate")
-	return t
+	return traits{writes: true, savepoint: has("savepoint"), rollsBack: has("rollback"), temporary: has("temp") && has("create")}
 }
-
-// firstWord matches a statement up to the end of its first word, after spaces and comments.
-var firstWord = regexp.MustCompile(`(?s)^(?:\s|--[^\n]*|/\*.*?\*/)*([a-z]*)`)
-
-// verb returns the first word of a statement in lower case.
-func verb(q string) string { return firstWord.FindStringSubmatch(q)[1] }
 
 // enter notes what a callback's statement may leave on the connection, before it runs.
 func (k *conn) enter(s *cachedStmt) error {

@@ -4,6 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"regexp"
+	"slices"
+	"strings"
 )
 
 // OpenSQL returns a pool of ordinary connections to the same file, for code
@@ -57,6 +60,38 @@ func (t sqlTx) Rollback() error {
 	return t.Tx.Rollback()
 }
 
+// txChange is what a text does to the transaction of its connection. The driver does not tell
+// whether one is open.
+type txChange struct {
+	locks  bool // takes the write lock, if no transaction has it
+	begins bool // begins a transaction
+	ends   bool // ends one, and begins none after that
+}
+
+// quoted matches comments, strings and quoted names.
+var quoted = regexp.MustCompile(`(?s)--[^\n]*|/\*.*?(?:\*/|$)|'[^']*'|"[^"]*"|\x60[^\x60]*\x60|\[[^\]]*\]`)
+
+func txChangeOf(query string) (c txChange) {
+	inTrigger := false // whose body has statements of its own, and an END
+	for statement := range strings.SplitSeq(strings.ToLower(quoted.ReplaceAllString(query, " ")), ";") {
+		words := strings.Fields(statement)
+		switch {
+		case len(words) == 0:
+		case inTrigger:
+			inTrigger = words[0] != "end"
+		case words[0] == "begin":
+			c.begins, c.ends = true, false
+			c.locks = c.locks || slices.Contains(words, "immediate") || slices.Contains(words, "exclusive")
+		case words[0] == "commit", words[0] == "end", words[0] == "rollback" && !slices.Contains(words, "to"):
+			c.ends = true
+		case slices.Contains([]string{"insert", "update", "delete", "replace", "create", "drop", "alter"}, words[0]):
+			c.locks = true
+			inTrigger = words[0] == "create" && slices.Contains(words[:min(3, len(words))], "trigger") && slices.Contains(words, "begin")
+		}
+	}
+	return c
+}
+
 // transact runs a text that begins or ends a transaction, as a caller of OpenSQL may.
 func (k *conn) transact(ctx context.Context, s *cachedStmt, args []driver.NamedValue) (driver.Result, error) {
 	was := k.inTx
@@ -66,14 +101,14 @@ func (k *conn) transact(ctx context.Context, s *cachedStmt, args []driver.NamedV
 		k.inTx = was && !k.rolledBack // a COMMIT that is refused leaves it open
 		return nil, err
 	}
-	k.inTx = !s.ends
+	k.inTx, k.dead = !s.ends, false
 	return r, nil
 }
 
 // endDead returns the error of a statement in a transaction that SQLite has rolled
 // back. One that ends the transaction is the last that gets it.
 func (k *conn) endDead(query string) error {
-	if k.role == roleSQL && traitsOf(query).ends {
+	if k.role == roleSQL && txChangeOf(query).ends {
 		k.end()
 	}
 	return k.aborted()

@@ -150,12 +150,17 @@ func TestWriteThroughAnotherConnectionInACallback(t *testing.T) {
 	}
 }
 
-// TestOpenSQLIsNotMisledByText: a comment hides neither the beginning of a transaction nor its
-// end, and the END of a trigger does not end it.
+// TestOpenSQLIsNotMisledByText: comments, strings and scripts hide neither the beginning of a
+// transaction nor its end, and the END of a trigger does not end it.
 func TestOpenSQLIsNotMisledByText(t *testing.T) {
 	for name, c := range map[string]struct{ begin, inside, end string }{
 		"comment before BEGIN":    {"-- name: Begin :exec\nBEGIN", "SELECT 1", "ROLLBACK"},
 		"comment before ROLLBACK": {"BEGIN", "SELECT 1", "/* one */ /* two\n */ ROLLBACK"},
+		"semicolons in comments":  {"/* one; two */ BEGIN -- ; end", "SELECT 1 /* ; commit */", "ROLLBACK -- now; at once"},
+		"words in a string":       {"BEGIN", "UPDATE t SET id = id WHERE 'a; end' = ''", "ROLLBACK /* to the start */"},
+		"BEGIN in a script":       {"DELETE FROM t; BEGIN", "COMMIT; BEGIN", "ROLLBACK;"},
+		"ROLLBACK in a script":    {"BEGIN; ROLLBACK; BEGIN", "SELECT 1", "ROLLBACK"},
+		"savepoint":               {"BEGIN", "SAVEPOINT s; ROLLBACK\nTO s", "END"},
 		"trigger":                 {"BEGIN", "CREATE TRIGGER nothing_more AFTER DELETE ON t BEGIN SELECT 1; END", "ROLLBACK"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -141,6 +141,9 @@ func (k *conn) statement(ctx context.Context, query string) (*cachedStmt, error)
 		return nil, err
 	}
 	s := &cachedStmt{stmt: ds, busy: true, traits: traitsOf(query)}
+	if k.role == roleSQL && s.writes {
+		s.txChange = txChangeOf(query)
+	}
 	if _, taken := k.stmts[query]; !taken && len(query) <= maxCached/16 {
 		if k.cached += len(query); k.cached > maxCached {
 			k.forget()
@@ -196,6 +199,7 @@ type cachedStmt struct {
 	busy bool
 	kept bool // in the connection's cache; otherwise closed after its one use
 	traits
+	txChange // for roleSQL
 }
 
 func (s *cachedStmt) release() {
