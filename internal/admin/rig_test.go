@@ -15,6 +15,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/health"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -162,7 +163,7 @@ func (r *rig) run(o node.Options, consumers ...consumer.Options) (n *node.Node, 
 	go func() { done <- n.Run(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(r.t, <-done)
+		require.NoError(r.t, testkit.Receive(r.t, done))
 		require.NoError(r.t, n.Close())
 	})
 	r.t.Cleanup(stop)
