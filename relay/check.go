@@ -34,8 +34,7 @@ SELECT k.position FROM ` + parked.OfRelay + ` k WHERE k.position <=
 WITH seen (first, last) AS (SELECT first_position, last_position FROM outlog_publications UNION ALL SELECT ?1, ?1),
      gap (after, before) AS (SELECT max(last) OVER (ORDER BY first ROWS UNBOUNDED PRECEDING), lead(first, 1, ?2 + 1) OVER (ORDER BY first) FROM seen)
 SELECT o.position FROM gap JOIN outbox o ON o.position > gap.after AND o.position < min(gap.before, ?2 + 1)
- WHERE NOT EXISTS (SELECT 1 FROM ` + parked.OfRelay + ` k WHERE k.event_id = o.event_id)
-   AND NOT EXISTS (SELECT 1 FROM ` + parked.DiscardedAtRelay + ` d WHERE d.event_id = o.event_id)
+ WHERE ` + notSetAside + `
    AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = 'relay' AND o.position > s.after_position AND o.position <= s.through_position)`},
 }
 

@@ -73,10 +73,10 @@ func (r *Relay) guard(ctx context.Context, q store.Querier) error {
 	return nil
 }
 
-// guarded runs fn in a transaction of update, db.Update or db.UpdateLazy, unless another owner
-// has taken over.
-func (r *Relay) guarded(ctx context.Context, update func(context.Context, func(*store.Tx) error) error, fn func(tx *store.Tx) error) error {
-	return update(ctx, func(tx *store.Tx) error {
+// guarded runs fn in a transaction, unless another owner has taken over. It does not wait for
+// the disk.
+func (r *Relay) guarded(ctx context.Context, fn func(tx *store.Tx) error) error {
+	return r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		if err := r.guard(ctx, tx); err != nil {
 			return err
 		}
@@ -87,20 +87,8 @@ func (r *Relay) guarded(ctx context.Context, update func(context.Context, func(*
 // secure runs fn like guarded and then syncs, regardless of Synchronous. Later messages depend
 // on the change, so a power loss must not undo it.
 func (r *Relay) secure(ctx context.Context, fn func(tx *store.Tx) error) error {
-	if err := r.guarded(ctx, r.db.Update, fn); err != nil {
+	if err := r.guarded(ctx, fn); err != nil {
 		return err
 	}
 	return r.db.Sync()
-}
-
-// store writes the cursor in one transaction with the changes that belong to it. A power loss
-// may take it back: reconcile finds the cursor again.
-func (r *Relay) store(ctx context.Context, c Cursor, changes func(tx *store.Tx) error) error {
-	return r.guarded(ctx, r.db.UpdateLazy, func(tx *store.Tx) error {
-		if err := r.rows.exec(ctx, tx, "write the relay's cursor", []any{c.Position, c.EventID, r.opts.Stream, int64(c.StreamSeq)},
-			`UPDATE outlog_relay SET position = ?, event_id = ?, stream = ?, stream_seq = ? WHERE name = 'main'`); err != nil {
-			return err
-		}
-		return changes(tx)
-	})
 }

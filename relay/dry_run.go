@@ -23,17 +23,17 @@ type Plan struct {
 func (p Plan) String() string {
 	again := fmt.Sprintf("publish the events after position %d, from sequence %d on", p.ToPosition, p.NextSeq)
 	switch {
-	case p.Action == leave.String():
+	case p.Action == leave:
 		return "none: the stream belongs to another database. " + decide
 	case p.Refused:
 		return "none: the stream is on an external server. Delete it there and outlog recreates it, to " + again
-	case p.Action == advance.String():
+	case p.Action == advance:
 		return fmt.Sprintf("move the cursor forward from position %d to %d", p.FromPosition, p.ToPosition)
-	case p.Action == rewind.String():
+	case p.Action == rewind:
 		return fmt.Sprintf("move the cursor back from position %d to %d, and %s again", p.FromPosition, p.ToPosition, again)
-	case p.Action == rebuild.String() && p.Messages > 0:
+	case p.Action == rebuild && p.Messages > 0:
 		return fmt.Sprintf("delete the stream with its %d messages, recreate it, and %s", p.Messages, again)
-	case p.Action == rebuild.String():
+	case p.Action == rebuild:
 		return "create the stream, and " + again
 	}
 	return fmt.Sprintf("none: stream and log agree at position %d", p.FromPosition)
@@ -52,8 +52,7 @@ func (r *Relay) Plan(ctx context.Context) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	look := &Relay{db: r.db, log: r.log, pub: r.pub, opts: r.opts, rows: r.rows, parked: r.parked, cursor: c}
-	p, o, err := look.plan(ctx)
+	p, o, err := r.plan(ctx, c)
 	if err != nil {
 		return Plan{}, err
 	}
@@ -69,7 +68,7 @@ func (r *Relay) Settle(ctx context.Context) (Plan, error) {
 	if err := r.claim(ctx); err != nil {
 		return Plan{}, err
 	}
-	p, o, err := r.plan(ctx)
+	p, o, err := r.plan(ctx, r.cursor)
 	if err != nil {
 		return Plan{}, err
 	}
@@ -88,7 +87,7 @@ func (r *Relay) Recheck() {
 }
 
 func (r *Relay) describe(p plan, o observed) Plan {
-	return Plan{Stream: r.opts.Stream, Action: p.action.String(), Reason: p.reason, Refused: r.mayNot(p, o),
+	return Plan{Stream: r.opts.Stream, Action: p.action, Reason: p.reason, Refused: r.mayNot(p, o),
 		FromPosition: o.cursor.Position, ToPosition: p.cursor.Position, Messages: o.tail.Msgs, FirstSeq: o.tail.FirstSeq, LastSeq: o.tail.LastSeq,
 		NextSeq: p.cursor.StreamSeq + 1}
 }

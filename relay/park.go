@@ -20,6 +20,10 @@ import (
 // a crash, nor a stream that lost its tail, nor a rebuild needs to know where the cursor was
 // when it was parked.
 
+// notSetAside is the SQL condition that event o is neither parked nor discarded at the relay.
+const notSetAside = `NOT EXISTS (SELECT 1 FROM ` + parked.OfRelay + ` k WHERE k.event_id = o.event_id)
+	AND NOT EXISTS (SELECT 1 FROM ` + parked.DiscardedAtRelay + ` d WHERE d.event_id = o.event_id)`
+
 // aside is an event that is to be parked, and why.
 type aside struct {
 	event *outbox.Record
@@ -34,7 +38,7 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 	}
 	entries = make([]entry, 0, len(page))
 	waiting := map[outbox.Aggregate]bool{} // those that this page sets aside
-	joins, now := r.cursor.Position == r.cursor.EventPosition, r.db.Now()
+	after, now := r.cursor.Position, r.db.Now()
 	for i := range page {
 		e := &page[i]
 		finished, blocked := passed[e.Position]
@@ -48,27 +52,22 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 		case blocked || len(waiting) > 0 && waiting[e.Aggregate()]:
 			asides = append(asides, aside{e, parked.Wait{State: parked.Blocked, Reason: "waits for an earlier event of its aggregate"}})
 		default:
-			entries = append(entries, entry{Record: *e, joins: joins})
-			joins = true
-			continue
+			entries = append(entries, entry{Record: *e, after: after})
 		}
-		joins = false
+		after = e.Position
 	}
 	return entries, asides, nil
 }
 
-// makeWay parks the next event of the log if it holds up the others.
-func (r *Relay) makeWay(ctx context.Context, entries []entry) (parks bool, err error) {
-	if !r.blame.holdsUp(entries) {
-		return false, nil
-	}
-	e, cause := &entries[0].Record, r.blame.last.err
+// makeWay parks the next event of the log, which holds up the others.
+func (r *Relay) makeWay(ctx context.Context, e *outbox.Record) error {
+	cause := r.blame.last.err
 	r.opts.Logger.Warn("event is not stored and is parked, to see whether others are", "event", e.EventID, "type", e.Type,
 		"position", e.Position, "error", cause)
 	r.blame.passed++
 	wait := r.retryIn(1)
 	r.lookWithin(wait)
-	return true, r.setAside(ctx, []aside{{e, parked.Wait{State: parked.Delayed, For: wait, Reason: cause.Error()}}})
+	return r.setAside(ctx, []aside{{e, parked.Wait{State: parked.Delayed, For: wait, Reason: cause.Error()}}})
 }
 
 // setAside parks events for the first time.

@@ -21,54 +21,56 @@ import (
 type publication struct {
 	firstPosition, lastPosition int64
 	firstSeq, lastSeq           uint64
-	at                          int64 // µs
-	// joins: the log holds nothing between the publication before this one and
-	// it. Then, and only then, the two may become one.
-	joins bool
+	at                          time.Time
 }
 
 // entry is an event that belongs on the stream next.
 type entry struct {
 	outbox.Record
-	// joins: nothing was passed over between the entry before it and this one.
-	joins bool
-	again bool // it has failed before
+	after int64 // position of the event before it in the log; 0 if it comes late
+	late  bool  // it is parked
+	again bool  // it has failed before
 }
 
-// publish returns a publication of one event.
-func publish(e entry, seq uint64) publication {
-	return publication{firstPosition: e.Position, lastPosition: e.Position, firstSeq: seq, lastSeq: seq, joins: e.joins}
+// progress is a cursor with the publications that led to it from the stored one. A crash loses
+// no event with it: the stream is then ahead of the stored cursor by events of the log, and
+// reconcile finds the same progress there.
+type progress struct {
+	cursor Cursor
+	pubs   []publication
+	late   []string // ids of the parked events among them
 }
 
-// appendPublication adds p to pubs, as part of the last one if it can be.
-func appendPublication(pubs []publication, p publication) []publication {
-	if n := len(pubs); n > 0 && p.joins && pubs[n-1].lastSeq+1 == p.firstSeq {
-		pubs[n-1].lastPosition, pubs[n-1].lastSeq, pubs[n-1].at = p.lastPosition, p.lastSeq, p.at
-		return pubs
+// add advances the cursor past the stream's next message. The event joins the last publication
+// only if the log holds nothing between them.
+func (p *progress) add(e *entry, at time.Time) {
+	seq := p.cursor.StreamSeq + 1
+	p.cursor = Cursor{Position: max(p.cursor.Position, e.Position), EventID: e.EventID, StreamSeq: seq, EventPosition: e.Position}
+	if e.late {
+		p.late = append(p.late, e.EventID)
 	}
-	return append(pubs, p)
-}
-
-// publications are those of entries that were stored after sequence base.
-func publications(entries []entry, base uint64, at time.Time) (pubs []publication) {
-	for i, e := range entries {
-		p := publish(e, base+1+uint64(i))
-		p.at = at.UnixMicro()
-		pubs = appendPublication(pubs, p)
+	if n := len(p.pubs); n == 0 || p.pubs[n-1].lastPosition != e.after {
+		p.pubs = append(p.pubs, publication{firstPosition: e.Position, firstSeq: seq})
 	}
-	return pubs
+	last := &p.pubs[len(p.pubs)-1]
+	last.lastPosition, last.lastSeq, last.at = e.Position, seq, at
 }
 
-// published writes publications, and removes the events among them that were parked, which
-// releases those that they blocked. A publication may exist already, in a shorter form, if an
-// earlier write committed but reported a failure.
-func (r *Relay) published(ctx context.Context, tx *store.Tx, pubs []publication, late []string) error {
-	for _, p := range pubs {
+// write stores the cursor and its publications, and removes the events among them that were
+// parked, which releases those that they blocked. A publication may exist already, in a shorter
+// form, if an earlier write committed but reported a failure.
+func (r *Relay) write(ctx context.Context, tx *store.Tx, done *progress) error {
+	c := done.cursor
+	if err := r.rows.exec(ctx, tx, "write the relay's cursor", []any{c.Position, c.EventID, r.opts.Stream, int64(c.StreamSeq)},
+		`UPDATE outlog_relay SET position = ?, event_id = ?, stream = ?, stream_seq = ? WHERE name = 'main'`); err != nil {
+		return err
+	}
+	for _, p := range done.pubs {
 		n, err := store.Affected(tx.ExecContext(ctx, r.rows.in(`INSERT INTO outlog_publications
 			(first_position, last_position, first_stream_seq, last_stream_seq, published_at) VALUES (?, ?, ?, ?, ?)
 			ON CONFLICT (first_position) DO UPDATE SET last_position = excluded.last_position, last_stream_seq = excluded.last_stream_seq,
 				published_at = excluded.published_at WHERE first_stream_seq = excluded.first_stream_seq`),
-			p.firstPosition, p.lastPosition, p.firstSeq, p.lastSeq, p.at))
+			p.firstPosition, p.lastPosition, p.firstSeq, p.lastSeq, p.at.UnixMicro()))
 		if err == nil && n != 1 {
 			err = fmt.Errorf("position %d is on the stream at another sequence than %d", p.firstPosition, p.firstSeq)
 		}
@@ -76,7 +78,7 @@ func (r *Relay) published(ctx context.Context, tx *store.Tx, pubs []publication,
 			return fmt.Errorf("write publication: %w", err)
 		}
 	}
-	for _, id := range late {
+	for _, id := range done.late {
 		if _, err := r.parked.Done(ctx, tx, id); err != nil {
 			return fmt.Errorf("clear parked event: %w", err)
 		}

@@ -114,7 +114,7 @@ func (e *RefusedError) words() string {
 type ForeignStreamError struct{ Plan Plan }
 
 func (e *ForeignStreamError) Error() string {
-	if e.Plan.Action == leave.String() {
+	if e.Plan.Action == leave {
 		return fmt.Sprintf("the external stream %s is left as it is: %s. %s", e.Plan.Stream, e.Plan.Reason, decide)
 	}
 	return fmt.Sprintf("the external stream %s does not agree with the log: %s; its %d messages are not deleted: "+

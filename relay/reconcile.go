@@ -2,6 +2,7 @@ package relay
 
 import (
 	"fmt"
+	"time"
 
 	"outlog/outbox"
 )
@@ -9,6 +10,7 @@ import (
 // observed is the input of reconcile.
 type observed struct {
 	logID  string
+	at     time.Time
 	cursor Cursor
 	tail   Tail
 	// last is the message at tail.LastSeq, nil when the stream does not hold it.
@@ -31,23 +33,22 @@ type observed struct {
 	stranger bool
 }
 
-type action int
+// An action makes stream and cursor match. Its value is that of Plan.Action.
+type action = string
 
 const (
-	goOn    action = iota // the stream ends where the cursor says
-	advance               // it is ahead by rows of the log: move the cursor forward
-	rewind                // it has lost its tail: move the cursor back
-	rebuild               // it is not the log's: delete it and publish again
-	leave                 // it is another database's: touch nothing
+	goOn    action = "go on"   // the stream ends where the cursor says
+	advance action = "advance" // it is ahead by rows of the log: move the cursor forward
+	rewind  action = "rewind"  // it has lost its tail: move the cursor back
+	rebuild action = "rebuild" // it is not the log's: delete it and publish again
+	leave   action = "leave"   // it is another database's: touch nothing
 )
 
 // plan is the decision about a stream.
 type plan struct {
 	action   action
-	cursor   Cursor        // the new cursor
-	pubs     []publication // found on the stream by advance
-	cleared  []string      // ids of parked events among them
-	firstSeq uint64        // of the rebuilt stream
+	progress        // the new cursor, and what advance found on the stream
+	firstSeq uint64 // of the rebuilt stream
 	reason   string
 }
 
@@ -62,7 +63,7 @@ func reconcile(o observed) plan {
 	case !o.tail.Exists:
 		return o.rebuild("there is no stream")
 	case o.stranger:
-		return plan{action: leave, cursor: o.cursor, reason: "another database publishes to it, of which this one may be a copy"}
+		return plan{action: leave, progress: progress{cursor: o.cursor}, reason: "another database publishes to it, of which this one may be a copy"}
 	case o.tail.Unfit != "" && o.tail.Msgs == 0:
 		return o.rebuild("%s", o.tail.Unfit)
 	case o.tail.missing() > 0:
@@ -70,12 +71,12 @@ func reconcile(o observed) plan {
 	case o.tail.LastSeq > o.cursor.StreamSeq:
 		return o.ahead()
 	}
-	p := plan{action: goOn, cursor: o.cursor}
+	p := plan{action: goOn, progress: progress{cursor: o.cursor}}
 	if o.tail.LastSeq < o.cursor.StreamSeq {
 		if o.atEnd == nil {
 			return o.rebuild("it ends at %d and the log no longer knows what was there", o.tail.LastSeq)
 		}
-		p = plan{action: rewind, cursor: *o.atEnd, reason: "it has lost its tail"}
+		p = plan{action: rewind, progress: progress{cursor: *o.atEnd}, reason: "it has lost its tail"}
 	}
 	switch m := o.last; {
 	case m == nil && o.tail.FirstSeq <= o.tail.LastSeq:
@@ -101,7 +102,7 @@ func (o *observed) rebuild(reason string, args ...any) plan {
 // ahead plans for a stream that holds more than the cursor knows: events that
 // the log holds next, in their order, and parked ones in between.
 func (o *observed) ahead() plan {
-	p := plan{action: advance, cursor: o.cursor, reason: "it holds rows that were published just before a crash"}
+	p := plan{action: advance, progress: progress{cursor: o.cursor}, reason: "it holds rows that were published just before a crash"}
 	// The stream's limits may have dropped n messages after the cursor. They were the log's
 	// next n events if the first remaining message is event n+1.
 	dropped := int(o.tail.FirstSeq) - int(o.cursor.StreamSeq) - 1
@@ -110,8 +111,7 @@ func (o *observed) ahead() plan {
 			o.beyond[i] = &Message{LogID: o.logID, Record: o.next[i].Record}
 		}
 	}
-	late := false // the message before was a parked event
-	i := 0
+	next := o.next
 	for _, m := range o.beyond {
 		seq := p.cursor.StreamSeq + 1
 		if m == nil {
@@ -121,28 +121,17 @@ func (o *observed) ahead() plan {
 		switch {
 		case m.LogID != o.logID:
 			return o.rebuild("its message %d is not of this log", seq)
-		case i < len(o.next) && m.Record.EventID == o.next[i].EventID:
-			e := o.next[i]
-			e.joins = e.joins && !late
-			i++
-			p.pubs = appendPublication(p.pubs, publish(e, seq))
-			p.cursor.Position, p.cursor.EventPosition, late = e.Position, e.Position, false
+		case len(next) > 0 && m.Record.EventID == next[0].EventID:
+			p.add(&next[0], o.at)
+			next = next[1:]
 		// It was sent when the cursor had passed it, so nothing before it is left;
 		// a power loss may have taken that cursor back.
-		case parked && (i == len(o.next) || o.next[i].Position > position):
-			p.cursor.Position = max(p.cursor.Position, position)
-			p.pubs = append(p.pubs, publish(entry{Record: outbox.Record{Position: position}}, seq))
-			p.cleared = append(p.cleared, m.Record.EventID)
-			p.cursor.EventPosition, late = position, true
+		case parked && (len(next) == 0 || next[0].Position > position):
+			p.add(&entry{Record: outbox.Record{Position: position, EventID: m.Record.EventID}, late: true}, o.at)
 			delete(o.parked, m.Record.EventID) // a second one would be a ghost
 		default:
 			return o.rebuild("its message %d, %q, is not what the log holds after position %d", seq, m.Record.EventID, p.cursor.Position)
 		}
-		p.cursor.EventID, p.cursor.StreamSeq = m.Record.EventID, seq
 	}
 	return p
-}
-
-func (a action) String() string {
-	return [...]string{"go on", "advance", "rewind", "rebuild", "leave"}[a]
 }

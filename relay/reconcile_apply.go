@@ -20,7 +20,7 @@ func (r *Relay) align(ctx context.Context) error {
 		if err := r.guard(ctx, r.db.Reader()); err != nil {
 			return fmt.Errorf("look at the stream: %w", err)
 		}
-		p, o, err := r.plan(ctx)
+		p, o, err := r.plan(ctx, r.cursor)
 		if err != nil {
 			return err
 		}
@@ -49,31 +49,29 @@ func (r *Relay) align(ctx context.Context) error {
 }
 
 // carryOut changes the stream or the cursor as planned, and syncs the change.
-func (r *Relay) carryOut(ctx context.Context, p plan, o observed) (err error) {
-	switch p.action {
-	case advance:
-		for i := range p.pubs {
-			p.pubs[i].at = r.db.Now().UnixMicro()
+func (r *Relay) carryOut(ctx context.Context, p plan, o observed) error {
+	if p.action == rebuild {
+		if err := r.pub.Recreate(ctx, p.firstSeq); err != nil {
+			return err
 		}
-		err = r.store(ctx, p.cursor, func(tx *store.Tx) error { return r.published(ctx, tx, p.pubs, p.cleared) })
-	case rewind:
-		err = r.store(ctx, p.cursor, func(tx *store.Tx) error { return r.cutAfterSeq(ctx, tx, p.cursor) })
-	case rebuild:
-		if err = r.pub.Recreate(ctx, p.firstSeq); err == nil {
-			err = r.hook("relay.after-recreate")
-		}
-		if err == nil {
-			err = r.store(ctx, p.cursor, func(tx *store.Tx) error { return r.cutAfterPosition(ctx, tx, p.cursor) })
+		if err := r.hook("relay.after-recreate"); err != nil {
+			return err
 		}
 	}
-	if err == nil { // a power loss must not undo the record of this change
-		err = r.db.Sync()
-	}
+	err := r.secure(ctx, func(tx *store.Tx) error {
+		switch err := r.write(ctx, tx, &p.progress); {
+		case err != nil || p.action == advance:
+			return err
+		case p.action == rewind:
+			return r.cutAfterSeq(ctx, tx, p.cursor)
+		}
+		return r.cutAfterPosition(ctx, tx, p.cursor)
+	})
 	if err != nil {
 		return err
 	}
 	if !(p.action == rebuild && o.highest == 0 && !o.tail.Exists) { // the first start is not logged
-		how := []any{"action", p.action.String(), "because", p.reason,
+		how := []any{"action", p.action, "because", p.reason,
 			"from_position", o.cursor.Position, "to_position", p.cursor.Position, "stream_seq", p.cursor.StreamSeq}
 		if p.action == rebuild && o.tail.Exists { // it may be the log that has lost something
 			r.opts.Logger.Warn("stream did not match the log and was rebuilt", how...)
@@ -91,11 +89,11 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) (err error) {
 // looks bounds how often plan reads a stream that keeps changing.
 const looks = 10
 
-// plan looks at the stream and decides. It looks again before it decides to rebuild a
-// stream that has changed since: messages expire between two requests.
-func (r *Relay) plan(ctx context.Context) (p plan, o observed, err error) {
+// plan compares the stream with a cursor and decides. It looks again before it decides to
+// rebuild a stream that has changed since: messages expire between two requests.
+func (r *Relay) plan(ctx context.Context, c Cursor) (p plan, o observed, err error) {
 	for range looks {
-		if o, err = r.observe(ctx); err != nil {
+		if o, err = r.observe(ctx, c); err != nil {
 			return p, o, fmt.Errorf("look at the stream: %w", err)
 		}
 		if p = reconcile(o); p.action != rebuild {

@@ -6,12 +6,12 @@ import (
 	"errors"
 
 	"outlog/internal/parked"
-	"outlog/outbox"
+	"outlog/store"
 )
 
 // observe reads what reconcile needs.
-func (r *Relay) observe(ctx context.Context) (o observed, err error) {
-	o = observed{logID: r.log.ID(), cursor: r.cursor}
+func (r *Relay) observe(ctx context.Context, c Cursor) (o observed, err error) {
+	o = observed{logID: r.log.ID(), at: r.db.Now(), cursor: c}
 	if o.tail, err = r.pub.Tail(ctx); err != nil {
 		return o, err
 	}
@@ -39,7 +39,7 @@ func (r *Relay) observe(ctx context.Context) (o observed, err error) {
 // observeAhead reads up to a window of messages after the cursor, and the events that belong there.
 func (r *Relay) observeAhead(ctx context.Context, o *observed) (err error) {
 	n := min(o.tail.LastSeq-o.cursor.StreamSeq, uint64(r.opts.WindowRows))
-	if o.next, err = r.unpublished(ctx, o.cursor, int(n)); err != nil {
+	if o.next, err = r.unpublished(ctx, o.cursor, n); err != nil {
 		return err
 	}
 	o.beyond, o.parked = make([]*Message, n), map[string]int64{}
@@ -60,31 +60,13 @@ func (r *Relay) observeAhead(ctx context.Context, o *observed) (err error) {
 	return nil
 }
 
-// unpublished reads the next n events after a cursor that belong on the stream, without
-// their payloads: after a crash there may be thousands of large ones.
-func (r *Relay) unpublished(ctx context.Context, c Cursor, n int) (next []entry, err error) {
-	joins := true
-	for len(next) < n {
-		page, err := r.log.Read(ctx, c.Position, outbox.Page{Rows: n, Bytes: r.opts.WindowBytes})
-		if err != nil || len(page) == 0 {
-			return next, err
-		}
-		p, err := r.parked.Passed(ctx, r.db.Reader(), page[0].Position, page[len(page)-1].Position)
-		if err != nil {
-			return nil, err
-		}
-		for _, e := range page {
-			if p[e.Position] {
-				joins = false
-				continue
-			}
-			e.Payload = nil
-			next = append(next, entry{Record: e, joins: joins})
-			joins = true
-		}
-		c.Position = page[len(page)-1].Position
-	}
-	return next[:n], nil
+// unpublished reads position and id of the next n events after a cursor that belong on the
+// stream. It reads no payloads: after a crash there may be thousands of large ones.
+func (r *Relay) unpublished(ctx context.Context, c Cursor, n uint64) ([]entry, error) {
+	return store.All(ctx, r.db.Reader(), func(rows *sql.Rows, e *entry) error {
+		return rows.Scan(&e.Position, &e.EventID, &e.after)
+	}, r.rows.in(`SELECT position, event_id, coalesce((SELECT max(position) FROM outbox WHERE position < o.position), 0)
+		FROM outbox o WHERE position > ? AND `+notSetAside+` ORDER BY position LIMIT ?`), c.Position, n)
 }
 
 // get reads a message without its payload; nil when the stream does not hold it.

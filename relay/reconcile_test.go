@@ -19,17 +19,18 @@ func message(log, id string) *Message {
 	return &Message{LogID: log, Record: outbox.Record{EventID: id, Position: places[id]}}
 }
 
+// row is an event of a log that holds those of places.
 func row(position int64, id string) entry {
-	return entry{Record: outbox.Record{Position: position, EventID: id}, joins: true}
+	return entry{Record: outbox.Record{Position: position, EventID: id}, after: map[int64]int64{8: 7, 11: 8, 13: 11}[position]}
 }
 
 // after is a row before which another was passed over.
 func after(position int64, id string) entry {
-	return entry{Record: outbox.Record{Position: position, EventID: id}}
+	return entry{Record: outbox.Record{Position: position, EventID: id}, after: position - 1}
 }
 
-func pub(first, last int64, firstSeq, lastSeq uint64, joins bool) publication {
-	return publication{firstPosition: first, lastPosition: last, firstSeq: firstSeq, lastSeq: lastSeq, joins: joins}
+func pub(first, last int64, firstSeq, lastSeq uint64) publication {
+	return publication{firstPosition: first, lastPosition: last, firstSeq: firstSeq, lastSeq: lastSeq}
 }
 
 // TestReconcileTable walks through every way in which stream and cursor can relate
@@ -49,8 +50,8 @@ func TestReconcileTable(t *testing.T) {
 	}{
 		{"first start", observed{}, plan{action: rebuild, firstSeq: 1}},
 		{"fresh log, empty stream", observed{tail: tail(1, 0)}, plan{action: goOn}},
-		{"equal", observed{cursor: at, tail: tail(1, 5), last: message("L", "G"), highest: 5}, plan{action: goOn, cursor: at}},
-		{"equal, expired", observed{cursor: at, tail: tail(6, 5), highest: 5}, plan{action: goOn, cursor: at}},
+		{"equal", observed{cursor: at, tail: tail(1, 5), last: message("L", "G"), highest: 5}, plan{action: goOn, progress: progress{cursor: at}}},
+		{"equal, expired", observed{cursor: at, tail: tail(6, 5), highest: 5}, plan{action: goOn, progress: progress{cursor: at}}},
 		{"equal, unreadable", observed{cursor: at, tail: tail(2, 5), highest: 5}, plan{action: rebuild, firstSeq: 5 + seqMargin}},
 		{"equal, with a hole", observed{cursor: at, tail: damaged(1, 5, 3), last: message("L", "G"), highest: 5}, plan{action: rebuild, firstSeq: 5 + seqMargin}},
 		{"ahead, with a hole before the cursor", observed{cursor: at, tail: damaged(1, 6, 5), highest: 5,
@@ -64,7 +65,7 @@ func TestReconcileTable(t *testing.T) {
 		{"gone", observed{cursor: at, highest: 9}, plan{action: rebuild, firstSeq: 9 + seqMargin}},
 		{"ahead by log rows", observed{cursor: at, tail: tail(1, 7), highest: 5,
 			beyond: []*Message{message("L", "H"), message("L", "I")}, next: []entry{row(8, "H"), row(11, "I")}},
-			plan{action: advance, cursor: Cursor{11, "I", 7, 11}, pubs: []publication{pub(8, 11, 6, 7, true)}}},
+			plan{action: advance, progress: progress{cursor: Cursor{11, "I", 7, 11}, pubs: []publication{pub(8, 11, 6, 7)}}}},
 		{"ahead by a ghost", observed{cursor: at, tail: tail(1, 7), highest: 5,
 			beyond: []*Message{message("L", "H"), message("L", "?")}, next: []entry{row(8, "H"), row(11, "I")}},
 			plan{action: rebuild, firstSeq: 7 + seqMargin}},
@@ -78,7 +79,7 @@ func TestReconcileTable(t *testing.T) {
 			plan{action: rebuild, firstSeq: 6 + seqMargin}},
 		{"ahead, the limits have dropped the first", observed{cursor: at, tail: tail(8, 8), highest: 5,
 			beyond: []*Message{nil, nil, message("L", "K")}, next: []entry{row(8, "H"), row(11, "I"), row(13, "K")}},
-			plan{action: advance, cursor: Cursor{13, "K", 8, 13}, pubs: []publication{pub(8, 13, 6, 8, true)}}},
+			plan{action: advance, progress: progress{cursor: Cursor{13, "K", 8, 13}, pubs: []publication{pub(8, 13, 6, 8)}}}},
 		{"ahead, the limits have dropped others", observed{cursor: at, tail: tail(8, 8), highest: 5,
 			beyond: []*Message{nil, nil, message("L", "I")}, next: []entry{row(8, "H"), row(11, "I"), row(13, "K")}},
 			plan{action: rebuild, firstSeq: 8 + seqMargin}},
@@ -86,23 +87,23 @@ func TestReconcileTable(t *testing.T) {
 			beyond: []*Message{nil, nil}, next: []entry{row(8, "H"), row(11, "I")}},
 			plan{action: rebuild, firstSeq: 7 + seqMargin}},
 		{"equal, what came last was parked before", observed{cursor: Cursor{Position: 7, EventID: "D", StreamSeq: 5}, tail: tail(1, 5), last: message("L", "D"), highest: 5},
-			plan{action: goOn, cursor: Cursor{7, "D", 5, 4}}},
+			plan{action: goOn, progress: progress{cursor: Cursor{7, "D", 5, 4}}}},
 		{"ahead, one was passed over", observed{cursor: at, tail: tail(1, 7), highest: 5,
 			beyond: []*Message{message("L", "H"), message("L", "I")}, next: []entry{row(8, "H"), after(11, "I")}},
-			plan{action: advance, cursor: Cursor{11, "I", 7, 11}, pubs: []publication{pub(8, 8, 6, 6, true), pub(11, 11, 7, 7, false)}}},
+			plan{action: advance, progress: progress{cursor: Cursor{11, "I", 7, 11}, pubs: []publication{pub(8, 8, 6, 6), pub(11, 11, 7, 7)}}}},
 		{"ahead by a parked one", observed{cursor: at, tail: tail(1, 6), highest: 5,
 			beyond: []*Message{message("L", "D")}, next: []entry{row(8, "H")}, parked: map[string]int64{"D": 4}},
-			plan{action: advance, cursor: Cursor{7, "D", 6, 4}, pubs: []publication{pub(4, 4, 6, 6, false)}, cleared: []string{"D"}}},
+			plan{action: advance, progress: progress{cursor: Cursor{7, "D", 6, 4}, pubs: []publication{pub(4, 4, 6, 6)}, late: []string{"D"}}}},
 		{"ahead by a parked one in between", observed{cursor: at, tail: tail(1, 9), highest: 5,
 			beyond: []*Message{message("L", "H"), message("L", "D"), message("L", "I"), message("L", "K")},
 			next:   []entry{row(8, "H"), row(11, "I"), row(13, "K")}, parked: map[string]int64{"D": 4}},
-			plan{action: advance, cursor: Cursor{13, "K", 9, 13}, cleared: []string{"D"},
-				pubs: []publication{pub(8, 8, 6, 6, true), pub(4, 4, 7, 7, false), pub(11, 13, 8, 9, false)}}},
+			plan{action: advance, progress: progress{cursor: Cursor{13, "K", 9, 13}, late: []string{"D"},
+				pubs: []publication{pub(8, 8, 6, 6), pub(4, 4, 7, 7), pub(11, 13, 8, 9)}}}},
 		{"ahead by a parked one that the cursor had passed", observed{cursor: at, tail: tail(1, 8), highest: 5,
 			beyond: []*Message{message("L", "H"), message("L", "I"), message("L", "K")},
 			next:   []entry{row(8, "H"), row(11, "I")}, parked: map[string]int64{"K": 13}},
-			plan{action: advance, cursor: Cursor{13, "K", 8, 13}, cleared: []string{"K"},
-				pubs: []publication{pub(8, 11, 6, 7, true), pub(13, 13, 8, 8, false)}}},
+			plan{action: advance, progress: progress{cursor: Cursor{13, "K", 8, 13}, late: []string{"K"},
+				pubs: []publication{pub(8, 11, 6, 7), pub(13, 13, 8, 8)}}}},
 		{"ahead by a parked one that nothing can have passed", observed{cursor: at, tail: tail(1, 6), highest: 5,
 			beyond: []*Message{message("L", "K")}, next: []entry{row(8, "H")}, parked: map[string]int64{"K": 13}},
 			plan{action: rebuild, firstSeq: 6 + seqMargin}},
@@ -113,9 +114,9 @@ func TestReconcileTable(t *testing.T) {
 			beyond: []*Message{message("M", "D")}, next: []entry{row(8, "H")}, parked: map[string]int64{"D": 4}},
 			plan{action: rebuild, firstSeq: 6 + seqMargin}},
 		{"behind", observed{cursor: at, tail: tail(1, 3), highest: 5, last: message("L", "C"), atEnd: &Cursor{3, "C", 3, 3}},
-			plan{action: rewind, cursor: Cursor{3, "C", 3, 3}}},
+			plan{action: rewind, progress: progress{cursor: Cursor{3, "C", 3, 3}}}},
 		{"behind, expired", observed{cursor: at, tail: tail(4, 3), highest: 5, atEnd: &Cursor{3, "C", 3, 3}},
-			plan{action: rewind, cursor: Cursor{3, "C", 3, 3}}},
+			plan{action: rewind, progress: progress{cursor: Cursor{3, "C", 3, 3}}}},
 		{"behind, unreadable", observed{cursor: at, tail: tail(1, 3), highest: 5, atEnd: &Cursor{3, "C", 3, 3}},
 			plan{action: rebuild, firstSeq: 5 + seqMargin}},
 		{"behind, other event", observed{cursor: at, tail: tail(1, 3), highest: 5, last: message("L", "X"), atEnd: &Cursor{3, "C", 3, 3}},
@@ -172,7 +173,7 @@ func TestObserveKeepsNoPayloads(t *testing.T) {
 	}
 	r, err := New(db, log, s, Options{WindowBytes: 1 << 10})
 	require.NoError(t, err)
-	o, err := r.observe(t.Context())
+	o, err := r.observe(t.Context(), Cursor{})
 	require.NoError(t, err)
 	require.Equal(t, Cursor{Position: 3, EventID: rows[2].EventID, StreamSeq: 3, EventPosition: 3}, reconcile(o).cursor)
 	for i := range rows {

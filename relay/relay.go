@@ -26,13 +26,13 @@ type Relay struct {
 	tracer *observe.Tracer // nil: no spans
 
 	// Used only by the goroutine in Run:
-	token   int64
-	cursor  Cursor    // the end of the stream; runs ahead of the stored one
-	certain bool      // the stream ends at cursor; false after every doubt
-	sureAt  time.Time // when that was last seen
-	unsaved unsaved
-	failed  int       // tries in a row
-	sent    time.Time // when the last window was
+	token    int64
+	progress           // its cursor is the end of the stream
+	unsaved  time.Time // since when that is ahead of the stored cursor, zero if it is not
+	certain  bool      // the stream ends at cursor; false after every doubt
+	sureAt   time.Time // when that was last seen
+	failed   int       // tries in a row
+	sent     time.Time // when the last window was
 
 	// About a stream that others can reach; see identity.go and foreign_stream.go.
 	mark    string // of this run, "" if the stream bears none
@@ -232,7 +232,7 @@ func (r *Relay) step(ctx context.Context) (int, error) {
 	if n == len(window) {
 		return 0, err
 	}
-	e, wasParked := &window[n].Record, n >= len(next)
+	e, wasParked := &window[n].Record, window[n].late
 	switch {
 	case isRefused(err):
 		return n + 1, r.fail(ctx, e, err, wasParked)
@@ -274,19 +274,17 @@ func (r *Relay) nextWindow(ctx context.Context) (page []outbox.Record, entries [
 	if err != nil || len(page) == 0 {
 		return nil, nil, err
 	}
-	for {
-		entries, asides, err := r.sift(ctx, page)
-		if err != nil {
-			return nil, nil, err
-		}
-		again, err := r.makeWay(ctx, entries)
-		if err != nil {
-			return nil, nil, err
-		}
-		if !again {
-			return page, entries, r.setAside(ctx, asides)
-		}
+	entries, asides, err := r.sift(ctx, page)
+	if err != nil {
+		return nil, nil, err
 	}
+	if !r.blame.holdsUp(entries) {
+		return page, entries, r.setAside(ctx, asides)
+	}
+	if err := r.makeWay(ctx, &entries[0].Record); err != nil {
+		return nil, nil, err
+	}
+	return r.nextWindow(ctx)
 }
 
 // append sends events for the end of the stream. It does not move the cursor.

@@ -71,7 +71,7 @@ func (r *Relay) sendable(ctx context.Context, line []parked.Item, now time.Time,
 		if wait > 0 {
 			break
 		}
-		events = append(events, entry{Record: e[0]})
+		events = append(events, entry{Record: e[0], late: true})
 		size -= len(e[0].Payload)
 	}
 	return events, nil
@@ -88,7 +88,7 @@ func failures(it parked.Item) int {
 // keep leaves a due event parked if another one of its aggregate goes first, or if its time
 // has not come: it was blocked until now, or the clock was set back.
 func (r *Relay) keep(ctx context.Context, e *outbox.Record, wait time.Duration) (kept bool, err error) {
-	err = r.guarded(ctx, r.db.UpdateLazy, func(tx *store.Tx) (err error) {
+	err = r.guarded(ctx, func(tx *store.Tx) (err error) {
 		kept, err = r.parked.Block(ctx, tx, e)
 		if err == nil && !kept && wait > 0 {
 			kept, err = true, r.parked.Postpone(ctx, tx, e, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
@@ -111,7 +111,7 @@ func (r *Relay) catchUp(ctx context.Context) error {
 		err = r.parked.Reschedule(ctx, r.db)
 	}
 	if err == nil && n > 0 {
-		err = r.guarded(ctx, r.db.UpdateLazy, func(tx *store.Tx) error { return r.parked.Restart(ctx, tx, false) })
+		err = r.guarded(ctx, func(tx *store.Tx) error { return r.parked.Restart(ctx, tx, false) })
 	}
 	r.searchAt = time.Now().Add(max(recheckPolls*r.opts.Poll, 100*time.Since(begun)))
 	return err

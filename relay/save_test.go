@@ -28,7 +28,7 @@ func TestSaveAfterACommitThatReportedAnError(t *testing.T) {
 		var sent []entry
 		for p := first; p <= last; p++ {
 			page = append(page, outbox.Record{Position: p})
-			sent = append(sent, entry{Record: page[len(page)-1], joins: p > 1})
+			sent = append(sent, entry{Record: page[len(page)-1], after: p - 1})
 		}
 		r.passed(page, sent, sent)
 	}
