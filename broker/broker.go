@@ -62,7 +62,6 @@ type Broker struct {
 	life    context.Context         // ends when the server goes down; its cause says why
 	end     context.CancelCauseFunc // ends life
 	cut     context.CancelCauseFunc // ends Run's use of the current server
-	held    chan struct{}           // closed when Run may start the server, nil: always
 	current *server.Server          // nil while down
 }
 
@@ -141,19 +140,21 @@ func (b *Broker) Run(ctx context.Context) error {
 		err := b.once(ctx)
 		b.setDown(err)
 		b.endTry()
-		if errors.Is(err, ErrStuck) {
-			return err
-		}
-		if ctx.Err() != nil {
-			return nil
-		}
-		if errors.Is(err, errInterrupted) {
-			if !b.awaitResume(ctx) {
-				return nil
+		resumed, interrupted := errors.AsType[interruption](err)
+		if interrupted {
+			select {
+			case <-resumed:
+			case <-ctx.Done():
 			}
-			continue
 		}
-		if time.Since(began) > 3*b.opts.BackoffMax {
+		switch {
+		case errors.Is(err, ErrStuck):
+			return err
+		case ctx.Err() != nil:
+			return nil
+		case interrupted:
+			continue
+		case time.Since(began) > 3*b.opts.BackoffMax:
 			failures = 1
 		}
 		if begins := b.lost.Fail(err); begins && b.external() {
@@ -182,13 +183,16 @@ func (b *Broker) once(ctx context.Context) error {
 		use = b.follow
 	}
 	err := use(ctx)
-	if cause := context.Cause(ctx); err == nil && errors.Is(cause, errInterrupted) {
-		return cause
+	if held, ok := context.Cause(ctx).(interruption); ok && err == nil {
+		return asDown(held)
 	}
 	return err
 }
 
-var errInterrupted = fmt.Errorf("%w: interrupted on purpose", ErrDown)
+// interruption is why Interrupt has ended a server. It is closed when Run may go on.
+type interruption chan struct{}
+
+func (interruption) Error() string { return "interrupted on purpose" }
 
 // Interrupt stops the server, or leaves an external one alone, and returns once it is down: it
 // stays down until resume is called. For tests of outages. It waits for the broker to be up
@@ -197,11 +201,10 @@ func (b *Broker) Interrupt(ctx context.Context) (resume func(), err error) {
 	if err := b.WaitUp(ctx); err != nil {
 		return nil, err
 	}
-	held := make(chan struct{})
+	held := make(interruption)
 	b.mu.Lock()
 	life := b.life
-	b.held = held
-	b.cut(errInterrupted)
+	b.cut(held)
 	b.mu.Unlock()
 	resume = sync.OnceFunc(func() { close(held) })
 	select {
@@ -211,18 +214,6 @@ func (b *Broker) Interrupt(ctx context.Context) (resume func(), err error) {
 		resume()
 		return nil, ctx.Err()
 	}
-}
-
-// awaitResume returns false when ctx ends first.
-func (b *Broker) awaitResume(ctx context.Context) bool {
-	b.mu.Lock()
-	held := b.held
-	b.mu.Unlock()
-	select {
-	case <-held:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }
 
 // Server says where the stream is: "embedded", or the external servers' host:ports.
@@ -280,7 +271,7 @@ func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
 // StreamName is the name of the stream: OUTLOG_ and NATS.Name or the log's id.
 func (b *Broker) StreamName() string { return b.stream }
 
-func (b *Broker) setUp(s *server.Server) {
+func (b *Broker) setUp() {
 	if after, was := b.lost.End(); was && b.external() {
 		b.log.Info("the NATS server is reached again", "after", after)
 	} else if was {
@@ -288,7 +279,6 @@ func (b *Broker) setUp(s *server.Server) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.current = s
 	b.life, b.end = context.WithCancelCause(context.Background())
 	b.state.Up, b.state.Reason, b.state.Err = true, "", nil
 	close(b.came)

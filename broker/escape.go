@@ -3,7 +3,7 @@ package broker
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"strconv"
+	"net/url"
 	"strings"
 )
 
@@ -35,27 +35,15 @@ func escape(s string, keep *[256]bool) string {
 	return b.String()
 }
 
-// unescape turns %XX back into bytes. A '%' that no two hex digits follow
-// stands for itself: outlog did not write that text.
+// unescape turns %XX back into bytes. A text with a '%' that no two hex digits follow
+// stands for itself: outlog did not write it.
 func unescape(s string) string {
-	i := strings.IndexByte(s, '%')
-	if i < 0 {
-		return s
-	}
-	var b strings.Builder
-	b.Grow(len(s))
-	b.WriteString(s[:i])
-	for ; i < len(s); i++ {
-		if s[i] == '%' && i+2 < len(s) {
-			if c, err := strconv.ParseUint(s[i+1:i+3], 16, 8); err == nil {
-				b.WriteByte(byte(c))
-				i += 2
-				continue
-			}
+	if strings.Contains(s, "%") { // much quicker than PathUnescape's own search
+		if plain, err := url.PathUnescape(s); err == nil {
+			return plain
 		}
-		b.WriteByte(s[i])
 	}
-	return b.String()
+	return s
 }
 
 // headerSafe are the bytes that stand for themselves in a CloudEvents header

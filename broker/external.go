@@ -9,17 +9,15 @@ import (
 // when ctx did. The client library reconnects by itself, to any server of the
 // cluster; follow is begun again to learn that it has.
 func (b *Broker) follow(ctx context.Context) error {
-	b.strikes.Store(0)
 	err := b.connect(ctx)
 	if err == nil {
-		b.setUp(nil)
+		b.setUp()
 		err = b.watch(ctx, b.connected)
 	}
 	if err != nil {
-		err = fmt.Errorf("NATS server %s: %w", b.Server(), err)
+		return fmt.Errorf("NATS server %s: %w", b.Server(), err)
 	}
-	b.setDown(err)
-	return err
+	return nil
 }
 
 // connected returns an error when a connection is lost.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"strconv"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
@@ -19,36 +18,42 @@ const (
 	ourUser    = "outlog-node"
 )
 
-// access makes the server's options let clients in, when they may come at all.
+// access makes the server's options let clients in, when they may come at all. It fails if
+// another program has the port.
 func (b *Broker) access(o *server.Options) error {
 	n := b.opts.NATS
 	if n.Listen == "" {
 		return nil
 	}
-	host, port, err := net.SplitHostPort(n.Listen)
+	// The server would find the port in use only after it has touched its store, and a
+	// store whose server fails is suspected.
+	free, err := net.Listen("tcp", n.Listen)
 	if err != nil {
 		return err
 	}
+	defer free.Close()
+	host, port, _ := net.SplitHostPort(n.Listen) // New has checked it
 	number, err := net.LookupPort("tcp", port)
 	if err != nil {
 		return err
 	}
 	o.DontListen, o.Host, o.Port = false, cmp.Or(host, "0.0.0.0"), cmp.Or(number, server.RANDOM_PORT)
-	ours, err := hash(b.secret)
-	if err != nil {
-		return err
-	}
-	theirs, err := hash(n.Token)
-	if err != nil {
-		return err
-	}
 	clients, err := clientAccount(o, n.Subject)
 	if err != nil {
 		return fmt.Errorf("account of the clients: %w", err)
 	}
 	o.Users = []*server.User{
-		{Username: ourUser, Password: ours},
-		{Username: clientUser, Password: theirs, Permissions: b.readerPermissions(), Account: clients},
+		{Username: ourUser, Password: b.secret},
+		{Username: clientUser, Password: n.Token, Permissions: b.readerPermissions(), Account: clients},
+	}
+	// The server would warn about a plain password. These are long and random, so the
+	// cheapest hash will do.
+	for _, u := range o.Users {
+		hash, err := bcrypt.GenerateFromPassword([]byte(u.Password), bcrypt.MinCost)
+		if err != nil {
+			return fmt.Errorf("hash the token of the listener: %w", err)
+		}
+		u.Password = string(hash)
 	}
 	if n.Cert == "" {
 		return nil
@@ -114,40 +119,15 @@ func (b *Broker) inProcessOptions() []nats.Option {
 	return opts
 }
 
-// portFree fails when another program listens there: the server would say so only
-// after it has touched its store, and a store whose server fails is suspected.
-func (b *Broker) portFree() error {
-	if b.opts.NATS.Listen == "" {
-		return nil
-	}
-	ln, err := net.Listen("tcp", b.opts.NATS.Listen)
-	if err != nil {
-		return err
-	}
-	return ln.Close()
-}
-
 // Listening is the host:port where clients reach the embedded server now, ""
 // while they cannot.
 func (b *Broker) Listening() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.opts.NATS.Listen == "" || b.current == nil {
-		return ""
+	if b.current != nil {
+		if a := b.current.Addr(); a != nil {
+			return a.String()
+		}
 	}
-	a, ok := b.current.Addr().(*net.TCPAddr)
-	if !ok {
-		return ""
-	}
-	return net.JoinHostPort(a.IP.String(), strconv.Itoa(a.Port))
-}
-
-// hash returns the bcrypt hash of a secret, for the server. It is long and random, so that the
-// cheapest hash will do; with a plain one the server would warn.
-func hash(secret string) (string, error) {
-	h, err := bcrypt.GenerateFromPassword([]byte(secret), bcrypt.MinCost)
-	if err != nil {
-		return "", fmt.Errorf("hash the token of the listener: %w", err)
-	}
-	return string(h), nil
+	return ""
 }

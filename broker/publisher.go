@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -293,36 +294,28 @@ func (p *publisher) answered(ctx context.Context, l *link, base uint64, msgs []r
 	return stored, err
 }
 
-// window sends msgs without waiting in between, and waits for the answers.
+// window sends msgs without waiting in between, up to the first that the client refuses, and
+// waits for the answers. No retries: a publish that is sent twice could be stored after one that
+// came later.
 func (p *publisher) window(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
-	sendErr := p.send(ctx, l, base, msgs)
-	stored, err := p.collect(ctx, base)
-	if err == nil {
-		err = sendErr // the first message that was not sent is the first failure
-	}
-	return stored, err
-}
-
-// send publishes msgs up to the first that the client refuses, and leaves their futures in
-// p.futures. No retries: a publish that is sent twice could be stored after one that came
-// later.
-func (p *publisher) send(ctx context.Context, l *link, base uint64, msgs []relay.Message) error {
 	p.futures = p.futures[:0]
 	opts := []jetstream.PublishOpt{
 		jetstream.WithRetryAttempts(0),
 		jetstream.WithStallWait(p.broker.opts.PublishTimeout),
 	}
+	var unsent error
 	for i := range msgs {
-		if err := ctx.Err(); err != nil {
-			return err
+		if unsent = ctx.Err(); unsent != nil {
+			break
 		}
-		future, err := l.js.PublishMsgAsync(p.message(new(nats.Msg), &msgs[i], base+uint64(i)), opts...)
-		if err != nil {
-			return err
+		var future jetstream.PubAckFuture
+		if future, unsent = l.js.PublishMsgAsync(p.message(new(nats.Msg), &msgs[i], base+uint64(i)), opts...); unsent != nil {
+			break
 		}
 		p.futures = append(p.futures, future)
 	}
-	return nil
+	stored, err := p.collect(ctx, base)
+	return stored, cmp.Or(err, unsent) // the first message that was not sent is the first failure
 }
 
 // message makes out the message of m for the sequence after last. It reuses out's memory.
@@ -382,7 +375,6 @@ var errMisplaced = errors.New("the server stored a message at another sequence t
 // it returns, because the server may bring old messages back, and tries again
 // a few times. Errors: relay.ErrOutage.
 func (p *publisher) Recreate(ctx context.Context, firstSeq uint64) error {
-	firstSeq = max(firstSeq, 1)
 	l, ctx, end, err := p.broker.request(ctx, relayName)
 	if err != nil {
 		return outage("recreate", err)
@@ -394,24 +386,20 @@ func (p *publisher) Recreate(ctx context.Context, firstSeq uint64) error {
 	case <-ctx.Done():
 		return outage("recreate", ctx.Err())
 	}
-	cleared := false
+	config, cleared := p.broker.streamConfig(), false
+	config.FirstSeq = max(firstSeq, 1)
 	for try := range recreateTries {
 		if try > 0 && !retry.Pause(ctx, 10*time.Millisecond<<try) {
 			break
 		}
-		var done bool
-		done, err = p.broker.recreate(ctx, l, firstSeq, &cleared)
-		if done {
+		if err = p.broker.recreate(ctx, l, config, &cleared); err == nil {
 			return nil
 		}
 		// The server refuses a new stream while it still tidies up after the one
 		// that was deleted; any other failure is not worth another try.
-		if api := (*jetstream.APIError)(nil); err != nil && !errors.As(err, &api) {
+		if _, refused := errors.AsType[*jetstream.APIError](err); !refused && !errors.Is(err, errOldMessages) {
 			return outage("recreate", err)
 		}
-	}
-	if err == nil {
-		err = fmt.Errorf("old messages came back %d times", recreateTries)
 	}
 	p.broker.suspect(suspicion{reason: "the stream cannot be recreated", strike: true})
 	return outage("recreate", err)

@@ -28,7 +28,7 @@ func (b *Broker) serve(ctx context.Context) error {
 	b.mu.Unlock()
 	if err = b.connect(ctx); err == nil {
 		health := newHealth(b, s, logger) // before a stream is made, which looks like a damaged one meanwhile
-		b.setUp(s)
+		b.setUp()
 		if at := b.Listening(); at != "" {
 			b.log.Info("clients may connect", "nats", at, "user", clientUser, "stream", b.stream)
 		}
@@ -99,9 +99,6 @@ const maxRefused = 4
 // start prepares the store and starts a server on it, within StartTimeout.
 func (b *Broker) start() (*server.Server, *serverLogger, error) {
 	options, err := b.serverOptions()
-	if err == nil {
-		err = b.portFree()
-	}
 	if err != nil {
 		return nil, nil, err
 	}

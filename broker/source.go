@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -40,17 +39,15 @@ type Source struct {
 	name    string
 	durable bool // the server keeps its place and awaits acknowledgements
 	start   func(ctx context.Context) (uint64, error)
-	at      atomic.Uint64 // sequence that Fetch has come to
+	at      atomic.Uint64          // sequence that Fetch has come to
+	reader  atomic.Pointer[reader] // nil before the first Fetch
+	closed  atomic.Bool
 
 	// Used by Fetch only:
 	skips   bool         // the next reader begins at the start sequence
 	skipped uint64       // sequence that the last skip of a burst went to
 	refused retry.Outage // by an external server
 	again   time.Time    // when to ask that server again
-
-	mu     sync.Mutex
-	reader *reader // nil before the first Fetch
-	closed bool
 }
 
 var _ consumer.Source = (*Source)(nil)
@@ -88,15 +85,15 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	if max < 1 {
 		return nil, fmt.Errorf("%w: max is %d, want at least 1", ErrInvalidOption, max)
 	}
-	r, err := s.current()
-	if err != nil {
-		return nil, err
+	if s.closed.Load() {
+		return nil, ErrClosed
 	}
-	if r == nil {
-		if r, err = s.open(ctx); err != nil || !s.durable {
+	if !s.reads() {
+		if err := s.open(ctx); err != nil || !s.durable {
 			return nil, err
 		}
 	}
+	r := s.reader.Load()
 	msgs, err := r.next(ctx, max)
 	if err != nil {
 		return nil, fmt.Errorf("consumer %s: %w", s.name, err)
@@ -145,26 +142,17 @@ func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 	}
 }
 
-// current returns the reader, nil if the next one is to be opened.
-func (s *Source) current() (*reader, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case s.closed:
-		return nil, ErrClosed
-	case s.reader == nil, s.skips:
-		return nil, nil
-	case s.durable && len(s.reader.messages) > 0: // the next acknowledgement would cover them
-	case s.reader.life.Err() != nil:
-		return nil, nil
-	}
-	return s.reader, nil
+// reads reports whether Fetch goes on with its reader. A durable takes the messages that an
+// ended reader still holds: the next acknowledgement would cover them.
+func (s *Source) reads() bool {
+	r := s.reader.Load()
+	return r != nil && !s.skips && (r.life.Err() == nil || s.durable && len(r.messages) > 0)
 }
 
 // open opens the next reader.
-func (s *Source) open(ctx context.Context) (*reader, error) {
+func (s *Source) open(ctx context.Context) error {
 	if _, err := s.refused.Last(); time.Now().Before(s.again) {
-		return nil, err
+		return err
 	}
 	bind, pull := s.bindHints, []jetstream.PullConsumeOpt{jetstream.PullHeartbeat(beat)}
 	if s.durable {
@@ -179,18 +167,16 @@ func (s *Source) open(ctx context.Context) (*reader, error) {
 	r, err := s.broker.read(ctx, bind, ahead, append(pull, jetstream.PullMaxMessages(ahead))...)
 	if err != nil {
 		s.backOff(err)
-		return nil, err
+		return err
 	}
 	s.refused.End()
 	s.skips, s.skipped = false, 0
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
+	s.reader.Store(r)
+	if s.closed.Load() { // Close may have seen the reader before this one
 		r.end(ErrClosed)
-		return nil, ErrClosed
+		return ErrClosed
 	}
-	s.reader = r
-	return r, nil
+	return nil
 }
 
 // bindHints creates a temporary consumer that begins after the last delivery or later.
@@ -274,10 +260,8 @@ func (s *Source) drained(ctx context.Context) (bool, error) {
 
 // Close ends the source.
 func (s *Source) Close() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.closed = true
-	if s.reader != nil {
-		s.reader.end(ErrClosed)
+	s.closed.Store(true)
+	if r := s.reader.Load(); r != nil {
+		r.end(ErrClosed)
 	}
 }

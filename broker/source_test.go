@@ -333,11 +333,7 @@ func TestCloseEndsFetch(t *testing.T) {
 			}
 			ended <- err
 		}()
-		require.Eventually(t, func() bool {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			return s.reader != nil
-		}, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return s.reader.Load() != nil }, time.Minute, time.Millisecond)
 		s.Close()
 		require.ErrorIs(t, testkit.Receive(t, ended), ErrClosed)
 	})

@@ -86,12 +86,9 @@ func (d storeDir) quarantine() (moved bool, err error) {
 // themselves then, which costs a moment and cannot hang: a damaged message with an intact
 // index can make it fill a hole of 2^60 sequences.
 func (d storeDir) removeIndexes() error {
-	found, err := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*/msgs/index.db")
-	if err != nil {
-		return err
-	}
+	found, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*/msgs/index.db") // fails for a bad pattern only
 	for _, name := range found {
-		if err := os.Remove(filepath.Join(string(d), name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.RemoveAll(filepath.Join(string(d), name)); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,72 +96,70 @@ func unfit(c jetstream.StreamConfig) string {
 	return ""
 }
 
-// recreate deletes the stream and makes an empty one whose next sequence is
-// firstSeq. It returns false when that has to be done once more.
+// errOldMessages is returned by recreate when it has to be called once more.
+var errOldMessages = fmt.Errorf("old messages came back %d times", recreateTries)
+
+// recreate deletes the stream and makes an empty one with config.
 //
 // A stream whose description was damaged is not found, and yet its directory is
 // there: a new stream takes over its messages, or hides them below firstSeq, and
 // keeps the damaged description, so that it is gone after the next restart. Only
 // deleting a stream that exists clears the directory. So nothing counts until one
 // was deleted; cleared remembers that from one try to the next.
-func (b *Broker) recreate(ctx context.Context, l *link, firstSeq uint64, cleared *bool) (done bool, err error) {
+func (b *Broker) recreate(ctx context.Context, l *link, config jetstream.StreamConfig, cleared *bool) error {
 	b.expected.Store(false)
 	if b.external() {
-		return b.replaceEmpty(ctx, l, firstSeq)
+		return b.replaceEmpty(ctx, l, config)
 	}
 	switch err := l.js.DeleteStream(ctx, b.stream); {
 	case err == nil:
 		*cleared = true
 	case !errors.Is(err, jetstream.ErrStreamNotFound):
-		return false, err
+		return err
 	}
 	if err := b.deleteOtherLogs(ctx, l); err != nil {
-		return false, err
+		return err
 	}
-	config := b.streamConfig()
-	config.FirstSeq = firstSeq
 	// A caller that gives up still waits for this: see awaitRebuild.
 	answer, end := context.WithTimeout(context.WithoutCancel(ctx), b.opts.PublishTimeout)
 	defer end()
 	if _, err := l.js.CreateStream(answer, config); err != nil || !*cleared {
-		return false, err
+		return cmp.Or(err, errOldMessages)
 	}
 	info, err := b.info(ctx, l)
 	if err != nil {
-		return false, err
+		return err
 	}
-	if info.State.Msgs != 0 || info.State.LastSeq != firstSeq-1 {
+	if info.State.Msgs != 0 || info.State.LastSeq != config.FirstSeq-1 {
 		b.log.Warn("a new stream came up with old messages", "messages", info.State.Msgs, "last_seq", info.State.LastSeq)
-		return false, nil
+		return errOldMessages
 	}
 	b.expected.Store(true)
-	return true, nil
+	return nil
 }
 
 // replaceEmpty is recreate on an external server: a stream that holds a message is left as it
 // is.
-func (b *Broker) replaceEmpty(ctx context.Context, l *link, firstSeq uint64) (done bool, err error) {
+func (b *Broker) replaceEmpty(ctx context.Context, l *link, config jetstream.StreamConfig) error {
 	info, err := b.info(ctx, l)
 	if err == nil && info.State.Msgs > 0 {
-		return false, fmt.Errorf("the stream %s on an external server holds %d messages and is not deleted", b.stream, info.State.Msgs)
+		return fmt.Errorf("the stream %s on an external server holds %d messages and is not deleted", b.stream, info.State.Msgs)
 	}
 	if err == nil {
 		err = l.js.DeleteStream(ctx, b.stream)
 	}
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
-		return false, err
+		return err
 	}
 	// An older server ignores FirstSeq: the stream would never begin where it must.
 	if v := l.conn.ConnectedServerVersion(); older(v) {
-		return false, fmt.Errorf("the NATS server %s has version %s, outlog needs 2.10 or later", b.Server(), v)
+		return fmt.Errorf("the NATS server %s has version %s, outlog needs 2.10 or later", b.Server(), v)
 	}
-	config := b.streamConfig()
-	config.FirstSeq = firstSeq
 	_, err = l.js.CreateStream(ctx, config)
-	if api := (*jetstream.APIError)(nil); errors.As(err, &api) && api.ErrorCode == codeSubjectOverlap {
+	if api, ok := errors.AsType[*jetstream.APIError](err); ok && api.ErrorCode == codeSubjectOverlap {
 		err = fmt.Errorf("%w: another stream has the subjects %s.>; give this log its own with --nats-subject, nats.subject in outlog.yaml, or NATS.Subject", err, b.opts.NATS.Subject)
 	}
-	return err == nil, err
+	return err
 }
 
 // older reports whether a server's version is below 2.10.
