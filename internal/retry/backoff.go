@@ -28,11 +28,9 @@ func doubled(low, top time.Duration, n int) time.Duration {
 
 // Pause lasts until d is over, or ctx ends: then it returns false.
 func Pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
 	case <-ctx.Done():
-	case <-timer.C:
+	case <-time.After(d):
 	}
 	return ctx.Err() == nil
 }

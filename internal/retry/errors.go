@@ -12,10 +12,7 @@ const MaxErrorBytes = 8 << 10
 
 // Shorten cuts an error text to MaxErrorBytes and makes it valid UTF-8.
 func Shorten(s string) string {
-	if len(s) > MaxErrorBytes {
-		s = s[:MaxErrorBytes]
-	}
-	return strings.ToValidUTF8(s, "\uFFFD")
+	return strings.ToValidUTF8(s[:min(len(s), MaxErrorBytes)], "\uFFFD")
 }
 
 // FirstLine is what of an error fits into a line.
