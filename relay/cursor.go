@@ -34,7 +34,7 @@ func (r *Relay) claim(ctx context.Context) error {
 	})
 	if err == nil {
 		r.setCursor(r.cursor)
-		r.certain = false
+		r.owner = true
 	}
 	return err
 }

@@ -91,18 +91,17 @@ func (o Options) withDefaults() (Options, error) {
 		platform.Option("RetryMin", &o.RetryMin, time.Second, time.Millisecond, 24*time.Hour),
 		platform.Option("RetryMax", &o.RetryMax, max(5*time.Minute, o.RetryMin), time.Millisecond, 24*time.Hour),
 	)
-	if err != nil {
-		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
+	switch {
+	case err != nil:
+	case o.RetryMax < o.RetryMin:
+		err = fmt.Errorf("RetryMax = %v, must be at least RetryMin, %v", o.RetryMax, o.RetryMin)
+	case o.OnDead != Block && o.OnDead != Skip:
+		err = fmt.Errorf("OnDead = %d, must be Block or Skip", o.OnDead)
+	case o.MaxAge < 0:
+		err = fmt.Errorf("MaxAge = %v, must not be negative", o.MaxAge)
+	default:
+		o.Logger = platform.LoggerOption(o.Logger)
+		return o, nil
 	}
-	if o.RetryMax < o.RetryMin {
-		return o, fmt.Errorf("%w: RetryMax = %v, must be at least RetryMin, %v", ErrInvalidOption, o.RetryMax, o.RetryMin)
-	}
-	if o.OnDead != Block && o.OnDead != Skip {
-		return o, fmt.Errorf("%w: OnDead = %d, must be Block or Skip", ErrInvalidOption, o.OnDead)
-	}
-	if o.MaxAge < 0 {
-		return o, fmt.Errorf("%w: MaxAge = %v, must not be negative", ErrInvalidOption, o.MaxAge)
-	}
-	o.Logger = platform.LoggerOption(o.Logger)
-	return o, nil
+	return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
 }

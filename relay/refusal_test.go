@@ -75,6 +75,24 @@ func TestRefusedEventIsParked(t *testing.T) {
 	require.Equal(t, []string{"failed 1"}, r.list(`SELECT outcome || ' ' || attempt FROM outlog_attempts`))
 }
 
+// TestSecondRunPublishesParkedEvents: a relay that was stopped and runs again still looks for
+// parked events that are due.
+func TestSecondRunPublishesParkedEvents(t *testing.T) {
+	r := newLog(t)
+	pub := &scripted{Publisher: &memory{}, fault: refused}
+	r.of("a")
+	re := r.relay(pub, slow)
+	pub.set(nil)
+	r.exec(`UPDATE outlog_parked SET next_attempt_at = 0, delay_us = 0`)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- re.Run(ctx) }()
+	r.eventually(0, `SELECT count(*) FROM outlog_parked`)
+	cancel()
+	require.NoError(t, testkit.Receive(t, done))
+	require.Equal(t, []string{"a/1"}, r.stream(pub))
+}
+
 // TestManyPoisonEvents: more refused events than a window holds.
 func TestManyPoisonEvents(t *testing.T) {
 	r := newLog(t)

@@ -26,6 +26,7 @@ type Relay struct {
 	tracer *observe.Tracer // nil: no spans
 
 	// Used only by the goroutine in Run:
+	owner    bool // the cursor is claimed, with token
 	token    int64
 	progress           // its cursor is the end of the stream
 	unsaved  time.Time // since when that is ahead of the stored cursor, zero if it is not
@@ -120,14 +121,7 @@ func (r *Relay) Status() Status {
 // goes on. After every doubt about what the stream holds it reconciles before
 // it publishes again.
 func (r *Relay) Run(ctx context.Context) error {
-	for err := r.claim(ctx); err != nil; err = r.claim(ctx) {
-		if errors.Is(err, ctx.Err()) {
-			return r.drain(ctx, false)
-		}
-		if ctx.Err() != nil || !retry.Pause(ctx, r.trouble(err)) {
-			return nil
-		}
-	}
+	r.owner, r.certain, r.draining = false, false, false
 	wake, unsubscribe := r.db.Subscribe()
 	defer unsubscribe()
 	poll := time.NewTimer(r.opts.Poll)
@@ -166,7 +160,7 @@ func (r *Relay) Run(ctx context.Context) error {
 			r.certain = r.certain && time.Now().Before(recheck)
 		}
 	}
-	return r.drain(ctx, true)
+	return r.drain(ctx)
 }
 
 // recheckPolls is after how many polls an idle relay looks whether the stream
@@ -247,13 +241,19 @@ func (r *Relay) step(ctx context.Context) (int, error) {
 	return n, fmt.Errorf("publish after position %d: %w", r.cursor.Position, err)
 }
 
-// sure makes sure that the stream ends at the cursor, if that is in doubt.
+// sure makes sure that the stream ends at the cursor, if that is in doubt. Its first call claims
+// the cursor.
 func (r *Relay) sure(ctx context.Context) error {
 	if r.certain {
 		return nil
 	}
 	if err := r.save(ctx); err != nil {
 		return err
+	}
+	if !r.owner {
+		if err := r.claim(ctx); err != nil {
+			return err
+		}
 	}
 	if err := r.align(ctx); err != nil {
 		r.blame.doubt()
@@ -331,16 +331,12 @@ func (r *Relay) append(ctx context.Context, events []entry) (int, error) {
 	return n, err
 }
 
-// drain publishes the rest of the log and stores the cursor. It claims the cursor first if the
-// stop came before that.
-func (r *Relay) drain(ctx context.Context, claimed bool) error {
+// drain publishes the rest of the log and stores the cursor.
+func (r *Relay) drain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.opts.DrainTimeout)
 	defer cancel()
 	r.draining = true
 	n, err := 1, error(nil)
-	if !claimed {
-		err = r.claim(ctx)
-	}
 	for n > 0 && err == nil {
 		n, err = r.step(ctx)
 	}
