@@ -3,7 +3,6 @@ package relay
 import (
 	"context"
 
-	"outlog/internal/parked"
 	"outlog/store"
 )
 
@@ -47,24 +46,4 @@ func (w rows) register(ctx context.Context, db *store.DB) error {
 			ON CONFLICT (name) DO UPDATE SET token = max(abs(outlog_relay.token), 1)`))
 		return err
 	})
-}
-
-// RemoveUpstream forgets headquarters, so that nothing stays in the log for it. A node that
-// has one again sends all that its log still holds. events: how many were parked. known:
-// there was one. No node may run on the database.
-//
-// For package internal/admin of this module.
-func RemoveUpstream(ctx context.Context, db *store.DB) (events int64, known bool, err error) {
-	err = db.Update(ctx, func(tx *store.Tx) error {
-		if events, err = (parked.Queue{Consumer: parked.Upstream}).Clear(ctx, tx, -1, "headquarters removed: "); err != nil {
-			return err
-		}
-		if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_upstream_publications`); err != nil {
-			return err
-		}
-		n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_relay WHERE name = 'upstream'`))
-		known = n > 0
-		return err
-	})
-	return events, known, err
 }

@@ -8,7 +8,6 @@ import (
 	"outlog/consumer"
 	"outlog/internal/parked"
 	"outlog/internal/platform"
-	"outlog/relay"
 	"outlog/store"
 )
 
@@ -34,7 +33,8 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 	return r, err
 }
 
-// removeUpstream forgets headquarters.
+// removeUpstream forgets headquarters, so that nothing stays in the log for it. A node that
+// has one again sends all that its log still holds.
 func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 	r.Consumer = parked.Upstream
 	owner, held, err := platform.OwnerOf(db.Path())
@@ -44,8 +44,18 @@ func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 	if err != nil {
 		return r, fmt.Errorf("remove: %w", err)
 	}
-	var known bool
-	if r.Parked, known, err = relay.RemoveUpstream(ctx, db); err == nil && !known {
+	var deleted int64
+	err = db.Update(ctx, func(tx *store.Tx) error {
+		if r.Parked, err = (parked.Queue{Consumer: parked.Upstream}).Clear(ctx, tx, -1, "headquarters removed: "); err != nil {
+			return err
+		}
+		if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_upstream_publications`); err != nil {
+			return err
+		}
+		deleted, err = store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_relay WHERE name = 'upstream'`))
+		return err
+	})
+	if err == nil && deleted == 0 {
 		err = fmt.Errorf("remove: %w", unknown(r.Consumer))
 	}
 	return r, err
