@@ -172,7 +172,7 @@ func TestDownBeforeRunAndAfterIt(t *testing.T) {
 		require.ErrorIs(t, p.Recreate(t.Context(), 1), relay.ErrOutage)
 		_, err = p.Get(t.Context(), 1)
 		require.ErrorIs(t, err, relay.ErrOutage)
-		_, err = src.Fetch(t.Context(), 1)
+		_, err = src.Fetch(testkit.Limited(t), 1)
 		require.ErrorIs(t, err, ErrDown)
 		require.ErrorIs(t, b.Scan(t.Context(), nil), ErrDown)
 	}
@@ -426,6 +426,7 @@ func TestRunEndsWhileServerIsSilent(t *testing.T) {
 		ln, err := net.Listen("tcp", address)
 		require.NoError(t, err)
 		defer ln.Close()
+		require.NoError(t, ln.(*net.TCPListener).SetDeadline(time.Now().Add(testkit.Limit)))
 		conn, err := ln.Accept()
 		require.NoError(t, err)
 		defer conn.Close()

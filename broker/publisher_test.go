@@ -176,8 +176,9 @@ func TestTwoPublishersKeepLogOrder(t *testing.T) {
 	const n = 200
 	var stored [2]int
 	var wait sync.WaitGroup
+	ctx := testkit.Limited(t)
 	for i := range stored {
-		wait.Go(func() { stored[i], _ = b.Publisher().Append(context.Background(), 0, messages(1, n)) })
+		wait.Go(func() { stored[i], _ = b.Publisher().Append(ctx, 0, messages(1, n)) })
 	}
 	wait.Wait()
 	require.Equal(t, 0, min(stored[0], stored[1]), "the first message is one publisher's")

@@ -89,7 +89,7 @@ func TestFetchSaysWhichEventsInOrder(t *testing.T) {
 		s := source(b, fromStart)
 		defer s.Close()
 		requireOrder(t, fetch(t, s, 1000), 1, 1)
-		_, err = s.Fetch(t.Context(), 0)
+		_, err = s.Fetch(testkit.Limited(t), 0)
 		require.ErrorIs(t, err, ErrInvalidOption)
 	})
 }
@@ -102,7 +102,7 @@ func TestFetchWaitsForTheFirstOnly(t *testing.T) {
 	cancel()
 	_, err := s.Fetch(ctx, 10)
 	require.Error(t, err)
-	none, err := s.Fetch(t.Context(), 10)
+	none, err := s.Fetch(testkit.Limited(t), 10)
 	require.NoError(t, err, "the stream answers")
 	require.Empty(t, none)
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -133,7 +133,7 @@ func TestSourceStartsWhereItIsTold(t *testing.T) {
 
 	wrong := errors.New("no such position")
 	broken := b.Hints(func(context.Context) (uint64, error) { return 0, wrong })
-	_, err = broken.Fetch(t.Context(), 1)
+	_, err = broken.Fetch(testkit.Limited(t), 1)
 	require.ErrorIs(t, err, wrong)
 }
 
@@ -301,11 +301,11 @@ func TestFetchFailsWhileBrokerIsDown(t *testing.T) {
 		case <-time.After(time.Minute):
 			require.FailNow(t, "Fetch hangs")
 		}
-		_, err = s.Fetch(t.Context(), 1)
+		_, err = s.Fetch(testkit.Limited(t), 1)
 		require.ErrorIs(t, err, ErrDown)
 		s.Close()
 		s.Close()
-		_, err = s.Fetch(t.Context(), 1)
+		_, err = s.Fetch(testkit.Limited(t), 1)
 		require.ErrorIs(t, err, ErrClosed)
 	})
 }
@@ -315,7 +315,7 @@ func TestFetchWithoutStream(t *testing.T) {
 		b, _ := run(t, quick(t))
 		require.NoError(t, b.WaitUp(deadline(t)))
 		s := source(b, fromStart)
-		_, err := s.Fetch(t.Context(), 1)
+		_, err := s.Fetch(testkit.Limited(t), 1)
 		require.ErrorIs(t, err, ErrNoStream)
 		require.ErrorIs(t, b.Scan(t.Context(), nil), ErrNoStream)
 	})

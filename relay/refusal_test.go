@@ -98,18 +98,19 @@ func TestManyPoisonEvents(t *testing.T) {
 	r := newLog(t)
 	r.maxMessage = 64 << 10
 	r.startBroker()
-	for i := range 100 {
+	n := testkit.Sized(25, 100)
+	for i := range n {
 		r.big(fmt.Sprint("poison", i))
 		r.of("good")
 	}
 	o := quick
 	o.WindowRows, o.MaxAttempts = 10, 3
 	_, stop := r.start(r.broker.Publisher(), o)
-	r.eventually(100, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
-	r.eventually(100, `SELECT count(*) FROM outlog_parked WHERE state = 'dead' AND attempts = 3`)
+	r.eventually(n, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
+	r.eventually(n, `SELECT count(*) FROM outlog_parked WHERE state = 'dead' AND attempts = 3`)
 	stop()
-	require.Len(t, r.stream(r.broker.Publisher()), 100)
-	require.Equal(t, []string{"300 1"}, r.list(`SELECT count(*) || ' ' || count(DISTINCT error) FROM outlog_attempts`))
+	require.Len(t, r.stream(r.broker.Publisher()), n)
+	require.Equal(t, []string{fmt.Sprint(3*n, " 1")}, r.list(`SELECT count(*) || ' ' || count(DISTINCT error) FROM outlog_attempts`))
 }
 
 // TestDeadThenRedriven: attempts end; a redrive sends the whole aggregate in
@@ -185,7 +186,7 @@ func TestDiscarded(t *testing.T) {
 	require.Equal(t, []string{"a/1", "a/3", "b/1"}, sorted(r.stream(r.broker.Publisher())))
 }
 
-// TestOutageCountsNoAttempt: an hour without the broker, or with a broker that
+// TestOutageCountsNoAttempt: a long time without the broker, or with a broker that
 // answers everything but publishes, uses no attempts, drains in order, and is
 // one line in the log at each end.
 func TestOutageCountsNoAttempt(t *testing.T) {
@@ -210,7 +211,8 @@ func TestOutageCountsNoAttempt(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				require.Equal(t, 2, s.stored())
 				begin(s, pub)
-				for range 60 {
+				minutes := testkit.Sized(10, 60)
+				for range minutes {
 					r.of("a", "b", "a", "c")
 					time.Sleep(time.Minute)
 				}
@@ -220,14 +222,14 @@ func TestOutageCountsNoAttempt(t *testing.T) {
 				pub.set(nil)
 				time.Sleep(10 * time.Minute)
 				cancel()
-				require.NoError(t, <-done)
-				require.Len(t, r.stream(s), 242)
+				require.NoError(t, testkit.Receive(t, done))
+				require.Len(t, r.stream(s), 2+4*minutes)
 				require.Empty(t, r.list(`SELECT * FROM outlog_attempts`))
 				require.Empty(t, r.parked())
 				require.Zero(t, re.Status().OutageSince)
 				require.Equal(t, 1, log.With(logHeldUp))
 				require.Equal(t, 1, log.With("goes on"))
-				require.Equal(t, 1, log.With("held_up_for=1h0m"))
+				require.Equal(t, 1, log.With(testkit.Sized("held_up_for=10m", "held_up_for=1h0m")))
 				if name == "no answer" {
 					require.Equal(t, r.list(`SELECT event_id FROM outbox ORDER BY position`),
 						r.list(`SELECT event_id FROM outbox_status ORDER BY stream_seq`))
@@ -473,7 +475,7 @@ func TestFencedOwnerParksNothing(t *testing.T) {
 		return refused(m)
 	}}, quick)
 	require.NoError(t, err)
-	require.ErrorIs(t, re.Run(t.Context()), relay.ErrFenced)
+	require.ErrorIs(t, re.Run(testkit.Limited(t)), relay.ErrFenced)
 	require.Empty(t, r.parked())
 	require.Empty(t, r.list(`SELECT * FROM outlog_attempts`))
 }

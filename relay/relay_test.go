@@ -69,7 +69,7 @@ func (r *rig) startBroker() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- b.Run(ctx) }()
-	require.NoError(r.t, b.WaitUp(r.t.Context()))
+	require.NoError(r.t, b.WaitUp(testkit.Limited(r.t)))
 	r.broker = b
 	r.stop = sync.OnceFunc(func() {
 		cancel()
@@ -311,26 +311,26 @@ func TestRebuildCountsFromPublication(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
-	const week = 7 * 24 * time.Hour
+	maxAge := testkit.Sized(6*time.Hour, 7*24*time.Hour)
 	for name, wait := range map[string]func(r *rig, s *memory, o relay.Options){
 		"for their time": func(r *rig, s *memory, o relay.Options) {
-			later(r, "a", week+time.Hour)
+			later(r, "a", maxAge+time.Hour)
 			r.of("behind")
 			_, stop := r.start(s, o)
-			time.Sleep(week + 2*time.Hour)
+			time.Sleep(maxAge + 2*time.Hour)
 			require.Equal(r.t, []string{"behind/1", "a/1"}, r.stream(s))
 			stop()
 		},
 		"for the broker": func(r *rig, s *memory, o relay.Options) {
 			r.of("a", "behind")
-			time.Sleep(week + time.Hour)
+			time.Sleep(maxAge + time.Hour)
 			r.relay(s, o)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r, s := newLog(t), &memory{}
-				o := relay.Options{MaxAge: week, Poll: time.Minute}
+				o := relay.Options{MaxAge: maxAge, Poll: time.Minute}
 				wait(r, s, o)
 				*s = memory{}
 				r.of("new")
@@ -347,16 +347,16 @@ func TestRebuildDragsNoOldLogAlong(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
-	const day = 24 * time.Hour
+	maxAge := testkit.Sized(2*time.Hour, 24*time.Hour)
 	for _, recent := range []int{0, 3} {
 		t.Run(fmt.Sprint(recent, " others lately"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r, s := newLog(t), &memory{}
-				o := relay.Options{MaxAge: day, Poll: time.Minute, WindowRows: 10}
-				later(r, "reminder", 5*day)
+				o := relay.Options{MaxAge: maxAge, Poll: time.Minute, WindowRows: 10}
+				later(r, "reminder", 5*maxAge)
 				r.append(30)
 				_, stop := r.start(s, o)
-				time.Sleep(5*day + time.Hour)
+				time.Sleep(5*maxAge + time.Hour)
 				require.Equal(t, 31, s.stored())
 				stop()
 				r.append(recent)
@@ -444,22 +444,22 @@ func TestTwoRelaysNeverDouble(t *testing.T) {
 	r.append(500)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var wg sync.WaitGroup
+	done := make(chan error, 2)
 	for range 2 {
 		re, err := relay.New(r.db, r.log, r.broker.Publisher(), relay.Options{WindowRows: 16, BackoffMax: time.Millisecond, DrainTimeout: 20 * time.Second})
 		require.NoError(t, err)
-		wg.Go(func() {
-			if err := re.Run(ctx); err != nil {
-				require.ErrorIs(t, err, relay.ErrFenced)
-			}
-		})
+		go func() { done <- re.Run(ctx) }()
 	}
 	require.Eventually(t, func() bool {
 		var position int64
 		return r.db.Reader().QueryRow(`SELECT position FROM outlog_relay`).Scan(&position) == nil && position == int64(r.appended)
 	}, 20*time.Second, time.Millisecond)
 	cancel()
-	wg.Wait()
+	for range 2 {
+		if err := testkit.Receive(t, done); err != nil {
+			require.ErrorIs(t, err, relay.ErrFenced)
+		}
+	}
 	r.append(1)
 	r.relay(r.broker.Publisher(), relay.Options{})
 	r.requireStream(0)
