@@ -106,3 +106,17 @@ func TestResultThatCannotBeStored(t *testing.T) {
 		r.eventually("20 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
 	})
 }
+
+// BenchmarkEffects runs the external effects of a backlog, each of another aggregate.
+func BenchmarkEffects(b *testing.B) {
+	r := newRig(b, store.Options{})
+	r.many("order", b.N)
+	o := polling(options("c", nil), time.Second)
+	o.Routes = []consumer.Route{consumer.Do("Placed", func(context.Context, consumer.Event[string]) error { return nil })}
+	b.ReportAllocs()
+	b.ResetTimer()
+	c, stop := r.run(nil, o)
+	require.Eventually(b, func() bool { return c.Status().Applied == int64(b.N) }, time.Minute, 5*time.Millisecond)
+	b.StopTimer()
+	stop()
+}
