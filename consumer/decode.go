@@ -68,7 +68,7 @@ func (r Route) through(reg *outbox.Registry) Route {
 		up, err := reg.Upcast(e)
 		switch {
 		case errors.Is(err, outbox.ErrUnknownVersion):
-			return &unknownError{err}
+			return &verdict{err, kindUnknown, 0}
 		case err != nil:
 			return Permanent(err)
 		}

@@ -14,52 +14,44 @@ import (
 	"outlog/store"
 )
 
-// What a handler can say beside "it failed": it wraps its error.
-
-type permanentError struct{ error }
-
-func (e *permanentError) Unwrap() error { return e.error }
-
-// Permanent marks err as one that no further attempt can fix: the event is
-// dead at once.
-func Permanent(err error) error { return &permanentError{err} }
-
-type retryAfterError struct {
+// verdict wraps a handler's error with what the handler says beside "it failed".
+type verdict struct {
 	error
+	kind  kind
 	delay time.Duration
 }
 
-func (e *retryAfterError) Unwrap() error { return e.error }
+func (v *verdict) Unwrap() error { return v.error }
+
+// gravest is a target for errors.As. It collects the verdict of the highest kind among all
+// that an error wraps.
+type gravest verdict
+
+// As reports no match, so that errors.As visits the other verdicts too.
+func (v *verdict) As(target any) bool {
+	if g, ok := target.(*gravest); ok && v.kind > g.kind {
+		*g = gravest(*v)
+	}
+	return false
+}
+
+// Permanent marks err as one that no further attempt can fix: the event is
+// dead at once.
+func Permanent(err error) error { return &verdict{err, kindPermanent, 0} }
 
 // RetryAfter asks for the next attempt after d, instead of the backoff. It
 // counts as an attempt.
-func RetryAfter(d time.Duration, err error) error { return &retryAfterError{err, max(d, 0)} }
-
-type outageError struct{ error }
-
-func (e *outageError) Unwrap() error { return e.error }
+func RetryAfter(d time.Duration, err error) error { return &verdict{err, kindRetryAfter, d} }
 
 // Outage says that something the handler needs is down, which is not the
 // event's fault: no attempt is counted, and the consumer pauses, longer each
 // time, until the handler succeeds again.
-func Outage(err error) error { return &outageError{err} }
-
-type laterError struct {
-	error
-	delay time.Duration
-}
-
-func (e *laterError) Unwrap() error { return e.error }
+func Outage(err error) error { return &verdict{err, kindOutage, 0} }
 
 // Later says that the handler does not want the event now: it is tried again after
 // delay, and no attempt is counted. Later events of its aggregate wait for it, all
 // others go on.
-func Later(err error, delay time.Duration) error { return &laterError{err, max(delay, 0)} }
-
-// unknownError is of an event whose schema version the program does not know.
-type unknownError struct{ error }
-
-func (e *unknownError) Unwrap() error { return e.error }
+func Later(err error, delay time.Duration) error { return &verdict{err, kindLater, delay} }
 
 // failure is a handler that did not succeed with an event. It keeps what the
 // handler's error says and not the error: an error is foreign code, which is
@@ -75,13 +67,14 @@ type failure struct {
 	excused bool          // many others fail as well: it counts no attempt
 }
 
+// kind is how a handler failed. Of several that one error has, the highest counts.
 type kind int
 
 const (
 	kindFailed kind = iota
-	kindPermanent
 	kindRetryAfter
-	kindLater   // not now
+	kindLater // not now
+	kindPermanent
 	kindUnknown // the event waits for another program
 	kindOutage
 	kindTrouble // of the database: it says nothing about the event
@@ -109,18 +102,10 @@ func newFailure(eventID string, err error, stack string) (f *failure) {
 		f.kind = kindTrouble
 	case passes(err):
 		f.kind, f.locked = kindTrouble, store.Code(err)&0xff == sqlite3.SQLITE_BUSY
-	case is[*outageError](err):
-		f.kind = kindOutage
-	case is[*unknownError](err):
-		f.kind = kindUnknown
-	case is[*permanentError](err):
-		f.kind = kindPermanent
 	default:
-		if l, ok := errors.AsType[*laterError](err); ok {
-			f.kind, f.delay = kindLater, min(l.delay, maxDelay)
-		} else if r, ok := errors.AsType[*retryAfterError](err); ok {
-			f.kind, f.delay = kindRetryAfter, min(r.delay, maxDelay)
-		}
+		var g gravest
+		errors.As(err, &g)
+		f.kind, f.delay = g.kind, min(max(g.delay, 0), maxDelay)
 	}
 	return f
 }
@@ -134,11 +119,6 @@ func passes(err error) bool {
 		return true
 	}
 	return false
-}
-
-func is[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }
 
 // errGoexit is the failure of a handler that ended its goroutine.

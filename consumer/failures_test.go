@@ -39,6 +39,9 @@ func TestVerdicts(t *testing.T) {
 		"retry after, never":   {RetryAfter(1<<62, plain), 1, kindRetryAfter, "retrying", maxDelay, maxDelay},
 		"retry after, past":    {RetryAfter(-time.Hour, plain), 1, kindRetryAfter, "retrying", 0, 0},
 		"permanent and after":  {Permanent(RetryAfter(time.Hour, plain)), 1, kindPermanent, "dead", 0, 0},
+		"after and permanent":  {RetryAfter(time.Hour, Permanent(plain)), 1, kindPermanent, "dead", 0, 0},
+		"after, twice":         {RetryAfter(time.Hour, RetryAfter(time.Minute, plain)), 1, kindRetryAfter, "retrying", time.Hour, time.Hour},
+		"joined":               {errors.Join(Later(plain, time.Hour), Permanent(plain)), 1, kindPermanent, "dead", 0, 0},
 		"an error that panics": {(*evil)(nil), 1, kindFailed, "retrying", 0, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
