@@ -2,9 +2,8 @@ package consumer
 
 import (
 	"context"
-	"database/sql/driver"
+	"database/sql"
 	"errors"
-	"slices"
 	"time"
 
 	"outlog/outbox"
@@ -22,22 +21,28 @@ import (
 
 // item is an event on its way through the consumer.
 type item struct {
-	*outbox.Record // of a page: shared with other readers
-	route          *Route
-	isParked       bool // it has a row in outlog_parked
-	missing        bool // and none in the log any more
-	attempts       int  // failed ones so far
-	reason         string
-	alone          bool // it is a suspect; see suspect.go
-	fresh          bool // it was not parked before it began
+	*outbox.Record
+	route    *Route
+	isParked bool // it has a row in outlog_parked
+	missing  bool // and none in the log any more
+	attempts int  // failed ones so far
+	reason   string
+	alone    bool // it is a suspect; see suspect.go
+	fresh    bool // it was not parked before it began
 }
-
-// page is what the log holds after the cursor.
-type page []item
 
 // errChanged is returned when the consumer's row or the log is not what this instance
 // last saw: a reset, a late event, or another instance was faster.
 var errChanged = errors.New("the consumer's state was changed")
+
+// changedOne returns the error of a statement, or errChanged unless it hit exactly one row.
+func changedOne(r sql.Result, err error) error {
+	n, err := store.Affected(r, err)
+	if err == nil && n != 1 {
+		return errChanged
+	}
+	return err
+}
 
 // progress is what a committed batch did.
 type progress struct {
@@ -46,8 +51,7 @@ type progress struct {
 	applied []int64   // events applied: since when they were due, in microseconds
 	parked  int       // newly parked, for whatever reason
 	done    int       // events looked at, whatever became of them
-	failed  *item     // the event that ended the batch, if one did
-	failure *failure  // of that one
+	failure *failure  // of the event that ended the batch, if one did
 	effects []item    // external effects to start now that their rows are committed
 	marked  []string  // ids of events to apply now that their marks are committed
 	again   bool      // a parked event was handled, and is parked again
@@ -57,13 +61,13 @@ type progress struct {
 
 // plan is what a batch may do.
 type plan struct {
-	page       page
-	effects    int      // external effects that may be started
-	marked     string   // id of a marked event: handle this and nothing else
-	mark       bool     // mark Apply events instead of handling them
-	alone      bool     // the marked event runs alone
-	skipParked bool     // leave the parked events alone
-	failed     *failure // park this event instead of handling it
+	page       []outbox.Record // what the log holds after the cursor; shared with other readers
+	effects    int             // external effects that may be started
+	marked     string          // id of a marked event: handle this and nothing else
+	mark       bool            // mark Apply events instead of handling them
+	alone      bool            // the marked event runs alone
+	skipParked bool            // leave the parked events alone
+	failed     *failure        // park this event instead of handling it
 }
 
 // maxPageBytes bounds the payloads of a page in memory.
@@ -82,8 +86,8 @@ func (c *Consumer) batch(ctx context.Context, p plan) (progress, error) {
 			b.endSpans(true)
 			return b.progress, nil
 		}
-		if isLeftBehind(err) { // and still uses them
-			b, p.page = nil, slices.Clone(p.page)
+		if isLeftBehind(err) { // and still uses it
+			b = nil
 		}
 		b.endSpans(false)
 		if b != nil && errors.Is(err, errGoexit) && b.last != nil {
@@ -107,7 +111,6 @@ type run struct {
 	last     *failure // of the handler that ran last, which may have ended its goroutine
 	spans    []handled
 	progress progress
-	stop     bool
 	crowded  bool // more may be due than was read, also for Apply routes
 
 	anyParked bool
@@ -118,46 +121,22 @@ type run struct {
 }
 
 // apply is the body of the transaction.
-func (b *run) apply() error {
+func (b *run) apply() (err error) {
 	p := &b.progress
-	s, err := b.begin()
-	if err != nil {
+	if p.state, b.anyParked, err = b.c.readState(b.ctx, b.tx); err != nil {
 		return err
 	}
-	if s != b.c.state { // or there is no row: reload says that it was removed
+	if p.state != b.c.state { // or there is no row: reload says that it was removed
 		return errChanged
 	}
-	p.state = s
-	if s.paused {
+	if p.paused {
 		return nil
 	}
 	if err := b.handleParked(); err != nil {
 		return err
 	}
-	if len(b.page) > 0 && !b.over() {
-		if err := b.look(); err != nil {
-			return err
-		}
-	}
-	for i := range b.page {
-		if b.over() {
-			break
-		}
-		if passed, err := b.fresh(&b.page[i]); err != nil {
-			return err
-		} else if !passed {
-			break
-		}
-		p.position = b.page[i].Position
-		p.rows++
-	}
-	if err := b.writeInbox(); err != nil {
+	if err := b.handlePage(); err != nil {
 		return err
-	}
-	if p.position != s.position {
-		if err := b.moveCursor(s); err != nil {
-			return err
-		}
 	}
 	if b.anyParked {
 		if p.nextDue, err = b.c.queue.NextDue(b.ctx, b.tx); err != nil {
@@ -167,28 +146,30 @@ func (b *run) apply() error {
 	return b.c.hook("consumer.after-handler")
 }
 
-// begin reads the consumer's row, and whether any of its events are parked. It takes
-// the driver's values, because each batch does this first.
-func (b *run) begin() (s state, err error) {
-	err = b.tx.Scan(b.ctx, `SELECT position, generation, paused, EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
-		FROM outlog_consumers WHERE name = ?1`, []any{b.c.opts.Name}, func(v []driver.Value) bool {
-		s.position, _ = v[0].(int64)
-		s.generation, _ = v[1].(int64)
-		s.paused = v[2] != int64(0)
-		b.anyParked = v[3] != int64(0)
-		return true
-	})
-	return s, err
-}
-
-// moveCursor writes the cursor. It must hit the row that was read.
-func (b *run) moveCursor(from state) error {
-	n, err := store.Affected(b.tx.ExecContext(b.ctx, `UPDATE outlog_consumers SET position = ?, updated_at = ?
-		WHERE name = ? AND generation = ? AND position = ?`, b.progress.position, b.now.UnixMicro(), b.c.opts.Name, from.generation, from.position))
-	if err == nil && n != 1 {
-		return errChanged
+// handlePage handles the events of the page, writes their inbox rows, and moves the cursor,
+// which must hit the row that was read.
+func (b *run) handlePage() error {
+	if len(b.page) == 0 || b.over() {
+		return nil
 	}
-	return err
+	if err := b.look(); err != nil {
+		return err
+	}
+	p, from := &b.progress, b.progress.position
+	for ; p.rows < len(b.page) && !b.over(); p.rows++ {
+		r := &b.page[p.rows]
+		if passed, err := b.fresh(&item{Record: r, route: b.c.routes.of(r.Type)}); err != nil {
+			return err
+		} else if !passed {
+			break
+		}
+		p.position = r.Position
+	}
+	if err := b.writeInbox(); err != nil || p.rows == 0 {
+		return err
+	}
+	return changedOne(b.tx.ExecContext(b.ctx, `UPDATE outlog_consumers SET position = ?, updated_at = ?
+		WHERE name = ? AND generation = ? AND position = ?`, p.position, b.now.UnixMicro(), b.c.opts.Name, p.generation, from))
 }
 
 // over reports whether the batch has to end: its time or number is up, the
@@ -198,7 +179,7 @@ func (b *run) moveCursor(from state) error {
 // in time before, and ending it here would forget the failure.
 func (b *run) over() bool {
 	done := b.progress.done
-	return b.stop || done > 0 && (done >= b.most() || b.failed == nil && !b.mark && time.Now().After(b.deadline) || b.ctx.Err() != nil)
+	return b.progress.failure != nil || done > 0 && (done >= b.most() || b.failed == nil && !b.mark && time.Now().After(b.deadline) || b.ctx.Err() != nil)
 }
 
 // most is how many events the batch may handle. One that marks them takes all that an
@@ -228,8 +209,7 @@ func (b *run) start(it *item) error {
 // handle calls an event's handler, and reports whether it has succeeded. A failure ends the
 // batch; the event that failed in the run before this one is parked.
 func (b *run) handle(it *item) (ok bool, err error) {
-	if f := b.failed; f != nil && f.eventID == it.EventID {
-		b.stop = true
+	if f := b.failed; f != nil && f.event.EventID == it.EventID {
 		return false, b.park(it, f)
 	}
 	b.progress.done++
@@ -240,10 +220,10 @@ func (b *run) handle(it *item) (ok bool, err error) {
 	return true, nil
 }
 
-// park records a failure of this batch, and parks the event unless the failure is an outage.
+// park ends the batch with a failure, and parks the event unless the failure is an outage.
 func (b *run) park(it *item, f *failure) error {
 	p := &b.progress
-	p.failed, p.failure = it, f
+	p.failure = f
 	if !f.parks() {
 		return nil
 	}
@@ -252,6 +232,6 @@ func (b *run) park(it *item, f *failure) error {
 	if !it.isParked {
 		p.parked++
 	}
-	p.again = p.again || it.isParked
+	p.again = it.isParked
 	return b.c.record(b.ctx, b.tx, it, f)
 }

@@ -3,7 +3,6 @@ package consumer
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,7 +26,6 @@ type Consumer struct {
 	tracer *observe.Tracer // nil: no spans
 
 	// Of the goroutine in Run:
-	state       state
 	mark        bool         // the next batch marks its events instead of handling them; see suspect.go
 	marked      []string     // ids of the events that it has marked, handled one by one
 	full        bool         // the last batch lacked room for an external effect
@@ -39,11 +37,8 @@ type Consumer struct {
 	unseen      retry.Outage // parked events cannot be looked at
 	unserved    retry.Outage // a reset cannot be done yet
 
-	generation atomic.Int64
-	paused     atomic.Bool
 	stray      atomic.Int64
 	busy       atomic.Pointer[busy]
-	effects    atomic.Pointer[effects] // of the current Run
 	pause      pauser
 	trouble    retry.Outage // of the database
 	sourceDown retry.Outage
@@ -54,6 +49,9 @@ type Consumer struct {
 	mu     sync.Mutex
 	moved  chan struct{} // closed and replaced when the cursor moves
 	status Status
+	// Only the goroutine in Run writes these, so it reads them without mu:
+	state   state
+	effects *effects // of the current Run
 }
 
 var (
@@ -72,18 +70,16 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 	if err != nil {
 		return nil, err
 	}
-	c := &Consumer{db: db, log: log, source: source, opts: o, routes: routes{one: map[string]*Route{}}, tracer: observe.NewTracer(o.TracerProvider, "outlog/consumer"), moved: make(chan struct{}), nudged: make(chan struct{}, 1),
+	routes, err := newRoutes(o.Routes, log.Registry())
+	if err != nil {
+		return nil, err
+	}
+	o.Logger = o.Logger.With("consumer", o.Name)
+	c := &Consumer{db: db, log: log, source: source, opts: o, routes: routes, tracer: observe.NewTracer(o.TracerProvider, "outlog/consumer"), moved: make(chan struct{}), nudged: make(chan struct{}, 1),
 		latency: observe.Durations(), handlers: observe.Durations()}
 	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess}
-	c.pause.log, c.pause.name = o.Logger, o.Name
+	c.pause.log = o.Logger
 	c.status.Name = o.Name
-	for _, r := range o.Routes {
-		if r.types != nil {
-			c.routes.any = append(c.routes.any, &r)
-		} else {
-			c.routes.one[r.eventType] = new(r.through(log.Registry()))
-		}
-	}
 	return c, nil
 }
 
@@ -99,10 +95,10 @@ func (c *Consumer) Name() string { return c.opts.Name }
 // Errors: ErrNewTypes, ErrPruned, ErrInvalidOption, ErrRemoved, ErrStuck.
 func (c *Consumer) Run(ctx context.Context) error {
 	ctx = observe.Detach(ctx) // the caller's span is no parent of the events' spans
-	effectsCtx, cut := context.WithCancel(context.WithoutCancel(ctx))
-	defer cut()
-	effects := newEffects(ctx, effectsCtx, c)
-	c.effects.Store(effects)
+	c.mu.Lock()
+	c.effects = newEffects(ctx, c)
+	c.mu.Unlock()
+	defer c.effects.cut()
 	for {
 		err := c.begin(ctx)
 		if err == nil {
@@ -124,7 +120,6 @@ func (c *Consumer) Run(ctx context.Context) error {
 		}
 		retry.Pause(ctx, c.inTrouble(err))
 	}
-	c.recovered(c.state)
 
 	fetchCtx, stopFetch := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -133,22 +128,24 @@ func (c *Consumer) Run(ctx context.Context) error {
 	err := c.loop(ctx, deliveries)
 	stopFetch()
 	wg.Wait()
-	effects.drain(cut)
+	c.effects.drain()
 	if err == nil {
 		endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.opts.DrainTimeout)
 		defer cancel()
-		_ = c.end(endCtx) // otherwise this was an unclean end, which is harmless
+		// If this fails, the end counts as unclean, which is harmless.
+		_, _ = change(endCtx, c.db, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, c.opts.Name)
 	}
 	return err
 }
 
-func (c *Consumer) hasApply() bool {
-	return slices.ContainsFunc(c.opts.Routes, func(r Route) bool { return !r.external })
+// held reports whether an effect that was started in a generation must not begin now. Safe
+// from any goroutine.
+func (c *Consumer) held(generation int64) bool {
+	c.mu.Lock()
+	s := c.state
+	c.mu.Unlock()
+	return s.paused || s.generation != generation || c.pause.left() > 0
 }
-
-// held reports whether the consumer must not begin anything now. Safe from any
-// goroutine.
-func (c *Consumer) held() bool { return c.paused.Load() || c.pause.left() > 0 }
 
 // nudge makes the loop look at the log and the parked events.
 func (c *Consumer) nudge() {

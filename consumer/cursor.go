@@ -3,8 +3,8 @@ package consumer
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"encoding/json"
-	"errors"
 	"fmt"
 
 	"outlog/internal/parked"
@@ -16,83 +16,88 @@ import (
 // reads it again in its own transaction and starts over if it has changed.
 type state struct {
 	position   int64 // the cursor: last position finished
-	generation int64 // raised by every reset
+	generation int64 // from 1, raised by every reset; 0: there is no row
 	paused     bool
 }
 
-func readState(ctx context.Context, q store.Querier, name string) (s state, err error) {
-	err = q.QueryRowContext(ctx, `SELECT position, generation, paused FROM outlog_consumers WHERE name = ?`, name).Scan(&s.position, &s.generation, &s.paused)
-	return s, err
+// scanner is a *store.DB or a *store.Tx.
+type scanner interface {
+	Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error
+}
+
+// readState reads the consumer's row, and whether any of its events are parked. It takes
+// the driver's values, because each batch does this first.
+func (c *Consumer) readState(ctx context.Context, from scanner) (s state, anyParked bool, err error) {
+	err = from.Scan(ctx, `SELECT position, generation, paused, EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
+		FROM outlog_consumers WHERE name = ?1`, []any{c.opts.Name}, func(v []driver.Value) bool {
+		s.position, _ = v[0].(int64)
+		s.generation, _ = v[1].(int64)
+		s.paused = v[2] != int64(0)
+		anyParked = v[3] != int64(0)
+		return true
+	})
+	return s, anyParked, err
 }
 
 // reload takes over the changes that others have made to the consumer's row.
 func (c *Consumer) reload(ctx context.Context) error {
-	s, err := readState(ctx, c.db.Reader(), c.opts.Name)
-	if errors.Is(err, sql.ErrNoRows) {
+	s, _, err := c.readState(ctx, c.db)
+	switch {
+	case err != nil:
+		return err
+	case s.generation == 0:
 		return fmt.Errorf("%w: %s", ErrRemoved, c.opts.Name)
-	}
-	if err == nil && s != c.state {
+	case s != c.state:
 		c.setState(s)
-		c.recovered(s)
 	}
-	return err
-}
-
-func (c *Consumer) setState(s state) {
-	c.state = s
-	c.generation.Store(s.generation)
-	c.paused.Store(s.paused)
+	return nil
 }
 
 // begin reads the consumer's row, or makes it when the consumer runs for the first time, and
 // notes that it runs. Parked events that were running, or wait for a start, are due again.
 func (c *Consumer) begin(ctx context.Context) error {
-	encoded, err := json.Marshal(c.routes.patterns())
+	patterns, err := json.Marshal(c.routes.patterns)
 	if err != nil {
 		return err
 	}
-	found, err := c.newTypes(ctx)
+	found, err := c.newTypes(ctx, string(patterns))
 	if err != nil {
 		return err
 	}
-	if err := removeRest(ctx, c.db, c.opts.Name); err != nil {
+	if _, err := removeInbox(ctx, c.db, c.opts.Name); err != nil {
 		return err
 	}
-	err = c.db.Update(ctx, func(tx *store.Tx) error {
-		now := tx.Now().UnixMicro()
-		s, err := readState(ctx, tx, c.opts.Name)
-		switch {
-		case errors.Is(err, sql.ErrNoRows):
-			if s.position, err = startPosition(ctx, tx, c.opts.Start); err != nil {
-				return err
-			}
-			s.generation = 1
-			_, err = tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
-				VALUES (?1, ?2, ?2, ?3, ?4, ?4)`, c.opts.Name, s.position, string(encoded), now)
-		case err == nil:
-			if err = checkHorizon(ctx, tx, s.position); err == nil {
-				err = c.admit(ctx, tx, found, s.position)
-			}
+	var s state
+	err = c.db.Update(ctx, func(tx *store.Tx) (err error) {
+		if s, _, err = c.readState(ctx, tx); err != nil {
+			return err
 		}
-		if err != nil {
+		start := Start{kind: startKept, position: s.position}
+		if s.generation == 0 {
+			start, s.generation = c.opts.Start, 1
+		}
+		if s.position, err = start.cursor(ctx, tx); err != nil {
+			return err
+		}
+		if err := c.admit(ctx, tx, found, s.position); err != nil {
 			return err
 		}
 		// The process died while the consumer ran; Recover may have noted that before.
-		if err := tx.QueryRowContext(ctx, `SELECT running OR died FROM outlog_consumers WHERE name = ?`, c.opts.Name).Scan(&c.mark); err != nil {
+		if err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND (running OR died))`, c.opts.Name).Scan(&c.mark); err != nil {
 			return err
 		}
-		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET types = ?1, on_dead = ?2,
-				unordered_through = CASE WHEN on_dead = 'skip' AND ?2 = 'block' THEN position ELSE unordered_through END,
-				running = 1, died = 0, updated_at = ?3 WHERE name = ?4`,
-			string(encoded), c.opts.OnDead.String(), now, c.opts.Name); err != nil {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, on_dead, running, created_at, updated_at)
+			VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5) ON CONFLICT (name) DO UPDATE SET types = ?3, on_dead = ?4, running = 1, died = 0, updated_at = ?5,
+				unordered_through = CASE WHEN on_dead = 'skip' AND ?4 = 'block' THEN position ELSE unordered_through END`,
+			c.opts.Name, s.position, string(patterns), c.opts.OnDead.String(), tx.Now().UnixMicro()); err != nil {
 			return err
 		}
-		c.setState(s)
 		return c.queue.Restart(ctx, tx, c.mark)
 	})
 	if err != nil {
 		return fmt.Errorf("register consumer %s: %w", c.opts.Name, err)
 	}
+	c.setState(s)
 	return nil
 }
 
@@ -101,64 +106,40 @@ func (c *Consumer) begin(ctx context.Context) error {
 //
 // For package node of this module.
 func Recover(ctx context.Context, db *store.DB) error {
-	err := db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0, died = 1 WHERE running = 1`)
-		return err
-	})
-	if err != nil {
+	if _, err := change(ctx, db, `UPDATE outlog_consumers SET running = 0, died = 1 WHERE running = 1`); err != nil {
 		return fmt.Errorf("note that no consumer runs: %w", err)
 	}
 	return nil
 }
 
-// end notes that the run ended in order.
-func (c *Consumer) end(ctx context.Context) error {
-	return c.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, c.opts.Name)
+// change runs one statement in a transaction, and returns how many rows it changed.
+func change(ctx context.Context, db *store.DB, query string, args ...any) (n int64, err error) {
+	err = db.Update(ctx, func(tx *store.Tx) (err error) {
+		n, err = store.Affected(tx.ExecContext(ctx, query, args...))
 		return err
 	})
+	return n, err
 }
 
-// startPosition is the cursor of a consumer that begins there.
-func startPosition(ctx context.Context, tx *store.Tx, s Start) (int64, error) {
-	pruned, head, err := bounds(ctx, tx)
-	if err != nil {
-		return 0, err
-	}
-	switch s.kind {
-	case startNow:
-		return head, nil
-	case startAt:
-		return s.position, checkPosition(s.position, pruned, head)
-	default:
-		return pruned, nil
-	}
-}
-
-// bounds are the lowest and the highest position a cursor can have.
-func bounds(ctx context.Context, q store.Querier) (pruned, head int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))
+// cursor returns the cursor of a consumer that begins at s. It refuses one whose next
+// events may have been pruned.
+func (s Start) cursor(ctx context.Context, tx *store.Tx) (int64, error) {
+	var pruned, head int64
+	err := tx.QueryRowContext(ctx, `SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))
 		FROM outlog_meta`).Scan(&pruned, &head)
-	return pruned, head, err
-}
-
-func checkPosition(position, pruned, head int64) error {
 	switch {
-	case position < pruned:
-		return fmt.Errorf("%w: %d; the first position still held is %d, so %d is the lowest to start after", ErrPruned, position, pruned+1, pruned)
-	case position > head:
-		return invalid("position", position, fmt.Sprintf("at most the log's head, %d", head))
+	case err != nil:
+		return 0, err
+	case s.kind == startBeginning:
+		return pruned, nil
+	case s.kind == startNow:
+		return head, nil
+	case s.position < pruned:
+		return 0, fmt.Errorf("%w: %d; the first position still held is %d, so %d is the lowest to start after", ErrPruned, s.position, pruned+1, pruned)
+	case s.position > head && s.kind == startAt:
+		return 0, invalid("position", s.position, fmt.Sprintf("at most the log's head, %d", head))
 	}
-	return nil
-}
-
-// checkHorizon refuses a cursor whose next events may have been pruned.
-func checkHorizon(ctx context.Context, tx *store.Tx, position int64) error {
-	pruned, head, err := bounds(ctx, tx)
-	if err != nil || position >= pruned {
-		return err
-	}
-	return checkPosition(position, pruned, head)
+	return s.position, nil
 }
 
 // Late tells every consumer of an event that was put into the log below others,

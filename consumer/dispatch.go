@@ -32,7 +32,7 @@ func (b *run) fresh(it *item) (passed bool, err error) {
 		if err := b.setAside(it, parked.Wait{State: parked.Running}); err != nil {
 			return false, err
 		}
-		it.isParked, it.fresh = true, true
+		it.fresh = true
 		return true, b.start(it)
 	}
 	if ok, err := b.handle(it); err != nil || !ok {
@@ -69,7 +69,7 @@ func (b *run) handleParked() error {
 		return nil
 	}
 	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
-	b.crowded = len(due) == b.c.opts.BatchRows && b.c.hasApply()
+	b.crowded = len(due) == b.c.opts.BatchRows && b.c.routes.hasApply
 	for err == nil && len(due) > 0 && !b.over() {
 		var next string
 		if next, err = b.due(b.c.item(&due[0])); err != nil {
@@ -97,7 +97,7 @@ func (b *run) due(it *item) (next string, err error) {
 		return "", err
 	}
 	if it.missing {
-		return "", b.park(it, newFailure(it.EventID, Permanent(errMissing), ""))
+		return "", b.park(it, newFailure(it.Record, Permanent(errMissing), ""))
 	}
 	effect := it.route.external
 	if effect && len(b.progress.effects) >= b.effects { // stays due
@@ -117,7 +117,7 @@ func (b *run) due(it *item) (next string, err error) {
 		return "", b.start(it)
 	}
 	applied := false
-	if b.failed == nil || b.failed.eventID != it.EventID { // else it is parked again, and has no inbox row
+	if b.failed == nil || b.failed.event.EventID != it.EventID { // else it is parked again, and has no inbox row
 		n, err := store.Affected(b.tx.ExecContext(b.ctx, insertInbox, b.c.opts.Name, it.EventID, it.Position, b.now.UnixMicro()))
 		if err != nil {
 			return "", err
@@ -153,7 +153,7 @@ func (b *run) look() (err error) {
 	for i := range b.page {
 		low, high = min(low, b.page[i].EventID), max(high, b.page[i].EventID)
 	}
-	args := []any{b.c.state.position, b.page[len(b.page)-1].Position, b.c.opts.Name}
+	args := []any{b.progress.position, b.page[len(b.page)-1].Position, b.c.opts.Name}
 	var whole, overlaps bool
 	err = b.tx.Scan(b.ctx, selectPage, append(args, low, high), func(v []driver.Value) bool {
 		whole, overlaps = v[0] == int64(len(b.page)), v[1] != int64(0)

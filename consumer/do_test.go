@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
@@ -428,6 +429,32 @@ func TestPutBackReleasesTheRedriven(t *testing.T) {
 	r.eventually("blocked", `SELECT state FROM outlog_parked WHERE position = 1`)
 	close(leave)
 	r.eventually("3", `SELECT count(*) FROM outlog_inbox`)
+}
+
+// TestLaterReleasesTheRedriven: under OnDead Skip, a dead event is redriven and waits for a
+// later one of its aggregate, whose handler then returns Later.
+func TestLaterReleasesTheRedriven(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		var calls atomic.Int64
+		p := &endpoint{answer: func(ctx context.Context, _ consumer.Event[string]) error {
+			switch calls.Add(1) {
+			case 1:
+				return consumer.Permanent(errors.New("dead"))
+			case 2:
+				_, err := admin.Redrive(ctx, r.db, admin.Selector{All: true}, "")
+				assert.NoError(t, err)
+				return consumer.Later(errors.New("not now"), time.Second)
+			}
+			return nil
+		}}
+		o := polling(doing(p), time.Second)
+		o.OnDead = consumer.Skip
+		r.append("a", "a")
+		r.run(nil, o)
+		time.Sleep(5 * time.Second)
+		require.Equal(t, []string{"a1", "a2", "a1", "a2"}, p.of("a"))
+	})
 }
 
 // TestStopBeginsNoEffect: a stop waits for the effects at work, and does not

@@ -13,13 +13,11 @@ import (
 // again. It must stay known, or it would be taken for idle and started a second
 // time.
 func TestEndOfAnEffectDoesNotForgetTheNext(t *testing.T) {
-	x := &effects{c: &Consumer{nudged: make(chan struct{}, 1)}, pending: map[string]*effect{}, ended: make(chan struct{})}
 	first := &effect{item: item{Record: &outbox.Record{EventID: "e"}}}
 	again := &effect{item: item{Record: &outbox.Record{EventID: "e"}}}
-	x.pending["e"] = first
-	x.pending["e"] = again
+	x := &effects{c: &Consumer{nudged: make(chan struct{}, 1)}, pending: map[*effect]bool{first: true, again: true}}
 	x.end(first)
-	require.Same(t, again, x.pending["e"])
+	require.True(t, x.pending[again])
 	x.end(again)
 	require.Empty(t, x.pending)
 }

@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/parked"
 	"outlog/internal/retry"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -57,7 +58,7 @@ func Later(err error, delay time.Duration) error { return &verdict{err, kindLate
 // handler's error says and not the error: an error is foreign code, which is
 // asked once, where its panic is caught.
 type failure struct {
-	eventID string
+	event   *outbox.Record
 	text    string
 	stack   string // of a panic or Goexit
 	kind    kind
@@ -90,8 +91,8 @@ func (f *failure) parks() bool { return f.kind != kindOutage && f.kind != kindTr
 // event or about what the handler needs.
 func (f *failure) tells() bool { return f.parks() && f.kind != kindLater && f.kind != kindUnknown }
 
-func newFailure(eventID string, err error, stack string) (f *failure) {
-	f = &failure{eventID: eventID, stack: stack, text: fmt.Sprint(err)} // Sprint survives an Error that panics
+func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
+	f = &failure{event: event, stack: stack, text: fmt.Sprint(err)} // Sprint survives an Error that panics
 	defer func() {
 		if p := recover(); p != nil {
 			f.kind, f.stack = kindFailed, string(debug.Stack())
@@ -157,7 +158,7 @@ func (o *Options) judge(f *failure, n int) (outcome string, delay time.Duration)
 // attempt counts only while other events succeed: when those of many aggregates fail in a
 // row and none succeeds, no event is to blame for a plain error.
 func (c *Consumer) record(ctx context.Context, tx *store.Tx, it *item, f *failure) error {
-	log := c.opts.Logger.With("consumer", c.opts.Name, "event", it.EventID, "type", it.Type, "position", it.Position)
+	log := c.opts.Logger.With("event", it.EventID, "type", it.Type, "position", it.Position)
 	n := it.attempts + 1
 	f.excused = f.kind == kindFailed && c.pause.storms()
 	state, delay := c.opts.judge(f, n)

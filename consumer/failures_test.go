@@ -45,7 +45,7 @@ func TestVerdicts(t *testing.T) {
 		"an error that panics": {(*evil)(nil), 1, kindFailed, "retrying", 0, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFailure("id", tc.err, "")
+			f := newFailure(nil, tc.err, "")
 			require.Equal(t, tc.kind, f.kind)
 			require.True(t, f.tells())
 			require.NotEmpty(t, f.text)
@@ -58,7 +58,7 @@ func TestVerdicts(t *testing.T) {
 		})
 	}
 	for name, err := range map[string]error{"outage": Outage(plain), "of the database": fmt.Errorf("x: %w", Permanent(store.ErrUnavailable))} {
-		require.False(t, newFailure("id", err, "").tells(), name)
+		require.False(t, newFailure(nil, err, "").tells(), name)
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 // its statements met is what counts, and so is a transaction it broke.
 func (b *run) call(it *item) *failure {
 	start := time.Now()
-	at := &busy{it.Type, it.EventID, start}
+	at := &busy{it.Record, start}
 	b.c.busy.Store(at)
 	// Not cancelled when the consumer stops, which is not a failed attempt; but
 	// over when the handler is.
@@ -28,16 +28,18 @@ func (b *run) call(it *item) *failure {
 		over()
 		b.c.busy.CompareAndSwap(at, nil) // another's, if this one was left behind
 		if err := b.tx.Clean(); err != nil && (f == nil || store.IsUnavailable(err)) {
-			f = newFailure(it.EventID, err, "")
+			f = newFailure(it.Record, err, "")
 		} else if f != nil && f.locked { // by the handler itself, which holds the writer of this one
 			f.kind = kindFailed
 		}
 		b.last = f
-		b.handled(span, it, f)
+		if span != nil {
+			b.spans = append(b.spans, b.c.handled(span, it, f))
+		}
 		d := time.Since(start)
 		b.c.handlers.Observe(int64(d))
 		if d > slowHandler {
-			b.c.opts.Logger.Warn("slow handler held up all writers", "consumer", b.c.opts.Name, "type", it.Type,
+			b.c.opts.Logger.Warn("slow handler held up all writers", "type", it.Type,
 				"event", it.EventID, "held", d.Round(time.Millisecond))
 		}
 	})
@@ -51,11 +53,11 @@ func (c *Consumer) invoke(ctx context.Context, tx *store.Tx, it *item, ended fun
 	defer func() {
 		switch p := recover(); {
 		case p != nil:
-			ended(newFailure(it.EventID, panicked(p), string(debug.Stack())))
+			ended(newFailure(it.Record, panicked(p), string(debug.Stack())))
 		case err == errGoexit:
-			ended(newFailure(it.EventID, err, string(debug.Stack())))
+			ended(newFailure(it.Record, err, string(debug.Stack())))
 		case err != nil:
-			ended(newFailure(it.EventID, err, ""))
+			ended(newFailure(it.Record, err, ""))
 		default:
 			ended(nil)
 		}
@@ -112,12 +114,12 @@ func (c *Consumer) apart(ctx context.Context, fn func() error) error {
 			}
 			switch {
 			case took >= c.patience():
-				c.opts.Logger.Error("a handler does not return and is left behind; its event is dead", "consumer", c.opts.Name, "type", b.eventType, "event", b.eventID)
+				c.opts.Logger.Error("a handler does not return and is left behind; its event is dead", "type", b.Type, "event", b.EventID)
 				c.busy.CompareAndSwap(b, nil)
-				return &failure{eventID: b.eventID, kind: kindPermanent, left: true,
+				return &failure{event: b.Record, kind: kindPermanent, left: true,
 					text: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.patience())}
 			case took >= 2*lookEvery && platform.OwnerAsked(c.db.Path()):
-				c.opts.Logger.Warn("a handler is interrupted, because a person's change waits for the database; its event runs again", "consumer", c.opts.Name, "type", b.eventType, "event", b.eventID)
+				c.opts.Logger.Warn("a handler is interrupted, because a person's change waits for the database; its event runs again", "type", b.Type, "event", b.EventID)
 				c.busy.CompareAndSwap(b, nil)
 				return errInterrupted
 			}
@@ -156,19 +158,19 @@ func (c *Consumer) stuck() error {
 	if b := c.busy.Load(); b != nil {
 		what = b.String()
 	}
-	c.opts.Logger.Error("a handler did not return in time and is left behind", "consumer", c.opts.Name, "event", what)
+	c.opts.Logger.Error("a handler did not return in time and is left behind", "event", what)
 	return fmt.Errorf("%w: consumer %s, %s", ErrStuck, c.opts.Name, what)
 }
 
 // warnLate names a handler that is past its deadline.
 func (c *Consumer) warnLate(b *busy) {
-	c.opts.Logger.Warn("handler is past its deadline", "consumer", c.opts.Name, "type", b.eventType, "event", b.eventID, "deadline", c.opts.HandlerTimeout)
+	c.opts.Logger.Warn("handler is past its deadline", "type", b.Type, "event", b.EventID, "deadline", c.opts.HandlerTimeout)
 }
 
 // busy is the event in a handler.
 type busy struct {
-	eventType, eventID string
-	since              time.Time
+	*outbox.Record
+	since time.Time
 }
 
-func (b *busy) String() string { return b.eventType + " " + b.eventID }
+func (b *busy) String() string { return b.Type + " " + b.EventID }

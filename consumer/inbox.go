@@ -69,11 +69,7 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 			SELECT event_id FROM outbox WHERE position > ?2 AND position <= ?3)`, name, from, through); err != nil {
 			return err
 		}
-		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET inbox_through = ?1 WHERE name = ?2 AND position >= ?1`, through, name))
-		if err == nil && n != 1 {
-			return errChanged
-		}
-		return err
+		return changedOne(tx.ExecContext(ctx, `UPDATE outlog_consumers SET inbox_through = ?1 WHERE name = ?2 AND position >= ?1`, through, name))
 	})
 	if err != nil {
 		return false, fmt.Errorf("trim the inbox of %s: %w", name, err)

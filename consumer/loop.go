@@ -3,6 +3,7 @@ package consumer
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"outlog/internal/retry"
@@ -44,7 +45,7 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 			}
 		case <-wake:
 		case <-c.nudged: // after an effect there is room, and its next may be due
-			if c.effects.Load().hasRoom() {
+			if c.effects.hasRoom() {
 				_ = c.lookAtParked(ctx) // tick says what is wrong
 			}
 		case _, ok := <-roomMade:
@@ -63,7 +64,7 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 			case <-committed:
 				idle = false
 			default:
-				idle = c.isIdle(ctx)
+				idle = c.isIdle()
 			}
 			look.Reset(c.opts.Poll)
 			if idle {
@@ -87,8 +88,8 @@ const idlePace = time.Minute
 
 // isIdle reports whether only a commit can give the consumer anything to do: there is no
 // trouble, no effect under way, and no parked event, which a step of the clock may make due.
-func (c *Consumer) isIdle(ctx context.Context) bool {
-	return !c.unseen.Lasts() && !c.unserved.Lasts() && c.nextDue.IsZero() && !c.full && c.effects.Load().idle(ctx, 0)
+func (c *Consumer) isIdle() bool {
+	return !c.unseen.Lasts() && !c.unserved.Lasts() && c.nextDue.IsZero() && !c.full && c.effects.count() == 0
 }
 
 // untilDue is how long until a parked event is due or a pause is over.
@@ -96,7 +97,7 @@ func (c *Consumer) untilDue() time.Duration {
 	if d := c.pause.left(); d > 0 {
 		return d
 	}
-	if c.nextDue.IsZero() || c.state.paused || !c.effects.Load().hasRoom() { // the end of an effect nudges
+	if c.nextDue.IsZero() || c.state.paused || !c.effects.hasRoom() { // the end of an effect nudges
 		return time.Hour
 	}
 	return c.nextDue.Sub(c.db.Now())
@@ -113,14 +114,14 @@ func (c *Consumer) tick(ctx context.Context) error {
 	if err := c.reload(ctx); errors.Is(err, ErrRemoved) {
 		return err
 	}
-	err := c.effects.Load().orphans(ctx)
+	err := c.effects.orphans(ctx)
 	if err == nil && time.Since(c.rescheduled) >= reschedulePolls*c.opts.Poll {
 		if err = c.queue.Reschedule(ctx, c.db); err == nil {
 			c.rescheduled = time.Now()
 		}
 	}
 	c.unseen.Tell(ctx, c.opts.Logger, errors.Join(err, c.lookAtParked(ctx)),
-		"parked events not looked at, trying again", "parked events looked at again", "consumer", c.opts.Name)
+		"parked events not looked at, trying again", "parked events looked at again")
 	return nil
 }
 
@@ -150,7 +151,7 @@ func (c *Consumer) catchUp(ctx context.Context) error {
 		if c.state.paused {
 			return nil
 		}
-		if x := c.effects.Load(); (c.full || x.least > 1) && !c.hasApply() && !x.hasRoom() {
+		if (c.full || c.effects.least > 1) && !c.routes.hasApply && !c.effects.hasRoom() {
 			return nil
 		}
 		again, err := c.step(ctx)
@@ -194,9 +195,9 @@ func (c *Consumer) step(ctx context.Context) (again bool, err error) {
 
 // next runs the next batch. done: all that is due has had its turn, but for suspects.
 func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
-	p := plan{effects: c.effects.Load().room(), mark: c.mark, skipParked: c.logsTurn}
+	p := plan{effects: c.effects.room(), mark: c.mark, skipParked: c.logsTurn}
 	limit := c.opts.BatchRows
-	if !c.hasApply() && !c.mark { // more could not begin
+	if !c.routes.hasApply && !c.mark { // more could not begin
 		limit = min(limit, max(p.effects, 1))
 	}
 	if len(c.marked) > 0 {
@@ -207,7 +208,7 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 		}
 		p.skipParked = p.skipParked && len(p.page) > 0
 		if len(p.page) == 0 && !c.dueNow() {
-			c.exhausted(ctx)
+			c.exhausted()
 			return false, false, nil
 		}
 	}
@@ -247,33 +248,30 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 }
 
 // nextPage reads up to limit events after the cursor.
-func (c *Consumer) nextPage(ctx context.Context, limit int) (page, error) {
-	rows, err := c.log.Follow(ctx, c.state.position, outbox.Page{Rows: limit, Bytes: maxPageBytes})
-	p := make(page, len(rows))
-	for i := range rows {
-		p[i] = item{Record: &rows[i], route: c.routes.of(rows[i].Type)}
-	}
-	if err != nil || len(p) == 0 {
+func (c *Consumer) nextPage(ctx context.Context, limit int) ([]outbox.Record, error) {
+	page, err := c.log.Follow(ctx, c.state.position, outbox.Page{Rows: limit, Bytes: maxPageBytes})
+	if err != nil || len(page) == 0 {
 		return nil, err
 	}
-	corrected, err := c.queue.Corrected(ctx, c.db.Reader(), p[0].Position, p[len(p)-1].Position)
-	for i := range p {
-		if payload, ok := corrected[p[i].Position]; ok { // only after a reset
-			own := rows[i]
-			own.Payload = payload
-			p[i].Record = &own
+	corrected, err := c.queue.Corrected(ctx, c.db.Reader(), page[0].Position, page[len(page)-1].Position)
+	if len(corrected) > 0 { // only after a reset
+		page = slices.Clone(page) // other readers share it
+		for i := range page {
+			if payload, ok := corrected[page[i].Position]; ok {
+				page[i].Payload = payload
+			}
 		}
 	}
-	return p, err
+	return page, err
 }
 
 // exhausted notes that the cursor is at the end of the log and no parked event is due.
-func (c *Consumer) exhausted(ctx context.Context) {
+func (c *Consumer) exhausted() {
 	if c.trouble.Lasts() { // of a look at the log: no batch will say that it is over
-		c.recovered(c.state)
+		c.setState(c.state)
 	}
 	c.acknowledge(c.state.position, nil, true)
-	if c.nextDue.IsZero() && c.effects.Load().idle(ctx, 0) {
+	if c.nextDue.IsZero() && c.effects.count() == 0 {
 		c.pause.idle()
 	}
 	c.mark = false

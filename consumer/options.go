@@ -30,6 +30,7 @@ const (
 	startBeginning
 	startNow
 	startAt
+	startKept // at the cursor of a consumer that has run before
 )
 
 var (
@@ -168,15 +169,6 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	if len(o.Routes) == 0 {
 		return o, invalid("Routes", "none", "at least one")
-	}
-	seen := map[string]bool{}
-	for _, r := range o.Routes {
-		for _, p := range r.patterns() {
-			if p == "" || !r.exists() || seen[p] {
-				return o, invalid("Routes", fmt.Sprintf("%q", unescape(p)), "made by Apply, Do or DoAny with a handler, one per type")
-			}
-			seen[p] = true
-		}
 	}
 	least := o.BackoffMin // as it was given
 	attempts, longest := 20, 5*time.Minute

@@ -27,9 +27,7 @@ const (
 
 // pauser is safe for concurrent use.
 type pauser struct {
-	log  *slog.Logger
-	name string
-
+	log    *slog.Logger
 	outage retry.Outage // the series of pauses
 
 	mu     sync.Mutex
@@ -54,13 +52,13 @@ func (p *pauser) begin(reason string, top time.Duration) {
 	d := pauseMin + retry.Jitter(pauseMin, top-pauseMin, p.times)
 	p.until = time.Now().Add(d)
 	if p.outage.Fail(errors.New(reason)) {
-		p.log.Warn("consumer pauses by itself", "consumer", p.name, "reason", reason, "first_pause", d.Round(time.Millisecond))
+		p.log.Warn("consumer pauses by itself", "reason", reason, "first_pause", d.Round(time.Millisecond))
 	}
 }
 
 // failure notes a handler that did not succeed. An outage begins or prolongs a pause, and so
 // do failures of many aggregates in a row. A permanent one says nothing about other events.
-func (p *pauser) failure(a outbox.Aggregate, f *failure) {
+func (p *pauser) failure(f *failure) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !f.parks() {
@@ -73,7 +71,7 @@ func (p *pauser) failure(a outbox.Aggregate, f *failure) {
 	if p.failed == nil {
 		p.failed = map[outbox.Aggregate]struct{}{}
 	}
-	p.failed[a] = struct{}{}
+	p.failed[f.event.Aggregate()] = struct{}{}
 	if len(p.failed) >= stormAfter {
 		clear(p.failed)
 		p.storm = true
@@ -107,7 +105,7 @@ func (p *pauser) idle() {
 
 func (p *pauser) end() {
 	if after, was := p.outage.End(); was {
-		p.log.Info("consumer goes on", "consumer", p.name, "paused_for", after)
+		p.log.Info("consumer goes on", "paused_for", after)
 	}
 }
 

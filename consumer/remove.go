@@ -65,27 +65,18 @@ const halfRemoved = `SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE nam
 // removeChunk is how many inbox rows one transaction deletes.
 const removeChunk = 5000
 
-// removeInbox deletes all inbox rows of a consumer that is removed.
+// removeInbox deletes the inbox rows of a consumer that is removed, none of one that is there.
 func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, err error) {
-	for n := int64(removeChunk); n == removeChunk; total += n {
-		err := db.Update(ctx, func(tx *store.Tx) (err error) {
-			n, err = store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE consumer = ?1
-				AND event_id IN (SELECT event_id FROM outlog_inbox WHERE consumer = ?1 LIMIT ?2)`, name, removeChunk))
-			return err
-		})
+	for {
+		var rest bool
+		if err := db.Reader().QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil || !rest {
+			return total, err
+		}
+		n, err := change(ctx, db, `DELETE FROM outlog_inbox WHERE consumer = ?1
+			AND event_id IN (SELECT event_id FROM outlog_inbox WHERE consumer = ?1 LIMIT ?2)`, name, removeChunk)
 		if err != nil {
 			return total, err
 		}
+		total += n
 	}
-	return total, nil
-}
-
-// removeRest deletes what a removal that was cut short has left of a consumer.
-func removeRest(ctx context.Context, db *store.DB, name string) error {
-	var rest bool
-	err := db.Reader().QueryRowContext(ctx, halfRemoved, name).Scan(&rest)
-	if err == nil && rest {
-		_, err = removeInbox(ctx, db, name)
-	}
-	return err
 }

@@ -62,7 +62,7 @@ func (c *Consumer) serveRequest(ctx context.Context) (done bool, err error) {
 	}
 	err = c.reset(ctx, id, argument)
 	if err != nil && ctx.Err() == nil && isRefusal(err) {
-		c.opts.Logger.Warn("reset refused", "consumer", c.opts.Name, "error", err)
+		c.opts.Logger.Warn("reset refused", "error", err)
 		refusal := err
 		err = c.db.Update(ctx, func(tx *store.Tx) error { return closeRequest(ctx, tx, id, refusal.Error()) })
 	}
@@ -72,18 +72,14 @@ func (c *Consumer) serveRequest(ctx context.Context) (done bool, err error) {
 	if errors.Is(err, ErrRemoved) || errors.Is(err, ErrStuck) {
 		return done, err
 	}
-	c.unserved.Tell(ctx, c.opts.Logger, err, "reset request not served, trying again", "reset request served", "consumer", c.opts.Name)
+	c.unserved.Tell(ctx, c.opts.Logger, err, "reset request not served, trying again", "reset request served")
 	return done, nil
 }
 
 // closeRequest notes how a request ended: refusal "" means that it was done.
 // One that was withdrawn, or served by another instance, is errChanged.
 func closeRequest(ctx context.Context, tx *store.Tx, id int64, refusal string) error {
-	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_requests SET done_at = ?, error = ? WHERE id = ? AND done_at = 0`, tx.Now().UnixMicro(), refusal, id))
-	if err == nil && n != 1 {
-		return errChanged
-	}
-	return err
+	return changedOne(tx.ExecContext(ctx, `UPDATE outlog_requests SET done_at = ?, error = ? WHERE id = ? AND done_at = 0`, tx.Now().UnixMicro(), refusal, id))
 }
 
 // isRefusal reports whether a reset failed for good.
@@ -97,37 +93,31 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 	if err := json.Unmarshal([]byte(argument), &q); err != nil {
 		return fmt.Errorf("reset request %d: %w", id, err)
 	}
-	if !c.effects.Load().idle(ctx, c.opts.DrainTimeout) {
+	if !c.effects.idle(ctx) {
 		return ErrEffectsRunning
 	}
 	return c.db.Update(ctx, func(tx *store.Tx) error {
-		s, err := readState(ctx, tx, c.opts.Name)
+		s, _, err := c.readState(ctx, tx)
 		if err != nil {
 			return err
 		}
 		target, err := resolve(ctx, tx, q.To)
+		switch {
+		case err != nil:
+		case target < s.position:
+			err = c.undo(ctx, tx, target, q)
+		case target > s.position:
+			err = recordSkip(ctx, tx, c.opts.Name, "", s.position, target)
+		}
 		if err != nil {
 			return err
 		}
-		if target < s.position {
-			if err := c.undo(ctx, tx, target, q); err != nil {
-				return err
-			}
-		} else if target > s.position {
-			if err := recordSkip(ctx, tx, c.opts.Name, "", s.position, target); err != nil {
-				return err
-			}
+		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET position = ?1, start_position = min(start_position, ?1), inbox_through = min(inbox_through, ?1),
+				unordered_through = min(unordered_through, ?1), generation = generation + 1, updated_at = ?2 WHERE name = ?3;
+			UPDATE outlog_requests SET argument = json_set(argument, '$.position', ?1) WHERE id = ?4`, target, tx.Now().UnixMicro(), c.opts.Name, id); err != nil {
+			return err
 		}
-		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET position = ?1, start_position = min(start_position, ?1), inbox_through = min(inbox_through, ?1),
-			unordered_through = min(unordered_through, ?1),
-			generation = generation + 1, updated_at = ?2 WHERE name = ?3`, target, tx.Now().UnixMicro(), c.opts.Name)
-		if err == nil {
-			_, err = tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.position', ?) WHERE id = ?`, target, id)
-		}
-		if err == nil {
-			err = closeRequest(ctx, tx, id, "")
-		}
-		if err != nil {
+		if err := closeRequest(ctx, tx, id, ""); err != nil {
 			return err
 		}
 		return c.hook("consumer.after-clear")
@@ -138,15 +128,15 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 func resolve(ctx context.Context, tx *store.Tx, to string) (int64, error) {
 	switch to {
 	case "beginning":
-		return startPosition(ctx, tx, Beginning)
+		return Beginning.cursor(ctx, tx)
 	case "now":
-		return startPosition(ctx, tx, Now)
+		return Now.cursor(ctx, tx)
 	}
 	p, err := strconv.ParseInt(to, 10, 64)
 	if err != nil {
 		return 0, invalid("to", to, `"beginning", "now" or a position`)
 	}
-	return startPosition(ctx, tx, At(p))
+	return At(p).cursor(ctx, tx)
 }
 
 // undo takes back the effects of all events above target.
@@ -215,15 +205,12 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, q ResetReq
 	if err != nil {
 		return 0, err
 	}
-	r, err := tx.ExecContext(ctx, `INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
-		SELECT name, 'reset', ?, ? FROM outlog_consumers WHERE name = ?`, string(argument), now.UnixMicro(), name)
-	if err != nil {
-		return 0, err
+	found, err := store.Found(tx.QueryRowContext(ctx, `INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
+		SELECT name, 'reset', ?, ? FROM outlog_consumers WHERE name = ? RETURNING id`, string(argument), now.UnixMicro(), name), &id)
+	if err == nil && !found {
+		err = fmt.Errorf("%w: %s", ErrUnknown, name)
 	}
-	if n, err := r.RowsAffected(); err != nil || n != 1 {
-		return 0, errors.Join(fmt.Errorf("%w: %s", ErrUnknown, name), err)
-	}
-	return r.LastInsertId()
+	return id, err
 }
 
 // ErrUnknown is returned for a consumer that has never run on this database.

@@ -2,7 +2,7 @@ package consumer
 
 import (
 	"context"
-	"encoding/json"
+	"database/sql"
 	"fmt"
 	"regexp"
 	"slices"
@@ -32,8 +32,8 @@ type Event[T any] struct {
 // Route says what a consumer does with events of one type, or with DoAny of many.
 type Route struct {
 	eventType string         // of DoAny the types, joined with ", "
-	types     []string       // of DoAny, in which * stands for any text; else nil
-	matches   *regexp.Regexp // of DoAny: the types as one expression
+	patterns  []string       // the types as they are stored; see routes
+	matches   *regexp.Regexp // of DoAny: the types as one expression; else nil
 	external  bool           // of Do and DoAny: the handler runs outside of any transaction
 	// handle decodes an event and calls the handler. tx is nil for an external one.
 	handle func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error
@@ -56,7 +56,7 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 	if handler == nil {
 		return Route{eventType: eventType}
 	}
-	return Route{eventType: eventType, handle: func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error {
+	return Route{eventType: eventType, patterns: []string{literal.Replace(eventType)}, handle: func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error {
 		e, err := decode[T](r, attempt)
 		if err != nil {
 			return Permanent(err) // it never will decode
@@ -94,7 +94,13 @@ func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) er
 		types = []string{"*"}
 	}
 	r := Do(strings.Join(types, ", "), handler)
-	r.types, r.matches = slices.Clone(types), expression(types)
+	r.patterns = make([]string, len(types))
+	expressions := make([]string, len(types))
+	for i, t := range types {
+		r.patterns[i] = wild.Replace(t)
+		expressions[i] = strings.ReplaceAll(regexp.QuoteMeta(t), `\*`, `.*`)
+	}
+	r.matches = regexp.MustCompile(`^(?s:` + strings.Join(expressions, "|") + `)$`)
 	return r
 }
 
@@ -104,8 +110,38 @@ func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) er
 
 // routes are a consumer's routes.
 type routes struct {
-	one map[string]*Route // by event type
-	any []*Route          // of DoAny, for the types that one lacks
+	one      map[string]*Route // by event type
+	any      []*Route          // of DoAny, for the types that one lacks
+	patterns []string          // of all, in order
+	hasApply bool
+}
+
+// newRoutes checks routes, and leads those of registered types through their upcasters.
+func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
+	rs := routes{one: map[string]*Route{}}
+	for _, r := range all {
+		for _, p := range r.patterns {
+			if p == "" || slices.Contains(rs.patterns, p) {
+				return rs, invalidRoute(unescape(p))
+			}
+			rs.patterns = append(rs.patterns, p)
+		}
+		switch {
+		case !r.exists():
+			return rs, invalidRoute(r.eventType)
+		case r.matches != nil:
+			rs.any = append(rs.any, &r)
+		default:
+			rs.one[r.eventType] = new(r.through(reg))
+		}
+		rs.hasApply = rs.hasApply || !r.external
+	}
+	slices.Sort(rs.patterns)
+	return rs, nil
+}
+
+func invalidRoute(eventType string) error {
+	return invalid("Routes", fmt.Sprintf("%q", eventType), "made by Apply, Do or DoAny with a handler, one per type")
 }
 
 // of returns the route for an event type, the zero Route if there is none.
@@ -126,45 +162,11 @@ var noRoute Route
 // exists reports whether a route is more than the zero Route.
 func (r Route) exists() bool { return r.handle != nil }
 
-// patterns returns the types of all routes as they are stored, in order.
-func (rs *routes) patterns() []string {
-	var all []string
-	for _, r := range rs.one {
-		all = append(all, r.patterns()...)
-	}
-	for _, r := range rs.any {
-		all = append(all, r.patterns()...)
-	}
-	slices.Sort(all)
-	return all
-}
-
-// patterns returns the types of a route as they are stored.
-func (r Route) patterns() []string {
-	if r.types == nil {
-		return []string{literal.Replace(r.eventType)}
-	}
-	all := make([]string, len(r.types))
-	for i, t := range r.types {
-		all[i] = wild.Replace(t)
-	}
-	return all
-}
-
 // GLOB has three special characters. Of those that people write, only * is one.
 var (
 	literal = strings.NewReplacer("*", "[*]", "?", "[?]", "[", "[[]")
 	wild    = strings.NewReplacer("?", "[?]", "[", "[[]")
 )
-
-// expression returns the types of a DoAny route as one regular expression.
-func expression(types []string) *regexp.Regexp {
-	quoted := make([]string, len(types))
-	for i, t := range types {
-		quoted[i] = strings.ReplaceAll(regexp.QuoteMeta(t), `\*`, `.*`)
-	}
-	return regexp.MustCompile(`^(?s:` + strings.Join(quoted, "|") + `)$`)
-}
 
 // Takes returns the SQL condition that an event is of a type that a consumer has a
 // route for. eventType and types are SQL expressions: the event's type, and the
@@ -176,49 +178,30 @@ func Takes(eventType, types string) string {
 		AND EXISTS (SELECT 1 FROM json_each(%[2]s) WHERE %[1]s GLOB value))`, eventType, types)
 }
 
-// passedOver is a type that a consumer has a route for now, and had none for when it
-// came to events of it.
-type passedOver struct {
+// newType is a type that a consumer has a route for now, and had none for when it last ran.
+type newType struct {
 	pattern string
-	first   int64 // position of the first of those events
+	first   int64 // position of the first of its events that was passed over, 0 if none was
 }
 
-// newTypes returns the types whose events the consumer has passed over so far. It may
-// read the log up to the cursor, so call it outside of a write transaction.
-func (c *Consumer) newTypes(ctx context.Context) (found []passedOver, err error) {
-	var encoded string
-	var position, start int64
-	known, err := store.Found(c.db.Reader().QueryRowContext(ctx, `SELECT types, position, start_position FROM outlog_consumers WHERE name = ?`, c.opts.Name),
-		&encoded, &position, &start)
-	if err != nil || !known {
-		return nil, err
+// newTypes returns the new ones among patterns, a JSON array, whose events the consumer has
+// passed over. It may read the log up to the cursor, so call it outside of a write transaction.
+func (c *Consumer) newTypes(ctx context.Context, patterns string) ([]newType, error) {
+	found, err := store.All(ctx, c.db.Reader(), func(rows *sql.Rows, t *newType) error { return rows.Scan(&t.pattern, &t.first) }, `
+		SELECT p.value, coalesce((SELECT o.position FROM outbox o
+			WHERE o.position > c.start_position AND o.position <= c.position AND o.type GLOB p.value AND NOT `+Takes("o.type", "c.types")+`
+			  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = c.name AND event_id = o.event_id)
+			ORDER BY o.position LIMIT 1), 0)
+		  FROM outlog_consumers c, json_each(?2) p WHERE c.name = ?1 AND p.value NOT IN (SELECT value FROM json_each(c.types))`, c.opts.Name, patterns)
+	if err != nil {
+		return nil, fmt.Errorf("events of new types of consumer %s: %w", c.opts.Name, err)
 	}
-	var before []string
-	if err := json.Unmarshal([]byte(encoded), &before); err != nil {
-		return nil, fmt.Errorf("types of consumer %s: %w", c.opts.Name, err)
-	}
-	for _, p := range c.routes.patterns() {
-		if slices.Contains(before, p) {
-			continue
-		}
-		t := passedOver{pattern: p}
-		ok, err := store.Found(c.db.Reader().QueryRowContext(ctx, `SELECT position FROM outbox o
-			WHERE position > ?1 AND position <= ?2 AND type GLOB ?3 AND NOT `+Takes("type", "?4")+`
-			  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?5 AND event_id = o.event_id)
-			ORDER BY position LIMIT 1`, start, position, p, encoded, c.opts.Name), &t.first)
-		if err != nil {
-			return nil, fmt.Errorf("events of new type %s: %w", unescape(p), err)
-		}
-		if ok {
-			found = append(found, t)
-		}
-	}
-	return found, nil
+	return slices.DeleteFunc(found, func(t newType) bool { return t.first == 0 }), nil
 }
 
 // admit refuses new types, or notes that the consumer leaves out the events that it
 // has passed over. Types of DoAny are never refused.
-func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []passedOver, position int64) error {
+func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []newType, position int64) error {
 	for _, t := range found {
 		name := unescape(t.pattern)
 		if _, one := c.routes.one[name]; one && c.opts.NewTypes != FromNow {
@@ -227,7 +210,7 @@ func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []passedOver, 
 		if err := recordSkip(ctx, tx, c.opts.Name, t.pattern, t.first-1, position); err != nil {
 			return err
 		}
-		c.opts.Logger.Info("consumer leaves out earlier events of a new type", "consumer", c.opts.Name, "type", name, "through", position)
+		c.opts.Logger.Info("consumer leaves out earlier events of a new type", "type", name, "through", position)
 	}
 	return nil
 }

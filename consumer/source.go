@@ -91,7 +91,7 @@ func (c *Consumer) receive(ds []Delivery) (ahead bool) {
 // what was delivered, and acks the deliveries up to the first that is not
 // finished. exhausted: after they were delivered, the log held nothing after
 // the cursor, so those of later positions are strays.
-func (c *Consumer) acknowledge(from int64, rows page, exhausted bool) {
+func (c *Consumer) acknowledge(from int64, rows []outbox.Record, exhausted bool) {
 	n := 0
 	for _, d := range c.waiting {
 		if d.LogID == c.log.ID() {
@@ -112,8 +112,8 @@ func (c *Consumer) acknowledge(from int64, rows page, exhausted bool) {
 }
 
 // isRow reports whether a delivered event is one of the log's rows.
-func isRow(rows page, d outbox.Record) bool {
-	i, found := slices.BinarySearchFunc(rows, d.Position, func(r item, p int64) int { return cmp.Compare(r.Position, p) })
+func isRow(rows []outbox.Record, d outbox.Record) bool {
+	i, found := slices.BinarySearchFunc(rows, d.Position, func(r outbox.Record, p int64) int { return cmp.Compare(r.Position, p) })
 	return found && rows[i].EventID == d.EventID
 }
 

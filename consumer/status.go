@@ -42,7 +42,8 @@ const holdsTooLong = time.Second
 // Status returns the consumer's state. Safe from any goroutine.
 func (c *Consumer) Status() Status {
 	c.mu.Lock()
-	s := c.status
+	s, x := c.status, c.effects
+	s.Position, s.Paused = c.state.position, c.state.paused
 	c.mu.Unlock()
 	s.Strays = c.stray.Load()
 	s.Latency, s.Handlers = c.latency.Snapshot(), c.handlers.Snapshot()
@@ -51,7 +52,7 @@ func (c *Consumer) Status() Status {
 	s.SourceSince, s.SourceError = c.sourceDown.Status()
 	s.SourceDown = !s.SourceSince.IsZero()
 	b, within := c.busy.Load(), holdsTooLong
-	if x := c.effects.Load(); b == nil && x != nil {
+	if b == nil && x != nil {
 		b, within = x.oldest(), c.opts.HandlerTimeout
 	}
 	if b != nil {
@@ -63,32 +64,20 @@ func (c *Consumer) Status() Status {
 
 // committed takes over what a batch did.
 func (c *Consumer) committed(p progress) {
-	c.setState(p.state)
 	c.nextDue = p.nextDue
 	// A parked event that failed has ended its batch: the log's turn, or those that
 	// fail faster than they can be tried would be all there is.
 	c.logsTurn = p.again
 	c.full = p.full
+	c.learn(p)
+	c.setState(p.state)
 	for _, it := range p.effects {
-		c.effects.Load().start(it)
+		c.effects.start(it)
 	}
-	c.learn(p)
-	c.recovered(p.state)
-}
-
-// effectEnded takes over the stored result of an external effect. It runs on
-// the effect's goroutine.
-func (c *Consumer) effectEnded(it *item, f *failure) {
-	p := progress{failed: it, failure: f}
-	if f == nil {
-		p.applied = []int64{it.DueAt().UnixMicro()}
-	} else if f.parks() && it.fresh {
-		p.parked = 1
-	}
-	c.learn(p)
 }
 
 // learn counts how handlers ended, and pauses the consumer or ends its pause for that.
+// Safe from any goroutine.
 func (c *Consumer) learn(p progress) {
 	now := c.db.Now().UnixMicro()
 	for _, at := range p.applied {
@@ -98,7 +87,7 @@ func (c *Consumer) learn(p progress) {
 		c.pause.success()
 	}
 	if p.failure != nil {
-		c.pause.failure(p.failed.Aggregate(), p.failure)
+		c.pause.failure(p.failure)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,22 +117,22 @@ func (c *Consumer) signal() {
 // long to wait.
 func (c *Consumer) inTrouble(err error) time.Duration {
 	if c.trouble.Fail(err) {
-		c.opts.Logger.Warn("consumer is held up by the database", "consumer", c.opts.Name, "position", c.state.position, "error", err)
+		c.opts.Logger.Warn("consumer is held up by the database", "position", c.state.position, "error", err)
 	}
 	return c.trouble.Delay(5*time.Millisecond, time.Second) + time.Millisecond
 }
 
-// recovered publishes the consumer's state and ends trouble of the database.
-func (c *Consumer) recovered(now state) {
+// setState takes over the consumer's row, and ends trouble of the database.
+func (c *Consumer) setState(s state) {
 	if after, was := c.trouble.End(); was {
-		c.opts.Logger.Info("consumer goes on", "consumer", c.opts.Name, "held_up_for", after)
+		c.opts.Logger.Info("consumer goes on", "held_up_for", after)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := &c.status
-	if s.Position != now.position || s.Paused != now.paused || s.MovedAt.IsZero() {
-		s.MovedAt = time.Now()
+	if s.position != c.state.position || s.paused != c.state.paused || c.status.MovedAt.IsZero() {
+		c.status.MovedAt = time.Now()
 	}
-	s.Position, s.Paused, s.NoRoom = now.position, now.paused, c.full && c.opts.Room != nil
+	c.state = s
+	c.status.NoRoom = c.full && c.opts.Room != nil
 	c.signal()
 }

@@ -32,7 +32,7 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	if err != nil || len(found) == 0 {
 		return false, err
 	}
-	if c.effects.Load().uncalled() > 0 {
+	if c.effects.uncalled() > 0 {
 		c.lookSoon()
 		return false, nil
 	}

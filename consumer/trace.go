@@ -8,7 +8,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/internal/observe"
-	"outlog/internal/parked"
 	"outlog/internal/retry"
 )
 
@@ -30,13 +29,7 @@ func (c *Consumer) span(ctx context.Context, op observe.Operation, it *item, at 
 	return ctx, span
 }
 
-// fail says on a span why its call failed, and what follows.
-func fail(span trace.Span, f *failure, outcome string) {
-	observe.FailSpan(span, retry.Shorten(f.text))
-	span.SetAttributes(observe.Outcome.String(outcome))
-}
-
-// handled is a call of a handler in a transaction that has not ended.
+// handled is a call of a handler that has returned, and whose span has not ended.
 type handled struct {
 	span    trace.Span
 	at      time.Time // when the handler returned
@@ -44,48 +37,33 @@ type handled struct {
 	outcome string // of that
 }
 
-// handled keeps a span, if there is one, until the transaction ends.
-func (b *run) handled(span trace.Span, it *item, f *failure) {
-	if span == nil {
-		return
-	}
+func (c *Consumer) handled(span trace.Span, it *item, f *failure) handled {
 	h := handled{span: span, at: time.Now(), failure: f}
 	if f != nil {
-		h.outcome, _ = b.c.opts.judge(f, it.attempts+1)
+		h.outcome, _ = c.opts.judge(f, it.attempts+1)
 	}
-	b.spans = append(b.spans, h)
+	return h
+}
+
+// end ends the span. undone: the handler's transaction was not committed, so it is called again.
+func (h handled) end(undone bool) {
+	switch {
+	case h.failure != nil:
+		observe.FailSpan(h.span, retry.Shorten(h.failure.text))
+		h.span.SetAttributes(observe.Outcome.String(h.outcome))
+	case undone:
+		h.span.SetAttributes(observe.RolledBack.Bool(true))
+	}
+	h.span.End(trace.WithTimestamp(h.at))
 }
 
 // endSpans ends the spans of a transaction: stored is whether it was committed.
-// A handler is called again after one that was not.
 func (b *run) endSpans(stored bool) {
 	if b == nil {
 		return
 	}
 	for _, h := range b.spans {
-		switch {
-		case h.failure != nil:
-			fail(h.span, h.failure, h.outcome)
-		case !stored:
-			h.span.SetAttributes(observe.RolledBack.Bool(true))
-		}
-		h.span.End(trace.WithTimestamp(h.at))
+		h.end(!stored)
 	}
 	b.spans = nil
-}
-
-// endSpan ends the span of an external effect, if there is one. cut: the stop of
-// the node has ended it, so it stays running, and is due at the next start.
-func (c *Consumer) endSpan(span trace.Span, it *item, f *failure, cut bool) {
-	if span == nil {
-		return
-	}
-	if f != nil {
-		outcome, _ := c.opts.judge(f, it.attempts+1)
-		if cut {
-			outcome = parked.Running
-		}
-		fail(span, f, outcome)
-	}
-	span.End()
 }

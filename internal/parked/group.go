@@ -1,6 +1,7 @@
 package parked
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 
@@ -24,15 +25,16 @@ func IDs(eventIDs []string) []any {
 	return args
 }
 
-// DoneAll is Done for 1 to Group events that are running.
+// DoneAll is Done for 1 to Group events that are running. After ErrNotRunning the caller
+// must undo the transaction.
 func (q Queue) DoneAll(ctx context.Context, tx *store.Tx, eventIDs []string) error {
 	args := append([]any{q.Consumer, Running}, IDs(eventIDs)...)
 	lines, err := store.All(ctx, tx, func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) }, selectLines, args...)
 	if err != nil {
 		return err
 	}
-	if _, err := tx.ExecContext(ctx, deleteGroup, args...); err != nil {
-		return err
+	if n, err := store.Affected(tx.ExecContext(ctx, deleteGroup, args...)); err != nil || n != int64(len(eventIDs)) {
+		return cmp.Or(err, ErrNotRunning)
 	}
 	for _, a := range lines {
 		if _, err := q.Next(ctx, tx, a); err != nil {

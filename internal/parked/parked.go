@@ -22,7 +22,9 @@
 package parked
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 	"unicode"
@@ -146,15 +148,20 @@ func (q Queue) Start(ctx context.Context, tx *store.Tx, eventID string, alone bo
 	return err
 }
 
+// ErrNotRunning is returned for an event that should be running and is not: it was reset,
+// removed or taken over.
+var ErrNotRunning = errors.New("event is not running")
+
 // PutBack makes a running event due now, with no attempt counted. An earlier event of
-// its aggregate, redriven meanwhile, may have waited for it.
+// its aggregate, redriven meanwhile, may have waited for it. Errors: ErrNotRunning.
 func (q Queue) PutBack(ctx context.Context, tx *store.Tx, eventID, reason string) error {
 	var a outbox.Aggregate
 	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, last_error = ?, alone = 0
 		WHERE consumer = ? AND event_id = ? AND state = 'running' RETURNING aggregate_type, aggregate_id`,
 		tx.Now().UnixMicro(), retry.Shorten(reason), q.Consumer, eventID), &a.Type, &a.ID)
-	if err == nil && found {
-		_, err = q.Next(ctx, tx, a)
+	if !found {
+		return cmp.Or(err, ErrNotRunning)
 	}
+	_, err = q.Next(ctx, tx, a)
 	return err
 }
