@@ -116,18 +116,17 @@ func (b *run) due(it *item) (next string, err error) {
 	if effect || b.mark {
 		return "", b.start(it)
 	}
-	applied := false
 	if b.failed == nil || b.failed.event.EventID != it.EventID { // else it is parked again, and has no inbox row
 		n, err := store.Affected(b.tx.ExecContext(b.ctx, insertInbox, b.c.opts.Name, it.EventID, it.Position, b.now.UnixMicro()))
 		if err != nil {
 			return "", err
 		}
-		applied = n == 0 // before, and never twice
-	}
-	if !applied {
-		if ok, err := b.handle(it); err != nil || !ok {
-			return "", err
+		if n == 0 { // applied before, and never twice
+			return b.c.queue.Done(b.ctx, b.tx, it.EventID)
 		}
+	}
+	if ok, err := b.handle(it); err != nil || !ok {
+		return "", err
 	}
 	return b.c.queue.Done(b.ctx, b.tx, it.EventID)
 }

@@ -15,20 +15,19 @@ type Item struct {
 	outbox.Record
 	State    string
 	Attempts int // failed ones so far
-	Deaths   int // see Restart
 	Reason   string
 	Missing  bool // the log does not hold it any more
 }
 
 const selectItems = `SELECT k.position, k.event_id, k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0),
 		coalesce(o.previous_position, 0), coalesce(o.type, ''), coalesce(o.schema_version, 0), coalesce(o.content_type, ''),
-		k.state, k.attempts, k.deaths, k.last_error, o.position IS NULL
+		k.state, k.attempts, k.last_error, o.position IS NULL
 	FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id WHERE `
 
 func items(ctx context.Context, rd store.Querier, where string, args ...any) ([]Item, error) {
 	return store.All(ctx, rd, func(rows *sql.Rows, i *Item) error {
 		return rows.Scan(&i.Position, &i.EventID, &i.AggregateType, &i.AggregateID, &i.AggregateVersion, &i.Previous,
-			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, &i.Deaths, &i.Reason, &i.Missing)
+			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, &i.Reason, &i.Missing)
 	}, selectItems+where, args...)
 }
 

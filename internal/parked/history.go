@@ -7,25 +7,15 @@ import (
 	"math"
 	"time"
 
+	"outlog/outbox"
 	"outlog/store"
 )
 
-// Entry is one line of the history: what happened, to which event if to one.
-type Entry struct {
-	Consumer string // "" for the whole program
-	EventID  string // "" if it is about no event
-	Position int64
-	Attempt  int    // which, from 1; for outcomes other than failed how many there had been
-	Outcome  string // as outlog_attempts allows
-	Text     string // the error, or the reason a person gave
-	Stack    string // of a panic
-	Payload  []byte // corrected; nil: none
-}
-
-// Note adds an entry to the history.
-func Note(ctx context.Context, tx *store.Tx, e Entry) error {
+// note adds to the history what happened to an event. attempt is which one failed, from 1, or
+// for another outcome how many there had been; text is the error, or the reason a person gave.
+func (q Queue) note(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int, outcome, text, stack string, corrected []byte) error {
 	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, payload)
-		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`, e.Consumer, e.EventID, e.Position, e.Attempt, e.Outcome, e.Text, e.Stack, tx.Now().UnixMicro(), e.Payload)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, attempt, outcome, text, stack, tx.Now().UnixMicro(), corrected)
 	return err
 }
 
@@ -63,7 +53,7 @@ func (q Queue) dead(ctx context.Context, tx *store.Tx, eventID, outcome, reason 
 		return nil, err
 	}
 	it := &found[0]
-	return it, Note(ctx, tx, Entry{Consumer: q.Consumer, EventID: eventID, Position: it.Position, Attempt: it.Attempts, Outcome: outcome, Text: reason, Payload: payload})
+	return it, q.note(ctx, tx, &it.Record, it.Attempts, outcome, reason, "", payload)
 }
 
 // Clear removes all parked events after a position, which a reset or a removal takes

@@ -135,7 +135,7 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failu
 		now.Add(f.Retry).UnixMicro(), f.Retry.Microseconds(), text, retry.Fingerprint(text), now.UnixMicro()); err != nil {
 		return err
 	}
-	err := Note(ctx, tx, Entry{Consumer: q.Consumer, EventID: r.EventID, Position: r.Position, Attempt: f.Attempt, Outcome: "failed", Text: text, Stack: retry.Shorten(f.Stack)})
+	err := q.note(ctx, tx, r, f.Attempt, "failed", text, retry.Shorten(f.Stack), nil)
 	if err == nil && q.SkipDead { // a dead one blocks no others, and one redriven meanwhile waited for this
 		_, err = q.Next(ctx, tx, r.Aggregate())
 	}
