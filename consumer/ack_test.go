@@ -27,7 +27,7 @@ func TestAckComesAfterCommit(t *testing.T) {
 	c, _ := r.run(src, o)
 	r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
 	last := r.append("a")
-	src.ch <- []consumer.Delivery{src.delivery(r, 1, last)}
+	send(t, src.ch, []consumer.Delivery{src.delivery(r, 1, last)})
 	testkit.Receive(t, gate.Reached())
 	require.Zero(t, src.acked.Load())
 	gate.Open()
@@ -60,14 +60,14 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		synctest.Wait() // it has read the log once, and now handles only what is delivered to it
 		c, stop := r.run(first, dying)
 		last = r.append("y")
-		first.ch <- []consumer.Delivery{first.delivery(r, 2, last)}
+		send(t, first.ch, []consumer.Delivery{first.delivery(r, 2, last)})
 		require.NoError(t, r.wait(c, last))
 		require.Eventually(t, func() bool { return first.acked.Load() == 2 }, time.Minute, time.Millisecond)
 		synctest.Wait()
 		dies.Store(true)
 		last = r.append("a")
-		first.ch <- []consumer.Delivery{first.delivery(r, 3, last)}
-		<-committed
+		send(t, first.ch, []consumer.Delivery{first.delivery(r, 3, last)})
+		receive(t, committed)
 		stopped := make(chan struct{})
 		go func() {
 			stop()
@@ -75,9 +75,9 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		}()
 		synctest.Wait() // its context is over before it goes on
 		close(killed)
-		<-stopped
+		receive(t, stopped)
 		require.Equal(t, int64(2), first.acked.Load())
-		second.ch <- []consumer.Delivery{second.delivery(r, 3, last)}
+		send(t, second.ch, []consumer.Delivery{second.delivery(r, 3, last)})
 		require.NoError(t, r.wait(other, last))
 		require.Eventually(t, func() bool { return second.acked.Load() == 3 }, time.Minute, time.Millisecond)
 		require.Equal(t, "z1 y1 a1", r.effects("c"))
@@ -97,7 +97,7 @@ func TestStaleBatchIsNotApplied(t *testing.T) {
 		synctest.Wait()
 		last := r.append("b")
 		require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-			src.ch <- []consumer.Delivery{src.delivery(r, 2, last)}
+			send(t, src.ch, []consumer.Delivery{src.delivery(r, 2, last)})
 			synctest.Wait() // it has read b, and waits for the writer
 			for _, q := range []string{`UPDATE outlog_consumers SET position = 0, generation = generation + 1`, `DELETE FROM outlog_inbox`, `DELETE FROM effects`} {
 				if _, err := tx.ExecContext(t.Context(), q); err != nil {

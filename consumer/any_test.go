@@ -143,7 +143,7 @@ func TestRoomBoundsEffects(t *testing.T) {
 	for _, want := range []string{"a", "b", "c"} {
 		require.Empty(t, began)
 		demand.Add(1)
-		made <- struct{}{}
+		send(t, made, struct{}{})
 		select {
 		case got := <-began:
 			require.Equal(t, want, got)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -30,8 +31,58 @@ type rig struct {
 	log *outbox.Log
 }
 
+// migrated is the file of an empty database. The migrations take longer than most tests do.
+var migrated []byte
+
+// migrate makes migrated.
+func migrate() error {
+	dir, err := os.MkdirTemp("", "outlog-migrated-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	path := filepath.Join(dir, "outlog.db")
+	db, err := store.Open(context.Background(), store.Options{Path: path, Synchronous: "NORMAL"})
+	if err != nil {
+		return err
+	}
+	if err := db.Close(); err != nil {
+		return err
+	}
+	migrated, err = os.ReadFile(path)
+	return err
+}
+
+// emptyDB returns the path of a new database.
+func emptyDB(t testing.TB) string {
+	path := filepath.Join(t.TempDir(), "outlog.db")
+	require.NoError(t, os.WriteFile(path, migrated, 0o600))
+	return path
+}
+
+// send waits until c takes v. Unlike testkit's waits it has a limit in virtual time too, which
+// a consumer that polls keeps going for ever.
+func send[T any](t testing.TB, c chan<- T, v T) {
+	t.Helper()
+	select {
+	case c <- v:
+	case <-time.After(testkit.Limit):
+		t.Error("nothing has received the value")
+	}
+}
+
+// receive waits for a signal, with the limit of send.
+func receive(t testing.TB, c <-chan struct{}) {
+	t.Helper()
+	select {
+	case <-c:
+	case <-time.After(testkit.Limit):
+		t.Fatal("the signal has not come")
+	}
+}
+
 func newRig(t testing.TB, o store.Options) *rig {
-	o.Path = filepath.Join(t.TempDir(), "outlog.db")
+	o.Path = emptyDB(t)
 	if o.Synchronous == "" {
 		o.Synchronous = "NORMAL"
 	}
@@ -213,12 +264,12 @@ func TestDeliveryWakesAConsumer(t *testing.T) {
 		synctest.Wait() // it has ended
 		last := r.append("d", "e")
 		began := time.Now()
-		src.ch <- []consumer.Delivery{src.delivery(r, 1, 4)}
+		send(t, src.ch, []consumer.Delivery{src.delivery(r, 1, 4)})
 		require.NoError(t, r.wait(c, last))
 		require.Zero(t, time.Since(began))
 		synctest.Wait()
 		require.Equal(t, int64(1), src.acked.Load())
-		src.ch <- []consumer.Delivery{src.delivery(r, 2, 5)}
+		send(t, src.ch, []consumer.Delivery{src.delivery(r, 2, 5)})
 		synctest.Wait()
 		require.Equal(t, int64(2), src.acked.Load(), "of an event that is applied already")
 	})
@@ -238,7 +289,7 @@ func TestOldNewsPutOffNoLook(t *testing.T) {
 		foreign := src.deliver(r, 1, 0, "")
 		foreign.LogID = ""
 		for range 10 {
-			src.ch <- []consumer.Delivery{foreign, src.delivery(r, 2, 1)}
+			send(t, src.ch, []consumer.Delivery{foreign, src.delivery(r, 2, 1)})
 			time.Sleep(300 * time.Millisecond)
 		}
 		require.GreaterOrEqual(t, c.Status().Position, last)
@@ -251,7 +302,7 @@ func TestRedeliveryIsNotASecondEffect(t *testing.T) {
 	src := newScript()
 	c, stop := r.run(src, options("c", failing("c", fine)))
 	for range 3 {
-		src.ch <- []consumer.Delivery{src.delivery(r, 1, 1), src.delivery(r, 1, 1), src.delivery(r, 2, 2)}
+		send(t, src.ch, []consumer.Delivery{src.delivery(r, 1, 1), src.delivery(r, 1, 1), src.delivery(r, 2, 2)})
 	}
 	require.NoError(t, r.wait(c, 2))
 	stop()
@@ -283,13 +334,13 @@ func TestStraysAreNeverApplied(t *testing.T) {
 		foreign.LogID = ""
 		other := src.deliver(r, 2, 50, ghost)
 		other.LogID = "0123456789abcdef"
-		src.ch <- []consumer.Delivery{foreign, other, src.deliver(r, 3, 2, ghost), src.deliver(r, 4, 99, ghost)}
+		send(t, src.ch, []consumer.Delivery{foreign, other, src.deliver(r, 3, 2, ghost), src.deliver(r, 4, 99, ghost)})
 		require.NoError(t, r.wait(c, 2))
 		require.Eventually(t, func() bool { return src.acked.Load() == 4 }, time.Minute, time.Millisecond)
 		require.Equal(t, int64(4), c.Status().Strays)
 		require.Equal(t, "z1 a1", r.effects("c"))
 		last := r.append("b") // an event that later gets the stray's position is not affected
-		src.ch <- []consumer.Delivery{src.delivery(r, 5, last)}
+		send(t, src.ch, []consumer.Delivery{src.delivery(r, 5, last)})
 		require.NoError(t, r.wait(c, last))
 		stop()
 		require.Equal(t, "z1 a1 b1", r.effects("c"))
@@ -348,9 +399,9 @@ func TestAlwaysDueHoldsUpNobody(t *testing.T) {
 		c, _ := r.run(src, o)
 		synctest.Wait() // the first poll is over
 		r.append("a", "b")
-		src.ch <- []consumer.Delivery{src.delivery(r, 1, 1)}
+		send(t, src.ch, []consumer.Delivery{src.delivery(r, 1, 1)})
 		time.Sleep(time.Second)
-		src.ch <- []consumer.Delivery{src.delivery(r, 2, 2)}
+		send(t, src.ch, []consumer.Delivery{src.delivery(r, 2, 2)})
 		require.NoError(t, r.wait(c, 2))
 	})
 }
@@ -383,28 +434,30 @@ func TestDeadLetter(t *testing.T) {
 // TestMorePoisonThanABatchHolds: others still flow, and each poison event is
 // handled once per attempt.
 func TestMorePoisonThanABatchHolds(t *testing.T) {
-	r := newRig(t, store.Options{})
-	var names []string
-	for i := range 100 {
-		names = append(names, fmt.Sprintf("bad%d", i))
-	}
-	r.append(names...)
-	last := r.append("good")
-	var calls atomic.Int64
-	o := options("c", failing("c", func(e consumer.Event[string]) error {
-		if strings.HasPrefix(e.AggregateID, "bad") {
-			calls.Add(1)
-			return consumer.RetryAfter(time.Hour, errors.New("poison"))
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		var names []string
+		for i := range 100 {
+			names = append(names, fmt.Sprintf("bad%d", i))
 		}
-		return nil
-	}))
-	o.BatchRows = 8
-	c, stop := r.run(down{}, o)
-	require.NoError(t, r.wait(c, last))
-	stop()
-	require.Equal(t, "good1", r.effects("c"))
-	require.Equal(t, int64(100), calls.Load())
-	r.eventually("100", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 1`)
+		r.append(names...)
+		last := r.append("good")
+		var calls atomic.Int64
+		o := options("c", failing("c", func(e consumer.Event[string]) error {
+			if strings.HasPrefix(e.AggregateID, "bad") {
+				calls.Add(1)
+				return consumer.RetryAfter(time.Hour, errors.New("poison"))
+			}
+			return nil
+		}))
+		o.BatchRows = 8
+		c, stop := r.run(down{}, o)
+		require.NoError(t, r.wait(c, last))
+		stop()
+		require.Equal(t, "good1", r.effects("c"))
+		require.Equal(t, int64(100), calls.Load())
+		r.eventually("100", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 1`)
+	})
 }
 
 // TestDatabaseTroubleIsNoAttempt: the handler meets a full database, and wraps
@@ -533,7 +586,7 @@ func TestStart(t *testing.T) {
 		o.Start = tc.start
 		c, err := consumer.New(r.db, r.log, down{}, o)
 		require.NoError(t, err)
-		require.ErrorIs(t, c.Run(t.Context()), tc.err)
+		require.ErrorIs(t, c.Run(testkit.Limited(t)), tc.err)
 	}
 }
 
@@ -641,7 +694,7 @@ func TestCheckFindsDisagreement(t *testing.T) {
 		"overtaken":                         {`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at) SELECT 'c', event_id, position, 'order', aggregate_id, 'dead', 0 FROM outbox WHERE position = 1; DELETE FROM outlog_inbox WHERE position = 1`, "earlier event of its aggregate is parked"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db")})
+			db, err := store.Open(t.Context(), store.Options{Path: emptyDB(t), Synchronous: "NORMAL"})
 			require.NoError(t, err)
 			defer db.Close()
 			log, err := outbox.Open(t.Context(), db)

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -175,7 +174,7 @@ func TestEffectBehindAnOutage(t *testing.T) {
 func TestOutageIsOneSpell(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := fault.At(fault.StoreSync, 0, func() error { time.Sleep(20 * time.Millisecond); return nil })
-		db, err := store.Open(t.Context(), store.Options{Failpoint: slow, Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+		db, err := store.Open(t.Context(), store.Options{Failpoint: slow, Path: emptyDB(t), Synchronous: "NORMAL"})
 		require.NoError(t, err)
 		events, err := outbox.Open(t.Context(), db)
 		require.NoError(t, err)
@@ -390,7 +389,7 @@ func TestPausedConsumerBeginsNoEffect(t *testing.T) {
 	r.eventually("4", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
 	r.exec(`UPDATE outlog_consumers SET paused = 1`)
 	require.Eventually(t, func() bool { return c.Status().Paused }, time.Minute, time.Millisecond)
-	leave <- struct{}{}
+	send(t, leave, struct{}{})
 	r.eventually("3", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 0`)
 	require.Len(t, p.got, 1)
 	close(leave)
@@ -474,7 +473,7 @@ func TestStopBeginsNoEffect(t *testing.T) {
 	testkit.Receive(t, entered)
 	r.eventually("3", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
 	cancel()
-	leave <- struct{}{}
+	send(t, leave, struct{}{})
 	require.NoError(t, testkit.Receive(t, done))
 	require.Len(t, p.got, 1)
 	r.eventually("1 2", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked WHERE state = 'running' AND attempts = 0)`)
@@ -515,7 +514,7 @@ func TestEffectOfAnOlderGenerationIsNotRecorded(t *testing.T) {
 		synctest.Wait()
 		r.exec(`UPDATE outlog_consumers SET generation = generation + 1`)
 		time.Sleep(2500 * time.Millisecond) // the consumer has seen it, and that nothing else happens
-		leave <- struct{}{}
+		send(t, leave, struct{}{})
 		time.Sleep(2 * time.Second)
 		require.Len(t, p.of("a"), 2, "it is called again, for the new generation")
 		r.eventually("0", `SELECT count(*) FROM outlog_inbox`)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"outlog/consumer"
 	"outlog/node"
@@ -16,6 +17,7 @@ import (
 // newNode opens a node in a directory that ends with the example, runs it with
 // one consumer, and appends an event.
 func newNode(ctx context.Context, o consumer.Options) (n *node.Node, position int64, end func()) {
+	limit := time.AfterFunc(2*time.Minute, func() { panic("the example does not end") })
 	dir, err := os.MkdirTemp("", "outlog-example")
 	must(err)
 	n, err = node.Open(ctx, node.Options{Dir: dir})
@@ -36,6 +38,7 @@ func newNode(ctx context.Context, o consumer.Options) (n *node.Node, position in
 	return n, position, func() {
 		stop()
 		must(errors.Join(<-ended, n.Close(), os.RemoveAll(dir)))
+		limit.Stop()
 	}
 }
 

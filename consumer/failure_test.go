@@ -654,7 +654,7 @@ func TestConsumerBelowTheHorizonIsRefused(t *testing.T) {
 	r.exec(`DELETE FROM outlog_inbox`)
 	c, err := consumer.New(r.db, r.log, down{}, o)
 	require.NoError(t, err)
-	require.ErrorIs(t, c.Run(t.Context()), consumer.ErrPruned)
+	require.ErrorIs(t, c.Run(testkit.Limited(t)), consumer.ErrPruned)
 }
 
 // TestWaitAppliedTellsWaitingFromFailed: it waits for an event whose turn has not

@@ -77,7 +77,7 @@ func TestPrunedEventsStayOnce(t *testing.T) {
 		return nil
 	}))
 	c, stop := r.run(src, o)
-	src.ch <- old
+	send(t, src.ch, old)
 	require.NoError(t, r.wait(c, 5))
 	stop()
 	for r.trim(0, 1) {
@@ -89,8 +89,8 @@ func TestPrunedEventsStayOnce(t *testing.T) {
 	require.ErrorAs(t, r.prune(1), &held, "it is parked")
 
 	c, stop = r.run(src, o)
-	src.ch <- old
-	src.ch <- old
+	send(t, src.ch, old)
+	send(t, src.ch, old)
 	repaired.Store(true)
 	r.exec(`UPDATE outlog_parked SET state = 'retrying', next_attempt_at = 0, delay_us = 0 WHERE state = 'dead'`)
 	r.eventually("0", `SELECT count(*) FROM outlog_parked`)

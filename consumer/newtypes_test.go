@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -50,7 +51,7 @@ func TestNewTypesAreRefused(t *testing.T) {
 	r, grown := growing(t)
 	c, err := consumer.New(r.db, r.log, down{}, grown)
 	require.NoError(t, err)
-	require.ErrorIs(t, c.Run(t.Context()), consumer.ErrNewTypes)
+	require.ErrorIs(t, c.Run(testkit.Limited(t)), consumer.ErrNewTypes)
 }
 
 // TestNewTypesFromNow: told so, it takes them from its cursor on. What it leaves

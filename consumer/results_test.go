@@ -2,7 +2,6 @@ package consumer_test
 
 import (
 	"context"
-	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -22,7 +21,7 @@ import (
 func TestEffectsOfABatchShareASync(t *testing.T) {
 	var syncs, batches atomic.Int64
 	counted := fault.At(fault.StoreSync, 0, func() error { syncs.Add(1); return nil })
-	db, err := store.Open(t.Context(), store.Options{Failpoint: counted, Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+	db, err := store.Open(t.Context(), store.Options{Failpoint: counted, Path: emptyDB(t), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	events, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 )
 
@@ -87,7 +88,7 @@ func TestSharedSourceFailsForEachConsumer(t *testing.T) {
 	src := &failingSource{}
 	shared := consumer.Share(src)
 	for range 3 {
-		_, err := shared.Source().Fetch(t.Context(), 1)
+		_, err := shared.Source().Fetch(testkit.Limited(t), 1)
 		require.ErrorIs(t, err, errNoStream)
 	}
 	require.EqualValues(t, 3, src.calls.Load())
@@ -101,7 +102,7 @@ func TestSharedSourceAnswersEachConsumer(t *testing.T) {
 	a, b := shared.Source(), shared.Source()
 	go func() { src.ch <- nil }()
 	for _, s := range []consumer.Source{a, b} {
-		ds, err := s.Fetch(t.Context(), 1)
+		ds, err := s.Fetch(testkit.Limited(t), 1)
 		require.NoError(t, err)
 		require.Empty(t, ds)
 	}
@@ -119,11 +120,11 @@ func TestSharedSourceForgetsForWhoDoesNotFetch(t *testing.T) {
 			ds[j] = consumer.Delivery{Record: outbox.Record{Position: i*each + int64(j) + 1}, Ack: func() error { return nil }}
 		}
 		go func() { src.ch <- ds }()
-		got, err := busy.Fetch(t.Context(), each)
+		got, err := busy.Fetch(testkit.Limited(t), each)
 		require.NoError(t, err)
 		require.Len(t, got, each)
 	}
-	got, err := paused.Fetch(t.Context(), each*times)
+	got, err := paused.Fetch(testkit.Limited(t), each*times)
 	require.NoError(t, err)
 	require.Less(t, len(got), 20*each)
 	require.EqualValues(t, each*times, got[len(got)-1].Record.Position, "the last one leads to all the others")

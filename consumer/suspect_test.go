@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -17,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -33,6 +33,10 @@ func TestMain(m *testing.M) {
 			os.Exit(3)
 		}
 		os.Exit(0)
+	}
+	if err := migrate(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
 	}
 	os.Exit(m.Run())
 }
@@ -127,7 +131,8 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 		"behind-ailing":    {"dead", "a", "dead", "killer", "dead", "b"},
 	} {
 		t.Run(kind, func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "outlog.db")
+			t.Parallel()
+			path := emptyDB(t)
 			db, err := store.Open(t.Context(), store.Options{Path: path, Synchronous: "NORMAL"})
 			require.NoError(t, err)
 			log, err := outbox.Open(t.Context(), db)
@@ -138,7 +143,7 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 			require.NoError(t, db.Close())
 			ends := 0
 			for ; ends < 20; ends++ {
-				cmd := exec.CommandContext(t.Context(), os.Args[0])
+				cmd := exec.CommandContext(testkit.Limited(t), os.Args[0])
 				cmd.Env = append(os.Environ(), childDB+"="+path, childKind+"="+kind)
 				out, err := cmd.CombinedOutput()
 				if err == nil {
