@@ -39,6 +39,9 @@ func (q Queue) NextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate,
 // later one that is running, which only SkipDead allows.
 func (q Queue) Block(ctx context.Context, tx *store.Tx, r *outbox.Record) (bool, error) {
 	n, err := store.Affected(tx.ExecContext(ctx, q.form(blockAgain), q.Consumer, r.EventID, r.AggregateType, r.AggregateID, r.Position))
+	if n > 0 { // if it was running, an earlier one may have waited for that
+		_, err = q.Next(ctx, tx, r.Aggregate())
+	}
 	return n > 0, err
 }
 
@@ -50,6 +53,7 @@ var (
 				AND state = 'blocked' ORDER BY position LIMIT 1)
 		  AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4
 				AND state IN (BLOCKING) AND position < k.position)
+		  AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state = 'running')
 		RETURNING event_id`)
 	blockAgain = forms(`UPDATE outlog_parked SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND (
 		EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state IN ('blocked', BLOCKING) AND position < ?5)

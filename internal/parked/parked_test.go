@@ -134,6 +134,28 @@ func TestRedrivenWaitsForEarlier(t *testing.T) {
 	require.Equal(t, "retrying blocked blocked", r.states("a"))
 }
 
+// TestRunningEventMakesWay: a redriven event waits for a later one that is running. If that
+// one is blocked before its handler begins, as one that was marked after a death is, the
+// redriven one is due.
+func TestRunningEventMakesWay(t *testing.T) {
+	r := newRig(t, true)
+	e := r.append("a", 2)
+	r.line(e, 1)
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		if err := r.queue.Start(ctx, tx, e[1].EventID, false); err != nil {
+			return err
+		}
+		_, err := r.queue.Redrive(ctx, tx, e[0].EventID, "", nil)
+		return err
+	})
+	require.Equal(t, "blocked running", r.states("a"))
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		_, err := r.queue.Block(ctx, tx, &e[1])
+		return err
+	})
+	require.Equal(t, "retrying blocked", r.states("a"))
+}
+
 // TestDeathsOfAnEvent: three deaths make it a suspect, which is due last; then only those
 // while it is alone count, and three of them make it dead.
 func TestDeathsOfAnEvent(t *testing.T) {
