@@ -16,6 +16,7 @@ import (
 // when it begins and waits BusyTimeout for it, and one that SQLite has rolled
 // back by itself, for example because a statement was cancelled, refuses what
 // follows with ErrTxAborted instead of storing it outside of any transaction.
+// That holds for a transaction begun by BeginTx or BEGIN, not by a SAVEPOINT alone.
 //
 // Subscribers are woken within 100 ms, as after commits of other programs. Update
 // is faster: there, callers share a commit. Inside an Update's callback a
@@ -60,8 +61,7 @@ func (t sqlTx) Rollback() error {
 	return t.Tx.Rollback()
 }
 
-// txChange is what a text does to the transaction of its connection. The driver does not tell
-// whether one is open.
+// txChange is what a text does to the transaction of its connection if it runs to its end.
 type txChange struct {
 	locks  bool // takes the write lock, if no transaction has it
 	begins bool // begins a transaction
@@ -92,17 +92,33 @@ func txChangeOf(query string) (c txChange) {
 	return c
 }
 
-// transact runs a text that begins or ends a transaction, as a caller of OpenSQL may.
-func (k *conn) transact(ctx context.Context, s *cachedStmt, args []driver.NamedValue) (driver.Result, error) {
-	was := k.inTx
-	k.inTx, k.rolledBack = s.begins, false // a rollback that the text asks for is none of SQLite's own
-	r, err := s.stmt.(driver.StmtExecContext).ExecContext(ctx, args)
-	if err != nil {
-		k.inTx = was && !k.rolledBack // a COMMIT that is refused leaves it open
-		return nil, err
+// beforeText prepares for a text that begins or ends a transaction, as a caller of OpenSQL may.
+func (k *conn) beforeText(c txChange) {
+	if c.begins || c.ends {
+		k.inTx, k.rolledBack = false, false // a rollback that the text asks for is none of SQLite's own
 	}
-	k.inTx, k.dead = !s.ends, false
-	return r, nil
+}
+
+// afterText notes whether such a text, which ended with err, has left a transaction.
+func (k *conn) afterText(c txChange, err error) {
+	switch {
+	case !c.begins && !c.ends:
+	case err == nil:
+		k.inTx = !c.ends
+	case k.inTransaction(): // a script may fail at any of its statements
+		k.inTx = true
+	case k.rolledBack && !c.ends: // the caller means to go on in it
+		k.inTx, k.dead = true, true
+	}
+}
+
+// inTransaction asks SQLite, which refuses to set synchronous inside a transaction.
+func (k *conn) inTransaction() bool {
+	level, err := k.text(context.Background(), "PRAGMA synchronous")
+	if err == nil {
+		_, err = k.text(context.Background(), "PRAGMA synchronous = "+level)
+	}
+	return err != nil
 }
 
 // endDead returns the error of a statement in a transaction that SQLite has rolled

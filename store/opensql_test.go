@@ -181,3 +181,54 @@ func TestOpenSQLIsNotMisledByText(t *testing.T) {
 		})
 	}
 }
+
+// TestOpenSQLAfterAFailedScript: a script that fails midway may leave a transaction open, leave
+// none, or lose the one that it has begun. The connection knows which.
+func TestOpenSQLAfterAFailedScript(t *testing.T) {
+	const (
+		fails     = "INSERT INTO t (id) VALUES (1), (1)"
+		rollsBack = "INSERT OR ROLLBACK INTO t (id) VALUES (1), (1)"
+	)
+	for name, c := range map[string]struct {
+		statements []string // each but a lone BEGIN fails
+		lost       bool     // the caller believes in a transaction that is gone
+	}{
+		"fails after its BEGIN":         {[]string{"BEGIN; " + fails, rollsBack}, true},
+		"fails before its COMMIT":       {[]string{"BEGIN; " + fails + "; COMMIT", rollsBack}, true},
+		"fails after a second BEGIN":    {[]string{"BEGIN", "ROLLBACK; BEGIN; " + fails, rollsBack}, true},
+		"BEGIN inside a transaction":    {[]string{"BEGIN", "BEGIN IMMEDIATE", rollsBack}, true},
+		"loses what it has begun":       {[]string{"BEGIN; " + rollsBack}, true},
+		"fails before its BEGIN":        {[]string{"SELECT missing; BEGIN", rollsBack}, false},
+		"fails after its COMMIT":        {[]string{"BEGIN", "COMMIT; SELECT missing", rollsBack}, false},
+		"loses what it would have kept": {[]string{"BEGIN; " + rollsBack + "; COMMIT"}, false},
+	} {
+		for _, by := range []string{"Exec", "Query"} {
+			t.Run(name+"/"+by, func(t *testing.T) {
+				db := open(t, store.Options{})
+				pool := db.OpenSQL()
+				defer pool.Close()
+				pool.SetMaxOpenConns(1)
+				do := func(query string) error {
+					if by == "Exec" {
+						_, err := pool.Exec(query)
+						return err
+					}
+					rows, err := pool.Query(query)
+					if err != nil {
+						return err
+					}
+					return rows.Close()
+				}
+				for _, s := range c.statements {
+					require.Equal(t, s == "BEGIN", do(s) == nil, s)
+				}
+				if c.lost {
+					require.ErrorIs(t, do("INSERT INTO t (id) VALUES (2)"), store.ErrTxAborted)
+					require.ErrorIs(t, do("ROLLBACK"), store.ErrTxAborted)
+				}
+				require.NoError(t, do("INSERT INTO t (id) VALUES (3)"))
+				require.Equal(t, map[int]bool{3: true}, stored(t, db))
+			})
+		}
+	}
+}

@@ -16,7 +16,7 @@ import (
 // prepared for one use.
 const maxCached = 256 << 10
 
-func (k *conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (r driver.Result, err error) {
+func (k *conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	if k.dead {
 		return nil, k.endDead(query)
 	}
@@ -26,19 +26,16 @@ func (k *conn) ExecContext(ctx context.Context, query string, args []driver.Name
 	}
 	defer s.release()
 	k.readings.begin(k, query)
-	if k.role == roleSQL && (s.begins || s.ends) {
-		r, err = k.transact(ctx, s, args)
-	} else {
-		k.running++
-		r, err = s.stmt.(driver.StmtExecContext).ExecContext(ctx, args)
-		k.running--
-	}
+	k.running++
+	r, err := s.stmt.(driver.StmtExecContext).ExecContext(ctx, args)
+	k.running--
+	k.afterText(s.txChange, err)
 	return r, k.note(err)
 }
 
 func (k *conn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
 	if k.dead {
-		return nil, k.aborted()
+		return nil, k.endDead(query)
 	}
 	s, err := k.start(ctx, query)
 	if err != nil {
@@ -47,6 +44,7 @@ func (k *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	k.running++
 	r, err := s.stmt.(driver.StmtQueryContext).QueryContext(ctx, args)
 	k.running--
+	k.afterText(s.txChange, err)
 	if err != nil {
 		s.release()
 		return nil, k.note(err)
@@ -123,6 +121,7 @@ func (k *conn) start(ctx context.Context, query string) (*cachedStmt, error) {
 		s.release()
 		return nil, k.note(err)
 	}
+	k.beforeText(s.txChange)
 	return s, nil
 }
 
