@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -91,7 +90,7 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 		if u.size = min(64*max(u.size, 1), batchBytes); err != nil {
 			u.size = 0
 		}
-		stored += min(a.Stored, len(q.Items))
+		stored += a.Stored
 		switch {
 		case errors.Is(err, broker.ErrTooLarge) && len(q.Items) > 1:
 			continue // with one event
@@ -148,12 +147,13 @@ func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (a Answer,
 	if err != nil {
 		return a, err
 	}
-	if err := json.Unmarshal(reply, &a); err != nil {
-		return Answer{}, fmt.Errorf("%w: headquarters gives an answer that this version cannot read: %w", relay.ErrOutage, err)
+	// These errors are not relay.ErrOutage: after several of those the relay suspects the
+	// event, and parks it.
+	if a, err = q.answer(reply); err != nil {
+		return a, fmt.Errorf("%w; see that no stream and no other program listens on %s", err, u.subject)
 	}
-	if a.Error == Unavailable || a.Error == Invalid {
-		// Not relay.ErrOutage: after several of those the relay suspects the event, and parks it.
-		return a, fmt.Errorf("headquarters: %s", a.Reason)
+	if a.Error != "" && a.Error != Conflict && a.Error != Refused {
+		return a, fmt.Errorf("headquarters: %s", cmp.Or(a.Reason, a.Error))
 	}
 	return a, nil
 }

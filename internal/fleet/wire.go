@@ -121,3 +121,18 @@ func Decode(data []byte) (*Question, error) {
 	}
 	return q, err
 }
+
+// answer reads the answer to q. Any subscriber of the subject may have sent it: a stream, for
+// example, acknowledges each message with JSON of its own.
+func (q *Question) answer(data []byte) (Answer, error) {
+	var a struct {
+		Answer
+		Exists *bool `json:"exists"` // every answer of headquarters has it
+	}
+	err := json.Unmarshal(data, &a)
+	if err != nil || a.Exists == nil || a.Stored < 0 || a.Stored > len(q.Items) || a.Error == "" && a.Stored < len(q.Items) {
+		return Answer{}, fmt.Errorf("the answer %.100q is not one of headquarters", data)
+	}
+	a.Answer.Exists = *a.Exists
+	return a.Answer, nil
+}

@@ -1,6 +1,8 @@
 package fleet
 
 import (
+	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -22,4 +24,23 @@ func TestDecode(t *testing.T) {
 	require.NoError(t, err)
 	_, err = Decode(data)
 	require.Error(t, err)
+}
+
+// TestAnswer: only an answer that fits the question is believed.
+func TestAnswer(t *testing.T) {
+	q := Question{Do: "take", Items: make([]Event, 2)}
+	for _, want := range []Answer{{Exists: true, Stored: 2, LastSeq: 9}, {Exists: true, Stored: 1, Error: Refused}, {Error: Unavailable, Reason: "busy"}} {
+		text, err := json.Marshal(want)
+		require.NoError(t, err)
+		got, err := q.answer(text)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+	for _, text := range []string{"", "+OK", "null", "{}", `{"stream":"AUDIT","seq":1}`, `{"error":"busy"}`, `{"error":{"code":503}}`,
+		`{"exists":true}`, `{"exists":true,"stored":3}`, `{"exists":true,"stored":-1,"error":"refused"}`, strings.Repeat("\x1b", 1<<20)} {
+		_, err := q.answer([]byte(text))
+		require.ErrorContains(t, err, "is not one of headquarters")
+		require.Less(t, len(err.Error()), 500)
+		require.NotContains(t, err.Error(), "\x1b")
+	}
 }

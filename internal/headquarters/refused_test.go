@@ -5,9 +5,12 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/headquarters"
+	"outlog/node"
 )
 
 // TestRefusedSubscription checks that a missing permission is one outage, which lasts until
@@ -34,4 +37,31 @@ func TestRefusedSubscription(t *testing.T) {
 	hub.options.Users = allow("up.*")
 	hub.start()
 	eventually(t, "the outage ends", func() bool { return h.hq.Outage() == nil })
+}
+
+// TestAnotherProgramAnswers: a stream whose subjects include the site's acknowledges each
+// question. The site reports that, and does not take it for an answer of headquarters.
+func TestAnotherProgramAnswers(t *testing.T) {
+	t.Parallel()
+	hub := newHub(t, server.Options{JetStream: true, StoreDir: t.TempDir()})
+	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
+	s.sell(3)
+	h.waitFor(3)
+	h.stop()
+
+	conn, err := nats.Connect(hub.nats().URL)
+	require.NoError(t, err)
+	defer conn.Close()
+	js, err := jetstream.New(conn)
+	require.NoError(t, err)
+	_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "AUDIT", Subjects: []string{"up.>"}, Storage: jetstream.MemoryStorage, MaxMsgs: 100})
+	require.NoError(t, err)
+	s.sell(3)
+	eventually(t, "the site says who answers", func() bool { return strings.Contains(s.node.Status().Upstream.LastError, "AUDIT") })
+
+	require.NoError(t, js.DeleteStream(t.Context(), "AUDIT"))
+	h = collect(t, h.dir, hub.nats(), headquarters.Options{})
+	requireUnion(t, h, s.events())
+	require.Len(t, h.site("shop").Logs, 1, "the site has begun no other log")
 }
