@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/alecthomas/kong"
 )
@@ -88,9 +91,13 @@ func run(ctx context.Context, args []string, out output) (status int) {
 			status = int(code)
 		}
 	}()
-	parser := newParser(ctx, out, func(code int) { panic(exited(code)) })
-	completeLine(ctx, parser)
-	command, err := parser.Parse(usualWords(args))
+	exit := func(code int) { panic(exited(code)) }
+	if os.Getenv("COMP_LINE") != "" {
+		completeLine(ctx, newParser(ctx, &commands{}, out, exit))
+	}
+	args = usualWords(args)
+	parser := newParser(ctx, commandsFor(args), out, exit)
+	command, err := parser.Parse(args)
 	if err != nil {
 		return usage(parser, err, len(args) == 0, out)
 	}
@@ -112,9 +119,26 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	}
 }
 
-// newParser makes the parser of the command line; --help calls exit.
-func newParser(ctx context.Context, out output, exit func(int)) *kong.Kong {
-	parser, err := kong.New(&commands{},
+// commandsFor returns the part of commands that a command line needs: a parser of all takes a
+// third of a short command's time. Serve is always in it, for keepSettings.
+func commandsFor(args []string) any {
+	var fields []reflect.StructField
+	named := false
+	for f := range reflect.TypeFor[commands]().Fields() {
+		is := len(args) > 0 && strings.ToLower(f.Name) == strings.ReplaceAll(args[0], "-", "")
+		if named = named || is; is || f.Name == "Serve" {
+			fields = append(fields, f)
+		}
+	}
+	if !named || strings.HasPrefix(args[0], "-") {
+		return &commands{}
+	}
+	return reflect.New(reflect.StructOf(fields)).Interface()
+}
+
+// newParser makes a parser of commands, or of a part of them; --help calls exit.
+func newParser(ctx context.Context, grammar any, out output, exit func(int)) *kong.Kong {
+	parser, err := kong.New(grammar,
 		kong.Name("outlog"),
 		kong.Description("A transactional outbox in one process: SQLite holds the truth, NATS JetStream carries it, consumers apply it once."),
 		kong.Writers(out.Out, out.Err),

@@ -53,9 +53,6 @@ func (c *completionCmd) Run(out output) error {
 
 // completeLine prints the possible completions and exits, if a shell is asking for them.
 func completeLine(ctx context.Context, parser *kong.Kong) {
-	if os.Getenv("COMP_LINE") == "" {
-		return
-	}
 	kongplete.Complete(parser, kongplete.WithPredictors(map[string]complete.Predictor{
 		"dir":      complete.PredictDirs("*"),
 		"file":     complete.PredictFiles("*"),

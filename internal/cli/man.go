@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -18,7 +19,8 @@ type manCmd struct {
 }
 
 // Run writes the pages.
-func (c *manCmd) Run(app *kong.Kong, out output) error {
+func (c *manCmd) Run(ctx context.Context, out output) error {
+	app := newParser(ctx, &commands{}, out, nil)
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return err
 	}
