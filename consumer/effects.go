@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -258,7 +257,7 @@ func (x *effects) idle(ctx context.Context) bool {
 // cuts them off.
 func (x *effects) drain() {
 	o := &x.c.opts
-	x.end(x.calls.take(math.MaxInt)...) // they stay running, and are due at the next start
+	x.end(x.calls.clear()...) // they stay running, and are due at the next start
 	if x.idle(context.Background()) {
 		return
 	}

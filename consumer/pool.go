@@ -26,23 +26,31 @@ func (p *pool) add(e *effect) {
 }
 
 func (p *pool) work() {
-	some := p.take(p.each)
+	some := p.take()
 	defer func() {
 		if len(some) > 0 { // do has ended the goroutine
 			go p.work()
 		}
 	}()
-	for ; len(some) > 0; some = p.take(p.each) {
+	for ; len(some) > 0; some = p.take() {
 		p.do(some)
 	}
 }
 
-// take removes up to n effects from the queue, those that have waited the longest. If there
-// are none, it counts a worker as ended.
-func (p *pool) take(n int) []*effect {
+// clear empties the queue and returns what it held.
+func (p *pool) clear() (all []*effect) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n = min(n, len(p.queue))
+	all, p.queue = p.queue, nil
+	return all
+}
+
+// take gives a worker the effects that have waited the longest. If there are none, it counts
+// the worker as ended.
+func (p *pool) take() []*effect {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := min(p.each, len(p.queue))
 	some := p.queue[:n:n]
 	if p.queue = p.queue[n:]; n == 0 {
 		p.queue = nil // its array still holds the payloads
