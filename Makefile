@@ -26,7 +26,7 @@ soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
 	go test -timeout 60m -run TestLivesOfASource ./internal/intake -lives 150
-	OUTLOG_SOAK=1 go test -timeout 60m -run TestModel ./consumer
+	OUTLOG_SOAK=1 CI=true go test -timeout 60m -run TestModel ./consumer
 	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/headquarters -soak
 
 ci:

@@ -190,6 +190,7 @@ func TestTwoPublishersKeepLogOrder(t *testing.T) {
 }
 
 func TestAppendAcrossRestartStoresPrefix(t *testing.T) {
+	t.Parallel()
 	b, p, _ := up(t, quick(t))
 	b.mu.Lock()
 	s := b.current

@@ -82,6 +82,7 @@ func requireOrder(t testing.TB, got []consumer.Delivery, firstSeq uint64, firstP
 }
 
 func TestFetchSaysWhichEventsInOrder(t *testing.T) {
+	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
 		b, p, _ := up(t, o)
 		_, err := p.Append(t.Context(), 0, messages(1, 1000))
@@ -184,6 +185,7 @@ func TestSourceFollowsRebuiltStream(t *testing.T) {
 // TestHintsSkipBursts fetches while windows of many sizes are published. The last message of
 // each is delivered, sequences only rise, and most messages are left out.
 func TestHintsSkipBursts(t *testing.T) {
+	t.Parallel()
 	b, p, _ := up(t, quick(t))
 	s := b.Hints(fromStart)
 	defer s.Close()
@@ -231,6 +233,7 @@ func TestHintsAfterALostTail(t *testing.T) {
 // TestLaggingSourceSkips: a source that has not fetched for long gets the last message soon,
 // and each that comes after it.
 func TestLaggingSourceSkips(t *testing.T) {
+	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
 		b, p, _ := up(t, o)
 		last := uint64(0)
@@ -260,6 +263,7 @@ func TestLaggingSourceSkips(t *testing.T) {
 // TestLaggingSourceWithNothingToSkip: where the new durable would begin in the same
 // place, as it does while the relay may not publish, the old one goes on.
 func TestLaggingSourceWithNothingToSkip(t *testing.T) {
+	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
 		b, p, _ := up(t, o)
 		s := source(b, fromStart)
@@ -355,6 +359,7 @@ func TestForeignMessagesAreDeliveredAsSuch(t *testing.T) {
 }
 
 func TestScanSeesTheWholeStream(t *testing.T) {
+	t.Parallel()
 	b, p, _ := up(t, quick(t))
 	require.NoError(t, b.Scan(t.Context(), func(uint64, relay.Message) error { return errors.New("empty") }))
 	const n = 10_000
@@ -384,6 +389,7 @@ func TestScanSeesTheWholeStream(t *testing.T) {
 // TestDurableRedeliversUnacknowledged checks redelivery after AckWait, after a restart of the
 // server, and in the next process.
 func TestDurableRedeliversUnacknowledged(t *testing.T) {
+	t.Parallel()
 	o := quick(t)
 	o.AckWait = 500 * time.Millisecond
 	b, p, stop := up(t, o)
@@ -425,6 +431,7 @@ func requireRedelivered(t *testing.T, s *Source, from, to uint64) consumer.Deliv
 
 // TestScanResumes deletes the scan's consumer on the server, and expects each message once.
 func TestScanResumes(t *testing.T) {
+	t.Parallel()
 	b, p, _ := up(t, quick(t))
 	const n = 10 * prefetch
 	for base := 0; base < n; base += prefetch {

@@ -78,6 +78,7 @@ func TestTap(t *testing.T) {
 // TestTapGetsALargeMessage: the server delivers none above what it was asked for, and
 // says so only to the client library.
 func TestTapGetsALargeMessage(t *testing.T) {
+	t.Parallel()
 	o := quick(t)
 	o.MaxMessage = 16 << 20
 	b, p, _ := up(t, o)

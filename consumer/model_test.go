@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"log/slog"
 	"math/rand/v2"
 	"os"
@@ -43,16 +42,12 @@ import (
 //	go test ./consumer -run TestModel -seed 42 -v     replays one
 var (
 	modelSeed      = flag.Uint64("seed", 0, "play this one history of TestModel")
-	modelHistories = flag.Int("histories", 50, "histories that TestModel plays; ten times as many when OUTLOG_SOAK is set")
+	modelHistories = flag.Int("histories", testkit.Sized(12, 50), "histories that TestModel plays; ten times as many when OUTLOG_SOAK is set")
 )
 
 func TestModel(t *testing.T) {
-	template := filepath.Join(t.TempDir(), "template.db")
-	db, err := store.Open(t.Context(), store.Options{Path: template, Synchronous: "NORMAL"})
-	require.NoError(t, err)
-	require.NoError(t, db.Close())
 	if *modelSeed != 0 {
-		play(t, template, *modelSeed)
+		play(t, *modelSeed)
 		return
 	}
 	n := *modelHistories
@@ -71,7 +66,7 @@ func TestModel(t *testing.T) {
 					if i >= uint64(n) {
 						return
 					}
-					play(t, template, first+i)
+					play(t, first+i)
 				}
 			})
 		}
@@ -80,12 +75,8 @@ func TestModel(t *testing.T) {
 
 // TestModelFoundBefore plays the histories that once failed.
 func TestModelFoundBefore(t *testing.T) {
-	template := filepath.Join(t.TempDir(), "template.db")
-	db, err := store.Open(t.Context(), store.Options{Path: template, Synchronous: "NORMAL"})
-	require.NoError(t, err)
-	require.NoError(t, db.Close())
 	for _, seed := range foundBefore {
-		play(t, template, seed)
+		play(t, seed)
 	}
 }
 
@@ -146,14 +137,14 @@ type trap struct {
 	left  atomic.Int64
 }
 
-func play(t *testing.T, template string, seed uint64) {
+func play(t *testing.T, seed uint64) {
 	dir, err := os.MkdirTemp(memory(), "outlog-model-")
 	require.NoError(t, err)
 	defer os.RemoveAll(dir) // also when a history fails: there are many
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), path: filepath.Join(dir, "outlog.db"), events: map[string]*modelEvent{}, doing: map[string]int{}}
 		w.skip = w.rng.IntN(4) == 0
-		copyFile(t, template, w.path)
+		require.NoError(t, os.WriteFile(w.path, migrated, 0o600))
 		var err error
 		w.db, err = store.Open(t.Context(), store.Options{Path: w.path, Synchronous: "NORMAL", Readers: 2, Failpoint: w.hook})
 		require.NoError(t, err)
@@ -191,17 +182,6 @@ func memory() string {
 		return "/dev/shm"
 	}
 	return ""
-}
-
-func copyFile(t *testing.T, from, to string) {
-	in, err := os.Open(from)
-	require.NoError(t, err)
-	defer in.Close()
-	out, err := os.Create(to)
-	require.NoError(t, err)
-	defer out.Close()
-	_, err = io.Copy(out, in)
-	require.NoError(t, err)
 }
 
 // dump shows what the consumer remembers, for a failure's report.

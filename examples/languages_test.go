@@ -27,13 +27,16 @@ import (
 	"outlog/internal/run"
 )
 
+// builtIn is the directory of built, "" until a test needs that.
+var builtIn string
+
 // built is the program under test.
-var built = sync.OnceValues(func() (string, error) {
-	dir, err := os.MkdirTemp("", "outlog-examples-")
+var built = sync.OnceValues(func() (_ string, err error) {
+	builtIn, err = os.MkdirTemp("", "outlog-examples-")
 	if err != nil {
 		return "", err
 	}
-	path := filepath.Join(dir, "outlog")
+	path := filepath.Join(builtIn, "outlog")
 	out, err := exec.Command("go", "build", "-buildvcs=false", "-o", path, "outlog").CombinedOutput()
 	if err != nil {
 		err = errors.New(string(out))
@@ -43,9 +46,7 @@ var built = sync.OnceValues(func() (string, error) {
 
 func TestMain(m *testing.M) {
 	status := m.Run()
-	if path, err := built(); err == nil {
-		_ = os.RemoveAll(filepath.Dir(path))
-	}
+	_ = os.RemoveAll(builtIn)
 	os.Exit(status)
 }
 

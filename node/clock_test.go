@@ -115,6 +115,7 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 // TestNeverPublishedIsNotTooOld: events that waited for the broker while the clock was decades
 // slow reach the stream, although it is rebuilt when they seem to be older than its MaxAge.
 func TestNeverPublishedIsNotTooOld(t *testing.T) {
+	t.Parallel()
 	var clock setClock
 	clock.set(time.Unix(30, 0))
 	dir := t.TempDir()

@@ -221,6 +221,7 @@ func TestExternalServerIsAwayForAWhile(t *testing.T) {
 
 // TestTwoLogsOnOneServer: they need subjects of their own, and are told so.
 func TestTwoLogsOnOneServer(t *testing.T) {
+	t.Parallel()
 	c := startServers(t, 1)
 	n, _ := c.external(1, node.Options{}, recorder("a", "Placed"))
 	requireAllOnce(t, n, "a", appendMany(t, n, 10))

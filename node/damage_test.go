@@ -91,6 +91,7 @@ func flip(t *testing.T, block string, random *rand.Rand) string {
 // TestDamagedStream damages the store of the stream, and expects the next start to see it and
 // to repair it.
 func TestDamagedStream(t *testing.T) {
+	t.Parallel()
 	whole := filledBlocks(t)
 	type damage struct {
 		name   string

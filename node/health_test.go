@@ -32,6 +32,7 @@ func eventuallyReady(t *testing.T, n *node.Node) {
 
 // TestReadinessNamesAStuckHandler blocks a handler inside its transaction.
 func TestReadinessNamesAStuckHandler(t *testing.T) {
+	t.Parallel()
 	release := make(chan struct{})
 	o := recorder("a", "Placed")
 	o.Routes = []consumer.Route{consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error {
@@ -67,6 +68,7 @@ func TestReadinessNamesAnOutage(t *testing.T) {
 // TestReadyWhenAllIsDead: the pause after many events in a row that failed is over,
 // and no event is left that could show it.
 func TestReadyWhenAllIsDead(t *testing.T) {
+	t.Parallel()
 	o := recorder("a", "Placed")
 	o.MaxAttempts = 1
 	o.Routes = []consumer.Route{consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error {
@@ -83,6 +85,7 @@ func TestReadyWhenAllIsDead(t *testing.T) {
 // TestOrdersGoOnWithoutBroker makes the stream's directory unusable: the node
 // says so, orders and local consumers go on, and the stream catches up.
 func TestOrdersGoOnWithoutBroker(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "jetstream")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
@@ -96,6 +99,7 @@ func TestOrdersGoOnWithoutBroker(t *testing.T) {
 
 // TestIdleConsumersSeeTheStreamAgain: no event has to come for that.
 func TestIdleConsumersSeeTheStreamAgain(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "jetstream")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
@@ -119,6 +123,7 @@ func TestIdleConsumersSeeTheStreamAgain(t *testing.T) {
 // TestStuckHandlerDoesNotHoldUpTheStop: a handler that never returns is named,
 // and Run and Close end within the drain time with an error.
 func TestStuckHandlerDoesNotHoldUpTheStop(t *testing.T) {
+	t.Parallel()
 	release := make(chan struct{})
 	defer close(release)
 	entered := make(chan struct{})
@@ -146,6 +151,7 @@ func TestStuckHandlerDoesNotHoldUpTheStop(t *testing.T) {
 // TestNewDatabaseBesideOldStream: another database's stream does not keep the new one from
 // publishing.
 func TestNewDatabaseBesideOldStream(t *testing.T) {
+	t.Parallel()
 	dir := filled(t)
 	for _, suffix := range []string{"", "-wal", "-shm"} {
 		if err := os.Remove(node.DatabasePath(dir) + suffix); err != nil {

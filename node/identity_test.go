@@ -18,6 +18,7 @@ import (
 // original's stream. The copy is held up, whichever of the two starts first, and still takes
 // orders; the original goes on.
 func TestCopyLeavesTheOriginalsStream(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name, subject string
 		cold          bool // a copy of the files of a stopped node, which starts before the original does
@@ -67,6 +68,7 @@ func TestCopyLeavesTheOriginalsStream(t *testing.T) {
 // TestCopyTakesOver: the original is gone, and a person says so while the copy runs. The
 // original is held up if it comes back.
 func TestCopyTakesOver(t *testing.T) {
+	t.Parallel()
 	c, dir, copied := startServers(t, 1), t.TempDir(), t.TempDir()
 	original, stop := c.external(1, node.Options{Dir: dir}, recorder("a", "Placed"))
 	requireAllOnce(t, original, "a", appendMany(t, original, 5))

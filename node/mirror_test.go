@@ -54,6 +54,7 @@ func requireMirrored(t *testing.T, n, m *node.Node, name string, last int64) {
 // again, loses the stream for a while, and gets a new one. Its effects happen
 // once, and nothing of that is an attempt.
 func TestMirror(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	n, stop, of := publisher(t, node.Options{Dir: dir})
 	appendMany(t, n, 20)
@@ -100,6 +101,7 @@ func ends(t *testing.T, o node.Options) error {
 // TestMirrorStops: a stream that does not continue at the mirror's place, or whose
 // events differ from the mirror's, ends Run; the database is then as it was.
 func TestMirrorStops(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	n, stop := start(t, node.Options{Dir: dir, StreamMaxAge: time.Second})
 	appendMany(t, n, 3)

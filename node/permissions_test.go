@@ -34,6 +34,7 @@ func (c *servers) restrict(p *server.Permissions) {
 // TestMissingPermission: the relay says which permission the server lacks, and goes on
 // when it is given, without a restart.
 func TestMissingPermission(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		take func(p *server.Permissions)
 		says string

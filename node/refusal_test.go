@@ -16,6 +16,7 @@ import (
 // that is too large for the broker. The relay parks it, and its aggregate;
 // local consumers read the log and do not notice.
 func TestRefusedEventReachesLocalConsumers(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	n, stop := start(t, node.Options{Dir: dir}, recorder("a", "Placed"))
 	appendOne(t, n, "x", "Placed", 1)

@@ -20,6 +20,7 @@ import (
 // start; the remaining events are still found on the stream, and missing ones are still
 // detected.
 func TestPrunedNode(t *testing.T) {
+	t.Parallel()
 	var ahead atomic.Int64
 	o := node.Options{Dir: t.TempDir(), Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }}
 	n, stop := start(t, o, recorder("c", "Placed"))
@@ -72,6 +73,7 @@ func TestPrunedNode(t *testing.T) {
 // TestPruneAllPublishOne: everything was published and pruned; the next event
 // is delivered, also after a restart, and also when the stream was rebuilt.
 func TestPruneAllPublishOne(t *testing.T) {
+	t.Parallel()
 	var ahead atomic.Int64
 	o := node.Options{Dir: t.TempDir(), Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }}
 	n, stop := start(t, o, recorder("c", "Placed"))

@@ -17,6 +17,7 @@ import (
 // TestVerifyStreamBesidePruning: events that are pruned between the two looks at log and
 // stream are no fault.
 func TestVerifyStreamBesidePruning(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	var ahead atomic.Int64
 	n, err := Open(ctx, Options{Dir: t.TempDir(), Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }})

@@ -152,6 +152,7 @@ func TestVerifyStreamBeforeTheFirstStart(t *testing.T) {
 // published does not get a delivery for each of them later, but gets the next event
 // at once.
 func TestNewsAfterALongBacklog(t *testing.T) {
+	t.Parallel()
 	const backlog = 20_000
 	gate := fault.NewGate() // between two batches, where a consumer holds up no writer
 	o := consumer.Options{Name: "a", Start: consumer.Beginning, Poll: time.Minute, Failpoint: fault.At(fault.ConsumerAfterCommit, 1, gate.Wait), Routes: []consumer.Route{

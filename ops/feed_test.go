@@ -175,6 +175,7 @@ func TestFeed(t *testing.T) {
 // TestResume follows with server-sent events, comes back with the last id, and
 // comes back too late.
 func TestResume(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	r.beat = 100 * time.Millisecond
 	r.append("Made", "Sold", "Made")

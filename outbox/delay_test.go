@@ -14,6 +14,7 @@ var noon = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 // TestNotBefore: what Append makes of it, and what a record says about it.
 func TestNotBefore(t *testing.T) {
+	t.Parallel()
 	later := noon.Add(time.Hour)
 	for name, c := range map[string]struct {
 		at     time.Time

@@ -125,6 +125,7 @@ func TestReadPages(t *testing.T) {
 // TestAppendRefuses checks each limit from both sides. A refused event leaves
 // the caller's transaction usable.
 func TestAppendRefuses(t *testing.T) {
+	t.Parallel()
 	long := func(n int) string { return strings.Repeat("x", n) }
 	for _, tc := range []struct {
 		name  string
@@ -317,6 +318,7 @@ func TestSequenceOutlivesPruning(t *testing.T) {
 
 // TestGuards tries to break the log with plain SQL, as another program might.
 func TestGuards(t *testing.T) {
+	t.Parallel()
 	insert := func(cols, vals string) string {
 		return `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, created_at` + cols + `) VALUES ` + vals
 	}
@@ -388,6 +390,7 @@ func TestStatusView(t *testing.T) {
 }
 
 func TestCheckFindsRemovedEvents(t *testing.T) {
+	t.Parallel()
 	for position, want := range map[int]string{1: "position 2", 2: "position 4", 4: "position 4", 3: "position 3"} {
 		t.Run(fmt.Sprint(position), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "outlog.db")

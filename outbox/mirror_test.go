@@ -135,6 +135,7 @@ func count(t *testing.T, log *outbox.Log) int {
 // TestReaderGetsLateEvents: a reader that is past the position of an event that comes
 // late gets it next, once; one that is not gets it in its place.
 func TestReaderGetsLateEvents(t *testing.T) {
+	t.Parallel()
 	db, log := openMirror(t)
 	seq := uint64(0)
 	come := func(positions ...int64) {

@@ -15,6 +15,7 @@ import (
 // TestPruneKeepsWhatIsNeeded: the holder of an event is named, nothing is deleted,
 // and the event before it can go.
 func TestPruneKeepsWhatIsNeeded(t *testing.T) {
+	t.Parallel()
 	const consumer = `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('%s', %d, 0, '[]', 0, 0)`
 	const parked = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 		SELECT '%s', event_id, position, aggregate_type, aggregate_id, '%s', 0 FROM outbox WHERE position = %d`

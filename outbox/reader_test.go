@@ -31,6 +31,7 @@ func rest(t *testing.T, r *outbox.Reader) (p []int64) {
 // TestReader: 3000 events, a minute apart, of three aggregates and two types by
 // turns: more than one read looks at.
 func TestReader(t *testing.T) {
+	t.Parallel()
 	began := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	now := began
 	db, log := open(t, store.Options{Synchronous: "NORMAL", Now: func() time.Time { return now }})

@@ -93,6 +93,7 @@ func TestTailJoinsPages(t *testing.T) {
 // pages hold, a follower that goes on after the last row it got sees every
 // position.
 func TestTailNeverSkips(t *testing.T) {
+	t.Parallel()
 	l := open(t)
 	const events = 500
 	ctx := testkit.Limited(t)

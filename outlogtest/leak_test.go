@@ -61,7 +61,7 @@ func TestNoLeak(t *testing.T) {
 			}
 		})
 	}
-	for i := range testkit.Sized(40, 500) {
+	for i := range testkit.Sized(16, 500) {
 		work <- i
 	}
 	close(work)

@@ -19,6 +19,7 @@ import (
 // repairs what costs no message, and leaves the rest as it is until a person
 // has decided; then it goes on by itself.
 func TestExternalStreamIsNotDeleted(t *testing.T) {
+	t.Parallel()
 	recreate := func(first uint64) func(r *rig, s *memory) {
 		return func(r *rig, s *memory) { require.NoError(r.t, s.Recreate(r.t.Context(), first)) }
 	}

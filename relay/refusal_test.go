@@ -95,6 +95,7 @@ func TestSecondRunPublishesParkedEvents(t *testing.T) {
 
 // TestManyPoisonEvents: more refused events than a window holds.
 func TestManyPoisonEvents(t *testing.T) {
+	t.Parallel()
 	r := newLog(t)
 	r.maxMessage = 64 << 10
 	r.startBroker()
@@ -116,6 +117,7 @@ func TestManyPoisonEvents(t *testing.T) {
 // TestDeadThenRedriven: attempts end; a redrive sends the whole aggregate in
 // order while others never wait.
 func TestDeadThenRedriven(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	log := &testkit.Lines{}
 	o := quick
@@ -321,6 +323,7 @@ func TestCrashAfterEveryPublish(t *testing.T) {
 // TestStreamLosesTailWithParkedEvents cuts a stream with late and still parked
 // events at every place, and deletes it.
 func TestStreamLosesTailWithParkedEvents(t *testing.T) {
+	t.Parallel()
 	for keep := -1; keep <= 9; keep++ {
 		t.Run(fmt.Sprint(keep), func(t *testing.T) {
 			r := newLog(t)
@@ -377,6 +380,7 @@ func TestStreamLosesTailWithParkedEvents(t *testing.T) {
 // faults: each event is on the stream once, in order of its aggregate.
 // OUTLOG_TEST_SEED repeats one history.
 func TestRandomFaults(t *testing.T) {
+	t.Parallel()
 	seeds := []uint64{}
 	if s := os.Getenv("OUTLOG_TEST_SEED"); s != "" {
 		seed, err := strconv.ParseUint(s, 10, 64)

@@ -145,6 +145,7 @@ func (r *rig) exec(query string, args ...any) {
 // TestStreamOrderIsLogOrder publishes through a broker that loses answers and
 // stores parts of windows.
 func TestStreamOrderIsLogOrder(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	r.append(1500)
 	pub := &flaky{Publisher: r.broker.Publisher(), every: 3}
@@ -202,6 +203,7 @@ func errOr(err, other error) error {
 // TestReconcile breaks the agreement of stream and cursor on the real server
 // in each way, starts a relay, and looks at the result.
 func TestReconcile(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name       string
 		reconciled int64 // how often the second relay had to act
@@ -440,6 +442,7 @@ func (p *takeover) Append(ctx context.Context, base uint64, msgs []relay.Message
 // TestTwoRelaysNeverDouble runs two relays of two owners on one stream: the relay that loses
 // the race for a sequence reconciles, and each event is on the stream once.
 func TestTwoRelaysNeverDouble(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	r.append(500)
 	ctx, cancel := context.WithCancel(t.Context())

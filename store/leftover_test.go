@@ -32,6 +32,7 @@ func execIn(t testing.TB, tx *store.Tx, queries ...string) error {
 // TestCallbackLeavesNothingToTheNext runs callbacks in one transaction. Each leaves
 // something on the connection that would undo or hide what the next one writes.
 func TestCallbackLeavesNothingToTheNext(t *testing.T) {
+	t.Parallel()
 	for name, left := range map[string][]string{
 		"savepoint":             {`SAVEPOINT sp`},
 		"savepoint of a script": {`/* */ SELECT 1; savepoint "sp"; SAVEPOINT other`},

@@ -44,6 +44,7 @@ func TestImpossibleSettingIsRefused(t *testing.T) {
 }
 
 func TestOpenStrangePaths(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"with space.db", "a?b=c&d.db", "100%25.db", "#hash.db", "ünïcode 🎈.db"} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), name)
@@ -183,6 +184,7 @@ func TestLateMigrationIsRefused(t *testing.T) {
 // TestFailedMigrationLeavesNoCopies starts again and again, as a supervisor does. The
 // copy stays only where the failure has left something behind.
 func TestFailedMigrationLeavesNoCopies(t *testing.T) {
+	t.Parallel()
 	for header, copies := range map[string]int{"": 0, "-- +goose NO TRANSACTION\n": 1} {
 		dir := t.TempDir()
 		files := fstest.MapFS{"00001_a.sql": {Data: []byte("-- +goose Up\nCREATE TABLE a (x INTEGER);\n")}}

@@ -153,6 +153,7 @@ func TestWriteThroughAnotherConnectionInACallback(t *testing.T) {
 // TestOpenSQLIsNotMisledByText: comments, strings and scripts hide neither the beginning of a
 // transaction nor its end, and the END of a trigger does not end it.
 func TestOpenSQLIsNotMisledByText(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ begin, inside, end string }{
 		"comment before BEGIN":    {"-- name: Begin :exec\nBEGIN", "SELECT 1", "ROLLBACK"},
 		"comment before ROLLBACK": {"BEGIN", "SELECT 1", "/* one */ /* two\n */ ROLLBACK"},

@@ -38,6 +38,7 @@ func giveBack(t *testing.T, db *store.DB, pages int64) (left int64) {
 // TestGiveBack: the file shrinks by what is free, but for what is kept, and no
 // row is harmed.
 func TestGiveBack(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "outlog.db")
 	db, err := store.Open(t.Context(), store.Options{Path: path})
 	require.NoError(t, err)
@@ -74,6 +75,7 @@ func TestGiveBack(t *testing.T) {
 // TestGiveBackWithoutAutoVacuum: an application's own database keeps its size, and
 // that is no error.
 func TestGiveBackWithoutAutoVacuum(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "app.db")
 	plain, err := sql.Open("sqlite", path)
 	require.NoError(t, err)

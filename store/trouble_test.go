@@ -14,6 +14,7 @@ import (
 // TestTroubleWhileAnotherConnectionHoldsTheLock: it is named while a caller still waits,
 // and its end is noticed although no caller writes again.
 func TestTroubleWhileAnotherConnectionHoldsTheLock(t *testing.T) {
+	t.Parallel()
 	db := open(t, store.Options{BusyTimeout: 1500 * time.Millisecond})
 	run(t, db)
 	forgotten, err := db.OpenSQL().Begin()

@@ -91,6 +91,7 @@ func TestScanCallsForeignCode(t *testing.T) {
 }
 
 func TestTransactionControlRefused(t *testing.T) {
+	t.Parallel()
 	for _, q := range []string{"COMMIT", "END", " /* x */ rollback", "BEGIN", "INSERT INTO t (id) VALUES (77); COMMIT", "RELEASE outlog_update",
 		"ROLLBACK TO outlog_update", "SAVEPOINT OUTLOG_UPDATE", "PRAGMA synchronous = OFF", "ATTACH ':memory:' AS other"} {
 		t.Run(q, func(t *testing.T) {
@@ -123,6 +124,7 @@ func TestSavepointsOfCallbacksWork(t *testing.T) {
 }
 
 func TestNestedUpdateIsAnError(t *testing.T) {
+	t.Parallel()
 	db := open(t, store.Options{})
 	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
 		var nested func(depth int) error

@@ -39,6 +39,7 @@ func (s *scene) prune(through int64) {
 
 // TestTamper changes one thing at a time and names the checks that must see it.
 func TestTamper(t *testing.T) {
+	t.Parallel()
 	const orders, notified, stock = "orders and their events", "one notification per event", "reserved stock"
 	for _, c := range []struct {
 		name   string

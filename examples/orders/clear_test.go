@@ -51,6 +51,7 @@ func (r *rig) history(random *rand.Rand, n int) (all []Receipt) {
 // TestClear undoes the effects after every position: the tables are as they were at that
 // position. Some events are parked, discarded or skipped meanwhile.
 func TestClear(t *testing.T) {
+	t.Parallel()
 	const events = 30
 	for _, o := range Consumers() {
 		for seed := range uint64(4) {
@@ -122,6 +123,7 @@ func TestClearFromAPrunedLog(t *testing.T) {
 // TestResetOnANode resets both consumers to every position of a history, one
 // event of which is discarded: after catching up, everything is as it was.
 func TestResetOnANode(t *testing.T) {
+	t.Parallel()
 	const events = 12
 	r := open(t)
 	all := r.history(rand.New(rand.NewPCG(7, 7)), events)

@@ -102,6 +102,7 @@ func TestShowConsumers(t *testing.T) {
 // TestRefused sends everything that is not an order: the answer names the
 // field, and nothing is written.
 func TestRefused(t *testing.T) {
+	t.Parallel()
 	line := func(s string) string { return `{"customer_id":"ada","lines":[` + s + `]}` }
 	const good = `{"sku":"pen","qty":1,"unit_price_cents":1}`
 	long := strings.Repeat("x", MaxNameBytes+1)

@@ -30,6 +30,7 @@ func newNodeWith(t testing.TB, checks ...store.Check) *outlogtest.Node {
 
 // TestOnANode verifies again and again while a real node applies the events.
 func TestOnANode(t *testing.T) {
+	t.Parallel()
 	n, ctx := newNode(t), t.Context()
 	verify := func() {
 		results, err := n.Store().Verify(ctx)

@@ -52,6 +52,7 @@ func TestConsumers(t *testing.T) {
 // TestPauseBesideABusyConsumer pauses and resumes again and again while events
 // flow: no batch and no pause undoes the other.
 func TestPauseBesideABusyConsumer(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	o := r.options("mail")
 	o.Poll, o.BatchRows = 10*time.Millisecond, 3
@@ -114,6 +115,7 @@ func (r *rig) reset(name string, q consumer.ResetRequest) (admin.ResetResult, er
 
 // TestReset replays from every kind of target, beside a running node.
 func TestReset(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	n, _ := r.run(node.Options{}, r.options("mail"))
 	last := r.append("a", "b", "a", "c").Position
@@ -154,6 +156,7 @@ func TestReset(t *testing.T) {
 // TestResetRefusals: the reason comes back, nothing changes, and the node runs
 // on.
 func TestResetRefusals(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	plain, appends, all, late := r.options("plain"), r.options("appends"), r.options("all"), r.options("late")
 	plain.Clear = nil
@@ -253,6 +256,7 @@ func TestResetBesideAConstantStream(t *testing.T) {
 
 // TestResetOfADiscardedEvent: a reset handles it again, or leaves it discarded.
 func TestResetOfADiscardedEvent(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name string
 		keep bool
@@ -342,6 +346,7 @@ func TestRemove(t *testing.T) {
 
 // TestRemoveInSteps: a large inbox goes in several transactions.
 func TestRemoveInSteps(t *testing.T) {
+	t.Parallel()
 	const events = 12_000
 	r := newRig(t)
 	r.append("a", "b")
@@ -357,6 +362,7 @@ func TestRemoveInSteps(t *testing.T) {
 // TestChangeInterruptsAHandlerThatHangs: a handler that does not return holds the database,
 // and a person can still get past its event. Nothing counts as an attempt.
 func TestChangeInterruptsAHandlerThatHangs(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	o, entered, leave := r.options("mail"), make(chan string, 9), make(chan struct{})
 	o.Routes = []consumer.Route{consumer.Apply("Placed", func(ctx context.Context, tx *store.Tx, e consumer.Event[string]) error {

@@ -20,6 +20,7 @@ import (
 // aggregate wait for it, and the log does not change. After a reset the consumer gets the
 // correction again.
 func TestCorrect(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	r.exec(`CREATE TABLE got (n INTEGER PRIMARY KEY AUTOINCREMENT, consumer TEXT, version INTEGER, data TEXT) STRICT`)
 	take := func(ctx context.Context, tx *store.Tx, name string, version int64, data string) error {

@@ -74,6 +74,7 @@ func TestListAndShow(t *testing.T) {
 // TestSelectors redrives and discards what each selector means, twice: the
 // second time there is nothing to do.
 func TestSelectors(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name     string
 		selector func(r *rig) admin.Selector
@@ -156,6 +157,7 @@ func TestRedriveBesideANode(t *testing.T) {
 
 // TestTwoRedrivesAtOnce: every dead letter is redriven once, by either caller.
 func TestTwoRedrivesAtOnce(t *testing.T) {
+	t.Parallel()
 	const events = 450 // more than two transactions' worth
 	r := newRig(t)
 	r.append(strings.Split(strings.Repeat("abc", events/3), "")...)
@@ -248,6 +250,7 @@ func TestRedriveOfAnAppliedEvent(t *testing.T) {
 // TestRedriveKeepsOrder redrives dead letters whose aggregate has an earlier
 // one.
 func TestRedriveKeepsOrder(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name, policy string
 		redrive      []string

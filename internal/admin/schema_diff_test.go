@@ -92,6 +92,7 @@ func TestParseRefuses(t *testing.T) {
 // TestTypesThatNameEachOther: a schema that is small and grows without end when its
 // references are put in is refused.
 func TestTypesThatNameEachOther(t *testing.T) {
+	t.Parallel()
 	const types = 10
 	defs, fields := map[string]any{}, map[string]any{}
 	for i := range types {

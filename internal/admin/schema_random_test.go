@@ -171,6 +171,7 @@ func refuses(s *jsonschema.Schema, payload any) (refuses, known bool) {
 // it under a changed one, CompareSchemas reports something breaking. Fields that are added
 // are left out: old payloads are assumed not to have them.
 func TestValidatorAgrees(t *testing.T) {
+	t.Parallel()
 	r := random{rand.New(rand.NewPCG(20, 26))}
 	compared, compatible := 0, 0
 	for range 250 {

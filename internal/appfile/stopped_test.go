@@ -78,6 +78,7 @@ func TestIdleFolderIsNotWritten(t *testing.T) {
 // TestTrimBesideARun: the command removes what the run has to leave, because a program
 // always reads.
 func TestTrimBesideARun(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []string{"wal", "delete"} {
 		t.Run(mode, func(t *testing.T) {
 			r := newRig(t)

@@ -16,6 +16,7 @@ const outboxOf = `(id INTEGER PRIMARY KEY AUTOINCREMENT, aggregate_type TEXT, ag
 
 // TestUnfitTables: a table that would lose events is refused, with what to do about it.
 func TestUnfitTables(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ ddl, says string }{
 		"no AUTOINCREMENT":       {strings.Replace("CREATE TABLE outbox "+outboxOf, "AUTOINCREMENT", "/* AUTOINCREMENT */", 1), "without AUTOINCREMENT"},
 		"text key":               {strings.Replace("CREATE TABLE outbox "+outboxOf, "id INTEGER PRIMARY KEY AUTOINCREMENT", "id TEXT PRIMARY KEY", 1), "of type TEXT"},
@@ -67,6 +68,7 @@ func TestOtherNames(t *testing.T) {
 // TestWaitsForTheFile: a file that is not there is waited for and never made; neither is
 // the table.
 func TestWaitsForTheFile(t *testing.T) {
+	t.Parallel()
 	r := newRig(t)
 	r.disconnect()
 	require.NoError(t, os.Remove(r.path))

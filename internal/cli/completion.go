@@ -51,7 +51,7 @@ func (c *completionCmd) Run(out output) error {
 	return err
 }
 
-// completeLine prints the possible completions and exits, if a shell is asking for them.
+// completeLine prints the possible completions of the line in COMP_LINE, and exits.
 func completeLine(ctx context.Context, parser *kong.Kong) {
 	kongplete.Complete(parser, kongplete.WithPredictors(map[string]complete.Predictor{
 		"dir":      complete.PredictDirs("*"),

@@ -96,6 +96,7 @@ func TestCopiedNode(t *testing.T) {
 
 // TestRestoredNode runs a shop on yesterday's backup.
 func TestRestoredNode(t *testing.T) {
+	t.Parallel()
 	_, all := cluster(t)
 	h := collect(t, t.TempDir(), all, headquarters.Options{})
 	dir, backup := copiedShop(t, all, h)
@@ -136,6 +137,7 @@ func TestRestoredHeadquarters(t *testing.T) {
 
 // TestClocks has shops whose clocks are wrong.
 func TestClocks(t *testing.T) {
+	t.Parallel()
 	_, all := cluster(t)
 	h := collect(t, t.TempDir(), all, headquarters.Options{})
 	var logs [][]outbox.Record
@@ -160,6 +162,7 @@ func clock() (now func() time.Time, ahead *atomic.Int64) {
 // TestAwayLongerThanRetention brings back a shop whose events are older than its own
 // retention, and than all that headquarters has pruned.
 func TestAwayLongerThanRetention(t *testing.T) {
+	t.Parallel()
 	const week = 7 * 24 * time.Hour
 	prune := func(db *store.DB, log *outbox.Log, o retention.Options) int64 {
 		r, err := retention.Prune(t.Context(), db, log, o)
@@ -197,6 +200,7 @@ func TestAwayLongerThanRetention(t *testing.T) {
 
 // TestKeepIDs leaves aggregate ids as they are, and counts their versions over all sites.
 func TestKeepIDs(t *testing.T) {
+	t.Parallel()
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{KeepIDs: true})
 	open(t, "shard-1", hub.nats(), node.Options{Dir: t.TempDir()}).sell(1)
@@ -210,6 +214,7 @@ func TestKeepIDs(t *testing.T) {
 
 // TestForgottenEventsStayKnown copies a shop after headquarters has pruned its events.
 func TestForgottenEventsStayKnown(t *testing.T) {
+	t.Parallel()
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	dir, twin := copiedShop(t, hub.nats(), h)
@@ -228,6 +233,7 @@ func TestForgottenEventsStayKnown(t *testing.T) {
 // TestSameIDs has two shops whose applications number their events from 1, without a time:
 // both have an event with the same id.
 func TestSameIDs(t *testing.T) {
+	t.Parallel()
 	_, all := cluster(t)
 	h := collect(t, t.TempDir(), all, headquarters.Options{})
 	const id = "00000000000000000000000001"
@@ -248,6 +254,7 @@ func TestSameIDs(t *testing.T) {
 
 // TestNothingIsPrunedBeforeHeadquartersHasIt: what a shop still has to send holds its log.
 func TestNothingIsPrunedBeforeHeadquartersHasIt(t *testing.T) {
+	t.Parallel()
 	hub := newHub(t, server.Options{})
 	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
 	s.sell(3)
@@ -296,6 +303,7 @@ func TestRefusedEvent(t *testing.T) {
 
 // TestNoRoom fills headquarters' disk up to its budget: events wait at the sites.
 func TestNoRoom(t *testing.T) {
+	t.Parallel()
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	var full atomic.Bool
@@ -326,6 +334,7 @@ func TestNoRoom(t *testing.T) {
 
 // TestRights gives each shop two permissions, and one shop one too few at first.
 func TestRights(t *testing.T) {
+	t.Parallel()
 	user := func(name string, publish, subscribe string) *server.User {
 		return &server.User{Username: name, Password: "secret-" + name, Permissions: &server.Permissions{
 			Publish: &server.SubjectPermission{Allow: []string{publish}}, Subscribe: &server.SubjectPermission{Allow: []string{subscribe}}}}
@@ -362,6 +371,7 @@ func TestRights(t *testing.T) {
 
 // TestTwoHeadquarters splits the sites between two machines by a mapping on the servers.
 func TestTwoHeadquarters(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "hub.conf")
 	require.NoError(t, os.WriteFile(path, []byte(`mappings = { "up.*": "hq.{{partition(2,1)}}.{{wildcard(1)}}" }`), 0o600))
 	o, err := server.ProcessConfigFile(path)

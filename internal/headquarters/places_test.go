@@ -109,6 +109,7 @@ func TestMove(t *testing.T) {
 // TestTwoOnOneSubject runs two headquarters on one subject by mistake: the second one gets
 // all events, too, or says what is wrong.
 func TestTwoOnOneSubject(t *testing.T) {
+	t.Parallel()
 	hub := newHub(t, server.Options{})
 	first := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})

@@ -103,6 +103,7 @@ func TestDiscardLetsTheAggregateGoOn(t *testing.T) {
 // TestFirstStart: many rows that may have been delivered before come in only if a person
 // says so.
 func TestFirstStart(t *testing.T) {
+	t.Parallel()
 	for from, want := range map[string]int{"": 0, intake.Beginning: 701, intake.Now: 1} {
 		t.Run("from "+from, func(t *testing.T) {
 			r := newRig(t, store.Options{})
@@ -177,6 +178,7 @@ func (c *cutOff) Read(ctx context.Context, after intake.Place) (intake.Batch, er
 // TestStartCutOff: a first start that was to leave out what is there, and ended halfway,
 // does not make the next one deliver the rest.
 func TestStartCutOff(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, store.Options{})
 	for range 1200 {
 		r.insert("1", "{}")

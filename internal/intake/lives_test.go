@@ -22,6 +22,7 @@ var lives = flag.Int("lives", testkit.Sized(3, 8), "how many lives TestLivesOfAS
 // TestLivesOfASource: whatever an application and its owner do to the file, each row
 // that the intake could see becomes one event.
 func TestLivesOfASource(t *testing.T) {
+	t.Parallel()
 	for seed := range *lives {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			l := newLife(t, uint64(seed))

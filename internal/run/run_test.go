@@ -213,6 +213,7 @@ func TestFailingAggregateWaitsAlone(t *testing.T) {
 // TestCorrectedPayloadIsDelivered: the receiver gets it, under the event's own id and before
 // the later event of its aggregate.
 func TestCorrectedPayloadIsDelivered(t *testing.T) {
+	t.Parallel()
 	a, r := newApp(t), newReceiver(t)
 	refused := make(chan string, 10)
 	r.answer(func(e admin.Event) int {
@@ -238,6 +239,7 @@ func TestCorrectedPayloadIsDelivered(t *testing.T) {
 
 // TestGonePausesTheTarget, and a resume begins with the event that was refused.
 func TestGonePausesTheTarget(t *testing.T) {
+	t.Parallel()
 	a, r := newApp(t), newReceiver(t)
 	r.answer(func(admin.Event) int { return 410 })
 	s := launch(t, a.config("deliver: { crm: { webhook: "+r.url+" } }\n"))
@@ -320,6 +322,7 @@ func TestWorkerAnswersAfterARestart(t *testing.T) {
 // TestWorkersKeepTheOrder: workers get the events of an aggregate in order, and no
 // event is lost when a worker dies with its lease.
 func TestWorkersKeepTheOrder(t *testing.T) {
+	t.Parallel()
 	a := newApp(t)
 	s := launch(t, a.config("deliver: { reports: { pull: true } }\n"))
 	for i := range 6 {
