@@ -22,6 +22,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/relay"
 )
 
@@ -284,11 +285,25 @@ func TestListenerWithTLS(t *testing.T) {
 	_, err = nats.Connect("tls://"+b.Listening(), nats.UserInfo(clientUser, testToken))
 	var unknown *tls.CertificateVerificationError
 	require.ErrorAs(t, err, &unknown)
+}
 
-	// An external broker takes the same files, and refuses to send its token to
-	// a server whose certificate it cannot verify.
-	_, err = New(Options{LogID: "l", NATS: NATS{URL: "tls://" + b.Listening(), CA: cert}})
-	require.NoError(t, err)
+// TestCertificatesOfBothSides: a listener with a CA wants a client's certificate, and a broker
+// with a URL shows one. Without the CA the broker refuses the server, and says which setting helps.
+func TestCertificatesOfBothSides(t *testing.T) {
+	t.Parallel()
+	cert, key := selfSigned(t)
+	b, _ := listening(t, NATS{Cert: cert, Key: key, CA: cert})
+	connect := func(n NATS) error {
+		n.URL = "tls://" + clientUser + ":" + testToken + "@" + b.Listening()
+		client, err := New(Options{LogID: "l", NATS: n})
+		require.NoError(t, err)
+		client.dial = outside(t.Context(), testkit.Limit)
+		defer client.closeLinks()
+		return client.connect(t.Context())
+	}
+	require.NoError(t, connect(NATS{CA: cert, Cert: cert, Key: key}))
+	require.Error(t, connect(NATS{CA: cert}))
+	require.ErrorContains(t, connect(NATS{Cert: cert, Key: key}), "--nats-ca")
 }
 
 // selfSigned writes a certificate for loopback, and its key.

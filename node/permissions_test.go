@@ -59,3 +59,18 @@ func TestMissingPermission(t *testing.T) {
 		})
 	}
 }
+
+// TestStreamThatCannotBeMarked: without the permission to update its stream the node works, and
+// says that it cannot tell a copy of its database.
+func TestStreamThatCannotBeMarked(t *testing.T) {
+	t.Parallel()
+	c := startServers(t, 1)
+	p := narrow("shop", "shop")
+	p.Publish.Deny = []string{"$JS.API.STREAM.UPDATE.>"}
+	c.restrict(p)
+	o := node.Options{NATS: broker.NATS{URL: "nats://shop:secret@" + c.url()[len("nats://"):], Subject: "shop", Name: "shop"}}
+	n, _ := start(t, o, recorder("a", "Placed"))
+	requireAllOnce(t, n, "a", appendMany(t, n, 10))
+	require.Contains(t, n.Status().Relay.Risk, "a copy of this database could take it over")
+	require.Empty(t, n.NotReady(t.Context()))
+}

@@ -40,6 +40,7 @@ func TestPartOfTheSchema(t *testing.T) {
 func TestTablesThatOnlyTheApplicationUnderstands(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.db")
 	outside(t, path, `PRAGMA journal_mode = WAL`, `CREATE TABLE people (id INTEGER PRIMARY KEY, name TEXT)`, `INSERT INTO people (name) VALUES ('Ann'), ('bob')`,
+		`CREATE INDEX people_by_name ON people (name)`,
 		`PRAGMA writable_schema = ON`, `UPDATE sqlite_schema SET sql = replace(sql, 'name TEXT', 'name TEXT COLLATE LOCALIZED')`)
 	db, err := store.Open(t.Context(), store.Options{Path: path})
 	require.NoError(t, err)
@@ -52,11 +53,12 @@ func TestTablesThatOnlyTheApplicationUnderstands(t *testing.T) {
 		require.NoError(t, err)
 		defer reader.Close()
 		var names string
-		require.NoError(t, reader.Reader().QueryRow(`SELECT group_concat(name) FROM people`).Scan(&names))
+		require.NoError(t, reader.Reader().QueryRow(`SELECT group_concat(name) FROM people NOT INDEXED`).Scan(&names))
 		require.Equal(t, "Ann,bob", names)
 		results, err := reader.Verify(t.Context())
 		require.NoError(t, err)
 		require.True(t, results[0].OK, results[0].Detail)
+		require.Contains(t, results[0].Detail, "only the application can check: people")
 	}
 }
 

@@ -71,6 +71,11 @@ func TestJudge(t *testing.T) {
 		"appends will be refused":       {Facts{Disk: Disk{Narrow: "58 of 64 MiB are used"}}, []string{"disk false " + Filling}},
 		"little room on a large disk":   {Facts{Disk: Disk{Free: littleRoom - 1, Total: 1 << 40}}, []string{"disk false " + Filling}},
 		"the same room on a small disk": {Facts{Disk: Disk{Free: littleRoom - 1, Total: 1 << 30}}, nil},
+		"a site without a line":         {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{ago(apartAfter), "x"}}}, []string{"headquarters false " + Apart}},
+		"a site without for a moment":   {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{ago(apartAfter / 2), "x"}}}, nil},
+		"no longer a site":              {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Gone: true}}, []string{"headquarters false " + Apart}},
+		"the stream loses messages":     {Facts{Relay: RelayFacts{Risk: "work-queue"}}, []string{"stream false " + Lossy}},
+		"the file is on a network":      {Facts{Database: Database{Risks: []error{store.ErrNetworkFS}}}, []string{"database false " + Risky}},
 		"killed again and again":        {Facts{Deaths: manyDeaths}, []string{"node false " + Killed}},
 	} {
 		c.facts.Now = now

@@ -1,0 +1,108 @@
+package headquarters_test
+
+import (
+	"context"
+	"crypto/rand"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/admin"
+	"outlog/internal/headquarters"
+	"outlog/internal/health"
+	"outlog/internal/parked"
+	"outlog/internal/testkit"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// published returns the result of the check that covers both relays.
+func (s *shop) published() store.Result {
+	results, err := s.node.Store().Verify(s.t.Context())
+	require.NoError(s.t, err)
+	return results[slices.IndexFunc(results, func(r store.Result) bool { return r.Name == "published or pending" })]
+}
+
+// TestDrainAndVerifyAtASite: both cover the relay to headquarters.
+func TestDrainAndVerifyAtASite(t *testing.T) {
+	t.Parallel()
+	hub := newHub(t, server.Options{})
+	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
+	s.sell(3)
+	eventually(t, "the stream has them", func() bool { return s.node.Status().Relay.Position == 3 })
+	eventually(t, "Drain waits for headquarters", func() bool {
+		soon, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		err := s.node.Drain(soon)
+		return err != nil && strings.Contains(err.Error(), parked.Upstream+" is at position 0 of 3")
+	})
+	require.Contains(t, s.published().Detail, "headquarters: 0 published, 0 parked, 3 pending")
+
+	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	require.NoError(t, s.node.Drain(testkit.Limited(t)))
+	require.Equal(t, 3, h.count())
+	require.Contains(t, s.published().Detail, "headquarters: 3 published, 0 parked, 0 pending")
+
+	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_upstream_publications`)
+		return err
+	}))
+	require.False(t, s.published().OK)
+	require.Contains(t, s.published().Detail, "headquarters: event at position 1")
+}
+
+// TestNoLongerASite: a node that starts without Site says that its log still keeps events for
+// headquarters, until a person removes that relay.
+func TestNoLongerASite(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := open(t, "shop", newHub(t, server.Options{}).nats(), node.Options{Dir: dir})
+	s.sell(3)
+	s.stop()
+
+	apart := func() bool {
+		n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})
+		require.NoError(t, err)
+		defer n.Close()
+		require.Empty(t, n.NotReady(t.Context()))
+		return slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Symptom == health.Apart })
+	}
+	require.True(t, apart())
+	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), NoMigrate: true})
+	require.NoError(t, err)
+	_, err = admin.Remove(t.Context(), db, parked.Upstream)
+	require.NoError(t, err)
+	require.NoError(t, db.Close())
+	require.False(t, apart())
+}
+
+// TestServerWithSmallMessages: events that fit only one by one go one by one. One that does not
+// fit is refused, and holds up its aggregate alone.
+func TestServerWithSmallMessages(t *testing.T) {
+	t.Parallel()
+	hub := newHub(t, server.Options{MaxPayload: 8 << 10})
+	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
+	var events []outbox.Event
+	for i, size := range []int{5 << 10, 5 << 10, 5 << 10, 20 << 10, 5 << 10, 5 << 10} {
+		payload := make([]byte, size) // random, so that it is not compressed
+		_, _ = rand.Read(payload)
+		events = append(events, outbox.Event{AggregateType: "order", AggregateID: strconv.Itoa(i), Type: "Scanned", ContentType: "image/png", Payload: payload})
+	}
+	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := s.node.Append(t.Context(), tx, events...)
+		return err
+	}))
+	requireUnion(t, h, slices.Delete(slices.Clone(s.events()), 3, 4))
+	var position int64
+	var reason string
+	require.NoError(t, s.node.Store().Reader().QueryRow(`SELECT position, last_error FROM outlog_parked WHERE consumer = ?`, parked.Upstream).Scan(&position, &reason))
+	require.EqualValues(t, 4, position)
+	require.Contains(t, reason, "larger than the NATS server takes")
+}
