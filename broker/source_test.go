@@ -263,6 +263,7 @@ func TestLaggingSourceSkips(t *testing.T) {
 // TestLaggingSourceWithNothingToSkip: where the new durable would begin in the same
 // place, as it does while the relay may not publish, the old one goes on.
 func TestLaggingSourceWithNothingToSkip(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
 		b, p, _ := up(t, o)

@@ -130,6 +130,7 @@ func TestChainOfEffectsNeedsNoPolls(t *testing.T) {
 // and causes no dead letters and no counted attempts. Afterwards all events are
 // applied in order.
 func TestEffectBehindAnOutage(t *testing.T) {
+	testkit.OnlyWhole(t)
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}

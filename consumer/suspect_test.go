@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -122,14 +123,16 @@ func child(path, kind string) error {
 // TestEventThatEndsTheProcessIsIsolated: after three process deaths while it ran and three
 // more while it ran alone, an event is dead without being run; all the others are applied.
 func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
-	for kind, events := range map[string][]string{
+	kinds := map[string][]string{
 		"apply":            {"a", "b", "killer", "c", "killer", "d"},
 		"do":               {"a", "b", "killer", "c", "killer", "d"},
 		"first":            {"killer", "a"},
 		"beside-ailing":    {"a", "ailing", "killer", "b"},
 		"do-beside-ailing": {"a", "killer", "ailing", "b"},
 		"behind-ailing":    {"dead", "a", "dead", "killer", "dead", "b"},
-	} {
+	}
+	for _, kind := range testkit.Sample(slices.Sorted(maps.Keys(kinds))) {
+		events := kinds[kind]
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			path := emptyDB(t)

@@ -152,6 +152,7 @@ func TestVerifyStreamBeforeTheFirstStart(t *testing.T) {
 // published does not get a delivery for each of them later, but gets the next event
 // at once.
 func TestNewsAfterALongBacklog(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	const backlog = 20_000
 	gate := fault.NewGate() // between two batches, where a consumer holds up no writer

@@ -7,12 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/platform"
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
 // TestCacheTakesWhatItMay works on a table that is larger than the page cache, and
 // measures the memory that the cache has taken.
 func TestCacheTakesWhatItMay(t *testing.T) {
+	testkit.OnlyWhole(t)
 	const mib = 1 << 20
 	resident := func() int64 {
 		f, ok := platform.FootprintOf(os.Getpid())

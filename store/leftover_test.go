@@ -94,6 +94,7 @@ func TestClean(t *testing.T) {
 // TestStatementsAreForgotten: query builders write texts of ever new lengths. Their
 // prepared statements do not stay in memory.
 func TestStatementsAreForgotten(t *testing.T) {
+	testkit.OnlyWhole(t)
 	db := open(t, store.Options{})
 	taken := func() int64 {
 		f, ok := platform.FootprintOf(os.Getpid())

@@ -362,6 +362,7 @@ func TestRemoveInSteps(t *testing.T) {
 // TestChangeInterruptsAHandlerThatHangs: a handler that does not return holds the database,
 // and a person can still get past its event. Nothing counts as an attempt.
 func TestChangeInterruptsAHandlerThatHangs(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	r := newRig(t)
 	o, entered, leave := r.options("mail"), make(chan string, 9), make(chan struct{})

@@ -58,6 +58,7 @@ print(failed)
 // TestApplicationIsNotDisturbed: transactions that read and then write succeed, although
 // taken rows are removed meanwhile.
 func TestApplicationIsNotDisturbed(t *testing.T) {
+	testkit.OnlyWhole(t)
 	transactions := testkit.Sized[int64](300, 1500)
 	for _, c := range []struct {
 		mode    string

@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/intake"
+	"outlog/internal/testkit"
 )
 
 // TestTablesOfTools: the table that a tool makes of the text for it is one that can be read,
@@ -18,6 +19,7 @@ import (
 // database. OUTLOG_TEST_PYTHON names a Python that has the libraries, and
 // OUTLOG_TEST_NODE_MODULES a directory with the packages for Node.
 func TestTablesOfTools(t *testing.T) {
+	testkit.OnlyWhole(t)
 	python := cmp.Or(os.Getenv("OUTLOG_TEST_PYTHON"), "python3")
 	for _, c := range []struct {
 		tool, program, app string

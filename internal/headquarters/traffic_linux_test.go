@@ -139,6 +139,7 @@ func (m *meter) total() int64 {
 // TestDeadConnection: a site notices within seconds that its connection leads nowhere, and
 // makes another one.
 func TestDeadConnection(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})

@@ -235,6 +235,7 @@ func TestPlans(t *testing.T) {
 // TestDeepLine: what an event costs does not grow with the number of events of its
 // aggregate that are parked, whatever their states.
 func TestDeepLine(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for name, tc := range map[string]struct {
 		skipDead bool
 		dead     int // of 10
