@@ -134,7 +134,7 @@ func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (a Answer,
 		return a, err
 	}
 	if refused == 0 {
-		q.Held = 0 // they wait behind an event for later
+		q.Held = 0 // they wait for a delayed event
 	}
 	if oldest = cmp.Or(refused, oldest); oldest != 0 {
 		q.Waits = max(1, (u.db.Now().UnixMicro()-oldest)/1000)
