@@ -14,6 +14,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// plainServer runs a NATS server without JetStream until the test ends.
+func plainServer(t *testing.T) *server.Server {
+	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
+	require.NoError(t, err)
+	s.Start()
+	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+	require.True(t, s.ReadyForConnections(time.Minute))
+	return s
+}
+
 // TestRefusedConnectionsAreRare: a site on a mobile line pays for each connection, also for
 // those that a server ends because a permission is missing.
 func TestRefusedConnectionsAreRare(t *testing.T) {
@@ -51,11 +61,7 @@ func TestRefusedConnectionsAreRare(t *testing.T) {
 
 // TestAnswersGoToInboxesOnly: a site must not have headquarters publish onto a stream.
 func TestAnswersGoToInboxesOnly(t *testing.T) {
-	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: -1, NoSigs: true, NoLog: true})
-	require.NoError(t, err)
-	s.Start()
-	defer func() { s.Shutdown(); s.WaitForShutdown() }()
-	require.True(t, s.ReadyForConnections(time.Minute))
+	s := plainServer(t)
 	l, err := NewLine(NATS{URL: s.ClientURL()}, "test", nil)
 	require.NoError(t, err)
 	defer l.Close()
@@ -76,4 +82,48 @@ func TestAnswersGoToInboxesOnly(t *testing.T) {
 		}})
 	require.Len(t, asked, 1)
 	require.Equal(t, "inbox", testkit.Receive(t, asked))
+}
+
+// TestQuestionWithoutRoom gets Busy at once, while an earlier one is being answered. A question
+// that is larger than the room is answered when it is alone.
+func TestQuestionWithoutRoom(t *testing.T) {
+	t.Parallel()
+	s := plainServer(t)
+	line := func() *Line {
+		l, err := NewLine(NATS{URL: s.ClientURL()}, t.Name(), nil)
+		require.NoError(t, err)
+		t.Cleanup(l.Close)
+		return l
+	}
+	ctx, stop := context.WithCancel(testkit.Limited(t))
+	defer stop()
+	ready, begun, goOn, ended := make(chan struct{}), make(chan struct{}), make(chan struct{}), make(chan error, 1)
+	answering, asking := line(), line()
+	go func() {
+		ended <- answering.Answer(ctx, []string{"q"}, Answers{Room: 4, Busy: []byte("busy"), Ready: func() { close(ready) },
+			Answer: func(ctx context.Context, _ string, question []byte) []byte {
+				close(begun)
+				select {
+				case <-goOn:
+				case <-ctx.Done():
+				}
+				return question
+			}})
+	}()
+	testkit.Receive(t, ready)
+	ask := func(question string) string {
+		answer, err := asking.Ask(ctx, "q", []byte(question))
+		if err != nil {
+			return err.Error()
+		}
+		return string(answer)
+	}
+	first := make(chan string, 1)
+	go func() { first <- ask("more than the room") }()
+	testkit.Receive(t, begun)
+	require.Equal(t, "busy", ask("?"))
+	close(goOn)
+	require.Equal(t, "more than the room", testkit.Receive(t, first))
+	stop()
+	require.NoError(t, testkit.Receive(t, ended))
 }

@@ -5,21 +5,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 )
 
 func TestServerWithoutJetStreamIsNamed(t *testing.T) {
-	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
-	require.NoError(t, err)
-	s.Start()
-	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-	require.True(t, s.ReadyForConnections(time.Minute))
+	s := plainServer(t)
 	o := quick(t)
 	o.NATS = NATS{URL: s.ClientURL()}
 	b, _ := run(t, o)
 	require.NoError(t, b.WaitUp(deadline(t)))
-	_, err = b.Tail(deadline(t))
+	_, err := b.Tail(deadline(t))
 	require.ErrorContains(t, err, "nats-server -js")
 }
 
