@@ -122,17 +122,15 @@ func run(ctx context.Context, args []string, out output) (status int) {
 // commandsFor returns the part of commands that a command line needs: a parser of all takes a
 // third of a short command's time. Serve is always in it, for keepSettings.
 func commandsFor(args []string) any {
-	var fields []reflect.StructField
-	named := false
-	for f := range reflect.TypeFor[commands]().Fields() {
-		is := len(args) > 0 && strings.ToLower(f.Name) == strings.ReplaceAll(args[0], "-", "")
-		if named = named || is; is || f.Name == "Serve" {
-			fields = append(fields, f)
-		}
-	}
-	if !named || strings.HasPrefix(args[0], "-") {
+	if len(args) == 0 || strings.HasPrefix(args[0], "-") {
 		return &commands{}
 	}
+	all, word := reflect.TypeFor[commands](), strings.ReplaceAll(args[0], "-", "")
+	named, ok := all.FieldByNameFunc(func(name string) bool { return strings.ToLower(name) == word })
+	if !ok {
+		return &commands{}
+	}
+	fields := slices.DeleteFunc(slices.Collect(all.Fields()), func(f reflect.StructField) bool { return f.Name != named.Name && f.Name != "Serve" })
 	return reflect.New(reflect.StructOf(fields)).Interface()
 }
 
