@@ -1,11 +1,15 @@
 package web
 
 import (
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -21,44 +25,127 @@ func ask(h http.Handler, method, target string, header http.Header, body string)
 	return w
 }
 
-// TestLogin: a browser gets a form, and with the token a cookie that lets it act under
-// its name, or only read with the other token. Another token ends all sessions.
+const actToken, readToken = "act-act-act-act-act", "read-read-read-read"
+
+// whoami answers with the caller's name and rights.
+var whoami = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	_, _ = w.Write([]byte(Caller(r) + map[bool]string{true: " acts", false: " reads"}[MayAct(r)]))
+})
+
+func logIn(h http.Handler, target, token, next string) *httptest.ResponseRecorder {
+	form := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Origin": {"https://127.0.0.1"}}
+	return ask(h, "POST", target, form, url.Values{"name": {"Ada"}, "token": {token}, "next": {next}}.Encode())
+}
+
+func cookieOf(w *httptest.ResponseRecorder) http.Header {
+	return http.Header{"Cookie": {sessionCookie + "=outdated; " + sessionCookie + "=" + w.Result().Cookies()[0].Value}}
+}
+
+// TestLogin: the cookie gives the rights of the token that was typed, in the console only. It
+// outlives a restart, but not the logout, its age or a change of the token.
 func TestLogin(t *testing.T) {
-	access := Access{Addr: "127.0.0.1:80", Token: "act-act-act-act-act", ReadToken: "read-read-read-read"}
-	h := Guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = w.Write([]byte(Caller(r) + map[bool]string{true: " acts", false: " reads"}[MayAct(r)]))
-	}), access)
+	synctest.Test(t, func(t *testing.T) {
+		access := Access{Addr: "127.0.0.1:80", Token: actToken, ReadToken: readToken, Dir: t.TempDir()}
+		h := Guard(whoami, access)
+		require.Empty(t, logIn(h, "/status/?login", "guess", "").Result().Cookies())
+
+		for token, want := range map[string]string{actToken: "Ada acts", readToken: "Ada reads"} {
+			w := logIn(h, "/status/?login", token, "")
+			cookie, kept := w.Result().Cookies()[0], cookieOf(w)
+			require.True(t, cookie.HttpOnly && cookie.Secure && cookie.SameSite == http.SameSiteLaxMode)
+			require.Empty(t, cookie.Path, "the browser limits it to the folder of the form")
+			require.Equal(t, want, ask(h, "GET", "/status", kept, "").Body.String())
+			require.Equal(t, token == actToken, ask(h, "POST", "/status/act", kept, "").Code == 200)
+			for _, path := range []string{"/events", "/pull/w", "/statuses", "/internal/status", "/status%2Fx"} {
+				require.Equal(t, 401, ask(h, "GET", path, kept, "").Code, path)
+			}
+			stored, err := os.ReadFile(filepath.Join(access.Dir, sessionsFile))
+			require.NoError(t, err)
+			require.NotContains(t, string(stored), cookie.Value)
+
+			changed := Access{Addr: access.Addr, Token: "another-token-than-before", Dir: access.Dir}
+			require.Equal(t, 401, ask(Guard(whoami, changed), "GET", "/status", kept, "").Code)
+			require.Equal(t, want, ask(Guard(whoami, access), "GET", "/status", kept, "").Body.String(), "after a restart")
+
+			other := cookieOf(logIn(h, "/status/?login", token, ""))
+			require.Negative(t, ask(h, "POST", "/status/?logout", kept, "").Result().Cookies()[0].MaxAge)
+			require.Equal(t, 401, ask(h, "GET", "/status", kept, "").Code)
+			require.Equal(t, 401, ask(Guard(whoami, access), "GET", "/status", kept, "").Code, "after a restart")
+			require.Equal(t, 200, ask(h, "GET", "/status", other, "").Code, "another browser stays logged in")
+			time.Sleep(sessionAge + time.Second)
+			require.Equal(t, 401, ask(h, "GET", "/status", other, "").Code)
+		}
+		require.Equal(t, "/status", logIn(h, "/status?login", actToken, "").Result().Cookies()[0].Path)
+
+		access.Dir = filepath.Join(access.Dir, "missing")
+		h = Guard(whoami, access)
+		require.Equal(t, 200, ask(h, "GET", "/status", cookieOf(logIn(h, "/status/?login", actToken, "")), "").Code, "although it cannot be saved")
+	})
+}
+
+// TestLoginReturnsToTheLink: the form keeps path and query, and leads nowhere outside the console.
+func TestLoginReturnsToTheLink(t *testing.T) {
+	h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: actToken})
 	browser := http.Header{"Accept": {"text/html,*/*"}}
-	w := ask(h, "GET", "/status", browser, "")
-	require.Equal(t, 401, w.Code)
-	require.Contains(t, w.Body.String(), `action="?login"`)
-	require.NotContains(t, w.Header().Get("WWW-Authenticate"), "Basic", "no window of the browser's")
-
-	form := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "X-Forwarded-Proto": {"https"}}
-	w = ask(h, "POST", "/status?login", form, url.Values{"name": {"Ada"}, "token": {"guess"}}.Encode())
-	require.Equal(t, 401, w.Code)
-	require.Empty(t, w.Result().Cookies())
-
-	for token, want := range map[string]string{access.Token: "Ada acts", access.ReadToken: "Ada reads"} {
-		w = ask(h, "POST", "/status?login", form, url.Values{"name": {"Ada"}, "token": {token}}.Encode())
-		require.Equal(t, 303, w.Code)
-		require.Equal(t, "?", w.Header().Get("Location"))
-		cookie := w.Result().Cookies()[0]
-		require.True(t, cookie.HttpOnly && cookie.Secure && cookie.SameSite == http.SameSiteLaxMode)
-		require.NotContains(t, cookie.Value, token)
-		kept := http.Header{"Cookie": {cookie.Name + "=" + cookie.Value}}
-		require.Equal(t, want, ask(h, "GET", "/status", kept, "").Body.String())
-		require.Equal(t, token == access.Token, ask(h, "POST", "/act", kept, "").Code == 200)
-
-		forged := []byte(cookie.Value)
-		forged[len(forged)-1] ^= 1
-		require.Equal(t, 401, ask(h, "GET", "/status", http.Header{"Cookie": {cookie.Name + "=" + string(forged)}}, "").Code)
-		changed := Guard(http.NotFoundHandler(), Access{Addr: access.Addr, Token: "another-token-than-before"})
-		require.Equal(t, 401, ask(changed, "GET", "/status", kept, "").Code)
+	for target, want := range map[string]string{
+		"/status":                `action="./status/?login"><input type="hidden" name="next" value="">`,
+		"/status/event/7":        `action="./../?login"><input type="hidden" name="next" value="event/7">`,
+		"/status/find?q=order/1": `action="./?login"><input type="hidden" name="next" value="find?q=order/1">`,
+	} {
+		w := ask(h, "GET", target, browser, "")
+		require.Equal(t, 401, w.Code)
+		require.Contains(t, w.Body.String(), want)
+		require.NotContains(t, w.Header().Get("WWW-Authenticate"), "Basic", "no window of the browser's")
 	}
-	w = ask(h, "POST", "/status?logout", http.Header{}, "")
-	require.Equal(t, 303, w.Code)
-	require.Negative(t, w.Result().Cookies()[0].MaxAge, "the browser forgets the session")
-	_, valid := access.resume(session(access.Token, "Ada", time.Now().Add(-time.Second)), time.Now())
-	require.False(t, valid, "a session ends")
+	require.Equal(t, "./status", ask(h, "GET", "/", browser, "").Header().Get("Location"))
+	for next, want := range map[string]string{"find?q=a..b": "./find?q=a..b", "../x": "./", "%2e%2e/x": "./", "https://x.example": "./https://x.example"} {
+		require.Equal(t, want, logIn(h, "/status/?login", actToken, next).Header().Get("Location"))
+	}
+}
+
+// TestScopedToken: a route's own token opens that route only, with or without a main token.
+func TestScopedToken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		scoped := func(r *http.Request) string { return map[string]string{"/a": "token-a", "/b": "token-b"}[r.URL.Path] }
+		for _, main := range []string{"", actToken} {
+			h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: main, Scoped: scoped})
+			allowed := func(path, token string) bool {
+				return ask(h, "POST", path, http.Header{"Authorization": {"Bearer " + token}}, "").Code == 200
+			}
+			require.True(t, allowed("/a", "token-a"))
+			require.False(t, allowed("/b", "token-a"))
+			require.False(t, allowed("/a", ""))
+			require.Equal(t, 401, ask(h, "POST", "/a", nil, "").Code)
+			require.Equal(t, main != "", allowed("/a", actToken))
+			require.Equal(t, main == "", allowed("/status/act", "token-a"))
+			require.Empty(t, logIn(h, "/status/?login", "token-a", "").Result().Cookies())
+		}
+	})
+}
+
+// TestWrongTokensAreSlowedAndLogged, whether they come in the form or in a header. The right
+// token is not delayed, and the log has neither.
+func TestWrongTokensAreSlowedAndLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var logged strings.Builder
+		h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: "s3cret", ReadToken: readToken, Log: slog.New(slog.NewTextHandler(&logged, nil))})
+		require.Equal(t, 1, strings.Count(logged.String(), "token is short"))
+		took := func(do func()) time.Duration {
+			began := time.Now()
+			do()
+			return time.Since(began)
+		}
+		form := func() { logIn(h, "/status/?login", "gue55", "") }
+		header := func() { ask(h, "GET", "/events", http.Header{"Authorization": {"Bearer gue55"}}, "") }
+		require.Equal(t, failureDelayMin, took(form))
+		for range 30 {
+			form()
+		}
+		require.Equal(t, failureDelayMax, took(header))
+		require.Zero(t, took(func() { require.Equal(t, 303, logIn(h, "/status/?login", "s3cret", "").Code) }))
+		require.Equal(t, 3, strings.Count(logged.String(), "login failed"))
+		require.NotRegexp(t, "s3cret|gue55", logged.String())
+		time.Sleep(failuresForget)
+		require.Equal(t, failureDelayMin, took(header))
+	})
 }

@@ -1,5 +1,5 @@
 // Package web has the parts that all HTTP servers of the program share: access control
-// (guard.go, listen.go), input checks (input.go), error responses (problem.go, mux.go), panic
+// (guard.go, listen.go, login.go), input checks (input.go), error responses (problem.go, mux.go), panic
 // recovery (recover.go), tracing (trace.go), and start and stop (serve.go, health.go).
 //
 // # Invariants, each with its guard
@@ -13,6 +13,8 @@
 //     (TestGuard).
 //  4. Every refusal is application/problem+json (TestMux, TestRecover).
 //  5. The token is never logged and never sent (TestGuard).
+//  6. A route's own token allows nothing else (TestScopedToken), and the login cookie
+//     nothing outside the console or after the logout (TestLogin).
 //
 // A handler is usually built as
 //

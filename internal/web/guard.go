@@ -2,6 +2,7 @@ package web
 
 import (
 	"cmp"
+	"log/slog"
 	"net"
 	"net/http"
 	"strings"
@@ -12,18 +13,18 @@ import (
 //   - its Host header names loopback, the host of Addr or PublicHost (else 421): a page whose own domain points at
 //     127.0.0.1 sends its own name. A server that listens on every interface answers
 //     for any name if there is a token: no page of another origin has that;
-//   - it carries a token, if there is one, as "Authorization: Bearer <token>", as the
-//     password of Basic authentication, or in the cookie that the login form sets
-//     (else 401); GET /healthz needs none;
-//   - it changes nothing, if the token is ReadToken (else 403);
 //   - it is not a request of a page of another origin that could change
-//     something (else 403).
+//     something (else 403);
+//   - it carries a token, if one is required, as "Authorization: Bearer <token>" or as the
+//     password of Basic authentication, or it is for the console and has the cookie that
+//     the login form sets (else 401); GET /healthz needs none;
+//   - it changes nothing, if the token is ReadToken (else 403).
 func Guard(next http.Handler, a Access) http.Handler {
+	a.Log = cmp.Or(a.Log, slog.New(slog.DiscardHandler))
+	WarnIfShort(a.Log, "token", a.Token)
+	WarnIfShort(a.Log, "read_token", a.ReadToken)
+	g := &guard{Access: a, next: next, sessions: loadSessions(a), failures: failures{log: a.Log}}
 	cross := http.NewCrossOriginProtection()
-	cross.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		Problem(w, http.StatusForbidden, "", "a page of another origin may not do this", "Origin")
-	}))
-	inner := cross.Handler(next)
 	listens := cmp.Or(hostName(a.Addr), "0.0.0.0")
 	hosts := map[string]bool{"localhost": true, "127.0.0.1": true, "::1": true, listens: true}
 	if a.PublicHost != "" {
@@ -31,29 +32,76 @@ func Guard(next http.Handler, a Access) http.Handler {
 	}
 	anyHost := a.Token != "" && (listens == "0.0.0.0" || listens == "::")
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !anyHost && !hosts[hostName(r.Host)] {
-			Problem(w, http.StatusMisdirectedRequest, "", "this server does not answer for that host name; a proxy's own name must be set as the public host", "Host")
-			return
-		}
-		if logout(w, r) {
-			return
-		}
-		from, known := a.identify(r)
+		_, console := inConsole(r)
+		form := console && r.Method == http.MethodPost && a.Token != ""
 		switch {
-		case !known && !isLiveness(r):
-			if a.login(w, r) {
-				return
-			}
-			// Two headers: some browsers look at the first challenge of each.
-			w.Header().Add("WWW-Authenticate", `Basic realm="outlog: any name, and the token as password"`)
-			w.Header().Add("WWW-Authenticate", `Bearer realm="outlog"`)
-			Problem(w, http.StatusUnauthorized, "", "send the token as Authorization: Bearer <token>", "Authorization")
-		case from.readOnly && r.Method != http.MethodGet && r.Method != http.MethodHead:
-			Problem(w, http.StatusForbidden, "", "this token may read only", "Authorization")
+		case !anyHost && !hosts[hostName(r.Host)]:
+			Problem(w, http.StatusMisdirectedRequest, "", "this server does not answer for that host name; a proxy's own name must be set as the public host", "Host")
+		case cross.Check(r) != nil:
+			Problem(w, http.StatusForbidden, "", "a page of another origin may not do this", "Origin")
+		case form && r.URL.RawQuery == loginQuery:
+			g.login(w, r)
+		case form && r.URL.RawQuery == logoutQuery:
+			g.logout(w, r)
 		default:
-			inner.ServeHTTP(w, withCaller(r, from))
+			g.admit(w, r)
 		}
 	})
+}
+
+// guard checks the credentials of one server's requests.
+type guard struct {
+	Access
+	next     http.Handler
+	sessions *sessions
+	failures failures
+}
+
+// admit passes a request on if its credentials allow it.
+func (g *guard) admit(w http.ResponseWriter, r *http.Request) {
+	from, known := g.identify(r)
+	switch {
+	case !known:
+		if askToLogIn(w, r) {
+			return
+		}
+		// Two headers: some browsers look at the first challenge of each.
+		w.Header().Add("WWW-Authenticate", `Basic realm="outlog: any name, and the token as password"`)
+		w.Header().Add("WWW-Authenticate", `Bearer realm="outlog"`)
+		Problem(w, http.StatusUnauthorized, "", "the token is missing, wrong or not valid for this path; send it as Authorization: Bearer <token>", "Authorization")
+	case from.readOnly && r.Method != http.MethodGet && r.Method != http.MethodHead:
+		Problem(w, http.StatusForbidden, "", "this token is read-only", "Authorization")
+	default:
+		g.next.ServeHTTP(w, withCaller(r, from))
+	}
+}
+
+// identify authenticates a request. ok is false when its credentials are missing or wrong.
+func (g *guard) identify(r *http.Request) (c caller, ok bool) {
+	scoped := ""
+	if g.Scoped != nil {
+		scoped = g.Scoped(r)
+	}
+	if g.Token == "" && scoped == "" || isLiveness(r) {
+		return caller{}, true
+	}
+	if name, token, sent := sentToken(r); sent {
+		if sameToken(token, scoped) {
+			return caller{name: name}, true
+		}
+		if c, ok = g.judge(name, token); !ok {
+			g.failures.slow(r)
+		}
+		return c, ok
+	}
+	if _, console := inConsole(r); console {
+		for _, cookie := range r.CookiesNamed(sessionCookie) {
+			if c, ok = g.sessions.resume(cookie.Value); ok {
+				break
+			}
+		}
+	}
+	return c, ok
 }
 
 // hostName is a Host header without port and brackets, in lower case.

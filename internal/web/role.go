@@ -9,6 +9,7 @@ import (
 type caller struct {
 	name     string
 	readOnly bool
+	session  bool // identified by the login cookie
 }
 
 type callerKey struct{}
@@ -37,6 +38,6 @@ func Caller(r *http.Request) string {
 
 // LoggedIn reports whether a request comes from a browser with a session.
 func LoggedIn(r *http.Request) bool {
-	_, err := r.Cookie(sessionCookie)
-	return err == nil
+	c, _ := r.Context().Value(callerKey{}).(caller)
+	return c.session
 }

@@ -1,0 +1,39 @@
+package console
+
+import (
+	"context"
+	"net/http"
+)
+
+// Target describes a target of `outlog run`. It holds no secret.
+type Target struct {
+	Name     string
+	Kind     string   // webhook, command, pull, or a kind that a program has added
+	To       string   // the host or the program
+	Types    []string // the event types that it receives
+	Testable bool     // SendTest works for it
+}
+
+// Service is what the console needs from `outlog run`, in addition to its node.
+type Service interface {
+	// Targets returns the targets that are configured now.
+	Targets() []Target
+	// SendTest sends a test event to a target and describes the response. Known secrets
+	// are masked in both results.
+	SendTest(ctx context.Context, name string) (answer string, err error)
+}
+
+type serviceKey struct{}
+
+// WithService makes the console pages that next serves those of `outlog run`.
+func WithService(next http.Handler, s Service) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), serviceKey{}, s)))
+	})
+}
+
+// serviceOf returns the service of a request, or nil if the node runs Go consumers.
+func serviceOf(ctx context.Context) Service {
+	s, _ := ctx.Value(serviceKey{}).(Service)
+	return s
+}

@@ -1,0 +1,143 @@
+package web
+
+import (
+	"html/template"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// ConsolePath is where a server has its console. The login cookie is valid there only.
+const ConsolePath = "/status"
+
+const (
+	sessionCookie = "outlog_session"
+	// These queries mark the requests of the login form and of the logout button.
+	loginQuery  = "login"
+	logoutQuery = "logout"
+)
+
+// inConsole returns a request's path below the console's folder, and whether it is there.
+func inConsole(r *http.Request) (below string, ok bool) {
+	return strings.CutPrefix(r.URL.EscapedPath()+folderSlash(r), ConsolePath+"/")
+}
+
+// folderSlash returns the slash that the console's first page may be requested without.
+func folderSlash(r *http.Request) string {
+	if r.URL.EscapedPath() == ConsolePath {
+		return "/"
+	}
+	return ""
+}
+
+// consoleFolder returns the relative address of the console's folder, for a request in it.
+func consoleFolder(r *http.Request) string {
+	if folderSlash(r) != "" {
+		return "." + ConsolePath + "/"
+	}
+	below, _ := inConsole(r)
+	return "./" + strings.Repeat("../", strings.Count(below, "/"))
+}
+
+// setCookie sets the login cookie, or removes it if value is "".
+//
+// The forms post to the console's folder, and the cookie then has no Path: the browser limits
+// it to that folder, including any prefix that a proxy has removed and the server cannot know.
+func setCookie(w http.ResponseWriter, r *http.Request, value string) {
+	c := &http.Cookie{Name: sessionCookie, Value: value, MaxAge: int(sessionAge.Seconds()), HttpOnly: true, SameSite: http.SameSiteLaxMode, Secure: overTLS(r)}
+	if r.URL.Path != ConsolePath+"/" {
+		c.Path = ConsolePath
+	}
+	if value == "" {
+		c.MaxAge = -1
+	}
+	http.SetCookie(w, c)
+}
+
+// overTLS reports whether the browser uses HTTPS. Its Origin header shows that even behind a
+// proxy that adds no header.
+func overTLS(r *http.Request) bool {
+	return r.TLS != nil || strings.EqualFold(r.Header.Get("X-Forwarded-Proto"), "https") || strings.HasPrefix(r.Header.Get("Origin"), "https://")
+}
+
+// logout ends a browser's session.
+func (g *guard) logout(w http.ResponseWriter, r *http.Request) {
+	for _, c := range r.CookiesNamed(sessionCookie) {
+		g.sessions.end(c.Value)
+	}
+	setCookie(w, r, "")
+	SeeOther(w, consoleFolder(r))
+}
+
+// login handles the submitted form, and redirects to the page that was first requested.
+func (g *guard) login(w http.ResponseWriter, r *http.Request) {
+	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
+	name, token, next := strings.TrimSpace(r.PostFormValue("name")), strings.TrimSpace(r.PostFormValue("token")), r.PostFormValue("next")
+	if len(name) > 240 { // the form allows 60 characters
+		loginForm(w, r, next, "That name is too long.")
+		return
+	}
+	if _, ok := g.judge(name, token); !ok {
+		g.failures.slow(r)
+		loginForm(w, r, next, "That token is wrong.")
+		return
+	}
+	setCookie(w, r, g.sessions.begin(token, name))
+	if u, err := url.Parse("./" + next); err != nil || strings.Contains(u.Path, "..") || strings.Contains(u.Path, `\`) {
+		next = ""
+	}
+	SeeOther(w, consoleFolder(r)+next)
+}
+
+// askToLogIn leads a browser to the login form. It reports false for other clients, and
+// outside the console, where the cookie would not help.
+func askToLogIn(w http.ResponseWriter, r *http.Request) bool {
+	below, ok := inConsole(r)
+	switch {
+	case r.Header.Get("Authorization") != "" || !strings.Contains(r.Header.Get("Accept"), "text/html"):
+		return false
+	case r.URL.Path == "/":
+		SeeOther(w, "."+ConsolePath)
+	case !ok:
+		return false
+	case r.URL.RawQuery != "":
+		loginForm(w, r, below+"?"+r.URL.RawQuery, "")
+	default:
+		loginForm(w, r, below, "")
+	}
+	return true
+}
+
+// SeeOther redirects to a relative address. http.Redirect would make it absolute, without
+// the path that a proxy has removed.
+func SeeOther(w http.ResponseWriter, relative string) {
+	w.Header().Set("Location", relative)
+	w.WriteHeader(http.StatusSeeOther)
+}
+
+// Home redirects from the path that it is mounted at to another one below the same folder.
+func Home(relative string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SeeOther(w, relative) })
+}
+
+var loginPage = template.Must(template.New("login").Parse(`<!doctype html>
+<html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1"><title>Log in – outlog</title>
+<style>:root{color-scheme:light dark}body{font:16px/1.5 system-ui,sans-serif;max-width:22rem;margin:15vh auto;padding:0 1rem}label,input,button{display:block;width:100%;font:inherit}input,button{padding:.6rem .7rem;margin:.25rem 0 1rem;box-sizing:border-box;border:1px solid #8b95a1;border-radius:.45rem}button{background:#1857c4;border-color:#1857c4;color:#fff;font-weight:600}p{color:light-dark(#b3261e,#ff9f97)}</style>
+<main><h1>Log in to outlog</h1>
+{{with .Wrong}}<p role="alert">{{.}}</p>{{end}}
+<form method="post" action="{{.Folder}}?login"><input type="hidden" name="next" value="{{.Next}}">
+<label>Your name, for the history<input name="name" autocomplete="username" maxlength="60"></label>
+<label>Token<input name="token" type="password" autocomplete="current-password" required autofocus></label>
+<button>Log in</button></form></main>
+`))
+
+// loginForm shows the form. next is the page to return to, relative to the console's folder.
+func loginForm(w http.ResponseWriter, r *http.Request, next, wrong string) {
+	h := w.Header()
+	h.Set("Content-Type", "text/html; charset=utf-8")
+	h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
+	h.Set("Cache-Control", "no-store")
+	h.Set("WWW-Authenticate", `Bearer realm="outlog"`) // not Basic, for which the browser would show a window of its own
+	w.WriteHeader(http.StatusUnauthorized)
+	_ = loginPage.Execute(w, struct{ Folder, Next, Wrong string }{consoleFolder(r), next, wrong}) // a client that has disconnected needs no response
+}
