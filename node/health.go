@@ -35,7 +35,10 @@ func (n *Node) Health(ctx context.Context) []Reason {
 	defer cancel()
 	now := time.Now()
 	list := health.Judge(n.facts(ctx, now))
-	for _, more := range n.reasons {
+	n.mu.Lock()
+	others := n.reasons
+	n.mu.Unlock()
+	for _, more := range others {
 		list = append(list, more(ctx)...)
 	}
 	list = n.watch.Date(now, health.Sort(list))
@@ -50,10 +53,14 @@ func (n *Node) Health(ctx context.Context) []Reason {
 }
 
 // AddReasons makes Health include what f returns, for parts of the program that
-// the node does not know. Call it before Run. f must return at once.
+// the node does not know. It is safe from any goroutine. f must return at once.
 //
 // For package internal/run of this module.
-func (n *Node) AddReasons(f func(ctx context.Context) []Reason) { n.reasons = append(n.reasons, f) }
+func (n *Node) AddReasons(f func(ctx context.Context) []Reason) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reasons = append(n.reasons, f)
+}
 
 // facts gathers the live and the stored state of the node's parts.
 func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {

@@ -25,6 +25,8 @@ type Status struct {
 	PrunableThrough int64          `json:"prunable_through"`
 	HeldBy          *outbox.Holder `json:"held_by"`
 	health.Cursors
+	// Run says that the log belongs to `outlog run`, whose consumers are called targets.
+	Run bool `json:"-"`
 }
 
 // ReadStatus reads the status in one snapshot. It counts up to 10,000 events after each
@@ -45,8 +47,9 @@ func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
 
 func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool) (s Status, err error) {
 	if err := q.QueryRowContext(ctx, `SELECT log_id, pruned_through,
-			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) FROM outlog_meta`).
-		Scan(&s.LogID, &s.PrunedThrough, &s.Head); err != nil {
+			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) ,
+			EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'intake_migrations') FROM outlog_meta`).
+		Scan(&s.LogID, &s.PrunedThrough, &s.Head, &s.Run); err != nil {
 		return s, err
 	}
 	held, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{})
@@ -131,6 +134,7 @@ func readLag(ctx context.Context, q store.Querier, b *health.Backlog, cursor int
 	if b.LagEvents, err = pending(ctx, q, cursor, condition, arg); err != nil {
 		return err
 	}
+	b.Waiting = b.LagEvents + b.Parked - b.Later
 	var at int64
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT created_at FROM outbox WHERE position > ?1 AND (`+condition+`) ORDER BY position LIMIT 1`, cursor, arg), &at)
 	if found {

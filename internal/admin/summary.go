@@ -7,63 +7,58 @@ import (
 	"outlog/internal/health"
 )
 
-// Well is the summary of a log without problems.
-const Well = "Events move."
+// Well is the summary of a log in which nothing needs attention.
+const Well = "Events are flowing."
 
-// Summary says what works and what does not, in two sentences at most. The status page begins
-// with it, and notifications carry it. It has no numbers or times, so the same trouble always
-// has the same summary. Warnings change nothing.
+// Summary returns a headline for the reasons that need attention, or Well if there are none.
+// The status page begins with it, and notifications carry it. It has no numbers or times, so the
+// same trouble always has the same summary.
 func Summary(list []health.Reason) string {
-	var consumers, sources []string
-	var stream, dead bool
-	other := ""
-	for _, r := range list {
+	var stalled, unread, failing, dead, others []string
+	for _, r := range health.Urgent(list) {
 		kind, name, _ := strings.Cut(r.Component, " ")
 		switch {
-		case r.Severity != health.Problem:
 		case r.NotReady && r.Symptom != health.WAL && (kind == "database" || kind == "disk"):
-			return "Nothing can be stored now. What was stored is safe."
-		case r.Symptom == health.Dead:
-			dead = true
-		case r.NotReady && kind == "consumer":
-			consumers = append(consumers, name)
-		case r.NotReady && kind == "source":
-			sources = append(sources, name)
-		case r.NotReady && slices.Contains([]string{"relay", "mirror", "broker", "stream"}, kind):
-			stream = true
+			return "New events cannot be stored. Stored events are safe."
+		case kind == "consumer" && r.NotReady:
+			stalled = append(stalled, name)
+		case kind == "source" && r.NotReady:
+			unread = append(unread, name)
+		case kind == "consumer" && r.Symptom == health.Retried:
+			failing = append(failing, name)
+		case kind == "consumer" && r.Symptom == health.Dead:
+			dead = append(dead, name)
 		default:
-			other = "Events move, but there is a problem: " + strings.ToLower(r.Symptom[:1]) + r.Symptom[1:] + "."
+			others = append(others, r.Symptom+".")
 		}
 	}
-	var stuck []string
-	if len(sources) > 0 {
-		stuck = append(stuck, "none come in from "+names(sources))
-	}
-	if stream {
-		stuck = append(stuck, "readers of the stream wait")
-	}
-	if len(consumers) > 0 {
-		stuck = append(stuck, names(consumers)+" cannot go on")
-	}
-	text := Well
-	switch {
-	case len(stuck) > 0:
-		text = "Events are stored, but " + strings.Join(stuck, ", and ") + "."
-	case other != "":
-		text = other
-	}
-	if dead {
-		text += " Dead letters wait for you."
-	}
-	return text
+	slices.Sort(others)
+	return sentences(
+		about("Events cannot be read from ", unread, "."),
+		about("Deliveries to ", stalled, " are stalled."),
+		about("Some deliveries to ", failing, " keep failing."),
+		about("There are dead events for ", dead, "."),
+		strings.Join(slices.Compact(others), " "))
 }
 
-// names joins names as a sentence does.
-func names(list []string) string {
-	slices.Sort(list)
-	list = slices.Compact(list)
-	if last := len(list) - 1; last > 0 {
-		return strings.Join(list[:last], ", ") + " and " + list[last]
+// sentences joins the parts that are not empty, or returns Well if all are.
+func sentences(parts ...string) string {
+	if parts = slices.DeleteFunc(parts, func(s string) bool { return s == "" }); len(parts) == 0 {
+		return Well
 	}
-	return list[0]
+	return strings.Join(parts, " ")
+}
+
+// about returns a sentence that lists names in alphabetical order, or "" if there are none.
+func about(before string, names []string, after string) string {
+	slices.Sort(names)
+	names = slices.Compact(names)
+	switch last := len(names) - 1; last {
+	case -1:
+		return ""
+	case 0:
+		return before + names[0] + after
+	default:
+		return before + strings.Join(names[:last], ", ") + " and " + names[last] + after
+	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSummary: the sentence names what stands still and what goes on, and is the same for
+// TestSummary: the sentence says what needs attention, and is the same for
 // the same trouble.
 func TestSummary(t *testing.T) {
 	mail := health.Reason{Component: "consumer mail", Symptom: health.Still, Severity: health.Problem, NotReady: true, Detail: "for 31s"}
@@ -17,14 +17,15 @@ func TestSummary(t *testing.T) {
 	relay := health.Reason{Component: "relay", Symptom: health.Unstreamed, Severity: health.Problem, NotReady: true}
 	dead := health.Reason{Component: "consumer mail", Symptom: health.Dead, Severity: health.Problem}
 	for want, list := range map[string][]health.Reason{
-		"Events move.": {{Component: "consumer mail", Symptom: health.Still, Severity: health.Warning, Detail: "paused by a person"}},
-		"Events move. Dead letters wait for you.":                                                              {dead, dead},
-		"Events are stored, but mail and stock cannot go on.":                                                  {stock, mail, mail},
-		"Events are stored, but readers of the stream wait, and mail cannot go on. Dead letters wait for you.": {dead, relay, mail},
-		"Events are stored, but none come in from app.db.":                                                     {{Component: "source app.db", Symptom: health.Unread, Severity: health.Problem, NotReady: true}},
-		"Nothing can be stored now. What was stored is safe.":                                                  {mail, {Component: "disk", Symptom: health.Full, Severity: health.Problem, NotReady: true}},
-		"Events move, but there is a problem: the WAL grows.":                                                  {{Component: "database", Symptom: health.WAL, Severity: health.Problem, NotReady: true}},
-		"Events move, but there is a problem: pruning is held up.":                                             {{Component: "pruning", Symptom: health.Pruning, Severity: health.Problem}},
+		Well:                              {{Component: "consumer mail", Symptom: health.Still, Severity: health.Warning}, {Component: "consumer mail", Symptom: health.Retried, Severity: health.Warning}},
+		"There are dead events for mail.": {dead, dead},
+		"Deliveries to mail and stock are stalled.":                                                  {stock, mail, mail},
+		"Deliveries to mail are stalled. There are dead events for mail. " + health.Unstreamed + ".": {dead, relay, mail},
+		"Events cannot be read from app.db.":                                                         {{Component: "source app.db", Symptom: health.Unread, Severity: health.Warning, NotReady: true}},
+		"Some deliveries to mail keep failing.":                                                      {{Component: "consumer mail", Symptom: health.Retried, Severity: health.Warning, Lasting: true}},
+		"New events cannot be stored. Stored events are safe.":                                       {mail, {Component: "disk", Symptom: health.Full, Severity: health.Problem, NotReady: true}},
+		health.WAL + ".":     {{Component: "database", Symptom: health.WAL, Severity: health.Problem, NotReady: true}},
+		health.Pruning + ".": {{Component: "pruning", Symptom: health.Pruning, Severity: health.Problem}},
 	} {
 		require.Equal(t, want, Summary(list))
 	}
@@ -33,4 +34,18 @@ func TestSummary(t *testing.T) {
 	since := time.Now()
 	later.Detail, later.Since = "for 2m", &since
 	require.Equal(t, Summary([]health.Reason{mail}), Summary([]health.Reason{later}))
+}
+
+// TestSummaryAgreesWithLevel: the summary is Well exactly when the level is OK, whichever part
+// reports whichever reason. Notifications depend on the summary, and monitoring on the level.
+func TestSummaryAgreesWithLevel(t *testing.T) {
+	for _, component := range []string{"consumer a", "source a", "database", "disk", "relay", "notify", "site a", "something new"} {
+		for _, symptom := range []string{health.Still, health.Retried, health.Dead, health.WAL, health.Unread, "Something new"} {
+			for bits := range 8 {
+				list := []health.Reason{{Component: component, Symptom: symptom, Severity: []string{health.Warning, health.Problem}[bits&1], NotReady: bits&2 > 0, Lasting: bits&4 > 0}}
+				require.Equal(t, bits == 0, Summary(list) == Well, "%+v", list)
+				require.Equal(t, bits == 0, health.LevelOf(list) == health.OK, "%+v", list)
+			}
+		}
+	}
 }

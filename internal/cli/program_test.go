@@ -130,5 +130,5 @@ func TestFrontPage(t *testing.T) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	require.NoError(t, err)
-	require.Contains(t, string(body), "Events move.")
+	require.Contains(t, string(body), "Events are flowing.")
 }

@@ -17,6 +17,11 @@ type Backlog struct {
 	LagSeconds float64 `json:"lag_seconds"` // age of the oldest of them, 0: there is none
 	Parked     int64   `json:"parked"`      // waiting for another attempt, for their time, or for an earlier event
 	Dead       int64   `json:"dead"`        // waiting for a person
+	// Waiting counts the events that are due and neither delivered nor dead. It is set only
+	// together with LagEvents.
+	Waiting int64 `json:"waiting,omitempty"`
+	// Failing counts the waiting events that have failed and will be retried.
+	Failing int64 `json:"failing,omitempty"`
 	// Oldest is the first dead event in the log, else the first that failed and is
 	// tried again, else null. Fix that one first.
 	Oldest *Failed `json:"oldest"`

@@ -51,7 +51,9 @@ type Consumer struct {
 	Blocked       int64   `json:"blocked"`        // waiting for an earlier event of their aggregate
 	Executing     int64   `json:"executing"`      // external effects under way
 	Skipped       []Range `json:"skipped"`        // left out: by resets to a later position, and of types new to it
-	ResetPending  bool    `json:"reset_pending"`  // a reset was asked for and is not done yet
+	// LastSuccess is when it last delivered or applied an event, null if that is not known.
+	LastSuccess  *time.Time `json:"last_success,omitempty"`
+	ResetPending bool       `json:"reset_pending"` // a reset was asked for and is not done yet
 }
 
 // State returns "running", or the reasons why the consumer is not.

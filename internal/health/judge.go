@@ -196,11 +196,3 @@ func (l *reasons) setAside(part, name string, b Backlog, now time.Time, stands b
 			fmt.Sprintf("`outlog explain %s` shows why; then `outlog dead redrive --consumer %s` or `outlog dead discard --help`", Word(f.EventID), Word(name)))
 	}
 }
-
-// Count formats a number with the singular or plural.
-func Count(n int64, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return fmt.Sprintf("%d %s", n, many)
-}

@@ -11,6 +11,7 @@ package health
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -35,10 +36,19 @@ type Reason struct {
 	// NotReady says that writes fail or events stand still: GET /readyz then answers
 	// 503. Such a reason is a Problem, but for a wait that ends by itself.
 	NotReady bool `json:"not_ready"`
+	// Lasting marks a warning about failing deliveries that has lasted five minutes. From then
+	// on it needs attention, like a problem.
+	Lasting bool `json:"lasting,omitempty"`
 }
 
-// String is the sentence that GET /readyz gives.
-func (r Reason) String() string { return r.Component + ": " + r.Detail }
+// String returns the reason as a sentence. The component comes first, unless the detail begins
+// with the name of its target or consumer.
+func (r Reason) String() string {
+	if name, ok := strings.CutPrefix(r.Component, consumerPrefix); ok && strings.HasPrefix(r.Detail, name+" ") {
+		return r.Detail
+	}
+	return r.Component + ": " + r.Detail
+}
 
 // Sentences are those of the reasons for which a node is not ready.
 func Sentences(list []Reason) []string {

@@ -23,6 +23,9 @@ const (
 	Rows       = "Rows of the application cannot become events"
 	Reread     = "The application's table was read again"
 	Still      = "A consumer does not move"
+	Gone       = "A receiver answered 410 Gone"
+	Reload     = "A reload was refused"
+	Unnotified = "A notification cannot be sent"
 	NoWorker   = "No worker asks for events"
 	Hanging    = "A handler does not return"
 	Untaken    = "No consumer takes an event type"
@@ -38,3 +41,7 @@ const (
 	ReadOnly   = "The directory cannot be written"
 	Memory     = "The directory is in memory"
 )
+
+// GoneReason is the stored reason of a pause that a receiver caused by answering 410. It tells
+// that pause from one that a person asked for.
+const GoneReason = "answered 410 Gone"

@@ -2,102 +2,65 @@ package run
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
-	"os"
-	"os/exec"
-	"strings"
+	"slices"
+	"sync/atomic"
 	"time"
 
-	"github.com/oklog/ulid/v2"
-
 	"outlog/internal/admin"
-	"outlog/internal/deliver"
 	"outlog/internal/health"
 	"outlog/internal/retry"
 	"outlog/node"
 	"outlog/store"
 )
 
-// A notifier sends a message when the health of a node changes, and when it is well again:
-// it posts to a webhook or runs a command.
+// Notifications report each change of a node's health to a webhook or a command.
 //
-// Invariants, each with its guard:
+// Invariants, each with its test:
 //
-//  1. There is one message for each change, with the sentence that the status page
-//     begins with (TestNotify).
-//  2. Trouble that comes and goes causes no flood: the time between messages doubles up to
-//     an hour, and then the latest state is sent (TestPace).
-//  3. A restart repeats nothing and forgets nothing: the last message is in the history
-//     of the log (TestNotify).
+//  1. Every reason that needs attention (health.Urgent) leads to a message (TestNotify).
+//  2. An alarm is sent only while its trouble exists, and an all-clear only after an alarm.
+//     Trouble that comes and goes causes no flood (TestPace).
+//  3. A restart repeats nothing and forgets nothing, because the last message is in the
+//     log's history (TestNotify).
+//  4. A message that cannot be sent is a health reason itself (TestFailedNotificationShows).
 
 const (
-	lookEvery  = 5 * time.Second
-	sendWithin = 30 * time.Second
+	lookEvery = 5 * time.Second
+	// failureShown is how long a failed notification remains a warning after it became obsolete.
+	failureShown = 24 * time.Hour
+	// notifyComponent is the component of the reason that reports a failed notification.
+	notifyComponent = "notify"
 )
-
-// Recipient is the receiver of messages: a webhook or a command.
-type Recipient struct {
-	name string // without what may be a secret
-	send func(ctx context.Context, e deliver.Event, text string) error
-}
-
-// parseRecipient reads a target: an http or https URL, or a command with its arguments, separated by
-// spaces, which runs without a shell. The webhook keeps to the address rules of those for
-// events.
-func parseRecipient(text string, secret deliver.Secret) (*Recipient, error) {
-	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
-		if err := deliver.CheckWebhook(u, nil); err != nil {
-			return nil, fmt.Errorf("notify %s: %w", u.Host, err)
-		}
-		hook := deliver.NewWebhook(deliver.WebhookOptions{URL: u, Secrets: []deliver.Secret{secret}})
-		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error { return hook.Send(ctx, e) }}, nil
-	}
-	words := strings.Fields(text)
-	if len(words) == 0 {
-		return nil, errors.New("notify: give an http or https URL, or a command")
-	}
-	path, err := exec.LookPath(words[0])
-	if err != nil {
-		return nil, fmt.Errorf("notify: neither an http or https URL nor a command: %w", err)
-	}
-	return &Recipient{words[0], func(ctx context.Context, e deliver.Event, text string) error {
-		return deliver.Command{Path: path, Args: words[1:], Env: append(os.Environ(), "EVENT_TEXT="+text)}.Send(ctx, e)
-	}}, nil
-}
-
-// message is the document sent to a target.
-type message struct {
-	Text    string        `json:"text"` // the summary, then a line for each reason
-	Summary string        `json:"summary"`
-	Well    bool          `json:"well"`
-	At      time.Time     `json:"at"`
-	Host    string        `json:"host"`
-	Log     string        `json:"log"` // path of the database
-	Health  []node.Reason `json:"health"`
-}
 
 // Notify sends each change of n's health to the recipient until ctx ends.
 func Notify(ctx context.Context, n *node.Node, to *Recipient, log *slog.Logger) {
+	var failed atomic.Pointer[sendFailure]
+	n.AddReasons(func(context.Context) []node.Reason { return failed.Load().reasons(to.name) })
 	p, stored := newPace(lastTold(ctx, n.Store()), time.Now()), true
 	for retry.Pause(ctx, lookEvery) {
-		list := n.Health(ctx)
+		list := slices.DeleteFunc(n.Health(ctx), func(r node.Reason) bool { return r.Component == notifyComponent })
 		if ctx.Err() != nil {
 			return
 		}
-		if p.due(time.Now(), admin.Summary(list)) {
-			summary := p.seen
-			err := tell(ctx, n, to, summary, list)
-			p.tried(time.Now(), err == nil)
+		summary := admin.Summary(list)
+		if p.due(time.Now(), summary) {
+			err := to.post(ctx, report(summary, list, n.Store().Path()))
+			if ctx.Err() != nil && err != nil {
+				return
+			}
+			p.tried(time.Now(), summary, err == nil)
 			if err != nil {
-				log.Warn("notification not sent, trying again", "to", to.name, "summary", summary, "error", err)
+				log.Warn("notification not sent, trying again", "to", to.name, "summary", summary, "error", retry.FirstLine(err.Error()))
+				failed.Store(&sendFailure{at: time.Now(), text: retry.FirstLine(err.Error()), pending: true})
 				continue
 			}
 			log.Info("notification sent", "to", to.name, "summary", summary)
+			failed.Store(nil)
 			stored = false
+		} else if f := failed.Load(); f != nil && summary == p.told {
+			failed.Store(&sendFailure{at: f.at, text: f.text})
 		}
 		if !stored { // the database itself may have been the problem
 			stored = remember(ctx, n.Store(), p.told) == nil
@@ -105,32 +68,52 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, log *slog.Logger) 
 	}
 }
 
-func tell(ctx context.Context, n *node.Node, to *Recipient, summary string, list []node.Reason) error {
-	ctx, cancel := context.WithTimeout(ctx, sendWithin)
-	defer cancel()
-	m := message{Text: summary, Summary: summary, Well: summary == admin.Well, At: time.Now().UTC(), Log: n.Store().Path(), Health: list}
-	m.Host, _ = os.Hostname()
-	for _, r := range list {
-		if r.Severity == health.Problem {
-			m.Text += "\n" + r.String() + ". " + r.Advice
-		}
+// report returns the message for a node's reasons.
+func report(summary string, list []node.Reason, database string) message {
+	m := message{Text: summary, Summary: summary, Well: summary == admin.Well, Log: database, Health: list}
+	for _, r := range health.Urgent(list) {
+		m.Text += "\n" + r.String() + ". What to do: " + r.Advice
 	}
-	m.Text += "\n" + m.Host + ", " + m.Log
-	body, err := json.Marshal(m)
-	if err != nil {
-		return err
+	return m
+}
+
+// sendFailure is the latest attempt to send a notification, if that attempt failed.
+type sendFailure struct {
+	at      time.Time
+	text    string
+	pending bool // the message will be sent again
+}
+
+// reasons reports the failure: as a problem while the message is pending, and as a warning once
+// the message is obsolete, because the next alarm would probably be lost too.
+func (f *sendFailure) reasons(recipient string) []node.Reason {
+	if f == nil || time.Since(f.at) > failureShown {
+		return nil
 	}
-	return to.send(ctx, deliver.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: body}, m.Text)
+	r := node.Reason{Component: notifyComponent, Symptom: health.Unnotified, Severity: health.Warning,
+		Detail: fmt.Sprintf("the last notification to %s failed: %s", health.Printable(recipient), health.Printable(f.text)),
+		Advice: "fix the webhook or command that receives notifications; alarms do not reach you until then"}
+	if f.pending {
+		r.Severity = health.Problem
+	}
+	return []node.Reason{r}
 }
 
 // notified is the kind of a message's history entry.
 const notified = "notified"
 
-// lastTold is the summary of the last message, admin.Well if there was none.
+// formerWell is admin.Well as earlier versions stored it.
+const formerWell = "Events move."
+
+// lastTold returns the summary of the last message, or admin.Well if there was none.
 func lastTold(ctx context.Context, db *store.DB) string {
 	told := admin.Well
+	// After a read error a message is at worst sent twice.
 	_, _ = store.Found(db.Reader().QueryRowContext(ctx, `SELECT error FROM outlog_attempts WHERE outcome = 'notified' ORDER BY id DESC LIMIT 1`), &told)
-	return told // at worst a message comes twice
+	if told == formerWell {
+		return admin.Well
+	}
+	return told
 }
 
 func remember(ctx context.Context, db *store.DB, summary string) error {

@@ -7,54 +7,72 @@ import (
 )
 
 const (
-	troubleLasts = 10 * time.Second // before it is reported
-	wellLasts    = time.Minute      // before trouble is over
-	// The interval between messages starts at the first value and doubles with each
-	// message, up to the second. After two quiet hours it starts over.
-	shortestGap = time.Minute
-	longestGap  = time.Hour
+	troubleLasts = 10 * time.Second // before an alarm is sent
+	wellLasts    = time.Minute      // without trouble, before the all-clear is sent
+
+	// Up to burst messages go out without delay; after that, one per messageEvery.
+	burst        = 10
+	messageEvery = time.Hour
+
+	// A failed message is retried after firstRetry, doubling up to lastRetry.
+	firstRetry = 10 * time.Second
+	lastRetry  = 10 * time.Minute
 )
 
 // pace decides when a summary is sent.
 type pace struct {
-	told    string    // last
-	seen    string    // at the last check,
-	since   time.Time // since when
-	trouble time.Time // last check that found trouble
-	last    time.Time // message that was tried
-	gap     time.Duration
+	told     string    // summary of the last message that was sent
+	untold   time.Time // first check that found trouble other than told; zero if there is none
+	trouble  time.Time // last check that found any trouble
+	refilled time.Time // when a full burst of messages is allowed again
+	retryAt  time.Time
+	retryIn  time.Duration
 }
 
 // newPace resumes after a restart, when trouble may take a while to show again.
 func newPace(told string, now time.Time) *pace {
-	p := &pace{told: told, seen: told, since: now}
+	p := &pace{told: told}
 	if told != admin.Well {
 		p.trouble = now
 	}
 	return p
 }
 
-// due reports whether a summary should be sent now. Trouble is over when none was seen
-// for wellLasts.
+// due reports whether the summary of the current check should be sent now. Only the current
+// summary is ever sent, so an alarm that is still unsent at recovery is dropped.
 func (p *pace) due(now time.Time, summary string) bool {
-	if summary != admin.Well {
-		p.trouble = now
-	} else if now.Sub(p.trouble) < wellLasts {
-		summary = p.seen
+	if summary == admin.Well {
+		if now.Sub(p.trouble) < wellLasts {
+			return false
+		}
+		p.untold = time.Time{}
+		return p.told != admin.Well && p.allowed(now)
 	}
-	if summary != p.seen {
-		p.seen, p.since = summary, now
+	p.trouble = now
+	switch {
+	case summary == p.told:
+		p.untold = time.Time{}
+		return false
+	case p.untold.IsZero():
+		p.untold = now
 	}
-	return p.seen != p.told && now.Sub(p.since) >= troubleLasts && now.Sub(p.last) >= p.gap
+	return now.Sub(p.untold) >= troubleLasts && p.allowed(now)
 }
 
-// tried records an attempt to send the latest summary.
-func (p *pace) tried(now time.Time, sent bool) {
-	if now.Sub(p.last) > 2*longestGap {
-		p.gap = 0
+// allowed reports whether neither the rate limit nor a failed attempt holds a message back.
+func (p *pace) allowed(now time.Time) bool {
+	return !now.Before(p.retryAt) && !p.refilled.After(now.Add((burst-1)*messageEvery))
+}
+
+// tried records an attempt to send a summary.
+func (p *pace) tried(now time.Time, summary string, sent bool) {
+	if !sent {
+		p.retryIn = min(max(2*p.retryIn, firstRetry), lastRetry)
+		p.retryAt = now.Add(p.retryIn)
+		return
 	}
-	p.gap = min(max(2*p.gap, shortestGap), longestGap)
-	if p.last = now; sent {
-		p.told = p.seen
+	if p.refilled.Before(now) {
+		p.refilled = now
 	}
+	p.told, p.untold, p.retryIn, p.refilled = summary, time.Time{}, 0, p.refilled.Add(messageEvery)
 }

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,43 +21,91 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/deliver"
+	"outlog/internal/health"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
 )
 
-// TestPace: however trouble comes and goes, there are few messages, the first one comes
-// soon, and the last one gives the current state.
+// TestPace runs a day of health checks for each pattern of trouble. A message always reports the
+// current state, the first alarms come promptly, and there is never a flood.
 func TestPace(t *testing.T) {
-	const trouble = "Events are stored, but mail cannot go on."
+	const trouble = "Deliveries to mail are stalled."
 	for name, c := range map[string]struct {
 		state func(second int) string
-		most  int
-		last  string
+		first []int // seconds of the first messages
+		count int
 	}{
-		"once":          {func(s int) string { return pick(s >= 60 && s < 600, trouble) }, 2, admin.Well},
-		"a blink":       {func(s int) string { return pick(s == 60, trouble) }, 2, admin.Well},
-		"every look":    {func(s int) string { return pick(s/5%2 == 1, trouble) }, 1, trouble},
-		"every 3 min":   {func(s int) string { return pick(s/180%2 == 1 && s < 80_000, trouble) }, 30, admin.Well},
-		"two that swap": {func(s int) string { return pick(true, []string{trouble, "another"}[s/60%2]) }, 30, ""},
-		"never":         {func(int) string { return admin.Well }, 0, admin.Well},
+		"once":            {func(s int) string { return pick(s >= 60 && s < 600, trouble) }, []int{70, 655}, 2},
+		"a blink":         {func(s int) string { return pick(s == 60 || s == 65, trouble) }, nil, 0},
+		"two blinks":      {func(s int) string { return pick(s == 60 || s == 600, trouble) }, nil, 0},
+		"every other one": {func(s int) string { return pick(s/5%2 == 1, trouble) }, []int{15}, 1},
+		"every 3 min":     {func(s int) string { return pick(s/180%2 == 1, trouble) }, []int{190, 415, 550, 775, 910}, burst + 23},
+		"two that swap":   {func(s int) string { return []string{trouble, "another"}[s/60%2] }, []int{10, 70}, burst + 23},
+		"never":           {func(int) string { return admin.Well }, nil, 0},
 	} {
-		p, now, told := newPace(admin.Well, time.Now()), time.Now(), []int{}
+		p, now := newPace(admin.Well, time.Now()), time.Now()
+		var told []int
 		for s := 0; s < 24*60*60; s += 5 {
 			if at := now.Add(time.Duration(s) * time.Second); p.due(at, c.state(s)) {
-				p.tried(at, true)
+				p.tried(at, c.state(s), true)
 				told = append(told, s)
 			}
 		}
-		require.LessOrEqual(t, len(told), c.most, "%s: %v", name, told)
-		if c.last != "" {
-			require.Equal(t, c.last, p.told, name)
-		}
-		if c.last == trouble {
-			require.Less(t, told[0], 60, name)
-		}
+		require.Len(t, told, c.count, name)
+		require.Equal(t, c.first, told[:len(c.first)], name)
 	}
+}
+
+// TestFailedNotificationShows: a recipient that refuses an alarm is a problem. After the recovery
+// the alarm is dropped and a warning remains, until a message gets through.
+func TestFailedNotificationShows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var broken, refuse atomic.Bool
+		var sent atomic.Int64
+		to := &Recipient{"pager", func(context.Context, deliver.Event, string) error {
+			if refuse.Load() {
+				return errors.New("answered 400 Bad Request\nthe body")
+			}
+			sent.Add(1)
+			return nil
+		}}
+		n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+		require.NoError(t, err)
+		defer n.Close()
+		n.AddReasons(func(context.Context) []node.Reason {
+			if !broken.Load() {
+				return nil
+			}
+			return []node.Reason{{Component: "source app.db", Symptom: health.Unread, Severity: health.Warning, NotReady: true}}
+		})
+		var parts sync.WaitGroup
+		defer parts.Wait()
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		parts.Go(func() { Notify(ctx, n, to, slog.New(slog.DiscardHandler)) })
+		after := func(d time.Duration) string {
+			time.Sleep(d + time.Second)
+			for _, r := range n.Health(ctx) {
+				if r.Symptom == health.Unnotified {
+					return r.Severity + " " + r.String()
+				}
+			}
+			return ""
+		}
+		const text = " notify: the last notification to pager failed: answered 400 Bad Request"
+		refuse.Store(true)
+		broken.Store(true)
+		require.Equal(t, health.Problem+text, after(20*time.Second))
+		broken.Store(false)
+		refuse.Store(false)
+		require.Equal(t, health.Warning+text, after(10*time.Minute))
+		require.Zero(t, sent.Load(), "neither the obsolete alarm nor an all-clear for it")
+		broken.Store(true)
+		require.Empty(t, after(20*time.Second))
+		require.EqualValues(t, 1, sent.Load())
+	})
 }
 
 func pick(is bool, trouble string) string {
@@ -110,7 +159,7 @@ func TestNotify(t *testing.T) {
 		})
 		run(func(*node.Node) {})
 		require.Len(t, got, 1)
-		require.Contains(t, got[0], "Events move. Dead letters wait for you.\nconsumer mail: 1 event is dead")
+		require.Contains(t, got[0], "There are dead events for mail.\n")
 		run(func(n *node.Node) {
 			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 				_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_parked WHERE 1`)
@@ -128,7 +177,9 @@ func TestNotify(t *testing.T) {
 func TestParse(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "give an http or https URL", "no-such-program-here": "neither", "http://example.com/x": "plain http",
-		"https://me:secret@example.com/": "do not belong", "ftp://example.com": "neither", "https://example.com/hook": "", "go version": "",
+		"https://me:secret@example.com/": "do not belong", "ftp://example.com": "typing errors",
+		"htps://example.com/secret": "typing errors", "https://example.com/%secret": "typing errors", "example.com/secret": "neither",
+		"https://example.com/hook": "", "go version": "",
 	} {
 		to, err := parseRecipient(text, deliver.NewSecret())
 		if want == "" {

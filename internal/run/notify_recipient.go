@@ -1,0 +1,92 @@
+package run
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"outlog/internal/deliver"
+	"outlog/node"
+)
+
+// sendWithin bounds one attempt to send a notification.
+const sendWithin = 30 * time.Second
+
+// Recipient is the receiver of notifications: a webhook or a command.
+type Recipient struct {
+	name string // host or program, without anything that may be a secret
+	send func(ctx context.Context, e deliver.Event, text string) error
+}
+
+// parseRecipient reads an http or https URL, or a command with arguments that are separated by
+// spaces. The command runs without a shell, and the webhook follows the same address rules as
+// a target. Errors never quote text, because a mistyped URL still contains its secret.
+func parseRecipient(text string, secret deliver.Secret) (*Recipient, error) {
+	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
+		if err := deliver.CheckWebhook(u, nil); err != nil {
+			return nil, fmt.Errorf("notify %s: %w", u.Host, err)
+		}
+		hook := deliver.NewWebhook(deliver.WebhookOptions{URL: u, Secrets: []deliver.Secret{secret}})
+		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error { return hook.Send(ctx, e) }}, nil
+	}
+	words := strings.Fields(text)
+	switch {
+	case len(words) == 0:
+		return nil, errors.New("notify: give an http or https URL, or a command")
+	case strings.Contains(words[0], ":/") && strings.Index(words[0], ":") > 1: // not a Windows drive
+		return nil, errors.New("notify: not a valid http or https URL; check it for typing errors")
+	}
+	path, err := exec.LookPath(words[0])
+	if err != nil {
+		for errors.Unwrap(err) != nil { // the outer errors quote the text
+			err = errors.Unwrap(err)
+		}
+		return nil, fmt.Errorf("notify: neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
+	}
+	return &Recipient{words[0], func(ctx context.Context, e deliver.Event, text string) error {
+		return deliver.Command{Path: path, Args: words[1:], Env: append(os.Environ(), "EVENT_TEXT="+text)}.Send(ctx, e)
+	}}, nil
+}
+
+// message is the JSON document of a notification.
+type message struct {
+	Text    string        `json:"text"` // the summary, then a line for each reason
+	Summary string        `json:"summary"`
+	Well    bool          `json:"well"`
+	At      time.Time     `json:"at"`
+	Host    string        `json:"host"`
+	Log     string        `json:"log"` // path of the database
+	Health  []node.Reason `json:"health"`
+	Test    bool          `json:"test,omitempty"`
+}
+
+// post adds the time and the origin to a message, and sends it.
+func (to *Recipient) post(ctx context.Context, m message) error {
+	ctx, cancel := context.WithTimeout(ctx, sendWithin)
+	defer cancel()
+	m.At = time.Now().UTC()
+	m.Host, _ = os.Hostname() // the message is useful without it
+	m.Text += "\n" + strings.Trim(m.Host+", "+m.Log, ", ")
+	if m.Health == nil {
+		m.Health = []node.Reason{}
+	}
+	body, err := json.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return to.send(ctx, deliver.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: body}, m.Text)
+}
+
+// Test sends a notification that is marked as a test, and returns the recipient's error.
+func (to *Recipient) Test(ctx context.Context) error {
+	const text = "This is a test notification from outlog."
+	return to.post(ctx, message{Text: text, Summary: text, Well: true, Test: true})
+}
