@@ -3,7 +3,6 @@ package run
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -186,10 +185,6 @@ func (c *Config) resolveAccess(d *document) error {
 	return nil
 }
 
-// keeps says that taken rows are not deleted: a table that was there before outlog may
-// have other readers.
-func (c *Config) keeps() bool { return c.Table != "" || len(c.Columns) > 0 }
-
 // resolvePlaces finds databases and data directory.
 func (c *Config) resolvePlaces(d *document) (errs []error) {
 	f := &d.values
@@ -210,7 +205,10 @@ func (c *Config) resolvePlaces(d *document) (errs []error) {
 			errs = append(errs, d.at("dir", "%s is not a directory; --dir names another, and the application's file goes after --db, or as database into %s", f.Dir, FileName))
 		}
 	case len(c.Databases) > 0:
-		c.Dir = near(appfile.Dir(c.Databases[0]))
+		dir, err := dataDirOf(c.Databases)
+		if c.Dir = near(dir); err != nil {
+			errs = append(errs, d.at("database", "%v", err))
+		}
 	default:
 		errs = append(errs, d.at("database", "name the application's SQLite file (database: app.db), or a directory for a log without one (dir: events)"))
 	}
@@ -229,16 +227,6 @@ func (c *Config) checkPath(d *document, key, name string) error {
 		return nil
 	}
 	return d.at(key, "URLs, ~, variables and wildcards are not expanded; write a plain path")
-}
-
-// folderExists returns an error if the folder of an application's file is missing. The
-// file may come later, but a folder made for outlog's own files would be inaccessible
-// to an application that runs as another user.
-func folderExists(path string) error {
-	if folder := filepath.Dir(path); !isThere(folder) {
-		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
-	}
-	return nil
 }
 
 func isThere(path string) bool {

@@ -12,10 +12,8 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/appfile"
 	"outlog/internal/deliver"
 	"outlog/internal/headquarters"
-	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/web"
 	"outlog/node"
@@ -74,26 +72,6 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	return r, nil
 }
 
-// mayStart refuses an unusable application's file before the first start makes a data
-// directory. Other commands would find that directory, and it may have the wrong owner. It
-// also refuses root in the data directory of another user.
-func (c *Config) mayStart(ctx context.Context) error {
-	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" {
-		return fmt.Errorf("the log in %s belongs to %s, who could not open the files that root would add; run outlog as that user", c.Dir, owner)
-	}
-	first := !isThere(node.DatabasePath(c.Dir))
-	for _, path := range c.Databases {
-		err := folderExists(path)
-		if err == nil && first {
-			_, err = c.firstRows(ctx, path)
-		}
-		if err != nil && !errors.Is(err, intake.ErrAbsent) {
-			return err
-		}
-	}
-	return nil
-}
-
 func (r *Runner) open(ctx context.Context) error {
 	c := r.config
 	if !c.Streams() {
@@ -101,27 +79,13 @@ func (r *Runner) open(ctx context.Context) error {
 			return err
 		}
 	}
-	for _, path := range c.Databases {
-		source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.NetworkFS, Logger: r.o.Logger.With("component", "intake")})
-		if err != nil {
-			return err
-		}
-		in, err := intake.New(r.node.Store(), r.node.Log(), source, intake.Options{From: r.o.From, Keep: c.keeps(), Logger: r.o.Logger.With("component", "intake")})
-		if err != nil {
-			return err
-		}
-		if err := in.Check(ctx); err != nil {
-			return err
-		}
-		r.intakes = append(r.intakes, in)
-		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
-			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
-				"advice", "before you run outlog as that user: `chown -R "+health.Word(owner)+" "+health.Word(c.Dir)+"`")
-		}
+	if err := r.openSources(ctx); err != nil {
+		return err
 	}
 	if err := r.openHeadquarters(); err != nil {
 		return err
 	}
+	r.node.AddReasons(r.sourceReasons)
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.siteReasons)
 	for _, t := range c.Targets {
@@ -177,14 +141,17 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 		moved = r.node.Run(moving)
 		stopServing(moved) // it only ends early with an error
 	})
+	if err = r.registered(serving); err == nil {
+		err = r.beginSources(serving)
+	}
+	// Requests wait in the listener's queue until now: a target that registers after an
+	// event was posted would start after that event.
 	parts.Go(func() {
 		served = web.Serve(serving, ln, r.handler(), StopTime, r.o.Logger.With("component", "http"))
 		stopServing(served)
 	})
-	if err = r.registered(serving); err == nil {
-		for _, in := range r.intakes {
-			intakes.Go(func() { _ = in.Run(serving) }) // it reports errors only through its status
-		}
+	if err == nil {
+		intakes.Go(func() { r.runSources(serving) })
 		if r.headquarters != nil {
 			intakes.Go(func() { r.headquarters.Run(serving) })
 		}

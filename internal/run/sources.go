@@ -1,0 +1,105 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"outlog/internal/appfile"
+	"outlog/internal/health"
+	"outlog/internal/intake"
+	"outlog/internal/platform"
+	"outlog/node"
+)
+
+// dataDirOf returns the default data directory for a list of application files: the one
+// that already has a log, so that the order of the list does not matter.
+func dataDirOf(databases []string) (string, error) {
+	var logs []string
+	for _, path := range databases {
+		if dir := appfile.Dir(platform.Absolute(path)); isThere(node.DatabasePath(dir)) && !slices.Contains(logs, dir) {
+			logs = append(logs, dir)
+		}
+	}
+	switch len(logs) {
+	case 0:
+		return appfile.Dir(databases[0]), nil
+	case 1:
+		return logs[0], nil
+	}
+	return logs[0], fmt.Errorf("both %s and %s hold a log; set dir to the one to use", near(logs[0]), near(logs[1]))
+}
+
+// keeps says that taken rows are not deleted: a table that was there before outlog may
+// have other readers.
+func (c *Config) keeps() bool { return c.Table != "" || len(c.Columns) > 0 }
+
+// folderExists returns an error if the folder of an application's file is missing. The
+// file may come later, but a folder made for outlog's own files would be inaccessible
+// to an application that runs as another user.
+func folderExists(path string) error {
+	if folder := filepath.Dir(path); !isThere(folder) {
+		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
+	}
+	return nil
+}
+
+// mayStart refuses an unusable application's file before the first start makes a data
+// directory. Other commands would find that directory, and it may have the wrong owner. It
+// also refuses root in the data directory of another user.
+func (c *Config) mayStart(ctx context.Context) error {
+	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" {
+		return fmt.Errorf("the log in %s belongs to %s, who could not open the files that root would add; run outlog as that user", c.Dir, owner)
+	}
+	first := !isThere(node.DatabasePath(c.Dir))
+	for _, path := range c.Databases {
+		err := folderExists(path)
+		if err == nil && first {
+			_, err = c.firstRows(ctx, path)
+		}
+		if err != nil && !errors.Is(err, intake.ErrAbsent) {
+			return err
+		}
+	}
+	return nil
+}
+
+// openSources creates an intake for each application file.
+func (r *Runner) openSources(ctx context.Context) error {
+	c := r.config
+	for _, path := range c.Databases {
+		source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.NetworkFS, Logger: r.o.Logger.With("component", "intake")})
+		if err != nil {
+			return err
+		}
+		in, err := intake.New(r.node.Store(), r.node.Log(), source, intake.Options{From: r.o.From, Keep: c.keeps(), Logger: r.o.Logger.With("component", "intake")})
+		if err != nil {
+			return err
+		}
+		if err := in.Check(ctx); err != nil {
+			return err
+		}
+		r.intakes = append(r.intakes, in)
+		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
+			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
+				"advice", "before you run outlog as that user: `chown -R "+health.Word(owner)+" "+health.Word(c.Dir)+"`")
+		}
+	}
+	return nil
+}
+
+// beginSources decides where each intake starts. The targets must be registered. Every row
+// that is committed after it returns is delivered.
+func (r *Runner) beginSources(ctx context.Context) error { return ctx.Err() }
+
+// runSources imports rows until ctx ends.
+func (r *Runner) runSources(ctx context.Context) {
+	var running sync.WaitGroup
+	for _, in := range r.intakes {
+		running.Go(func() { _ = in.Run(ctx) }) // it reports errors only through its status
+	}
+	running.Wait()
+}
