@@ -202,7 +202,10 @@ CREATE TABLE outlog_consumers (
     appends INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_appends CHECK (appends IN (0, 1)), -- 1: its handlers append events, so a reset has to be forced
     created_at INTEGER NOT NULL, -- when it first ran
     updated_at INTEGER NOT NULL, -- when this row last changed
-    died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1)) -- 1: the process died while it ran; the next run finds out which events end the process
+    died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1)), -- 1: the process died while it ran; the next run finds out which events end the process
+    nudged_at INTEGER NOT NULL DEFAULT 0, -- when an operator last asked for a retry; a change ends the consumer's back-off
+    ahead_through INTEGER NOT NULL DEFAULT 0, -- highest position that a probe has tried ahead of the cursor: events up to here may be applied or parked already
+    resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)) -- 1: all its handlers are external, so a delivered event may be sent again
 ) STRICT, WITHOUT ROWID;
 
 -- Which events a consumer has applied: written in the transaction of the effect,
@@ -242,6 +245,10 @@ CREATE TABLE outlog_parked (
     parked_at INTEGER NOT NULL, -- when it was set aside; once it has failed, when it first did
     deaths INTEGER NOT NULL DEFAULT 0, -- how often the process died while it was running; from 3 on only deaths with alone = 1 count, and 6 make it dead
     alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), -- 1: it runs alone, in its first 10 seconds
+    failing_since INTEGER NOT NULL DEFAULT 0, -- when it first failed, whether or not that counted as an attempt; 0 if it has not failed, was postponed by its handler since, or is dead
+    cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), -- what set next_attempt_at: '' its turn, 'failed' its own back-off, 'outage' a failure that did not count, 'throttled' a failure that named a time, 'later' the handler postponed it
+    status INTEGER NOT NULL DEFAULT 0, -- HTTP or exit status of its last failure, 0 if there was none
+    duration_us INTEGER NOT NULL DEFAULT 0, -- how long the call took that failed last
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -254,6 +261,11 @@ CREATE INDEX outlog_parked_dead ON outlog_parked (consumer, position, fingerprin
 -- released one: one search for each state, however many are parked. The key begins with
 -- the most selective column, because comparing keys is most of a search.
 CREATE INDEX outlog_parked_aggregate ON outlog_parked (aggregate_id, aggregate_type, consumer, state, position);
+-- The events that have been failing the longest.
+CREATE INDEX outlog_parked_failing ON outlog_parked (consumer, failing_since) WHERE failing_since > 0;
+-- The waiting events in log order. Running ones are left out: each delivery would
+-- enter and leave the index.
+CREATE INDEX outlog_parked_waiting ON outlog_parked (consumer, state, position) WHERE state = 'retrying' OR state = 'blocked' OR state = 'delayed';
 
 -- The history: every failed attempt, what became of a parked event when a person
 -- or a reset took it away, what people did to consumers, and the starts, stops and
@@ -264,18 +276,64 @@ CREATE TABLE outlog_attempts (
     event_id TEXT NOT NULL DEFAULT '', -- the event, '' if it is about none
     position INTEGER NOT NULL DEFAULT 0, -- where that is in the log
     attempt INTEGER NOT NULL DEFAULT 0, -- which attempt, from 1; for the other outcomes how many there had been
-    outcome TEXT NOT NULL CONSTRAINT outlog_attempts_outcome CHECK (outcome IN ('failed', 'redriven', 'discarded', 'reset', 'paused', 'resumed', 'removed', 'started', 'stopped', 'trouble', 'recovered', 'notified')), -- what happened; a start without a stop is a process that was killed
+    outcome TEXT NOT NULL CONSTRAINT outlog_attempts_outcome CHECK (outcome IN ('failed', 'redriven', 'retried', 'resent', 'discarded', 'reset', 'paused', 'resumed', 'removed', 'started', 'stopped', 'trouble', 'recovered', 'notified')), -- what happened; a start without a stop is a process that was killed
     error TEXT NOT NULL DEFAULT '', -- the error, or the reason a person gave
     stack TEXT NOT NULL DEFAULT '', -- of a panic
     at INTEGER NOT NULL, -- when
-    payload BLOB -- corrected payload with which the event was redriven: this consumer gets the latest one instead of the log's. NULL: none
+    payload BLOB, -- corrected payload with which the event was redriven: this consumer gets the latest one instead of the log's. NULL: none
+    status INTEGER NOT NULL DEFAULT 0, -- HTTP or exit status of a failed attempt, 0 if there was none
+    duration_us INTEGER NOT NULL DEFAULT 0, -- how long a failed attempt took
+    actor TEXT NOT NULL DEFAULT '', -- the user who acted, if known
+    events INTEGER NOT NULL DEFAULT 0, -- how many events an action on many covered
+    part_of INTEGER NOT NULL DEFAULT 0 -- for one event of such an action, the id of the action's row; otherwise 0
 ) STRICT;
 -- The attempts of one event.
 CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
 -- Which events have a corrected payload.
 CREATE INDEX outlog_attempts_corrected ON outlog_attempts (consumer, position) WHERE payload IS NOT NULL;
 -- What `outlog history` shows, among many failed attempts.
-CREATE INDEX outlog_attempts_history ON outlog_attempts (id) WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '');
+CREATE INDEX outlog_attempts_history ON outlog_attempts (id) WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0;
+
+-- The next three tables are statistics, written up to 250 ms after the results that they
+-- describe. No guarantee depends on them.
+
+-- Each consumer's latest 1,000 successful external calls, and its latest 1,000 failures
+-- that did not count as attempts. Those that counted are in outlog_attempts.
+CREATE TABLE outlog_responses (
+    consumer TEXT NOT NULL, -- the consumer
+    failed INTEGER NOT NULL CONSTRAINT outlog_responses_failed CHECK (failed IN (0, 1)), -- 0: a success
+    seq INTEGER NOT NULL, -- rises by one per row of this consumer and kind
+    event_id TEXT NOT NULL, -- the event
+    position INTEGER NOT NULL, -- where it is in the log
+    attempt INTEGER NOT NULL, -- which attempt it was or would have been, from 1
+    status INTEGER NOT NULL, -- HTTP or exit status, 0 if there was none
+    duration_us INTEGER NOT NULL, -- how long the call took
+    answer TEXT NOT NULL, -- the receiver's response, or the error
+    at INTEGER NOT NULL, -- when the call ended
+    PRIMARY KEY (consumer, failed, seq)
+) STRICT, WITHOUT ROWID;
+
+-- Each consumer's last success and last result.
+CREATE TABLE outlog_progress (
+    consumer TEXT NOT NULL PRIMARY KEY, -- the consumer
+    succeeded_at INTEGER NOT NULL, -- when a handler last succeeded, 0 if none has
+    failing_since INTEGER NOT NULL, -- the first failure since then, 0 if there was none
+    last_at INTEGER NOT NULL, -- when the last call ended
+    last_failed INTEGER NOT NULL CONSTRAINT outlog_progress_last_failed CHECK (last_failed IN (0, 1)), -- 1: it failed
+    last_status INTEGER NOT NULL, -- its HTTP or exit status, 0 if there was none
+    last_duration_us INTEGER NOT NULL, -- how long it took
+    last_answer TEXT NOT NULL, -- the receiver's response, or the error
+    next_probe_at INTEGER NOT NULL -- while the consumer backs off as a whole, when it tries again; otherwise 0
+) STRICT, WITHOUT ROWID;
+
+-- Successes and failures per minute, kept for 7 days.
+CREATE TABLE outlog_minutes (
+    consumer TEXT NOT NULL, -- the consumer
+    minute INTEGER NOT NULL, -- minutes since 1970, UTC
+    delivered INTEGER NOT NULL, -- events whose handler succeeded
+    failed INTEGER NOT NULL, -- calls that failed, whether or not they counted as attempts
+    PRIMARY KEY (consumer, minute)
+) STRICT, WITHOUT ROWID;
 
 -- What other programs ask of the one that handles a consumer.
 CREATE TABLE outlog_requests (

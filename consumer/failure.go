@@ -54,6 +54,12 @@ func Outage(err error) error { return &verdict{err, kindOutage, 0} }
 // others go on.
 func Later(err error, delay time.Duration) error { return &verdict{err, kindLater, delay} }
 
+// Throttled says that the receiver is overloaded and asked for a delay, as the HTTP header
+// Retry-After does. No attempt is counted. The event is retried after the delay, but not
+// before a second or its usual back-off has passed. When Options.Concurrency calls in a row
+// are throttled, the consumer slows down to single probes until a call succeeds.
+func Throttled(err error, delay time.Duration) error { return &verdict{err, kindLater, delay} }
+
 // failure is a handler that did not succeed with an event. It keeps what the
 // handler's error says and not the error: an error is foreign code, which is
 // asked once, where its panic is caught.

@@ -90,9 +90,9 @@ func TestJitterIsFull(t *testing.T) {
 }
 
 func TestFingerprintGroupsErrors(t *testing.T) {
-	same := retry.Fingerprint(`order 01JABCDEF0 of "anna" failed after 3 tries at 0xc000123`)
-	require.Equal(t, same, retry.Fingerprint(`order 01JXYZ9990 of "bert" failed after 12 tries at 0xc000999`+"\nstack"))
-	require.NotEqual(t, same, retry.Fingerprint(`order 01JABCDEF0 of "anna" was lost after 3 tries at 0xc000123`))
+	same := retry.Fingerprint(0, `order 01JABCDEF0 of "anna" failed after 3 tries at 0xc000123`)
+	require.Equal(t, same, retry.Fingerprint(0, `order 01JXYZ9990 of "bert" failed after 12 tries at 0xc000999`+"\nstack"))
+	require.NotEqual(t, same, retry.Fingerprint(0, `order 01JABCDEF0 of "anna" was lost after 3 tries at 0xc000123`))
 	require.Len(t, same, 12)
 }
 

@@ -75,6 +75,9 @@ type Options struct {
 	// Concurrency is how many external effects (Do) run at once, 1 to 1024.
 	// 0: 8.
 	Concurrency int
+	// Rate limits the calls of Do handlers per second, from 0.00001 to 1,000,000. The calls
+	// are evenly spaced, and retries count too. If zero, there is no limit.
+	Rate float64
 	// Room, when set, says how many more external effects may begin now, beside
 	// Concurrency: what the workers that wait for them can take, for example. It is
 	// called before each batch, must not block, and counts an effect from the call of

@@ -31,6 +31,16 @@ type Status struct {
 	HandlingFor  time.Duration
 	Overdue      bool // that handler has taken longer than it should
 	NoRoom       bool // Options.Room keeps the next external effect from beginning
+
+	ActiveSince      time.Time // when Run began, or the consumer was last resumed or reset
+	LastSuccessAt    time.Time // when a handler last succeeded, zero if none has
+	LastFailureAt    time.Time // when the last call failed; zero if it succeeded or returned Later
+	LastFailure      string    // the error of that call
+	SameFailureSince time.Time // since when every call has ended with the same first line
+	Down             bool      // that call returned Outage, or a full round of calls returned Throttled
+	Running          int       // calls of handlers that are under way
+	Throttled        bool      // Options.Rate holds back events that are due
+
 	// Latency is from append until the effect was stored, and Handlers the time
 	// spent in handlers, in seconds, of the events of this process.
 	Latency, Handlers observe.Snapshot

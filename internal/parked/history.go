@@ -7,54 +7,8 @@ import (
 	"math"
 	"time"
 
-	"outlog/outbox"
 	"outlog/store"
 )
-
-// note adds to the history what happened to an event. attempt is which one failed, from 1, or
-// for another outcome how many there had been; text is the error, or the reason a person gave.
-func (q Queue) note(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int, outcome, text, stack string, corrected []byte) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, payload)
-		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, attempt, outcome, text, stack, tx.Now().UnixMicro(), corrected)
-	return err
-}
-
-// Redrive gives a dead event another chance: it is due now, with no attempt counted, or
-// blocked if an earlier one of its aggregate is parked. It reports false when the event
-// is not dead. With a payload, the consumer gets that one from now on, see Corrected.
-func (q Queue) Redrive(ctx context.Context, tx *store.Tx, eventID, reason string, payload []byte) (bool, error) {
-	it, err := q.dead(ctx, tx, eventID, "redriven", reason, payload)
-	if it == nil || err != nil {
-		return false, err
-	}
-	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?, delay_us = 0, deaths = 0, alone = 0
-		WHERE consumer = ? AND event_id = ?`, tx.Now().UnixMicro(), q.Consumer, eventID); err != nil {
-		return false, err
-	}
-	_, err = q.Block(ctx, tx, &it.Record)
-	return true, err
-}
-
-// Discard gives a dead event up for good and makes the next one of its aggregate due.
-// It reports false when the event is not dead.
-func (q Queue) Discard(ctx context.Context, tx *store.Tx, eventID, reason string) (bool, error) {
-	it, err := q.dead(ctx, tx, eventID, "discarded", reason, nil)
-	if it == nil || err != nil {
-		return false, err
-	}
-	_, err = q.Done(ctx, tx, eventID)
-	return true, err
-}
-
-// dead returns a dead event after it has noted what becomes of it, nil if it is not dead.
-func (q Queue) dead(ctx context.Context, tx *store.Tx, eventID, outcome, reason string, payload []byte) (*Item, error) {
-	found, err := q.Get(ctx, tx, eventID)
-	if err != nil || len(found) == 0 || found[0].State != Dead {
-		return nil, err
-	}
-	it := &found[0]
-	return it, q.note(ctx, tx, &it.Record, it.Attempts, outcome, reason, "", payload)
-}
 
 // Clear removes all parked events after a position, which a reset or a removal takes
 // away, and keeps in the history what had become of them. It returns how many there were.
@@ -83,6 +37,9 @@ func (q Queue) Remove(ctx context.Context, tx *store.Tx) (events int64, err erro
 		return 0, err
 	}
 	if _, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET payload = NULL WHERE consumer = ? AND payload IS NOT NULL`, q.Consumer); err != nil {
+		return 0, err
+	}
+	if err := q.removeRecords(ctx, tx); err != nil {
 		return 0, err
 	}
 	return q.Clear(ctx, tx, -1, why)

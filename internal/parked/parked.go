@@ -84,7 +84,16 @@ type Wait struct {
 	State  string
 	For    time.Duration // 0: due now; Forever
 	Reason string
+	Cause  string // Later, or empty
 }
+
+// The causes of a parked event's delay. An event that only waits for its turn has none.
+const (
+	Failed    = "failed"    // it failed, and waits out its own back-off
+	Outage    = "outage"    // it failed while the whole consumer did, and waits only for that to end
+	Throttled = "throttled" // it failed, and the receiver or handler named the time of the retry
+	Later     = "later"     // its handler postponed it, which is no failure
+)
 
 // Park sets an event aside. One that is parked already stays as it is.
 func (q Queue) Park(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait) error {
@@ -92,55 +101,82 @@ func (q Queue) Park(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait)
 }
 
 // Postpone is Park, and gives an event that is parked already its new state, time and
-// reason. Its attempts stay.
+// reason. Its attempts stay. With the cause Later it no longer counts as failing.
 func (q Queue) Postpone(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait) error {
 	return q.insert(ctx, tx, r, w, `(consumer, event_id) DO UPDATE SET state = excluded.state, next_attempt_at = excluded.next_attempt_at,
-			delay_us = excluded.delay_us, last_error = excluded.last_error, alone = 0`)
+			delay_us = excluded.delay_us, last_error = excluded.last_error, alone = 0,
+			cause = iif(excluded.cause = '', cause, excluded.cause), failing_since = iif(excluded.cause = 'later', 0, failing_since)`)
 }
 
 func (q Queue) insert(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait, conflict string) error {
 	now := tx.Now()
-	var due any
-	if w.For != Forever {
-		due = now.Add(w.For).UnixMicro()
-	}
 	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
-			next_attempt_at, delay_us, last_error, parked_at) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT `+conflict,
+			next_attempt_at, delay_us, last_error, parked_at, cause) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT `+conflict,
 		q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, w.State,
-		due, max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), now.UnixMicro())
+		dueAt(now, w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), now.UnixMicro(), w.Cause)
 	return err
 }
 
-// Failure is a failed attempt.
-type Failure struct {
-	Attempt int           // which, from 1
-	Dead    bool          // there is no further one
-	Retry   time.Duration // until the next one
-	Error   string
-	Stack   string // of a panic
+// dueAt returns the value of next_attempt_at for a delay.
+func dueAt(now time.Time, delay time.Duration) any {
+	if delay == Forever {
+		return nil
+	}
+	return now.Add(delay).UnixMicro()
 }
 
-// Fail parks an event after a failed attempt and adds that to its history.
+// Failure is a call of a handler that failed.
+type Failure struct {
+	Attempt  int           // which, from 1
+	Excused  bool          // it does not count as an attempt, and the history does not keep it
+	Dead     bool          // there is no further attempt
+	Retry    time.Duration // until the next attempt, or Forever
+	Cause    string        // Failed if empty
+	Error    string
+	Stack    string // of a panic
+	Status   int    // HTTP or exit status, 0 if there is none
+	Group    string // replaces Error in the fingerprint, if it is not empty
+	Duration time.Duration
+}
+
+// Fail parks an event after a failure, and adds a failure that counts to its history.
 func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failure) error {
-	state, now, text := Retrying, tx.Now(), retry.Shorten(f.Error)
+	now, text := tx.Now(), retry.Shorten(f.Error)
+	state, cause, since, attempts := Retrying, cmp.Or(f.Cause, Failed), now.UnixMicro(), f.Attempt
 	if f.Dead {
-		state = Dead
+		state, cause, since = Dead, "", 0
+	} else if f.Retry == Forever {
+		state = Delayed
 	}
-	if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
-			attempts, next_attempt_at, delay_us, last_error, fingerprint, failed_at, parked_at) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?12)
-		ON CONFLICT (consumer, event_id) DO UPDATE SET state = excluded.state, attempts = excluded.attempts, next_attempt_at = excluded.next_attempt_at,
-			delay_us = excluded.delay_us, last_error = excluded.last_error, fingerprint = excluded.fingerprint, failed_at = excluded.failed_at, deaths = 0, alone = 0,
-			parked_at = CASE outlog_parked.attempts WHEN 0 THEN excluded.parked_at ELSE outlog_parked.parked_at END`, // until now it only waited
-		q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, state, f.Attempt,
-		now.Add(f.Retry).UnixMicro(), f.Retry.Microseconds(), text, retry.Fingerprint(text), now.UnixMicro()); err != nil {
+	if f.Excused {
+		attempts--
+	}
+	if _, err := tx.ExecContext(ctx, upsertFailed, q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, state, attempts,
+		dueAt(now, f.Retry), max(f.Retry, 0).Microseconds(), text, retry.Fingerprint(f.Status, cmp.Or(f.Group, text)), now.UnixMicro(),
+		since, cause, f.Status, f.Duration.Microseconds()); err != nil {
 		return err
 	}
-	err := q.note(ctx, tx, r, f.Attempt, "failed", text, retry.Shorten(f.Stack), nil)
-	if err == nil && q.SkipDead { // a dead one blocks no others, and one redriven meanwhile waited for this
-		_, err = q.Next(ctx, tx, r.Aggregate())
+	if !f.Excused {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, status, duration_us)
+			VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, f.Attempt, text, retry.Shorten(f.Stack),
+			now.UnixMicro(), f.Status, f.Duration.Microseconds()); err != nil {
+			return err
+		}
 	}
+	if !q.SkipDead {
+		return nil
+	}
+	_, err := q.Next(ctx, tx, r.Aggregate()) // a dead event blocks no others, and an event redriven meanwhile waited for this one
 	return err
 }
+
+// upsertFailed moves parked_at to the first failure, because until then the event only waited.
+const upsertFailed = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, next_attempt_at, delay_us,
+		last_error, fingerprint, failed_at, parked_at, failing_since, cause, status, duration_us)
+	VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?12, ?13, ?14, ?15, ?16)
+	ON CONFLICT (consumer, event_id) DO UPDATE SET state = ?6, attempts = ?7, next_attempt_at = ?8, delay_us = ?9, last_error = ?10,
+		fingerprint = ?11, failed_at = ?12, cause = ?14, status = ?15, duration_us = ?16, deaths = 0, alone = 0,
+		parked_at = iif(attempts = 0 AND failing_since = 0, ?12, parked_at), failing_since = iif(failing_since = 0 OR ?13 = 0, ?13, failing_since)`
 
 // Start marks a parked event as running, a suspect as running alone.
 func (q Queue) Start(ctx context.Context, tx *store.Tx, eventID string, alone bool) error {

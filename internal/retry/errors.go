@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"regexp"
+	"strconv"
 	"strings"
 )
 
@@ -23,9 +24,14 @@ func FirstLine(s string) string {
 
 var variable = regexp.MustCompile(`"[^"]*"|'[^']*'|0x[0-9a-fA-F]+|[0-9A-Za-z-]*[0-9][0-9A-Za-z-]*`)
 
-// Fingerprint groups errors that differ only in numbers, ids and quoted text:
-// 12 hexadecimal digits.
-func Fingerprint(err string) string {
-	sum := sha256.Sum256([]byte(variable.ReplaceAllString(FirstLine(err), "*")))
+// Fingerprint returns 12 hexadecimal digits that are equal for errors with the same HTTP or
+// exit status whose first lines differ only in numbers, ids and quoted text. The status is 0
+// if there is none.
+func Fingerprint(status int, err string) string {
+	key := variable.ReplaceAllString(FirstLine(err), "*")
+	if status != 0 {
+		key += "\n" + strconv.Itoa(status)
+	}
+	sum := sha256.Sum256([]byte(key))
 	return hex.EncodeToString(sum[:6])
 }

@@ -94,7 +94,7 @@ CREATE TABLE outlog_consumers (
     appends INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_appends CHECK (appends IN (0, 1)),
     created_at INTEGER NOT NULL,
     updated_at INTEGER NOT NULL
-, died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1))) STRICT, WITHOUT ROWID;
+, died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1)), nudged_at INTEGER NOT NULL DEFAULT 0, ahead_through INTEGER NOT NULL DEFAULT 0, resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1))) STRICT, WITHOUT ROWID;
 
 CREATE TABLE outlog_inbox (
     consumer TEXT NOT NULL,
@@ -117,7 +117,7 @@ CREATE TABLE outlog_parked (
     last_error TEXT NOT NULL DEFAULT '',
     fingerprint TEXT NOT NULL DEFAULT '',
     failed_at INTEGER NOT NULL DEFAULT 0,
-    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)),
+    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -236,25 +236,6 @@ CREATE INDEX outlog_parked_dead ON outlog_parked (consumer, position, fingerprin
 
 CREATE INDEX outlog_parked_aggregate ON outlog_parked (aggregate_id, aggregate_type, consumer, state, position);
 
-CREATE TABLE outlog_attempts (
-    id INTEGER PRIMARY KEY AUTOINCREMENT,
-    consumer TEXT NOT NULL DEFAULT '',
-    event_id TEXT NOT NULL DEFAULT '',
-    position INTEGER NOT NULL DEFAULT 0,
-    attempt INTEGER NOT NULL DEFAULT 0,
-    outcome TEXT NOT NULL CONSTRAINT outlog_attempts_outcome CHECK (outcome IN ('failed', 'redriven', 'discarded', 'reset', 'paused', 'resumed', 'removed', 'started', 'stopped', 'trouble', 'recovered', 'notified')),
-    error TEXT NOT NULL DEFAULT '',
-    stack TEXT NOT NULL DEFAULT '',
-    at INTEGER NOT NULL,
-    payload BLOB
-) STRICT;
-
-CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
-
-CREATE INDEX outlog_attempts_corrected ON outlog_attempts (consumer, position) WHERE payload IS NOT NULL;
-
-CREATE INDEX outlog_attempts_history ON outlog_attempts (id) WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '');
-
 CREATE TRIGGER outlog_consumers_paused AFTER UPDATE OF paused ON outlog_consumers
 WHEN OLD.paused <> NEW.paused
 BEGIN
@@ -283,8 +264,70 @@ CREATE TABLE outlog_upstream_publications (
     CONSTRAINT outlog_upstream_publications_range CHECK (last_position >= first_position AND last_stream_seq >= first_stream_seq)
 ) STRICT;
 
+CREATE INDEX outlog_parked_failing ON outlog_parked (consumer, failing_since) WHERE failing_since > 0;
+
+CREATE INDEX outlog_parked_waiting ON outlog_parked (consumer, state, position) WHERE state = 'retrying' OR state = 'blocked' OR state = 'delayed';
+
+CREATE TABLE outlog_attempts (
+    id INTEGER PRIMARY KEY AUTOINCREMENT,
+    consumer TEXT NOT NULL DEFAULT '',
+    event_id TEXT NOT NULL DEFAULT '',
+    position INTEGER NOT NULL DEFAULT 0,
+    attempt INTEGER NOT NULL DEFAULT 0,
+    outcome TEXT NOT NULL CONSTRAINT outlog_attempts_outcome CHECK (outcome IN ('failed', 'redriven', 'retried', 'resent', 'discarded', 'reset', 'paused', 'resumed', 'removed', 'started', 'stopped', 'trouble', 'recovered', 'notified')),
+    error TEXT NOT NULL DEFAULT '',
+    stack TEXT NOT NULL DEFAULT '',
+    at INTEGER NOT NULL,
+    payload BLOB,
+    status INTEGER NOT NULL DEFAULT 0,
+    duration_us INTEGER NOT NULL DEFAULT 0,
+    actor TEXT NOT NULL DEFAULT '',
+    events INTEGER NOT NULL DEFAULT 0,
+    part_of INTEGER NOT NULL DEFAULT 0
+) STRICT;
+
+CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
+
+CREATE INDEX outlog_attempts_corrected ON outlog_attempts (consumer, position) WHERE payload IS NOT NULL;
+
+CREATE INDEX outlog_attempts_history ON outlog_attempts (id) WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0;
+
+CREATE TABLE outlog_responses (
+    consumer TEXT NOT NULL,
+    failed INTEGER NOT NULL CONSTRAINT outlog_responses_failed CHECK (failed IN (0, 1)),
+    seq INTEGER NOT NULL,
+    event_id TEXT NOT NULL,
+    position INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    status INTEGER NOT NULL,
+    duration_us INTEGER NOT NULL,
+    answer TEXT NOT NULL,
+    at INTEGER NOT NULL,
+    PRIMARY KEY (consumer, failed, seq)
+) STRICT, WITHOUT ROWID;
+
+CREATE TABLE outlog_progress (
+    consumer TEXT NOT NULL PRIMARY KEY,
+    succeeded_at INTEGER NOT NULL,
+    failing_since INTEGER NOT NULL,
+    last_at INTEGER NOT NULL,
+    last_failed INTEGER NOT NULL CONSTRAINT outlog_progress_last_failed CHECK (last_failed IN (0, 1)),
+    last_status INTEGER NOT NULL,
+    last_duration_us INTEGER NOT NULL,
+    last_answer TEXT NOT NULL,
+    next_probe_at INTEGER NOT NULL
+) STRICT, WITHOUT ROWID;
+
+CREATE TABLE outlog_minutes (
+    consumer TEXT NOT NULL,
+    minute INTEGER NOT NULL,
+    delivered INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    PRIMARY KEY (consumer, minute)
+) STRICT, WITHOUT ROWID;
+
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1);
 -- +goose StatementEnd

@@ -1,0 +1,174 @@
+package parked
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/store"
+)
+
+// Records are the statistics of a consumer's calls: its progress, its latest responses, and
+// its counts per minute. No guarantee depends on them, so a consumer collects them in memory
+// and stores many at once.
+
+const (
+	// KeptResponses is how many successes are kept per consumer, and how many failures
+	// that did not count as attempts.
+	KeptResponses = 1000
+	// KeptMinutes is how long the counts per minute are kept.
+	KeptMinutes = 7 * 24 * time.Hour
+)
+
+// HasRecords reports whether the log has the tables and columns of its third migration.
+// Commands also work on a log that an older service owns, which lacks them.
+func HasRecords(ctx context.Context, q store.Querier) (bool, error) {
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'outlog_progress'`), new(int))
+}
+
+// Response is how one call of a handler ended.
+type Response struct {
+	EventID  string
+	Position int64
+	Attempt  int // from 1
+	Failed   bool
+	Status   int // HTTP or exit status, 0 if there is none
+	Duration time.Duration
+	Answer   string // the receiver's response, or the error
+	At       time.Time
+}
+
+// Progress is a consumer's last success and last result. A time is zero if there is none.
+type Progress struct {
+	SucceededAt  time.Time
+	FailingSince time.Time // the first failure since the last success
+	Last         Response  // without its event and attempt
+	NextProbeAt  time.Time // while the consumer backs off as a whole
+}
+
+// Minute counts the calls that ended within one minute.
+type Minute struct {
+	Start             time.Time
+	Delivered, Failed int64
+}
+
+// Records is what a consumer has collected since it last stored its records.
+type Records struct {
+	Progress  Progress
+	Successes []Response // oldest first
+	Excused   []Response // failures that did not count as attempts, oldest first
+	Minutes   []Minute   // added to the stored counts
+}
+
+// Store writes records, and deletes those that are no longer kept. It does nothing for a
+// consumer that was removed.
+func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
+	p, last := r.Progress, r.Progress.Last
+	n, err := store.Affected(tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_progress (consumer, succeeded_at, failing_since, last_at, last_failed,
+			last_status, last_duration_us, last_answer, next_probe_at) SELECT name, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
+		micros(p.SucceededAt), micros(p.FailingSince), micros(last.At), last.Failed, last.Status, last.Duration.Microseconds(), last.Answer,
+		micros(p.NextProbeAt), q.Consumer))
+	if err != nil || n == 0 {
+		return err
+	}
+	for _, responses := range [][]Response{r.Successes, r.Excused} {
+		if err := q.storeResponses(ctx, tx, responses); err != nil {
+			return err
+		}
+	}
+	for _, m := range r.Minutes {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_minutes (consumer, minute, delivered, failed) VALUES (?1, ?2, ?3, ?4)
+			ON CONFLICT DO UPDATE SET delivered = delivered + ?3, failed = failed + ?4`, q.Consumer, m.Start.Unix()/60, m.Delivered, m.Failed); err != nil {
+			return err
+		}
+	}
+	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_minutes WHERE consumer = ? AND minute < ?`, q.Consumer, tx.Now().Add(-KeptMinutes).Unix()/60)
+	return err
+}
+
+// storeResponses appends responses that are all successes or all failures.
+func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response) error {
+	if len(all) == 0 {
+		return nil
+	}
+	failed := all[0].Failed
+	var seq int64
+	if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(seq), 0) FROM outlog_responses WHERE consumer = ? AND failed = ?`, q.Consumer, failed).Scan(&seq); err != nil {
+		return err
+	}
+	for _, r := range all {
+		seq++
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt, status, duration_us, answer, at)
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, failed, seq, r.EventID, r.Position, r.Attempt, r.Status, r.Duration.Microseconds(), r.Answer, micros(r.At)); err != nil {
+			return err
+		}
+	}
+	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_responses WHERE consumer = ? AND failed = ? AND seq <= ?`, q.Consumer, failed, seq-KeptResponses)
+	return err
+}
+
+// removeRecords deletes all records of the consumer.
+func (q Queue) removeRecords(ctx context.Context, tx *store.Tx) error {
+	if ok, err := HasRecords(ctx, tx); err != nil || !ok {
+		return err
+	}
+	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_progress WHERE consumer = ?1; DELETE FROM outlog_responses WHERE consumer = ?1;
+		DELETE FROM outlog_minutes WHERE consumer = ?1`, q.Consumer)
+	return err
+}
+
+// ReadProgress returns a consumer's progress, or the zero value if no call has ended yet.
+func ReadProgress(ctx context.Context, q store.Querier, consumer string) (Progress, error) {
+	found, err := readRecords(ctx, q, func(rows *sql.Rows, p *Progress) error {
+		return rows.Scan(instant{&p.SucceededAt}, instant{&p.FailingSince}, instant{&p.Last.At}, &p.Last.Failed, &p.Last.Status,
+			&p.Last.Duration, &p.Last.Answer, instant{&p.NextProbeAt})
+	}, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer, next_probe_at
+		FROM outlog_progress WHERE consumer = ?`, consumer)
+	if len(found) == 0 {
+		return Progress{}, err
+	}
+	return found[0], err
+}
+
+// ReadResponses returns up to limit of a consumer's latest successes, newest first. With
+// failed, it returns the failures that did not count as attempts instead.
+func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed bool, limit int) ([]Response, error) {
+	return readRecords(ctx, q, func(rows *sql.Rows, r *Response) error {
+		return rows.Scan(&r.EventID, &r.Position, &r.Attempt, &r.Failed, &r.Status, &r.Duration, &r.Answer, instant{&r.At})
+	}, `SELECT event_id, position, attempt, failed, status, duration_us * 1000, answer, at FROM outlog_responses
+		WHERE consumer = ? AND failed = ? ORDER BY seq DESC LIMIT ?`, consumer, failed, limit)
+}
+
+// ReadMinutes returns a consumer's counts from the minute of from to the minute of to,
+// oldest first. Minutes without a call are left out.
+func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to time.Time) ([]Minute, error) {
+	return readRecords(ctx, q, func(rows *sql.Rows, m *Minute) error { return rows.Scan(instant{&m.Start}, &m.Delivered, &m.Failed) },
+		`SELECT minute * 60000000, delivered, failed FROM outlog_minutes WHERE consumer = ? AND minute BETWEEN ? AND ? ORDER BY minute`,
+		consumer, from.Unix()/60, to.Unix()/60)
+}
+
+// readRecords is store.All, and returns nothing for a log without records.
+func readRecords[T any](ctx context.Context, q store.Querier, scan func(*sql.Rows, *T) error, query string, args ...any) ([]T, error) {
+	if ok, err := HasRecords(ctx, q); err != nil || !ok {
+		return nil, err
+	}
+	return store.All(ctx, q, scan, query, args...)
+}
+
+// micros converts a time to a column in which 0 stands for none.
+func micros(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixMicro()
+}
+
+// instant scans a column that micros has written.
+type instant struct{ t *time.Time }
+
+func (i instant) Scan(value any) error {
+	if n, _ := value.(int64); n != 0 {
+		*i.t = time.UnixMicro(n).UTC()
+	}
+	return nil
+}
