@@ -123,7 +123,7 @@ func change(ctx context.Context, db *store.DB, query string, args ...any) (n int
 
 // cursor returns the cursor of a consumer that begins at s. It refuses one whose next
 // events may have been pruned.
-func (s Start) cursor(ctx context.Context, tx *store.Tx) (int64, error) {
+func (s Start) cursor(ctx context.Context, tx store.Querier) (int64, error) {
 	var pruned, head int64
 	err := tx.QueryRowContext(ctx, `SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))
 		FROM outlog_meta`).Scan(&pruned, &head)

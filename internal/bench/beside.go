@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"sync"
@@ -214,11 +213,10 @@ func sameRequests(n int) side {
 			return s, err
 		}
 		defer t.close()
-		to, err := url.Parse(t.url)
+		hook, err := (&deliver.Webhook{URL: t.url, Secrets: []string{deliver.NewSecret().Reveal()}}).Open(deliver.Env{})
 		if err != nil {
 			return s, err
 		}
-		hook := deliver.NewWebhook(deliver.WebhookOptions{URL: to, Secrets: []deliver.Secret{deliver.NewSecret()}, Connections: webhooks})
 		defer hook.Close()
 		return timed(func() (int, error) {
 			return n, each(webhooks, n, func(i int) error {
@@ -227,7 +225,7 @@ func sameRequests(n int) side {
 				if err != nil {
 					return err
 				}
-				return hook.Send(ctx, e)
+				return hook.Send(ctx, e).Err()
 			})
 		})
 	}}

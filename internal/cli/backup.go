@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/deliver"
 	"outlog/internal/intake"
 	"outlog/internal/platform"
-	runner "outlog/internal/run"
 	"outlog/node"
 	"outlog/store"
 )
@@ -52,7 +52,7 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 		d.LogID, d.Head, d.Checks, err = checkCopy(ctx, partial, out)
 	}
 	if err == nil {
-		err = runner.CopySecrets(c.folder(), c.To)
+		err = deliver.CopySecrets(c.folder(), c.To)
 	}
 	if err == nil {
 		err = errors.Join(os.Rename(partial, final), store.SyncDir(c.To), store.SyncDir(filepath.Dir(c.To)))

@@ -159,11 +159,7 @@ func (c *runCmd) reload(ctx context.Context, r *runner.Runner, log *slog.Logger)
 		defer close(done)
 		for range asked {
 			notify(log, stateReloading)
-			config, err := c.config()
-			if err == nil {
-				err = r.Reload(ctx, config)
-			}
-			if err != nil {
+			if err := r.Reload(ctx, c.config); err != nil {
 				log.Error("configuration not changed", "error", err)
 			}
 			notify(log, stateReady)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/url"
 	"os"
+	"time"
 
 	"outlog/internal/appfile"
 	"outlog/internal/deliver"
@@ -45,10 +46,10 @@ func (c *secretCmd) find() (s deliver.Secret, err error) {
 		if _, err := os.Stat(c.DB); err != nil && !isLog(appfile.Dir(c.DB)) {
 			return s, fmt.Errorf("%w; --db names the application's SQLite file", err)
 		}
-		return runner.MadeSecret(appfile.Dir(c.DB), c.Target)
+		return deliver.MadeSecret(appfile.Dir(c.DB), c.Target)
 	}
 	if c.Dir != "" {
-		return runner.MadeSecret(cmp.Or(dataDir{c.Dir}.options().Dir, appfile.Dir(c.Dir)), c.Target)
+		return deliver.MadeSecret(cmp.Or(dataDir{c.Dir}.options().Dir, appfile.Dir(c.Dir)), c.Target)
 	}
 	config, err := c.readInstalled()
 	if err != nil {
@@ -56,12 +57,16 @@ func (c *secretCmd) find() (s deliver.Secret, err error) {
 	}
 	t, err := config.Target(c.Target)
 	if err != nil && c.Target == runner.NotifyTarget {
-		return runner.MadeSecret(config.Dir, c.Target)
+		return deliver.MadeSecret(config.Dir, c.Target)
 	}
 	if err != nil {
 		return s, err
 	}
-	return t.Secret(config.Dir)
+	signer, ok := t.To.(deliver.Signer)
+	if !ok {
+		return s, fmt.Errorf("%s is a %s target; only webhooks are signed", t.Name, t.Describe().Kind)
+	}
+	return signer.SigningSecret(deliver.Env{Name: t.Name, Dir: config.Dir})
 }
 
 // sendTestCmd tries a target without touching the log.
@@ -90,11 +95,19 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	if t.Pull {
+	if t.Describe().Pulled {
 		return fmt.Errorf("workers ask for the events of %s; with outlog running, `curl -X POST http://%s/pull/%s` is one", t.Name, config.Access.Addr, url.PathEscape(t.Name))
 	}
-	took, err := runner.SendTest(ctx, t, config.Dir, c.Type)
-	d := sendTestDocument{Target: t.Name, OK: err == nil, Took: took.String()}
+	e, err := deliver.Trial(c.Type, nil)
+	if err != nil {
+		return err
+	}
+	result, err := deliver.SendOnce(ctx, *t, config.Dir, e)
+	if err != nil {
+		return err
+	}
+	err = result.Err()
+	d := sendTestDocument{Target: t.Name, OK: err == nil, Took: result.Took.Round(time.Millisecond).String()}
 	if err != nil {
 		d.Error = err.Error()
 	}

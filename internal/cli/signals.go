@@ -5,6 +5,8 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"outlog/internal/deliver"
 )
 
 // untilSignal returns a context that ends with the first SIGINT or SIGTERM.
@@ -12,7 +14,10 @@ import (
 func untilSignal() (context.Context, func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)
-	signal.Ignore(syscall.SIGPIPE) // a log reader that ends must not end the service
+	// A log reader that ends must not end the service. SIGPIPE is caught rather than ignored,
+	// because commands would inherit an ignored signal.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	go deliver.ReapOrphans(ctx)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	done := make(chan struct{})
 	go func() {

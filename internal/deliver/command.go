@@ -5,76 +5,140 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/observe"
+	"outlog/internal/platform"
 )
 
-// Command runs a program for each event, without a shell. The document is its
-// standard input.
+// Command runs a program for each event, without a shell. The document is its standard input.
 type Command struct {
-	Path string   // of the program
-	Args []string // without the program
-	Dir  string   // working directory
-	Env  []string // as os.Environ has it
+	Args []string // the program and its arguments
+	Dir  string   // the working directory, where a relative program is found too
+	Env  []string // variables in addition to those of outlog, as NAME=value
 }
 
-// exitLater is the exit status that asks for a later attempt, without counting this
-// one: EX_TEMPFAIL of sysexits.h.
+// exitLater is the exit status that reports an outage: EX_TEMPFAIL of sysexits.h.
 const exitLater = 75
 
-// outputTime is how long output is waited for once the program has ended: something
-// that it has started may keep it open.
-const outputTime = time.Second
+const (
+	// outputTime limits the wait for output after the program has ended, because one of its
+	// children may keep the pipe open.
+	outputTime = time.Second
+	// stopTime is how long a command has between SIGTERM and SIGKILL.
+	stopTime = 3 * time.Second
+)
 
-// Send runs the program once. When ctx ends, it is killed with all that it has
-// started. Its error tells the consumer what to do:
-//
-//   - the program cannot be started, or ends with 75: an outage, which is not the
-//     event's fault;
-//   - any other status but 0, or a signal: the attempt has failed.
-//
-// The first line of an error never contains the program's output.
-func (c Command) Send(ctx context.Context, e Event) error {
-	var kept head
-	cmd := exec.CommandContext(ctx, c.Path, c.Args...)
-	cmd.Dir = c.Dir
-	cmd.Env = append(c.Env[:len(c.Env):len(c.Env)], "EVENT_ID="+e.ID, "EVENT_TYPE="+e.Type)
+// Describe implements Target. It leaves out the arguments, which may hold secrets.
+func (c *Command) Describe(string) Description {
+	path, err := c.program()
+	if err != nil && len(c.Args) > 0 {
+		path = c.Args[0]
+	}
+	return Description{Kind: "command", Host: path, Text: "command " + path}
+}
+
+// Check implements Target.
+func (c *Command) Check() error {
+	_, err := c.program()
+	return err
+}
+
+// Open implements Target.
+func (c *Command) Open(Env) (Sender, error) {
+	path, err := c.program()
+	if err != nil {
+		return nil, err
+	}
+	return &program{path: path, args: c.Args[1:], dir: c.Dir, env: append(os.Environ(), c.Env...)}, nil
+}
+
+// program returns the absolute path of the program. A name with a slash is relative to Dir,
+// and any other name is looked up in PATH.
+func (c *Command) program() (string, error) {
+	if len(c.Args) == 0 || c.Args[0] == "" {
+		return "", wrong("command", "the program is missing")
+	}
+	name := c.Args[0]
+	local, bare := name, filepath.Base(name) == name
+	if !filepath.IsAbs(name) {
+		local = platform.Absolute(filepath.Join(c.Dir, name))
+	}
+	if !bare {
+		name = local
+	}
+	path, err := exec.LookPath(name)
+	if err == nil || errors.Is(err, exec.ErrDot) {
+		return filepath.Abs(path)
+	}
+	if lookup, ok := errors.AsType[*exec.Error](err); ok {
+		err = lookup.Err
+	}
+	info, missing := os.Stat(local)
+	switch {
+	case missing == nil && bare:
+		return "", wrong("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
+	case missing == nil && !info.IsDir():
+		return "", wrong("command", "%s may not be executed: `chmod +x` it", name)
+	case strings.Contains(filepath.Base(name), " "):
+		return "", wrong("command", "%s: %v; separate program and arguments with commas", name, err)
+	}
+	return "", wrong("command", "%s: %v", name, err)
+}
+
+// program is the sender of a Command.
+type program struct {
+	path, dir string
+	args, env []string
+}
+
+// Close implements Sender.
+func (*program) Close() {}
+
+// Send implements Sender. When ctx ends, the program and its children are stopped, and the
+// attempt fails whatever the exit status: a script's trap may exit with 0.
+func (p *program) Send(ctx context.Context, e Event) Result {
+	var output ends
+	cmd := exec.Command(p.path, p.args...)
+	cmd.Dir, cmd.Env = p.dir, slices.Concat(p.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
 	if parent := observe.Traceparent(ctx); parent != "" {
 		cmd.Env = append(cmd.Env, "TRACEPARENT="+parent)
 	}
-	cmd.Stdin = bytes.NewReader(append(e.Body[:len(e.Body):len(e.Body)], '\n'))
-	cmd.Stdout, cmd.Stderr = &kept, &kept
-	cmd.WaitDelay = outputTime
-	err := runTied(cmd)
-	exit, ended := errors.AsType[*exec.ExitError](err)
-	switch {
-	case err == nil, errors.Is(err, exec.ErrWaitDelay): // the latter: status 0, and output still open
-		return nil
-	case ctx.Err() != nil:
-		err = fmt.Errorf("killed after its time was over: %w", context.Cause(ctx))
-	case !ended && cmd.Process == nil:
-		return consumer.Outage(fmt.Errorf("cannot start: %w", err))
-	case ended && exit.ExitCode() == exitLater:
-		return consumer.Outage(kept.with(fmt.Errorf("exit status %d: try later", exitLater)))
+	cmd.Stdin = bytes.NewReader(slices.Concat(e.Body, []byte("\n")))
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &output, &output, outputTime
+	stopped, err := runProcess(ctx, cmd)
+	r := Result{Answer: output.String()}
+	switch state := cmd.ProcessState; {
+	case state == nil:
+		r.Verdict, r.Status = Outage, fmt.Sprint("cannot start: ", err)
+	case stopped:
+		r.Status = fmt.Sprint("stopped by outlog: ", context.Cause(ctx))
+	case state.Success():
+		r.Verdict, r.Status = Delivered, state.String()
+	case state.ExitCode() == exitLater:
+		r.Verdict, r.Code, r.Status = Outage, exitLater, state.String()+": try later"
+	default:
+		r.Code, r.Status = max(state.ExitCode(), 0), state.String()
 	}
-	return kept.with(err)
+	return r
 }
 
-// head keeps the first bytes that are written to it.
-type head struct{ text []byte }
+// ends keeps the first and the last bytes that are written to it, readBytes in all.
+type ends struct{ first, last []byte }
 
-func (h *head) Write(p []byte) (int, error) {
-	h.text = append(h.text, p[:min(len(p), keptBytes-len(h.text))]...)
+func (b *ends) Write(p []byte) (int, error) {
+	const half = readBytes / 2
+	n := min(len(p), half-len(b.first))
+	b.first, b.last = append(b.first, p[:n]...), append(b.last, p[n:]...)
+	if extra := len(b.last) - half; extra > 0 {
+		b.last = b.last[extra:]
+	}
 	return len(p), nil
 }
 
-// with puts the text below err.
-func (h *head) with(err error) error {
-	if len(h.text) == 0 {
-		return err
-	}
-	return fmt.Errorf("%w\n%s", err, h.text)
-}
+func (b *ends) String() string { return string(b.first) + string(b.last) }

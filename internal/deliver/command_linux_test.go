@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func shell(script string) Command {
-	return Command{Path: "/bin/sh", Args: []string{"-c", script}, Env: os.Environ()}
+func shell(t *testing.T, script string, args ...string) *client {
+	return open(t, Spec{To: &Command{Args: append([]string{"/bin/sh", "-c", script}, args...)}, Timeout: time.Minute})
 }
 
 func TestCommandExitStatus(t *testing.T) {
@@ -28,9 +28,9 @@ func TestCommandExitStatus(t *testing.T) {
 		{script: "echo no such card; echo really >&2; exit 3", first: "exit status 3", kept: "no such card\nreally\n"},
 		{script: "exit 75", first: "exit status 75: try later"},
 		{script: "kill -9 $$", first: "signal: killed"},
-		{script: "head -c 5000 /dev/zero | tr '\\0' x; exit 1", first: "exit status 1", kept: strings.Repeat("x", 1024)},
+		{script: "head -c 500000 /dev/zero | tr '\\0' x; printf end; exit 1", first: "exit status 1", kept: strings.Repeat("x", 1024) + "\n[…]\n" + strings.Repeat("x", 1021) + "end"},
 	} {
-		err := shell(c.script).Send(t.Context(), event)
+		err := shell(t, c.script).send(t.Context(), event).Err()
 		if c.first == "" {
 			require.NoError(t, err, c.script)
 			continue
@@ -40,33 +40,36 @@ func TestCommandExitStatus(t *testing.T) {
 		require.Equal(t, c.first, first)
 		require.Equal(t, c.kept, kept)
 	}
-	err := Command{Path: "/no/such/program"}.Send(t.Context(), event)
-	require.ErrorContains(t, err, "cannot start: ")
+	r := (&program{path: "/no/such/program"}).Send(t.Context(), event)
+	require.Equal(t, Outage, r.Verdict)
+	require.Contains(t, r.Status, "cannot start: ")
 }
 
 // TestCommandGetsTheEvent on its standard input, and no shell reads its arguments.
 func TestCommandGetsTheEvent(t *testing.T) {
 	out := filepath.Join(t.TempDir(), "out")
-	c := Command{Path: "/bin/sh", Args: []string{"-c", `{ cat; printf '%s\n' "$EVENT_ID" "$EVENT_TYPE" "$1"; } > "$0"`, out, "$(id); rm"}}
-	require.NoError(t, c.Send(t.Context(), event))
+	c := shell(t, `{ cat; printf '%s\n' "$EVENT_ID" "$EVENT_TYPE" "$1"; } > "$0"`, out, "$(id); rm")
+	require.NoError(t, c.send(t.Context(), event).Err())
 	got, err := os.ReadFile(out)
 	require.NoError(t, err)
 	require.Equal(t, string(event.Body)+"\n"+event.ID+"\nOrderPlaced\n$(id); rm\n", string(got))
 }
 
 // TestCommandEndsWithItsTime: a time-out kills the command and the processes that
-// it has started.
+// it has started, even those that ignore SIGTERM.
 func TestCommandEndsWithItsTime(t *testing.T) {
+	t.Parallel()
 	fifo := filepath.Join(t.TempDir(), "alive")
 	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
 	ctx, cancel := context.WithCancel(t.Context())
 	sent := make(chan error, 1)
-	go func() { sent <- shell(`sleep 60 > "`+fifo+`" & wait`).Send(ctx, event) }()
+	c := shell(t, `(trap "" TERM; exec sleep 600 > "$0") & wait`, fifo)
+	go func() { sent <- c.send(ctx, event).Err() }()
 	alive, err := os.Open(fifo) // returns when the grandchild has it open
 	require.NoError(t, err)
 	defer alive.Close()
 	cancel()
-	require.ErrorContains(t, testkit.Receive(t, sent), "killed after its time was over")
+	require.ErrorContains(t, testkit.Receive(t, sent), "stopped by outlog")
 	requireEnds(t, alive)
 }
 
@@ -88,7 +91,7 @@ func requireEnds(t *testing.T, alive *os.File) {
 // TestCommandDiesWithThisProcess, also when that is killed.
 func TestCommandDiesWithThisProcess(t *testing.T) {
 	if os.Getenv("OUTLOG_TEST_SLEEPS") != "" {
-		_ = Command{Path: "/bin/sleep", Args: []string{"60"}}.Send(t.Context(), event)
+		_ = (&program{path: "/bin/sleep", args: []string{"60"}}).Send(t.Context(), event)
 		return
 	}
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^TestCommandDiesWithThisProcess$")

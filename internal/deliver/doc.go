@@ -1,9 +1,8 @@
-// Package deliver hands events to programs outside the process: a webhook
-// (webhook.go), a command (command.go), or workers that ask for them (pull.go).
+// Package deliver sends events to programs outside the process.
 //
-// Each target is a function that the handler of a consumer calls with one event. It
-// returns nil once the other side has accepted the event, and otherwise an error
-// that tells the consumer what to do: try again, wait, or give up.
+// A kind of target is one file that implements Target: webhook.go, command.go and pull.go.
+// Code outside those files does not branch on the kind. A Spec adds the settings that all
+// kinds share, and a Set runs each Spec as a consumer of a node. Start reading at target.go.
 //
 // # Invariants, each with its guard
 //
@@ -11,8 +10,8 @@
 //     `outlog events --json` shows (TestDocument).
 //  2. Every webhook is signed by the Standard Webhooks specification, with each
 //     secret of its target (TestWebhookIsAcceptedByTheOfficialLibrary).
-//  3. A webhook connects only to addresses that the operator chose: the address
+//  3. A target connects only to addresses that the operator chose: the address
 //     is checked when connecting (TestGuard).
-//  4. The receiver's answer is kept with the attempt, and never reaches the
+//  4. The receiver's response is kept with the attempt, but never reaches the
 //     first line of an error, which is logged (TestWebhookAnswers).
 package deliver

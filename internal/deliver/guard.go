@@ -27,12 +27,18 @@ const (
 )
 
 var (
-	privateRanges = prefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7", "fec0::/10")
-	closedRanges  = prefixes("0.0.0.0/8", "169.254.0.0/16", "192.0.0.0/24", "224.0.0.0/3", "::/96", "100::/64", "2001::/32", "fe80::/10", "ff00::/8",
+	privateRanges = prefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7", "fec0::/10",
+		// Ranges for documentation, benchmarks and segment routing, which some networks use internally.
+		"192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32", "3fff::/20", "5f00::/16")
+	closedRanges = prefixes("0.0.0.0/8", "169.254.0.0/16", "192.0.0.0/24", "192.88.99.0/24", "224.0.0.0/3",
+		"2001::/23", // protocol assignments, such as Teredo
 		// Metadata servers of clouds outside the link-local ranges.
 		"100.100.100.200/32", "168.63.129.16/32", "fd00:ec2::254/128", "fd20:ce::254/128")
-	nat64  = netip.MustParsePrefix("64:ff9b::/96")
-	sixTo4 = netip.MustParsePrefix("2002::/16")
+	// globalUnicast holds all public IPv6 addresses. The rest is link-local, multicast, reserved,
+	// or translated by a local NAT64 to an IPv4 address that cannot be seen here.
+	globalUnicast = netip.MustParsePrefix("2000::/3")
+	nat64         = netip.MustParsePrefix("64:ff9b::/96")
+	sixTo4        = netip.MustParsePrefix("2002::/16")
 )
 
 func prefixes(texts ...string) []netip.Prefix {
@@ -68,6 +74,8 @@ func reachOf(ip netip.Addr) reach {
 		return closed
 	case within(privateRanges, ip):
 		return private
+	case ip.Is6() && !globalUnicast.Contains(ip):
+		return closed
 	}
 	return public
 }
@@ -81,11 +89,11 @@ func isLocalName(host string) bool {
 	return !strings.Contains(host, ".") || slices.ContainsFunc(localSuffixes, func(s string) bool { return strings.HasSuffix(host, s) })
 }
 
-// guard says to which addresses the webhook of one URL may connect.
+// guard decides which addresses a target may connect to for one host.
 type guard struct {
 	typed netip.Addr // the URL's host, if that is an address
 	local bool       // the URL's host is a local name
-	plain bool       // http without TLS
+	plain bool       // the connection has no TLS
 	allow []netip.Prefix
 }
 
@@ -100,8 +108,8 @@ func newGuard(host string, plain bool, allow []netip.Prefix) guard {
 }
 
 var (
-	errPlain   = errors.New("plain http goes to this machine and private networks only; use https")
-	errAddress = errors.New("a public name may not lead to this machine or a private network")
+	errPlain   = errors.New("plain http is allowed only to this machine and private networks; use https")
+	errAddress = errors.New("a public name may not resolve to this machine or a private network")
 )
 
 // check returns an error for an address that must not be connected to.
@@ -114,7 +122,43 @@ func (g guard) check(ip netip.Addr) error {
 	case r == public, ip == g.typed, within(g.allow, ip), g.local && r != closed:
 		return nil
 	}
-	return fmt.Errorf("%w: if %s is right, name it under allow", errAddress, ip)
+	return fmt.Errorf("%w; if %s is the right address, add it to the target's allow list", errAddress, ip)
+}
+
+// precheck returns an error if the guard will refuse every connection, as far as that is
+// clear before the name is resolved.
+func (g guard) precheck() error {
+	switch {
+	case g.typed.IsValid():
+		return g.check(g.typed)
+	case g.plain && !g.local && len(g.allow) == 0:
+		return fmt.Errorf("%w, or, if the name belongs to a private network, list that network in the target's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlain)
+	}
+	return nil
+}
+
+// dialer returns a dialer that asks the guard before each connection.
+func (g guard) dialer() *net.Dialer {
+	return &net.Dialer{Timeout: connectTimeout, Control: g.control}
+}
+
+// parseAllow reads the addresses and networks of the key allow.
+func parseAllow(texts []string) (list []netip.Prefix, err error) {
+	var errs []error
+	for _, text := range texts {
+		prefix, err := netip.ParsePrefix(text)
+		if err != nil {
+			var ip netip.Addr
+			ip, err = netip.ParseAddr(text)
+			ip = bare(ip)
+			prefix = netip.PrefixFrom(ip, ip.BitLen())
+		}
+		if err != nil {
+			errs = append(errs, wrong("allow", "%q is not an address, such as 10.0.0.5 or 10.0.0.0/8", text))
+		}
+		list = append(list, prefix)
+	}
+	return list, errors.Join(errs...)
 }
 
 // control is the Control function of a net.Dialer: it sees the resolved address

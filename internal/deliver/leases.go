@@ -13,10 +13,17 @@ import (
 // of this process. It is not synced: a power cut ends workers, too. A lease that cannot be
 // written ends with this process, and its event is handed out again.
 type book struct {
-	path string // "": leases end with this process
+	path string
 	file *os.File
 	size int
+	// answered maps the receipts of the latest answered leases to "ack" or "nack", and order
+	// lists them, oldest first.
+	answered map[string]string
+	order    []string
 }
+
+// keptAnswers is how many answered receipts a worker can repeat without an error.
+const keptAnswers = 4096
 
 // bookSize is the size above which the file is rewritten without the leases that have ended.
 const bookSize = 1 << 20
@@ -27,14 +34,27 @@ type entry struct {
 	Receipt string    `json:"receipt"`
 	EventID string    `json:"event_id"`
 	Until   time.Time `json:"until,omitzero"`
+	Answer  string    `json:"answer,omitempty"` // of a lease that a worker has ended
+}
+
+// remember records how a worker ended a lease, and forgets the oldest such record.
+func (b *book) remember(e entry) {
+	if e.Answer == "" {
+		return
+	}
+	if b.answered == nil {
+		b.answered = map[string]string{}
+	}
+	b.answered[e.Receipt], b.order = e.Answer, append(b.order, e.Receipt)
+	if len(b.order) > keptAnswers {
+		delete(b.answered, b.order[0])
+		b.order = b.order[1:]
+	}
 }
 
 // open returns the leases that are still in force, by their receipts.
 func (b *book) open() (map[string]entry, error) {
 	leases := map[string]entry{}
-	if b.path == "" {
-		return leases, nil
-	}
 	f, err := os.Open(b.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return leases, nil
@@ -48,6 +68,7 @@ func (b *book) open() (map[string]entry, error) {
 		if json.Unmarshal(lines.Bytes(), &e) != nil { // cut off when the process was killed
 			continue
 		}
+		b.remember(e)
 		leases[e.Receipt] = e
 		if !time.Now().Before(e.Until) {
 			delete(leases, e.Receipt)
@@ -59,12 +80,10 @@ func (b *book) open() (map[string]entry, error) {
 // write adds an entry. all holds the active leases, with which the file is rewritten once it
 // is too long.
 func (b *book) write(e entry, all map[string]*lease) {
-	if b.path == "" {
-		return
-	}
 	if b.file == nil || b.size > bookSize {
 		b.rewrite(all)
 	}
+	b.remember(e)
 	b.add(e)
 }
 
@@ -84,6 +103,9 @@ func (b *book) rewrite(all map[string]*lease) {
 		return
 	}
 	b.file, b.size = f, 0
+	for _, receipt := range b.order {
+		b.add(entry{Receipt: receipt, Answer: b.answered[receipt]})
+	}
 	for _, l := range all {
 		b.add(l.entry())
 	}

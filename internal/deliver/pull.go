@@ -3,227 +3,265 @@ package deliver
 import (
 	"context"
 	"crypto/rand"
-	"errors"
+	"fmt"
+	"net/url"
 	"slices"
 	"sync"
 	"time"
-
-	"outlog/consumer"
 )
 
-// Pull hands events to workers that ask for them. An event is leased to a worker: if
-// the lease ends before the worker has answered, the event goes to the next.
-//
-// Leases survive a restart in the file given to NewPull: the next process keeps each event
-// for the worker that has it.
-type Pull struct {
-	made chan struct{} // capacity 1: there is a new request
+// Pull hands events to workers that ask for them over HTTP; see pull_http.go. Each event is
+// leased to one worker. If the lease ends without an answer, the event goes to the next.
+type Pull struct{}
+
+// Describe implements Target.
+func (*Pull) Describe(name string) Description {
+	route := "/pull/" + url.PathEscape(name)
+	return Description{Kind: "pull", Host: route, Text: "workers at " + route, Pulled: true}
+}
+
+// Check implements Target.
+func (*Pull) Check() error { return nil }
+
+// Open implements Target. It restores the leases of the previous process, so that each event
+// stays with the worker that has it.
+func (*Pull) Open(env Env) (Sender, error) {
+	q := &queue{backlog: env.Backlog, made: make(chan struct{}, 1), released: make(chan struct{}),
+		leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: targetFile(env.Dir, "leases", env.Name)}}
+	entries, err := q.book.open()
+	if err != nil {
+		return nil, fmt.Errorf("read the leases: %w", err)
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, e := range entries {
+		l := &lease{eventID: e.EventID, receipt: e.Receipt, result: make(chan Result, 1)}
+		q.begin(l, time.Until(e.Until))
+		q.earlier[l.eventID] = l
+	}
+	q.unclaimed = len(q.earlier)
+	return q, nil
+}
+
+// queue is the sender of a Pull.
+type queue struct {
+	backlog  func(ctx context.Context) bool
+	made     chan struct{} // capacity 1: a request has arrived
+	released chan struct{} // closed by Release
 
 	mu     sync.Mutex
-	closed bool
 	asking []*request        // in order of arrival
 	leases map[string]*lease // by receipt
-	// earlier holds the leases of the previous process, by event, until the consumer
-	// sends that event.
-	earlier map[string]*lease
-	book    book
+	// earlier holds the leases of the previous process by event id, until the consumer sends
+	// that event. unclaimed adds room for them, or their results would wait for the next worker.
+	earlier   map[string]*lease
+	unclaimed int
+	book      book
 }
 
 // request is a worker that waits for events.
 type request struct {
 	most   int
 	lease  time.Duration
-	leases []*lease
+	offers []offer
+	bytes  int           // of the documents in offers
 	begun  chan struct{} // closed with the first event
 	full   chan struct{} // closed with the last one that fits
 }
 
+// offer is an event on its way to a worker. Only the request holds the document, so a leased
+// event costs no memory here once the response is written.
+type offer struct {
+	receipt  string
+	document []byte
+}
+
 // lease is an event that a worker holds.
 type lease struct {
-	Event
+	eventID string
 	receipt string
 	until   time.Time
 	timer   *time.Timer
-	answer  chan error // capacity 1: what becomes of the event
+	result  chan Result // capacity 1
 }
 
-// gather is how long a request that has got an event waits for more: events from one
-// read of the log arrive together.
-const gather = 2 * time.Millisecond
-
-var (
-	errNoWorker  = errors.New("no worker asks for it")
-	errStopping  = errors.New("outlog stops")
-	errLeaseOver = errors.New("the lease ended before the worker had answered")
+const (
+	// gather is how long a request that has an event waits for more, because events from one
+	// read of the log arrive together.
+	gather = 2 * time.Millisecond
+	// responseBytes is the size after which a response takes no further event.
+	responseBytes = 8 << 20
+	// fetchTime is how long a request waits at least while events are due. The consumer reads
+	// them only when a worker asks, so even wait=0s must give it time.
+	fetchTime = 2 * time.Second
 )
 
-// NewPull returns a Pull without workers. path is where it keeps its leases, "" for nowhere.
-func NewPull(path string) *Pull {
-	return &Pull{made: make(chan struct{}, 1), leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: path}}
-}
+var (
+	noWorker  = Result{Verdict: Returned, Status: "no worker has asked for it"}
+	stopping  = Result{Verdict: Returned, Status: "outlog is stopping"}
+	leaseOver = Result{Verdict: Abandoned, Status: "the lease ended before the worker answered"}
+)
 
-// Open restores the leases of the previous process. Call it after that process has ended,
-// and before any other method.
-func (p *Pull) Open() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	entries, err := p.book.open()
-	for _, e := range entries {
-		l := &lease{Event: Event{ID: e.EventID}, receipt: e.Receipt, answer: make(chan error, 1)}
-		p.begin(l, time.Until(e.Until))
-		p.earlier[l.ID] = l
-	}
-	return err
-}
-
-// Room is how many events workers wait for. It is consumer.Options.Room.
-func (p *Pull) Room() (n int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, r := range p.asking {
-		n += r.most - len(r.leases)
+// Room implements Puller.
+func (q *queue) Room() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	n := q.unclaimed
+	for _, r := range q.asking {
+		n += r.most - len(r.offers)
 	}
 	return n
 }
 
-// RoomMade is consumer.Options.RoomMade.
-func (p *Pull) RoomMade() <-chan struct{} { return p.made }
+// RoomMade implements Puller.
+func (q *queue) RoomMade() <-chan struct{} { return q.made }
 
-// Send gives an event to the worker that has waited longest, and returns that worker's
-// result. Without a worker the event is due again at once.
-func (p *Pull) Send(ctx context.Context, e Event) error {
-	l := p.hand(e)
+// Send implements Sender. It gives the event to the worker that has waited longest, and
+// returns that worker's answer.
+func (q *queue) Send(ctx context.Context, e Event) Result {
+	l := q.hand(e)
 	if l == nil {
-		return consumer.Later(errNoWorker, 0)
+		return noWorker
 	}
 	select {
-	case err := <-l.answer:
-		return err
+	case r := <-l.result:
+		return r
 	case <-ctx.Done():
-		p.endLease(l.receipt, nil)
-		return context.Cause(ctx)
+		q.settle(l.receipt, "", Result{Status: fmt.Sprint("the worker did not answer: ", context.Cause(ctx))})
+		return <-l.result
 	}
 }
 
 // begin activates a lease. The caller must hold mu.
-func (p *Pull) begin(l *lease, d time.Duration) {
+func (q *queue) begin(l *lease, d time.Duration) {
 	l.until = time.Now().Add(d)
-	l.timer = time.AfterFunc(d, func() { p.expire(l) })
-	p.leases[l.receipt] = l
+	l.timer = time.AfterFunc(d, func() { q.expire(l) })
+	q.leases[l.receipt] = l
 }
 
-func (l *lease) entry() entry { return entry{l.receipt, l.ID, l.until} }
+func (l *lease) entry() entry { return entry{Receipt: l.receipt, EventID: l.eventID, Until: l.until} }
 
-// hand leases an event to the first request with room for it, nil if there is none. If a
-// worker has it from before a restart, hand returns that lease.
-func (p *Pull) hand(e Event) *lease {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if l := p.earlier[e.ID]; l != nil {
-		delete(p.earlier, e.ID)
+// hand leases an event to the oldest request, and returns nil if there is none. If a worker
+// has the event from before a restart, hand returns that lease.
+func (q *queue) hand(e Event) *lease {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.unclaimed = max(q.unclaimed-1, 0)
+	if l := q.earlier[e.ID]; l != nil {
+		delete(q.earlier, e.ID)
 		return l
 	}
-	if len(p.asking) == 0 {
+	if len(q.asking) == 0 {
 		return nil
 	}
-	r := p.asking[0]
-	l := &lease{Event: e, receipt: rand.Text(), answer: make(chan error, 1)}
-	p.begin(l, r.lease)
-	p.book.write(l.entry(), p.leases)
-	if r.leases = append(r.leases, l); len(r.leases) == 1 {
+	r := q.asking[0]
+	l := &lease{eventID: e.ID, receipt: rand.Text(), result: make(chan Result, 1)}
+	q.begin(l, r.lease)
+	q.book.write(l.entry(), q.leases)
+	r.offers, r.bytes = append(r.offers, offer{l.receipt, e.Body}), r.bytes+len(e.Body)
+	if len(r.offers) == 1 {
 		close(r.begun)
 	}
-	if len(r.leases) == r.most {
+	if len(r.offers) == r.most || r.bytes >= responseBytes {
 		close(r.full)
-		p.asking = p.asking[1:]
+		q.asking = slices.Delete(q.asking, 0, 1)
 	}
 	return l
 }
 
-// expire ends a lease whose time is over, unless it was extended meanwhile. It counts
-// as an attempt: the event may be crashing its workers.
-func (p *Pull) expire(l *lease) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.leases[l.receipt] == l && !time.Now().Before(l.until) {
-		p.end(l, consumer.RetryAfter(0, errLeaseOver))
-		delete(p.earlier, l.ID) // if the consumer sends it now, it goes to the next worker
+// expire ends a lease whose time is over, unless it was extended meanwhile. That counts as an
+// attempt, because the event may be crashing its workers.
+func (q *queue) expire(l *lease) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.leases[l.receipt] == l && !time.Now().Before(l.until) {
+		q.book.write(entry{Receipt: l.receipt}, q.leases)
+		q.end(l, leaseOver)
+		delete(q.earlier, l.eventID) // if the consumer sends it now, it goes to the next worker
 	}
 }
 
 // end ends an active lease. The caller must hold mu.
-func (p *Pull) end(l *lease, err error) {
+func (q *queue) end(l *lease, r Result) {
 	l.timer.Stop()
-	delete(p.leases, l.receipt)
-	if !p.closed {
-		p.book.write(entry{Receipt: l.receipt}, p.leases)
-	}
-	l.answer <- err
+	delete(q.leases, l.receipt)
+	l.result <- r
 }
 
-// endLease ends a lease with what became of its event, and reports whether it was still
-// in force.
-func (p *Pull) endLease(receipt string, err error) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	l := p.leases[receipt]
-	if l != nil {
-		p.end(l, err)
+// settle ends a lease with a result. action is the worker's "ack" or "nack", or "" if outlog
+// ends the lease. It reports whether the lease was active, or had ended with the same action:
+// a worker repeats a request whose response it has missed.
+func (q *queue) settle(receipt, action string, r Result) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := q.leases[receipt]
+	if l == nil {
+		return action != "" && q.book.answered[receipt] == action
 	}
-	return l != nil
+	q.book.write(entry{Receipt: receipt, Answer: action}, q.leases)
+	q.end(l, r)
+	return true
 }
 
-// extend lets a lease end d from now, and reports whether it was still in force.
-func (p *Pull) extend(receipt string, d time.Duration) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	l := p.leases[receipt]
+// extend makes a lease end d from now, and reports whether it was still active.
+func (q *queue) extend(receipt string, d time.Duration) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := q.leases[receipt]
 	if l != nil {
 		l.until = time.Now().Add(d)
 		l.timer.Reset(d)
-		p.book.write(l.entry(), p.leases)
+		q.book.write(l.entry(), q.leases)
 	}
 	return l != nil
 }
 
-// ask waits for events until ctx ends. Getting none is not an error.
-func (p *Pull) ask(ctx context.Context, most int, d time.Duration) []*lease {
-	r := &request{most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
-	p.mu.Lock()
-	if p.closed {
-		p.mu.Unlock()
-		return nil
+// ask waits for up to most events, and leases them for d. It returns none when wait is over,
+// ctx ends or the queue is released.
+func (q *queue) ask(ctx context.Context, most int, wait, d time.Duration) []offer {
+	if wait < fetchTime && q.backlog != nil && q.backlog(ctx) {
+		wait = fetchTime
 	}
-	p.asking = append(p.asking, r)
-	p.mu.Unlock()
+	r := &request{most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
+	q.mu.Lock()
+	if !isClosed(q.released) {
+		q.asking = append(q.asking, r)
+	}
+	q.mu.Unlock()
 	select {
-	case p.made <- struct{}{}:
+	case q.made <- struct{}{}:
 	default:
 	}
 	select {
 	case <-r.begun:
-		more := time.NewTimer(gather)
-		defer more.Stop()
 		select {
 		case <-r.full:
-		case <-more.C:
+		case <-time.After(gather):
 		}
+	case <-time.After(wait):
+	case <-q.released:
 	case <-ctx.Done():
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.asking = slices.DeleteFunc(p.asking, func(other *request) bool { return other == r })
-	return r.leases
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.asking = slices.DeleteFunc(q.asking, func(other *request) bool { return other == r })
+	return r.offers
 }
 
-// Close stops handing out events, so that a shutdown does not wait for workers. Leases
-// stay active for the next process.
-func (p *Pull) Close() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.closed, p.asking = true, nil
-	for _, l := range p.leases {
-		p.end(l, consumer.Later(errStopping, 0))
+// Release implements Puller. The leases stay in the file for the next process.
+func (q *queue) Release() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if isClosed(q.released) {
+		return
 	}
-	p.book.close()
+	close(q.released)
+	q.asking, q.earlier, q.unclaimed = nil, nil, 0
+	for _, l := range q.leases {
+		q.end(l, stopping)
+	}
+	q.book.close()
 }
+
+// Close implements Sender.
+func (q *queue) Close() { q.Release() }

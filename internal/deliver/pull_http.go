@@ -1,17 +1,15 @@
 package deliver
 
 import (
-	"context"
+	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/web"
 )
 
@@ -21,73 +19,81 @@ const (
 	defaultWait  = 30 * time.Second
 	maxWait      = 5 * time.Minute
 	defaultLease = time.Minute
-	maxLease     = 24 * time.Hour
+	maxLease     = longestAttempt
 	maxReceipts  = 64 << 10 // bytes of a request's body
 	answerTime   = time.Minute
 )
 
-// Routes adds the HTTP interface of workers to mux. find returns the pull target of a
-// name, nil if there is none.
+// ServeHTTP implements Puller:
 //
-//   - POST /pull/{name}?max=1&wait=30s&lease=60s answers {"events":[…]}, each event
+//   - POST /pull/NAME?max=1&wait=30s&lease=60s answers {"events":[…]}, each event
 //     with its receipt, as soon as there is one, or none after wait;
-//   - POST /pull/{name}/ack, /nack and /extend take {"receipts":[…]}.
-func Routes(mux *http.ServeMux, find func(name string) *Pull) {
-	handle := func(path string, answer func(p *Pull, w http.ResponseWriter, r *http.Request) error) {
-		mux.HandleFunc("POST /pull/{name}"+path, func(w http.ResponseWriter, r *http.Request) {
-			p := find(r.PathValue("name"))
-			if p == nil {
-				web.Problem(w, http.StatusNotFound, "", "there is no pull target of this name", "name")
-				return
-			}
-			err := answer(p, w, r)
-			if refused, ok := errors.AsType[*web.InputError](err); ok {
-				web.Problem(w, refused.Status, "", refused.Error(), refused.Field)
-			}
-		})
+//   - POST /pull/NAME/ack, /nack and /extend take {"receipts":[…]}.
+func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var err error
+	switch r.PathValue("action") {
+	case "/ack":
+		err = q.serveAnswer(w, r, func(receipt string, _ workerAnswer) bool { return q.settle(receipt, "ack", acknowledged) })
+	case "/nack":
+		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.settle(receipt, "nack", a.refusal()) })
+	case "/extend":
+		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.extend(receipt, a.lease) })
+	default:
+		err = q.serveEvents(w, r)
 	}
-	handle("", (*Pull).serveEvents)
-	handle("/ack", answering(func(p *Pull, receipt string, _ workerAnswer) bool { return p.endLease(receipt, nil) }))
-	handle("/nack", answering(func(p *Pull, receipt string, a workerAnswer) bool { return p.endLease(receipt, a.failure()) }))
-	handle("/extend", answering(func(p *Pull, receipt string, a workerAnswer) bool { return p.extend(receipt, a.lease) }))
+	if refused, ok := errors.AsType[*web.InputError](err); ok {
+		web.Problem(w, refused.Status, "", refused.Error(), refused.Field)
+	}
 }
 
+var acknowledged = Result{Verdict: Delivered, Status: "the worker acknowledged it"}
+
 // serveEvents answers a request for events.
-func (p *Pull) serveEvents(w http.ResponseWriter, r *http.Request) error {
-	q := r.URL.Query()
+func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
+	query := r.URL.Query()
 	most := 1
-	if text := q.Get("max"); text != "" {
+	if text := query.Get("max"); text != "" {
 		var err error
 		if most, err = strconv.Atoi(text); err != nil || most < 1 || most > maxEvents {
 			return web.Refuse("max", fmt.Sprintf("must be a number from 1 to %d", maxEvents))
 		}
 	}
-	wait, err := duration(q, "wait", defaultWait, 0, maxWait)
+	wait, err := duration(query, "wait", defaultWait, 0, maxWait)
 	if err != nil {
 		return err
 	}
-	lease, err := duration(q, "lease", defaultLease, time.Second, maxLease)
+	lease, err := duration(query, "lease", defaultLease, time.Second, maxLease)
 	if err != nil {
 		return err
 	}
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime)) // without it the answer is cut off early, but the lease remains
-	running, release := web.UntilStop(r.Context())
+	ctx, release := web.UntilStop(r.Context())
 	defer release()
-	ctx, cancel := context.WithTimeout(running, wait)
-	defer cancel()
-	leases := p.ask(ctx, most, lease)
-	if r.Context().Err() != nil { // the worker has gone
-		for _, l := range leases {
-			p.endLease(l.receipt, consumer.Later(errNoWorker, 0))
+	offers := q.ask(ctx, most, wait, lease)
+	if r.Context().Err() != nil || writeOffers(w, offers) != nil { // the worker has disconnected
+		for _, o := range offers {
+			q.settle(o.receipt, "", noWorker)
 		}
-		return nil
 	}
-	events := make([]json.RawMessage, len(leases))
-	for i, l := range leases {
-		events[i] = append([]byte(`{"receipt":"`+l.receipt+`",`), l.Body[1:]...) // a document is an object with members
-	}
-	web.JSON(w, http.StatusOK, map[string]any{"events": events})
 	return nil
+}
+
+// writeOffers writes the response with the events, without copying their documents.
+func writeOffers(w http.ResponseWriter, offers []offer) error {
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Cache-Control", "no-store")
+	out := bufio.NewWriter(w) // it keeps the first error for Flush
+	_, _ = out.WriteString(`{"events":[`)
+	for i, o := range offers {
+		if i > 0 {
+			_ = out.WriteByte(',')
+		}
+		_, _ = out.WriteString(`{"receipt":"` + o.receipt + `",`)
+		_, _ = out.Write(o.document[1:]) // a document is an object with members
+	}
+	_, _ = out.WriteString("]}\n")
+	return out.Flush()
 }
 
 func duration(q url.Values, name string, usual, low, high time.Duration) (time.Duration, error) {
@@ -111,40 +117,37 @@ type workerAnswer struct {
 	after, lease time.Duration
 }
 
-// failure returns the error that a nack stands for.
-func (a *workerAnswer) failure() error {
-	text := strings.ToValidUTF8(a.Error[:min(len(a.Error), keptBytes)], "\uFFFD")
-	err := errors.New("the worker has refused it")
-	if text != "" {
-		err = fmt.Errorf("%w\n%s", err, text)
-	}
+// refusal returns the result that a nack stands for.
+func (a *workerAnswer) refusal() Result {
 	if a.After != "" {
-		return consumer.Later(err, a.after)
+		return Result{Verdict: Deferred, After: a.after, Status: "the worker postponed it", Answer: a.Error}
 	}
-	return err
+	return Result{Status: "the worker refused it", Answer: a.Error}
 }
 
-// answering returns a handler that applies an action to each receipt. A receipt whose
-// lease has ended does not affect the others.
-func answering(take func(p *Pull, receipt string, a workerAnswer) bool) func(*Pull, http.ResponseWriter, *http.Request) error {
-	return func(p *Pull, w http.ResponseWriter, r *http.Request) error {
-		a, err := readAnswer(w, r)
-		if err != nil {
-			return err
-		}
-		over := 0
-		for _, receipt := range a.Receipts {
-			if !take(p, receipt, a) {
-				over++
-			}
-		}
-		if over > 0 {
-			web.Problem(w, http.StatusConflict, "Lease over", fmt.Sprintf("the lease of %d of %d receipts is over, and their events go to the next worker; the other receipts were taken", over, len(a.Receipts)), "receipts")
-			return nil
-		}
-		web.JSON(w, http.StatusOK, map[string]int{"receipts": len(a.Receipts)})
-		return nil
+// serveAnswer applies an action to each receipt of a request. A receipt whose lease has ended
+// does not affect the others.
+func (q *queue) serveAnswer(w http.ResponseWriter, r *http.Request, apply func(receipt string, a workerAnswer) bool) error {
+	a, err := readAnswer(w, r)
+	if err != nil {
+		return err
 	}
+	over := 0
+	for _, receipt := range a.Receipts {
+		if !apply(receipt, a) {
+			over++
+		}
+	}
+	switch {
+	case over > 0 && isClosed(q.released): // the leases are still valid for the next process
+		w.Header().Set("Retry-After", "1")
+		web.Problem(w, http.StatusServiceUnavailable, "", "outlog is stopping; repeat the request", "")
+	case over > 0:
+		web.Problem(w, http.StatusConflict, "Lease over", fmt.Sprintf("the lease of %d of %d receipts is over, and events that were not acknowledged go to the next worker; the other receipts were accepted", over, len(a.Receipts)), "receipts")
+	default:
+		web.JSON(w, http.StatusOK, map[string]int{"receipts": len(a.Receipts)})
+	}
+	return nil
 }
 
 func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err error) {

@@ -21,25 +21,25 @@ import (
 
 // desk is the HTTP interface of one pull target, called without a network.
 type desk struct {
-	*Pull
+	*queue
 	handler http.Handler
 }
 
-func newDesk() *desk { return openDesk("") }
+func newDesk(t *testing.T) *desk { return openDesk(t, t.TempDir()) }
 
-// openDesk keeps its leases in a file.
-func openDesk(path string) *desk {
-	p, mux := NewPull(path), http.NewServeMux()
-	if err := p.Open(); err != nil {
-		panic(err)
-	}
-	Routes(mux, func(name string) *Pull {
+// openDesk keeps its leases in dir.
+func openDesk(t *testing.T, dir string) *desk {
+	sender, err := (&Pull{}).Open(Env{Name: "reports", Dir: dir})
+	require.NoError(t, err)
+	t.Cleanup(sender.Close)
+	q, mux := sender.(*queue), http.NewServeMux()
+	routes(mux, func(name string) Puller {
 		if name == "reports" {
-			return p
+			return q
 		}
 		return nil
 	})
-	return &desk{p, web.Recover(slog.New(slog.DiscardHandler), web.Mux(mux))}
+	return &desk{q, web.Recover(slog.New(slog.DiscardHandler), web.Mux(mux))}
 }
 
 func (d *desk) post(t *testing.T, path, body string) (int, string) {
@@ -75,7 +75,7 @@ func (d *desk) send(t *testing.T, id string) <-chan error {
 		for d.Room() == 0 {
 			<-d.RoomMade()
 		}
-		result <- d.Send(t.Context(), Event{ID: id, Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","id":"` + id + `"}`)})
+		result <- d.Send(t.Context(), Event{ID: id, Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","id":"` + id + `"}`)}).Err()
 	}()
 	return result
 }
@@ -87,7 +87,7 @@ func receipts(list ...string) string {
 
 func TestPullAcknowledges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk()
+		d := newDesk(t)
 		a := d.send(t, "a")
 		got, ids := d.pull(t, "")
 		require.Equal(t, []string{"a"}, ids)
@@ -97,14 +97,18 @@ func TestPullAcknowledges(t *testing.T) {
 		require.Zero(t, d.Room(), "no worker asks any more")
 
 		status, text = d.post(t, "/pull/reports/ack", receipts(got...))
-		require.Equal(t, 409, status, "a receipt counts once: %s", text)
+		require.Equal(t, 200, status, "a repeated ack is harmless: %s", text)
+		for _, other := range []string{"nack", "extend"} {
+			status, text = d.post(t, "/pull/reports/"+other, receipts(got...))
+			require.Equal(t, 409, status, text)
+		}
 	})
 }
 
 // TestPullGathers: a request takes as many events as it wants and no more.
 func TestPullGathers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk()
+		d := newDesk(t)
 		results := []<-chan error{d.send(t, "a"), d.send(t, "b")}
 		synctest.Wait()
 		var got, ids []string
@@ -128,7 +132,7 @@ func TestPullGathers(t *testing.T) {
 // void; another worker that extends its lease keeps it.
 func TestPullLeaseEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk()
+		d := newDesk(t)
 		a := d.send(t, "a")
 		got, _ := d.pull(t, "?lease=10s")
 		time.Sleep(9 * time.Second)
@@ -137,7 +141,7 @@ func TestPullLeaseEnds(t *testing.T) {
 		time.Sleep(19 * time.Second)
 		require.Empty(t, a)
 		time.Sleep(2 * time.Second)
-		require.ErrorIs(t, <-a, errLeaseOver)
+		require.EqualError(t, <-a, leaseOver.Status)
 		for _, path := range []string{"ack", "nack", "extend"} {
 			status, text = d.post(t, "/pull/reports/"+path, receipts(got...))
 			require.Equal(t, 409, status, text)
@@ -148,30 +152,30 @@ func TestPullLeaseEnds(t *testing.T) {
 // TestPullRefuses: what a worker says is kept below the first line.
 func TestPullRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk()
+		d := newDesk(t)
 		a := d.send(t, "a")
 		got, _ := d.pull(t, "")
 		status, text := d.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"no such card"}`)
 		require.Equal(t, 200, status, text)
-		require.EqualError(t, <-a, "the worker has refused it\nno such card")
+		require.EqualError(t, <-a, "the worker refused it\nno such card")
 	})
 }
 
 // TestPullWaits as long as it is told to, and a stop gives back what workers have.
 func TestPullWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk()
+		d := newDesk(t)
 		began := time.Now()
 		got, _ := d.pull(t, "?wait=7s")
 		require.Empty(t, got)
 		require.Equal(t, 7*time.Second, time.Since(began))
-		require.ErrorIs(t, d.Send(t.Context(), event), errNoWorker)
+		require.Equal(t, noWorker, d.Send(t.Context(), event))
 
 		a := d.send(t, "a")
 		_, ids := d.pull(t, "")
 		require.Len(t, ids, 1)
 		d.Close()
-		require.ErrorIs(t, <-a, errStopping)
+		require.EqualError(t, <-a, stopping.Status)
 		began = time.Now()
 		got, _ = d.pull(t, "?wait=7s")
 		require.Empty(t, got)
@@ -184,9 +188,9 @@ func TestPullWaits(t *testing.T) {
 func TestLeasesOutlastARestart(t *testing.T) {
 	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": func(*desk) {}} {
 		t.Run(name, func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "leases")
+			path := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
-				d := openDesk(path)
+				d := openDesk(t, path)
 				var results []<-chan error
 				receipt := map[string]string{}
 				for _, id := range []string{"a", "b", "c", "d"} {
@@ -198,7 +202,7 @@ func TestLeasesOutlastARestart(t *testing.T) {
 				require.Equal(t, 200, status, text)
 				stop(d)
 
-				d = openDesk(path)
+				d = openDesk(t, path)
 				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["a"]))
 				require.Equal(t, 200, status, text)
 				again := func(id string) <-chan error { // one at a time: RoomMade wakes one sender
@@ -210,9 +214,9 @@ func TestLeasesOutlastARestart(t *testing.T) {
 				a, b := again("a"), again("b")
 				require.NoError(t, <-a, "answered before the consumer had sent it")
 				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["d"]))
-				require.Equal(t, 409, status, text)
+				require.Equal(t, 200, status, "the ack is repeated after the restart: %s", text)
 				time.Sleep(10 * time.Second)
-				require.ErrorIs(t, <-b, errLeaseOver)
+				require.EqualError(t, <-b, leaseOver.Status)
 				c := d.send(t, "c")
 				got, _ := d.pull(t, "")
 				require.Len(t, got, 1, "the lease ended before the consumer had sent it")
@@ -231,9 +235,9 @@ func TestLeasesOutlastARestart(t *testing.T) {
 // TestBookStaysShort: the lease file stays small although many leases have ended.
 func TestBookStaysShort(t *testing.T) {
 	b := book{path: filepath.Join(t.TempDir(), "leases")}
-	live := &lease{Event: Event{ID: "live"}, receipt: "r", until: time.Now().Add(time.Hour)}
+	live := &lease{eventID: "live", receipt: "r", until: time.Now().Add(time.Hour)}
 	for range 30_000 {
-		b.write(entry{Receipt: rand.Text()}, map[string]*lease{"r": live})
+		b.write(entry{Receipt: rand.Text(), Answer: "ack"}, map[string]*lease{"r": live})
 	}
 	b.close()
 	info, err := os.Stat(b.path)
@@ -242,10 +246,11 @@ func TestBookStaysShort(t *testing.T) {
 	leases, err := b.open()
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
+	require.Len(t, b.answered, keptAnswers)
 }
 
 func TestPullRefusesNonsense(t *testing.T) {
-	d := newDesk()
+	d := newDesk(t)
 	for path, want := range map[string]int{
 		"/pull/other": 404, "/pull/reports?max=0": 400, "/pull/reports?max=x": 400, "/pull/reports?wait=30": 400, "/pull/reports?wait=1h": 400,
 		"/pull/reports?lease=1ms": 400, "/pull/reports/ack": 400, "/pull/reports/nack": 400, "/pull/other/ack": 404,

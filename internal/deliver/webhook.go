@@ -2,177 +2,248 @@ package deliver
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
+	"maps"
+	"math"
 	"net/http"
-	"net/http/httptrace"
-	"net/netip"
 	"net/url"
+	"regexp"
+	"slices"
 	"strconv"
-	"sync/atomic"
+	"strings"
 	"time"
+	"unicode"
 
-	"outlog/consumer"
 	"outlog/internal/observe"
 )
 
-// WebhookOptions describes a webhook. URL and Secrets are required.
-type WebhookOptions struct {
-	URL *url.URL // http or https
-	// Secrets sign each request, all of them.
-	Secrets []Secret
-	// Headers are sent with each request.
-	Headers http.Header
-	// Allow lists local addresses that a public name may resolve to.
-	Allow []netip.Prefix
-	// Connections are kept open for the next request.
-	Connections int
-}
-
-// Webhook posts events to a URL.
+// Webhook posts each event to a URL, signed as Standard Webhooks specifies.
 type Webhook struct {
-	o      WebhookOptions
-	client *http.Client
+	URL string // http or https
+	// Secrets sign each request, all of them. Without any, outlog generates one and keeps it
+	// in the data directory.
+	Secrets []string
+	// Headers are sent with each request.
+	Headers map[string]string
+	// Allow lists the private addresses and networks that the URL's name may resolve to.
+	Allow []string
 }
 
-const (
-	// connectTimeout bounds how long an attempt waits for a connection.
-	connectTimeout = 10 * time.Second
-	// keptBytes is how much of an answer is kept with the attempt.
-	keptBytes = 1 << 10
-	// readBytes is how much of an answer is read, so that its connection can be
-	// used again.
-	readBytes = 64 << 10
-	// maxRetryAfter bounds what an answer can ask for.
-	maxRetryAfter = 24 * time.Hour
-)
-
-// ErrGone is returned when the receiver no longer wants events (410): the caller
-// should pause the target.
-var ErrGone = errors.New("the other side wants no events any more (410 Gone)")
-
-// CheckWebhook says what is wrong with a URL, as far as that is clear before its name
-// is looked up.
-func CheckWebhook(u *url.URL, allow []netip.Prefix) error {
-	host := u.Hostname()
-	port, err := strconv.ParseUint(u.Port(), 10, 16)
-	switch {
-	case u.Scheme != "http" && u.Scheme != "https" || host == "":
-		return errors.New("not an http or https URL; begin it with https://, or http:// on this machine")
-	case u.Port() != "" && (err != nil || port == 0):
-		return errors.New("the port must be 1 to 65535")
-	case u.User != nil:
-		return errors.New("user and password do not belong into the URL, which is shown: write headers: {Authorization: env:NAME}")
-	case u.Scheme == "https":
-		return nil
+// Describe implements Target. It leaves out the path and the query, which often hold a token.
+func (w *Webhook) Describe(string) Description {
+	d := Description{Kind: "webhook", Text: "webhook"}
+	if u, err := url.Parse(w.URL); err == nil {
+		d.Host, d.Text = u.Host, "webhook at "+u.Scheme+"://"+u.Host
 	}
-	g := newGuard(host, true, allow)
-	if g.typed.IsValid() {
-		return g.check(g.typed)
-	}
-	if !g.local && len(allow) == 0 {
-		return errPlain
-	}
-	return nil
+	return d
 }
 
-// NewWebhook returns a webhook. It does no I/O.
-func NewWebhook(o WebhookOptions) *Webhook {
-	g := newGuard(o.URL.Hostname(), o.URL.Scheme == "http", o.Allow)
-	dialer := &net.Dialer{Timeout: connectTimeout, Control: g.control}
-	return &Webhook{o: o, client: &http.Client{
-		// A proxy would do the connecting, out of the guard's sight.
-		Transport: &http.Transport{DialContext: dialer.DialContext, TLSHandshakeTimeout: connectTimeout, ForceAttemptHTTP2: true, DisableCompression: true,
-			MaxIdleConnsPerHost: o.Connections, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: 64 << 10},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}}
-}
-
-// Close closes the connections that are kept open.
-func (w *Webhook) Close() { w.client.CloseIdleConnections() }
-
-// Send posts one event. Its error tells the consumer what to do:
-//
-//   - no connection: an outage, which is not the event's fault;
-//   - 410: ErrGone;
-//   - 429 or 503 with Retry-After: later, without counting the attempt;
-//   - any other answer except 2xx, or no answer: the attempt has failed.
-//
-// The first line of an error never contains the receiver's answer.
-func (w *Webhook) Send(ctx context.Context, e Event) error {
-	var connected atomic.Bool // the transport may try a second connection
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GetConn: func(string) { connected.Store(false) },
-		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
-	})
-	resp, err := w.client.Do(w.request(ctx, e, time.Now()))
-	if err != nil {
-		if u, ok := errors.AsType[*url.Error](err); ok {
-			err = u.Err // without the URL, which may hold a token
-		}
-		if !connected.Load() {
-			return consumer.Outage(fmt.Errorf("no connection: %w", err))
-		}
-		return fmt.Errorf("no answer: %w", err)
-	}
-	defer resp.Body.Close()
-	answer, _ := io.ReadAll(io.LimitReader(resp.Body, readBytes)) // the status is what counts
-	return judge(resp, answer[:min(len(answer), keptBytes)])
-}
-
-// request signs an event as it is sent now.
-func (w *Webhook) request(ctx context.Context, e Event, now time.Time) *http.Request {
-	r := (&http.Request{Method: http.MethodPost, URL: w.o.URL, Host: w.o.URL.Host, Header: w.o.Headers.Clone(),
-		Body: io.NopCloser(bytes.NewReader(e.Body)), ContentLength: int64(len(e.Body)),
-		GetBody: func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(e.Body)), nil }}).WithContext(ctx)
-	if r.Header == nil {
-		r.Header = http.Header{}
-	}
-	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("User-Agent", "outlog")
-	r.Header.Set("Webhook-Id", e.ID)
-	r.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
-	r.Header.Set("Webhook-Signature", sign(w.o.Secrets, e.ID, now, e.Body))
-	if parent := observe.Traceparent(ctx); parent != "" {
-		r.Header.Set(observe.TraceHeader, parent)
-	}
-	// Tells the transport that a request may be repeated on a new connection when the
-	// server has just closed an old one. It is not sent.
-	r.Header["Idempotency-Key"] = nil
-	return r
-}
-
-// judge converts an answer to an error, nil for 2xx.
-func judge(resp *http.Response, answer []byte) error {
-	if resp.StatusCode/100 == 2 {
-		return nil
-	}
-	err := fmt.Errorf("answered %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
-	if resp.StatusCode/100 == 3 {
-		err = fmt.Errorf("%w; redirects are not followed, so the target needs the new URL", err)
-	}
-	if len(answer) > 0 {
-		err = fmt.Errorf("%w\n%s", err, answer)
-	}
-	switch resp.StatusCode {
-	case http.StatusGone:
-		return fmt.Errorf("%w: %w", ErrGone, err)
-	case http.StatusTooManyRequests, http.StatusServiceUnavailable:
-		if after, ok := retryAfter(resp.Header.Get("Retry-After"), time.Now()); ok {
-			return consumer.Later(err, after)
-		}
-	}
+// Check implements Target.
+func (w *Webhook) Check() error {
+	_, err := w.parse()
 	return err
 }
 
-// retryAfter reads the header of that name: seconds, or a time.
-func retryAfter(value string, now time.Time) (time.Duration, bool) {
-	if n, err := strconv.ParseUint(value, 10, 31); err == nil {
-		return min(time.Duration(n)*time.Second, maxRetryAfter), true
+// Open implements Target.
+func (w *Webhook) Open(env Env) (Sender, error) {
+	h, err := w.parse()
+	if err == nil && len(h.keys) == 0 {
+		h.keys = make([]Secret, 1)
+		h.keys[0], err = MadeSecret(env.Dir, env.Name)
 	}
-	at, err := http.ParseTime(value)
-	return min(max(at.Sub(now), 0), maxRetryAfter), err == nil
+	if err != nil {
+		return nil, err
+	}
+	return h, nil
+}
+
+// SigningSecret implements Signer.
+func (w *Webhook) SigningSecret(env Env) (Secret, error) {
+	if len(w.Secrets) > 0 {
+		return ParseSecret(w.Secrets[0])
+	}
+	return MadeSecret(env.Dir, env.Name)
+}
+
+// hook is the sender of a Webhook.
+type hook struct {
+	url    *url.URL
+	keys   []Secret
+	header http.Header
+	client *httpClient
+}
+
+// parse checks the settings and converts them.
+func (w *Webhook) parse() (*hook, error) {
+	h := &hook{}
+	allow, errAllow := parseAllow(w.Allow)
+	var errURL, errHeaders error
+	if h.url, errURL = parseHTTPURL("webhook", w.URL); errURL == nil {
+		g := newGuard(h.url.Hostname(), h.url.Scheme == "http", allow)
+		if err := g.precheck(); err != nil {
+			errURL = wrong("webhook", "%v", err)
+		}
+		h.client = newHTTPClient(h.url, g)
+	}
+	h.header, errHeaders = parseHeaders(w.Headers)
+	errs := []error{errAllow, errURL, errHeaders}
+	for i, text := range w.Secrets {
+		key, err := ParseSecret(text)
+		if err != nil {
+			errs = append(errs, wrong("secrets", "secret %d is %v", i+1, err))
+		}
+		h.keys = append(h.keys, key)
+	}
+	return h, errors.Join(errs...)
+}
+
+// parseHTTPURL reads the URL of a setting. Its errors do not quote the URL, which may be secret.
+func parseHTTPURL(key, text string) (*url.URL, error) {
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, wrong(key, "not a URL")
+	}
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	switch {
+	case u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+		return nil, wrong(key, "not an http or https URL; begin it with https://, or http:// on this machine")
+	case u.Port() != "" && (err != nil || port == 0):
+		return nil, wrong(key, "the port must be 1 to 65535")
+	case u.User != nil:
+		return nil, wrong(key, "user and password are not allowed in the URL; remove them, and write headers: {Authorization: env:NAME}")
+	}
+	return u, nil
+}
+
+// reservedHeaders are set by outlog or by the HTTP protocol, so a configured value would
+// have no effect or would break the request.
+var reservedHeaders = []string{"Webhook-Id", "Webhook-Timestamp", "Webhook-Signature", "Content-Length", "Transfer-Encoding", "Trailer", "Connection", "Proxy-Connection", "Keep-Alive", "Upgrade"}
+
+var (
+	headerName = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
+	hostHeader = regexp.MustCompile(`^[A-Za-z0-9_.:\[\]-]+$`)
+)
+
+// parseHeaders returns the configured headers, with outlog's defaults for those they lack.
+func parseHeaders(given map[string]string) (http.Header, error) {
+	header := http.Header{}
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(given)) {
+		key, value := http.CanonicalHeaderKey(name), given[name]
+		switch {
+		case !headerName.MatchString(name) || strings.ContainsFunc(value, unicode.IsControl):
+			errs = append(errs, wrong("headers."+name, "not a header that can be sent; a name has letters, digits and hyphens, and a value is one line"))
+		case slices.Contains(reservedHeaders, key):
+			errs = append(errs, wrong("headers."+name, "outlog sets this header itself; remove it"))
+		case header[key] != nil:
+			errs = append(errs, wrong("headers."+name, "this header is listed twice; remove one"))
+		case key == "Host" && !hostHeader.MatchString(value):
+			errs = append(errs, wrong("headers."+name, "not a host name; write the name alone, such as crm.example"))
+		}
+		header[key] = []string{value}
+	}
+	for key, value := range map[string]string{"Content-Type": "application/json", "User-Agent": "outlog"} {
+		if header[key] == nil {
+			header.Set(key, value)
+		}
+	}
+	return header, errors.Join(errs...)
+}
+
+// IsSecretHeader reports whether the name of a header suggests that its value is a secret.
+func IsSecretHeader(name string) bool {
+	name = strings.ToLower(name)
+	return slices.ContainsFunc([]string{"authorization", "cookie", "token", "key", "secret", "password"}, func(part string) bool { return strings.Contains(name, part) })
+}
+
+func (h *hook) secrets() []string {
+	list := urlTokens(h.url, shortestToken)
+	for _, key := range h.keys {
+		list = append(list, key.Reveal())
+	}
+	for name := range h.header {
+		if IsSecretHeader(name) {
+			list = append(list, h.header.Get(name))
+		}
+	}
+	return list
+}
+
+// Close implements Sender.
+func (h *hook) Close() { h.client.close() }
+
+// Send implements Sender.
+func (h *hook) Send(ctx context.Context, e Event) Result {
+	resp, body, err := h.client.do(ctx, func() *http.Request { return h.request(ctx, e, time.Now()) })
+	if down, ok := errors.AsType[*unreachable](err); ok {
+		return Result{Verdict: Outage, Status: down.Error()}
+	}
+	if err != nil {
+		return Result{Status: "no answer: " + err.Error()}
+	}
+	return judge(resp, body, time.Now())
+}
+
+// request returns the signed request for an event.
+func (h *hook) request(ctx context.Context, e Event, now time.Time) *http.Request {
+	r := &http.Request{Method: http.MethodPost, URL: h.url, Host: cmp.Or(h.header.Get("Host"), h.url.Host), Header: h.header.Clone(), Body: http.NoBody}
+	if len(e.Body) > 0 {
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(e.Body)), int64(len(e.Body))
+	}
+	r.Header.Set("Webhook-Id", e.ID)
+	r.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
+	r.Header.Set("Webhook-Signature", sign(h.keys, e.ID, now, e.Body))
+	if parent := observe.Traceparent(ctx); parent != "" && r.Header.Get(observe.TraceHeader) == "" {
+		r.Header.Set(observe.TraceHeader, parent)
+	}
+	return r
+}
+
+// judge converts a response to a result.
+func judge(resp *http.Response, body []byte, now time.Time) Result {
+	code := resp.StatusCode
+	r := Result{Code: code, Answer: string(body), Status: strings.TrimSpace(fmt.Sprintf("answered %d %s", code, http.StatusText(code))), Unauthorized: code == http.StatusUnauthorized}
+	switch {
+	case code/100 == 2:
+		r.Verdict = Delivered
+	case code/100 == 3:
+		r.Status += "; redirects are not followed, so the target needs the new URL"
+	case code == http.StatusGone:
+		r.Verdict = Gone
+	case code == http.StatusTooManyRequests, code == http.StatusServiceUnavailable:
+		if after, ok := retryAfter(resp.Header, now); ok {
+			r.Verdict, r.After = Throttled, after
+		}
+	}
+	return r
+}
+
+// Limits of the delay that Retry-After can ask for.
+const (
+	minRetryAfter = time.Second
+	maxRetryAfter = 24 * time.Hour
+)
+
+var decimal = regexp.MustCompile(`^\d+(\.\d+)?$`)
+
+// retryAfter reads the Retry-After header, which holds seconds or a date. A date is compared
+// with the response's own Date, because the two clocks may differ.
+func retryAfter(header http.Header, now time.Time) (time.Duration, bool) {
+	value := strings.TrimSpace(header.Get("Retry-After"))
+	var seconds float64
+	if decimal.MatchString(value) {
+		seconds, _ = strconv.ParseFloat(value, 64) // a number that is too large becomes infinity
+	} else if at, err := http.ParseTime(value); err == nil {
+		if date, err := http.ParseTime(header.Get("Date")); err == nil {
+			now = date
+		}
+		seconds = at.Sub(now).Seconds()
+	} else {
+		return 0, false
+	}
+	return time.Duration(math.Ceil(min(max(seconds, minRetryAfter.Seconds()), maxRetryAfter.Seconds()))) * time.Second, true
 }

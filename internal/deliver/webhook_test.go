@@ -24,22 +24,30 @@ import (
 
 var event = Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
 
-// hook returns a webhook to a server with handler.
-func hook(t *testing.T, handler http.HandlerFunc, secrets ...Secret) *Webhook {
+// open returns a client for a target, as a Set would.
+func open(t *testing.T, spec Spec) *client {
+	t.Helper()
+	c, err := newClient(spec, Env{Name: "crm", Dir: t.TempDir()}, nil)
+	require.NoError(t, err)
+	t.Cleanup(c.link.close)
+	return c
+}
+
+// serving returns a client for a webhook at a server with handler.
+func serving(t *testing.T, handler http.HandlerFunc, secrets ...Secret) *client {
 	t.Helper()
 	srv := httptest.NewServer(handler)
 	t.Cleanup(srv.Close)
 	return hookTo(t, srv.URL, secrets...)
 }
 
-func hookTo(t *testing.T, address string, secrets ...Secret) *Webhook {
+func hookTo(t *testing.T, address string, secrets ...Secret) *client {
 	t.Helper()
-	u, err := url.Parse(address)
-	require.NoError(t, err)
-	require.NoError(t, CheckWebhook(u, nil))
-	w := NewWebhook(WebhookOptions{URL: u, Secrets: secrets, Headers: http.Header{"Authorization": {"Bearer t"}}, Connections: 1})
-	t.Cleanup(w.Close)
-	return w
+	w := &Webhook{URL: address, Headers: map[string]string{"Authorization": "Bearer t"}}
+	for _, s := range secrets {
+		w.Secrets = append(w.Secrets, s.Reveal())
+	}
+	return open(t, Spec{To: w, Timeout: time.Minute})
 }
 
 func responding(status int, header, body string) http.HandlerFunc {
@@ -64,9 +72,9 @@ func TestWebhookIsAcceptedByTheOfficialLibrary(t *testing.T) {
 			requests, bodies = append(requests, r), append(bodies, body)
 		}
 	}
-	require.NoError(t, hook(t, record, before).Send(t.Context(), event))
-	require.NoError(t, hook(t, record, after, before).Send(t.Context(), event))
-	require.NoError(t, hook(t, record, after).Send(t.Context(), event))
+	require.NoError(t, serving(t, record, before).send(t.Context(), event).Err())
+	require.NoError(t, serving(t, record, after, before).send(t.Context(), event).Err())
+	require.NoError(t, serving(t, record, after).send(t.Context(), event).Err())
 
 	accepts := func(s Secret, i int) bool {
 		receiver, err := standardwebhooks.NewWebhook(s.Reveal())
@@ -127,12 +135,12 @@ func TestWebhookAnswers(t *testing.T) {
 		{name: "accepted", status: 202},
 		{name: "nothing to say", status: 204},
 		{name: "broken", status: 500, body: "card 4711 unknown\nat line 3", first: "answered 500 Internal Server Error", kept: "card 4711 unknown\nat line 3"},
-		{name: "much to say", status: 400, body: long, first: "answered 400 Bad Request", kept: long[:1024]},
+		{name: "much to say", status: 400, body: long, first: "answered 400 Bad Request", kept: long[:1024] + "\n[…]\n" + long[:1024]},
 		{name: "elsewhere", status: 302, header: "Location: /elsewhere", first: "answered 302 Found; redirects are not followed, so the target needs the new URL"},
 		{name: "busy", status: 429, header: "Retry-After: 7", first: "answered 429 Too Many Requests"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			err := hook(t, responding(c.status, c.header, c.body), NewSecret()).Send(t.Context(), event)
+			err := serving(t, responding(c.status, c.header, c.body), NewSecret()).send(t.Context(), event).Err()
 			if c.first == "" {
 				require.NoError(t, err)
 				return
@@ -142,21 +150,23 @@ func TestWebhookAnswers(t *testing.T) {
 			require.Equal(t, c.kept, kept)
 		})
 	}
-	require.ErrorIs(t, hook(t, responding(410, "", "bye")).Send(t.Context(), event), ErrGone)
+	require.Equal(t, Gone, serving(t, responding(410, "", "bye")).send(t.Context(), event).Verdict)
 }
 
 func TestRetryAfter(t *testing.T) {
 	now := time.Date(2026, 12, 1, 3, 10, 0, 0, time.UTC)
-	for value, want := range map[string]time.Duration{"0": 0, "7": 7 * time.Second, "Tue, 01 Dec 2026 03:10:30 GMT": 30 * time.Second,
-		"Tue, 01 Dec 2026 03:09:00 GMT": 0, "999999999": maxRetryAfter, "Fri, 01 Dec 2028 03:10:30 GMT": maxRetryAfter} {
-		d, ok := retryAfter(value, now)
+	for value, want := range map[string]time.Duration{"0": time.Second, " 1.5 ": 2 * time.Second, "99999999999999999999": maxRetryAfter, "7": 7 * time.Second, "Tue, 01 Dec 2026 03:10:30 GMT": 30 * time.Second,
+		"Tue, 01 Dec 2026 03:09:00 GMT": time.Second, "999999999": maxRetryAfter, "Fri, 01 Dec 2028 03:10:30 GMT": maxRetryAfter} {
+		d, ok := retryAfter(http.Header{"Retry-After": {value}}, now)
 		require.True(t, ok, value)
 		require.Equal(t, want, d, value)
 	}
-	for _, value := range []string{"", "soon", "-1", "99999999999999999999"} {
-		_, ok := retryAfter(value, now)
+	for _, value := range []string{"", "soon", "-1", "NaN", "1e3", "0x10"} {
+		_, ok := retryAfter(http.Header{"Retry-After": {value}}, now)
 		require.False(t, ok, value)
 	}
+	d, _ := retryAfter(http.Header{"Retry-After": {"Tue, 01 Dec 2026 02:00:30 GMT"}, "Date": {"Tue, 01 Dec 2026 02:00:00 GMT"}}, now)
+	require.Equal(t, 30*time.Second, d, "the receiver's clock is behind")
 }
 
 // TestNoConnectionIsAnOutage: a failed connection is an outage. A connection
@@ -165,18 +175,18 @@ func TestNoConnectionIsAnOutage(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())
-	err = hookTo(t, "http://"+ln.Addr().String()).Send(t.Context(), event)
+	err = hookTo(t, "http://"+ln.Addr().String()).send(t.Context(), event).Err()
 	require.ErrorContains(t, err, "no connection: ")
 
-	err = hook(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).Send(t.Context(), event)
+	err = serving(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).send(t.Context(), event).Err()
 	require.ErrorContains(t, err, "no answer: ")
 
 	ctx, cancel := context.WithCancel(t.Context())
-	err = hook(t, func(_ http.ResponseWriter, r *http.Request) {
+	err = serving(t, func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // only then does a server notice that the client has gone
 		cancel()
 		<-r.Context().Done()
-	}).Send(ctx, event)
+	}).send(ctx, event).Err()
 	require.ErrorContains(t, err, "no answer: ")
 }
 
@@ -186,7 +196,7 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	elsewhere := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { followed.Store(true) }))
 	defer elsewhere.Close()
 	for _, status := range []int{301, 302, 303, 307, 308} {
-		require.Error(t, hook(t, responding(status, "Location: "+elsewhere.URL, "")).Send(t.Context(), event))
+		require.Error(t, serving(t, responding(status, "Location: "+elsewhere.URL, "")).send(t.Context(), event).Err())
 	}
 	require.False(t, followed.Load())
 }
@@ -194,8 +204,10 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 // TestGuard judges addresses by the function that the dialer calls, and connects to
 // none of them.
 func TestGuard(t *testing.T) {
-	local := []string{"127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1", "10.1.2.3", "172.31.0.1", "192.168.1.5", "100.64.0.1", "fd12::1", "64:ff9b::10.0.0.1", "2002:c0a8:101::1"}
-	never := []string{"0.0.0.0", "169.254.169.254", "::ffff:169.254.169.254", "fe80::1%eth0", "100.100.100.200", "168.63.129.16", "fd00:ec2::254", "224.0.0.1", "255.255.255.255", "::", "ff02::1", "64:ff9b::169.254.169.254"}
+	local := []string{"127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1", "10.1.2.3", "172.31.0.1", "192.168.1.5", "100.64.0.1", "fd12::1", "64:ff9b::10.0.0.1", "2002:c0a8:101::1",
+		"192.0.2.1", "198.51.100.1", "203.0.113.1", "2001:db8::1", "3fff::1", "5f00::1"}
+	never := []string{"0.0.0.0", "169.254.169.254", "::ffff:169.254.169.254", "fe80::1%eth0", "100.100.100.200", "168.63.129.16", "fd00:ec2::254", "224.0.0.1", "255.255.255.255", "::", "ff02::1", "64:ff9b::169.254.169.254",
+		"64:ff9b:1::a00:1", "64:ff9b:1::a9fe:a9fe", "::ffff:0:a00:1", "2001:2::1", "2001::1", "100::1", "192.88.99.1"}
 	global := []string{"93.184.215.14", "8.8.8.8", "2606:4700::1111", "172.32.0.1"}
 	for _, c := range []struct {
 		url                  string
@@ -217,7 +229,7 @@ func TestGuard(t *testing.T) {
 		if c.allow != "" {
 			allow = prefixes(strings.Fields(c.allow)...)
 		}
-		require.NoError(t, CheckWebhook(u, allow))
+		require.NoError(t, (&Webhook{URL: c.url, Allow: strings.Fields(c.allow)}).Check())
 		g := newGuard(u.Hostname(), u.Scheme == "http", allow)
 		for _, group := range []struct {
 			ips  []string
@@ -237,16 +249,15 @@ func TestGuard(t *testing.T) {
 // TestGuardJudgesWhenConnecting: the dialer of a webhook asks the guard.
 func TestGuardJudgesWhenConnecting(t *testing.T) {
 	var reached atomic.Bool
-	w := hook(t, func(http.ResponseWriter, *http.Request) { reached.Store(true) })
-	w = NewWebhook(WebhookOptions{URL: w.o.URL})
-	require.NoError(t, w.Send(t.Context(), event))
+	c := serving(t, func(http.ResponseWriter, *http.Request) { reached.Store(true) })
+	require.NoError(t, c.send(t.Context(), event).Err())
 	require.True(t, reached.Swap(false))
 
-	// The same server under a public name, which something has pointed at this machine.
-	public := NewWebhook(WebhookOptions{URL: w.o.URL})
-	dialer := &net.Dialer{Control: newGuard("crm.example", false, nil).control}
-	public.client.Transport.(*http.Transport).DialContext = dialer.DialContext
-	require.ErrorIs(t, public.Send(t.Context(), event), errAddress)
+	// The same server under a public name, which its owner has pointed at this machine.
+	h := c.link.Sender.(*hook)
+	h.client.close()
+	h.client = newHTTPClient(h.url, newGuard("crm.example", false, nil))
+	require.ErrorContains(t, c.send(t.Context(), event).Err(), errAddress.Error())
 	require.False(t, reached.Load())
 }
 
@@ -257,15 +268,14 @@ func TestCheckWebhook(t *testing.T) {
 		"http://192.168.1.5/hook":        "",
 		"http://[::1]:3000/hook":         "",
 		"http://crm.example/hooks":       "use https",
+		"http://crm.shop:3000/hooks":     "allow: [10.0.0.0/8]",
 		"http://93.184.215.14/hooks":     "use https",
 		"https://user:pass@crm.example/": "write headers",
 		"ftp://crm.example/":             "not an http or https URL",
 		"crm.example/hooks":              "not an http or https URL",
 		"https:///hooks":                 "not an http or https URL",
 	} {
-		u, err := url.Parse(address)
-		require.NoError(t, err)
-		if err = CheckWebhook(u, nil); want == "" {
+		if err := (&Webhook{URL: address}).Check(); want == "" {
 			require.NoError(t, err, address)
 		} else {
 			require.ErrorContains(t, err, want, address)

@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
-
-	"github.com/oklog/ulid/v2"
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
@@ -60,7 +57,7 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		}
 	}
 	for _, t := range c.Targets {
-		report, err := t.report(ctx, db, places)
+		report, err := reportTarget(ctx, t, db, places)
 		if err != nil {
 			return r, err
 		}
@@ -93,12 +90,17 @@ func readPlaces(ctx context.Context, db *store.DB) (map[string]int64, error) {
 	return places, rows.Err()
 }
 
-// report says where a target begins. db is nil before the first start.
-func (t *Target) report(ctx context.Context, db *store.DB, places map[string]int64) (TargetReport, error) {
-	r := TargetReport{Name: t.Name, To: t.To(), Types: t.Types}
+// reportTarget says where a target begins. db is nil before the first start.
+func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string]int64) (TargetReport, error) {
+	r := TargetReport{Name: t.Name, To: t.Describe().Text, Types: t.Types}
 	var known bool
 	r.Position, known = places[t.Name]
 	r.New = !known
+	if db != nil {
+		if err := deliver.CheckStart(ctx, db, t); err != nil {
+			return r, err
+		}
+	}
 	switch {
 	case known:
 		r.Begins = fmt.Sprintf("goes on after position %d", r.Position)
@@ -121,47 +123,4 @@ func (t *Target) report(ctx context.Context, db *store.DB, places map[string]int
 	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM outbox WHERE `+consumer.Takes("type", "?1"), string(encoded)).Scan(&r.Missed)
 	r.Begins = fmt.Sprintf("is new and begins with the next event; %d events that the log has are left out, and `from: beginning` would deliver them", r.Missed)
 	return r, err
-}
-
-// Target returns the target of a name.
-func (c *Config) Target(name string) (*Target, error) {
-	names := make([]string, len(c.Targets))
-	for i := range c.Targets {
-		if c.Targets[i].Name == name {
-			return &c.Targets[i], nil
-		}
-		names[i] = c.Targets[i].Name
-	}
-	return nil, fmt.Errorf("%s has no target %q; it has %q", c.File, name, names)
-}
-
-// Secret returns the first signing secret of a webhook.
-func (t *Target) Secret(dir string) (deliver.Secret, error) {
-	switch {
-	case t.Webhook == nil:
-		return deliver.Secret{}, fmt.Errorf("%s is a %s: only webhooks are signed", t.Name, t.Kind())
-	case len(t.Secrets) > 0:
-		return t.Secrets[0], nil
-	}
-	return MadeSecret(dir, t.Name)
-}
-
-// SendTest delivers an event that is in no log to a webhook or command, and returns how
-// long that took.
-func SendTest(ctx context.Context, t *Target, dir, eventType string) (time.Duration, error) {
-	send, release, err := NewSender(*t, dir)
-	if err != nil {
-		return 0, err
-	}
-	defer release()
-	e, err := deliver.NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
-		ContentType: "application/json", CreatedAt: time.Now().UTC(), Data: []byte(`{"test":true}`)})
-	if err != nil {
-		return 0, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, t.Timeout)
-	defer cancel()
-	began := time.Now()
-	err = send(ctx, e)
-	return time.Since(began).Round(time.Millisecond), err
 }

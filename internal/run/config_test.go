@@ -53,11 +53,11 @@ func TestConfig(t *testing.T) {
 	require.Equal(t, DefaultHTTP, c.Access.Addr)
 	require.Len(t, c.Targets, 3)
 	crm, mail, reports := c.Targets[0], c.Targets[1], c.Targets[2]
-	require.Equal(t, "https://crm.example/hooks", crm.Webhook.String())
+	require.Equal(t, "https://crm.example/hooks", crm.To.(*deliver.Webhook).URL)
 	require.Equal(t, []string{"OrderPlaced", "Invoice*"}, crm.Types)
-	require.Equal(t, os.Getenv("CRM_NEW"), crm.Secrets[0].Reveal())
-	require.Equal(t, []string{filepath.Join(dir, "send-mail")}, mail.Command)
-	require.Equal(t, "pull", reports.Kind())
+	require.Equal(t, os.Getenv("CRM_NEW"), crm.To.(*deliver.Webhook).Secrets[0])
+	require.Equal(t, filepath.Join(dir, "send-mail"), mail.Describe().Host)
+	require.Equal(t, "pull", reports.Describe().Kind)
 
 	found, err := FindDir(path)
 	require.NoError(t, err)
@@ -122,7 +122,7 @@ var wrong = []struct {
 	{"database: app.db\ndeliver:\n  crm: { webhook: 'https://me:hunter2@crm.example:port/' }\n", ":3:10: deliver.crm.webhook: not a URL", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: hunter2 }\n", ":3:40: deliver.crm.secrets: a secret does not stand in this file", false},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: env:MISSING }\n", ":3:40: deliver.crm.secrets: the environment has no MISSING", true},
-	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: env:BAD }\n", ":3:40: deliver.crm.secrets: env:BAD is not a signing secret", true},
+	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: env:BAD }\n", ":3:40: deliver.crm.secrets: secret 1 is not a signing secret", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, headers: { Authorization: Bearer hunter2 } }\n", "deliver.crm.headers.Authorization: a secret does not stand", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, headers: { 'X Y': a } }\n", "deliver.crm.headers.X Y: not a header", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, allow: [intranet] }\n", `deliver.crm.allow: "intranet" is not an address`, true},
@@ -272,25 +272,6 @@ func TestSettings(t *testing.T) {
 	require.Equal(t, c.Targets[2].Concurrency, got["deliver.reports.concurrency"].Value)
 }
 
-// TestMadeSecret: a secret is made once and stays.
-func TestMadeSecret(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "app.db.outlog")
-	first, err := MadeSecret(dir, "Müller & Söhne/..")
-	require.NoError(t, err)
-	again, err := MadeSecret(dir, "Müller & Söhne/..")
-	require.NoError(t, err)
-	require.Equal(t, first, again)
-	other, err := MadeSecret(dir, "crm")
-	require.NoError(t, err)
-	require.NotEqual(t, first, other)
-	files, err := os.ReadDir(dir)
-	require.NoError(t, err)
-	require.Len(t, files, 2)
-	info, err := files[0].Info()
-	require.NoError(t, err)
-	require.Equal(t, os.FileMode(0o600), info.Mode())
-}
-
 // TestConfigByAnyPath: paths in the file mean the same however the file itself is named.
 func TestConfigByAnyPath(t *testing.T) {
 	dir := filepath.Dir(write(t, example))
@@ -298,7 +279,7 @@ func TestConfigByAnyPath(t *testing.T) {
 	for _, path := range []string{FileName, "./" + FileName, filepath.Join("..", filepath.Base(dir), FileName)} {
 		c, err := Read(path)
 		require.NoError(t, err, path)
-		require.Equal(t, []string{filepath.Join(dir, "send-mail")}, c.Targets[1].Command, path)
+		require.Equal(t, filepath.Join(dir, "send-mail"), c.Targets[1].Describe().Host, path)
 	}
 	t.Chdir("/")
 	found, err := FindDir(filepath.Join(dir, FileName))
@@ -315,10 +296,10 @@ deliver:
 `))
 	require.NoError(t, err)
 	crm, mail := c.Targets[0], c.Targets[1]
-	require.EqualValues(t, map[string][]string{"X-Version": {"1.10"}, "X-Shop": {"007"}}, crm.Headers)
+	require.EqualValues(t, map[string]string{"X-Version": "1.10", "X-Shop": "007"}, crm.To.(*deliver.Webhook).Headers)
 	require.Equal(t, []string{"Placed, Shop"}, crm.Types)
 	require.Equal(t, 12, crm.Attempts)
-	require.Equal(t, []string{"0644", "1.10", "+4930123", "True", "null"}, mail.Command[1:])
+	require.Equal(t, []string{"0644", "1.10", "+4930123", "True", "null"}, mail.To.(*deliver.Command).Args[1:])
 }
 
 // An error in a flag names the flag.

@@ -31,11 +31,11 @@ type Recipient struct {
 // a target. Errors never quote text, because a mistyped URL still contains its secret.
 func parseRecipient(text string, secret deliver.Secret) (*Recipient, error) {
 	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
-		if err := deliver.CheckWebhook(u, nil); err != nil {
+		if err := (&deliver.Webhook{URL: text}).Check(); err != nil {
 			return nil, fmt.Errorf("notify %s: %w", u.Host, err)
 		}
-		hook := deliver.NewWebhook(deliver.WebhookOptions{URL: u, Secrets: []deliver.Secret{secret}})
-		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error { return hook.Send(ctx, e) }}, nil
+		hook := &deliver.Webhook{URL: text, Secrets: []string{secret.Reveal()}}
+		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error { return sendOnce(ctx, hook, e) }}, nil
 	}
 	words := strings.Fields(text)
 	switch {
@@ -52,8 +52,17 @@ func parseRecipient(text string, secret deliver.Secret) (*Recipient, error) {
 		return nil, fmt.Errorf("notify: neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
 	}
 	return &Recipient{words[0], func(ctx context.Context, e deliver.Event, text string) error {
-		return deliver.Command{Path: path, Args: words[1:], Env: append(os.Environ(), "EVENT_TEXT="+text)}.Send(ctx, e)
+		return sendOnce(ctx, &deliver.Command{Args: append([]string{path}, words[1:]...), Env: []string{"EVENT_TEXT=" + text}}, e)
 	}}, nil
+}
+
+// sendOnce makes one attempt to deliver a notification.
+func sendOnce(ctx context.Context, to deliver.Target, e deliver.Event) error {
+	r, err := deliver.SendOnce(ctx, deliver.Spec{Name: NotifyTarget, To: to}, "", e)
+	if err != nil {
+		return err
+	}
+	return r.Err()
 }
 
 // message is the JSON document of a notification.

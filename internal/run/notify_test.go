@@ -177,7 +177,7 @@ func TestNotify(t *testing.T) {
 func TestParse(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "give an http or https URL", "no-such-program-here": "neither", "http://example.com/x": "plain http",
-		"https://me:secret@example.com/": "do not belong", "ftp://example.com": "typing errors",
+		"https://me:secret@example.com/": "not allowed in the URL", "ftp://example.com": "typing errors",
 		"htps://example.com/secret": "typing errors", "https://example.com/%secret": "typing errors", "example.com/secret": "neither",
 		"https://example.com/hook": "", "go version": "",
 	} {

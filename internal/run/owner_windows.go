@@ -1,6 +1,3 @@
 package run
 
-// giveAway does nothing: files inherit their rights from the folder.
-func giveAway(string, func(uid, gid int) error) {}
-
 func ownerBesideRoot(string) string { return "" }

@@ -5,63 +5,60 @@ import (
 	"errors"
 	"reflect"
 	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/health"
+	"outlog/node"
 )
 
-// Reload applies a new configuration while the node runs: it adds, changes and removes
-// targets. A removed target keeps its place in the log. If the new configuration
-// cannot be used, the old one stays in force unchanged.
-func (r *Runner) Reload(ctx context.Context, c *Config) error {
+// Reload reads the configuration again while the node runs, and adds, changes and removes
+// targets; see deliver.Set.Apply. If the new configuration cannot be used, nothing changes,
+// and the node's health reports the error until a reload succeeds.
+func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) error {
+	c, err := read()
+	if err == nil {
+		err = r.reload(ctx, c)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.refused = nil
+	if err != nil {
+		now := time.Now()
+		r.refused = []node.Reason{{Component: "settings", Symptom: health.Reload, Severity: health.Problem, Since: &now,
+			Detail: "the last reload was refused, so the previous configuration is still in use: " + strings.ReplaceAll(err.Error(), "\n", "; "),
+			Advice: "correct the file and reload again; a new environment variable requires a restart"}}
+	}
+	return err
+}
+
+func (r *Runner) reload(ctx context.Context, c *Config) error {
 	if err := r.config.fixed(c); err != nil {
 		return err
 	}
-	var begun, same []string
-	var prepared []*live
-	for _, t := range c.Targets {
-		if old := r.targets[t.Name]; old != nil && old.Same(&t) {
-			same = append(same, t.Name)
-			continue
-		}
-		l, err := r.prepare(t)
-		if err != nil {
-			for _, l := range prepared {
-				l.close()
-			}
-			return err
-		}
-		prepared, begun = append(prepared, l), append(begun, t.Name)
-	}
-	ended, errs := r.end(ctx, same)
-	for _, l := range prepared {
-		errs = append(errs, r.begin(l))
+	changes, err := r.targets.Apply(ctx, c.Targets)
+	if err != nil {
+		return err
 	}
 	r.mu.Lock()
 	r.config = c
 	r.mu.Unlock()
-	r.log.Info("configuration read again", "begun", begun, "ended", ended, "unchanged", same)
-	return errors.Join(errs...)
+	// A new target gets every event that is committed after Reload has returned. The wait is
+	// limited, because a target cannot register while the disk is full.
+	ctx, cancel := context.WithTimeout(ctx, StopTime)
+	defer cancel()
+	for _, name := range changes.Added {
+		_ = r.node.WaitApplied(ctx, name, 0) // the node's health reports a target that cannot start
+	}
+	r.log.Info("configuration read again", "added", changes.Added, "changed", changes.Changed, "removed", changes.Removed, "unchanged", changes.Unchanged)
+	return nil
 }
 
-// end stops all targets but those to keep.
-func (r *Runner) end(ctx context.Context, keep []string) (ended []string, errs []error) {
+// reloadReasons reports a refused reload.
+func (r *Runner) reloadReasons(context.Context) []node.Reason {
 	r.mu.Lock()
-	var stop []*live
-	for name, l := range r.targets {
-		if !slices.Contains(keep, name) {
-			stop = append(stop, l)
-			delete(r.targets, name)
-		}
-	}
-	r.mu.Unlock()
-	for _, l := range stop {
-		if l.pull != nil {
-			l.close() // before the wait for its handlers, which wait for workers
-		}
-		errs = append(errs, r.node.StopConsumer(ctx, l.Name))
-		l.close()
-		ended = append(ended, l.Name)
-	}
-	slices.Sort(ended)
-	return ended, errs
+	defer r.mu.Unlock()
+	return slices.Clone(r.refused)
 }
 
 // fixed returns an error if a new configuration changes a setting that needs a restart.

@@ -42,9 +42,11 @@ type Runner struct {
 
 	headquarters *headquarters.Headquarters // nil if it is not one
 
+	targets *deliver.Set
+
 	mu      sync.Mutex // guards what a reload changes:
 	config  *Config
-	targets map[string]*live
+	refused []node.Reason // reports the last reload, if it failed
 }
 
 // StopTime bounds each step of an orderly stop.
@@ -65,7 +67,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Runner{o: o, log: o.Logger.With("component", "run"), node: n, config: c, targets: map[string]*live{}}
+	r := &Runner{o: o, log: o.Logger.With("component", "run"), node: n, config: c, targets: deliver.NewSet(n, c.Dir)}
 	if err := r.open(ctx); err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
@@ -88,15 +90,8 @@ func (r *Runner) open(ctx context.Context) error {
 	r.node.AddReasons(r.sourceReasons)
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.siteReasons)
-	for _, t := range c.Targets {
-		l, err := r.prepare(t)
-		if err == nil {
-			err = r.begin(l)
-		}
-		if err != nil {
-			return err
-		}
-		r.log.Info("target", "name", t.Name, "to", t.To())
+	if err := r.openTargets(ctx); err != nil {
+		return err
 	}
 	if len(c.Targets) == 0 && len(c.Databases) > 0 && c.Site == "" {
 		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; from: beginning delivers these events, too")
@@ -106,9 +101,7 @@ func (r *Runner) open(ctx context.Context) error {
 
 // Close closes the node. Run has ended, or was never called.
 func (r *Runner) Close() error {
-	for _, l := range r.targets {
-		l.close()
-	}
+	r.targets.Close()
 	return r.node.Close()
 }
 
@@ -161,11 +154,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	}
 	<-serving.Done()
 	intakes.Wait()
-	r.mu.Lock()
-	for _, l := range r.targets {
-		l.close() // a stop does not wait for workers
-	}
-	r.mu.Unlock()
+	r.targets.Release() // a stop does not wait for workers
 	stopMoving()
 	parts.Wait()
 	if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
@@ -179,7 +168,7 @@ const NotifyTarget = "notify"
 
 // Notifier returns the recipient that text names, with the secret that outlog keeps in dir.
 func Notifier(dir, text string) (*Recipient, error) {
-	secret, err := MadeSecret(dir, NotifyTarget)
+	secret, err := deliver.MadeSecret(dir, NotifyTarget)
 	if err != nil {
 		return nil, err
 	}
@@ -203,18 +192,8 @@ func (r *Runner) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /{$}", web.Home("status"))
 	ops.Routes(mux, r.node)
-	deliver.Routes(mux, r.pull)
+	r.targets.Routes(mux)
 	intake.PostHandler(mux, r.node.Store(), r.node.Log(), r.o.Logger.With("component", "http"))
 	h := web.Guard(web.Trace(r.o.TracerProvider, web.Mux(mux)), r.config.Access)
 	return web.Recover(r.o.Logger.With("component", "http"), h)
-}
-
-// pull returns the pull target of a name, nil if there is none.
-func (r *Runner) pull(name string) *deliver.Pull {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if l := r.targets[name]; l != nil {
-		return l.pull
-	}
-	return nil
 }

@@ -21,6 +21,7 @@ import (
 	_ "modernc.org/sqlite"
 
 	"outlog/internal/admin"
+	"outlog/internal/deliver"
 	"outlog/internal/health"
 	"outlog/internal/retry"
 	"outlog/internal/testkit"
@@ -102,6 +103,11 @@ func launch(t *testing.T, c *Config) *started {
 		t.Fatal("not ready")
 	}
 	return s
+}
+
+// reloadTo reloads with a configuration that was already read.
+func (s *started) reloadTo(c *Config) error {
+	return s.Reload(s.t.Context(), func() (*Config, error) { return c, nil })
 }
 
 // receiver is the other side of a webhook.
@@ -262,7 +268,7 @@ func TestReload(t *testing.T) {
 	a.emit("1", "A", "1")
 	require.Equal(t, []string{"1", "1"}, append(kept.next(t, 1), other.next(t, 1)...))
 
-	require.NoError(t, s.Reload(t.Context(), a.config("deliver: { kept: { webhook: "+kept.url+" }, new: { webhook: "+other.url+", types: B } }\n")))
+	require.NoError(t, s.reloadTo(a.config("deliver: { kept: { webhook: "+kept.url+" }, new: { webhook: "+other.url+", types: B } }\n")))
 	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "new", 0))
 	a.emit("1", "A", "2")
 	a.emit("1", "B", "3")
@@ -270,7 +276,7 @@ func TestReload(t *testing.T) {
 	require.Equal(t, []string{"3"}, other.next(t, 1), "out is out, and new has its type alone")
 
 	wrong := a.config("retention: 30d\ndeliver: { kept: { webhook: " + other.url + " } }\n")
-	require.ErrorContains(t, s.Reload(t.Context(), wrong), FileName+":3:1: retention: a change of this takes a restart")
+	require.ErrorContains(t, s.reloadTo(wrong), FileName+":3:1: retention: a change of this takes a restart")
 	a.emit("1", "B", "4")
 	require.Equal(t, []string{"4", "4"}, append(kept.next(t, 1), other.next(t, 1)...), "nothing has changed")
 }
@@ -349,7 +355,7 @@ func TestCommandGetsEachEvent(t *testing.T) {
 	signed := make(chan error, 1)
 	c := a.config("deliver: { mail: { command: [./keep] } }\n")
 	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		secret, err := MadeSecret(c.Dir, "crm")
+		secret, err := deliver.MadeSecret(c.Dir, "crm")
 		if err == nil {
 			var receiver *standardwebhooks.Webhook
 			receiver, err = standardwebhooks.NewWebhook(secret.Reveal())
@@ -388,7 +394,7 @@ func TestReasons(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	r.next(t, 1)
 	require.Empty(t, s.reasons(t.Context()))
-	require.NoError(t, s.Reload(t.Context(), a.config("deliver: { new: { webhook: "+r.url+" } }\n")))
+	require.NoError(t, s.reloadTo(a.config("deliver: { new: { webhook: "+r.url+" } }\n")))
 	list := s.reasons(t.Context())
 	require.Len(t, list, 1)
 	require.Equal(t, "consumer crm", list[0].Component)
@@ -469,8 +475,8 @@ func TestReadyWhileTheTableIsRebuilt(t *testing.T) {
 // TestAttemptsTakeThreeDays by default, give or take the random part of each delay.
 func TestAttemptsTakeThreeDays(t *testing.T) {
 	var total time.Duration
-	for failed := 1; failed < defaultAttempts; failed++ {
-		total += retry.Backoff(backoffMin, backoffMax, failed)
+	for failed := 1; failed < deliver.DefaultAttempts; failed++ {
+		total += retry.Backoff(deliver.DefaultBackoffMin, deliver.DefaultBackoffMax, failed)
 	}
 	require.InDelta(t, 72, total.Hours(), 9)
 }

@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"outlog/internal/deliver"
 )
 
 // Setting is a value that is in force, and where it comes from.
@@ -18,7 +20,7 @@ type Setting struct {
 // usual holds the defaults of optional keys.
 var usual = map[string]any{
 	"table": "outbox", "retention": "for ever", "max_disk": "no limit", "http": DefaultHTTP, "allow_network_fs": false, "nats.subject": "outlog", "nats.replicas": 1,
-	"concurrency": defaultConcurrency, "timeout": defaultTimeout.String(), "attempts": defaultAttempts, "on_dead": "block", "from": "now",
+	"concurrency": deliver.DefaultConcurrency, "timeout": deliver.DefaultTimeout.String(), "attempts": deliver.DefaultAttempts, "on_dead": "block", "from": "now",
 	"types": []string{"*"},
 }
 
@@ -72,7 +74,7 @@ func (c *Config) setting(name, key string, v reflect.Value) (s Setting, ok bool)
 		s.Value = "made by outlog; `outlog secret " + target + "` prints it"
 		return s, t.Webhook != ""
 	case key == "concurrency" && t.Pull:
-		s.Value = pullConcurrency
+		s.Value = deliver.DefaultPullConcurrency
 		return s, true
 	case key == "timeout" && t.Pull:
 		return s, false

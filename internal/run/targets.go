@@ -3,93 +3,24 @@ package run
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"maps"
-	"net/http"
-	"net/netip"
-	"net/url"
-	"os"
-	"os/exec"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/deliver"
 	"outlog/internal/parked"
-	"outlog/internal/platform"
 )
-
-// Target is where events are delivered to: one of a webhook, a command, and workers
-// that pull.
-type Target struct {
-	Name        string
-	Webhook     *url.URL
-	Secrets     []deliver.Secret // none: outlog generates one
-	Headers     http.Header
-	Allow       []netip.Prefix
-	Command     []string // with an absolute path
-	Dir         string   // where a command runs: beside the configuration file
-	Pull        bool
-	Types       []string // with wildcards; none: all
-	Concurrency int
-	Timeout     time.Duration // of a webhook or command
-	Attempts    int
-	Skip        bool           // later events of an aggregate do not wait for a dead one
-	Start       consumer.Start // when it runs for the first time
-}
-
-// Defaults of a target.
-const (
-	defaultConcurrency = 8
-	defaultTimeout     = 30 * time.Second
-	// With these delays 24 of them take three days on average.
-	defaultAttempts = 25
-	backoffMin      = 10 * time.Second
-	backoffMax      = 5*time.Hour + 45*time.Minute
-	// pullConcurrency bounds the events that workers have at once.
-	pullConcurrency = 1024
-)
-
-// Kind says in a word what a target is.
-func (t *Target) Kind() string {
-	switch {
-	case t.Pull:
-		return "pull"
-	case t.Webhook != nil:
-		return "webhook"
-	}
-	return "command"
-}
-
-// To returns the destination of events, without anything that may be a secret.
-func (t *Target) To() string {
-	switch {
-	case t.Webhook != nil:
-		return "webhook at " + t.Webhook.Scheme + "://" + t.Webhook.Host
-	case len(t.Command) > 0:
-		return "command " + t.Command[0]
-	}
-	return "workers at /pull/" + url.PathEscape(t.Name)
-}
-
-// Same reports whether two targets have the same settings.
-func (t *Target) Same(other *Target) bool {
-	a, b := *t, *other
-	a.Start, b.Start = consumer.Start{}, consumer.Start{} // it matters once
-	return reflect.DeepEqual(a, b)
-}
 
 // target checks one entry below deliver.
 func (c *Config) target(d *document, name string, v target) (Target, error) {
 	at := "deliver." + name
-	t := Target{Name: name, Pull: v.Pull, Types: v.Types, Concurrency: cmp.Or(v.Concurrency, defaultConcurrency), Attempts: cmp.Or(v.Attempts, defaultAttempts),
-		Timeout: defaultTimeout, Start: consumer.Now}
+	t := Target{Name: name, Types: v.Types, Concurrency: cmp.Or(v.Concurrency, deliver.DefaultConcurrency), Attempts: cmp.Or(v.Attempts, deliver.DefaultAttempts),
+		Timeout: deliver.DefaultTimeout, Start: consumer.Now}
 	var errs []error
 	fail := func(key, format string, args ...any) {
 		errs = append(errs, d.at(strings.TrimSuffix(at+"."+key, "."), format, args...))
@@ -116,14 +47,18 @@ func (c *Config) target(d *document, name string, v target) (Target, error) {
 		errs = append(errs, c.webhook(d, at, v, &t))
 	}
 	if len(v.Command) > 0 {
-		program, err := c.program(v.Command[0])
-		if err != nil {
-			fail("command", "%v", err)
-		}
-		t.Command, t.Dir = append([]string{program}, v.Command[1:]...), filepath.Dir(c.File)
+		t.To = &deliver.Command{Args: v.Command, Dir: filepath.Dir(c.File)}
 	}
-	if t.Pull {
-		t.Concurrency = cmp.Or(v.Concurrency, pullConcurrency)
+	if v.Pull {
+		t.To, t.Concurrency = &deliver.Pull{}, cmp.Or(v.Concurrency, deliver.DefaultPullConcurrency)
+	}
+	if errors.Join(errs...) == nil {
+		for _, wrong := range deliver.SettingErrors(t.To.Check()) {
+			if wrong.Key == "webhook" && strings.Contains(v.Webhook, "$") {
+				wrong.Text += "; write env:NAME for a value of the environment"
+			}
+			fail(wrong.Key, "%s", wrong.Text)
+		}
 	}
 	given := func(key string) bool { return d.places[at+"."+key] != nil }
 	if given("types") && len(v.Types) == 0 {
@@ -145,7 +80,7 @@ func (c *Config) target(d *document, name string, v target) (Target, error) {
 		if t.Timeout, err = admin.ParseDuration(v.Timeout); err != nil || t.Timeout < time.Second || t.Timeout > 24*time.Hour {
 			fail("timeout", "%q is not a duration from 1s to 24h", v.Timeout)
 		}
-		if t.Pull {
+		if v.Pull {
 			fail("timeout", "a worker says itself how long it needs, with lease")
 		}
 	}
@@ -175,102 +110,27 @@ func start(from string) (consumer.Start, bool) {
 	return consumer.At(position), err == nil && position >= 0
 }
 
-// webhook checks what only a webhook has.
+// webhook resolves the references in the settings of a webhook.
 func (c *Config) webhook(d *document, at string, v target, t *Target) error {
 	var errs []error
-	for _, text := range v.Allow {
-		prefix, err := netip.ParsePrefix(text)
-		if err != nil {
-			var ip netip.Addr
-			ip, err = netip.ParseAddr(text)
-			prefix = netip.PrefixFrom(ip, ip.BitLen())
+	resolve := func(read func(*document, string, string) (string, error), key, text string) string {
+		value, err := read(d, at+"."+key, text)
+		if errs = append(errs, err); value != text {
+			t.Known = append(t.Known, value)
 		}
-		if err != nil {
-			errs = append(errs, d.at(at+".allow", "%q is not an address, such as 10.0.0.5 or 10.0.0.0/8", text))
-			continue
-		}
-		t.Allow = append(t.Allow, prefix)
+		return value
 	}
-	address, err := c.value(d, at+".webhook", v.Webhook)
-	if err != nil {
-		errs = append(errs, err)
-	} else if t.Webhook, err = url.Parse(address); err != nil {
-		errs = append(errs, d.at(at+".webhook", "not a URL")) // the library's error shows it, with a password if there is one
-	} else if err = deliver.CheckWebhook(t.Webhook, t.Allow); err != nil {
-		if strings.Contains(address, "$") {
-			err = fmt.Errorf("%w; write env:NAME for a value of the environment", err)
-		}
-		errs = append(errs, d.at(at+".webhook", "%v", err))
-	}
+	w := &deliver.Webhook{URL: resolve(c.value, "webhook", v.Webhook), Allow: v.Allow, Headers: map[string]string{}}
 	for _, reference := range v.Secrets {
-		text, err := c.secret(d, at+".secrets", reference)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		s, err := deliver.ParseSecret(text)
-		if err != nil {
-			errs = append(errs, d.at(at+".secrets", "%s is %v", reference, err))
-		}
-		t.Secrets = append(t.Secrets, s)
+		w.Secrets = append(w.Secrets, resolve(c.secret, "secrets", reference))
 	}
 	for _, name := range slices.Sorted(maps.Keys(v.Headers)) {
 		read := c.value
-		if isSecret(name) {
+		if deliver.IsSecretHeader(name) {
 			read = c.secret
 		}
-		value, err := read(d, at+".headers."+name, v.Headers[name])
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		if !isHeader(name) || strings.ContainsFunc(value, unicode.IsControl) {
-			errs = append(errs, d.at(at+".headers."+name, "not a header that can be sent"))
-			continue
-		}
-		if t.Headers == nil {
-			t.Headers = http.Header{}
-		}
-		t.Headers.Set(name, value)
+		w.Headers[name] = resolve(read, "headers."+name, v.Headers[name])
 	}
+	t.To = w
 	return errors.Join(errs...)
-}
-
-// isSecret reports whether a header's name suggests that its value is a secret.
-func isSecret(header string) bool {
-	header = strings.ToLower(header)
-	return slices.ContainsFunc([]string{"authorization", "cookie", "token", "key", "secret", "password"}, func(part string) bool { return strings.Contains(header, part) })
-}
-
-func isHeader(name string) bool {
-	return name != "" && !strings.ContainsFunc(name, func(r rune) bool {
-		return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '-' && r != '_'
-	})
-}
-
-// program finds a command's program: beside the file if the name has a slash, else in
-// PATH.
-func (c *Config) program(name string) (string, error) {
-	bare := filepath.Base(name) == name
-	if !bare {
-		name = platform.Absolute(c.path(name)) // joining drops "./", and LookPath would search PATH
-	}
-	path, err := exec.LookPath(name)
-	if err != nil && !errors.Is(err, exec.ErrDot) {
-		if _, e := os.Stat(c.path(name)); e == nil && bare {
-			return "", fmt.Errorf("%s is not in PATH; write ./%[1]s for the file beside the configuration", name)
-		}
-		var found *exec.Error
-		if errors.As(err, &found) {
-			err = found.Err
-		}
-		if info, e := os.Stat(name); e == nil && !info.IsDir() {
-			return "", errors.New(name + " may not be executed: `chmod +x` it")
-		}
-		if strings.Contains(filepath.Base(name), " ") {
-			return "", fmt.Errorf("%s: %w; separate program and arguments with commas", name, err)
-		}
-		return "", errors.New(name + ": " + err.Error())
-	}
-	return filepath.Abs(path)
 }

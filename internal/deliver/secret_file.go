@@ -1,4 +1,4 @@
-package run
+package deliver
 
 import (
 	"crypto/sha256"
@@ -11,24 +11,23 @@ import (
 	"strings"
 
 	"outlog/internal/appfile"
-	"outlog/internal/deliver"
 	"outlog/store"
 )
 
 // MadeSecret returns the signing secret that outlog keeps for a target without secrets
-// of its own. The first call makes it. It stays in the data directory.
-func MadeSecret(dir, target string) (deliver.Secret, error) {
+// of its own. The first call generates it and stores it in the data directory.
+func MadeSecret(dir, target string) (Secret, error) {
 	path := targetFile(dir, "secret", target)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = keepSecret(dir, path, deliver.NewSecret()); err == nil {
+		if err = keepSecret(dir, path, NewSecret()); err == nil {
 			text, err = os.ReadFile(path) // another process may have been first
 		}
 	}
 	if err != nil {
-		return deliver.Secret{}, fmt.Errorf("signing secret of %s: %w", target, err)
+		return Secret{}, fmt.Errorf("signing secret of %s: %w", target, err)
 	}
-	s, err := deliver.ParseSecret(string(text))
+	s, err := ParseSecret(string(text))
 	if err != nil {
 		return s, fmt.Errorf("%s: %w", path, err)
 	}
@@ -43,10 +42,10 @@ func targetFile(dir, kind, target string) string {
 }
 
 // keepSecret writes a secret to a file atomically, unless the file exists.
-func keepSecret(dir, path string, s deliver.Secret) error {
+func keepSecret(dir, path string, s Secret) error {
 	if err := os.Mkdir(dir, 0o700); err == nil {
 		model := strings.TrimSuffix(dir, appfile.DirSuffix) // the application's file
-		if model == dir || !isThere(model) {
+		if _, err := os.Stat(model); model == dir || err != nil {
 			model = filepath.Dir(dir)
 		}
 		giveAway(model, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
@@ -78,7 +77,7 @@ func CopySecrets(from, to string) error {
 		if err != nil {
 			return err
 		}
-		s, err := deliver.ParseSecret(string(text))
+		s, err := ParseSecret(string(text))
 		if err == nil {
 			err = keepSecret(to, filepath.Join(to, name), s)
 		}

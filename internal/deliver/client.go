@@ -1,0 +1,131 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"outlog/consumer"
+)
+
+// client applies the rules that hold for every kind to the attempts of a sender: the
+// timeout, the masking of secrets, and the limit on what is kept of a response.
+type client struct {
+	spec Spec
+	link *link
+	mask mask
+}
+
+// link is an opened sender. Clients share it across reloads that do not change the kind's
+// own settings.
+type link struct {
+	Sender
+	sending sync.WaitGroup
+}
+
+// keptBytes is how much is kept of the beginning of an answer, and of its end. An HTTP error
+// usually gives its reason first, and a traceback last.
+const keptBytes = 1 << 10
+
+// readBytes limits how much of an answer a sender holds in memory.
+const readBytes = 64 << 10
+
+// errTimeout is the cause of a context that ended with the target's timeout.
+var errTimeout = errors.New("timed out")
+
+// newClient checks a target and opens it. It reuses the sender of previous, which may be
+// nil, if the kind's settings are the same.
+func newClient(spec Spec, env Env, previous *client) (*client, error) {
+	c := &client{spec: spec.withDefaults()}
+	if err := spec.To.Check(); err != nil {
+		return nil, err
+	}
+	if previous != nil && same(previous.spec.To, spec.To) {
+		c.link = previous.link
+	} else {
+		sender, err := spec.To.Open(env)
+		if err != nil {
+			return nil, err
+		}
+		c.link = &link{Sender: sender}
+	}
+	known := spec.Known
+	if s, ok := c.link.Sender.(confidential); ok {
+		known = slices.Concat(known, s.secrets())
+	}
+	c.mask = newMask(known)
+	return c, nil
+}
+
+// send makes one attempt.
+func (c *client) send(ctx context.Context, e Event) Result {
+	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, errTimeout)
+	defer cancel()
+	began := time.Now()
+	r := c.link.Send(ctx, e)
+	r.Took = time.Since(began)
+	r.Status, r.Answer = c.mask.apply(r.Status), excerpt(c.mask.apply(r.Answer)) // masking first, or the cut could split a secret
+	return r
+}
+
+// excerpt returns the beginning and the end of a long text, as valid UTF-8.
+func excerpt(text string) string {
+	if len(text) > 2*keptBytes {
+		text = text[:keptBytes] + "\n[…]\n" + text[len(text)-keptBytes:]
+	}
+	return strings.ToValidUTF8(text, "\uFFFD")
+}
+
+// puller returns the sender as a Puller, or nil if it is none.
+func (l *link) puller() Puller {
+	p, _ := l.Sender.(Puller)
+	return p
+}
+
+// release answers the waiting workers, if the target has any.
+func (l *link) release() {
+	if p := l.puller(); p != nil {
+		p.Release()
+	}
+}
+
+// close waits for the running attempts, and closes the sender.
+func (l *link) close() {
+	l.sending.Wait()
+	l.Close()
+}
+
+// SendOnce opens a target, makes one attempt and closes it. dir is the data directory.
+func SendOnce(ctx context.Context, spec Spec, dir string, e Event) (Result, error) {
+	if spec.Describe().Pulled {
+		return Result{}, errPulled(spec.Name)
+	}
+	c, err := newClient(spec, Env{Name: spec.Name, Dir: dir}, nil)
+	if err != nil {
+		return Result{}, err
+	}
+	defer c.link.close()
+	return c.send(ctx, e), nil
+}
+
+func errPulled(name string) error {
+	return fmt.Errorf("%s is a pull target, so outlog cannot send to it; its workers ask for events", name)
+}
+
+// TrialType is the type of a test event, unless the user chooses another.
+const TrialType = "OutlogTest"
+
+// Trial returns a test event, which is in no log. A nil payload is {"test":true}.
+func Trial(eventType string, payload []byte) (Event, error) {
+	if payload == nil {
+		payload = []byte(`{"test":true}`)
+	}
+	return NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
+		ContentType: "application/json", CreatedAt: time.Now().UTC(), Data: payload})
+}

@@ -1,0 +1,180 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// httpClient makes requests to one server. It follows no redirect, and uses no proxy from
+// the environment, because both would connect out of the guard's sight.
+//
+// It keeps its connections in a pool, and replaces the whole pool when a request gets no
+// response or several fail in a row. The next request then resolves the name again, which
+// finds the new server after a failover.
+type httpClient struct {
+	url    *url.URL
+	dialer *net.Dialer
+	tls    *tls.Config // nil means the system's roots
+
+	mu   sync.Mutex
+	pool *pool // nil until the next request
+}
+
+// pool is one generation of connections. The client's mu guards its counters.
+type pool struct {
+	*http.Transport
+	created  time.Time
+	users    int // running requests
+	failures int // responses other than 2xx in a row
+}
+
+const (
+	// connectTimeout limits the wait for a connection, and for its TLS handshake.
+	connectTimeout = 10 * time.Second
+	// A pool is replaced after this many failures in a row, but only once it is a second old,
+	// so that a receiver that refuses everything is not flooded with handshakes too.
+	failuresPerPool = 3
+	shortestPool    = time.Second
+	// hangUpWithin is how long a new connection must stay open to show that a server is behind it.
+	hangUpWithin = 500 * time.Millisecond
+)
+
+// unreachable is the error of a request that no server has seen.
+type unreachable struct{ error }
+
+func (u *unreachable) Error() string { return "no connection: " + u.error.Error() }
+
+func newHTTPClient(u *url.URL, g guard) *httpClient {
+	return &httpClient{url: u, dialer: g.dialer()}
+}
+
+// do sends a request, and returns the response with the beginning of its body.
+//
+// It calls build a second time only if a connection from the pool turns out to be closed,
+// which happens whenever a server drops an idle one. The second request uses a new pool.
+func (c *httpClient) do(ctx context.Context, build func() *http.Request) (*http.Response, []byte, error) {
+	resp, body, reused, err := c.once(ctx, build())
+	if err != nil && reused && ctx.Err() == nil {
+		resp, body, _, err = c.once(ctx, build())
+	}
+	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil {
+		if cause := c.hangsUp(ctx); cause != nil {
+			err = &unreachable{cause}
+		}
+	}
+	return resp, body, err
+}
+
+// once sends exactly one request. The request has no GetBody, so the transport cannot repeat it.
+func (c *httpClient) once(ctx context.Context, r *http.Request) (resp *http.Response, body []byte, reused bool, err error) {
+	var connected, old atomic.Bool
+	trace := &httptrace.ClientTrace{
+		GetConn: func(string) { connected.Store(false); old.Store(false) },
+		GotConn: func(info httptrace.GotConnInfo) { connected.Store(true); old.Store(info.Reused) },
+	}
+	p := c.acquire()
+	resp, err = p.RoundTrip(r.WithContext(httptrace.WithClientTrace(ctx, trace)))
+	if err != nil {
+		c.release(p, true, false)
+		if err = plain(cmp.Or(context.Cause(ctx), err)); !connected.Load() {
+			err = &unreachable{err}
+		}
+		return nil, nil, old.Load(), err
+	}
+	body, err = io.ReadAll(io.LimitReader(resp.Body, readBytes)) // the status counts even if the body is cut off
+	_ = resp.Body.Close()
+	c.release(p, err != nil, resp.StatusCode/100 == 2)
+	return resp, body, false, nil
+}
+
+// plain removes the local port from a network error, so that equal failures have equal texts.
+func plain(err error) error {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Source != nil {
+		return op.Err
+	}
+	return err
+}
+
+// acquire returns the current pool. The caller must release it.
+func (c *httpClient) acquire() *pool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pool == nil {
+		c.pool = &pool{created: time.Now(), Transport: &http.Transport{
+			DialContext: c.dialer.DialContext, TLSClientConfig: c.tls.Clone(), TLSHandshakeTimeout: connectTimeout, ForceAttemptHTTP2: true, DisableCompression: true,
+			MaxIdleConnsPerHost: DefaultPullConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: readBytes}}
+	}
+	c.pool.users++
+	return c.pool
+}
+
+// release records how a request ended. It closes a replaced pool after its last request.
+func (c *httpClient) release(p *pool, broken, succeeded bool) {
+	c.mu.Lock()
+	p.users--
+	if p.failures++; succeeded {
+		p.failures = 0
+	}
+	if c.pool == p && (broken || p.failures >= failuresPerPool && time.Since(p.created) >= shortestPool) {
+		c.pool = nil
+	}
+	unused := c.pool != p && p.users == 0
+	c.mu.Unlock()
+	if unused {
+		p.CloseIdleConnections()
+	}
+}
+
+// close closes the connections. No request is running.
+func (c *httpClient) close() { c.release(c.acquire(), true, false) }
+
+// hangsUp returns an error if the server closes a new connection before it has received a request.
+//
+// A request that ends without a response has two possible causes. The event may crash the
+// receiver, which must count as an attempt. Or the server drops every connection, as a port
+// forwarder without a back end does, or a TLS 1.3 server that wants a client certificate.
+// That is an outage. A connection that sends nothing tells the two apart.
+func (c *httpClient) hangsUp(ctx context.Context) error {
+	port := map[string]string{"http": "80", "https": "443"}[c.url.Scheme]
+	conn, err := c.dialer.DialContext(ctx, "tcp", net.JoinHostPort(c.url.Hostname(), cmp.Or(c.url.Port(), port)))
+	if errors.Is(err, syscall.ECONNRESET) {
+		return errHangsUp
+	}
+	if err != nil {
+		return nil // the server accepted the request and is gone now, perhaps because of the event
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(hangUpWithin)) // if this fails, so does the read
+	if c.url.Scheme == "https" {
+		config := cmp.Or(c.tls.Clone(), &tls.Config{})
+		config.ServerName = c.url.Hostname()
+		secure := tls.Client(conn, config)
+		if secure.HandshakeContext(ctx) != nil {
+			return nil // the next request will report this as an outage
+		}
+		conn = secure
+		_ = conn.SetDeadline(time.Now().Add(hangUpWithin))
+	}
+	_, err = conn.Read(make([]byte, 1))
+	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		return nil
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" { // a TLS alert
+		return op.Err
+	}
+	return errHangsUp
+}
+
+var errHangsUp = errors.New("the server closes every connection before it reads a request")

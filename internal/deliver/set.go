@@ -1,0 +1,339 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+
+	"outlog/consumer"
+	"outlog/internal/parked"
+	"outlog/internal/web"
+	"outlog/node"
+)
+
+// Set runs the targets of a node, each as a consumer. It is safe for concurrent use.
+type Set struct {
+	node *node.Node
+	dir  string
+	log  *slog.Logger
+
+	changing   sync.Mutex     // serializes the starting and stopping of consumers
+	closed     bool           // guarded by changing
+	background sync.WaitGroup // senders and removed targets that wait for their last attempts
+
+	mu      sync.Mutex
+	outlets map[string]*outlet
+}
+
+// Changes lists the targets by what Apply did to them.
+type Changes struct {
+	Added, Changed, Removed, Unchanged []string
+}
+
+// NewSet returns an empty set for a node. dir is where targets keep their secrets and leases.
+func NewSet(n *node.Node, dir string) *Set {
+	return &Set{node: n, dir: dir, log: n.Logger("deliver"), outlets: map[string]*outlet{}}
+}
+
+// Apply makes specs the targets of the set. It checks and opens all of them first, so a
+// wrong one changes nothing. Running attempts finish with their old settings, and Apply does
+// not wait for them. A removed target keeps its position in the log.
+func (s *Set) Apply(ctx context.Context, specs []Spec) (Changes, error) {
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	var changes Changes
+	if s.closed {
+		return changes, node.ErrClosed
+	}
+	plans, err := s.plan(ctx, specs)
+	if err != nil {
+		return changes, err
+	}
+	var errs []error
+	for _, p := range plans {
+		name := p.outlet.env.Name
+		switch {
+		case p.before == nil:
+			changes.Added = append(changes.Added, name)
+		case p.before.spec.sameAs(p.after.spec):
+			changes.Unchanged = append(changes.Unchanged, name)
+		default:
+			changes.Changed = append(changes.Changed, name)
+		}
+		errs = append(errs, p.outlet.apply(p.after))
+		s.mu.Lock()
+		s.outlets[name] = p.outlet
+		s.mu.Unlock()
+	}
+	for _, name := range s.Names() {
+		if !slices.ContainsFunc(specs, func(spec Spec) bool { return spec.Name == name }) {
+			changes.Removed = append(changes.Removed, name)
+			errs = append(errs, s.retire(s.outlet(name)))
+		}
+	}
+	return changes, errors.Join(errs...)
+}
+
+// sameAs reports whether two targets deliver in the same way.
+func (s Spec) sameAs(other Spec) bool {
+	other.Start, other.Known, other.Reread, s.Reread = s.Start, s.Known, nil, nil
+	return same(s, other)
+}
+
+// plan is a target that was checked and opened, but is not in use yet.
+type plan struct {
+	outlet        *outlet
+	before, after *client // before is nil for a new target
+}
+
+// plan prepares all targets. After an error it closes those that it has opened.
+func (s *Set) plan(ctx context.Context, specs []Spec) (plans []plan, err error) {
+	var errs []error
+	for i, spec := range specs {
+		p, err := s.planOne(ctx, spec)
+		if p.after != nil {
+			plans = append(plans, p)
+		}
+		if slices.ContainsFunc(specs[:i], func(other Spec) bool { return other.Name == spec.Name }) {
+			err = fmt.Errorf("two targets are named %q", spec.Name)
+		}
+		errs = append(errs, err)
+	}
+	if err = errors.Join(errs...); err == nil {
+		return plans, nil
+	}
+	for _, p := range plans {
+		if p.before == nil || p.before.link != p.after.link {
+			s.dispose(p.after.link)
+		}
+	}
+	return nil, err
+}
+
+// planOne makes every check that the start of the target's consumer would make.
+func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
+	if p.outlet = s.outlet(spec.Name); p.outlet != nil {
+		p.before = p.outlet.current()
+	} else {
+		env := Env{Name: spec.Name, Dir: s.dir, Backlog: func(ctx context.Context) bool { return s.backlog(ctx, spec.Name) }}
+		p.outlet = &outlet{set: s, env: env, log: s.log.With("target", spec.Name), flights: map[string]*flight{}}
+	}
+	if err := CheckStart(ctx, s.node.Store(), spec); err != nil {
+		return p, err
+	}
+	if p.after, err = newClient(spec, p.outlet.env, p.before); err == nil {
+		_, err = consumer.New(s.node.Store(), s.node.Log(), nil, p.outlet.options(p.after, nil))
+	}
+	if err != nil {
+		return p, fmt.Errorf("deliver.%s: %w", spec.Name, err)
+	}
+	return p, nil
+}
+
+// retire stops the consumer of a removed target once its running attempts have ended, so
+// that their results are stored. The caller must hold changing.
+func (s *Set) retire(o *outlet) error {
+	running, replaced := o.remove(), o.replaced
+	stop := func() error {
+		if s.closed || isClosed(replaced) { // a later Apply has brought the target back
+			return nil
+		}
+		close(replaced)
+		s.mu.Lock()
+		delete(s.outlets, o.env.Name)
+		s.mu.Unlock()
+		return o.stopConsumer()
+	}
+	if len(running) == 0 {
+		return stop()
+	}
+	s.background.Go(func() {
+		for _, f := range running {
+			<-f.done
+		}
+		s.changing.Lock()
+		defer s.changing.Unlock()
+		_ = stop() // it fails only if the consumer is already gone
+	})
+	return nil
+}
+
+// dispose answers a sender's waiting workers now, and closes it after its last attempt.
+func (s *Set) dispose(l *link) {
+	l.release()
+	s.background.Go(l.close)
+}
+
+// Release answers all waiting workers and takes back their events, so that a stop of the
+// node does not wait for them. Their leases stay valid for the next process.
+func (s *Set) Release() {
+	for _, c := range s.clients() {
+		c.link.release()
+	}
+}
+
+// Close cancels the attempts that are still running and closes all senders. Call it after
+// the node has stopped.
+func (s *Set) Close() {
+	s.changing.Lock()
+	s.closed = true
+	for _, o := range s.all() {
+		for _, f := range o.remove() {
+			f.cancel(node.ErrClosed)
+		}
+	}
+	s.changing.Unlock()
+	s.background.Wait()
+}
+
+// backlog reports whether a target that is not paused has unread or due events.
+func (s *Set) backlog(ctx context.Context, name string) bool {
+	db := s.node.Store()
+	var paused, unread bool
+	err := db.Reader().QueryRowContext(ctx, `SELECT paused, position < (SELECT coalesce(max(position), 0) FROM outbox) FROM outlog_consumers WHERE name = ?`, name).Scan(&paused, &unread)
+	if err != nil || paused {
+		return false
+	}
+	due, err := parked.Queue{Consumer: name}.NextDue(ctx, db.Reader())
+	return unread || err == nil && !due.IsZero() && !due.After(db.Now())
+}
+
+func (s *Set) outlet(name string) *outlet {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.outlets[name]
+}
+
+// all returns the outlets in the order of their names.
+func (s *Set) all() (list []*outlet) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(s.outlets)) {
+		list = append(list, s.outlets[name])
+	}
+	return list
+}
+
+// client returns the client of a configured target, or nil.
+func (s *Set) client(name string) *client {
+	if o := s.outlet(name); o != nil {
+		return o.current()
+	}
+	return nil
+}
+
+func (s *Set) clients() (list []*client) {
+	for _, o := range s.all() {
+		if c := o.current(); c != nil {
+			list = append(list, c)
+		}
+	}
+	return list
+}
+
+// Has reports whether a target is configured.
+func (s *Set) Has(name string) bool { return s.client(name) != nil }
+
+// Names returns the names of the configured targets, sorted.
+func (s *Set) Names() (names []string) {
+	for _, c := range s.clients() {
+		names = append(names, c.spec.Name)
+	}
+	return names
+}
+
+// Info describes a configured target. It contains no secret.
+type Info struct {
+	Name string
+	Description
+	Types   []string // none means all
+	Rate    float64  // attempts per second; 0 means no limit
+	CanTest bool     // SendTest works for it
+}
+
+func (c *client) info() Info {
+	d := c.spec.Describe()
+	return Info{Name: c.spec.Name, Description: d, Types: c.spec.Types, Rate: c.spec.Rate, CanTest: !d.Pulled}
+}
+
+// List describes the configured targets, sorted by name.
+func (s *Set) List() (list []Info) {
+	for _, c := range s.clients() {
+		list = append(list, c.info())
+	}
+	return list
+}
+
+// Info describes one target, and reports whether it is configured.
+func (s *Set) Info(name string) (Info, bool) {
+	if c := s.client(name); c != nil {
+		return c.info(), true
+	}
+	return Info{}, false
+}
+
+// Token returns a pull target's own token, or "" if it has none.
+func (s *Set) Token(name string) string {
+	if c := s.client(name); c != nil {
+		return c.spec.Token
+	}
+	return ""
+}
+
+// SendTest sends a test event to a target with its current settings. The event is in no log,
+// and the result does not affect the target's health.
+func (s *Set) SendTest(ctx context.Context, name string) (Result, error) {
+	o := s.outlet(name)
+	if o == nil {
+		return Result{}, errNoTarget(name)
+	}
+	e, err := Trial(TrialType, nil)
+	if err != nil {
+		return Result{}, err
+	}
+	o.mu.Lock()
+	c, removed := o.client, o.removed
+	if !removed {
+		c.link.sending.Add(1)
+		defer c.link.sending.Done()
+	}
+	o.mu.Unlock()
+	switch {
+	case removed:
+		return Result{}, errNoTarget(name)
+	case c.link.puller() != nil:
+		return Result{}, errPulled(name)
+	}
+	return c.send(ctx, e), nil
+}
+
+func errNoTarget(name string) error { return fmt.Errorf("there is no target named %q", name) }
+
+// Routes adds the routes for workers to mux: POST /pull/NAME, and ack, nack and extend below it.
+func (s *Set) Routes(mux *http.ServeMux) {
+	routes(mux, func(name string) Puller {
+		if c := s.client(name); c != nil {
+			return c.link.puller()
+		}
+		return nil
+	})
+}
+
+func routes(mux *http.ServeMux, find func(name string) Puller) {
+	for _, action := range []string{"", "/ack", "/nack", "/extend"} {
+		mux.HandleFunc("POST /pull/{name}"+action, func(w http.ResponseWriter, r *http.Request) {
+			p := find(r.PathValue("name"))
+			if p == nil {
+				web.Problem(w, http.StatusNotFound, "", "there is no pull target with this name", "name")
+				return
+			}
+			r.SetPathValue("action", action)
+			p.ServeHTTP(w, r)
+		})
+	}
+}

@@ -1,0 +1,124 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/store"
+)
+
+// Spec is a named target with the settings that all kinds share. A zero field means its
+// default.
+type Spec struct {
+	Name        string
+	To          Target
+	Types       []string       // event types, with * as a wildcard; none means all
+	Concurrency int            // deliveries that run at once
+	Attempts    int            // failed attempts after which an event is dead
+	Timeout     time.Duration  // of one attempt; a pull target has leases instead
+	Skip        bool           // later events of an aggregate do not wait for a dead one
+	Start       consumer.Start // where the target begins the first time; the default is Now
+	Rate        float64        // attempts per second; 0 means no limit
+	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
+	BackoffMin, BackoffMax time.Duration
+	// Token lets a worker use this pull target and nothing else.
+	Token string
+	// Known lists secret values. They are masked wherever a receiver quotes them.
+	Known []string
+	// Reread reads the target's settings again, with the current contents of its secret
+	// files. It is called after the receiver has refused the credentials, and may be nil.
+	Reread func() (Spec, error)
+}
+
+// Defaults of a Spec. With these delays, 25 attempts take about three days.
+const (
+	DefaultConcurrency     = 8
+	DefaultPullConcurrency = 1024
+	DefaultTimeout         = 30 * time.Second
+	DefaultAttempts        = 25
+	DefaultBackoffMin      = 10 * time.Second
+	DefaultBackoffMax      = 5*time.Hour + 45*time.Minute
+)
+
+// longestAttempt limits a timeout and a lease.
+const longestAttempt = 24 * time.Hour
+
+// Describe returns the description of the target, with known secrets masked.
+func (s Spec) Describe() Description {
+	d, m := s.To.Describe(s.Name), newMask(s.Known)
+	d.Host, d.Text = m.apply(d.Host), m.apply(d.Text)
+	return d
+}
+
+// withDefaults fills in the zero fields.
+func (s Spec) withDefaults() Spec {
+	if s.To.Describe(s.Name).Pulled {
+		s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultPullConcurrency), longestAttempt
+	}
+	s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultConcurrency), cmp.Or(s.Timeout, DefaultTimeout)
+	s.Attempts, s.Start = cmp.Or(s.Attempts, DefaultAttempts), cmp.Or(s.Start, consumer.Now)
+	s.BackoffMin = cmp.Or(s.BackoffMin, min(DefaultBackoffMin, cmp.Or(s.BackoffMax, DefaultBackoffMin)))
+	s.BackoffMax = cmp.Or(s.BackoffMax, DefaultBackoffMax)
+	return s
+}
+
+// schedule returns the options of the target's consumer, without its handler. A change in
+// any of them requires a new consumer.
+func (s Spec) schedule() consumer.Options {
+	o := consumer.Options{Name: s.Name, MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax,
+		Concurrency: s.Concurrency, NewTypes: consumer.FromNow, OutOfProcess: true,
+		HandlerTimeout: longestAttempt} // each attempt has its own timeout, which outlives a reload
+	if s.Skip {
+		o.OnDead = consumer.Skip
+	}
+	return o
+}
+
+// CheckStart returns an error if the target cannot begin in this log, because its position
+// is beyond the newest event or was pruned.
+func CheckStart(ctx context.Context, db *store.DB, s Spec) error {
+	if err := cmp.Or(s.Start, consumer.Now).Check(ctx, db.Reader(), s.Name); err != nil {
+		return fmt.Errorf("deliver.%s.from: %w", s.Name, err)
+	}
+	return nil
+}
+
+// ParseRate reads a rate such as "10/s", "600/m" or "5/10s", and returns events per second.
+func ParseRate(text string) (float64, error) {
+	count, unit, _ := strings.Cut(strings.ReplaceAll(text, " ", ""), "/")
+	period, known := rateUnits[unit]
+	if !known {
+		period, _ = admin.ParseDuration(unit)
+	}
+	n, err := strconv.ParseFloat(count, 64)
+	rate := n / period.Seconds()
+	if err != nil || period <= 0 || math.IsNaN(rate) || rate < 1/(24*time.Hour).Seconds() || rate > 1e6 {
+		return 0, fmt.Errorf("invalid rate %q; write a count per unit of time, such as 10/s, 600/m or 1000/h, and at least 1/d", text)
+	}
+	return rate, nil
+}
+
+var rateUnits = map[string]time.Duration{"s": time.Second, "sec": time.Second, "second": time.Second, "m": time.Minute, "min": time.Minute, "minute": time.Minute,
+	"h": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour}
+
+// ParseBackoff reads the first and the longest delay before a retry, such as "10s..6h". A
+// single duration is a constant delay.
+func ParseBackoff(text string) (first, longest time.Duration, err error) {
+	from, to, ranged := strings.Cut(text, "..")
+	if !ranged {
+		to = from
+	}
+	first, errFirst := admin.ParseDuration(strings.TrimSpace(from))
+	longest, errLongest := admin.ParseDuration(strings.TrimSpace(to))
+	if errFirst != nil || errLongest != nil || first < time.Millisecond || first > time.Hour || longest < first || longest > 24*time.Hour {
+		return 0, 0, fmt.Errorf("invalid backoff %q; write the first delay (1ms to 1h) and the longest (up to 24h), such as 10s..6h, or one constant delay, such as 200ms", text)
+	}
+	return first, longest, nil
+}
