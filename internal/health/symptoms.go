@@ -18,6 +18,8 @@ const (
 	Lossy      = "The stream loses messages"
 	Apart      = "Events do not reach headquarters"
 	Copied     = "Two nodes run as one site"
+	Rivals     = "Two headquarters serve the same sites"
+	SameID     = "Sites use one id for different events"
 	SourceDown = "Consumers read without the stream"
 	Unread     = "The application's file is not read"
 	Rows       = "Rows of the application cannot become events"
