@@ -34,7 +34,7 @@ var layers = [][]string{
 }
 
 // natsImporters are the only packages that know the broker's libraries.
-var natsImporters = []string{"broker", "internal/bench", "internal/trial"}
+var natsImporters = []string{"broker", "internal/bench", "internal/trial", "internal/released"}
 
 // sdkImporters are the only packages that record and send spans; all others
 // know the API of OpenTelemetry only.

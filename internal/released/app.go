@@ -8,6 +8,16 @@
 //	surface.txt   exit statuses, JSON keys, routes and metrics
 //	*.tar.gz      data directories
 //
+// A version that has `outlog run` also has:
+//
+//	settings.txt    the keys of outlog.yaml
+//	run.tar.gz      an application's folder, left by a kill, with events in every state
+//	fleet.tar.gz    a site and its headquarters, with events that are not sent yet
+//	run.json        the documents that the version delivered when it resumed from run.tar.gz
+//	fleet.json      the same for fleet.tar.gz, and the site's requests to headquarters
+//	run.txt         routes, metrics and JSON keys that it showed meanwhile
+//	fleet.txt       the same for headquarters
+//
 // All of it is written by ./write in a clone of that version.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a

@@ -73,7 +73,7 @@ func (c *clock) now() time.Time {
 type found struct {
 	events  []outbox.Record
 	parked  map[string]int // rows by consumer and state
-	suspect string         // event that stock was handling alone
+	suspect bool           // stock has noted an event as a possible cause of the kills
 	clock   *clock
 }
 
@@ -105,7 +105,12 @@ func look(t *testing.T, version, name string) found {
 		f.parked[state] = n
 	}
 	require.NoError(t, rows.Err())
-	require.NoError(t, db.QueryRow(`SELECT coalesce(max(suspect), '') FROM outlog_consumers`).Scan(&f.suspect))
+	var countsDeaths int
+	require.NoError(t, db.QueryRow(`SELECT count(*) FROM pragma_table_info('outlog_parked') WHERE name = 'deaths'`).Scan(&countsDeaths))
+	require.NoError(t, db.QueryRow([]string{
+		`SELECT coalesce(max(suspect), '') <> '' FROM outlog_consumers`, // the first schema
+		`SELECT count(*) > 0 FROM outlog_parked WHERE consumer = 'stock' AND deaths > 0`,
+	}[countsDeaths]).Scan(&f.suspect))
 	return f
 }
 
@@ -231,8 +236,8 @@ func TestKilledNodesGoOn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			eachVersion(t, func(t *testing.T, version string) {
 				f := look(t, version, name)
-				require.Equal(t, name == "effect", f.parked["mail running"] == 1 && f.suspect == "")
-				require.Equal(t, name == "suspect", f.suspect != "")
+				require.Equal(t, name == "effect", f.parked["mail running"] == 1 && !f.suspect)
+				require.Equal(t, name == "suspect", f.suspect)
 				n, _ := runApp(t, node.Options{Dir: unpack(t, version, name), Now: f.clock.now})
 				out, err := Append(t.Context(), n, "0", time.Time{}, Fact{N: 9})
 				require.NoError(t, err)

@@ -22,29 +22,37 @@ import (
 type Program func(args ...string) (stdout string, status int)
 
 var (
-	commandLine = regexp.MustCompile(`(?m)^  ([a-z]+(?: [a-z]+)?)  `)
+	commandLine = regexp.MustCompile(`(?m)^  ([a-z][a-z-]*(?: [a-z]+)?)  `)
 	flagOrEnv   = regexp.MustCompile(`--[a-z][a-z-]*|\$OUTLOG_[A-Z_]+`)
 )
 
-// Commands lists each command with each of its flags, as --help shows them, and with its
-// environment variables where serve has them too: docs/configuration.md names these.
-func Commands(outlog Program) (lines []string) {
-	serve, _ := outlog("serve", "--help")
+// CommandNames returns the commands that --help lists.
+func CommandNames(outlog Program) (names []string) {
 	help, _ := outlog("--help")
 	for _, m := range commandLine.FindAllStringSubmatch(help, -1) {
-		text, status := outlog(append(strings.Fields(m[1]), "--help")...)
-		lines = append(lines, fmt.Sprintf("%s --help ends with %d", m[1], status))
+		names = append(names, m[1])
+	}
+	return names
+}
+
+// Commands lists the flags of each named command, as its --help shows them. It also lists the
+// environment variables that serve has too, because only those are documented.
+func Commands(outlog Program, names []string) (lines []string) {
+	serve, _ := outlog("serve", "--help")
+	for _, command := range names {
+		text, status := outlog(append(strings.Fields(command), "--help")...)
+		lines = append(lines, fmt.Sprintf("%s --help ends with %d", command, status))
 		_, flags, _ := strings.Cut(text, "\nFlags:\n")
 		for _, name := range flagOrEnv.FindAllString(flags, -1) {
 			if name[0] == '-' || slices.Contains(flagOrEnv.FindAllString(serve, -1), name) {
-				lines = append(lines, m[1]+" "+name)
+				lines = append(lines, command+" "+name)
 			}
 		}
 	}
 	return unique(lines)
 }
 
-// documents are command lines that print JSON, beside the data directory they work on.
+// documents are command lines that print JSON, each with the data directory that it works on.
 var documents = []struct{ dir, line string }{
 	{"log", "status --json"}, {"log", "events --json --payload"}, {"log", "consumers list --json"},
 	{"log", "dead list --json"}, {"log", "dead list --group --json"}, {"log", "explain order/dead --json"},
@@ -57,14 +65,19 @@ var documents = []struct{ dir, line string }{
 // Dir returns a data directory by name.
 func Documents(outlog Program, dir func(name string) string) (lines []string) {
 	for _, d := range documents {
-		out, status := outlog(append(strings.Fields(d.line), "--dir", dir(d.dir))...)
-		name := d.dir + ": " + d.line
-		lines = append(lines, fmt.Sprintf("%s ends with %d", name, status))
-		for _, key := range keys(out) {
-			lines = append(lines, name+" prints "+key)
-		}
+		lines = append(lines, printed(outlog, d.dir+": "+d.line, append(strings.Fields(d.line), "--dir", dir(d.dir)))...)
 	}
 	return unique(lines)
+}
+
+// printed runs a command, and lists its exit status and JSON keys under a name.
+func printed(outlog Program, name string, args []string) []string {
+	out, status := outlog(args...)
+	lines := []string{fmt.Sprintf("%s ends with %d", name, status)}
+	for _, key := range keys(out) {
+		lines = append(lines, name+" prints "+key)
+	}
+	return lines
 }
 
 var (
@@ -90,22 +103,33 @@ func Answers(n *node.Node) (lines []string, err error) {
 			return nil, err
 		}
 		kind, _, _ := strings.Cut(resp.Header.Get("Content-Type"), ";")
-		lines = append(lines, fmt.Sprintf("GET %s answers %d with %s", path, resp.StatusCode, kind))
-		if path != "/metrics" {
-			for _, key := range keys(string(body)) {
-				lines = append(lines, "GET "+path+" answers "+key)
-			}
-			continue
-		}
-		for _, m := range sample.FindAllStringSubmatch(string(body), -1) {
-			metric := "metric " + m[1]
-			for _, l := range label.FindAllStringSubmatch(m[2], -1) {
-				metric += " " + l[1]
-			}
-			lines = append(lines, metric)
+		lines = append(lines, describe("GET "+path, Response{resp.StatusCode, kind, body})...)
+		if path == "/metrics" {
+			lines = append(lines, metrics(string(body))...)
 		}
 	}
 	return unique(lines), nil
+}
+
+// describe lists the status, the media type and the JSON keys of a response under a name.
+func describe(name string, r Response) []string {
+	lines := []string{fmt.Sprintf("%s answers %d with %s", name, r.Status, r.Type)}
+	for _, key := range keys(string(r.Body)) {
+		lines = append(lines, name+" answers "+key)
+	}
+	return lines
+}
+
+// metrics lists the metrics in a Prometheus exposition, each with the names of its labels.
+func metrics(text string) (lines []string) {
+	for _, m := range sample.FindAllStringSubmatch(text, -1) {
+		metric := "metric " + m[1]
+		for _, l := range label.FindAllStringSubmatch(m[2], -1) {
+			metric += " " + l[1]
+		}
+		lines = append(lines, metric)
+	}
+	return lines
 }
 
 // keys lists the members of JSON documents by path, with their types; none if the

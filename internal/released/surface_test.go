@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -33,7 +35,7 @@ func requireLines(t *testing.T, version, name string, today []string) {
 	}
 	for _, line := range list(t, version, name) {
 		if !have[internalPackage.ReplaceAllString(line, "")] {
-			t.Errorf("no longer so: %s", line)
+			t.Errorf("%s promises what no longer holds: %s", filepath.Join(version, name), line)
 		}
 	}
 }
@@ -41,9 +43,14 @@ func requireLines(t *testing.T, version, name string, today []string) {
 // TestCommandLinesStillParse: each command has the flags and environment variables that
 // it had.
 func TestCommandLinesStillParse(t *testing.T) {
-	today := Commands(program)
 	for _, version := range versions(t) {
-		requireLines(t, version, "commands.txt", today)
+		var names []string
+		for _, line := range list(t, version, "commands.txt") {
+			if name, _, ok := strings.Cut(line, " --help ends with "); ok {
+				names = append(names, name)
+			}
+		}
+		requireLines(t, version, "commands.txt", Commands(program, names))
 	}
 }
 
@@ -55,7 +62,10 @@ func TestOutputStaysReadable(t *testing.T) {
 			if name == "missing" {
 				return filepath.Join(t.TempDir(), name)
 			}
-			return unpack(t, version, name)
+			dir := unpack(t, version, name)
+			// Some keys appear only while an event is delayed, and the test may run years later.
+			Installation{T: t, Dir: dir}.Exec("outlog.db", `UPDATE outlog_parked SET next_attempt_at = ? WHERE state = 'delayed'`, time.Now().Add(time.Hour).UnixMicro())
+			return dir
 		})
 		n, _ := runApp(t, node.Options{Dir: unpack(t, version, "service"), Migrations: []store.Migrations{orders.Migrations()}})
 		answers, err := Answers(n)

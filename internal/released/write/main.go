@@ -34,7 +34,7 @@ const forever = 100 * 365 * 24 * time.Hour
 
 func main() {
 	log.SetFlags(0)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	switch len(os.Args) {
 	case 3:
@@ -98,6 +98,7 @@ func write(ctx context.Context, outlog, out string) error {
 			return err
 		}
 	}
+	installations(ctx, outlog, dir, out)
 	return lists(ctx, func(args ...string) (string, int) {
 		cmd := exec.CommandContext(ctx, outlog, args...)
 		stdout, _ := cmd.Output()
@@ -119,12 +120,14 @@ func lists(ctx context.Context, outlog released.Program, data func(string) strin
 	}); err != nil {
 		return err
 	}
-	for name, lines := range map[string][]string{"api.txt": api, "commands.txt": released.Commands(outlog), "surface.txt": surface} {
-		if err := os.WriteFile(filepath.Join(out, name), []byte(strings.Join(lines, "\n")+"\n"), 0o600); err != nil {
-			return err
-		}
+	for name, lines := range map[string][]string{"api.txt": api, "commands.txt": released.Commands(outlog, released.CommandNames(outlog)), "surface.txt": surface} {
+		writeLines(filepath.Join(out, name), lines)
 	}
 	return nil
+}
+
+func writeLines(path string, lines []string) {
+	must(os.WriteFile(path, []byte(strings.Join(lines, "\n")+"\n"), 0o600))
 }
 
 // steps are the successive runs of an App in a directory.

@@ -1,0 +1,76 @@
+package released
+
+import (
+	"sync"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/testkit"
+)
+
+// SiteSubject is the subject on which the site of the installation "fleet" sends requests.
+const SiteSubject = "up.shop-1"
+
+// Fleet is the installation "fleet": one site and its headquarters in the same folder, with a
+// NATS server between them and a webhook at headquarters.
+type Fleet struct {
+	Installation
+	Receiver *Receiver
+	Hub      *nats.Conn
+}
+
+// NewFleet starts the NATS server and the receiver.
+func NewFleet(in Installation) Fleet {
+	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true})
+	require.NoError(in.T, err)
+	s.Start()
+	in.T.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+	require.True(in.T, s.ReadyForConnections(testkit.Limit))
+	conn, err := nats.Connect(s.ClientURL(), nats.Timeout(testkit.Limit))
+	require.NoError(in.T, err)
+	in.T.Cleanup(conn.Close)
+	return Fleet{in, NewReceiver(in.T, nil), conn}
+}
+
+// StartHeadquarters starts headquarters, and waits until it responds to requests.
+func (f Fleet) StartHeadquarters() *Service {
+	s := f.Start("run --dir hq --collect --http 127.0.0.1:0 --nats-url " + f.Hub.ConnectedUrl() + " --webhook " + f.Receiver.URL + "/webhook")
+	f.Until("headquarters has subscribed", func() bool {
+		_, err := f.Hub.Request("up.probe", nil, testkit.Limit) // the response is an error; without a subscriber there is none
+		return err == nil
+	})
+	return s
+}
+
+// StartSite starts the site.
+func (f Fleet) StartSite() *Service {
+	return f.Start("run --db app.db --site shop-1 --http 127.0.0.1:0 --upstream " + f.Hub.ConnectedUrl())
+}
+
+// Resume starts both nodes, commits one more row, and waits until headquarters has delivered
+// it. It returns the site's requests, and lines that describe headquarters' output.
+func (f Fleet) Resume() (requests [][]byte, surface []string) {
+	var mu sync.Mutex
+	hq := f.StartHeadquarters()
+	_, err := f.Hub.Subscribe(SiteSubject, func(m *nats.Msg) {
+		mu.Lock()
+		defer mu.Unlock()
+		requests = append(requests, m.Data)
+	})
+	require.NoError(f.T, err)
+	require.NoError(f.T, f.Hub.FlushTimeout(testkit.Limit))
+	site := f.StartSite()
+	f.Emit("OrderPlaced", "sale-5")
+	f.Until("headquarters has caught up", f.Receiver.Has("webhook", "sale-5"))
+	site.Stop()
+	surface = metrics(string(hq.Request("GET /metrics", "", "").Body))
+	hq.Stop()
+	surface = append(surface, printed(f.Try, "sites", []string{"sites", "--json", "--dir", "hq"})...)
+	surface = append(surface, printed(f.Try, "sites show", []string{"sites", "show", "shop-1", "--json", "--dir", "hq"})...)
+	f.Do("verify --dir hq")
+	mu.Lock()
+	defer mu.Unlock()
+	return requests, unique(surface)
+}

@@ -1,0 +1,203 @@
+package released
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/cli"
+	"outlog/internal/testkit"
+)
+
+// asOutlog is the variable that makes the test binary act as outlog.
+const asOutlog = "RELEASED_TEST_AS_OUTLOG"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asOutlog) != "" {
+		os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr))
+	}
+	os.Exit(m.Run())
+}
+
+// today returns an installation of today's code in a folder.
+func today(t *testing.T, dir string) Installation {
+	self, err := os.Executable()
+	require.NoError(t, err)
+	return Installation{T: t, Binary: self, Env: []string{asOutlog + "=1"}, Dir: dir}
+}
+
+// eachVersionOfRun runs a test for each released version that has `outlog run`.
+func eachVersionOfRun(t *testing.T, test func(t *testing.T, version string)) {
+	t.Parallel()
+	found, err := filepath.Glob("testdata/*/run.tar.gz")
+	require.NoError(t, err)
+	require.NotEmpty(t, found)
+	for _, path := range found {
+		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) { test(t, filepath.Dir(path)) })
+	}
+}
+
+func record(t *testing.T, version, name string) (r Record) {
+	text, err := os.ReadFile(filepath.Join(version, name+".json"))
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &r))
+	return r
+}
+
+// unpackRun unpacks the installation "run", and moves the end of the worker's lease to an hour
+// from now. A lease lasts a day at most, and the test runs years later.
+func unpackRun(t *testing.T, version string, left Left) Installation {
+	in := today(t, unpack(t, version, "run"))
+	files, err := filepath.Glob(filepath.Join(in.Dir, "app.db.outlog", "leases-*"))
+	require.NoError(t, err)
+	require.Len(t, files, 1)
+	text, err := os.ReadFile(files[0])
+	require.NoError(t, err)
+	end := regexp.MustCompile(`(` + regexp.QuoteMeta(left.Receipt) + `.*"until":")[^"]+`)
+	require.Regexp(t, end, string(text))
+	require.NoError(t, os.WriteFile(files[0], end.ReplaceAll(text, []byte("${1}"+time.Now().Add(time.Hour).Format(time.RFC3339))), 0o600))
+	return in
+}
+
+// unfinished lists what each target must get for each aggregate, in order, when the
+// installation "run" resumes. An aggregate whose list starts at 2 or 3 had its earlier events
+// delivered by the released version.
+func unfinished() map[string]string {
+	return map[string]string{
+		"crm removed": "3", "crm hex": "2", "crm ulid": "2", "crm uuid": "2", "crm text": "2", "crm null": "2", "crm posted": "2",
+		"crm retrying": "1 2 3", "crm sending": "1 2 3", "crm unread": "1 2", "crm invalid": "1 2 3",
+		"erp invoice": "2", "erp dead": "1 2 3",
+		"audit paused": "1 2",
+		"jobs acked":   "2", "jobs leased": "2", "jobs abandoned": "1",
+		"mail mail": "2",
+	}
+}
+
+// requireDelivered requires that exactly the wanted events arrived, as the released version
+// would have sent them, and signed with its secrets.
+func requireDelivered(t *testing.T, r Record, want map[string]string, arrivals []Arrival) {
+	t.Helper()
+	got := map[string]string{}
+	for _, a := range arrivals {
+		aggregate, number, _ := strings.Cut(a.Name(), "-")
+		got[a.Target+" "+aggregate] = strings.TrimSpace(got[a.Target+" "+aggregate] + " " + number)
+	}
+	require.Equal(t, want, got)
+	for _, a := range arrivals {
+		var then, now map[string]any
+		require.NoError(t, json.Unmarshal(r.Documents[a.Name()], &then))
+		require.NoError(t, json.Unmarshal(a.Document, &now))
+		if a.Header != nil {
+			requireSigned(t, a, now["event_id"], r.Secrets[a.Target])
+		}
+		if then["position"].(float64) > float64(r.Head) { // appended after the upgrade
+			varying := []string{"position", "created_at"}
+			if a.Name() == "posted-2" {
+				varying = append(varying, "event_id") // a posted event's id holds the time of its arrival
+			}
+			for _, key := range varying {
+				require.IsType(t, then[key], now[key], key)
+				delete(then, key)
+			}
+		}
+		require.Subset(t, now["headers"], then["headers"], a.Name())
+		delete(then, "headers")
+		require.Subset(t, now, then, a.Name())
+	}
+}
+
+// requireSigned checks a request as the Standard Webhooks specification describes it.
+func requireSigned(t *testing.T, a Arrival, eventID any, secret string) {
+	t.Helper()
+	require.Equal(t, "application/json", a.Header.Get("Content-Type"))
+	require.Equal(t, eventID, a.Header.Get("webhook-id"))
+	key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(secret, "whsec_"))
+	require.NoError(t, err)
+	mac := hmac.New(sha256.New, key)
+	mac.Write([]byte(a.Header.Get("webhook-id") + "." + a.Header.Get("webhook-timestamp") + "." + string(a.Document)))
+	require.Equal(t, "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)), a.Header.Get("webhook-signature"), a.Name())
+}
+
+// TestRunResumesInPlace upgrades the binary of an installation that stays where it is.
+func TestRunResumesInPlace(t *testing.T) {
+	eachVersionOfRun(t, func(t *testing.T, version string) {
+		r := record(t, version, "run")
+		in := unpackRun(t, version, r.Left)
+		// The released version stored the path of app.db, which is in a temporary folder here.
+		path, err := filepath.EvalSymlinks(filepath.Join(in.Dir, "app.db"))
+		require.NoError(t, err)
+		in.Exec("app.db.outlog/outlog.db", `UPDATE intake_sources SET name = ?`, path)
+		in.Exec("app.db.outlog/outlog.db", `UPDATE intake_held SET source = ?`, path)
+		arrivals, surface := Resume(in, r.Left, true)
+		requireDelivered(t, r, unfinished(), arrivals)
+		requireLines(t, version, "run.txt", surface)
+	})
+}
+
+// TestRunResumesInAnotherFolder upgrades an installation and moves it at the same time.
+func TestRunResumesInAnotherFolder(t *testing.T) {
+	eachVersionOfRun(t, func(t *testing.T, version string) {
+		r := record(t, version, "run")
+		in := unpackRun(t, version, r.Left)
+		arrivals, _ := Resume(in, r.Left, false)
+		want := unfinished()
+		delete(want, "crm invalid")
+		requireDelivered(t, r, want, arrivals)
+		require.Regexp(t, `"aggregate_id":"invalid".*"state":"dead".*"waiting":1`, in.Do("intake list --json"))
+	})
+}
+
+// TestFleetResumes upgrades a site and its headquarters.
+func TestFleetResumes(t *testing.T) {
+	eachVersionOfRun(t, func(t *testing.T, version string) {
+		f := NewFleet(today(t, unpack(t, version, "fleet")))
+		_, surface := f.Resume()
+		r := record(t, version, "fleet")
+		for name, document := range r.Documents { // a site that has moved starts a log with a new name
+			r.Documents[name] = regexp.MustCompile(`"site_log": "\w+",`).ReplaceAll(document, nil)
+		}
+		requireDelivered(t, r, map[string]string{"webhook sale": "3 4 5"}, f.Receiver.Arrivals())
+		requireLines(t, version, "fleet.txt", surface)
+	})
+}
+
+// TestReleasedSiteIsUnderstood sends the requests of a released site to today's headquarters,
+// and reads the responses as that site would.
+func TestReleasedSiteIsUnderstood(t *testing.T) {
+	eachVersionOfRun(t, func(t *testing.T, version string) {
+		f, r := NewFleet(today(t, unpack(t, version, "fleet"))), record(t, version, "fleet")
+		hq := f.StartHeadquarters()
+		var last map[string]any
+		stored := 0.0
+		for _, request := range r.Requests {
+			response, err := f.Hub.Request(SiteSubject, request, testkit.Limit)
+			require.NoError(t, err)
+			last = nil
+			require.NoError(t, json.Unmarshal(response.Data, &last))
+			require.NotContains(t, last, "error")
+			n, _ := last["stored"].(float64)
+			stored += n
+		}
+		require.Equal(t, 3.0, stored)
+		require.Subset(t, last, map[string]any{"exists": true, "first_seq": 1.0, "last_seq": 5.0, "position": 5.0})
+		f.Until("headquarters has delivered", f.Receiver.Has("webhook", "sale-5"))
+		hq.Stop()
+		requireDelivered(t, r, map[string]string{"webhook sale": "3 4 5"}, f.Receiver.Arrivals())
+	})
+}
+
+// TestSettingsStayValid: outlog.yaml has all the keys that it had, and accepts their values.
+func TestSettingsStayValid(t *testing.T) {
+	eachVersionOfRun(t, func(t *testing.T, version string) {
+		requireLines(t, version, "settings.txt", Settings(today(t, t.TempDir())))
+	})
+}

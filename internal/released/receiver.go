@@ -1,0 +1,88 @@
+package released
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// Arrival is one delivery of an event to a target.
+type Arrival struct {
+	Target   string
+	Header   http.Header     // nil unless the target is a webhook
+	Document json.RawMessage // exactly as it arrived
+}
+
+// Name returns the name in the event's payload, such as "dead-2".
+func (a Arrival) Name() string {
+	var d struct{ Payload struct{ Name string } }
+	_ = json.Unmarshal(a.Document, &d) // a malformed document has no name, which no test expects
+	return d.Payload.Name
+}
+
+// Receiver records what reaches the targets of an installation. It serves each webhook
+// target at URL/NAME.
+type Receiver struct {
+	URL string
+
+	mu       sync.Mutex
+	arrivals []Arrival
+}
+
+// Hang is the status with which a Receiver never responds.
+const Hang = -1
+
+// NewReceiver starts a receiver. It responds to "TARGET NAME" with the status in failures,
+// and to every other event with 204.
+func NewReceiver(t T, failures map[string]int) *Receiver {
+	r := &Receiver{}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		body, err := io.ReadAll(req.Body)
+		if err != nil {
+			return
+		}
+		a := Arrival{strings.TrimPrefix(req.URL.Path, "/"), req.Header, body}
+		r.add(a)
+		switch status := failures[a.Target+" "+a.Name()]; status {
+		case Hang:
+			<-req.Context().Done()
+		case 0:
+			w.WriteHeader(http.StatusNoContent)
+		default:
+			http.Error(w, "not today", status)
+		}
+	}))
+	t.Cleanup(server.Close)
+	r.URL = server.URL
+	return r
+}
+
+func (r *Receiver) add(a Arrival) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.arrivals = append(r.arrivals, a)
+}
+
+// Arrivals returns all deliveries so far, oldest first.
+func (r *Receiver) Arrivals() []Arrival {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.arrivals)
+}
+
+// Has returns a function that reports whether all the named events have reached a target.
+func (r *Receiver) Has(target string, names ...string) func() bool {
+	return func() bool {
+		arrivals := r.Arrivals()
+		for _, name := range names {
+			if !slices.ContainsFunc(arrivals, func(a Arrival) bool { return a.Target == target && a.Name() == name }) {
+				return false
+			}
+		}
+		return true
+	}
+}

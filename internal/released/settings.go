@@ -1,0 +1,93 @@
+package released
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/stretchr/testify/require"
+)
+
+// configurations are files that use every key of outlog.yaml except those that name
+// certificates and credentials, in the spellings that the manual shows.
+var configurations = map[string]string{
+	"targets": `database: [app.db, other.db]
+dir: data
+retention: 30d
+max_disk: 20GiB
+http: 127.0.0.1:7117
+token: env:TOKEN
+read_token: file:token
+public_host: shop.example.com
+notify: https://alerts.example/outlog
+allow_network_fs: true
+deliver:
+  crm:
+    webhook: https://crm.example/hooks
+    types: [OrderPlaced, "Invoice*"]
+    secrets: [env:SECRET, file:secret]
+    headers: { X-Tenant: shop, Authorization: "env:TOKEN" }
+    allow: [10.0.0.5, 10.1.0.0/16]
+    concurrency: 4
+    timeout: 10s
+    attempts: 5
+    on_dead: skip
+    from: beginning
+  mail:    { command: [sh, -c, "cat"], types: OrderPlaced, on_dead: block, from: now }
+  reports: { pull: true, from: 0 }
+`,
+	"existing table": "database: app.db\ntable: outbox\ncolumns: { aggregate_id: aggregate_id }\nnotify: sh -c cat\n",
+	"own stream":     "dir: data\nnats: { listen: \"127.0.0.1:4222\", token: \"env:TOKEN\" }\n",
+	"other servers":  "dir: data\nnats: { url: \"nats://127.0.0.1:1\", token: \"env:TOKEN\", name: hq, subject: hq, replicas: 3 }\n",
+	"site":           "database: app.db\nupstream: { site: shop-042, url: \"nats://127.0.0.1:1\", token: \"env:TOKEN\" }\n",
+	"headquarters":   "dir: data\ncollect: { url: \"nats://127.0.0.1:1\", token: \"env:TOKEN\", subject: \"hq.1.*, hq.0.shop-042\", ids: keep }\n",
+}
+
+// Settings lists the keys of outlog.yaml according to its JSON Schema, and what
+// `outlog config` prints for valid files. It needs an empty folder.
+func Settings(in Installation) (lines []string) {
+	var schema map[string]any
+	require.NoError(in.T, json.Unmarshal([]byte(in.Do("config --schema")), &schema))
+	lines = schemaKeys(schema, schema, "key ")
+
+	const secret = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE="
+	in.Env = append([]string{"TOKEN=a-token-of-thirty-two-characters", "SECRET=" + secret}, in.Env...)
+	in.Write("token", "another-token-of-many-characters\n")
+	in.Write("secret", secret+"\n")
+	for name, text := range configurations {
+		in.Write("outlog.yaml", text)
+		lines = append(lines, printed(in.Try, name+": config", []string{"config", "--file", "outlog.yaml"})...)
+	}
+	require.NoError(in.T, os.Remove(filepath.Join(in.Dir, "outlog.yaml")))
+	return unique(lines)
+}
+
+// schemaKeys lists the paths of all properties that a JSON Schema allows. NAME stands for a
+// key that the user chooses.
+func schemaKeys(root, schema map[string]any, path string) (lines []string) {
+	if ref, ok := schema["$ref"].(string); ok {
+		target := root
+		for part := range strings.SplitSeq(strings.TrimPrefix(ref, "#/"), "/") {
+			target, _ = target[part].(map[string]any)
+		}
+		lines = schemaKeys(root, target, path)
+	}
+	properties, _ := schema["properties"].(map[string]any)
+	for name, property := range properties {
+		inner, _ := property.(map[string]any)
+		lines = append(append(lines, path+name), schemaKeys(root, inner, fmt.Sprint(path, name, "."))...)
+	}
+	if others, ok := schema["additionalProperties"].(map[string]any); ok {
+		lines = append(lines, schemaKeys(root, others, path+"NAME.")...)
+	}
+	for _, keyword := range []string{"oneOf", "anyOf", "allOf"} {
+		choices, _ := schema[keyword].([]any)
+		for _, choice := range choices {
+			inner, _ := choice.(map[string]any)
+			lines = append(lines, schemaKeys(root, inner, path)...)
+		}
+	}
+	return lines
+}
