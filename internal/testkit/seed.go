@@ -1,0 +1,24 @@
+package testkit
+
+import (
+	"os"
+	"strconv"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Seed returns the seed for a randomized test, and logs it. The seed is 1 unless
+// OUTLOG_TEST_SEED sets another, so a test run does not depend on luck. `.ci/full random`
+// finds the packages that call Seed, and runs their randomized tests with a new seed.
+func Seed(t testing.TB) uint64 {
+	t.Helper()
+	seed := uint64(1)
+	if text := os.Getenv("OUTLOG_TEST_SEED"); text != "" {
+		var err error
+		seed, err = strconv.ParseUint(text, 10, 64)
+		require.NoError(t, err, "OUTLOG_TEST_SEED")
+	}
+	t.Logf("OUTLOG_TEST_SEED=%d", seed)
+	return seed
+}
