@@ -23,10 +23,13 @@ import (
 type item struct {
 	*outbox.Record
 	route    *Route
-	isParked bool // it has a row in outlog_parked
-	missing  bool // and none in the log any more
-	attempts int  // failed ones so far
+	isParked bool      // it has a row in outlog_parked
+	missing  bool      // and none in the log any more
+	attempts int       // failed ones so far
+	failedAt time.Time // when it last failed, zero if it has not
 	reason   string
+	lane     lane // of an external effect
+	probe    bool // it may begin during a back-off
 	alone    bool // it is a suspect; see suspect.go
 	fresh    bool // it was not parked before it began
 }
@@ -57,13 +60,19 @@ type progress struct {
 	again   bool      // a parked event was handled, and is parked again
 	full    bool      // an external effect did not begin for want of room
 	nextDue time.Time // of the earliest parked event, zero if there is none
+	began   time.Time // when the transaction did
+	probe   bool      // the batch was a probe
+	retried bool      // it took a parked event because that was due
 }
 
 // plan is what a batch may do.
 type plan struct {
 	page       []outbox.Record // what the log holds after the cursor; shared with other readers
 	effects    int             // external effects that may be started
-	marked     string          // id of a marked event: handle this and nothing else
+	retries    int             // how many of them may be of parked events
+	probe      bool            // handle one event at most
+	ahead      int64           // position of an event after the cursor: park it, and handle it and nothing else
+	marked     string          // id of a parked event: handle this and nothing else
 	mark       bool            // mark Apply events instead of handling them
 	alone      bool            // the marked event runs alone
 	skipParked bool            // leave the parked events alone
@@ -111,10 +120,11 @@ type run struct {
 	last     *failure // of the handler that ran last, which may have ended its goroutine
 	spans    []handled
 	progress progress
+	bytes    int  // payloads of progress.effects
 	crowded  bool // more may be due than was read, also for Apply routes
 
 	anyParked bool
-	applied   map[int64]bool            // positions of the page that have inbox rows already
+	applied   map[int64]bool            // positions of the page that have inbox rows already, or that a probe has tried
 	waiting   map[int64]bool            // positions of the page whose aggregate is parked
 	line      map[outbox.Aggregate]bool // aggregates of which this batch has parked an event
 	inbox     []int64                   // positions of fresh events that are applied and have no inbox rows yet
@@ -123,6 +133,7 @@ type run struct {
 // apply is the body of the transaction.
 func (b *run) apply() (err error) {
 	p := &b.progress
+	p.began, p.probe = time.Now(), b.probe
 	if p.state, b.anyParked, err = b.c.readState(b.ctx, b.tx); err != nil {
 		return err
 	}
@@ -185,17 +196,27 @@ func (b *run) over() bool {
 // most is how many events the batch may handle. One that marks them takes all that an
 // earlier one can have held, parked and fresh.
 func (b *run) most() int {
+	if b.probe {
+		return 1
+	}
 	if b.mark {
 		return 2 * b.c.opts.BatchRows
 	}
 	return b.c.opts.BatchRows
 }
 
+// lacksSlot reports whether the batch may start no more external effects, given a limit on their
+// number.
+func (b *run) lacksSlot(limit int) bool {
+	return len(b.progress.effects) >= limit || b.bytes >= maxPageBytes
+}
+
 // start marks a parked event as running. It begins after the commit.
 func (b *run) start(it *item) error {
 	b.progress.done++
-	it.alone = b.alone
+	it.alone, it.probe = b.alone, b.probe
 	if it.route.external {
+		b.bytes += len(it.Payload)
 		b.progress.effects = append(b.progress.effects, *it)
 	} else {
 		b.progress.marked = append(b.progress.marked, it.EventID)
@@ -223,10 +244,11 @@ func (b *run) handle(it *item) (ok bool, err error) {
 // park ends the batch with a failure, and parks the event unless the failure is an outage.
 func (b *run) park(it *item, f *failure) error {
 	p := &b.progress
-	p.failure = f
+	p.failure, f.attempt = f, it.attempts+1
 	if !f.parks() {
 		return nil
 	}
+	b.c.pause.weigh(f, it.failedAt)
 	p.done++
 	b.anyParked = true
 	if !it.isParked {

@@ -3,7 +3,9 @@ package consumer
 import (
 	"context"
 	"fmt"
+	"strings"
 
+	"outlog/internal/parked"
 	"outlog/store"
 )
 
@@ -30,13 +32,13 @@ SELECT k.consumer, k.position FROM outlog_parked k LEFT JOIN outbox o ON o.event
 	{"is applied or parked although the consumer is not yet there", `
 SELECT d.consumer, d.position FROM (SELECT consumer, event_id, position FROM outlog_inbox UNION ALL
        SELECT consumer, event_id, position FROM outlog_parked WHERE consumer NOT IN ('relay', 'relay:upstream')) d LEFT JOIN outlog_consumers c ON c.name = d.consumer
- WHERE (c.name IS NULL OR d.position > c.position)
+ WHERE (c.name IS NULL OR d.position > max(c.position, c.ahead_through))
    AND NOT EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = d.consumer AND h.event_id = d.event_id AND h.outcome = 'discarded')`},
 	{"is where its inbox is pruned to, although the consumer is not yet there", `
 SELECT name, inbox_through FROM outlog_consumers WHERE inbox_through > position`},
 	{"is parked although the inbox is pruned there", `
 SELECT k.consumer, k.position FROM outlog_parked k JOIN outlog_consumers c ON c.name = k.consumer WHERE k.position <= c.inbox_through
-   AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`}, // where events come late
+   AND NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`}, // where events come late
 	{"is blocked by no event", `
 SELECT k.consumer, k.position FROM outlog_parked k LEFT JOIN outlog_consumers c ON c.name = k.consumer WHERE k.state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e
  WHERE e.consumer = k.consumer AND NOT (e.state = 'dead' AND c.on_dead IS 'skip') AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
@@ -46,11 +48,21 @@ SELECT k.consumer, o.position FROM outlog_parked k JOIN outlog_aggregates a ON a
   JOIN outbox o ON o.position = a.last_position AND o.position > k.position
   JOIN outlog_inbox i ON i.consumer = k.consumer AND i.event_id = o.event_id
   JOIN outlog_consumers c ON c.name = k.consumer AND c.on_dead = 'block' AND o.position > c.unordered_through
- WHERE NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = i.consumer AND d.event_id = i.event_id AND d.outcome = 'discarded')`}, // and stays so over a reset
+ WHERE NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = i.consumer AND d.event_id = i.event_id AND d.outcome = 'discarded')`}, // and stays so over a reset
 }
 
+// resent is the condition that an operator has had the parked event k sent again.
+const resent = `EXISTS (SELECT 1 FROM outlog_attempts r WHERE r.consumer = k.consumer AND r.event_id = k.event_id AND r.outcome = 'resent')`
+
 func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
+	current, err := parked.HasRecords(ctx, q)
+	if err != nil {
+		return "", err
+	}
 	for _, c := range contradictions {
+		if !current {
+			c.query = strings.ReplaceAll(c.query, "c.ahead_through", "0")
+		}
 		var name string
 		var position int64
 		found, err := store.Found(q.QueryRowContext(ctx, c.query+" LIMIT 1"), &name, &position)
@@ -61,12 +73,12 @@ func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
 			return "", err
 		}
 	}
-	var consumers, applied, parked, skipped int64
-	err := q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM outlog_consumers), (SELECT count(*) FROM outlog_inbox),
+	var consumers, applied, waiting, skipped int64
+	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM outlog_consumers), (SELECT count(*) FROM outlog_inbox),
 		(SELECT count(*) FROM outlog_parked WHERE consumer NOT IN ('relay', 'relay:upstream')),
 		(SELECT count(*) FROM outlog_consumers c JOIN outlog_skips s ON s.consumer = c.name
 			JOIN outbox o ON o.position > s.after_position AND o.position <= s.through_position AND (s.type IN ('', o.type) OR o.type GLOB s.type)
 			WHERE NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id))`).
-		Scan(&consumers, &applied, &parked, &skipped)
-	return fmt.Sprintf("%d consumers, %d applied, %d parked, %d left out", consumers, applied, parked, skipped), err
+		Scan(&consumers, &applied, &waiting, &skipped)
+	return fmt.Sprintf("%d consumers, %d applied, %d parked, %d left out", consumers, applied, waiting, skipped), err
 }

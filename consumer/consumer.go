@@ -30,6 +30,9 @@ type Consumer struct {
 	marked      []string     // ids of the events that it has marked, handled one by one
 	full        bool         // the last batch lacked room for an external effect
 	logsTurn    bool         // the next batch leaves parked events alone
+	logsSlot    bool         // of an odd number of slots, the log gets the extra one
+	passed      int          // events that the last batch passed over without using a slot
+	heldUntil   time.Time    // catchUp has stopped for a back-off or the rate, which ends then
 	ticked      time.Time    // when tick last ran
 	rescheduled time.Time    // when reschedule last looked
 	waiting     []Delivery   // delivered, not yet acked, in stream order
@@ -37,14 +40,17 @@ type Consumer struct {
 	unseen      retry.Outage // parked events cannot be looked at
 	unserved    retry.Outage // a reset cannot be done yet
 
-	stray      atomic.Int64
-	busy       atomic.Pointer[busy]
-	pause      pauser
-	trouble    retry.Outage // of the database
-	sourceDown retry.Outage
-	nudged     chan struct{} // capacity 1: an effect has ended, or the source is down or back
-	latency    *observe.Histogram
-	handlers   *observe.Histogram
+	slowWarnings retry.Rarely
+	stray        atomic.Int64
+	busy         atomic.Pointer[busy]
+	pause        pauser
+	journal      journal
+	recovered    atomic.Pointer[time.Time] // an outage that began then has ended; see wakeRecovered
+	trouble      retry.Outage              // of the database
+	sourceDown   retry.Outage
+	nudged       chan struct{} // capacity 1: an effect has ended, or the source is down or back
+	latency      *observe.Histogram
+	handlers     *observe.Histogram
 
 	mu     sync.Mutex
 	moved  chan struct{} // closed and replaced when the cursor moves
@@ -78,7 +84,8 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 	c := &Consumer{db: db, log: log, source: source, opts: o, routes: routes, tracer: observe.NewTracer(o.TracerProvider, "outlog/consumer"), moved: make(chan struct{}), nudged: make(chan struct{}, 1),
 		latency: observe.Durations(), handlers: observe.Durations()}
 	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess}
-	c.pause.log = o.Logger
+	c.pause.log, c.pause.round = o.Logger, o.Concurrency
+	c.journal.changed = make(chan struct{}, 1)
 	c.status.Name = o.Name
 	return c, nil
 }
@@ -125,6 +132,7 @@ func (c *Consumer) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	deliveries := make(chan []Delivery)
 	wg.Go(func() { c.fetch(fetchCtx, deliveries) })
+	wg.Go(func() { c.keepRecords(fetchCtx) })
 	err := c.loop(ctx, deliveries)
 	stopFetch()
 	wg.Wait()
@@ -133,18 +141,18 @@ func (c *Consumer) Run(ctx context.Context) error {
 		endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.opts.DrainTimeout)
 		defer cancel()
 		// If this fails, the end counts as unclean, which is harmless.
-		_, _ = change(endCtx, c.db, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, c.opts.Name)
+		_ = c.end(endCtx)
 	}
 	return err
 }
 
-// held reports whether an effect that was started in a generation must not begin now. Safe
-// from any goroutine.
-func (c *Consumer) held(generation int64) bool {
+// held reports whether an effect must not begin now, because the consumer was paused or reset or
+// began to back off since the effect was started. Safe from any goroutine.
+func (c *Consumer) held(e *effect) bool {
 	c.mu.Lock()
 	s := c.state
 	c.mu.Unlock()
-	return s.paused || s.generation != generation || c.pause.left() > 0
+	return s.paused || s.generation != e.generation || !e.probe && c.pause.on()
 }
 
 // nudge makes the loop look at the log and the parked events.

@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"encoding/json"
 	"fmt"
+	"time"
 
 	"outlog/internal/parked"
 	"outlog/outbox"
@@ -18,6 +19,8 @@ type state struct {
 	position   int64 // the cursor: last position finished
 	generation int64 // from 1, raised by every reset; 0: there is no row
 	paused     bool
+	nudgedAt   int64 // a change ends a back-off
+	ahead      int64 // events up to here may have been tried ahead of the cursor
 }
 
 // scanner is a *store.DB or a *store.Tx.
@@ -28,12 +31,14 @@ type scanner interface {
 // readState reads the consumer's row, and whether any of its events are parked. It takes
 // the driver's values, because each batch does this first.
 func (c *Consumer) readState(ctx context.Context, from scanner) (s state, anyParked bool, err error) {
-	err = from.Scan(ctx, `SELECT position, generation, paused, EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
-		FROM outlog_consumers WHERE name = ?1`, []any{c.opts.Name}, func(v []driver.Value) bool {
+	err = from.Scan(ctx, `SELECT position, generation, paused, EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1),
+		nudged_at, ahead_through FROM outlog_consumers WHERE name = ?1`, []any{c.opts.Name}, func(v []driver.Value) bool {
 		s.position, _ = v[0].(int64)
 		s.generation, _ = v[1].(int64)
 		s.paused = v[2] != int64(0)
 		anyParked = v[3] != int64(0)
+		s.nudgedAt, _ = v[4].(int64)
+		s.ahead, _ = v[5].(int64)
 		return true
 	})
 	return s, anyParked, err
@@ -67,6 +72,9 @@ func (c *Consumer) begin(ctx context.Context) error {
 	if _, err := removeInbox(ctx, c.db, c.opts.Name); err != nil {
 		return err
 	}
+	if err := c.loadRecords(ctx); err != nil {
+		return err
+	}
 	var s state
 	err = c.db.Update(ctx, func(tx *store.Tx) (err error) {
 		if s, _, err = c.readState(ctx, tx); err != nil {
@@ -86,10 +94,10 @@ func (c *Consumer) begin(ctx context.Context) error {
 		if err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND (running OR died))`, c.opts.Name).Scan(&c.mark); err != nil {
 			return err
 		}
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, on_dead, running, created_at, updated_at)
-			VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5) ON CONFLICT (name) DO UPDATE SET types = ?3, on_dead = ?4, running = 1, died = 0, updated_at = ?5,
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, on_dead, running, created_at, updated_at, resendable)
+			VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5, ?6) ON CONFLICT (name) DO UPDATE SET types = ?3, on_dead = ?4, running = 1, died = 0, updated_at = ?5, resendable = ?6,
 				unordered_through = CASE WHEN on_dead = 'skip' AND ?4 = 'block' THEN position ELSE unordered_through END`,
-			c.opts.Name, s.position, string(patterns), c.opts.OnDead.String(), tx.Now().UnixMicro()); err != nil {
+			c.opts.Name, s.position, string(patterns), c.opts.OnDead.String(), tx.Now().UnixMicro(), !c.routes.hasApply); err != nil {
 			return err
 		}
 		return c.queue.Restart(ctx, tx, c.mark)
@@ -98,7 +106,22 @@ func (c *Consumer) begin(ctx context.Context) error {
 		return fmt.Errorf("register consumer %s: %w", c.opts.Name, err)
 	}
 	c.setState(s)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.status.ActiveSince = time.Now()
 	return nil
+}
+
+// end stores the last records, and notes that the consumer has stopped cleanly.
+func (c *Consumer) end(ctx context.Context) error {
+	records, dirty := c.journal.take()
+	return c.db.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, c.opts.Name)
+		if err != nil || !dirty {
+			return err
+		}
+		return c.storeRecords(ctx, tx, records)
+	})
 }
 
 // Recover notes that no consumer of db runs. Call it when this process has become the owner

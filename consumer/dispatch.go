@@ -25,7 +25,7 @@ func (b *run) fresh(it *item) (passed bool, err error) {
 		return true, b.setAside(it, parked.Wait{State: parked.Blocked, Reason: "waits for an earlier event of its aggregate"})
 	case wait > 0:
 		return true, b.setAside(it, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
-	case it.route.external && len(b.progress.effects) >= b.effects:
+	case it.route.external && b.lacksSlot(b.effects):
 		b.progress.full = true
 		return false, nil
 	case it.route.external || b.mark:
@@ -56,8 +56,13 @@ func (b *run) setAside(it *item, w parked.Wait) error {
 }
 
 // handleParked handles the parked events that are due, and after each success the next
-// of its aggregate; or the one that an earlier batch has marked.
-func (b *run) handleParked() error {
+// of its aggregate; or only the one that the plan names.
+func (b *run) handleParked() (err error) {
+	if b.ahead != 0 {
+		if b.marked, err = b.parkAhead(); err != nil {
+			return err
+		}
+	}
 	if b.marked != "" {
 		found, err := b.c.queue.Get(b.ctx, b.tx, b.marked)
 		if err == nil && len(found) > 0 {
@@ -68,8 +73,12 @@ func (b *run) handleParked() error {
 	if !b.anyParked || b.skipParked {
 		return nil
 	}
-	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
-	b.crowded = len(due) == b.c.opts.BatchRows && b.c.routes.hasApply
+	limit := b.c.opts.BatchRows
+	if !b.c.routes.hasApply { // one more shows that slots are lacking
+		limit = min(limit, b.retries+1)
+	}
+	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, limit)
+	b.crowded = len(due) == limit && b.c.routes.hasApply
 	for err == nil && len(due) > 0 && !b.over() {
 		var next string
 		if next, err = b.due(b.c.item(&due[0])); err != nil {
@@ -82,30 +91,32 @@ func (b *run) handleParked() error {
 			due = append(released, due...)
 		}
 	}
+	b.progress.retried = b.progress.done > 0 || b.progress.failure != nil
 	return err
 }
 
 // item returns a parked event as an item. Its payload is read when its turn comes.
 func (c *Consumer) item(p *parked.Item) *item {
-	return &item{Record: &p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts, reason: p.Reason}
+	return &item{Record: &p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts,
+		failedAt: p.FailedAt, reason: p.Reason, lane: fromParked}
 }
 
 // due applies a parked event whose time has come, or starts its external effect, and
 // returns the id of the event that this released.
 func (b *run) due(it *item) (next string, err error) {
-	if blocked, err := b.c.queue.Block(b.ctx, b.tx, it.Record); err != nil || blocked {
-		return "", err
-	}
-	if it.missing {
-		return "", b.park(it, newFailure(it.Record, Permanent(errMissing), ""))
-	}
 	effect := it.route.external
-	if effect && len(b.progress.effects) >= b.effects { // stays due
+	if effect && b.lacksSlot(b.retries) { // stays due
 		b.progress.full = true
 		if b.crowded { // but after those that were not read
 			err = b.c.queue.Postpone(b.ctx, b.tx, it.Record, parked.Wait{State: parked.Retrying, Reason: it.reason})
 		}
 		return "", err
+	}
+	if blocked, err := b.c.queue.Block(b.ctx, b.tx, it.Record); err != nil || blocked {
+		return "", err
+	}
+	if it.missing {
+		return "", b.park(it, newFailure(it.Record, Permanent(errMissing), ""))
 	}
 	if err := b.load(it); err != nil {
 		return "", err
@@ -161,7 +172,9 @@ func (b *run) look() (err error) {
 	if err == nil && !whole {
 		return errChanged
 	}
-	if err == nil && overlaps {
+	if err == nil && b.progress.ahead > b.progress.position {
+		b.applied, err = b.positions(selectTriedAhead, b.c.opts.Name, args[0], args[1])
+	} else if err == nil && overlaps {
 		b.applied, err = b.positions(selectApplied, args...)
 	}
 	if err == nil && b.anyParked {

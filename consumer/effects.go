@@ -7,10 +7,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"outlog/internal/observe"
 	"outlog/internal/parked"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -27,94 +29,81 @@ import (
 
 // effects runs the external effects of one consumer.
 type effects struct {
-	c     *Consumer
-	stop  context.Context    // of Run: once it is over, no handler is called any more
-	ctx   context.Context    // of the handlers: outlives stop by the drain time
-	cut   context.CancelFunc // ends ctx
-	most  int                // bounds pending
-	least int                // room that the next batch waits for
+	c    *Consumer
+	stop context.Context    // of Run: once it is over, no handler is called any more
+	ctx  context.Context    // of the handlers: outlives stop by the drain time
+	cut  context.CancelFunc // ends ctx
+	rate limiter
 
 	calls     pool          // calls handlers, Concurrency at once
 	successes pool          // stores successes, many in one transaction
 	unstored  chan struct{} // capacity Concurrency: one value for each success that has left its worker and is not stored
 
+	claiming chan struct{} // capacity 1: held from the transaction of successes until the events that it marks are pending
+	idling   atomic.Bool   // idle waits, so results start no further effects
+
 	mu sync.Mutex
 	// pending are started by a batch, and have not ended. An event may be there twice: it
 	// can be started again as soon as its failure is stored.
-	pending map[*effect]bool
+	pending      map[*effect]bool
+	inLane       [lanes]int // how many of them are in each lane
+	waiting      int        // how many have not been called
+	waitingBytes int        // the payloads of those
 }
 
 // effect is one event on its way through its handler.
 type effect struct {
 	item
-	generation int64       // of the consumer when it was started
-	durable    int64       // position that must be on disk first, the same for all of a batch
-	since      time.Time   // when its handler was called, zero before
-	part       int64       // what it holds of trial
-	trialEnds  *time.Timer // releases part; nil before the call
-	failure    *failure    // how the handler ended; nil: it succeeded
+	generation int64                    // of the consumer when it was started
+	durable    int64                    // position that must be on disk first, the same for all of a batch
+	since      time.Time                // when its handler was called, zero before
+	part       int64                    // what it holds of trial
+	trialEnds  *time.Timer              // releases part; nil before the call
+	failure    *failure                 // how the handler ended; nil: it succeeded
+	followed   bool                     // its result has started the next event in its place, and has released nothing else
+	whole      *outbox.Record           // the event with its payload, until the handler is called
+	response   atomic.Pointer[Response] // what the handler has reported
 }
-
-// waitingPerSlot bounds the rows in state running that only wait for a slot:
-// enough to keep the slots busy, few enough to be called again after a crash.
-const waitingPerSlot = 8
 
 func newEffects(stop context.Context, c *Consumer) *effects {
 	n := c.opts.Concurrency
-	x := &effects{c: c, stop: stop, most: waitingPerSlot * n, least: 1, unstored: make(chan struct{}, n), pending: map[*effect]bool{}}
+	x := &effects{c: c, stop: stop, unstored: make(chan struct{}, n), claiming: make(chan struct{}, 1), pending: map[*effect]bool{}}
 	x.ctx, x.cut = context.WithCancel(context.WithoutCancel(stop))
 	x.calls = pool{most: n, each: 1, do: func(one []*effect) { x.run(one[0]) }}
 	x.successes = pool{most: 1, each: maxResults, do: x.storeTogether}
-	switch {
-	case c.opts.Room != nil: // which says that a handler can be called at once
-		x.most = n
-	case !c.routes.hasApply: // all workers are busy until then, and small batches cost more per effect
-		x.least = x.most / 4
+	if c.opts.Rate > 0 {
+		x.rate.interval = time.Duration(float64(time.Second) / c.opts.Rate)
 	}
 	return x
 }
 
-// count is how many effects are under way.
-func (x *effects) count() int {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return len(x.pending)
-}
-
-// room is how many more effects may be started.
-func (x *effects) room() int {
-	free := x.most - x.count()
-	if x.c.opts.Room != nil && free > 0 {
-		free = min(free, x.c.opts.Room()-x.uncalled())
-	}
-	return free
-}
-
-// hasRoom reports whether there is enough room to begin a batch for.
-func (x *effects) hasRoom() bool { return x.room() >= x.least }
-
-// uncalled is how many effects were started whose handlers have not been called yet.
-func (x *effects) uncalled() (n int) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	for e := range x.pending {
-		if e.since.IsZero() {
-			n++
-		}
-	}
-	return n
-}
-
-// start has an effect run as soon as a worker is free.
-func (x *effects) start(it item) {
-	e := &effect{item: it, generation: x.c.state.generation, durable: max(it.Position, x.c.state.position)}
+// start has an effect run as soon as a worker is free. s is the consumer's row in the
+// transaction that marked the event as running. The effect keeps copies of the event, so that it
+// holds neither its page nor, once its handler is called, its payload in memory.
+func (x *effects) start(it item, s state) {
+	e := &effect{item: it, generation: s.generation, durable: max(it.Position, s.position), whole: new(*it.Record)}
+	e.Record = new(*it.Record)
+	e.Payload = nil
 	if e.alone {
 		e.part = everything // runSuspect has acquired it
 	}
+	x.rate.take()
 	x.mu.Lock()
 	x.pending[e] = true
+	x.inLane[e.lane]++
+	x.waiting++
+	x.waitingBytes += len(e.whole.Payload)
 	x.mu.Unlock()
-	x.calls.add(e)
+	x.calls.add(e, e.lane)
+}
+
+// release takes the payload from an effect, nil if that was done before. The caller holds x.mu.
+func (x *effects) release(e *effect) (whole *outbox.Record) {
+	if whole, e.whole = e.whole, nil; whole != nil {
+		x.waiting--
+		x.waitingBytes -= len(whole.Payload)
+	}
+	return whole
 }
 
 // run calls an effect's handler, unless it must not begin now.
@@ -123,7 +112,7 @@ func (x *effects) run(e *effect) {
 	switch err := x.c.db.Durable(e.durable); {
 	case err != nil: // it stays running; the store has failed for good
 	case x.stop.Err() != nil: // it stays running, and is due at the next start
-	case x.c.held(e.generation):
+	case x.c.held(e):
 		x.putBack(e)
 	case x.begin(e):
 		x.call(e)
@@ -148,9 +137,6 @@ func (x *effects) begin(e *effect) bool {
 		}
 		trial.Release(e.part)
 	})
-	x.mu.Lock()
-	e.since = time.Now()
-	x.mu.Unlock()
 	return true
 }
 
@@ -165,29 +151,47 @@ func (x *effects) outlived(e *effect) {
 
 // end forgets effects and makes room for the next.
 func (x *effects) end(all ...*effect) {
+	news := false
 	x.mu.Lock()
 	for _, e := range all {
+		news = news || !e.followed
 		if e.trialEnds == nil || e.trialEnds.Stop() {
 			trial.Release(e.part)
 		}
+		x.release(e)
+		x.inLane[e.lane]--
 		delete(x.pending, e)
 	}
+	news = news || len(x.pending) == 0
 	x.mu.Unlock()
-	x.c.nudge()
+	if news {
+		x.c.nudge()
+	}
 }
 
 // call runs the handler, which may end the goroutine, and has its result stored.
 func (x *effects) call(e *effect) {
 	c := x.c
-	ctx, cancel := context.WithTimeout(x.ctx, c.opts.HandlerTimeout)
+	x.mu.Lock()
+	crowded := x.waitingBytes >= maxWaitingBytes
+	whole := x.release(e)
+	e.since = time.Now()
+	x.mu.Unlock()
+	if crowded {
+		c.nudge()
+	}
+	ctx, cancel := context.WithTimeout(context.WithValue(x.ctx, responseKey{}, &e.response), c.opts.HandlerTimeout)
 	late := time.AfterFunc(c.opts.HandlerTimeout, func() { c.warnLate(&busy{e.Record, e.since}) })
-	ctx, span := c.span(ctx, observe.Do, &e.item, e.since)
-	c.invoke(ctx, nil, &e.item, func(f *failure) {
+	ctx, span := c.span(ctx, observe.Do, &item{Record: whole, attempts: e.attempts}, e.since)
+	c.invoke(ctx, nil, &e.item, whole, func(f *failure) {
 		e.failure = f
 		late.Stop()
 		cancel()
 		c.handlers.Observe(int64(time.Since(e.since)))
 		cut := f != nil && x.ctx.Err() != nil // by the stop: it stays running, and is due at the next start
+		if !cut {
+			x.note(e)
+		}
 		if span != nil {
 			h := c.handled(span, &e.item, f)
 			if cut {
@@ -203,19 +207,47 @@ func (x *effects) call(e *effect) {
 	})
 }
 
-// putBack makes an effect due that must not begin now: the consumer has been
-// paused since, by a person or by itself. If that fails, orphans finds it.
+// note tells the consumer how a call has ended. This precedes storing the result, so that the
+// calls that follow already see a back-off.
+func (x *effects) note(e *effect) {
+	var r Response
+	if reported := e.response.Load(); reported != nil {
+		r = *reported
+	}
+	if f := e.failure; f != nil {
+		f.attempt, f.began, f.took, f.response = e.attempts+1, e.since, time.Since(e.since), r
+		x.c.pause.weigh(f, e.failedAt)
+		x.c.failed(f)
+		return
+	}
+	answer := strings.ToValidUTF8(strings.Clone(r.Text[:min(len(r.Text), maxAnswerBytes)]), "\uFFFD")
+	x.c.succeeded(1, e.since, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.attempts + 1, Status: r.Status, Answer: answer}, true)
+}
+
+// putBack makes an effect due that must not begin now. If that fails, orphans finds it.
 func (x *effects) putBack(e *effect) {
-	e.failure = &failure{kind: kindOutage} // which counts no attempt
-	if err := x.write(e); err != nil && !errors.Is(err, parked.ErrNotRunning) {
-		x.c.opts.Logger.Warn("external effect not put back, trying again", "event", e.EventID, "error", err)
+	c, ctx := x.c, context.WithoutCancel(x.ctx)
+	err := c.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		if _, err := x.current(ctx, tx, e); err != nil {
+			return err
+		}
+		return c.queue.PutBack(ctx, tx, e.EventID)
+	})
+	if err != nil && !errors.Is(err, parked.ErrNotRunning) {
+		c.opts.Logger.Warn("external effect not put back, trying again", "event", e.EventID, "error", err)
 	}
 }
 
 // orphans makes running rows due that no effect belongs to: the batch that
-// wrote them was committed although it reported an error. Only the consumer's
-// own goroutine starts effects, so none begins meanwhile.
+// wrote them was committed although it reported an error. Only the consumer's own goroutine and
+// the holder of claiming start effects, so none begins meanwhile.
 func (x *effects) orphans(ctx context.Context) error {
+	select {
+	case x.claiming <- struct{}{}:
+		defer func() { <-x.claiming }()
+	case <-ctx.Done():
+		return nil
+	}
 	ids, err := store.All(ctx, x.c.db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
 		`SELECT event_id FROM outlog_parked WHERE consumer = ? AND state = 'running'`, x.c.opts.Name)
 	known := map[string]bool{}
@@ -230,7 +262,7 @@ func (x *effects) orphans(ctx context.Context) error {
 	}
 	return x.c.db.Update(ctx, func(tx *store.Tx) error {
 		for _, id := range ids {
-			if err := x.c.queue.PutBack(ctx, tx, id, ""); err != nil && !errors.Is(err, parked.ErrNotRunning) {
+			if err := x.c.queue.PutBack(ctx, tx, id); err != nil && !errors.Is(err, parked.ErrNotRunning) {
 				return err
 			}
 		}
@@ -238,12 +270,15 @@ func (x *effects) orphans(ctx context.Context) error {
 	})
 }
 
-// idle waits until no effect is under way, at most for the drain time, and reports whether
-// that came to be. It takes the loop's nudges, so only the goroutine in Run may call it.
-func (x *effects) idle(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, x.c.opts.DrainTimeout)
+// idle waits at most for limit until no effect is pending, and reports whether none is. Effects
+// that wait for a worker are dropped: their rows stay running, until orphans or the next start
+// makes them due. It takes the loop's nudges, so only the goroutine in Run may call it.
+func (x *effects) idle(ctx context.Context, limit time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	for x.count() > 0 {
+	x.idling.Store(true)
+	defer x.idling.Store(false)
+	for x.end(x.calls.clear()...); x.count() > 0; {
 		select {
 		case <-x.c.nudged:
 		case <-ctx.Done():
@@ -257,13 +292,12 @@ func (x *effects) idle(ctx context.Context) bool {
 // cuts them off.
 func (x *effects) drain() {
 	o := &x.c.opts
-	x.end(x.calls.clear()...) // they stay running, and are due at the next start
-	if x.idle(context.Background()) {
+	if x.idle(context.Background(), o.DrainTimeout) {
 		return
 	}
 	o.Logger.Warn("external effects did not end in time; they are cut off and called again at the next start", "events", x.names())
 	x.cut()
-	if !x.idle(context.Background()) {
+	if !x.idle(context.Background(), o.DrainTimeout) {
 		o.Logger.Error("a handler ignores its context and is left behind", "events", x.names())
 	}
 }
@@ -282,16 +316,15 @@ func (x *effects) names() string {
 	return strings.Join(out, ", ")
 }
 
-// oldest is the effect whose handler has been at work the longest, nil if none
-// is.
-func (x *effects) oldest() *busy {
+// oldest returns the effect whose handler has been at work the longest, nil if none is, and how
+// many handlers have been called.
+func (x *effects) oldest() (b *busy, called int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	var b *busy
 	for e := range x.pending {
 		if !e.since.IsZero() && (b == nil || e.since.Before(b.since)) {
 			b = &busy{e.Record, e.since}
 		}
 	}
-	return b
+	return b, len(x.pending) - x.waiting
 }

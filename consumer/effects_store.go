@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/parked"
 	"outlog/internal/retry"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -26,7 +27,7 @@ func (x *effects) finish(e *effect) {
 		x.storeAlone(e)
 		return
 	}
-	x.successes.add(e)
+	x.successes.add(e, fromLog)
 	x.unstored <- struct{}{}
 }
 
@@ -70,14 +71,29 @@ func (x *effects) storeAlone(e *effect) {
 	}
 }
 
-// store writes one failure or many successes, and counts them.
+// store writes one failure or many successes, counts them, and starts the events that they
+// have released.
 func (x *effects) store(all ...*effect) error {
-	if err := x.write(all...); err != nil {
+	if all[0].failure == nil {
+		x.claiming <- struct{}{}
+		defer func() { <-x.claiming }()
+	}
+	var claimed []item
+	ctx := context.WithoutCancel(x.ctx) // a success that is lost means a second call
+	err := x.c.db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+		claimed, err = x.write(ctx, tx, all)
+		return err
+	})
+	if err != nil {
 		return fmt.Errorf("store result of %s: %w", all[0].EventID, err)
+	}
+	for _, it := range claimed {
+		x.start(it, state{generation: all[0].generation})
 	}
 	p := progress{failure: all[0].failure}
 	for _, e := range all {
 		if e.failure == nil {
+			e.followed = len(claimed) == len(all) && e.lane == fromLine
 			p.applied = append(p.applied, e.DueAt().UnixMicro())
 		} else if e.failure.parks() && e.fresh {
 			p.parked++
@@ -87,40 +103,76 @@ func (x *effects) store(all ...*effect) error {
 	return nil
 }
 
-// write turns running rows into one recorded failure or many inbox rows, in one transaction.
-// It returns parked.ErrNotRunning unless each effect still has the row that it was started for.
-func (x *effects) write(all ...*effect) error {
-	c, ctx := x.c, context.WithoutCancel(x.ctx) // a success that is lost means a second call
-	return c.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		s, _, err := c.readState(ctx, tx)
+// write turns running rows into one recorded failure or many inbox rows. It marks the events that
+// these release as running, as far as there is room, and returns them: a busy aggregate then needs
+// one transaction per event. It returns parked.ErrNotRunning unless each effect still has the row
+// that it was started for.
+func (x *effects) write(ctx context.Context, tx *store.Tx, all []*effect) (claimed []item, err error) {
+	c := x.c
+	s, err := x.current(ctx, tx, all...)
+	if err != nil {
+		return nil, err
+	}
+	if e := all[0]; e.failure != nil {
+		// Whatever becomes of it, an earlier event of its aggregate may have waited for its end.
+		if err := c.queue.PutBack(ctx, tx, e.EventID); err != nil {
+			return nil, err
+		}
+		return nil, c.record(ctx, tx, &e.item, e.failure)
+	}
+	lines, err := x.done(ctx, tx, all)
+	room, bytes := 0, 0
+	if len(lines) > 0 && !s.paused {
+		room, bytes = x.lineRoom(all)
+	}
+	wanted := func(r *outbox.Record) bool { return c.routes.of(r.Type).external && r.Wait(tx.Now()) <= 0 }
+	for _, a := range lines {
+		var r *outbox.Record
+		if len(claimed) < room && bytes > 0 {
+			r, err = c.queue.Claim(ctx, tx, a, wanted)
+		} else {
+			_, err = c.queue.Next(ctx, tx, a)
+		}
 		if err != nil {
-			return err
+			return nil, err
 		}
-		ids := make([]string, len(all))
-		for i, e := range all {
-			if e.generation != s.generation {
-				return parked.ErrNotRunning
-			}
-			ids[i] = e.EventID
+		if r != nil {
+			bytes -= len(r.Payload)
+			claimed = append(claimed, item{Record: r, route: c.routes.of(r.Type), isParked: true, lane: fromLine})
 		}
-		if e := all[0]; e.failure != nil {
-			// Whatever becomes of it, an earlier event of its aggregate may have waited for its end.
-			if err := c.queue.PutBack(ctx, tx, e.EventID, e.failure.text); err != nil || !e.failure.parks() {
-				return err
-			}
-			return c.record(ctx, tx, &e.item, e.failure)
-		}
-		for group := range slices.Chunk(ids, parked.Group) {
-			if _, err := tx.ExecContext(ctx, insertDone, append([]any{c.opts.Name, tx.Now().UnixMicro()}, parked.IDs(group)...)...); err != nil {
-				return err
-			}
-			if err := c.queue.DoneAll(ctx, tx, group); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	}
+	return claimed, err
 }
 
-const insertDone = `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
-	SELECT consumer, event_id, position, ?2 FROM outlog_parked WHERE consumer = ?1 AND event_id IN (` + parked.InGroup + `) ON CONFLICT DO NOTHING`
+// done replaces the running rows of successes by inbox rows, and returns the aggregates in which
+// events are blocked.
+func (x *effects) done(ctx context.Context, tx *store.Tx, all []*effect) (lines []outbox.Aggregate, err error) {
+	ids := make([]string, len(all))
+	for i, e := range all {
+		ids[i] = e.EventID
+	}
+	for group := range slices.Chunk(ids, parked.Group) {
+		if _, err := tx.ExecContext(ctx, insertDone[len(group)], parked.GroupArgs(x.c.opts.Name, tx.Now().UnixMicro(), group)...); err != nil {
+			return nil, err
+		}
+		some, err := x.c.queue.DoneAll(ctx, tx, group)
+		if err != nil {
+			return nil, err
+		}
+		lines = append(lines, some...)
+	}
+	return lines, nil
+}
+
+// current reads the consumer's row. It returns parked.ErrNotRunning if the consumer was reset or
+// removed since one of the effects started.
+func (x *effects) current(ctx context.Context, tx *store.Tx, all ...*effect) (state, error) {
+	s, _, err := x.c.readState(ctx, tx)
+	if err == nil && slices.ContainsFunc(all, func(e *effect) bool { return e.generation != s.generation }) {
+		err = parked.ErrNotRunning
+	}
+	return s, err
+}
+
+var insertDone = parked.ForGroups(`INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+	SELECT consumer, event_id, position, ?2 FROM outlog_parked WHERE consumer = ?1 AND event_id IN (IDS) ON CONFLICT DO NOTHING`)

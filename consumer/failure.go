@@ -45,8 +45,8 @@ func Permanent(err error) error { return &verdict{err, kindPermanent, 0} }
 func RetryAfter(d time.Duration, err error) error { return &verdict{err, kindRetryAfter, d} }
 
 // Outage says that something the handler needs is down, which is not the
-// event's fault: no attempt is counted, and the consumer pauses, longer each
-// time, until the handler succeeds again.
+// event's fault: no attempt is counted, and the consumer slows down to single probes,
+// 100 ms to 30 s apart, until the handler succeeds again.
 func Outage(err error) error { return &verdict{err, kindOutage, 0} }
 
 // Later says that the handler does not want the event now: it is tried again after
@@ -58,7 +58,7 @@ func Later(err error, delay time.Duration) error { return &verdict{err, kindLate
 // Retry-After does. No attempt is counted. The event is retried after the delay, but not
 // before a second or its usual back-off has passed. When Options.Concurrency calls in a row
 // are throttled, the consumer slows down to single probes until a call succeeds.
-func Throttled(err error, delay time.Duration) error { return &verdict{err, kindLater, delay} }
+func Throttled(err error, delay time.Duration) error { return &verdict{err, kindThrottled, delay} }
 
 // failure is a handler that did not succeed with an event. It keeps what the
 // handler's error says and not the error: an error is foreign code, which is
@@ -68,10 +68,16 @@ type failure struct {
 	text    string
 	stack   string // of a panic or Goexit
 	kind    kind
-	delay   time.Duration // of kindRetryAfter and kindLater
+	delay   time.Duration // of kindRetryAfter, kindThrottled and kindLater
 	left    bool          // the handler never returned and is left behind
 	locked  bool          // a database of the handler's own was locked
 	excused bool          // many others fail as well: it counts no attempt
+	own     bool          // it failed before, and another call has succeeded since
+
+	attempt  int       // which it was or would have been, from 1
+	began    time.Time // zero if no handler was called
+	took     time.Duration
+	response Response
 }
 
 // kind is how a handler failed. Of several that one error has, the highest counts.
@@ -80,6 +86,7 @@ type kind int
 const (
 	kindFailed kind = iota
 	kindRetryAfter
+	kindThrottled
 	kindLater // not now
 	kindPermanent
 	kindUnknown // the event waits for another program
@@ -93,9 +100,10 @@ func (f *failure) Error() string { return f.text }
 // fault, and it goes on as if it had not begun.
 func (f *failure) parks() bool { return f.kind != kindOutage && f.kind != kindTrouble }
 
-// tells reports whether f is an attempt that failed, and so says something about the
-// event or about what the handler needs.
-func (f *failure) tells() bool { return f.parks() && f.kind != kindLater && f.kind != kindUnknown }
+// counts reports whether f uses up one of the event's attempts.
+func (f *failure) counts() bool {
+	return f.kind == kindFailed && !f.excused || f.kind == kindRetryAfter || f.kind == kindPermanent
+}
 
 func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
 	f = &failure{event: event, stack: stack, text: fmt.Sprint(err)} // Sprint survives an Error that panics
@@ -140,19 +148,25 @@ func panicked(p any) error {
 }
 
 // judge returns what becomes of an event whose n-th attempt has failed: the state that it is
-// parked in and the delay until it is due, or what is at fault instead of it. An excused
-// failure does not make it dead.
+// parked in and the delay until it is due, or what is at fault instead of it. After an excused
+// failure or an outage the event is due at once, because the consumer's back-off sets the pace.
 func (o *Options) judge(f *failure, n int) (outcome string, delay time.Duration) {
 	switch {
 	case f.kind == kindTrouble:
 		return "database trouble", 0
+	case f.kind == kindOutage && f.own:
+		return "outage", retry.Backoff(o.BackoffMin, o.BackoffMax, 1)
 	case f.kind == kindOutage:
 		return "outage", 0
 	case f.kind == kindUnknown:
 		return parked.Delayed, parked.Forever
 	case f.kind == kindLater:
 		return parked.Retrying, f.delay
-	case f.kind == kindPermanent || n >= o.MaxAttempts && !f.excused:
+	case f.kind == kindThrottled:
+		return parked.Retrying, max(f.delay, time.Second, retry.Backoff(o.BackoffMin, o.BackoffMax, n))
+	case f.excused:
+		return parked.Retrying, 0
+	case f.kind == kindPermanent || n >= o.MaxAttempts:
 		return parked.Dead, 0
 	case f.kind == kindRetryAfter:
 		return parked.Retrying, f.delay
@@ -160,30 +174,39 @@ func (o *Options) judge(f *failure, n int) (outcome string, delay time.Duration)
 	return parked.Retrying, retry.Backoff(o.BackoffMin, o.BackoffMax, n)
 }
 
-// record parks an event whose handler did not succeed, and keeps a failed attempt. An
-// attempt counts only while other events succeed: when those of many aggregates fail in a
-// row and none succeeds, no event is to blame for a plain error.
+// record parks an event whose handler did not succeed. The caller has weighed the failure.
 func (c *Consumer) record(ctx context.Context, tx *store.Tx, it *item, f *failure) error {
-	log := c.opts.Logger.With("event", it.EventID, "type", it.Type, "position", it.Position)
 	n := it.attempts + 1
-	f.excused = f.kind == kindFailed && c.pause.storms()
 	state, delay := c.opts.judge(f, n)
-	if f.kind == kindUnknown {
+	if f.kind == kindLater {
+		return c.queue.Postpone(ctx, tx, it.Record, parked.Wait{State: state, For: delay, Reason: f.text, Cause: parked.Later})
+	}
+	log, dead := c.opts.Logger.With("event", it.EventID, "type", it.Type, "position", it.Position), state == parked.Dead
+	switch {
+	case f.kind == kindUnknown:
 		log.Warn("event waits for a program that knows its schema version", "version", it.SchemaVersion)
-	}
-	if f.excused || !f.tells() {
-		return c.queue.Postpone(ctx, tx, it.Record, parked.Wait{State: state, For: delay, Reason: f.text})
-	}
-	dead := state == parked.Dead
-	if dead {
+	case dead:
 		log.Error("event is dead", "attempt", n, "error", retry.FirstLine(f.text))
-	} else {
+	case f.counts():
 		log.Warn("event failed and is parked", "attempt", n, "error", retry.FirstLine(f.text), "next_in", delay.Round(time.Millisecond))
 	}
-	if err := c.queue.Fail(ctx, tx, it.Record, parked.Failure{Attempt: n, Dead: dead, Retry: delay, Error: f.text, Stack: f.stack}); err != nil {
+	err := c.queue.Fail(ctx, tx, it.Record, parked.Failure{Attempt: n, Excused: !f.counts(), Dead: dead, Retry: delay, Cause: f.cause(),
+		Error: f.text, Stack: f.stack, Status: f.response.Status, Group: f.response.Group, Duration: f.took})
+	if err != nil || !f.counts() {
 		return err
 	}
 	return c.hook("consumer.after-park")
+}
+
+// cause returns why an event waits after a failure.
+func (f *failure) cause() string {
+	switch {
+	case f.excused || !f.parks():
+		return parked.Outage
+	case f.kind == kindThrottled || f.kind == kindRetryAfter:
+		return parked.Throttled
+	}
+	return parked.Failed
 }
 
 // maxDelay bounds what a handler can ask for.

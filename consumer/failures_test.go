@@ -47,7 +47,7 @@ func TestVerdicts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFailure(nil, tc.err, "")
 			require.Equal(t, tc.kind, f.kind)
-			require.True(t, f.tells())
+			require.True(t, f.counts())
 			require.NotEmpty(t, f.text)
 			for range 50 {
 				state, delay := o.judge(f, tc.n)
@@ -58,7 +58,7 @@ func TestVerdicts(t *testing.T) {
 		})
 	}
 	for name, err := range map[string]error{"outage": Outage(plain), "of the database": fmt.Errorf("x: %w", Permanent(store.ErrUnavailable))} {
-		require.False(t, newFailure(nil, err, "").tells(), name)
+		require.False(t, newFailure(nil, err, "").counts(), name)
 	}
 }
 

@@ -24,7 +24,7 @@ func (b *run) call(it *item) *failure {
 	// over when the handler is.
 	ctx, over := context.WithCancel(b.lasting)
 	ctx, span := b.c.span(ctx, observe.Apply, it, start)
-	b.c.invoke(ctx, b.tx, it, func(f *failure) {
+	b.c.invoke(ctx, b.tx, it, it.Record, func(f *failure) {
 		over()
 		b.c.busy.CompareAndSwap(at, nil) // another's, if this one was left behind
 		if err := b.tx.Clean(); err != nil && (f == nil || store.IsUnavailable(err)) {
@@ -37,8 +37,11 @@ func (b *run) call(it *item) *failure {
 			b.spans = append(b.spans, b.c.handled(span, it, f))
 		}
 		d := time.Since(start)
+		if f != nil {
+			f.began, f.took = start, d
+		}
 		b.c.handlers.Observe(int64(d))
-		if d > slowHandler {
+		if d > slowHandler && b.c.slowWarnings.Allow() {
 			b.c.opts.Logger.Warn("slow handler held up all writers", "type", it.Type,
 				"event", it.EventID, "held", d.Round(time.Millisecond))
 		}
@@ -47,8 +50,9 @@ func (b *run) call(it *item) *failure {
 }
 
 // invoke calls the handler of an event, and then ended with its failure, nil for a success.
-// It does so also if the handler panics, or ends the goroutine.
-func (c *Consumer) invoke(ctx context.Context, tx *store.Tx, it *item, ended func(*failure)) {
+// It does so also if the handler panics, or ends the goroutine. whole is the event with its
+// payload, which it.Record may lack.
+func (c *Consumer) invoke(ctx context.Context, tx *store.Tx, it *item, whole *outbox.Record, ended func(*failure)) {
 	err := errGoexit
 	defer func() {
 		switch p := recover(); {
@@ -63,7 +67,7 @@ func (c *Consumer) invoke(ctx context.Context, tx *store.Tx, it *item, ended fun
 		}
 	}()
 	if it.route.exists() {
-		err = it.route.handle(outbox.WithInput(ctx, c.opts.Name, it.Record), tx, it.Record, it.attempts+1)
+		err = it.route.handle(outbox.WithInput(ctx, c.opts.Name, it.Record), tx, whole, it.attempts+1)
 	} else {
 		err = Permanent(errNoRoute)
 	}

@@ -45,7 +45,7 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 			}
 		case <-wake:
 		case <-c.nudged: // after an effect there is room, and its next may be due
-			if c.effects.hasRoom() {
+			if c.effects.hasParkedRoom() {
 				_ = c.lookAtParked(ctx) // tick says what is wrong
 			}
 		case _, ok := <-roomMade:
@@ -89,15 +89,19 @@ const idlePace = time.Minute
 // isIdle reports whether only a commit can give the consumer anything to do: there is no
 // trouble, no effect under way, and no parked event, which a step of the clock may make due.
 func (c *Consumer) isIdle() bool {
-	return !c.unseen.Lasts() && !c.unserved.Lasts() && c.nextDue.IsZero() && !c.full && c.effects.count() == 0
+	return !c.unseen.Lasts() && !c.unserved.Lasts() && c.nextDue.IsZero() && !c.full && c.effects.count() == 0 && !c.pause.on()
 }
 
-// untilDue is how long until a parked event is due or a pause is over.
+// untilDue returns how long it takes until a parked event is due, or until a back-off or the rate
+// allows the next call.
 func (c *Consumer) untilDue() time.Duration {
-	if d := c.pause.left(); d > 0 {
+	if d := max(c.pause.left(), c.effects.rate.left()); d > 0 {
 		return d
 	}
-	if c.nextDue.IsZero() || c.state.paused || !c.effects.hasRoom() { // the end of an effect nudges
+	if !c.heldUntil.IsZero() {
+		return time.Until(c.heldUntil)
+	}
+	if c.nextDue.IsZero() || c.state.paused || !c.effects.hasParkedRoom() { // the end of an effect nudges
 		return time.Hour
 	}
 	return c.nextDue.Sub(c.db.Now())
@@ -142,7 +146,15 @@ func (c *Consumer) lookAtParked(ctx context.Context) error {
 // event is due; and acks what that finishes. When it has to stop before that (a pause, no
 // room for external effects), the end of the cause wakes the loop.
 func (c *Consumer) catchUp(ctx context.Context) error {
-	for ctx.Err() == nil && c.pause.left() <= 0 {
+	for ctx.Err() == nil {
+		left := c.pause.left()
+		c.heldUntil = time.Time{}
+		if d := max(left, c.effects.rate.left()); d > 0 {
+			c.heldUntil = time.Now().Add(d)
+		}
+		if left > 0 {
+			return nil
+		}
 		if time.Since(c.ticked) >= c.opts.Poll { // requests do not wait for the log's end
 			if err := c.tick(ctx); err != nil {
 				return err
@@ -151,7 +163,7 @@ func (c *Consumer) catchUp(ctx context.Context) error {
 		if c.state.paused {
 			return nil
 		}
-		if (c.full || c.effects.least > 1) && !c.routes.hasApply && !c.effects.hasRoom() {
+		if (c.full || c.effects.queues()) && !c.routes.hasApply && !c.effects.hasRoom() {
 			return nil
 		}
 		again, err := c.step(ctx)
@@ -181,6 +193,9 @@ func (c *Consumer) catchUp(ctx context.Context) error {
 // step runs the next batch, then a suspect if nothing else is due, and reports whether
 // another step should follow at once.
 func (c *Consumer) step(ctx context.Context) (again bool, err error) {
+	if err := c.wakeRecovered(ctx); err != nil {
+		return false, err
+	}
 	if !trial.TryAcquire(1) { // a suspect runs alone
 		c.lookSoon()
 		return false, nil
@@ -193,27 +208,61 @@ func (c *Consumer) step(ctx context.Context) (again bool, err error) {
 	return again, err
 }
 
-// next runs the next batch. done: all that is due has had its turn, but for suspects.
-func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
-	p := plan{effects: c.effects.room(), mark: c.mark, skipParked: c.logsTurn}
-	limit := c.opts.BatchRows
-	if !c.routes.hasApply && !c.mark { // more could not begin
-		limit = min(limit, max(p.effects, 1))
+// plan decides what the next batch may do. While the log has events, they get half of the free
+// slots and parked events the other half.
+func (c *Consumer) plan(ctx context.Context) (p plan, err error) {
+	p = plan{mark: c.mark, skipParked: c.logsTurn}
+	p.effects, p.retries = c.effects.room()
+	if err := c.planProbe(ctx, &p); err != nil {
+		return p, err
 	}
 	if len(c.marked) > 0 {
 		p.marked = c.marked[0]
-	} else {
-		if p.page, err = c.nextPage(ctx, limit); err != nil {
-			return false, false, err
+	}
+	if p.marked != "" || p.ahead != 0 {
+		return p, nil
+	}
+	if p.page, err = c.nextPage(ctx, c.pageRows(p)); len(p.page) == 0 {
+		p.skipParked = false
+		return p, err
+	}
+	if !p.probe {
+		share := (p.effects + 1) / 2
+		if c.logsSlot {
+			share = p.effects / 2
 		}
-		p.skipParked = p.skipParked && len(p.page) > 0
-		if len(p.page) == 0 && !c.dueNow() {
+		p.retries = min(p.retries, share)
+	}
+	return p, err
+}
+
+// pageRows returns how many events of the log a batch reads. If each may need a slot, it reads
+// as many as there are slots, and twice as many as the last batch passed over without one.
+func (c *Consumer) pageRows(p plan) int {
+	if c.routes.hasApply || c.mark {
+		return c.opts.BatchRows
+	}
+	return min(c.opts.BatchRows, max(p.effects, 1)+2*c.passed)
+}
+
+// next runs the next batch. done: all that is due has had its turn, but for suspects.
+func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
+	p, err := c.plan(ctx)
+	if err != nil {
+		return false, false, err
+	}
+	single := p.marked != "" || p.ahead != 0
+	if !single && len(p.page) == 0 {
+		if !c.dueNow() {
 			c.exhausted()
+			return false, false, nil
+		}
+		if p.retries == 0 && c.full && !c.routes.hasApply { // the end of an effect nudges
 			return false, false, nil
 		}
 	}
 	if n := len(p.page); n > c.opts.BatchRows/2 {
-		defer c.log.ReadAhead(ctx, p.page[n-1].Position, limit)()
+		defer c.log.ReadAhead(ctx, p.page[n-1].Position, c.pageRows(p))()
 	}
 	from := c.state.position
 	did, err := c.batch(ctx, p)
@@ -224,7 +273,7 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	if did.paused {
 		return false, false, nil
 	}
-	if p.marked != "" {
+	if len(c.marked) > 0 {
 		c.marked = c.marked[1:]
 	}
 	if p.mark {
@@ -238,7 +287,7 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	}
 	c.acknowledge(from, p.page[:did.rows], false)
 	switch {
-	case did.rows > 0 || p.marked != "" || len(c.marked) > 0:
+	case did.rows > 0 || single || len(c.marked) > 0:
 		return true, false, nil
 	case len(p.page) > 0: // parked events took the time; or there is no room, or an outage
 		return did.done > 0, false, nil
@@ -272,7 +321,9 @@ func (c *Consumer) exhausted() {
 	}
 	c.acknowledge(c.state.position, nil, true)
 	if c.nextDue.IsZero() && c.effects.count() == 0 {
-		c.pause.idle()
+		if c.pause.idle() {
+			c.journal.rescheduled()
+		}
 	}
 	c.mark = false
 }

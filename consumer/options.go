@@ -96,7 +96,7 @@ type Options struct {
 	// changes a consumer interrupts it after seconds.
 	HandlerTimeout time.Duration
 	// DrainTimeout is how long a stop waits for handlers and Clear, 1 ms to
-	// 10 min. 0: 5 s.
+	// 10 min. 0: 5 s. A reset waits six times as long for running Do handlers.
 	DrainTimeout time.Duration
 	// NewTypes says what a start does about event types that the consumer had no
 	// route for when it last ran. 0: Refuse.
@@ -163,6 +163,8 @@ func invalid(field string, value any, rng string) error {
 	return fmt.Errorf("%w: %s = %v, must be %s", ErrInvalidOption, field, value, rng)
 }
 
+const maxConcurrency = 1024
+
 func (o Options) withDefaults() (Options, error) {
 	if !parked.IsConsumer(o.Name) {
 		return o, invalid("Name", fmt.Sprintf("%q", o.Name), `1 to 64 printable characters, not "relay" nor "relay:upstream"`)
@@ -181,7 +183,7 @@ func (o Options) withDefaults() (Options, error) {
 	err := cmp.Or(
 		platform.Option("BatchRows", &o.BatchRows, 512, 1, 4096),
 		platform.Option("MaxAttempts", &o.MaxAttempts, attempts, 1, 1000),
-		platform.Option("Concurrency", &o.Concurrency, 8, 1, 1024),
+		platform.Option("Concurrency", &o.Concurrency, 8, 1, maxConcurrency),
 		platform.Option("BatchTime", &o.BatchTime, 10*time.Millisecond, time.Millisecond, time.Second),
 		platform.Option("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, time.Hour),
 		platform.Option("BackoffMax", &o.BackoffMax, max(longest, least), least, 24*time.Hour),
@@ -191,6 +193,9 @@ func (o Options) withDefaults() (Options, error) {
 	)
 	if err != nil {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
+	}
+	if o.Rate != 0 && !(o.Rate >= 1e-5 && o.Rate <= 1e6) {
+		return o, invalid("Rate", o.Rate, "0, or from 0.00001 to 1000000 calls per second")
 	}
 	if o.OnDead != Block && o.OnDead != Skip {
 		return o, invalid("OnDead", int(o.OnDead), "Block or Skip")

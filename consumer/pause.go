@@ -10,108 +10,211 @@ import (
 	"outlog/outbox"
 )
 
-// A consumer pauses itself when going on would do harm: after a handler's
-// Outage, and when the events of many aggregates fail in a row, which no event
-// is to blame for. Each pause is longer than the one before; a success ends
-// the series, and so does having nothing left to do.
+// A consumer backs off as a whole when its failures are not the fault of single events:
+//
+//	cause                                           gap between probes
+//	a handler returned Outage                       100 ms, growing to 30 s
+//	a full round of calls returned Throttled        1 s, growing to 10 s
+//	a storm: 20 aggregates failed in a row          50 ms, growing to 5 s; 250 ms at most while events are untried
+//
+// It then makes one call at a time, a probe (probe.go). A success ends the back-off, and so
+// does having nothing left to do.
+//
+// During a storm plain errors count no attempt. The exception is an event that fails again
+// although another call has succeeded since its last failure: the receiver works, so that
+// failure is the event's own. It counts, and it never starts a back-off.
 
-const (
-	pauseMin = 100 * time.Millisecond
-	pauseMax = time.Minute
-	// stormAfter is how many aggregates must fail in a row, none succeeding
-	// between, to make it a storm. Between two pauses as many are tried again,
-	// so that a few hundred poison events do not hold up those after them.
-	stormAfter = 20
-	stormMax   = 10 * time.Second
+// stormAfter is how many aggregates must fail in a row, with no success between them.
+const stormAfter = 20
+
+// pace is the gap between probes: a share of the time that has passed, within bounds.
+type pace struct{ share, least, most time.Duration }
+
+var (
+	outagePace    = pace{2, 100 * time.Millisecond, 30 * time.Second}
+	throttledPace = pace{2, time.Second, 10 * time.Second}
+	stormPace     = pace{100, 50 * time.Millisecond, 5 * time.Second}
 )
 
-// pauser is safe for concurrent use.
-type pauser struct {
-	log    *slog.Logger
-	outage retry.Outage // the series of pauses
+// untriedGap bounds the gap in a storm while probes find untried events, which may be good ones.
+const untriedGap = 250 * time.Millisecond
 
-	mu     sync.Mutex
-	until  time.Time
-	times  int                           // pauses since the last success
-	storm  bool                          // events of many aggregates fail, and none has succeeded since
-	failed map[outbox.Aggregate]struct{} // in a row
+func (p pace) gap(passed time.Duration) time.Duration {
+	return min(max(passed/p.share, p.least), p.most)
 }
 
-// left is how long the consumer still has to pause.
+// pauser decides when a consumer backs off. It is safe for concurrent use.
+type pauser struct {
+	log    *slog.Logger
+	round  int          // how many throttled calls in a row start a back-off
+	outage retry.Outage // the back-off, for Status
+
+	mu        sync.Mutex
+	pace      pace      // zero unless the consumer backs off
+	began     time.Time // when the back-off began
+	until     time.Time // of the next probe
+	newest    bool      // the next probe takes an untried event
+	storm     bool      // no call has succeeded since a storm began
+	throttled int       // calls in a row
+	failed    map[outbox.Aggregate]struct{}
+	provenAt  time.Time // when the last successful call began, by the store's clock
+}
+
+// left returns how long the next call has to wait.
 func (p *pauser) left() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return time.Until(p.until)
 }
 
-func (p *pauser) begin(reason string, top time.Duration) {
-	if time.Until(p.until) > 0 {
-		return // the same cause, reported by a handler that ran beside the first
+// probing reports whether the consumer backs off, and whether its next probe should take an
+// untried event.
+func (p *pauser) probing() (on, newest bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.pace != pace{}, p.newest
+}
+
+// on reports whether the consumer backs off.
+func (p *pauser) on() bool {
+	on, _ := p.probing()
+	return on
+}
+
+// nextProbe returns when the next probe is due, or the zero time without a back-off, and
+// whether throttled calls caused the back-off.
+func (p *pauser) nextProbe() (at time.Time, throttled bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.until, p.pace == throttledPace
+}
+
+// probed schedules the probe after the one that has just begun. retried says that this one
+// took an event that was due for a retry.
+func (p *pauser) probed(retried bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.pace == (pace{}) {
+		return
 	}
-	p.times++
-	d := pauseMin + retry.Jitter(pauseMin, top-pauseMin, p.times)
-	p.until = time.Now().Add(d)
+	gap := p.pace.gap(time.Since(p.began))
+	if p.pace == stormPace && !(retried && p.newest) {
+		gap = min(gap, untriedGap)
+	}
+	p.newest, p.until = retried || !p.newest, time.Now().Add(gap)
+}
+
+// begin starts a back-off, or changes the pace of the current one.
+func (p *pauser) begin(reason string, at pace) {
+	if p.pace == at {
+		return
+	}
+	if p.pace == (pace{}) {
+		p.began, p.newest = time.Now(), true
+	}
+	p.pace, p.until = at, time.Now().Add(at.gap(time.Since(p.began)))
 	if p.outage.Fail(errors.New(reason)) {
-		p.log.Warn("consumer pauses by itself", "reason", reason, "first_pause", d.Round(time.Millisecond))
+		p.log.Warn("consumer pauses by itself", "reason", reason, "first_pause", at.least)
 	}
 }
 
-// failure notes a handler that did not succeed. An outage begins or prolongs a pause, and so
-// do failures of many aggregates in a row. A permanent one says nothing about other events.
+// weigh decides whether a failure is the event's own, and whether it is excused. failedAt is
+// when the event failed before, or the zero time.
+func (p *pauser) weigh(f *failure, failedAt time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f.own = !failedAt.IsZero() && p.provenAt.After(failedAt)
+	f.excused = f.kind == kindFailed && p.storm && !f.own
+}
+
+// failure notes a call that did not succeed, and starts a back-off if that is due.
 func (p *pauser) failure(f *failure) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !f.parks() {
-		p.begin("outage: "+retry.FirstLine(f.text), pauseMax)
-		return
+	if f.kind == kindThrottled {
+		p.throttled++
+	} else {
+		p.throttled = 0
 	}
-	if !f.tells() || f.kind == kindPermanent {
-		return
+	switch {
+	case f.kind == kindTrouble, f.kind == kindOutage && !f.own:
+		p.begin("outage: "+retry.FirstLine(f.text), outagePace)
+	case f.kind == kindThrottled:
+		if p.throttled >= p.round || p.pace != (pace{}) {
+			p.begin("the receiver asks for delays: "+retry.FirstLine(f.text), throttledPace)
+		}
+	case f.own || f.kind != kindFailed && f.kind != kindRetryAfter: // it says nothing about other events
+		if p.pace != (pace{}) && !f.began.Before(p.began) {
+			p.until = time.Now()
+		}
+	default:
+		p.eventFailed(f)
 	}
+}
+
+// eventFailed notes a plain failure. It shows that the receiver is reachable, but may be part
+// of a storm.
+func (p *pauser) eventFailed(f *failure) {
 	if p.failed == nil {
 		p.failed = map[outbox.Aggregate]struct{}{}
 	}
-	p.failed[f.event.Aggregate()] = struct{}{}
-	if len(p.failed) >= stormAfter {
-		clear(p.failed)
-		p.storm = true
-		p.begin("events of many aggregates fail in a row", stormMax)
+	if !p.storm {
+		p.failed[f.event.Aggregate()] = struct{}{}
+		p.storm = len(p.failed) >= stormAfter
+	}
+	switch {
+	case p.pace != pace{} && f.began.Before(p.began): // older news than the back-off
+	case p.storm:
+		p.begin("events of many aggregates fail in a row", stormPace)
+	default:
+		p.end()
 	}
 }
 
-// success ends the series, unless it is of an effect that began before the pause did: that
-// says nothing about the cause.
-func (p *pauser) success() {
+// success notes a call that began at the given time and succeeded, and reports whether that
+// ends a back-off. A call that began before an outage or throttling did says nothing about it.
+// provenAt is the same time by the store's clock.
+func (p *pauser) success(began, provenAt time.Time) (recovered bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.pace != (pace{}) && p.pace != stormPace && began.Before(p.began) {
+		return false
+	}
+	recovered = p.storm || p.pace != pace{}
 	clear(p.failed)
-	p.storm = false
-	if time.Until(p.until) <= 0 {
-		p.times = 0
-		p.end()
-	}
+	p.storm, p.throttled, p.provenAt = false, 0, provenAt
+	p.end()
+	return recovered
 }
 
-// idle ends the series when nothing is left that could succeed, because the events that failed
-// are dead. They still count as failures in a row.
-func (p *pauser) idle() {
+// idle ends the back-off when nothing is left that could succeed, because the events that
+// failed are dead. It reports whether it did.
+func (p *pauser) idle() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if time.Until(p.until) <= 0 {
-		p.storm = false
-		p.end()
+	if p.pace == (pace{}) || time.Until(p.until) > 0 {
+		return false
 	}
+	p.storm = false
+	clear(p.failed)
+	p.end()
+	return true
+}
+
+// release ends the back-off at an operator's request. A storm goes on until a call succeeds,
+// so asking too early costs no attempts.
+func (p *pauser) release() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.throttled = 0
+	p.end()
 }
 
 func (p *pauser) end() {
-	if after, was := p.outage.End(); was {
-		p.log.Info("consumer goes on", "paused_for", after)
+	if p.pace == (pace{}) {
+		return
 	}
-}
-
-// storms reports whether events of many aggregates fail and none succeeds.
-func (p *pauser) storms() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.storm
+	p.pace, p.until = pace{}, time.Time{}
+	after, _ := p.outage.End()
+	p.log.Info("consumer goes on", "paused_for", after)
 }

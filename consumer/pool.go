@@ -1,24 +1,28 @@
 package consumer
 
-import "sync"
+import (
+	"slices"
+	"sync"
+)
 
-// pool works off a queue of effects, on goroutines that end when it is empty. Effects share
-// a goroutine, whose stack has grown to what their work needs.
+// pool works off a queue of effects per lane, on goroutines that end when all are empty. Effects
+// share a goroutine, whose stack has grown to what their work needs.
 type pool struct {
 	most int             // goroutines
 	each int             // bounds the effects of one call of do
 	do   func([]*effect) // may end its goroutine
 
 	mu      sync.Mutex
-	queue   []*effect
+	queues  [lanes][]*effect
+	last    lane // from which effects were taken last
 	workers int
 }
 
 // add queues an effect.
-func (p *pool) add(e *effect) {
+func (p *pool) add(e *effect, l lane) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.queue = append(p.queue, e)
+	p.queues[l] = append(p.queues[l], e)
 	if p.workers < p.most {
 		p.workers++
 		go p.work()
@@ -41,20 +45,24 @@ func (p *pool) work() {
 func (p *pool) clear() (all []*effect) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	all, p.queue = p.queue, nil
+	all, p.queues = slices.Concat(p.queues[:]...), [lanes][]*effect{}
 	return all
 }
 
-// take gives a worker the effects that have waited the longest. If there are none, it counts
-// the worker as ended.
+// take gives a worker the effects that have waited the longest in the next lane that has any. If
+// there are none, it counts the worker as ended.
 func (p *pool) take() []*effect {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n := min(p.each, len(p.queue))
-	some := p.queue[:n:n]
-	if p.queue = p.queue[n:]; n == 0 {
-		p.queue = nil // its array still holds the payloads
-		p.workers--
+	for range lanes {
+		p.last = (p.last + 1) % lanes
+		queue := p.queues[p.last]
+		if n := min(p.each, len(queue)); n > 0 {
+			p.queues[p.last] = queue[n:]
+			return queue[:n:n]
+		}
+		p.queues[p.last] = nil // its array still holds the effects
 	}
-	return some
+	p.workers--
+	return nil
 }

@@ -87,13 +87,17 @@ func isRefusal(err error) bool {
 	return !errors.Is(err, store.ErrUnavailable) && !errors.Is(err, errChanged)
 }
 
+// resetDrains is how long a reset waits for running effects, in Options.DrainTimeout. With the
+// defaults that is 30 s, the timeout of a handler.
+const resetDrains = 6
+
 // reset executes one request, in one transaction.
 func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 	var q ResetRequest
 	if err := json.Unmarshal([]byte(argument), &q); err != nil {
 		return fmt.Errorf("reset request %d: %w", id, err)
 	}
-	if !c.effects.idle(ctx) {
+	if !c.effects.idle(ctx, resetDrains*c.opts.DrainTimeout) {
 		return ErrEffectsRunning
 	}
 	return c.db.Update(ctx, func(tx *store.Tx) error {

@@ -12,7 +12,7 @@ import (
 	"outlog/outbox"
 )
 
-// Delivery is one message that the stream delivered to a durable consumer.
+// Delivery is one message that a Source has read from the stream.
 type Delivery struct {
 	// LogID is the log the message says it comes from; "" for a foreign message.
 	LogID string
@@ -21,12 +21,13 @@ type Delivery struct {
 	// Record says which event it is: Position and EventID. The rest comes from the
 	// log.
 	Record outbox.Record
-	// Ack tells the stream that this delivery and all before it on the same
-	// durable are finished with. It does not wait for the broker.
+	// Ack tells the stream that this delivery and all before it from the same
+	// Source are finished. It does not wait for the broker.
 	Ack func() error
 }
 
-// Source is a durable consumer on the stream.
+// Source reads the stream, to tell a consumer when the log has new events. It need not keep a
+// position on the server: the consumer's cursor is in the database.
 type Source interface {
 	// Fetch blocks until there is at least one delivery, and returns up to max
 	// of those that are there, in stream order. It returns ctx's error when

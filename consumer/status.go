@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"outlog/internal/observe"
+	"outlog/internal/parked"
 )
 
 // What a consumer says of itself, and what it learns from a batch or an effect
@@ -61,9 +62,19 @@ func (c *Consumer) Status() Status {
 	s.TroubleSince, s.LastError = c.trouble.Status()
 	s.SourceSince, s.SourceError = c.sourceDown.Status()
 	s.SourceDown = !s.SourceSince.IsZero()
+	_, throttled := c.pause.nextProbe()
+	c.journal.describe(&s, throttled)
 	b, within := c.busy.Load(), holdsTooLong
-	if b == nil && x != nil {
-		b, within = x.oldest(), c.opts.HandlerTimeout
+	if b != nil {
+		s.Running++
+	}
+	if x != nil {
+		oldest, called := x.oldest()
+		if b == nil {
+			b, within = oldest, c.opts.HandlerTimeout
+		}
+		s.Running += called
+		s.Throttled = x.rate.left() > -rateSlack && x.rate.interval > 0
 	}
 	if b != nil {
 		s.Handling, s.HandlingFor = b.String(), time.Since(b.since)
@@ -75,29 +86,52 @@ func (c *Consumer) Status() Status {
 // committed takes over what a batch did.
 func (c *Consumer) committed(p progress) {
 	c.nextDue = p.nextDue
-	// A parked event that failed has ended its batch: the log's turn, or those that
-	// fail faster than they can be tried would be all there is.
+	// A parked event that failed has ended its batch. It is the log's turn then, or events
+	// that fail faster than they can be tried would be all there is.
 	c.logsTurn = p.again
-	c.full = p.full
+	if n := len(p.effects); n > 0 || p.rows > 0 {
+		c.logsSlot = n > 0 && !p.effects[n-1].fresh
+	}
+	c.passed, c.full = max(0, p.rows-len(p.effects)), p.full
+	if p.probe && (p.done > 0 || p.failure != nil) {
+		c.pause.probed(p.retried)
+	}
+	if len(p.applied) > 0 {
+		c.succeeded(len(p.applied), p.began, parked.Response{}, false)
+	}
+	if p.failure != nil {
+		c.failed(p.failure)
+	}
 	c.learn(p)
 	c.setState(p.state)
 	for _, it := range p.effects {
-		c.effects.start(it)
+		c.effects.start(it, c.state)
 	}
 }
 
-// learn counts how handlers ended, and pauses the consumer or ends its pause for that.
-// Safe from any goroutine.
+// succeeded notes calls that began at a time and have just succeeded. After an outage it has the
+// events woken that waited for its end. Safe from any goroutine.
+func (c *Consumer) succeeded(calls int, began time.Time, last parked.Response, external bool) {
+	last.At, last.Duration = c.db.Now(), time.Since(began)
+	recovered := c.pause.success(began, last.At.Add(-last.Duration))
+	since := c.journal.succeeded(calls, last, external)
+	if !since.IsZero() && (recovered || last.At.Sub(since) >= longOutage) {
+		c.recovered.CompareAndSwap(nil, new(since))
+		c.nudge()
+	}
+}
+
+// failed notes a call that has just failed, and was weighed. Safe from any goroutine.
+func (c *Consumer) failed(f *failure) {
+	c.pause.failure(f)
+	c.journal.failed(f, c.db.Now())
+}
+
+// learn counts results that are stored. Safe from any goroutine.
 func (c *Consumer) learn(p progress) {
 	now := c.db.Now().UnixMicro()
 	for _, at := range p.applied {
 		c.latency.Observe((now - at) * int64(time.Microsecond))
-	}
-	if len(p.applied) > 0 {
-		c.pause.success()
-	}
-	if p.failure != nil {
-		c.pause.failure(p.failure)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -108,7 +142,7 @@ func (c *Consumer) learn(p progress) {
 	case f == nil:
 	case !f.parks():
 		s.Outages++
-	case f.tells() && !f.excused:
+	case f.counts():
 		s.Failed++
 	}
 	if len(p.applied) > 0 {
@@ -137,8 +171,16 @@ func (c *Consumer) setState(s state) {
 	if after, was := c.trouble.End(); was {
 		c.opts.Logger.Info("consumer goes on", "held_up_for", after)
 	}
+	restarted := s.generation != c.state.generation || c.state.paused && !s.paused
+	if (restarted || s.nudgedAt != c.state.nudgedAt) && c.pause.on() {
+		c.pause.release()
+		c.journal.rescheduled()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if restarted {
+		c.status.ActiveSince = time.Now()
+	}
 	if s.position != c.state.position || s.paused != c.state.paused || c.status.MovedAt.IsZero() {
 		c.status.MovedAt = time.Now()
 	}

@@ -25,7 +25,7 @@ const everything = math.MaxInt64
 // runSuspect runs a suspect, if one is due. It waits until no other handler is in its first
 // parked.TrialTime, and meanwhile none begins.
 func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
-	if c.opts.OutOfProcess || !c.dueNow() {
+	if c.opts.OutOfProcess || !c.dueNow() || c.pause.left() > 0 {
 		return false, nil
 	}
 	found, err := c.queue.Suspect(ctx, c.db.Reader(), c.db.Now())
@@ -39,7 +39,7 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	if trial.Acquire(ctx, everything) != nil {
 		return false, nil // the consumer stops
 	}
-	p, err := c.batch(ctx, plan{marked: found[0].EventID, mark: true, alone: true, effects: 1})
+	p, err := c.batch(ctx, plan{marked: found[0].EventID, mark: true, alone: true, probe: true, effects: 1, retries: 1})
 	if err == nil {
 		err = c.hook("consumer.after-mark")
 	}

@@ -23,6 +23,13 @@ func callbackName(fn func(*Tx) error) string {
 	return n[strings.LastIndexByte(n, '/')+1:]
 }
 
+// isOwnCallback reports whether a callback belongs to outlog itself, and not to an application,
+// an example or a test.
+func isOwnCallback(fn func(*Tx) error) bool {
+	pkg, _, _ := strings.Cut(runtime.FuncForPC(callbackKey(fn)).Name(), ".")
+	return strings.HasPrefix(pkg, "outlog/") && !strings.HasPrefix(pkg, "outlog/examples/") && !strings.HasSuffix(pkg, "_test")
+}
+
 // Holder names the callback that runs now, and says since when; ok is false if none runs.
 //
 // For packages internal/admin, internal/cli and ops of this module.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/observe"
+	"outlog/internal/retry"
 )
 
 // Stats is what the writer has done since Open, for metrics.
@@ -25,24 +26,44 @@ type Stats struct {
 type counts struct {
 	failed                 atomic.Int64
 	commits, groups, holds *observe.Histogram
-	slow                   map[string]int64 // under the writer's mu; the names are those of functions in the program, so they are few
+	slow                   map[string]int64         // under the writer's mu; the names are those of functions in the program, so they are few
+	warned                 map[string]*retry.Rarely // by the same names; only the holder of the baton uses it
 }
 
 func newCounts() counts {
-	return counts{commits: observe.Durations(), groups: observe.Sizes(), holds: observe.Durations(), slow: map[string]int64{}}
+	return counts{commits: observe.Durations(), groups: observe.Sizes(), holds: observe.Durations(), slow: map[string]int64{},
+		warned: map[string]*retry.Rarely{}}
 }
 
-// countHold counts a callback that has ended, and names it if it held the writer for too long.
+// countHold counts a callback that has ended, and warns if it held the writer for too long. An
+// application's callback is named, because its author can shorten it. outlog's own callbacks are
+// only slow when the machine is, so they get a later warning without a name. Each warning is
+// repeated at most every 10 minutes.
 func (w *writer) countHold(tx *Tx) {
 	held := time.Since(tx.since)
 	w.counts.holds.Observe(int64(held))
-	if held > slowHold {
-		name := callbackName(tx.fn)
-		w.mu.Lock()
-		w.counts.slow[name]++
-		w.mu.Unlock()
-		w.db.opts.Logger.Warn("slow Update callback held up all writers", "callback", name, "held", held)
+	if held <= slowHold {
+		return
 	}
+	name := callbackName(tx.fn)
+	w.mu.Lock()
+	w.counts.slow[name]++
+	times := w.counts.slow[name]
+	w.mu.Unlock()
+	switch own := isOwnCallback(tx.fn); {
+	case own && held > overloadedHold && w.counts.warns(""):
+		w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk", "took", held.Round(time.Millisecond))
+	case !own && w.counts.warns(name):
+		w.db.opts.Logger.Warn("slow Update callback held up all writers", "callback", name, "held", held, "times", times)
+	}
+}
+
+// warns reports whether the warning for a callback's name is due. The caller holds the baton.
+func (c *counts) warns(name string) bool {
+	if c.warned[name] == nil {
+		c.warned[name] = new(retry.Rarely)
+	}
+	return c.warned[name].Allow()
 }
 
 // Stats returns what the writer has done since Open.

@@ -50,9 +50,10 @@ const (
 
 	carefulTurns = 1024 // callbacks that get a savepoint after one has failed
 
-	slowHold    = 50 * time.Millisecond // a callback longer than this is named in a warning
-	maxYields   = 8                     // how often a small group lets others run before it is committed
-	nestedAfter = 50 * time.Millisecond // after this wait a caller checks whether it waits for itself
+	slowHold       = 50 * time.Millisecond // an application's callback longer than this is named in a warning
+	overloadedHold = 2 * time.Second       // the same limit for outlog's own callbacks
+	maxYields      = 8                     // how often a small group lets others run before it is committed
+	nestedAfter    = 50 * time.Millisecond // after this wait a caller checks whether it waits for itself
 
 	// A saturated writer hardly ever leaves the file unlocked, and other processes look
 	// for that as seldom as every 100 ms. So for each saturatedFor that the writer holds the

@@ -14,20 +14,21 @@ import (
 type Item struct {
 	outbox.Record
 	State    string
-	Attempts int // failed ones so far
+	Attempts int       // failed ones so far
+	FailedAt time.Time // when it last failed, zero if it has not
 	Reason   string
 	Missing  bool // the log does not hold it any more
 }
 
 const selectItems = `SELECT k.position, k.event_id, k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0),
 		coalesce(o.previous_position, 0), coalesce(o.type, ''), coalesce(o.schema_version, 0), coalesce(o.content_type, ''),
-		k.state, k.attempts, k.last_error, o.position IS NULL
+		k.state, k.attempts, k.failed_at, k.last_error, o.position IS NULL
 	FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id WHERE `
 
 func items(ctx context.Context, rd store.Querier, where string, args ...any) ([]Item, error) {
 	return store.All(ctx, rd, func(rows *sql.Rows, i *Item) error {
 		return rows.Scan(&i.Position, &i.EventID, &i.AggregateType, &i.AggregateID, &i.AggregateVersion, &i.Previous,
-			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, &i.Reason, &i.Missing)
+			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, instant{&i.FailedAt}, &i.Reason, &i.Missing)
 	}, selectItems+where, args...)
 }
 
@@ -51,6 +52,27 @@ func (q Queue) Due(ctx context.Context, rd store.Querier, now time.Time, limit i
 		most = deadAfter
 	}
 	return items(ctx, rd, whereDue, q.Consumer, now.UnixMicro(), limit, most)
+}
+
+// NewestUntried returns the id of the newest due event that has never failed, or "". It searches
+// only the newest window events that are retrying.
+func (q Queue) NewestUntried(ctx context.Context, rd store.Querier, now time.Time, window int) (eventID string, err error) {
+	_, err = store.Found(rd.QueryRowContext(ctx, selectUntried, q.Consumer, now.UnixMicro(), window, suspectAfter), &eventID)
+	return eventID, err
+}
+
+const selectUntried = `SELECT event_id FROM (SELECT event_id, failed_at, next_attempt_at, deaths FROM outlog_parked INDEXED BY outlog_parked_waiting
+	WHERE consumer = ?1 AND state = 'retrying' ORDER BY position DESC LIMIT ?3) WHERE failed_at = 0 AND next_attempt_at <= ?2 AND deaths < ?4 LIMIT 1`
+
+// Wake makes the events due now that first failed at or after since and wait out their own
+// back-off. Events whose delay a receiver or handler has named keep it.
+func (q Queue) Wake(ctx context.Context, db *store.DB, since time.Time) error {
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked INDEXED BY outlog_parked_failing SET next_attempt_at = ?3, delay_us = 0
+			WHERE consumer = ?1 AND failing_since > 0 AND failing_since >= ?2 AND state = 'retrying' AND cause = 'failed' AND next_attempt_at > ?3`,
+			q.Consumer, since.UnixMicro(), tx.Now().UnixMicro())
+		return err
+	})
 }
 
 // Get returns a parked event, none if it is not parked.

@@ -12,7 +12,7 @@ import (
 	"outlog/store"
 )
 
-// TestDoneAll: what leaves in a group makes the next event of each line due, and only that.
+// TestDoneAll: a group leaves, and the next event of each of its lines is claimed or due.
 func TestDoneAll(t *testing.T) {
 	r := newRig(t, false)
 	var first []string
@@ -24,8 +24,22 @@ func TestDoneAll(t *testing.T) {
 		}
 		r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.Start(ctx, tx, e[0].EventID, false) })
 	}
-	r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.DoneAll(ctx, tx, first) })
-	require.Equal(t, []string{"retrying blocked", "", "retrying", "running blocked"}, []string{r.states("a"), r.states("b"), r.states("c"), r.states("d")})
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		lines, err := r.queue.DoneAll(ctx, tx, first)
+		require.Len(t, lines, 2)
+		for _, a := range lines {
+			claimed, err := r.queue.Claim(ctx, tx, a, func(e *outbox.Record) bool { return e.AggregateID == "a" })
+			require.NoError(t, err)
+			if a.ID == "a" {
+				want, err := outbox.GetFrom(ctx, tx, claimed.EventID)
+				require.NoError(t, err)
+				require.Equal(t, want, *claimed)
+				require.EqualValues(t, 2, claimed.AggregateVersion)
+			}
+		}
+		return err
+	})
+	require.Equal(t, []string{"running blocked", "", "retrying", "running blocked"}, []string{r.states("a"), r.states("b"), r.states("c"), r.states("d")})
 }
 
 // TestDoneAllOfAFullGroup removes each event of it.
@@ -40,18 +54,35 @@ func TestDoneAllOfAFullGroup(t *testing.T) {
 				return err
 			}
 		}
-		return r.queue.DoneAll(ctx, tx, ids[:Group])
+		_, err := r.queue.DoneAll(ctx, tx, ids[:Group])
+		return err
 	})
 	var left string
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT group_concat(event_id) FROM outlog_parked`).Scan(&left))
 	require.Equal(t, ids[Group], left)
 }
 
+// TestClaimLeavesOtherLinesToNext: an event is not claimed while another of its aggregate is
+// due, running, delayed or dead.
+func TestClaimLeavesOtherLinesToNext(t *testing.T) {
+	r := newRig(t, false)
+	for _, state := range []string{Retrying, Running, Delayed, Dead} {
+		e := r.append(state, 2)
+		r.do(func(ctx context.Context, tx *store.Tx) error {
+			require.NoError(t, r.queue.Park(ctx, tx, &e[0], Wait{State: state}))
+			require.NoError(t, r.queue.Park(ctx, tx, &e[1], Wait{State: Blocked}))
+			_, err := r.queue.Claim(ctx, tx, e[0].Aggregate(), func(*outbox.Record) bool { return true })
+			return err
+		})
+		require.Equal(t, state+" blocked", r.states(state))
+	}
+}
+
 // TestGroupIsFoundByID: many others may be running.
 func TestGroupIsFoundByID(t *testing.T) {
 	r := newRig(t, false)
-	for _, query := range []string{selectLines, deleteGroup} {
-		steps := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, append([]any{"c", Running}, IDs([]string{"id"})...)...), "\n")
+	for _, query := range []string{selectLines[1], deleteGroup[1], selectLines[Group], deleteGroup[Group]} {
+		steps := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, GroupArgs("c", Running, make([]string, Group))...), "\n")
 		require.Contains(t, steps, "PRIMARY KEY (consumer=? AND event_id=?)", query)
 		require.NotContains(t, steps, "outlog_parked_due", query)
 	}

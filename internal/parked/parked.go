@@ -100,6 +100,16 @@ func (q Queue) Park(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait)
 	return q.insert(ctx, tx, r, w, `DO NOTHING`)
 }
 
+// ParkAt parks the log's event at a position as due now, and returns its id.
+func (q Queue) ParkAt(ctx context.Context, tx *store.Tx, position int64) (eventID string, err error) {
+	r := outbox.Record{Position: position}
+	if err := tx.QueryRowContext(ctx, `SELECT event_id, aggregate_type, aggregate_id FROM outbox WHERE position = ?`, position).
+		Scan(&r.EventID, &r.AggregateType, &r.AggregateID); err != nil {
+		return "", err
+	}
+	return r.EventID, q.Park(ctx, tx, &r, Wait{State: Retrying})
+}
+
 // Postpone is Park, and gives an event that is parked already its new state, time and
 // reason. Its attempts stay. With the cause Later it no longer counts as failing.
 func (q Queue) Postpone(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait) error {
@@ -188,13 +198,13 @@ func (q Queue) Start(ctx context.Context, tx *store.Tx, eventID string, alone bo
 // removed or taken over.
 var ErrNotRunning = errors.New("event is not running")
 
-// PutBack makes a running event due now, with no attempt counted. An earlier event of
-// its aggregate, redriven meanwhile, may have waited for it. Errors: ErrNotRunning.
-func (q Queue) PutBack(ctx context.Context, tx *store.Tx, eventID, reason string) error {
+// PutBack makes a running event due now, and keeps its attempts and its last error. An earlier
+// event of its aggregate, redriven meanwhile, may have waited for it. Errors: ErrNotRunning.
+func (q Queue) PutBack(ctx context.Context, tx *store.Tx, eventID string) error {
 	var a outbox.Aggregate
-	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, last_error = ?, alone = 0
+	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
 		WHERE consumer = ? AND event_id = ? AND state = 'running' RETURNING aggregate_type, aggregate_id`,
-		tx.Now().UnixMicro(), retry.Shorten(reason), q.Consumer, eventID), &a.Type, &a.ID)
+		tx.Now().UnixMicro(), q.Consumer, eventID), &a.Type, &a.ID)
 	if !found {
 		return cmp.Or(err, ErrNotRunning)
 	}

@@ -215,6 +215,7 @@ func TestPlans(t *testing.T) {
 	const due, line = "outlog_parked_due (consumer=? AND state=?", "outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=?"
 	for query, args := range map[string][]any{
 		selectItems + whereDue:          {"c", 1, 1, 3},
+		selectClaim:                     {"c", "order", "1"},
 		selectNextDue:                   {"c"},
 		"SELECT 1" + fromTooFar:         {"c", 1},
 		releaseNext[0]:                  {1, "c", "order", "1"},

@@ -1,0 +1,37 @@
+package store
+
+import (
+	"bytes"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestSlowWritesAreReportedRarely checks the warning for outlog's own callbacks, which this
+// file's are: it comes only after seconds, has no name of a function, and is not repeated soon.
+func TestSlowWritesAreReportedRarely(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "outlog.db")
+	synctest.Test(t, func(t *testing.T) {
+		var out bytes.Buffer
+		db, err := Open(t.Context(), Options{Path: path, Logger: slog.New(slog.NewTextHandler(&out, nil))})
+		require.NoError(t, err)
+		defer db.Close()
+		hold := func(times int, d time.Duration) int {
+			for range times {
+				require.NoError(t, db.Update(t.Context(), func(*Tx) error { time.Sleep(d); return nil }))
+			}
+			return strings.Count(out.String(), "level=WARN")
+		}
+		require.Zero(t, hold(20, time.Second))
+		require.Equal(t, 1, hold(20, 3*time.Second))
+		require.Contains(t, out.String(), "database writes are slow")
+		require.NotContains(t, out.String(), "callback")
+		time.Sleep(10 * time.Minute)
+		require.Equal(t, 2, hold(1, 3*time.Second))
+	})
+}
