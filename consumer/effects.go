@@ -220,6 +220,11 @@ func (x *effects) note(e *effect) {
 		x.c.failed(f)
 		return
 	}
+	if r.Skipped {
+		x.rate.giveBack()
+		x.c.pause.skipped(e.since)
+		return
+	}
 	answer := strings.ToValidUTF8(strings.Clone(r.Text[:min(len(r.Text), maxAnswerBytes)]), "\uFFFD")
 	x.c.succeeded(1, e.since, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.attempts + 1, Status: r.Status, Answer: answer}, true)
 }

@@ -144,11 +144,23 @@ func (p *pauser) failure(f *failure) {
 			p.begin("the receiver asks for delays: "+retry.FirstLine(f.text), throttledPace)
 		}
 	case f.own || f.kind != kindFailed && f.kind != kindRetryAfter: // it says nothing about other events
-		if p.pace != (pace{}) && !f.began.Before(p.began) {
-			p.until = time.Now()
-		}
+		p.probeAgain(f.began)
 	default:
 		p.eventFailed(f)
+	}
+}
+
+// skipped notes a call that began at the given time and has sent nothing.
+func (p *pauser) skipped(began time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.probeAgain(began)
+}
+
+// probeAgain allows the next probe at once, if a call that proved nothing was a probe.
+func (p *pauser) probeAgain(began time.Time) {
+	if p.pace != (pace{}) && !began.Before(p.began) {
+		p.until = time.Now()
 	}
 }
 

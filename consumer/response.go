@@ -16,6 +16,10 @@ type Response struct {
 	// group if this text differs only in numbers, ids and quoted text. If it is empty,
 	// the first line of the error is used.
 	Group string
+	// Skipped says that the handler has sent nothing, because the event is not meant for the
+	// receiver. If the handler returns nil, the event is finished, but the call proves nothing
+	// about the receiver: it ends no back-off, is not recorded, and does not use up Options.Rate.
+	Skipped bool
 }
 
 // Report records the receiver's response with the current call of a Do handler, so that

@@ -11,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/parked"
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -18,9 +19,10 @@ import (
 // everything or throttles, next to events that it always refuses. It then checks the receiver's
 // own ledger against the rules of scheduling.
 func TestScheduleModel(t *testing.T) {
-	for seed := range uint64(8) {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { playSchedule(t, rand.New(rand.NewPCG(seed, 36))) })
+	seed := testkit.Seed(t)
+	for history := range uint64(6) {
+		t.Run(fmt.Sprint("history ", history), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { playSchedule(t, rand.New(rand.NewPCG(seed, history))) })
 		})
 	}
 }

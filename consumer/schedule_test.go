@@ -282,6 +282,34 @@ func TestRate(t *testing.T) {
 	}
 }
 
+// TestSkippedProvesNothing: events that the handler skips are finished at once, and neither end
+// an outage nor use up the rate.
+func TestSkippedProvesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		o := polling(anyOptions(nil, func(ctx context.Context, e consumer.Event[[]byte]) error {
+			if e.AggregateID == "wanted" {
+				return consumer.Outage(errRefused)
+			}
+			consumer.Report(ctx, consumer.Response{Skipped: true})
+			return nil
+		}), time.Second)
+		o.Rate = 1
+		r.append(append(named("a", 20), "wanted")...)
+		c, _ := r.run(nil, o)
+		time.Sleep(time.Second / 2)
+		require.Equal(t, 20, r.count(`outlog_inbox`))
+		began := c.Status().PausedSince
+		r.append("b")
+		time.Sleep(5 * time.Second)
+		require.Equal(t, 21, r.count(`outlog_inbox`))
+		require.NotZero(t, began)
+		require.Equal(t, began, c.Status().PausedSince)
+		require.Zero(t, c.Status().LastSuccessAt)
+		require.Zero(t, r.count(`outlog_minutes WHERE delivered > 0`))
+	})
+}
+
 // TestResetWaitsOnlyForRunningEffects: a backlog of slow effects does not keep a reset waiting.
 func TestResetWaitsOnlyForRunningEffects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -147,6 +147,13 @@ func (l *limiter) take() {
 	}
 }
 
+// giveBack undoes take for a call that has sent nothing.
+func (l *limiter) giveBack() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.next = l.next.Add(-l.interval)
+}
+
 // left returns how long the next call has to wait, or a value that is not positive.
 func (l *limiter) left() time.Duration {
 	l.mu.Lock()
