@@ -26,7 +26,7 @@ var layers = [][]string{
 	{"internal/fleet"},
 	{"node", "internal/admin", "internal/headquarters"},
 	{"outlogtest", "examples/orders", "internal/deliver"},
-	{"internal/console"},
+	{"target", "internal/console"},
 	{"ops", "internal/terminal"},
 	{"internal/run", "internal/bench", "internal/trial"},
 	{"internal/cli"},

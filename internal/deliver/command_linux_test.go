@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"outlog/internal/testkit"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 )
 
 func shell(t *testing.T, script string, args ...string) *client {
@@ -119,4 +121,45 @@ func TestCommandDiesWithThisProcess(t *testing.T) {
 		stat, err := os.ReadFile("/proc/" + strconv.Itoa(child) + "/stat")
 		return err != nil || strings.Contains(string(stat), ") Z ")
 	}, time.Minute, time.Millisecond)
+}
+
+// TestCommandGetsSIGTERMFirst: its trap runs, and the attempt fails although the trap exits with 0.
+func TestCommandGetsSIGTERMFirst(t *testing.T) {
+	t.Parallel()
+	fifo := filepath.Join(t.TempDir(), "ready")
+	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
+	ctx, cancel := context.WithCancel(t.Context())
+	c, sent := shell(t, `trap "echo cleaned up; exit 0" TERM; echo > "$0"; while :; do sleep 0.05; done`, fifo), make(chan Result, 1)
+	go func() { sent <- c.send(ctx, event) }()
+	_, err := os.ReadFile(fifo)
+	require.NoError(t, err)
+	cancel()
+	r := testkit.Receive(t, sent)
+	require.Equal(t, Failed, r.Verdict)
+	require.Contains(t, r.Answer, "cleaned up")
+}
+
+// TestOrphansAreReaped, but no command loses its exit status to the reaper. A subreaper inherits
+// orphans as process 1 does.
+func TestOrphansAreReaped(t *testing.T) {
+	require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
+	defer func() { require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)) }()
+	ctx, stop := context.WithCancel(t.Context())
+	var reaper sync.WaitGroup
+	reaper.Go(func() {
+		for ctx.Err() == nil {
+			reap()
+		}
+	})
+	defer reaper.Wait()
+	defer stop()
+	c := shell(t, `sleep 0.01 >/dev/null 2>&1 & printf $!; exit 3`)
+	for range 10 {
+		r := c.send(t.Context(), event)
+		require.Equal(t, 3, r.Code, r.Status)
+		require.Eventually(t, func() bool {
+			_, err := os.Stat("/proc/" + r.Answer)
+			return err != nil
+		}, time.Minute, time.Millisecond)
+	}
 }

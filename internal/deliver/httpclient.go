@@ -11,6 +11,8 @@ import (
 	"net/http/httptrace"
 	"net/url"
 	"os"
+	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -25,8 +27,11 @@ import (
 // finds the new server after a failover.
 type httpClient struct {
 	url    *url.URL
+	proxy  *url.URL // nil for direct connections
 	dialer *net.Dialer
-	tls    *tls.Config // nil means the system's roots
+	tls    func() (*tls.Config, error)
+	// hangUpWithin is how long a new connection must stay open to show that a server is behind it.
+	hangUpWithin time.Duration
 
 	mu   sync.Mutex
 	pool *pool // nil until the next request
@@ -47,8 +52,6 @@ const (
 	// so that a receiver that refuses everything is not flooded with handshakes too.
 	failuresPerPool = 3
 	shortestPool    = time.Second
-	// hangUpWithin is how long a new connection must stay open to show that a server is behind it.
-	hangUpWithin = 500 * time.Millisecond
 )
 
 // unreachable is the error of a request that no server has seen.
@@ -56,8 +59,41 @@ type unreachable struct{ error }
 
 func (u *unreachable) Error() string { return "no connection: " + u.error.Error() }
 
-func newHTTPClient(u *url.URL, g guard) *httpClient {
-	return &httpClient{url: u, dialer: g.dialer()}
+// newHTTPClient checks the URL of the setting key, and returns a client for it. Its errors
+// do not quote a URL, which may be secret. The address rules judge the proxy if there is
+// one, because only the proxy resolves the server's name.
+func newHTTPClient(key, address, proxy string, n Network) (*httpClient, error) {
+	u, err := url.Parse(address)
+	switch {
+	case err != nil:
+		return nil, wrong(key, "not a URL")
+	case u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+		return nil, wrong(key, "not an http or https URL; begin it with https://, or http:// on this machine")
+	case !hasValidPort(u):
+		return nil, wrong(key, "the port must be 1 to 65535")
+	case u.User != nil:
+		return nil, wrong(key, "user and password are not allowed in the URL; remove them, and write headers: {Authorization: env:NAME}")
+	}
+	c := &httpClient{url: u, tls: n.tlsConfig, hangUpWithin: 500 * time.Millisecond}
+	peer := u
+	if proxy != "" {
+		key = "proxy"
+		if peer, err = url.Parse(proxy); err != nil || !slices.Contains([]string{"http", "https", "socks5"}, peer.Scheme) || peer.Hostname() == "" || !hasValidPort(peer) {
+			return nil, wrong(key, "not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
+		}
+		c.proxy = peer
+	}
+	g := n.guard(peer.Hostname(), peer.Scheme != "https")
+	if err := g.precheck(); err != nil {
+		return nil, wrong(key, "%v", err)
+	}
+	c.dialer = g.dialer()
+	return c, nil
+}
+
+func hasValidPort(u *url.URL) bool {
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	return u.Port() == "" || err == nil && port > 0
 }
 
 // do sends a request, and returns the response with the beginning of its body.
@@ -69,7 +105,7 @@ func (c *httpClient) do(ctx context.Context, build func() *http.Request) (*http.
 	if err != nil && reused && ctx.Err() == nil {
 		resp, body, _, err = c.once(ctx, build())
 	}
-	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil {
+	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil && c.proxy == nil {
 		if cause := c.hangsUp(ctx); cause != nil {
 			err = &unreachable{cause}
 		}
@@ -84,7 +120,10 @@ func (c *httpClient) once(ctx context.Context, r *http.Request) (resp *http.Resp
 		GetConn: func(string) { connected.Store(false); old.Store(false) },
 		GotConn: func(info httptrace.GotConnInfo) { connected.Store(true); old.Store(info.Reused) },
 	}
-	p := c.acquire()
+	p, err := c.acquire()
+	if err != nil {
+		return nil, nil, false, &unreachable{err}
+	}
 	resp, err = p.RoundTrip(r.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	if err != nil {
 		c.release(p, true, false)
@@ -108,16 +147,20 @@ func plain(err error) error {
 }
 
 // acquire returns the current pool. The caller must release it.
-func (c *httpClient) acquire() *pool {
+func (c *httpClient) acquire() (*pool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pool == nil {
+		config, err := c.tls()
+		if err != nil {
+			return nil, err
+		}
 		c.pool = &pool{created: time.Now(), Transport: &http.Transport{
-			DialContext: c.dialer.DialContext, TLSClientConfig: c.tls.Clone(), TLSHandshakeTimeout: connectTimeout, ForceAttemptHTTP2: true, DisableCompression: true,
-			MaxIdleConnsPerHost: DefaultPullConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: readBytes}}
+			Proxy: http.ProxyURL(c.proxy), DialContext: c.dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: connectTimeout, ForceAttemptHTTP2: true, DisableCompression: true,
+			MaxIdleConnsPerHost: maxConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: readBytes}}
 	}
 	c.pool.users++
-	return c.pool
+	return c.pool, nil
 }
 
 // release records how a request ended. It closes a replaced pool after its last request.
@@ -138,7 +181,13 @@ func (c *httpClient) release(p *pool, broken, succeeded bool) {
 }
 
 // close closes the connections. No request is running.
-func (c *httpClient) close() { c.release(c.acquire(), true, false) }
+func (c *httpClient) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pool != nil {
+		c.pool.CloseIdleConnections()
+	}
+}
 
 // hangsUp returns an error if the server closes a new connection before it has received a request.
 //
@@ -156,16 +205,19 @@ func (c *httpClient) hangsUp(ctx context.Context) error {
 		return nil // the server accepted the request and is gone now, perhaps because of the event
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(hangUpWithin)) // if this fails, so does the read
+	_ = conn.SetDeadline(time.Now().Add(c.hangUpWithin)) // if this fails, so does the read
 	if c.url.Scheme == "https" {
-		config := cmp.Or(c.tls.Clone(), &tls.Config{})
+		config, err := c.tls()
+		if err != nil {
+			return err
+		}
 		config.ServerName = c.url.Hostname()
 		secure := tls.Client(conn, config)
 		if secure.HandshakeContext(ctx) != nil {
 			return nil // the next request will report this as an outage
 		}
 		conn = secure
-		_ = conn.SetDeadline(time.Now().Add(hangUpWithin))
+		_ = conn.SetDeadline(time.Now().Add(c.hangUpWithin))
 	}
 	_, err = conn.Read(make([]byte, 1))
 	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {

@@ -30,7 +30,7 @@ func newMask(secrets []string) (m mask) {
 		for _, part := range partsOf(secret) {
 			quoted, _ := json.Marshal(part) // a string always encodes
 			inJSON := string(quoted[1 : len(quoted)-1])
-			m = append(m, part, inJSON, strings.ReplaceAll(inJSON, "/", `\/`), html.EscapeString(part), url.QueryEscape(part), url.PathEscape(part))
+			m = append(m, part, inJSON, strings.ReplaceAll(part, "/", `\/`), strings.ReplaceAll(inJSON, "/", `\/`), html.EscapeString(part), url.QueryEscape(part), url.PathEscape(part))
 		}
 	}
 	slices.Sort(m)

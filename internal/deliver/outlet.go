@@ -92,6 +92,7 @@ func (o *outlet) handle(ctx context.Context, e consumer.Event[[]byte], replaced 
 		return handedOver.Err()
 	}
 	o.forget(id, f)
+	consumer.Report(ctx, f.result.response())
 	if f.result.Verdict == Gone {
 		_, err := admin.Pause(ctx, o.set.node.Store(), o.env.Name, health.GoneReason)
 		return errors.Join(f.result.Err(), err)
@@ -209,7 +210,8 @@ func (o *outlet) apply(c *client) error {
 	old := o.client
 	keep := old != nil && !o.removed && old.link.puller() == c.link.puller() &&
 		same(old.spec.Types, c.spec.Types) && same(old.spec.schedule(), c.spec.schedule())
-	if old != nil && !keep {
+	consuming := old != nil && !isClosed(o.replaced)
+	if consuming && !keep {
 		close(o.replaced)
 	}
 	o.use(c)
@@ -217,7 +219,7 @@ func (o *outlet) apply(c *client) error {
 	if keep {
 		return nil
 	}
-	if old != nil {
+	if consuming {
 		if err := o.stopConsumer(); err != nil {
 			return err
 		}

@@ -26,7 +26,7 @@ func (*Pull) Check() error { return nil }
 // Open implements Target. It restores the leases of the previous process, so that each event
 // stays with the worker that has it.
 func (*Pull) Open(env Env) (Sender, error) {
-	q := &queue{backlog: env.Backlog, made: make(chan struct{}, 1), released: make(chan struct{}),
+	q := &queue{backlog: env.Backlog, fetchTime: 2 * time.Second, made: make(chan struct{}, 1), released: make(chan struct{}),
 		leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: targetFile(env.Dir, "leases", env.Name)}}
 	entries, err := q.book.open()
 	if err != nil {
@@ -45,9 +45,12 @@ func (*Pull) Open(env Env) (Sender, error) {
 
 // queue is the sender of a Pull.
 type queue struct {
-	backlog  func(ctx context.Context) bool
-	made     chan struct{} // capacity 1: a request has arrived
-	released chan struct{} // closed by Release
+	backlog func(ctx context.Context, leased int) bool
+	// fetchTime is how long a request waits at least while events are due. The consumer reads
+	// them only when a worker asks, so even wait=0s must give it time.
+	fetchTime time.Duration
+	made      chan struct{} // capacity 1: a request has arrived
+	released  chan struct{} // closed by Release
 
 	mu     sync.Mutex
 	asking []*request        // in order of arrival
@@ -89,11 +92,10 @@ const (
 	// gather is how long a request that has an event waits for more, because events from one
 	// read of the log arrive together.
 	gather = 2 * time.Millisecond
+	// fetchPoll is how often a request whose wait is over checks whether events are still due.
+	fetchPoll = 10 * time.Millisecond
 	// responseBytes is the size after which a response takes no further event.
 	responseBytes = 8 << 20
-	// fetchTime is how long a request waits at least while events are due. The consumer reads
-	// them only when a worker asks, so even wait=0s must give it time.
-	fetchTime = 2 * time.Second
 )
 
 var (
@@ -219,9 +221,6 @@ func (q *queue) extend(receipt string, d time.Duration) bool {
 // ask waits for up to most events, and leases them for d. It returns none when wait is over,
 // ctx ends or the queue is released.
 func (q *queue) ask(ctx context.Context, most int, wait, d time.Duration) []offer {
-	if wait < fetchTime && q.backlog != nil && q.backlog(ctx) {
-		wait = fetchTime
-	}
 	r := &request{most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
 	q.mu.Lock()
 	if !isClosed(q.released) {
@@ -232,20 +231,39 @@ func (q *queue) ask(ctx context.Context, most int, wait, d time.Duration) []offe
 	case q.made <- struct{}{}:
 	default:
 	}
-	select {
-	case <-r.begun:
-		select {
-		case <-r.full:
-		case <-time.After(gather):
-		}
-	case <-time.After(wait):
-	case <-q.released:
-	case <-ctx.Done():
-	}
+	q.await(ctx, r, wait)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.asking = slices.DeleteFunc(q.asking, func(other *request) bool { return other == r })
 	return r.offers
+}
+
+// await returns when a request can be answered.
+func (q *queue) await(ctx context.Context, r *request, wait time.Duration) {
+	fetched := time.Now().Add(q.fetchTime)
+	for timer := time.NewTimer(wait); ; timer.Reset(fetchPoll) {
+		select {
+		case <-r.begun:
+			select {
+			case <-r.full:
+			case <-time.After(gather):
+			case <-ctx.Done():
+			}
+		case <-timer.C:
+			if q.backlog != nil && time.Now().Before(fetched) && q.backlog(ctx, q.leased()) {
+				continue
+			}
+		case <-q.released:
+		case <-ctx.Done():
+		}
+		return
+	}
+}
+
+func (q *queue) leased() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.leases)
 }
 
 // Release implements Puller. The leases stay in the file for the next process.

@@ -122,7 +122,7 @@ func (a *workerAnswer) refusal() Result {
 	if a.After != "" {
 		return Result{Verdict: Deferred, After: a.after, Status: "the worker postponed it", Answer: a.Error}
 	}
-	return Result{Status: "the worker refused it", Answer: a.Error}
+	return Result{Status: "the worker refused it", Answer: a.Error, GroupByAnswer: true}
 }
 
 // serveAnswer applies an action to each receipt of a request. A receipt whose lease has ended

@@ -1,6 +1,7 @@
 package deliver
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"io"
@@ -9,10 +10,13 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
@@ -261,4 +265,62 @@ func TestPullRefusesNonsense(t *testing.T) {
 	}
 	status, text := d.post(t, "/pull/reports/nack", `{"receipts":["x"],"after":"soon"}`)
 	require.Equal(t, 400, status, text)
+}
+
+// TestExtendedLeaseOutlastsARestart: the next process knows the new end.
+func TestExtendedLeaseOutlastsARestart(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		d := openDesk(t, dir)
+		a := d.send(t, "a")
+		got, _ := d.pull(t, "?lease=10s")
+		d.post(t, "/pull/reports/extend?lease=1h", receipts(got...))
+		d.Close()
+		<-a
+		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 503, status, "the worker is asked to repeat it: %s", text)
+
+		time.Sleep(time.Minute)
+		status, text = openDesk(t, dir).post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 200, status, text)
+	})
+}
+
+// TestDisconnectedWorkerReturnsItsEvents at once, and without using up an attempt.
+func TestDisconnectedWorkerReturnsItsEvents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		ctx, disconnect := context.WithCancel(t.Context())
+		go d.handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "POST", "/pull/reports?max=2", nil))
+		a := d.send(t, "a")
+		synctest.Wait() // the request has one event, and waits for a second
+		began := time.Now()
+		disconnect()
+		require.EqualError(t, <-a, noWorker.Status)
+		require.Zero(t, time.Since(began))
+	})
+}
+
+// TestLeasedEventsCostNoMemory: a response is limited in bytes, and once it is written nothing
+// refers to its documents.
+func TestLeasedEventsCostNoMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		answered := make(chan []string)
+		go func() { got, _ := d.pull(t, "?max=100"); answered <- got }()
+		var documents []weak.Pointer[byte]
+		for i := 0; i < 100; i++ {
+			if synctest.Wait(); d.Room() == 0 {
+				break
+			}
+			body := []byte(`{"type":"OrderPlaced","id":"` + strings.Repeat("x", 1<<20) + `"}`)
+			documents = append(documents, weak.Make(&body[0]))
+			go d.Send(t.Context(), Event{ID: strconv.Itoa(i), Body: body})
+		}
+		require.Len(t, <-answered, responseBytes>>20)
+		runtime.GC()
+		for _, document := range documents {
+			require.True(t, document.Value() == nil)
+		}
+	})
 }

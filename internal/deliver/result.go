@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"errors"
+	"strings"
 	"time"
 
 	"outlog/consumer"
@@ -18,6 +19,9 @@ type Result struct {
 	// Answer is the receiver's own text: a response body, a command's output or a worker's
 	// error. It is stored with the attempt, and never logged.
 	Answer string
+	// GroupByAnswer is true if Status does not tell failures apart, so the first line of
+	// Answer must.
+	GroupByAnswer bool
 	// After is the delay that the receiver asked for, with Throttled and Deferred.
 	After time.Duration
 	// Unauthorized is true if the receiver refused the credentials.
@@ -46,6 +50,15 @@ var verdictNames = [...]string{"failed", "delivered", "abandoned", "invalid", "o
 
 func (v Verdict) String() string { return verdictNames[v] }
 
+// response returns what the consumer stores with the attempt.
+func (r Result) response() consumer.Response {
+	response := consumer.Response{Status: r.Code, Text: r.Answer}
+	if r.GroupByAnswer {
+		response.Group = r.Status + ": " + strings.TrimSpace(r.Answer)
+	}
+	return response
+}
+
 // Err returns nil if the event was delivered. Otherwise the error has Status on its first
 // line and Answer below, and tells a consumer what to do next.
 func (r Result) Err() error {
@@ -64,7 +77,9 @@ func (r Result) Err() error {
 		return consumer.Permanent(err)
 	case Outage:
 		return consumer.Outage(err)
-	case Throttled, Deferred:
+	case Throttled:
+		return consumer.Throttled(err, r.After)
+	case Deferred:
 		return consumer.Later(err, r.After)
 	case Returned, Gone:
 		return consumer.Later(err, 0)

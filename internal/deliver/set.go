@@ -1,7 +1,9 @@
 package deliver
 
 import (
+	"cmp"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -11,7 +13,6 @@ import (
 	"sync"
 
 	"outlog/consumer"
-	"outlog/internal/parked"
 	"outlog/internal/web"
 	"outlog/node"
 )
@@ -27,7 +28,7 @@ type Set struct {
 	background sync.WaitGroup // senders and removed targets that wait for their last attempts
 
 	mu      sync.Mutex
-	outlets map[string]*outlet
+	outlets map[string]*outlet // also of removed targets, which may come back for a result
 }
 
 // Changes lists the targets by what Apply did to them.
@@ -119,13 +120,20 @@ func (s *Set) plan(ctx context.Context, specs []Spec) (plans []plan, err error) 
 func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 	if p.outlet = s.outlet(spec.Name); p.outlet != nil {
 		p.before = p.outlet.current()
+	} else if slices.ContainsFunc(s.node.Status().Consumers, func(c consumer.Status) bool { return c.Name == spec.Name }) {
+		return p, fmt.Errorf("the node already has a consumer named %q", spec.Name)
 	} else {
-		env := Env{Name: spec.Name, Dir: s.dir, Backlog: func(ctx context.Context) bool { return s.backlog(ctx, spec.Name) }}
+		env := Env{Name: spec.Name, Dir: s.dir, Backlog: func(ctx context.Context, leased int) bool { return s.backlog(ctx, spec.Name, leased) }}
 		p.outlet = &outlet{set: s, env: env, log: s.log.With("target", spec.Name), flights: map[string]*flight{}}
 	}
-	if err := CheckStart(ctx, s.node.Store(), spec); err != nil {
+	start, err := spec.start(ctx, s.node.Store())
+	if err != nil {
 		return p, err
 	}
+	if p.before == nil && start != cmp.Or(spec.Start, consumer.Now) {
+		p.outlet.log.Warn("the log is new, so the target begins with the first event instead of its from position")
+	}
+	spec.Start = start
 	if p.after, err = newClient(spec, p.outlet.env, p.before); err == nil {
 		_, err = consumer.New(s.node.Store(), s.node.Log(), nil, p.outlet.options(p.after, nil))
 	}
@@ -144,9 +152,6 @@ func (s *Set) retire(o *outlet) error {
 			return nil
 		}
 		close(replaced)
-		s.mu.Lock()
-		delete(s.outlets, o.env.Name)
-		s.mu.Unlock()
 		return o.stopConsumer()
 	}
 	if len(running) == 0 {
@@ -191,16 +196,19 @@ func (s *Set) Close() {
 	s.background.Wait()
 }
 
-// backlog reports whether a target that is not paused has unread or due events.
-func (s *Set) backlog(ctx context.Context, name string) bool {
+// selectBacklog asks whether the target ?1 has events that it has not read, that are due at
+// ?2, or that are on their way to or from a worker because more are running than the ?3 leased.
+const selectBacklog = `SELECT NOT paused AND (position < (SELECT coalesce(max(position), 0) FROM outbox)
+	OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2)
+	OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2)
+	OR (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') > ?3)
+	FROM outlog_consumers WHERE name = ?1`
+
+// backlog implements Env.Backlog.
+func (s *Set) backlog(ctx context.Context, name string, leased int) (due bool) {
 	db := s.node.Store()
-	var paused, unread bool
-	err := db.Reader().QueryRowContext(ctx, `SELECT paused, position < (SELECT coalesce(max(position), 0) FROM outbox) FROM outlog_consumers WHERE name = ?`, name).Scan(&paused, &unread)
-	if err != nil || paused {
-		return false
-	}
-	due, err := parked.Queue{Consumer: name}.NextDue(ctx, db.Reader())
-	return unread || err == nil && !due.IsZero() && !due.After(db.Now())
+	err := db.Reader().QueryRowContext(ctx, selectBacklog, name, db.Now().UnixMicro(), leased).Scan(&due)
+	return due || errors.Is(err, sql.ErrNoRows) // a new target has not registered yet
 }
 
 func (s *Set) outlet(name string) *outlet {

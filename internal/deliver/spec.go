@@ -40,15 +40,17 @@ type Spec struct {
 // Defaults of a Spec. With these delays, 25 attempts take about three days.
 const (
 	DefaultConcurrency     = 8
-	DefaultPullConcurrency = 1024
+	DefaultPullConcurrency = maxConcurrency
 	DefaultTimeout         = 30 * time.Second
 	DefaultAttempts        = 25
 	DefaultBackoffMin      = 10 * time.Second
 	DefaultBackoffMax      = 5*time.Hour + 45*time.Minute
 )
 
-// longestAttempt limits a timeout and a lease.
-const longestAttempt = 24 * time.Hour
+const (
+	maxConcurrency = 1024
+	longestAttempt = 24 * time.Hour // of a timeout or a lease
+)
 
 // Describe returns the description of the target, with known secrets masked.
 func (s Spec) Describe() Description {
@@ -73,7 +75,7 @@ func (s Spec) withDefaults() Spec {
 // any of them requires a new consumer.
 func (s Spec) schedule() consumer.Options {
 	o := consumer.Options{Name: s.Name, MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax,
-		Concurrency: s.Concurrency, NewTypes: consumer.FromNow, OutOfProcess: true,
+		Concurrency: s.Concurrency, Rate: s.Rate, NewTypes: consumer.FromNow, OutOfProcess: true,
 		HandlerTimeout: longestAttempt} // each attempt has its own timeout, which outlives a reload
 	if s.Skip {
 		o.OnDead = consumer.Skip
@@ -84,10 +86,26 @@ func (s Spec) schedule() consumer.Options {
 // CheckStart returns an error if the target cannot begin in this log, because its position
 // is beyond the newest event or was pruned.
 func CheckStart(ctx context.Context, db *store.DB, s Spec) error {
-	if err := cmp.Or(s.Start, consumer.Now).Check(ctx, db.Reader(), s.Name); err != nil {
-		return fmt.Errorf("deliver.%s.from: %w", s.Name, err)
+	_, err := s.start(ctx, db)
+	return err
+}
+
+// start returns where the target begins in this log. A log that has never had an event may
+// replace a lost one, whose positions mean nothing here, so a position becomes Beginning.
+func (s Spec) start(ctx context.Context, db *store.DB) (consumer.Start, error) {
+	start := cmp.Or(s.Start, consumer.Now)
+	var unused bool
+	err := db.Reader().QueryRowContext(ctx, `SELECT pruned_through = 0 AND NOT EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&unused)
+	if unused && start != consumer.Now && start != consumer.At(0) {
+		start = consumer.Beginning
 	}
-	return nil
+	if err == nil {
+		err = start.Check(ctx, db.Reader(), s.Name)
+	}
+	if err != nil {
+		return start, fmt.Errorf("deliver.%s.from: %w", s.Name, err)
+	}
+	return start, nil
 }
 
 // ParseRate reads a rate such as "10/s", "600/m" or "5/10s", and returns events per second.

@@ -32,8 +32,9 @@ type Description struct {
 type Env struct {
 	Name string // of the target
 	Dir  string // the data directory, for files that outlog keeps for the target
-	// Backlog reports whether an event is due for the target. It may be nil.
-	Backlog func(ctx context.Context) bool
+	// Backlog reports whether an event is due for the target, apart from those that are
+	// leased to workers. It may be nil.
+	Backlog func(ctx context.Context, leased int) bool
 }
 
 // Sender delivers events to an opened target.

@@ -29,8 +29,9 @@ type Webhook struct {
 	Secrets []string
 	// Headers are sent with each request.
 	Headers map[string]string
-	// Allow lists the private addresses and networks that the URL's name may resolve to.
-	Allow []string
+	// Proxy is the URL of an HTTP or SOCKS5 proxy. Proxies from the environment are never used.
+	Proxy string
+	Network
 }
 
 // Describe implements Target. It leaves out the path and the query, which often hold a token.
@@ -71,7 +72,6 @@ func (w *Webhook) SigningSecret(env Env) (Secret, error) {
 
 // hook is the sender of a Webhook.
 type hook struct {
-	url    *url.URL
 	keys   []Secret
 	header http.Header
 	client *httpClient
@@ -80,17 +80,13 @@ type hook struct {
 // parse checks the settings and converts them.
 func (w *Webhook) parse() (*hook, error) {
 	h := &hook{}
-	allow, errAllow := parseAllow(w.Allow)
-	var errURL, errHeaders error
-	if h.url, errURL = parseHTTPURL("webhook", w.URL); errURL == nil {
-		g := newGuard(h.url.Hostname(), h.url.Scheme == "http", allow)
-		if err := g.precheck(); err != nil {
-			errURL = wrong("webhook", "%v", err)
-		}
-		h.client = newHTTPClient(h.url, g)
-	}
+	var errClient, errHeaders error
+	h.client, errClient = newHTTPClient("webhook", w.URL, w.Proxy, w.Network)
 	h.header, errHeaders = parseHeaders(w.Headers)
-	errs := []error{errAllow, errURL, errHeaders}
+	errs := []error{w.Network.check(), errClient, errHeaders}
+	if errClient == nil && h.client.url.Scheme == "http" && w.Proxy == "" {
+		errs = append(errs, w.Network.withoutTLS())
+	}
 	for i, text := range w.Secrets {
 		key, err := ParseSecret(text)
 		if err != nil {
@@ -99,24 +95,6 @@ func (w *Webhook) parse() (*hook, error) {
 		h.keys = append(h.keys, key)
 	}
 	return h, errors.Join(errs...)
-}
-
-// parseHTTPURL reads the URL of a setting. Its errors do not quote the URL, which may be secret.
-func parseHTTPURL(key, text string) (*url.URL, error) {
-	u, err := url.Parse(text)
-	if err != nil {
-		return nil, wrong(key, "not a URL")
-	}
-	port, err := strconv.ParseUint(u.Port(), 10, 16)
-	switch {
-	case u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
-		return nil, wrong(key, "not an http or https URL; begin it with https://, or http:// on this machine")
-	case u.Port() != "" && (err != nil || port == 0):
-		return nil, wrong(key, "the port must be 1 to 65535")
-	case u.User != nil:
-		return nil, wrong(key, "user and password are not allowed in the URL; remove them, and write headers: {Authorization: env:NAME}")
-	}
-	return u, nil
 }
 
 // reservedHeaders are set by outlog or by the HTTP protocol, so a configured value would
@@ -161,7 +139,11 @@ func IsSecretHeader(name string) bool {
 }
 
 func (h *hook) secrets() []string {
-	list := urlTokens(h.url, shortestToken)
+	list := urlTokens(h.client.url, shortestToken)
+	if proxy := h.client.proxy; proxy != nil {
+		password, _ := proxy.User.Password()
+		list = append(list, password)
+	}
 	for _, key := range h.keys {
 		list = append(list, key.Reveal())
 	}
@@ -190,7 +172,7 @@ func (h *hook) Send(ctx context.Context, e Event) Result {
 
 // request returns the signed request for an event.
 func (h *hook) request(ctx context.Context, e Event, now time.Time) *http.Request {
-	r := &http.Request{Method: http.MethodPost, URL: h.url, Host: cmp.Or(h.header.Get("Host"), h.url.Host), Header: h.header.Clone(), Body: http.NoBody}
+	r := &http.Request{Method: http.MethodPost, URL: h.client.url, Host: cmp.Or(h.header.Get("Host"), h.client.url.Host), Header: h.header.Clone(), Body: http.NoBody}
 	if len(e.Body) > 0 {
 		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(e.Body)), int64(len(e.Body))
 	}

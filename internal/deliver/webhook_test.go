@@ -229,7 +229,7 @@ func TestGuard(t *testing.T) {
 		if c.allow != "" {
 			allow = prefixes(strings.Fields(c.allow)...)
 		}
-		require.NoError(t, (&Webhook{URL: c.url, Allow: strings.Fields(c.allow)}).Check())
+		require.NoError(t, (&Webhook{URL: c.url, Network: Network{Allow: strings.Fields(c.allow)}}).Check())
 		g := newGuard(u.Hostname(), u.Scheme == "http", allow)
 		for _, group := range []struct {
 			ips  []string
@@ -256,7 +256,7 @@ func TestGuardJudgesWhenConnecting(t *testing.T) {
 	// The same server under a public name, which its owner has pointed at this machine.
 	h := c.link.Sender.(*hook)
 	h.client.close()
-	h.client = newHTTPClient(h.url, newGuard("crm.example", false, nil))
+	h.client.pool, h.client.dialer = nil, newGuard("crm.example", false, nil).dialer()
 	require.ErrorContains(t, c.send(t.Context(), event).Err(), errAddress.Error())
 	require.False(t, reached.Load())
 }

@@ -100,7 +100,7 @@ var wrong = []struct {
 	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n   types: [a]\n", ":5:4: this line is not indented like its neighbours", false},
 	{"database: app.db\ndeliver:\n  crm: http://localhost/\n", ":3:8: here is a string, where a mapping belongs: { key: value }", false},
 	{"database: app.db\ndeliver:\n  crm: { webhook: '${HOOK}' }\n", "write env:NAME for a value of the environment", true},
-	{"database: app.db\ndeliver:\n  mail: { command: [no-program] }\n", "write ./no-program for the file beside the configuration", true},
+	{"database: app.db\ndeliver:\n  mail: { command: [no-program] }\n", "write ./no-program for the file next to the configuration", true},
 	{"- app.db\n", ":1:1: here is a sequence, where a mapping belongs", false},
 	{"databse: app.db\n", ":1:1: unknown key databse; did you mean database?", false},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, typs: [a] }\n", ":3:40: unknown key deliver.crm.typs; did you mean types?", false},

@@ -406,7 +406,7 @@ func TestReasons(t *testing.T) {
 	missing.Databases, missing.Dir = []string{filepath.Join(a.dir, "later.db")}, filepath.Join(a.dir, "later")
 	s = launch(t, missing)
 	require.Eventually(t, func() bool {
-		list := s.reasons(t.Context())
+		list := s.sourceReasons(t.Context())
 		return len(list) == 1 && list[0].NotReady && strings.HasPrefix(list[0].Detail, "waiting for the application: ")
 	}, time.Minute, 10*time.Millisecond)
 }
@@ -510,7 +510,7 @@ func TestRefusedRowIsNamed(t *testing.T) {
 		t.Helper()
 		var list []node.Reason
 		require.Eventually(t, func() bool {
-			list = s.reasons(t.Context())
+			list = s.sourceReasons(t.Context())
 			return len(list) == 1 && list[0].Detail == detail
 		}, time.Minute, 10*time.Millisecond)
 		return list[0]

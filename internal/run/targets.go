@@ -120,7 +120,7 @@ func (c *Config) webhook(d *document, at string, v target, t *Target) error {
 		}
 		return value
 	}
-	w := &deliver.Webhook{URL: resolve(c.value, "webhook", v.Webhook), Allow: v.Allow, Headers: map[string]string{}}
+	w := &deliver.Webhook{URL: resolve(c.value, "webhook", v.Webhook), Network: deliver.Network{Allow: v.Allow}, Headers: map[string]string{}}
 	for _, reference := range v.Secrets {
 		w.Secrets = append(w.Secrets, resolve(c.secret, "secrets", reference))
 	}

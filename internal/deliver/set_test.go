@@ -1,0 +1,360 @@
+package deliver
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/testkit"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// running is a Set on a running node.
+type running struct {
+	*Set
+	*desk  // for the pull target "reports"
+	t      *testing.T
+	logged *testkit.Lines
+}
+
+func start(t *testing.T, specs ...Spec) *running {
+	t.Helper()
+	dir, logged, mux := t.TempDir(), &testkit.Lines{}, http.NewServeMux()
+	n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
+	require.NoError(t, err)
+	r := &running{Set: NewSet(n, dir), desk: &desk{handler: mux}, t: t, logged: logged}
+	r.Routes(mux)
+	ended := make(chan error, 1)
+	go func() { ended <- n.Run(t.Context()) }()
+	t.Cleanup(func() {
+		r.Set.Release()
+		require.NoError(t, testkit.Receive(t, ended))
+		r.Set.Close()
+		require.NoError(t, n.Close())
+	})
+	r.apply(specs...)
+	return r
+}
+
+// apply reloads. New targets begin with the oldest event.
+func (r *running) apply(specs ...Spec) Changes {
+	r.t.Helper()
+	for i := range specs {
+		specs[i].Start = consumer.Beginning
+	}
+	changes, err := r.Apply(r.t.Context(), specs)
+	require.NoError(r.t, err)
+	return changes
+}
+
+// emit appends an event of an order, and returns its position.
+func (r *running) emit(order string, payload any) (position int64) {
+	r.t.Helper()
+	require.NoError(r.t, r.node.Update(r.t.Context(), func(tx *store.Tx) error {
+		at, err := r.node.Append(r.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: order, Type: "OrderPlaced", Data: payload})
+		if err == nil {
+			position = at[0].Position
+		}
+		return err
+	}))
+	return position
+}
+
+// await waits until a query returns want.
+func (r *running) await(want, query string) {
+	r.t.Helper()
+	var got string
+	for deadline := time.Now().Add(time.Minute); got != want && time.Now().Before(deadline); time.Sleep(2 * time.Millisecond) {
+		require.NoError(r.t, r.node.Store().Reader().QueryRow("SELECT coalesce(("+query+"), '')").Scan(&got))
+	}
+	require.Equal(r.t, want, got, query)
+}
+
+// finished waits until every event is delivered.
+func (r *running) finished() {
+	r.t.Helper()
+	r.await("0", `SELECT (SELECT count(*) FROM outlog_parked) + count(*) FROM outlog_consumers WHERE position < (SELECT max(position) FROM outbox)`)
+}
+
+// scripted is a kind of target whose attempts the test answers.
+type scripted struct {
+	Label    string
+	Attempts chan attempt
+	Senders  *atomic.Int32 // senders that are not closed
+}
+
+type attempt struct {
+	label     string
+	Aggregate string `json:"aggregate_id"`
+	Payload   int
+	ctx       context.Context
+	result    chan Result
+}
+
+func script() *scripted {
+	return &scripted{Attempts: make(chan attempt, 1000), Senders: new(atomic.Int32)}
+}
+
+func (s scripted) as(label string) *scripted { s.Label = label; return &s }
+
+func (*scripted) Describe(string) Description { return Description{Kind: "scripted"} }
+func (*scripted) Check() error                { return nil }
+func (s *scripted) Open(Env) (Sender, error)  { s.Senders.Add(1); return s, nil }
+func (s *scripted) Close()                    { s.Senders.Add(-1) }
+
+func (s *scripted) Send(ctx context.Context, e Event) Result {
+	a := attempt{label: s.Label, ctx: ctx, result: make(chan Result, 1)}
+	_ = json.Unmarshal(e.Body, &a)
+	s.Attempts <- a
+	select {
+	case r := <-a.result:
+		return r
+	case <-ctx.Done():
+		return Result{Status: context.Cause(ctx).Error()}
+	}
+}
+
+var accepted = Result{Verdict: Delivered, Status: "accepted"}
+
+// TestReloadLetsDeliveriesFinish: new events use the new settings at once, and a running
+// attempt is neither cut off nor repeated, whichever setting changes.
+func TestReloadLetsDeliveriesFinish(t *testing.T) {
+	t.Parallel()
+	s := script()
+	for name, next := range map[string]Spec{
+		"the sender":   {To: s.as("new")},
+		"the consumer": {To: s.as("old"), Attempts: 3},
+		"both":         {To: s.as("new"), Types: []string{"Order*"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := start(t, Spec{Name: "crm", To: s.as("old"), Timeout: time.Hour})
+			r.emit("slow", 1)
+			r.emit("slow", 2)
+			slow := testkit.Receive(t, s.Attempts)
+			next.Name = "crm"
+			require.Equal(t, Changes{Changed: []string{"crm"}}, r.apply(next))
+			require.Equal(t, Changes{Unchanged: []string{"crm"}}, r.apply(next))
+
+			r.emit("other", 3)
+			a := testkit.Receive(t, s.Attempts)
+			require.Equal(t, []any{3, next.To.(*scripted).Label}, []any{a.Payload, a.label})
+			a.result <- accepted
+			require.NoError(t, slow.ctx.Err())
+			slow.result <- accepted
+			a = testkit.Receive(t, s.Attempts)
+			require.Equal(t, 2, a.Payload)
+			a.result <- accepted
+			r.finished()
+			require.Empty(t, s.Attempts)
+		})
+		require.Zero(t, s.Senders.Load(), "every sender is closed")
+	}
+}
+
+// TestRemovedTargetFinishesItsDeliveries and starts no others.
+func TestRemovedTargetFinishesItsDeliveries(t *testing.T) {
+	t.Parallel()
+	s := script()
+	r := start(t, Spec{Name: "crm", To: s, Timeout: time.Hour})
+	r.emit("1", 1)
+	slow := testkit.Receive(t, s.Attempts)
+	require.Equal(t, Changes{Removed: []string{"crm"}}, r.apply())
+	require.False(t, r.Has("crm"))
+	r.emit("2", 2)
+	slow.result <- accepted
+	r.await("0", `SELECT running FROM outlog_consumers`)
+	require.Empty(t, s.Attempts)
+
+	r.apply(Spec{Name: "crm", To: s})
+	a := testkit.Receive(t, s.Attempts)
+	require.Equal(t, 2, a.Payload)
+	a.result <- accepted
+	r.finished()
+}
+
+// TestRandomReloads: whatever is changed, removed and added while attempts run, the receiver
+// gets each event exactly once, in order and one at a time per aggregate.
+func TestRandomReloads(t *testing.T) {
+	t.Parallel()
+	const events = 150
+	s, random := script(), rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	r := start(t, Spec{Name: "crm", To: s})
+	sent, got := map[string][]int{}, map[string][]int{}
+	var held []attempt
+	received := 0
+	receive := func(a attempt) {
+		for _, other := range held {
+			require.NotEqual(t, other.Aggregate, a.Aggregate, "two attempts of one aggregate")
+		}
+		require.NotContains(t, got[a.Aggregate], a.Payload, "sent twice")
+		held, got[a.Aggregate], received = append(held, a), append(got[a.Aggregate], a.Payload), received+1
+	}
+	answer := func(i int) {
+		require.NoError(t, held[i].ctx.Err())
+		held[i].result <- accepted
+		held = append(held[:i], held[i+1:]...)
+	}
+	for n := range events {
+		order := strconv.Itoa(random.IntN(12))
+		r.emit(order, n)
+		sent[order] = append(sent[order], n)
+		switch random.IntN(8) {
+		case 0:
+			r.apply()
+		case 1, 2, 3:
+			r.apply(Spec{Name: "crm", To: s.as(strconv.Itoa(random.IntN(2))), Concurrency: 1 + random.IntN(3), Timeout: time.Hour})
+		}
+		for len(s.Attempts) > 0 {
+			receive(<-s.Attempts)
+		}
+		if len(held) > 0 && random.IntN(3) > 0 {
+			answer(random.IntN(len(held)))
+		}
+	}
+	r.apply(Spec{Name: "crm", To: s})
+	for received < events || len(held) > 0 {
+		if len(held) == 0 {
+			receive(testkit.Receive(t, s.Attempts))
+		}
+		answer(0)
+	}
+	r.finished()
+	require.Equal(t, sent, got)
+	require.Empty(t, s.Attempts)
+}
+
+// TestRefusedReloadChangesNothing: the valid change in the same reload is not applied either.
+func TestRefusedReloadChangesNothing(t *testing.T) {
+	t.Parallel()
+	s := script()
+	r := start(t)
+	_, err := r.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("old"), Start: consumer.At(5000)}})
+	require.NoError(t, err, "a new log ignores the position")
+	r.emit("1", 0)
+	testkit.Receive(t, s.Attempts).result <- accepted
+	for want, wrong := range map[string]Spec{
+		"deliver.audit.from: ": {Name: "audit", To: s, Start: consumer.At(5000)},
+		"MaxAttempts":          {Name: "audit", To: s, Attempts: 5000},
+		"not in PATH":          {Name: "audit", To: &Command{Args: []string{"set_test.go"}}},
+		"Name":                 {Name: "relay", To: s},
+	} {
+		_, err := r.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("new")}, wrong})
+		require.ErrorContains(t, err, want)
+		require.Equal(t, []string{"crm"}, r.Names())
+	}
+	r.emit("1", 1)
+	a := testkit.Receive(t, s.Attempts)
+	require.Equal(t, "old", a.label)
+	a.result <- accepted
+	r.finished()
+	_, err = r.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("old"), Start: consumer.At(5000)}})
+	require.NoError(t, err, "from matters only the first time")
+}
+
+// TestWorkersAcrossReloads: a lease and a waiting request survive a change of the target, and
+// the request is answered when the target is removed.
+func TestWorkersAcrossReloads(t *testing.T) {
+	t.Parallel()
+	r := start(t, Spec{Name: "reports", To: &Pull{}})
+	q := r.client("reports").link.puller()
+	waiting := func() <-chan []string {
+		answered := make(chan []string, 1)
+		go func() { got, _ := r.pull(t, "?wait=5m&lease=1h"); answered <- got }()
+		require.Eventually(t, func() bool { return q.Room() == 1 }, time.Minute, time.Millisecond)
+		return answered
+	}
+	ack := func(got []string) {
+		status, text := r.post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 200, status, text)
+		r.finished()
+	}
+	worker := waiting()
+	r.apply(Spec{Name: "reports", To: &Pull{}, Attempts: 5, Token: "its-own"})
+	require.Equal(t, "its-own", r.Token("reports"))
+	r.emit("1", 1)
+	leased := testkit.Receive(t, worker)
+	r.apply(Spec{Name: "reports", To: &Pull{}, Attempts: 6})
+	ack(leased) // it is stored although no worker asks for more
+
+	worker = waiting()
+	r.apply()
+	require.Empty(t, testkit.Receive(t, worker))
+}
+
+// TestPullWithoutWaiting: wait=0s returns the events that are due, and at once if there are none.
+func TestPullWithoutWaiting(t *testing.T) {
+	t.Parallel()
+	r := start(t, Spec{Name: "reports", To: &Pull{}})
+	r.client("reports").link.Sender.(*queue).fetchTime = time.Hour // longer than a busy machine needs, and than the test may take
+	for i := range 5 {
+		r.emit(strconv.Itoa(i), i)
+	}
+	for range 5 {
+		got, _ := r.pull(t, "?wait=0s")
+		require.Len(t, got, 1)
+		r.post(t, "/pull/reports/ack", receipts(got...))
+	}
+	r.finished()
+	got, _ := r.pull(t, "?wait=0s")
+	require.Empty(t, got)
+}
+
+// TestOnDead: later events of the aggregate wait for a dead one, unless the target skips it.
+func TestOnDead(t *testing.T) {
+	t.Parallel()
+	for skip, want := range map[bool]string{false: "dead,blocked", true: "dead"} {
+		s := script()
+		r := start(t, Spec{Name: "crm", To: s, Attempts: 1, Skip: skip})
+		r.emit("1", 1)
+		r.emit("1", 2)
+		testkit.Receive(t, s.Attempts).result <- Result{Status: "refused"}
+		if skip {
+			testkit.Receive(t, s.Attempts).result <- accepted
+		}
+		r.await(want, `SELECT group_concat(state ORDER BY position) FROM outlog_parked`)
+	}
+}
+
+// TestSecretIsReadAgainAfter401: the refused request uses up no attempt if the secret has changed.
+func TestSecretIsReadAgainAfter401(t *testing.T) {
+	t.Parallel()
+	var inFile, valid atomic.Value
+	var once sync.Once
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		once.Do(func() { inFile.Store("new-token") })
+		if token := r.Header.Get("X-Token"); token != valid.Load() {
+			http.Error(w, "unknown "+token, http.StatusUnauthorized)
+		}
+	}))
+	defer srv.Close()
+	inFile.Store("old-token")
+	valid.Store("new-token")
+	var read func() (Spec, error)
+	read = func() (Spec, error) {
+		return Spec{Name: "crm", To: &Webhook{URL: srv.URL, Headers: map[string]string{"X-Token": inFile.Load().(string)}}, Attempts: 1, Reread: read}, nil
+	}
+	spec, _ := read()
+	r := start(t, spec)
+	r.emit("1", 1)
+	r.finished()
+
+	valid.Store("revoked")
+	r.emit("1", 2)
+	r.await("answered 401 Unauthorized\nunknown [secret]\n", `SELECT last_error FROM outlog_parked WHERE state = 'dead'`)
+	test, err := r.SendTest(t.Context(), "crm")
+	require.NoError(t, err)
+	require.Equal(t, []any{401, "unknown [secret]\n"}, []any{test.Code, test.Answer})
+}

@@ -1,0 +1,139 @@
+// Package target delivers the events of a node to webhooks, commands and pull workers, as
+// `outlog run` does. Each target is a consumer: it gets every event at least once and in order
+// per aggregate, retries failures, and keeps dead letters.
+//
+// docs/targets.md describes what the receivers get and what their responses lead to.
+package target
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"os"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/deliver"
+	"outlog/node"
+)
+
+// Options describes one target. Name, To and Start are required.
+type Options struct {
+	// Name identifies the target, like the name of a consumer.
+	Name string
+	// To is a Webhook, a Command or Pull.
+	To Destination
+	// Start is where the target begins when it runs for the first time.
+	Start consumer.Start
+	// Types lists the event types to deliver; * matches any text. If empty, all are delivered.
+	Types []string
+	// Concurrency limits the deliveries that run at once, 1 to 1024. If zero, it is 8, or
+	// 1024 for Pull.
+	Concurrency int
+	// Timeout limits one attempt of a Webhook or Command. If zero, it is 30 s.
+	Timeout time.Duration
+	// MaxAttempts is the number of failed attempts after which an event is dead, 1 to 1000.
+	// If zero, it is 25, which takes about three days.
+	MaxAttempts int
+	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax. If zero, they
+	// are 10 s and 5 h 45 min.
+	BackoffMin, BackoffMax time.Duration
+	// Rate limits the attempts per second. If zero, there is no limit.
+	Rate float64
+	// OnDead says whether later events of an aggregate wait for a dead one, as they do by default.
+	OnDead consumer.OnDead
+}
+
+// Destination is a Webhook, a Command or Pull.
+type Destination interface {
+	// target returns the implementation. dir is where it may keep files.
+	target(dir string) (deliver.Target, error)
+}
+
+// Webhook posts each event to a URL, signed as Standard Webhooks specifies.
+type Webhook struct {
+	URL string
+	// Secrets sign each request. At least one is required: "whsec_" and the base64 of 24 to 64
+	// random bytes.
+	Secrets []string
+	// Headers are sent with each request.
+	Headers map[string]string
+	// Allow lists the private addresses and networks that a public host name may resolve to.
+	Allow []string
+}
+
+func (w Webhook) target(string) (deliver.Target, error) {
+	if len(w.Secrets) == 0 {
+		return nil, errors.New("a Webhook needs a secret; `echo whsec_$(openssl rand -base64 32)` makes one")
+	}
+	return &deliver.Webhook{URL: w.URL, Secrets: w.Secrets, Headers: w.Headers, Network: deliver.Network{Allow: w.Allow}}, nil
+}
+
+// Command is a program and its arguments. It runs once for each event, without a shell, and
+// reads the event from its standard input.
+type Command []string
+
+func (c Command) target(string) (deliver.Target, error) { return &deliver.Command{Args: c}, nil }
+
+// Pull hands events to workers that ask for them through the ServeHTTP method of Set. Their
+// leases are kept in a directory named after the database, with the suffix ".targets".
+type Pull struct{}
+
+func (Pull) target(dir string) (deliver.Target, error) {
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	return &deliver.Pull{}, nil
+}
+
+// Set is the targets that one call of Add has added.
+type Set struct {
+	targets *deliver.Set
+	routes  *http.ServeMux
+	detach  func() bool
+}
+
+// Add adds targets to a node. They begin at once if the node runs, and otherwise with its Run.
+// If any of them is invalid, none is added.
+//
+// Pass the context of the node's Run. When it ends, waiting workers are answered, so that the
+// node can stop without waiting for them.
+func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
+	dir := n.Store().Path() + ".targets"
+	specs := make([]deliver.Spec, len(targets))
+	for i, o := range targets {
+		var err error
+		if specs[i], err = o.spec(dir); err != nil {
+			return nil, fmt.Errorf("target %q: %w", o.Name, err)
+		}
+	}
+	s := &Set{targets: deliver.NewSet(n, dir), routes: http.NewServeMux()}
+	if _, err := s.targets.Apply(ctx, specs); err != nil {
+		s.targets.Close()
+		return nil, err
+	}
+	s.targets.Routes(s.routes)
+	s.detach = context.AfterFunc(ctx, s.targets.Release)
+	return s, nil
+}
+
+func (o Options) spec(dir string) (deliver.Spec, error) {
+	if o.To == nil || o.Start == (consumer.Start{}) || o.Timeout < 0 {
+		return deliver.Spec{}, fmt.Errorf("%w: To and Start are required, and Timeout must not be negative", consumer.ErrInvalidOption)
+	}
+	to, err := o.To.target(dir)
+	return deliver.Spec{Name: o.Name, To: to, Start: o.Start, Types: o.Types, Concurrency: o.Concurrency, Timeout: o.Timeout, Attempts: o.MaxAttempts,
+		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, Rate: o.Rate, Skip: o.OnDead == consumer.Skip}, err
+}
+
+// ServeHTTP answers the workers of Pull targets; mount it at "/pull/". It checks no
+// credentials, so put it behind your own authentication.
+func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.routes.ServeHTTP(w, r) }
+
+// Close closes the targets' connections and files. Call it after the node's Run has returned.
+func (s *Set) Close() {
+	s.detach()
+	s.targets.Close()
+}
