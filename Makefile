@@ -1,6 +1,6 @@
-# What one does most often. .ci/run is the whole of what a change has to pass.
+# Common tasks. A change must pass `make ci`, and a release also `make full`.
 
-.PHONY: build test release machine bench soak ci
+.PHONY: build test release machine bench soak ci full
 
 build:
 	CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o outlog .
@@ -21,13 +21,17 @@ bench: build
 	rm -rf bench.tmp && ./outlog bench --dir bench.tmp $(ARGS); rm -rf bench.tmp
 
 # Runs that are too long for CI: faults of every kind, many orders, random lives of an
-# application's file, and 300 sites.
+# application's file and of a whole deployment, and 300 sites.
 soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
 	go test -timeout 60m -run TestLivesOfASource ./internal/intake -lives 150
-	OUTLOG_SOAK=1 CI=true go test -timeout 60m -run TestModel ./consumer
+	go test -timeout 60m ./internal/lives -lives 300
+	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer
 	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/headquarters -soak
 
 ci:
 	.ci/run
+
+full:
+	.ci/full

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # What run.sh runs in the machine, at each of its two starts.
 cd /
 export HOME=/root TERM=dumb SYSTEMD_COLORS=0 SYSTEMD_PAGER=

@@ -1,0 +1,111 @@
+# shellcheck shell=bash
+# What .ci/run and .ci/full share: the environment, installing tools, and running sections.
+# A section is a function; each script lists its sections and calls main.
+
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+export CI=true # long tests run to their full length
+export CGO_ENABLED=0 PYTHONDONTWRITEBYTECODE=1
+# All sections compile with the same flags as a release, so they share Go's build cache.
+# -buildvcs=false lets a clone that another user owns build too. Nothing here runs in a
+# debugger, so DWARF tables would only cost time.
+export GOFLAGS="-buildvcs=false -gcflags=all=-dwarf=false -trimpath"
+
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+# Installed tools stay here between runs, outside the clone.
+tools=${XDG_CACHE_HOME:-$HOME/.cache}/outlog-ci
+mkdir -p "$tools"
+
+# The go command runs the compiler and the linker through this script. It makes them collect
+# garbage less often, which tests must not inherit. It also lets -gcflags turn off fuzzing's
+# coverage counters, although go test puts its own -d=libfuzzer last.
+cat >"$scratch/tool" <<'END'
+#!/usr/bin/env bash
+if [[ " $* " == *" -d=libfuzzer=0 "* ]]; then
+  set -- "${@/%-d=libfuzzer/-d=libfuzzer=0}"
+fi
+GOGC=400 GOMEMLIMIT=3GiB exec "$@"
+END
+chmod +x "$scratch/tool"
+GOFLAGS+=" -toolexec=$scratch/tool"
+
+# sources PATTERN… prints the files of the repository that match.
+sources() {
+  git -c safe.directory='*' ls-files --cached --others --exclude-standard "$@"
+}
+
+# modules prints the directory of every Go module in the repository.
+modules() {
+  sources '*go.mod' | xargs -n 1 dirname
+}
+
+# not_tested REASON records something that this machine cannot test. Skipped tests print
+# nothing, so the summary lists these.
+not_tested() {
+  echo "NOT TESTED: $1" | tee -a "$scratch/not-tested"
+}
+
+# debian COMMAND PACKAGE… installs the packages unless the command exists. Their versions
+# are those of the machine's Debian release.
+debian() {
+  local command=$1
+  shift
+  command -v "$command" >/dev/null && return
+  if [[ ! -e $scratch/apt-updated ]]; then
+    apt-get update -qq && touch "$scratch/apt-updated"
+  fi
+  DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends "$@" >/dev/null
+}
+
+# conda PACKAGE=VERSION… installs packages from conda-forge once, and prints their directory.
+conda() {
+  local dir
+  dir=$tools/conda-$(echo "$*" | cksum | cut -d ' ' -f 1)
+  if [[ ! -e $dir/installed ]]; then
+    rm -rf "$dir"
+    micromamba create -qy -p "$dir" -c conda-forge "$@" >&2 && touch "$dir/installed" || return
+  fi
+  echo "$dir"
+}
+
+# python_tools prints the directory of a Python with its linters and the libraries under test.
+python_tools() {
+  conda python=3.12.15 ruff=0.16.9 mypy=1.20.0 pytest=9.1.1 shellcheck=0.11.0 django=6.0.3 sqlalchemy=2.1.4 alembic=1.18.4
+}
+
+# main SECTIONS [NAME…] runs the named sections, or all of them. A failed section does not
+# stop the others, so one run shows everything that is wrong.
+main() {
+  local all=$1 name start status failed=()
+  shift
+  for name in "$@"; do
+    if [[ " $all " != *" $name "* ]]; then
+      echo "usage: $0 [SECTION...]"$'\n'"sections: $all" >&2
+      exit 2
+    fi
+  done
+  (($# > 0)) && all=$*
+  for name in $all; do
+    echo "== $name"
+    start=$SECONDS
+    set +e # in an if, or before ||, bash would ignore set -e inside the section
+    (set -e; "section_$name")
+    status=$?
+    set -e
+    if ((status != 0)); then
+      failed+=("$name")
+      echo "== FAILED: $name"
+    fi
+    echo "-- $name: $((SECONDS - start)) s" | tee -a "$scratch/times"
+  done
+  echo "== summary"
+  cat "$scratch/times"
+  [[ ! -e $scratch/not-tested ]] || cat "$scratch/not-tested"
+  if ((${#failed[@]} > 0)); then
+    echo "== FAILED after $SECONDS s; to repeat: $0 ${failed[*]}"
+    exit 1
+  fi
+  echo "== passed in $SECONDS s"
+}
