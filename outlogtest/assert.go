@@ -4,9 +4,11 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"outlog/internal/parked"
 	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -21,10 +23,11 @@ func (n *Node) Appended(want ...outbox.Event) {
 }
 
 // Applied fails the test unless the consumer has applied exactly these events,
-// which are given in the order of the log. Call Drain before, or not all of them
-// may be applied yet. The fields count as for Appended.
+// which are given in the order of the log. Call Drain first, so that the consumer has
+// caught up. Fields are compared as in Appended. An unknown consumer fails the test.
 func (n *Node) Applied(consumer string, want ...outbox.Event) {
 	n.t.Helper()
+	n.requireConsumer(consumer)
 	n.compare("applied by "+consumer, want, `FROM outbox o JOIN outlog_inbox i ON i.event_id = o.event_id AND i.consumer = ?`, consumer)
 	if n.t.Failed() {
 		n.logParked(consumer)
@@ -32,12 +35,33 @@ func (n *Node) Applied(consumer string, want ...outbox.Event) {
 }
 
 // Dead fails the test unless exactly these events are dead at the consumer, or at the "relay".
-// Events that a dead one blocks are not included.
+// Events that a dead one blocks are not included. An unknown consumer fails the test.
 func (n *Node) Dead(consumer string, want ...outbox.Event) {
 	n.t.Helper()
+	if !parked.IsRelay(consumer) {
+		n.requireConsumer(consumer)
+	}
 	n.compare("dead at "+consumer, want, `FROM outbox o JOIN outlog_parked k ON k.event_id = o.event_id AND k.consumer = ? AND k.state = 'dead'`, consumer)
 	if n.t.Failed() {
 		n.logParked(consumer)
+	}
+}
+
+// requireConsumer ends the test unless the node runs the consumer or has run it before.
+// Otherwise an assertion that expects no events would pass with a misspelled name.
+func (n *Node) requireConsumer(name string) {
+	n.t.Helper()
+	known, err := store.All(context.Background(), n.Store().Reader(), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
+		`SELECT name FROM outlog_consumers`)
+	if err != nil {
+		n.t.Fatalf("outlogtest: list the consumers: %v", err)
+	}
+	for _, c := range n.Status().Consumers { // a consumer that has just started may have no row yet
+		known = append(known, c.Name)
+	}
+	if !slices.Contains(known, name) {
+		slices.Sort(known)
+		n.t.Fatalf("outlogtest: unknown consumer %q; the node has %q", name, slices.Compact(known))
 	}
 }
 

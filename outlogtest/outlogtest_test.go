@@ -151,6 +151,21 @@ func (f *failed) Logf(format string, args ...any)   { f.Errorf(format, args...) 
 func (f *failed) Fatalf(format string, args ...any) { f.Errorf(format, args...) }
 func (f *failed) Failed() bool                      { return len(f.text) > 0 }
 
+func TestUnknownConsumerFails(t *testing.T) {
+	t.Parallel()
+	f := &failed{TB: t}
+	n := outlogtest.New(f, outlogtest.Schema(stockTable), stock())
+	for _, assertion := range []func(string, ...outbox.Event){n.Applied, n.Dead} {
+		assertion("stock")
+		require.Empty(t, f.text)
+		assertion("stcok")
+		require.Equal(t, []string{`outlogtest: unknown consumer "stcok"; the node has ["stock"]`}, f.text)
+		f.text = nil
+	}
+	n.Dead("relay")
+	require.Empty(t, f.text)
+}
+
 func TestDiffs(t *testing.T) {
 	t.Parallel()
 	f := &failed{TB: t}
