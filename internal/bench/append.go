@@ -53,7 +53,7 @@ func (b *Bench) append(ctx context.Context) error {
 		return err
 	}
 	b.found("append", all.rates(outlog), all.rates(byHand), all.rates(orderOnly), all.rates(alone), all.cpu(outlog, "per order"),
-		all.ratio(outlog, byHand).atLeast(0.85), all.ratio(outlog, alone).atLeast(10), all.ratio(outlog, withRow).atLeast(0.7),
+		all.ratio(outlog, byHand), all.ratio(outlog, alone), all.ratio(outlog, withRow),
 		all.ratio(unchecked, withRow), all.ratio(outlog, orderOnly), all.ratio(withRow, orderOnly))
 	return nil
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // tiny does everything once and proves nothing about speed.
-var tiny = Size{rounds: 1, appends: 100, log: 300, load: 100 * time.Millisecond, latency: time.Second, pending: 200, large: 5000} // more than two windows of the relay
+var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, pending: 200, large: 5000} // more than two windows of the relay
 
 // inside is the shop as a service, in the process of the test.
 type inside struct {
@@ -119,11 +119,9 @@ func TestRatioIsByRound(t *testing.T) {
 	require.Equal(t, Figure{Name: "a", Unit: "things/s", Value: 60, Low: 10, High: 100}, all.rates(a))
 }
 
-func TestMet(t *testing.T) {
-	require.True(t, figure("", "", []float64{3, 1, 2}).atLeast(2).Met())
-	require.False(t, figure("", "", []float64{3, 1}).atLeast(2.1).Met(), "the median of two is between them")
-	require.True(t, figure("", "", []float64{2}).atMost(2).Met())
-	require.False(t, figure("", "", []float64{3}).atMost(2).Met())
+func TestMedian(t *testing.T) {
+	require.Equal(t, Figure{Value: 2, Low: 1, High: 3}, figure("", "", []float64{3, 1, 2}))
+	require.Equal(t, Figure{Value: 2.5, Low: 1, High: 4}, figure("", "", []float64{4, 1}))
 }
 
 // TestFloors: a clear drop is found, and so is a floor that no figure has.

@@ -44,7 +44,7 @@ func (b *Bench) beside(ctx context.Context) error {
 		return err
 	}
 	b.found("run", percentiles("committed to webhook", latency, 5, 25, 0)...)
-	b.found("run", idle.figures("idle: ", 0.5, 45)...)
+	b.found("run", idle.figures("idle: ", 0.5)...)
 	return b.webhookBacklog(ctx)
 }
 

@@ -1,8 +1,7 @@
-// Package bench measures outlog beside what limits it: SQLite and NATS
-// JetStream without outlog, doing the same work on the same machine in the same
-// run. Machines differ and are busy with other things, so each scenario runs its
-// sides in turn, round after round, each time in a fresh directory, and what
-// counts is the median of the rounds' ratios.
+// Package bench measures outlog against its limits: SQLite and NATS JetStream without
+// outlog, doing the same work on the same machine in the same run. A machine's speed
+// varies, so each scenario alternates between its sides for several rounds, each time in
+// a fresh directory, and reports the median of the rounds' ratios.
 //
-// Read bench.go for the course of a run, then any scenario.
+// Start reading at bench.go, then any scenario.
 package bench

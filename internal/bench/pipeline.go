@@ -39,7 +39,7 @@ func placeFor(ctx context.Context, nd *node.Node, d time.Duration, head *atomic.
 	deadline := time.Now().Add(d)
 	var placed atomic.Int64
 	err := each(crowd, math.MaxInt, func(i int) error {
-		if time.Now().After(deadline) {
+		if placed.Load() > 0 && time.Now().After(deadline) { // a rate of 0 would make no ratio
 			return errOver
 		}
 		position, err := place(ctx, nd, i)

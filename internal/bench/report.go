@@ -11,7 +11,8 @@ type Report struct {
 	Figures []Figure `json:"figures"`
 }
 
-// Figure is one number, the median of its rounds, and what it should be.
+// Figure is one measurement: the median of its rounds. Target and AtMost are a reference value
+// for programs that read the JSON; only Floors decide whether a run fails.
 type Figure struct {
 	Scenario string  `json:"scenario"`
 	Name     string  `json:"name"`
@@ -25,14 +26,6 @@ type Figure struct {
 
 // Key names a figure in a file of floors.
 func (f Figure) Key() string { return f.Scenario + ": " + f.Name }
-
-// Met reports whether the figure is as good as its target.
-func (f Figure) Met() bool {
-	if f.AtMost {
-		return f.Value <= f.Target
-	}
-	return f.Value >= f.Target
-}
 
 // ratio is the unit of one figure divided by another.
 const ratio = "x"

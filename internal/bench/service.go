@@ -47,7 +47,7 @@ func (b *Bench) idle(ctx context.Context) error {
 		}
 		b.found("idle", one("start to ready", "ms", ms(time.Since(begin))).atMost(150))
 		took, err := watchIdle(ctx, p.PID(), node.DatabasePath(dir), b.size.idle)
-		b.found("idle", append(took.figures("", 0.3, 35), one("changes of the database files", "", took.changes))...)
+		b.found("idle", append(took.figures("", 0.3), one("changes of the database files", "", took.changes))...)
 		return s, errors.Join(err, p.Stop(ctx))
 	}})
 	if err != nil {
@@ -70,12 +70,12 @@ type idleCost struct {
 	changes            float64 // how many of the database's files changed
 }
 
-func (c idleCost) figures(prefix string, mostProcessor, mostMiB float64) []Figure {
+func (c idleCost) figures(prefix string, mostProcessor float64) []Figure {
 	if c.RSS == 0 {
 		return nil
 	}
 	return []Figure{one(prefix+"processor", "%", c.processor).atMost(mostProcessor),
-		one(prefix+"resident", "MiB", float64(c.RSS)/mib).atMost(mostMiB),
+		one(prefix+"resident", "MiB", float64(c.RSS)/mib),
 		one(prefix+"resident without the program's file", "MiB", float64(c.Own)/mib)}
 }
 

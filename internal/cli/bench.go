@@ -21,10 +21,10 @@ import (
 type benchCmd struct {
 	jsonFlag
 	Dir     string   `env:"-" placeholder:"DIR" help:"New or empty directory on the disk to measure. Without it a temporary one is used, which may not be on a disk."`
-	Quick   bool     `help:"Take less than five minutes."`
+	Quick   bool     `help:"Run shorter rounds, which take less than five minutes in all."`
 	Only    []string `placeholder:"SCENARIO" help:"Only these scenarios, separated by commas."`
 	Profile string   `placeholder:"FILE" help:"Write a CPU profile; its samples are labelled with the side that is measured."`
-	Check   string   `placeholder:"FILE" help:"Take less than a minute, and fail if a figure is below its floor in this file."`
+	Check   string   `placeholder:"FILE" help:"Run for less than a minute, and exit with 1 if a ratio is below its floor in this JSON file."`
 
 	floors bench.Floors
 }
@@ -72,7 +72,7 @@ func (c *benchCmd) Run(ctx context.Context, out output) (err error) {
 }
 
 func (c *benchCmd) show(w io.Writer, r bench.Report) error {
-	return c.write(w, r, func(w io.Writer) error { return printBench(w, r) })
+	return c.write(w, r, func(w io.Writer) error { return printBench(w, r, c.floors) })
 }
 
 func measure(ctx context.Context, o bench.Options, bar io.Writer) (bench.Report, error) {
@@ -111,32 +111,30 @@ func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error
 		return err
 	}
 	for _, f := range dropped {
-		fmt.Fprintf(out.Err, "%s is %.2f, twice below its floor of %.2f\n", f.Key(), f.Value, f.Target)
+		fmt.Fprintf(out.Err, "%s is %.2f, below its floor of %.2f in both of two runs\n", f.Key(), f.Value, f.Target)
 	}
 	return errReported
 }
 
-func printBench(w io.Writer, r bench.Report) error {
+// printBench prints a table for each scenario. With floors, it adds a column for them.
+func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 	m := r.Machine
-	fmt.Fprintf(w, "%s, %d processors, %s, SQLite %s, nats-server %s, a page is on disk after %.2f ms\n", m.OS, m.Processors, m.Go, m.SQLite, m.NATS, m.SyncMS)
+	fmt.Fprintf(w, "%s, %d processors, %s, SQLite %s, nats-server %s, syncing a page takes %.2f ms\n", m.OS, m.Processors, m.Go, m.SQLite, m.NATS, m.SyncMS)
 	t := newTable(w)
-	last := ""
+	last, floorHeading := "", ""
+	if len(floors) > 0 {
+		floorHeading = "FLOOR"
+	}
 	for _, f := range r.Figures {
 		if f.Scenario != last {
-			fmt.Fprintf(t, "\n%s\tMEDIAN\tLOWEST\tHIGHEST\tTARGET\t\n", f.Scenario)
+			fmt.Fprintf(t, "\n%s\tMEDIAN\tLOWEST\tHIGHEST\t%s\n", f.Scenario, floorHeading)
 			last = f.Scenario
 		}
-		target, verdict := "", ""
-		if f.Target != 0 {
-			target, verdict = "from "+number(f.Target, f.Unit), "met"
-			if f.AtMost {
-				target = "to " + number(f.Target, f.Unit)
-			}
-			if !f.Met() {
-				verdict = "MISSED"
-			}
+		floor := ""
+		if v, ok := floors[f.Key()]; ok {
+			floor = number(v, f.Unit)
 		}
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\t%s\n", f.Name, number(f.Value, f.Unit), number(f.Low, f.Unit), number(f.High, f.Unit), target, verdict)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\n", f.Name, number(f.Value, f.Unit), number(f.Low, f.Unit), number(f.High, f.Unit), floor)
 	}
 	return t.Flush()
 }

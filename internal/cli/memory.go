@@ -8,26 +8,26 @@ import (
 	"time"
 )
 
-// collectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set. It
-// is for a service with a stream, whose blocks are half of its heap under load and need no
-// collecting: Go's own 100 % makes it 30 MiB larger, and a tenth faster.
+// collectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set.
+// It is for a service with a stream. Under load, half of that service's heap is the stream's
+// blocks, so Go's default of 100 % costs 30 MiB more for a tenth more speed.
 func collectEarly() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(40)
 	}
 }
 
-// A process that allocates less than idleBelow in idleLook is idle. It gives memory back if
-// it has allocated workFrom since it last did.
+// A process is idle if it allocates less than idleBelow during idleLook. An idle process
+// returns memory to the system if it has allocated workFrom since it last did so.
 const (
 	idleLook  = 5 * time.Second
 	idleBelow = 512 << 10
 	workFrom  = 4 << 20
 )
 
-// keepSmall gives memory back whenever this process has become idle, until stop is called. Go
-// alone keeps the heap of the last burst for minutes. It is for a program's main: a library
-// must leave that to its host.
+// keepSmall returns memory to the system whenever this process becomes idle, until stop is
+// called. Without it, Go keeps the heap of the last burst for minutes. Only a main program
+// should call it; a library must leave this decision to its host.
 func keepSmall() (stop func()) {
 	runtime.MemProfileRate = 0 // no command reads that profile, and its table grows to 1.4 MiB
 	stopped := make(chan struct{})
@@ -65,5 +65,4 @@ func allocated() uint64 {
 func giveBack() {
 	runtime.GC() // a sync.Pool keeps its buffers through one collection
 	debug.FreeOSMemory()
-	unmapProgram()
 }
