@@ -95,7 +95,7 @@ func restart(t testing.TB, b *Broker) {
 	require.Eventually(t, func() bool {
 		st := b.State()
 		return st.Up && st.Restarts > before
-	}, 10*time.Second, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 }
 
 func message(position int64) relay.Message {
@@ -221,14 +221,14 @@ func TestStopAfterRequests(t *testing.T) {
 	b.mu.Lock()
 	s := b.current
 	b.mu.Unlock()
-	for range 500 { // a slow machine deals with them within the second, too
+	for range 5000 {
 		require.NoError(t, l.conn.PublishRequest("$JS.API.STREAM.INFO."+b.StreamName(), "nobody", nil))
 	}
 	require.NoError(t, l.conn.Flush())
 	info, err := s.Jsz(nil)
 	require.NoError(t, err)
 	waiting := info.API.Inflight
-	finishRequests(s)
+	finishRequests(s, testkit.Limit)
 	info, err = s.Jsz(nil)
 	require.NoError(t, err)
 	require.Zero(t, info.API.Inflight, "there were %d", waiting)
@@ -322,14 +322,14 @@ func TestDeletedStoreIsNoticed(t *testing.T) {
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
 	require.NoError(t, os.RemoveAll(string(b.dir)))
-	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts > 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts > 0 }, testkit.Limit, time.Millisecond)
 	require.False(t, tail(t, p).Exists)
 
 	// The same for the stream's own directory.
 	require.NoError(t, p.Recreate(t.Context(), 100))
 	before := b.State().Restarts
 	require.NoError(t, os.RemoveAll(filepath.Dir(b.dir.messages(b.stream))))
-	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts > before }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts > before }, testkit.Limit, time.Millisecond)
 	require.False(t, tail(t, p).Exists)
 }
 
@@ -338,7 +338,7 @@ func TestUnansweredPublishesRestartServer(t *testing.T) {
 	for range maxStrikes {
 		b.suspect(suspicion{reason: "test", strike: true})
 	}
-	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts == 1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts == 1 }, testkit.Limit, time.Millisecond)
 }
 
 func TestHealthyServerIsNotRestarted(t *testing.T) {
@@ -382,7 +382,7 @@ func TestOutageIsTwoLines(t *testing.T) {
 	o.Logger = log.Logger()
 	require.NoError(t, os.WriteFile(o.Dir, nil, 0o600))
 	b, _ := run(t, o)
-	require.Eventually(t, func() bool { return b.State().Restarts > 2 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return b.State().Restarts > 2 }, testkit.Limit, time.Millisecond)
 	require.Equal(t, 1, log.With("the embedded server is down"))
 	require.Zero(t, log.With(logUpAgain))
 	require.NoError(t, os.Remove(o.Dir))
@@ -406,7 +406,7 @@ func TestExternalServerRefusesForAWhile(t *testing.T) {
 	stop()
 	o.NATS.Token = "a-token-of-somebody-else"
 	_, _, stop = up(t, o)
-	require.Eventually(t, func() bool { return strings.Contains(b.State().Reason, "Authorization Violation") }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(b.State().Reason, "Authorization Violation") }, testkit.Limit, time.Millisecond)
 	stop()
 	o.NATS.Token = testToken
 	up(t, o)

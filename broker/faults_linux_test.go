@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/relay"
 )
 
@@ -73,7 +74,7 @@ func TestFullDiskHeals(t *testing.T) {
 			_, _ = p.Append(t.Context(), end.LastSeq, messages(int64(end.LastSeq)+1, 1000))
 		}
 		return b.State().Restarts > maxRefused+1
-	}, 10*time.Second, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 	require.NoError(t, os.Remove(filler))
 	require.Eventually(t, func() bool {
 		end, err := p.Tail(t.Context())
@@ -87,7 +88,7 @@ func TestFullDiskHeals(t *testing.T) {
 		n, err := p.Append(t.Context(), base, batch())
 		base += uint64(n)
 		return err == nil
-	}, 10*time.Second, 10*time.Millisecond, "%+v", b.State())
+	}, testkit.Limit, 10*time.Millisecond, "%+v", b.State())
 	require.Zero(t, b.State().Quarantines, "a full disk is not the store's fault")
 	require.NoError(t, b.Scan(t.Context(), func(seq uint64, m relay.Message) error {
 		require.EqualValues(t, seq, m.Record.Position)

@@ -393,7 +393,7 @@ func TestPortInUseIsNoFaultOfTheStore(t *testing.T) {
 	o := quick(t)
 	o.NATS = NATS{Listen: ln.Addr().String(), Token: "long-enough-secret"}
 	b, _ := run(t, o)
-	require.Eventually(t, func() bool { return b.State().Restarts > maxRefused+2 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return b.State().Restarts > maxRefused+2 }, testkit.Limit, time.Millisecond)
 	require.Contains(t, b.State().Reason, "address already in use")
 	require.Empty(t, b.Listening())
 	require.NoError(t, ln.Close())

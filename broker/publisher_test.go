@@ -106,7 +106,7 @@ func TestOneAnswerForAWindow(t *testing.T) {
 		n, err = p.Append(t.Context(), base, msgs)
 		require.ErrorIs(t, err, relay.ErrConflict, name)
 		require.Zero(t, n)
-		require.Eventually(t, func() bool { return tail(t, p).LastSeq == base+37 }, 10*time.Second, time.Millisecond, name)
+		require.Eventually(t, func() bool { return tail(t, p).LastSeq == base+37 }, testkit.Limit, time.Millisecond, name)
 		n, err = p.Append(t.Context(), base+37, msgs[37:])
 		var refused *relay.RefusedError
 		require.ErrorAs(t, err, &refused, name)
@@ -206,7 +206,7 @@ func TestAppendAcrossRestartStoresPrefix(t *testing.T) {
 			require.ErrorIs(t, err, relay.ErrOutage)
 		}
 	}
-	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts > 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { st := b.State(); return st.Up && st.Restarts > 0 }, testkit.Limit, time.Millisecond)
 	last := tail(t, p).LastSeq
 	require.GreaterOrEqual(t, last, base, "what was acknowledged is stored")
 	require.NoError(t, b.Scan(t.Context(), func(seq uint64, m relay.Message) error {

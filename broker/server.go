@@ -187,11 +187,10 @@ func ready(s *server.Server, logger *serverLogger) error {
 	return nil
 }
 
-// finishRequests waits, for a second at most, until the server has dealt with the requests
-// of clients that are gone. A server that stops right after its start panics at a request
-// that its worker has not come to.
-func finishRequests(s *server.Server) {
-	for end := time.Now().Add(time.Second); time.Now().Before(end); time.Sleep(time.Millisecond) {
+// finishRequests waits up to limit for the server to handle the requests of clients that have
+// disconnected. A server that stops right after its start panics if a request is still queued.
+func finishRequests(s *server.Server, limit time.Duration) {
+	for end := time.Now().Add(limit); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		info, err := s.Jsz(nil)
 		if err != nil || info.API.Inflight == 0 {
 			return
@@ -200,7 +199,7 @@ func finishRequests(s *server.Server) {
 }
 
 func (b *Broker) stop(s *server.Server) error {
-	if within(b.opts.StopTimeout, func() { finishRequests(s); s.Shutdown(); s.WaitForShutdown() }) {
+	if within(b.opts.StopTimeout, func() { finishRequests(s, time.Second); s.Shutdown(); s.WaitForShutdown() }) {
 		return nil
 	}
 	// A second server on the same store would ruin both.

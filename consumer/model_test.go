@@ -54,7 +54,7 @@ func TestModel(t *testing.T) {
 	if os.Getenv("OUTLOG_SOAK") != "" {
 		n *= 10
 	}
-	first := rand.Uint64N(1 << 40)
+	first := testkit.Seed(t)
 	t.Logf("seeds %d to %d", first, first+uint64(n)-1)
 	var next atomic.Uint64
 	t.Run("histories", func(t *testing.T) {

@@ -154,9 +154,11 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 				}
 				require.Equal(t, killerStatus, cmd.ProcessState.ExitCode(), "%s", out)
 			}
-			// The first death in an Apply handler cannot be attributed to its event.
-			require.LessOrEqual(t, ends, 7)
-			require.GreaterOrEqual(t, ends, 6)
+			want := 7 // the first death in an Apply handler cannot be attributed to its event
+			if strings.HasPrefix(kind, "do") {
+				want = 6
+			}
+			require.Equal(t, want, ends)
 			db, err = store.Open(t.Context(), store.Options{Path: path, Synchronous: "NORMAL"})
 			require.NoError(t, err)
 			defer db.Close()

@@ -1,9 +1,8 @@
-// Most programs start at package node.
+// Package mirror copies another node's log from its stream into a local database. Consumers
+// on this machine then work as they do next to the original log: with an inbox, parked
+// events, resets, and effects in the transaction that records them.
 //
-// Package mirror fills a log in a database of its own from the stream of
-// another log, so that consumers on another machine work as they do beside that log:
-// with an inbox, parked events, resets, and effects in the transaction that records
-// them.
+// Most programs start at package node.
 //
 // # Model
 //

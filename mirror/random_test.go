@@ -33,8 +33,8 @@ type world struct {
 // the mirror ends and starts, prunes, and cannot reach the stream. Each event is applied once,
 // each aggregate in its order, and the mirror's log is the other's.
 func TestRandomStream(t *testing.T) {
-	for range 2 {
-		seed := rand.Uint64()
+	for i := range uint64(2) {
+		seed := testkit.Seed(t) + i
 		bubble(t, store.Options{}, func(t *testing.T, r *rig) {
 			t.Log("seed", seed)
 			w := &world{rig: r, rng: rand.New(rand.NewPCG(seed, 0)), parked: map[string][]outbox.Record{}, sent: map[int64]bool{}}

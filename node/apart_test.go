@@ -72,7 +72,7 @@ func eventuallyEmpty(t *testing.T, n *node.Node) {
 	require.Eventually(t, func() bool {
 		tail, err := n.Broker().Tail(t.Context())
 		return err == nil && tail.Exists && tail.FirstSeq > tail.LastSeq
-	}, 20*time.Second, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 }
 
 // TestStreamAndLogApart makes stream and log diverge in every way other than damage:

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -73,7 +74,7 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 		require.NoError(t, n.Store().Reader().QueryRow(`SELECT count(*) FROM outlog_parked WHERE consumer = 'a'`).Scan(&rows))
 		return rows
 	}
-	require.Eventually(t, func() bool { return parked() == 2 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return parked() == 2 }, testkit.Limit, time.Millisecond)
 	requireStreamAgrees(t, n)
 	refused := func(id string) error {
 		return n.Update(t.Context(), func(tx *store.Tx) error {
@@ -98,7 +99,7 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 	last := place("x", "late", "y")
 	waitApplied(t, n, "b", last.Position)
 	// A failed event is due, and not only when the wrong time comes.
-	require.Eventually(t, func() bool { return parked() == 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return parked() == 0 }, testkit.Limit, time.Millisecond)
 	waitApplied(t, n, "a", last.Position)
 	require.IsIncreasing(t, ids)
 	require.Equal(t, []string{"x/1", "y/1", "x/2"}, effects(t, n, "a")[:3])

@@ -50,7 +50,7 @@ func startServers(t *testing.T, n int) *servers {
 	require.Eventually(t, func() bool { // there is a leader that knows all of them
 		_, err := c.js().AccountInfo(t.Context())
 		return err == nil
-	}, 30*time.Second, 20*time.Millisecond)
+	}, testkit.Limit, 20*time.Millisecond)
 	t.Cleanup(func() {
 		for i := range c.running {
 			c.stop(i)
@@ -161,7 +161,7 @@ func TestCluster(t *testing.T) {
 	require.Equal(t, 3, info.CachedInfo().Config.Replicas)
 
 	last = appendMany(t, n, 20_000)
-	require.Eventually(t, func() bool { return n.Status().Relay.Position > 2000 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Position > 2000 }, testkit.Limit, time.Millisecond)
 	dead := c.leader(stream)
 	require.GreaterOrEqual(t, dead, 0)
 	published := n.Status().Relay.Position
@@ -181,7 +181,7 @@ func TestCluster(t *testing.T) {
 	require.NoError(t, err)
 	last = appendMany(t, n, 10)
 	waitApplied(t, n, "a", last)
-	require.Eventually(t, func() bool { return n.Status().Relay.LastError != "" }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.LastError != "" }, testkit.Limit, time.Millisecond)
 	require.Contains(t, n.Status().Relay.LastError, "`outlog reconcile --dry-run`")
 	tail, err := n.Broker().Tail(t.Context())
 	require.NoError(t, err)
@@ -210,7 +210,7 @@ func TestExternalServerIsAwayForAWhile(t *testing.T) {
 	c.stop(0)
 	last := appendMany(t, n, 10)
 	waitApplied(t, n, "a", last)
-	require.Eventually(t, func() bool { return !n.Status().BrokerUp }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return !n.Status().BrokerUp }, testkit.Limit, time.Millisecond)
 	require.Contains(t, n.Status().BrokerReason, "NATS server 127.0.0.1:")
 	c.start(0)
 	requireAllOnce(t, n, "a", last)
@@ -227,7 +227,7 @@ func TestTwoLogsOnOneServer(t *testing.T) {
 	requireAllOnce(t, n, "a", appendMany(t, n, 10))
 	second, stop := c.external(1, node.Options{}, recorder("a", "Placed"))
 	last := appendMany(t, second, 3)
-	require.Eventually(t, func() bool { return strings.Contains(second.Status().Relay.LastError, "NATS.Subject") }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(second.Status().Relay.LastError, "NATS.Subject") }, testkit.Limit, time.Millisecond)
 	waitApplied(t, second, "a", last)
 	stop()
 	third, _ := start(t, node.Options{NATS: broker.NATS{URL: c.url(), Subject: "shop.two"}}, recorder("a", "Placed"))

@@ -59,6 +59,6 @@ func TestStopConsumerWaitsForItsHandler(t *testing.T) {
 	require.ErrorIs(t, n.StopConsumer(ctx, "slow"), context.Canceled)
 	require.ErrorIs(t, n.Handle(slow), node.ErrInvalidOption)
 	close(leave)
-	require.Eventually(t, func() bool { return n.Handle(slow) == nil }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Handle(slow) == nil }, testkit.Limit, time.Millisecond)
 	waitApplied(t, n, "slow", e.Position) // close(entered) a second time would panic
 }

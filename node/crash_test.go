@@ -205,7 +205,7 @@ func requireStreamAgrees(t testing.TB, n *node.Node) {
 		var pending int
 		err := n.Store().Reader().QueryRow(`SELECT count(*) FROM outbox_status WHERE state = 'pending'`).Scan(&pending)
 		return err == nil && pending == 0
-	}, 20*time.Second, 5*time.Millisecond)
+	}, testkit.Limit, 5*time.Millisecond)
 	r, err := n.VerifyStream(t.Context())
 	require.NoError(t, err)
 	require.True(t, r.OK, r.Detail)
@@ -219,23 +219,10 @@ func prepareDir(t *testing.T) string {
 	return dir
 }
 
-// testSeed returns a seed and logs how to repeat it.
-func testSeed(t *testing.T) uint64 {
-	t.Helper()
-	seed := rand.Uint64()
-	if s := os.Getenv("OUTLOG_TEST_SEED"); s != "" {
-		var err error
-		seed, err = strconv.ParseUint(s, 10, 64)
-		require.NoError(t, err)
-	}
-	t.Logf("OUTLOG_TEST_SEED=%d", seed)
-	return seed
-}
-
 // TestRandomKill kills the process under load at random moments.
 // OUTLOG_TEST_SEED repeats a run.
 func TestRandomKill(t *testing.T) {
-	random := rand.New(rand.NewPCG(testSeed(t), 0))
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	dir := prepareDir(t)
 	var acked []string
 	for range testkit.Sized(2, 5) {

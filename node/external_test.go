@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -43,7 +44,7 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 			require.Eventually(t, func() bool {
 				tail, err := n.Broker().Tail(t.Context())
 				return err == nil && tail.Exists && tail.LastSeq == uint64(tc.holds)
-			}, 10*time.Second, time.Millisecond)
+			}, testkit.Limit, time.Millisecond)
 			stream, js := n.Broker().StreamName(), c.js()
 			stop()
 			s, err := js.Stream(t.Context(), stream)
@@ -67,7 +68,7 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 
 			n, _ = c.external(1, node.Options{Dir: dir})
 			last := appendMany(t, n, 20)
-			require.Eventually(t, func() bool { return n.Status().Relay.Position == last }, 10*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return n.Status().Relay.Position == last }, testkit.Limit, time.Millisecond)
 			s, err = js.Stream(t.Context(), stream)
 			require.NoError(t, err)
 			require.EqualValues(t, last, s.CachedInfo().State.Msgs)
@@ -94,7 +95,7 @@ func TestStreamGrowsOnAServer(t *testing.T) {
 			return err
 		}))
 	}
-	require.Eventually(t, func() bool { return n.Status().Relay.Position == 60 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Position == 60 }, testkit.Limit, time.Millisecond)
 	tail, err := n.Broker().Tail(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 60, tail.Msgs)
@@ -136,5 +137,5 @@ func TestOldServerIsNamed(t *testing.T) {
 	waitApplied(t, n, "a", appendMany(t, n, 3))
 	require.Eventually(t, func() bool {
 		return strings.Contains(n.Status().Relay.LastError, "has version 2.9.25, outlog needs 2.10 or later")
-	}, 10*time.Second, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 }

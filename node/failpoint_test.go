@@ -349,7 +349,7 @@ func requireApplied(t *testing.T, dir string, acked []string) {
 	t.Helper()
 	n, stop := start(t, node.Options{Dir: dir}, recorder("a", "Placed"), recorder("b", "Placed"), externalEffect())
 	defer stop()
-	require.Eventually(t, func() bool { return isCaughtUp(t.Context(), n) }, 30*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return isCaughtUp(t.Context(), n) }, testkit.Limit, 5*time.Millisecond)
 	inLog := map[string]bool{}
 	last := map[string]int{}
 	for position := int64(0); ; {
@@ -382,5 +382,5 @@ func requireApplied(t *testing.T, dir string, acked []string) {
 	require.Eventually(t, func() bool { // the broker starts beside the consumers, and reconcile after it
 		r, err := n.VerifyStream(t.Context())
 		return err == nil && r.OK
-	}, 30*time.Second, 10*time.Millisecond, "the stream does not agree")
+	}, testkit.Limit, 10*time.Millisecond, "the stream does not agree")
 }

@@ -22,12 +22,12 @@ import (
 
 func eventuallyNotReady(t *testing.T, n *node.Node, want string) {
 	t.Helper()
-	require.Eventually(t, func() bool { return strings.Contains(strings.Join(n.NotReady(t.Context()), "\n"), want) }, 20*time.Second, 5*time.Millisecond, "%v", n.NotReady(t.Context()))
+	require.Eventually(t, func() bool { return strings.Contains(strings.Join(n.NotReady(t.Context()), "\n"), want) }, testkit.Limit, 5*time.Millisecond, "%v", n.NotReady(t.Context()))
 }
 
 func eventuallyReady(t *testing.T, n *node.Node) {
 	t.Helper()
-	require.Eventually(t, func() bool { return len(n.NotReady(t.Context())) == 0 }, 20*time.Second, 5*time.Millisecond, "%v", n.NotReady(t.Context()))
+	require.Eventually(t, func() bool { return len(n.NotReady(t.Context())) == 0 }, testkit.Limit, 5*time.Millisecond, "%v", n.NotReady(t.Context()))
 }
 
 // TestReadinessNamesAStuckHandler blocks a handler inside its transaction.
@@ -113,7 +113,7 @@ func TestIdleConsumersSeeTheStreamAgain(t *testing.T) {
 				}
 			}
 			return got == want
-		}, 20*time.Second, 5*time.Millisecond)
+		}, testkit.Limit, 5*time.Millisecond)
 	}
 	without(2)
 	require.NoError(t, os.Remove(file))
@@ -170,6 +170,6 @@ func TestLostStreamIsNoticedWithoutAppends(t *testing.T) {
 	waitApplied(t, n, "a", appendOne(t, n, "1", "Placed", 1).Position)
 	requireStreamAgrees(t, n)
 	require.NoError(t, n.Broker().Publisher().Recreate(t.Context(), 1))
-	require.Eventually(t, func() bool { return n.Status().Relay.Reconciled > 0 }, 20*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Reconciled > 0 }, testkit.Limit, 5*time.Millisecond)
 	requireStreamAgrees(t, n)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"
@@ -41,7 +42,7 @@ func TestCopyLeavesTheOriginalsStream(t *testing.T) {
 
 			second, stopSecond := start(t, node.Options{Dir: copied, NATS: broker.NATS{URL: c.url(), Subject: tc.subject}}, recorder("a", "Placed"))
 			waitApplied(t, second, "a", appendMany(t, second, 3))
-			require.Eventually(t, func() bool { return second.Status().Relay.NeedsPerson }, 10*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return second.Status().Relay.NeedsPerson }, testkit.Limit, time.Millisecond)
 			require.Contains(t, second.Status().Relay.LastError, "outlog identity keep")
 			require.Contains(t, second.Status().Relay.LastError, "outlog identity new")
 			tail, err := second.Broker().Tail(t.Context())
@@ -76,7 +77,7 @@ func TestCopyTakesOver(t *testing.T) {
 	stop()
 
 	second, stopSecond := c.external(1, node.Options{Dir: copied}, recorder("a", "Placed"))
-	require.Eventually(t, func() bool { return second.Status().Relay.NeedsPerson }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return second.Status().Relay.NeedsPerson }, testkit.Limit, time.Millisecond)
 	require.NoError(t, relay.KeepStream(t.Context(), second.Store()))
 	requireAllOnce(t, second, "a", appendMany(t, second, 3))
 	stopSecond()
@@ -84,6 +85,6 @@ func TestCopyTakesOver(t *testing.T) {
 	requireAllOnce(t, second, "a", appendMany(t, second, 3))
 
 	original, _ = c.external(1, node.Options{Dir: dir}, recorder("a", "Placed"))
-	require.Eventually(t, func() bool { return original.Status().Relay.NeedsPerson }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return original.Status().Relay.NeedsPerson }, testkit.Limit, time.Millisecond)
 	requireAllOnce(t, second, "a", appendMany(t, second, 3))
 }

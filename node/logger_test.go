@@ -30,7 +30,7 @@ func TestFailuresAreHeardOfWithoutALogger(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(ctx) }()
 	appendOne(t, n, "1", "Placed", 1)
-	require.Eventually(t, func() bool { return lines.With("no such shelf") > 0 }, 30*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return lines.With("no such shelf") > 0 }, testkit.Limit, 5*time.Millisecond)
 	stop()
 	require.NoError(t, testkit.Receive(t, ended))
 	require.NoError(t, n.Close())

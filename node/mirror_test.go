@@ -39,7 +39,7 @@ func publisher(t *testing.T, o node.Options) (n *node.Node, stop func(), of node
 // in the same order, and compares the logs.
 func requireMirrored(t *testing.T, n, m *node.Node, name string, last int64) {
 	t.Helper()
-	require.Eventually(t, func() bool { return len(effectIDs(t, m, name)) == len(effectIDs(t, n, "a")) }, 30*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return len(effectIDs(t, m, name)) == len(effectIDs(t, n, "a")) }, testkit.Limit, 5*time.Millisecond)
 	waitApplied(t, n, "a", last)
 	waitApplied(t, m, name, last)
 	require.Equal(t, effectIDs(t, n, "a"), effectIDs(t, m, name))
@@ -75,7 +75,7 @@ func TestMirror(t *testing.T) {
 	address := n.Broker().Listening()
 	stop()
 	require.NoError(t, os.RemoveAll(stream)) // the next start rebuilds the stream
-	require.Eventually(t, func() bool { return !m.Status().BrokerUp }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return !m.Status().BrokerUp }, testkit.Limit, time.Millisecond)
 	require.Contains(t, m.NotReady(t.Context())[0], "broker: NATS server "+address)
 	n, _ = start(t, node.Options{Dir: dir, NATS: broker.NATS{Listen: address, Token: readerToken}}, recorder("a", "Placed"))
 	requireMirrored(t, n, m, "remote", appendMany(t, n, 10))
@@ -105,7 +105,7 @@ func TestMirrorStops(t *testing.T) {
 	dir := t.TempDir()
 	n, stop := start(t, node.Options{Dir: dir, StreamMaxAge: time.Second})
 	appendMany(t, n, 3)
-	require.Eventually(t, func() bool { return n.Status().Relay.Position == 3 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Position == 3 }, testkit.Limit, time.Millisecond)
 	eventuallyEmpty(t, n)
 	stop()
 	n, stop, of := publisher(t, node.Options{Dir: dir})
@@ -156,8 +156,8 @@ func TestDelayedEventInAMirror(t *testing.T) {
 	}))
 	waitApplied(t, m, "remote", appendMany(t, n, 3))
 	ahead.Store(int64(2 * time.Hour))
-	require.Eventually(t, func() bool { return len(effectIDs(t, m, "remote")) == 4 }, 30*time.Second, 5*time.Millisecond)
-	require.Eventually(t, func() bool { return m.Status().Mirror.Late == 1 }, 30*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return len(effectIDs(t, m, "remote")) == 4 }, testkit.Limit, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return m.Status().Mirror.Late == 1 }, testkit.Limit, 5*time.Millisecond)
 }
 
 // TestMirrorOptions: options that contradict a mirror are named.

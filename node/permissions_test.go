@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/testkit"
 	"outlog/node"
 )
 
@@ -52,7 +53,7 @@ func TestMissingPermission(t *testing.T) {
 			o.Relay.BackoffMax = 100 * time.Millisecond
 			n, _ := start(t, o, recorder("a", "Placed"))
 			last := appendMany(t, n, 10)
-			require.Eventually(t, func() bool { return n.Status().Relay.LastError != "" }, 10*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return n.Status().Relay.LastError != "" }, testkit.Limit, time.Millisecond)
 			require.Contains(t, n.Status().Relay.LastError, tc.says)
 			c.restrict(narrow("shop", "shop"))
 			requireAllOnce(t, n, "a", last)

@@ -214,7 +214,7 @@ func recordPower(t *testing.T, synchronous string) *power {
 		require.NoError(t, testkit.Record(trace, t.Output(), env, os.Args[0]))
 	}
 	t.Logf("OUTLOG_TEST_TRACE=%s", trace)
-	seed := testSeed(t)
+	seed := testkit.Seed(t)
 	began := time.Now()
 	r, err := testkit.LoadRecording(trace, filepath.Dir(trace))
 	require.NoError(t, err)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/retention"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -47,7 +48,7 @@ func TestPrunedNode(t *testing.T) {
 	n, stop = start(t, o, recorder("c", "Placed"), recorder("late", "Placed"))
 	place(t, n, 5)
 	caughtUp(t, n, 60)
-	require.Eventually(t, func() bool { return count(t, n, `SELECT count(*) FROM effects WHERE consumer = 'late'`) == 40 }, 20*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return count(t, n, `SELECT count(*) FROM effects WHERE consumer = 'late'`) == 40 }, testkit.Limit, 5*time.Millisecond)
 	ahead.Store(int64(2 * time.Hour))
 	require.EqualValues(t, 40, prune(60).Events, "all there is")
 	place(t, n, 1)
@@ -147,7 +148,7 @@ func place(t *testing.T, n *node.Node, events int) {
 func caughtUp(t *testing.T, n *node.Node, position int) {
 	t.Helper()
 	waitApplied(t, n, "c", int64(position))
-	require.Eventually(t, func() bool { return count(t, n, `SELECT position FROM outlog_relay`) == position }, 20*time.Second, 2*time.Millisecond)
+	require.Eventually(t, func() bool { return count(t, n, `SELECT position FROM outlog_relay`) == position }, testkit.Limit, 2*time.Millisecond)
 }
 
 func count(t *testing.T, n *node.Node, query string) (number int) {

@@ -169,7 +169,7 @@ func TestNewsAfterALongBacklog(t *testing.T) {
 		_, err := n.Append(t.Context(), tx, events...)
 		return err
 	}))
-	require.Eventually(t, func() bool { return n.Status().Relay.Position >= first+backlog }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Position >= first+backlog }, testkit.Limit, time.Millisecond)
 	gate.Open()
 	waitApplied(t, n, "a", first+backlog)
 	for i := range 10 {

@@ -1,31 +1,31 @@
 package relay_test
 
 import (
+	"database/sql"
+	"errors"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
+	"modernc.org/sqlite"
 
 	"outlog/relay"
 )
 
-// TestCheckGrowsWithTheLog lets the log grow to 32 times its size. The check may
-// take 32 times as long, or several times that on a busy machine, but not a thousand
-// times, as it does when each publication looks through the rest of the log.
+// TestCheckGrowsWithTheLog lets the log grow to 32 times its size. The check may read 32 times
+// as many pages, and twice that because the trees get deeper. A check in which each publication
+// scans the rest of the log would read a thousand times as many.
 func TestCheckGrowsWithTheLog(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
 	r := newLog(t)
 	r.published(400)
-	small := r.fastestCheck()
+	small := r.pagesOfCheck()
 	r.published(31 * 400)
-	big := r.fastestCheck()
-	for tries := 0; big >= 400*small && tries < 10; tries++ { // something else may have had the processor
-		big = min(big, r.fastestCheck())
-	}
-	t.Logf("%v, then %v", small, big)
-	require.Less(t, big, 400*small)
+	big := r.pagesOfCheck()
+	t.Logf("%d pages, then %d", small, big)
+	require.Greater(t, big, small)
+	require.Less(t, big, 64*small)
 }
 
 // published adds n events and says that ten at a time were published.
@@ -37,14 +37,24 @@ func (r *rig) published(n int) {
 	r.exec(`UPDATE outlog_relay SET position = (SELECT max(position) FROM outbox)`)
 }
 
-func (r *rig) fastestCheck() (fastest time.Duration) {
-	for range 5 {
-		begin := time.Now()
-		_, err := relay.Checks[0].Run(r.t.Context(), r.db.Reader())
+// pagesOfCheck returns how often the check asks SQLite's cache for a page. Unlike a duration,
+// this is the same on every machine.
+func (r *rig) pagesOfCheck() (pages int) {
+	db, err := sql.Open("sqlite", r.db.Path())
+	require.NoError(r.t, err)
+	defer db.Close()
+	conn, err := db.Conn(r.t.Context())
+	require.NoError(r.t, err)
+	defer conn.Close()
+	for range 2 { // the first run also reads the schema
+		_, err = relay.Checks[0].Run(r.t.Context(), conn)
 		require.NoError(r.t, err)
-		if d := time.Since(begin); fastest == 0 || d < fastest {
-			fastest = d
-		}
+		require.NoError(r.t, conn.Raw(func(c any) error {
+			hits, _, err := c.(sqlite.DBStatus).Status(sqlite.DBStatusCacheHit, true)
+			misses, _, missErr := c.(sqlite.DBStatus).Status(sqlite.DBStatusCacheMiss, true)
+			pages = hits + misses
+			return errors.Join(err, missErr)
+		}))
 	}
-	return fastest
+	return pages
 }

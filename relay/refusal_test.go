@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"os"
-	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -378,23 +376,15 @@ func TestStreamLosesTailWithParkedEvents(t *testing.T) {
 // TestRandomFaults runs a relay through refusals, time-outs that stored and that
 // did not, lost tails, lost streams, failed writes and restarts, then clears all
 // faults: each event is on the stream once, in order of its aggregate.
-// OUTLOG_TEST_SEED repeats one history.
+// Each subtest is named after its seed.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
-	seeds := []uint64{}
-	if s := os.Getenv("OUTLOG_TEST_SEED"); s != "" {
-		seed, err := strconv.ParseUint(s, 10, 64)
-		require.NoError(t, err)
-		seeds = append(seeds, seed)
-	}
 	histories := testkit.Sized(10, 40)
 	if testing.Short() {
 		histories = 10
 	}
-	for len(seeds) == 0 || len(seeds) < histories && os.Getenv("OUTLOG_TEST_SEED") == "" {
-		seeds = append(seeds, rand.Uint64())
-	}
-	for _, seed := range seeds {
+	first := testkit.Seed(t)
+	for seed := first; seed < first+uint64(histories); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomFaults(t, seed) })
 	}
 }

@@ -41,7 +41,7 @@ func TestStats(t *testing.T) {
 			})
 		}()
 	}
-	require.Eventually(t, func() bool { return db.Stats().Waiting == 3 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return db.Stats().Waiting == 3 }, testkit.Limit, time.Millisecond)
 	close(release)
 	failed := 0
 	for range 4 {

@@ -21,7 +21,7 @@ func TestTroubleWhileAnotherConnectionHoldsTheLock(t *testing.T) {
 	require.NoError(t, err)
 	failed := make(chan error, 1)
 	go func() { failed <- db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1) }) }()
-	require.Eventually(t, func() bool { _, err := db.Trouble(); return err != nil }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { _, err := db.Trouble(); return err != nil }, testkit.Limit, time.Millisecond)
 	require.Empty(t, failed, "it is named before the caller gives up")
 	since, err := db.Trouble()
 	require.ErrorIs(t, err, store.ErrLocked)
@@ -30,7 +30,7 @@ func TestTroubleWhileAnotherConnectionHoldsTheLock(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrLocked)
 	require.WithinDuration(t, since, still, 2*time.Second)
 	require.NoError(t, forgotten.Rollback())
-	require.Eventually(t, func() bool { _, err := db.Trouble(); return err == nil }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { _, err := db.Trouble(); return err == nil }, testkit.Limit, time.Millisecond)
 }
 
 // TestTroubleOfOneCallback: a callback that always meets an error of the database is

@@ -153,7 +153,7 @@ func drain(t *testing.T, n *node.Node) {
 
 func requireApplied(t *testing.T, n *node.Node, consumer string, position int64) {
 	t.Helper()
-	require.Eventually(t, func() bool { return n.WaitApplied(t.Context(), consumer, position) == nil }, 30*time.Second, 10*time.Millisecond,
+	require.Eventually(t, func() bool { return n.WaitApplied(t.Context(), consumer, position) == nil }, testkit.Limit, 10*time.Millisecond,
 		"%s has not applied the event at %d", consumer, position)
 }
 
@@ -221,7 +221,7 @@ func TestLogGoesOn(t *testing.T) {
 		_, err = admin.Resume(t.Context(), n.Store(), Audit, "")
 		require.NoError(t, err)
 		f.clock.ahead.Store(int64(366 * 24 * time.Hour)) // the delayed one is due
-		require.Eventually(t, func() bool { return query[int](t, n, `SELECT count(*) FROM outlog_parked`) == 0 }, 30*time.Second, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return query[int](t, n, `SELECT count(*) FROM outlog_parked`) == 0 }, testkit.Limit, 10*time.Millisecond)
 		drain(t, n)
 		requireAppliedOnce(t, n, Stock, Audit)
 		require.Zero(t, query[int](t, n, `SELECT count(*) FROM outbox o WHERE (SELECT count(*) FROM calls WHERE event_id = o.event_id) NOT IN (1, 2)`))
@@ -268,7 +268,7 @@ func TestMirrorGoesOn(t *testing.T) {
 		f.clock.ahead.Store(int64(366 * 24 * time.Hour)) // the delayed event and the one after it come late
 		require.Eventually(t, func() bool {
 			return query[int](t, m, `SELECT count(*) FROM effects`) == 2*int(out[0].Position)
-		}, 30*time.Second, 10*time.Millisecond)
+		}, testkit.Limit, 10*time.Millisecond)
 		requireAppliedOnce(t, m, Stock, Audit)
 		requireWhole(t, m, of)
 	})
