@@ -240,7 +240,7 @@ func runCell(t *testing.T, dir string, spec fault.Spec) (outcome string, acked [
 	require.True(t, was, "the child has not reached the point: %v %s", cmd.ProcessState, &trouble)
 	switch code := cmd.ProcessState.ExitCode(); {
 	case code == 0:
-		return "goes on", acked
+		return "recovers", acked
 	case code == startFailed:
 		return "start fails", acked
 	case code == fault.ExitStatus && spec.Action == fault.ActionExit, code == -1 && spec.Action == fault.ActionKill:
@@ -287,7 +287,7 @@ func TestFailpointTableIsComplete(t *testing.T) {
 	require.ElementsMatch(t, fault.Points, points)
 	require.Len(t, cells, len(fault.Points)*len(fault.Actions))
 	for _, c := range cells {
-		require.Contains(t, []string{"goes on", "start fails", "dies", "—"}, c.want, "%s × %s", c.point, c.action)
+		require.Contains(t, []string{"recovers", "start fails", "dies", "—"}, c.want, "%s × %s", c.point, c.action)
 		if c.want == "—" {
 			require.Equal(t, fault.ActionFull, c.action, "only a full disk may not apply")
 			require.Regexp(t, `; no full disk: \S+`, c.rest, "%s: why not", c.point)
