@@ -64,8 +64,13 @@ func outside(ctx context.Context, limit time.Duration) dialer {
 		if err != nil {
 			return nil, err
 		}
-		return &cutConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}, nil
+		return cutAt(ctx, conn), nil
 	}
+}
+
+// cutAt returns a connection that is closed when ctx ends.
+func cutAt(ctx context.Context, conn net.Conn) net.Conn {
+	return &cutConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}
 }
 
 // cutConn forgets with Close that it was to be cut. It is used by its address, because

@@ -1,8 +1,8 @@
-// Most programs start at package node.
-//
 // Package broker carries the log's events on a JetStream stream inside the
 // process. It is the only package of the project that knows NATS; it implements
 // relay.Publisher and consumer.Source.
+//
+// Most programs use it through package node.
 //
 // # Model
 //

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -16,7 +17,8 @@ import (
 // and the host of a URL.
 type NATS struct {
 	// URL is where an external server with JetStream listens, or several of one
-	// cluster, separated by commas: nats://host:4222, tls://user:password@host:4222.
+	// cluster, separated by commas: nats://host:4222, tls://user:password@host:4222,
+	// or wss://host/path for WebSocket.
 	// Empty: the embedded server.
 	URL string
 	// Replicas is how many servers of the cluster at URL keep the stream, 1 to 5.
@@ -58,6 +60,11 @@ var (
 	tokenForm   = regexp.MustCompile(`^[!-~]*$`)
 )
 
+const urlForms = "nats://host:port, tls://host:port or wss://host:port"
+
+// inboxPrefix begins the subjects on which the client with this NATS.Name gets responses.
+func inboxPrefix(name string) string { return "_INBOX_" + name }
+
 func (n NATS) validate() error {
 	bad := func(field, value, want string) error {
 		return fmt.Errorf("%w: NATS.%s is %s, want %s", ErrInvalidOption, field, value, want)
@@ -82,7 +89,7 @@ func (n NATS) validate() error {
 	}
 	if n.URL != "" {
 		if _, err := n.hosts(); err != nil {
-			return bad("URL", "not one", "nats://host:port or tls://host:port, several separated by commas")
+			return bad("URL", "not one", urlForms+", several separated by commas")
 		}
 	}
 	return n.checkListen()
@@ -111,7 +118,7 @@ func (n NATS) checkListen() error {
 func (n NATS) hosts() (hosts []string, err error) {
 	for _, s := range strings.Split(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
-		if err != nil || u.Host == "" || u.Scheme != "nats" && u.Scheme != "tls" {
+		if err != nil || u.Host == "" || !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) {
 			return nil, ErrInvalidOption // url's error would show the password
 		}
 		hosts = append(hosts, u.Host)
@@ -123,7 +130,7 @@ func (n NATS) hosts() (hosts []string, err error) {
 func (n NATS) clear() bool {
 	for _, s := range strings.Split(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
-		if err == nil && u.Scheme != "tls" && !loopback(u.Hostname()) && (n.Token != "" || u.User != nil) {
+		if err == nil && u.Scheme != "tls" && u.Scheme != "wss" && !loopback(u.Hostname()) && (n.Token != "" || u.User != nil) {
 			return true
 		}
 	}
@@ -140,7 +147,7 @@ func loopback(host string) bool {
 // connectOptions returns the options of a connection to the server at URL.
 func (n NATS) connectOptions() (opts []nats.Option) {
 	if n.Name != "" {
-		opts = append(opts, nats.CustomInboxPrefix("_INBOX_"+n.Name))
+		opts = append(opts, nats.CustomInboxPrefix(inboxPrefix(n.Name)))
 	}
 	if n.Creds != "" {
 		opts = append(opts, nats.UserCredentials(n.Creds))
@@ -153,6 +160,9 @@ func (n NATS) connectOptions() (opts []nats.Option) {
 	}
 	if n.Cert != "" {
 		opts = append(opts, nats.ClientCert(n.Cert, n.Key))
+	}
+	if isWebSocket(n.URL) { // the other servers' own addresses bypass a reverse proxy
+		opts = append(opts, nats.IgnoreDiscoveredServers())
 	}
 	switch secret := n.Token != "" || strings.Contains(n.URL, "@"); {
 	case n.clear():

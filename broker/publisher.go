@@ -72,6 +72,9 @@ func (p *publisher) Tail(ctx context.Context) (relay.Tail, error) {
 	p.setRoom(info)
 	t := relay.Tail{Exists: true, FirstSeq: info.State.FirstSeq, LastSeq: info.State.LastSeq, Msgs: info.State.Msgs,
 		Mark: info.Config.Metadata[markKey], Unfit: unfit(info.Config)}
+	if info.Config.Storage == jetstream.MemoryStorage {
+		t.Risk = "it has memory storage, so a restart of the NATS server empties it"
+	}
 	if info.State.Msgs == 0 {
 		t.FirstSeq = t.LastSeq + 1
 	}

@@ -59,24 +59,27 @@ func TestRefusedConnectionsAreRare(t *testing.T) {
 	require.WithinDuration(t, time.Now().Add(longestRefusal), l.refusal.Load().until, time.Minute)
 }
 
-// TestAnswersGoToInboxesOnly: a site must not have headquarters publish onto a stream.
+// TestAnswersGoToInboxesOnly: a site must not make headquarters publish onto a stream, or into
+// another site's inbox.
 func TestAnswersGoToInboxesOnly(t *testing.T) {
 	s := plainServer(t)
 	l, err := NewLine(NATS{URL: s.ClientURL()}, "test", nil)
 	require.NoError(t, err)
 	defer l.Close()
-	site, err := nats.Connect(s.ClientURL())
+	site, err := nats.Connect(s.ClientURL(), nats.CustomInboxPrefix("_INBOX_shop"))
 	require.NoError(t, err)
 	defer site.Close()
 
 	ctx, stop := context.WithCancel(deadline(t))
 	defer stop()
-	asked := make(chan string, 2)
+	asked := make(chan string, 8)
 	_ = l.Answer(ctx, []string{"up.*"}, Answers{Room: 1 << 10, // returns once all that it took is answered
 		Answer: func(_ context.Context, _ string, question []byte) []byte { asked <- string(question); return question },
 		Ready: func() {
 			defer stop()
-			require.NoError(t, site.PublishRequest("up.shop", "outlog.order.Placed", []byte("stream")))
+			for _, reply := range []string{"outlog.order.Placed", "_INBOX_other.x.1", "_INBOX_shop-2.x.1", "_INBOX.x"} {
+				require.NoError(t, site.PublishRequest("up.shop", reply, []byte(reply)))
+			}
 			_, err := site.RequestWithContext(ctx, "up.shop", []byte("inbox"))
 			require.NoError(t, err)
 		}})
@@ -90,7 +93,7 @@ func TestQuestionWithoutRoom(t *testing.T) {
 	t.Parallel()
 	s := plainServer(t)
 	line := func() *Line {
-		l, err := NewLine(NATS{URL: s.ClientURL()}, t.Name(), nil)
+		l, err := NewLine(NATS{URL: s.ClientURL(), Name: "q"}, t.Name(), nil)
 		require.NoError(t, err)
 		t.Cleanup(l.Close)
 		return l

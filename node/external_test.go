@@ -27,15 +27,16 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		change func(*jetstream.StreamConfig)
-		holds  int // messages when the node starts
-		named  bool
+		holds  int    // messages when the node starts
+		risk   string // what the relay reports
 	}{
 		"interest retention":      {change: func(c *jetstream.StreamConfig) { c.Retention = jetstream.InterestPolicy }},
 		"one message per subject": {change: func(c *jetstream.StreamConfig) { c.MaxMsgsPerSubject = 1 }},
 		"few messages":            {change: func(c *jetstream.StreamConfig) { c.MaxMsgs = 3 }, holds: 2},
 		"new messages refused":    {change: func(c *jetstream.StreamConfig) { c.MaxMsgs, c.Discard = 3, jetstream.DiscardNew }, holds: 2},
 		"work queue":              {change: func(c *jetstream.StreamConfig) { c.Retention = jetstream.WorkQueuePolicy }},
-		"work queue in use":       {change: func(c *jetstream.StreamConfig) { c.Retention = jetstream.WorkQueuePolicy }, holds: 2, named: true},
+		"work queue in use":       {change: func(c *jetstream.StreamConfig) { c.Retention = jetstream.WorkQueuePolicy }, holds: 2, risk: "work-queue"},
+		"memory storage":          {change: func(c *jetstream.StreamConfig) { c.Storage = jetstream.MemoryStorage }, risk: "a restart of the NATS server empties it"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, dir := startServers(t, 1), t.TempDir()
@@ -72,8 +73,9 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 			s, err = js.Stream(t.Context(), stream)
 			require.NoError(t, err)
 			require.EqualValues(t, last, s.CachedInfo().State.Msgs)
-			require.Equal(t, tc.named, strings.Contains(n.Status().Relay.Risk, "work-queue"))
-			if !tc.named {
+			require.Contains(t, n.Status().Relay.Risk, tc.risk)
+			if tc.risk == "" {
+				require.Empty(t, n.Status().Relay.Risk)
 				require.Equal(t, jetstream.LimitsPolicy, s.CachedInfo().Config.Retention)
 			}
 		})

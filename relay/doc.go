@@ -1,6 +1,6 @@
-// Most programs start at package node.
-//
 // Package relay follows the event log and puts it on a stream, in log order.
+//
+// Most programs use it through package node.
 //
 // # Model
 //

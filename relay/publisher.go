@@ -32,6 +32,12 @@ type Tail struct {
 	Mark string
 	// Unfit names a setting by which the stream loses messages, "" if there is none.
 	Unfit string
+	// Risk names a setting that an operator may have chosen, and by which the stream can lose
+	// messages; "" if there is none. The relay reports it and keeps the stream.
+	Risk string
+	// Kept says that the receiver has every event up to the relay's stored cursor, and keeps
+	// them through Recreate. A rebuild then continues at that cursor.
+	Kept bool
 }
 
 // missing is how many messages are not there between the first and the last.

@@ -40,7 +40,7 @@ func (r *Relay) align(ctx context.Context) error {
 			continue
 		}
 		r.setCursor(p.cursor)
-		if risk := cmp.Or(o.tail.Unfit, r.risk); risk != r.status.Load().Risk {
+		if risk := cmp.Or(o.tail.Unfit, o.tail.Risk, r.risk); risk != r.status.Load().Risk {
 			r.opts.Logger.Warn("the stream is used although its settings are unsafe", "reason", risk)
 			r.update(func(s *Status) { s.Risk = risk })
 		}
@@ -60,7 +60,7 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) error {
 	}
 	err := r.secure(ctx, func(tx *store.Tx) error {
 		switch err := r.write(ctx, tx, &p.progress); {
-		case err != nil || p.action == advance:
+		case err != nil || p.action == advance || p.action == rebuild && o.tail.Kept:
 			return err
 		case p.action == rewind:
 			return r.cutAfterSeq(ctx, tx, p.cursor)
@@ -103,7 +103,11 @@ func (r *Relay) plan(ctx context.Context, c Cursor) (p plan, o observed, err err
 		if err != nil {
 			return p, o, fmt.Errorf("look at the stream again: %w", err)
 		}
-		if now == o.tail {
+		switch {
+		case now.Kept && o.tail.Kept: // a copy of this node may keep appending to the old stream
+			p.cursor = Cursor{Position: c.Position, EventPosition: c.EventPosition, StreamSeq: p.firstSeq - 1}
+			return p, o, nil
+		case now == o.tail:
 			p.cursor, err = r.rebuildFrom(ctx, p.firstSeq, o.cursor)
 			return p, o, err
 		}

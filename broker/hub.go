@@ -1,0 +1,247 @@
+package broker
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/ecdsa"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"outlog/internal/platform"
+)
+
+// HubOptions configures a Hub.
+//
+// For package internal/headquarters of this module.
+type HubOptions struct {
+	// Host and Port are where the hub listens. An empty host is every interface, and port 0
+	// picks a free port.
+	Host string
+	Port int
+	// Key is the key for TLS. If nil, the hub listens without TLS, for a proxy that ends it.
+	Key *ecdsa.PrivateKey
+	// Subject is followed by a site's name in the only subject that the site may publish to.
+	Subject string
+	// Hash returns the SHA-256 of a site's secret, or nil if the site may not log in. The hub
+	// calls it for each login and each request.
+	Hash func(ctx context.Context, site string) ([]byte, error)
+	// Logger receives the server's messages, at level debug because strangers cause most of them.
+	Logger *slog.Logger
+}
+
+// Hub is a NATS server for sites, with a WebSocket listener and nothing else. It is separate
+// from the server of a Broker, so that sites share neither its limits nor its restarts.
+//
+// For package internal/headquarters of this module.
+type Hub struct {
+	opts    HubOptions
+	log     *slog.Logger
+	server  *server.Server
+	address string
+	secret  string // of hubOwner
+
+	mu     sync.Mutex
+	logins map[string]logins // by site
+}
+
+// logins are the latest connections of a site, some of which may have ended.
+type logins struct {
+	hash        []byte // of the secret that they gave
+	connections []uint64
+}
+
+// hubOwner is the user of the connection inside the process. No site can have this name.
+const hubOwner = "$headquarters"
+
+// Limits of a Hub.
+const (
+	hubConnections     = 20_000
+	connectionsPerSite = 8 // one more ends the site's oldest connection
+	hubPayload         = 128 << 10
+	// loginTimeout limits the TLS and HTTP handshakes together, and then the login.
+	loginTimeout = 15 * time.Second
+	// hubPings are frequent enough for reverse proxies, which close idle connections after 60 s.
+	// A pong waits behind the site's upload, so several may be outstanding.
+	hubPings, hubPingsOut = 25 * time.Second, 4
+)
+
+// StartHub starts a hub, which runs until Close.
+//
+// For package internal/headquarters of this module.
+func StartHub(o HubOptions) (*Hub, error) {
+	h := &Hub{opts: o, log: platform.LoggerOption(o.Logger), secret: rand.Text(), logins: map[string]logins{}}
+	options := &server.Options{
+		ServerName: "hub", DontListen: true, NoSigs: true, NoSystemAccount: true, CustomClientAuthentication: hubGate{h},
+		MaxConn: hubConnections, MaxSubs: 4, MaxPayload: hubPayload, MaxControlLine: 1 << 10,
+		PingInterval: hubPings, MaxPingsOut: hubPingsOut,
+		Websocket: server.WebsocketOpts{Host: o.Host, Port: cmp.Or(o.Port, server.RANDOM_PORT), NoTLS: o.Key == nil,
+			Advertise:        "hub:443", // else the greeting tells strangers this machine's addresses
+			HandshakeTimeout: loginTimeout, AuthTimeout: loginTimeout.Seconds()},
+	}
+	var err error
+	if o.Key != nil {
+		if options.Websocket.TLSConfig, err = hubTLS(o.Key); err != nil {
+			return nil, fmt.Errorf("make the hub's certificate: %w", err)
+		}
+	}
+	if h.server, err = server.NewServer(options); err != nil {
+		return nil, fmt.Errorf("start the hub: %w", err)
+	}
+	log := &hubLogger{serverLogger{log: h.log}}
+	h.server.SetLoggerV2(log, false, false, false)
+	h.server.Start() // returns when it listens, or has failed
+	if fatal := log.fatal.Load(); fatal != nil || !h.server.ReadyForConnections(loginTimeout) {
+		h.Close()
+		return nil, fmt.Errorf("start the hub: %s", *cmp.Or(fatal, new("it does not listen")))
+	}
+	h.address = net.JoinHostPort(o.Host, strconv.Itoa(options.Websocket.Port))
+	return h, nil
+}
+
+// hubTLS returns a TLS configuration for clients that check only the key.
+func hubTLS(key *ecdsa.PrivateKey) (*tls.Config, error) {
+	template := &x509.Certificate{NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), NotBefore: time.Unix(0, 0)}
+	template.Subject.CommonName = "outlog hub"
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	return &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}, err
+}
+
+// Pin returns the text by which Line.LogIn recognises a hub with this key.
+//
+// For package internal/headquarters of this module.
+func Pin(key *ecdsa.PrivateKey) (string, error) {
+	info, err := x509.MarshalPKIXPublicKey(key.Public())
+	return pinOf(info), err
+}
+
+func pinOf(publicKeyInfo []byte) string {
+	sum := sha256.Sum256(publicKeyInfo)
+	return base64.RawURLEncoding.EncodeToString(sum[:])
+}
+
+// Address returns the host and port on which the hub listens.
+func (h *Hub) Address() string { return h.address }
+
+// Line returns a line to the hub inside the process, for Answer.
+func (h *Hub) Line() *Line {
+	return &Line{nats: NATS{URL: "nats://hub.invalid"}, name: "outlog headquarters", log: h.log, hub: h, login: login{user: hubOwner, secret: h.secret}}
+}
+
+// Close ends all connections and stops the hub.
+func (h *Hub) Close() {
+	h.server.Shutdown()
+	h.server.WaitForShutdown()
+}
+
+// Expel disconnects a site if it logged in with a secret that is no longer valid. Without this
+// call that happens at the site's next request.
+func (h *Hub) Expel(ctx context.Context, site string) { h.admits(ctx, site) }
+
+// admits reports whether a site's connections logged in with its current secret, and ends them
+// if not. If the secret cannot be looked up, the request passes: the connection did log in, and
+// the response will report the trouble.
+func (h *Hub) admits(ctx context.Context, site string) bool {
+	h.mu.Lock()
+	had, connected := h.logins[site]
+	h.mu.Unlock()
+	if !connected {
+		return false
+	}
+	hash, err := h.opts.Hash(ctx, site)
+	if err != nil || bytes.Equal(hash, had.hash) {
+		return true
+	}
+	h.mu.Lock()
+	now := h.logins[site]
+	stale := bytes.Equal(now.hash, had.hash) // else a login with the new secret has ended them
+	if stale {
+		delete(h.logins, site)
+	}
+	h.mu.Unlock()
+	if stale {
+		h.disconnect(now.connections)
+	}
+	return false
+}
+
+func (h *Hub) disconnect(connections []uint64) {
+	for _, id := range connections {
+		_ = h.server.DisconnectClientByID(id) // fails if the connection has ended
+	}
+}
+
+// hubGate decides about each login, including that of the connection inside the process.
+type hubGate struct{ *Hub }
+
+func (h hubGate) Check(c server.ClientAuthentication) bool {
+	user, secret := c.GetOpts().Username, c.GetOpts().Password
+	if c.Kind() != server.CLIENT {
+		return false
+	}
+	if user == hubOwner {
+		if subtle.ConstantTimeCompare([]byte(secret), []byte(h.secret)) != 1 {
+			return false
+		}
+		c.RegisterUser(&server.User{Username: user})
+		return true
+	}
+	if !logIDForm.MatchString(user) { // a name such as * would be a permission for all sites
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), loginTimeout)
+	defer cancel()
+	given := sha256.Sum256([]byte(secret))
+	hash, err := h.opts.Hash(ctx, user)
+	if err != nil || subtle.ConstantTimeCompare(hash, given[:]) != 1 {
+		h.log.Debug("a login at the hub was rejected", "site", user, "from", c.RemoteAddress(), "error", err)
+		return false
+	}
+	c.RegisterUser(&server.User{Username: user, Permissions: &server.Permissions{
+		Publish:   &server.SubjectPermission{Allow: []string{h.opts.Subject + "." + user}},
+		Subscribe: &server.SubjectPermission{Allow: []string{inboxPrefix(user) + ".>"}},
+	}})
+	h.disconnect(h.loggedIn(user, hash, c.GetID()))
+	return true
+}
+
+// loggedIn records a site's connection, and returns the connections that must end: those with
+// an earlier secret, or the oldest of too many.
+func (h *Hub) loggedIn(site string, hash []byte, id uint64) (end []uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	keep := h.logins[site].connections
+	switch {
+	case !bytes.Equal(h.logins[site].hash, hash):
+		end, keep = keep, nil
+	case slices.Contains(keep, id): // the client has repeated its login
+		return nil
+	case len(keep) == connectionsPerSite:
+		end, keep = keep[:1], keep[1:]
+	}
+	h.logins[site] = logins{hash, append(slices.Clone(keep), id)}
+	return end
+}
+
+// hubLogger writes all messages of the server at level debug, and keeps the first fatal one.
+type hubLogger struct{ serverLogger }
+
+func (l *hubLogger) Warnf(format string, v ...any)  { l.Noticef(format, v...) }
+func (l *hubLogger) Errorf(format string, v ...any) { l.Noticef(format, v...) }
+
+func (l *hubLogger) Fatalf(format string, v ...any) {
+	l.fatal.CompareAndSwap(nil, new(fmt.Sprintf(format, v...)))
+}

@@ -1,0 +1,247 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"outlog/internal/platform"
+)
+
+// Line carries requests and responses over NATS servers, which need no JetStream. It connects
+// when it is used, and again at the next use after the connection has ended. So only the caller
+// notices a missing server or permission, and the caller decides when to try again.
+//
+// For packages internal/fleet, internal/headquarters, internal/run and node of this module.
+type Line struct {
+	nats  NATS
+	name  string
+	log   *slog.Logger
+	login login                                 // zero unless the server is a Hub
+	hub   *Hub                                  // set if the server runs in this process
+	proxy func(*http.Request) (*url.URL, error) // for WebSocket connections
+
+	twice atomic.Pointer[func(first, second []byte)] // of OnSecondResponse
+
+	mu       sync.Mutex
+	contact  *contact
+	patience time.Duration
+
+	refusal atomic.Pointer[refusal] // nil: the last request got a response, or no server was there
+}
+
+// login is a user of a Hub. pin is the hash of the hub's key, "" if an authority vouches for it.
+type login struct{ user, secret, pin string }
+
+// refusal is the end of a connection that a server accepted, for example because a
+// permission is missing. Each one costs some kilobytes for certificates and credentials.
+type refusal struct {
+	since, until time.Time // first refusal in a row; Ask connects again after until
+	err          error
+}
+
+// longestRefusal limits the pause after a refusal, which is a quarter of the time since the
+// first refusal in a row.
+const longestRefusal = 10 * time.Minute
+
+func (l *Line) refuse(err error) {
+	now := time.Now()
+	r := &refusal{since: now, err: err}
+	if last := l.refusal.Load(); last != nil {
+		r.since = last.since
+	}
+	r.until = now.Add(min(now.Sub(r.since)/4, longestRefusal))
+	l.refusal.Store(r)
+}
+
+// contact is one connection of a Line.
+type contact struct {
+	url  string
+	conn *nats.Conn
+	// over ends with the connection, or when the server refuses something for lack of a
+	// permission; its cause says why.
+	over context.Context
+	end  context.CancelCauseFunc
+
+	inbox inbox
+}
+
+const (
+	dialTimeout = 10 * time.Second
+	// connectTimeout limits one try at one server. With TLS and a login, a link with a round
+	// trip of 1.5 s needs 7 s.
+	connectTimeout = 25 * time.Second
+	// pongTimeout is how long a server may take to respond to a ping before it counts as gone.
+	pongTimeout = 15 * time.Second
+)
+
+// NewLine returns a line to the servers of n.URL. The connection is shown on the server
+// under this name. It does no I/O. Errors: ErrInvalidOption.
+//
+// For packages internal/run and node of this module.
+func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
+	n.Replicas, n.Subject = cmp.Or(n.Replicas, 1), cmp.Or(n.Subject, "outlog")
+	if n.URL == "" {
+		return nil, fmt.Errorf("%w: NATS.URL is empty, want %s", ErrInvalidOption, urlForms)
+	}
+	if err := n.validate(); err != nil {
+		return nil, err
+	}
+	return &Line{nats: n, name: name, log: platform.LoggerOption(logger), proxy: http.ProxyFromEnvironment}, nil
+}
+
+// LogIn makes the line log in at a Hub, as the site that NATS.Name names. With a pin, the line
+// accepts only the server whose key has that Pin, regardless of authorities, names and dates.
+// Call it before the line is used.
+func (l *Line) LogIn(secret, pin string) { l.login = login{l.nats.Name, secret, pin} }
+
+// Close ends the connection. The line may be used again.
+func (l *Line) Close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.contact != nil {
+		l.contact.end(nats.ErrConnectionClosed)
+		l.contact = nil
+	}
+}
+
+// where names the servers without their secrets.
+func (l *Line) where() string {
+	hosts, _ := l.nats.hosts()
+	switch {
+	case l.hub != nil:
+		return "hub " + l.hub.Address()
+	case l.login.user != "":
+		return "hub " + strings.Join(hosts, ", ")
+	}
+	return "NATS server " + strings.Join(hosts, ", ")
+}
+
+// connect returns the connection, a new one if the last has ended. It tries the servers in
+// random order, and the server of the ended connection last.
+func (l *Line) connect(ctx context.Context) (*contact, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.contact != nil && l.contact.over.Err() == nil {
+		return l.contact, nil
+	}
+	urls := strings.Split(l.nats.URL, ",")
+	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
+	if l.contact != nil {
+		urls = append(slices.DeleteFunc(urls, func(u string) bool { return u == l.contact.url }), l.contact.url)
+	}
+	var refused, failed error
+	for _, u := range urls {
+		c, reached, err := l.open(ctx, u)
+		switch {
+		case err == nil:
+			l.contact = c
+			return c, nil
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case reached:
+			refused = err
+		default:
+			failed = err
+		}
+	}
+	if failed == nil { // else a server that is down may be back at any moment
+		l.refuse(refused)
+	}
+	return nil, cmp.Or(refused, failed)
+}
+
+// open connects to one server. reached reports that a failure was the server's decision.
+func (l *Line) open(ctx context.Context, address string) (c *contact, reached bool, err error) {
+	c = &contact{url: address}
+	c.over, c.end = context.WithCancelCause(context.Background())
+	// The client library does not limit a TLS handshake, and knows no context.
+	limited, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("the server did not complete the connection within %v", connectTimeout))
+	defer cancel()
+	keep := context.AfterFunc(limited, func() { c.end(context.Cause(limited)) })
+	begun := time.Now()
+	c.conn, err = nats.Connect(address, append(l.options(c),
+		nats.SetCustomDialer(dialer(func(_, host string) (conn net.Conn, err error) {
+			conn, err = l.dial(c.over, host, isWebSocket(address))
+			reached = reached || err == nil
+			return conn, err
+		})))...)
+	if !keep() {
+		err, reached = context.Cause(limited), false
+	}
+	if c.conn != nil {
+		context.AfterFunc(c.over, c.conn.Close)
+	}
+	if err != nil {
+		c.end(err)
+		return nil, reached && !isNoWebSocket(err), l.explain(err, reached, time.Since(begun))
+	}
+	return c, false, nil
+}
+
+func (l *Line) options(c *contact) []nats.Option {
+	opts := append(l.nats.connectOptions(),
+		nats.Name(l.name),
+		nats.NoReconnect(),
+		nats.Timeout(connectTimeout),
+		// Ask and Answer find a dead connection themselves. The library's pings and write
+		// deadline would cut a slow upload short, and pings cost traffic.
+		nats.PingInterval(0),
+		nats.FlusherTimeout(0),
+		nats.ClosedHandler(func(conn *nats.Conn) { c.end(cmp.Or(conn.LastError(), nats.ErrConnectionClosed)) }),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+			l.log.Debug("connection", "name", l.name, "error", err)
+			// The server forgets a subscription that it refused, and new credentials are
+			// read when a connection begins.
+			if errors.Is(err, nats.ErrPermissionViolation) {
+				err = fmt.Errorf("a permission is missing: %w", err)
+				l.refuse(err)
+				c.end(err)
+			}
+		}))
+	if isWebSocket(c.url) || l.hub != nil {
+		opts = append(opts, nats.SkipHostLookup()) // a proxy resolves the name
+	}
+	if l.login.user != "" {
+		opts = append(opts, nats.UserInfo(l.login.user, l.login.secret), nats.IgnoreDiscoveredServers())
+	}
+	if pin := l.login.pin; pin != "" {
+		opts = append(opts, nats.Secure(&tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true, // VerifyConnection does it
+			VerifyConnection: func(s tls.ConnectionState) error {
+				if pinOf(s.PeerCertificates[0].RawSubjectPublicKeyInfo) != pin {
+					return errOtherKey
+				}
+				return nil
+			}}))
+	}
+	return opts
+}
+
+// alive reports whether the server itself responds. A server that lost power, or a mobile
+// link that got another address, leaves a connection that is open and leads nowhere.
+func (c *contact) alive(ctx context.Context, within time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	done := make(chan error, 1) // the ping waits for a blocked write, which ends with the connection
+	go func() { done <- c.conn.FlushWithContext(ctx) }()
+	select {
+	case err := <-done:
+		return err == nil
+	case <-ctx.Done():
+		return false
+	}
+}

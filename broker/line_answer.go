@@ -1,0 +1,151 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// Answers configures Line.Answer.
+//
+// For package internal/headquarters of this module.
+type Answers struct {
+	// Answer returns the response to a request, nil for none. It is called from many
+	// goroutines.
+	Answer func(ctx context.Context, subject string, question []byte) []byte
+	// Room limits the bytes of requests in flight. A request that exceeds it gets Busy at
+	// once, so that its sender does not wait for a time-out.
+	Room int64
+	Busy []byte
+	// Ready is called when the line listens.
+	Ready func()
+}
+
+const (
+	// pingEvery is how often a listening line checks that its server is still there. With
+	// pongTimeout, it leaves a dead server within 20 s.
+	pingEvery = 5 * time.Second
+	// perSender limits the requests in flight on one subject, so that a single site cannot
+	// use up Answers.Room.
+	perSender = 4
+)
+
+// Answer responds to the requests on subjects, which may have wildcards, until ctx or the
+// connection ends; the error says why the connection did. The last token of a request's subject
+// is the name of its sender, and the response goes only to that sender's inbox.
+func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
+	c, err := l.connect(ctx)
+	if err != nil {
+		return outage(l.where(), err)
+	}
+	r := &responder{Answers: a, line: l, senders: map[string]int{}}
+	defer r.stop()
+	for _, subject := range subjects {
+		sub, failed := c.conn.Subscribe(subject, func(m *nats.Msg) { r.receive(ctx, m) })
+		if err = cmp.Or(err, failed); failed == nil {
+			defer func() { _ = sub.Unsubscribe() }() // fails if the connection has ended
+		}
+	}
+	for ready := false; err == nil; ready = true {
+		if !c.alive(ctx, pongTimeout) {
+			err = fmt.Errorf("the server did not respond to a ping within %v", pongTimeout)
+			break
+		}
+		if !ready {
+			a.Ready()
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-c.over.Done():
+			err = context.Cause(c.over)
+		case <-time.After(pingEvery):
+		}
+	}
+	c.end(err)
+	if ctx.Err() != nil {
+		return nil
+	}
+	return outage(l.where(), context.Cause(c.over))
+}
+
+// responder runs the requests of one call of Answer.
+type responder struct {
+	Answers
+	line    *Line
+	running sync.WaitGroup
+
+	mu      sync.Mutex
+	bytes   int64          // of the requests in flight
+	senders map[string]int // their number, by sender
+	stopped bool
+}
+
+func (r *responder) receive(ctx context.Context, m *nats.Msg) {
+	sender, size := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], int64(len(m.Data)+1)
+	if !r.line.mayReply(sender, m.Reply) {
+		return
+	}
+	if !r.enter(sender, size) {
+		r.respond(m, r.Busy)
+		return
+	}
+	go func() {
+		defer r.running.Done()
+		var response []byte
+		if hub := r.line.hub; hub == nil || hub.admits(ctx, sender) {
+			response = r.Answer(ctx, m.Subject, m.Data)
+		}
+		r.leave(sender, size)
+		if response != nil {
+			r.respond(m, response)
+		}
+	}()
+}
+
+// mayReply reports whether reply is an inbox of the sender. Permissions do not cover reply
+// subjects, so a sender could otherwise make this connection publish anywhere. An external
+// server replaces the inbox by "_R_.…" when a request crosses accounts.
+func (l *Line) mayReply(sender, reply string) bool {
+	return strings.HasPrefix(reply, inboxPrefix(sender)+".") || l.hub == nil && strings.HasPrefix(reply, "_R_.")
+}
+
+func (r *responder) enter(sender string, size int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.stopped || r.senders[sender] >= perSender || r.bytes+size > max(r.Room, size) {
+		return false
+	}
+	r.senders[sender]++
+	r.bytes += size
+	r.running.Add(1)
+	return true
+}
+
+func (r *responder) leave(sender string, size int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.bytes -= size
+	if r.senders[sender]--; r.senders[sender] == 0 {
+		delete(r.senders, sender)
+	}
+}
+
+func (r *responder) respond(m *nats.Msg, response []byte) {
+	if err := m.Respond(response); err != nil {
+		r.line.log.Debug("could not send a response", "subject", m.Subject, "error", err)
+	}
+}
+
+// stop waits for the requests in flight, and accepts no more.
+func (r *responder) stop() {
+	r.mu.Lock()
+	r.stopped = true
+	r.mu.Unlock()
+	r.running.Wait()
+}

@@ -1,0 +1,79 @@
+package broker
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+func isWebSocket(address string) bool {
+	address = strings.ToLower(strings.TrimSpace(address))
+	return strings.HasPrefix(address, "ws://") || strings.HasPrefix(address, "wss://")
+}
+
+// dial opens a connection that is closed when ctx ends. A WebSocket connection goes through the
+// proxy of HTTPS_PROXY, which the client library ignores.
+func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.Conn, err error) {
+	if l.hub != nil {
+		if conn, err = l.hub.server.InProcessConn(); err != nil {
+			return nil, err
+		}
+		return cutAt(ctx, conn), nil
+	}
+	var proxy *url.URL
+	if webSocket {
+		if proxy, err = l.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: host}}); err != nil {
+			return nil, errors.New("HTTPS_PROXY is not a URL; write http://host:port") // err would show its password
+		}
+	}
+	if proxy == nil {
+		return dialQuietly(ctx, host)
+	}
+	if proxy.Scheme != "http" {
+		return nil, fmt.Errorf("HTTPS_PROXY has the scheme %s, and only http:// is supported", proxy.Scheme)
+	}
+	if conn, err = dialQuietly(ctx, net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80"))); err == nil {
+		if err = tunnel(conn, host, proxy.User); err != nil {
+			_ = conn.Close()
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("proxy %s: %w", proxy.Host, err)
+	}
+	return conn, nil
+}
+
+// dialQuietly opens a TCP connection without keep-alive probes, which would cost a site more
+// traffic than all its requests.
+func dialQuietly(ctx context.Context, host string) (net.Conn, error) {
+	conn, err := (&net.Dialer{Timeout: dialTimeout, KeepAlive: -1}).DialContext(ctx, "tcp", host)
+	if err != nil {
+		return nil, err
+	}
+	return cutAt(ctx, conn), nil
+}
+
+// tunnel asks the HTTP proxy on conn to connect it to host. user may be nil.
+func tunnel(conn net.Conn, host string, user *url.Userinfo) error {
+	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: host}, Host: host, Header: http.Header{}}
+	if user != nil {
+		password, _ := user.Password()
+		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
+	}
+	if err := request.Write(conn); err != nil {
+		return err
+	}
+	// The buffer swallows nothing of the tunnel, because the client speaks first in it.
+	response, err := http.ReadResponse(bufio.NewReader(conn), request)
+	if err == nil && response.StatusCode/100 != 2 {
+		err = fmt.Errorf("it responded %q to CONNECT %s", response.Status, host)
+	}
+	return err
+}

@@ -1,0 +1,67 @@
+package broker
+
+import (
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+	"github.com/nats-io/nats.go"
+)
+
+var errOtherKey = errors.New("the server's key is not the one in the token; if a proxy ends TLS in front of the hub, make a token with `outlog sites add --no-pin`")
+
+// serverTimeouts is what a NATS server allows by default for a TLS handshake, and for a login.
+const serverTimeouts = 2 * time.Second
+
+// isNoWebSocket reports whether an HTTP server did not switch to WebSocket. The client library
+// has no value for this error.
+func isNoWebSocket(err error) bool {
+	return strings.Contains(err.Error(), "invalid websocket connection")
+}
+
+// explain adds the likely cause and the remedy to the error of a try to connect. reached says
+// that the server accepted the connection.
+func (l *Line) explain(err error, reached bool, took time.Duration) error {
+	certificate, invalid := errors.AsType[x509.CertificateInvalidError](err)
+	_, unknown := errors.AsType[x509.UnknownAuthorityError](err)
+	rejected, joined := errors.Is(err, nats.ErrAuthorization), l.login.user != ""
+	switch {
+	case isNoWebSocket(err):
+		return fmt.Errorf("%w; the server behind the reverse proxy is down, the URL has the wrong path, or the proxy does not pass on the headers Upgrade and Connection", err)
+	case invalid && certificate.Reason == x509.Expired:
+		return fmt.Errorf("%w; check this machine's clock, and the server's certificate", err)
+	case rejected && joined:
+		return fmt.Errorf("%w: headquarters has revoked or replaced this token; get a new one with `outlog sites add %s --replace` there", err, l.login.user)
+	case rejected && l.nats.Creds != "":
+		if end := l.Expires(); !end.IsZero() && end.Before(time.Now()) {
+			return fmt.Errorf("%w: the credentials in %s expired at %s; replace the file", err, l.nats.Creds, end.Format(time.RFC3339))
+		}
+		return fmt.Errorf("%w: the credentials in %s have not expired, so they were revoked or the server does not know their account", err, l.nats.Creds)
+	case reached && !joined && !unknown && took > serverTimeouts && (errors.Is(err, io.EOF) || errors.Is(err, nats.ErrTLS) || strings.Contains(strings.ToLower(err.Error()), "authentication timeout")):
+		return fmt.Errorf("%w after %v; on a slow link, raise `timeout` in the server's `tls` and `authorization` blocks from 2 to 20", err, took.Round(100*time.Millisecond))
+	}
+	return withRemedy(err)
+}
+
+// Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they do
+// not, or if the file cannot be read.
+func (l *Line) Expires() time.Time {
+	if l.nats.Creds == "" {
+		return time.Time{}
+	}
+	text, err := os.ReadFile(l.nats.Creds)
+	if err != nil {
+		return time.Time{}
+	}
+	token, _ := jwt.ParseDecoratedJWT(text) // an empty token fails below
+	claims, err := jwt.DecodeUserClaims(token)
+	if err != nil || claims.Expires == 0 {
+		return time.Time{}
+	}
+	return time.Unix(claims.Expires, 0).UTC()
+}
