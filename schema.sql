@@ -620,6 +620,13 @@ CREATE TABLE fleet_logs (
     seen_at INTEGER NOT NULL, -- when the node last asked
     via TEXT NOT NULL DEFAULT '', -- the site name that its node still uses, if it was split from that one
     moved INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_moved CHECK (moved IN (0, 1)), -- 1: its place is at another headquarters, nothing is taken from it here
+    unsent TEXT NOT NULL DEFAULT '', -- ids of the oldest and the newest event that were not here then, if the node has named them
+    problems TEXT NOT NULL DEFAULT '', -- the problems that the node last reported, as a JSON array; empty: it runs an older version, which reports none
+    lost INTEGER NOT NULL DEFAULT 0, -- how many unsent events have vanished from the end of the node's log
+    lost_ids TEXT NOT NULL DEFAULT '', -- unsent, as it was then: if those events arrive after all, so have the others
+    dismissed INTEGER NOT NULL DEFAULT 0, -- how many missing events an operator has accepted
+    renamed INTEGER NOT NULL DEFAULT 0, -- events that got a new id, because another event had theirs
+    renamed_at INTEGER NOT NULL DEFAULT 0, -- when the last one did; 0 after an operator has dismissed the warning
     CONSTRAINT fleet_logs_unique UNIQUE (site, name)
 ) STRICT;
 CREATE INDEX fleet_logs_name ON fleet_logs (name); -- the log that a question is about
@@ -628,5 +635,23 @@ CREATE INDEX fleet_logs_name ON fleet_logs (name); -- the log that a question is
 -- it come in once, whatever is copied or restored.
 CREATE TABLE fleet_known (
     event_id BLOB NOT NULL PRIMARY KEY CONSTRAINT fleet_known_event_id CHECK (length(event_id) = 16), -- the event's ULID as bytes
-    log INTEGER NOT NULL -- fleet_logs.number of the log that brought it
+    log INTEGER NOT NULL, -- fleet_logs.number of the log that brought it
+    content INTEGER NOT NULL DEFAULT 0, -- 64 bits of the SHA-256 of its content; 0: an older version imported it
+    appended_at INTEGER NOT NULL DEFAULT 0 -- when the site appended it, by the site's clock
+) STRICT, WITHOUT ROWID;
+
+-- The hub that headquarters runs itself. It is in the database so that every backup has it.
+CREATE TABLE fleet_hub (
+    id INTEGER PRIMARY KEY CONSTRAINT fleet_hub_one_row CHECK (id = 1), -- there is at most one row
+    private_key BLOB NOT NULL, -- for TLS, as PKCS #8; tokens pin its public half
+    url TEXT NOT NULL DEFAULT '', -- the address in the latest token, which is the default for the next
+    plain INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_hub_plain CHECK (plain IN (0, 1)) -- 1: the hub last listened without TLS, so tokens get no pin
+) STRICT;
+
+-- The sites that may log in at that hub.
+CREATE TABLE fleet_tokens (
+    site TEXT NOT NULL PRIMARY KEY, -- its name
+    hash BLOB CONSTRAINT fleet_tokens_hash CHECK (length(hash) = 32), -- SHA-256 of its secret; NULL: revoked
+    changed_at INTEGER NOT NULL, -- when the token was made or revoked
+    revision INTEGER NOT NULL CONSTRAINT fleet_tokens_revision UNIQUE -- rises with each change to this table, so the running hub finds it
 ) STRICT, WITHOUT ROWID;

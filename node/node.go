@@ -23,6 +23,8 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
+	"outlog/internal/fleet"
+	"outlog/internal/headquarters"
 	"outlog/internal/health"
 	"outlog/internal/platform"
 	"outlog/internal/retention"
@@ -53,6 +55,10 @@ type Node struct {
 	reasons []func(context.Context) []Reason // of AddReasons
 
 	relayOptions relay.Options
+
+	upstream     *fleet.Upstream            // the publisher of up
+	headquarters *headquarters.Headquarters // nil without Hub and Collect
+	hubAddress   string
 
 	mu        sync.Mutex
 	consumers []*member
@@ -112,6 +118,12 @@ func Open(ctx context.Context, o Options) (*Node, error) {
 	if err = o.hook("node.after-lock"); err == nil {
 		err = n.open(ctx, dbPath, streamDir)
 	}
+	if err == nil {
+		err = n.openUpstream(ctx)
+	}
+	if err == nil {
+		err = n.openHeadquarters(ctx) // last, because nothing below closes its hub
+	}
 	if err != nil {
 		if n.db != nil {
 			err = errors.Join(err, n.db.Close())
@@ -166,10 +178,8 @@ func (n *Node) open(ctx context.Context, dbPath, streamDir string) (err error) {
 		return err
 	}
 	n.relayOptions = o.relay(n.broker.StreamName())
-	if n.relay, err = n.newRelay(); err != nil || o.Site == "" {
-		return err
-	}
-	return n.openUpstream(ctx)
+	n.relay, err = n.newRelay()
+	return err
 }
 
 func (n *Node) newRelay() (*relay.Relay, error) {
@@ -236,6 +246,7 @@ func (n *Node) Close() error {
 	if source != nil {
 		source.Close()
 	}
+	n.closeHeadquarters()
 	if n.stuck.Load() {
 		return fmt.Errorf("close: %w; it holds the database, which stays open and owned until the process ends", consumer.ErrStuck)
 	}

@@ -58,6 +58,22 @@ type Options struct {
 	// Upstream is how the NATS servers are reached over which headquarters listens; they
 	// need no JetStream. URL, Creds, Token, CA, Cert and Key count.
 	Upstream broker.NATS
+	// Join is a token of `outlog sites add`. It makes this node a site of a headquarters that
+	// runs its own hub, and supplies Site and Upstream.URL. It is a secret. Empty: none.
+	Join string
+	// Hub makes this node a headquarters that runs a hub for sites with tokens. It is the
+	// host:port on which the hub listens with TLS, or ws://host:port for none, behind a proxy
+	// that ends TLS. Empty: none.
+	Hub string
+	// Collect makes this node a headquarters for the sites of external NATS servers, with or
+	// without Hub. URL, Creds, Token, CA, Cert and Key count. Zero: none.
+	Collect broker.NATS
+	// CollectSubjects are where sites publish to on those servers: the last token of each is a
+	// site's name, or * for any. Empty: up.*
+	CollectSubjects []string
+	// KeepIDs makes a headquarters leave aggregate ids as the sites have them, instead of
+	// writing SITE/ID. Default: off.
+	KeepIDs bool
 	// Mirror fills this node's log from the stream of another one, at NATS.URL; Append is
 	// refused, and no relay runs. Its Logger is the node's own. Zero: the log is its own.
 	Mirror mirror.Options
@@ -119,6 +135,7 @@ const (
 )
 
 func (o Options) withDefaults() (Options, error) {
+	o = o.withJoin()
 	if o.StreamMaxBytes == 0 {
 		o.StreamMaxBytes = defaultStreamMaxBytes
 		if o.MaxDisk != 0 {
@@ -154,7 +171,7 @@ func (o Options) Paths() (database, stream string) {
 // store opens the database.
 func (o Options) store(path string) store.Options {
 	return store.Options{Path: path, Synchronous: o.Synchronous, ExternalCheckpoint: o.ExternalCheckpoint, AllowNetworkFS: o.AllowNetworkFS,
-		Migrations: o.Migrations, Logger: o.logger("store"), Now: o.Now, Failpoint: o.Failpoint}
+		Migrations: o.migrations(), Logger: o.logger("store"), Now: o.Now, Failpoint: o.Failpoint}
 }
 
 func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoint, point) }

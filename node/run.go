@@ -56,10 +56,7 @@ func (n *Node) Run(ctx context.Context) error {
 		})
 	}
 	if n.up != nil {
-		relays.run(func(ctx context.Context) {
-			defer n.line.Close()
-			fail("relay to headquarters", n.up.Run(ctx))
-		})
+		relays.run(func(ctx context.Context) { fail("relay to headquarters", n.runUpstream(ctx)) })
 	}
 	if n.mirror != nil {
 		relays.run(func(ctx context.Context) { fail("mirror", n.runMirror(ctx)) })
@@ -75,6 +72,9 @@ func (n *Node) Run(ctx context.Context) error {
 		})
 	})
 
+	sites := newStage(ctx, "headquarters")
+	sites.run(n.runHeadquarters)
+
 	pruning := newStage(ctx, "pruning")
 	pruning.run(n.pruner.Run)
 	pruning.run(n.budget.run)
@@ -82,7 +82,7 @@ func (n *Node) Run(ctx context.Context) error {
 
 	<-ctx.Done()
 	n.endConsumers()
-	n.halt(&failed, pruning, consumers, relays, brokers, watch)
+	n.halt(&failed, sites, pruning, consumers, relays, brokers, watch)
 	err := failed.join()
 	n.stuck.Store(errors.Is(err, consumer.ErrStuck))
 	return err

@@ -63,6 +63,7 @@ func (o Options) check() error {
 	e.checkMirror(o)
 	e.checkParts(o)
 	e.checkUpstream(o)
+	e.checkHeadquarters(o)
 	if len(e.Refused) == 0 {
 		return nil
 	}

@@ -3,35 +3,83 @@ package node
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"sync"
 	"time"
 
 	"outlog/broker"
 	"outlog/internal/fleet"
+	"outlog/internal/retry"
 	"outlog/relay"
 )
 
-// upstreamBackoff bounds the delay between tries while headquarters does not answer. A node
-// on a mobile line pays for each: so there is one a minute on average, as from an idle node.
+// upstreamBackoff limits the delay between tries while headquarters does not respond. A node on
+// a mobile link pays for each try, so it makes one a minute on average, as an idle node does.
 const upstreamBackoff = 2 * time.Minute
 
-// openUpstream makes the relay to headquarters.
+// reportPolls is after how many of the relay's polls a site checks whether its health has changed.
+const reportPolls = 3
+
+// openUpstream makes the relay to headquarters, if the node is a site.
 func (n *Node) openUpstream(ctx context.Context) (err error) {
+	if n.opts.Site == "" {
+		return nil
+	}
 	if err := relay.RegisterUpstream(ctx, n.db); err != nil {
 		return err
 	}
 	if n.line, err = n.opts.upstreamLine(); err != nil {
 		return err
 	}
-	n.up, err = relay.New(n.db, n.log, fleet.NewUpstream(n.db, n.log.ID(), n.opts.Site, n.line), n.opts.upstreamRelay())
+	n.upstream = fleet.NewUpstream(n.db, n.log.ID(), n.opts.Site, n.line)
+	n.AddReasons(func(context.Context) []Reason {
+		list := fleet.Expiry(n.line, time.Now())
+		if names := n.upstream.Rivals(); names != nil {
+			list = append(list, fleet.Rivalry(n.opts.Site, names))
+		}
+		return list
+	})
+	n.up, err = relay.New(n.db, n.log, n.upstream, n.opts.upstreamRelay())
 	return err
 }
 
-// upstreamLine is the connection of a site: answers come to _INBOX_ and its name, so that its
-// credentials need no more.
+// runUpstream sends the log to headquarters until ctx ends. It also makes the relay send a
+// request when the node's health changes, so that headquarters does not wait for the next one.
+func (n *Node) runUpstream(ctx context.Context) error {
+	defer n.line.Close()
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	n.upstream.Notice(ctx, n.Health(ctx))
+	reporting.Go(func() {
+		for retry.Pause(running, reportPolls*cmp.Or(n.opts.Relay.Poll, time.Second)) {
+			if list := n.Health(running); running.Err() == nil && n.upstream.Notice(running, list) {
+				n.up.Recheck()
+			}
+		}
+	})
+	return n.up.Run(ctx)
+}
+
+// withJoin fills in Site and Upstream.URL from the token in Join, where they are empty.
+func (o Options) withJoin() Options {
+	if t, err := fleet.ParseToken(o.Join); err == nil {
+		o.Site, o.Upstream.URL = cmp.Or(o.Site, t.Site), cmp.Or(o.Upstream.URL, t.URL)
+	}
+	return o
+}
+
+// upstreamLine returns a site's connection. Responses come to _INBOX_ and the site's name, so
+// that its credentials need to allow no more.
 func (o Options) upstreamLine() (*broker.Line, error) {
 	u := o.Upstream
 	u.Name = o.Site
-	return broker.NewLine(u, "outlog site "+o.Site, o.logger("upstream"))
+	line, err := broker.NewLine(u, "outlog site "+o.Site, o.logger("upstream"))
+	if t, invalid := fleet.ParseToken(o.Join); err == nil && invalid == nil {
+		line.LogIn(t.Secret, t.Pin)
+	}
+	return line, err
 }
 
 func (o Options) upstreamRelay() relay.Options {
@@ -42,14 +90,24 @@ func (o Options) upstreamRelay() relay.Options {
 	return r
 }
 
-// checkUpstream checks the options about headquarters.
+// checkUpstream checks the options that make the node a site.
 func (e *OptionsError) checkUpstream(o Options) {
+	if o.Join != "" {
+		t, err := fleet.ParseToken(o.Join)
+		if err != nil {
+			e.refuse(true, "Join", "", err.Error())
+			return
+		}
+		e.refuse(o.Site != t.Site, "Site", o.Site, fmt.Sprintf("must be empty with Join, whose token is for %s", t.Site))
+		e.refuse(o.Upstream.Creds != "" || o.Upstream.Token != "", "Upstream", "", "must have neither Creds nor Token with Join, which is the login")
+		e.refuse(fleet.CheckURL(o.Upstream.URL) != nil, "Upstream.URL", "", "must be empty with Join, or the hub's new address, such as wss://hq.example:8443")
+	}
 	if o.Site == "" {
 		e.refuse(o.Upstream.URL != "", "Site", "", "must be given with Upstream.URL: headquarters identifies sites by name")
 		return
 	}
 	e.refuse(!fleet.SiteForm.MatchString(o.Site), "Site", o.Site, "must be 1 to 64 letters, digits, '-' and '_'")
-	e.refuse(o.NoBroker || o.mirrors(), "Site", o.Site, "must be empty with NoBroker, and in a mirror: only a node with a relay sends its events to headquarters")
+	e.refuse(o.mirrors(), "Site", o.Site, "must be empty in a mirror, which has no events of its own")
 	e.refuse(o.Upstream.URL == "", "Upstream.URL", "", "must be given with Site: it is where headquarters is reached")
 	if o.Upstream.URL != "" && fleet.SiteForm.MatchString(o.Site) {
 		_, err := o.upstreamLine()

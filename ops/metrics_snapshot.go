@@ -77,7 +77,7 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 	}
 	if s.now = db.Now(); err == nil {
 		s.sites, err = headquarters.Sites(ctx, db.Reader(), "", s.now)
-		s.sites = slices.DeleteFunc(s.sites, func(x headquarters.Site) bool { return x.State == headquarters.Moved })
+		s.sites = slices.DeleteFunc(s.sites, func(x headquarters.Site) bool { return !x.Expected() })
 	}
 	s.readable = err == nil
 	return s

@@ -67,7 +67,8 @@ func (e *HeldError) Error() string { return "cannot be pruned: " + e.By.String()
 
 // Needs says which holders count.
 type Needs struct {
-	// NoRelay also prunes events that were never published: this log has no relay.
+	// NoRelay also prunes events that were never published: this log has no relay to a
+	// stream. Events that headquarters has not confirmed stay anyway.
 	NoRelay bool
 }
 

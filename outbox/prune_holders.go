@@ -42,7 +42,7 @@ SELECT 'consumer' AS kind, name, position FROM outlog_consumers
 UNION ALL
 SELECT 'parked', consumer, min(position) - 1 FROM outlog_parked WHERE position <= ?2 GROUP BY consumer
 UNION ALL
-SELECT 'relay', name, position FROM outlog_relay WHERE token > 0 AND ?4
+SELECT 'relay', name, position FROM outlog_relay WHERE token > 0 AND (?4 OR name = 'upstream')
 UNION ALL
 SELECT 'stream', 'main', max(min(p.first_position) - 1, ?1) FROM outlog_publications p
  WHERE p.first_position BETWEEN coalesce((SELECT max(first_position) FROM outlog_publications WHERE first_position <= ?1), 0) AND ?2

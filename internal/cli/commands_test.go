@@ -98,6 +98,9 @@ var samples = map[string]sample{
 	"prune":            {needs: settled, forms: []string{"--through 1", "--older-than 1h --dry-run"}, wrong: []string{"", "--through -1", "--through 1 --archive-format zip"}},
 	"sites list":       {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"sites show":       {needs: settled, forms: []string{"shop-042"}, unknown: []string{"shop-043"}, wrong: []string{""}},
+	"sites add":        {needs: settled, forms: []string{"shop-050 --url wss://hq.example:8443"}, wrong: []string{""}},
+	"sites revoke":     {needs: settled, forms: []string{"shop-042"}, unknown: []string{"shop-043"}, wrong: []string{""}},
+	"sites dismiss":    {needs: settled, forms: []string{"shop-042"}, unknown: []string{"shop-043"}, wrong: []string{""}},
 	"sites split":      {needs: settled, forms: []string{"shop-042 A --as shop-050"}, unknown: []string{"shop-042 B --as shop-050", "shop-043 A --as shop-050"}, wrong: []string{"", "shop-042 A"}},
 	"sites export":     {needs: settled, forms: []string{"shop-042"}, unknown: []string{"shop-043"}, wrong: []string{""}},
 	"sites import":     {needs: settled, forms: []string{"shop-042.site"}, wrong: []string{"", "no-such-file"}},
@@ -226,7 +229,8 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 		_, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('old', 1, 0, '[]', 0, 0);
 			INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, failed_at, parked_at)
 			VALUES ('old', '`+sampleID+`', 1, 'parcel', '0', 'dead', 1, 'no such street', 0, 0);
-			INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at) VALUES ('shop-042', 'A', 'A', 'till', 1, 1, 0, 0)`)
+			INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at) VALUES ('shop-042', 'A', 'A', 'till', 1, 1, 0, 0);
+			INSERT INTO fleet_tokens (site, hash, changed_at, revision) VALUES ('shop-042', zeroblob(32), 0, 1)`)
 		return err
 	})
 	if err = errors.Join(err, n.Close()); err != nil {

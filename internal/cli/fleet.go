@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 
 	"outlog/broker"
 	"outlog/internal/headquarters"
@@ -47,11 +48,14 @@ func (f siteFlags) upstream(n natsFlags) broker.NATS {
 }
 
 type sitesCmd struct {
-	List   sitesListCmd   `cmd:"" default:"withargs" help:"List the sites: when each was last seen, and how far headquarters lags."`
-	Show   sitesShowCmd   `cmd:"" help:"Show a site's logs: how far headquarters is in each, copies, and what holds events up."`
-	Split  sitesSplitCmd  `cmd:"" help:"Give a log of a site, such as that of a copied directory, another site's name from here on."`
-	Export sitesExportCmd `cmd:"" help:"Stop taking events from sites, and print what import at another headquarters needs."`
-	Import sitesImportCmd `cmd:"" help:"Go on with sites where another headquarters stopped."`
+	List    sitesListCmd    `cmd:"" default:"withargs" help:"List the sites: their state, when each was last seen, and how far headquarters lags."`
+	Show    sitesShowCmd    `cmd:"" help:"Show a site's problems, its logs, and how far headquarters is in each."`
+	Add     sitesAddCmd     `cmd:"" help:"Print a token with which a site joins headquarters' own hub."`
+	Revoke  sitesRevokeCmd  `cmd:"" help:"Revoke a site's token, and disconnect the site."`
+	Dismiss sitesDismissCmd `cmd:"" help:"Clear the warnings about a site's lost events and duplicate ids."`
+	Split   sitesSplitCmd   `cmd:"" help:"Give one log of a site, such as that of a copied directory, a site name of its own."`
+	Export  sitesExportCmd  `cmd:"" help:"Stop importing from sites, and print what import at another headquarters needs."`
+	Import  sitesImportCmd  `cmd:"" help:"Continue with sites where another headquarters stopped."`
 }
 
 // sitesDocument is what sites --json prints.
@@ -74,10 +78,28 @@ func (c *sitesListCmd) Run(ctx context.Context, out output) error {
 		t := newList(w)
 		fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
 		for _, s := range sites {
-			fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", s.Name, second(s.LastSeen), s.Events, s.LagEvents, oldestText(health.Backlog{LagSeconds: s.LagSeconds}), s.State)
+			oldest := oldestText(health.Backlog{LagEvents: s.LagEvents, LagSeconds: s.LagSeconds})
+			fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", s.Name, lastSeen(&s), s.Events, s.LagEvents, oldest, s.State)
 		}
-		return t.Flush()
+		if err := t.Flush(); err != nil {
+			return err
+		}
+		gap := "\n"
+		for _, s := range sites {
+			for _, note := range s.Notes() {
+				fmt.Fprintf(w, "%s%s: %s\n", gap, s.Name, printable(note))
+				gap = ""
+			}
+		}
+		return nil
 	})
+}
+
+func lastSeen(s *headquarters.Site) string {
+	if s.LastSeen.IsZero() {
+		return "never"
+	}
+	return second(s.LastSeen)
 }
 
 type sitesShowCmd struct {
@@ -97,29 +119,73 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	}
 	s := &sites[0]
 	return c.write(out.Out, s, func(w io.Writer) error {
-		fmt.Fprintf(w, "%s is %s, last seen %s, %d events taken\n", s.Name, s.State, second(s.LastSeen), s.Events)
+		fmt.Fprintf(w, "%s is %s, last seen %s, %d events imported\n", s.Name, s.State, lastSeen(s), s.Events)
 		if !s.HeldSince.IsZero() {
-			fmt.Fprintf(w, "held up since %s\n", second(s.HeldSince))
+			fmt.Fprintf(w, "blocked since %s\n", second(s.HeldSince))
 		}
-		for _, l := range s.Logs {
-			fmt.Fprintf(w, "\nlog %s of %s\n", printable(l.Name), printable(l.Host))
-			t := newTable(w)
-			fmt.Fprintf(t, "  since\t%s, last seen %s\n  taken\t%d events, up to position %d, %d to come\n", second(l.BeganAt), second(l.LastSeen), l.Events, l.Position, l.LagEvents)
-			if l.Parted {
-				fmt.Fprint(t, "  copy\tthis log and an earlier one each have events that the other lacks: a copied or restored directory. Headquarters takes all of them\n")
-			}
-			if l.MissingThrough > 0 {
-				fmt.Fprintf(t, "  missing\tthe events from position %d to %d were pruned there before headquarters had them\n", l.MissingAfter+1, l.MissingThrough)
-			}
-			if l.RefusedID != "" {
-				fmt.Fprintf(t, "  refused\t%s: %s\n\t`outlog dead list` at the site shows it; its aggregate waits there\n", printable(l.RefusedID), printable(l.Refused))
-			}
-			if err := t.Flush(); err != nil {
+		if s.Token != "" {
+			fmt.Fprintf(w, "its token is %s\n", s.Token)
+		}
+		for _, note := range s.Notes() {
+			fmt.Fprintln(w, printable(note))
+		}
+		for i := range s.Logs {
+			if err := printSiteLog(w, &s.Logs[i], len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Parted && l.LogID == s.Logs[i].LogID })); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+// printSiteLog prints one log of a site. diverged says that it and a copy of it have different
+// events; headquarters cannot tell which of the two is the original.
+func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
+	fmt.Fprintf(w, "\nlog %s of %s\n", printable(l.Name), printable(l.Host))
+	t := newTable(w)
+	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%d events, up to position %d, %d unsent\n", second(l.BeganAt), second(l.LastSeen), l.Events, l.Position, l.LagEvents)
+	if diverged {
+		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; headquarters imports all of them\n")
+	}
+	if l.MissingThrough > 0 {
+		fmt.Fprintf(t, "  pruned\tthe events from position %d to %d were pruned at the site before headquarters had them\n", l.MissingAfter+1, l.MissingThrough)
+	}
+	if l.MissingEvents > 0 {
+		fmt.Fprintf(t, "  missing\tup to %d events, which no running node has\n", l.MissingEvents)
+	}
+	if l.RefusedID != "" {
+		fmt.Fprintf(t, "  refused\t%s: %s\n\tat the site, the command explain shows its attempts\n", printable(l.RefusedID), printable(l.Refused))
+	}
+	if l.Renamed > 0 {
+		fmt.Fprintf(t, "  new ids\t%d events; their header %s has the id that the site gave them\n", l.Renamed, headquarters.IDHeader)
+	}
+	if !l.Reports {
+		fmt.Fprint(t, "  health\tunknown: the node runs an older version, which does not report it\n")
+	}
+	return t.Flush()
+}
+
+type sitesDismissCmd struct {
+	dataDir
+	jsonFlag
+	Name string `arg:"" help:"Name of the site."`
+}
+
+// Run accepts what a site has lost.
+func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openHeadquarters(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	events, err := headquarters.Dismiss(ctx, db, c.Name)
+	if errors.Is(err, headquarters.ErrUnknown) {
+		err = fmt.Errorf("%w; `outlog sites list` shows them", err)
+	}
+	if err != nil {
+		return err
+	}
+	return c.say(out.Out, map[string]any{"site": c.Name, "missing_events": events}, "dismissed the warnings about %s, which lacks %s\n", c.Name, health.Count(events, "event", "events"))
 }
 
 type sitesSplitCmd struct {
@@ -189,10 +255,10 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.File, err)
 	}
-	return c.say(out.Out, map[string]int{"logs": logs}, "headquarters goes on with %d logs of sites\n", logs)
+	return c.say(out.Out, map[string]int{"logs": logs}, "headquarters continues with %d logs of sites\n", logs)
 }
 
-// openHeadquarters opens a headquarters' log to change something beside the running node.
+// openHeadquarters opens a headquarters' log to change something, whether or not its node is running.
 func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	db, err := d.openWriter(ctx)
 	if err != nil {

@@ -64,6 +64,7 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 	mux.HandleFunc("GET /consumer/{name}", c.consumer)
 	mux.HandleFunc("GET /history", c.history)
 	mux.HandleFunc("GET /sites", c.sites)
+	mux.HandleFunc("POST /sites", c.actOnSite)
 	mux.HandleFunc("POST /act", c.act)
 	mux.HandleFunc("GET /act", func(w http.ResponseWriter, _ *http.Request) { web.SeeOther(w, "./") }) // after a login on the way to an action
 	mux.HandleFunc("GET /refresh.js", func(w http.ResponseWriter, r *http.Request) {

@@ -1,4 +1,4 @@
-// Package fleet is a site's side of headquarters: the publisher that a node's relay sends
-// events to, and the questions and answers on the line. Package headquarters has the model,
-// and what is promised.
+// Package fleet is a site's side of the link to headquarters: the publisher that a node's relay
+// sends events to, the site's report of its own health, join tokens, and the requests and
+// responses on the wire. Package headquarters has the model and the invariants.
 package fleet

@@ -9,7 +9,6 @@ import (
 	"os"
 
 	"outlog/broker"
-	"outlog/internal/parked"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -24,9 +23,13 @@ type Upstream struct {
 	logID   string
 	host    string
 
-	name string // of the log at headquarters, "" before the first question
-	last Answer // to the last look
-	size int    // of the next question's events in bytes, unless one event has more
+	reporter reporter
+
+	name   string // of the log at headquarters, "" before the first request
+	looked Answer // the response to the last Look
+	pieces bool   // headquarters accepts a payload in pieces
+	size   size
+	upload Upload // the last one, with the offset of its next piece
 }
 
 var _ relay.Publisher = (*Upstream)(nil)
@@ -37,27 +40,39 @@ const Subject = "up"
 // NewUpstream returns headquarters for the log of db, as this site. It does no I/O.
 func NewUpstream(db *store.DB, logID, site string, line *broker.Line) *Upstream {
 	host, _ := os.Hostname()
-	return &Upstream{db: db, line: line, subject: Subject + "." + site, logID: logID, host: cmp.Or(host, "?") + ":" + db.Path()}
+	u := &Upstream{db: db, line: line, subject: Subject + "." + site, logID: logID, host: cmp.Or(host, "?") + ":" + db.Path()}
+	line.OnSecondResponse(u.reporter.respondedTwice)
+	return u
+}
+
+// stored is the relay's cursor as the database has it.
+type stored struct {
+	name             string
+	position, pruned int64
+	seq              uint64
+	last             Last
+}
+
+func (u *Upstream) stored(ctx context.Context) (s stored, err error) {
+	err = u.db.Reader().QueryRowContext(ctx, `SELECT r.mark, r.position, m.pruned_through, r.stream_seq, r.event_id,
+			coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
+		FROM outlog_relay r, outlog_meta m WHERE r.name = 'upstream'`).Scan(&s.name, &s.position, &s.pruned, &s.seq, &s.last.ID, &s.last.CreatedAt)
+	return s, err
 }
 
 // Tail is relay.Publisher.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
-	q := u.db.Reader()
-	if u.name == "" {
-		if err := q.QueryRowContext(ctx, `SELECT mark FROM outlog_relay WHERE name = 'upstream'`).Scan(&u.name); err != nil {
-			return relay.Tail{}, err
-		}
-	}
-	var cursor int64
-	if err := q.QueryRowContext(ctx, `SELECT position FROM outlog_relay WHERE name = 'upstream'`).Scan(&cursor); err != nil {
-		return relay.Tail{}, err
-	}
-	a, err := u.ask(ctx, Question{Do: "look"}, cursor)
+	s, err := u.stored(ctx)
 	if err != nil {
 		return relay.Tail{}, err
 	}
-	u.last = a
-	t := relay.Tail{Exists: a.Exists, FirstSeq: a.FirstSeq, LastSeq: a.LastSeq}
+	u.name = cmp.Or(u.name, s.name)
+	a, err := u.ask(ctx, Question{Do: Look, Seq: s.seq, Last: s.last}, s.position)
+	if err != nil {
+		return relay.Tail{}, err
+	}
+	u.looked = a
+	t := relay.Tail{Exists: a.Exists, FirstSeq: a.FirstSeq, LastSeq: a.LastSeq, Kept: a.Kept}
 	if a.EventID != "" {
 		t.FirstSeq, t.Msgs = a.LastSeq, 1
 	}
@@ -66,35 +81,23 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 
 // Get is relay.Publisher. It returns the message that the last Tail ended with.
 func (u *Upstream) Get(_ context.Context, seq uint64) (relay.Message, error) {
-	if seq != u.last.LastSeq || u.last.EventID == "" {
+	if seq != u.looked.LastSeq || u.looked.EventID == "" {
 		return relay.Message{}, relay.ErrNoMessage
 	}
-	return relay.Message{LogID: u.logID, Record: outbox.Record{EventID: u.last.EventID, Position: u.last.Position}}, nil
+	return relay.Message{LogID: u.logID, Record: outbox.Record{EventID: u.looked.EventID, Position: u.looked.Position}}, nil
 }
 
-// Append is relay.Publisher. It asks as often as the size of the messages takes. After a
-// failure the next question has one event, and the following ones more and more: a slow line
-// carries them, and a headquarters without room costs little.
+// Append is relay.Publisher. It sends as many requests as the size of the messages requires.
 func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message) (stored int, err error) {
 	for stored < len(msgs) {
-		q := Question{Do: "take", Seq: base + uint64(stored), Prev: msgs[stored].Prev}
-		cursor := int64(0)
-		for size := 0; stored+len(q.Items) < len(msgs) && size < max(u.size, 1); {
-			r := &msgs[stored+len(q.Items)].Record
-			q.Items = append(q.Items, Event{Position: r.Position, ID: r.EventID, AggregateType: r.AggregateType, AggregateID: r.AggregateID, Type: r.Type,
-				SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, Headers: r.RawHeaders, CreatedAt: r.CreatedAt.UnixMicro(), Payload: r.Payload})
-			size += len(r.Payload) + len(r.RawHeaders)
-			cursor = max(cursor, r.Position)
-		}
-		a, err := u.ask(ctx, q, cursor)
-		if u.size = min(64*max(u.size, 1), batchBytes); err != nil {
-			u.size = 0
-		}
+		before := u.size.limit()
+		a, err := u.take(ctx, base+uint64(stored), msgs[stored:])
+		u.size.paced(err == nil)
 		stored += a.Stored
-		switch {
-		case errors.Is(err, broker.ErrTooLarge) && len(q.Items) > 1:
-			continue // with one event
-		case errors.Is(err, broker.ErrTooLarge), a.Error == Refused:
+		switch tooLarge := errors.Is(err, broker.ErrTooLarge); {
+		case tooLarge && u.size.limit() < before:
+			continue // with smaller requests
+		case tooLarge, a.Error == Refused:
 			return stored, &relay.RefusedError{Position: msgs[min(stored, len(msgs)-1)].Record.Position, Reason: cmp.Or(a.Reason, fmt.Sprint(err))}
 		case err != nil:
 			return stored, err
@@ -105,53 +108,87 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 	return stored, nil
 }
 
-// Recreate is relay.Publisher. The name is stored first: what a crash leaves unused there
-// is not a log that users see.
+// take sends the leading messages that fit into one request. If not even the first fits, it
+// sends that one's payload in pieces.
+func (u *Upstream) take(ctx context.Context, seq uint64, msgs []relay.Message) (Answer, error) {
+	for n := u.size.batch(msgs); ; n /= 2 {
+		q, cursor := Question{Do: Take, Seq: seq, Prev: msgs[0].Prev, Items: make([]Event, n)}, int64(0)
+		for i := range q.Items {
+			r := &msgs[i].Record
+			q.Items[i] = Event{Position: r.Position, ID: r.EventID, AggregateType: r.AggregateType, AggregateID: r.AggregateID, Type: r.Type,
+				SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, Headers: r.RawHeaders, CreatedAt: r.CreatedAt.UnixMicro(), Payload: r.Payload}
+			cursor = max(cursor, r.Position)
+		}
+		data, err := u.encode(ctx, &q, cursor)
+		switch fits := len(data) <= u.size.limit(); {
+		case err != nil:
+			return Answer{}, err
+		case fits, n == 1 && (!u.pieces || len(q.Items[0].Payload) == 0):
+			return u.send(ctx, &q, data)
+		case n == 1:
+			return u.takeInPieces(ctx, q, cursor)
+		}
+	}
+}
+
+// Recreate is relay.Publisher. The name is stored first, so a crash leaves at most an empty
+// log at headquarters, which users do not see.
 func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
+	s, err := u.stored(ctx)
+	if err != nil {
+		return err
+	}
+	q := Question{Do: Begin, Seq: firstSeq, Prev: s.pruned}
+	if u.looked.Kept {
+		q.Prev, q.Last = s.position, s.last
+	}
 	name := rand.Text()[:10]
-	err := u.db.Update(ctx, func(tx *store.Tx) error {
+	err = u.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ? WHERE name = 'upstream'`, name)
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("note the log's name at headquarters: %w", err)
+		return fmt.Errorf("store the log's name at headquarters: %w", err)
 	}
 	u.name = name
-	_, err = u.ask(ctx, Question{Do: "begin", Seq: firstSeq}, 0)
+	_, err = u.ask(ctx, q, q.Prev)
 	return err
 }
 
-// ask sends a question and returns the answer. cursor is the last position that is there
-// after it.
-func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (a Answer, err error) {
+// ask sends a request and returns the response. cursor is the last position that headquarters
+// has after it.
+func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (Answer, error) {
+	data, err := u.encode(ctx, &q, cursor)
+	if err != nil {
+		return Answer{}, err
+	}
+	return u.send(ctx, &q, data)
+}
+
+// encode completes a request with the site's identity and report.
+func (u *Upstream) encode(ctx context.Context, q *Question, cursor int64) ([]byte, error) {
 	q.Name, q.LogID, q.Host = u.name, u.logID, u.host
-	var oldest, refused int64
-	err = u.db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT max(position) FROM outbox), 0),
-		coalesce((SELECT created_at FROM outbox WHERE position > ?1 ORDER BY position LIMIT 1), 0),
-		coalesce((SELECT created_at FROM outbox WHERE position = (SELECT min(position) FROM outlog_parked WHERE consumer = ?2 AND attempts > 0)), 0),
-		(SELECT count(*) FROM outlog_parked WHERE consumer = ?2 AND state <> 'delayed')`, cursor, parked.Upstream).Scan(&q.Head, &oldest, &refused, &q.Held)
-	if err != nil {
-		return a, err
+	if err := u.report(ctx, q, cursor); err != nil {
+		return nil, err
 	}
-	if refused == 0 {
-		q.Held = 0 // they wait for a delayed event
-	}
-	if oldest = cmp.Or(refused, oldest); oldest != 0 {
-		q.Waits = max(1, (u.db.Now().UnixMicro()-oldest)/1000)
-	}
-	data, err := q.Encode()
-	if err != nil {
-		return a, err
-	}
+	return q.Encode()
+}
+
+// send sends data, which is q encoded.
+func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer, err error) {
 	reply, err := u.line.Ask(ctx, u.subject, data)
 	if err != nil {
+		if ctx.Err() == nil && (errors.Is(err, broker.ErrTooLarge) || errors.Is(err, broker.ErrNoResponse)) {
+			u.size.failed(len(data))
+		}
 		return a, err
 	}
 	// These errors are not relay.ErrOutage: after several of those the relay suspects the
 	// event, and parks it.
 	if a, err = q.answer(reply); err != nil {
-		return a, fmt.Errorf("%w; see that no stream and no other program listens on %s", err, u.subject)
+		return a, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
+	u.pieces = a.By != ""
 	if a.Error != "" && a.Error != Conflict && a.Error != Refused {
 		return a, fmt.Errorf("headquarters: %s", cmp.Or(a.Reason, a.Error))
 	}

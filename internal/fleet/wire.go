@@ -5,26 +5,82 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/klauspost/compress/zstd"
 )
 
-// A question is a row of parts, each with its length before it, compressed as a whole: the
-// question as JSON, and for each event its description as JSON and its payload. An answer is
+// A request is a sequence of parts, each preceded by its length, compressed as a whole: the
+// Question as JSON, and for each event its description as JSON and its payload. A response is
 // JSON.
+//
+// Both ends ignore fields that they do not know. A feature that an older headquarters must not
+// ignore gets a verb of its own.
 
-// Question is what a node asks headquarters.
+// The verbs of a request.
+const (
+	Look      = "look"       // where does the log end at headquarters?
+	Begin     = "begin"      // start another log
+	Take      = "take"       // store these events
+	Part      = "part"       // keep this piece of a payload, which is the payload of the only item
+	TakeParts = "take-parts" // like Take, for one event whose payload was sent in pieces
+)
+
+// Question is a site's request to headquarters.
 type Question struct {
-	Do    string  `json:"do"`              // look, begin or take
-	Name  string  `json:"name"`            // of the log here, random
-	LogID string  `json:"log_id"`          // of the node's log
-	Host  string  `json:"host"`            // where the node runs
-	Head  int64   `json:"head"`            // highest position of the node's log
-	Held  int64   `json:"held,omitempty"`  // how many events the node has set aside because headquarters refused some
-	Waits int64   `json:"waits,omitempty"` // for how many ms the oldest event that is neither here nor in this question has waited
-	Seq   uint64  `json:"seq,omitempty"`   // begin: number of the first event to come; take: of the last one before these
-	Prev  int64   `json:"prev,omitempty"`  // position of that last one
-	Items []Event `json:"-"`
+	Do    string `json:"do"`
+	Name  string `json:"name"`            // of the log at headquarters, random
+	LogID string `json:"log_id"`          // of the node's log
+	Host  string `json:"host"`            // where the node runs
+	Head  int64  `json:"head"`            // highest position of the node's log
+	Held  int64  `json:"held,omitempty"`  // how many events the node has parked because sending some of them failed
+	Waits int64  `json:"waits,omitempty"` // age in ms of the oldest event that is neither at headquarters nor in this request
+	// Seq is, for Begin, the number of the first event to come; else that of the last event
+	// that the node knows headquarters to have.
+	Seq uint64 `json:"seq,omitempty"`
+	// Prev is the position of the event before the first one of this request, or of this log.
+	Prev int64 `json:"prev,omitempty"`
+	// Last is, for Look and Begin, the last event that headquarters has confirmed to the node.
+	Last Last `json:"last,omitzero"`
+	// Upload is, for Part and TakeParts, the payload that is sent in pieces.
+	Upload Upload `json:"upload,omitzero"`
+	// Report is nil in the requests of older sites, which also lack Last, Seq in Look, and
+	// Prev in Begin.
+	Report *Report `json:"report,omitempty"`
+	Items  []Event `json:"-"`
+}
+
+// Last identifies an event of a site's log.
+type Last struct {
+	ID        string `json:"id"`
+	CreatedAt int64  `json:"at,omitempty"` // µs; 0 if the event was pruned
+}
+
+// Upload describes a payload that is sent in pieces.
+type Upload struct {
+	Sum    []byte `json:"sum"` // SHA-256 of the whole payload
+	Size   int    `json:"size"`
+	Offset int    `json:"offset,omitempty"` // of this piece
+}
+
+// Report is a site's summary of its own health.
+type Report struct {
+	// Unsent has the ids of the oldest and the newest event that headquarters may lack, separated
+	// by a space. If the site loses its log, they show whether its events have arrived another way.
+	Unsent string `json:"unsent,omitempty"`
+	// FailedID is the oldest event that the site could not send, and Failure is the reason.
+	FailedID string    `json:"failed_id,omitempty"`
+	Failure  string    `json:"failure,omitempty"`
+	Problems []Problem `json:"problems,omitempty"`
+	// Rivals names two headquarters that have recently responded to the same request.
+	Rivals []string `json:"rivals,omitempty"`
+}
+
+// Problem is one of the reasons in a site's health.
+type Problem struct {
+	Text string `json:"text"`
+	// StopsEvents says that events may not be reaching the site's log, and so headquarters.
+	StopsEvents bool `json:"stops_events,omitempty"`
 }
 
 // Event is an event as the node's log has it.
@@ -41,38 +97,47 @@ type Event struct {
 	Payload       []byte `json:"-"`
 }
 
-// Answer is what headquarters says: how far it is with the log, and for take how much of it
-// is stored.
+// Answer is headquarters' response: where the log ends there, and how many events of the
+// request are stored.
 type Answer struct {
 	Error    string `json:"error,omitempty"`  // one of the constants below
 	Reason   string `json:"reason,omitempty"` // in words
-	Stored   int    `json:"stored,omitempty"` // how many leading events are
+	Stored   int    `json:"stored,omitempty"` // number of leading items that are stored
 	Exists   bool   `json:"exists"`           // headquarters knows the log
 	FirstSeq uint64 `json:"first_seq"`
 	LastSeq  uint64 `json:"last_seq"`
 	EventID  string `json:"event_id"` // of the last event
 	Position int64  `json:"position"` // of the last event
+	// By names the process that responds. An older headquarters leaves it empty, and knows
+	// neither Part nor TakeParts.
+	By   string `json:"by,omitempty"`
+	Kept bool   `json:"kept,omitempty"` // Look: the log ends elsewhere, but headquarters has Question.Last
+	Have int    `json:"have,omitempty"` // Part: how many bytes of the payload headquarters has
 }
 
+// The errors in a response.
 const (
-	Conflict    = "conflict"    // the log does not end here where the question says
-	Refused     = "refused"     // the event after the stored ones cannot be taken
+	Conflict    = "conflict"    // the log does not end where the request says
+	Refused     = "refused"     // the event after the stored ones cannot be imported
 	Unavailable = "unavailable" // headquarters has trouble of its own
-	Invalid     = "invalid"     // the question cannot be read
+	Invalid     = "invalid"     // the request cannot be read
 )
 
-// Limits of a question. The largest event has 768 KiB with its headers.
+// Limits of a request. The largest event has 768 KiB with its headers.
 const (
-	batchBytes = 64 << 10 // a node adds no event above this: a slow line carries it in time
-	maxBytes   = 4 << 20  // headquarters unpacks no more
-	maxItems   = 10_000
+	MaxBytes = 4 << 20 // unpacked, and of an Upload
+	maxItems = 10_000
+
+	maxProblems = 5
+	maxText     = 400 // bytes of each text in a Report
 )
 
 var (
 	packer, _   = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(2), zstd.WithLowerEncoderMem(true), zstd.WithWindowSize(1<<20))
-	unpacker, _ = zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecoderMaxMemory(maxBytes), zstd.WithDecoderLowmem(true))
+	unpacker, _ = zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecoderMaxMemory(MaxBytes), zstd.WithDecoderLowmem(true))
 )
 
+// Encode returns the request as it is sent.
 func (q *Question) Encode() ([]byte, error) {
 	var b []byte
 	add := func(v any) error {
@@ -88,7 +153,7 @@ func (q *Question) Encode() ([]byte, error) {
 	return packer.EncodeAll(b, nil), err
 }
 
-// Decode reads a question. Any client with credentials may have sent it.
+// Decode reads a request, and cuts its Report to the limits. Any client with credentials may have sent it.
 func Decode(data []byte) (*Question, error) {
 	b, err := unpacker.DecodeAll(data, nil)
 	if err != nil {
@@ -107,6 +172,9 @@ func Decode(data []byte) (*Question, error) {
 	if err == nil {
 		err = json.Unmarshal(part, q)
 	}
+	if q.Report != nil {
+		q.Report.shorten()
+	}
 	for err == nil && len(b) > 0 {
 		var e Event
 		if part, err = next(); err == nil {
@@ -122,17 +190,40 @@ func Decode(data []byte) (*Question, error) {
 	return q, err
 }
 
-// answer reads the answer to q. Any subscriber of the subject may have sent it: a stream, for
+// parseAnswer reads a response. Any subscriber of the subject may have sent it: a stream, for
 // example, acknowledges each message with JSON of its own.
-func (q *Question) answer(data []byte) (Answer, error) {
+func parseAnswer(data []byte) (_ Answer, ok bool) {
 	var a struct {
 		Answer
-		Exists *bool `json:"exists"` // every answer of headquarters has it
+		Exists *bool `json:"exists"` // every response of headquarters has it
 	}
-	err := json.Unmarshal(data, &a)
-	if err != nil || a.Exists == nil || a.Stored < 0 || a.Stored > len(q.Items) || a.Error == "" && a.Stored < len(q.Items) {
-		return Answer{}, fmt.Errorf("the answer %.100q is not one of headquarters", data)
+	if json.Unmarshal(data, &a) != nil || a.Exists == nil {
+		return Answer{}, false
 	}
 	a.Answer.Exists = *a.Exists
-	return a.Answer, nil
+	return a.Answer, true
+}
+
+// answer reads the response to q, and checks that it fits q.
+func (q *Question) answer(data []byte) (Answer, error) {
+	a, ok := parseAnswer(data)
+	if !ok || a.Stored < 0 || a.Stored > len(q.Items) || a.Error == "" && a.Stored < len(q.Items) || a.Have < 0 || a.Have > q.Upload.Size {
+		return Answer{}, fmt.Errorf("the response %.100q is not from headquarters", data)
+	}
+	return a, nil
+}
+
+// shorten cuts the report to the limits of a request.
+func (r *Report) shorten() {
+	cut := func(s *string) { *s = strings.ToValidUTF8((*s)[:min(len(*s), maxText)], "") }
+	r.Problems, r.Rivals = r.Problems[:min(len(r.Problems), maxProblems)], r.Rivals[:min(len(r.Rivals), 2)]
+	cut(&r.Unsent)
+	cut(&r.FailedID)
+	cut(&r.Failure)
+	for i := range r.Problems {
+		cut(&r.Problems[i].Text)
+	}
+	for i := range r.Rivals {
+		cut(&r.Rivals[i])
+	}
 }

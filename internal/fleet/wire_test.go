@@ -17,7 +17,7 @@ func TestDecode(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, &q, back)
 
-	_, err = Decode(packer.EncodeAll(make([]byte, maxBytes+1), nil))
+	_, err = Decode(packer.EncodeAll(make([]byte, MaxBytes+1), nil))
 	require.Error(t, err)
 	many := Question{Items: make([]Event, maxItems+1)}
 	data, err = many.Encode()
@@ -39,7 +39,7 @@ func TestAnswer(t *testing.T) {
 	for _, text := range []string{"", "+OK", "null", "{}", `{"stream":"AUDIT","seq":1}`, `{"error":"busy"}`, `{"error":{"code":503}}`,
 		`{"exists":true}`, `{"exists":true,"stored":3}`, `{"exists":true,"stored":-1,"error":"refused"}`, strings.Repeat("\x1b", 1<<20)} {
 		_, err := q.answer([]byte(text))
-		require.ErrorContains(t, err, "is not one of headquarters")
+		require.ErrorContains(t, err, "is not from headquarters")
 		require.Less(t, len(err.Error()), 500)
 		require.NotContains(t, err.Error(), "\x1b")
 	}

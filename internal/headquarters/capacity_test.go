@@ -63,7 +63,7 @@ func TestCapacity(t *testing.T) {
 	}
 	for i := range lines {
 		var err error
-		lines[i], err = broker.NewLine(hub, "site", nil)
+		lines[i], err = broker.NewLine(broker.NATS{URL: hub.URL, Name: fmt.Sprint("shop-", i)}, "site", nil)
 		require.NoError(t, err)
 		t.Cleanup(lines[i].Close)
 	}

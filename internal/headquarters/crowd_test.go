@@ -114,7 +114,7 @@ func crowd(t *testing.T, hub broker.NATS, sites, backlog int) (logs [][]outbox.R
 		records, err := log.Read(ctx, 0, outbox.Page{Rows: backlog})
 		require.NoError(t, err)
 		require.Len(t, records, backlog)
-		line, err := broker.NewLine(hub, name, silent)
+		line, err := broker.NewLine(broker.NATS{URL: hub.URL, Name: name}, name, silent)
 		require.NoError(t, err)
 		t.Cleanup(line.Close)
 		r, err := relay.New(db, log, fleet.NewUpstream(db, log.ID(), name, line),

@@ -2,11 +2,13 @@ package headquarters
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/json"
 	"math"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -92,4 +94,80 @@ func FuzzEvent(f *testing.F) {
 		}
 		require.Equal(t, seq, a.LastSeq)
 	})
+}
+
+// TestOneSiteIsNoOutage sends batches that do not continue the log, and a log's name twice.
+func TestOneSiteIsNoOutage(t *testing.T) {
+	ask, h := asked(t)
+	for range 2 {
+		require.True(t, ask(t, "shop-9", encoded(t, fleet.Question{Do: fleet.Begin, Seq: 1})).Exists)
+	}
+	for range failuresShown {
+		require.Empty(t, h.Reasons(t.Context()))
+		require.Equal(t, fleet.Conflict, ask(t, "shop-9", encoded(t, fleet.Question{Do: fleet.Take, Seq: 999})).Error)
+	}
+	require.Nil(t, h.Outage())
+	reasons := h.Reasons(t.Context())
+	require.Len(t, reasons, 1)
+	require.False(t, reasons[0].NotReady)
+	require.Contains(t, reasons[0].Detail, "site shop-9")
+}
+
+// TestPiecesOutOfOrder repeats, skips and damages the pieces of a payload.
+func TestPiecesOutOfOrder(t *testing.T) {
+	ask, h := asked(t)
+	ask(t, "shop-1", encoded(t, fleet.Question{Do: fleet.Begin, Seq: 1}))
+	const payload = `{"note":"0123456789"}`
+	sum := sha256.Sum256([]byte(payload))
+	var seq uint64
+	part := func(offset int, piece string) int {
+		return ask(t, "shop-1", encoded(t, fleet.Question{Do: fleet.Part, Seq: seq, Upload: fleet.Upload{Sum: sum[:], Size: len(payload), Offset: offset}, Items: []fleet.Event{{Payload: []byte(piece)}}})).Have
+	}
+	finish := func() fleet.Answer {
+		return ask(t, "shop-1", encoded(t, fleet.Question{Do: fleet.TakeParts, Upload: fleet.Upload{Sum: sum[:], Size: len(payload)}, Items: []fleet.Event{sold(1, "00000000000000000000000001")}}))
+	}
+	require.Equal(t, 0, part(5, payload[5:]))
+	require.Equal(t, 5, part(0, payload[:5]))
+	require.Equal(t, 5, part(5, payload), "it exceeds the size")
+	require.Equal(t, fleet.Unavailable, finish().Error)
+	require.Equal(t, len(payload), part(5, strings.Replace(payload[5:], "7", "8", 1)))
+	require.Equal(t, fleet.Unavailable, finish().Error, "the hash differs")
+
+	require.Equal(t, 9, part(0, payload[:9]))
+	h.uploads.expire(time.Now().Add(2 * uploadsKept))
+	require.Equal(t, 5, part(0, payload[:5]))
+	require.Equal(t, len(payload), part(2, payload[2:]))
+	require.Equal(t, 1, finish().Stored)
+	var stored string
+	require.NoError(t, h.db.Reader().QueryRow(`SELECT payload FROM outbox`).Scan(&stored))
+	require.Equal(t, payload, stored)
+	require.Zero(t, h.uploads.reserved())
+
+	for i := range 100 {
+		seq, sum[0] = 1, byte(i)
+		part(0, "{")
+	}
+	require.Equal(t, uploadsPerSite*len(payload), h.uploads.reserved())
+}
+
+// TestEventsOfAnOlderVersion have no stored hash, so they are compared with the log.
+func TestEventsOfAnOlderVersion(t *testing.T) {
+	ask, h := asked(t)
+	e := sold(1, "00000000000000000000000001")
+	send := func(seq uint64) (events int) {
+		require.Equal(t, 1, ask(t, "shop-1", encoded(t, fleet.Question{Do: fleet.Take, Seq: seq, Items: []fleet.Event{e}})).Stored)
+		require.NoError(t, h.db.Reader().QueryRow(`SELECT count(*) FROM outbox`).Scan(&events))
+		return events
+	}
+	ask(t, "shop-1", encoded(t, fleet.Question{Do: fleet.Begin, Seq: 1}))
+	require.Equal(t, 1, send(0))
+	require.NoError(t, h.db.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `UPDATE fleet_known SET content = 0, appended_at = 0`)
+		return err
+	}))
+	require.Equal(t, 1, send(1))
+	e.Payload = []byte(`{"other":true}`)
+	require.Equal(t, 2, send(2))
+	e.Headers = `{"source_row":"app.db:7"}`
+	require.Equal(t, 2, send(3), "the same row was imported again")
 }

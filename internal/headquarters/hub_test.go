@@ -137,6 +137,7 @@ func TestHubFiles(t *testing.T) {
 		o.ServerName = fmt.Sprint("hub-", i)
 		o.Cluster.Host, o.Cluster.Port, o.Routes = "127.0.0.1", server.RANDOM_PORT, routes
 		o.LeafNode.Host, o.LeafNode.Port = "127.0.0.1", server.RANDOM_PORT
+		o.Websocket.Host, o.Websocket.Port = "127.0.0.1", server.RANDOM_PORT
 		h := newHub(t, o)
 		hubs = append(hubs, h)
 		routes = append(routes, &url.URL{Scheme: "nats", Host: h.server.ClusterAddr().String()})

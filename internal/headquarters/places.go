@@ -3,10 +3,12 @@ package headquarters
 import (
 	"bufio"
 	"context"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"outlog/internal/fleet"
@@ -51,12 +53,18 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 var placeColumns = []string{"site", "name", "log_id", "host", "first_seq", "last_seq", "event_id", "position", "through", "taken", "known",
 	"missing_after", "missing_through", "before_event_id", "parted", "refused_id", "refused", "held", "head", "waits_since", "began_at", "seen_at", "via"}
 
+// newerColumns go along too. Each has the value that stands in for it in an older version's file.
+var newerColumns = [][2]string{{"unsent", "''"}, {"problems", "''"}, {"lost", "0"}, {"lost_ids", "''"}, {"dismissed", "0"}, {"renamed", "0"}, {"renamed_at", "0"}}
+
 // A file of Export has a line for each log, lines of event ids, and an end.
 type line struct {
 	Log json.RawMessage `json:"log,omitempty"` // a row of fleet_logs
 	Of  int             `json:"of,omitempty"`  // number of the log, in the order of the file, that brought these:
 	IDs [][]byte        `json:"ids,omitempty"`
-	End bool            `json:"end,omitempty"`
+	// Contents has content and appended_at of fleet_known for each of IDs. An older version's
+	// file lacks it.
+	Contents [][2]int64 `json:"contents,omitempty"`
+	End      bool       `json:"end,omitempty"`
 }
 
 // idsInLine is how many event ids a line has at most. Import stores each line by itself.
@@ -88,11 +96,22 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	if err != nil {
 		return err
 	}
+	v, err := version(ctx, db.Reader())
+	if err != nil {
+		return err
+	}
 	buffer := bufio.NewWriter(w)
 	out := json.NewEncoder(buffer)
 	var fields []string
 	for _, c := range placeColumns {
 		fields = append(fields, "'"+c+"', l."+c)
+	}
+	contents := "0, 0"
+	if v == migrated {
+		contents = "k.content, k.appended_at"
+		for _, c := range newerColumns {
+			fields = append(fields, "'"+c[0]+"', l."+c[0])
+		}
 	}
 	rows, err := db.Reader().QueryContext(ctx, `SELECT l.number, json_object(`+strings.Join(fields, ", ")+`)`+chosen+` ORDER BY l.number`, string(names))
 	if err != nil {
@@ -114,42 +133,48 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	if err := rows.Err(); err != nil {
 		return err
 	}
-	known, err := db.Reader().QueryContext(ctx, `SELECT k.log, k.event_id FROM fleet_known k WHERE k.log IN (SELECT l.number`+chosen+`)`, string(names))
+	known, err := db.Reader().QueryContext(ctx, `SELECT k.log, k.event_id, `+contents+` FROM fleet_known k WHERE k.log IN (SELECT l.number`+chosen+`)`, string(names))
 	if err != nil {
 		return err
 	}
 	defer known.Close()
-	ids := map[int][][]byte{}
-	for known.Next() {
-		var number int64
-		var id []byte
-		if err := known.Scan(&number, &id); err != nil {
-			return err
-		}
-		of := place[number]
-		if ids[of] = append(ids[of], id); len(ids[of]) == idsInLine {
-			if err := out.Encode(line{Of: of, IDs: ids[of]}); err != nil {
-				return err
-			}
-			delete(ids, of)
-		}
-	}
-	if err := known.Err(); err != nil {
+	if err := exportIDs(out, known, place); err != nil {
 		return err
 	}
-	for of, rest := range ids {
-		if err := out.Encode(line{Of: of, IDs: rest}); err != nil {
+	return errors.Join(out.Encode(line{End: true}), buffer.Flush())
+}
+
+// exportIDs writes rows of fleet_known. order maps each log to its number in the file.
+func exportIDs(out *json.Encoder, known *sql.Rows, order map[int64]int) error {
+	lines := map[int64]line{}
+	for known.Next() {
+		var log int64
+		var id []byte
+		var content [2]int64
+		if err := known.Scan(&log, &id, &content[0], &content[1]); err != nil {
+			return err
+		}
+		l := line{Of: order[log], IDs: append(lines[log].IDs, id), Contents: append(lines[log].Contents, content)}
+		if lines[log] = l; len(l.IDs) == idsInLine {
+			if err := out.Encode(l); err != nil {
+				return err
+			}
+			delete(lines, log)
+		}
+	}
+	for _, rest := range lines {
+		if err := out.Encode(rest); err != nil {
 			return err
 		}
 	}
-	return errors.Join(out.Encode(line{End: true}), buffer.Flush())
+	return known.Err()
 }
 
 // Import resumes the logs of sites from a file that Export wrote, and returns the number of
 // logs. A log that this headquarters takes events from already stays as it is, so a file
 // can be imported again after a failure.
 //
-// Errors: ErrFile.
+// Errors: ErrFile, ErrOld.
 func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {
 	in := json.NewDecoder(r)
 	var numbers []int64
@@ -158,7 +183,7 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 		if err := in.Decode(&l); err != nil {
 			return 0, fmt.Errorf("%w: %w", ErrFile, err)
 		}
-		err := db.Update(ctx, func(tx *store.Tx) error {
+		err := change(ctx, db, func(tx *store.Tx) error {
 			switch {
 			case l.End:
 				for _, n := range numbers {
@@ -174,11 +199,17 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 			case l.Of < 1 || l.Of > len(numbers):
 				return fmt.Errorf("%w: event ids of log %d", ErrFile, l.Of)
 			}
-			for _, id := range l.IDs {
+			for i, id := range l.IDs {
 				if len(id) != 16 {
 					return fmt.Errorf("%w: an event id has %d bytes", ErrFile, len(id))
 				}
-				if _, err := tx.ExecContext(ctx, `INSERT INTO fleet_known (event_id, log) VALUES (?, ?) ON CONFLICT DO NOTHING`, id, numbers[l.Of-1]); err != nil {
+				var content [2]int64
+				if i < len(l.Contents) {
+					content = l.Contents[i]
+				}
+				_, err := tx.ExecContext(ctx, `INSERT INTO fleet_known (event_id, log, content, appended_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING`,
+					id, numbers[l.Of-1], content[0], content[1])
+				if err != nil {
 					return err
 				}
 			}
@@ -193,12 +224,18 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 // importLog stores a row of fleet_logs from which nothing is taken yet, and returns its
 // number.
 func importLog(ctx context.Context, tx *store.Tx, log string) (number int64, err error) {
+	columns := slices.Clone(placeColumns)
 	var values, updates []string
-	for _, c := range placeColumns {
+	for _, c := range columns {
 		values = append(values, "?1 ->> '"+c+"'")
+	}
+	for _, c := range newerColumns {
+		columns, values = append(columns, c[0]), append(values, "coalesce(?1 ->> '"+c[0]+"', "+c[1]+")")
+	}
+	for _, c := range columns {
 		updates = append(updates, c+" = excluded."+c)
 	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO fleet_logs (`+strings.Join(placeColumns, ", ")+`, moved) SELECT `+strings.Join(values, ", ")+`, 1 WHERE true
+	_, err = tx.ExecContext(ctx, `INSERT INTO fleet_logs (`+strings.Join(columns, ", ")+`, moved) SELECT `+strings.Join(values, ", ")+`, 1 WHERE true
 		ON CONFLICT (site, name) DO UPDATE SET `+strings.Join(updates, ", ")+` WHERE moved = 1`, log)
 	if err == nil {
 		err = tx.QueryRowContext(ctx, `SELECT number FROM fleet_logs WHERE site = ?1 ->> 'site' AND name = ?1 ->> 'name'`, log).Scan(&number)

@@ -2,7 +2,6 @@ package headquarters_test
 
 import (
 	"bytes"
-	"strings"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -104,24 +103,4 @@ func TestMove(t *testing.T) {
 	goes.sell(1)
 	second.waitFor(8)
 	first.waitFor(16)
-}
-
-// TestTwoOnOneSubject runs two headquarters on one subject by mistake: the second one gets
-// all events, too, or says what is wrong.
-func TestTwoOnOneSubject(t *testing.T) {
-	t.Parallel()
-	hub := newHub(t, server.Options{})
-	first := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
-	s.sell(20)
-	first.waitFor(20)
-	require.Nil(t, first.hq.Outage())
-	second := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	eventually(t, "the mistake is named", func() bool {
-		s.sell(1)
-		o := second.hq.Outage()
-		return second.count() >= 20 || o != nil && strings.Contains(o.Err.Error(), "another headquarters answers site shop-1")
-	})
-	second.stop()
-	requireUnion(t, first, s.events())
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
@@ -85,18 +86,32 @@ type collector struct {
 	db   *store.DB
 	log  *outbox.Log
 	hq   *headquarters.Headquarters
+	hub  string // address of its own hub
 	stop func()
 }
 
-func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options) *collector {
+// collect starts a headquarters on the servers of n.URL, or with its own hub on n.Listen.
+func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
 	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), Migrations: []store.Migrations{headquarters.Migrations}})
 	require.NoError(t, err)
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
 	o.Logger = logger(t).With("node", "headquarters")
-	line, err := broker.NewLine(n, "headquarters", o.Logger)
-	require.NoError(t, err)
+	var line *broker.Line
+	if n.Listen == "" {
+		line, err = broker.NewLine(n, "headquarters", o.Logger)
+		require.NoError(t, err)
+	}
 	h := &collector{t: t, dir: dir, db: db, log: log, hq: headquarters.New(db, log, line, o)}
+	for _, f := range prepare {
+		f(h)
+	}
+	if n.Listen != "" {
+		address, err := headquarters.ParseHub(n.Listen)
+		require.NoError(t, err)
+		h.hub, err = h.hq.StartHub(t.Context(), address)
+		require.NoError(t, err)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
@@ -111,6 +126,7 @@ func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options) *c
 		stopped = true
 		cancel()
 		testkit.Receive(t, done)
+		h.hq.Close()
 		require.NoError(t, db.Close())
 	}
 	t.Cleanup(h.stop)
@@ -122,8 +138,37 @@ func (h *collector) site(name string) headquarters.Site {
 	h.t.Helper()
 	sites, err := headquarters.Sites(h.t.Context(), h.db.Reader(), name, h.db.Now())
 	require.NoError(h.t, err)
-	require.Len(h.t, sites, 1)
+	if len(sites) == 0 {
+		return headquarters.Site{}
+	}
 	return sites[0]
+}
+
+// invite returns a new token for a site that reaches the hub at this address.
+func (h *collector) invite(site, address string) string {
+	h.t.Helper()
+	token, err := headquarters.Add(h.t.Context(), h.db, headquarters.Invitation{Site: site, URL: "wss://" + address, Replace: true})
+	require.NoError(h.t, err)
+	return token.Reveal()
+}
+
+// reasons returns headquarters' problems and warnings, one on each line.
+func (h *collector) reasons() (text string) {
+	for _, r := range h.hq.Reasons(h.t.Context()) {
+		text += r.String() + "\n"
+	}
+	return text
+}
+
+// waitUntil waits until a site is in a state.
+func (h *collector) waitUntil(site, state string) headquarters.Site {
+	h.t.Helper()
+	var s headquarters.Site
+	require.EventuallyWithT(h.t, func(c *assert.CollectT) {
+		s = h.site(site)
+		assert.Equal(c, state, s.State, "%+v", s)
+	}, patience, 20*time.Millisecond)
+	return s
 }
 
 // events is headquarters' log.
@@ -154,19 +199,23 @@ type shop struct {
 	stop func()
 }
 
-func open(t *testing.T, name string, n broker.NATS, o node.Options) *shop {
+// open starts a site. prepare runs between Open and Run.
+func open(t *testing.T, name string, n broker.NATS, o node.Options, prepare ...func(*shop)) *shop {
 	t.Helper()
 	o.Site, o.Upstream, o.Synchronous = name, n, "NORMAL"
 	if o.Relay.Poll == 0 {
-		o.Relay = relay.Options{Poll: 20 * time.Millisecond, BackoffMax: 50 * time.Millisecond}
+		o.Relay = relay.Options{Poll: 20 * time.Millisecond, BackoffMax: 50 * time.Millisecond, RetryMin: 10 * time.Millisecond, RetryMax: 50 * time.Millisecond}
 	}
 	o.DrainTimeout, o.Logger = 100*time.Millisecond, logger(t).With("node", name)
 	nd, err := node.Open(t.Context(), o)
 	require.NoError(t, err)
+	s, stopped := &shop{t: t, name: name, node: nd}, false
+	for _, f := range prepare {
+		f(s)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- nd.Run(ctx) }()
-	s, stopped := &shop{t: t, name: name, node: nd}, false
 	s.stop = func() {
 		if stopped {
 			return

@@ -2,9 +2,7 @@ package headquarters_test
 
 import (
 	"context"
-	"crypto/rand"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -18,7 +16,6 @@ import (
 	"outlog/internal/parked"
 	"outlog/internal/testkit"
 	"outlog/node"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -80,29 +77,4 @@ func TestNoLongerASite(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
 	require.False(t, apart())
-}
-
-// TestServerWithSmallMessages: events that fit only one by one go one by one. One that does not
-// fit is refused, and holds up its aggregate alone.
-func TestServerWithSmallMessages(t *testing.T) {
-	t.Parallel()
-	hub := newHub(t, server.Options{MaxPayload: 8 << 10})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
-	var events []outbox.Event
-	for i, size := range []int{5 << 10, 5 << 10, 5 << 10, 20 << 10, 5 << 10, 5 << 10} {
-		payload := make([]byte, size) // random, so that it is not compressed
-		_, _ = rand.Read(payload)
-		events = append(events, outbox.Event{AggregateType: "order", AggregateID: strconv.Itoa(i), Type: "Scanned", ContentType: "image/png", Payload: payload})
-	}
-	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := s.node.Append(t.Context(), tx, events...)
-		return err
-	}))
-	requireUnion(t, h, slices.Delete(slices.Clone(s.events()), 3, 4))
-	var position int64
-	var reason string
-	require.NoError(t, s.node.Store().Reader().QueryRow(`SELECT position, last_error FROM outlog_parked WHERE consumer = ?`, parked.Upstream).Scan(&position, &reason))
-	require.EqualValues(t, 4, position)
-	require.Contains(t, reason, "larger than the NATS server takes")
 }

@@ -1,40 +1,60 @@
 package headquarters
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
+	"outlog/internal/fleet"
 	"outlog/store"
 )
 
-// The states of a site, the worst first.
+// The states of a site. If several apply, the first one here is shown.
 const (
-	Moved   = "moved"   // its place was exported for another headquarters
-	Held    = "held"    // headquarters refuses one of its events; the others go on
-	Copied  = "copied"  // two nodes run under its name
-	Silent  = "silent"  // it has not been heard from for SilentAfter
-	Behind  = "behind"  // events are on their way
-	Current = "current" // headquarters has all that the site had at its last contact
+	Moved      = "moved"      // it was exported for another headquarters
+	Revoked    = "revoked"    // its token was revoked
+	Invited    = "invited"    // it has a token, and has never connected
+	Held       = "held"       // one of its events is refused or cannot be sent; the others continue
+	Copied     = "copied"     // two nodes run under its name
+	Incomplete = "incomplete" // it has lost events that headquarters does not have
+	Unhealthy  = "unhealthy"  // it reports a problem that keeps events from reaching its log
+	Silent     = "silent"     // it has not been heard from for SilentAfter
+	Behind     = "behind"     // events are on their way
+	Current    = "current"    // none of the above, as of its last request
 )
 
-// SilentAfter is how long a site may stay silent: an idle one asks every minute.
+// SilentAfter is how long a site may stay silent: an idle one sends a request every minute.
 const SilentAfter = 3 * time.Minute
 
 // Site is a site as headquarters knows it.
 type Site struct {
 	Name       string    `json:"site"`
-	LastSeen   time.Time `json:"last_seen"`
-	Events     int64     `json:"events"`      // taken from it
-	LagEvents  int64     `json:"lag_events"`  // positions of its log that were not here when it was last seen
-	LagSeconds float64   `json:"lag_seconds"` // age of the oldest event that was not here then, 0: there was none
+	LastSeen   time.Time `json:"last_seen,omitzero"` // zero if it has never connected
+	Events     int64     `json:"events"`             // imported from it
+	LagEvents  int64     `json:"lag_events"`         // positions of its log that were not here when it was last seen
+	LagSeconds float64   `json:"lag_seconds"`        // age of the oldest event that was not here then, 0: there was none
 	State      string    `json:"state"`
-	HeldSince  time.Time `json:"held_since,omitzero"` // in state Held: since when the oldest refused event has waited
+	HeldSince  time.Time `json:"held_since,omitzero"` // in state Held: since when the oldest such event has waited
 	Logs       []Log     `json:"logs"`                // the one in use comes last
+	// MissingEvents is the sum of its logs' MissingEvents, less those that were dismissed.
+	MissingEvents int64 `json:"missing_events,omitempty"`
+	// Problems are from the site's own health, as of its last request.
+	Problems []fleet.Problem `json:"problems,omitempty"`
+	// Token is "valid" or "revoked" for a site of headquarters' own hub.
+	Token string `json:"token,omitempty"`
+
+	copied    bool
+	revokedAt time.Time
 }
 
-// Log is one log of a site: a second one appears when a site's directory was copied or
-// restored.
+// Log is one log of a site: a second one appears when a site's directory was copied, restored
+// or replaced.
 type Log struct {
 	Name      string    `json:"name"`   // the header site_log of its events
 	LogID     string    `json:"log_id"` // the same in a copy
@@ -50,80 +70,166 @@ type Log struct {
 	// headquarters had them. Both 0: none.
 	MissingAfter   int64  `json:"missing_after,omitempty"`
 	MissingThrough int64  `json:"missing_through,omitempty"`
-	RefusedID      string `json:"refused_id,omitempty"` // an event that headquarters cannot take
+	RefusedID      string `json:"refused_id,omitempty"` // an event that is refused, or cannot be sent
 	Refused        string `json:"refused,omitempty"`    // why
+	// MissingEvents is how many of its events headquarters lacks and no node is going to send:
+	// see gaps.go.
+	MissingEvents int64 `json:"missing_events,omitempty"`
+	// Renamed is how many of its events got a new id, because another event had theirs.
+	Renamed int64 `json:"renamed,omitempty"`
+	// Reports is false for a node of an older version, which does not report its health.
+	Reports bool `json:"reports_health"`
 
-	waits time.Time
-	moved bool
+	number, firstSeq, head, lost, dismissed int64
+	unsent, lostIDs                         string
+	waits, renamedAt                        time.Time
+	problems                                []fleet.Problem
+	moved, empty                            bool
+}
+
+// Expected reports whether headquarters waits for requests from the site.
+func (s *Site) Expected() bool { return s.State != Moved && s.State != Revoked && s.State != Invited }
+
+// stopped returns the first problem that keeps events from the site's log, "" if there is none.
+func (s *Site) stopped() string {
+	if i := slices.IndexFunc(s.Problems, func(p fleet.Problem) bool { return p.StopsEvents }); i >= 0 {
+		return s.Problems[i].Text
+	}
+	return ""
+}
+
+// The versions of headquarters' tables. A command may meet those of an older program.
+const absent, unmigrated, migrated = 0, 1, 2
+
+func version(ctx context.Context, q store.Querier) (v int, err error) {
+	err = q.QueryRowContext(ctx, `SELECT count(*) FROM sqlite_schema WHERE name IN ('fleet_logs', 'fleet_tokens')`).Scan(&v)
+	return v, err
+}
+
+// ErrOld is returned for a change that needs newer tables than the database has.
+var ErrOld = errors.New("an older version of outlog has written this headquarters; start `outlog run` of this version there first")
+
+// change runs a write that needs the current tables.
+func change(ctx context.Context, db *store.DB, fn func(*store.Tx) error) error {
+	return db.Update(ctx, func(tx *store.Tx) error {
+		if v, err := version(ctx, tx); err != nil || v != migrated {
+			return cmp.Or(err, ErrOld)
+		}
+		return fn(tx)
+	})
 }
 
 // Collects reports whether a log is headquarters'.
 func Collects(ctx context.Context, q store.Querier) (is bool, err error) {
-	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'fleet_logs')`).Scan(&is)
-	return is, err
+	v, err := version(ctx, q)
+	return v != absent, err
 }
 
 // Sites returns all sites by name, or the one with a name. A log that is not headquarters'
-// has none. A log without events is left out beside one that has some. Cost: a row for each log.
+// has none. Cost: a row for each log and each token.
 func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (sites []Site, err error) {
-	if collects, err := Collects(ctx, q); err != nil || !collects {
+	v, err := version(ctx, q)
+	if err != nil || v == absent {
 		return nil, err
 	}
-	type row struct {
-		site string
-		Log
+	if sites, err = readLogs(ctx, q, name, v); err == nil && v == migrated {
+		sites, err = addTokens(ctx, q, name, sites)
 	}
-	at := func(us int64) time.Time { return time.UnixMicro(us).UTC() }
-	rows, err := store.All(ctx, q, func(rows *sql.Rows, r *row) error {
-		var began, seen, waits int64
-		err := rows.Scan(&r.site, &r.Name, &r.LogID, &r.Host, &began, &seen, &r.Events, &r.Position, &r.LagEvents, &r.Parted,
-			&r.MissingAfter, &r.MissingThrough, &r.RefusedID, &r.Refused, &waits, &r.moved)
-		r.BeganAt, r.LastSeen = at(began), at(seen)
-		if waits != 0 && r.LagEvents > 0 {
-			r.waits = at(waits)
+	for i := 0; err == nil && i < len(sites); i++ {
+		if err = sites[i].findGaps(ctx, q, now); err == nil {
+			sites[i].judge(now)
 		}
-		return err
-	}, `SELECT site, name, log_id, host, began_at, seen_at, taken, through, CASE waits_since WHEN 0 THEN held ELSE max(held, head - through) END,
-			parted, missing_after, missing_through,
-			CASE WHEN held > 0 THEN refused_id ELSE '' END, CASE WHEN held > 0 THEN refused ELSE '' END, waits_since, moved
-		FROM fleet_logs l
-		WHERE (?1 = '' OR site = ?1)
-			AND (last_seq >= first_seq OR held > 0 OR NOT EXISTS (SELECT 1 FROM fleet_logs o WHERE o.site = l.site AND o.last_seq >= o.first_seq))
-		ORDER BY site, seen_at, number`, name)
+	}
 	if err != nil {
-		return nil, err
-	}
-	for i := range rows {
-		r := &rows[i]
-		if len(sites) == 0 || sites[len(sites)-1].Name != r.site {
-			sites = append(sites, Site{Name: r.site})
-		}
-		s := &sites[len(sites)-1]
-		s.Events += r.Events
-		s.Logs = append(s.Logs, r.Log)
-	}
-	for i := range sites {
-		sites[i].judge(now)
+		return nil, fmt.Errorf("read the sites: %w", err)
 	}
 	return sites, nil
 }
 
+func micros(us int64) time.Time { return time.UnixMicro(us).UTC() }
+
+// readLogs returns the sites that have logs, by name, with only Name and Logs set.
+func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
+	newer := `unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at`
+	if version == unmigrated {
+		newer = `'', '', 0, '', 0, 0, 0`
+	}
+	_, err = store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
+		var l Log
+		var site, problems string
+		var began, seen, waits, renamed int64
+		err := rows.Scan(&site, &l.number, &l.Name, &l.LogID, &l.Host, &began, &seen, &l.Events, &l.Position, &l.LagEvents, &l.Parted,
+			&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused, &waits, &l.moved, &l.firstSeq, &l.empty, &l.head,
+			&l.unsent, &problems, &l.lost, &l.lostIDs, &l.dismissed, &l.Renamed, &renamed)
+		l.BeganAt, l.LastSeen, l.renamedAt, l.Reports = micros(began), micros(seen), micros(renamed), problems != ""
+		if waits != 0 && l.LagEvents > 0 {
+			l.waits = micros(waits)
+		}
+		if len(problems) > len("[]") && json.Unmarshal([]byte(problems), &l.problems) != nil {
+			l.Reports = false // an imported file may hold anything
+		}
+		if len(sites) == 0 || sites[len(sites)-1].Name != site {
+			sites = append(sites, Site{Name: site})
+		}
+		sites[len(sites)-1].Logs = append(sites[len(sites)-1].Logs, l)
+		return err
+	}, `SELECT site, number, name, log_id, host, began_at, seen_at, taken, through, CASE waits_since WHEN 0 THEN held ELSE max(held, head - through) END,
+			parted, missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''), waits_since, moved,
+			first_seq, last_seq < first_seq, head, `+newer+`
+		FROM fleet_logs WHERE ?1 IN ('', site) ORDER BY site, seen_at, number`, name)
+	return sites, err
+}
+
+// addTokens adds the state of each site's token, and the sites that have only a token.
+func addTokens(ctx context.Context, q store.Querier, name string, sites []Site) ([]Site, error) {
+	byName, withLogs := func(s Site, name string) int { return strings.Compare(s.Name, name) }, len(sites)
+	_, err := store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
+		var site string
+		var valid bool
+		var changed int64
+		err := rows.Scan(&site, &valid, &changed)
+		i, found := slices.BinarySearchFunc(sites[:withLogs], site, byName)
+		if !found {
+			i, sites = len(sites), append(sites, Site{Name: site, Logs: []Log{}})
+		}
+		if sites[i].Token = "valid"; !valid {
+			sites[i].Token, sites[i].revokedAt = Revoked, micros(changed)
+		}
+		return err
+	}, `SELECT site, hash IS NOT NULL, changed_at FROM fleet_tokens WHERE ?1 IN ('', site)`, name)
+	slices.SortFunc(sites, func(a, b Site) int { return byName(a, b.Name) })
+	return sites, err
+}
+
 // judge fills in what the logs say together.
 func (s *Site) judge(now time.Time) {
-	last := &s.Logs[len(s.Logs)-1]
-	s.LastSeen, s.LagEvents = last.LastSeen, last.LagEvents
+	last := &Log{}
+	for i := range s.Logs {
+		last = &s.Logs[i]
+		s.Events += last.Events
+		s.MissingEvents += max(0, last.MissingEvents-last.dismissed)
+	}
+	s.LastSeen, s.LagEvents, s.Problems = last.LastSeen, last.LagEvents, last.problems
 	if !last.waits.IsZero() {
 		s.LagSeconds = max(0, now.Sub(last.waits).Seconds())
 	}
-	silent := now.Sub(last.LastSeen) > SilentAfter
+	s.copied = len(s.Logs) > 1 && together(last, &s.Logs[len(s.Logs)-2], now)
 	switch {
 	case last.moved:
 		s.State = Moved
+	case s.Token == Revoked && last.LastSeen.Before(s.revokedAt.Add(time.Minute)): // else it now comes over external servers
+		s.State = Revoked
+	case len(s.Logs) == 0:
+		s.State = Invited
 	case last.RefusedID != "":
 		s.State, s.HeldSince = Held, last.waits
-	case !silent && len(s.Logs) > 1 && together(last, &s.Logs[len(s.Logs)-2], now):
+	case s.copied:
 		s.State = Copied
-	case silent:
+	case s.MissingEvents > 0:
+		s.State = Incomplete
+	case s.stopped() != "":
+		s.State = Unhealthy
+	case now.Sub(last.LastSeen) > SilentAfter:
 		s.State = Silent
 	case s.LagEvents > 0:
 		s.State = Behind

@@ -167,7 +167,7 @@ func TestTraffic(t *testing.T) {
 	names := []string{"idle", "unheard", "forbidden"}
 	f := readFiles(t, append(names, "other")...)
 	o := f.options("hub.conf")
-	o.Cluster.Port, o.Routes, o.LeafNode.Port = 0, nil, 0
+	o.Cluster.Port, o.Routes, o.LeafNode.Port, o.Websocket.Port = 0, nil, 0, 0
 	o.PingInterval = 2 * time.Minute / pace
 	hub := newHub(t, o)
 	hq := collect(t, t.TempDir(), f.at(hub, "headquarters"), headquarters.Options{Subjects: []string{"up.idle"}})

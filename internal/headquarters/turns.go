@@ -13,24 +13,24 @@ import (
 //
 // The writer serves its callers in order. Hundreds of sites that catch up are hundreds of
 // callers with long transactions, and a consumer is one caller with short ones: in the same
-// queue it would hardly move. So questions wait here and enter the writer in rounds. After a
+// queue it would hardly move. So requests wait here and enter the writer in rounds. After a
 // round the other callers keep the writer for as long as they use it, up to a limit.
 type turns struct {
 	db            *store.DB
 	live, backlog chan turn // unbuffered: blocked senders are the queue
 }
 
-// turn is a question that waits for the writer.
+// turn is a request that waits for the writer.
 type turn struct {
 	events int
 	write  func()
 }
 
 const (
-	roundEvents = 256 // a round takes no more questions from a queue above this
-	liveEvents  = 8   // a question with at most this many events does not wait for backlogs
+	roundEvents = 256 // a round takes no more requests from a queue above this
+	liveEvents  = 8   // a request with at most this many events does not wait for backlogs
 
-	// longestWait is less than 3 s, the shortest time that a site waits for an answer.
+	// longestWait is less than 3 s, the shortest time that a site waits for a response.
 	longestWait = 2 * time.Second
 
 	othersShare = 3                      // after a round, others get up to this multiple of its time,
@@ -84,7 +84,7 @@ func (t *turns) run(ctx context.Context) {
 	}
 }
 
-// fill adds waiting questions to a round, up to roundEvents.
+// fill adds waiting requests to a round, up to roundEvents.
 func fill(round []turn, queue <-chan turn) []turn {
 	for i, events := 0, 0; events < roundEvents; i++ {
 		if i == len(round) {

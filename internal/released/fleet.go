@@ -28,7 +28,7 @@ func NewFleet(in Installation) Fleet {
 	s.Start()
 	in.T.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
 	require.True(in.T, s.ReadyForConnections(testkit.Limit))
-	conn, err := nats.Connect(s.ClientURL(), nats.Timeout(testkit.Limit))
+	conn, err := nats.Connect(s.ClientURL(), nats.Timeout(testkit.Limit), nats.CustomInboxPrefix("_INBOX_shop-1")) // as a site has it
 	require.NoError(in.T, err)
 	in.T.Cleanup(conn.Close)
 	return Fleet{in, NewReceiver(in.T, nil), conn}
@@ -38,7 +38,7 @@ func NewFleet(in Installation) Fleet {
 func (f Fleet) StartHeadquarters() *Service {
 	s := f.Start("run --dir hq --collect --http 127.0.0.1:0 --nats-url " + f.Hub.ConnectedUrl() + " --webhook " + f.Receiver.URL + "/webhook")
 	f.Until("headquarters has subscribed", func() bool {
-		_, err := f.Hub.Request("up.probe", nil, testkit.Limit) // the response is an error; without a subscriber there is none
+		_, err := f.Hub.Request(SiteSubject, nil, testkit.Limit) // the response is an error; without a subscriber there is none
 		return err == nil
 	})
 	return s

@@ -329,4 +329,4 @@ func (c *Config) value(d *document, path, text string) (string, error) {
 
 // Streams reports whether other programs may read the stream. Without them there is none:
 // the targets follow the log.
-func (c *Config) Streams() bool { return c.NATS != (broker.NATS{}) || c.Site != "" }
+func (c *Config) Streams() bool { return c.NATS != (broker.NATS{}) }

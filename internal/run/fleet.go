@@ -2,17 +2,10 @@ package run
 
 import (
 	"cmp"
-	"context"
-	"fmt"
-	"regexp"
 	"strings"
-	"time"
 
 	"outlog/broker"
 	"outlog/internal/fleet"
-	"outlog/internal/headquarters"
-	"outlog/internal/health"
-	"outlog/node"
 )
 
 // Hub is how the NATS servers between sites and headquarters are reached.
@@ -38,9 +31,6 @@ type collect struct {
 	IDs     string `yaml:"ids"`
 }
 
-// collected is the form of a subject that headquarters listens to.
-var collected = regexp.MustCompile(`^([^\s.>]+\.)+(\*|[A-Za-z0-9_-]{1,64})$`)
-
 // resolveFleet checks what makes the node a site, or headquarters.
 func (c *Config) resolveFleet(d *document) error {
 	u, k := d.values.Upstream, d.values.Collect
@@ -62,7 +52,7 @@ func (c *Config) resolveFleet(d *document) error {
 	}
 	for subject := range strings.SplitSeq(cmp.Or(k.Subject, fleet.Subject+".*"), ",") {
 		subject = strings.TrimSpace(subject)
-		if !collected.MatchString(subject) {
+		if !fleet.SubjectForm.MatchString(subject) {
 			return d.at("collect.subject", "%q does not end in .* or a site's name; the default is %s.*", subject, fleet.Subject)
 		}
 		c.CollectSubjects = append(c.CollectSubjects, subject)
@@ -91,57 +81,4 @@ func (c *Config) hub(d *document, key string, h Hub) (n broker.NATS, err error) 
 		return n, d.at(key, "%v", err)
 	}
 	return n, filesExist(d, key, n)
-}
-
-// openHeadquarters makes the part that takes the events of sites.
-func (r *Runner) openHeadquarters() error {
-	c, log := r.config, r.o.Logger.With("component", "headquarters")
-	if c.Collect.URL == "" {
-		return nil
-	}
-	line, err := broker.NewLine(c.Collect, "outlog headquarters", log)
-	if err != nil {
-		return err
-	}
-	r.headquarters = headquarters.New(r.node.Store(), r.node.Log(), line, headquarters.Options{Subjects: c.CollectSubjects, KeepIDs: c.KeepIDs, Logger: log})
-	return nil
-}
-
-// siteReasons reports problems with the connection to the sites, and with sites: one
-// reason for each state. A silent site is not a problem, because shops close at night;
-// metrics show it.
-func (r *Runner) siteReasons(ctx context.Context) (list []node.Reason) {
-	const part = "headquarters"
-	if r.headquarters == nil {
-		return nil
-	}
-	if o := r.headquarters.Outage(); o != nil && time.Since(o.Since) > health.Patience {
-		list = append(list, node.Reason{Component: part, Symptom: health.Apart, Severity: health.Problem, Since: &o.Since, NotReady: true,
-			Detail: o.Err.Error(), Advice: "events wait in the sites' logs, and follow by themselves once the cause ends"})
-	}
-	sites, _ := headquarters.Sites(ctx, r.node.Store().Reader(), "", r.node.Store().Now()) // the node itself reports an unreadable log
-	for _, s := range []struct{ state, symptom, detail, advice string }{
-		{headquarters.Held, health.Apart, "an event of site %s is refused", "`outlog sites show %s` names the event and the reason"},
-		{headquarters.Copied, health.Copied, "two nodes run under one name, %s", "`outlog sites show %s` names both; give one of them another --site"},
-	} {
-		n, first := 0, headquarters.Site{}
-		for _, site := range sites {
-			if site.State != s.state {
-				continue
-			}
-			if n++; n == 1 {
-				first = site
-			}
-		}
-		if n == 0 {
-			continue
-		}
-		reason := node.Reason{Component: part, Symptom: s.symptom, Severity: health.Warning,
-			Detail: fmt.Sprintf(s.detail, first.Name), Advice: fmt.Sprintf(s.advice, first.Name)}
-		if n > 1 {
-			reason.Detail += fmt.Sprintf(", and the same of %d more", n-1)
-		}
-		list = append(list, reason)
-	}
-	return list
 }

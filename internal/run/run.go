@@ -13,7 +13,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/internal/deliver"
-	"outlog/internal/headquarters"
 	"outlog/internal/intake"
 	"outlog/internal/web"
 	"outlog/node"
@@ -40,8 +39,6 @@ type Runner struct {
 	node    *node.Node
 	intakes []*intake.Intake
 
-	headquarters *headquarters.Headquarters // nil if it is not one
-
 	targets *deliver.Set
 
 	mu      sync.Mutex // guards what a reload changes:
@@ -59,10 +56,8 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 		return nil, err
 	}
 	migrations := []store.Migrations{intake.Migrations}
-	if c.Collect.URL != "" {
-		migrations = append(migrations, headquarters.Migrations)
-	}
 	n, err := node.Open(ctx, node.Options{Dir: c.Dir, AllowNetworkFS: c.NetworkFS, NATS: c.NATS, Site: c.Site, Upstream: c.Upstream, Retention: c.Retention, MaxDisk: c.MaxDisk, DrainTimeout: StopTime,
+		Collect: c.Collect, CollectSubjects: c.CollectSubjects, KeepIDs: c.KeepIDs,
 		NoBroker: !c.Streams(), Migrations: migrations, Logger: o.Logger, TracerProvider: o.TracerProvider})
 	if err != nil {
 		return nil, err
@@ -84,12 +79,8 @@ func (r *Runner) open(ctx context.Context) error {
 	if err := r.openSources(ctx); err != nil {
 		return err
 	}
-	if err := r.openHeadquarters(); err != nil {
-		return err
-	}
 	r.node.AddReasons(r.sourceReasons)
 	r.node.AddReasons(r.reasons)
-	r.node.AddReasons(r.siteReasons)
 	if err := r.openTargets(ctx); err != nil {
 		return err
 	}
@@ -145,9 +136,6 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	})
 	if err == nil {
 		intakes.Go(func() { r.runSources(serving) })
-		if r.headquarters != nil {
-			intakes.Go(func() { r.headquarters.Run(serving) })
-		}
 		if err = ready(address); err != nil {
 			stopServing(err)
 		}

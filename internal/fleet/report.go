@@ -1,0 +1,144 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"outlog/internal/health"
+	"outlog/internal/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// rivalsShown is how long a site reports two headquarters after both last responded. An idle
+// site sends a request every minute.
+const rivalsShown = 90 * time.Second
+
+// reporter holds the parts of a Report that other goroutines supply.
+type reporter struct {
+	mu       sync.Mutex
+	problems []Problem
+	rivals   []string
+	rivalsAt time.Time
+	noticed  string // what Notice last saw, without texts that change by the second
+}
+
+// Notice passes the node's health to the following requests. It reports whether that, or the
+// state of the parked events, has changed since the last call; the caller should then make the
+// relay send a request. Safe from any goroutine.
+func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed bool) {
+	b, err := readBacklog(ctx, u.db.Reader(), 0)
+	state := fmt.Sprint(b.held, b.failedID, err != nil, u.Rivals())
+	var stopping, others []Problem
+	for _, r := range reasons {
+		if r.Component == Component { // headquarters knows how the link is doing
+			continue
+		}
+		state += fmt.Sprint(r.Component, r.Symptom, r.Severity, r.NotReady)
+		if stopsEvents(r) {
+			stopping = append(stopping, Problem{r.String(), true})
+		} else {
+			others = append(others, Problem{Text: r.String()})
+		}
+	}
+	r := &u.reporter
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	changed, r.noticed, r.problems = state != r.noticed, state, append(stopping, others...)
+	return changed
+}
+
+// Component is the component of the reasons about the link between a site and headquarters.
+const Component = "headquarters"
+
+// readers are the kinds of components that only read a site's log, or tidy it.
+var readers = []string{"consumer", "target", "broker", "stream", "relay", "pruning", "notify", "settings", "credentials"}
+
+// stopsEvents reports whether a reason may keep events from a site's log. A problem of an
+// unknown component does, so that a site is never called current by mistake.
+func stopsEvents(r health.Reason) bool {
+	kind, _, _ := strings.Cut(r.Component, " ")
+	return (r.NotReady || r.Severity == health.Problem) && !slices.Contains(readers, kind)
+}
+
+// Rivals names two headquarters that have recently responded to the same request, nil if there
+// is only one. Safe from any goroutine.
+func (u *Upstream) Rivals() []string {
+	r := &u.reporter
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.rivalsAt) > rivalsShown {
+		return nil
+	}
+	return slices.Clone(r.rivals)
+}
+
+// respondedTwice records two responses to one request, if they come from two headquarters.
+func (r *reporter) respondedTwice(first, second []byte) {
+	var names []string
+	for _, data := range [][]byte{first, second} {
+		a, ok := parseAnswer(data)
+		if !ok || a.Error == Unavailable { // a busy headquarters also responds for sites that have moved
+			return
+		}
+		names = append(names, cmp.Or(a.By, "one with an older version"))
+	}
+	if slices.Sort(names); names[0] == names[1] { // its subjects overlap
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.rivals, r.rivalsAt = names, time.Now()
+}
+
+// report fills in what a request says about the site's backlog and health. cursor is the last
+// position that headquarters has after the request.
+func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error {
+	b, err := readBacklog(ctx, u.db.Reader(), cursor)
+	if err != nil {
+		return err
+	}
+	q.Head, q.Held, q.Waits = b.head, b.held, 0
+	if b.oldest != 0 {
+		q.Waits = max(1, (u.db.Now().UnixMicro()-b.oldest)/1000)
+	}
+	q.Report = &Report{FailedID: b.failedID, Failure: b.failure, Rivals: u.Rivals()}
+	if q.Waits > 0 || q.Do != Look {
+		q.Report.Unsent = strings.TrimSpace(b.nextID + " " + b.headID)
+	}
+	u.reporter.mu.Lock()
+	q.Report.Problems = slices.Clone(u.reporter.problems)
+	u.reporter.mu.Unlock()
+	q.Report.shorten()
+	return nil
+}
+
+// backlog is what a site's log holds for headquarters.
+type backlog struct {
+	head, held        int64
+	oldest            int64 // when the oldest unsent event was appended, in µs; 0: there is none
+	nextID, headID    string
+	failedID, failure string
+}
+
+// readBacklog reads the backlog after a position. Events that wait for their not_before do not
+// count, nor those behind them unless another event has failed.
+func readBacklog(ctx context.Context, q store.Querier, cursor int64) (b backlog, err error) {
+	err = q.QueryRowContext(ctx, `WITH
+		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT (state = 'delayed' AND last_error = ?3)),
+		failed AS (SELECT event_id, position, last_error FROM waiting WHERE state <> 'blocked' OR attempts > 0 ORDER BY position LIMIT 1),
+		next AS (SELECT event_id, created_at FROM outbox WHERE position > ?1 ORDER BY position LIMIT 1),
+		head AS (SELECT event_id, position FROM outbox ORDER BY position DESC LIMIT 1)
+		SELECT coalesce(head.position, m.pruned_through), coalesce(next.event_id, ''), coalesce(head.event_id, ''),
+			coalesce(failed.event_id, ''), coalesce(failed.last_error, ''),
+			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,
+			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0)
+		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`,
+		cursor, parked.Upstream, outbox.WaitsForTime).Scan(&b.head, &b.nextID, &b.headID, &b.failedID, &b.failure, &b.held, &b.oldest)
+	return b, err
+}

@@ -1,0 +1,63 @@
+package fleet
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"strings"
+)
+
+// Token is all that a site needs to reach a headquarters that runs its own hub.
+type Token struct {
+	Site   string `json:"site"`
+	URL    string `json:"url"`
+	Secret string `json:"secret"`
+	Pin    string `json:"pin,omitempty"` // of the hub's key; empty: a certificate authority vouches for the server
+}
+
+const tokenPrefix = "outlog1."
+
+// ErrToken is returned by ParseToken for any other text; the caller should copy the token again.
+var ErrToken = errors.New("not a complete join token; it is the line that `outlog sites add` prints, and begins with " + tokenPrefix)
+
+// ErrURL is returned by CheckURL; the caller should give the hub's public address.
+var ErrURL = errors.New("invalid hub URL")
+
+// Reveal returns the token as the text that ParseToken reads. The text contains the secret.
+func (t Token) Reveal() string {
+	text, _ := json.Marshal(t) // strings cannot fail
+	return tokenPrefix + base64.RawURLEncoding.EncodeToString(text)
+}
+
+// String describes the token without its secret.
+func (t Token) String() string { return "token of " + t.Site + " for " + t.URL }
+
+// ParseToken reads a token. Its error never quotes the text.
+func ParseToken(text string) (t Token, err error) {
+	encoded, ok := strings.CutPrefix(strings.Join(strings.Fields(text), ""), tokenPrefix) // mail wraps long lines
+	data, err := base64.RawURLEncoding.DecodeString(encoded)
+	if !ok || err != nil || json.Unmarshal(data, &t) != nil || !SiteForm.MatchString(t.Site) || t.Secret == "" || CheckURL(t.URL) != nil {
+		return Token{}, ErrToken
+	}
+	return t, nil
+}
+
+// CheckURL returns ErrURL unless a site may send its secret to this address: wss://, or ws://
+// on loopback.
+func CheckURL(address string) error {
+	u, err := url.Parse(address)
+	if err != nil || strings.Contains(address, "@") { // the address may contain a password
+		return fmt.Errorf("%w; write wss://host:port, without credentials", ErrURL)
+	}
+	ip, _ := netip.ParseAddr(u.Hostname())
+	switch local := ip.IsLoopback() || u.Hostname() == "localhost"; {
+	case u.Hostname() == "" || ip.IsUnspecified() || strings.Contains(address, ",") || u.Scheme != "wss" && u.Scheme != "ws":
+		return fmt.Errorf("%w %q; write the address at which sites reach the hub, such as wss://hq.example:8443", ErrURL, address)
+	case u.Scheme == "ws" && !local:
+		return fmt.Errorf("%w %q: ws:// would send the site's secret unencrypted; write wss://", ErrURL, address)
+	}
+	return nil
+}

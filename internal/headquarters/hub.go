@@ -1,0 +1,130 @@
+package headquarters
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"database/sql"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"outlog/broker"
+	"outlog/internal/fleet"
+	"outlog/store"
+)
+
+// HubAddress is where headquarters' own hub listens.
+type HubAddress struct {
+	Host  string // empty: every interface
+	Port  int    // 0: a free one
+	Plain bool   // without TLS, for a reverse proxy that ends it
+}
+
+// ParseHub reads host:port, which means TLS, or ws://host:port, which means none.
+func ParseHub(text string) (a HubAddress, err error) {
+	address, plain := strings.CutPrefix(strings.TrimPrefix(text, "wss://"), "ws://")
+	host, port, err := net.SplitHostPort(address)
+	number, invalid := strconv.ParseUint(port, 10, 16)
+	if err != nil || invalid != nil || strings.ContainsAny(host, "/@ ") {
+		return a, errors.New("not an address to listen on; write :8443 or host:port, or ws://127.0.0.1:8080 behind a proxy that ends TLS")
+	}
+	return HubAddress{host, int(number), plain}, nil
+}
+
+// StartHub starts a hub for sites with tokens, and returns the address on which it listens.
+// Call it before Run, and call Close when Run has returned.
+func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address string, err error) {
+	o := broker.HubOptions{Host: a.Host, Port: a.Port, Subject: fleet.Subject, Hash: h.hashOf, Logger: h.opts.Logger}
+	err = h.db.Update(ctx, func(tx *store.Tx) error {
+		hub, err := readHub(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if !a.Plain {
+			o.Key = hub.key
+		}
+		_, err = tx.ExecContext(ctx, `UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`, a.Plain)
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	if h.hub, err = broker.StartHub(o); err != nil {
+		return "", err
+	}
+	h.links = append(h.links, &link{line: h.hub.Line(), subjects: allSites})
+	h.opts.Logger.Info("the hub listens for sites", "address", h.hub.Address(), "tls", !a.Plain)
+	return h.hub.Address(), nil
+}
+
+// Close stops the hub, if there is one.
+func (h *Headquarters) Close() {
+	if h.hub != nil {
+		h.hub.Close()
+	}
+}
+
+// hashOf is broker.HubOptions.Hash. It reads the database each time, so a token that another
+// process has made or revoked counts from that commit on.
+func (h *Headquarters) hashOf(ctx context.Context, site string) (hash []byte, err error) {
+	_, err = store.Found(h.db.Reader().QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site), &hash)
+	return hash, err
+}
+
+// expel disconnects the idle sites whose tokens were revoked or replaced after a revision, and
+// returns the latest revision.
+func (h *Headquarters) expel(ctx context.Context, after int64) (latest int64) {
+	if h.hub == nil {
+		return after
+	}
+	latest = after
+	sites, err := store.All(ctx, h.db.Reader(), func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latest) },
+		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, after)
+	if err != nil {
+		return after
+	}
+	for _, site := range sites {
+		h.hub.Expel(ctx, site)
+	}
+	return latest
+}
+
+// storedHub is the row of fleet_hub.
+type storedHub struct {
+	key   *ecdsa.PrivateKey
+	url   string
+	plain bool
+}
+
+// readHub returns the hub's row. The first call makes the key.
+func readHub(ctx context.Context, tx *store.Tx) (s storedHub, err error) {
+	var der []byte
+	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT private_key, url, plain FROM fleet_hub`), &der, &s.url, &s.plain)
+	if err == nil && !found {
+		der, err = makeKey(ctx, tx)
+	}
+	if err != nil {
+		return s, fmt.Errorf("read the hub's key: %w", err)
+	}
+	key, _ := x509.ParsePKCS8PrivateKey(der)
+	if s.key, found = key.(*ecdsa.PrivateKey); !found {
+		return s, errors.New("the hub's key in the database is damaged; restore a backup")
+	}
+	return s, nil
+}
+
+func makeKey(ctx context.Context, tx *store.Tx) (der []byte, err error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err == nil {
+		der, err = x509.MarshalPKCS8PrivateKey(key)
+	}
+	if err == nil {
+		_, err = tx.ExecContext(ctx, `INSERT INTO fleet_hub (id, private_key) VALUES (1, ?)`, der)
+	}
+	return der, err
+}

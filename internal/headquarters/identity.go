@@ -1,0 +1,132 @@
+package headquarters
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"outlog/internal/fleet"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// incidental are the headers that may differ when the same event is appended a second time, as
+// it is when a site has lost its data directory and imports its rows again.
+var incidental = []string{outbox.OccurredAt, outbox.NotBefore, "source_event_id", "source_row", "traceparent", "tracestate"}
+
+// contentOf returns a hash of what an event says, never 0. Position, version and time are not
+// part of it. The hash is stored, so its definition must not change.
+func contentOf(e *fleet.Event, headers map[string]string) int64 {
+	hash := sha256.New()
+	fmt.Fprintf(hash, "%q %q %q %d %q", e.AggregateType, e.AggregateID, e.Type, e.SchemaVersion, e.ContentType)
+	for _, name := range slices.Sorted(maps.Keys(headers)) {
+		if !slices.Contains(incidental, name) {
+			fmt.Fprintf(hash, " %q %q", name, headers[name])
+		}
+	}
+	hash.Write([]byte{'\n'})
+	hash.Write(e.Payload)
+	return int64(binary.BigEndian.Uint64(hash.Sum(nil)) | 1)
+}
+
+// receive puts an event into the log unless it is a repeat. reason says why it cannot be
+// imported. An event whose id belongs to another event gets a new id, which is derived from its
+// own and its site, so that a repeat of it is found again.
+func (h *Headquarters) receive(ctx context.Context, tx *store.Tx, l *siteLog, e *fleet.Event, id ulid.ULID) (isNew bool, reason string, err error) {
+	r := h.received(l, e)
+	content := contentOf(e, r.Headers)
+	for renamed := false; ; renamed = true {
+		n, err := store.Affected(tx.ExecContext(ctx, `INSERT INTO fleet_known (event_id, log, content, appended_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING`,
+			id[:], l.number, content, e.CreatedAt))
+		if err != nil {
+			return false, "", err
+		}
+		if r.ID = id.String(); n == 1 {
+			receipt, err := h.log.Receive(ctx, tx, r)
+			switch {
+			case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
+				_, undo := tx.ExecContext(ctx, `DELETE FROM fleet_known WHERE event_id = ?`, id[:])
+				return false, err.Error(), undo
+			case err != nil:
+				return false, "", err
+			case !receipt.Differs:
+				if renamed {
+					l.renamed, l.renamedAt = l.renamed+1, tx.Now().UnixMicro()
+				}
+				return !receipt.Known, "", nil
+			}
+		} else if same, err := l.isRepeat(ctx, tx, e, id, content); same || err != nil {
+			return false, "", err
+		}
+		r.Origin[IDHeader] = e.ID
+		id = renamedID(l.site, id)
+	}
+}
+
+// isRepeat reports whether e is the event that headquarters knows under id. It is if the content
+// is the same, and it comes from the same site or was appended in the same microsecond. The time
+// tells the common past of a cloned directory from two shops that make the same sale.
+func (l *siteLog) isRepeat(ctx context.Context, tx *store.Tx, e *fleet.Event, id ulid.ULID, content int64) (same bool, err error) {
+	var known, appendedAt int64
+	var site, logID string
+	err = tx.QueryRowContext(ctx, `SELECT k.content, k.appended_at, coalesce(l.site, ''), coalesce(l.log_id, '')
+		FROM fleet_known k LEFT JOIN fleet_logs l ON l.number = k.log WHERE k.event_id = ?`, id[:]).Scan(&known, &appendedAt, &site, &logID)
+	if err != nil || known != 0 {
+		return known == content && (site == l.site || appendedAt == e.CreatedAt), err
+	}
+	// An older version stored no hash, so the event itself is compared while the log has it.
+	var sameContent, sameTime bool
+	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT aggregate_type = ?2 AND aggregate_id IN (?3, (headers ->> '$.site') || '/' || ?3) AND type = ?4 AND CAST(payload AS BLOB) = coalesce(?5, x''),
+			headers ->> '$.occurred_at' IS ?6 FROM outbox WHERE event_id = ?1`,
+		id.String(), e.AggregateType, e.AggregateID, e.Type, e.Payload, time.UnixMicro(e.CreatedAt).UTC().Format(time.RFC3339Nano)), &sameContent, &sameTime)
+	sameOrigin := site == l.site || logID == l.logID
+	if found {
+		return sameContent && (sameOrigin || sameTime), err
+	}
+	return sameOrigin, err
+}
+
+// kept reports whether headquarters has the last event that it confirmed to the node of q. It
+// then has all events that the node sent before that one too.
+func kept(ctx context.Context, r store.Querier, site string, q *fleet.Question) (has bool, err error) {
+	id, invalid := ulid.ParseStrict(q.Last.ID)
+	if invalid != nil {
+		return false, nil
+	}
+	err = r.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_known k JOIN fleet_logs l ON l.number = k.log
+		WHERE k.event_id = ?1 AND l.log_id = ?2 AND ?3 IN (l.site, l.via) AND (k.content = 0 OR k.appended_at = ?4))`, id[:], q.LogID, site, q.Last.CreatedAt).Scan(&has)
+	return has, err
+}
+
+// hasArrived reports whether some events of a site have all been imported, from any of its logs.
+// ids are separated by spaces.
+func hasArrived(ctx context.Context, r store.Querier, site, ids string) (has bool, err error) {
+	for text := range strings.FieldsSeq(ids) {
+		id, invalid := ulid.ParseStrict(text)
+		if invalid != nil {
+			return false, nil
+		}
+		renamed := renamedID(site, id)
+		err = r.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_known k JOIN fleet_logs l ON l.number = k.log
+			WHERE k.event_id IN (?1, ?2) AND ?3 IN (l.site, l.via))`, id[:], renamed[:], site).Scan(&has)
+		if err != nil || !has {
+			return false, err
+		}
+	}
+	return has, nil
+}
+
+// renamedID returns the id for a site's event whose own id belongs to another event.
+func renamedID(site string, id ulid.ULID) ulid.ULID {
+	sum := sha256.Sum256([]byte(site + "\x00" + id.String()))
+	_ = id.SetEntropy(sum[:10]) // fails for another length
+	return id
+}

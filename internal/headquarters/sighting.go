@@ -1,0 +1,108 @@
+package headquarters
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"time"
+
+	"outlog/internal/fleet"
+	"outlog/store"
+)
+
+// sighting is what a request says about the state of its site.
+type sighting struct {
+	seq                        uint64 // where the log ended then; a sighting is outdated once the log has moved
+	at, held, head, waitsSince int64
+	unsent, problems           string
+	lost                       int64
+	lostIDs                    string
+	// The event that the site cannot send. An older site does not name it, and headquarters
+	// then keeps the last one that it refused itself.
+	namesFailure      bool
+	failedID, failure string
+}
+
+// sight returns what a request says about the log l.
+func sight(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, now time.Time) (s sighting, err error) {
+	s = sighting{seq: l.lastSeq, at: now.UnixMicro(), held: q.Held, head: q.Head, lost: l.lost, lostIDs: l.lostIDs}
+	if q.Waits > 0 {
+		s.waitsSince = now.Add(-time.Duration(q.Waits) * time.Millisecond).UnixMicro()
+	}
+	if q.Report == nil {
+		return s, nil
+	}
+	problems, _ := json.Marshal(append([]fleet.Problem{}, q.Report.Problems...)) // strings cannot fail
+	s.unsent, s.problems = q.Report.Unsent, string(problems)
+	s.namesFailure, s.failedID, s.failure = true, q.Report.FailedID, q.Report.Failure
+	if vanished := l.head - max(q.Head, l.through); vanished > 0 && l.unsent != "" { // the node runs on an older backup
+		var arrived bool
+		if arrived, err = hasArrived(ctx, r, l.site, l.lostIDs); arrived {
+			s.lost = 0
+		}
+		s.lost, s.lostIDs = s.lost+vanished, l.unsent
+	}
+	return s, err
+}
+
+func (s *sighting) store(ctx context.Context, tx *store.Tx, log int64) error {
+	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?, lost = ?, lost_ids = ?,
+			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused) WHERE number = ?12 AND last_seq = ?13`,
+		s.at, s.held, s.head, s.waitsSince, s.unsent, s.problems, s.lost, s.lostIDs, s.namesFailure, s.failedID, s.failure, log, int64(s.seq))
+	return err
+}
+
+// see remembers a request that stores nothing itself.
+func (h *Headquarters) see(ctx context.Context, l *siteLog, q *fleet.Question) error {
+	s, err := sight(ctx, h.db.Reader(), l, q, h.db.Now())
+	if err == nil {
+		h.mu.Lock()
+		h.seen[l.number] = s
+		h.mu.Unlock()
+	}
+	return err
+}
+
+// storeSighting stores what a request says in that request's own transaction.
+func (h *Headquarters) storeSighting(ctx context.Context, tx *store.Tx, l *siteLog, q *fleet.Question, refusedID, reason string) error {
+	s, err := sight(ctx, tx, l, q, tx.Now())
+	if err != nil {
+		return err
+	}
+	if refusedID != "" && s.failedID == "" { // as the node is about to find out
+		s.held, s.namesFailure, s.failedID, s.failure = max(s.held, 1), true, refusedID, reason
+		s.waitsSince = cmp.Or(s.waitsSince, s.at)
+	}
+	h.mu.Lock()
+	delete(h.seen, l.number)
+	h.mu.Unlock()
+	return s.store(ctx, tx, l.number)
+}
+
+// storeSightings stores what see has remembered, in one transaction for all idle sites. Losing
+// it in a power cut does no harm.
+func (h *Headquarters) storeSightings(ctx context.Context) {
+	h.mu.Lock()
+	idle := len(h.seen) == 0
+	h.mu.Unlock()
+	if idle {
+		return
+	}
+	var seen map[int64]sighting
+	err := h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		if seen == nil { // only now, so that no take comes between this and the writes
+			h.mu.Lock()
+			seen, h.seen = h.seen, map[int64]sighting{}
+			h.mu.Unlock()
+		}
+		for log, s := range seen {
+			if err := s.store(ctx, tx, log); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		h.opts.Logger.Debug("could not store when sites were seen", "error", err)
+	}
+}

@@ -1,0 +1,118 @@
+package headquarters
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"outlog/internal/fleet"
+)
+
+const (
+	uploadRoom     = 64 << 20 // bytes of all unfinished payloads together
+	uploadsPerSite = 2        // one more replaces the site's oldest; a copy of the site needs the second
+	uploadsKept    = 10 * time.Minute
+)
+
+var errIncomplete = errors.New("pieces of a large event are missing; the site sends them again")
+
+// uploads holds the payloads that sites are sending in pieces. They are only in memory: after
+// a restart a site sends its pieces again. The zero value is empty.
+type uploads struct {
+	mu     sync.Mutex
+	bySite map[string][]*upload // the oldest first
+}
+
+type upload struct {
+	sum     []byte
+	size    int
+	data    []byte
+	touched time.Time
+}
+
+func (u *upload) is(d fleet.Upload) bool { return u.size == d.Size && bytes.Equal(u.sum, d.Sum) }
+
+// add appends a piece if it continues its payload, and returns how many bytes of that are there.
+func (s *uploads) add(site string, d fleet.Upload, piece []byte) (have int, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	u := s.find(site, d)
+	if u == nil {
+		others := s.bySite[site]
+		others = others[max(0, len(others)-uploadsPerSite+1):]
+		if s.reserved()+d.Size > uploadRoom {
+			return 0, errBusy
+		}
+		if u = (&upload{sum: d.Sum, size: d.Size}); s.bySite == nil {
+			s.bySite = map[string][]*upload{}
+		}
+		s.bySite[site] = append(slices.Clone(others), u)
+	}
+	if known := len(u.data) - d.Offset; known >= 0 && known < len(piece) && len(piece) <= u.size-d.Offset {
+		u.data = append(u.data, piece[known:]...)
+	}
+	u.touched = time.Now()
+	return len(u.data), nil
+}
+
+// whole returns a complete payload. It discards one that does not match its hash.
+func (s *uploads) whole(site string, d fleet.Upload) ([]byte, error) {
+	s.mu.Lock()
+	var data []byte
+	if u := s.find(site, d); u != nil {
+		data = u.data
+	}
+	s.mu.Unlock()
+	if len(data) < d.Size {
+		return nil, errIncomplete
+	}
+	if sum := sha256.Sum256(data); !bytes.Equal(sum[:], d.Sum) {
+		s.remove(site, d)
+		return nil, errIncomplete
+	}
+	return data, nil
+}
+
+func (s *uploads) remove(site string, d fleet.Upload) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.drop(site, func(u *upload) bool { return u.is(d) })
+}
+
+// expire removes the payloads that have got no piece for uploadsKept.
+func (s *uploads) expire(now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for site := range s.bySite {
+		s.drop(site, func(u *upload) bool { return now.Sub(u.touched) > uploadsKept })
+	}
+}
+
+func (s *uploads) drop(site string, match func(*upload) bool) {
+	if rest := slices.DeleteFunc(s.bySite[site], match); len(rest) > 0 {
+		s.bySite[site] = rest
+	} else {
+		delete(s.bySite, site)
+	}
+}
+
+func (s *uploads) find(site string, d fleet.Upload) *upload {
+	for _, u := range s.bySite[site] {
+		if u.is(d) {
+			return u
+		}
+	}
+	return nil
+}
+
+func (s *uploads) reserved() (bytes int) {
+	for _, list := range s.bySite {
+		for _, u := range list {
+			bytes += u.size
+		}
+	}
+	return bytes
+}

@@ -1,0 +1,83 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"outlog/broker"
+	"outlog/internal/fleet"
+	"outlog/internal/headquarters"
+	"outlog/store"
+)
+
+// collects reports whether the node is a headquarters.
+func (o Options) collects() bool { return o.Hub != "" || o.Collect.URL != "" }
+
+// migrations returns Options.Migrations, and those of a headquarters if the node is one.
+func (o Options) migrations() []store.Migrations {
+	if !o.collects() {
+		return o.Migrations
+	}
+	return append(slices.Clone(o.Migrations), headquarters.Migrations)
+}
+
+// openHeadquarters makes the part that imports the events of sites, and starts its hub.
+func (n *Node) openHeadquarters(ctx context.Context) (err error) {
+	o, log := n.opts, n.opts.logger(fleet.Component)
+	if !o.collects() {
+		return nil
+	}
+	var line *broker.Line
+	if o.Collect.URL != "" {
+		if line, err = broker.NewLine(o.Collect, "outlog headquarters", log); err != nil {
+			return err
+		}
+	}
+	n.headquarters = headquarters.New(n.db, n.log, line, headquarters.Options{Subjects: o.CollectSubjects, KeepIDs: o.KeepIDs, Logger: log})
+	n.AddReasons(n.headquarters.Reasons)
+	if o.Hub == "" {
+		return nil
+	}
+	address, err := headquarters.ParseHub(o.Hub)
+	if err == nil {
+		n.hubAddress, err = n.headquarters.StartHub(ctx, address)
+	}
+	return err
+}
+
+// runHeadquarters imports the events of sites until ctx ends. It first waits until each consumer
+// has its cursor, so that a new consumer that starts "now" misses none of them.
+func (n *Node) runHeadquarters(ctx context.Context) {
+	if n.headquarters == nil {
+		return
+	}
+	for _, c := range n.Status().Consumers {
+		_ = n.WaitApplied(ctx, c.Name, 0) // fails if the consumer or the node has stopped meanwhile
+	}
+	n.headquarters.Run(ctx)
+}
+
+func (n *Node) closeHeadquarters() {
+	if n.headquarters != nil {
+		n.headquarters.Close()
+	}
+}
+
+// HubAddress returns the host and port on which the hub of Options.Hub listens, "" without one.
+func (n *Node) HubAddress() string { return n.hubAddress }
+
+// checkHeadquarters checks the options that make the node a headquarters.
+func (e *OptionsError) checkHeadquarters(o Options) {
+	if _, err := headquarters.ParseHub(o.Hub); o.Hub != "" && err != nil {
+		e.refuse(true, "Hub", o.Hub, err.Error())
+	}
+	if o.Collect != (broker.NATS{}) {
+		_, err := broker.NewLine(o.Collect, "", nil)
+		e.part("Collect", err)
+	}
+	for _, subject := range o.CollectSubjects {
+		e.refuse(!fleet.SubjectForm.MatchString(subject), "CollectSubjects", subject, fmt.Sprintf("must end in .* or in a site's name, such as %s.*", fleet.Subject))
+	}
+	e.refuse(o.collects() && o.mirrors(), "Mirror", "", "must be zero with Hub or Collect: a mirror accepts no other events")
+}
