@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
 	"time"
 
 	"outlog/internal/parked"
@@ -12,55 +13,84 @@ import (
 	"outlog/store"
 )
 
-// DeadLetter is an event that a consumer or the relay has given up on.
+// DeadLetter is a delivery that is dead or waits for a retry, or an invalid row.
 type DeadLetter struct {
-	Consumer         string    `json:"consumer"` // "relay": it cannot be published
+	Consumer         string    `json:"consumer"` // "relay": it cannot be published; parked.InvalidRows: it is a row
 	EventID          string    `json:"event_id"`
 	Type             string    `json:"type"`
 	AggregateType    string    `json:"aggregate_type"`
 	AggregateID      string    `json:"aggregate_id"`
 	AggregateVersion int64     `json:"aggregate_version"`
-	Position         int64     `json:"position"`
+	Position         int64     `json:"position"` // 0 for a row
 	Attempts         int       `json:"attempts"`
 	Error            string    `json:"error"` // first line of the last error
 	Fingerprint      string    `json:"fingerprint"`
 	FailedAt         time.Time `json:"failed_at"`
-	Waiting          int64     `json:"waiting"` // later events of its aggregate that it blocks
+	Waiting          int64     `json:"waiting"`            // later events of its aggregate that it blocks
+	Retrying         bool      `json:"retrying,omitempty"` // it is not dead
 }
 
 const selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE b.consumer = k.consumer AND b.aggregate_type = k.aggregate_type
 	AND b.aggregate_id = k.aggregate_id AND b.position > k.position AND b.state = 'blocked')`
 
-// ListDead returns the dead letters of a consumer ("" for those of all), by
+// ListDead returns the dead letters of a consumer ("" for those of all, and invalid rows), by
 // consumer and position, at most limit of them (0: all). Errors:
 // consumer.ErrUnknown, or the store's.
 func ListDead(ctx context.Context, db *store.DB, consumer string, limit int) ([]DeadLetter, error) {
-	if err := checkPlace(ctx, db.Reader(), consumer); err != nil {
+	return ListFailed(ctx, db, consumer, Dead, limit)
+}
+
+// ListFailed is ListDead for the deliveries in some states.
+func ListFailed(ctx context.Context, db *store.DB, consumer string, states States, limit int) ([]DeadLetter, error) {
+	s := Selector{Consumer: consumer, States: states}
+	list, condition, err := s.rowsAndCondition(ctx, db)
+	if err != nil {
 		return nil, err
 	}
 	if limit <= 0 {
-		limit = -1
+		limit = math.MaxInt32
 	}
-	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, d *DeadLetter) error {
+	events, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, d *DeadLetter) error {
 		var at int64
 		err := rows.Scan(&d.Consumer, &d.EventID, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &d.Position,
-			&d.Attempts, &d.Error, &d.Fingerprint, &at, &d.Waiting)
+			&d.Attempts, &d.Error, &d.Fingerprint, &at, &d.Waiting, &d.Retrying)
 		d.Error, d.FailedAt = retry.FirstLine(d.Error), instant(at)
 		return err
 	}, `SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0), k.position,
-			k.attempts, k.last_error, k.fingerprint, k.failed_at, `+selectWaiting+`
-		FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position
-		WHERE k.state = 'dead' AND (?1 = '' OR k.consumer = ?1) ORDER BY k.consumer, k.position LIMIT ?2`, consumer, limit)
+			k.attempts, k.last_error, k.fingerprint, k.failed_at, `+selectWaiting+`, k.state <> 'dead'
+		FROM (SELECT * FROM outlog_parked WHERE `+s.where()+` AND `+condition+` ORDER BY consumer, position LIMIT ?4) k
+		LEFT JOIN outbox o ON o.position = k.position ORDER BY k.consumer, k.position`, append(s.args(), limit)...)
 	if err != nil {
 		return nil, fmt.Errorf("list dead letters: %w", err)
 	}
-	return list, nil
+	list = append(events, list...)
+	return list[:min(limit, len(list))], nil
+}
+
+// rowsAndCondition returns the selected invalid rows as dead letters, and the condition for the
+// selected states.
+func (s Selector) rowsAndCondition(ctx context.Context, db *store.DB) (list []DeadLetter, condition string, err error) {
+	if err := checkPlace(ctx, db.Reader(), s.Consumer); err != nil {
+		return nil, "", err
+	}
+	if s.States&Dead != 0 {
+		rows, err := s.invalidRows(ctx, db)
+		if err != nil {
+			return nil, "", err
+		}
+		for _, h := range rows {
+			list = append(list, DeadLetter{Consumer: parked.InvalidRows, EventID: h.EventID, Type: h.Type, AggregateType: h.AggregateType, AggregateID: h.AggregateID,
+				Error: retry.FirstLine(h.Reason), Fingerprint: retry.Fingerprint(0, h.Reason), FailedAt: h.HeldAt, Waiting: h.Waiting})
+		}
+	}
+	condition, err = s.States.condition(ctx, db.Reader())
+	return list, condition, err
 }
 
 // checkPlace returns an error for an unknown consumer; "" means all. An empty list for a
 // misspelt name would look like success.
 func checkPlace(ctx context.Context, q store.Querier, name string) error {
-	if name == "" || parked.IsRelay(name) {
+	if name == "" || parked.IsRelay(name) || name == parked.InvalidRows {
 		return nil
 	}
 	return CheckKnown(ctx, q, name)
@@ -76,26 +106,42 @@ type DeadGroup struct {
 	Last          time.Time `json:"last"`
 	SampleEventID string    `json:"sample_event_id"` // the last of them
 	SampleError   string    `json:"sample_error"`    // its first line
+	Answer        string    `json:"-"`               // its whole error
 }
 
-// GroupDead returns the groups of dead letters of a consumer ("" for those of
-// all), by consumer, the largest first. Errors: as ListDead.
+// GroupDead returns the groups of dead letters of a consumer ("" for those of all, and
+// invalid rows), by consumer, the largest first. Errors: as ListDead.
 func GroupDead(ctx context.Context, db *store.DB, consumer string) ([]DeadGroup, error) {
-	if err := checkPlace(ctx, db.Reader(), consumer); err != nil {
+	return GroupFailed(ctx, db, consumer, Dead)
+}
+
+// GroupFailed is GroupDead for the deliveries in some states.
+func GroupFailed(ctx context.Context, db *store.DB, consumer string, states States) ([]DeadGroup, error) {
+	s := Selector{Consumer: consumer, States: states}
+	rows, condition, err := s.rowsAndCondition(ctx, db)
+	if err != nil {
 		return nil, err
 	}
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
-		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.SampleError)
-		g.First, g.Last, g.SampleError = instant(first), instant(last), retry.FirstLine(g.SampleError)
+		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer)
+		g.First, g.Last, g.SampleError = instant(first), instant(last), retry.FirstLine(g.Answer)
 		return err
 	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error
 		FROM (SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last, max(failed_at || event_id) AS newest
-		        FROM outlog_parked WHERE state = 'dead' AND (?1 = '' OR consumer = ?1) GROUP BY consumer, fingerprint) g
+		        FROM outlog_parked WHERE `+s.where()+` AND `+condition+` GROUP BY consumer, fingerprint) g
 		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)
-		ORDER BY k.consumer, g.n DESC, k.fingerprint`, consumer)
+		ORDER BY k.consumer, g.n DESC, k.fingerprint`, s.args()...)
 	if err != nil {
 		return nil, fmt.Errorf("group dead letters: %w", err)
+	}
+	at := map[string]int{} // fingerprint of a row → its group
+	for _, r := range rows {
+		if _, known := at[r.Fingerprint]; !known {
+			at[r.Fingerprint], list = len(list), append(list, DeadGroup{Consumer: r.Consumer, Fingerprint: r.Fingerprint, First: r.FailedAt})
+		}
+		g := &list[at[r.Fingerprint]]
+		g.Count, g.Last, g.SampleEventID, g.SampleError, g.Answer = g.Count+1, r.FailedAt, r.EventID, r.Error, r.Error
 	}
 	return list, nil
 }
@@ -122,11 +168,14 @@ const MaxBlocked = 100
 
 // Attempt is one entry of an event's history at a place.
 type Attempt struct {
-	At      time.Time `json:"at"`
-	Attempt int       `json:"attempt"` // from 1; for outcomes other than failed, the number of attempts so far
-	Outcome string    `json:"outcome"` // failed, redriven, discarded, reset
-	Error   string    `json:"error,omitempty"`
-	Stack   string    `json:"stack,omitempty"`
+	At           time.Time `json:"at"`
+	Attempt      int       `json:"attempt"`          // from 1; for outcomes other than failed, the number of attempts so far
+	Outcome      string    `json:"outcome"`          // failed, redriven, retried, resent, discarded, reset; in Fate.Responses delivered, postponed
+	Error        string    `json:"error,omitempty"`  // or the response, or the operator's reason
+	Status       int       `json:"status,omitempty"` // HTTP or exit status
+	Milliseconds float64   `json:"duration_ms,omitempty"`
+	User         string    `json:"user,omitempty"` // the operator
+	Stack        string    `json:"stack,omitempty"`
 	// Corrected is the payload that the consumer got from then on, null if a redrive did
 	// not correct it.
 	Corrected *Body `json:"corrected,omitempty"`
@@ -187,17 +236,19 @@ func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer str
 }
 
 // selectHistory also reads a database that an older version made, whose outlog_attempts has
-// no column payload: then that name stands for the NULL of the outer query.
-const selectHistory = `SELECT at, attempt, outcome, error, stack, corrected, corrected IS NOT NULL FROM (
-	SELECT a.id, at, attempt, outcome, error, stack, (SELECT payload FROM outlog_attempts WHERE id = a.id) AS corrected
-	  FROM (SELECT NULL AS payload) CROSS JOIN outlog_attempts a WHERE consumer = ? AND event_id = ?) ORDER BY id`
+// fewer columns: then those names stand for the values of the outer query.
+const selectHistory = `SELECT at, attempt, outcome, error, stack, corrected, corrected IS NOT NULL, code, took / 1000.0, who FROM (
+	SELECT a.id, at, attempt, outcome, error, stack, (SELECT payload FROM outlog_attempts WHERE id = a.id) AS corrected,
+	       (SELECT status FROM outlog_attempts WHERE id = a.id) AS code, (SELECT duration_us FROM outlog_attempts WHERE id = a.id) AS took,
+	       (SELECT actor FROM outlog_attempts WHERE id = a.id) AS who
+	  FROM (SELECT NULL AS payload, 0 AS status, 0 AS duration_us, '' AS actor) CROSS JOIN outlog_attempts a WHERE consumer = ? AND event_id = ?) ORDER BY id`
 
 func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]Attempt, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
 		var at int64
 		var corrected bool
 		var payload []byte
-		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected)
+		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected, &a.Status, &a.Milliseconds, &a.User)
 		if a.At = instant(at); corrected {
 			body := newBody(payload)
 			a.Corrected = &body

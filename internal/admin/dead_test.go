@@ -53,8 +53,8 @@ func TestListAndShow(t *testing.T) {
 	groups, err := admin.GroupDead(t.Context(), r.op, "")
 	require.NoError(t, err)
 	require.Equal(t, []admin.DeadGroup{
-		{Consumer: "mail", Fingerprint: "f00", Count: 2, First: time.UnixMicro(1).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3"},
-		{Consumer: "relay", Fingerprint: "f00", Count: 1, First: time.UnixMicro(3).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3"},
+		{Consumer: "mail", Fingerprint: "f00", Count: 2, First: time.UnixMicro(1).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3", Answer: "no such host 3\nsecond line"},
+		{Consumer: "relay", Fingerprint: "f00", Count: 1, First: time.UnixMicro(3).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3", Answer: "no such host 3\nsecond line"},
 	}, groups)
 
 	p, err := admin.ShowParked(t.Context(), r.op, r.id("a/1"), "")
@@ -158,7 +158,7 @@ func TestRedriveBesideANode(t *testing.T) {
 // TestTwoRedrivesAtOnce: every dead letter is redriven once, by either caller.
 func TestTwoRedrivesAtOnce(t *testing.T) {
 	t.Parallel()
-	const events = 450 // more than two transactions' worth
+	const events = 1050 // more than two transactions' worth
 	r := newRig(t)
 	r.append(strings.Split(strings.Repeat("abc", events/3), "")...)
 	r.known("mail")
@@ -175,8 +175,8 @@ func TestTwoRedrivesAtOnce(t *testing.T) {
 	}
 	wg.Wait()
 	require.Equal(t, events, counts[0]+counts[1])
-	require.Equal(t, "450", r.ask(`SELECT count(*) FROM outlog_attempts WHERE outcome = 'redriven'`))
-	require.Equal(t, "450", r.ask(`SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 0`))
+	require.Equal(t, "1050", r.ask(`SELECT count(*) FROM outlog_attempts WHERE outcome = 'redriven' AND event_id <> ''`))
+	require.Equal(t, "1050", r.ask(`SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 0`))
 }
 
 // TestChainAfterRedrive: a hundred events blocked by a dead one need no poll each. The

@@ -6,5 +6,5 @@
 // the same time, or run beside the node: a consumer reads the tables every
 // consumer.Options.Poll, and again in the transaction of every batch.
 //
-// Each file is named after its command.
+// selector.go decides which deliveries an action changes; most other files are named after their command.
 package admin

@@ -17,6 +17,9 @@ var (
 	ErrNoReason = fmt.Errorf("a reason of 1 to %d bytes is required", MaxReasonBytes)
 	// ErrCorrect is returned for a corrected payload that is not for exactly one consumer.
 	ErrCorrect = errors.New("a corrected payload is for one event at one consumer")
+	// ErrResend is returned for a consumer that cannot get an event twice; the caller should
+	// reset it instead.
+	ErrResend = errors.New("events cannot be sent again")
 	// ErrInUse is returned for the removal of a consumer that its owner runs;
 	// the caller should stop that program first, or take the consumer out of it.
 	ErrInUse = errors.New("consumer is in use")

@@ -82,14 +82,28 @@ func ParseDuration(text string) (time.Duration, error) {
 	return time.Duration(n)*24*time.Hour + d, nil
 }
 
-// ParseSince reads a time of RFC 3339, or a duration before now.
+// timeLayouts are the forms of a time that ParseSince accepts. Those without a zone are UTC,
+// as all times are that outlog prints.
+var timeLayouts = []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly}
+
+// ParseSince reads a time in any form that outlog prints, a date, a time of day within the
+// last 24 hours, or a duration before now.
 func ParseSince(text string, now time.Time) (time.Time, error) {
-	if d, err := ParseDuration(text); err == nil && d >= 0 {
+	plain := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSpace(text), " UTC"), " ago")
+	if d, err := ParseDuration(plain); err == nil && d >= 0 {
 		return now.Add(-d), nil
 	}
-	t, err := time.Parse(time.RFC3339, text)
-	if err != nil {
-		return t, fmt.Errorf("invalid time %q: give one such as 2026-12-01T03:10:47Z, or a duration such as 10m", text)
+	for _, layout := range timeLayouts {
+		if t, err := time.Parse(layout, strings.Replace(plain, " ", "T", 1)); err == nil {
+			return t, nil
+		}
 	}
-	return t, nil
+	for _, layout := range []string{time.TimeOnly, "15:04"} {
+		if t, err := time.Parse(time.DateOnly+layout, now.UTC().Format(time.DateOnly)+plain); err == nil && t.After(now) {
+			return t.AddDate(0, 0, -1), nil
+		} else if err == nil {
+			return t, nil
+		}
+	}
+	return time.Time{}, fmt.Errorf("invalid time %q; write 2026-12-01, 2026-12-01 03:10 (UTC), or a duration such as 10m", text)
 }

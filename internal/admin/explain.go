@@ -46,9 +46,13 @@ type Publication struct {
 // Fate is an event's state at a consumer.
 type Fate struct {
 	consumer.Outcome
-	Attempts int   `json:"attempts"` // those on record, including the successful one
-	Position int64 `json:"position"` // the consumer's cursor
-	Paused   bool  `json:"paused"`   // by a person
+	Attempts int   `json:"attempts"`          // those on record, including the successful one
+	Position int64 `json:"position"`          // the consumer's cursor
+	Paused   bool  `json:"paused"`            // by a person
+	Failing  bool  `json:"failing,omitempty"` // it was tried without success, and is not dead
+	// Responses are the successes, and the latest failures that did not count as attempts, as
+	// far as they are still kept. The oldest is first.
+	Responses []Attempt `json:"responses,omitempty"`
 	Trouble
 }
 
@@ -79,13 +83,17 @@ const (
 	maxEffects = 100 // of each consumer
 )
 
-// Explain returns the history of the event with the given id. If there is none, it tries the
-// id as an aggregate id (alone, or as TYPE/ID), then as a position. It reads one snapshot.
+// Explain returns the history of the event with the given id (see EventIDs). It also tries the
+// text as an aggregate id (alone, or as TYPE/ID), then as a position. It reads one snapshot.
 // more is how many events those aggregates have beyond the first 100 of each. Errors:
 // outbox.ErrNotFound.
 func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation, more int, err error) {
+	ids, err := EventIDs(ctx, db, what)
+	if err != nil {
+		return nil, 0, err
+	}
 	err = inSnapshot(ctx, db, func(q store.Querier) error {
-		records, beyond, err := find(ctx, q, what)
+		records, beyond, err := find(ctx, q, what, ids)
 		more = beyond
 		for i := range records {
 			x, err := explain(ctx, q, &records[i])
@@ -120,15 +128,9 @@ func inSnapshot(ctx context.Context, db *store.DB, fn func(store.Querier) error)
 	return fn(tx)
 }
 
-// find returns the matching events, and how many more there are.
-func find(ctx context.Context, q store.Querier, what string) (found []outbox.Record, more int, err error) {
-	r, err := outbox.GetFrom(ctx, q, strings.ToUpper(what))
-	if err == nil {
-		return []outbox.Record{r}, 0, nil
-	}
-	if !errors.Is(err, outbox.ErrNotFound) {
-		return nil, 0, err
-	}
+// find returns the events that a text names, and how many more there are. ids are its EventIDs.
+// An application's id or the beginning of an event id can equal an aggregate id; then both count.
+func find(ctx context.Context, q store.Querier, what string, ids []string) (found []outbox.Record, more int, err error) {
 	aggregates, err := aggregates(ctx, q, what)
 	if err != nil {
 		return nil, 0, err
@@ -140,6 +142,18 @@ func find(ctx context.Context, q store.Querier, what string) (found []outbox.Rec
 		}
 		shown := min(len(records), MaxEvents)
 		found, more = append(found, records[:shown]...), more+len(records)-shown
+	}
+	for _, id := range ids {
+		r, err := outbox.GetFrom(ctx, q, id)
+		switch {
+		case errors.Is(err, outbox.ErrNotFound): // it was pruned, or its row is invalid
+		case err != nil:
+			return nil, 0, err
+		case id == strings.ToUpper(what):
+			return []outbox.Record{r}, 0, nil
+		case !slices.ContainsFunc(found, func(f outbox.Record) bool { return f.EventID == id }):
+			found = append(found, r)
+		}
 	}
 	if len(found) > 0 {
 		return found, more, nil
@@ -278,6 +292,9 @@ func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, erro
 		if f.Trouble, err = trouble(ctx, q, o.Name, r); err != nil {
 			return nil, err
 		}
+		if err := f.readResponses(ctx, q, r.EventID); err != nil {
+			return nil, err
+		}
 		for _, a := range f.History {
 			if a.Outcome == "failed" {
 				f.Attempts++
@@ -288,6 +305,39 @@ func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, erro
 		}
 	}
 	return list, nil
+}
+
+// maxResponses is how many of an event's responses are read for each consumer.
+const maxResponses = 20
+
+// readResponses sets Failing and Responses.
+func (f *Fate) readResponses(ctx context.Context, q store.Querier, eventID string) error {
+	records, err := parked.HasRecords(ctx, q)
+	if err != nil || !records {
+		f.Failing = f.Parked != nil && f.Parked.Attempts > 0 && f.Parked.State != parked.Dead
+		return err
+	}
+	if f.Failing, err = IsFailing(ctx, q, f.Name, eventID); err != nil {
+		return err
+	}
+	responses, err := store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
+		var at int64
+		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Status, &a.Milliseconds)
+		a.At = instant(at)
+		return err
+	}, `SELECT at, attempt, iif(failed, 'postponed', 'delivered'), answer, status, duration_us / 1000.0 FROM outlog_responses
+		WHERE consumer = ? AND event_id = ? ORDER BY at DESC LIMIT ?`, f.Name, eventID, maxResponses)
+	for _, a := range slices.Backward(responses) {
+		f.Responses = append(f.Responses, a)
+	}
+	return err
+}
+
+// Timeline returns History and Responses together, oldest first.
+func (f *Fate) Timeline() []Attempt {
+	all := slices.Concat(f.History, f.Responses)
+	slices.SortStableFunc(all, func(a, b Attempt) int { return a.At.Compare(b.At) })
+	return all
 }
 
 func trouble(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (t Trouble, err error) {

@@ -14,8 +14,12 @@ import (
 // a position. more is how many events the aggregates have beyond the first 100 of each.
 // Errors: outbox.ErrNotFound.
 func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record, more int, err error) {
+	ids, err := EventIDs(ctx, db, what)
+	if err != nil {
+		return nil, 0, err
+	}
 	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
-		list, more, err = find(ctx, q, what)
+		list, more, err = find(ctx, q, what, ids)
 		return err
 	})
 	return list, more, err
@@ -23,7 +27,7 @@ func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record
 
 // Search looks for events, the newest first. Its zero value finds all.
 type Search struct {
-	Type         string    // of the event
+	Type         string    // of the event; * matches any text
 	Text         string    // exact text in the payload or the headers
 	Since, Until time.Time // when it was appended, by the writer's clock
 	Before       int64     // only at lower positions. 0: from the end
@@ -47,20 +51,9 @@ const (
 // other readers and writers. The caller continues with Before = Next.
 func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 	q := db.Reader()
-	var head, pruned int64
-	if err := q.QueryRowContext(ctx, `SELECT coalesce((SELECT max(position) FROM outbox), 0), pruned_through FROM outlog_meta`).Scan(&head, &pruned); err != nil {
+	lowest, before, err := s.span(ctx, q)
+	if err != nil {
 		return f, err
-	}
-	before, lowest := head+1, pruned+1
-	if !s.Until.IsZero() {
-		if before, err = firstAfter(ctx, q, s.Until.UnixMicro(), lowest, before); err != nil {
-			return f, err
-		}
-	}
-	if !s.Since.IsZero() {
-		if lowest, err = firstAfter(ctx, q, s.Since.UnixMicro()-1, lowest, before); err != nil {
-			return f, err
-		}
 	}
 	if s.Before > 0 {
 		before = min(before, s.Before)
@@ -73,7 +66,7 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 			e.CreatedAt = time.UnixMicro(at).UTC()
 			return err
 		}, `SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at FROM outbox
-			WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type = ?3)
+			WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type = ?3 OR type GLOB ?3)
 			  AND (?4 = '' OR instr(payload, CAST(?4 AS BLOB)) > 0 OR instr(headers, ?4) > 0)
 			ORDER BY position DESC LIMIT ?5`, from, before, s.Type, s.Text, searchRows-len(f.Events))
 		if err != nil {
@@ -90,6 +83,18 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 		f.Next = before
 	}
 	return f, nil
+}
+
+// span returns the first position of the search's period, and the position after its last.
+func (s Search) span(ctx context.Context, q store.Querier) (lowest, beyond int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT pruned_through + 1, coalesce((SELECT max(position) FROM outbox), 0) + 1 FROM outlog_meta`).Scan(&lowest, &beyond)
+	if err == nil && !s.Until.IsZero() {
+		beyond, err = firstAfter(ctx, q, s.Until.UnixMicro(), lowest, beyond)
+	}
+	if err == nil && !s.Since.IsZero() {
+		lowest, err = firstAfter(ctx, q, s.Since.UnixMicro()-1, lowest, beyond)
+	}
+	return lowest, beyond, err
 }
 
 // firstAfter returns the first position whose event was appended after a time, from

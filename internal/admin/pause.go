@@ -2,8 +2,10 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
+	"outlog/internal/parked"
 	"outlog/internal/platform"
 	"outlog/store"
 )
@@ -18,7 +20,7 @@ func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool
 	if len(reason) > MaxReasonBytes {
 		return false, ErrNoReason
 	}
-	return setPaused(ctx, db, name, `UPDATE outlog_consumers SET paused = 1, paused_at = ?1, paused_reason = ?3, updated_at = ?1
+	return setPaused(ctx, db, name, false, `UPDATE outlog_consumers SET paused = 1, paused_at = ?1, paused_reason = ?3, updated_at = ?1
 		WHERE name = ?2 AND paused = 0`, reason)
 }
 
@@ -27,18 +29,36 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 	if len(reason) > MaxReasonBytes {
 		return false, ErrNoReason
 	}
-	return setPaused(ctx, db, name, `UPDATE outlog_consumers SET paused = 0, paused_at = 0, paused_reason = ?3, updated_at = ?1
+	return setPaused(ctx, db, name, true, `UPDATE outlog_consumers SET paused = 0, paused_at = 0, paused_reason = ?3, updated_at = ?1
 		WHERE name = ?2 AND paused = 1`, reason)
+}
+
+// Wake resumes a consumer if it is paused, ends its back-off, and sends the events that wait
+// for a retry now. It returns how many those are. Errors: as Resume.
+func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool, retried int, err error) {
+	if err := CheckKnown(ctx, db.Reader(), name); err != nil {
+		return false, 0, fmt.Errorf("change consumer: %w", err)
+	}
+	// Resuming comes last, so that the oldest events are due when the consumer starts.
+	if retried, err = Redrive(ctx, db, Selector{Consumer: name, States: Retrying}, reason); err != nil {
+		return false, retried, err
+	}
+	resumed, err = Resume(ctx, db, name, reason)
+	return resumed, retried, err
 }
 
 // setPaused writes only columns that a batch does not write, so it and a concurrent
 // batch cannot overwrite each other.
-func setPaused(ctx context.Context, db *store.DB, name, update, reason string) (changed bool, err error) {
+func setPaused(ctx context.Context, db *store.DB, name string, nudge bool, update, reason string) (changed bool, err error) {
 	defer platform.AskOwner(db.Path())()
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		n, err := store.Affected(tx.ExecContext(ctx, update, tx.Now().UnixMicro(), name, reason))
 		if changed = n == 1; err == nil && changed { // the history has the reason of a resume
 			_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = '' WHERE name = ? AND paused = 0`, name)
+			err = errors.Join(err, parked.Queue{Consumer: name}.Sign(ctx, tx, "paused", "resumed"))
+		}
+		if err == nil && nudge {
+			err = parked.Queue{Consumer: name}.Nudge(ctx, tx)
 		}
 		if err != nil || changed {
 			return err

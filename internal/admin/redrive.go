@@ -1,134 +1,128 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
+	"slices"
 	"strings"
 
 	"outlog/consumer"
+	"outlog/internal/intake"
 	"outlog/internal/parked"
 	"outlog/internal/platform"
 	"outlog/outbox"
 	"outlog/store"
 )
 
-// Selector selects dead letters. Set exactly one of EventID, Fingerprint, Consumer
-// and All, except that Consumer may also narrow the first two.
-type Selector struct {
-	EventID     string
-	Fingerprint string
-	Consumer    string
-	All         bool
+// chunk is how many events one transaction changes, so that an action on a hundred thousand
+// does not block the writer for long.
+const chunk = 500
+
+// bulk is an action on events, with one entry in the history.
+type bulk struct {
+	outcome string
+	note    parked.Note
+	// change acts on events of one consumer, and returns how many it changed.
+	change func(*store.Tx, parked.Queue, parked.Note, []selected) (int, error)
 }
 
-// Check returns ErrSelector for an empty or ambiguous selector.
-func (s Selector) Check() error {
-	n := 0
-	for _, given := range []bool{s.EventID != "", s.Fingerprint != "", s.All, s.Consumer != "" && s.EventID == "" && s.Fingerprint == ""} {
-		if given {
-			n++
-		}
-	}
-	if n != 1 {
-		return ErrSelector
-	}
-	return nil
-}
-
-// deadKey identifies a selected dead letter, which may no longer be dead.
-type deadKey struct{ consumer, eventID string }
-
-// deadChunk is how many dead letters one transaction deals with, so that a
-// hundred thousand of them do not hold up the writer.
-const deadChunk = 200
-
-// eachDead calls fn for the selected dead letters, in order, deadChunk of them per
-// transaction, and returns for how many it reported true. After an error, the count
-// says how many were done.
-func eachDead(ctx context.Context, db *store.DB, s Selector, fn func(*store.Tx, parked.Queue, string) (bool, error)) (done int, err error) {
-	if err := s.Check(); err != nil {
-		return 0, err
-	}
-	keys, err := s.keys(ctx, db.Reader())
-	if err != nil {
-		return 0, err
+// run changes events, which are sorted by consumer, and returns how many it changed, also
+// after an error.
+func (b bulk) run(ctx context.Context, db *store.DB, events []selected) (done int, err error) {
+	if len(events) == 0 {
+		return 0, nil
 	}
 	defer platform.AskOwner(db.Path())()
-	for len(keys) > 0 {
-		chunk := keys[:min(deadChunk, len(keys))]
-		keys = keys[len(chunk):]
+	var whole parked.Queue // of the history entry: it names the consumer if there is only one
+	if events[0].consumer == events[len(events)-1].consumer {
+		whole.Consumer = events[0].consumer
+	}
+	several := slices.ContainsFunc(events, func(e selected) bool { return e.eventID != events[0].eventID || e.position != events[0].position })
+	for len(events) > 0 {
+		part := events[:min(chunk, len(events))]
+		if other := slices.IndexFunc(part, func(e selected) bool { return e.consumer != part[0].consumer }); other > 0 {
+			part = part[:other]
+		}
+		events = events[len(part):]
 		var n int
-		err := db.Update(ctx, func(tx *store.Tx) error {
-			n = 0
-			for _, k := range chunk {
-				q, err := parked.Of(ctx, tx, k.consumer)
-				did := false
-				if err == nil {
-					did, err = fn(tx, q, k.eventID)
-				}
-				if err != nil {
-					return fmt.Errorf("event %s at %s: %w", k.eventID, k.consumer, err)
-				}
-				if did {
-					n++
-				}
+		var note parked.Note
+		if err := db.Update(ctx, func(tx *store.Tx) error {
+			q, err := parked.Of(ctx, tx, part[0].consumer)
+			if note = b.note; err == nil && several && done == 0 {
+				note.PartOf, err = whole.NoteAction(ctx, tx, b.outcome, note.Reason, 0)
 			}
-			return nil
-		})
-		if err != nil {
+			if err == nil {
+				n, err = b.change(tx, q, note, part)
+			}
+			if err != nil {
+				return fmt.Errorf("at %s: %w", q.Consumer, err)
+			}
+			return parked.CountAction(ctx, tx, note.PartOf, int64(done+n))
+		}); err != nil {
 			return done, err
 		}
-		done += n
+		b.note, done = note, done+n
 	}
 	return done, nil
 }
 
-// keys reads the selected dead letters. An event that was never parked, and a consumer that
-// never ran, are errors; one that is not dead (any more) is not.
-func (s Selector) keys(ctx context.Context, q store.Querier) ([]deadKey, error) {
-	keys, err := store.All(ctx, q, func(rows *sql.Rows, k *deadKey) error {
-		return rows.Scan(&k.consumer, &k.eventID)
-	}, `SELECT consumer, event_id FROM outlog_parked WHERE state = 'dead'
-		AND (?1 = '' OR event_id = ?1) AND (?2 = '' OR fingerprint = ?2) AND (?3 = '' OR consumer = ?3) ORDER BY consumer, position`,
-		s.EventID, s.Fingerprint, s.Consumer)
-	if err == nil && len(keys) == 0 {
-		err = checkPlace(ctx, q, s.Consumer)
+// idsOf returns the ids of the events that match.
+func idsOf(events []selected, match func(selected) bool) (ids []string) {
+	for _, e := range events {
+		if match(e) {
+			ids = append(ids, e.eventID)
+		}
 	}
-	if err != nil || len(keys) > 0 || s.EventID == "" {
-		return keys, err
-	}
-	var known bool
-	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) c
-			LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.event_id = ?1
-			LEFT JOIN outlog_attempts h ON h.consumer = c.name AND h.event_id = ?1
-			WHERE k.event_id IS NOT NULL OR h.event_id IS NOT NULL)`, s.EventID).Scan(&known)
-	if err == nil && !known {
-		err = fmt.Errorf("%w: %s; `outlog dead list` shows them", ErrNotFound, s.EventID)
-	}
-	return nil, err
+	return ids
 }
 
-// Redrive gives dead letters another chance: they are due now, with no attempt counted, and
-// earlier attempts stay in their history. A dead letter still waits for earlier parked events
-// of its aggregate. It returns how many there were; repeated or run twice at the same time,
-// each counts once.
+func isDead(e selected) bool { return e.dead }
+
+// Redrive sends failed deliveries now. A dead one starts over with no attempt counted, and
+// still waits for earlier parked events of its aggregate. One that waits for a retry keeps its
+// count. An invalid row is read again. A consumer that backs off as a whole stops doing so.
 //
-// A running consumer takes them up within consumer.Options.Poll. The reason may be "".
+// It returns how many there were. A running consumer notices within consumer.Options.Poll.
+// The reason may be "".
 //
 // Errors: ErrSelector, ErrNotFound, ErrNoReason for one that is too long,
 // consumer.ErrUnknown, or the store's.
 func Redrive(ctx context.Context, db *store.DB, s Selector, reason string) (int, error) {
-	return redrive(ctx, db, s, reason, nil)
+	s.States = cmp.Or(s.States, Dead|Retrying)
+	return redrive(ctx, db, s, parked.Note{Reason: reason})
 }
 
-func redrive(ctx context.Context, db *store.DB, s Selector, reason string, payload []byte) (int, error) {
-	if len(reason) > MaxReasonBytes {
+func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (int, error) {
+	if len(note.Reason) > MaxReasonBytes {
 		return 0, ErrNoReason
 	}
-	n, err := eachDead(ctx, db, s, func(tx *store.Tx, q parked.Queue, id string) (bool, error) {
-		return q.Redrive(ctx, tx, id, reason, payload)
-	})
+	found, err := s.read(ctx, db)
+	if err != nil {
+		return 0, fmt.Errorf("redrive: %w", err)
+	}
+	b := bulk{outcome: "retried", note: note, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (n int, err error) {
+		if ids := idsOf(part, func(e selected) bool { return !e.dead }); len(ids) > 0 {
+			if n, err = q.Retry(ctx, tx, note, ids...); err != nil {
+				return 0, err
+			}
+		}
+		revived, err := q.Redrive(ctx, tx, note, idsOf(part, isDead)...)
+		if err != nil {
+			return 0, err
+		}
+		return n + revived, q.Nudge(ctx, tx)
+	}}
+	if slices.ContainsFunc(found.events, isDead) {
+		b.outcome = "redriven"
+	}
+	n, err := b.run(ctx, db, found.events)
+	if err == nil && len(found.rows) > 0 {
+		var rows int64
+		rows, err = eachRow(found.rows, func(id string) (int64, error) { return intake.Redrive(ctx, db, id) })
+		n += int(rows)
+	}
 	if err != nil {
 		return n, fmt.Errorf("redrive: %w", err)
 	}
@@ -164,7 +158,7 @@ func Correct(ctx context.Context, db *store.DB, eventID, consumer string, payloa
 	if err != nil {
 		return false, fmt.Errorf("correct %s: %w", eventID, err)
 	}
-	n, err := redrive(ctx, db, Selector{EventID: eventID, Consumer: consumer}, reason, append([]byte{}, payload...)) // nil would be none
+	n, err := redrive(ctx, db, Selector{EventID: eventID, Consumer: consumer, States: Dead}, parked.Note{Reason: reason, Payload: append([]byte{}, payload...)}) // nil would be none
 	return n == 1, err
 }
 
@@ -179,10 +173,13 @@ func DeadAt(ctx context.Context, db *store.DB, eventID, fingerprint string) ([]s
 // MaxReasonBytes bounds the reason of an action.
 const MaxReasonBytes = 1000
 
-// Discard drops dead letters permanently: the event is never applied by that
-// consumer, the reason stays in its history, and the next event of its aggregate
-// goes on. Only a reset of the consumer brings it back, unless that keeps discarded
-// events. It returns how many there were, each counted once.
+// Discard gives up failed deliveries and invalid rows: the consumer never gets the event, the
+// reason stays in its history, and the next event of its aggregate continues. Resend or a
+// reset brings an event back. It returns how many there were, each counted once.
+//
+// By default it selects dead events. An event that is named by its id is also taken while it
+// waits for a retry, unless it is dead at another selected consumer: giving up there must not
+// cost a delivery that may still succeed.
 //
 // Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the
 // store's.
@@ -190,7 +187,24 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 	if reason = strings.TrimSpace(reason); reason == "" || len(reason) > MaxReasonBytes {
 		return 0, ErrNoReason
 	}
-	n, err := eachDead(ctx, db, s, func(tx *store.Tx, q parked.Queue, id string) (bool, error) { return q.Discard(ctx, tx, id, reason) })
+	byDefault := s.States == 0
+	s.States = cmp.Or(s.States, Dead)
+	found, err := s.read(ctx, db)
+	if err == nil && byDefault && s.EventID != "" && len(found.events) == 0 && len(found.rows) == 0 {
+		s.States = Dead | Retrying
+		found, err = s.read(ctx, db)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("discard: %w", err)
+	}
+	n, err := bulk{"discarded", parked.Note{Reason: reason}, func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+		return q.Discard(ctx, tx, found.states, note, idsOf(part, func(selected) bool { return true })...)
+	}}.run(ctx, db, found.events)
+	if err == nil && len(found.rows) > 0 {
+		var rows int64
+		rows, err = eachRow(found.rows, func(id string) (int64, error) { return intake.Discard(ctx, db, id, reason) })
+		n += int(rows)
+	}
 	if err != nil {
 		return n, fmt.Errorf("discard: %w", err)
 	}

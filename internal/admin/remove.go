@@ -30,6 +30,9 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 	if errors.Is(err, consumer.ErrUnknown) {
 		err = fmt.Errorf("remove: %w", unknown(name))
 	}
+	if err == nil {
+		err = db.Update(ctx, func(tx *store.Tx) error { return parked.Queue{Consumer: name}.Sign(ctx, tx, "removed") })
+	}
 	return r, err
 }
 

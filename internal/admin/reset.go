@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"outlog/consumer"
+	"outlog/internal/parked"
 	"outlog/internal/platform"
 	"outlog/store"
 )
@@ -40,6 +41,9 @@ func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.Res
 		}
 		if err == nil {
 			p.ID, err = consumer.RequestReset(ctx, tx, name, q, tx.Now())
+		}
+		if user := parked.Actor(ctx); err == nil && user != "" { // the history gets the argument when the reset is done
+			_, err = tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.user', ?) WHERE id = ?`, user, p.ID)
 		}
 		return err
 	})

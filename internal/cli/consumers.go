@@ -24,8 +24,10 @@ import (
 type consumersCmd struct {
 	List   consumersListCmd   `cmd:"" default:"withargs" help:"List the consumers, with their parked events."`
 	Pause  consumersPauseCmd  `cmd:"" help:"Stop a consumer after the batch it is in."`
-	Resume consumersResumeCmd `cmd:"" help:"Let a paused consumer continue."`
-	Reset  consumersResetCmd  `cmd:"" help:"Move a consumer to another position. Its effects after that are undone first."`
+	Resume consumersResumeCmd `cmd:"" help:"Resume a target or consumer, and send the events that wait for a retry now."`
+	Resend consumersResendCmd `cmd:"" help:"Send one delivered event to a target again."`
+	Replay consumersReplayCmd `cmd:"" help:"Count the events delivered to a target since a time; with --yes, send them again."`
+	Reset  consumersResetCmd  `cmd:"" help:"Move a consumer to another position. A target gets every later event again; a Go consumer first runs its Clear function."`
 	Remove consumersRemoveCmd `cmd:"" help:"Delete an unused consumer, so that it no longer blocks pruning. If it runs again, it repeats its effects."`
 }
 
@@ -91,41 +93,49 @@ type consumersResumeCmd struct {
 type pausedDocument struct {
 	Consumer string `json:"consumer"`
 	Paused   bool   `json:"paused"`
-	Changed  bool   `json:"changed"` // false: it was already in that state
+	Changed  bool   `json:"changed"`           // false: it was already in that state
+	Retried  int    `json:"retried,omitempty"` // events that waited for a retry and are due now
 }
 
 // Run pauses a consumer.
 func (c *consumersPauseCmd) Run(ctx context.Context, out output) error {
-	return c.setPaused(ctx, out, true, admin.Pause, c.Reason)
-}
-
-// Run resumes a consumer.
-func (c *consumersResumeCmd) Run(ctx context.Context, out output) error {
-	return c.setPaused(ctx, out, false, admin.Resume, c.Reason)
-}
-
-func (c *consumerFlags) setPaused(ctx context.Context, out output, paused bool, set func(context.Context, *store.DB, string, string) (bool, error), reason string) error {
 	db, err := c.openWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	changed, err := set(ctx, db, c.Name, reason)
+	changed, err := admin.Pause(asUser(ctx), db, c.Name, c.Reason)
 	if err != nil {
 		return err
 	}
-	what := map[bool]string{true: "paused", false: "resumed"}[paused]
-	if !changed {
-		what = map[bool]string{true: "was paused already", false: "was not paused"}[paused]
+	return c.say(out.Out, pausedDocument{c.Name, true, changed, 0}, "%s %s\n", c.Name, map[bool]string{true: "paused", false: "was paused already"}[changed])
+}
+
+// Run resumes a consumer, and makes its retries due.
+func (c *consumersResumeCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
 	}
-	return c.say(out.Out, pausedDocument{c.Name, paused, changed}, "%s %s\n", c.Name, what)
+	defer db.Close()
+	changed, retried, err := admin.Wake(asUser(ctx), db, c.Name, c.Reason)
+	if err != nil {
+		return err
+	}
+	what := map[bool]string{true: "resumed", false: "was not paused"}[changed]
+	if retried > 0 {
+		what += "; " + health.Count(int64(retried), "event is", "events are") + " retried now"
+	} else if !changed {
+		what += ", and no event is waiting for a retry"
+	}
+	return c.say(out.Out, pausedDocument{c.Name, false, changed, retried}, "%s %s\n", c.Name, what)
 }
 
 type consumersResetCmd struct {
 	consumerFlags
-	To            resetTarget   `required:"" placeholder:"POSITION" help:"beginning, now, or the position after which to go on."`
+	To            resetTarget   `required:"" placeholder:"POSITION" help:"beginning, now, or the position after which to continue."`
 	Reason        string        `placeholder:"TEXT" help:"Why; the history shows it."`
-	Force         bool          `help:"Also a consumer that appends events."`
+	Force         bool          `help:"Reset even if the consumer appends events."`
 	KeepDiscarded bool          `help:"Leave discarded events discarded; otherwise they are handled again."`
 	Timeout       time.Duration `default:"30s" placeholder:"DURATION" help:"How long the program that runs the consumer may take (${default})."`
 	NoWait        bool          `help:"Only leave the request: the program does it when it runs next."`
@@ -164,8 +174,8 @@ func (c *consumersResetCmd) Run(ctx context.Context, out output) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	bar := newSpinner(out.Err, "undoing effects")
-	r, err := c.reset(ctx)
+	bar := newSpinner(out.Err, "resetting")
+	r, err := c.reset(asUser(ctx))
 	bar.Finish()
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w; nothing was changed. Does the running program handle %s? --no-wait leaves the request for it", err, c.Name)
@@ -177,7 +187,10 @@ func (c *consumersResetCmd) Run(ctx context.Context, out output) error {
 	if r.To > r.From {
 		leftOut = fmt.Sprintf("; positions %d to %d are left out", r.From+1, r.To)
 	}
-	return c.say(out.Out, r, "%s goes on after position %d, it was at %d%s\n", r.Consumer, r.To, r.From, leftOut)
+	if r.To < r.From {
+		leftOut = fmt.Sprintf("; it gets the events at positions %d to %d again", r.To+1, r.From)
+	}
+	return c.say(out.Out, r, "%s continues after position %d; it was at %d%s\n", r.Consumer, r.To, r.From, leftOut)
 }
 
 func (c *consumersResetCmd) leaveRequest(ctx context.Context, out output) error {
@@ -186,7 +199,7 @@ func (c *consumersResetCmd) leaveRequest(ctx context.Context, out output) error 
 		return err
 	}
 	defer db.Close()
-	p, err := admin.RequestReset(ctx, db, c.Name, c.request())
+	p, err := admin.RequestReset(asUser(ctx), db, c.Name, c.request())
 	if err != nil {
 		return err
 	}
@@ -258,7 +271,7 @@ func (c *consumersResetCmd) resetAsOwner(ctx context.Context) (r admin.ResetResu
 
 type consumersRemoveCmd struct {
 	consumerFlags
-	Force bool `help:"Also a consumer that the order service has."`
+	Force bool `help:"Remove it even if the order service uses it."`
 }
 
 // Run removes a consumer.
@@ -271,7 +284,7 @@ func (c *consumersRemoveCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	r, err := admin.Remove(ctx, db, c.Name)
+	r, err := admin.Remove(asUser(ctx), db, c.Name)
 	if err != nil {
 		return err
 	}

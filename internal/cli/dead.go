@@ -9,9 +9,12 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/intake"
 	"outlog/internal/terminal"
 	"outlog/outbox"
 	"outlog/store"
@@ -19,16 +22,17 @@ import (
 
 // deadCmd handles events that a consumer or the relay has given up on.
 type deadCmd struct {
-	List    deadListCmd    `cmd:"" default:"withargs" help:"List dead letters, or groups of equal errors."`
+	List    deadListCmd    `cmd:"" default:"withargs" help:"List dead events and invalid rows, or groups of equal errors."`
 	Show    deadShowCmd    `cmd:"" help:"Show an event that failed: payload, every attempt, and the events that wait for it."`
-	Redrive deadRedriveCmd `cmd:"" help:"Try dead letters again, in order, with no attempt counted."`
-	Discard deadDiscardCmd `cmd:"" help:"Give up dead letters for good, so that the events after them continue."`
+	Redrive deadRedriveCmd `cmd:"" help:"Send dead events, and events that wait for a retry, now."`
+	Discard deadDiscardCmd `cmd:"" help:"Give up failed events, so that the later events of their aggregates continue."`
 }
 
 type deadListCmd struct {
 	dataDir
 	jsonFlag
-	Consumer string `predictor:"consumer" placeholder:"NAME" help:"Only those of this consumer; relay: of the relay."`
+	Consumer string `predictor:"consumer" placeholder:"NAME" help:"Only those of this target or consumer; relay: of the relay; intake:invalid: invalid rows."`
+	Retrying bool   `help:"Also list events that wait for a retry."`
 	Group    bool   `help:"Group equal errors."`
 	Limit    int    `default:"100" placeholder:"N" help:"Show at most this many; 0: all (${default})."`
 }
@@ -48,8 +52,14 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
+	states := admin.Dead
+	if c.Retrying {
+		states |= admin.Retrying
+	} else if some, err := admin.ListFailed(ctx, db, c.Consumer, admin.Retrying, 1); err == nil && len(some) > 0 && !c.JSON {
+		defer fmt.Fprintln(out.Err, "outlog: other events are waiting for a retry; --retrying lists them too")
+	}
 	if c.Group {
-		groups, err := admin.GroupDead(ctx, db, c.Consumer)
+		groups, err := admin.GroupFailed(ctx, db, c.Consumer, states)
 		if err != nil {
 			return err
 		}
@@ -59,7 +69,7 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 	if limit > 0 {
 		limit++ // to see whether there are more
 	}
-	letters, err := admin.ListDead(ctx, db, c.Consumer, limit)
+	letters, err := admin.ListFailed(ctx, db, c.Consumer, states, limit)
 	if err != nil {
 		return err
 	}
@@ -85,16 +95,16 @@ func show[T any](w io.Writer, asJSON bool, documents []T, print func(io.Writer, 
 
 func printDead(w io.Writer, letters []admin.DeadLetter) error {
 	t := newList(w)
-	fmt.Fprintln(t, "CONSUMER\tPOSITION\tERROR\tID\tATTEMPTS\tWAITING\tFAILED\tTYPE\tVERSION\tAGGREGATE")
+	fmt.Fprintln(t, "ID\tCONSUMER\tERROR\tSTATE\tPOSITION\tATTEMPTS\tWAITING\tFAILED\tTYPE\tVERSION\tAGGREGATE")
 	for _, d := range letters {
-		fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%d\t%d\t%s\t%s\t%d\t%s/%s\n", printable(d.Consumer), d.Position, brief(w, d.Error), printable(d.EventID),
-			d.Attempts, d.Waiting, second(d.FailedAt), printable(d.Type), d.AggregateVersion, printable(d.AggregateType), printable(d.AggregateID))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s/%s\n", printable(d.EventID), printable(d.Consumer), brief(w, d.Error),
+			map[bool]string{true: "retrying", false: "dead"}[d.Retrying], d.Position, d.Attempts, d.Waiting, second(d.FailedAt), printable(d.Type), d.AggregateVersion, printable(d.AggregateType), printable(d.AggregateID))
 	}
 	return t.Flush()
 }
 
-// briefError is how much of an error a list shows on a terminal, so that the id beside it
-// has room.
+// briefError is how much of an error a list shows on a terminal, so that the columns after
+// it have room.
 const briefError = 60
 
 func brief(w io.Writer, text string) string {
@@ -107,9 +117,9 @@ func brief(w io.Writer, text string) string {
 
 func printDeadGroups(w io.Writer, groups []admin.DeadGroup) error {
 	t := newList(w)
-	fmt.Fprintln(t, "CONSUMER\tCOUNT\tERROR\tFINGERPRINT\tFIRST\tLAST\tSAMPLE")
+	fmt.Fprintln(t, "FINGERPRINT\tCONSUMER\tCOUNT\tERROR\tFIRST\tLAST\tSAMPLE")
 	for _, g := range groups {
-		fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", printable(g.Consumer), g.Count, brief(w, g.SampleError), printable(g.Fingerprint),
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", printable(g.Fingerprint), printable(g.Consumer), g.Count, brief(w, g.SampleError),
 			second(g.First), second(g.Last), printable(g.SampleEventID))
 	}
 	return t.Flush()
@@ -129,11 +139,30 @@ func (c *deadShowCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	p, err := admin.ShowParked(ctx, db, strings.ToUpper(c.EventID), c.Consumer)
+	id, err := admin.OneEventID(ctx, db, c.EventID)
+	if err != nil {
+		return err
+	}
+	if h, held, err := admin.FindRow(ctx, db, id); err != nil {
+		return err
+	} else if held && h.EventID == id {
+		return c.write(out.Out, h, func(w io.Writer) error { return printRow(w, &h) })
+	}
+	p, err := admin.ShowParked(ctx, db, id, c.Consumer)
 	if err != nil {
 		return err
 	}
 	return c.write(out.Out, p, func(w io.Writer) error { return printParked(w, &p) })
+}
+
+func printRow(w io.Writer, h *intake.Held) error {
+	t := newTable(w)
+	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, printable(h.Source), h.State)
+	fmt.Fprintf(t, "type\t%s\n", printable(h.Type))
+	fmt.Fprintf(t, "aggregate\t%s/%s\n", printable(h.AggregateType), printable(h.AggregateID))
+	fmt.Fprintf(t, "reason\t%s\n", printable(h.Reason))
+	fmt.Fprintf(t, "blocks\t%d later rows\n", h.Waiting)
+	return t.Flush()
 }
 
 func printParked(w io.Writer, p *admin.Parked) error {
@@ -166,10 +195,26 @@ func printCorrection(t io.Writer, a *admin.Attempt) {
 	}
 }
 
+// attemptText describes an entry of an event's history on one line, with the whole response.
+func attemptText(a *admin.Attempt) string {
+	text := fmt.Sprintf("%s %d", a.Outcome, a.Attempt)
+	if a.Milliseconds > 0 {
+		text += " after " + ageText(time.Duration(a.Milliseconds*float64(time.Millisecond)))
+	}
+	if a.User != "" {
+		text += " by " + printable(a.User)
+	}
+	said := strings.Join(strings.Fields(a.Error), " ")
+	if status := strconv.Itoa(a.Status); a.Status != 0 && !strings.Contains(said, status) {
+		said = strings.TrimSpace(status + " " + said)
+	}
+	return strings.TrimSuffix(text+": "+printable(said), ": ")
+}
+
 func printPlace(t io.Writer, p admin.Place) {
 	fmt.Fprintf(t, "\nconsumer\t%s: %s\n", printable(p.Consumer), cmp.Or(p.State, "not parked any more"))
 	for _, a := range p.History {
-		fmt.Fprintf(t, "%s\t%s %d: %s\n", stamp(a.At), a.Outcome, a.Attempt, printable(a.Error))
+		fmt.Fprintf(t, "%s\t%s\n", stamp(a.At), attemptText(&a))
 		printCorrection(t, &a)
 		for line := range strings.Lines(a.Stack) {
 			fmt.Fprintf(t, "\t    %s\n", printable(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    ")))
@@ -185,14 +230,28 @@ func printPlace(t io.Writer, p admin.Place) {
 
 // deadSelector says which dead letters a command is for.
 type deadSelector struct {
-	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event."`
-	Consumer    string `predictor:"consumer" placeholder:"NAME" help:"Those of this consumer; relay: of the relay."`
+	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	Consumer    string `predictor:"consumer" placeholder:"NAME" help:"Those of this target or consumer; relay: of the relay; intake:invalid: invalid rows."`
 	Fingerprint string `placeholder:"HEX" help:"Those with this error; list --group shows it."`
 	All         bool   `help:"All of them."`
 }
 
 func (s *deadSelector) selector() admin.Selector {
 	return admin.Selector{EventID: strings.ToUpper(s.EventID), Fingerprint: s.Fingerprint, Consumer: s.Consumer, All: s.All}
+}
+
+// act runs an action on the selection, and prints why if it changes nothing.
+func (s *deadSelector) act(ctx context.Context, db *store.DB, out output, do func(context.Context) (int, error)) (n int, err error) {
+	if s.EventID, err = admin.OneEventID(ctx, db, s.EventID); err != nil {
+		return 0, err
+	}
+	if n, err = do(asUser(ctx)); err != nil || n > 0 {
+		return n, err
+	}
+	if err := s.elsewhere(ctx, db); err != nil {
+		return 0, err
+	}
+	return 0, tellWhyUnchanged(ctx, db, out, s.selector())
 }
 
 // elsewhere returns an error when --consumer has kept a command from finding what
@@ -240,9 +299,9 @@ func (c *deadRedriveCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	n, err := c.redrive(ctx, db)
-	if err == nil && n == 0 {
-		err = c.elsewhere(ctx, db)
+	n, err := c.act(ctx, db, out, func(ctx context.Context) (int, error) { return c.redrive(ctx, db) })
+	if err == nil && n > 0 {
+		err = tellIfIdle(ctx, db, out, c.Dir, c.Consumer)
 	}
 	if err != nil {
 		return err
@@ -283,7 +342,8 @@ type deadDiscardCmd struct {
 	dataDir
 	jsonFlag
 	deadSelector
-	Reason string `required:"" placeholder:"TEXT" help:"Why; it is kept with the event."`
+	Retrying bool   `help:"Also give up events that wait for a retry. An event that is named by its id needs no flag."`
+	Reason   string `required:"" placeholder:"TEXT" help:"Why; it is kept with the event."`
 }
 
 // discardedDocument is the output of dead discard.
@@ -298,10 +358,13 @@ func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	n, err := admin.Discard(ctx, db, c.selector(), c.Reason)
-	if err == nil && n == 0 {
-		err = c.elsewhere(ctx, db)
-	}
+	n, err := c.act(ctx, db, out, func(ctx context.Context) (int, error) {
+		s := c.selector()
+		if c.Retrying {
+			s.States = admin.Dead | admin.Retrying
+		}
+		return admin.Discard(ctx, db, s, c.Reason)
+	})
 	if err != nil {
 		return err
 	}

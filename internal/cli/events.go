@@ -21,10 +21,10 @@ type eventsCmd struct {
 	dataDir
 	jsonFlag
 	After     int64         `default:"0" placeholder:"POSITION" help:"Start with the first event after this position."`
-	Since     *sinceArg     `placeholder:"TIME" help:"Only events appended then or later: 2026-12-01T03:10:47Z, or 10m for ten minutes ago."`
+	Since     *sinceArg     `placeholder:"TIME" help:"Only events appended then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 10m for ten minutes ago."`
 	Limit     *int          `placeholder:"N" help:"Show at most this many events; 0: all (100, with --follow all)."`
 	Aggregate *aggregateArg `placeholder:"TYPE/ID" xor:"which" help:"Only the events of this aggregate."`
-	ID        string        `name:"id" placeholder:"ULID" xor:"which,follow" help:"Only the event with this id."`
+	ID        string        `name:"id" placeholder:"ID" xor:"which,follow" help:"Only the event with this id, or with this id of the application's."`
 	Type      string        `placeholder:"TYPE" help:"Only events of this type."`
 	Site      string        `placeholder:"NAME" help:"Only events from this site, at headquarters."`
 	Payload   bool          `help:"Show payloads."`
@@ -49,7 +49,7 @@ func (a *aggregateArg) UnmarshalText(text []byte) error {
 	return err
 }
 
-// UnmarshalText reads RFC 3339 or a duration.
+// UnmarshalText reads a time, a date or a duration.
 func (s *sinceArg) UnmarshalText(text []byte) error {
 	parsed, err := admin.ParseSince(string(text), time.Now())
 	*s = sinceArg(parsed)
@@ -76,13 +76,31 @@ func (c *eventsCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if c.ID != "" {
-		r, err := log.Get(ctx, strings.ToUpper(c.ID))
-		if err != nil {
-			return err
-		}
-		return c.printer(out.Out)(&r)
+		return c.withID(ctx, db, log, out.Out)
 	}
 	return c.each(ctx, db, log, c.printer(out.Out))
+}
+
+// withID prints the events that --id names.
+func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w io.Writer) error {
+	ids, err := admin.EventIDs(ctx, db, c.ID)
+	if err != nil {
+		return err
+	}
+	if len(ids) == 0 {
+		ids = []string{c.ID} // for the log's error
+	}
+	found := make([]outbox.Record, len(ids))
+	for i, id := range ids {
+		if found[i], err = log.Get(ctx, id); err != nil {
+			return err
+		}
+	}
+	show := c.printer(w)
+	for i := 0; err == nil && i < len(found); i++ {
+		err = show(&found[i])
+	}
+	return err
 }
 
 func (c *eventsCmd) filter() (f outbox.Filter) {

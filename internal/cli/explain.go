@@ -13,7 +13,6 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/headquarters"
-	"outlog/internal/intake"
 	"outlog/internal/parked"
 	"outlog/internal/retry"
 	"outlog/outbox"
@@ -23,7 +22,7 @@ import (
 type explainCmd struct {
 	dataDir
 	jsonFlag
-	What string `arg:"" name:"event" help:"Id of an event, or of an order (of any aggregate: also TYPE/ID), or a position."`
+	What string `arg:"" name:"event" help:"Id of an event (outlog's or the application's), id of an aggregate (also TYPE/ID), or a position."`
 }
 
 // Run prints the history of one event, or of each event of an aggregate.
@@ -48,7 +47,11 @@ func (c *explainCmd) Run(ctx context.Context, out output) error {
 			return err
 		}
 	}
-	return show(out.Out, c.JSON, list, c.print)
+	run, err := admin.IsRun(ctx, db.Reader())
+	if err != nil {
+		return err
+	}
+	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, run) })
 }
 
 // rest are the commands that list the events beyond those that were shown.
@@ -65,13 +68,10 @@ func rest(list []admin.Explanation) (commands []string) {
 
 // tellOfHeld reports an application row that has this id or aggregate and is not in the log.
 func (c *explainCmd) tellOfHeld(ctx context.Context, db *store.DB, w io.Writer) error {
-	if takes, err := hasIntake(ctx, db); !takes {
-		return err
-	}
-	h, found, err := intake.FindHeld(ctx, db, c.What)
+	h, found, err := admin.FindRow(ctx, db, c.What)
 	if found {
 		_, err = fmt.Fprintf(w, "outlog: row %d of %s is not in the log, it is %s: %s; %s\n", h.Number, printable(h.Source), h.State,
-			printable(h.Reason), inDir("see `outlog intake list`", c.Dir))
+			printable(h.Reason), inDir("see `outlog dead list`", c.Dir))
 	}
 	return err
 }
@@ -93,19 +93,20 @@ func (c *explainCmd) tellOfPosition(ctx context.Context, db *store.DB, list []ad
 	return err
 }
 
-func (c *explainCmd) print(w io.Writer, list []admin.Explanation) error {
+func (c *explainCmd) print(w io.Writer, list []admin.Explanation, run bool) error {
 	for i := range list {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
-		if err := printExplanation(w, &list[i], c.Dir); err != nil {
+		if err := printExplanation(w, &list[i], c.Dir, run); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func printExplanation(w io.Writer, x *admin.Explanation, dir string) error {
+// printExplanation prints one event. run selects the words of `outlog run`.
+func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool) error {
 	t := newTable(w)
 	printEvent(t, &x.Event)
 	if x.TraceID != "" {
@@ -135,19 +136,25 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string) error {
 		printFate(t, x.EventID, parked.Upstream, sent, h.Parked, &h.Trouble, dir)
 	}
 	for i := range x.Consumers {
-		c := &x.Consumers[i]
-		printFate(t, x.EventID, c.Name, fateText(x, c), c.Parked, &c.Trouble, dir)
+		c := x.Consumers[i]
+		c.History = c.Timeline()
+		printFate(t, x.EventID, c.Name, fateText(x, &c, run), c.Parked, &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)
 	return t.Flush()
 }
 
-func fateText(x *admin.Explanation, c *admin.Fate) string {
+func fateText(x *admin.Explanation, c *admin.Fate, run bool) string {
+	done := map[bool]string{true: "delivered", false: "applied"}[run]
 	switch {
 	case c.AppliedAt != nil && c.Attempts > 1:
-		return fmt.Sprintf("applied %s%s, at attempt %d", stamp(*c.AppliedAt), later(x, *c.AppliedAt), c.Attempts)
+		return fmt.Sprintf("%s %s%s, at attempt %d", done, stamp(*c.AppliedAt), later(x, *c.AppliedAt), c.Attempts)
 	case c.AppliedAt != nil:
-		return fmt.Sprintf("applied %s%s", stamp(*c.AppliedAt), later(x, *c.AppliedAt))
+		return fmt.Sprintf("%s %s%s", done, stamp(*c.AppliedAt), later(x, *c.AppliedAt))
+	case c.State == "applied":
+		return done
+	case c.State == "pending" && run:
+		return "waiting: " + c.Describe()
 	case c.State == "pending" && c.Paused:
 		return fmt.Sprintf("pending: a person has paused it at position %d", c.Position)
 	case c.State == "pending":
@@ -173,7 +180,7 @@ func printFate(t io.Writer, id, name, fate string, parked *consumer.Parked, trou
 	}
 	fmt.Fprintf(t, "%s\t%s\n", printable(name), printable(fate))
 	for _, a := range trouble.History {
-		fmt.Fprintf(t, "\t  %s %s %d: %s\n", stamp(a.At), a.Outcome, a.Attempt, printable(retry.FirstLine(a.Error)))
+		fmt.Fprintf(t, "\t  %s %s\n", stamp(a.At), attemptText(&a))
 		printCorrection(t, &a)
 	}
 	if trouble.Waiting > 0 {
@@ -191,8 +198,11 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 		return fmt.Sprintf("dead at attempt %d; `outlog dead redrive %s` tries again, `outlog dead discard %s --reason TEXT` gives it up", p.Attempts, here, here)
 	case p.State == "delayed" && p.LastError == outbox.WaitsForTime && p.NextAttemptAt != nil:
 		return fmt.Sprintf("%s, %s", p.LastError, stamp(*p.NextAttemptAt))
+	case p.NextAttemptAt != nil && p.Attempts == 0:
+		return strings.TrimSuffix(fmt.Sprintf("waiting, next attempt %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError)), ": ")
 	case p.NextAttemptAt != nil:
-		return fmt.Sprintf("%s after attempt %d, next one %s", p.State, p.Attempts, stamp(*p.NextAttemptAt))
+		return fmt.Sprintf("%s after attempt %d, next one %s; `outlog dead redrive %s --consumer %s` sends it now",
+			p.State, p.Attempts, stamp(*p.NextAttemptAt), shellWord(id), shellWord(place))
 	default:
 		return p.State + ": " + retry.FirstLine(p.LastError)
 	}

@@ -41,9 +41,12 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 
 func printHistory(w io.Writer, list []health.Happening) error {
 	t := newList(w)
-	fmt.Fprintln(t, "AT\tWHAT\tCONSUMER\tDETAIL\tEVENT")
+	fmt.Fprintln(t, "AT\tWHAT\tCONSUMER\tUSER\tDETAIL\tEVENT")
 	for _, h := range list {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", second(h.At), h.What, cmp.Or(printable(h.Consumer), "-"), cmp.Or(brief(w, h.Detail), "-"), cmp.Or(printable(h.EventID), "-"))
+		if h.Events > 0 {
+			h.What += fmt.Sprint(" ", h.Events)
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.What, cmp.Or(printable(h.Consumer), "-"), cmp.Or(printable(h.User), "-"), cmp.Or(brief(w, h.Detail), "-"), cmp.Or(printable(h.EventID), "-"))
 	}
 	return t.Flush()
 }

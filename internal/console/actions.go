@@ -2,13 +2,13 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
-	"strconv"
 	"strings"
 	"time"
 
@@ -20,226 +20,228 @@ import (
 	"outlog/store"
 )
 
-// action is a change that a person requests. The first request shows Means; the second, with
-// confirm set, does it.
+// action is a change that an operator requests. A request without confirm shows what the action
+// would do. The buttons of harmless actions set confirm at once.
 type action struct {
-	Do       string // a key of actions
+	Do       string // a key of buttons
 	Consumer string
-	Event    string // redrive, correct, discard: this dead letter
+	Event    string // this event
 	Group    string // or all with this fingerprint; neither: all of the consumer
+	State    string // "dead" or "failing"; "": the action's default
 	To       string // reset: beginning, now or a position
+	Since    string // replay
 	Payload  string // correct
 	Reason   string
-	Means    string
-	Wrong    string // why it failed, shown for another try
+	Back     string // "overview" or "list": the page to return to, if not that of the event
+
+	question
+	Ticket string // the key of shown
+	Wrong  string // why it failed, shown for another try
+	shown  *admin.Shown
+	kind   string // "target" or "consumer"
 }
 
-// actions maps each action to the label of its button.
-var actions = map[string]string{"redrive": "Try again", "correct": "Try again with this payload", "discard": "Give up", "pause": "Pause", "resume": "Resume", "reset": "Reset"}
+// buttons maps each action to the label of the button that confirms it.
+var buttons = map[string]string{"redrive": "Retry now", "correct": "Retry with this payload", "discard": "Give up", "pause": "Pause", "resume": "Resume",
+	"reset": "Reset", "resend": "Resend", "replay": "Replay", "test": "Send test"}
 
 // Button returns the label of the action's button.
-func (a action) Button() string { return actions[a.Do] }
+func (a action) Button() string { return buttons[a.Do] }
 
-// NeedsWhy reports whether a reason is required.
-func (a action) NeedsWhy() bool { return a.Do == "discard" }
+// NeedsReason reports whether a reason is required.
+func (a action) NeedsReason() bool { return a.Do == "discard" }
 
-// Back is the page that the action was about.
-func (a action) Back() string {
-	if a.Event != "" {
-		return "event/" + url.PathEscape(a.Event)
+// Page returns the address of the page that the action came from, ready for another parameter.
+func (a action) Page() string {
+	switch {
+	case a.Back == "overview":
+		return "?"
+	case a.Consumer == parked.InvalidRows:
+		return "rows?"
+	case a.Event != "" && a.Back != "list":
+		return "event/" + url.PathEscape(a.Event) + "?"
 	}
-	return "consumer/" + url.PathEscape(a.Consumer)
+	return a.kind + "/" + url.PathEscape(a.Consumer) + "?"
 }
+
+// result is what an action has done.
+type result struct {
+	Text string
+	Mood string // good, warn or bad
+}
+
+func done(format string, args ...any) result { return result{fmt.Sprintf(format, args...), "good"} }
 
 // maxForm allows for a payload in which every byte is encoded as three.
 const maxForm = 3*outbox.MaxEventBytes + 16<<10
 
 func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	if !web.MayAct(r) {
-		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "Your token may read. Log in with the one that may act.")
+		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
-	plain := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
-	a := action{Do: plain("do"), Consumer: plain("consumer"), Event: plain("event"), Group: plain("group"), To: plain("to"), Payload: plain("payload"),
-		Reason: strings.TrimSpace(plain("reason"))}
-	ctx, db := r.Context(), c.node.Store()
-	var err error
-	if a.Means, err = a.means(ctx, db); err != nil {
+	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
+	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: field("state"), To: field("to"), Since: field("since"),
+		Payload: field("payload"), Reason: strings.TrimSpace(field("reason")), Back: field("back"), Ticket: field("shown"), kind: kindOf(r.Context())}
+	user := cmp.Or(web.Caller(r), "console")
+	ctx, db := parked.WithActor(r.Context(), user), c.node.Store()
+	if err := a.check(ctx, db); err != nil {
 		c.fail(w, r, err)
 		return
 	}
-	if r.PostFormValue("confirm") == "" {
-		if a.Do == "correct" {
-			if a.Payload, err = a.current(ctx, db); err != nil {
-				c.fail(w, r, err)
-				return
-			}
-		}
-		c.show(w, r, http.StatusOK, "confirm", a.Button()+"? – outlog", a)
+	var known bool
+	if a.shown, known = c.shown.get(a.Ticket); a.Ticket != "" && !known {
+		a.Wrong = "This confirmation has expired, so nothing changed. Check the numbers and confirm again."
+	}
+	if field("confirm") == "" || a.Wrong != "" {
+		c.confirm(w, r, a)
 		return
 	}
-	done, err := a.run(ctx, db, web.Caller(r))
-	c.log.Info("action of a person", "action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group, "to", a.To, "reason", a.Reason,
-		"who", web.Caller(r), "from", r.RemoteAddr, "result", done, "error", err)
+	takesLong(w)
+	res, err := a.run(context.WithoutCancel(ctx), db) // a phone that loses its connection must not leave half of it undone
+	c.log.Info("operator action", "action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group, "to", a.To, "since", a.Since, "reason", a.Reason,
+		"user", user, "from", r.RemoteAddr, "result", res.Text, "error", err)
 	switch {
 	case errors.Is(err, admin.ErrNoReason), errors.Is(err, outbox.ErrInvalidEvent), errors.As(err, new(*consumer.RefusedError)), errors.Is(err, context.DeadlineExceeded):
 		a.Wrong = err.Error()
-		c.show(w, r, http.StatusUnprocessableEntity, "confirm", a.Button()+"? – outlog", a)
+		c.confirm(w, r, a)
 	case err != nil:
 		c.fail(w, r, err)
 	default:
-		web.SeeOther(w, a.Back()+"?done="+url.QueryEscape(done))
+		web.SeeOther(w, "./"+a.Page()+"done="+c.results.put(res, 1))
 	}
 }
 
-func (a action) selector() admin.Selector {
-	return admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer}
-}
-
-// means says in words what the action will do, before it is done.
-func (a action) means(ctx context.Context, db *store.DB) (string, error) {
-	if !parked.IsRelay(a.Consumer) {
-		if err := admin.CheckKnown(ctx, db.Reader(), a.Consumer); err != nil {
-			return "", err
-		}
-	}
-	switch a.Do {
-	case "redrive", "discard":
-		letters, blocked, err := a.dead(ctx, db)
-		if err != nil {
-			return "", err
-		}
-		if a.Do == "redrive" {
-			return fmt.Sprintf("%s handled again by %s, in order%s.", count(letters, "event is", "events are"), a.Consumer, waiting(blocked, ", then %s for it")), nil
-		}
-		return fmt.Sprintf("%s never handled by %s.%s Only a reset of the consumer brings back what was given up.",
-			count(letters, "event is", "events are"), a.Consumer, waiting(blocked, " After that, %s now go on.")), nil
-	case "correct":
-		return "Only " + a.Consumer + " gets this payload. The log, the stream and all other consumers keep the event as it was appended.", nil
-	case "pause":
-		return a.Consumer + " ends what is under way and takes no new events until it is resumed. They wait, and keep the log from being pruned.", nil
-	case "resume":
-		return a.Consumer + " goes on where it stopped.", nil
-	case "reset":
-		return a.resetMeans(ctx, db)
-	}
-	return "", web.Refuse("do", "is none of redrive, correct, discard, pause, resume and reset")
-}
-
-func count(n int64, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return number(n) + " " + many
-}
-
-// waiting formats the number of waiting events, or returns "" if there are none.
-func waiting(n int64, format string) string {
-	if n == 0 {
-		return ""
-	}
-	return fmt.Sprintf(format, count(n, "event that waits", "events that wait"))
-}
-
-// dead counts the selected dead letters, and the events that wait for them.
-func (a action) dead(ctx context.Context, db *store.DB) (letters, blocked int64, err error) {
-	err = db.Reader().QueryRowContext(ctx, `
-WITH meant AS (SELECT aggregate_type, aggregate_id FROM outlog_parked
-	WHERE state = 'dead' AND consumer = ?1 AND (?2 = '' OR event_id = ?2) AND (?3 = '' OR fingerprint = ?3))
-SELECT (SELECT count(*) FROM meant),
-       (SELECT count(*) FROM outlog_parked b WHERE consumer = ?1 AND state = 'blocked'
-           AND EXISTS (SELECT 1 FROM meant m WHERE m.aggregate_type = b.aggregate_type AND m.aggregate_id = b.aggregate_id))`,
-		a.Consumer, a.Event, a.Group).Scan(&letters, &blocked)
-	return letters, blocked, err
-}
-
-// current is the payload that the consumer gets now, for people.
-func (a action) current(ctx context.Context, db *store.DB) (string, error) {
-	x, err := admin.ExplainEvent(ctx, db, a.Event)
-	if err != nil {
-		return "", err
-	}
-	now := x.Body
-	for _, c := range x.Consumers {
-		for _, h := range c.History {
-			if c.Name == a.Consumer && h.Corrected != nil {
-				now = *h.Corrected
-			}
-		}
-	}
-	return text(now), nil
-}
-
-func (a action) resetMeans(ctx context.Context, db *store.DB) (string, error) {
-	var at, head, pruned int64
-	found, err := store.Found(db.Reader().QueryRowContext(ctx, `SELECT c.position, coalesce((SELECT max(position) FROM outbox), 0), m.pruned_through
-		FROM outlog_consumers c, outlog_meta m WHERE c.name = ?`, a.Consumer), &at, &head, &pruned)
-	if err == nil && !found {
-		err = fmt.Errorf("%w: %s", consumer.ErrUnknown, a.Consumer)
-	}
-	if err != nil {
-		return "", err
-	}
-	to := pruned
-	switch a.To {
-	case "beginning":
-	case "now":
-		to = head
-	default:
-		if to, err = strconv.ParseInt(a.To, 10, 64); err != nil || to < 0 || to > head {
-			return "", web.Refuse("to", fmt.Sprintf("must be beginning, now or a position up to %d", head))
-		}
-	}
+// check refuses an unknown action or consumer.
+func (a action) check(ctx context.Context, db *store.DB) error {
 	switch {
-	case to > at:
-		return fmt.Sprintf("%s leaves out the events at positions %s to %s.", a.Consumer, number(at+1), number(to)), nil
-	case to == at:
-		return a.Consumer + " is there already: nothing changes.", nil
+	case a.Button() == "":
+		return web.Refuse("do", "is not a known action")
+	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows):
+		return nil
 	}
-	return fmt.Sprintf("%s undoes what it did with the events after position %s, up to %s, and handles them again. It refuses if it cannot undo that.", a.Consumer, number(to), number(at)), nil
+	return admin.CheckKnown(ctx, db.Reader(), a.Consumer)
+}
+
+// selector returns the deliveries that redrive or discard are for.
+func (a action) selector() admin.Selector {
+	s := admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer, States: admin.Dead | admin.Retrying, Shown: a.shown}
+	switch {
+	case a.Event != "" || a.State == admin.StateFailing && a.shown != nil: // it may have died since it was shown
+	case a.State == admin.StateFailing:
+		s.States = admin.Retrying
+	case a.State == admin.StateDead || a.Do == "discard":
+		s.States = admin.Dead
+	}
+	return s
+}
+
+func (a action) replay(now time.Time) (admin.Replay, error) {
+	since, err := admin.ParseSince(a.Since, now)
+	if err != nil {
+		err = web.Refuse("Since:", err.Error())
+	}
+	return admin.Replay{Consumer: a.Consumer, Since: since, Shown: a.shown}, err
+}
+
+// run carries out the action.
+func (a action) run(ctx context.Context, db *store.DB) (result, error) {
+	switch a.Do {
+	case "redrive":
+		n, err := admin.Redrive(ctx, db, a.selector(), a.Reason)
+		return a.changed(ctx, db, n, "Retrying %s now.", err)
+	case "discard":
+		n, err := admin.Discard(ctx, db, a.selector(), a.Reason)
+		return a.changed(ctx, db, n, "Gave up %s.", err)
+	case "correct":
+		ok, err := admin.Correct(ctx, db, a.Event, a.Consumer, compact(a.Payload), a.Reason)
+		return a.changed(ctx, db, oneIf(ok), "Retrying %s with the corrected payload.", err)
+	case "resend":
+		ok, err := admin.Resend(ctx, db, a.Consumer, a.Event, a.Reason)
+		return a.changed(ctx, db, oneIf(ok), "Sending %s again.", err)
+	case "replay":
+		replay, err := a.replay(db.Now())
+		if err != nil {
+			return result{}, err
+		}
+		n, err := replay.Run(ctx, db, a.Reason)
+		return a.changed(ctx, db, n, "Sending %s again.", err)
+	case "pause":
+		changed, err := admin.Pause(ctx, db, a.Consumer, a.Reason)
+		if !changed {
+			return result{"Nothing changed: " + a.Consumer + " was already paused.", "warn"}, err
+		}
+		return done("Paused %s.", a.Consumer), err
+	case "resume":
+		changed, retried, err := admin.Wake(ctx, db, a.Consumer, a.Reason)
+		if !changed && retried == 0 {
+			return result{"Nothing changed: " + a.Consumer + " was not paused.", "warn"}, err
+		}
+		return done("Resumed %s.", a.Consumer), err
+	case "test":
+		return a.sendTest(ctx)
+	}
+	return a.reset(ctx, db)
+}
+
+func oneIf(ok bool) int {
+	if ok {
+		return 1
+	}
+	return 0
+}
+
+// changed describes an action that has changed n events, or says why it has changed none.
+func (a action) changed(ctx context.Context, db *store.DB, n int, format string, err error) (result, error) {
+	switch {
+	case err != nil:
+		return result{}, err
+	case n == 0 && a.Event != "":
+		why, err := admin.WhyUnchanged(ctx, db, a.selector())
+		return result{"Nothing changed. " + why + ".", "warn"}, err
+	case n == 0:
+		return result{"Nothing changed: the selected events have been delivered or given up, or an attempt is running.", "warn"}, nil
+	}
+	res := done(format, a.things(int64(n)))
+	if a.shown != nil && n < a.shown.Len() {
+		res = result{fmt.Sprintf("%s %s had changed in the meantime, or an attempt was running.", res.Text, a.things(int64(a.shown.Len()-n))), "warn"}
+	}
+	return res, nil
+}
+
+// things counts events, or rows.
+func (a action) things(n int64) string {
+	if a.Consumer == parked.InvalidRows {
+		return count(n, "row", "rows")
+	}
+	return count(n, "event", "events")
+}
+
+func (a action) sendTest(ctx context.Context) (result, error) {
+	s := serviceOf(ctx)
+	if s == nil {
+		return result{}, web.Refuse("do", "is only for a target")
+	}
+	answer, err := s.SendTest(ctx, a.Consumer)
+	if err != nil {
+		return result{"The test event failed: " + err.Error(), "bad"}, nil
+	}
+	return done("The test event was delivered: %s", answer), nil
 }
 
 // resetWithin is how long a page waits for the program that has the consumer to begin a
 // reset.
 const resetWithin = 20 * time.Second
 
-// run carries out the action and describes the result.
-func (a action) run(ctx context.Context, db *store.DB, who string) (string, error) {
-	reason := a.Reason
-	if who != "" {
-		reason = strings.TrimSuffix(who+": "+reason, ": ")
-	}
-	switch a.Do {
-	case "redrive":
-		n, err := admin.Redrive(ctx, db, a.selector(), reason)
-		return count(int64(n), "event gets", "events get") + " another chance", err
-	case "correct":
-		done, err := admin.Correct(ctx, db, a.Event, a.Consumer, compact(a.Payload), reason)
-		if !done {
-			return "The event is not a dead letter any more, so nothing changed", err
-		}
-		return a.Consumer + " gets the event with the corrected payload", err
-	case "discard":
-		if a.Reason == "" {
-			return "", admin.ErrNoReason
-		}
-		n, err := admin.Discard(ctx, db, a.selector(), reason)
-		return count(int64(n), "event was", "events were") + " given up", err
-	case "pause":
-		_, err := admin.Pause(ctx, db, a.Consumer, reason)
-		return a.Consumer + " is paused", err
-	case "resume":
-		_, err := admin.Resume(ctx, db, a.Consumer, reason)
-		return a.Consumer + " goes on", err
-	}
+func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
 	ctx, cancel := context.WithTimeout(ctx, resetWithin)
 	defer cancel()
-	done, err := admin.Reset(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: reason})
+	r, err := admin.Reset(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: a.Reason})
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("nothing was changed: no running program has %s, or it is busy: %w", a.Consumer, err)
+		err = fmt.Errorf("nothing changed: no running program has %s, or it is busy: %w", a.Consumer, err)
 	}
-	return fmt.Sprintf("%s goes on after position %s", a.Consumer, number(done.To)), err
+	return done("%s continues after position %s.", a.Consumer, number(r.To)), err
 }
 
 // compact undoes the layout that the form gave to JSON.

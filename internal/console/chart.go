@@ -1,85 +1,106 @@
 package console
 
 import (
+	"context"
 	"fmt"
-	"html/template"
-	"math"
-	"strings"
 	"time"
 
-	"outlog/node"
+	"outlog/internal/parked"
+	"outlog/store"
 )
 
-// Charts are drawn by the server: 240 x 48 units, the last hour from left to right.
-const (
-	chartWide = 240
-	chartHigh = 48
-)
-
-// chart draws how many positions a part passed in each interval, as a line, over the
-// age of what waits for it, as an area. Times of trouble are shaded. Both scales
-// belong to all parts, so that their charts can be compared.
-func chart(samples []node.Sample, name string) template.HTML {
-	if len(samples) < 2 {
-		return `<span class="dim">the last hour appears here after a minute</span>`
-	}
-	rates, ages, peak, oldest := series(samples, name)
-	now := samples[len(samples)-1].At
-	x := func(i int) float64 { return chartWide * (1 - now.Sub(samples[i].At).Hours()) }
-	var trouble, line, area strings.Builder
-	fmt.Fprintf(&area, "0,%d ", chartHigh)
-	for i := 1; i < len(samples); i++ {
-		if samples[i].HeldUp {
-			fmt.Fprintf(&trouble, `<rect x="%.1f" y="0" width="%.1f" height="%d"/>`, x(i-1), x(i)-x(i-1), chartHigh)
-		}
-		fmt.Fprintf(&line, "%.1f,%.1f ", x(i), chartHigh-(chartHigh-2)*rates[i]/peak)
-		if i == 1 {
-			fmt.Fprintf(&area, "%.1f,%d ", x(i), chartHigh)
-		}
-		fmt.Fprintf(&area, "%.1f,%.1f ", x(i), chartHigh-(chartHigh-2)*ages[i]/oldest)
-	}
-	fmt.Fprintf(&area, "%d,%d", chartWide, chartHigh)
-	last := len(samples) - 1
-	label := fmt.Sprintf("%s: %.1f events a second now, at most %.1f in the last hour; the oldest that waits is %s old", name, rates[last], highest(rates),
-		span(time.Duration(ages[last]*float64(time.Second))))
-	return template.HTML(fmt.Sprintf(`<svg class="chart" viewBox="0 0 %d %d" preserveAspectRatio="none" role="img" aria-label="%s"><title>%s</title><g class="trouble">%s</g><polygon class="age" points="%s"/><polyline class="rate" points="%s"/></svg>`,
-		chartWide, chartHigh, template.HTMLEscapeString(label), template.HTMLEscapeString(label), trouble.String(), area.String(), line.String()))
+// period is a span of time that a chart can show.
+type period struct {
+	Name       string
+	bar, tick  time.Duration
+	bars       int
+	tickLayout string
 }
 
-// scale says what the top of all charts stands for, "" while there is none.
-func scale(samples []node.Sample) string {
-	if len(samples) < 2 {
-		return ""
-	}
-	_, _, peak, oldest := series(samples, "")
-	return fmt.Sprintf("The top of each chart is %.1f events a second, and %s.", peak, span(time.Duration(oldest*float64(time.Second))))
+var periods = []period{
+	{"1h", time.Minute, 15 * time.Minute, 60, "15:04"},
+	{"24h", 30 * time.Minute, 6 * time.Hour, 48, "15:04"},
+	{"7d", 3 * time.Hour, 48 * time.Hour, 56, "Jan 2"},
 }
 
-// series returns a part's rates and ages, and the highest of all parts.
-func series(samples []node.Sample, name string) (rates, ages []float64, peak, oldest float64) {
-	rates, ages = make([]float64, len(samples)), make([]float64, len(samples))
-	peak, oldest = 1, 10 // an idle node draws a flat line
-	before := map[string]int64{}
-	for i, s := range samples {
-		for _, p := range s.Parts {
-			from, known := before[p.Name]
-			before[p.Name] = p.Position
-			rate := 0.0
-			if known && i > 0 {
-				rate = math.Max(0, float64(p.Position-from)) / s.At.Sub(samples[i-1].At).Seconds() // a reset goes back
+// periodOf returns the period of a name, or the last hour.
+func periodOf(name string) period {
+	for _, p := range periods {
+		if p.Name == name {
+			return p
+		}
+	}
+	return periods[0]
+}
+
+// chart is one consumer's deliveries and failed attempts over time. Coordinates are percentages
+// of the drawing, so that it fills any width without stretching its text.
+type chart struct {
+	Period            string
+	Bars              []bar
+	Ticks             []tick
+	Width             float64 // of a bar
+	Top               int64   // the count at the upper edge
+	Delivered, Failed int64   // in the whole period
+}
+
+// bar has the deliveries at the bottom, and the failed attempts on top of them.
+type bar struct {
+	X, DeliveredY, DeliveredHeight, FailedY, FailedHeight float64
+	Label                                                 string
+}
+
+type tick struct {
+	X     float64
+	Label string
+}
+
+// Half returns the count at the middle line.
+func (c chart) Half() int64 { return c.Top / 2 }
+
+func readChart(ctx context.Context, db *store.DB, name string, p period) (chart, error) {
+	from := db.Now().UTC().Truncate(p.bar).Add(-time.Duration(p.bars-1) * p.bar)
+	minutes, err := parked.ReadMinutes(ctx, db.Reader(), name, from, db.Now())
+	return drawChart(minutes, from, p), err
+}
+
+func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
+	step := 100 / float64(p.bars)
+	c := chart{Period: p.Name, Width: .8 * step}
+	sums, highest := make([]parked.Minute, p.bars), int64(0)
+	for _, m := range minutes {
+		s := &sums[min(max(int(m.Start.Sub(from)/p.bar), 0), p.bars-1)]
+		s.Delivered, s.Failed = s.Delivered+m.Delivered, s.Failed+m.Failed
+		c.Delivered, c.Failed, highest = c.Delivered+m.Delivered, c.Failed+m.Failed, max(highest, s.Delivered+s.Failed)
+	}
+	c.Top = roundUp(highest)
+	height := func(n int64) float64 {
+		if n == 0 {
+			return 0
+		}
+		return max(100*float64(n)/float64(c.Top), 2) // one failure among thousands stays visible
+	}
+	for i, s := range sums {
+		start := from.Add(time.Duration(i) * p.bar)
+		if x := float64(i) * step; start.Equal(start.Truncate(p.tick)) && x > 2 && x < 98 {
+			c.Ticks = append(c.Ticks, tick{x, start.Format(p.tickLayout)})
+		}
+		if s.Delivered+s.Failed > 0 {
+			ok, failed := height(s.Delivered), height(s.Failed)
+			c.Bars = append(c.Bars, bar{(float64(i) + .1) * step, 100 - ok, ok, 100 - ok - failed, failed,
+				fmt.Sprintf("%s UTC: %s delivered, %s failed", start.Format("Jan 2 15:04"), number(s.Delivered), number(s.Failed))})
+		}
+	}
+	return c
+}
+
+// roundUp returns a round, even number that is at least n.
+func roundUp(n int64) int64 {
+	for scale := int64(1); ; scale *= 10 {
+		for _, top := range []int64{2 * scale, 4 * scale, 6 * scale, 10 * scale} {
+			if top >= n {
+				return top
 			}
-			peak, oldest = math.Max(peak, rate), math.Max(oldest, p.Waits.Seconds())
-			if p.Name == name {
-				rates[i], ages[i] = rate, p.Waits.Seconds()
-			}
 		}
 	}
-	return rates, ages, peak, oldest
-}
-
-func highest(list []float64) (top float64) {
-	for _, v := range list {
-		top = math.Max(top, v)
-	}
-	return top
 }

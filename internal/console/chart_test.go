@@ -6,15 +6,26 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/node"
+	"outlog/internal/parked"
 )
 
-// TestScale: the caption says what the top of the charts is, which is the highest value of
-// all parts.
-func TestScale(t *testing.T) {
-	at := time.Date(2026, 12, 1, 2, 0, 0, 0, time.UTC)
-	first := node.Sample{At: at, Parts: []node.PartSample{{Name: "relay"}, {Name: "a"}}}
-	require.Empty(t, scale([]node.Sample{first}))
-	second := node.Sample{At: at.Add(10 * time.Second), Parts: []node.PartSample{{Name: "relay", Position: 250}, {Name: "a", Position: 20, Waits: 3 * time.Minute}}}
-	require.Equal(t, "The top of each chart is 25.0 events a second, and 3m.", scale([]node.Sample{first, second}))
+// TestChart: failures stack on deliveries in the bar of their time, a single one stays visible,
+// and the axis has round times.
+func TestChart(t *testing.T) {
+	from := time.Date(2026, 12, 1, 3, 20, 0, 0, time.UTC)
+	c := drawChart([]parked.Minute{{Start: from, Delivered: 500, Failed: 1}, {Start: from.Add(30 * time.Minute), Failed: 300}}, from, periodOf("1h"))
+	require.Equal(t, []int64{600, 500, 301}, []int64{c.Top, c.Delivered, c.Failed})
+	require.Len(t, c.Bars, 2)
+	require.InDelta(t, 83.3, c.Bars[0].DeliveredHeight, .1)
+	require.InDelta(t, 2, c.Bars[0].FailedHeight, .01)
+	require.InDelta(t, c.Bars[0].DeliveredY, c.Bars[0].FailedY+c.Bars[0].FailedHeight, .01)
+	require.InDelta(t, 50, c.Bars[1].X, 1)
+	require.Equal(t, "Dec 1 03:50 UTC: 0 delivered, 300 failed", c.Bars[1].Label)
+	require.Zero(t, c.Bars[1].DeliveredHeight)
+	var labels []string
+	for _, tick := range c.Ticks {
+		labels = append(labels, tick.Label)
+	}
+	require.Equal(t, []string{"03:30", "03:45", "04:00", "04:15"}, labels)
+	require.Empty(t, drawChart(nil, from, periodOf("7d")).Bars)
 }

@@ -1,16 +1,17 @@
 // Package console serves the web pages on which an operator inspects a running node
 // and repairs what is stuck.
 //
-//	/                  health, parts, the last hour, dead letters, the latest events
+//	/                  health, each target or consumer, the latest events
 //	/find              events by id, aggregate, type, time and text
-//	/event/{id}        the history of one event
-//	/consumer/{name}   one consumer, with pause, resume and reset
-//	/history           what people and processes have done
+//	/event/{id}        one event, with each attempt to deliver it
+//	/target/{name}     one target with its errors and deliveries; also /consumer/{name}
+//	/rows              the application's rows that cannot become events
+//	/history           what operators and processes have done
 //	/sites             the sites of a headquarters
-//	POST /act          an action, after a page that says what it means
+//	POST /act          an action, or the page that asks for its confirmation
 //
-// The pages work without JavaScript. One script refreshes the first page in place, unless the
-// user is interacting with it. Links are relative, so the pages work below any path and behind
+// The pages work without JavaScript. One script refreshes them in place, and shows when the
+// node stops responding. Links are relative, so the pages work below any path and behind
 // a proxy. Permission to act is checked before a request gets here: see web.MayAct.
 //
 // The outlog command asks a running node through the routes of peer.go.
@@ -21,8 +22,10 @@ import (
 	"embed"
 	"errors"
 	"html/template"
+	"io"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"path"
 	"strings"
 	"sync"
@@ -31,6 +34,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/headquarters"
+	"outlog/internal/parked"
 	"outlog/internal/web"
 	"outlog/node"
 	"outlog/outbox"
@@ -51,17 +55,22 @@ var pages = sync.OnceValue(func() *template.Template {
 type console struct {
 	node *node.Node
 	log  *slog.Logger
+	// shown has the events that each open confirmation has counted, results what the latest actions did.
+	shown   memos[*admin.Shown]
+	results memos[result]
 }
 
 // Handler returns the pages of a node. Mount it with http.StripPrefix. log gets a
 // line for each action.
 func Handler(n *node.Node, log *slog.Logger) http.Handler {
-	c := &console{node: n, log: log}
+	c := &console{node: n, log: log, shown: memos[*admin.Shown]{age: time.Hour, budget: 1_000_000}, results: memos[result]{age: time.Minute, budget: 100}}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", c.overview)
 	mux.HandleFunc("GET /find", c.find)
 	mux.HandleFunc("GET /event/{id}", c.event)
-	mux.HandleFunc("GET /consumer/{name}", c.consumer)
+	mux.HandleFunc("GET /consumer/{name}", c.target)
+	mux.HandleFunc("GET /target/{name}", c.target)
+	mux.HandleFunc("GET /rows", c.rows)
 	mux.HandleFunc("GET /history", c.history)
 	mux.HandleFunc("GET /sites", c.sites)
 	mux.HandleFunc("POST /sites", c.actOnSite)
@@ -90,17 +99,43 @@ type frame struct {
 	Who      string // the user who asks, "" if unknown
 	LoggedIn bool
 	Sites    bool   // there is a page for them
-	Done     string // what the last action did
+	Kind     string // target or consumer
+	Done     result // what the last action did
 	Page     any
 }
 
-// show renders a page. name is a template of pages.html.
-func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
-	f := frame{Name: name, Root: root(r), Title: title, Now: c.node.Store().Now().UTC(), MayAct: web.MayAct(r), Who: web.Caller(r), LoggedIn: web.LoggedIn(r), Page: data}
-	f.Sites, _ = headquarters.Collects(r.Context(), c.node.Store().Reader()) // without an answer there is no link
-	if r.Method == http.MethodGet {
-		f.Done = r.URL.Query().Get("done")
+// Live reports whether the page refreshes itself.
+func (f frame) Live() bool { return f.Name != "confirm" && f.Name != "failed" && f.Name != "find" }
+
+// Link returns the address of the page of a target or consumer.
+func (f frame) Link(name string) string {
+	if name == parked.InvalidRows {
+		return f.Root + "rows"
 	}
+	return f.Root + f.Kind + "/" + url.PathEscape(name)
+}
+
+// With returns the frame for a part of the page that has its own template.
+func (f frame) With(part any) frame {
+	f.Page = part
+	return f
+}
+
+// Form returns the frame for the template "form": an action for a consumer, with pairs of
+// further field names and values.
+func (f frame) Form(consumer string, pairs ...string) frame {
+	fields := map[string]string{"consumer": consumer}
+	for i := 0; i+1 < len(pairs); i += 2 {
+		fields[pairs[i]] = pairs[i+1]
+	}
+	return f.With(fields)
+}
+
+// show renders a page. name is a template in pages/.
+func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
+	f := frame{Name: name, Root: root(r), Title: title, Now: c.node.Store().Now().UTC(), MayAct: web.MayAct(r), Who: web.Caller(r), LoggedIn: web.LoggedIn(r), Kind: kindOf(r.Context()), Page: data}
+	f.Sites, _ = headquarters.Collects(r.Context(), c.node.Store().Reader()) // without an answer there is no link
+	f.Done, _ = c.results.get(r.URL.Query().Get("done"))
 	var body bytes.Buffer
 	if err := pages().ExecuteTemplate(&body, name, f); err != nil {
 		web.Problem(w, http.StatusInternalServerError, "", err.Error(), "")
@@ -113,7 +148,7 @@ func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name,
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
-	_, _ = body.WriteTo(w) // a client that has disconnected needs no answer
+	_, _ = io.WriteString(w, revealDirection(body.String())) // a client that has disconnected needs no response
 }
 
 // root returns the relative path from the requested page to the first page's folder.
@@ -133,7 +168,7 @@ func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown):
 		status = http.StatusNotFound
-	case errors.As(err, &input), errors.Is(err, admin.ErrSelector):
+	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, admin.ErrResend):
 		status = http.StatusBadRequest
 	}
 	c.show(w, r, status, "failed", "That did not work", err.Error())

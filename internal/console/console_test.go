@@ -78,13 +78,20 @@ func post(pages http.Handler, form url.Values) *httptest.ResponseRecorder {
 func TestPages(t *testing.T) {
 	_, pages, placed, _ := shop(t)
 	for target, want := range map[string][]string{
-		"/status":                                    {"wait for you", "no tea &lt;script&gt;", `href="status/event/`, `action="status/act"`},
-		"/status/":                                   {`href="./event/`, `action="./act"`},
-		"/status/event/" + placed[0].ID:              {"as a dead letter after 1 attempt", "green", "1 later event of its aggregate waits for it", `action="./../act"`},
-		"/status/consumer/stock%20&%20co":            {"has 2 dead letters", "Try again…"},
-		"/status/find?text=green":                    {placed[0].ID, placed[2].ID, "That is all"},
-		"/status/find?type=Other":                    {"none"},
-		"/status/find?since=1h&until=1h":             {"none"},
+		"/status":                                       {"dead events", `href="status/event/`, `href="status/consumer/stock%20&amp;%20co"`},
+		"/status/":                                      {`href="./event/`},
+		"/status/event/" + placed[0].ID:                 {"No more attempts are planned after 1 attempt", "no tea &lt;script&gt;", "green", "1 later event of its aggregate waits for it", `action="./../act"`},
+		"/status/consumer/stock%20&%20co":               {"2 dead", "no tea &lt;script&gt;", "Retry now", "Reset…"},
+		"/status/find?text=green":                       {placed[0].ID, placed[2].ID, "That is all"},
+		"/status/find?type=Other":                       {"Nothing found"},
+		"/status/find?type=Pla*":                        {placed[0].ID},
+		"/status/find?q=Pla*":                           {placed[0].ID},
+		"/status/find?since=2020-01-01":                 {placed[0].ID},
+		"/status/consumer/stock%20&%20co?state=waiting": {"an earlier event of its aggregate", placed[1].ID},
+		"/status/consumer/stock%20&%20co?state=delivered&period=7d": {"No delivered events"},
+		"/status/consumer/stock%20&%20co?state=failing":             {"No failing events"},
+		"/status/rows":                               {"no invalid rows"},
+		"/status/find?since=1h&until=1h":             {"Nothing found"},
 		"/status/find?q=" + url.QueryEscape(hostile): {placed[0].ID, placed[1].ID},
 		"/status/history":                            {"History"},
 	} {
@@ -110,7 +117,7 @@ func TestActions(t *testing.T) {
 	redrive := url.Values{"do": {"redrive"}, "consumer": {"stock & co"}, "event": {placed[0].ID}}
 	w := post(pages, redrive)
 	require.Equal(t, 200, w.Code)
-	require.Contains(t, w.Body.String(), "1 event is handled again by stock &amp; co, in order, then 1 event that waits for it.")
+	require.Contains(t, w.Body.String(), "stock &amp; co will get 1 event again, in order. 1 later event of the same aggregate is waiting")
 
 	close(fixed)
 	redrive.Set("confirm", "yes")
@@ -129,7 +136,7 @@ func TestActions(t *testing.T) {
 	require.Equal(t, 303, post(pages, pause).Code)
 	_, body = get(t, pages, "/status/consumer/stock%20&%20co")
 	require.Contains(t, body, "stocktaking")
-	require.Contains(t, body, "Resume…")
+	require.Contains(t, body, `value="resume"`)
 	require.Equal(t, 404, post(pages, url.Values{"do": {"pause"}, "consumer": {"nobody"}}).Code)
 	require.Equal(t, 400, post(pages, url.Values{"do": {"explode"}, "consumer": {"stock & co"}}).Code)
 }

@@ -2,29 +2,107 @@ package console
 
 import (
 	"bytes"
+	"context"
+	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"net/http"
+	"net/url"
 	"unicode/utf8"
 
+	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/parked"
+	"outlog/internal/web"
+	"outlog/outbox"
+	"outlog/store"
 )
 
 // event is the page of one event.
 type event struct {
 	admin.Explanation
-	Text string // the payload for people
+	Text       string // the payload, formatted
+	Deliveries []delivery
+}
+
+// delivery is the event's state at one consumer.
+type delivery struct {
+	*admin.Fate
+	Label      string
+	Resendable bool
 }
 
 func (c *console) event(w http.ResponseWriter, r *http.Request) {
-	x, err := admin.ExplainEvent(r.Context(), c.node.Store(), r.PathValue("id"))
+	ctx, db, id := r.Context(), c.node.Store(), r.PathValue("id")
+	x, err := admin.ExplainEvent(ctx, db, id)
+	if errors.Is(err, outbox.ErrNotFound) { // it may be an invalid row, or the application's own id
+		web.SeeOther(w, "../find?q="+url.QueryEscape(id))
+		return
+	}
+	page := event{Explanation: x, Text: text(x.Body)}
+	for i := 0; err == nil && i < len(x.Consumers); i++ {
+		d := delivery{Fate: &x.Consumers[i], Label: stateOf(x.Consumers[i].Outcome)}
+		if d.Failing {
+			d.Label = admin.StateFailing
+		}
+		d.Resendable, err = admin.Resendable(ctx, db.Reader(), d.Name)
+		page.Deliveries = append(page.Deliveries, d)
+	}
 	if err != nil {
 		c.fail(w, r, err)
 		return
 	}
-	c.show(w, r, http.StatusOK, "event", x.Type+" "+x.AggregateID+" – outlog", event{x, text(x.Body)})
+	c.show(w, r, http.StatusOK, "event", x.Type+" "+x.AggregateID+" – outlog", page)
 }
 
-// text is a payload for people: JSON indented, text as it is, anything else as a hint.
+// notReceived is the state of an event that is not meant for a consumer.
+const notReceived = "not subscribed"
+
+// stateOf returns the state of a delivery as the pages call it.
+func stateOf(o consumer.Outcome) string {
+	switch p := o.Parked; {
+	case p == nil:
+		return map[string]string{"applied": admin.StateDelivered, "discarded": "given up", "skipped": "skipped", "pending": admin.StateWaiting, "passed_over": notReceived}[o.State]
+	case p.State == parked.Dead:
+		return admin.StateDead
+	case p.Attempts > 0:
+		return admin.StateFailing
+	}
+	return admin.StateWaiting
+}
+
+// listed is an event in a list, with its state at each consumer that receives it.
+type listed struct {
+	admin.Event
+	States []struct{ Name, State string }
+}
+
+func withStates(ctx context.Context, db *store.DB, events []admin.Event) ([]listed, error) {
+	list := make([]listed, len(events))
+	for i, e := range events {
+		outcomes, err := consumer.Outcomes(ctx, db.Reader(), e.EventID, e.Position, e.Type)
+		if err != nil {
+			return nil, err
+		}
+		list[i].Event = e
+		for _, o := range outcomes {
+			state := stateOf(o)
+			if state == admin.StateWaiting && o.Parked != nil { // failures of an outage count no attempt
+				if failing, err := admin.IsFailing(ctx, db.Reader(), o.Name, e.EventID); err != nil {
+					return nil, err
+				} else if failing {
+					state = admin.StateFailing
+				}
+			}
+			if state != notReceived {
+				list[i].States = append(list[i].States, struct{ Name, State string }{o.Name, state})
+			}
+		}
+	}
+	return list, nil
+}
+
+// text formats a payload: JSON indented, text as it is, anything else as base64.
 func text(b admin.Body) string {
 	var indented bytes.Buffer
 	if json.Indent(&indented, b.Payload, "", "  ") == nil {
@@ -33,5 +111,5 @@ func text(b admin.Body) string {
 	if utf8.Valid(b.PayloadBase64) {
 		return string(b.PayloadBase64)
 	}
-	return "binary data; `outlog explain --json` shows it as base64"
+	return "binary data, as base64:\n" + base64.StdEncoding.EncodeToString(b.PayloadBase64)
 }

@@ -78,3 +78,6 @@ func detail(h health.Happening) string {
 	}
 	return strings.TrimSuffix("to "+q.To+", "+q.Reason, ", ")
 }
+
+// Cause returns the text of the trouble, without the word that a user of targets does not know.
+func (t trouble) Cause() string { return strings.TrimPrefix(t.Why, "consumer ") }

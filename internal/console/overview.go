@@ -18,10 +18,8 @@ import (
 type overview struct {
 	admin.Status
 	Node     Status
-	Dead     []admin.DeadGroup
-	MoreDead int           // groups that are not listed
-	Latest   []admin.Event // the newest first
-	Samples  []node.Sample
+	Readers  []reader  // those in trouble first
+	Latest   []listed  // the newest first
 	Troubles []trouble // the latest first
 	Disk     sizes
 }
@@ -31,49 +29,28 @@ type sizes struct{ Free, Database, WAL int64 }
 
 // How many of each the first page lists.
 const (
-	latestEvents   = 15
-	latestTroubles = 5
-	deadGroups     = 20
+	latestEvents   = 10
+	latestTroubles = 3
 )
+
+// marks begin the title of a page, so that its tab shows its mood.
+var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
 
 // Summary says in a sentence what works and what does not.
 func (o overview) Summary() string { return admin.Summary(o.Node.Health) }
 
-// Mood is the colour of the summary.
-func (o overview) Mood() string {
-	switch {
-	case len(o.Node.HeldUp) > 0:
-		return "bad"
-	case o.Summary() != admin.Well:
-		return "warn"
-	}
-	return "good"
+// Mood returns the colour of the summary.
+func (o overview) Mood() string { return moodOf(health.LevelOf(o.Node.Health)) }
+
+func moodOf(l health.Level) string {
+	return map[health.Level]string{health.OK: "good", health.Degraded: "warn", health.Critical: "bad"}[l]
 }
 
-// Reasons are those that the page does not show elsewhere: dead letters have their own
-// part, with buttons.
+// Reasons returns those that are not about one target or consumer.
 func (o overview) Reasons() []node.Reason {
-	return slices.DeleteFunc(slices.Clone(o.Node.Health), func(r node.Reason) bool { return r.Symptom == health.Dead })
-}
-
-// FirstHeld is the lowest position that the log may still hold.
-func (o overview) FirstHeld() int64 { return o.PrunedThrough + 1 }
-
-// Waiting is how many events wait for consumers.
-func (o overview) Waiting() (n int64) {
-	for _, c := range o.Consumers {
-		n += c.LagEvents
-	}
-	return n
-}
-
-// DeadCount is how many dead letters there are.
-func (o overview) DeadCount() int64 {
-	n := o.Relay.Dead
-	for _, c := range o.Consumers {
-		n += c.Dead
-	}
-	return n
+	return slices.DeleteFunc(slices.Clone(o.Node.Health), func(r node.Reason) bool {
+		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool { return r.Component == health.Component(c.Name) })
+	})
 }
 
 func (c *console) overview(w http.ResponseWriter, r *http.Request) {
@@ -82,29 +59,32 @@ func (c *console) overview(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, err)
 		return
 	}
-	c.show(w, r, http.StatusOK, "overview", map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}[o.Mood()]+o.Summary()+" – outlog", o)
+	c.show(w, r, http.StatusOK, "overview", marks[o.Mood()]+o.Summary()+" – outlog", o)
 }
 
 func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	db := c.node.Store()
-	o.Node, o.Samples, o.Disk = StatusOf(ctx, c.node), c.node.History(), sizesOf(ctx, db)
+	o.Node, o.Disk = StatusOf(ctx, c.node), sizesOf(ctx, db)
 	if o.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return o, err
 	}
-	if o.Dead, err = admin.GroupDead(ctx, db, ""); err != nil {
-		return o, err
+	o.Readers = readers(ctx, o.Status, o.Node.Health, o.Node.Stream.Name != "")
+	rank := map[string]int{"bad": 0, "warn": 1, "good": 2}
+	slices.SortStableFunc(o.Readers, func(a, b reader) int { return rank[a.Mood()] - rank[b.Mood()] })
+	for i := range o.Readers {
+		if err := o.Readers[i].readRecords(ctx, db, periods[0]); err != nil {
+			return o, err
+		}
 	}
-	if o.MoreDead = len(o.Dead) - deadGroups; o.MoreDead > 0 {
-		o.Dead = o.Dead[:deadGroups]
-	}
-	o.MoreDead = max(o.MoreDead, 0)
 	p, err := c.readPast(ctx)
 	if err != nil {
 		return o, err
 	}
 	o.Troubles = p.Troubles[:min(latestTroubles, len(p.Troubles))]
 	found, err := admin.Search{}.Find(ctx, db)
-	o.Latest = found.Events[:min(latestEvents, len(found.Events))]
+	if err == nil {
+		o.Latest, err = withStates(ctx, db, found.Events[:min(latestEvents, len(found.Events))])
+	}
 	return o, err
 }
 

@@ -37,3 +37,11 @@ func serviceOf(ctx context.Context) Service {
 	s, _ := ctx.Value(serviceKey{}).(Service)
 	return s
 }
+
+// kindOf returns what the pages call a reader of the log. It is also the folder of their pages.
+func kindOf(ctx context.Context) string {
+	if serviceOf(ctx) != nil {
+		return "target"
+	}
+	return "consumer"
+}

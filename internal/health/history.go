@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -15,10 +16,12 @@ import (
 type Happening struct {
 	ID       int64     `json:"id"`
 	At       time.Time `json:"at"`
-	What     string    `json:"what"`     // started, stopped, trouble, recovered, paused, resumed, reset, removed, redriven, discarded
+	What     string    `json:"what"`     // started, stopped, trouble, recovered, paused, resumed, reset, removed, redriven, retried, resent, discarded
 	Consumer string    `json:"consumer"` // "" if it is about none
 	EventID  string    `json:"event_id"` // "" if it is about none
 	Detail   string    `json:"detail"`
+	User     string    `json:"user,omitempty"`   // the operator, if known
+	Events   int64     `json:"events,omitempty"` // how many events an action on several has changed
 }
 
 // Note adds a happening to the history that no statement of the database adds by
@@ -36,18 +39,27 @@ func hasHistory(ctx context.Context, db *store.DB) (ok bool, err error) {
 	return ok, err
 }
 
-// ReadHistory returns the last limit entries after an entry, the oldest first.
+// ReadHistory returns the last limit entries after an entry, the oldest first. An action on
+// several events is one entry.
 func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
 	if ok, err := hasHistory(ctx, db); err != nil || !ok {
 		return nil, err
 	}
+	records, err := parked.HasRecords(ctx, db.Reader())
+	if err != nil {
+		return nil, err
+	}
+	columns, whole := `'', 0`, ``
+	if records {
+		columns, whole = `iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events`, ` AND part_of = 0`
+	}
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Happening) error {
 		var at int64
-		err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail)
+		err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events)
 		h.At = time.UnixMicro(at).UTC()
 		return err
-	}, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error FROM outlog_attempts
-		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
+	}, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error, `+columns+` FROM outlog_attempts
+		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '')`+whole+` ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
 	if err != nil {
 		return nil, fmt.Errorf("read history: %w", err)
 	}

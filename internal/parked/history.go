@@ -25,7 +25,7 @@ func (q Queue) Clear(ctx context.Context, tx *store.Tx, after int64, why string)
 // that the consumer handles them again.
 func (q Queue) Undiscard(ctx context.Context, tx *store.Tx, after int64, why string) error {
 	_, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET outcome = 'reset', error = ? || 'discarded: ' || error
-		WHERE consumer = ? AND position > ? AND outcome = 'discarded'`, why, q.Consumer, after)
+		WHERE consumer = ? AND position > ? AND event_id <> '' AND outcome = 'discarded'`, why, q.Consumer, after)
 	return err
 }
 

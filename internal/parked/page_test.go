@@ -25,7 +25,7 @@ func TestPassed(t *testing.T) {
 				err = r.queue.Fail(ctx, tx, &b[0], Failure{Attempt: 1, Dead: true, Error: "no"})
 			}
 			if err == nil {
-				_, err = r.queue.Discard(ctx, tx, b[0].EventID, "enough")
+				_, err = r.queue.Discard(ctx, tx, IsDead, Note{Reason: "enough"}, b[0].EventID)
 			}
 			return err
 		})

@@ -98,14 +98,14 @@ func TestLineMovesUp(t *testing.T) {
 	})
 	require.Equal(t, "dead blocked blocked", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
-		done, err := r.queue.Discard(ctx, tx, e[1].EventID, "enough")
-		require.True(t, done)
+		done, err := r.queue.Discard(ctx, tx, IsDead, Note{Reason: "enough"}, e[1].EventID)
+		require.Equal(t, 1, done)
 		return err
 	})
 	require.Equal(t, "retrying blocked", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
-		done, err := r.queue.Redrive(ctx, tx, e[2].EventID, "", nil)
-		require.False(t, done, "it is not dead")
+		done, err := r.queue.Redrive(ctx, tx, Note{}, e[2].EventID)
+		require.Zero(t, done, "it is not dead")
 		return err
 	})
 }
@@ -118,7 +118,7 @@ func TestRedrivenWaitsForEarlier(t *testing.T) {
 	require.Equal(t, "dead dead retrying", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
 		for _, i := range []int{1, 0} {
-			if _, err := r.queue.Redrive(ctx, tx, e[i].EventID, "", nil); err != nil {
+			if _, err := r.queue.Redrive(ctx, tx, Note{}, e[i].EventID); err != nil {
 				return err
 			}
 		}
@@ -145,7 +145,7 @@ func TestRunningEventMakesWay(t *testing.T) {
 		if err := r.queue.Start(ctx, tx, e[1].EventID, false); err != nil {
 			return err
 		}
-		_, err := r.queue.Redrive(ctx, tx, e[0].EventID, "", nil)
+		_, err := r.queue.Redrive(ctx, tx, Note{}, e[0].EventID)
 		return err
 	})
 	require.Equal(t, "blocked running", r.states("a"))

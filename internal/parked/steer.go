@@ -2,54 +2,189 @@ package parked
 
 import (
 	"context"
+	"database/sql"
+	"encoding/json"
+	"strings"
 
 	"outlog/outbox"
 	"outlog/store"
 )
 
-// note adds an operator's action on an event to the history. attempt is how many attempts
-// there had been, and text is the reason that the operator gave.
-func (q Queue) note(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int, outcome, text string, corrected []byte) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload)
-		VALUES (?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, attempt, outcome, text, tx.Now().UnixMicro(), corrected)
+// This file has the operator's actions. Each takes up to a few thousand
+// events, changes those that are in the expected state, and returns how many it changed. They
+// also work on a log without records (see HasRecords), except for Retry and Resend.
+
+// InvalidRows stands in the place of a consumer's name for rows of an application that cannot
+// become events.
+const InvalidRows = "intake:invalid"
+
+type actorKey struct{}
+
+// WithActor returns a context whose actions the history attributes to a user.
+func WithActor(ctx context.Context, user string) context.Context {
+	return context.WithValue(ctx, actorKey{}, user)
+}
+
+// Actor returns the user of WithActor, or "".
+func Actor(ctx context.Context) string {
+	user, _ := ctx.Value(actorKey{}).(string)
+	return user
+}
+
+// Note is what an action adds to the history of each event.
+type Note struct {
+	Reason  string
+	PartOf  int64  // the entry of NoteAction that stands for all events, or 0
+	Payload []byte // for Redrive: the consumer gets it from now on, see Corrected
+}
+
+// NoteAction adds one history entry for an action on several events, and returns its id. On a
+// log without records it does nothing and returns 0.
+func (q Queue) NoteAction(ctx context.Context, tx *store.Tx, outcome, reason string, events int64) (id int64, err error) {
+	if ok, err := HasRecords(ctx, tx); err != nil || !ok {
+		return 0, err
+	}
+	err = tx.QueryRowContext(ctx, `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?) RETURNING id`,
+		q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events).Scan(&id)
+	return id, err
+}
+
+// CountAction sets the number of events in an entry of NoteAction, and deletes an entry without any.
+func CountAction(ctx context.Context, tx *store.Tx, id, events int64) error {
+	if id == 0 {
+		return nil
+	}
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET events = ?2 WHERE id = ?1; DELETE FROM outlog_attempts WHERE id = ?1 AND events = 0`, id, events)
 	return err
 }
 
-// Redrive gives a dead event another chance: it is due now, with no attempt counted, or
-// blocked if an earlier one of its aggregate is parked. It reports false when the event
-// is not dead. With a payload, the consumer gets that one from now on, see Corrected.
-func (q Queue) Redrive(ctx context.Context, tx *store.Tx, eventID, reason string, payload []byte) (bool, error) {
-	it, err := q.dead(ctx, tx, eventID, "redriven", reason, payload)
-	if it == nil || err != nil {
-		return false, err
+// Sign attributes the consumer's newest history entry with one of some outcomes to the actor.
+// It is for entries that a trigger has written.
+func (q Queue) Sign(ctx context.Context, tx *store.Tx, outcomes ...string) error {
+	if ok, err := HasRecords(ctx, tx); err != nil || !ok {
+		return err
 	}
-	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?, delay_us = 0, deaths = 0, alone = 0
-		WHERE consumer = ? AND event_id = ?`, tx.Now().UnixMicro(), q.Consumer, eventID); err != nil {
-		return false, err
-	}
-	_, err = q.Block(ctx, tx, &it.Record)
-	return true, err
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET actor = ? WHERE id = (SELECT max(id) FROM outlog_attempts
+		WHERE consumer = ? AND event_id = '' AND outcome IN (SELECT value FROM json_each(?)))`, Actor(ctx), q.Consumer, jsonOf(outcomes))
+	return err
 }
 
-// Discard gives a dead event up for good and makes the next one of its aggregate due.
-// It reports false when the event is not dead.
-func (q Queue) Discard(ctx context.Context, tx *store.Tx, eventID, reason string) (bool, error) {
-	it, err := q.dead(ctx, tx, eventID, "discarded", reason, nil)
-	if it == nil || err != nil {
-		return false, err
+// Conditions on a row of outlog_parked.
+const (
+	// IsDead selects dead events.
+	IsDead = `state = 'dead'`
+	// AwaitsRetry selects events that were tried and wait for another attempt. It requires records.
+	AwaitsRetry = `state IN ('retrying', 'delayed') AND (failing_since > 0 OR cause = 'later')`
+)
+
+// listed selects the rows of consumer ?1 for the event ids in the JSON array ?2.
+const listed = `consumer = ?1 AND event_id IN (SELECT value FROM json_each(?2))`
+
+// note adds an outcome to the history of those events that meet a condition, and returns
+// their ids as a JSON array, and their number.
+func (q Queue) note(ctx context.Context, tx *store.Tx, eventIDs []string, condition, outcome string, n Note) (noted string, count int, err error) {
+	records, err := HasRecords(ctx, tx)
+	if err != nil {
+		return "", 0, err
 	}
-	_, err = q.Done(ctx, tx, eventID)
-	return true, err
+	columns, values, args := "", "", []any{q.Consumer, jsonOf(eventIDs), outcome, n.Reason, tx.Now().UnixMicro(), n.Payload}
+	if records {
+		columns, values, args = ", actor, part_of", ", ?7, ?8", append(args, Actor(ctx), n.PartOf)
+	}
+	ids, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
+		`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload`+columns+`)
+		SELECT consumer, event_id, position, attempts, ?3, ?4, ?5, ?6`+values+` FROM outlog_parked
+		WHERE `+listed+` AND (`+condition+`) IS TRUE RETURNING event_id`, args...) // IS TRUE keeps SQLite from reading all events of that state
+	return jsonOf(ids), len(ids), err
 }
 
-// dead returns a dead event after it has noted what becomes of it, nil if it is not dead.
-func (q Queue) dead(ctx context.Context, tx *store.Tx, eventID, outcome, reason string, payload []byte) (*Item, error) {
-	found, err := q.Get(ctx, tx, eventID)
-	if err != nil || len(found) == 0 || found[0].State != Dead {
-		return nil, err
+func jsonOf[T string | int64](list []T) string {
+	text, _ := json.Marshal(append([]T{}, list...)) // strings and numbers always encode
+	return string(text)
+}
+
+// Redrive gives dead events another chance: each is due now, with no attempt counted, or
+// blocked if an earlier one of its aggregate is parked.
+func (q Queue) Redrive(ctx context.Context, tx *store.Tx, n Note, eventIDs ...string) (int, error) {
+	ids, count, err := q.note(ctx, tx, eventIDs, IsDead, "redriven", n)
+	if err != nil || count == 0 {
+		return 0, err
 	}
-	it := &found[0]
-	return it, q.note(ctx, tx, &it.Record, it.Attempts, outcome, reason, payload)
+	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
+		WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
+		return 0, err
+	}
+	return count, q.lineUp(ctx, tx, ids)
+}
+
+// lineUp blocks those of some due events that another event of their aggregate precedes.
+func (q Queue) lineUp(ctx context.Context, tx *store.Tx, ids string) error {
+	const sameAggregate = `SELECT 1 FROM outlog_parked e WHERE e.aggregate_id = k.aggregate_id AND e.aggregate_type = k.aggregate_type AND e.consumer = ?1`
+	behind, err := store.All(ctx, tx, func(rows *sql.Rows, r *outbox.Record) error {
+		return rows.Scan(&r.EventID, &r.Position, &r.AggregateType, &r.AggregateID)
+	}, `SELECT event_id, position, aggregate_type, aggregate_id FROM outlog_parked k WHERE `+listed+` AND (
+		EXISTS (`+sameAggregate+` AND e.state IN ('blocked', 'retrying', 'delayed', 'dead') AND e.position < k.position)
+		OR EXISTS (`+sameAggregate+` AND e.state = 'running')) ORDER BY position`, q.Consumer, ids)
+	for i := 0; err == nil && i < len(behind); i++ {
+		_, err = q.Block(ctx, tx, &behind[i])
+	}
+	return err
+}
+
+// Retry makes events due now that wait for another attempt. Their attempts still count.
+func (q Queue) Retry(ctx context.Context, tx *store.Tx, n Note, eventIDs ...string) (int, error) {
+	ids, count, err := q.note(ctx, tx, eventIDs, AwaitsRetry, "retried", n)
+	if err == nil {
+		_, err = tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0 WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro())
+	}
+	return count, err
+}
+
+// Discard gives up events that meet a condition (IsDead, AwaitsRetry) for good, and makes the
+// next event of each aggregate due.
+func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n Note, eventIDs ...string) (int, error) {
+	ids, count, err := q.note(ctx, tx, eventIDs, condition, "discarded", n)
+	if err != nil || count == 0 {
+		return 0, err
+	}
+	lines, err := store.All(ctx, tx, func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) },
+		`SELECT DISTINCT aggregate_type, aggregate_id FROM outlog_parked k WHERE `+listed+` AND EXISTS (SELECT 1 FROM outlog_parked
+			WHERE consumer = ?1 AND aggregate_type = k.aggregate_type AND aggregate_id = k.aggregate_id AND state = 'blocked')`, q.Consumer, ids)
+	if err != nil {
+		return 0, err
+	}
+	// A probe can park an event ahead of the cursor. The inbox row keeps the consumer from sending it when it gets there.
+	_, err = tx.ExecContext(ctx, `INSERT OR IGNORE INTO outlog_inbox (consumer, event_id, position, applied_at)
+			SELECT consumer, event_id, position, ?3 FROM outlog_parked WHERE `+listed+` AND +position > (SELECT position FROM outlog_consumers WHERE name = ?1);
+		DELETE FROM outlog_parked WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro())
+	for i := 0; err == nil && i < len(lines); i++ {
+		_, err = q.Next(ctx, tx, lines[i])
+	}
+	return count, err
+}
+
+// Resend parks events of the log again that the consumer has finished, so that it sends them
+// once more, in order. It skips those that are parked. The caller must check that the consumer
+// is resendable, and that each event was delivered or discarded.
+func (q Queue) Resend(ctx context.Context, tx *store.Tx, n Note, positions ...int64) (int, error) {
+	eventIDs, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
+		`INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at)
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'retrying', ?3, ?3 FROM outbox
+		WHERE position IN (SELECT value FROM json_each(?2)) RETURNING event_id`, q.Consumer, jsonOf(positions), tx.Now().UnixMicro())
+	if err != nil {
+		return 0, err
+	}
+	ids, count, err := q.note(ctx, tx, eventIDs, "1", "resent", n)
+	if err != nil {
+		return 0, err
+	}
+	if _, err := tx.ExecContext(ctx, strings.Join([]string{
+		`DELETE FROM outlog_inbox WHERE ` + listed,
+		`UPDATE outlog_attempts SET outcome = 'reset', error = 'discarded: ' || error WHERE ` + listed + ` AND outcome = 'discarded'`,
+	}, ";"), q.Consumer, ids); err != nil {
+		return 0, err
+	}
+	return count, q.lineUp(ctx, tx, ids)
 }
 
 // Nudge ends the back-off of the whole consumer, also if another process runs it. It does

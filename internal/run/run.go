@@ -182,6 +182,8 @@ func (r *Runner) handler() http.Handler {
 	ops.Routes(mux, r.node)
 	r.targets.Routes(mux)
 	intake.PostHandler(mux, r.node.Store(), r.node.Log(), r.o.Logger.With("component", "http"))
-	h := web.Guard(web.Trace(r.o.TracerProvider, web.Mux(mux)), r.config.Access)
+	access := r.config.Access
+	access.Scoped = scopedToken(r.targets, "")
+	h := web.Guard(r.withTargets(web.Trace(r.o.TracerProvider, web.Mux(mux))), access)
 	return web.Recover(r.o.Logger.With("component", "http"), h)
 }

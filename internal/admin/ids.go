@@ -1,0 +1,51 @@
+package admin
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"outlog/store"
+)
+
+// idPrefix matches the beginning of an event id that is long enough to mean one, as a narrow
+// terminal may cut it.
+var idPrefix = regexp.MustCompile(`^[0-7][0-9A-HJKMNP-TV-Z]{7,24}$`)
+
+// EventIDs returns the ids of the events that a text names: the event with that id, else those
+// made from rows with that id of the application's, else up to two whose id begins with it. Of
+// several with that beginning it prefers those that are parked.
+func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) {
+	read := func(query string, args ...any) ([]string, error) {
+		return store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
+	}
+	ids, err := read(`SELECT event_id FROM outbox WHERE event_id = ?`, strings.ToUpper(text))
+	prefix := strings.ToUpper(strings.TrimSuffix(text, "…"))
+	if err != nil || len(ids) > 0 || !idPrefix.MatchString(prefix) {
+		return ids, err
+	}
+	const begins = `event_id > ?1 AND event_id < ?1 || '~'`
+	ids, err = read(`SELECT DISTINCT event_id FROM outlog_consumers c CROSS JOIN outlog_parked k ON k.consumer = c.name WHERE `+begins+` LIMIT 2`, prefix)
+	if err == nil && len(ids) == 0 {
+		ids, err = read(`SELECT event_id FROM outbox WHERE `+begins+` LIMIT 2`, prefix)
+	}
+	return ids, err
+}
+
+// OneEventID is EventIDs for an action, which needs exactly one. If the text names no event in
+// the log, it returns the text in upper case, which may be the id of an invalid row.
+func OneEventID(ctx context.Context, db *store.DB, text string) (string, error) {
+	if text == "" {
+		return "", nil
+	}
+	ids, err := EventIDs(ctx, db, text)
+	switch {
+	case err != nil || len(ids) == 0:
+		return strings.ToUpper(text), err
+	case len(ids) > 1:
+		return "", fmt.Errorf("%s matches several events, such as %s and %s; give the whole id of one", text, ids[0], ids[1])
+	}
+	return ids[0], nil
+}

@@ -1,0 +1,130 @@
+package admin
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/parked"
+	"outlog/store"
+)
+
+// Resendable reports whether a consumer can get an event twice: all its routes have external
+// effects, as those of a target have.
+func Resendable(ctx context.Context, q store.Querier, name string) (is bool, err error) {
+	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
+		return false, err
+	}
+	_, err = store.Found(q.QueryRowContext(ctx, `SELECT resendable FROM outlog_consumers WHERE name = ?`, name), &is)
+	return is, err
+}
+
+func checkResendable(ctx context.Context, q store.Querier, name string) error {
+	if err := CheckKnown(ctx, q, name); err != nil {
+		return err
+	}
+	is, err := Resendable(ctx, q, name)
+	if err == nil && !is {
+		err = fmt.Errorf("%w: %s applies events in the database, or an older version runs it; `outlog consumers reset` can move it back", ErrResend, name)
+	}
+	return err
+}
+
+// Resend sends an event to a consumer again, with the same id. It reports false unless the
+// event was delivered or given up there.
+//
+// Errors: ErrResend, ErrNoReason for one that is too long, outbox.ErrNotFound,
+// consumer.ErrUnknown, or the store's.
+func Resend(ctx context.Context, db *store.DB, name, eventID, reason string) (bool, error) {
+	if err := checkResendable(ctx, db.Reader(), name); err != nil {
+		return false, err
+	}
+	x, err := ExplainEvent(ctx, db, eventID)
+	if err != nil || !slices.ContainsFunc(x.Consumers, func(f Fate) bool { return f.Name == name && f.Finished() }) {
+		return false, err
+	}
+	n, err := resend(ctx, db, name, []int64{x.Position}, reason)
+	return n == 1, err
+}
+
+// Finished reports whether the event was delivered or given up.
+func (f *Fate) Finished() bool { return f.State == "applied" || f.State == "discarded" }
+
+func resend(ctx context.Context, db *store.DB, name string, positions []int64, reason string) (int, error) {
+	if len(reason) > MaxReasonBytes {
+		return 0, ErrNoReason
+	}
+	events := make([]selected, len(positions))
+	for i, p := range positions {
+		events[i] = selected{consumer: name, position: p}
+	}
+	n, err := bulk{"resent", parked.Note{Reason: reason}, func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+		if err := CheckKnown(ctx, tx, name); err != nil { // it may have been removed since
+			return 0, err
+		}
+		some := make([]int64, len(part))
+		for i, e := range part {
+			some[i] = e.position
+		}
+		n, err := q.Resend(ctx, tx, note, some...)
+		if err != nil {
+			return 0, err
+		}
+		return n, q.Nudge(ctx, tx)
+	}}.run(ctx, db, events)
+	if err != nil {
+		return n, fmt.Errorf("resend: %w", err)
+	}
+	return n, nil
+}
+
+// Replay selects the events of a period that were delivered to a consumer. Events that are
+// waiting, failing, dead or given up stay as they are.
+type Replay struct {
+	Consumer     string
+	Since, Until time.Time // when they were appended; Until may be zero
+	Shown        *Shown    // limits the selection to what Preview has counted; nil: no limit
+}
+
+// wasDelivered is the condition that consumer c has delivered or applied event o. It is the
+// state "applied" of consumer.Outcomes, for events up to the cursor.
+var wasDelivered = `o.position > c.start_position AND o.position <= c.position AND ` + consumer.Takes("o.type", "c.types") + `
+	AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id)
+	AND NOT EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = c.name AND h.event_id = o.event_id AND h.outcome = 'discarded')
+	AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = c.name AND (s.type IN ('', o.type) OR o.type GLOB s.type)
+		AND o.position > s.after_position AND o.position <= s.through_position)`
+
+// Preview returns the events that Run would send. It reads all events of the period.
+// Errors: ErrResend, consumer.ErrUnknown, or the store's.
+func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
+	q := db.Reader()
+	if err := checkResendable(ctx, q, r.Consumer); err != nil {
+		return nil, err
+	}
+	until := int64(math.MaxInt64)
+	if !r.Until.IsZero() {
+		until = r.Until.UnixMicro()
+	}
+	lowest, beyond, err := Search{Since: r.Since, Until: r.Until}.span(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	positions, err := store.All(ctx, q, func(rows *sql.Rows, p *int64) error { return rows.Scan(p) },
+		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ? AND o.position >= ? AND o.position < ?
+		AND o.created_at BETWEEN ? AND ? AND `+wasDelivered+` ORDER BY o.position`, r.Consumer, lowest, beyond, r.Since.UnixMicro(), until)
+	return &Shown{positions: slices.DeleteFunc(positions, func(p int64) bool { return !r.Shown.hasEvent(p) })}, err
+}
+
+// Run sends the events again, in order per aggregate, and returns how many there are.
+// Errors: those of Preview, and ErrNoReason for one that is too long.
+func (r Replay) Run(ctx context.Context, db *store.DB, reason string) (int, error) {
+	events, err := r.Preview(ctx, db)
+	if err != nil {
+		return 0, err
+	}
+	return resend(ctx, db, r.Consumer, events.positions, reason)
+}

@@ -1,0 +1,43 @@
+package admin
+
+import (
+	"context"
+	"errors"
+
+	"outlog/internal/intake"
+	"outlog/store"
+)
+
+// IsRun reports whether a log is that of `outlog run`: it imports rows, and its consumers are targets.
+func IsRun(ctx context.Context, q store.Querier) (bool, error) {
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'intake_sources'`), new(int))
+}
+
+// InvalidRows returns the application's rows that cannot become events, oldest first.
+func InvalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
+	if is, err := IsRun(ctx, db.Reader()); !is {
+		return nil, err
+	}
+	return intake.ListHeld(ctx, db, 0)
+}
+
+// FindRow returns the first row with an event id or aggregate id that is not in the log,
+// because it is invalid or waits for an invalid one.
+func FindRow(ctx context.Context, db *store.DB, id string) (h intake.Held, found bool, err error) {
+	if is, err := IsRun(ctx, db.Reader()); !is {
+		return h, false, err
+	}
+	return intake.FindHeld(ctx, db, id)
+}
+
+// eachRow acts on rows one by one, and skips those that are no longer invalid.
+func eachRow(ids []string, do func(id string) (int64, error)) (done int64, err error) {
+	for _, id := range ids {
+		n, err := do(id)
+		if err != nil && !errors.Is(err, intake.ErrNotHeld) {
+			return done, err
+		}
+		done += n
+	}
+	return done, nil
+}

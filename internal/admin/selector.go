@@ -1,0 +1,208 @@
+package admin
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"slices"
+
+	"outlog/internal/intake"
+	"outlog/internal/parked"
+	"outlog/internal/retry"
+	"outlog/store"
+)
+
+// Selector selects failed deliveries and invalid rows. Set exactly one of EventID, Fingerprint,
+// Consumer and All, except that Consumer may also narrow the first two. The consumer
+// parked.InvalidRows stands for the invalid rows.
+type Selector struct {
+	EventID     string
+	Fingerprint string
+	Consumer    string
+	All         bool
+	// States limits the selection. Zero: the action's default.
+	States States
+	// Shown limits the selection to what a preview for the same Consumer has counted. nil: no limit.
+	Shown *Shown
+}
+
+// States is a set of states of a delivery.
+type States int
+
+// The states that an action can select.
+const (
+	Dead     States = 1 << iota // no further attempt is planned; also invalid rows
+	Retrying                    // it was tried, and waits for another attempt
+)
+
+// Shown is the set of deliveries or rows that a preview has counted.
+type Shown struct {
+	positions []int64  // sorted
+	rows      []string // sorted
+}
+
+// Len returns the size of the set.
+func (s *Shown) Len() int { return len(s.positions) + len(s.rows) }
+
+func (s *Shown) hasEvent(position int64) bool { return s == nil || inSorted(s.positions, position) }
+func (s *Shown) hasRow(id string) bool        { return s == nil || inSorted(s.rows, id) }
+
+func inSorted[T int64 | string](list []T, v T) bool {
+	_, found := slices.BinarySearch(list, v)
+	return found
+}
+
+// Check returns ErrSelector for an empty or ambiguous selector.
+func (s Selector) Check() error {
+	n := 0
+	for _, given := range []bool{s.EventID != "", s.Fingerprint != "", s.All, s.Consumer != "" && s.EventID == "" && s.Fingerprint == ""} {
+		if given {
+			n++
+		}
+	}
+	if n != 1 {
+		return ErrSelector
+	}
+	return nil
+}
+
+// selected is a delivery that a selector matched. Its state may have changed since.
+type selected struct {
+	consumer, eventID string
+	position          int64
+	dead              bool
+}
+
+// selection is everything that a selector matched.
+type selection struct {
+	events []selected // by consumer and position
+	rows   []string   // event ids of invalid rows
+	// states is the condition on outlog_parked that the events met.
+	states string
+}
+
+// condition returns the states as a condition on outlog_parked. A log that an older service
+// owns does not record which events wait for a retry.
+func (s States) condition(ctx context.Context, q store.Querier) (string, error) {
+	records, err := parked.HasRecords(ctx, q)
+	switch {
+	case s&Retrying == 0 || !records && s&Dead != 0:
+		return parked.IsDead, err
+	case !records:
+		return "0", err
+	case s&Dead == 0:
+		return parked.AwaitsRetry, err
+	}
+	return "(" + parked.IsDead + " OR " + parked.AwaitsRetry + ")", err
+}
+
+// read returns what the selector matches now. An event that never failed and a consumer that
+// never ran are errors; an event in another state is not.
+func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err error) {
+	if err := s.Check(); err != nil {
+		return found, err
+	}
+	q := db.Reader()
+	if found.states, err = s.States.condition(ctx, q); err != nil {
+		return found, err
+	}
+	events, err := store.All(ctx, q, func(rows *sql.Rows, e *selected) error {
+		return rows.Scan(&e.consumer, &e.eventID, &e.position, &e.dead)
+	}, `SELECT consumer, event_id, position, state = 'dead' FROM outlog_parked WHERE `+s.where()+` AND `+found.states+` ORDER BY consumer, position`, s.args()...)
+	if err != nil {
+		return found, err
+	}
+	found.events = slices.DeleteFunc(events, func(e selected) bool { return !s.Shown.hasEvent(e.position) })
+	if s.States&Dead != 0 {
+		rows, err := s.invalidRows(ctx, db)
+		if err != nil {
+			return found, err
+		}
+		for _, h := range rows {
+			found.rows = append(found.rows, h.EventID)
+		}
+	}
+	if len(found.events)+len(found.rows) == 0 {
+		err = s.checkKnown(ctx, db)
+	}
+	return found, err
+}
+
+// where returns the selector, without its states, as a condition on outlog_parked for args.
+func (s Selector) where() string {
+	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
+	if s.Consumer != "" {
+		where = `consumer = ?3`
+	}
+	if s.EventID != "" {
+		return where + ` AND event_id = ?1 AND ?2 = ''`
+	}
+	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
+}
+
+func (s Selector) args() []any { return []any{s.EventID, s.Fingerprint, s.Consumer} }
+
+// invalidRows returns the selected rows that wait for an operator.
+func (s Selector) invalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
+	if s.Consumer != "" && s.Consumer != parked.InvalidRows {
+		return nil, nil
+	}
+	rows, err := InvalidRows(ctx, db)
+	return slices.DeleteFunc(rows, func(h intake.Held) bool {
+		return h.State != parked.Dead || s.EventID != "" && h.EventID != s.EventID ||
+			s.Fingerprint != "" && retry.Fingerprint(0, h.Reason) != s.Fingerprint || !s.Shown.hasRow(h.EventID)
+	}), err
+}
+
+// checkKnown returns an error for an unknown consumer, or an event that is not in the log.
+func (s Selector) checkKnown(ctx context.Context, db *store.DB) error {
+	if err := checkPlace(ctx, db.Reader(), s.Consumer); err != nil || s.EventID == "" {
+		return err
+	}
+	var known bool
+	err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) c
+			LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.event_id = ?1
+			LEFT JOIN outlog_attempts h ON h.consumer = c.name AND h.event_id = ?1
+			WHERE k.event_id IS NOT NULL OR h.event_id IS NOT NULL)`, s.EventID).Scan(&known)
+	if err != nil || known {
+		return err
+	}
+	why, err := whyNotEvent(ctx, db, s)
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: %s; %s", ErrNotFound, s.EventID, why)
+}
+
+// Preview is what an action would change.
+type Preview struct {
+	Dead, Retrying, Rows int64
+	Blocked              int64  // later events of their aggregates, or later rows, that wait for them
+	Shown                *Shown // makes the action change no others
+}
+
+// Total returns how many deliveries and rows the action would change.
+func (p Preview) Total() int64 { return p.Dead + p.Retrying + p.Rows }
+
+// Preview counts what a selector with a Consumer and States matches. Its cost grows with the
+// number of the matched events plus that of the blocked ones.
+func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err error) {
+	found, err := s.read(ctx, db)
+	if err != nil {
+		return p, err
+	}
+	p.Rows, p.Shown = int64(len(found.rows)), &Shown{rows: slices.Sorted(slices.Values(found.rows))}
+	for _, e := range found.events {
+		p.Shown.positions = append(p.Shown.positions, e.position)
+		if e.dead {
+			p.Dead++
+		} else {
+			p.Retrying++
+		}
+	}
+	err = db.Reader().QueryRowContext(ctx, `SELECT coalesce(sum((SELECT count(*) FROM outlog_parked b WHERE b.aggregate_id = m.aggregate_id
+			AND b.aggregate_type = m.aggregate_type AND b.consumer = ?3 AND b.state = 'blocked' AND b.position > m.first)), 0)
+		FROM (SELECT aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+` AND `+found.states+`
+			GROUP BY +aggregate_id, aggregate_type) m`, s.args()...).Scan(&p.Blocked)
+	return p, err
+}

@@ -1,0 +1,291 @@
+package admin_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/health"
+	"outlog/internal/parked"
+	"outlog/internal/testkit"
+	"outlog/node"
+	"outlog/outbox"
+)
+
+// failing marks the retrying events of all consumers as failed, with a retry in the far future.
+func (r *rig) failing() {
+	r.exec(`UPDATE outlog_parked SET failing_since = 1, cause = 'failed', next_attempt_at = 1 << 60 WHERE state = 'retrying'`)
+}
+
+// TestWhatAnActionSelects: redrive includes retrying events; discard does only by id or when
+// asked to, and never takes a running, blocked or scheduled event.
+func TestWhatAnActionSelects(t *testing.T) {
+	t.Parallel()
+	const before = "a/1 dead, b/1 retrying, b/2 blocked, c/1 running, d/1 delayed"
+	for _, c := range []struct {
+		name, event string
+		states      admin.States
+		n           int
+		after, why  string
+	}{
+		{name: "all", n: 1, after: "b/1 retrying, b/2 blocked, c/1 running, d/1 delayed"},
+		{name: "all with retrying", states: admin.Dead | admin.Retrying, n: 2, after: "b/2 retrying, c/1 running, d/1 delayed"},
+		{name: "retrying by id", event: "b/1", n: 1, after: "a/1 dead, b/2 retrying, c/1 running, d/1 delayed"},
+		{name: "blocked", event: "b/2", after: before, why: "mail: waiting for the earlier event"},
+		{name: "running", event: "c/1", after: before, why: "mail: an attempt is running"},
+		{name: "scheduled", event: "d/1", after: before, why: "mail: scheduled for later"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			r := newRig(t)
+			r.append("a", "b", "b", "c", "d")
+			r.park("mail", strings.Split(before, ", ")...)
+			r.failing()
+			r.exec(`UPDATE outlog_parked SET last_error = ? WHERE state = 'delayed'`, outbox.WaitsForTime)
+			s := admin.Selector{All: true, States: c.states}
+			if c.event != "" {
+				s = admin.Selector{EventID: r.id(c.event)}
+			}
+			n, err := admin.Discard(t.Context(), r.op, s, "test order")
+			require.NoError(t, err)
+			require.Equal(t, c.n, n)
+			require.Equal(t, c.after, r.parked("mail"))
+			if c.why != "" {
+				why, err := admin.WhyUnchanged(t.Context(), r.op, s)
+				require.NoError(t, err)
+				require.Contains(t, why, c.why)
+				n, err = admin.Redrive(t.Context(), r.op, s, "")
+				require.NoError(t, err)
+				require.Zero(t, n)
+			}
+		})
+	}
+}
+
+// TestGivingUpADeadEventSparesOtherTargets: where the same event may still succeed, it stays.
+func TestGivingUpADeadEventSparesOtherTargets(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.append("a")
+	r.park("mail", "a/1 dead")
+	r.park("crm", "a/1 retrying")
+	r.failing()
+	n, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "no address")
+	require.NoError(t, err)
+	require.Equal(t, []any{1, "", "a/1 retrying"}, []any{n, r.parked("mail"), r.parked("crm")})
+	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{All: true})
+	require.NoError(t, err)
+	require.Contains(t, why, "1 is waiting for a retry; add --retrying")
+
+	resumed, retried, err := admin.Wake(t.Context(), r.op, "crm", "")
+	require.NoError(t, err)
+	require.Equal(t, []any{false, 1}, []any{resumed, retried})
+	require.Equal(t, "1 10", r.ask(`SELECT (next_attempt_at < 1 << 60) || ' ' || attempts FROM outlog_parked`), "it is due, and keeps its attempts")
+	require.Equal(t, "crm mail", r.ask(`SELECT group_concat(name, ' ' ORDER BY nudged_at = 0, name) FROM outlog_consumers`))
+	require.Equal(t, "1", r.ask(`SELECT count(*) FROM outlog_consumers WHERE nudged_at > 0`))
+}
+
+// TestActionOnWhatWasShown: events that die after the preview stay, and an action of several
+// transactions is one entry in the history, with its user.
+func TestActionOnWhatWasShown(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	const shown, later = 1200, 5
+	var aggregates []string
+	for i := range shown + later {
+		aggregates = append(aggregates, strconv.Itoa(i))
+	}
+	r.append(append(aggregates, "7", "7")...)
+	r.known("mail")
+	die := func(where string) {
+		r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+			SELECT 'mail', event_id, position, aggregate_type, aggregate_id, iif(aggregate_version = 1, 'dead', 'blocked'), 0 FROM outbox WHERE ` + where)
+	}
+	die("position > 5")
+	s := admin.Selector{Consumer: "mail", States: admin.Dead}
+	p, err := s.Preview(t.Context(), r.op)
+	require.NoError(t, err)
+	require.Equal(t, []int64{shown, 2}, []int64{p.Total(), p.Blocked})
+	die("position <= 5")
+
+	s.Shown = p.Shown
+	for _, want := range []int{shown, 0} {
+		n, err := admin.Discard(parked.WithActor(t.Context(), "ada"), r.op, s, "load test")
+		require.NoError(t, err)
+		require.Equal(t, want, n)
+	}
+	require.Equal(t, "0/1 dead, 1/1 dead, 2/1 dead, 3/1 dead, 4/1 dead, 7/2 retrying, 7/3 blocked", r.parked("mail"))
+	list, err := health.ReadHistory(t.Context(), r.op, 0, 100)
+	require.NoError(t, err)
+	require.Len(t, list, 1)
+	require.Equal(t, health.Happening{ID: list[0].ID, At: list[0].At, What: "discarded", Consumer: "mail", Detail: "load test", User: "ada", Events: shown}, list[0])
+	require.Equal(t, "discarded 0", r.history("mail", "100/1"), "each event keeps its own proof")
+}
+
+// TestEventIDs: the beginning of an id names its event, unless several share it.
+func TestEventIDs(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.append("a", "b")
+	a := r.id("a/1")
+	for _, text := range []string{a, strings.ToLower(a)} {
+		id, err := admin.OneEventID(t.Context(), r.op, text)
+		require.NoError(t, err)
+		require.Equal(t, a, id)
+	}
+	if r.id("b/1")[:8] == a[:8] { // unless a second has begun between them
+		_, err := admin.OneEventID(t.Context(), r.op, a[:8])
+		require.ErrorContains(t, err, "matches several events")
+	}
+	r.park("mail", "a/1 dead")
+	id, err := admin.OneEventID(t.Context(), r.op, a[:8]+"…")
+	require.NoError(t, err)
+	require.Equal(t, a, id, "only one of them is parked")
+}
+
+// TestParseSince: each form in which outlog prints a time is accepted.
+func TestParseSince(t *testing.T) {
+	now := time.Date(2026, 12, 1, 3, 30, 0, 0, time.UTC)
+	for text, want := range map[string]string{
+		"2026-12-01T03:10:47Z": "12-01 03:10:47", "2026-12-01T04:10:47.5+01:00": "12-01 03:10:47", "2026-12-01 03:10:47": "12-01 03:10:47",
+		"2026-12-01 03:10 UTC": "12-01 03:10:00", "2026-11-30": "11-30 00:00:00", "03:10:47": "12-01 03:10:47", "04:24 UTC": "11-30 04:24:00",
+		"1h05m ago": "12-01 02:25:00", "2d": "11-29 03:30:00",
+	} {
+		at, err := admin.ParseSince(text, now)
+		require.NoError(t, err, text)
+		require.Equal(t, want, at.UTC().Format("01-02 15:04:05"), text)
+	}
+	for _, text := range []string{"", "soon", "-1h", "2026-13-01", "25:00"} {
+		_, err := admin.ParseSince(text, now)
+		require.ErrorContains(t, err, "invalid time", text)
+	}
+}
+
+// TestRandomSteering acts at random on a running target whose retries are an hour apart. A ledger
+// counts what the actions report. After the repair and one redrive, each event must have arrived
+// exactly as often as the ledger says, and for the first time in the order of its aggregate.
+func TestRandomSteering(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(uint64(testkit.Seed(t)), 0))
+	r, ctx := newRig(t), t.Context()
+	var mu sync.Mutex
+	broken, arrived := map[string]error{}, []string{}
+	send := func(_ context.Context, e consumer.Event[string]) error {
+		mu.Lock()
+		defer mu.Unlock()
+		name := fmt.Sprintf("%s/%d", e.AggregateID, e.AggregateVersion)
+		if broken[name] == nil {
+			arrived = append(arrived, name)
+		}
+		return broken[name]
+	}
+	r.known("other")
+	r.run(node.Options{NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)}, consumer.Options{Name: "crm", Start: consumer.Beginning,
+		Poll: 10 * time.Millisecond, BackoffMin: time.Hour, BackoffMax: time.Hour, Routes: []consumer.Route{consumer.Do("Placed", send)}})
+	r.eventually("1", `SELECT count(*) FROM outlog_consumers WHERE resendable`)
+	_, err := admin.Resend(ctx, r.op, "other", "", "")
+	require.ErrorIs(t, err, admin.ErrResend)
+
+	var events []string
+	owed, versions, reordered := map[string]int{}, map[string]int{}, map[string]bool{}
+	done := map[string]int{}
+	for step := range 300 {
+		if step%3 == 0 {
+			aggregate := string(rune('a' + random.IntN(12)))
+			versions[aggregate]++
+			name := fmt.Sprintf("%s/%d", aggregate, versions[aggregate])
+			mu.Lock()
+			broken[name] = []error{errors.New("500"), consumer.Permanent(errors.New("400")), nil, nil, nil}[random.IntN(5)]
+			mu.Unlock()
+			r.append(aggregate)
+			events, owed[name] = append(events, name), 1
+			r.eventually("1", `SELECT position = (SELECT max(position) FROM outbox) OR ? FROM outlog_consumers WHERE name = 'crm'`, step > 30)
+			continue
+		}
+		name := events[random.IntN(len(events))]
+		s := admin.Selector{EventID: r.id(name), Consumer: "crm"}
+		switch random.IntN(3) {
+		case 0:
+			mu.Lock()
+			broken[name] = nil
+			mu.Unlock()
+			_, err = admin.Redrive(ctx, r.op, s, "")
+		case 1:
+			var n int
+			n, err = admin.Discard(ctx, r.op, s, "enough")
+			owed[name], done["discard"], reordered[name] = owed[name]-n, done["discard"]+n, reordered[name] || n > 0
+		default:
+			var ok bool
+			if ok, err = admin.Resend(ctx, r.op, "crm", s.EventID, ""); ok {
+				owed[name]++
+				done["resend"]++
+			}
+		}
+		if !errors.Is(err, admin.ErrNotFound) {
+			require.NoError(t, err)
+		}
+	}
+	require.Positive(t, done["discard"])
+	require.Positive(t, done["resend"])
+
+	mu.Lock()
+	clear(broken)
+	mu.Unlock()
+	r.eventually("0", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
+	const left = `SELECT (SELECT count(*) FROM outlog_parked) + (SELECT max(position) FROM outbox) - position FROM outlog_consumers WHERE name = 'crm'`
+	_, err = admin.Redrive(ctx, r.op, admin.Selector{All: true}, "")
+	require.NoError(t, err)
+	r.eventually("0", left)
+
+	replay := admin.Replay{Consumer: "crm", Since: time.Unix(1, 0)}
+	replay.Shown, err = replay.Preview(ctx, r.op)
+	require.NoError(t, err)
+	var replayed []string
+	for _, name := range events {
+		if r.ask(`SELECT count(*) FROM outlog_attempts WHERE event_id = ? AND outcome = 'discarded'`, r.id(name)) == "0" {
+			replayed = append(replayed, name)
+			owed[name]++
+		}
+	}
+	r.append("after the preview")
+	owed["after the preview/1"] = 1
+	r.eventually("0", left)
+	mu.Lock()
+	before := len(arrived)
+	mu.Unlock()
+	n, err := replay.Run(ctx, r.op, "")
+	require.NoError(t, err)
+	require.Len(t, replayed, n)
+	r.eventually("0", left)
+
+	mu.Lock()
+	defer mu.Unlock()
+	inOrder := func(list []string) {
+		seen, last := map[string]bool{}, map[string]int{}
+		for _, name := range list {
+			aggregate, text, _ := strings.Cut(name, "/")
+			version, _ := strconv.Atoi(text)
+			if !seen[name] && !reordered[name] {
+				require.Greater(t, version, last[aggregate], "%s in %v", name, list)
+				seen[name], last[aggregate] = true, version
+			}
+		}
+	}
+	inOrder(arrived)
+	inOrder(arrived[before:])
+	for name, want := range owed {
+		require.Len(t, slices.DeleteFunc(slices.Clone(arrived), func(a string) bool { return a != name }), want, name)
+	}
+	r.exec(`DELETE FROM outlog_consumers WHERE name = 'other'`)
+}

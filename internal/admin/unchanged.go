@@ -1,0 +1,87 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"outlog/internal/health"
+	"outlog/internal/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// WhyUnchanged says why Redrive, Discard or Resend found nothing to change for a selector.
+func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error) {
+	if s.EventID != "" {
+		return whyNotEvent(ctx, db, s)
+	}
+	s.States, s.Shown = Retrying, nil
+	found, err := s.read(ctx, db)
+	switch {
+	case err != nil:
+		return "", err
+	case len(found.events) > 0:
+		return fmt.Sprintf("no selected event is dead, but %s for a retry; add --retrying to include them",
+			health.Count(int64(len(found.events)), "is waiting", "are waiting")), nil
+	case s.Fingerprint != "":
+		return "no event with this error is dead or waiting for a retry; `outlog dead list --group --retrying` shows the errors", nil
+	}
+	return "no event is dead or waiting for a retry", nil
+}
+
+// whyNotEvent describes the state of the selected event at each selected consumer.
+func whyNotEvent(ctx context.Context, db *store.DB, s Selector) (string, error) {
+	x, err := ExplainEvent(ctx, db, s.EventID)
+	if errors.Is(err, outbox.ErrNotFound) {
+		h, held, err := FindRow(ctx, db, s.EventID)
+		switch {
+		case held && h.State == parked.Blocked:
+			return "its row waits for an earlier, invalid row of its aggregate", nil
+		case held && h.State != parked.Dead:
+			return "its row is already being read again", nil
+		}
+		return "`outlog dead list` shows them", err
+	}
+	var states []string
+	for _, f := range x.Consumers {
+		if s.Consumer == "" || s.Consumer == f.Name {
+			states = append(states, f.Name+": "+f.Describe())
+		}
+	}
+	if len(states) == 0 {
+		return "the event is not dead or waiting for a retry there", err
+	}
+	return strings.Join(states, "; "), nil
+}
+
+// Describe says in a few words what the state of the delivery is.
+func (f *Fate) Describe() string {
+	switch p := f.Parked; {
+	case p == nil && f.State == "pending" && f.Paused:
+		return "not tried yet, because it is paused"
+	case p == nil:
+		return finishedStates[f.State]
+	case p.State == parked.Blocked && f.WaitsFor != nil:
+		return "waiting for the earlier event " + f.WaitsFor.EventID + " of its aggregate"
+	case p.State == parked.Running:
+		return "an attempt is running; try again when it has ended"
+	case p.State == parked.Dead:
+		return "dead"
+	case p.LastError == outbox.WaitsForTime:
+		return "scheduled for later by its not_before header"
+	case f.Failing:
+		return "waiting for a retry"
+	}
+	return "waiting for its turn"
+}
+
+// finishedStates describes each state of a consumer.Outcome other than parked.
+var finishedStates = map[string]string{
+	"applied":     "already delivered",
+	"discarded":   "already given up",
+	"skipped":     "skipped",
+	"pending":     "not tried yet",
+	"passed_over": "it does not receive this type, or started after this event",
+}
