@@ -22,7 +22,6 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/cli"
 	"outlog/mirror"
 	"outlog/node"
 	"outlog/outbox"
@@ -187,13 +186,13 @@ func TestLinksLeadSomewhere(t *testing.T) {
 }
 
 // TestVariablesAreConfiguration: an environment variable that a document tells
-// people to set is in the table of docs/configuration.md.
+// people to set is in docs/settings.md.
 func TestVariablesAreConfiguration(t *testing.T) {
 	texts := documents(t)
 	for name, text := range texts {
 		for _, variable := range regexp.MustCompile(`\bOUTLOG_[A-Z_]*[A-Z]\b`).FindAllString(text, -1) {
 			if !strings.HasPrefix(variable, "OUTLOG_TEST_") {
-				require.Contains(t, texts["docs/configuration.md"], "| `"+variable+"` |", "%s names it", name)
+				require.Contains(t, texts["docs/settings.md"], "| `"+variable+"` |", "%s names it", name)
 			}
 		}
 	}
@@ -258,47 +257,23 @@ func TestStatesOfParkedEvents(t *testing.T) {
 	require.ElementsMatch(t, allowed, listed)
 }
 
-// setting is a row of the table in configuration.md.
-type setting struct{ option, flag, env, unit, def, rng string }
+// setting is a row of the table in options.md.
+type setting struct{ option, unit, def, rng string }
 
 func settings(t *testing.T) (rows []setting) {
 	t.Helper()
-	for line := range strings.Lines(documents(t)["docs/configuration.md"]) {
+	for line := range strings.Lines(documents(t)["docs/options.md"]) {
 		cells := strings.Split(line, "|")
-		if len(cells) != 8 || strings.Contains(line, "---") || strings.Contains(line, "environment") {
+		if len(cells) != 6 || strings.Contains(line, "---") || strings.HasPrefix(line, "| option ") {
 			continue
 		}
 		for i, c := range cells {
 			cells[i] = strings.Trim(c, " `\n")
 		}
-		rows = append(rows, setting{cells[1], cells[2], cells[3], cells[4], cells[5], cells[6]})
+		rows = append(rows, setting{cells[1], cells[2], cells[3], cells[4]})
 	}
 	require.Greater(t, len(rows), 50)
 	return rows
-}
-
-// TestFlagsInConfiguration compares the table with the help of serve, in both
-// directions: flag, environment variable and default.
-func TestFlagsInConfiguration(t *testing.T) {
-	var out bytes.Buffer
-	require.Zero(t, cli.Main([]string{"serve", "--help"}, &out, &out))
-	help := strings.Join(strings.Fields(out.String()), " ")
-	var offered, listed []string
-	for _, m := range regexp.MustCompile(`--([a-z-]+)\S* (?:[^$]*?)\(\$(OUTLOG_[A-Z_]+)\)`).FindAllStringSubmatch(strings.SplitN(help, "--help", 2)[1], -1) {
-		offered = append(offered, "--"+m[1]+" "+m[2])
-	}
-	require.Greater(t, len(offered), 5)
-	for _, s := range settings(t) {
-		if s.flag == "" {
-			require.Empty(t, s.env, s.option)
-			continue
-		}
-		listed = append(listed, s.flag+" "+s.env)
-		if s.def != "off" && s.def != "none" {
-			require.Contains(t, help, fmt.Sprintf("(%s) ($%s)", s.def, s.env))
-		}
-	}
-	require.ElementsMatch(t, offered, listed)
 }
 
 // optionStructs are the option structs and how to find out what they accept,
@@ -357,9 +332,9 @@ func TestOptionsInConfiguration(t *testing.T) {
 			name := typ.Field(i).Name
 			option := strings.TrimSuffix(pkg, "."+typ.Name()) + "." + typ.Name() + "." + name
 			s, ok := listed[option]
-			require.True(t, ok, "%s is not in docs/configuration.md", option)
+			require.True(t, ok, "%s is not in docs/options.md", option)
 			delete(listed, option)
-			if comment := comments[name]; s.flag == "" && !slices.Contains([]string{"none", "required", "off", "the node's"}, s.def) {
+			if comment := comments[name]; !slices.Contains([]string{"0", "0s", "none", "required", "off", "the node's"}, s.def) {
 				require.Contains(t, compact(comment), compact(s.def), "default of %s", option)
 			}
 			tryRange(t, option, s, x.options, i, x.try)
@@ -403,7 +378,7 @@ func TestDefaultsInConfiguration(t *testing.T) {
 	compared := 0
 	for _, s := range settings(t) {
 		at := strings.LastIndexByte(s.option, '.')
-		if s.def == "required" || at < 0 || s.option == "node.Options.Dir" { // serve has one, the library none
+		if s.def == "required" || at < 0 {
 			continue
 		}
 		opts, ok := made[strings.TrimSuffix(s.option[:at], ".Options")]

@@ -3,8 +3,11 @@ package main
 import (
 	"encoding/json"
 	"errors"
+	"go/parser"
+	"go/token"
 	"io"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -15,7 +18,7 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/observe", "internal/platform"},
+	{"internal/observe", "internal/platform", "internal/units"},
 	{"internal/fault", "internal/retry", "internal/testkit", "internal/web"},
 	{"store"},
 	{"outbox"},
@@ -27,7 +30,7 @@ var layers = [][]string{
 	{"internal/headquarters"},
 	{"node", "internal/admin"},
 	{"outlogtest", "examples/orders", "internal/deliver"},
-	{"target", "internal/console"},
+	{"target", "internal/console", "internal/service", "internal/settings"},
 	{"ops", "internal/terminal"},
 	{"internal/run", "internal/bench", "internal/trial"},
 	{"internal/cli"},
@@ -44,6 +47,25 @@ var sdkImporters = []string{"internal/cli", ""}
 // serviceImporters are the only packages that know the order service: the command
 // that runs it, the trials that it has to stand, and the test of released versions.
 var serviceImporters = []string{"internal/cli", "internal/trial", "internal/released", "internal/released/write"}
+
+// TestGeneralCommandsDoNotKnowTheShop: among the commands, only those that run the order service
+// import it. The others reach it as a service.Plugin, and only in its own data directories.
+func TestGeneralCommandsDoNotKnowTheShop(t *testing.T) {
+	runIt := []string{"serve.go", "demo.go", "torture.go", "trial.go", "bench.go"}
+	files, err := filepath.Glob("internal/cli/*.go")
+	require.NoError(t, err)
+	require.NotEmpty(t, files)
+	for _, file := range files {
+		if strings.HasSuffix(file, "_test.go") || slices.Contains(runIt, filepath.Base(file)) {
+			continue
+		}
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
+		require.NoError(t, err)
+		for _, imported := range parsed.Imports {
+			require.NotRegexp(t, `outlog/(examples/|internal/trial)`, imported.Path.Value, file)
+		}
+	}
+}
 
 // goPackage is a package of this module with what it imports, tests aside.
 type goPackage struct {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/goccy/go-yaml"
 	"github.com/stretchr/testify/require"
-	"gopkg.in/yaml.v3"
 
 	"outlog/consumer"
 	"outlog/internal/testkit"
@@ -207,8 +207,7 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
-	d := yaml.NewDecoder(strings.NewReader(string(text)))
-	d.KnownFields(true)
+	d := yaml.NewDecoder(strings.NewReader(string(text)), yaml.Strict())
 	require.NoError(t, d.Decode(&file))
 	require.Len(t, file.Groups, 1)
 	require.Greater(t, len(file.Groups[0].Rules), 10)

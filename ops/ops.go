@@ -17,11 +17,11 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"net"
 	"net/http"
 	"time"
 
 	"outlog/internal/console"
+	"outlog/internal/service"
 	"outlog/internal/web"
 	"outlog/node"
 )
@@ -53,23 +53,12 @@ const drain = time.Second
 //
 // Errors: an address off loopback without a token, and the operating system's.
 func Serve(ctx context.Context, n *node.Node, o Options) error {
-	o.Listen = cmp.Or(o.Listen, "127.0.0.1:0")
-	o.Logger = cmp.Or(o.Logger, n.Logger("http"))
-	if err := web.CheckListen(o.Listen, o.Token); err != nil {
-		return err
-	}
-	ln, err := net.Listen("tcp", o.Listen)
-	if err != nil {
-		return err
-	}
-	ln, err = web.Announced(ln, n.Announce)
-	if err != nil {
-		o.Logger.Warn("the outlog command cannot find this server", "error", err)
-	}
-	mux := http.NewServeMux()
-	mux.Handle("GET /{$}", web.Home("status"))
-	Routes(mux, n)
-	return web.Serve(ctx, ln, web.Recover(o.Logger, web.Guard(web.Mux(mux), web.Access{Addr: o.Listen, Token: o.Token, ReadToken: o.ReadToken, PublicHost: o.PublicHost})), drain, o.Logger)
+	return service.HTTP{
+		Access: web.Access{Addr: cmp.Or(o.Listen, "127.0.0.1:0"), Token: o.Token, ReadToken: o.ReadToken, PublicHost: o.PublicHost},
+		Routes: func(mux *http.ServeMux) { Routes(mux, n) },
+		Drain:  drain,
+		Logger: cmp.Or(o.Logger, n.Logger("http")),
+	}.Serve(ctx, n)
 }
 
 // Handler returns the same answers for a server whose paths are taken, such as one with a

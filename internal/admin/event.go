@@ -3,11 +3,11 @@ package admin
 import (
 	"encoding/json"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
 
+	"outlog/internal/units"
 	"outlog/outbox"
 )
 
@@ -64,23 +64,8 @@ func ParseAggregate(text string) (a outbox.Aggregate, err error) {
 	return a, nil
 }
 
-// ParseDuration reads a duration as Go writes it, or with days before it: 90s,
-// 30d, 1d12h.
-func ParseDuration(text string) (time.Duration, error) {
-	days, rest, found := strings.Cut(text, "d")
-	if !found {
-		days, rest = "0", text
-	}
-	n, err := strconv.ParseUint(days, 10, 16) // 179 years
-	var d time.Duration
-	if err == nil && rest != "" {
-		d, err = time.ParseDuration(rest)
-	}
-	if err != nil || text == "" || found && d < 0 {
-		return 0, fmt.Errorf("invalid duration %q: give one such as 90s, 12h or 30d", text)
-	}
-	return time.Duration(n)*24*time.Hour + d, nil
-}
+// ParseDuration reads a duration such as 90s, 30d or 2 weeks.
+func ParseDuration(text string) (time.Duration, error) { return units.ParseDuration(text) }
 
 // timeLayouts are the forms of a time that ParseSince accepts. Those without a zone are UTC,
 // as all times are that outlog prints.

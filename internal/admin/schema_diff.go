@@ -17,7 +17,8 @@ import (
 // accepted, or when it removes a field that readers may use. A difference that the
 // comparison does not understand is also reported as breaking, and a person
 // decides. A field that the old schema does not describe is assumed to be absent
-// from old payloads; otherwise no field could ever be added.
+// from old payloads; otherwise no field could ever be added. Such a change is marked as a
+// warning if the old schema allowed other fields.
 //
 // TestValidatorAgrees checks this: no payload of a random schema is refused by a changed
 // one that CompareSchemas calls compatible. schema_resolve.go expands references.
@@ -26,6 +27,7 @@ import (
 type SchemaChange struct {
 	Path     string `json:"path"` // of the field in a payload: a JSON Pointer with * for each element; "" is all of it
 	Breaking bool   `json:"breaking"`
+	Warning  bool   `json:"warning,omitempty"` // compatible only if old payloads have no undescribed field here
 	Text     string `json:"text"`
 }
 
@@ -51,11 +53,11 @@ type diff struct {
 }
 
 func (d *diff) breaking(path, format string, args ...any) {
-	d.changes = append(d.changes, SchemaChange{path, true, fmt.Sprintf(format, args...)})
+	d.changes = append(d.changes, SchemaChange{Path: path, Breaking: true, Text: fmt.Sprintf(format, args...)})
 }
 
 func (d *diff) harmless(path, format string, args ...any) {
-	d.changes = append(d.changes, SchemaChange{path, false, fmt.Sprintf(format, args...)})
+	d.changes = append(d.changes, SchemaChange{Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
 // schema compares two schemas of the same place.
@@ -208,6 +210,8 @@ func (d *diff) fields(path string, o, n map[string]any) {
 		}
 		if !slices.Contains(needs, f) {
 			d.harmless(at(f), "optional field is added")
+			isOpen := len(object(o["additionalProperties"])) == 0 && o["additionalProperties"] != false
+			d.changes[len(d.changes)-1].Warning = isOpen && (len(object(after[f])) > 0 || after[f] == false)
 		}
 	}
 	for _, f := range needs {

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"reflect"
 	"slices"
-	"strings"
 
 	"github.com/alecthomas/kong"
+
+	"outlog/internal/settings"
 )
 
 // Exit statuses.
@@ -32,35 +32,35 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 
 // commands is the grammar of the command line, in the order of --help.
 type commands struct {
-	Run        runCmd        `cmd:"" group:"Deliver events:" help:"Deliver the events of an application in any language: from its SQLite file to webhooks, commands and workers."`
-	Init       initCmd       `cmd:"" group:"Deliver events:" help:"Print the migration that makes the outbox table, for the migration tool of the application."`
-	Check      checkCmd      `cmd:"" group:"Deliver events:" help:"Check outlog.yaml: what run would begin with, and what is in its way."`
-	SendTest   sendTestCmd   `cmd:"" group:"Deliver events:" help:"Send a test event to a target of outlog.yaml."`
-	Secret     secretCmd     `cmd:"" group:"Deliver events:" help:"Print the secret that signs a webhook."`
-	Serve      serveCmd      `cmd:"" group:"Deliver events:" help:"Run the example order service."`
-	Status     statusCmd     `cmd:"" group:"Inspect:" help:"Show how far relay and consumers lag behind the log, and what is wrong."`
-	Doctor     doctorCmd     `cmd:"" group:"Inspect:" help:"Examine settings, directory, disk and progress, and say what to do."`
-	Explain    explainCmd    `cmd:"" group:"Inspect:" help:"Show the whole life of one event: commit, publication, every consumer, its cause and its consequences."`
-	Events     eventsCmd     `cmd:"" group:"Inspect:" help:"Show events of the log."`
-	History    historyCmd    `cmd:"" group:"Inspect:" help:"Show what people and processes did: starts, stops, kills, pauses, redrives."`
-	Verify     verifyCmd     `cmd:"" group:"Inspect:" help:"Check that log, stream, consumers and orders agree."`
-	Config     configCmd     `cmd:"" group:"Inspect:" help:"Print the settings that serve would run with, and where each comes from, as JSON."`
-	Sites      sitesCmd      `cmd:"" group:"Inspect:" help:"Show the sites that headquarters takes events from."`
-	Dead       deadCmd       `cmd:"" group:"Act:" help:"List, show, redrive and discard dead letters."`
-	Consumers  consumersCmd  `cmd:"" group:"Act:" help:"List, pause, resume, reset and remove consumers."`
-	Intake     intakeCmd     `cmd:"" group:"Act:" help:"List, redrive and discard rows of an application that cannot be events."`
-	Trim       trimCmd       `cmd:"" group:"Act:" help:"Remove the rows that outlog run has taken from an application's outbox table."`
-	Backup     backupCmd     `cmd:"" group:"Act:" help:"Copy the database beside a running node, and check the copy."`
-	Prune      pruneCmd      `cmd:"" group:"Act:" help:"Remove old events that no consumer needs, after writing them to --archive."`
-	Reconcile  reconcileCmd  `cmd:"" group:"Act:" help:"Repair differences between stream and log, or show the plan."`
-	Identity   identityCmd   `cmd:"" group:"Act:" help:"Say which stream on a NATS server a copied database publishes to."`
-	Demo       demoCmd       `cmd:"" group:"Test and measure:" help:"Place orders, kill the service several times, and check that every promise is kept."`
-	Torture    tortureCmd    `cmd:"" group:"Test and measure:" help:"Break the service in many ways for a while, and check that every promise is kept."`
-	Bench      benchCmd      `cmd:"" group:"Test and measure:" help:"Measure throughput and latency beside SQLite and JetStream without outlog."`
+	Init       initCmd       `cmd:"" group:"Start here:" help:"Print the migration that creates the outbox table in your application's database."`
+	Run        runCmd        `cmd:"" group:"Start here:" help:"Deliver events from your application's SQLite file to webhooks, commands and workers."`
+	Check      checkCmd      `cmd:"" group:"Start here:" help:"Validate outlog.yaml and show where each target starts."`
+	Status     statusCmd     `cmd:"" group:"Start here:" help:"Show whether events are being delivered, and what is wrong if not."`
+	Explain    explainCmd    `cmd:"" group:"Start here:" help:"Show what happened to one event at every target."`
+	Doctor     doctorCmd     `cmd:"" group:"Start here:" help:"Check the settings, the disk and the deliveries, and say what to fix."`
+	SendTest   sendTestCmd   `cmd:"" group:"Set up:" help:"Send a test event to a target."`
+	Secret     secretCmd     `cmd:"" group:"Set up:" help:"Print the secret that signs a webhook."`
+	Config     configCmd     `cmd:"" group:"Set up:" help:"Print the settings in force and where each comes from, as JSON."`
+	Dead       deadCmd       `cmd:"" group:"Fix deliveries:" help:"List, show, redrive and discard dead letters."`
+	Consumers  consumersCmd  `cmd:"" group:"Fix deliveries:" help:"List, pause, resume, reset and remove targets and other consumers."`
+	Intake     intakeCmd     `cmd:"" group:"Fix deliveries:" help:"List, redrive and discard invalid rows of the outbox table."`
+	Events     eventsCmd     `cmd:"" group:"Inspect:" help:"List the events in the log."`
+	History    historyCmd    `cmd:"" group:"Inspect:" help:"Show what operators and processes did: starts, stops, crashes, pauses and redrives."`
+	Verify     verifyCmd     `cmd:"" group:"Inspect:" help:"Check that the log, the stream and the consumers are consistent."`
+	Backup     backupCmd     `cmd:"" group:"Maintain:" help:"Copy the log, also while the service runs, and verify the copy."`
+	Prune      pruneCmd      `cmd:"" group:"Maintain:" help:"Delete old events that no consumer needs, and optionally archive them."`
+	Trim       trimCmd       `cmd:"" group:"Maintain:" help:"Delete imported rows from the application's outbox table."`
+	Sites      sitesCmd      `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
+	Reconcile  reconcileCmd  `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log, or show the plan."`
+	Identity   identityCmd   `cmd:"" group:"Fleets and NATS:" help:"Choose the NATS stream that a copied database publishes to."`
+	Serve      serveCmd      `cmd:"" group:"Example and benchmarks:" help:"Run the example order service."`
+	Demo       demoCmd       `cmd:"" group:"Example and benchmarks:" help:"Place orders, kill the service several times, and check that no guarantee is broken."`
+	Torture    tortureCmd    `cmd:"" group:"Example and benchmarks:" help:"Inject many kinds of faults into the service, and check that no guarantee is broken."`
+	Bench      benchCmd      `cmd:"" group:"Example and benchmarks:" help:"Measure throughput and latency, compared with plain SQLite and JetStream."`
 	Schema     schemaCmd     `cmd:"" group:"Other:" help:"Compare versions of an event type's JSON Schema."`
 	Man        manCmd        `cmd:"" group:"Other:" help:"Write the manual pages into a directory."`
-	Completion completionCmd `cmd:"" group:"Other:" help:"Print a script that makes a shell complete command lines."`
-	Version    versionCmd    `cmd:"" group:"Other:" help:"Show the version of this program and of its parts."`
+	Completion completionCmd `cmd:"" group:"Other:" help:"Print a shell script for tab completion."`
+	Version    versionCmd    `cmd:"" group:"Other:" help:"Show the version of this program and of its components."`
 }
 
 // output is where a command writes: documents to Out, messages to Err.
@@ -92,17 +92,19 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		}
 	}()
 	exit := func(code int) { panic(exited(code)) }
+	parser := newParser(ctx, out, exit)
 	if os.Getenv("COMP_LINE") != "" {
-		completeLine(ctx, newParser(ctx, &commands{}, out, exit))
+		completeLine(ctx, parser)
 	}
 	args = usualWords(args)
-	parser := newParser(ctx, commandsFor(args), out, exit)
 	command, err := parser.Parse(args)
 	if err != nil {
 		return usage(parser, err, len(args) == 0, out)
 	}
 	noteOtherLogs(command, out.Err)
-	err = command.Run()
+	if err = applyServiceSettings(command); err == nil {
+		err = command.Run()
+	}
 	if status, ok := errors.AsType[exitError](err); ok {
 		return int(status)
 	}
@@ -111,6 +113,11 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		return exitOK
 	case errors.Is(err, errReported):
 		return exitFailed
+	case isUsage(err):
+		parser.Stdout = out.Err
+		_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, command)
+		fmt.Fprintf(out.Err, "\noutlog: %s\n", errorLine(ctx, err))
+		return exitUsage
 	default:
 		if line := errorLine(ctx, err); line != "" {
 			fmt.Fprintf(out.Err, "outlog: %s\n", inDir(line, dirOf(command)))
@@ -119,26 +126,16 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	}
 }
 
-// commandsFor returns the part of commands that a command line needs: a parser of all takes a
-// third of a short command's time. Serve is always in it, for keepSettings.
-func commandsFor(args []string) any {
-	if len(args) == 0 || strings.HasPrefix(args[0], "-") {
-		return &commands{}
-	}
-	all, word := reflect.TypeFor[commands](), strings.ReplaceAll(args[0], "-", "")
-	named, ok := all.FieldByNameFunc(func(name string) bool { return strings.ToLower(name) == word })
-	if !ok {
-		return &commands{}
-	}
-	fields := slices.DeleteFunc(slices.Collect(all.Fields()), func(f reflect.StructField) bool { return f.Name != named.Name && f.Name != "Serve" })
-	return reflect.New(reflect.StructOf(fields)).Interface()
+// isUsage reports whether a flag or variable of the settings table has a value of the wrong type.
+func isUsage(err error) bool {
+	return slices.ContainsFunc(settings.Errors(err), func(e *settings.Error) bool { return e.Usage })
 }
 
-// newParser makes a parser of commands, or of a part of them; --help calls exit.
-func newParser(ctx context.Context, grammar any, out output, exit func(int)) *kong.Kong {
-	parser, err := kong.New(grammar,
+// newParser returns the parser of the command line; --help calls exit.
+func newParser(ctx context.Context, out output, exit func(int)) *kong.Kong {
+	parser, err := kong.New(&commands{},
 		kong.Name("outlog"),
-		kong.Description("A transactional outbox in one process: SQLite holds the truth, NATS JetStream carries it, consumers apply it once."),
+		kong.Description("A transactional outbox for SQLite. Your application commits an event together with its data, and outlog delivers it."),
 		kong.Writers(out.Out, out.Err),
 		kong.Exit(exit),
 		kong.DefaultEnvars("OUTLOG"),
@@ -152,8 +149,8 @@ func newParser(ctx context.Context, grammar any, out output, exit func(int)) *ko
 		panic(err) // the grammar is wrong
 	}
 	addExamples(parser.Model)
-	keepSettings(parser.Model)
-	serveOwnLog(parser.Model)
+	limitVariables(parser.Model)
+	addSettingFlags(parser.Model)
 	return parser
 }
 

@@ -131,7 +131,7 @@ func (s sample) lines(command string, args []string) (lines []string) {
 
 // TestSamplesAreAllCommands: none is forgotten, and none is called wrongly.
 func TestSamplesAreAllCommands(t *testing.T) {
-	parser := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {})
+	parser := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {})
 	var have, want []string
 	for _, leaf := range parser.Model.Leaves(false) {
 		want = append(want, commandOf(leaf))
@@ -146,7 +146,7 @@ func TestSamplesAreAllCommands(t *testing.T) {
 // shows.
 func TestExamples(t *testing.T) {
 	atWork(t, nil)
-	leaves := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false)
+	leaves := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false)
 	require.Len(t, examples, len(leaves))
 	for _, leaf := range leaves {
 		command := commandOf(leaf)
@@ -157,29 +157,10 @@ func TestExamples(t *testing.T) {
 			require.Contains(t, help.stdout, "\n    "+example+"\n", command)
 			line := regexp.MustCompile(`outlog [^)]*`).FindString(example)
 			args := strings.Fields(line)[1:]
-			parsed, err := newParser(t.Context(), commandsFor(args), output{io.Discard, io.Discard}, func(int) {}).Parse(args)
+			parsed, err := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Parse(args)
 			require.NoError(t, err, example)
 			require.Equal(t, command, commandOf(parsed.Selected()))
 		}
-	}
-}
-
-// TestParserOfOneCommand: it has two commands at most, and knows the same flags, defaults and
-// variables as the parser of all, so that its help is the same.
-func TestParserOfOneCommand(t *testing.T) {
-	var whole, part strings.Builder
-	all := newParser(t.Context(), &commands{}, output{&whole, &whole}, func(int) {})
-	for _, leaf := range all.Model.Leaves(false) {
-		args := strings.Fields(commandOf(leaf) + " --help")
-		one := newParser(t.Context(), commandsFor(args), output{&part, &part}, func(int) {})
-		require.LessOrEqual(t, len(one.Model.Children), 2, args)
-		_, _ = all.Parse(args) // it goes on after the help, and may miss an argument
-		_, _ = one.Parse(args)
-		require.Contains(t, whole.String(), "Usage: outlog "+commandOf(leaf))
-		require.Equal(t, whole.String(), part.String())
-	}
-	for _, args := range [][]string{nil, {"--help"}, {"stauts"}, {"--status"}} {
-		require.IsType(t, &commands{}, commandsFor(args), args)
 	}
 }
 
@@ -317,8 +298,8 @@ var unfit = map[string]struct {
 	hint  string
 	makes bool // serve takes it
 }{
-	"missing": {nil, "`outlog serve --dir data` makes one, --dir names another directory", true},
-	"empty":   {func(*testing.T, string) {}, "`outlog serve --dir data` makes one, --dir names another directory", true},
+	"missing": {nil, "`outlog serve --dir data` creates one, and --dir selects another directory", true},
+	"empty":   {func(*testing.T, string) {}, "`outlog serve --dir data` creates one, and --dir selects another directory", true},
 	"a file": {func(t *testing.T, dir string) {
 		require.NoError(t, errors.Join(os.Remove(dir), os.WriteFile(dir, []byte("data"), 0o600)))
 	}, "not an outlog database: .*; use another|not a directory; --dir names another", false},
@@ -443,7 +424,7 @@ func TestCommandsNamingNothing(t *testing.T) {
 // TestCommandsSpeakJSON: with --json each document is a line, and there is nothing
 // else on stdout, nor on stderr.
 func TestCommandsSpeakJSON(t *testing.T) {
-	for _, leaf := range newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false) {
+	for _, leaf := range newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false) {
 		command := commandOf(leaf)
 		s := samples[command]
 		if !slices.ContainsFunc(leaf.Flags, func(f *kong.Flag) bool { return f.Name == "json" }) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -12,6 +13,7 @@ import (
 	"github.com/willabides/kongplete"
 
 	"outlog/consumer"
+	"outlog/internal/settings"
 )
 
 // completionCmd prints the shell script for command-line completion. The shell then
@@ -53,11 +55,35 @@ func (c *completionCmd) Run(out output) error {
 
 // completeLine prints the possible completions of the line in COMP_LINE, and exits.
 func completeLine(ctx context.Context, parser *kong.Kong) {
+	describeValues(parser.Model)
 	kongplete.Complete(parser, kongplete.WithPredictors(map[string]complete.Predictor{
 		"dir":      complete.PredictDirs("*"),
 		"file":     complete.PredictFiles("*"),
 		"consumer": complete.PredictFunc(func(a complete.Args) []string { return consumerNames(ctx, a) }),
 	}))
+}
+
+// describeValues tells the completion which values the flags of the settings table take.
+func describeValues(app *kong.Application) {
+	var paths struct { // only kong can create a tag with a predictor
+		Dir  string `predictor:"dir"`
+		File string `predictor:"file"`
+	}
+	tags := kong.Must(&paths).Model.Node
+	for _, leaf := range app.Leaves(false) {
+		if _, ok := leaf.Target.Addr().Interface().(withSettings); !ok {
+			continue
+		}
+		for _, r := range slices.Concat(settings.Rows(settings.Run), settings.Rows(settings.Serve)) {
+			switch f := findFlag(leaf, r.Flag); {
+			case f == nil:
+			case r.Type == settings.Path || r.Type == settings.File:
+				f.Tag = findFlag(tags, map[bool]string{true: "dir", false: "file"}[r.Arg == "DIR"]).Tag
+			default:
+				f.Enum = strings.Join(r.Values, ",")
+			}
+		}
+	}
 }
 
 // consumerNames returns the consumers in the directory that a command line refers

@@ -7,16 +7,18 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/settings"
 )
 
 // configOf runs config and returns its settings by name, and all it printed.
-func configOf(t *testing.T, args ...string) (map[string]settingDocument, string) {
+func configOf(t *testing.T, args ...string) (map[string]settings.Setting, string) {
 	t.Helper()
 	var out, errs bytes.Buffer
 	require.Zero(t, run(t.Context(), append([]string{"config"}, args...), output{&out, &errs}), errs.String())
 	var d configDocument
 	require.NoError(t, json.Unmarshal(out.Bytes(), &d))
-	byName := map[string]settingDocument{}
+	byName := map[string]settings.Setting{}
 	for _, s := range d.Settings {
 		byName[s.Name] = s
 	}
@@ -30,9 +32,9 @@ func TestConfigNamesTheSource(t *testing.T) {
 	t.Setenv("OUTLOG_RETENTION", "48h")
 	t.Setenv("OUTLOG_DRAIN_TIMEOUT", "7s")
 	got, text := configOf(t, "--json", "--drain-timeout", "9s")
-	require.Equal(t, settingDocument{"retention", "48h0m0s", "environment", "OUTLOG_RETENTION"}, got["retention"])
-	require.Equal(t, settingDocument{"drain-timeout", "9s", "flag", "OUTLOG_DRAIN_TIMEOUT"}, got["drain-timeout"])
-	require.Equal(t, settingDocument{"log-level", "info", "default", "OUTLOG_LOG_LEVEL"}, got["log-level"])
+	require.Equal(t, settings.Setting{Name: "retention", Value: "48h0m0s", Source: "environment", Environment: "OUTLOG_RETENTION"}, got["retention"])
+	require.Equal(t, settings.Setting{Name: "drain-timeout", Value: "9s", Source: "flag", Environment: "OUTLOG_DRAIN_TIMEOUT"}, got["drain-timeout"])
+	require.Equal(t, settings.Setting{Name: "log-level", Value: "info", Source: "default", Environment: "OUTLOG_LOG_LEVEL"}, got["log-level"])
 	require.Equal(t, 1, strings.Count(text, "\n"), "--json is one line")
 
 	var help bytes.Buffer
@@ -48,7 +50,8 @@ func TestConfigKeepsSecrets(t *testing.T) {
 	t.Setenv("OUTLOG_TOKEN", "hush-http")
 	for url, want := range map[string]string{
 		"nats://me:hush@one:4222, tls://hush@two:4222": "nats://one:4222,tls://two:4222",
-		"nats://me:hu%zzsh@one:4222":                   "(not a URL)",
+		"nats://me:hu%zzsh@one:4222":                   "nats://one:4222",
+		"nats://me:hush/hush@one:4222":                 "nats://...",
 		"hush@one:4222":                                "(not a URL)",
 		"nats://one/?password=hush":                    "nats://one",
 		"":                                             "",
@@ -76,12 +79,12 @@ func TestUnits(t *testing.T) {
 	require.EqualValues(t, 500_000_000, got["retention-bytes"].Value)
 	atWork(t, nil)
 	for line, hint := range map[string]string{
-		"config --retention 5x":        `invalid duration "5x": give one such as 90s, 12h or 30d`,
+		"config --retention 5x":        `invalid duration "5x"; write one such as 90s, 12h or 30d`,
 		"config --retention d":         `invalid duration "d"`,
 		"config --retention 99999d":    `invalid duration "99999d"`,
 		"config --retention 1d-5h":     `invalid duration "1d-5h"`,
 		"config --retention=-1d":       `invalid duration "-1d"`,
-		"config --max-disk much":       `invalid size "much": give one such as 20GiB, 500MB or 1048576`,
+		"config --max-disk much":       `invalid size "much"; write one such as 20GiB, 500MB or 1048576`,
 		"config --max-disk=-1":         `invalid size "-1"`,
 		"config --max-disk=10000000TB": `invalid size`,
 	} {

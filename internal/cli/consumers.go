@@ -5,17 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"outlog/consumer"
-	"outlog/examples/orders"
 	"outlog/internal/admin"
 	"outlog/internal/health"
 	"outlog/internal/platform"
-	"outlog/internal/trial"
 	"outlog/node"
 	"outlog/store"
 )
@@ -233,21 +230,20 @@ func (c *consumersResetCmd) resetAsOwner(ctx context.Context) (r admin.ResetResu
 		return r, err
 	}
 	known := admin.CheckKnown(ctx, db.Reader(), c.Name)
-	application, err := applicationChecks(ctx, db)
+	app, err := pluginOf(ctx, db)
 	if err := errors.Join(known, err, db.Close()); err != nil {
 		return r, err
 	}
-	all := orders.Consumers()
-	i := slices.IndexFunc(all, func(o consumer.Options) bool { return o.Name == c.Name })
-	if i < 0 || application == nil {
-		return r, fmt.Errorf("no running program handles %s, and it is none of the order service's consumers; start its program, or use --no-wait, which leaves the request for its next start", c.Name)
+	options, builtIn := app.Consumer(c.Name)
+	if !builtIn {
+		return r, fmt.Errorf("no running program handles %s; start its program, or use --no-wait, which leaves the request for its next start", c.Name)
 	}
-	n, err := node.Open(ctx, node.Options{Dir: c.Dir, NoBroker: true, Migrations: []store.Migrations{orders.Migrations()}})
+	n, err := node.Open(ctx, node.Options{Dir: c.Dir, NoBroker: true, Migrations: []store.Migrations{app.Migrations}})
 	if err != nil {
 		return r, err
 	}
 	defer func() { err = errors.Join(err, n.Close()) }()
-	if err := n.Handle(all[i]); err != nil {
+	if err := n.Handle(options); err != nil {
 		return r, err
 	}
 	pending, err := admin.RequestReset(ctx, n.Store(), c.Name, c.request()) // before the consumer starts, which may depend on it
@@ -271,19 +267,23 @@ func (c *consumersResetCmd) resetAsOwner(ctx context.Context) (r admin.ResetResu
 
 type consumersRemoveCmd struct {
 	consumerFlags
-	Force bool `help:"Remove it even if the order service uses it."`
+	Force bool `help:"Remove it even if it belongs to the example order service."`
 }
 
 // Run removes a consumer.
 func (c *consumersRemoveCmd) Run(ctx context.Context, out output) error {
-	if !c.Force && slices.Contains(trial.Consumers, c.Name) {
-		return fmt.Errorf("the order service has %[1]s: without its past it would repeat its effects, and fail; `outlog consumers reset %[1]s --to beginning` undoes them and starts over, --force removes it anyway", c.Name)
-	}
 	db, err := c.openWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+	app, err := pluginOf(ctx, db)
+	if err != nil {
+		return err
+	}
+	if _, builtIn := app.Consumer(c.Name); builtIn && !c.Force {
+		return fmt.Errorf("%[2]s has %[1]s: without its past it would repeat its effects, and fail; `outlog consumers reset %[1]s --to beginning` undoes them and starts over, --force removes it anyway", c.Name, app.Title)
+	}
 	r, err := admin.Remove(asUser(ctx), db, c.Name)
 	if err != nil {
 		return err

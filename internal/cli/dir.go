@@ -18,17 +18,18 @@ import (
 	"outlog/internal/appfile"
 	"outlog/internal/platform"
 	runner "outlog/internal/run"
+	"outlog/internal/settings"
 	"outlog/node"
 	"outlog/store"
 )
 
 // dataDir is the flag of all commands that work on an existing directory.
 type dataDir struct {
-	Dir string `aliases:"db" default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory, or the database file of a program that keeps its log in one of its own (${default})."`
+	Dir string `aliases:"db" default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory, or a database file: that of the application, or that of a program which embeds outlog (${default})."`
 }
 
 // usualDir is the data directory if none is configured.
-const usualDir = "./outlog-data"
+const usualDir = settings.ServeDir
 
 // defaultDir is the data directory of a command line that does not name it.
 func defaultDir() string { return cmp.Or(os.Getenv("OUTLOG_DIR"), findDir()) }
@@ -37,10 +38,37 @@ func defaultDir() string { return cmp.Or(os.Getenv("OUTLOG_DIR"), findDir()) }
 // service.
 func findDir() string {
 	dir := dirHere()
-	if _, err := os.Stat(runner.FileName); dir == "" && notHere(err) && !isLog(usualDir) {
+	if dir == "" && fileHere() == "" && !isLog(usualDir) {
 		dir = dirInstalled()
 	}
 	return cmp.Or(dir, usualDir)
+}
+
+// dirHere returns the data directory of the configuration in the working directory. If there is
+// no readable configuration, it returns the only data directory next to a database here. It
+// returns "" if there is no such log.
+func dirHere() string {
+	dir, err := runner.FindDir(fileHere())
+	if err == nil && isLog(dir) {
+		return dir
+	}
+	if dirs := logsHere(); err != nil && !isLog(usualDir) && len(dirs) == 1 {
+		return dirs[0]
+	}
+	return ""
+}
+
+// dirInstalled returns the data directory of the installed service, or "". If this user cannot
+// access it, the command reports that.
+func dirInstalled() string {
+	dir, err := runner.FindDir(installedConfig)
+	if err == nil {
+		_, err = os.Stat(node.DatabasePath(dir))
+	}
+	if errors.Is(err, fs.ErrPermission) || err == nil {
+		return dir
+	}
+	return ""
 }
 
 // notHere reports whether err says that the working directory has no such file. A directory that
@@ -59,10 +87,8 @@ func logsHere() []string {
 // noteOtherLogs names the logs in the working directory that a command passes over because its
 // line names none.
 func noteOtherLogs(command *kong.Context, w io.Writer) {
-	flags := command.Selected().Flags
-	i := slices.IndexFunc(flags, func(f *kong.Flag) bool { return f.Name == "dir" && f.Default == usualDir })
-	if i < 0 || command.Selected().Name == "serve" || os.Getenv("OUTLOG_DIR") != "" ||
-		slices.ContainsFunc(command.Path, func(p *kong.Path) bool { return p.Flag == flags[i] }) {
+	dir, file := findFlag(command.Selected(), "dir"), findFlag(command.Selected(), "file")
+	if dir == nil || dir.Default != usualDir || isGiven(command, dir) || file != nil && isGiven(command, file) {
 		return
 	}
 	if others := logsHere(); len(others) > 0 {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,14 +16,17 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/health"
-	"outlog/internal/web"
+	"outlog/internal/platform"
+	runner "outlog/internal/run"
+	"outlog/internal/settings"
 	"outlog/store"
 )
 
-// doctorCmd takes the flags of serve: it checks the settings too.
+// doctorCmd accepts the flags of run and serve, because it checks the settings too.
 type doctorCmd struct {
 	jsonFlag
-	serveFlags
+	anyServiceFlags
+	config *settings.Config
 }
 
 // doctorDocument is the output of doctor.
@@ -38,21 +42,25 @@ type doctorDocument struct {
 // Run examines the directory, whether or not a node is running. It leaves no files. It
 // fails when a finding is a problem.
 func (c *doctorCmd) Run(ctx context.Context, out output) error {
-	text, _ := c.options().Guarantee()
-	d := doctorDocument{Guarantee: text, Versions: readVersions(), Findings: c.examineSettings()}
+	var invalid error
+	if c.config, invalid = c.find(); c.config == nil || c.config.Dir == "" || isUsage(invalid) {
+		return invalid
+	}
+	text, _ := c.config.Guarantee()
+	d := doctorDocument{Guarantee: text, Versions: readVersions(), Findings: c.examineSettings(invalid)}
 	if err := c.examine(ctx, &d); err != nil {
 		symptom, advice := health.OfError(err)
 		if symptom == "" {
-			return err
+			return errors.Join(invalid, err)
 		}
 		d.Findings = append(d.Findings, health.Reason{Component: "database", Symptom: symptom, Severity: health.Problem, Detail: err.Error(), Advice: advice})
 	}
-	d.Places = c.places()
+	d.Places = placesOf(c.config)
 	d.Findings = append(d.Findings, diagnosePlaces(d.Places)...)
 	d.Healthy = true
 	for i := range d.Findings {
 		f := &d.Findings[i]
-		f.Advice = inDir(f.Advice, c.Dir)
+		f.Detail, f.Advice = c.config.Redact(f.Detail), c.config.Redact(inDir(f.Advice, c.config.Dir))
 		d.Healthy = d.Healthy && f.Severity != health.Problem
 	}
 	err := c.write(out.Out, d, d.print)
@@ -62,17 +70,31 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	return err
 }
 
-func (c *doctorCmd) data() dataDir { return dataDir{c.Dir} }
+func (c *doctorCmd) data() dataDir { return dataDir{c.config.Dir} }
 
-func (c *doctorCmd) examineSettings() []health.Reason {
+// examineSettings turns the errors and warnings of the settings into findings.
+func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 	list := []health.Reason{}
-	if err := errors.Join(web.CheckListen(c.HTTP, c.Token), c.options().Check()); err != nil {
-		list = append(list, health.Reason{Component: "settings", Symptom: health.Settings, Severity: health.Problem,
-			Detail: strings.ReplaceAll(err.Error(), "\n", "; "), Advice: "`outlog config` shows where each setting comes from"})
+	if invalid != nil {
+		r := health.Reason{Component: "settings", Symptom: health.Settings, Severity: health.Problem,
+			Detail: strings.ReplaceAll(invalid.Error(), "\n", "; "), Advice: "`outlog config` shows where each setting comes from"}
+		_, running, _ := platform.OwnerOf(c.data().database())
+		if errs := settings.Errors(invalid); running && len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable }) {
+			r.Severity, r.Advice = health.Warning, "nothing, if only the service has these variables and files; otherwise its next start fails"
+		}
+		list = append(list, r)
 	}
+	list = append(list, suspectSettings(c.config.Warnings)...)
 	if err := ignoredVariables(); err != nil {
 		list = append(list, health.Reason{Component: "settings", Symptom: health.Ignored, Severity: health.Warning,
 			Detail: strings.ReplaceAll(err.Error(), "\n", "; "), Advice: "if it is meant for other programs, leave it; else see docs/metrics.md, Tracing"})
+	}
+	return list
+}
+
+func suspectSettings(warnings []string) (list []health.Reason) {
+	for _, warning := range warnings {
+		list = append(list, health.Reason{Component: "settings", Symptom: health.Settings, Severity: health.Warning, Detail: warning, Advice: "change the setting if this is not what you meant"})
 	}
 	return list
 }
@@ -84,7 +106,7 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 		return err
 	}
 	defer db.Close()
-	s, err := (&statusCmd{dataDir: c.data(), tokenFlag: c.tokenFlag}).read(ctx, db)
+	s, err := (&statusCmd{dataDir: c.data(), tokenFlag: tokenFlag{c.config.Access.Token}}).read(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -95,7 +117,12 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 	if err != nil {
 		return err
 	}
-	d.Forecast = growth.Forecast(s.Bytes.Database+s.Bytes.Stream, s.Head-s.PrunedThrough, s.Bytes.Free, c.Retention)
+	d.Forecast = growth.Forecast(s.Bytes.Database+s.Bytes.Stream, s.Head-s.PrunedThrough, s.Bytes.Free, c.config.Retention)
+	unmatched, err := runner.UnmatchedTypes(ctx, db, c.config.Targets)
+	if err != nil {
+		return err
+	}
+	d.Findings = append(d.Findings, suspectSettings(unmatched)...)
 	other, err := program(ctx, db)
 	if err != nil {
 		return err

@@ -8,44 +8,10 @@ import (
 	"os"
 	"slices"
 
-	"outlog/broker"
 	"outlog/internal/headquarters"
 	"outlog/internal/health"
-	runner "outlog/internal/run"
 	"outlog/store"
 )
-
-// siteFlags make a node one of the sites of a headquarters.
-type siteFlags struct {
-	Site     string `placeholder:"NAME" help:"Name of this site at headquarters, which gets every event over --upstream."`
-	Upstream string `placeholder:"URL" help:"NATS servers over which headquarters is reached, separated by commas."`
-}
-
-// fleetFlags are those of run.
-type fleetFlags struct {
-	siteFlags
-	Collect    bool   `help:"Be headquarters: take the events of all sites, over --nats-url."`
-	CollectIDs string `name:"collect-ids" enum:"site,keep" default:"site" placeholder:"HOW" help:"Aggregate ids at headquarters: site for SITE/ID, keep for ids that are unique among all sites (${default})."`
-	NATSURL    string `name:"nats-url" placeholder:"URL" help:"NATS servers over which sites reach headquarters, separated by commas."`
-	NATSCreds  string `name:"nats-creds" placeholder:"FILE" help:"Credentials for these servers, or for those of --upstream."`
-}
-
-func (f fleetFlags) flags() runner.Flags {
-	return runner.Flags{Site: f.Site, Upstream: f.Upstream, Collect: f.Collect, NATS: f.NATSURL, Creds: f.NATSCreds, IDs: f.CollectIDs}
-}
-
-// upstream returns the connection options for headquarters, without the settings for
-// clients of the embedded server.
-func (f siteFlags) upstream(n natsFlags) broker.NATS {
-	if f.Upstream == "" {
-		return broker.NATS{}
-	}
-	o := broker.NATS{URL: f.Upstream, Creds: n.Creds}
-	if n.Listen == "" {
-		o.Token, o.CA, o.Cert, o.Key = n.Token, n.CA, n.Cert, n.Key
-	}
-	return o
-}
 
 type sitesCmd struct {
 	List    sitesListCmd    `cmd:"" default:"withargs" help:"List the sites: their state, when each was last seen, and how far headquarters lags."`

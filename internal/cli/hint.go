@@ -9,6 +9,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/health"
+	"outlog/internal/service"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -18,11 +19,12 @@ var hints = []struct {
 	fits func(error) bool
 	hint string
 }{
-	{is(store.ErrMissing), "`outlog serve` makes one, --dir names another directory"},
-	{is(outbox.ErrNotFound), "`outlog events` lists those that are there"},
-	{is(broker.ErrInsecure), "OUTLOG_NATS_TOKEN sets the token, --nats-cert and --nats-key the certificate"},
-	{is(syscall.ENOTDIR), "--dir names another"},
-	{is(store.ErrNotSynced), "look at the disk, which failed to write; what was committed is there again after a start, unless the power fails before"},
+	{is(store.ErrMissing), "`outlog run` or `outlog serve` creates one, and --dir selects another directory"},
+	{is(outbox.ErrNotFound), "`outlog events` lists the events in the log"},
+	{is(broker.ErrInsecure), "set the token with --nats-token or its variable, and the certificate with --nats-cert and --nats-key"},
+	{is(syscall.ENOTDIR), "--dir selects another directory"},
+	{is(store.ErrNotSynced), "check the disk, which failed to write; committed events are available again after a restart, unless the power fails first"},
+	{func(err error) bool { return errors.As(err, new(*service.ListenError)) }, "--http 127.0.0.1:0 picks a free port"},
 }
 
 func is(target error) func(error) bool {

@@ -20,7 +20,7 @@ type manCmd struct {
 
 // Run writes the pages.
 func (c *manCmd) Run(ctx context.Context, out output) error {
-	app := newParser(ctx, &commands{}, out, nil)
+	app := newParser(ctx, out, nil)
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func manPage(w io.Writer, leaf *kong.Node) {
 	for _, group := range leaf.AllFlags(true) {
 		for _, f := range group {
 			fmt.Fprintf(w, ".TP\n.B %s\n%s\n", roff(f.String()), roff(cmp.Or(f.Help, "See outlog(1).")))
-			for _, variable := range f.Envs {
+			for _, variable := range f.Tag.Envs { // the help of a setting names its variable itself
 				fmt.Fprintf(w, "Also the variable %s.\n", roff(variable))
 			}
 		}

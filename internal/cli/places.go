@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/health"
 	"outlog/internal/platform"
+	"outlog/internal/settings"
 )
 
 // place is a directory that the service writes to.
@@ -19,8 +20,8 @@ type place struct {
 	Refused string `json:"refused,omitempty"` // why nothing can be written there
 }
 
-// places returns those of the service's writable directories that exist.
-func (c *serveFlags) places() (list []place) {
+// placesOf returns the existing directories that a service writes to.
+func placesOf(c *settings.Config) (list []place) {
 	data := dataDir{c.Dir}
 	dirs := []string{data.folder()}
 	if c.NATS.URL == "" {
@@ -51,7 +52,7 @@ func diagnosePlaces(list []place) (found []health.Reason) {
 		}
 		if p.Memory {
 			found = append(found, health.Reason{Component: "directory", Symptom: health.Memory, Severity: health.Warning, Detail: p.Dir + " is on " + p.Name,
-				Advice: "give --dir a directory on a disk"})
+				Advice: "move the data directory to a disk"})
 		}
 	}
 	return found

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.opentelemetry.io/otel/trace"
 	"go.opentelemetry.io/otel/trace/noop"
 
 	"outlog/consumer"
@@ -113,9 +114,15 @@ func TestServeLeavesOtherLogsAlone(t *testing.T) {
 		before := tree(t)
 		c := call(t, t.Context(), "serve --dir data --http 127.0.0.1:0")
 		require.Equal(t, exitFailed, c.status)
-		require.Contains(t, c.errs, "that of "+want+": start that")
+		require.Contains(t, c.errs, "belongs to "+want+", not to the order service")
 		require.Equal(t, before[filepath.Join("data", "outlog.db")], tree(t)[filepath.Join("data", "outlog.db")])
 	}
+}
+
+// shopHandler answers as serve does.
+func shopHandler(n *node.Node, traces trace.TracerProvider) http.Handler {
+	config, _ := loadServe(nil)
+	return pluginHTTP(n, shop(""), config, process{logger: slog.New(slog.DiscardHandler), traces: traces}).Handler()
 }
 
 // TestFrontPage: the address of serve shows a browser the status page.
@@ -123,7 +130,7 @@ func TestFrontPage(t *testing.T) {
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true})
 	require.NoError(t, err)
 	defer n.Close()
-	srv := httptest.NewServer((&serveCmd{serveFlags: serveFlags{HTTP: "127.0.0.1:0"}}).handler(n, noop.NewTracerProvider(), slog.New(slog.DiscardHandler)))
+	srv := httptest.NewServer(shopHandler(n, noop.NewTracerProvider()))
 	defer srv.Close()
 	resp, err := http.Get(srv.URL)
 	require.NoError(t, err)

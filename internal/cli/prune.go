@@ -5,12 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	"outlog/internal/platform"
 	"outlog/internal/retention"
-	"outlog/internal/trial"
+	"outlog/internal/service"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -102,10 +101,14 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return printPruned(out.Out, r, space, c.Dir)
+	app, err := pluginOf(ctx, db)
+	if err != nil {
+		return err
+	}
+	return printPruned(out.Out, r, space, c.Dir, app)
 }
 
-func printPruned(w io.Writer, r retention.Result, space store.Space, dir string) error {
+func printPruned(w io.Writer, r retention.Result, space store.Space, dir string, app *service.Plugin) error {
 	t := newTable(w)
 	what := "pruned"
 	if r.DryRun {
@@ -116,7 +119,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string)
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
 	for _, h := range r.Held {
-		fmt.Fprintf(t, "held\t%s\n", heldText(h, dir))
+		fmt.Fprintf(t, "held\t%s\n", heldText(h, dir, app))
 	}
 	if !space.GivesBack {
 		fmt.Fprint(t, "space\tis used again, but the file keeps its size: it was made without auto_vacuum\n")
@@ -125,11 +128,12 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string)
 }
 
 // heldText says why events cannot be pruned, and what to do about it.
-func heldText(h outbox.Holder, dir string) string {
+func heldText(h outbox.Holder, dir string, app *service.Plugin) string {
 	text, name := printable(h.String()), shellWord(h.Name)
+	_, builtIn := app.Consumer(h.Name)
 	switch {
-	case h.Kind == "consumer" && slices.Contains(trial.Consumers, h.Name):
-		text += "; the order service has it, and lets it go on"
+	case h.Kind == "consumer" && builtIn:
+		text += "; it belongs to " + app.Title + ", and continues when that runs"
 	case h.Kind == "consumer":
 		text += "; `outlog consumers remove " + name + "` if no program has it any more"
 	case h.Kind == "parked":

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,18 +9,19 @@ import (
 	"strings"
 
 	runner "outlog/internal/run"
+	"outlog/internal/settings"
 )
 
 // checkCmd validates a configuration before it is used.
 type checkCmd struct {
-	configFile
 	jsonFlag
+	runFlags
 }
 
-// Run says what the configuration would do, and ends with 1 if it could not be used.
+// Run shows what the configuration would do, and fails if it cannot be used.
 func (c *checkCmd) Run(ctx context.Context, out output) error {
 	config, err := c.readInstalled()
-	if _, inFile := errors.AsType[*runner.Error](err); inFile { // a line for each, as editors read them
+	if _, inFile := errors.AsType[*settings.Error](err); inFile && !isUsage(err) { // a line for each, as editors read them
 		for line := range strings.Lines(err.Error()) {
 			fmt.Fprintf(out.Err, "outlog: %s\n", printable(strings.TrimSuffix(line, "\n")))
 		}
@@ -30,9 +32,13 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	}
 	report, err := config.Check(ctx)
 	if err != nil {
+		return redact(config.Config, err)
+	}
+	var text strings.Builder
+	if err := c.write(&text, report, func(w io.Writer) error { return printReport(w, report) }); err != nil {
 		return err
 	}
-	if err := c.write(out.Out, report, func(w io.Writer) error { return printReport(w, report) }); err != nil {
+	if _, err := io.WriteString(out.Out, config.Redact(text.String())); err != nil {
 		return err
 	}
 	if !report.OK {
@@ -46,7 +52,7 @@ func printReport(w io.Writer, r runner.Report) error {
 	if !r.OK {
 		verdict = "cannot"
 	}
-	fmt.Fprintf(w, "%s %s be used; the log is in %s\n\n", r.File, verdict, r.Dir)
+	fmt.Fprintf(w, "%s %s be used; the log is in %s\n\n", cmp.Or(r.File, "These settings"), verdict, r.Dir)
 	t := newTable(w)
 	for _, s := range r.Sources {
 		fmt.Fprintf(t, "from\t%s\t%s\n", s.Path, printable(s.State))
@@ -63,10 +69,16 @@ func printReport(w io.Writer, r runner.Report) error {
 		fmt.Fprintf(t, "\t\t%s\n", target.Begins)
 	}
 	if len(r.Targets) == 0 {
-		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; name targets below deliver")
+		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
 	}
 	for _, name := range r.TakenOut {
-		fmt.Fprintf(t, "\t%s\tis not in the file and keeps its place, for which events stay in the log; `outlog consumers remove %s` forgets it\n", printable(name), shellWord(name))
+		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog consumers remove %s` releases them\n", printable(name), shellWord(name))
 	}
-	return t.Flush()
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	for _, warning := range r.Warnings {
+		fmt.Fprintf(w, "\nwarning: %s\n", printable(warning))
+	}
+	return nil
 }

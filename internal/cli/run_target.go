@@ -51,7 +51,7 @@ func (c *secretCmd) find() (s deliver.Secret, err error) {
 	if c.Dir != "" {
 		return deliver.MadeSecret(cmp.Or(dataDir{c.Dir}.options().Dir, appfile.Dir(c.Dir)), c.Target)
 	}
-	config, err := c.readInstalled()
+	config, err := (&runFlags{configFile: c.configFile}).readInstalled()
 	if err != nil {
 		return s, err
 	}
@@ -71,7 +71,7 @@ func (c *secretCmd) find() (s deliver.Secret, err error) {
 
 // sendTestCmd tries a target without touching the log.
 type sendTestCmd struct {
-	configFile
+	runFlags
 	jsonFlag
 	Target string `arg:"" help:"Name of a webhook or command target."`
 	Type   string `default:"OutlogTest" placeholder:"TYPE" help:"Type of the event (${default})."`

@@ -67,17 +67,20 @@ func (c *schemaCheckCmd) Run(out output) error {
 
 func (r schemaReport) print(w io.Writer) error {
 	t := newTable(w)
+	verdict := "compatible: the new schema accepts every payload that the old one accepts"
 	for _, c := range r.Changes {
 		kind := "ok"
 		if c.Breaking {
 			kind = "BREAKING"
+		} else if c.Warning {
+			kind, c.Text = "WARNING", c.Text+"; the old schema allowed any value in it"
+			verdict = "compatible, unless old events already have a field marked WARNING with a value that the new schema refuses"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\n", kind, printable(cmp.Or(c.Path, "/")), printable(c.Text))
 	}
 	if err := t.Flush(); err != nil {
 		return err
 	}
-	verdict := "compatible: every event of the old version is one of the new"
 	if !r.Compatible {
 		verdict = fmt.Sprintf("breaking changes: %d; register the new version with an upcaster", r.Breaking)
 	}

@@ -14,6 +14,7 @@ import (
 	"outlog/internal/health"
 	"outlog/internal/platform"
 	"outlog/internal/retry"
+	"outlog/internal/service"
 	"outlog/internal/terminal"
 	"outlog/store"
 )
@@ -53,6 +54,7 @@ type statusDocument struct {
 	deaths int // of its processes, in the last hour
 	at     time.Time
 	before *statusDocument // that --watch showed last
+	app    *service.Plugin // that the directory belongs to, or nil
 }
 
 // sizes are the bytes on disk.
@@ -139,6 +141,9 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return d, err
 	}
+	if d.app, err = pluginOf(ctx, db); err != nil {
+		return d, err
+	}
 	owner, held, err := platform.OwnerOf(c.database())
 	if err != nil {
 		return d, err
@@ -213,7 +218,7 @@ func (d *statusDocument) print(w io.Writer) error {
 		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
 	}
 	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // this clears within a minute
-		text := heldText(*d.HeldBy, d.Dir)
+		text := heldText(*d.HeldBy, d.Dir, d.app)
 		if slices.ContainsFunc(d.Consumers, func(c health.Consumer) bool {
 			return d.HeldBy.Kind == "consumer" && c.Name == d.HeldBy.Name && c.Running
 		}) {

@@ -18,6 +18,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/internal/retry"
+	"outlog/internal/settings"
 )
 
 const logTraceTrouble = "trouble with traces"
@@ -103,7 +104,7 @@ func startTracing(ctx context.Context, log *slog.Logger, limit time.Duration) (t
 		log.Warn(logTraceTrouble, "error", err)
 	}
 	provider := sdk.NewTracerProvider(sdk.WithBatcher(&exporter{SpanExporter: otlp, log: log}), sdk.WithResource(res))
-	log.Info("traces are exported", "endpoint", withoutSecrets(client.url))
+	log.Info("traces are exported", "endpoint", settings.Hosts(client.url))
 	return provider, func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 		defer cancel()

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -39,7 +38,7 @@ func TestOneTrace(t *testing.T) {
 	for _, o := range append(orders.Consumers(), packing(n)...) {
 		require.NoError(t, n.Handle(o))
 	}
-	handler := (&serveCmd{serveFlags: serveFlags{HTTP: "127.0.0.1:0"}}).handler(n, provider, slog.New(slog.DiscardHandler))
+	handler := shopHandler(n, provider)
 	ctx, stop := context.WithCancel(t.Context())
 	ran := make(chan error, 1)
 	go func() { ran <- n.Run(ctx) }()

@@ -8,7 +8,6 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/examples/orders"
 	"outlog/internal/admin"
 	"outlog/internal/console"
 	"outlog/node"
@@ -115,8 +114,8 @@ func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token stri
 // program says which program works on a log: "" for the order service, which may
 // also take an empty one.
 func program(ctx context.Context, db *store.DB) (string, error) {
-	application, err := applicationChecks(ctx, db)
-	if err != nil || application != nil {
+	app, err := pluginOf(ctx, db)
+	if err != nil || app != nil {
 		return "", err
 	}
 	names, err := consumer.Names(ctx, db.Reader())
@@ -128,13 +127,13 @@ func program(ctx context.Context, db *store.DB) (string, error) {
 	return map[bool]string{true: "a program without consumers"}[used], err
 }
 
-// applicationChecks returns the order service's checks, if the database belongs to it.
+// applicationChecks returns the checks of the built-in application that a database belongs to.
 func applicationChecks(ctx context.Context, db *store.DB) ([]store.Check, error) {
-	served, err := hasMigrations(ctx, db, orders.Migrations())
-	if err != nil || !served {
+	app, err := pluginOf(ctx, db)
+	if app == nil {
 		return nil, err
 	}
-	return orders.Checks(), nil
+	return app.Checks(), nil
 }
 
 // hasMigrations reports whether a set of migrations has ever run on a database.

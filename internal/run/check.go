@@ -2,10 +2,12 @@ package run
 
 import (
 	"context"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
@@ -20,8 +22,10 @@ type Report struct {
 	Dir     string         `json:"dir"`
 	Sources []SourceReport `json:"sources"`
 	Targets []TargetReport `json:"targets"`
-	// TakenOut lists the targets that have a place in the log but are no longer in the file.
+	// TakenOut lists the targets that have a cursor in the log but are no longer in the file.
 	TakenOut []string `json:"taken_out"`
+	// Warnings are about settings that are valid, but probably not what was meant.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // TargetReport is about a target.
@@ -29,7 +33,7 @@ type TargetReport struct {
 	Name     string   `json:"name"`
 	To       string   `json:"to"`
 	Types    []string `json:"types"` // none: all
-	New      bool     `json:"new"`   // the log has no place for it yet
+	New      bool     `json:"new"`   // the log has no cursor for it yet
 	Position int64    `json:"position"`
 	Missed   int64    `json:"missed"` // events of its types that a new target leaves out
 	Begins   string   `json:"begins"` // the same in words
@@ -37,7 +41,7 @@ type TargetReport struct {
 
 // Check inspects everything that a configuration refers to, and changes nothing.
 func (c *Config) Check(ctx context.Context) (Report, error) {
-	r := Report{OK: true, File: c.File, Dir: c.Dir}
+	r := Report{OK: true, File: c.File, Dir: c.Dir, Warnings: c.Warnings}
 	for _, path := range c.Databases {
 		s, ok := c.checkSource(ctx, path)
 		r.Sources, r.OK = append(r.Sources, s), r.OK && ok
@@ -55,6 +59,11 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		if places, err = readPlaces(ctx, db); err != nil {
 			return r, err
 		}
+		unmatched, err := UnmatchedTypes(ctx, db, c.Targets)
+		if err != nil {
+			return r, err
+		}
+		r.Warnings = slices.Concat(r.Warnings, unmatched)
 	}
 	for _, t := range c.Targets {
 		report, err := reportTarget(ctx, t, db, places)
@@ -69,6 +78,31 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 	}
 	slices.Sort(r.TakenOut)
 	return r, nil
+}
+
+// UnmatchedTypes returns a warning for each entry of a target's types that matches none of the
+// latest 10,000 events. An empty log causes no warning.
+func UnmatchedTypes(ctx context.Context, db *store.DB, targets []Target) (warnings []string, err error) {
+	recent, err := store.All(ctx, db.Reader(), func(r *sql.Rows, s *string) error { return r.Scan(s) },
+		`SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type`)
+	if err != nil || len(recent) == 0 {
+		return nil, err
+	}
+	encoded, _ := json.Marshal(recent) // strings cannot fail
+	for _, t := range targets {
+		for _, pattern := range t.Types {
+			var matches bool
+			err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM json_each(?1) e WHERE `+consumer.Takes("e.value", "json_array(?2)")+`)`, string(encoded), pattern).Scan(&matches)
+			if err != nil {
+				return nil, err
+			}
+			if !matches {
+				warnings = append(warnings, fmt.Sprintf("deliver.%s.types: %q matches no recent event; check its spelling and case. Recent types include %s",
+					t.Name, pattern, strings.Join(recent[:min(len(recent), 10)], ", ")))
+			}
+		}
+	}
+	return warnings, nil
 }
 
 // readPlaces returns the position of each consumer.
@@ -103,7 +137,7 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	}
 	switch {
 	case known:
-		r.Begins = fmt.Sprintf("goes on after position %d", r.Position)
+		r.Begins = fmt.Sprintf("continues after position %d", r.Position)
 		return r, nil
 	case db == nil && (t.Start == consumer.Now || t.Start == consumer.Beginning):
 		r.Begins = "begins with the oldest event"
@@ -121,6 +155,6 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 		return r, err
 	}
 	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM outbox WHERE `+consumer.Takes("type", "?1"), string(encoded)).Scan(&r.Missed)
-	r.Begins = fmt.Sprintf("is new and begins with the next event; %d events that the log has are left out, and `from: beginning` would deliver them", r.Missed)
+	r.Begins = fmt.Sprintf("is new and begins with the next event; %d earlier events are skipped, and `from: beginning` would deliver them", r.Missed)
 	return r, err
 }

@@ -1,233 +1,194 @@
 package run
 
 import (
-	"cmp"
 	"errors"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
-	"time"
-
-	"github.com/dustin/go-humanize"
-	"github.com/goccy/go-yaml"
 
 	"outlog/broker"
-	"outlog/internal/admin"
-	"outlog/internal/appfile"
 	"outlog/internal/deliver"
+	"outlog/internal/fleet"
 	"outlog/internal/platform"
+	"outlog/internal/settings"
 	"outlog/internal/web"
 )
 
-// FileName is the configuration file that is read where none is named.
+// FileName is the configuration file that is read by default.
 const FileName = "outlog.yaml"
 
-// DefaultHTTP is where a node listens unless told otherwise.
-const DefaultHTTP = "127.0.0.1:7117"
-
-// Config is a configuration whose every value has been checked.
+// Config holds the settings of `outlog run`. Package settings checks each setting alone; this
+// file checks them against each other.
 type Config struct {
-	File      string   // "" if it is from the command line
-	Databases []string // of applications
-	Table     string
-	Columns   map[string]string
-	Dir       string // data directory
-	Targets   []Target
-	NATS      broker.NATS
-	Site      string // "" if the node is no site
-	Upstream  broker.NATS
-	Collect   broker.NATS // with a URL the node is headquarters
-	// CollectSubjects and KeepIDs are those of fleet.Options.
-	CollectSubjects []string
-	KeepIDs         bool
-
-	Retention time.Duration
-	MaxDisk   int64
-	Access    web.Access // to the HTTP server, and where that listens
-	NetworkFS bool       // files may be on a network file system
-	Notify    string     // webhook or command that is told of changes of health, "" for none
-
-	document *document
+	*settings.Config
 }
 
-// Read reads a configuration file. Relative paths in it start from its directory.
-//
-// Errors: the operating system's, or one *Error for each thing that is wrong.
+// Read returns the settings of a configuration file, or an error.
 func Read(path string) (*Config, error) {
-	text, err := os.ReadFile(path)
+	c, err := Load(settings.Input{File: path})
 	if err != nil {
 		return nil, err
 	}
-	d, err := parse(path, text, yaml.Strict())
-	if err != nil {
+	return c, nil
+}
+
+// Load is settings.Load for run. Like that, it may return both an error and a Config with the
+// valid settings.
+func Load(in settings.Input) (*Config, error) {
+	in.Service = settings.Run
+	loaded, err := settings.Load(in)
+	if loaded == nil {
 		return nil, err
 	}
-	c := &Config{File: path, document: d}
-	return c, c.resolve(d)
+	c := &Config{Config: loaded}
+	invalid := settings.Errors(err)
+	errs := []error{err}
+	for _, check := range []struct {
+		keys []string // it is skipped if one of these is invalid
+		run  func() error
+	}{
+		{[]string{"database", "dir"}, c.findDir},
+		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
+		{[]string{"notify"}, c.checkNotify},
+		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
+		{[]string{"nats"}, c.checkStream},
+		{[]string{"upstream"}, c.checkSite},
+		{[]string{"collect"}, c.checkHeadquarters},
+	} {
+		if !slices.ContainsFunc(invalid, func(e *settings.Error) bool { return slices.Contains(check.keys, strings.Split(e.Key, ".")[0]) }) {
+			errs = append(errs, check.run())
+		}
+	}
+	return c, errors.Join(errs...)
 }
 
-// Flags are what the command line can say without a file.
-type Flags struct {
-	Databases      []string
-	Dir, Webhook   string
-	Site, Upstream string // name, and URL of the NATS servers before headquarters
-	Collect        bool   // be headquarters,
-	NATS           string // at these NATS servers
-	Creds          string // for the NATS servers of either
-	IDs            string // of aggregates at headquarters
-}
-
-// FromFlags is the configuration for a first try, without a file.
-func FromFlags(o Flags) (*Config, error) {
-	f := file{Database: o.Databases, Dir: o.Dir}
-	if o.Webhook != "" {
-		f.Deliver = map[string]target{"webhook": {Webhook: o.Webhook}}
-	}
-	if o.Site != "" || o.Upstream != "" {
-		f.Upstream = upstream{o.Site, Hub{URL: o.Upstream, Creds: o.Creds}}
-	}
-	if o.Collect {
-		f.Collect = collect{Hub: Hub{URL: o.NATS, Creds: o.Creds}, IDs: o.IDs}
-	}
-	d := &document{file: "command line", values: f, flags: map[string]string{"database": "--db", "dir": "--dir", "deliver.webhook.webhook": "--webhook",
-		"upstream": "--upstream", "upstream.url": "--upstream", "upstream.site": "--site", "upstream.creds": "--nats-creds",
-		"collect": "--collect", "collect.url": "--nats-url", "collect.ids": "--collect-ids", "collect.creds": "--nats-creds"}}
-	c := &Config{document: d}
-	return c, c.resolve(d)
-}
-
-// FindDir returns the data directory that a configuration file names, without looking
-// at the rest of it.
+// FindDir returns the data directory of a configuration file, and ignores the rest of the file.
 func FindDir(path string) (string, error) {
-	text, err := os.ReadFile(path)
-	if err != nil {
+	if path == "" {
+		return "", fs.ErrNotExist
+	}
+	loaded, err := settings.Load(settings.Input{Service: settings.Run, File: path, Only: []string{"database", "dir"}})
+	if loaded == nil || err != nil && loaded.Dir == "" {
 		return "", err
 	}
-	d, err := parse(path, text)
-	if err != nil {
-		return "", err
-	}
-	c := &Config{File: path}
-	return c.Dir, errors.Join(c.resolvePlaces(d)...)
+	c := &Config{Config: loaded}
+	err = c.findDir()
+	return c.Dir, err
 }
 
-// resolve checks the values and finds what they name.
-func (c *Config) resolve(d *document) error {
-	f := &d.values
-	errs := c.resolvePlaces(d)
-	fail := func(err error) {
-		if err != nil {
-			errs = append(errs, err)
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(f.Deliver)) {
-		t, err := c.target(d, name, f.Deliver[name])
-		fail(err)
-		c.Targets = append(c.Targets, t)
-	}
-	if f.Retention != "" {
-		var err error
-		if c.Retention, err = admin.ParseDuration(f.Retention); err != nil || c.Retention < time.Minute {
-			fail(d.at("retention", "%q is not a duration from 1m, such as 12h or 30d", f.Retention))
-		}
-	}
-	if f.MaxDisk != "" {
-		n, err := humanize.ParseBytes(f.MaxDisk)
-		if c.MaxDisk = int64(n); err != nil || n < 64<<20 || n > 1<<62 {
-			fail(d.at("max_disk", "%q is not a size from 64MiB, such as 20GiB", f.MaxDisk))
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(f.Columns)) {
-		if known := appfile.Columns(); !slices.Contains(known, name) {
-			fail(d.at("columns."+name, "unknown column; write outlog's name before the colon: %s", strings.Join(known, ", ")))
-		}
-	}
-	c.NetworkFS = f.NetworkFS
-	notify, err := c.value(d, "notify", f.Notify)
-	if c.Notify = notify; notify != "" && err == nil {
-		if _, wrong := parseRecipient(notify, deliver.Secret{}); wrong != nil {
-			err = d.at("notify", "%v", wrong)
-		}
-	}
-	fail(err)
-	fail(c.resolveAccess(d))
-	fail(c.resolveNATS(d))
-	fail(c.resolveFleet(d))
-	return errors.Join(errs...)
-}
+// Streams reports whether other programs may read the stream. If not, there is no stream, and
+// targets read the log directly.
+func (c *Config) Streams() bool { return c.Given("nats") }
 
-// resolveAccess decides which clients may use the HTTP server.
-func (c *Config) resolveAccess(d *document) error {
-	f := &d.values
-	token, err := c.secret(d, "token", f.Token)
-	readToken, readErr := c.secret(d, "read_token", f.ReadToken)
-	c.Access = web.Access{Addr: cmp.Or(f.HTTP, DefaultHTTP), Token: token, ReadToken: readToken, PublicHost: f.Public}
-	if err := errors.Join(err, readErr); err != nil {
-		return err
-	}
-	if strings.ContainsAny(f.Public, "/ ,") {
-		return d.at("public_host", "invalid host name %q; write the name alone, such as shop.example.com", f.Public)
-	}
-	token = cmp.Or(token, os.Getenv("OUTLOG_TOKEN"))
-	if err := web.CheckListen(c.Access.Addr, token); err != nil && f.HTTP != "" {
-		return d.at("http", "%v", err)
-	}
-	if f.ReadToken != "" && token == "" {
-		return d.at("read_token", "without token every client may make changes; set token, too")
-	}
-	if err := web.CheckListen(c.Access.Addr, readToken); readToken != "" && err != nil {
-		return d.at("read_token", "%v", err)
-	}
-	return nil
-}
-
-// resolvePlaces finds databases and data directory.
-func (c *Config) resolvePlaces(d *document) (errs []error) {
-	f := &d.values
-	for i, name := range f.Database {
-		path := c.path(name)
-		if name == "" || slices.ContainsFunc(c.Databases, func(other string) bool { return realPath(other) == realPath(path) }) {
-			errs = append(errs, d.at("database", "number %d is empty or there twice", i+1))
+// findDir checks the application's files, and sets the default data directory.
+func (c *Config) findDir() error {
+	var errs []error
+	for i, path := range c.Databases {
+		if slices.ContainsFunc(c.Databases[:i], func(other string) bool { return realPath(other) == realPath(path) }) {
+			errs = append(errs, c.Errorf("database", "item %d of the list is the same file as an earlier one", i+1))
 		}
-		errs = append(errs, c.checkPath(d, "database", name))
-		c.Databases = append(c.Databases, path)
 	}
-	c.Table, c.Columns, c.Dir = f.Table, f.Columns, f.Dir
 	switch {
 	case c.Dir != "":
-		errs = append(errs, c.checkPath(d, "dir", c.Dir))
-		c.Dir = c.path(c.Dir)
 		if info, err := os.Stat(c.Dir); err == nil && !info.IsDir() {
-			errs = append(errs, d.at("dir", "%s is not a directory; --dir names another, and the application's file goes after --db, or as database into %s", f.Dir, FileName))
+			errs = append(errs, c.Errorf("dir", "%s is not a directory; name the application's file with --db or the key database", c.Dir))
 		}
 	case len(c.Databases) > 0:
 		dir, err := dataDirOf(c.Databases)
 		if c.Dir = near(dir); err != nil {
-			errs = append(errs, d.at("database", "%v", err))
+			errs = append(errs, c.Errorf("database", "%v", err))
 		}
+	case c.File == "":
+		errs = append(errs, c.Errorf("database", "name the application's SQLite file, or use --dir for a log without one"))
 	default:
-		errs = append(errs, d.at("database", "name the application's SQLite file (database: app.db), or a directory for a log without one (dir: events)"))
+		errs = append(errs, c.Errorf("database", "name the application's SQLite file (database: app.db), or a directory for a log without one (dir: events)"))
 	}
-	return errs
+	return errors.Join(errs...)
+}
+
+func (c *Config) checkAccess() error {
+	a := c.Access
+	if strings.ContainsAny(a.PublicHost, "/ ,") {
+		return c.Errorf("public_host", "invalid host name %q; write the name alone, such as shop.example.com", a.PublicHost)
+	}
+	for key, token := range map[string]string{"token": a.Token, "read_token": a.ReadToken, "post_token": c.PostToken} {
+		if web.CheckListen(settings.DefaultHTTP, token) != nil {
+			return c.Errorf(key, "the token cannot be sent in a header; use printable ASCII without spaces")
+		}
+	}
+	if err := web.CheckListen(a.Addr, a.Token); err != nil {
+		return c.Errorf("http", "%v", err)
+	}
+	if a.ReadToken != "" && a.Token == "" {
+		return c.Errorf("read_token", "without token, every client may make changes; set token, too")
+	}
+	return nil
+}
+
+func (c *Config) checkNotify() error {
+	if _, err := parseRecipient(c.Notify, deliver.Secret{}); c.Notify != "" && err != nil {
+		return c.Errorf("notify", "%s", strings.TrimPrefix(err.Error(), "notify: "))
+	}
+	return nil
+}
+
+func (c *Config) checkDisk() error {
+	if c.MaxDisk != 0 && c.RetentionBytes > c.MaxDisk {
+		return c.Errorf("retention_bytes", "must not be larger than max_disk, or events would be refused before any is deleted")
+	}
+	return nil
+}
+
+// checkStream checks the settings of the stream as the broker does at a start.
+func (c *Config) checkStream() error {
+	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil { // New does no I/O
+		return c.Errorf("nats", "%v", err)
+	}
+	return nil
+}
+
+func (c *Config) checkSite() error {
+	if !c.Given("upstream") {
+		return nil
+	}
+	if err := c.checkHub("upstream", "--upstream", c.Upstream); err != nil {
+		return err
+	}
+	if !fleet.SiteForm.MatchString(c.Site) {
+		return c.Errorf("upstream.site", "%q: %v", c.Site, fleet.ErrSite)
+	}
+	return nil
+}
+
+func (c *Config) checkHeadquarters() error {
+	if !c.Collects {
+		return nil
+	}
+	for subject := range strings.SplitSeq(c.CollectSubject, ",") {
+		subject = strings.TrimSpace(subject)
+		if !fleet.SubjectForm.MatchString(subject) {
+			return c.Errorf("collect.subject", "%q does not end in .* or a site's name; the default is %s.*", subject, fleet.Subject)
+		}
+		c.CollectSubjects = append(c.CollectSubjects, subject)
+	}
+	c.KeepIDs = c.CollectIDs == "keep"
+	return c.checkHub("collect", "--nats-url", c.Collect)
+}
+
+// checkHub checks a connection to the NATS servers between sites and headquarters.
+func (c *Config) checkHub(key, flag string, n broker.NATS) error {
+	if n.URL == "" {
+		return c.Errorf(key, "the NATS servers are missing; set url (%s) to nats://host:port or tls://host:port", flag)
+	}
+	if _, err := broker.NewLine(n, key, nil); err != nil {
+		return c.Errorf(key, "%v", err)
+	}
+	return nil
 }
 
 func realPath(path string) string { return platform.Resolve(platform.Absolute(path)) }
-
-// unexpanded matches what a shell or an ORM would expand: URLs, ~, variables and wildcards.
-var unexpanded = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[{A-Z]|%\w+%|\*|\?\w+=`)
-
-// checkPath refuses a name that needs expansion, unless a file has exactly that name.
-// outlog would wait for such a file for ever.
-func (c *Config) checkPath(d *document, key, name string) error {
-	if !unexpanded.MatchString(name) || isThere(c.path(name)) {
-		return nil
-	}
-	return d.at(key, "URLs, ~, variables and wildcards are not expanded; write a plain path")
-}
 
 func isThere(path string) bool {
 	_, err := os.Stat(path)
@@ -246,87 +207,3 @@ func near(path string) string {
 	}
 	return below
 }
-
-// resolveNATS checks the settings of the stream, as the broker does at a start.
-func (c *Config) resolveNATS(d *document) error {
-	n := d.values.NATS
-	token, err := c.secret(d, "nats.token", n.Token)
-	if err != nil {
-		return err
-	}
-	if strings.Contains(n.URL, "@") {
-		return d.at("nats.url", "user and password do not belong into the URL; use token or creds")
-	}
-	c.NATS = broker.NATS{URL: n.URL, Replicas: n.Replicas, Subject: n.Subject, Name: n.Name, Listen: n.Listen, Token: token,
-		Creds: c.path(n.Creds), CA: c.path(n.CA), Cert: c.path(n.Cert), Key: c.path(n.Key)}
-	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil { // New does no I/O
-		return d.at("nats", "%v", err)
-	}
-	return filesExist(d, "nats", c.NATS)
-}
-
-// filesExist refuses credentials and certificates that are not there. Otherwise the node would
-// start, and fail at each connection.
-func filesExist(d *document, key string, n broker.NATS) error {
-	var errs []error
-	for _, f := range [][2]string{{"creds", n.Creds}, {"ca", n.CA}, {"cert", n.Cert}, {"key", n.Key}} {
-		if f[1] != "" && !isThere(f[1]) {
-			errs = append(errs, d.at(key+"."+f[0], "there is no file %s", f[1]))
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// path resolves a path from the configuration file.
-func (c *Config) path(name string) string {
-	if name == "" || filepath.IsAbs(name) || c.File == "" {
-		return name
-	}
-	return filepath.Join(filepath.Dir(c.File), name)
-}
-
-// secret resolves a reference to a secret. The value itself is never in the file,
-// which people copy, commit and show to each other.
-func (c *Config) secret(d *document, path, reference string) (string, error) {
-	kind, name, _ := strings.Cut(reference, ":")
-	switch {
-	case reference == "":
-		return "", nil
-	case kind == "env" && name != "":
-		value, ok := os.LookupEnv(name)
-		if !ok || value == "" {
-			return "", d.at(path, "the environment has no %s; set it before outlog starts, or use file:PATH", name)
-		}
-		return value, nil
-	case kind == "file" && name != "":
-		text, err := os.ReadFile(c.path(name))
-		if err != nil {
-			return "", d.at(path, "%v", err)
-		}
-		if value := strings.TrimSpace(string(text)); value != "" {
-			return value, nil
-		}
-		return "", d.at(path, "%s is empty", name)
-	}
-	return "", d.at(path, "a secret does not stand in this file; write env:NAME or file:PATH, which say where it is")
-}
-
-// Listen changes where the HTTP server listens, and what its clients must send. Empty
-// values change nothing.
-func (c *Config) Listen(address, token string) error {
-	a := &c.Access
-	a.Addr, a.Token = cmp.Or(address, a.Addr), cmp.Or(token, a.Token)
-	return web.CheckListen(a.Addr, a.Token)
-}
-
-// value returns a literal from the file, or resolves a reference.
-func (c *Config) value(d *document, path, text string) (string, error) {
-	if strings.HasPrefix(text, "env:") || strings.HasPrefix(text, "file:") {
-		return c.secret(d, path, text)
-	}
-	return text, nil
-}
-
-// Streams reports whether other programs may read the stream. Without them there is none:
-// the targets follow the log.
-func (c *Config) Streams() bool { return c.NATS != (broker.NATS{}) }

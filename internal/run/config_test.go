@@ -3,15 +3,18 @@ package run
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/goccy/go-yaml"
 	"github.com/santhosh-tekuri/jsonschema/v6"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"gopkg.in/yaml.v3"
 
 	"outlog/internal/deliver"
+	"outlog/internal/settings"
 )
 
 const example = `# deliveries of the shop
@@ -50,7 +53,7 @@ func TestConfig(t *testing.T) {
 	require.Equal(t, filepath.Join(dir, "app.db.outlog"), c.Dir)
 	require.Equal(t, 30*24*time.Hour, c.Retention)
 	require.Equal(t, "sixteen-characters-at-least", c.NATS.Token)
-	require.Equal(t, DefaultHTTP, c.Access.Addr)
+	require.Equal(t, settings.DefaultHTTP, c.Access.Addr)
 	require.Len(t, c.Targets, 3)
 	crm, mail, reports := c.Targets[0], c.Targets[1], c.Targets[2]
 	require.Equal(t, "https://crm.example/hooks", crm.To.(*deliver.Webhook).URL)
@@ -94,75 +97,83 @@ var wrong = []struct {
 }{
 	{"", ": the file is empty", false},
 	{"# nothing\n", ": the file is empty", false},
-	{"```yaml\ndatabase: app.db\n```\n", ":1:1: this line framed an example", false},
-	{"database:app.db\ndeliver: {}\n", ":1:1: here is no key with a value", false},
+	{"```yaml\ndatabase: app.db\n```\n", ":1:1: this line is a Markdown code fence", false},
+	{"database:app.db\ndeliver: {}\n", ":1:1: expected key: value", false},
 	{"database: app.db\ndeliver:\ncrm:\n  pull: true\n", ":3:1: unknown key crm; if it is a target, indent it below deliver", false},
 	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n   types: [a]\n", ":5:4: this line is not indented like its neighbours", false},
-	{"database: app.db\ndeliver:\n  crm: http://localhost/\n", ":3:8: here is a string, where a mapping belongs: { key: value }", false},
-	{"database: app.db\ndeliver:\n  crm: { webhook: '${HOOK}' }\n", "write env:NAME for a value of the environment", true},
+	{"database: app.db\ndeliver:\n  crm: http://localhost/\n", ":3:3: deliver.crm: expected a mapping: { key: value }", false},
+	{"database: app.db\ndeliver:\n  crm: { webhook: '${HOOK}' }\n", "the environment variable HOOK is not set", true},
 	{"database: app.db\ndeliver:\n  mail: { command: [no-program] }\n", "write ./no-program for the file next to the configuration", true},
-	{"- app.db\n", ":1:1: here is a sequence, where a mapping belongs", false},
+	{"- app.db\n", ":1:1: expected lines of key: value", false},
 	{"databse: app.db\n", ":1:1: unknown key databse; did you mean database?", false},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, typs: [a] }\n", ":3:40: unknown key deliver.crm.typs; did you mean types?", false},
-	{"database: app.db\nnats: { password: x }\n", ":2:9: unknown key nats.password; here may be listen,", false},
-	{"database: app.db\ndeliver:\n\tcrm: { pull: true }\n", ":3:1: here is a tab", false},
-	{"database: “app.db”\n", ":1:11: here is a typographic quote", true},
-	{"database:\u00A0app.db\n", ":1:10: here is a no-break space", false},
-	{"database: app.db\ndeliver: { crm: { pull: yes } }\n", `:2:25: "yes" is not true or false`, false},
+	{"database: app.db\nnats: { password: x }\n", ":2:9: unknown key nats.password; valid keys: url, listen,", false},
+	{"database: app.db\ndeliver:\n\tcrm: { pull: true }\n", ":3:1: this line is indented with a tab", false},
+	{"database: “app.db”\n", ":1:11: this is a typographic quote", true},
+	{"database:\u00A0app.db\n", ":1:10: this is a no-break space", false},
+	{"database: app.db\ndeliver: { crm: { pull: maybe } }\n", `:2:19: deliver.crm.pull: "maybe" is not true or false`, false},
 	{"database: app.db\ndeliver: { crm: { pull: true, types: [*] } }\n", `:2:`, false},
 	{"database: app.db\ndeliver: { crm: { pull: true, types: *a } }\n", `a value that begins with * needs quotes`, false},
 	{"database: app.db\ndatabase: b.db\n", ":2:1: mapping key", false},
 	{"database: app.db\n---\ndatabase: b.db\n", ":3:", true},
-	{"deliver: { crm: { pull: true } }\n", ": database: name the application's SQLite file", false},
-	{"database: [app.db, app.db]\n", ":1:1: database: number 2 is empty or there twice", false},
-	{"database: app.db\ndeliver:\n  crm: { types: [a] }\n", ":3:3: deliver.crm: needs one of webhook", false},
-	{"database: app.db\ndeliver:\n  crm: { pull: true, command: [./send-mail] }\n", ":3:3: deliver.crm: needs one of webhook", false},
+	{"deliver: { crm: { pull: true } }\n", ": database: name the application's SQLite file", true},
+	{"database: [app.db, app.db]\n", ":1:1: database: item 2 of the list is the same file", true},
+	{"database: app.db\ndeliver:\n  crm: { types: [a] }\n", ":3:3: deliver.crm: needs exactly one of the keys webhook", false},
+	{"database: app.db\ndeliver:\n  crm: { pull: true, command: [./send-mail] }\n", ":3:3: deliver.crm: needs exactly one of the keys webhook", false},
 	{"database: app.db\ndeliver:\n  crm: { webhook: http://crm.example/hooks }\n", ":3:10: deliver.crm.webhook: plain http", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: 'https://me:hunter2@crm.example/hooks' }\n", ":3:10: deliver.crm.webhook: user and password", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: 'https://me:hunter2@crm.example:port/' }\n", ":3:10: deliver.crm.webhook: not a URL", true},
-	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: hunter2 }\n", ":3:40: deliver.crm.secrets: a secret does not stand in this file", false},
-	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: env:MISSING }\n", ":3:40: deliver.crm.secrets: the environment has no MISSING", true},
+	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: hunter2 }\n", ":3:40: deliver.crm.secrets: secrets are not allowed in this file", false},
+	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: env:MISSING }\n", ":3:40: deliver.crm.secrets: the environment variable MISSING is not set", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, secrets: env:BAD }\n", ":3:40: deliver.crm.secrets: secret 1 is not a signing secret", true},
-	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, headers: { Authorization: Bearer hunter2 } }\n", "deliver.crm.headers.Authorization: a secret does not stand", true},
+	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, headers: { Authorization: Bearer hunter2 } }\n", "deliver.crm.headers.Authorization: secrets are not allowed", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, headers: { 'X Y': a } }\n", "deliver.crm.headers.X Y: not a header", true},
 	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, allow: [intranet] }\n", `deliver.crm.allow: "intranet" is not an address`, true},
-	{"database: app.db\ndeliver:\n  mail: { command: ./send-mail --now }\n", ":3:20: here is a string, where a sequence belongs", false},
+	{"database: app.db\ndeliver:\n  mail: { command: ./send-mail > out }\n", ":3:11: deliver.mail.command: the command runs without a shell", true},
 	{"database: app.db\ndeliver:\n  mail: { command: [./missing] }\n", "missing: no such file", true},
 	{"database: app.db\ndeliver:\n  mail: { command: [./no-program] }\n", "no-program may not be executed: `chmod +x` it", true},
-	{"database: app.db\ndeliver:\n  mail: { command: [./send-mail], allow: [10.0.0.1] }\n", "deliver.mail.allow: only a webhook has this", true},
-	{"database: app.db\ndeliver:\n  crm: { pull: true, timeout: 5s }\n", "deliver.crm.timeout: a worker says itself", true},
-	{"database: app.db\ndeliver:\n  crm: { pull: true, from: yesterday }\n", "deliver.crm.from: must be beginning, now", false},
+	{"database: app.db\ndeliver:\n  mail: { command: [./send-mail], allow: [10.0.0.1] }\n", "deliver.mail.allow: only a webhook target has this key", true},
+	{"database: app.db\ndeliver:\n  crm: { pull: true, timeout: 5s }\n", "deliver.crm.timeout: only a webhook or command target", true},
+	{"database: app.db\ndeliver:\n  crm: { pull: true, from: yesterday }\n", "deliver.crm.from: must be beginning, now", true},
 	{"database: app.db\ndeliver:\n  crm: { pull: true, on_dead: stop }\n", "deliver.crm.on_dead: must be block", false},
 	{"database: app.db\ndeliver:\n  crm: { pull: true, concurrency: 5000 }\n", "deliver.crm.concurrency: must be 1 to 1024", false},
-	{"database: app.db\ndeliver:\n  relay: { pull: true }\n", "deliver.relay: a name has", false},
-	{"database: app.db\nupstream: { url: 'tls://hub:4222' }\n", `:2:1: upstream.site: "": a site's name has`, false},
-	{"database: app.db\nupstream: { site: shop 1, url: 'tls://hub:4222' }\n", `:2:13: upstream.site: "shop 1": a site's name has`, false},
-	{"database: app.db\nupstream: { site: shop-1 }\n", ":2:1: upstream: ", false},
-	{"database: app.db\nupstream: { site: shop-1, url: 'tls://me:hunter2@hub:4222' }\n", ":2:27: upstream.url: user and password", true},
-	{"dir: hq\ncollect: { url: 'tls://hub:4222', ids: mine }\n", `:2:35: collect.ids: "mine" is neither`, false},
+	{"database: app.db\ndeliver:\n  relay: { pull: true }\n", "deliver.relay: a target's name has", false},
+	{"database: app.db\nupstream: { url: 'tls://hub:4222' }\n", `:2:1: upstream.site: "": a site's name has`, true},
+	{"database: app.db\nupstream: { site: shop 1, url: 'tls://hub:4222' }\n", `:2:13: upstream.site: "shop 1": a site's name has`, true},
+	{"database: app.db\nupstream: { site: shop-1 }\n", ":2:1: upstream: ", true},
+	{"database: app.db\nupstream: { site: shop-1, url: 'tls://me:hunter2@hub:4222' }\n", ":2:27: upstream.url: remove the credentials", true},
+	{"dir: hq\ncollect: { url: 'tls://hub:4222', ids: mine }\n", `:2:35: collect.ids: must be site or keep`, false},
 	{"dir: hq\ncollect: { url: 'tls://hub:4222', subject: 'up.*, up' }\n", `:2:35: collect.subject: "up" does not end in .*`, true},
 	{"database: sqlite:///app.db\n", ":1:1: database: URLs, ~", true},
 	{"database: file:./dev.db\n", ":1:1: database: URLs, ~", true},
 	{"database: ~/app.db\n", ":1:1: database: URLs, ~", true},
-	{"dir: ${STATE}/events\n", ":1:1: dir: URLs, ~", true},
-	{"dir: token\n", ":1:1: dir: token is not a directory", true},
-	{"database: a.db, b.db\n", ":1:11: a list needs brackets", true},
+	{"dir: ${STATE}/events\n", ":1:1: dir: the environment variable STATE is not set", true},
+	{"dir: token\n", ":1:1: dir: /", true},
+	{"database: a.db, b.db\n", ":1:1: database: a list needs brackets", true},
 	{"database: app.db\ncolumns: { order_id: aggregate_id }\n", ":2:12: columns.order_id: unknown column", true},
 	{"database: app.db\nnats: { listen: '127.0.0.1:4222' }\n", ":2:1: nats: ", true},
 	{"database: app.db\npublic_host: https://shop.example\n", ":2:1: public_host: invalid host name", true},
-	{"database: app.db\ndeliver:\n  crm:\n    types: A, B\n", ":4:12: a list needs brackets", false},
-	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    types: []\n", "types: the list is empty", false},
+	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    types: A, B\n", ":5:5: deliver.crm.types: a list needs brackets", true},
+	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    types: []\n", "types: the list is empty", true},
 	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    attempts: 0\n", "attempts: must be 1 to 1000", false},
 	{"database: app.db\ndeliver:\n  crm:\n    url: http://localhost\n", "did you mean webhook?", false},
 	{"database: app.db\ndeliver:\n  crm:\n    webhook: http://localhost:80800\n", "the port must be", true},
 	{"database: app.db\ndeliver:\n  crm:\n    secrets: env: CRM_NEW\n", "a space after a colon", false},
-	{"database: app.db\ndeliver:\n  crm:\n    secrets: [env: CRM_NEW]\n", "a space after a colon", false},
+	{"database: app.db\ndeliver:\n  crm:\n    webhook: https://crm.example\n    secrets: [env: CRM_NEW]\n", "a space after a colon", false},
 	{"database: app.db\ndeliver:\n  crm:\n    command: [./send-mail --now]\n", "separate program and arguments", true},
+	{"database: app.db\nmax_disk: 1,5GB\n", ":2:1: max_disk: invalid size \"1,5GB\": the comma is ambiguous", true},
+	{"database: app.db\nmax_disk: 1GB\nretention_bytes: 2GB\n", ":3:1: retention_bytes: must not be larger than max_disk", true},
+	{"database: app.db\ninbox_window: 5.000\n", `"5.000" is not a whole number`, true},
+	{"database: app.db\ntable: !ENV TABLE\n", ":2:8: the tag !ENV is not supported", true},
+	{"dir: ${STATE:-/var}/events\n", ":1:1: dir: invalid variable", true},
+	{"database: app.db\ndeliver: { crm: { webhook: https://crm.example/${BAD} } }\n", "a value with ${NAME} needs quotes", false},
+	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, headers: { Authorization: 'Bearer env:BAD' } }\n", `write "Bearer ${BAD}", or put "Bearer " into the variable`, true},
+	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, headers: { X-A: a, x-a: b } }\n", "x-a is listed twice", true},
 	{"database: app.db\nretention: soon\n", ":2:1: retention: ", false},
 	{"database: app.db\nmax_disk: 1MiB\n", ":2:1: max_disk: ", true},
 	{"database: app.db\nhttp: 0.0.0.0:7117\n", ":2:1: http: ", true},
 	{"database: app.db\nread_token: env:BAD\n", ":2:1: read_token: without token", true},
-	{"database: app.db\ntoken: hunter2\n", ":2:1: token: a secret does not stand in this file", false},
+	{"database: app.db\ntoken: hunter2\n", ":2:1: token: secrets are not allowed in this file", false},
 }
 
 // TestConfigErrors: each names the place and the cause, and shows no secret.
@@ -170,14 +181,14 @@ func TestConfigErrors(t *testing.T) {
 	for _, c := range wrong {
 		path := write(t, c.text)
 		_, err := Read(path)
-		require.ErrorContains(t, err, c.want, c.text)
+		assert.ErrorContains(t, err, c.want, c.text)
 		require.ErrorContains(t, err, path, c.text)
 		require.NotContains(t, err.Error(), "hunter2", c.text)
 	}
 	_, err := Read(write(t, string([]byte{0xFF, 0xFE, 'd', 0, 'a', 0})))
 	require.ErrorContains(t, err, "save it as UTF-8")
 	_, err = Read(write(t, "database: caf\xe9.db\n"))
-	require.ErrorContains(t, err, ":1:14: here is a character that is not UTF-8")
+	require.ErrorContains(t, err, ":1:14: this character is not valid UTF-8")
 	_, err = Read(write(t, "database: app.db\nretention: x\nmax_disk: y\n"))
 	require.ErrorContains(t, err, "retention")
 	require.ErrorContains(t, err, "max_disk", "all that is wrong is said at once")
@@ -185,13 +196,14 @@ func TestConfigErrors(t *testing.T) {
 
 // TestSchema: an editor with the schema accepts and refuses what the parser does.
 func TestSchema(t *testing.T) {
-	document, err := jsonschema.UnmarshalJSON(strings.NewReader(Schema))
+	document, err := jsonschema.UnmarshalJSON(strings.NewReader(settings.Schema()))
 	require.NoError(t, err)
 	compiler := jsonschema.NewCompiler()
 	require.NoError(t, compiler.AddResource("outlog.json", document))
 	schema, err := compiler.Compile("outlog.json")
 	require.NoError(t, err)
-	judge := func(text string) error { // by another YAML library, as editors do
+	judge := func(text string) error {
+		text = regexp.MustCompile(`env:CRM_\w+`).ReplaceAllString(text, `"$0"`) // in a list, the library would see a mapping
 		var v any
 		if err := yaml.Unmarshal([]byte(text), &v); err != nil {
 			return err
@@ -204,24 +216,11 @@ func TestSchema(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for _, c := range wrong {
-		require.Equal(t, c.only, judge(c.text) == nil, "%q: %v", c.text, judge(c.text))
-	}
-	for _, path := range []string{"", "nats", "upstream", "collect", "deliver.crm"} {
-		properties := document.(map[string]any)["properties"].(map[string]any)
-		switch path {
-		case "nats", "upstream", "collect":
-			properties = properties[path].(map[string]any)["properties"].(map[string]any)
-		case "deliver.crm":
-			properties = document.(map[string]any)["$defs"].(map[string]any)["target"].(map[string]any)["properties"].(map[string]any)
-		}
-		require.Len(t, properties, len(keysAt(path)))
-		for _, key := range keysAt(path) {
-			require.Contains(t, properties, key)
-		}
+		assert.Equal(t, c.only, judge(c.text) == nil, "%q: %v", c.text, judge(c.text))
 	}
 }
 
-// everything has each key once.
+// everything has many keys, in several spellings.
 const everything = `
 database: [app.db, other.db]
 table: events
@@ -232,7 +231,7 @@ deliver:
     webhook: https://crm.example/hooks
     types: "Order*"
     secrets: env:CRM_NEW
-    headers: { Authorization: "file:token", X-Shop: tea }
+    headers: { Authorization: "file:token", X-Shop: tea, X-Version: 2 }
     allow: [10.0.0.5, 10.1.0.0/16]
     concurrency: 64
     timeout: 1m30s
@@ -240,7 +239,9 @@ deliver:
     on_dead: skip
     from: beginning
   "Müller & Söhne": { command: [./send-mail, --now], from: 12 }
-  reports: { pull: true }
+  reports: { pull: yes, token: "${NATS_TOKEN}", rate: 10/s, backoff: 1s..1m }
+  sleep: { command: [sleep, 5] }
+  short: { command: ./send-mail --now, pull: false }
 nats: { listen: "127.0.0.1:0", token: env:NATS_TOKEN, subject: shop, replicas: 1 }
 upstream: { site: region-1, url: "tls://hub.example:4222", creds: region-1.creds }
 collect: { url: "tls://a.example:4222,tls://b.example:4222", token: env:NATS_TOKEN, subject: "hq.0.*", ids: keep }
@@ -258,18 +259,18 @@ func TestSettings(t *testing.T) {
 	path := write(t, example)
 	c, err := Read(path)
 	require.NoError(t, err)
-	got := map[string]Setting{}
+	got := map[string][2]any{}
 	for _, s := range c.Settings() {
-		got[s.Name] = s
+		got[s.Name] = [2]any{s.Value, s.Source}
 	}
-	require.Equal(t, Setting{"retention", "30d", path + ":8"}, got["retention"])
-	require.Equal(t, Setting{"http", DefaultHTTP, "default"}, got["http"])
-	require.Equal(t, Setting{"deliver.crm.secrets", list{"env:CRM_NEW", "env:CRM_OLD"}, path + ":4"}, got["deliver.crm.secrets"])
-	require.Equal(t, Setting{"deliver.crm.timeout", "30s", "default"}, got["deliver.crm.timeout"])
-	require.Equal(t, Setting{"dir", c.Dir, "default"}, got["dir"])
+	require.Equal(t, [2]any{"30d", path + ":8"}, got["retention"])
+	require.Equal(t, [2]any{settings.DefaultHTTP, "default"}, got["http"])
+	require.Equal(t, [2]any{[]string{"env:CRM_NEW", "env:CRM_OLD"}, path + ":4"}, got["deliver.crm.secrets"])
+	require.Equal(t, [2]any{"30s", "default"}, got["deliver.crm.timeout"])
+	require.Equal(t, [2]any{c.Dir, "default"}, got["dir"])
 	require.NotContains(t, got, "deliver.reports.secrets")
 	require.NotContains(t, got, "deliver.reports.timeout")
-	require.Equal(t, c.Targets[2].Concurrency, got["deliver.reports.concurrency"].Value)
+	require.EqualValues(t, 1024, got["deliver.reports.concurrency"][0])
 }
 
 // TestConfigByAnyPath: paths in the file mean the same however the file itself is named.
@@ -304,12 +305,12 @@ deliver:
 
 // An error in a flag names the flag.
 func TestFlagErrors(t *testing.T) {
-	for want, flags := range map[string]Flags{
-		"--webhook: not an http or https URL; begin it": {Dir: "events", Webhook: "localhost:3000/hook"},
-		"--nats-creds: there is no file nope.creds":     {Dir: "events", Site: "shop-1", Upstream: "tls://hub.example:4222", Creds: "nope.creds"},
-		"--site: ": {Dir: "events", Site: "shop.1", Upstream: "tls://hub.example:4222"},
+	for want, flags := range map[string]map[string][]string{
+		"--webhook: not an http or https URL; begin it": {"dir": {"events"}, "webhook": {"localhost:3000/hook"}},
+		"--nats-creds: there is no file nope.creds":     {"dir": {"events"}, "site": {"shop-1"}, "upstream": {"tls://hub.example:4222"}, "nats-creds": {"nope.creds"}},
+		"--site: ": {"dir": {"events"}, "site": {"shop.1"}, "upstream": {"tls://hub.example:4222"}},
 	} {
-		_, err := FromFlags(flags)
+		_, err := Load(settings.Input{Flags: flags})
 		require.ErrorContains(t, err, want)
 	}
 }

@@ -1,19 +1,16 @@
-// Package run is `outlog run`: a node beside an application in any language. It takes
-// events from the application's SQLite file and delivers them to the targets that
-// outlog.yaml names.
+// Package run is `outlog run`: a node that runs alongside an application in any language. It
+// imports events from the application's SQLite file and delivers them to the targets in
+// outlog.yaml.
 //
 //	app.db ─► intake ─► log ─► a consumer for each target ─► webhook, command or worker
 //
-// parse.go reads the file, config.go and targets.go say what is in it, run.go puts the
-// parts together, and reload.go changes the targets while it runs. notify.go tells people
-// when health changes.
+// Package settings reads the configuration, and config.go checks its settings against each other.
+// run.go connects the parts, and hands them to package service. sources.go handles the
+// application's files, reload.go changes the targets, and notify.go reports changes of health.
 //
-// # Invariants, each with its guard
+// # Invariants, each with its test
 //
-//  1. A configuration is used whole or not at all, also when it is read again
-//     (TestReload).
-//  2. Every error in it has file, line and column (TestConfigErrors).
-//  3. The file holds no secrets: it says where they are (TestConfigErrors).
-//  4. Targets are registered before the first event comes in, so that those of the
-//     first start begin with the oldest one (TestFirstTargetsBeginWithTheOldestEvent).
+//  1. A configuration is applied completely or not at all, also at a reload (TestReload).
+//  2. Targets are registered before the first event is accepted, so that those of the first
+//     start begin with the oldest event (TestFirstTargetsBeginWithTheOldestEvent).
 package run

@@ -2,8 +2,6 @@ package run
 
 import (
 	"context"
-	"errors"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -33,7 +31,7 @@ func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) error
 }
 
 func (r *Runner) reload(ctx context.Context, c *Config) error {
-	if err := r.config.fixed(c); err != nil {
+	if err := r.config.RequireRestart(c.Config); err != nil {
 		return err
 	}
 	changes, err := r.targets.Apply(ctx, c.Targets)
@@ -59,25 +57,4 @@ func (r *Runner) reloadReasons(context.Context) []node.Reason {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.refused)
-}
-
-// fixed returns an error if a new configuration changes a setting that needs a restart.
-func (c *Config) fixed(other *Config) error {
-	var errs []error
-	for _, v := range []struct {
-		key      string
-		old, new any
-	}{
-		{"database", c.Databases, other.Databases}, {"table", c.Table, other.Table}, {"columns", c.Columns, other.Columns}, {"dir", c.Dir, other.Dir},
-		{"nats", c.NATS, other.NATS}, {"retention", c.Retention, other.Retention}, {"max_disk", c.MaxDisk, other.MaxDisk},
-		{"notify", c.Notify, other.Notify}, {"allow_network_fs", c.NetworkFS, other.NetworkFS},
-		{"http", c.Access.Addr, other.Access.Addr}, {"token", c.Access.Token, other.Access.Token}, {"read_token", c.Access.ReadToken, other.Access.ReadToken}, {"public_host", c.Access.PublicHost, other.Access.PublicHost},
-		{"upstream", c.Upstream, other.Upstream}, {"upstream.site", c.Site, other.Site},
-		{"collect", c.Collect, other.Collect}, {"collect.subject", c.CollectSubjects, other.CollectSubjects}, {"collect.ids", c.KeepIDs, other.KeepIDs},
-	} {
-		if !reflect.DeepEqual(v.old, v.new) {
-			errs = append(errs, other.document.at(v.key, "a change of this takes a restart"))
-		}
-	}
-	return errors.Join(errs...)
 }

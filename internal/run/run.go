@@ -3,10 +3,9 @@ package run
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
+	"os"
 	"sync"
 	"time"
 
@@ -14,6 +13,8 @@ import (
 
 	"outlog/internal/deliver"
 	"outlog/internal/intake"
+	"outlog/internal/service"
+	"outlog/internal/settings"
 	"outlog/internal/web"
 	"outlog/node"
 	"outlog/ops"
@@ -21,7 +22,7 @@ import (
 	"outlog/store"
 )
 
-// Options is what a Runner needs beside its configuration.
+// Options is what a Runner needs besides its configuration.
 type Options struct {
 	// From says where to begin in a file whose rows the log does not know:
 	// intake.Beginning or intake.Now. Empty: intake.Options has the rule.
@@ -30,6 +31,9 @@ type Options struct {
 	Logger *slog.Logger
 	// TracerProvider makes the node's spans. nil: none.
 	TracerProvider trace.TracerProvider
+	// Read returns the current configuration. Run calls it for each value from Reloads.
+	Read    func() (*Config, error)
+	Reloads <-chan os.Signal
 }
 
 // Runner is a node with its intakes and targets.
@@ -46,25 +50,28 @@ type Runner struct {
 	refused []node.Reason // reports the last reload, if it failed
 }
 
-// StopTime bounds each step of an orderly stop.
+// StopTime limits how long a reload waits for a new target.
 const StopTime = 5 * time.Second
 
-// Open opens the node of a configuration and looks at the application's files. A start
-// that cannot succeed fails here.
+// Open opens the node of a configuration and checks the application's files. A start that
+// cannot succeed fails here.
 func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	if err := c.mayStart(ctx); err != nil {
 		return nil, err
 	}
-	migrations := []store.Migrations{intake.Migrations}
-	n, err := node.Open(ctx, node.Options{Dir: c.Dir, AllowNetworkFS: c.NetworkFS, NATS: c.NATS, Site: c.Site, Upstream: c.Upstream, Retention: c.Retention, MaxDisk: c.MaxDisk, DrainTimeout: StopTime,
-		Collect: c.Collect, CollectSubjects: c.CollectSubjects, KeepIDs: c.KeepIDs,
-		NoBroker: !c.Streams(), Migrations: migrations, Logger: o.Logger, TracerProvider: o.TracerProvider})
+	options, log := c.Options, o.Logger.With("component", "run")
+	options.NoBroker, options.Logger, options.TracerProvider = !c.Streams(), o.Logger, o.TracerProvider
+	options.Migrations = []store.Migrations{intake.Migrations}
+	n, err := service.Open(ctx, options, log)
 	if err != nil {
 		return nil, err
 	}
-	r := &Runner{o: o, log: o.Logger.With("component", "run"), node: n, config: c, targets: deliver.NewSet(n, c.Dir)}
+	r := &Runner{o: o, log: log, node: n, config: c, targets: deliver.NewSet(n, c.Dir)}
 	if err := r.open(ctx); err != nil {
 		return nil, errors.Join(err, r.Close())
+	}
+	if err := c.recordStart(); err != nil {
+		log.Warn("could not record the settings for other commands", "error", err)
 	}
 	return r, nil
 }
@@ -96,59 +103,37 @@ func (r *Runner) Close() error {
 	return r.node.Close()
 }
 
-// Run delivers until ctx ends, then stops gracefully. It calls ready with the address
-// of its HTTP server once events come in; an error from ready ends Run.
+// Run delivers until ctx ends, then stops gracefully. It calls ready with the address of its
+// HTTP server once events are imported; an error from ready ends Run.
 func (r *Runner) Run(ctx context.Context, ready func(address string) error) error {
 	c := r.config
-	ln, err := net.Listen("tcp", c.Access.Addr)
+	tasks, err := Notifications(r.node, c.Config)
 	if err != nil {
-		return fmt.Errorf("%w; --http 127.0.0.1:0 picks a free port", err)
+		return err
 	}
-	address := web.Reachable(ln.Addr())
-	if ln, err = web.Announced(ln, r.node.Announce); err != nil {
-		r.log.Warn("other commands cannot find this server", "error", err)
-	}
-	serving, stopServing := context.WithCancelCause(ctx)
-	defer stopServing(nil)
-	moving, stopMoving := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopMoving()
-	var moved, served error
-	var parts, intakes sync.WaitGroup
-	if c.Notify != "" {
-		to, err := Notifier(c.Dir, c.Notify)
-		if err != nil {
-			return errors.Join(err, ln.Close())
-		}
-		parts.Go(func() { Notify(serving, r.node, to, r.o.Logger.With("component", "notify")) })
-	}
-	parts.Go(func() {
-		moved = r.node.Run(moving)
-		stopServing(moved) // it only ends early with an error
+	access := c.Access
+	access.Scoped = scopedToken(r.targets, c.PostToken)
+	web.WarnIfShort(r.log, "post_token", c.PostToken)
+	return service.Run(ctx, r.node, service.Options{
+		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
+		Begin:   r.begin,
+		Tasks:   append(tasks, r.runSources),
+		Ready:   ready,
+		Reloads: r.o.Reloads,
+		Reload:  func(ctx context.Context) error { return r.Reload(ctx, r.o.Read) },
+		Release: r.targets.Release, // a stop does not wait for workers
+		Log:     r.log,
 	})
-	if err = r.registered(serving); err == nil {
-		err = r.beginSources(serving)
+}
+
+// Notifications returns the task that reports changes of a node's health, or no task if the
+// settings name no recipient.
+func Notifications(n *node.Node, c *settings.Config) ([]func(context.Context), error) {
+	if c.Notify == "" {
+		return nil, nil
 	}
-	// Requests wait in the listener's queue until now: a target that registers after an
-	// event was posted would start after that event.
-	parts.Go(func() {
-		served = web.Serve(serving, ln, r.handler(), StopTime, r.o.Logger.With("component", "http"))
-		stopServing(served)
-	})
-	if err == nil {
-		intakes.Go(func() { r.runSources(serving) })
-		if err = ready(address); err != nil {
-			stopServing(err)
-		}
-	}
-	<-serving.Done()
-	intakes.Wait()
-	r.targets.Release() // a stop does not wait for workers
-	stopMoving()
-	parts.Wait()
-	if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
-		err = nil // told to stop before it was ready
-	}
-	return errors.Join(err, served, moved)
+	to, err := Notifier(c.Dir, c.Notify)
+	return []func(context.Context){func(ctx context.Context) { Notify(ctx, n, to, n.Logger("notify")) }}, err
 }
 
 // NotifyTarget is the name under which the signing secret of notifications is kept.
@@ -163,27 +148,21 @@ func Notifier(dir, text string) (*Recipient, error) {
 	return parseRecipient(text, secret)
 }
 
-// registered waits until each target has its place in the log. Events that come in
-// later are after it: so the targets of the first start, which begin "now", begin with
-// the oldest event, also when a first start is cut short.
-func (r *Runner) registered(ctx context.Context) error {
+// begin waits until each target has its cursor in the log, and then lets the sources begin. No
+// event is accepted before that. The targets of a first start, which begin "now", therefore
+// begin with the oldest event, also when that start is interrupted.
+func (r *Runner) begin(ctx context.Context) error {
 	for _, t := range r.config.Targets {
 		if err := r.node.WaitApplied(ctx, t.Name, 0); err != nil {
 			return err
 		}
 	}
-	return nil
+	return r.beginSources(ctx)
 }
 
-// handler answers operators, workers and programs that post events.
-func (r *Runner) handler() http.Handler {
-	mux := http.NewServeMux()
-	mux.Handle("GET /{$}", web.Home("status"))
+// routes adds the routes for operators, workers and programs that post events.
+func (r *Runner) routes(mux *http.ServeMux) {
 	ops.Routes(mux, r.node)
 	r.targets.Routes(mux)
-	intake.PostHandler(mux, r.node.Store(), r.node.Log(), r.o.Logger.With("component", "http"))
-	access := r.config.Access
-	access.Scoped = scopedToken(r.targets, "")
-	h := web.Guard(r.withTargets(web.Trace(r.o.TracerProvider, web.Mux(mux))), access)
-	return web.Recover(r.o.Logger.With("component", "http"), h)
+	intake.PostHandler(mux, r.node.Store(), r.node.Log(), r.node.Logger("http"))
 }

@@ -24,6 +24,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/health"
 	"outlog/internal/retry"
+	"outlog/internal/settings"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -430,7 +431,7 @@ func TestCheckAgreesWithTheStart(t *testing.T) {
 	a.config("")
 	a.exec(`ALTER TABLE outbox DROP COLUMN payload`)
 	for _, name := range []string{"missing/app.db", FileName, "app.db"} {
-		c, err := FromFlags(Flags{Databases: []string{filepath.Join(a.dir, name)}})
+		c, err := Load(settings.Input{Flags: map[string][]string{"db": {filepath.Join(a.dir, name)}}})
 		require.NoError(t, err)
 		report, err := c.Check(t.Context())
 		require.NoError(t, err)

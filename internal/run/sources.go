@@ -71,7 +71,7 @@ func (c *Config) mayStart(ctx context.Context) error {
 func (r *Runner) openSources(ctx context.Context) error {
 	c := r.config
 	for _, path := range c.Databases {
-		source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.NetworkFS, Logger: r.o.Logger.With("component", "intake")})
+		source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.AllowNetworkFS, Logger: r.o.Logger.With("component", "intake")})
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@ type SourceReport struct {
 
 // firstRows reads the oldest rows of an application's file, and closes it.
 func (c *Config) firstRows(ctx context.Context, path string) (intake.Batch, error) {
-	source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.NetworkFS})
+	source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.AllowNetworkFS})
 	if err != nil {
 		return intake.Batch{}, err
 	}

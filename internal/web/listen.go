@@ -14,7 +14,7 @@ func CheckListen(addr, token string) error {
 	refuse := func(reason string) error { return fmt.Errorf("listen on %q: %s", addr, reason) }
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
-		return refuse("not host:port; try 127.0.0.1:8080")
+		return refuse("not host:port; write an address such as 127.0.0.1:8080")
 	}
 	if strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return refuse("the token has characters that do not fit into a header; use printable ASCII without spaces") // it stays out of messages

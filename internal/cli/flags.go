@@ -1,0 +1,166 @@
+package cli
+
+import (
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"outlog/internal/settings"
+)
+
+// settingFlags gives a command a flag for each row of the settings table, and collects their
+// text. Package settings parses it.
+type settingFlags struct {
+	given map[string][]string
+}
+
+// withSettings is a command that embeds settingFlags.
+type withSettings interface {
+	// services returns the services whose flags the command accepts.
+	services() []settings.Service
+	collected() map[string][]string
+}
+
+func (f *settingFlags) collected() map[string][]string {
+	if f.given == nil {
+		f.given = map[string][]string{}
+	}
+	return f.given
+}
+
+// Commands embed one of these three.
+type (
+	runFlags struct {
+		configFile
+		settingFlags
+	}
+	serveFlags struct{ settingFlags }
+	// anyServiceFlags is for commands that examine whichever service a directory belongs to.
+	anyServiceFlags struct {
+		configFile
+		settingFlags
+	}
+)
+
+func (runFlags) services() []settings.Service   { return []settings.Service{settings.Run} }
+func (serveFlags) services() []settings.Service { return []settings.Service{settings.Serve} }
+func (anyServiceFlags) services() []settings.Service {
+	return []settings.Service{settings.Run, settings.Serve}
+}
+
+// configFile is the flag of the commands that read outlog.yaml.
+type configFile struct {
+	File string `placeholder:"FILE" predictor:"file" help:"Configuration file. Default: ./outlog.yaml."`
+}
+
+// addSettingFlags adds the flags of the table to the commands that accept them, and --file to the
+// commands that work on a data directory.
+func addSettingFlags(app *kong.Application) {
+	for _, leaf := range app.Leaves(false) {
+		if worksOnDir(leaf) && findFlag(leaf, "file") == nil {
+			leaf.Flags = append(leaf.Flags, newFlag("file", "FILE", "Use the data directory and the settings of this configuration file.", false, nil))
+		}
+		command, ok := leaf.Target.Addr().Interface().(withSettings)
+		if !ok {
+			continue
+		}
+		given := command.collected()
+		for _, s := range command.services() {
+			for _, r := range settings.Rows(s) {
+				if r.Flag == "" {
+					continue
+				}
+				f := findFlag(leaf, r.Flag)
+				if f == nil {
+					f = newFlag(r.Flag, r.Arg, strings.ReplaceAll(r.Description(), "`", ""), r.Type == settings.Bool, func(text string) {
+						if r.List {
+							given[r.Flag] = append(given[r.Flag], kong.SplitEscaped(text, ',')...)
+						} else {
+							given[r.Flag] = []string{text}
+						}
+					})
+					leaf.Flags = append(leaf.Flags, f)
+				}
+				if variable := r.Variable(s); variable != "" && !slices.Contains(f.Envs, variable) {
+					f.Envs, f.Help = append(f.Envs, variable), f.Help+" ($"+variable+")"
+				}
+			}
+		}
+	}
+}
+
+// newFlag returns a flag that passes its text to set, or stores it in its Target if set is nil.
+func newFlag(name, placeholder, help string, isSwitch bool, set func(string)) *kong.Flag {
+	f := &kong.Flag{PlaceHolder: placeholder, Value: &kong.Value{Name: name, Help: help, Tag: &kong.Tag{}, Mapper: textMapper{isSwitch, set}, Target: reflect.ValueOf(new(string)).Elem()}}
+	f.Value.Flag = f
+	return f
+}
+
+// textMapper reads the text of a flag. A switch may have a value after an equals sign.
+type textMapper struct {
+	isSwitch bool
+	set      func(string)
+}
+
+func (m textMapper) IsBool() bool { return m.isSwitch }
+
+func (m textMapper) Decode(ctx *kong.DecodeContext, target reflect.Value) error {
+	text := "true"
+	if !m.isSwitch || ctx.Scan.Peek().Type == kong.FlagValueToken {
+		if err := ctx.Scan.PopValueInto("value", &text); err != nil {
+			return err
+		}
+	}
+	target.SetString(text)
+	if m.set != nil {
+		m.set(text)
+	}
+	return nil
+}
+
+func findFlag(command *kong.Node, name string) *kong.Flag {
+	if i := slices.IndexFunc(command.Flags, func(f *kong.Flag) bool { return f.Name == name }); i >= 0 {
+		return command.Flags[i]
+	}
+	return nil
+}
+
+// worksOnDir reports whether a command embeds dataDir.
+func worksOnDir(command *kong.Node) bool {
+	_, ok := command.Target.Addr().Interface().(interface{ database() string })
+	return ok
+}
+
+// isGiven reports whether the command line or the environment sets a flag.
+func isGiven(line *kong.Context, f *kong.Flag) bool {
+	return slices.ContainsFunc(line.Path, func(p *kong.Path) bool { return p.Flag == f }) ||
+		slices.ContainsFunc(f.Envs, func(name string) bool { return os.Getenv(name) != "" })
+}
+
+// limitVariables removes the environment variable from every flag that is not a setting, except
+// --json. A variable that was meant for something else must not change what a command shows.
+func limitVariables(app *kong.Application) {
+	keep := map[string]bool{"json": true}
+	for _, r := range settings.Rows(settings.Serve) {
+		keep[r.Flag] = true
+	}
+	for _, leaf := range app.Leaves(false) {
+		for _, f := range leaf.Flags {
+			if !keep[f.Name] {
+				f.Envs, f.Tag.Envs = nil, nil
+			}
+		}
+	}
+}
+
+// dropEmptyVariables treats an empty environment variable as unset.
+func dropEmptyVariables() {
+	for _, e := range os.Environ() {
+		if name, value, _ := strings.Cut(e, "="); value == "" && strings.HasPrefix(name, "OUTLOG_") {
+			_ = os.Unsetenv(name)
+		}
+	}
+}

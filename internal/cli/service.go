@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"outlog/internal/service"
+	"outlog/internal/settings"
+	"outlog/store"
+)
+
+// readyDocument is the one line that run and serve print when they are ready.
+type readyDocument struct {
+	Event string `json:"event"`
+	HTTP  string `json:"http"` // host:port
+	Dir   string `json:"dir"`
+}
+
+const readyEvent = "ready"
+
+// process is what run and serve get from the command line, besides their settings.
+type process struct {
+	logger *slog.Logger
+	traces trace.TracerProvider
+	ready  func(address string) error
+	latest *atomic.Pointer[settings.Config] // its variables are hidden in the log
+}
+
+// use logs the warnings of a configuration that has just been read, and hides its variables in
+// the log from now on.
+func (p process) use(c *settings.Config) {
+	p.latest.Store(c)
+	for _, warning := range c.Warnings {
+		p.logger.Warn("a setting may not do what you expect", component, string(c.Service()), "detail", warning)
+	}
+}
+
+// asService sets up logging and tracing, and calls run. A signal that arrives before the service
+// is ready, for example during --standby, is a normal stop.
+func asService(ctx context.Context, out output, c *settings.Config, run func(process) error) error {
+	p := process{latest: new(atomic.Pointer[settings.Config]), ready: func(address string) error {
+		if err := writeJSON(out.Out, readyDocument{readyEvent, address, c.Dir}); err != nil {
+			return fmt.Errorf("print the ready line on stdout: %w", err)
+		}
+		return nil
+	}}
+	p.logger = newLogger(out.Err, c, func(text string) string { return c.Redact(p.latest.Load().Redact(text)) })
+	p.use(c)
+	var stopTracing func()
+	var err error
+	if p.traces, stopTracing, err = startTracing(ctx, p.logger.With(component, "tracing"), c.DrainTimeout); err != nil {
+		return err
+	}
+	defer stopTracing()
+	if err = run(p); ctx.Err() != nil && errors.Is(err, context.Canceled) {
+		return nil
+	}
+	return redact(c, err)
+}
+
+// redactedError shows ${NAME} instead of the values of variables.
+type redactedError struct {
+	error
+	config *settings.Config
+}
+
+func (e redactedError) Error() string { return e.config.Redact(e.error.Error()) }
+func (e redactedError) Unwrap() error { return e.error }
+
+func redact(c *settings.Config, err error) error {
+	if err == nil {
+		return nil
+	}
+	return redactedError{err, c}
+}
+
+// pluginOf returns the built-in application that a database belongs to, or nil.
+func pluginOf(ctx context.Context, db *store.DB) (*service.Plugin, error) {
+	for _, p := range plugins() {
+		if owns, err := p.Owns(ctx, db); err != nil {
+			return nil, err
+		} else if owns {
+			return p, nil
+		}
+	}
+	return nil, nil
+}

@@ -1,0 +1,77 @@
+package service
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"path/filepath"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"outlog/internal/web"
+	"outlog/node"
+)
+
+// HTTP describes the HTTP server of a node.
+type HTTP struct {
+	Access web.Access
+	// Routes adds the routes. GET / redirects to /status.
+	Routes func(*http.ServeMux)
+	// Wrap adds middleware around the routes, inside the access checks. It may be nil.
+	Wrap func(http.Handler) http.Handler
+	// Drain is how long requests in progress may take at a stop.
+	Drain time.Duration
+	// Logger receives the errors of requests. Required.
+	Logger *slog.Logger
+	// Traces records a span for each request that is part of a trace. If nil, none is recorded.
+	Traces trace.TracerProvider
+}
+
+// Serve answers requests until ctx ends, for a node that the caller runs.
+func (h HTTP) Serve(ctx context.Context, n *node.Node) error {
+	ln, err := h.listen(n)
+	if err != nil {
+		return err
+	}
+	return h.serve(ctx, ln, n)
+}
+
+// Handler returns the routes behind the checks of token, host and origin.
+func (h HTTP) Handler() http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("GET /{$}", web.Home("status"))
+	h.Routes(mux)
+	routes := web.Trace(h.Traces, web.Mux(mux))
+	if h.Wrap != nil {
+		routes = h.Wrap(routes)
+	}
+	return web.Recover(h.Logger, web.Guard(routes, h.Access))
+}
+
+// ListenError is returned when the server's address cannot be used.
+type ListenError struct{ Err error }
+
+func (e *ListenError) Error() string { return e.Err.Error() }
+func (e *ListenError) Unwrap() error { return e.Err }
+
+// listen opens the port, and records its address so that the other commands find the server.
+func (h HTTP) listen(n *node.Node) (net.Listener, error) {
+	if err := web.CheckListen(h.Access.Addr, h.Access.Token); err != nil {
+		return nil, err
+	}
+	ln, err := net.Listen("tcp", h.Access.Addr)
+	if err != nil {
+		return nil, &ListenError{err}
+	}
+	if ln, err = web.Announced(ln, n.Announce); err != nil {
+		h.Logger.Warn("other commands cannot find this server", "error", err)
+	}
+	return ln, nil
+}
+
+func (h HTTP) serve(ctx context.Context, ln net.Listener, n *node.Node) error {
+	h.Access.Dir, h.Access.Log = filepath.Dir(n.Store().Path()), h.Logger
+	return web.Serve(ctx, ln, h.Handler(), h.Drain, h.Logger)
+}

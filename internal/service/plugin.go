@@ -1,0 +1,40 @@
+package service
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"slices"
+
+	"outlog/consumer"
+	"outlog/node"
+	"outlog/store"
+)
+
+// Plugin is an application that is built into the program, such as the example shop. It applies
+// only to data directories in which its migrations have run.
+type Plugin struct {
+	Title      string // for messages, such as "the order service"
+	Command    string // that runs it
+	Migrations store.Migrations
+	Consumers  func() []consumer.Options
+	Routes     func(mux *http.ServeMux, n *node.Node, log *slog.Logger)
+	Checks     func() []store.Check // for verify
+}
+
+// Owns reports whether a database belongs to the plug-in.
+func (p *Plugin) Owns(ctx context.Context, db *store.DB) (owns bool, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, p.Migrations.Table).Scan(&owns)
+	return owns, err
+}
+
+// Consumer returns the plug-in's consumer of that name. A nil plug-in has none.
+func (p *Plugin) Consumer(name string) (consumer.Options, bool) {
+	if p != nil {
+		all := p.Consumers()
+		if i := slices.IndexFunc(all, func(o consumer.Options) bool { return o.Name == name }); i >= 0 {
+			return all[i], true
+		}
+	}
+	return consumer.Options{}, false
+}

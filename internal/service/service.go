@@ -1,0 +1,143 @@
+// Package service runs a node as a long-lived process: it starts the node, serves HTTP, reloads
+// on request, and stops everything in the right order. `outlog run` and `outlog serve` differ
+// only in the Options that they pass, and ops.Serve uses the same HTTP server.
+//
+// # Invariants, each with its test
+//
+//  1. No request is answered, and the service is not reported as ready, before Begin has
+//     returned (TestStartAndStopOrder).
+//  2. At a stop, tasks and requests end before the node drains, so every event that was
+//     accepted is still processed (TestStartAndStopOrder).
+package service
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"outlog/internal/platform"
+	"outlog/internal/retry"
+	"outlog/internal/web"
+	"outlog/node"
+	"outlog/store"
+)
+
+// Open opens the node of a service, and logs the guarantee that it gives. With Standby it waits
+// until the directory is free.
+func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, error) {
+	if owner, held, _ := platform.OwnerOf(node.DatabasePath(o.Dir)); held && o.Standby {
+		log.Info("standing by until the owner of the directory ends", "dir", o.Dir, "owner_pid", owner.PID)
+	}
+	n, err := node.Open(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	on := platform.FileSystemOf(o.Dir)
+	if text, full := n.Guarantee(); full {
+		log.Info("the guarantee in force", "guarantee", text, "file_system", on.Name)
+	} else {
+		log.Warn("the guarantee is less than it could be", "guarantee", text, "file_system", on.Name)
+	}
+	return n, nil
+}
+
+// Options says what a service does besides running its node. Every function may be nil.
+type Options struct {
+	HTTP
+	// Begin is called when the node runs, and returns when the service can accept events.
+	Begin func(ctx context.Context) error
+	// Tasks start after Begin. Each runs until its context ends.
+	Tasks []func(ctx context.Context)
+	// Ready is called with the address of the HTTP server once requests are answered. An error
+	// stops the service.
+	Ready func(address string) error
+	// Reload is called for each value from Reloads, once the service is ready. If it fails, the
+	// error is logged and the service keeps running.
+	Reload  func(ctx context.Context) error
+	Reloads <-chan os.Signal
+	// Release is called at a stop, after the tasks have ended. It must end requests that would
+	// otherwise wait, such as long polls.
+	Release func()
+	// Log receives the messages of the service itself. Required.
+	Log *slog.Logger
+}
+
+// lastAnswers is how long requests are still answered, with 503 and the reason, after the
+// database file has disappeared or the disk has failed to write. A restart does not fix those,
+// so clients and monitors should learn the cause.
+const lastAnswers = 5 * time.Second
+
+// Run runs the node and its HTTP server until ctx ends or one of them fails. It returns nil
+// after a requested stop. The caller closes the node.
+func Run(ctx context.Context, n *node.Node, o Options) error {
+	ln, err := o.listen(n)
+	if err != nil {
+		return err
+	}
+	serving, stopServing := context.WithCancel(ctx)
+	defer stopServing()
+	running, stopNode := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopNode()
+	var nodeErr, httpErr error
+	var nodeDone, httpDone, tasks sync.WaitGroup
+	nodeDone.Go(func() {
+		nodeErr = n.Run(running) // it ends early only with an error
+		if errors.Is(nodeErr, store.ErrReplaced) || errors.Is(nodeErr, store.ErrNotSynced) {
+			retry.Pause(serving, lastAnswers)
+		}
+		stopServing()
+	})
+	if o.Begin != nil {
+		err = o.Begin(serving)
+	}
+	if err != nil {
+		_ = ln.Close()
+	} else {
+		httpDone.Go(func() {
+			httpErr = o.serve(serving, ln, n)
+			stopServing()
+		})
+		for _, task := range o.Tasks {
+			tasks.Go(func() { task(serving) })
+		}
+		err = o.work(serving, web.Reachable(ln.Addr()))
+	}
+	if serving.Err() != nil && errors.Is(err, context.Canceled) {
+		err = nil // it was stopped before it was ready
+	}
+	stopServing()
+	tasks.Wait()
+	if o.Release != nil {
+		o.Release()
+	}
+	httpDone.Wait()
+	stopNode()
+	nodeDone.Wait()
+	return errors.Join(err, httpErr, nodeErr)
+}
+
+// work reports that the service is ready, and then handles reloads until ctx ends.
+func (o Options) work(ctx context.Context, address string) error {
+	if o.Ready != nil {
+		if err := o.Ready(address); err != nil {
+			return err
+		}
+	}
+	notifyManager(o.Log, stateReady)
+	defer notifyManager(o.Log, stateStopping)
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-o.Reloads:
+			notifyManager(o.Log, stateReloading)
+			if err := o.Reload(ctx); err != nil {
+				o.Log.Error("configuration not changed", "error", err)
+			}
+			notifyManager(o.Log, stateReady)
+		}
+	}
+}

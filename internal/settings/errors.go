@@ -1,0 +1,131 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Error describes one invalid setting.
+type Error struct {
+	File         string // or the flag or variable that has the value
+	Line, Column int    // from 1; 0 if the error is not about one place in a file
+	Key          string // "" for a syntax error
+	Text         string
+
+	// Usage is true if a flag or variable has a value of the wrong type.
+	Usage bool
+	// Unavailable is true if a variable or secret file that the setting refers to cannot be
+	// read by this process. The service may still be able to read it.
+	Unavailable bool
+}
+
+func (e *Error) Error() string {
+	switch {
+	case e.File == "":
+		return e.Text
+	case e.Line == 0:
+		return e.File + ": " + e.Text
+	}
+	return fmt.Sprintf("%s:%d:%d: %s", e.File, e.Line, e.Column, e.Text)
+}
+
+// Errors returns every *Error that is joined in err.
+func Errors(err error) (list []*Error) {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		for _, part := range joined.Unwrap() {
+			list = append(list, Errors(part)...)
+		}
+	} else if e, ok := errors.AsType[*Error](err); ok {
+		list = append(list, e)
+	}
+	return list
+}
+
+// Errorf returns an error about a setting. It begins with the place where the setting was
+// given, or else with the place of the nearest key above it.
+func (c *Config) Errorf(key, format string, args ...any) error { return c.errorf(key, format, args...) }
+
+func (c *Config) errorf(key, format string, args ...any) *Error {
+	e := &Error{File: c.File, Key: key, Text: c.Redact(fmt.Sprintf(format, args...))}
+	g := c.given[key]
+	if g != nil && g.by != "" {
+		e.File = g.by
+		return e
+	}
+	if flag := flagOf(c.service, key); g == nil && c.File == "" && flag != "" {
+		e.File = flag
+		return e
+	}
+	e.Text = key + ": " + e.Text
+	for above := key; g == nil && strings.Contains(above, "."); g = c.given[above] {
+		above = above[:strings.LastIndexByte(above, '.')]
+	}
+	if g != nil {
+		e.Line, e.Column = g.line, g.column
+	}
+	return e
+}
+
+// flagOf returns the flag of a key, with dashes, or "".
+func flagOf(s Service, key string) string {
+	for _, r := range Rows(s) {
+		if r.Key == key && r.Flag != "" {
+			return "--" + r.Flag
+		}
+	}
+	return ""
+}
+
+// synonyms maps keys of similar programs to the keys that outlog has for them.
+var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types", "retries": "attempts"}
+
+// unknownKey returns the error for a key that is not one of valid.
+func (c *Config) unknownKey(path string, p pair, valid []string) error {
+	text := "unknown key " + path
+	if near := nearest(p.key, valid); near != "" {
+		text += "; did you mean " + near + "?"
+	} else {
+		if path == p.key && p.value.shape == mapping {
+			text += "; if it is a target, indent it below deliver"
+		}
+		text += "; valid keys: " + strings.Join(valid, ", ")
+	}
+	return &Error{File: c.File, Line: p.line, Column: p.column, Key: path, Text: text}
+}
+
+// nearest returns the word that was probably meant, or "".
+func nearest(typed string, words []string) (near string) {
+	if word := synonyms[typed]; slices.Contains(words, word) {
+		return word
+	}
+	least := len(typed)/3 + 2
+	for _, w := range words {
+		if n := distance(strings.ToLower(typed), w); n < least {
+			near, least = w, n
+		}
+	}
+	return near
+}
+
+// distance returns the edit distance between a and b.
+func distance(a, b string) int {
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		diagonal := row[0]
+		row[0] = i + 1
+		for j := range len(b) {
+			changed := diagonal
+			if a[i] != b[j] {
+				changed++
+			}
+			diagonal = row[j+1]
+			row[j+1] = min(changed, diagonal+1, row[j]+1)
+		}
+	}
+	return row[len(b)]
+}

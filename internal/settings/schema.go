@@ -1,0 +1,112 @@
+package settings
+
+import (
+	"encoding/json"
+	"strings"
+)
+
+type object = map[string]any
+
+// Schema returns the JSON Schema of outlog.yaml, for editors.
+func Schema() string {
+	root := section()
+	for _, r := range Rows(Run) {
+		if r.Key == "" {
+			continue
+		}
+		properties, key := root["properties"].(object), r.Key
+		if name, below, ok := strings.Cut(key, "."); ok {
+			if properties[name] == nil {
+				properties[name] = section()
+			}
+			properties, key = properties[name].(object)["properties"].(object), below
+		}
+		properties[key] = r.schema()
+	}
+	root["properties"].(object)[deliverKey] = object{
+		"description":          "Targets, by name. A target's position in the log is stored under its name.",
+		"type":                 []string{"object", "null"},
+		"propertyNames":        object{"minLength": 1, "maxLength": 64, "not": object{"const": "relay"}},
+		"additionalProperties": object{"$ref": "#/$defs/target"},
+	}
+	root["$schema"] = "https://json-schema.org/draft/2020-12/schema"
+	root["title"] = "outlog.yaml"
+	root["description"] = "Where `outlog run` reads events from, and where it delivers them to."
+	root["type"] = "object"
+	root["patternProperties"] = object{"^x-": true}
+	root["$defs"] = object{"target": targetSchema()}
+	text, _ := json.MarshalIndent(root, "", "  ") // maps, lists, strings and numbers cannot fail
+	return string(text) + "\n"
+}
+
+func section() object {
+	return object{"type": []string{"object", "null"}, "additionalProperties": false, "properties": object{}}
+}
+
+func targetSchema() object {
+	target := section()
+	var kinds []object
+	for i := range targetTable {
+		r := &targetTable[i]
+		if properties := target["properties"].(object); properties[r.Key] == nil {
+			properties[r.Key] = r.schema()
+		}
+		if r.New != nil {
+			isSet := object{"not": object{"enum": []any{nil, "", false, "no", "off"}}}
+			kinds = append(kinds, object{"required": []string{r.Key}, "properties": object{r.Key: isSet}})
+		}
+	}
+	target["type"], target["oneOf"] = "object", kinds
+	return target
+}
+
+// schema describes the values of a row. Every key may also be empty.
+func (r *Row) schema() object {
+	text := object{"type": []string{"string", "number", "boolean"}}
+	pattern := func(p string) object { return object{"type": "string", "pattern": p} }
+	variable := pattern(`\$\{`)
+	var forms []object
+	switch r.Type {
+	case Secret:
+		forms = []object{pattern(`^(env|file):.`), variable}
+	case Choice:
+		forms = []object{{"enum": r.Values}, variable}
+	case Bool:
+		forms = []object{{"type": "boolean"}, {"enum": []int{0, 1}}, pattern(`^([Tt]rue|TRUE|[Ff]alse|FALSE|[Yy]es|YES|[Nn]o|NO|[Oo]n|ON|[Oo]ff|OFF|[01])$`), variable}
+	case Int:
+		number := object{"type": "integer"}
+		for limit, written := range map[string]string{"minimum": r.Min, "maximum": r.Max} {
+			if n, err := r.number(written); err == nil && r.Off == "" {
+				number[limit] = n
+			}
+		}
+		forms = []object{number, pattern(`^[-+]?\d`), variable}
+	case Size, Duration:
+		forms = []object{{"type": "number"}, pattern(`^[-+]?[\d.]`), variable}
+	case Command:
+		forms = []object{text, {"type": "array", "minItems": 1, "items": object{"type": []string{"string", "number", "boolean", "null"}}}}
+	case Headers:
+		forms = []object{{"type": "object", "additionalProperties": object{"type": []string{"string", "number", "boolean", "null"}}}}
+	case Columns:
+		constant := object{"type": "object", "required": []string{"value"}, "additionalProperties": false, "properties": object{"value": text}}
+		forms = []object{{"type": "object", "additionalProperties": object{"anyOf": []object{text, constant}}}}
+	default:
+		forms = []object{text}
+	}
+	if r.List {
+		forms = append(forms, object{"type": "array", "items": object{"anyOf": forms}})
+	}
+	return object{"description": r.Description(), "anyOf": append(forms, object{"enum": []any{nil, ""}})}
+}
+
+// Description returns the help text, followed by the allowed values and the default.
+func (r *Row) Description() string {
+	text := r.Help
+	if allowed := r.Range(); allowed != "" {
+		text += " Allowed: " + allowed + "."
+	}
+	if usual := r.Default + r.Otherwise; usual != "" {
+		text += " Default: " + usual + "."
+	}
+	return text
+}

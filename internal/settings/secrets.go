@@ -1,0 +1,170 @@
+package settings
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// unavailableError marks a variable or file that this process cannot read.
+type unavailableError struct{ error }
+
+var (
+	placeholder  = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
+	variableName = regexp.MustCompile(`^\$\{([A-Za-z_]\w*)\}$`)
+	// prefixedReference matches "Bearer env:TOKEN".
+	prefixedReference = regexp.MustCompile(`^(\w+ )(env|file):(\S+)$`)
+)
+
+// expand replaces ${NAME} by the environment variable, and $${ by ${. It leaves flags and
+// variables alone: the shell has expanded those.
+func (d *reader) expand(text string) (_ string, err error) {
+	if !d.inFile {
+		return text, nil
+	}
+	return placeholder.ReplaceAllStringFunc(text, func(found string) string {
+		if found == "$${" {
+			return "${"
+		}
+		name := variableName.FindStringSubmatch(found)
+		if name == nil {
+			err = errors.New("invalid variable; write ${NAME} without a default value, or $${ for the text ${")
+			return ""
+		}
+		value, unset := d.variable(name[1])
+		if unset != nil {
+			err = unset
+			return ""
+		}
+		d.expanded[found] = value
+		return value
+	}), err
+}
+
+// variable returns an environment variable. An empty one counts as not set.
+func (d *reader) variable(name string) (string, error) {
+	value := os.Getenv(name)
+	if value == "" {
+		return "", unavailableError{fmt.Errorf("the environment variable %s is not set; set it before outlog starts", name)}
+	}
+	d.secrets = append(d.secrets, value)
+	return value, nil
+}
+
+func isReference(text string) bool {
+	return strings.HasPrefix(text, "env:") || strings.HasPrefix(text, "file:")
+}
+
+// resolve returns the value of env:NAME or file:PATH.
+func (d *reader) resolve(reference string) (string, error) {
+	kind, name, _ := strings.Cut(reference, ":")
+	switch {
+	case name == "":
+		return "", errors.New("the name is missing; write env:NAME or file:PATH")
+	case name[0] == ' ':
+		return "", errors.New(spaceAfterColon)
+	case kind == "env":
+		return d.variable(name)
+	}
+	path, err := d.expand(name)
+	if err != nil {
+		return "", err
+	}
+	text, err := readSmall(d.relative(path))
+	if err != nil {
+		if errors.Is(err, os.ErrPermission) {
+			err = unavailableError{err}
+		}
+		return "", err
+	}
+	value := strings.TrimSpace(string(text))
+	if value == "" {
+		return "", fmt.Errorf("%s is empty", name)
+	}
+	d.secrets = append(d.secrets, value)
+	return value, nil
+}
+
+// secret returns a secret. The file may only refer to it, because people copy, commit and show
+// that file.
+func (d *reader) secret(text string) (string, error) {
+	if !d.inFile {
+		d.secrets = append(d.secrets, text)
+		return text, nil
+	}
+	if isReference(text) {
+		return d.resolve(text)
+	}
+	if m := prefixedReference.FindStringSubmatch(text); m != nil && m[2] == "env" {
+		return "", fmt.Errorf(`env: must be the whole value; write "%s${%s}", or put %[1]q into the variable`, m[1], m[3])
+	} else if m != nil {
+		return "", fmt.Errorf("file: must be the whole value; put %q into the file", m[1])
+	}
+	if !strings.Contains(strings.ReplaceAll(text, "$${", ""), "${") {
+		return "", errors.New("secrets are not allowed in this file; write ${NAME} or env:NAME for an environment variable, or file:PATH")
+	}
+	return d.expand(text)
+}
+
+// recipient returns a URL or a command. Variables in a command's arguments are left alone.
+func (d *reader) recipient(text string) (string, error) {
+	if isReference(text) {
+		return d.resolve(text)
+	}
+	first, _, _ := strings.Cut(text, " ")
+	if strings.Contains(first, "://") {
+		return d.expand(text)
+	}
+	expanded, err := d.expand(first)
+	return expanded + text[len(first):], err
+}
+
+// shortestSecret is the length below which Redact leaves a value alone. Replacing every 80 or
+// "yes" would garble messages, and so reveal the value anyway.
+const shortestSecret = 6
+
+// Redact replaces the value of each ${NAME} that the file uses by ${NAME}.
+func (c *Config) Redact(text string) string {
+	if len(c.expanded) == 0 {
+		return text
+	}
+	names := slices.SortedFunc(maps.Keys(c.expanded), func(a, b string) int { // one value may contain another
+		return cmp.Or(len(c.expanded[b])-len(c.expanded[a]), strings.Compare(a, b))
+	})
+	var pairs []string
+	for _, name := range names {
+		if value := c.expanded[name]; len(value) >= shortestSecret {
+			pairs = append(pairs, name, name, value, name) // a second pass then changes nothing
+		}
+	}
+	return strings.NewReplacer(pairs...).Replace(text)
+}
+
+// urlParts splits a URL into scheme, credentials, host and the rest. Unlike package url, it
+// accepts ${NAME} anywhere.
+var urlParts = regexp.MustCompile(`^([A-Za-z][A-Za-z0-9+.-]*://)(.*@)?([^/?#]*)(.*)$`)
+
+// shorten removes the credentials, path and query from a URL, because they often hold tokens.
+// Variables in the removed path are listed in its place.
+func shorten(url string) (short string, ok bool) {
+	if isReference(url) || variableName.MatchString(url) {
+		return url, true
+	}
+	m := urlParts.FindStringSubmatch(url)
+	switch {
+	case m == nil:
+		return "", false
+	case strings.ContainsAny(m[2], "/?#"): // the @ may be in the path, or the / in a password
+		return m[1] + "...", true
+	}
+	short = m[1] + m[3]
+	if m[4] != "" && m[4] != "/" {
+		short += "/..." + strings.Join(placeholder.FindAllString(m[4], -1), "...")
+	}
+	return short, true
+}

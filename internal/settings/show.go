@@ -1,0 +1,164 @@
+package settings
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"time"
+)
+
+// Setting is a value that is in force, and where it comes from. It never holds a secret.
+type Setting struct {
+	Name        string `json:"name"` // run: the key, such as deliver.crm.types; serve: the flag
+	Value       any    `json:"value"`
+	Source      string `json:"source"`                // default, flag, environment, or FILE:LINE
+	Environment string `json:"environment,omitempty"` // the variable that sets it
+}
+
+// Settings lists the settings in force, in the order of the table. For run it leaves out those
+// that are not set and have no default.
+func (c *Config) Settings() (list []Setting) {
+	for _, r := range Rows(c.service) {
+		s, set := c.setting(r, r.name())
+		s.Environment = r.Variable(c.service)
+		switch {
+		case c.service == Serve && r.Flag != "":
+			s.Name, s.Value = r.Flag, c.parsed(r)
+		case c.service == Serve || r.Key == "" || !set:
+			continue
+		case r.Key == "dir" && s.Source == "default":
+			s.Value = c.Redact(c.Dir)
+		}
+		list = append(list, s)
+	}
+	for _, t := range c.Targets {
+		for _, r := range targetRows(c.kindsOf(t.Name)[0].Key) {
+			if s, set := c.setting(r, targetKey(t.Name, r.Key)); set {
+				list = append(list, s)
+			}
+		}
+	}
+	return list
+}
+
+// setting returns a value as it was written, or else the default. set is false if there is neither.
+func (c *Config) setting(r *Row, key string) (s Setting, set bool) {
+	s = Setting{Name: key, Source: "default"}
+	g := c.given[key]
+	switch {
+	case g == nil && r.Otherwise != "":
+		s.Value = r.Otherwise
+		return s, true
+	case g == nil && r.Type == Bool:
+		s.Value = false
+		return s, true
+	case g == nil:
+		g = &given{value: &value{text: r.Default}}
+	case g.by == "":
+		s.Source = fmt.Sprintf("%s:%d", c.File, g.line)
+	case strings.HasPrefix(g.by, "--"):
+		s.Source = "flag"
+	default:
+		s.Source = "environment"
+	}
+	s.Value = r.shown(g.value, g.by == "")
+	return s, !g.value.isEmpty()
+}
+
+// shown returns a value for `outlog config`, with its JSON type and without secrets.
+func (r *Row) shown(v *value, inFile bool) any {
+	switch {
+	case v.shape == mapping:
+		entries := map[string]any{}
+		for _, p := range v.pairs {
+			entries[p.key] = r.shown(p.value, inFile)
+		}
+		return entries
+	case r.Type == Command && v.shape == scalar:
+		words, _ := SplitWords(v.text)
+		return words
+	case v.shape == sequence || r.List:
+		items, texts := v.items, []string{}
+		if v.shape == scalar {
+			items = []*value{v}
+		}
+		for _, item := range items {
+			texts = append(texts, r.hide(item.text, inFile))
+		}
+		return texts
+	case r.Type == Bool:
+		if b, err := parseBool(v.text); err == nil {
+			return b
+		}
+	case r.Type == Int:
+		if n, err := r.number(v.text); err == nil {
+			return n
+		}
+	}
+	return r.hide(v.text, inFile)
+}
+
+// hide removes secrets from the text of a value.
+func (r *Row) hide(text string, inFile bool) string {
+	switch {
+	case text == "":
+	case r.Type == Secret && !inFile:
+		return "(set)"
+	case r.Type == Servers:
+		return Hosts(text)
+	case r.Type == Recipient:
+		if short, ok := shorten(text); ok {
+			return short
+		}
+		program, _, hasArguments := strings.Cut(text, " ")
+		if host, _, hasPath := strings.Cut(program, "/"); hasPath && strings.Trim(host, ".") != "" && host[0] != '$' { // perhaps a mistyped URL
+			return "(not a URL)"
+		} else if hasArguments {
+			return program + " ..."
+		}
+	}
+	return text
+}
+
+// Hosts reduces URLs that are separated by commas to their schemes and hosts. It does not show an
+// invalid URL, because a password may be anywhere in it.
+func Hosts(text string) string {
+	urls := strings.Split(text, ",")
+	for i, url := range urls {
+		short, _ := shorten(strings.TrimSpace(url))
+		if !strings.HasSuffix(short, "://...") {
+			short = strings.TrimSuffix(short, "/...")
+		}
+		urls[i] = cmp.Or(short, "(not a URL)")
+	}
+	return strings.Join(urls, ",")
+}
+
+// parsed returns the field of a row for `outlog config`.
+func (c *Config) parsed(r *Row) any {
+	switch field := r.Field(c).(type) {
+	case *time.Duration:
+		return field.String()
+	case *string:
+		if r.Type == Choice {
+			return strings.ToLower(*field)
+		}
+		return r.hide(*field, false)
+	default:
+		return reflect.ValueOf(field).Elem().Interface()
+	}
+}
+
+// RequireRestart returns an error for each setting that differs in next, and that a reload
+// cannot apply.
+func (c *Config) RequireRestart(next *Config) error {
+	var errs []error
+	for _, r := range Rows(c.service) {
+		if r.Key != "" && !reflect.DeepEqual(r.Field(c), r.Field(next)) {
+			errs = append(errs, next.Errorf(r.Key, "changing this requires a restart"))
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,73 @@
+package settings
+
+import (
+	"errors"
+	"strconv"
+
+	"outlog/consumer"
+	"outlog/internal/deliver"
+)
+
+func webhook(t *deliver.Spec) *deliver.Webhook { return t.To.(*deliver.Webhook) }
+
+// targetTable has a row for each key of a target. A row with New is a kind of target.
+var targetTable = []Row{
+	{Key: "webhook", Type: Recipient, New: func(string) deliver.Target { return &deliver.Webhook{} }, Target: func(t *deliver.Spec) any { return &webhook(t).URL },
+		Help: "URL that events are posted to."},
+	{Key: "secrets", Kinds: []string{"webhook"}, Type: Secret, List: true, Otherwise: "generated; `outlog secret NAME` prints it", Target: func(t *deliver.Spec) any { return &webhook(t).Secrets },
+		Help: "Signing secret. List two secrets while you rotate them."},
+	{Key: "headers", Kinds: []string{"webhook"}, Type: Headers, Target: func(t *deliver.Spec) any { return &webhook(t).Headers },
+		Help: "HTTP headers to send. A header whose name suggests a secret, such as Authorization, must refer to a variable or a file."},
+	{Key: "allow", Kinds: []string{"webhook"}, List: true, Target: func(t *deliver.Spec) any { return &webhook(t).Allow },
+		Help: "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8."},
+
+	{Key: "command", Type: Command, New: func(dir string) deliver.Target { return &deliver.Command{Dir: dir} }, Target: func(t *deliver.Spec) any { return &t.To.(*deliver.Command).Args },
+		Help: "Program and arguments to run for each event, without a shell."},
+
+	{Key: "pull", Type: Bool, New: func(string) deliver.Target { return &deliver.Pull{} }, Target: func(*deliver.Spec) any { return nil },
+		Help: "Workers fetch the events with POST /pull/NAME."},
+	{Key: "token", Kinds: []string{"pull"}, Type: Secret, Target: func(t *deliver.Spec) any { return &t.Token },
+		Help: "Token that allows only this target's routes for workers."},
+
+	{Key: "types", Type: Literal, List: true, Otherwise: "all types", Target: func(t *deliver.Spec) any { return &t.Types },
+		Help: "Event types to deliver. In a type, * matches any text."},
+	{Key: "from", Default: "now", Target: func(t *deliver.Spec) any { return parseStart(&t.Start) },
+		Help: "Where a new target starts: now, beginning, or after a position in the log."},
+	{Key: "concurrency", Kinds: []string{"webhook", "command"}, Type: Int, Min: "1", Max: "1024", Default: "8", Target: func(t *deliver.Spec) any { return &t.Concurrency },
+		Help: "Number of deliveries in progress at the same time."},
+	{Key: "concurrency", Kinds: []string{"pull"}, Type: Int, Min: "1", Max: "1024", Default: "1024", Target: func(t *deliver.Spec) any { return &t.Concurrency },
+		Help: "Number of events that workers may hold at the same time."},
+	{Key: "rate", Otherwise: "no limit", Target: func(t *deliver.Spec) any {
+		return func(text string) (err error) { t.Rate, err = deliver.ParseRate(text); return err }
+	}, Help: "Highest rate of attempts, such as 10/s or 100/m."},
+	{Key: "timeout", Kinds: []string{"webhook", "command"}, Type: Duration, Min: "1s", Max: "24h", Default: "30s", Target: func(t *deliver.Spec) any { return &t.Timeout },
+		Help: "Time limit for one attempt."},
+	{Key: "attempts", Type: Int, Min: "1", Max: "1000", Default: "25", Target: func(t *deliver.Spec) any { return &t.Attempts },
+		Help: "Number of attempts before a delivery is dead. With the default backoff, 25 attempts take about three days."},
+	{Key: "backoff", Otherwise: "10s..5h45m", Target: func(t *deliver.Spec) any {
+		return func(text string) (err error) {
+			t.BackoffMin, t.BackoffMax, err = deliver.ParseBackoff(text)
+			return err
+		}
+	}, Help: "Delay before a retry: a range such as 1s..10m, in which the delay doubles, or a fixed delay such as 200ms."},
+	{Key: "on_dead", Type: Choice, Values: []string{"block", "skip"}, Default: "block", Target: func(t *deliver.Spec) any {
+		return func(text string) error { t.Skip = text == "skip"; return nil }
+	}, Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered."},
+}
+
+func parseStart(start *consumer.Start) func(string) error {
+	return func(text string) error {
+		position, err := strconv.ParseInt(text, 10, 64)
+		switch {
+		case text == "now":
+			*start = consumer.Now
+		case text == "beginning":
+			*start = consumer.Beginning
+		case err == nil && position >= 0:
+			*start = consumer.At(position)
+		default:
+			return errors.New("must be beginning, now, or the position after which the target starts")
+		}
+		return nil
+	}
+}

@@ -1,0 +1,289 @@
+package settings
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/goccy/go-yaml"
+	"github.com/goccy/go-yaml/ast"
+	"github.com/goccy/go-yaml/parser"
+	"github.com/goccy/go-yaml/token"
+)
+
+// shape is the kind of a YAML value.
+type shape int
+
+const (
+	scalar shape = iota
+	sequence
+	mapping
+)
+
+// value is a YAML value with its aliases and merges resolved. A scalar keeps the text that
+// was typed: YAML's own types would turn the argument 010 into 8, and the header 1.10 into 1.1.
+type value struct {
+	position
+	shape  shape
+	text   string
+	quoted bool
+	null   bool // nothing, ~ or null
+	items  []*value
+	pairs  []pair
+}
+
+type pair struct {
+	position // of the key
+	key      string
+	value    *value
+	merged   bool // it comes from <<, and is listed after the mapping's own keys
+}
+
+type position struct{ line, column int }
+
+func positionOf(t *token.Token) position { return position{t.Position.Line, t.Position.Column} }
+
+// isEmpty reports whether a key with this value counts as not set.
+func (v *value) isEmpty() bool { return v.shape == scalar && (v.null || v.text == "") }
+
+// get returns the value of a mapping's key, or nil.
+func (v *value) get(key string) *value {
+	if i := slices.IndexFunc(v.pairs, func(p pair) bool { return p.key == key }); i >= 0 {
+		return v.pairs[i].value
+	}
+	return nil
+}
+
+// document converts the syntax tree of a file into values.
+type document struct {
+	file    string
+	anchors map[string]*value
+}
+
+func (d *document) errorAt(at position, text string) error {
+	return &Error{File: d.file, Line: at.line, Column: at.column, Text: text}
+}
+
+// directive matches a %YAML line, which the library takes for a document.
+var directive = regexp.MustCompile(`(?m)^%YAML[ \t]+1\.[12]\b.*$`)
+
+// parse reads the text of a file, which must hold one YAML document.
+func parse(file string, text []byte) (*value, error) {
+	d := &document{file, map[string]*value{}}
+	text = bytes.TrimPrefix(text, []byte("\uFEFF"))
+	if err := d.checkCharacters(text); err != nil {
+		return nil, err
+	}
+	tree, err := parser.ParseBytes(directive.ReplaceAll(text, nil), 0)
+	if err != nil {
+		return nil, d.explain(err, text)
+	}
+	docs := slices.DeleteFunc(tree.Docs, func(doc *ast.DocumentNode) bool { return doc.Body == nil || doc.Body.Type() == ast.CommentType })
+	switch len(docs) {
+	case 0:
+		return nil, d.errorAt(position{}, "the file is empty; it needs at least database and deliver")
+	case 1:
+		return d.convert(docs[0].Body)
+	}
+	return nil, d.errorAt(positionOf(docs[1].Body.GetToken()), "a second YAML document begins here; the file may contain only one")
+}
+
+func (d *document) convert(node ast.Node) (*value, error) {
+	t := node.GetToken()
+	v := &value{position: positionOf(t)}
+	switch n := node.(type) {
+	case *ast.AnchorNode:
+		v, err := d.convert(n.Value)
+		d.anchors[n.Name.GetToken().Value] = v
+		return v, err
+	case *ast.AliasNode:
+		name := n.Value.GetToken().Value
+		if d.anchors[name] == nil {
+			return nil, d.errorAt(v.position, fmt.Sprintf("no anchor &%s is defined above; %s", name, starNeedsQuotes))
+		}
+		return d.anchors[name], nil
+	case *ast.TagNode:
+		return d.convertTagged(n)
+	case *ast.MappingKeyNode:
+		return d.convert(n.Value)
+	case *ast.MappingNode:
+		return d.convertMapping(n.Values, v)
+	case *ast.MappingValueNode:
+		return d.convertMapping([]*ast.MappingValueNode{n}, v)
+	case *ast.SequenceNode:
+		v.shape = sequence
+		for _, item := range n.Values {
+			converted, err := d.convertItem(item)
+			if err != nil {
+				return nil, err
+			}
+			v.items = append(v.items, converted)
+		}
+	case *ast.LiteralNode:
+		v.text, v.quoted = n.Value.Value, true
+	case *ast.NullNode:
+		if v.null = true; t.Type == token.NullType {
+			v.text = t.Value
+		}
+	default:
+		v.text, v.quoted = t.Value, t.Type == token.SingleQuoteType || t.Type == token.DoubleQuoteType
+	}
+	return v, nil
+}
+
+// convertTagged accepts the tags that do not change a value's text. Ignoring another one,
+// such as !ENV or !!binary, would misread the value.
+func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
+	tag := n.Start.Value
+	if !slices.Contains([]string{"!!str", "!!int", "!!float", "!!bool", "!!null", "!!map", "!!seq"}, tag) {
+		return nil, d.errorAt(positionOf(n.Start), "the tag "+tag+" is not supported; write ${NAME} for an environment variable, or put quotes around a value that begins with !")
+	}
+	v, err := d.convert(n.Value)
+	if err == nil && tag == "!!str" {
+		text := *v
+		text.quoted, text.null = true, false
+		v = &text
+	}
+	return v, err
+}
+
+// convertItem converts an item of a list. Inside brackets the library takes env:NAME, which
+// has no space after its colon, for a mapping.
+func (d *document) convertItem(node ast.Node) (*value, error) {
+	v, err := d.convert(node)
+	if err != nil || v.shape != mapping || len(v.pairs) != 1 {
+		return v, err
+	}
+	p := v.pairs[0]
+	if p.value.shape == scalar && p.value.position == (position{p.line, p.column + utf8.RuneCountInString(p.key) + 1}) {
+		return &value{position: p.position, text: p.key + ":" + p.value.text}, nil
+	}
+	return v, nil
+}
+
+// convertMapping applies merge keys (<<): the mapping's own keys win, then the earlier merge.
+func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*value, error) {
+	v.shape = mapping
+	var merged []*value
+	has := map[string]bool{}
+	for _, n := range nodes {
+		key, err := d.convert(n.Key)
+		if err != nil {
+			return nil, err
+		}
+		below, err := d.convert(n.Value)
+		switch {
+		case err != nil:
+			return nil, err
+		case n.Key.IsMergeKey() && below.shape == sequence:
+			merged = append(merged, below.items...)
+		case n.Key.IsMergeKey():
+			merged = append(merged, below)
+		case key.shape != scalar:
+			return nil, d.errorAt(key.position, "a key must be plain text; put quotes around a value that begins with {")
+		case has[key.text]:
+			return nil, d.errorAt(key.position, fmt.Sprintf("mapping key %q is defined twice", key.text))
+		default:
+			v.pairs, has[key.text] = append(v.pairs, pair{key.position, key.text, below, false}), true
+		}
+	}
+	for _, m := range merged {
+		if m.shape != mapping {
+			return nil, d.errorAt(m.position, "<< can only merge mappings, as in <<: *defaults")
+		}
+		for _, p := range m.pairs {
+			if p.merged = true; !has[p.key] {
+				v.pairs, has[p.key] = append(v.pairs, p), true
+			}
+		}
+	}
+	return v, nil
+}
+
+// checkCharacters refuses what editors and web pages leave in a file, and YAML would misread.
+func (d *document) checkCharacters(text []byte) error {
+	if bytes.HasPrefix(text, []byte{0xFF, 0xFE}) || bytes.HasPrefix(text, []byte{0xFE, 0xFF}) || bytes.IndexByte(text, 0) >= 0 {
+		return d.errorAt(position{}, "the file is binary or UTF-16; save it as UTF-8 text")
+	}
+	number := 0
+	for line := range strings.Lines(string(text)) {
+		number++
+		if strings.HasPrefix(line, "```") {
+			return d.errorAt(position{number, 1}, "this line is a Markdown code fence, not YAML; remove it")
+		}
+		if i, problem := confusing(line); problem != "" {
+			return d.errorAt(position{number, utf8.RuneCountInString(line[:i]) + 1}, problem)
+		}
+	}
+	return nil
+}
+
+// confusing finds the first character of a line that looks like YAML syntax and is not. Any
+// valid character is allowed in comments and between quotes.
+func confusing(line string) (offset int, problem string) {
+	var open rune   // the quote that is open
+	atStart := true // of a key or value
+	for i, r := range line {
+		switch {
+		case r == utf8.RuneError && !strings.HasPrefix(line[i:], "\uFFFD"):
+			return i, "this character is not valid UTF-8; save the file as UTF-8"
+		case open != 0:
+			if r == open && (r == '\'' || line[i-1] != '\\') {
+				open = 0
+			}
+			continue
+		case r == '#' && (i == 0 || line[i-1] == ' ' || line[i-1] == '\t'):
+			return 0, ""
+		case atStart && (r == '\'' || r == '"'):
+			open = r
+			continue
+		case atStart && strings.ContainsRune("“”„‘’«»", r):
+			return i, `this is a typographic quote; type " or ' instead`
+		case r == '\u00A0':
+			return i, "this is a no-break space; type a normal space instead"
+		case r == '\u200B':
+			return i, "there is an invisible character here; remove it"
+		}
+		if r != ' ' && r != '\t' {
+			atStart = strings.ContainsRune(":,[{-", r)
+		}
+	}
+	return 0, ""
+}
+
+const (
+	spaceAfterColon = "a value has a space after a colon; remove the space, as in env:NAME, or put quotes around the value"
+	starNeedsQuotes = `a value that begins with * needs quotes: "*"`
+)
+
+// unquotedVariable matches a line on which ${NAME} stands without quotes inside { } or [ ].
+var unquotedVariable = regexp.MustCompile(`[\[{,]\s*([\w-]+:\s+)?[^"'\s]*\$\{`)
+
+// explain rewrites a syntax error of the YAML library so that it says what to do.
+func (d *document) explain(err error, file []byte) error {
+	known, ok := errors.AsType[yaml.Error](err)
+	if !ok || known.GetToken() == nil {
+		return d.errorAt(position{}, strings.SplitN(err.Error(), "\n", 2)[0]) // further lines quote the file
+	}
+	t, text := known.GetToken(), known.GetMessage()
+	lines := bytes.Split(file, []byte("\n"))
+	switch line := lines[max(0, min(t.Position.Line, len(lines))-1)]; {
+	case strings.Contains(text, "'\t'"):
+		text = "this line is indented with a tab; YAML allows only spaces"
+	case unquotedVariable.Match(line):
+		text = `inside { } or [ ], a value with ${NAME} needs quotes: "${NAME}"`
+	case strings.Contains(text, "unexpected scalar value") || strings.Contains(text, "alias"):
+		text += "; " + starNeedsQuotes
+	case strings.Contains(text, "not allowed in this context") && (t.Value == "env" || t.Value == "file"):
+		text = spaceAfterColon
+	case strings.Contains(text, "not allowed in this context"):
+		text = "this line is not indented like its neighbours; all keys of a mapping must begin in the same column"
+	case strings.Contains(text, "unexpected key name"):
+		text = "expected key: value, with a space after the colon"
+	}
+	return d.errorAt(positionOf(t), text)
+}

@@ -1,0 +1,97 @@
+// Package units parses durations and sizes as people type them, and refuses spellings that
+// have more than one meaning.
+package units
+
+import (
+	"fmt"
+	"math"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+)
+
+const (
+	day     = 24 * time.Hour
+	longest = 65535 * day // about 179 years
+)
+
+var (
+	durationPart = regexp.MustCompile(`^\s*(\d+\.?\d*|\.\d+)\s*([\pL]+)\s*`)
+	monthOrYear  = regexp.MustCompile(`^(M|(?i:mo|mon|months?|y|yrs?|years?))$`)
+	// thousands matches numbers whose commas can only separate thousands.
+	thousands = regexp.MustCompile(`^\d{1,3}((,\d{3}){2,}\s*[A-Za-z]*|,\d{3}\s*[Bb]?)$`)
+)
+
+var durationUnits = []struct {
+	names  string
+	length time.Duration
+}{
+	{" ns ", time.Nanosecond},
+	{" us µs μs ", time.Microsecond},
+	{" ms millisecond milliseconds ", time.Millisecond},
+	{" s sec secs second seconds ", time.Second},
+	{" m min mins minute minutes ", time.Minute},
+	{" h hr hrs hour hours ", time.Hour},
+	{" d day days ", day},
+	{" w week weeks ", 7 * day},
+}
+
+// ParseDuration parses a Go duration (90s, 1h30m), or one with days, weeks and spelled-out
+// units (30d, 2w, 30 days). It refuses months and years, whose length varies.
+func ParseDuration(text string) (time.Duration, error) {
+	if d, err := time.ParseDuration(text); err == nil {
+		return d, nil
+	}
+	invalid := fmt.Errorf("invalid duration %q; write one such as 90s, 12h or 30d", text)
+	var sum time.Duration
+	for rest := text; ; {
+		part := durationPart.FindStringSubmatch(rest)
+		switch {
+		case part == nil && strings.Contains(text, ","):
+			return 0, fmt.Errorf("invalid duration %q; use a decimal point instead of the comma, as in 1.5h", text)
+		case part == nil:
+			return 0, invalid
+		case monthOrYear.MatchString(part[2]):
+			return 0, fmt.Errorf("invalid duration %q: months and years vary in length; write days, such as 30d or 365d", text)
+		}
+		d, ok := duration(part[1], part[2])
+		if !ok || d > longest-sum {
+			return 0, invalid
+		}
+		sum += d
+		if rest = rest[len(part[0]):]; rest == "" {
+			return sum, nil
+		}
+	}
+}
+
+// duration multiplies a decimal number by a unit, without rounding errors.
+func duration(number, unit string) (time.Duration, bool) {
+	for _, u := range durationUnits {
+		if !strings.Contains(u.names, " "+strings.ToLower(unit)+" ") {
+			continue
+		}
+		name, factor := strings.Fields(u.names)[0], time.Duration(1)
+		if u.length > time.Hour {
+			name, factor = "h", u.length/time.Hour
+		}
+		d, err := time.ParseDuration(number + name)
+		return d * factor, err == nil && d <= longest/factor
+	}
+	return 0, false
+}
+
+// ParseSize parses a number of bytes, with or without a unit (20GiB, 500 MB). It refuses a
+// comma that could be a decimal comma.
+func ParseSize(text string) (int64, error) {
+	if strings.Contains(text, ",") && !thousands.MatchString(text) {
+		return 0, fmt.Errorf("invalid size %q: the comma is ambiguous; use a decimal point (1.5GB) or no separator (1500MB)", text)
+	}
+	n, err := humanize.ParseBytes(text)
+	if err != nil || n > math.MaxInt64/2 {
+		return 0, fmt.Errorf("invalid size %q; write one such as 20GiB, 500MB or 1048576", text)
+	}
+	return int64(n), nil
+}
