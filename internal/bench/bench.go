@@ -78,6 +78,7 @@ func (b *Bench) all() []scenario {
 		{"parked", 2 * n, b.parked},
 		{"effects", 2 * n, b.effects},
 		{"run", 1 + 2*n, b.beside},
+		{"deliveries", 6 * n, b.deliveries},
 		{"idle", 1, b.idle},
 		{"pending", 1, b.pending},
 		{"large", 2, b.large},
