@@ -127,6 +127,7 @@ type run struct {
 	applied   map[int64]bool            // positions of the page that have inbox rows already, or that a probe has tried
 	waiting   map[int64]bool            // positions of the page whose aggregate is parked
 	line      map[outbox.Aggregate]bool // aggregates of which this batch has parked an event
+	aside     aside                     // fresh events that are set aside and have no parked rows yet
 	inbox     []int64                   // positions of fresh events that are applied and have no inbox rows yet
 }
 
@@ -175,6 +176,9 @@ func (b *run) handlePage() error {
 			break
 		}
 		p.position = r.Position
+	}
+	if err := b.writeAside(); err != nil {
+		return err
 	}
 	if err := b.writeInbox(); err != nil || p.rows == 0 {
 		return err

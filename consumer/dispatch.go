@@ -35,6 +35,9 @@ func (b *run) fresh(it *item) (passed bool, err error) {
 		it.fresh = true
 		return true, b.start(it)
 	}
+	if err := b.writeAside(); err != nil {
+		return false, err
+	}
 	if ok, err := b.handle(it); err != nil || !ok {
 		return err == nil && b.progress.failure.parks(), err
 	}
@@ -52,7 +55,28 @@ func (b *run) setAside(it *item, w parked.Wait) error {
 		b.line = map[outbox.Aggregate]bool{}
 	}
 	b.line[it.Aggregate()] = true
-	return b.c.queue.Park(b.ctx, b.tx, it.Record, w)
+	if a := &b.aside; a.wait == w && a.last+1 == it.Position {
+		a.last++
+		return nil
+	}
+	err := b.writeAside()
+	b.aside = aside{it.Position, it.Position, w}
+	return err
+}
+
+// aside is consecutive events of the page that are set aside alike, and so share a statement.
+type aside struct {
+	first, last int64
+	wait        parked.Wait
+}
+
+// writeAside parks the events that were set aside last.
+func (b *run) writeAside() error {
+	a := b.aside
+	if b.aside = (aside{}); a.first == 0 {
+		return nil
+	}
+	return b.c.queue.ParkRange(b.ctx, b.tx, a.first, a.last, a.wait)
 }
 
 // handleParked handles the parked events that are due, and after each success the next

@@ -32,9 +32,11 @@
 //  8. Only an event that ended the process three times while it ran alone is dead
 //     for that (TestInnocentLongEffect, TestEventThatEndsTheProcessIsIsolated).
 //
-// TestModel plays random histories against a model of all of them.
+// TestModel plays random histories against a model of all of them, and TestScheduleModel
+// against the rules of scheduling.
 //
 // Start reading at batch.go. loop.go decides when a batch runs, dispatch.go which events it
 // handles, and failure.go what becomes of a failed one, which package parked keeps.
-// effects.go runs what is outside the database.
+// effects.go runs what is outside the database, slots.go shares the turns, and pause.go
+// backs off when everything fails.
 package consumer

@@ -40,6 +40,7 @@ type effects struct {
 	unstored  chan struct{} // capacity Concurrency: one value for each success that has left its worker and is not stored
 
 	claiming chan struct{} // capacity 1: held from the transaction of successes until the events that it marks are pending
+	synced   atomic.Int64  // events up to this position are on disk
 	idling   atomic.Bool   // idle waits, so results start no further effects
 
 	mu sync.Mutex
@@ -55,7 +56,7 @@ type effects struct {
 type effect struct {
 	item
 	generation int64                    // of the consumer when it was started
-	durable    int64                    // position that must be on disk first, the same for all of a batch
+	durable    int64                    // the cursor when it was started: one sync covers all events up to there
 	since      time.Time                // when its handler was called, zero before
 	part       int64                    // what it holds of trial
 	trialEnds  *time.Timer              // releases part; nil before the call
@@ -69,8 +70,8 @@ func newEffects(stop context.Context, c *Consumer) *effects {
 	n := c.opts.Concurrency
 	x := &effects{c: c, stop: stop, unstored: make(chan struct{}, n), claiming: make(chan struct{}, 1), pending: map[*effect]bool{}}
 	x.ctx, x.cut = context.WithCancel(context.WithoutCancel(stop))
-	x.calls = pool{most: n, each: 1, do: func(one []*effect) { x.run(one[0]) }}
-	x.successes = pool{most: 1, each: maxResults, do: x.storeTogether}
+	x.calls = pool{stop: stop.Done(), wake: make(chan struct{}, n), each: 1, do: func(one []*effect) { x.run(one[0]) }}
+	x.successes = pool{stop: stop.Done(), wake: make(chan struct{}, 1), each: maxResults, do: x.storeTogether}
 	if c.opts.Rate > 0 {
 		x.rate.interval = time.Duration(float64(time.Second) / c.opts.Rate)
 	}
@@ -109,7 +110,7 @@ func (x *effects) release(e *effect) (whole *outbox.Record) {
 // run calls an effect's handler, unless it must not begin now.
 func (x *effects) run(e *effect) {
 	// The world must not hear of an event that a power cut may take back.
-	switch err := x.c.db.Durable(e.durable); {
+	switch err := x.sync(e); {
 	case err != nil: // it stays running; the store has failed for good
 	case x.stop.Err() != nil: // it stays running, and is due at the next start
 	case x.c.held(e):
@@ -119,6 +120,18 @@ func (x *effects) run(e *effect) {
 		return
 	}
 	x.end(e)
+}
+
+// sync returns when an effect's event is on disk.
+func (x *effects) sync(e *effect) error {
+	if e.Position <= x.synced.Load() {
+		return nil
+	}
+	err := x.c.db.Durable(e.durable)
+	if err == nil {
+		x.synced.Store(e.durable)
+	}
+	return err
 }
 
 // begin returns when the effect may begin: not while another suspect runs alone. It reports

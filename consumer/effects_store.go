@@ -78,17 +78,20 @@ func (x *effects) store(all ...*effect) error {
 		x.claiming <- struct{}{}
 		defer func() { <-x.claiming }()
 	}
+	var s state
 	var claimed []item
 	ctx := context.WithoutCancel(x.ctx) // a success that is lost means a second call
 	err := x.c.db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
-		claimed, err = x.write(ctx, tx, all)
+		if s, err = x.current(ctx, tx, all...); err == nil {
+			claimed, err = x.write(ctx, tx, s, all)
+		}
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("store result of %s: %w", all[0].EventID, err)
 	}
 	for _, it := range claimed {
-		x.start(it, state{generation: all[0].generation})
+		x.start(it, s)
 	}
 	p := progress{failure: all[0].failure}
 	for _, e := range all {
@@ -107,12 +110,8 @@ func (x *effects) store(all ...*effect) error {
 // these release as running, as far as there is room, and returns them: a busy aggregate then needs
 // one transaction per event. It returns parked.ErrNotRunning unless each effect still has the row
 // that it was started for.
-func (x *effects) write(ctx context.Context, tx *store.Tx, all []*effect) (claimed []item, err error) {
+func (x *effects) write(ctx context.Context, tx *store.Tx, s state, all []*effect) (claimed []item, err error) {
 	c := x.c
-	s, err := x.current(ctx, tx, all...)
-	if err != nil {
-		return nil, err
-	}
 	if e := all[0]; e.failure != nil {
 		// Whatever becomes of it, an earlier event of its aggregate may have waited for its end.
 		if err := c.queue.PutBack(ctx, tx, e.EventID); err != nil {
@@ -174,5 +173,6 @@ func (x *effects) current(ctx context.Context, tx *store.Tx, all ...*effect) (st
 	return s, err
 }
 
-var insertDone = parked.ForGroups(`INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+// insertDone says OR FAIL for the reason that parked.Queue.ParkRange gives.
+var insertDone = parked.ForGroups(`INSERT OR FAIL INTO outlog_inbox (consumer, event_id, position, applied_at)
 	SELECT consumer, event_id, position, ?2 FROM outlog_parked WHERE consumer = ?1 AND event_id IN (IDS) ON CONFLICT DO NOTHING`)

@@ -3,12 +3,14 @@ package consumer
 import (
 	"slices"
 	"sync"
+	"time"
 )
 
-// pool works off a queue of effects per lane, on goroutines that end when all are empty. Effects
-// share a goroutine, whose stack has grown to what their work needs.
+// pool works off a queue of effects per lane. Effects share a goroutine, whose stack has grown
+// to what their work needs, so a goroutine waits a moment for more work before it ends.
 type pool struct {
-	most int             // goroutines
+	stop <-chan struct{} // once it is closed, goroutines do not wait
+	wake chan struct{}   // one value for each waiting goroutine that has got work; its capacity bounds the goroutines
 	each int             // bounds the effects of one call of do
 	do   func([]*effect) // may end its goroutine
 
@@ -16,32 +18,67 @@ type pool struct {
 	queues  [lanes][]*effect
 	last    lane // from which effects were taken last
 	workers int
+	waiting int // workers that wait and have not been woken
 }
+
+// linger is how long a goroutine waits for more work.
+const linger = 50 * time.Millisecond
 
 // add queues an effect.
 func (p *pool) add(e *effect, l lane) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.queues[l] = append(p.queues[l], e)
-	if p.workers < p.most {
+	switch {
+	case p.waiting > 0:
+		p.waiting--
+		p.wake <- struct{}{}
+	case p.workers < cap(p.wake):
 		p.workers++
 		go p.work()
 	}
 }
 
 func (p *pool) work() {
-	some := p.take()
+	ended := false
 	defer func() {
-		if len(some) > 0 { // do has ended the goroutine
+		if !ended { // do has ended the goroutine
 			go p.work()
 		}
 	}()
-	for ; len(some) > 0; some = p.take() {
-		p.do(some)
+	timer := time.NewTimer(linger)
+	defer timer.Stop()
+	for !ended {
+		if some := p.take(); len(some) > 0 {
+			p.do(some)
+		} else {
+			ended = !p.await(timer)
+		}
 	}
 }
 
-// clear empties the queue and returns what it held.
+// await waits for work, and reports whether there is some. If not, it counts the worker as ended.
+func (p *pool) await(timer *time.Timer) bool {
+	timer.Reset(linger)
+	select {
+	case <-p.wake:
+		return true
+	case <-timer.C:
+	case <-p.stop:
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	select {
+	case <-p.wake:
+		return true
+	default:
+		p.waiting--
+		p.workers--
+		return false
+	}
+}
+
+// clear empties the queues and returns what they held.
 func (p *pool) clear() (all []*effect) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -50,7 +87,7 @@ func (p *pool) clear() (all []*effect) {
 }
 
 // take gives a worker the effects that have waited the longest in the next lane that has any. If
-// there are none, it counts the worker as ended.
+// there are none, it counts the worker as waiting.
 func (p *pool) take() []*effect {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -63,6 +100,6 @@ func (p *pool) take() []*effect {
 		}
 		p.queues[p.last] = nil // its array still holds the effects
 	}
-	p.workers--
+	p.waiting++
 	return nil
 }

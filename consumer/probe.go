@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql/driver"
 	"time"
+
+	"outlog/internal/parked"
 )
 
 // While a consumer backs off (pause.go), its probes alternate between the event that has been
@@ -79,7 +81,10 @@ func (c *Consumer) takes(eventType driver.Value) bool {
 
 // parkAhead parks the event at b.ahead as due, and returns its id.
 func (b *run) parkAhead() (eventID string, err error) {
-	if eventID, err = b.c.queue.ParkAt(b.ctx, b.tx, b.ahead); err != nil {
+	if err := b.tx.QueryRowContext(b.ctx, `SELECT event_id FROM outbox WHERE position = ?`, b.ahead).Scan(&eventID); err != nil {
+		return "", err
+	}
+	if err := b.c.queue.ParkRange(b.ctx, b.tx, b.ahead, b.ahead, parked.Wait{State: parked.Retrying}); err != nil {
 		return "", err
 	}
 	b.anyParked, b.progress.ahead = true, max(b.progress.ahead, b.ahead)

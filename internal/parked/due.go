@@ -33,10 +33,11 @@ func items(ctx context.Context, rd store.Querier, where string, args ...any) ([]
 }
 
 const (
+	// Without the +, SQLite would compile the statement again for each run, to use the limit's value.
 	whereDue = `k.consumer = ?1 AND k.event_id IN (
-		SELECT * FROM (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths < ?4 ORDER BY next_attempt_at LIMIT ?3) UNION ALL
-		SELECT * FROM (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2 ORDER BY next_attempt_at LIMIT ?3))
-		ORDER BY k.position LIMIT ?3`
+		SELECT * FROM (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths < ?4 ORDER BY next_attempt_at LIMIT +?3) UNION ALL
+		SELECT * FROM (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2 ORDER BY next_attempt_at LIMIT +?3))
+		ORDER BY k.position LIMIT +?3`
 	selectNextDue = `SELECT min(at) FROM (
 		SELECT min(next_attempt_at) AS at FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' UNION ALL
 		SELECT min(next_attempt_at) FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed')`

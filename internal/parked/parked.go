@@ -100,14 +100,16 @@ func (q Queue) Park(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait)
 	return q.insert(ctx, tx, r, w, `DO NOTHING`)
 }
 
-// ParkAt parks the log's event at a position as due now, and returns its id.
-func (q Queue) ParkAt(ctx context.Context, tx *store.Tx, position int64) (eventID string, err error) {
-	r := outbox.Record{Position: position}
-	if err := tx.QueryRowContext(ctx, `SELECT event_id, aggregate_type, aggregate_id FROM outbox WHERE position = ?`, position).
-		Scan(&r.EventID, &r.AggregateType, &r.AggregateID); err != nil {
-		return "", err
-	}
-	return r.EventID, q.Park(ctx, tx, &r, Wait{State: Retrying})
+// ParkRange is Park for all events of the log at positions first to last, in one statement.
+//
+// OR FAIL spares SQLite a copy of each page that a statement for many rows changes. The store
+// undoes a failed callback anyway.
+func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, w Wait) error {
+	_, err := tx.ExecContext(ctx, `INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
+			next_attempt_at, delay_us, last_error, parked_at)
+		SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, ?, ?, ?, ? FROM outbox WHERE position BETWEEN ? AND ? ON CONFLICT DO NOTHING`,
+		q.Consumer, w.State, dueAt(tx.Now(), w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), tx.Now().UnixMicro(), first, last)
+	return err
 }
 
 // Postpone is Park, and gives an event that is parked already its new state, time and
