@@ -69,9 +69,10 @@ func (j *journal) failed(f *failure, at time.Time) {
 	j.touch()
 }
 
-// keep appends a response, and drops the oldest if there are more than are kept.
-func keep(all []parked.Response, r parked.Response) []parked.Response {
-	return append(all[max(0, len(all)+1-parked.KeptResponses):], r)
+// keep appends responses, and drops the oldest if there are more than are kept.
+func keep(all []parked.Response, more ...parked.Response) []parked.Response {
+	all = append(all, more...)
+	return all[max(0, len(all)-parked.KeptResponses):]
 }
 
 // minute returns the counts that a call at this time adds to. The caller holds j.mu.
@@ -106,6 +107,15 @@ func (j *journal) take() (r parked.Records, dirty bool) {
 	r, dirty = j.unstored, j.dirty
 	j.unstored, j.dirty = parked.Records{Progress: r.Progress}, false
 	return r, dirty
+}
+
+// restore undoes take for records that could not be stored.
+func (j *journal) restore(r parked.Records) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	u := &j.unstored
+	u.Successes, u.Excused, u.Minutes = keep(r.Successes, u.Successes...), keep(r.Excused, u.Excused...), append(r.Minutes, u.Minutes...)
+	j.touch()
 }
 
 // describe fills in what Status says about the last calls.
@@ -149,7 +159,9 @@ func (c *Consumer) keepRecords(ctx context.Context) {
 			return
 		}
 		r, dirty := c.journal.take()
-		for dirty && c.db.UpdateLazy(ctx, func(tx *store.Tx) error { return c.storeRecords(ctx, tx, r) }) != nil && retry.Pause(ctx, time.Second) {
+		if dirty && c.db.UpdateLazy(ctx, func(tx *store.Tx) error { return c.storeRecords(ctx, tx, r) }) != nil {
+			c.journal.restore(r)
+			retry.Pause(ctx, time.Second)
 		}
 	}
 }

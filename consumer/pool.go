@@ -19,6 +19,7 @@ type pool struct {
 	last    lane // from which effects were taken last
 	workers int
 	waiting int // workers that wait and have not been woken
+	retries int // workers that have a retry
 }
 
 // linger is how long a goroutine waits for more work.
@@ -35,21 +36,23 @@ func (p *pool) add(e *effect, l lane) {
 		p.wake <- struct{}{}
 	case p.workers < cap(p.wake):
 		p.workers++
-		go p.work()
+		go p.work(false)
 	}
 }
 
-func (p *pool) work() {
+// work runs a worker. retried says that its last effect was a retry.
+func (p *pool) work(retried bool) {
 	ended := false
 	defer func() {
 		if !ended { // do has ended the goroutine
-			go p.work()
+			go p.work(retried)
 		}
 	}()
 	timer := time.NewTimer(linger)
 	defer timer.Stop()
 	for !ended {
-		if some := p.take(); len(some) > 0 {
+		var some []*effect
+		if some, retried = p.take(retried); len(some) > 0 {
 			p.do(some)
 		} else {
 			ended = !p.await(timer)
@@ -86,20 +89,32 @@ func (p *pool) clear() (all []*effect) {
 	return all
 }
 
-// take gives a worker the effects that have waited the longest in the next lane that has any. If
-// there are none, it counts the worker as waiting.
-func (p *pool) take() []*effect {
+// take gives a worker the effects that have waited the longest in the next lane that has any, and
+// reports whether that is a retry. If there are none, it counts the worker as waiting. Retries
+// leave one of several workers free, because each of them may run into its timeout again.
+func (p *pool) take(retried bool) (some []*effect, retry bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if retried {
+		p.retries--
+	}
 	for range lanes {
 		p.last = (p.last + 1) % lanes
 		queue := p.queues[p.last]
-		if n := min(p.each, len(queue)); n > 0 {
-			p.queues[p.last] = queue[n:]
-			return queue[:n:n]
+		if len(queue) == 0 {
+			p.queues[p.last] = nil // its array still holds the effects
+			continue
 		}
-		p.queues[p.last] = nil // its array still holds the effects
+		if retry = !queue[0].failedAt.IsZero() && !queue[0].probe; retry {
+			if p.retries >= max(1, cap(p.wake)-1) {
+				continue
+			}
+			p.retries++
+		}
+		n := min(p.each, len(queue))
+		p.queues[p.last] = queue[n:]
+		return queue[:n:n], retry
 	}
 	p.waiting++
-	return nil
+	return nil, false
 }

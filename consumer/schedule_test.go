@@ -149,6 +149,24 @@ func TestBacklogStarvesNoRetry(t *testing.T) {
 	}
 }
 
+// TestRetriesLeaveASlotFree: retries that hang do not make a new event wait.
+func TestRetriesLeaveASlotFree(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, p := newRig(t, store.Options{}), &receiver{}
+		p.set("bad", 0, errRefused)
+		r.append(named("bad", 12)...)
+		r.run(nil, target(p))
+		time.Sleep(time.Second)
+		p.set("bad", 4*time.Second, errRefused)
+		time.Sleep(10 * time.Second)
+		r.append("good")
+		time.Sleep(time.Millisecond)
+		require.Len(t, p.since(time.Time{}, "good"), 1)
+		time.Sleep(8 * time.Second)
+		require.Equal(t, 12, r.count(`outlog_parked WHERE attempts = 2`))
+	})
+}
+
 // TestProbesAlternate: while every call fails, every other one takes the newest untried event,
 // whose aggregate is served from its first event.
 func TestProbesAlternate(t *testing.T) {
@@ -376,6 +394,55 @@ func TestPayloadsInMemoryAreBounded(t *testing.T) {
 			require.Less(t, heap()-before, int64(44<<20))
 		})
 	}
+}
+
+// TestRecordsOutlastTrouble: records that cannot be stored are kept until they can.
+func TestRecordsOutlastTrouble(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, p := newRig(t, store.Options{}), &receiver{}
+		p.set("", 0, nil)
+		r.exec(`CREATE TRIGGER refuse BEFORE INSERT ON outlog_minutes BEGIN SELECT RAISE(ABORT, 'not now'); END`)
+		r.run(nil, target(p))
+		for range 3 {
+			r.append("a")
+			time.Sleep(time.Second)
+		}
+		require.Equal(t, 3, r.count(`outlog_inbox`))
+		r.exec(`DROP TRIGGER refuse`)
+		r.eventually("1 2 3", `SELECT group_concat(position, ' ' ORDER BY seq) FROM outlog_responses`)
+		r.eventually("3", `SELECT sum(delivered) FROM outlog_minutes`)
+	})
+}
+
+// TestLineNeedsOneTransactionPerEvent: the result of an event starts the next of its aggregate.
+func TestLineNeedsOneTransactionPerEvent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, p := newRig(t, store.Options{}), &receiver{}
+		p.set("", 0, nil)
+		r.append(slices.Repeat([]string{"a"}, 100)...)
+		before := r.db.Stats().Holds.Count
+		r.run(nil, target(p))
+		r.eventually("100", `SELECT count(*) FROM outlog_inbox`)
+		require.Less(t, r.db.Stats().Holds.Count-before, uint64(120))
+	})
+}
+
+// TestBusyAggregatesStarveNoOther: aggregates that always have a next event leave room for others.
+func TestBusyAggregatesStarveNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, p := newRig(t, store.Options{}), &receiver{}
+		p.set("busy", 100*time.Millisecond, nil)
+		o := target(p)
+		o.Concurrency = 1
+		r.append(slices.Repeat([]string{"busy"}, 60)...)
+		r.run(nil, o)
+		for i := range 12 {
+			r.append(slices.Repeat([]string{fmt.Sprint("busy", i)}, 20)...)
+		}
+		r.append("quiet")
+		time.Sleep(6 * time.Second)
+		require.Len(t, p.since(time.Time{}, "quiet"), 1)
+	})
 }
 
 // TestRecords checks what is kept of successes, failed attempts and failures that do not count.
