@@ -128,7 +128,7 @@ func TestDrainSaysWhatMoves(t *testing.T) {
 		err := n.Drain(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "mail: "+e.ID+" is running")
-		require.ErrorContains(t, err, "its handler has been processing Placed") // what NotReady says
+		require.ErrorContains(t, err, "has been handling Placed") // what NotReady says
 		close(ended)
 		require.NoError(t, n.Drain(t.Context()))
 		stop()

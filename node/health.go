@@ -22,9 +22,10 @@ type Reason = health.Reason
 // trouble.
 const healthWithin = 2 * time.Second
 
-// NotReady returns, in sentences, why writes fail or events stand still. It is
-// empty when the node is ready: also while a person has paused a consumer, and
-// while events are dead. Health says more.
+// NotReady returns, in sentences, why writes fail or a whole consumer is stalled. A consumer is
+// stalled when an event has waited for 30 seconds and none was handled meanwhile. The list is
+// empty when the node is ready, also while a person has paused a consumer, a single aggregate
+// fails, or events are dead. Health reports those too.
 func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(n.Health(ctx)) }
 
 // Health returns all problems and warnings, those that stop events first. GET /readyz, the
@@ -86,8 +87,8 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	if n.broker != nil && !s.BrokerUp {
 		f.Broker = cmp.Or(s.BrokerReason, "it is down")
 	}
-	stored, err := n.cursors(ctx)
-	f.Relay.Relay, f.Database.Unreadable = stored.Relay, err
+	stored, consumers, err := n.stored(ctx, now, s.Consumers)
+	f.Relay.Relay, f.Consumers, f.Database.Unreadable = stored.Relay, consumers, err
 	if u := stored.Upstream; u != nil {
 		f.Upstream.Relay, f.Upstream.Gone = *u, n.up == nil
 		f.Upstream.Outage = health.Spell{Since: s.Upstream.OutageSince, Why: s.Upstream.LastError}
@@ -106,7 +107,6 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 			f.Source = health.Spell{Since: c.SourceSince, Why: c.SourceError}
 		}
 	}
-	f.Consumers = n.consumerFacts(ctx, now, stored.Consumers, s.Consumers)
 	return f
 }
 
@@ -120,7 +120,7 @@ func withCause(err error, dir string) error {
 }
 
 // consumerFacts joins the stored and the live state of each consumer.
-func (n *Node) consumerFacts(ctx context.Context, now time.Time, stored []health.Consumer, live []consumer.Status) (list []health.ConsumerFacts) {
+func consumerFacts(stored []health.Consumer, live []consumer.Status) (list []health.ConsumerFacts) {
 	for _, c := range stored {
 		list = append(list, health.ConsumerFacts{Consumer: c})
 	}
@@ -131,14 +131,13 @@ func (n *Node) consumerFacts(ctx context.Context, now time.Time, stored []health
 			at = len(list)
 			list = append(list, health.ConsumerFacts{Consumer: health.Consumer{Name: s.Name, Paused: s.Paused}})
 		}
-		list[at].Live, list[at].Stands = s, n.stands(ctx, now, s.MovedAt, s.Position)
+		list[at].Live = s
 	}
 	return list
 }
 
-// stands returns for how long a part has not moved, and how long the first event after its
-// cursor has waited. That finds a loop that hangs, whatever the cause. The database is asked
-// only about a part that has not moved for a while.
+// stands returns for how long a relay has made no progress, and how long the first event after
+// its cursor has waited. That finds a loop that hangs, whatever the cause.
 func (n *Node) stands(ctx context.Context, now, moved time.Time, cursor int64) (s health.Stands) {
 	if moved.IsZero() { // it has never run
 		return s
@@ -149,12 +148,21 @@ func (n *Node) stands(ctx context.Context, now, moved time.Time, cursor int64) (
 	return s
 }
 
-// cursors reads the stored state of relays and consumers in one snapshot.
-func (n *Node) cursors(ctx context.Context) (health.Cursors, error) {
+// stored reads the stored state of relays and consumers in one snapshot, and joins it with the
+// live state of the consumers. After an error it still returns the live state.
+func (n *Node) stored(ctx context.Context, now time.Time, live []consumer.Status) (health.Cursors, []health.ConsumerFacts, error) {
 	tx, err := n.db.Reader().BeginTx(ctx, nil)
 	if err != nil {
-		return health.Cursors{}, err
+		return health.Cursors{}, consumerFacts(nil, live), err
 	}
 	defer tx.Rollback()
-	return health.ReadCursors(ctx, tx, true)
+	cursors, err := health.ReadCursors(ctx, tx, true)
+	list := consumerFacts(cursors.Consumers, live)
+	for i := range list {
+		// A consumer that has never been active is not running yet.
+		if c := &list[i]; err == nil && c.Live != nil && !c.Live.ActiveSince.IsZero() {
+			err = c.ReadWaits(ctx, tx, now)
+		}
+	}
+	return cursors, list, err
 }

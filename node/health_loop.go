@@ -58,10 +58,11 @@ func (n *Node) noteAll(ctx context.Context, what string, list []Reason) {
 		if !r.NotReady || stored && what == "trouble" {
 			continue
 		}
+		text := r.Component + ": " + r.Detail // the console pairs trouble and recovery by the component
 		if stored {
-			n.note(ctx, *r.Since, "trouble", r.String())
+			n.note(ctx, *r.Since, "trouble", text)
 		}
-		n.note(ctx, time.Time{}, what, r.String())
+		n.note(ctx, time.Time{}, what, text)
 	}
 }
 

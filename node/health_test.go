@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -42,44 +43,54 @@ func TestReadinessNamesAStuckHandler(t *testing.T) {
 	n, _ := start(t, node.Options{}, o)
 	eventuallyReady(t, n)
 	a := appendOne(t, n, "1", "Placed", 1)
-	eventuallyNotReady(t, n, "consumer a: its handler has been processing Placed "+a.ID)
+	eventuallyNotReady(t, n, "a has been handling Placed "+a.ID)
 	close(release)
 	eventuallyReady(t, n)
 }
 
-// TestReadinessNamesAnOutage: a consumer that pauses by itself, and why.
+// TestReadinessNamesAnOutage: an outage stalls a consumer after 30 s, even with a single event.
 func TestReadinessNamesAnOutage(t *testing.T) {
-	var down atomic.Bool
-	down.Store(true)
-	o := recorder("a", "Placed")
-	o.Routes = []consumer.Route{consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error {
-		if down.Load() {
-			return consumer.Outage(errors.New("warehouse does not answer"))
-		}
-		return nil
-	})}
-	n, _ := start(t, node.Options{}, o)
-	appendOne(t, n, "1", "Placed", 3)
-	eventuallyNotReady(t, n, "outage: warehouse does not answer")
-	down.Store(false)
-	eventuallyReady(t, n)
+	synctest.Test(t, func(t *testing.T) {
+		var down atomic.Bool
+		down.Store(true)
+		o := recorder("a", "Placed")
+		o.Routes = []consumer.Route{consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error {
+			if down.Load() {
+				return consumer.Outage(errors.New("warehouse does not answer"))
+			}
+			return nil
+		})}
+		n, _ := start(t, node.Options{NoBroker: true}, o)
+		appendOne(t, n, "1", "Placed", 3)
+		time.Sleep(29 * time.Second)
+		require.Empty(t, n.NotReady(t.Context()))
+		time.Sleep(2 * time.Second)
+		require.Equal(t, []string{"a has failed every attempt since 00:00 UTC (warehouse does not answer); 1 event is waiting"}, n.NotReady(t.Context()))
+		down.Store(false)
+		require.NoError(t, n.Drain(t.Context()))
+		require.Empty(t, n.Health(t.Context()))
+	})
 }
 
-// TestReadyWhenAllIsDead: the pause after many events in a row that failed is over,
-// and no event is left that could show it.
+// TestReadyWhenAllIsDead: when every event has died, none is waiting, so nothing is stalled. The
+// dead events are the problem.
 func TestReadyWhenAllIsDead(t *testing.T) {
-	t.Parallel()
-	o := recorder("a", "Placed")
-	o.MaxAttempts = 1
-	o.Routes = []consumer.Route{consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error {
-		return errors.New("poison")
-	})}
-	n, _ := start(t, node.Options{NoBroker: true}, o)
-	for i := range 20 {
-		appendOne(t, n, fmt.Sprint(i), "Placed", 1)
-	}
-	eventuallyNotReady(t, n, "events of many aggregates fail in a row")
-	eventuallyReady(t, n)
+	synctest.Test(t, func(t *testing.T) {
+		o := recorder("a", "Placed")
+		o.MaxAttempts = 1
+		o.Routes = []consumer.Route{consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error {
+			return errors.New("poison")
+		})}
+		n, _ := start(t, node.Options{NoBroker: true}, o)
+		for i := range 20 {
+			appendOne(t, n, fmt.Sprint(i), "Placed", 1)
+		}
+		time.Sleep(time.Minute)
+		list := n.Health(t.Context())
+		require.Len(t, list, 1)
+		require.Equal(t, "a has 20 dead events, the first of order/0: poison", list[0].String())
+		require.False(t, list[0].NotReady)
+	})
 }
 
 // TestOrdersGoOnWithoutBroker makes the stream's directory unusable: the node

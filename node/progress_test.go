@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/health"
 	"outlog/node"
 	"outlog/store"
 )
@@ -20,7 +21,7 @@ import (
 func TestBlockedLoopIsNotReady(t *testing.T) {
 	for point, want := range map[string]string{
 		"relay.before-publish":   "relay: nothing was published for ",
-		"consumer.after-commit":  "consumer a: nothing was applied for ",
+		"consumer.after-commit":  "a has received nothing since ",
 		"consumer.after-handler": "database: the Update callback ", // and the writer with it
 	} {
 		t.Run(point, func(t *testing.T) {
@@ -60,19 +61,23 @@ func TestBlockedLoopIsNotReady(t *testing.T) {
 	}
 }
 
-// TestOnlyParkedEventsMove: an event that keeps failing is named when it is all that is left
-// to do; a dead one waits for a person and is not.
-func TestOnlyParkedEventsMove(t *testing.T) {
+// TestOneFailingEventIsReady: a single failing event is a warning, which needs attention after
+// five minutes. It never makes the node not ready, nor does its death.
+func TestOneFailingEventIsReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		no := errors.New("no such warehouse\nin the list")
-		n, _ := start(t, node.Options{}, failing("a", consumer.RetryAfter(time.Minute, no), consumer.Permanent(no)))
+		n, _ := start(t, node.Options{}, failing("a", consumer.RetryAfter(6*time.Minute, no), consumer.Permanent(no)))
 		appendOne(t, n, "17", "Placed", 1)
-		time.Sleep(20 * time.Second)
-		require.Empty(t, n.NotReady(t.Context()))
-		time.Sleep(30 * time.Second)
-		require.Equal(t, []string{"consumer a: aggregate order/17 is parked: no such warehouse"}, n.NotReady(t.Context()))
-		time.Sleep(time.Minute)
-		require.Empty(t, n.NotReady(t.Context()))
+		after := func(d time.Duration, level health.Level, text string) {
+			time.Sleep(d)
+			list := n.Health(t.Context())
+			require.Len(t, list, 1)
+			require.Equal(t, text, list[0].String())
+			require.Equal(t, level, list[0].Level())
+		}
+		after(4*time.Minute, health.OK, "a has 1 failing event, of order/17: no such warehouse")
+		after(90*time.Second, health.Degraded, "a has 1 failing event, of order/17: no such warehouse")
+		after(time.Minute, health.Degraded, "a has 1 dead event, of order/17: no such warehouse")
 	})
 }
 

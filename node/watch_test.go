@@ -31,7 +31,7 @@ func TestPeopleAndDeathsLeaveATrace(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(10 * time.Second)
 		require.Equal(t, 1, lines.With(`msg="a person changed something" component=health what=paused consumer=a event="" detail=stocktaking`))
-		require.Equal(t, 1, lines.With(`reason="consumer a: paused by a person: stocktaking"`))
+		require.Equal(t, 1, lines.With(`reason="a was paused by a person: stocktaking"`))
 		for range 3 { // the state that killed processes leave
 			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return health.Note(t.Context(), tx, tx.Now(), "started", "") }))
 		}
@@ -55,7 +55,7 @@ func TestOnlyTheHangingConsumerIsNamed(t *testing.T) {
 		appendOne(t, n, "1", "Placed", 1)
 		time.Sleep(time.Minute)
 		for _, reason := range n.NotReady(t.Context()) {
-			require.Regexp(t, `^(consumer a: its handler has been processing Placed|database: the Update callback) `, reason)
+			require.Regexp(t, `^(a has been handling Placed|database: the Update callback) `, reason)
 		}
 		require.NotEmpty(t, n.NotReady(t.Context()))
 		close(release)

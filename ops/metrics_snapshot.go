@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"outlog/internal/headquarters"
+	"outlog/internal/health"
 	"outlog/internal/observe"
+	queue "outlog/internal/parked"
 	"outlog/internal/platform"
 	"outlog/node"
 	"outlog/store"
@@ -43,10 +45,8 @@ type logRows struct {
 
 // cursor is how far a consumer is.
 type cursor struct {
-	name     string
-	position int64
-	paused   bool
-	lag      float64 // seconds
+	health.Consumer
+	lag float64 // seconds
 }
 
 // parked counts the events that are set aside.
@@ -83,8 +83,7 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 	return s
 }
 
-// readRows costs a few rows for each consumer, and the index entries of parked
-// events.
+// readRows reads the stored state. Its cost does not grow with the number of waiting events.
 func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 	now := db.Now()
 	age := func(at sql.NullInt64) float64 {
@@ -104,19 +103,34 @@ func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 	if relays {
 		s.log.relayLag, s.log.relayLags = age(at), s.log.head-s.log.relay
 	}
-	s.cursors, err = store.All(ctx, db.Reader(), func(rows *sql.Rows, c *cursor) error {
-		err := rows.Scan(&c.name, &c.position, &c.paused, &at)
-		c.lag = age(at)
-		return err
-	}, `SELECT name, position, paused,
-			(SELECT created_at FROM outbox WHERE position > c.position ORDER BY position LIMIT 1) FROM outlog_consumers c ORDER BY name`)
+	stored, err := health.ReadCursors(ctx, db.Reader(), true)
 	if err != nil {
 		return err
 	}
-	s.parked, err = store.All(ctx, db.Reader(), func(rows *sql.Rows, p *parked) error {
-		err := rows.Scan(&p.consumer, &p.state, &p.count, &at)
-		p.oldest = age(at)
-		return err
-	}, `SELECT consumer, state, count(*), min(parked_at) FROM outlog_parked GROUP BY consumer, state`)
-	return err
+	var queues []string
+	if stored.Relay.Parked+stored.Relay.Dead > 0 {
+		queues = append(queues, queue.Relay)
+	}
+	if u := stored.Upstream; u != nil && u.Parked+u.Dead > 0 {
+		queues = append(queues, queue.Upstream)
+	}
+	for _, c := range stored.Consumers {
+		s.cursors = append(s.cursors, cursor{c, health.OldestPending(ctx, db.Reader(), c.Position, now).Seconds()})
+		if c.Parked+c.Dead > 0 {
+			queues = append(queues, c.Name)
+		}
+	}
+	for _, name := range queues {
+		for _, state := range health.States {
+			p := parked{consumer: name, state: state}
+			if err := db.Reader().QueryRowContext(ctx, `SELECT count(*), min(parked_at) FROM (SELECT parked_at `+health.InState+`)`,
+				name, state, health.CountLimit+1).Scan(&p.count, &at); err != nil {
+				return err
+			}
+			if p.oldest = age(at); p.count > 0 {
+				s.parked = append(s.parked, p)
+			}
+		}
+	}
+	return nil
 }

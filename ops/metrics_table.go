@@ -54,7 +54,7 @@ func ofConsumerObserved(name, help string, read func(consumer.Status) observe.Sn
 func ofCursor(name, help string, read func(*snapshot, cursor) float64) metric {
 	return metric{name, "gauge", []string{"consumer"}, help, func(s *snapshot, add adder) {
 		for _, c := range s.cursors {
-			add(read(s, c), c.name)
+			add(read(s, c), c.Name)
 		}
 	}}
 }
@@ -84,36 +84,41 @@ func flag(b bool) float64 {
 }
 
 // table is every metric. Names end in what they count: _total, _seconds, _bytes,
-// _events; positions are places in the log.
+// _events; a position is the number of an event in the log.
 var table = []metric{
-	gauge("outlog_start_time_seconds", "When the program began, in seconds since 1970.", func(*snapshot) float64 { return float64(started.UnixMilli()) / 1000 }),
-	gauge("outlog_not_ready_reasons", "Why GET /readyz answers 503: how many reasons it gives, 0 when it answers 200.", func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
-	{"outlog_health", "gauge", []string{"component", "symptom", "severity"}, "1 for each thing that is not as it should be, with the words of outlog doctor.", func(s *snapshot, add adder) {
+	gauge("outlog_start_time_seconds", "When the process started, as Unix time.", func(*snapshot) float64 { return float64(started.UnixMilli()) / 1000 }),
+	gauge("outlog_not_ready_reasons", "Number of reasons for which GET /readyz answers 503; 0 when it answers 200.", func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
+	{"outlog_health", "gauge", []string{"component", "symptom", "severity"}, "1 for each problem or warning. The symptom is a heading of docs/troubleshooting.md.", func(s *snapshot, add adder) {
 		for _, r := range s.health {
 			add(1, r.Component, r.Symptom, r.Severity)
 		}
 	}},
-	gauge("outlog_database_readable", "Whether this scrape could read the database; what is read from there is missing if not.", func(s *snapshot) float64 { return flag(s.readable) }),
+	{"outlog_health_level", "gauge", []string{"component", "symptom"}, "How urgent each of them is, as the exit status of outlog status --check: 0 needs no attention yet, 1 degraded, 2 stalled.", func(s *snapshot, add adder) {
+		for _, r := range s.health {
+			add(float64(r.Level()), r.Component, r.Symptom)
+		}
+	}},
+	gauge("outlog_database_readable", "1 if this scrape could read the database. If not, the metrics that come from it are missing.", func(s *snapshot) float64 { return flag(s.readable) }),
 
-	stored("outlog_log_head_position", "Position of the last event; its rate is that of appends.", func(s *snapshot) float64 { return float64(s.log.head) }),
-	stored("outlog_log_pruned_position", "Events up to this position may be gone.", func(s *snapshot) float64 { return float64(s.log.pruned) }),
+	stored("outlog_log_head_position", "Position of the newest event. Its rate is the number of new events per second.", func(s *snapshot) float64 { return float64(s.log.head) }),
+	stored("outlog_log_pruned_position", "Events up to this position may have been deleted.", func(s *snapshot) float64 { return float64(s.log.pruned) }),
 
-	observed("outlog_commit_seconds", "Commits of the writer, with their fsync.", func(s *snapshot) observe.Snapshot { return s.writer.Commits }),
-	observed("outlog_commit_callers", "Callers of Update that a commit was for.", func(s *snapshot) observe.Snapshot { return s.writer.Groups }),
-	counter("outlog_commit_failures_total", "Transactions that could not be begun or committed.", func(s *snapshot) float64 { return float64(s.writer.Failed) }),
-	observed("outlog_update_seconds", "Callbacks of Update: for so long all other writers wait.", func(s *snapshot) observe.Snapshot { return s.writer.Holds }),
-	gauge("outlog_update_waiting", "Callers of Update that wait for their turn.", func(s *snapshot) float64 { return float64(s.writer.Waiting) }),
-	gauge("outlog_update_holding_seconds", "How long the callback of Update that runs now has been running, 0: none runs.", func(s *snapshot) float64 { return s.holding.Seconds() }),
-	{"outlog_update_slow_total", "counter", []string{"callback"}, "Callbacks of Update over 50 ms, by the function they are in.", func(s *snapshot, add adder) {
+	observed("outlog_commit_seconds", "Duration of commits, including their fsync.", func(s *snapshot) observe.Snapshot { return s.writer.Commits }),
+	observed("outlog_commit_callers", "Number of Update callers that shared one commit.", func(s *snapshot) observe.Snapshot { return s.writer.Groups }),
+	counter("outlog_commit_failures_total", "Transactions that could not be started or committed.", func(s *snapshot) float64 { return float64(s.writer.Failed) }),
+	observed("outlog_update_seconds", "Duration of Update callbacks, during which all other writers wait.", func(s *snapshot) observe.Snapshot { return s.writer.Holds }),
+	gauge("outlog_update_waiting", "Update callers that are waiting for their turn.", func(s *snapshot) float64 { return float64(s.writer.Waiting) }),
+	gauge("outlog_update_holding_seconds", "How long the current Update callback has been running; 0 if none is.", func(s *snapshot) float64 { return s.holding.Seconds() }),
+	{"outlog_update_slow_total", "counter", []string{"callback"}, "Update callbacks that took over 50 ms, by Go function.", func(s *snapshot, add adder) {
 		for _, name := range slices.Sorted(maps.Keys(s.writer.Slow)) {
 			add(float64(s.writer.Slow[name]), name)
 		}
 	}},
 
 	stored("outlog_relay_position", "Events up to this position are on the stream, parked or skipped.", func(s *snapshot) float64 { return float64(s.log.relay) }),
-	stored("outlog_relay_lag_events", "Positions between the relay and the log's head.", func(s *snapshot) float64 { return float64(s.log.relayLags) }),
-	stored("outlog_relay_lag_seconds", "Age of the oldest event that is not published, 0: there is none.", func(s *snapshot) float64 { return s.log.relayLag }),
-	observed("outlog_relay_publish_seconds", "From append until the broker has acknowledged.", func(s *snapshot) observe.Snapshot { return s.node.Relay.Latency }),
+	stored("outlog_relay_lag_events", "Positions between the relay and the newest event.", func(s *snapshot) float64 { return float64(s.log.relayLags) }),
+	stored("outlog_relay_lag_seconds", "Age of the oldest unpublished event; 0 if there is none.", func(s *snapshot) float64 { return s.log.relayLag }),
+	observed("outlog_relay_publish_seconds", "Time from append to the broker's acknowledgement.", func(s *snapshot) observe.Snapshot { return s.node.Relay.Latency }),
 	counter("outlog_relay_refused_total", "Attempts that the broker refused.", func(s *snapshot) float64 { return float64(s.node.Relay.Refused) }),
 	{"outlog_relay_reconciled_total", "counter", []string{"result"}, "Times that stream and log differed: the cursor was moved forward (advance) or back (rewind), or the stream was rebuilt (rebuild).", func(s *snapshot, add adder) {
 		r := s.node.Relay
@@ -121,50 +126,62 @@ var table = []metric{
 		add(float64(r.Rewound), "rewind")
 		add(float64(r.Rebuilt), "rebuild")
 	}},
-	gauge("outlog_relay_outage", "Whether the broker or the database does not answer the relay, or the mirror in its place.", func(s *snapshot) float64 {
+	gauge("outlog_relay_outage", "1 while the relay or mirror cannot reach the broker or the database.", func(s *snapshot) float64 {
 		return flag(!s.node.Relay.OutageSince.IsZero() || !s.node.Mirror.OutageSince.IsZero())
 	}),
 
-	gauge("outlog_broker_up", "Whether the broker runs and its last health check passed.", func(s *snapshot) float64 { return flag(s.node.BrokerUp) }),
-	counter("outlog_broker_restarts_total", "Starts of the embedded server after the first, or connections to another.", func(s *snapshot) float64 { return float64(s.node.BrokerRestarts) }),
-	counter("outlog_broker_quarantines_total", "Stores of the broker that were found damaged and moved away.", func(s *snapshot) float64 { return float64(s.node.BrokerQuarantines) }),
+	gauge("outlog_broker_up", "1 if the broker runs and its last health check passed; 0 also if there is no broker.", func(s *snapshot) float64 { return flag(s.node.BrokerUp) }),
+	counter("outlog_broker_restarts_total", "Restarts of the embedded server, or reconnections to an external one.", func(s *snapshot) float64 { return float64(s.node.BrokerRestarts) }),
+	counter("outlog_broker_quarantines_total", "Damaged broker stores that were moved aside.", func(s *snapshot) float64 { return float64(s.node.BrokerQuarantines) }),
 
-	ofCursor("outlog_consumer_position", "The consumer's cursor.", func(_ *snapshot, c cursor) float64 { return float64(c.position) }),
-	ofCursor("outlog_consumer_lag_events", "Positions between the consumer and the log's head, of any type.", func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.position) }),
-	ofCursor("outlog_consumer_lag_seconds", "Age of the oldest event after the cursor, 0: there is none.", func(_ *snapshot, c cursor) float64 { return c.lag }),
-	ofCursor("outlog_consumer_paused", "Whether a person has paused the consumer.", func(_ *snapshot, c cursor) float64 { return flag(c.paused) }),
-	ofConsumer("gauge", "outlog_consumer_held", "Whether the consumer pauses by itself, because going on would do harm.", func(c consumer.Status) float64 { return flag(!c.PausedSince.IsZero()) }),
-	ofConsumer("gauge", "outlog_consumer_database_trouble", "Whether the database keeps the consumer from going on.", func(c consumer.Status) float64 { return flag(!c.TroubleSince.IsZero()) }),
-	ofConsumer("gauge", "outlog_consumer_without_stream", "Whether the stream does not answer and the log is read instead.", func(c consumer.Status) float64 { return flag(c.SourceDown) }),
-	ofConsumer("counter", "outlog_consumer_applied_total", "Events applied.", func(c consumer.Status) float64 { return float64(c.Applied) }),
+	{"outlog_consumer_stalled", "gauge", []string{"consumer"}, "1 while the target or consumer is stalled: an event has waited for 30 s and none was delivered meanwhile.", func(s *snapshot, add adder) {
+		for _, c := range s.node.Consumers {
+			add(flag(health.Of(s.health, c.Name).Level == health.Critical), c.Name)
+		}
+	}},
+	ofCursor("outlog_consumer_failing_events", "Events that have failed and will be retried. The count stops at 10,001.", func(_ *snapshot, c cursor) float64 { return float64(c.Failing) }),
+	ofCursor("outlog_consumer_last_success_time_seconds", "When it last delivered or applied an event, as Unix time; 0 if that is not known.", func(_ *snapshot, c cursor) float64 {
+		if c.LastSuccess == nil {
+			return 0
+		}
+		return float64(c.LastSuccess.UnixMilli()) / 1000
+	}),
+	ofCursor("outlog_consumer_position", "Events up to this position are delivered, parked or skipped.", func(_ *snapshot, c cursor) float64 { return float64(c.Position) }),
+	ofCursor("outlog_consumer_lag_events", "Positions between the cursor and the newest event, of any type. Parked events are not included.", func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.Position) }),
+	ofCursor("outlog_consumer_lag_seconds", "Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.", func(_ *snapshot, c cursor) float64 { return c.lag }),
+	ofCursor("outlog_consumer_paused", "1 while it is paused, by a person or after a 410.", func(_ *snapshot, c cursor) float64 { return flag(c.Paused) }),
+	ofConsumer("gauge", "outlog_consumer_held", "1 while it backs off as a whole and only sends probes.", func(c consumer.Status) float64 { return flag(!c.PausedSince.IsZero()) }),
+	ofConsumer("gauge", "outlog_consumer_database_trouble", "1 while database errors block it.", func(c consumer.Status) float64 { return flag(!c.TroubleSince.IsZero()) }),
+	ofConsumer("gauge", "outlog_consumer_without_stream", "1 while it polls the log instead of following a stream.", func(c consumer.Status) float64 { return flag(c.SourceDown) }),
+	ofConsumer("counter", "outlog_consumer_applied_total", "Events delivered or applied.", func(c consumer.Status) float64 { return float64(c.Applied) }),
 	ofConsumer("counter", "outlog_consumer_parked_total", "Events parked, including blocked ones.", func(c consumer.Status) float64 { return float64(c.Parked) }),
-	ofConsumer("counter", "outlog_consumer_failed_total", "Attempts that failed and were counted.", func(c consumer.Status) float64 { return float64(c.Failed) }),
-	ofConsumer("counter", "outlog_consumer_outages_total", "Attempts that a handler called an outage, and that were not counted.", func(c consumer.Status) float64 { return float64(c.Outages) }),
-	ofConsumer("counter", "outlog_consumer_strays_total", "Deliveries that are not in the log, ignored.", func(c consumer.Status) float64 { return float64(c.Strays) }),
-	ofConsumerObserved("outlog_consumer_apply_seconds", "From append until the effect was stored.", func(c consumer.Status) observe.Snapshot { return c.Latency }),
-	ofConsumerObserved("outlog_consumer_handler_seconds", "Time in handlers.", func(c consumer.Status) observe.Snapshot { return c.Handlers }),
-	ofConsumer("gauge", "outlog_consumer_handling_seconds", "How long the event that is longest in a handler has been there, 0: none is.", func(c consumer.Status) float64 { return c.HandlingFor.Seconds() }),
+	ofConsumer("counter", "outlog_consumer_failed_total", "Failed attempts that counted towards the limit of attempts.", func(c consumer.Status) float64 { return float64(c.Failed) }),
+	ofConsumer("counter", "outlog_consumer_outages_total", "Attempts that met an outage, and so did not count.", func(c consumer.Status) float64 { return float64(c.Outages) }),
+	ofConsumer("counter", "outlog_consumer_strays_total", "Stream messages that were ignored because they are not in the log.", func(c consumer.Status) float64 { return float64(c.Strays) }),
+	ofConsumerObserved("outlog_consumer_apply_seconds", "Time from append until the success was stored.", func(c consumer.Status) observe.Snapshot { return c.Latency }),
+	ofConsumerObserved("outlog_consumer_handler_seconds", "Duration of attempts.", func(c consumer.Status) observe.Snapshot { return c.Handlers }),
+	ofConsumer("gauge", "outlog_consumer_handling_seconds", "How long the oldest running attempt has been running; 0 if none is.", func(c consumer.Status) float64 { return c.HandlingFor.Seconds() }),
 
-	ofParked("outlog_parked_events", "Events set aside and not applied, by consumer (relay: not published) and state: retrying, blocked, delayed, running, dead.", func(p parked) float64 { return p.count }),
-	ofParked("outlog_parked_oldest_seconds", "How long the one set aside first has been.", func(p parked) float64 { return p.oldest }),
+	ofParked("outlog_parked_events", "Undelivered events behind the cursor, by state: retrying, blocked, delayed, running or dead. Each count stops at 10,001.", func(p parked) float64 { return p.count }),
+	ofParked("outlog_parked_oldest_seconds", "How long the oldest of those events has been parked.", func(p parked) float64 { return p.oldest }),
 
-	gauge("outlog_upstream_position", "Events up to this position are at headquarters, or parked; 0 if there is none.", func(s *snapshot) float64 { return float64(s.node.Upstream.Position) }),
-	gauge("outlog_upstream_outage", "Whether headquarters does not answer.", func(s *snapshot) float64 { return flag(!s.node.Upstream.OutageSince.IsZero()) }),
-	ofSite("gauge", "outlog_site_unseen_seconds", "At headquarters: how long ago the site was last heard of; an idle one asks every minute.", func(s *snapshot, x *headquarters.Site) float64 { return max(0, s.now.Sub(x.LastSeen).Seconds()) }),
-	ofSite("counter", "outlog_site_events_total", "Events taken from the site.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.Events) }),
-	ofSite("gauge", "outlog_site_lag_events", "Positions of the site's log that were not at headquarters when it was last heard of.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.LagEvents) }),
-	ofSite("gauge", "outlog_site_lag_seconds", "Age of the oldest event that was not there then, 0: there was none.", func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
+	gauge("outlog_upstream_position", "Events up to this position are at headquarters, or parked; 0 if this node is not a site.", func(s *snapshot) float64 { return float64(s.node.Upstream.Position) }),
+	gauge("outlog_upstream_outage", "1 while headquarters does not respond.", func(s *snapshot) float64 { return flag(!s.node.Upstream.OutageSince.IsZero()) }),
+	ofSite("gauge", "outlog_site_unseen_seconds", "At headquarters: time since the last request of the site. An idle site sends one every minute.", func(s *snapshot, x *headquarters.Site) float64 { return max(0, s.now.Sub(x.LastSeen).Seconds()) }),
+	ofSite("counter", "outlog_site_events_total", "Events imported from the site.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.Events) }),
+	ofSite("gauge", "outlog_site_lag_events", "Positions of the site's log that were not at headquarters at its last request.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.LagEvents) }),
+	ofSite("gauge", "outlog_site_lag_seconds", "Age of the oldest of those events at that time; 0 if there was none.", func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
 
-	stored("outlog_database_bytes", "Pages of the database in use.", func(s *snapshot) float64 { return float64(s.space.PageBytes * (s.space.Pages - s.space.Free)) }),
+	stored("outlog_database_bytes", "Size of the database pages that are in use.", func(s *snapshot) float64 { return float64(s.space.PageBytes * (s.space.Pages - s.space.Free)) }),
 	stored("outlog_wal_bytes", "Size of the write-ahead log.", func(s *snapshot) float64 { return float64(s.wal.Bytes) }),
-	stored("outlog_wal_pending_bytes", "How much of it is not in the database file yet.", func(s *snapshot) float64 { return float64(max(0, s.wal.Pending)) }),
-	stored("outlog_wal_reading_seconds", "How long the oldest read of this program has been running, which the log is kept for, 0: none runs.", func(s *snapshot) float64 {
+	stored("outlog_wal_pending_bytes", "Bytes of the write-ahead log that are not in the database file yet.", func(s *snapshot) float64 { return float64(max(0, s.wal.Pending)) }),
+	stored("outlog_wal_reading_seconds", "How long this process's oldest read has been running; 0 if none is. A read keeps the write-ahead log from being reset.", func(s *snapshot) float64 {
 		if s.wal.Oldest == nil {
 			return 0
 		}
 		return time.Since(s.wal.Oldest.Since).Seconds()
 	}),
-	{"outlog_disk_free_bytes", "gauge", nil, "Room on the disk of the database; missing where the system does not say.", func(s *snapshot, add adder) {
+	{"outlog_disk_free_bytes", "gauge", nil, "Free space on the disk of the database; missing if the system does not report it.", func(s *snapshot, add adder) {
 		if s.free >= 0 {
 			add(float64(s.free))
 		}

@@ -1,40 +1,46 @@
-# Alerts for Prometheus. Thresholds are for a service whose events should move
-# within seconds: adjust those of age and size to yours.
+# Alerts for Prometheus. The first four need no tuning, because outlog judges
+# its own health. Adjust the thresholds of the others to your service.
 groups:
   - name: outlog
     rules:
+      # A scrape target is outlog's if its job has that name, or if it served
+      # outlog's metrics in the last week.
       - alert: OutlogDown
-        expr: absent(outlog_start_time_seconds)
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: "No outlog service answers"
-          action: "outlog doctor, in its directory, says why."
-
-      # What the service itself finds, in the words of docs/troubleshooting.md.
-      - alert: OutlogNotReady
-        expr: outlog_not_ready_reasons > 0
+        expr: >-
+          up{job="outlog"} == 0
+          or (up == 0 and on (job, instance) count_over_time(outlog_start_time_seconds[7d]))
+          or (absent(outlog_start_time_seconds) unless on () up{job="outlog"})
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: writes fail or events stand still"
-          action: "GET /readyz and outlog status say why."
+          summary: "outlog does not respond {{ $labels.instance }}"
+          action: "Run outlog doctor on that machine."
 
-      - alert: OutlogProblem
-        expr: outlog_health{severity="problem"} > 0
-        for: 5m
+      # These three report what outlog status reports. Each symptom is a heading
+      # of docs/troubleshooting.md.
+      - alert: OutlogNotReady
+        expr: outlog_health_level == 2
+        for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.component }} of {{ $labels.instance }}: {{ $labels.symptom }}"
-          action: "outlog doctor says what to do."
+          summary: "{{ $labels.component }} on {{ $labels.instance }} is stalled: {{ $labels.symptom }}"
+          action: "outlog status shows the cause and what to do."
 
-      - alert: OutlogWarning
-        expr: outlog_health{severity="warning"} > 0
-        for: 1d
+      - alert: OutlogProblem
+        expr: outlog_health_level == 1
+        for: 15s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.component }} of {{ $labels.instance }}, for a day: {{ $labels.symptom }}"
-          action: "outlog doctor says what to do."
+          summary: "{{ $labels.component }} on {{ $labels.instance }} needs attention: {{ $labels.symptom }}"
+          action: "outlog status shows the cause and what to do."
+
+      - alert: OutlogWarning
+        expr: outlog_health_level == 0
+        for: 1d
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.component }} on {{ $labels.instance }} has had a warning for a day: {{ $labels.symptom }}"
+          action: "outlog status shows the cause and what to do."
 
       - alert: OutlogRelayBehind
         expr: outlog_relay_lag_seconds > 300
@@ -42,23 +48,27 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "An event has waited for the stream for {{ $value | humanizeDuration }}"
-          action: "outlog status names the cause. Consumers on this machine go on without the stream."
+          action: "outlog status shows the cause. Local deliveries continue without the stream."
 
+      # The target accepts events, but more slowly than they arrive.
       - alert: OutlogConsumerBehind
-        expr: outlog_consumer_lag_seconds > 300 and on (instance, consumer) outlog_consumer_paused == 0
+        expr: >-
+          outlog_consumer_lag_seconds > 300
+          and on (instance, consumer) outlog_consumer_paused == 0
+          unless on (instance, consumer) outlog_consumer_stalled == 1
         for: 5m
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.consumer }} lags by {{ $value | humanizeDuration }}"
-          action: "outlog status names the cause."
+          summary: "{{ $labels.consumer }} is {{ $value | humanizeDuration }} behind"
+          action: "Raise its concurrency or rate, or make the receiver faster."
 
       - alert: OutlogWALGrows
         expr: outlog_wal_bytes > 268435456
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The write-ahead log has {{ $value | humanize1024 }}B: something reads for too long"
-          action: "outlog status names the oldest read; another program's is not visible there."
+          summary: "The write-ahead log has {{ $value | humanize1024 }}B: a read does not end"
+          action: "outlog status shows outlog's oldest read; fuser shows other programs."
 
       - alert: OutlogDiskFills
         expr: outlog_disk_free_bytes < 536870912 or predict_linear(outlog_disk_free_bytes[6h], 3 * 86400) < 0
@@ -66,7 +76,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full or will be in three days"
-          action: "Lower --retention, raise the disk, or set --max-disk."
+          action: "Shorten the retention, enlarge the disk, or set max_disk."
 
       - alert: OutlogRestarts
         expr: changes(outlog_start_time_seconds[1h]) > 2
@@ -78,14 +88,14 @@ groups:
         expr: increase(outlog_broker_restarts_total[1h]) > 2 or increase(outlog_broker_quarantines_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The broker of {{ $labels.instance }} is restarted, or its store was damaged"
+          summary: "The broker of {{ $labels.instance }} keeps restarting, or its store was damaged"
 
       - alert: OutlogCommitsSlow
         expr: histogram_quantile(0.99, rate(outlog_commit_seconds_bucket[10m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One commit of a hundred takes {{ $value | humanizeDuration }}: the disk is slow"
+          summary: "One commit in a hundred takes {{ $value | humanizeDuration }}: the disk is slow"
 
       - alert: OutlogStreamRebuilt
         expr: increase(outlog_relay_reconciled_total{result="rebuild"}[1d]) > 0
@@ -98,5 +108,5 @@ groups:
         expr: outlog_site_unseen_seconds > 2 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "Nothing was heard of site {{ $labels.site }} for {{ $value | humanizeDuration }}"
-          action: "See whether it has power and a line. Its events wait in its log."
+          summary: "Site {{ $labels.site }} has been silent for {{ $value | humanizeDuration }}"
+          action: "Check its power and its network connection. Its events wait in its log."

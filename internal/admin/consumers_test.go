@@ -39,7 +39,7 @@ func TestConsumers(t *testing.T) {
 	require.GreaterOrEqual(t, list[0].LagSeconds, 0.0)
 	list[0].LagSeconds, list[0].Retried = 0, nil
 	want := health.Consumer{OnDead: "skip", Retrying: 1, Blocked: 1, Executing: 1, Skipped: []health.Range{{After: 5, Through: 6}, {After: 5, Through: 6, Type: "Paid"}}, ResetPending: true,
-		Name: "mail", Position: 4, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 1, Parked: 3, Dead: 1, Oldest: &health.Failed{EventID: r.id("a/1"), Position: 1,
+		Name: "mail", Position: 4, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 1, Parked: 3, Dead: 1, Waiting: 4, Oldest: &health.Failed{EventID: r.id("a/1"), Position: 1,
 			AggregateType: "order", AggregateID: "a", State: "dead", Attempts: 10, Error: "no such host 1", Since: time.UnixMicro(1).UTC()}}}
 	require.Equal(t, want, list[0], "the flag of a program that was killed does not make it run")
 

@@ -43,6 +43,7 @@ func TestReadStatus(t *testing.T) {
 			`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, parked_at, failed_at) VALUES
 				('all', 'a', 1, 'thing', '0', 'running', 0, 0, 0), ('all', 'b', 2, 'thing', '1', 'dead', 0, 0, 9000000),
 				('all', 'c', 3, 'thing', '1', 'blocked', 0, 0, 0), ('relay', 'a', 1, 'thing', '1', 'retrying', 1, 2000000, 9000000)`,
+			`UPDATE outlog_parked SET failing_since = parked_at WHERE attempts > 0`,
 			// An event delayed until its time has not failed, nor has an effect under way.
 			`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at, last_error, next_attempt_at) VALUES
 				('renames', 'd', 1, 'thing', '1', 'delayed', 0, 'waits for its time', 5000000)`,
@@ -67,11 +68,11 @@ func TestReadStatus(t *testing.T) {
 		HeldBy:     &outbox.Holder{Kind: "parked", Name: "all", Position: 0},
 		Cursors: health.Cursors{
 			Relay: health.Relay{Position: 3, StreamSeq: 3, Token: 7,
-				Backlog: health.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Oldest: relays, Retried: relays}},
+				Backlog: health.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Waiting: 3, Failing: 1, Oldest: relays, Retried: relays}},
 			Consumers: []health.Consumer{
-				{Name: "all", Position: 5, Generation: 1, Backlog: health.Backlog{Parked: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
+				{Name: "all", Position: 5, Generation: 1, Backlog: health.Backlog{Parked: 2, Waiting: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
 					OnDead: "block", Executing: 1, Blocked: 1, Skipped: []health.Range{}},
-				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Later: 1, LaterFrom: &later},
+				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Waiting: 2, Later: 1, LaterFrom: &later},
 					OnDead: "block", Delayed: 1, Skipped: []health.Range{}},
 			},
 		},

@@ -1,19 +1,20 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
+	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/health"
+	"outlog/store"
 )
 
 // Thresholds above which a figure becomes a finding.
 const (
-	lateAfter = time.Minute
 	largeWAL  = 256 << 20
 	fullSoon  = 7 * 24 * time.Hour
 	fullLater = 30 * 24 * time.Hour
@@ -24,11 +25,7 @@ const (
 func (d *statusDocument) reasons() []health.Reason {
 	switch r := d.Running; {
 	case r == nil:
-		list := health.Judge(storedFacts(d.Status, d.deaths, time.Now()))
-		if d.Owner != nil {
-			list = append(list, late(d.Status)...)
-		}
-		return list
+		return health.Judge(d.storedFacts(time.Now()))
 	case len(r.Health) == 0: // an older version gives sentences
 		var list []health.Reason
 		for _, text := range r.HeldUp {
@@ -41,31 +38,34 @@ func (d *statusDocument) reasons() []health.Reason {
 	}
 }
 
-// storedFacts reads the facts that the database provides without a node.
-func storedFacts(s admin.Status, deaths int, now time.Time) health.Facts {
-	f := health.Facts{Now: now, Deaths: deaths, Relay: health.RelayFacts{Relay: s.Relay}}
-	for _, c := range s.Consumers {
-		f.Consumers = append(f.Consumers, health.ConsumerFacts{Consumer: c})
+// storedFacts returns what the database says without a node.
+func (d *statusDocument) storedFacts(now time.Time) health.Facts {
+	f := health.Facts{Now: now, Deaths: d.deaths, Relay: health.RelayFacts{Relay: d.Relay}, Consumers: d.stored}
+	if d.Owner != nil {
+		waits := time.Duration(d.Relay.LagSeconds * float64(time.Second))
+		f.Relay.Stands = health.Stands{Still: min(waits, now.Sub(d.Owner.StartedAt)), Waits: waits}
+	}
+	if d.stored == nil {
+		for _, c := range d.Consumers {
+			f.Consumers = append(f.Consumers, health.ConsumerFacts{Consumer: c})
+		}
 	}
 	return f
 }
 
-// late reports events that have waited a long time, when the node cannot be asked
-// about its progress.
-func late(s admin.Status) (list []health.Reason) {
-	add := func(component, symptom string, b health.Backlog) {
-		if waits := time.Duration(b.LagSeconds * float64(time.Second)); b.LagEvents > 0 && waits > lateAfter {
-			list = append(list, health.Reason{Component: component, Symptom: symptom, Severity: health.Problem,
-				Detail: fmt.Sprintf("%d events wait, the oldest for %s", b.LagEvents, ageText(waits)), Advice: "`outlog status --watch` shows whether it moves"})
+// storedConsumers reads what health needs to judge the consumers of a node that runs and cannot
+// be asked. The database shows which attempts are running, but not what holds others back.
+func storedConsumers(ctx context.Context, db *store.DB, consumers []health.Consumer, started time.Time) ([]health.ConsumerFacts, error) {
+	list := make([]health.ConsumerFacts, len(consumers))
+	for i, c := range consumers {
+		if list[i].Consumer = c; c.Running {
+			list[i].Live = &consumer.Status{ActiveSince: started, Running: int(c.Executing)}
+			if err := list[i].ReadWaits(ctx, db.Reader(), db.Now()); err != nil {
+				return nil, err
+			}
 		}
 	}
-	add("relay", health.Unstreamed, s.Relay.Backlog)
-	for _, c := range s.Consumers {
-		if !c.Paused {
-			add("consumer "+printable(c.Name), health.Still, c.Backlog)
-		}
-	}
-	return list
+	return list, nil
 }
 
 // diagnose turns a status into findings. program is the one that works on the log.
@@ -77,22 +77,20 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 	switch {
 	case s.Owner == nil:
 		advice := "`outlog serve`"
-		if program != "" {
+		if s.Run {
+			advice = "start it again with outlog run, or with `systemctl start outlog`"
+		} else if program != "" {
 			advice = "start " + printable(program)
 		}
-		add(health.Stopped, health.Warning, advice, "events up to %d are in the log; they are published and applied once it runs", s.Head)
+		add(health.Stopped, health.Warning, advice, "nothing is delivered until it runs; stored events are safe")
 	case s.Owner.Address == "":
 		add(health.Locked, health.Warning, fmt.Sprintf("`ps -p %d` shows the process; a program of your own answers with ops.Serve, see docs/operations.md", s.Owner.PID), "process %d owns the directory, and serves no HTTP", s.Owner.PID)
 	case s.Running == nil:
-		add(health.Silent, health.Problem, "with a token set OUTLOG_TOKEN; else look at the service's log", "%s", s.RunningError)
+		add(health.Silent, health.Problem, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log", "%s", s.RunningError)
 	}
 	list = append(list, s.reasons()...)
-	if s.Running != nil {
-		for _, a := range abandoned(s.Consumers) { // `outlog run` has named its own
-			if !slices.ContainsFunc(list, func(r health.Reason) bool { return r.Component == a.Component && r.Symptom == a.Symptom }) {
-				list = append(list, a)
-			}
-		}
+	if s.Running != nil && !s.Run { // `outlog run` reports its removed targets itself
+		list = append(list, abandoned(s.Consumers)...)
 	}
 	return append(list, s.diagnoseDisk(f)...)
 }
@@ -102,7 +100,7 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 func abandoned(consumers []health.Consumer) (list []health.Reason) {
 	for _, c := range consumers {
 		if !c.Running && c.LagEvents > 0 {
-			list = append(list, health.Reason{Component: "consumer " + printable(c.Name), Symptom: health.Pruning, Severity: health.Warning,
+			list = append(list, health.Reason{Component: health.Component(c.Name), Symptom: health.Pruning, Severity: health.Warning,
 				Detail: fmt.Sprintf("the running program does not have it, and events after position %d are kept for it", c.Position),
 				Advice: "`outlog consumers remove " + shellWord(c.Name) + "`, unless a program will have it again"})
 		}
@@ -127,10 +125,10 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 	case f.Full > 0 && f.Full < fullSoon:
 		add(health.Filling, health.Problem, room, "`outlog prune --help` shows how to remove old events")
 	case f.Full > 0 && f.Full < fullLater:
-		add(health.Filling, health.Warning, room, "run the service with --retention, see docs/operations.md")
+		add(health.Filling, health.Warning, room, "set a retention; see docs/operations.md")
 	}
 	if bad := (dataDir{d.Dir}).stream() + ".bad"; d.Bytes.Quarantine > 0 {
-		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`rm -r "+shellWord(bad)+"` when you have looked")
+		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`rm -r "+shellWord(bad)+"` after you have examined it")
 	}
 	return list
 }

@@ -26,6 +26,7 @@ func TestDiagnose(t *testing.T) {
 	late := health.Backlog{LagEvents: 3, LagSeconds: 61}
 	event := &health.Failed{AggregateType: "order", AggregateID: "1"}
 	dead, retried := health.Backlog{Dead: 1, Oldest: event}, health.Backlog{Parked: 1, Oldest: event, Retried: event}
+	untried := health.ConsumerFacts{Live: &consumer.Status{}, Waits: health.Waits{Untried: time.Now().Add(-time.Minute)}}
 	stopped := func(s *statusDocument) { s.Owner, s.Running = nil, nil }
 	silent := func(s *statusDocument) { s.Running, s.RunningError = nil, "time-out" }
 	type want map[string]string
@@ -47,7 +48,7 @@ func TestDiagnose(t *testing.T) {
 		"not serving":            {func(s *statusDocument) { s.Owner.Address, s.Running = "", nil }, 0, want{health.Locked: health.Warning}},
 		"silent":                 {silent, 0, want{health.Silent: health.Problem}},
 		"silent, relay late":     {func(s *statusDocument) { silent(s); s.Relay.Backlog = late }, 0, want{health.Silent: health.Problem, health.Unstreamed: health.Problem}},
-		"silent, consumer late":  {func(s *statusDocument) { silent(s); s.Consumers = []health.Consumer{{Backlog: late}} }, 0, want{health.Silent: health.Problem, health.Still: health.Problem}},
+		"silent, consumer late":  {func(s *statusDocument) { silent(s); s.stored = []health.ConsumerFacts{untried} }, 0, want{health.Silent: health.Problem, health.Still: health.Problem}},
 		"the node gives a reason": {func(s *statusDocument) {
 			s.Running.Health = []health.Reason{{Symptom: health.Holding, Severity: health.Problem, Advice: "wait"}}
 		}, 0, want{health.Holding: health.Problem}},

@@ -11,7 +11,8 @@ import (
 	"outlog/store"
 )
 
-// Backlog is the events after a cursor, and those before it that are parked.
+// Backlog is the events after a cursor, and those before it that are parked. The counts of
+// parked events stop at CountLimit+1 for each state.
 type Backlog struct {
 	LagEvents  int64   `json:"lag_events"`  // after the cursor, of the types it takes
 	LagSeconds float64 `json:"lag_seconds"` // age of the oldest of them, 0: there is none
@@ -29,8 +30,7 @@ type Backlog struct {
 	// the earliest of those times.
 	Later     int64      `json:"later,omitempty"`
 	LaterFrom *time.Time `json:"later_from,omitempty"`
-	// Retried is the first event that failed and is tried again, null if there is
-	// none.
+	// Retried is the event that has been failing the longest, nil if there is none.
 	Retried *Failed `json:"-"`
 }
 
@@ -46,52 +46,67 @@ type Failed struct {
 	Since         time.Time `json:"since"` // when it died; of others, when they first failed
 }
 
-// readParked reads the parked events of a consumer or relay, and returns how many events are
-// in each state.
-func (b *Backlog) readParked(ctx context.Context, q store.Querier, consumer string) (counts map[string]int64, err error) {
+func (f *Failed) aggregate() string { return Printable(f.AggregateType + "/" + f.AggregateID) }
+
+// readParked reads the parked events of a consumer or relay, and returns how many are in each
+// state. records says whether the log has the columns of parked.HasRecords. Every query has a
+// limit, so the cost does not grow with the number of events.
+func (b *Backlog) readParked(ctx context.Context, q store.Querier, consumer string, records bool) (counts map[string]int64, err error) {
 	counts = map[string]int64{}
-	_, err = store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
-		var state string
+	for _, state := range States {
 		var n int64
-		err := rows.Scan(&state, &n)
+		if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 `+InState+`)`, consumer, state, CountLimit+1).Scan(&n); err != nil {
+			return nil, err
+		}
 		if counts[state] = n; state != parked.Dead {
 			b.Parked += n
 		}
-		return err
-	}, `SELECT state, count(*) FROM outlog_parked WHERE consumer = ? GROUP BY state`, consumer)
-	if err != nil {
-		return nil, err
 	}
-	b.Dead = counts[parked.Dead]
 	if counts[parked.Delayed] > 0 {
 		var later sql.Null[int64]
-		if err := q.QueryRowContext(ctx, `SELECT count(*), min(next_attempt_at) FROM outlog_parked WHERE consumer = ? AND state = 'delayed' AND last_error = ?`,
-			consumer, outbox.WaitsForTime).Scan(&b.Later, &later); err != nil {
+		if err := q.QueryRowContext(ctx, `SELECT count(*), min(next_attempt_at) FROM (SELECT next_attempt_at, last_error `+InState+`) WHERE last_error = ?4`,
+			consumer, parked.Delayed, CountLimit+1, outbox.WaitsForTime).Scan(&b.Later, &later); err != nil {
 			return nil, err
 		}
 		b.LaterFrom = NullTime(later)
 	}
-	// An event that runs for the first time, or waits for its time, has not failed.
 	if b.Parked > 0 {
-		if b.Retried, err = firstFailed(ctx, q, consumer, `state IN ('retrying', 'running', 'delayed') AND (attempts > 0 OR state = 'delayed') AND last_error <> ?2`); err != nil {
+		if err := b.readFailing(ctx, q, consumer, records); err != nil {
 			return nil, err
 		}
 	}
 	b.Oldest = b.Retried
-	if b.Dead > 0 {
-		b.Oldest, err = firstFailed(ctx, q, consumer, `state = 'dead' AND ?2 <> ''`)
+	if b.Dead = counts[parked.Dead]; b.Dead > 0 {
+		b.Oldest, err = firstFailed(ctx, q, `failed_at FROM outlog_parked WHERE consumer = ?1 AND state = 'dead' ORDER BY position`, consumer)
 	}
 	return counts, err
 }
 
-// firstFailed returns the first event in the log that a consumer has set aside
-// in one of these states, nil if there is none.
-func firstFailed(ctx context.Context, q store.Querier, consumer, states string) (*Failed, error) {
+// States lists the states of parked events.
+var States = []string{parked.Blocked, parked.Dead, parked.Delayed, parked.Retrying, parked.Running}
+
+// InState selects up to ?3 parked events of consumer ?1 in state ?2, those due first.
+const InState = `FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = ?2 ORDER BY next_attempt_at LIMIT ?3`
+
+// readFailing counts the events that have failed and will be retried, and reads the oldest.
+func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer string, records bool) (err error) {
+	since, from := "failing_since", ` FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1 AND failing_since > 0`
+	if !records {
+		since, from = "parked_at", ` FROM outlog_parked WHERE consumer = ?1 AND state IN ('retrying', 'running') AND attempts > 0`
+	}
+	if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1`+from+` LIMIT ?2)`, consumer, CountLimit+1).Scan(&b.Failing); err != nil || b.Failing == 0 {
+		return err
+	}
+	b.Retried, err = firstFailed(ctx, q, since+from+` ORDER BY `+since, consumer)
+	return err
+}
+
+// firstFailed returns the first event of a query, or nil if there is none. rest is the query
+// from its last column on, which becomes Since.
+func firstFailed(ctx context.Context, q store.Querier, rest, consumer string) (*Failed, error) {
 	var f Failed
 	var at int64
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT event_id, position, aggregate_type, aggregate_id, state, attempts, last_error,
-			CASE state WHEN 'dead' THEN failed_at ELSE parked_at END
-		FROM outlog_parked WHERE consumer = ?1 AND `+states+` ORDER BY position LIMIT 1`, consumer, outbox.WaitsForTime),
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, `+rest+` LIMIT 1`, consumer),
 		&f.EventID, &f.Position, &f.AggregateType, &f.AggregateID, &f.State, &f.Attempts, &f.Error, &at)
 	if err != nil || !found {
 		return nil, err

@@ -51,9 +51,9 @@ type Consumer struct {
 	Blocked       int64   `json:"blocked"`        // waiting for an earlier event of their aggregate
 	Executing     int64   `json:"executing"`      // external effects under way
 	Skipped       []Range `json:"skipped"`        // left out: by resets to a later position, and of types new to it
+	ResetPending  bool    `json:"reset_pending"`  // a reset was asked for and is not done yet
 	// LastSuccess is when it last delivered or applied an event, null if that is not known.
-	LastSuccess  *time.Time `json:"last_success,omitempty"`
-	ResetPending bool       `json:"reset_pending"` // a reset was asked for and is not done yet
+	LastSuccess *time.Time `json:"last_success,omitempty"`
 }
 
 // State returns "running", or the reasons why the consumer is not.
@@ -85,15 +85,19 @@ type Range struct {
 // ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges,
 // so its cost does not grow with the log. owned says that the database has a live owner.
 func ReadCursors(ctx context.Context, q store.Querier, owned bool) (c Cursors, err error) {
-	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay)
+	records, err := parked.HasRecords(ctx, q)
+	if err != nil {
+		return Cursors{}, fmt.Errorf("read cursors and parked events: %w", err)
+	}
+	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay, records)
 	if relay != nil {
 		c.Relay = *relay
 	}
 	if err == nil {
-		c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream)
+		c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream, records)
 	}
 	if err == nil {
-		c.Consumers, err = readConsumers(ctx, q, owned)
+		c.Consumers, err = readConsumers(ctx, q, owned, records)
 	}
 	if err != nil {
 		return Cursors{}, fmt.Errorf("read cursors and parked events: %w", err)
@@ -103,19 +107,19 @@ func ReadCursors(ctx context.Context, q store.Querier, owned bool) (c Cursors, e
 
 // readRelay reads the relay whose row meets a condition, nil if there is none. A mirror's row
 // takes the place of the main relay's.
-func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*Relay, error) {
+func readRelay(ctx context.Context, q store.Querier, condition, queue string, records bool) (*Relay, error) {
 	var r Relay
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0
 		FROM outlog_relay WHERE `+condition+` ORDER BY mirror DESC`), &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.retired)
 	if err != nil || !found {
 		return nil, err
 	}
-	_, err = r.readParked(ctx, q, queue)
+	_, err = r.readParked(ctx, q, queue, records)
 	return &r, err
 }
 
 // readConsumers reads all consumers, ordered by name.
-func readConsumers(ctx context.Context, q store.Querier, owned bool) ([]Consumer, error) {
+func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([]Consumer, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, c *Consumer) error {
 		var pausedAt sql.Null[int64]
 		err := rows.Scan(&c.Name, &c.Position, &c.Generation, &c.Paused, &pausedAt, &c.PausedReason, &c.StartPosition, &c.Running, &c.OnDead, &c.ResetPending)
@@ -126,10 +130,15 @@ func readConsumers(ctx context.Context, q store.Querier, owned bool) ([]Consumer
 		FROM outlog_consumers ORDER BY name`)
 	for i := range list {
 		c := &list[i]
-		counts, err := c.readParked(ctx, q, c.Name)
+		counts, err := c.readParked(ctx, q, c.Name, records)
+		var p parked.Progress
+		if err == nil {
+			p, err = parked.ReadProgress(ctx, q, c.Name)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("consumer %s: %w", c.Name, err)
 		}
+		c.LastSuccess = known(p.SucceededAt)
 		c.Retrying, c.Delayed, c.Blocked, c.Executing = counts[parked.Retrying], counts[parked.Delayed], counts[parked.Blocked], counts[parked.Running]
 	}
 	return list, err

@@ -67,11 +67,11 @@ type RelayFacts struct {
 // ConsumerFacts is a consumer in the database, in the program, or in both.
 type ConsumerFacts struct {
 	Consumer
-	Live *consumer.Status // null: no program that runs now has it
-	Stands
+	Live  *consumer.Status // nil if no running program has it
+	Waits Waits            // set by ReadWaits
 }
 
-// Stands says that a part has something to do and does not move.
+// Stands says that a relay has events to publish and makes no progress.
 type Stands struct {
 	Still time.Duration // for how long it has not moved
 	Waits time.Duration // how long its oldest event has waited

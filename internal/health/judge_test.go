@@ -18,11 +18,11 @@ var now = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 func ago(d time.Duration) time.Time { return now.Add(-d) }
 
 // named are consumers a, b, …, each with this state.
-func named(n int, live consumer.Status, s Stands) (list []ConsumerFacts) {
+func named(n int, live consumer.Status, w Waits) (list []ConsumerFacts) {
 	for i := range n {
 		c := live
 		c.Name = string(rune('a' + i))
-		list = append(list, ConsumerFacts{Consumer: Consumer{Name: c.Name}, Live: &c, Stands: s})
+		list = append(list, ConsumerFacts{Consumer: Consumer{Name: c.Name}, Live: &c, Waits: w})
 	}
 	return list
 }
@@ -32,38 +32,33 @@ func named(n int, live consumer.Status, s Stands) (list []ConsumerFacts) {
 func TestJudge(t *testing.T) {
 	event := &Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
 	stands := Stands{Still: time.Minute, Waits: time.Minute}
+	waits := Waits{Untried: ago(time.Minute)}
 	for name, c := range map[string]struct {
 		facts Facts
 		want  []string // component, not_ready, symptom
 	}{
-		"healthy": {Facts{Consumers: named(3, consumer.Status{}, Stands{Still: time.Hour})}, nil},
+		"healthy": {Facts{Consumers: named(3, consumer.Status{}, Waits{})}, nil},
 		"writes fail, and so all wait": {Facts{Database: Database{Unwritable: errors.New("disk I/O error"), Since: ago(time.Second)},
-			Relay: RelayFacts{Stands: stands, Outage: Spell{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, stands)},
+			Relay: RelayFacts{Stands: stands, Outage: Spell{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, waits)},
 			[]string{"database true " + NoWrites}},
-		"a callback holds the writer, and so all wait": {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Minute)}, Relay: RelayFacts{Stands: stands}, Consumers: named(9, consumer.Status{}, stands)},
+		"a callback holds the writer, and so all wait": {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Minute)}, Relay: RelayFacts{Stands: stands}, Consumers: named(9, consumer.Status{}, waits)},
 			[]string{"database true " + Holding}},
-		"a short callback":                 {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Second / 2)}}, nil},
-		"the file is gone":                 {Facts{Database: Database{Unwritable: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + Replaced}},
-		"another program writes":           {Facts{Database: Database{Unwritable: store.ErrLocked}}, []string{"database true " + Busy}},
-		"a read keeps the WAL":             {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedBytes, Oldest: &store.Reading{Since: ago(pinnedAfter)}}}}, []string{"database true " + WAL}},
-		"the broker is down":               {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + Unstreamed}},
-		"the relay is held up":             {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + Unstreamed}},
-		"the relay is for a moment":        {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Second), "x"}}}, nil},
-		"the relay stands still":           {Facts{Relay: RelayFacts{Stands: stands}}, []string{"relay true " + Unstreamed}},
-		"the mirror is held up":            {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + Unstreamed}},
-		"consumers without the stream":     {Facts{Source: Spell{ago(time.Minute), "permission denied"}}, []string{"stream false " + SourceDown}},
-		"a handler hangs":                  {Facts{Consumers: named(1, consumer.Status{Overdue: true, HandlingFor: time.Minute}, stands)}, []string{"consumer a true " + Hanging}},
-		"a consumer pauses by itself":      {Facts{Consumers: named(1, consumer.Status{PausedSince: ago(time.Second)}, Stands{})}, []string{"consumer a true " + Still}},
-		"a consumer stands still":          {Facts{Consumers: named(1, consumer.Status{}, stands)}, []string{"consumer a true " + Still}},
-		"its workers are away":             {Facts{Consumers: named(1, consumer.Status{NoRoom: true}, stands)}, []string{"consumer a true " + NoWorker}},
-		"its workers are busy":             {Facts{Consumers: named(1, consumer.Status{NoRoom: true}, Stands{})}, nil},
-		"a person paused it":               {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Paused: true}, Live: &consumer.Status{}, Stands: stands}}}, []string{"consumer a false " + Still}},
-		"paused by a person and by itself": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Paused: true}, Live: &consumer.Status{PausedSince: ago(time.Second)}}}}, []string{"consumer a true " + Still}},
-		"dead":                             {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
+		"a short callback":             {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Second / 2)}}, nil},
+		"the file is gone":             {Facts{Database: Database{Unwritable: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + Replaced}},
+		"another program writes":       {Facts{Database: Database{Unwritable: store.ErrLocked}}, []string{"database true " + Busy}},
+		"a read keeps the WAL":         {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedBytes, Oldest: &store.Reading{Since: ago(pinnedAfter)}}}}, []string{"database true " + WAL}},
+		"the broker is down":           {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + Unstreamed}},
+		"the relay is held up":         {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + Unstreamed}},
+		"the relay is for a moment":    {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Second), "x"}}}, nil},
+		"the relay stands still":       {Facts{Relay: RelayFacts{Stands: stands}}, []string{"relay true " + Unstreamed}},
+		"the mirror is held up":        {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + Unstreamed}},
+		"consumers without the stream": {Facts{Source: Spell{ago(time.Minute), "permission denied"}}, []string{"stream false " + SourceDown}},
+		"a handler holds the writer": {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, Waits{})},
+			[]string{"database true " + Holding, "consumer a true " + Hanging}},
+		"a consumer is stalled": {Facts{Consumers: named(1, consumer.Status{}, waits)}, []string{"consumer a true " + Still}},
+		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
 		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}}}},
 			[]string{"consumer a false " + Retried}},
-		"tried again, and nothing else moves": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}, Stands: Stands{Still: time.Hour}}}},
-			[]string{"consumer a true " + Retried}},
 		"refused by the broker":         {Facts{Relay: RelayFacts{Relay: Relay{Backlog: Backlog{Dead: 1, Oldest: event}}}}, []string{"relay false " + Dead}},
 		"effects under way, and later":  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Backlog: Backlog{Parked: 5, Later: 2}}, Live: &consumer.Status{}}}}, nil},
 		"pruning fails":                 {Facts{Pruning: Spell{ago(time.Minute), "no such directory"}}, []string{"pruning false " + Pruning}},

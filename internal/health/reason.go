@@ -1,11 +1,11 @@
 // Package health decides whether a log and the node that owns it are healthy. ReadCursors and
-// ReadHistory read the stored state; Judge turns Facts into Reasons. GET /readyz, `outlog
-// status`, `outlog doctor`, the status page, the metric outlog_health and the service's log
-// all show these reasons, in the same words.
+// ReadHistory read the stored state, and Judge turns Facts into Reasons. GET /readyz, `outlog
+// status`, `outlog doctor`, the pages, the metrics, notifications and the service's log all show
+// these reasons, in the same words. Level says how urgent they are, and stall.go has the rule for
+// targets and consumers.
 //
-// A reason names the part that causes the trouble. Parts that only wait for it
-// have no reason of their own: while the database takes no writes, no consumer
-// is accused of standing still.
+// A reason reports the part that causes the trouble. Parts that only wait for it have no reason
+// of their own: while the database refuses writes, no target is reported as stalled.
 package health
 
 import (
@@ -33,8 +33,8 @@ type Reason struct {
 	Component string `json:"component"`
 	// Since is when it began, null if that is not known.
 	Since *time.Time `json:"since"`
-	// NotReady says that writes fail or events stand still: GET /readyz then answers
-	// 503. Such a reason is a Problem, but for a wait that ends by itself.
+	// NotReady says that writes fail, or that a whole target or source is stalled. GET /readyz
+	// then answers 503.
 	NotReady bool `json:"not_ready"`
 	// Lasting marks a warning about failing deliveries that has lasted five minutes. From then
 	// on it needs attention, like a problem.
@@ -79,14 +79,19 @@ func (l reasons) has(component string) bool {
 	return slices.ContainsFunc(l, func(r Reason) bool { return r.Component == component })
 }
 
-// Sort puts reasons that stop events first, then problems, then warnings. Of several reasons
+// stops reports whether a component has a reason that makes the node not ready.
+func (l reasons) stops(component string) bool {
+	return slices.ContainsFunc(l, func(r Reason) bool { return r.Component == component && r.NotReady })
+}
+
+// Sort puts reasons that stop events first, then others that need attention. Of several reasons
 // with the same component and symptom it keeps the first.
 func Sort(l []Reason) []Reason {
 	rank := func(r Reason) int {
 		switch {
 		case r.NotReady:
 			return 0
-		case r.Severity == Problem:
+		case r.Level() == Degraded:
 			return 1
 		}
 		return 2

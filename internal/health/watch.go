@@ -19,8 +19,9 @@ type key struct{ component, symptom string }
 
 func (r Reason) key() key { return key{r.Component, r.Symptom} }
 
-// Date fills in Since where Judge did not know it: the time of the first check that found the
-// reason.
+// Date fills in Since where Judge did not know it, with the time of the first check that found
+// the reason. A warning about failing deliveries keeps its first date while every check finds it,
+// so it becomes Lasting even if the failing events change.
 func (w *Watch) Date(now time.Time, list []Reason) []Reason {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -31,23 +32,27 @@ func (w *Watch) Date(now time.Time, list []Reason) []Reason {
 		if !ok {
 			first = now
 		}
+		if r.Symptom == Retried && r.Since != nil {
+			first = earliest(first, *r.Since)
+		}
 		since[r.key()] = first
-		if r.Since == nil {
+		if r.Since == nil || r.Symptom == Retried {
 			r.Since = known(first)
 		}
 	}
+	markLasting(now, list)
 	w.since = since
 	return list
 }
 
-// Log writes a line for each reason that is new, and one for each that is over,
+// Log writes a line for each reason that is new or has become more urgent, and one for each that is over,
 // and returns both.
 func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) (begun, ended []Reason) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	told := map[key]Reason{}
 	for _, r := range list {
-		if _, before := w.told[r.key()]; !before {
+		if before, ok := w.told[r.key()]; !ok || r.Level() > before.Level() {
 			begun = append(begun, r)
 			about := []any{"reason", r.String(), "advice", r.Advice, "not_ready", r.NotReady}
 			if r.Severity == Problem {
@@ -59,7 +64,7 @@ func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) (begun, ende
 		told[r.key()] = r
 	}
 	for k, r := range w.told {
-		if _, still := told[k]; !still {
+		if after, ok := told[k]; !ok || r.NotReady && !after.NotReady {
 			ended = append(ended, r)
 			log.Info("trouble ended", "reason", r.String(), "after", now.Sub(*r.Since).Round(time.Second))
 		}

@@ -13,9 +13,9 @@ func (r *Runner) reasons(ctx context.Context) (list []node.Reason) {
 	names, _ := consumer.Names(ctx, r.node.Store().Reader()) // the node itself reports an unreadable log
 	for _, name := range names {
 		if !r.targets.Has(name) {
-			list = append(list, node.Reason{Component: "consumer " + name, Symptom: health.Pruning, Severity: health.Warning,
-				Detail: "no target has this name any more, and events stay in the log for it",
-				Advice: "`outlog consumers remove " + health.Word(name) + "` forgets it; with its target back in the configuration it goes on where it was"})
+			list = append(list, node.Reason{Component: health.Component(name), Symptom: health.Pruning, Severity: health.Warning,
+				Detail: health.Printable(name) + " is no longer a configured target, but events are still kept for it",
+				Advice: "`outlog consumers remove " + health.Word(name) + "` forgets it; if you configure it again instead, it resumes where it stopped"})
 		}
 	}
 	return list

@@ -1,0 +1,72 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"outlog/internal/admin"
+	"outlog/internal/health"
+	"outlog/store"
+)
+
+// status --check follows the conventions of Nagios plug-ins: one line on standard output, and an
+// exit status that says how the service is. UNKNOWN is for a check that could not be made.
+
+// reasonsInLine is how many reasons the line quotes.
+const reasonsInLine = 3
+
+// check prints the line, or the document with --json, and returns the exit status as an error.
+func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error {
+	d, err := c.read(ctx, db)
+	if err != nil {
+		return pluginResult(w, exitUnknown, errorLine(ctx, err))
+	}
+	status, text := d.verdict()
+	if c.JSON {
+		if err := writeJSON(w, d); err != nil {
+			return err
+		}
+		w = io.Discard
+	}
+	return pluginResult(w, status, text)
+}
+
+// verdict returns the exit status of status --check, and the text of its line.
+func (d *statusDocument) verdict() (status int, text string) {
+	switch {
+	case d.Owner == nil:
+		return exitCritical, "outlog is not running."
+	case d.silent:
+		return exitCritical, d.RunningError
+	case d.Running == nil:
+		return exitUnknown, "The node was not asked: " + d.RunningError
+	case len(d.Health) == 0:
+		return exitOK, admin.Well
+	}
+	var sentences []string
+	for _, r := range d.Health[:min(len(d.Health), reasonsInLine)] { // the worst come first
+		sentences = append(sentences, strings.TrimSuffix(r.String(), ".")+".")
+	}
+	if more := len(d.Health) - len(sentences); more > 0 {
+		sentences = append(sentences, fmt.Sprintf("outlog status shows %d more.", more))
+	}
+	return int(health.LevelOf(d.Health)), strings.Join(sentences, " ")
+}
+
+// pluginResult prints the line, and returns the exit status as an error unless it is exitOK.
+func pluginResult(w io.Writer, status int, text string) error {
+	text = strings.ReplaceAll(printable(text), "|", "/") // a bar would begin performance data
+	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[status], text); err != nil || status == exitOK {
+		return err
+	}
+	return exitError(status)
+}
+
+// isPluginCall reports whether a command line asks for status --check. Such a command must report
+// a mistake in its flags or settings as UNKNOWN, because 1 and 2 would blame the service.
+func isPluginCall(args []string) bool {
+	return len(args) > 0 && args[0] == "status" && slices.ContainsFunc(args, func(arg string) bool { return arg == "--check" || arg == "--check=true" })
+}

@@ -1,0 +1,252 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"outlog/internal/admin"
+	"outlog/internal/health"
+	"outlog/internal/terminal"
+)
+
+// longRead is how long a read may take before the status mentions it.
+const longRead = 5 * time.Second
+
+// print writes the status for people: the node, a table of its progress, and then the reasons.
+// The status of `outlog run` shows targets and deliveries, and a stream only if there is one.
+func (d *statusDocument) print(w io.Writer) error {
+	t := newTable(terminal.Paint(w))
+	fmt.Fprintf(t, "directory\t%s\n", d.Dir)
+	d.printNode(t)
+	progress := d.printCursors
+	if d.Run {
+		progress = d.printTargets
+		d.printEvents(t)
+	} else {
+		d.printLog(t)
+	}
+	d.printDisk(t)
+	fmt.Fprintln(t)
+	return errors.Join(t.Flush(), progress(w), d.printReasons(w))
+}
+
+func (d *statusDocument) printNode(t io.Writer) {
+	if d.Owner == nil {
+		fmt.Fprint(t, "node\tnot running\n")
+		return
+	}
+	at := ""
+	if d.Owner.Address != "" {
+		at = " at http://" + d.Owner.Address
+	}
+	fmt.Fprintf(t, "node\tpid %d%s since %s\n", d.Owner.PID, at, second(d.Owner.StartedAt))
+	if d.Running == nil {
+		fmt.Fprintf(t, "\tnot asked: %s\n", printable(d.RunningError))
+		return
+	}
+	fmt.Fprintf(t, "health\t%s%s\n", printable(admin.Summary(d.Health)), alarmIf(health.LevelOf(d.Health) != health.OK))
+	fmt.Fprintf(t, "guarantee\t%s\n", d.Running.Guarantee)
+}
+
+// printEvents describes the log of `outlog run`.
+func (d *statusDocument) printEvents(t io.Writer) {
+	fmt.Fprintf(t, "events\t%d so far, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
+	if d.Running != nil && d.Running.Stream.Name != "" {
+		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
+	}
+}
+
+// printLog describes the log of any other program.
+func (d *statusDocument) printLog(t io.Writer) {
+	fmt.Fprintf(t, "log\t%s, head %d, pruned through %d, %s events/s\n", d.LogID, d.Head, d.PrunedThrough, rateText(d.AppendRate))
+	if d.Running != nil {
+		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
+	}
+	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // this clears within a minute
+		text := heldText(*d.HeldBy, d.Dir, d.app)
+		if slices.ContainsFunc(d.Consumers, func(c health.Consumer) bool {
+			return d.HeldBy.Kind == "consumer" && c.Name == d.HeldBy.Name && c.Running
+		}) {
+			text = printable(d.HeldBy.String()) // it needs time, not removal
+		}
+		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, text)
+	}
+}
+
+func (d *statusDocument) printDisk(t io.Writer) {
+	fmt.Fprintf(t, "on disk\tdatabase %s, WAL %s", bytesText(d.Bytes.Database), bytesText(d.Bytes.WAL))
+	if !d.Run || d.Bytes.Stream > 0 {
+		fmt.Fprintf(t, ", stream %s", bytesText(d.Bytes.Stream))
+	}
+	if d.Bytes.Free >= 0 {
+		fmt.Fprintf(t, "; %s free", bytesText(d.Bytes.Free))
+	}
+	fmt.Fprintln(t)
+	if d.WAL.Pending >= 0 && !d.Run {
+		fmt.Fprintf(t, "WAL\t%s not yet in the database, checkpointed %s\n", bytesText(d.WAL.Pending), second(d.WAL.CheckpointedAt))
+	}
+	if r := d.WAL.Oldest; r != nil && time.Since(r.Since) > longRead {
+		fmt.Fprintf(t, "\tthe WAL grows during a read that began at %s: %s\n", second(r.Since), printable(r.Query))
+	}
+	if d.Bytes.Quarantine > 0 {
+		fmt.Fprintf(t, "quarantine\t%s in jetstream.bad: the broker could not start on it; delete it after you have examined it\n", bytesText(d.Bytes.Quarantine))
+	}
+}
+
+// progressRow is a target, a consumer or a relay in the table of a status.
+type progressRow struct {
+	name, state string
+	position    int64
+	health.Backlog
+	lastSuccess *time.Time
+	alarm       bool
+}
+
+// rows returns the relays that exist, and then the consumers.
+func (d *statusDocument) rows() (list []progressRow) {
+	relay := func(name, component string, r health.Relay) {
+		row := progressRow{name: name, state: "running", position: r.Position, Backlog: r.Backlog, alarm: r.Dead > 0}
+		switch {
+		case d.Owner == nil:
+			row.state = "stopped"
+		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Component == component && r.Symptom == health.Apart }):
+			row.state = "offline"
+		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Symptom == health.Unstreamed && component == "relay" }):
+			row.state, row.alarm = "stalled", true
+		}
+		list = append(list, row)
+	}
+	switch {
+	case !d.Relay.Exists():
+	case d.Relay.Mirror:
+		relay("mirror", "relay", d.Relay)
+	case d.Run:
+		relay("(NATS stream)", "relay", d.Relay)
+	default:
+		relay("relay", "relay", d.Relay)
+	}
+	if d.Upstream != nil {
+		relay("headquarters", "headquarters", *d.Upstream)
+	}
+	for _, c := range d.Consumers {
+		v := health.Of(d.Health, c.Name)
+		list = append(list, progressRow{printable(c.Name), d.stateOf(c, v), c.Position, c.Backlog, c.LastSuccess, v.Level != health.OK})
+	}
+	return list
+}
+
+// stateOf returns the cell STATE of a target or consumer.
+func (d *statusDocument) stateOf(c health.Consumer, v health.Verdict) string {
+	switch {
+	case d.Run && !c.Running && d.Owner != nil:
+		return "removed"
+	case d.Run && c.Running:
+		return v.State
+	case v.State == "stalled" || v.State == "failing":
+		return c.State() + ", " + v.State
+	}
+	return c.State()
+}
+
+// printTargets writes the deliveries of each target of `outlog run`.
+func (d *statusDocument) printTargets(w io.Writer) error {
+	rows := d.rows()
+	if len(rows) == 0 {
+		_, err := fmt.Fprintln(w, "There are no targets, so events are only stored.")
+		return err
+	}
+	t := newList(w)
+	fmt.Fprintf(t, "TARGET\tSTATE\tWAITING\tFAILING\tDEAD\tLAST DELIVERY%s\n", d.trendHeading())
+	for _, r := range rows {
+		last := "-"
+		if r.lastSuccess != nil {
+			last = ageText(max(0, d.at.Sub(*r.lastSuccess))) + " ago"
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s%s%s\n", r.name, r.state, health.Number(r.Waiting), health.Number(r.Failing), health.Number(r.Dead), last, d.trend(r), alarmIf(r.alarm))
+	}
+	return t.Flush()
+}
+
+// printCursors writes how far each relay and consumer is.
+func (d *statusDocument) printCursors(w io.Writer) error {
+	t := newList(w)
+	fmt.Fprintf(t, "\tPOSITION\tBEHIND\tOLDEST\tPARKED\tDEAD\tSTATE%s\n", d.trendHeading())
+	for _, r := range d.rows() {
+		fmt.Fprintf(t, "%s\t%d\t%d\t%s\t%s\t%s\t%s%s%s\n", r.name, r.position, r.LagEvents, oldestText(r.Backlog), health.Number(r.Parked-r.Later), health.Number(r.Dead),
+			r.state, d.trend(r), alarmIf(r.alarm))
+	}
+	return t.Flush()
+}
+
+// printReasons writes every reason with its advice, and then the events that are for later.
+func (d *statusDocument) printReasons(w io.Writer) error {
+	t := newTable(terminal.Paint(w))
+	for _, r := range d.Health {
+		fmt.Fprintf(t, "\n%s\t%s%s\n", label(r), printable(r.String()), alarmIf(r.Level() != health.OK))
+		if r.Since != nil && !r.NotReady {
+			fmt.Fprintf(t, "\tsince %s\n", second(*r.Since))
+		}
+		fmt.Fprintf(t, "\t%s\n", r.Advice)
+	}
+	for _, r := range d.rows() {
+		if r.LaterFrom != nil {
+			fmt.Fprintf(t, "\n%s: %s delayed until their time, the first until %s\n", r.name, health.Number(r.Later), second(*r.LaterFrom))
+		}
+	}
+	return t.Flush()
+}
+
+// label returns the word that introduces a reason in status and doctor.
+func label(r health.Reason) string {
+	switch {
+	case r.NotReady:
+		return "CRITICAL"
+	case r.Severity == health.Problem:
+		return "PROBLEM"
+	}
+	return "WARNING"
+}
+
+func alarmIf(is bool) string {
+	if is {
+		return terminal.Alarm
+	}
+	return ""
+}
+
+func (d *statusDocument) trendHeading() string {
+	if d.before == nil {
+		return ""
+	}
+	return "\tTREND"
+}
+
+// trend returns a cell that says how fast a row has advanced since --watch last refreshed, and
+// when it will have caught up.
+func (d *statusDocument) trend(r progressRow) string {
+	if d.before == nil {
+		return ""
+	}
+	was, before := r, d.before.rows()
+	if i := slices.IndexFunc(before, func(b progressRow) bool { return b.name == r.name }); i >= 0 {
+		was = before[i]
+	}
+	// The cursor also passes events that fail, so those that were parked meanwhile do not count.
+	done := r.position - was.position - (r.Parked + r.Dead - was.Parked - was.Dead)
+	return "\t" + trendText(d.at.Sub(d.before.at).Seconds(), done, r.Waiting, was.Waiting)
+}
+
+func trendText(seconds float64, moved, lag, before int64) string {
+	text := rateText(max(0, float64(moved)/seconds)) + "/s"
+	switch falls := float64(before-lag) / seconds; {
+	case lag == 0:
+	case falls > 0:
+		text += ", caught up in " + ageText(time.Duration(float64(lag)/falls*float64(time.Second)))
+	case falls < 0:
+		text += ", falls behind"
+	}
+	return text
+}
