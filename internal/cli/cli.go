@@ -98,7 +98,10 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	}
 	args = usualWords(args)
 	command, err := parser.Parse(args)
-	if err != nil {
+	switch {
+	case err != nil && isPluginCall(args):
+		return pluginFailed(out.Out, errorLine(ctx, err))
+	case err != nil:
 		return usage(parser, err, len(args) == 0, out)
 	}
 	noteOtherLogs(command, out.Err)
@@ -111,6 +114,8 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	switch {
 	case err == nil:
 		return exitOK
+	case isPluginCall(args):
+		return pluginFailed(out.Out, errorLine(ctx, err))
 	case errors.Is(err, errReported):
 		return exitFailed
 	case isUsage(err):

@@ -27,11 +27,12 @@ type doctorCmd struct {
 	jsonFlag
 	anyServiceFlags
 	config *settings.Config
+	isRun  bool // the directory belongs to `outlog run`
 }
 
 // doctorDocument is the output of doctor.
 type doctorDocument struct {
-	Healthy   bool            `json:"healthy"` // no finding is a problem
+	Healthy   bool            `json:"healthy"` // no finding needs attention
 	Guarantee string          `json:"guarantee"`
 	Places    []place         `json:"places"` // that the service writes to
 	Versions  versions        `json:"versions"`
@@ -40,7 +41,7 @@ type doctorDocument struct {
 }
 
 // Run examines the directory, whether or not a node is running. It leaves no files. It
-// fails when a finding is a problem.
+// fails when a finding needs attention.
 func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	var invalid error
 	if c.config, invalid = c.find(); c.config == nil || c.config.Dir == "" || isUsage(invalid) {
@@ -61,7 +62,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	for i := range d.Findings {
 		f := &d.Findings[i]
 		f.Detail, f.Advice = c.config.Redact(f.Detail), c.config.Redact(inDir(f.Advice, c.config.Dir))
-		d.Healthy = d.Healthy && f.Severity != health.Problem
+		d.Healthy = d.Healthy && f.Level() == health.OK
 	}
 	err := c.write(out.Out, d, d.print)
 	if err == nil && !d.Healthy {
@@ -110,6 +111,7 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 	if err != nil {
 		return err
 	}
+	c.isRun = s.Run
 	if s.Running != nil {
 		d.Guarantee = s.Running.Guarantee // of the settings it was started with
 	}
@@ -153,7 +155,7 @@ func (c *doctorCmd) lookAtPages(ctx context.Context, db *store.DB) (*health.Reas
 	return &health.Reason{Component: "database", Symptom: health.Damaged, Severity: health.Problem, Detail: first, Advice: health.AdviceDamaged}, nil
 }
 
-// lookAtTypes names the types of recent events that no consumer has a route for.
+// lookAtTypes reports the types of recent events that no consumer has a route for.
 func (c *doctorCmd) lookAtTypes(ctx context.Context, db *store.DB) (*health.Reason, error) {
 	var types string
 	err := db.Reader().QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
@@ -163,8 +165,12 @@ func (c *doctorCmd) lookAtTypes(ctx context.Context, db *store.DB) (*health.Reas
 	if err != nil || types == "" {
 		return nil, err
 	}
-	return &health.Reason{Component: "consumers", Symptom: health.Untaken, Severity: health.Warning,
-		Detail: "no consumer has a route for " + types, Advice: "compare the names where events are appended and handled; if only other readers of the stream want them, it is right"}, nil
+	r := &health.Reason{Component: "consumers", Symptom: health.Untaken, Severity: health.Warning, Detail: "no consumer has a route for " + types,
+		Advice: "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them"}
+	if c.isRun {
+		r.Detail, r.Advice = "no target receives events of type "+types, "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered"
+	}
+	return r, nil
 }
 
 // lookAtClock compares the clock with the last event's time.
@@ -196,12 +202,10 @@ func (d *doctorDocument) print(w io.Writer) error {
 	fmt.Fprintf(t, "file system\t%s\n", placesText(d.Places))
 	fmt.Fprintf(t, "disk\t%s\n", forecastText(d.Forecast))
 	for _, f := range d.Findings {
-		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\t%s\n", strings.ToUpper(f.Severity), f.Symptom, printable(f.String()), f.Advice)
+		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/troubleshooting.md: %s\n", label(f), printable(f.String()), f.Advice, f.Symptom)
 	}
 	if len(d.Findings) == 0 {
 		fmt.Fprint(t, "\nhealthy\tnothing to do\n")
-	} else {
-		fmt.Fprint(t, "\n\teach of these is a heading in docs/troubleshooting.md\n")
 	}
 	return t.Flush()
 }
@@ -209,7 +213,7 @@ func (d *doctorDocument) print(w io.Writer) error {
 func forecastText(f admin.Forecast) string {
 	switch {
 	case f.BytesPerHour == 0:
-		return "too few events lately to tell when it is full"
+		return "too few recent events to predict when it will be full"
 	case f.Full == 0:
 		return fmt.Sprintf("at %s/h the disk is not expected to fill", bytesText(f.BytesPerHour))
 	default:

@@ -70,3 +70,9 @@ func pluginResult(w io.Writer, status int, text string) error {
 func isPluginCall(args []string) bool {
 	return len(args) > 0 && args[0] == "status" && slices.ContainsFunc(args, func(arg string) bool { return arg == "--check" || arg == "--check=true" })
 }
+
+// pluginFailed prints the line of a check that could not be made, and returns its exit status.
+func pluginFailed(w io.Writer, text string) int {
+	_ = pluginResult(w, exitUnknown, text) // the status is the same if the line cannot be written
+	return exitUnknown
+}
