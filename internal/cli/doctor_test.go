@@ -116,7 +116,7 @@ func TestDiagnosePlaces(t *testing.T) {
 	require.Empty(t, diagnosePlaces([]place{on(platform.FileSystem{Name: "ext4"})}))
 	found := diagnosePlaces([]place{on(platform.FileSystem{Name: "tmpfs", Memory: true}), {Dir: "data/jetstream", Refused: "read-only file system"}})
 	require.Equal(t, []health.Reason{
-		{Component: "directory", Symptom: health.Memory, Severity: health.Warning, Detail: "data is on tmpfs", Advice: "give --dir a directory on a disk"},
+		{Component: "directory", Symptom: health.Memory, Severity: health.Warning, Detail: "data is on tmpfs", Advice: "move the data directory to a disk"},
 		{Component: "directory", Symptom: health.ReadOnly, Severity: health.Problem, Detail: "read-only file system", Advice: "`ls -ld data/jetstream` shows whose it is, `findmnt -T data/jetstream` how it is mounted"},
 	}, found)
 }
