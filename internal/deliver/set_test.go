@@ -3,6 +3,7 @@ package deliver
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
@@ -326,6 +327,38 @@ func TestOnDead(t *testing.T) {
 		}
 		r.await(want, `SELECT group_concat(state ORDER BY position) FROM outlog_parked`)
 	}
+}
+
+// TestBackoffAndRateReachTheConsumer: with the default back-off, these retries would take hours.
+func TestBackoffAndRateReachTheConsumer(t *testing.T) {
+	t.Parallel()
+	s, began := script(), time.Now()
+	r := start(t, Spec{Name: "crm", To: s, Attempts: 11, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond, Rate: 20})
+	r.emit("1", 1)
+	for range 11 {
+		testkit.Receive(t, s.Attempts).result <- Result{Status: "refused"}
+	}
+	require.Greater(t, time.Since(began), 450*time.Millisecond)
+	r.await("dead", `SELECT state FROM outlog_parked`)
+}
+
+// TestFailuresAreGroupedByAnswer, and each has its status. The log has one line for each
+// delivery, without the answer or the payload.
+func TestFailuresAreGroupedByAnswer(t *testing.T) {
+	t.Parallel()
+	s := script()
+	r := start(t, Spec{Name: "mail", To: s, Attempts: 1}, Spec{Name: "reports", To: &Pull{}, Attempts: 1})
+	for i, why := range []string{"card 17 expired", "card 18 expired", "database is down"} {
+		r.emit(strconv.Itoa(i), 123456789)
+		code := 1 + i/2
+		testkit.Receive(t, s.Attempts).result <- Result{Code: code, Status: fmt.Sprint("exit status ", code), Answer: why}
+		got, _ := r.pull(t, "")
+		r.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"`+why+`"}`)
+	}
+	r.await("mail 1 2,mail 2 1,reports 0 1,reports 0 2", `SELECT group_concat(line ORDER BY line) FROM (
+		SELECT consumer || ' ' || status || ' ' || count(*) AS line FROM outlog_parked WHERE state = 'dead' GROUP BY consumer, fingerprint)`)
+	require.Equal(t, 6, r.logged.With("msg=delivery"))
+	require.NotRegexp(t, "expired|123456789", r.logged.String())
 }
 
 // TestSecretIsReadAgainAfter401: the refused request uses up no attempt if the secret has changed.
