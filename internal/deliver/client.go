@@ -15,11 +15,12 @@ import (
 )
 
 // client applies the rules that hold for every kind to the attempts of a sender: the
-// timeout, the masking of secrets, and the limit on what is kept of a response.
+// when and body expressions, the timeout, the masking of secrets, and the limit on what is kept of a response.
 type client struct {
-	spec Spec
-	link *link
-	mask mask
+	spec  Spec
+	link  *link
+	mask  mask
+	shape shape
 }
 
 // link is an opened sender. Clients share it across reloads that do not change the kind's
@@ -43,6 +44,10 @@ var errTimeout = errors.New("timed out")
 // nil, if the kind's settings are the same.
 func newClient(spec Spec, env Env, previous *client) (*client, error) {
 	c := &client{spec: spec.withDefaults()}
+	var err error
+	if c.shape, err = newShape(spec); err != nil {
+		return nil, err
+	}
 	if err := spec.To.Check(); err != nil {
 		return nil, err
 	}
@@ -65,12 +70,26 @@ func newClient(spec Spec, env Env, previous *client) (*client, error) {
 
 // send makes one attempt.
 func (c *client) send(ctx context.Context, e Event) Result {
+	e, instead := c.shape.apply(e)
+	if instead != nil {
+		return c.clean(*instead)
+	}
+	return c.attempt(ctx, e)
+}
+
+// attempt sends an event to which when and body were applied.
+func (c *client) attempt(ctx context.Context, e Event) Result {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, errTimeout)
 	defer cancel()
 	began := time.Now()
 	r := c.link.Send(ctx, e)
 	r.Took = time.Since(began)
-	r.Status, r.Answer = c.mask.apply(r.Status), excerpt(c.mask.apply(r.Answer)) // masking first, or the cut could split a secret
+	return c.clean(r)
+}
+
+// clean masks a result and then cuts it. In the other order, the cut could split a secret.
+func (c *client) clean(r Result) Result {
+	r.Status, r.Answer = c.mask.apply(r.Status), excerpt(c.mask.apply(r.Answer))
 	return r
 }
 
@@ -111,7 +130,13 @@ func SendOnce(ctx context.Context, spec Spec, dir string, e Event) (Result, erro
 		return Result{}, err
 	}
 	defer c.link.close()
-	return c.send(ctx, e), nil
+	e, instead := c.shape.apply(e)
+	if instead != nil {
+		return c.clean(*instead), nil
+	}
+	r := c.attempt(ctx, e)
+	r.Sent = e.Body
+	return r, nil
 }
 
 func errPulled(name string) error {
@@ -121,11 +146,15 @@ func errPulled(name string) error {
 // TrialType is the type of a test event, unless the user chooses another.
 const TrialType = "OutlogTest"
 
-// Trial returns a test event, which is in no log. A nil payload is {"test":true}.
+// Trial returns a test event, which is in no log. With a nil payload it has {"test":true}, and
+// is sent whatever the target's when says.
 func Trial(eventType string, payload []byte) (Event, error) {
-	if payload == nil {
+	unconditional := payload == nil
+	if unconditional {
 		payload = []byte(`{"test":true}`)
 	}
-	return NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
+	e, err := NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
 		ContentType: "application/json", CreatedAt: time.Now().UTC(), Data: payload})
+	e.Unconditional = unconditional
+	return e, err
 }

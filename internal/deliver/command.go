@@ -109,7 +109,10 @@ func (p *program) Send(ctx context.Context, e Event) Result {
 	if parent := observe.Traceparent(ctx); parent != "" {
 		cmd.Env = append(cmd.Env, "TRACEPARENT="+parent)
 	}
-	cmd.Stdin = bytes.NewReader(slices.Concat(e.Body, []byte("\n")))
+	if !e.IsText {
+		e.Body = slices.Concat(e.Body, []byte("\n"))
+	}
+	cmd.Stdin = bytes.NewReader(e.Body)
 	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &output, &output, outputTime
 	stopped, err := runProcess(ctx, cmd)
 	r := Result{Answer: output.String()}

@@ -12,7 +12,19 @@ import (
 type Event struct {
 	ID   string // ULID, the same at each attempt
 	Type string
-	Body []byte // the document, without a newline
+	Body []byte // the document without a newline, or the result of the target's body expression
+	// IsText is true if Body is a string that the body expression has yielded.
+	IsText bool
+	// Unconditional is true for a test event, which is sent whatever the target's when says.
+	Unconditional bool
+}
+
+// ContentType returns the media type of Body.
+func (e Event) ContentType() string {
+	if e.IsText && !json.Valid(e.Body) {
+		return "text/plain; charset=utf-8"
+	}
+	return "application/json"
 }
 
 // NewEvent makes the document of an event: the one that `outlog events --json`

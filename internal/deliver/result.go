@@ -28,6 +28,8 @@ type Result struct {
 	Unauthorized bool
 	// Took is the duration of the attempt. A Sender leaves it zero.
 	Took time.Duration
+	// Sent is the body that was sent. Only SendOnce sets it.
+	Sent []byte
 }
 
 // Verdict says what follows an attempt.
@@ -43,26 +45,27 @@ const (
 	Throttled                // the receiver is overloaded, and asks for a delay
 	Deferred                 // a worker wants this event again after a delay
 	Returned                 // the event was not attempted, and is due at once
+	Skipped                  // the target's when does not accept the event; it is finished
 	Gone                     // the receiver wants no more events; the target is paused
 )
 
-var verdictNames = [...]string{"failed", "delivered", "abandoned", "invalid", "outage", "throttled", "deferred", "returned", "gone"}
+var verdictNames = [...]string{"failed", "delivered", "abandoned", "invalid", "outage", "throttled", "deferred", "returned", "skipped", "gone"}
 
 func (v Verdict) String() string { return verdictNames[v] }
 
 // response returns what the consumer stores with the attempt.
 func (r Result) response() consumer.Response {
-	response := consumer.Response{Status: r.Code, Text: r.Answer}
+	response := consumer.Response{Status: r.Code, Text: r.Answer, Skipped: r.Verdict == Skipped}
 	if r.GroupByAnswer {
 		response.Group = r.Status + ": " + strings.TrimSpace(r.Answer)
 	}
 	return response
 }
 
-// Err returns nil if the event was delivered. Otherwise the error has Status on its first
+// Err returns nil if the event was delivered or skipped. Otherwise the error has Status on its first
 // line and Answer below, and tells a consumer what to do next.
 func (r Result) Err() error {
-	if r.Verdict == Delivered {
+	if r.Verdict == Delivered || r.Verdict == Skipped {
 		return nil
 	}
 	text := r.Status

@@ -28,6 +28,9 @@ type Spec struct {
 	Rate        float64        // attempts per second; 0 means no limit
 	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
 	BackoffMin, BackoffMax time.Duration
+	// When and Body are jq expressions over the document. When selects the events to send,
+	// and Body replaces the document.
+	When, Body string
 	// Token lets a worker use this pull target and nothing else.
 	Token string
 	// Known lists secret values. They are masked wherever a receiver quotes them.

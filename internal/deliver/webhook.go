@@ -106,7 +106,7 @@ var (
 	hostHeader = regexp.MustCompile(`^[A-Za-z0-9_.:\[\]-]+$`)
 )
 
-// parseHeaders returns the configured headers, with outlog's defaults for those they lack.
+// parseHeaders returns the configured headers, and a default User-Agent.
 func parseHeaders(given map[string]string) (http.Header, error) {
 	header := http.Header{}
 	var errs []error
@@ -124,10 +124,8 @@ func parseHeaders(given map[string]string) (http.Header, error) {
 		}
 		header[key] = []string{value}
 	}
-	for key, value := range map[string]string{"Content-Type": "application/json", "User-Agent": "outlog"} {
-		if header[key] == nil {
-			header.Set(key, value)
-		}
+	if header["User-Agent"] == nil {
+		header.Set("User-Agent", "outlog")
 	}
 	return header, errors.Join(errs...)
 }
@@ -175,6 +173,9 @@ func (h *hook) request(ctx context.Context, e Event, now time.Time) *http.Reques
 	r := &http.Request{Method: http.MethodPost, URL: h.client.url, Host: cmp.Or(h.header.Get("Host"), h.client.url.Host), Header: h.header.Clone(), Body: http.NoBody}
 	if len(e.Body) > 0 {
 		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(e.Body)), int64(len(e.Body))
+	}
+	if r.Header["Content-Type"] == nil {
+		r.Header.Set("Content-Type", e.ContentType())
 	}
 	r.Header.Set("Webhook-Id", e.ID)
 	r.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
