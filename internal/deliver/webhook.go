@@ -30,7 +30,8 @@ type Webhook struct {
 	// Headers are sent with each request.
 	Headers map[string]string
 	// Proxy is the URL of an HTTP or SOCKS5 proxy. Proxies from the environment are never used.
-	Proxy string
+	Proxy  string
+	OAuth2 OAuth2
 	Network
 }
 
@@ -75,16 +76,21 @@ type hook struct {
 	keys   []Secret
 	header http.Header
 	client *httpClient
+	tokens *tokens // nil without OAuth2
 }
 
 // parse checks the settings and converts them.
 func (w *Webhook) parse() (*hook, error) {
 	h := &hook{}
-	var errClient, errHeaders error
+	var errClient, errHeaders, errTokens error
+	h.tokens, errTokens = w.OAuth2.open(w.Proxy, w.Network)
 	h.client, errClient = newHTTPClient("webhook", w.URL, w.Proxy, w.Network)
 	h.header, errHeaders = parseHeaders(w.Headers)
-	errs := []error{w.Network.check(), errClient, errHeaders}
-	if errClient == nil && h.client.url.Scheme == "http" && w.Proxy == "" {
+	errs := []error{w.Network.check(), errClient, errHeaders, errTokens}
+	if h.tokens != nil && h.header["Authorization"] != nil {
+		errs = append(errs, wrong("headers.Authorization", "OAuth2 sets this header; remove it, or remove token_url"))
+	}
+	if errClient == nil && h.client.url.Scheme == "http" && w.Proxy == "" && h.tokens == nil {
 		errs = append(errs, w.Network.withoutTLS())
 	}
 	for i, text := range w.Secrets {
@@ -138,6 +144,9 @@ func IsSecretHeader(name string) bool {
 
 func (h *hook) secrets() []string {
 	list := urlTokens(h.client.url, shortestToken)
+	if h.tokens != nil {
+		list = append(list, h.tokens.config.ClientSecret)
+	}
 	if proxy := h.client.proxy; proxy != nil {
 		password, _ := proxy.User.Password()
 		list = append(list, password)
@@ -154,11 +163,30 @@ func (h *hook) secrets() []string {
 }
 
 // Close implements Sender.
-func (h *hook) Close() { h.client.close() }
+func (h *hook) Close() {
+	h.client.close()
+	if h.tokens != nil {
+		h.tokens.client.close()
+	}
+}
 
 // Send implements Sender.
 func (h *hook) Send(ctx context.Context, e Event) Result {
-	resp, body, err := h.client.do(ctx, func() *http.Request { return h.request(ctx, e, time.Now()) })
+	if h.tokens == nil {
+		return h.post(ctx, e, "")
+	}
+	return h.tokens.authorized(ctx, func(authorization string) Result { return h.post(ctx, e, authorization) })
+}
+
+// post sends an event. authorization replaces the header of that name, unless it is empty.
+func (h *hook) post(ctx context.Context, e Event, authorization string) Result {
+	resp, body, err := h.client.do(ctx, func() *http.Request {
+		r := h.request(ctx, e, time.Now())
+		if authorization != "" {
+			r.Header.Set("Authorization", authorization)
+		}
+		return r
+	})
 	if down, ok := errors.AsType[*unreachable](err); ok {
 		return Result{Verdict: Outage, Status: down.Error()}
 	}
