@@ -1,6 +1,7 @@
 // Package deliver sends events to programs outside the process.
 //
-// A kind of target is one file that implements Target: webhook.go, command.go and pull.go.
+// A kind of target is one file that implements Target: webhook.go, command.go, pull.go
+// and mqtt.go.
 // Code outside those files does not branch on the kind. A Spec adds the settings that all
 // kinds share, and a Set runs each Spec as a consumer of a node. Start reading at target.go.
 //

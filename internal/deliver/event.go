@@ -10,9 +10,10 @@ import (
 
 // Event is an event as it is passed to a target.
 type Event struct {
-	ID   string // ULID, the same at each attempt
-	Type string
-	Body []byte // the document without a newline, or the result of the target's body expression
+	ID                         string // ULID, the same at each attempt
+	Type                       string
+	AggregateType, AggregateID string
+	Body                       []byte // the document without a newline, or the result of the target's body expression
 	// IsText is true if Body is a string that the body expression has yielded.
 	IsText bool
 	// Unconditional is true for a test event, which is sent whatever the target's when says.
@@ -35,5 +36,5 @@ func NewEvent(e consumer.Event[[]byte]) (Event, error) {
 	document := admin.NewEvent(&r, true)
 	document.Headers = e.Headers
 	body, err := json.Marshal(document)
-	return Event{ID: e.ID, Type: e.Type, Body: body}, err
+	return Event{ID: e.ID, Type: e.Type, AggregateType: e.AggregateType, AggregateID: e.AggregateID, Body: body}, err
 }

@@ -87,7 +87,7 @@ func (r *running) await(want, query string) {
 // finished waits until every event is delivered.
 func (r *running) finished() {
 	r.t.Helper()
-	r.await("0", `SELECT (SELECT count(*) FROM outlog_parked) + count(*) FROM outlog_consumers WHERE position < (SELECT max(position) FROM outbox)`)
+	r.await("0", `SELECT (SELECT count(*) FROM outlog_parked) + sum(position < (SELECT max(position) FROM outbox)) FROM outlog_consumers`)
 }
 
 // scripted is a kind of target whose attempts the test answers.

@@ -118,7 +118,7 @@ func TestDocument(t *testing.T) {
 			AggregateVersion: r.AggregateVersion, Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, CreatedAt: r.CreatedAt,
 			Headers: map[string]string{"tenant": "a"}, Attempt: 2, Data: r.Payload})
 		require.NoError(t, err)
-		require.Equal(t, Event{ID: r.EventID, Type: r.Type, Body: shown}, e)
+		require.Equal(t, Event{ID: r.EventID, Type: r.Type, AggregateType: "order", AggregateID: "42", Body: shown}, e)
 	}
 }
 

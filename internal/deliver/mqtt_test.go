@@ -1,0 +1,191 @@
+package deliver
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/eclipse/paho.golang/packets"
+	"github.com/eclipse/paho.golang/paho"
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/testkit"
+)
+
+// mosquitto is a real broker on a loopback port.
+type mosquitto struct {
+	t            *testing.T
+	dir, address string
+	process      *exec.Cmd
+}
+
+// newMosquitto starts a broker. The user shop may use shop/#, and other clients may only read it.
+func newMosquitto(t *testing.T, settings string) *mosquitto {
+	if _, err := exec.LookPath("mosquitto_passwd"); err != nil {
+		t.Skip("mosquitto is not installed")
+	}
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	require.NoError(t, ln.Close())
+	me, err := user.Current()
+	require.NoError(t, err)
+	m := &mosquitto{t: t, dir: t.TempDir(), address: ln.Addr().String()}
+	for name, text := range map[string]string{
+		"acl":  "topic read shop/#\nuser shop\ntopic readwrite shop/#\n",
+		"conf": fmt.Sprintf("user %s\nallow_anonymous true\npassword_file passwords\nacl_file acl\nlistener %d 127.0.0.1\n%s", me.Username, ln.Addr().(*net.TCPAddr).Port, settings),
+	} {
+		require.NoError(t, os.WriteFile(filepath.Join(m.dir, name), []byte(text), 0o600))
+	}
+	require.NoError(t, exec.Command("mosquitto_passwd", "-b", "-c", filepath.Join(m.dir, "passwords"), "shop", "correct-horse").Run())
+	m.start()
+	t.Cleanup(m.kill)
+	return m
+}
+
+func (m *mosquitto) start() {
+	path, err := exec.LookPath("mosquitto")
+	if err != nil {
+		path = "/usr/sbin/mosquitto"
+	}
+	m.process = exec.Command(path, "-c", "conf")
+	m.process.Dir = m.dir
+	log, err := m.process.StderrPipe()
+	require.NoError(m.t, err)
+	require.NoError(m.t, m.process.Start())
+	lines, said := bufio.NewScanner(log), ""
+	for !strings.HasSuffix(said, " running") {
+		require.True(m.t, lines.Scan(), said)
+		said += "\n" + lines.Text()
+	}
+	go func() {
+		for lines.Scan() {
+		}
+	}()
+}
+
+func (m *mosquitto) kill() {
+	_ = m.process.Process.Kill()
+	_ = m.process.Wait()
+}
+
+func (m *mosquitto) target(topic string) *MQTT {
+	return &MQTT{URL: "mqtt://" + m.address, Topic: topic, Username: "shop", Password: "correct-horse"}
+}
+
+// subscribe returns the messages of shop/#.
+func (m *mosquitto) subscribe() <-chan *paho.Publish {
+	conn, err := net.Dial("tcp", m.address)
+	require.NoError(m.t, err)
+	m.t.Cleanup(func() { _ = conn.Close() })
+	got := make(chan *paho.Publish, 1000)
+	c := paho.NewClient(paho.ClientConfig{Conn: packets.NewThreadSafeConn(conn), PacketTimeout: time.Minute,
+		OnPublishReceived: []func(paho.PublishReceived) (bool, error){func(p paho.PublishReceived) (bool, error) { got <- p.Packet; return true, nil }}})
+	_, err = c.Connect(m.t.Context(), &paho.Connect{CleanStart: true})
+	require.NoError(m.t, err)
+	_, err = c.Subscribe(m.t.Context(), &paho.Subscribe{Subscriptions: []paho.SubscribeOptions{{Topic: "shop/#", QoS: 1}}})
+	require.NoError(m.t, err)
+	return got
+}
+
+func TestMQTT(t *testing.T) {
+	t.Parallel()
+	m := newMosquitto(t, "max_packet_size 2000\n")
+	e := event
+	e.AggregateType, e.AggregateID = "order", "a/+#\x00é"
+	c := open(t, Spec{To: m.target("shop/{aggregate_type}/{aggregate_id}/{type}")})
+	require.NoError(t, c.send(t.Context(), e).Err(), "a message without subscribers is delivered")
+	got := m.subscribe()
+	require.NoError(t, c.send(t.Context(), e).Err())
+	message := testkit.Receive(t, got)
+	require.Equal(t, []any{"shop/order/a%2F%2B%23%00é/OrderPlaced", e.Body, e.ID, byte(1)}, []any{message.Topic, message.Payload, message.Properties.User.Get("event_id"), message.QoS})
+
+	e.Body = make([]byte, 2000)
+	r := c.send(t.Context(), e)
+	require.Equal(t, []any{Failed, "the message is larger than the broker's limit of 2000 bytes"}, []any{r.Verdict, r.Status})
+
+	r = open(t, Spec{To: m.target("denied/{type}")}).send(t.Context(), event)
+	require.Equal(t, []any{Failed, "answered 0x87 Not authorized"}, []any{r.Verdict, r.Status})
+
+	stranger := m.target("shop/x")
+	stranger.Password = "wrong"
+	r = open(t, Spec{To: stranger}).send(t.Context(), event)
+	require.Equal(t, []any{Outage, true}, []any{r.Verdict, r.Unauthorized}, r.Status)
+}
+
+func TestMQTTOverTLS(t *testing.T) {
+	t.Parallel()
+	server, serverKey := selfSigned(t, "broker")
+	cert, key := selfSigned(t, "shop")
+	m := newMosquitto(t, fmt.Sprintf("certfile %s\nkeyfile %s\ncafile %s\nrequire_certificate true\n", server, serverKey, cert))
+	for want, n := range map[Verdict][]Network{Delivered: {{CA: server, Cert: cert, Key: key}}, Outage: {{CA: server}, {Cert: cert, Key: key}}} {
+		for _, network := range n {
+			to := m.target("shop/x")
+			to.URL, to.Network = "mqtts://"+m.address, network
+			r := open(t, Spec{To: to}).send(t.Context(), event)
+			require.Equal(t, want, r.Verdict, r.Status)
+		}
+	}
+}
+
+// TestMQTTBrokerIsKilled while it has unacknowledged messages: they are sent again, in order per
+// aggregate, and use up no attempt.
+func TestMQTTBrokerIsKilled(t *testing.T) {
+	t.Parallel()
+	m := newMosquitto(t, "")
+	spec := Spec{Name: "cloud", To: m.target("shop/{aggregate_id}"), Attempts: 1, Timeout: time.Hour}
+	r := start(t, spec)
+	r.emit("0", -1)
+	r.finished()
+	if exec.Command("kill", "-STOP", strconv.Itoa(m.process.Process.Pid)).Run() != nil {
+		t.Skip("the broker cannot be frozen on this system")
+	}
+	for i := range 12 {
+		r.emit(strconv.Itoa(i%3), i)
+	}
+	require.Eventually(t, func() bool { return r.node.Status().Consumers[0].Running == 3 }, time.Minute, time.Millisecond)
+	m.kill()
+	r.await("1", `SELECT count(*) > 0 FROM outlog_parked WHERE cause = 'outage'`)
+	r.apply()
+	r.await("0", `SELECT running FROM outlog_consumers`) // so that the subscriber is there first
+	m.start()
+	got, seen := m.subscribe(), map[string][]int{}
+	r.apply(spec)
+	for range 12 {
+		var e struct{ Payload int }
+		message := testkit.Receive(t, got)
+		require.NoError(t, json.Unmarshal(message.Payload, &e))
+		seen[message.Topic] = append(seen[message.Topic], e.Payload)
+	}
+	require.Equal(t, map[string][]int{"shop/0": {0, 3, 6, 9}, "shop/1": {1, 4, 7, 10}, "shop/2": {2, 5, 8, 11}}, seen)
+	r.finished()
+
+	m.kill()
+	r.emit("0", 12)
+	r.await("outage", `SELECT cause FROM outlog_parked`)
+	m.start()
+	r.finished() // the same sender has reconnected
+}
+
+func TestMQTTSettingsAreChecked(t *testing.T) {
+	for want, m := range map[string]MQTT{
+		"not an MQTT URL":        {URL: "tcp://localhost", Topic: "a"},
+		"remove the credentials": {URL: "mqtts://me:pw@broker.example", Topic: "a"},
+		"remove the path":        {URL: "mqtts://broker.example/shop", Topic: "a"},
+		"use mqtts":              {URL: "mqtt://broker.example", Topic: "a"},
+		"unknown placeholder":    {URL: "mqtts://broker.example", Topic: "a/{payload}"},
+		"without + or #":         {URL: "mqtts://broker.example", Topic: "a/#"},
+		"not a topic":            {URL: "mqtts://broker.example", Topic: "a/{type"},
+	} {
+		require.ErrorContains(t, m.Check(), want)
+	}
+	require.Equal(t, "%24SYS%25", topicFor("{type}", Event{Type: "$SYS%"}))
+}
