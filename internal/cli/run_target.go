@@ -3,10 +3,13 @@ package cli
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/url"
 	"os"
+	"strings"
 	"time"
 
 	"outlog/internal/appfile"
@@ -73,8 +76,9 @@ func (c *secretCmd) find() (s deliver.Secret, err error) {
 type sendTestCmd struct {
 	runFlags
 	jsonFlag
-	Target string `arg:"" help:"Name of a webhook or command target."`
-	Type   string `default:"OutlogTest" placeholder:"TYPE" help:"Type of the event (${default})."`
+	Target  string `arg:"" help:"Name of a target, or notify."`
+	Type    string `default:"OutlogTest" placeholder:"TYPE" help:"Type of the event (${default})."`
+	Payload string `placeholder:"JSON" help:"Payload of the event. With it, the target's when expression applies."`
 }
 
 // sendTestDocument is the output of send-test.
@@ -82,45 +86,85 @@ type sendTestDocument struct {
 	Target string `json:"target"`
 	OK     bool   `json:"ok"`
 	Took   string `json:"took"`
-	Error  string `json:"error,omitempty"` // with the answer
+	Error  string `json:"error,omitempty"` // the status and the answer, if the attempt failed
+	Sent   string `json:"sent,omitempty"`  // the body
+	Status string `json:"status,omitempty"`
+	Answer string `json:"answer,omitempty"`
 }
 
-// Run sends one event as a running node would, and shows the answer.
+// Run sends one event as a running node would, and shows the request and the response.
 func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	config, err := c.readInstalled()
 	if err != nil {
 		return err
 	}
-	t, err := config.Target(c.Target)
+	r, err := c.send(ctx, config)
 	if err != nil {
 		return err
 	}
-	if t.Describe().Pulled {
-		return fmt.Errorf("workers ask for the events of %s; with outlog running, `curl -X POST http://%s/pull/%s` is one", t.Name, config.Access.Addr, url.PathEscape(t.Name))
+	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Took.Round(time.Millisecond).String(), Sent: string(r.Sent), Status: r.Status, Answer: r.Answer}
+	if err := r.Err(); err != nil {
+		d.OK, d.Error = false, err.Error()
 	}
-	e, err := deliver.Trial(c.Type, nil)
-	if err != nil {
-		return err
-	}
-	result, err := deliver.SendOnce(ctx, *t, config.Dir, e)
-	if err != nil {
-		return err
-	}
-	err = result.Err()
-	d := sendTestDocument{Target: t.Name, OK: err == nil, Took: result.Took.Round(time.Millisecond).String()}
-	if err != nil {
-		d.Error = err.Error()
-	}
-	writeErr := c.write(out.Out, d, func(w io.Writer) error {
-		text := "accepted"
-		if err != nil {
-			text = printable(d.Error)
+	err = c.write(out.Out, d, func(w io.Writer) error {
+		outcome := d.Status
+		if r.Verdict == deliver.Delivered {
+			outcome = strings.TrimSuffix("accepted, "+outcome, ", ")
 		}
-		_, err := fmt.Fprintf(w, "%s: %s (%s)\n", t.Name, text, d.Took)
+		text := fmt.Sprintf("%s: %s (%s)\n", d.Target, outcome, d.Took)
+		for _, part := range [][2]string{{"sent", d.Sent}, {"response", d.Answer}} {
+			if part[1] != "" {
+				text += part[0] + ": " + strings.TrimRight(part[1], "\n") + "\n"
+			}
+		}
+		_, err := io.WriteString(w, printable(text))
 		return err
 	})
-	if writeErr == nil && err != nil {
-		writeErr = errReported
+	if err == nil && !d.OK {
+		return errReported
 	}
-	return writeErr
+	return err
+}
+
+// send makes the attempt. Its error says why none could be made.
+func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r deliver.Result, err error) {
+	t, err := config.Target(c.Target)
+	switch {
+	case err != nil && c.Target == runner.NotifyTarget:
+		return sendTestNotification(ctx, config)
+	case err != nil:
+		return r, err
+	case t.Describe().Pulled:
+		return r, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `curl -X POST http://%s/pull/%s`", t.Name, config.Access.Addr, url.PathEscape(t.Name))
+	}
+	var payload []byte
+	if c.Payload != "" {
+		payload = []byte(c.Payload)
+		if err := json.Unmarshal(payload, new(json.RawMessage)); err != nil {
+			return r, fmt.Errorf("--payload is not JSON: %w", err)
+		}
+	}
+	e, err := deliver.Trial(c.Type, payload)
+	if err != nil {
+		return r, err
+	}
+	return deliver.SendOnce(ctx, *t, config.Dir, e)
+}
+
+func sendTestNotification(ctx context.Context, config *runner.Config) (r deliver.Result, err error) {
+	if config.Notify == "" {
+		return r, errors.New("no recipient of notifications is set; set the key notify, or use --notify")
+	}
+	to, err := runner.Notifier(config.Config)
+	if err != nil {
+		return r, err
+	}
+	began := time.Now()
+	if err := to.Test(ctx); err != nil {
+		r.Status, r.Answer, _ = strings.Cut(err.Error(), "\n")
+	} else {
+		r.Verdict = deliver.Delivered
+	}
+	r.Took = time.Since(began)
+	return r, nil
 }

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -144,22 +143,24 @@ func TestCommandGetsSIGTERMFirst(t *testing.T) {
 func TestOrphansAreReaped(t *testing.T) {
 	require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 	defer func() { require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)) }()
-	ctx, stop := context.WithCancel(t.Context())
-	var reaper sync.WaitGroup
-	reaper.Go(func() {
-		for ctx.Err() == nil {
-			reap()
+	zombie := func(pid string) func() bool {
+		return func() bool {
+			stat, _ := os.ReadFile("/proc/" + pid + "/stat")
+			return strings.Contains(string(stat), ") Z ")
 		}
-	})
-	defer reaper.Wait()
-	defer stop()
-	c := shell(t, `sleep 0.01 >/dev/null 2>&1 & printf $!; exit 3`)
-	for range 10 {
-		r := c.send(t.Context(), event)
-		require.Equal(t, 3, r.Code, r.Status)
-		require.Eventually(t, func() bool {
-			_, err := os.Stat("/proc/" + r.Answer)
-			return err != nil
-		}, time.Minute, time.Millisecond)
 	}
+	orphan := shell(t, `(while kill -0 $$; do sleep 0.01; done) >/dev/null 2>&1 & printf $!`).send(t.Context(), event).Answer
+	command, other := exec.Command("true"), exec.Command("true")
+	command.SysProcAttr = processAttributes()
+	require.NoError(t, command.Start())
+	require.NoError(t, other.Start())
+	awaited.Store(command.Process.Pid, command)
+	defer awaited.Delete(command.Process.Pid)
+	for _, pid := range []string{orphan, strconv.Itoa(command.Process.Pid), strconv.Itoa(other.Process.Pid)} {
+		require.Eventually(t, zombie(pid), time.Minute, time.Millisecond)
+	}
+	reap()
+	require.False(t, zombie(orphan)())
+	require.NoError(t, command.Wait())
+	require.NoError(t, other.Wait())
 }

@@ -18,6 +18,9 @@ type Network struct {
 	Cert, Key string
 }
 
+// Connection returns n. Through it, the settings table reaches these fields in any kind.
+func (n *Network) Connection() *Network { return n }
+
 // maxPEMBytes limits what is read of a certificate file.
 const maxPEMBytes = 4 << 20
 

@@ -177,6 +177,7 @@ func TestRemovedTargetFinishesItsDeliveries(t *testing.T) {
 	r.emit("2", 2)
 	slow.result <- accepted
 	r.await("0", `SELECT running FROM outlog_consumers`)
+	r.await("1", `SELECT count(*) FROM outlog_inbox`)
 	require.Empty(t, s.Attempts)
 
 	r.apply(Spec{Name: "crm", To: s})

@@ -128,10 +128,16 @@ func (c *Config) checkAccess() error {
 }
 
 func (c *Config) checkNotify() error {
-	if _, err := parseRecipient(c.Notify, deliver.Secret{}); c.Notify != "" && err != nil {
+	if _, err := parseRecipient(c.Notify, deliver.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil {
 		return c.Errorf("notify", "%s", strings.TrimPrefix(err.Error(), "notify: "))
 	}
-	return nil
+	var errs []error
+	for _, x := range [][2]string{{"notify_when", c.NotifyWhen}, {"notify_body", c.NotifyBody}} {
+		if err := deliver.CheckExpression(x[1]); err != nil {
+			errs = append(errs, c.Errorf(x[0], "%v", err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 func (c *Config) checkDisk() error {

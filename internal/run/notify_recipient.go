@@ -29,13 +29,14 @@ type Recipient struct {
 // parseRecipient reads an http or https URL, or a command with arguments that are separated by
 // spaces. The command runs without a shell, and the webhook follows the same address rules as
 // a target. Errors never quote text, because a mistyped URL still contains its secret.
-func parseRecipient(text string, secret deliver.Secret) (*Recipient, error) {
+// spec has the other settings.
+func parseRecipient(text string, secret deliver.Secret, spec deliver.Spec) (*Recipient, error) {
 	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
 		if err := (&deliver.Webhook{URL: text}).Check(); err != nil {
 			return nil, fmt.Errorf("notify %s: %w", u.Host, err)
 		}
 		hook := &deliver.Webhook{URL: text, Secrets: []string{secret.Reveal()}}
-		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error { return sendOnce(ctx, hook, e) }}, nil
+		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error { return sendOnce(ctx, spec, hook, e) }}, nil
 	}
 	words := strings.Fields(text)
 	switch {
@@ -52,13 +53,14 @@ func parseRecipient(text string, secret deliver.Secret) (*Recipient, error) {
 		return nil, fmt.Errorf("notify: neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
 	}
 	return &Recipient{words[0], func(ctx context.Context, e deliver.Event, text string) error {
-		return sendOnce(ctx, &deliver.Command{Args: append([]string{path}, words[1:]...), Env: []string{"EVENT_TEXT=" + text}}, e)
+		return sendOnce(ctx, spec, &deliver.Command{Args: append([]string{path}, words[1:]...), Env: []string{"EVENT_TEXT=" + text}}, e)
 	}}, nil
 }
 
 // sendOnce makes one attempt to deliver a notification.
-func sendOnce(ctx context.Context, to deliver.Target, e deliver.Event) error {
-	r, err := deliver.SendOnce(ctx, deliver.Spec{Name: NotifyTarget, To: to}, "", e)
+func sendOnce(ctx context.Context, spec deliver.Spec, to deliver.Target, e deliver.Event) error {
+	spec.Name, spec.To = NotifyTarget, to
+	r, err := deliver.SendOnce(ctx, spec, "", e)
 	if err != nil {
 		return err
 	}
@@ -91,7 +93,7 @@ func (to *Recipient) post(ctx context.Context, m message) error {
 	if err != nil {
 		return err
 	}
-	return to.send(ctx, deliver.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: body}, m.Text)
+	return to.send(ctx, deliver.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: body, Unconditional: m.Test}, m.Text)
 }
 
 // Test sends a notification that is marked as a test, and returns the recipient's error.

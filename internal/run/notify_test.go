@@ -181,7 +181,7 @@ func TestParse(t *testing.T) {
 		"htps://example.com/secret": "typing errors", "https://example.com/%secret": "typing errors", "example.com/secret": "neither",
 		"https://example.com/hook": "", "go version": "",
 	} {
-		to, err := parseRecipient(text, deliver.NewSecret())
+		to, err := parseRecipient(text, deliver.NewSecret(), deliver.Spec{})
 		if want == "" {
 			require.NoError(t, err)
 			require.NotContains(t, to.name, "hook", "the path may be a secret")
@@ -202,7 +202,7 @@ func TestTargets(t *testing.T) {
 	}))
 	defer server.Close()
 	e := deliver.Event{ID: "1", Type: "outlog.health", Body: []byte(`{"well":true}`)}
-	hook, err := parseRecipient(server.URL+"/hook", deliver.NewSecret())
+	hook, err := parseRecipient(server.URL+"/hook", deliver.NewSecret(), deliver.Spec{})
 	require.NoError(t, err)
 	require.NoError(t, hook.send(t.Context(), e, "text"))
 	r := testkit.Receive(t, got)
@@ -212,7 +212,7 @@ func TestTargets(t *testing.T) {
 	require.Regexp(t, "^v1,", r.Header.Get("Webhook-Signature"))
 
 	file := filepath.Join(t.TempDir(), "message")
-	command, err := parseRecipient("tee "+file, deliver.Secret{})
+	command, err := parseRecipient("tee "+file, deliver.Secret{}, deliver.Spec{})
 	if err != nil {
 		t.Skip("no tee here")
 	}

@@ -132,20 +132,20 @@ func Notifications(n *node.Node, c *settings.Config) ([]func(context.Context), e
 	if c.Notify == "" {
 		return nil, nil
 	}
-	to, err := Notifier(c.Dir, c.Notify)
+	to, err := Notifier(c)
 	return []func(context.Context){func(ctx context.Context) { Notify(ctx, n, to, n.Logger("notify")) }}, err
 }
 
 // NotifyTarget is the name under which the signing secret of notifications is kept.
 const NotifyTarget = "notify"
 
-// Notifier returns the recipient that text names, with the secret that outlog keeps in dir.
-func Notifier(dir, text string) (*Recipient, error) {
-	secret, err := deliver.MadeSecret(dir, NotifyTarget)
+// Notifier returns the recipient of notifications, with the signing secret that outlog keeps for it.
+func Notifier(c *settings.Config) (*Recipient, error) {
+	secret, err := deliver.MadeSecret(c.Dir, NotifyTarget)
 	if err != nil {
 		return nil, err
 	}
-	return parseRecipient(text, secret)
+	return parseRecipient(c.Notify, secret, deliver.Spec{When: c.NotifyWhen, Body: c.NotifyBody, Known: c.Secrets()})
 }
 
 // begin waits until each target has its cursor in the log, and then lets the sources begin. No

@@ -124,6 +124,10 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 		return d.secret(v.text)
 	case Recipient:
 		return d.recipient(v.text)
+	case Referable:
+		if isReference(v.text) {
+			return d.resolve(v.text)
+		}
 	case Servers:
 		if d.service == Run && d.inFile && strings.Contains(v.text, "@") && !strings.Contains(v.text, "}@") {
 			return nil, errors.New("remove the credentials from the URL; use token or creds")

@@ -29,6 +29,7 @@ const (
 	File                  // string; a Path that must exist
 	Servers               // string; URLs of NATS servers, separated by commas
 	Recipient             // string; a URL (or for notify a command), env:NAME or file:PATH
+	Referable             // string; any text, env:NAME or file:PATH
 	Secret                // string; in the file only env:NAME, file:PATH or ${NAME}
 	Choice                // string; one of Values
 	Bool                  // bool, or *bool where "not set" matters

@@ -128,6 +128,9 @@ func (d *reader) recipient(text string) (string, error) {
 // "yes" would garble messages, and so reveal the value anyway.
 const shortestSecret = 6
 
+// Secrets returns every value that came from a variable or a secret file.
+func (c *Config) Secrets() []string { return slices.Clone(c.secrets) }
+
 // Redact replaces the value of each ${NAME} that the file uses by ${NAME}.
 func (c *Config) Redact(text string) string {
 	if len(c.expanded) == 0 {

@@ -12,6 +12,8 @@ type Config struct {
 	Access    web.Access
 	PostToken string
 	Notify    string
+	// NotifyWhen and NotifyBody are jq expressions over a notification.
+	NotifyWhen, NotifyBody string
 
 	Databases  []string
 	Table      string
@@ -71,6 +73,10 @@ var table = []Row{
 		Help: "Host name of a reverse proxy on this machine that forwards the Host header."},
 	{Key: "notify", Flag: "notify", Arg: "URL|COMMAND", Shared: true, Type: Recipient, Field: func(c *Config) any { return &c.Notify },
 		Help: "Webhook or command to notify when a problem begins and when it ends."},
+	{Key: "notify_when", Only: Run, Type: Literal, Field: func(c *Config) any { return &c.NotifyWhen },
+		Help: "A jq expression that selects the notifications to send."},
+	{Key: "notify_body", Only: Run, Type: Literal, Field: func(c *Config) any { return &c.NotifyBody },
+		Help: "A jq expression that yields what is sent as a notification."},
 
 	// Disk space.
 	{Key: "retention", Flag: "retention", Arg: "DURATION", Type: Duration, Min: "1m", Off: "0s", Otherwise: "keep for ever", Field: func(c *Config) any { return &c.Retention },

@@ -10,6 +10,17 @@ import (
 
 func webhook(t *deliver.Spec) *deliver.Webhook { return t.To.(*deliver.Webhook) }
 
+// network returns the connection settings of a kind that has a server.
+func network(t *deliver.Spec) *deliver.Network {
+	return t.To.(interface{ Connection() *deliver.Network }).Connection()
+}
+
+// The kinds of target that connect to a server, and those to which outlog sends by itself.
+var (
+	connecting = []string{"webhook"}
+	pushed     = []string{"webhook", "command"}
+)
+
 // targetTable has a row for each key of a target. A row with New is a kind of target.
 var targetTable = []Row{
 	{Key: "webhook", Type: Recipient, New: func(string) deliver.Target { return &deliver.Webhook{} }, Target: func(t *deliver.Spec) any { return &webhook(t).URL },
@@ -18,8 +29,18 @@ var targetTable = []Row{
 		Help: "Signing secret. List two secrets while you rotate them."},
 	{Key: "headers", Kinds: []string{"webhook"}, Type: Headers, Target: func(t *deliver.Spec) any { return &webhook(t).Headers },
 		Help: "HTTP headers to send. A header whose name suggests a secret, such as Authorization, must refer to a variable or a file."},
-	{Key: "allow", Kinds: []string{"webhook"}, List: true, Target: func(t *deliver.Spec) any { return &webhook(t).Allow },
-		Help: "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8."},
+	{Key: "proxy", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhook(t).Proxy },
+		Help: "URL of an HTTP or SOCKS5 proxy. Variables such as HTTPS_PROXY are ignored."},
+	{Key: "token_url", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhook(t).OAuth2.TokenURL },
+		Help: "OAuth2 endpoint that issues access tokens for client credentials."},
+	{Key: "client_id", Kinds: []string{"webhook"}, Type: Referable, Target: func(t *deliver.Spec) any { return &webhook(t).OAuth2.ClientID },
+		Help: "Client id for OAuth2."},
+	{Key: "client_secret", Kinds: []string{"webhook"}, Type: Secret, Target: func(t *deliver.Spec) any { return &webhook(t).OAuth2.ClientSecret },
+		Help: "Client secret for OAuth2."},
+	{Key: "scopes", Kinds: []string{"webhook"}, List: true, Target: func(t *deliver.Spec) any { return &webhook(t).OAuth2.Scopes },
+		Help: "OAuth2 scopes to request."},
+	{Key: "audience", Kinds: []string{"webhook"}, Target: func(t *deliver.Spec) any { return &webhook(t).OAuth2.Audience },
+		Help: "OAuth2 audience, for providers that require one."},
 
 	{Key: "command", Type: Command, New: func(dir string) deliver.Target { return &deliver.Command{Dir: dir} }, Target: func(t *deliver.Spec) any { return &t.To.(*deliver.Command).Args },
 		Help: "Program and arguments to run for each event, without a shell."},
@@ -29,18 +50,31 @@ var targetTable = []Row{
 	{Key: "token", Kinds: []string{"pull"}, Type: Secret, Target: func(t *deliver.Spec) any { return &t.Token },
 		Help: "Token that allows only this target's routes for workers."},
 
+	{Key: "allow", Kinds: connecting, List: true, Target: func(t *deliver.Spec) any { return &network(t).Allow },
+		Help: "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8."},
+	{Key: "ca", Kinds: connecting, Type: File, Otherwise: "the system's", Target: func(t *deliver.Spec) any { return &network(t).CA },
+		Help: "PEM file with the certificate authorities to trust."},
+	{Key: "cert", Kinds: connecting, Type: File, Target: func(t *deliver.Spec) any { return &network(t).Cert },
+		Help: "PEM file with a client certificate."},
+	{Key: "key", Kinds: connecting, Type: File, Target: func(t *deliver.Spec) any { return &network(t).Key },
+		Help: "PEM file with the private key of the client certificate."},
+
 	{Key: "types", Type: Literal, List: true, Otherwise: "all types", Target: func(t *deliver.Spec) any { return &t.Types },
 		Help: "Event types to deliver. In a type, * matches any text."},
+	{Key: "when", Type: Literal, Target: func(t *deliver.Spec) any { return expression(&t.When) },
+		Help: "A jq expression that selects the events to deliver."},
+	{Key: "body", Kinds: pushed, Type: Literal, Otherwise: "the event's document", Target: func(t *deliver.Spec) any { return expression(&t.Body) },
+		Help: "A jq expression that yields what is sent."},
 	{Key: "from", Default: "now", Target: func(t *deliver.Spec) any { return parseStart(&t.Start) },
 		Help: "Where a new target starts: now, beginning, or after a position in the log."},
-	{Key: "concurrency", Kinds: []string{"webhook", "command"}, Type: Int, Min: "1", Max: "1024", Default: "8", Target: func(t *deliver.Spec) any { return &t.Concurrency },
+	{Key: "concurrency", Kinds: pushed, Type: Int, Min: "1", Max: "1024", Default: "8", Target: func(t *deliver.Spec) any { return &t.Concurrency },
 		Help: "Number of deliveries in progress at the same time."},
 	{Key: "concurrency", Kinds: []string{"pull"}, Type: Int, Min: "1", Max: "1024", Default: "1024", Target: func(t *deliver.Spec) any { return &t.Concurrency },
 		Help: "Number of events that workers may hold at the same time."},
 	{Key: "rate", Otherwise: "no limit", Target: func(t *deliver.Spec) any {
 		return func(text string) (err error) { t.Rate, err = deliver.ParseRate(text); return err }
 	}, Help: "Highest rate of attempts, such as 10/s or 100/m."},
-	{Key: "timeout", Kinds: []string{"webhook", "command"}, Type: Duration, Min: "1s", Max: "24h", Default: "30s", Target: func(t *deliver.Spec) any { return &t.Timeout },
+	{Key: "timeout", Kinds: pushed, Type: Duration, Min: "1s", Max: "24h", Default: "30s", Target: func(t *deliver.Spec) any { return &t.Timeout },
 		Help: "Time limit for one attempt."},
 	{Key: "attempts", Type: Int, Min: "1", Max: "1000", Default: "25", Target: func(t *deliver.Spec) any { return &t.Attempts },
 		Help: "Number of attempts before a delivery is dead. With the default backoff, 25 attempts take about three days."},
@@ -53,6 +87,13 @@ var targetTable = []Row{
 	{Key: "on_dead", Type: Choice, Values: []string{"block", "skip"}, Default: "block", Target: func(t *deliver.Spec) any {
 		return func(text string) error { t.Skip = text == "skip"; return nil }
 	}, Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered."},
+}
+
+func expression(field *string) func(string) error {
+	return func(text string) error {
+		*field = text
+		return deliver.CheckExpression(text)
+	}
 }
 
 func parseStart(start *consumer.Start) func(string) error {

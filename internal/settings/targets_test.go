@@ -1,0 +1,25 @@
+package settings
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver"
+)
+
+// TestConnectionKeys: each key of a connection reaches its field, and its secrets are not shown.
+func TestConnectionKeys(t *testing.T) {
+	t.Setenv("ID", "shop")
+	t.Setenv("SECRET", "correct-horse")
+	c := mustLoad(t, `deliver:
+  erp: { webhook: "https://erp.example", proxy: "http://me:hunter2@proxy.corp:3128", token_url: "https://id.example/token",
+    client_id: env:ID, client_secret: env:SECRET, scopes: [a, b], audience: erp, allow: 10.0.0.0/8 }
+`)
+	network := deliver.Network{Allow: []string{"10.0.0.0/8"}}
+	require.Equal(t, &deliver.Webhook{URL: "https://erp.example", Proxy: "http://me:hunter2@proxy.corp:3128", Network: network,
+		OAuth2: deliver.OAuth2{TokenURL: "https://id.example/token", ClientID: "shop", ClientSecret: "correct-horse", Scopes: []string{"a", "b"}, Audience: "erp"}}, c.Targets[0].To)
+	for _, s := range c.Settings() {
+		require.NotRegexp(t, "hunter2|correct-horse", s.Value, s.Name)
+	}
+}
