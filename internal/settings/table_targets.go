@@ -9,6 +9,7 @@ import (
 )
 
 func webhook(t *deliver.Spec) *deliver.Webhook { return t.To.(*deliver.Webhook) }
+func mqtt(t *deliver.Spec) *deliver.MQTT       { return t.To.(*deliver.MQTT) }
 
 // network returns the connection settings of a kind that has a server.
 func network(t *deliver.Spec) *deliver.Network {
@@ -17,8 +18,8 @@ func network(t *deliver.Spec) *deliver.Network {
 
 // The kinds of target that connect to a server, and those to which outlog sends by itself.
 var (
-	connecting = []string{"webhook"}
-	pushed     = []string{"webhook", "command"}
+	connecting = []string{"webhook", "mqtt"}
+	pushed     = []string{"webhook", "command", "mqtt"}
 )
 
 // targetTable has a row for each key of a target. A row with New is a kind of target.
@@ -49,6 +50,17 @@ var targetTable = []Row{
 		Help: "Workers fetch the events with POST /pull/NAME."},
 	{Key: "token", Kinds: []string{"pull"}, Type: Secret, Target: func(t *deliver.Spec) any { return &t.Token },
 		Help: "Token that allows only this target's routes for workers."},
+
+	{Key: "mqtt", Type: Recipient, New: func(string) deliver.Target { return &deliver.MQTT{} }, Target: func(t *deliver.Spec) any { return &mqtt(t).URL },
+		Help: "URL of an MQTT 5 broker that events are published to, such as mqtts://broker.example."},
+	{Key: "topic", Kinds: []string{"mqtt"}, Default: "outlog/{aggregate_type}/{type}", Target: func(t *deliver.Spec) any { return &mqtt(t).Topic },
+		Help: "Topic to publish to. It may contain {type}, {aggregate_type}, {aggregate_id} and {event_id}."},
+	{Key: "username", Kinds: []string{"mqtt"}, Type: Referable, Target: func(t *deliver.Spec) any { return &mqtt(t).Username },
+		Help: "User name at the broker."},
+	{Key: "password", Kinds: []string{"mqtt"}, Type: Secret, Target: func(t *deliver.Spec) any { return &mqtt(t).Password },
+		Help: "Password at the broker."},
+	{Key: "client_id", Kinds: []string{"mqtt"}, Type: Referable, Otherwise: "assigned by the broker", Target: func(t *deliver.Spec) any { return &mqtt(t).ClientID },
+		Help: "Client id at the broker."},
 
 	{Key: "allow", Kinds: connecting, List: true, Target: func(t *deliver.Spec) any { return &network(t).Allow },
 		Help: "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8."},

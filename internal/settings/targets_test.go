@@ -15,10 +15,12 @@ func TestConnectionKeys(t *testing.T) {
 	c := mustLoad(t, `deliver:
   erp: { webhook: "https://erp.example", proxy: "http://me:hunter2@proxy.corp:3128", token_url: "https://id.example/token",
     client_id: env:ID, client_secret: env:SECRET, scopes: [a, b], audience: erp, allow: 10.0.0.0/8 }
+  iot: { mqtt: "mqtt://broker.example", topic: "shop/{type}", username: me, password: env:SECRET, client_id: env:ID, allow: 10.0.0.0/8 }
 `)
 	network := deliver.Network{Allow: []string{"10.0.0.0/8"}}
 	require.Equal(t, &deliver.Webhook{URL: "https://erp.example", Proxy: "http://me:hunter2@proxy.corp:3128", Network: network,
 		OAuth2: deliver.OAuth2{TokenURL: "https://id.example/token", ClientID: "shop", ClientSecret: "correct-horse", Scopes: []string{"a", "b"}, Audience: "erp"}}, c.Targets[0].To)
+	require.Equal(t, &deliver.MQTT{URL: "mqtt://broker.example", Topic: "shop/{type}", Username: "me", Password: "correct-horse", ClientID: "shop", Network: network}, c.Targets[1].To)
 	for _, s := range c.Settings() {
 		require.NotRegexp(t, "hunter2|correct-horse", s.Value, s.Name)
 	}
