@@ -117,8 +117,12 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 				text += part[0] + ": " + strings.TrimRight(part[1], "\n") + "\n"
 			}
 		}
-		_, err := io.WriteString(w, printable(text))
-		return err
+		for line := range strings.Lines(text) {
+			if _, err := fmt.Fprintln(w, printable(strings.TrimRight(line, "\r\n"))); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 	if err == nil && !d.OK {
 		return errReported

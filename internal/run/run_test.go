@@ -277,7 +277,7 @@ func TestReload(t *testing.T) {
 	require.Equal(t, []string{"3"}, other.next(t, 1), "out is out, and new has its type alone")
 
 	wrong := a.config("retention: 30d\ndeliver: { kept: { webhook: " + other.url + " } }\n")
-	require.ErrorContains(t, s.reloadTo(wrong), FileName+":3:1: retention: a change of this takes a restart")
+	require.ErrorContains(t, s.reloadTo(wrong), FileName+":3:1: retention: changing this requires a restart")
 	a.emit("1", "B", "4")
 	require.Equal(t, []string{"4", "4"}, append(kept.next(t, 1), other.next(t, 1)...), "nothing has changed")
 }
