@@ -19,7 +19,7 @@ import (
 type backupCmd struct {
 	dataDir
 	jsonFlag
-	To string `arg:"" name:"dir" type:"path" predictor:"dir" help:"New or empty directory; when the command has ended well, it is a data directory."`
+	To string `arg:"" name:"dir" type:"path" predictor:"dir" help:"New or empty directory. After a successful backup it is a complete data directory."`
 }
 
 // backupDocument is the output of backup.
@@ -91,7 +91,7 @@ func (c *backupCmd) nextStep(ctx context.Context, db *store.DB) (string, error) 
 		next = fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(c.To), printable(other))
 	}
 	if c.publishesOutside(ctx) {
-		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if it runs beside it", to)
+		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if both will run", to)
 	}
 	return next, err
 }

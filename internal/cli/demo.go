@@ -12,10 +12,10 @@ import (
 
 type demoCmd struct {
 	jsonFlag
-	Dir    string `env:"-" placeholder:"DIR" help:"New or empty directory to use and to keep. Without it a temporary one is used, and removed unless a promise was broken."`
+	Dir    string `env:"-" placeholder:"DIR" help:"New or empty directory to use and keep. By default a temporary one is used, and removed unless a guarantee was broken."`
 	Orders int    `default:"2000" placeholder:"N" help:"Orders to place (${default})."`
 	Kills  int    `default:"3" placeholder:"N" help:"How often to kill the service under load (${default})."`
-	Seed   uint64 `default:"0" placeholder:"N" help:"Makes orders and moments of killing repeatable; 0: random."`
+	Seed   uint64 `default:"0" placeholder:"N" help:"Seed for the orders and the times of the kills. 0 picks a random seed."`
 }
 
 // Validate refuses numbers with which the demo cannot run.

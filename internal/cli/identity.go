@@ -11,8 +11,8 @@ import (
 
 // identityCmd says which stream a copied database publishes to.
 type identityCmd struct {
-	Keep identityKeepCmd `cmd:"" help:"Go on with the stream of the original, which is gone for good. Works beside a running service."`
-	New  identityNewCmd  `cmd:"" help:"Give the copy an id and a stream of its own; the original goes on with the old ones. Stop the service first."`
+	Keep identityKeepCmd `cmd:"" help:"Continue with the stream of the original database, which will never run again. This works while the service runs."`
+	New  identityNewCmd  `cmd:"" help:"Give the copy a new id and its own stream. The original keeps the old ones. Stop the service first."`
 }
 
 type identityKeepCmd struct {
@@ -45,10 +45,10 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	if err := db.Reader().QueryRowContext(ctx, `SELECT log_id, 'OUTLOG_' || log_id FROM outlog_meta`).Scan(&d.LogID, &d.Stream); err != nil {
 		return err
 	}
-	return c.say(out.Out, d, "log %s goes on with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)
+	return c.say(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)
 }
 
-// Run gives the log another id. A running node would go on with the old one.
+// Run gives the log another id. A running node would keep the old one.
 func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	db, err := c.openWriter(ctx) // a missing directory must not be created
 	if err != nil {
@@ -57,7 +57,7 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	defer func() { err = errors.Join(err, db.Close()) }()
 	owner, err := platform.Own(c.database())
 	if held, ok := errors.AsType[*platform.HeldError](err); ok && !held.OtherName {
-		return fmt.Errorf("the service (pid %d) would go on with the old id; stop it first", held.Owner.PID)
+		return fmt.Errorf("the service (pid %d) would keep the old id; stop it first", held.Owner.PID)
 	}
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ import (
 
 // manCmd writes a manual page for the program and one for each of its commands.
 type manCmd struct {
-	Dir string `arg:"" predictor:"dir" help:"Directory, which is made if it is not there."`
+	Dir string `arg:"" predictor:"dir" help:"Directory for the pages. It is created if it is missing."`
 }
 
 // Run writes the pages.

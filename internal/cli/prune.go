@@ -19,15 +19,15 @@ type pruneCmd struct {
 	jsonFlag
 	OlderThan time.Duration `placeholder:"DURATION" help:"Prune events older than this."`
 	Through   int64         `placeholder:"POSITION" help:"Prune events up to this position."`
-	MaxBytes  byteSize      `placeholder:"BYTES" help:"Prune the oldest events until the log is no larger: payloads, headers, and 256 bytes for each event."`
-	DryRun    bool          `help:"Only say what would be pruned, and what keeps the rest."`
+	MaxBytes  byteSize      `placeholder:"BYTES" help:"Prune the oldest events until the log is no larger than this. An event counts with its payload, its headers and 256 bytes."`
+	DryRun    bool          `help:"Show what would be pruned and why the other events are kept, without changing anything."`
 	archiveFlags
 }
 
 // archiveFlags say where events are kept before they are pruned.
 type archiveFlags struct {
 	Archive       string `placeholder:"DIR" help:"Write events to files in this directory before they are pruned."`
-	ArchiveFormat string `default:"ndjson" enum:"ndjson,parquet" placeholder:"FORMAT" help:"ndjson: compressed with zstd. parquet (${default})."`
+	ArchiveFormat string `default:"ndjson" enum:"ndjson,parquet" placeholder:"FORMAT" help:"Format of the archive files: ndjson (compressed with zstd) or parquet (${default})."`
 }
 
 func (a archiveFlags) open(log *outbox.Log) (*retention.Archive, error) {
@@ -40,7 +40,7 @@ func (a archiveFlags) open(log *outbox.Log) (*retention.Archive, error) {
 // Validate refuses flags that would prune nothing.
 func (c *pruneCmd) Validate() error {
 	if c.OlderThan < 0 || c.Through < 0 {
-		return errors.New("--older-than and --through are not negative")
+		return errors.New("--older-than and --through must not be negative")
 	}
 	if c.OlderThan == 0 && c.Through == 0 && c.MaxBytes == 0 {
 		return errors.New("say what to prune: --older-than, --through or --max-bytes, above 0")
@@ -59,7 +59,7 @@ func (c *pruneCmd) Run(ctx context.Context, out output) error {
 	if !given {
 		return errors.Join(err, failed)
 	}
-	fmt.Fprintln(out.Err, "outlog: the disk is full: the reserve beside the database is given up for pruning; the service makes it again when there is room")
+	fmt.Fprintln(out.Err, "outlog: the disk is full: the reserve file was deleted to make room for pruning; the service creates it again when there is space")
 	return c.prune(ctx, out)
 }
 
@@ -89,7 +89,7 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	r, err := retention.Prune(ctx, db, log, o)
 	bar.Finish()
 	if err != nil && r.Events > 0 {
-		err = fmt.Errorf("%w; %d events were pruned through position %d, and the same command goes on from there", err, r.Events, r.Through)
+		err = fmt.Errorf("%w; %d events were pruned through position %d, and the same command continues from there", err, r.Events, r.Through)
 	}
 	if err != nil {
 		return err

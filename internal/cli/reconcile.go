@@ -15,7 +15,7 @@ type reconcileCmd struct {
 	jsonFlag
 	tokenFlag
 	NATS   natsServerFlags `embed:""`
-	DryRun bool            `help:"Say what would be done, and change nothing."`
+	DryRun bool            `help:"Show what would be done, without changing anything."`
 }
 
 // reconcileDocument is the output of reconcile.
@@ -29,7 +29,7 @@ type reconcileDocument struct {
 // the plan. It fails when a person must decide.
 func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	var p relay.Plan
-	bar := newSpinner(out.Err, "bringing stream and log together")
+	bar := newSpinner(out.Err, "reconciling the stream with the log")
 	err := onStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token, func(n *node.Node) (err error) {
 		p, err = console.Reconcile(ctx, n, c.DryRun)
 		return err
@@ -39,7 +39,7 @@ func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	})
 	bar.Finish()
 	if err != nil {
-		return fmt.Errorf("bring stream and log together: %w", err)
+		return fmt.Errorf("reconcile the stream with the log: %w", err)
 	}
 	d := reconcileDocument{p, p.String(), c.DryRun || p.Refused}
 	err = c.write(out.Out, d, d.print)

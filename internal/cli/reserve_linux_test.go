@@ -21,6 +21,6 @@ func TestPruneOnAFullDisk(t *testing.T) {
 	fill(t, "data/filler")
 	c := call(t, t.Context(), "prune --through 1 --dir data")
 	require.Zero(t, c.status, c.errs)
-	require.Contains(t, c.errs, "the reserve beside the database is given up")
+	require.Contains(t, c.errs, "the reserve file was deleted")
 	require.Regexp(t, `^pruned`, c.stdout)
 }

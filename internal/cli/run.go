@@ -14,6 +14,7 @@ import (
 
 // runCmd runs a node alongside an application in any language.
 type runCmd struct {
+	Print bool `help:"Print each new event with its payload on stdout, as one line of JSON."`
 	runFlags
 }
 
@@ -44,7 +45,33 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 		if err != nil {
 			return err
 		}
+		if c.Print {
+			return errors.Join(runAndPrint(ctx, r, config.Dir, p, out), r.Close())
+		}
 		return errors.Join(r.Run(ctx, p.ready), r.Close())
+	})
+}
+
+// runAndPrint runs the service, and prints the events that enter the log from now on. Printing is
+// not a target: it keeps no cursor, and delivery continues if stdout is closed or slow.
+func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p process, out output) error {
+	head, err := r.Head(ctx)
+	if err != nil {
+		return err
+	}
+	events := &eventsCmd{dataDir: dataDir{dir}, jsonFlag: jsonFlag{JSON: true}, After: head, Payload: true, Follow: true}
+	printing, stop := context.WithCancel(ctx)
+	defer stop()
+	return r.Run(ctx, func(address string) error {
+		if err := p.ready(address); err != nil {
+			return err
+		}
+		go func() { // not awaited: a write to a full pipe must not block the stop
+			if err := events.Run(printing, out); err != nil && printing.Err() == nil {
+				p.logger.Warn("events are no longer printed", component, "run", "error", err)
+			}
+		}()
+		return nil
 	})
 }
 

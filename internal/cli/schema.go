@@ -10,7 +10,7 @@ import (
 )
 
 type schemaCmd struct {
-	Check schemaCheckCmd `cmd:"" help:"Say what a new version of a JSON Schema breaks: exit 0 if nothing, 1 if something, 2 if a file is not a schema."`
+	Check schemaCheckCmd `cmd:"" help:"List the changes between two versions of a JSON Schema. The exit status is 1 if one is breaking, and 2 if a file is not a schema."`
 }
 
 type schemaCheckCmd struct {

@@ -16,7 +16,7 @@ import (
 
 // tokenFlag is the flag of commands that ask a running node.
 type tokenFlag struct {
-	Token string `placeholder:"TOKEN" help:"Token of the HTTP server."`
+	Token string `placeholder:"TOKEN" help:"Token of the service's HTTP server, if outlog.yaml does not provide it."`
 }
 
 // onStream runs an operation on the stream, which belongs to the directory's owner.
@@ -36,7 +36,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 		owner = taken.Owner
 	}
 	if owner.Address == "" {
-		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A program of your own answers with ops.Serve, see docs/operations.md", dir.Dir, owner.PID)
+		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/operations.md", dir.Dir, owner.PID)
 	}
 	return ask(console.Peer{Address: owner.Address, Token: token})
 }

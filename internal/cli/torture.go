@@ -13,9 +13,9 @@ import (
 
 type tortureCmd struct {
 	jsonFlag
-	Dir  string        `env:"-" placeholder:"DIR" help:"New or empty directory to use and to keep. Without it a temporary one is used, and removed unless a promise was broken."`
+	Dir  string        `env:"-" placeholder:"DIR" help:"New or empty directory to use and keep. By default a temporary one is used, and removed unless a guarantee was broken."`
 	For  time.Duration `default:"60s" placeholder:"DURATION" help:"How long to inject faults (${default})."`
-	Seed uint64        `default:"0" placeholder:"N" help:"Repeats a schedule of faults; 0: random."`
+	Seed uint64        `default:"0" placeholder:"N" help:"Seed for the schedule of faults. 0 picks a random seed."`
 }
 
 // Validate refuses a duration that is too short to show anything.

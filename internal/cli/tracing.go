@@ -48,7 +48,7 @@ func exporters() (otlp, none bool, unknown error) {
 			none = true
 		case "":
 		default:
-			unknown = fmt.Errorf("%w: %s names an exporter that is not in this program, which has otlp", errTracingVariable, otelExporter)
+			unknown = fmt.Errorf("%w: %s names an unsupported exporter; only otlp is supported", errTracingVariable, otelExporter)
 		}
 	}
 	return otlp, none, unknown

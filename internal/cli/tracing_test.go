@@ -114,7 +114,7 @@ func TestTracingVariables(t *testing.T) {
 		{map[string]string{otelExporter: "none", otlpEndpoint: "http://collector:4318"}, false, ""},
 		{map[string]string{otelDisabled: "TRUE", otlpEndpoint: "http://collector:4318"}, false, ""},
 		{map[string]string{otelDisabled: "true", otelExporter: "zipkin"}, false, ""},
-		{map[string]string{otelExporter: "zipkin"}, false, otelExporter + " names an exporter that is not in this program"},
+		{map[string]string{otelExporter: "zipkin"}, false, otelExporter + " names an unsupported exporter"},
 		{map[string]string{otelExporter: "console", otlpEndpoint: "http://collector:4318"}, true, otelExporter + " names an exporter"},
 		{map[string]string{otelExporter: "console, OTLP"}, true, otelExporter + " names an exporter"},
 		{map[string]string{otlpEndpoint: "hush@collector:4317"}, false, otlpEndpoint + " must be an http or https URL"},

@@ -24,5 +24,5 @@ func asItsUser(database string) error {
 	if u, err := user.LookupId(name[1:]); err == nil {
 		name = u.Username
 	}
-	return fmt.Errorf("%s is not root's, and the service could not open a stream that is; use `sudo -u %s outlog …`", database, shellWord(name))
+	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; use `sudo -u %s outlog …`", database, shellWord(name))
 }

@@ -46,7 +46,7 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 		stream, err := verifyStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token)
 		bar.Finish()
 		if err != nil {
-			return fmt.Errorf("compare the stream with the log: %w%s", err, map[bool]string{false: "; --no-stream leaves it out"}[c.Stream])
+			return fmt.Errorf("compare the stream with the log: %w%s", err, map[bool]string{false: "; --no-stream skips this check"}[c.Stream])
 		}
 		d.add(stream)
 	}

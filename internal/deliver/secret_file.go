@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"outlog/internal/appfile"
+	"outlog/internal/platform"
 	"outlog/store"
 )
 
@@ -49,6 +50,7 @@ func keepSecret(dir, path string, s Secret) error {
 			model = filepath.Dir(dir)
 		}
 		giveAway(model, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
+		platform.IgnoreInGit(dir)
 	} else if !errors.Is(err, fs.ErrExist) {
 		return err
 	}

@@ -6,13 +6,17 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
+	"outlog/internal/appfile"
 	"outlog/internal/deliver"
 	"outlog/internal/intake"
+	"outlog/internal/platform"
 	"outlog/internal/service"
 	"outlog/internal/settings"
 	"outlog/internal/web"
@@ -62,9 +66,13 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	options, log := c.Options, o.Logger.With("component", "run")
 	options.NoBroker, options.Logger, options.TracerProvider = !c.Streams(), o.Logger, o.TracerProvider
 	options.Migrations = []store.Migrations{intake.Migrations}
+	ownDir := !isThere(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
 	n, err := service.Open(ctx, options, log)
 	if err != nil {
 		return nil, err
+	}
+	if ownDir {
+		platform.IgnoreInGit(c.Dir)
 	}
 	r := &Runner{o: o, log: log, node: n, config: c, targets: deliver.NewSet(n, c.Dir)}
 	if err := r.open(ctx); err != nil {
@@ -86,7 +94,7 @@ func (r *Runner) open(ctx context.Context) error {
 	if err := r.openSources(ctx); err != nil {
 		return err
 	}
-	r.node.AddReasons(r.sourceReasons)
+	r.node.AddReasons(r.redacted(r.sourceReasons))
 	r.node.AddReasons(r.reasons)
 	if err := r.openTargets(ctx); err != nil {
 		return err
@@ -95,6 +103,25 @@ func (r *Runner) open(ctx context.Context) error {
 		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; from: beginning delivers these events, too")
 	}
 	return nil
+}
+
+// redacted shows ${NAME} instead of the values of variables in reasons that name files.
+func (r *Runner) redacted(reasons func(context.Context) []node.Reason) func(context.Context) []node.Reason {
+	c := r.config // paths do not change at a reload
+	return func(ctx context.Context) []node.Reason {
+		list := slices.Clone(reasons(ctx))
+		for i := range list {
+			x := &list[i]
+			x.Component, x.Detail, x.Advice = c.Redact(x.Component), c.Redact(x.Detail), c.Redact(x.Advice)
+		}
+		return list
+	}
+}
+
+// Head returns the position of the newest event in the log.
+func (r *Runner) Head(ctx context.Context) (head int64, err error) {
+	err = r.node.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox`).Scan(&head)
+	return head, err
 }
 
 // Close closes the node. Run has ended, or was never called.
