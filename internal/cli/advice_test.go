@@ -62,7 +62,7 @@ func TestAdviceExists(t *testing.T) {
 			}
 			rest := otherCommand.ReplaceAllString(advisedCommand.ReplaceAllString(text, "`outlog"), "")
 			for _, f := range advisedFlag.FindAllStringSubmatch(rest, -1) {
-				if f[1] == "help" || !regexp.MustCompile(`[a-z]{2} [a-z]{2}|\(`).MatchString(rest) { // an argument, not a sentence
+				if f[1] == "help" || strings.HasPrefix(text, `cmd:""`) || !regexp.MustCompile(`[a-z]{2} [a-z]{2}|\(`).MatchString(rest) { // the help of a subcommand, or an argument
 					continue
 				}
 				checked++

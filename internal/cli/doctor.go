@@ -81,7 +81,7 @@ func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 			Detail: strings.ReplaceAll(invalid.Error(), "\n", "; "), Advice: "`outlog config` shows where each setting comes from"}
 		_, running, _ := platform.OwnerOf(c.data().database())
 		if errs := settings.Errors(invalid); running && len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable }) {
-			r.Severity, r.Advice = health.Warning, "nothing, if only the service has these variables and files; otherwise its next start fails"
+			r.Symptom, r.Severity, r.Advice = health.Suspect, health.Warning, "nothing, if only the service has these variables and files; otherwise its next start fails"
 		}
 		list = append(list, r)
 	}
@@ -95,7 +95,7 @@ func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 
 func suspectSettings(warnings []string) (list []health.Reason) {
 	for _, warning := range warnings {
-		list = append(list, health.Reason{Component: "settings", Symptom: health.Settings, Severity: health.Warning, Detail: warning, Advice: "change the setting if this is not what you meant"})
+		list = append(list, health.Reason{Component: "settings", Symptom: health.Suspect, Severity: health.Warning, Detail: warning, Advice: "change the setting if this is not what you meant"})
 	}
 	return list
 }

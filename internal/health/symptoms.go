@@ -3,6 +3,7 @@ package health
 // The symptoms. Each is a heading of docs/troubleshooting.md.
 const (
 	Settings   = "The node does not start: settings are refused"
+	Suspect    = "A setting may be a mistake"
 	Ignored    = "A variable of OpenTelemetry is ignored"
 	Locked     = "The node does not start: directory locked"
 	Stopped    = "The node is not running"

@@ -258,6 +258,13 @@ func (c *Config) warn() {
 		n := int(c.Retention.Minutes())
 		c.warnf("retention", "%s means minutes, not months; write %dd for months, or %dmin to silence this warning", g.value.text, 30*n, n)
 	}
+	for _, entry := range os.Environ() {
+		name, _, _ := strings.Cut(entry, "=")
+		isRead := slices.ContainsFunc(Rows(Run), func(r *Row) bool { return r.Variable(Run) == name })
+		if c.service == Run && strings.HasPrefix(name, "OUTLOG_RUN_") && !isRead {
+			c.Warnings = append(c.Warnings, "outlog does not read "+name+"; `outlog run --help` lists the variables")
+		}
+	}
 	for _, r := range Rows(c.service) {
 		ignored := r.Variable(Serve)
 		if ignored != "" && r.Only == "" && ignored != r.Variable(c.service) && os.Getenv(ignored) != "" && !c.Given(r.Key) {

@@ -145,7 +145,7 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 			return nil, typeError{fmt.Errorf("must be %s", r.Range())}
 		}
 	case Int, Size, Duration:
-		return r.quantity(text)
+		return r.quantity(text, d.inFile)
 	}
 	return text, nil
 }
@@ -160,16 +160,16 @@ func parseBool(text string) (bool, error) {
 	return false, typeError{fmt.Errorf("%q is not true or false", text)}
 }
 
-// quantity parses a number, size or duration, and checks its range. A flag may also be 0, which
+// quantity parses a number, size or duration, and checks its range. A flag or variable may also be 0, which
 // selects the default.
-func (r *Row) quantity(text string) (int64, error) {
+func (r *Row) quantity(text string, inFile bool) (int64, error) {
 	n, err := r.number(text)
 	if err != nil {
 		return 0, typeError{err}
 	}
 	least, noMin := r.number(r.Min)
 	most, noMax := r.number(r.Max)
-	if off, err := r.number(r.Off); err == nil && n == off || n == 0 && r.Flag != "" {
+	if off, err := r.number(r.Off); err == nil && n == off || n == 0 && !inFile {
 		return n, nil
 	}
 	if noMin == nil && n < least || noMax == nil && n > most {

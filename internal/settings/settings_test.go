@@ -139,7 +139,17 @@ func TestPrecedence(t *testing.T) {
 	require.Zero(t, c.MaxDisk)
 	require.Equal(t, []string{"OUTLOG_MAX_DISK applies only to outlog serve; for outlog run, set OUTLOG_RUN_MAX_DISK or the key max_disk"}, c.Warnings)
 	t.Setenv("OUTLOG_RUN_RETENTION", "3h")
-	require.Equal(t, 3*time.Hour, mustLoad(t, file).Retention)
+	t.Setenv("OUTLOG_RUN_TOKEN", "secret")
+	c = mustLoad(t, file)
+	require.Equal(t, 3*time.Hour, c.Retention)
+	require.Contains(t, c.Warnings[0], "outlog does not read OUTLOG_RUN_TOKEN")
+}
+
+// TestZero: in the file, 0 must not silently mean the default. Released flags accept it.
+func TestZero(t *testing.T) {
+	_, err := load(t, "history_age: 0")
+	require.ErrorContains(t, err, "must be at least 1h")
+	require.Zero(t, mustLoad(t, "retention: 0\nmax_disk: 0", "history-age=0").HistoryAge)
 }
 
 // TestSharedVariables: run reads exactly the variables of serve that it read when it was released.
