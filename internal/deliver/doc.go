@@ -15,4 +15,8 @@
 //     is checked when connecting (TestGuard).
 //  4. The receiver's response is kept with the attempt, but never reaches the
 //     first line of an error, which is logged (TestWebhookAnswers).
+//  5. Known secrets are masked before a response leaves this package
+//     (TestNoPartOfASecretIsKept).
+//  6. A reload neither cuts off nor repeats an attempt (TestRandomReloads), and a
+//     refused one changes nothing (TestRefusedReloadChangesNothing).
 package deliver

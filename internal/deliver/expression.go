@@ -13,7 +13,10 @@ import (
 
 // expression is a compiled jq expression over the document of an event. It has no access to
 // the environment, files or other inputs, because it is compiled without any option.
-type expression struct{ code *gojq.Code }
+type expression struct {
+	code      *gojq.Code
+	timeLimit time.Duration
+}
 
 // Limits of one evaluation. The limit on steps is the one that ends a loop, because it does
 // not depend on how busy the machine is. The time limit covers steps that are slow by themselves.
@@ -50,7 +53,7 @@ func compile(text string) (*expression, error) {
 	if err != nil {
 		return nil, fmt.Errorf("invalid jq expression: %w", err)
 	}
-	return &expression{code}, nil
+	return &expression{code, maxExpressionTime}, nil
 }
 
 // budget is a context that ends after maxSteps. gojq calls Done once before each step.
@@ -71,7 +74,7 @@ func (b *budget) Done() <-chan struct{} {
 func (x *expression) each(input any, more func(any) bool) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
-	defer time.AfterFunc(maxExpressionTime, func() { cancel(fmt.Errorf("the expression takes longer than %s", maxExpressionTime)) }).Stop()
+	defer time.AfterFunc(x.timeLimit, func() { cancel(fmt.Errorf("the expression takes longer than %s", x.timeLimit)) }).Stop()
 	results := x.code.RunWithContext(&budget{Context: ctx, cancel: cancel}, input)
 	for {
 		v, ok := results.Next()

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"time"
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"github.com/stretchr/testify/require"
@@ -18,6 +19,9 @@ func shaped(t *testing.T, s Spec) (Event, *Result) {
 	s.To = script()
 	shape, err := newShape(s)
 	require.NoError(t, err)
+	if shape.when != nil {
+		shape.when.timeLimit = time.Hour // on a busy machine too, the steps end a loop
+	}
 	return shape.apply(order)
 }
 
@@ -68,6 +72,14 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 		require.Contains(t, r.Answer, want)
 		require.Regexp(t, "^the (when|body) expression failed$", r.Status)
 	}
+}
+
+func TestExpressionHasATimeLimit(t *testing.T) {
+	x, err := compile(`until(false; "x" * 1000000 | length)`)
+	require.NoError(t, err)
+	x.timeLimit = time.Millisecond
+	_, err = x.accepts(nil)
+	require.EqualError(t, err, "the expression takes longer than 1ms")
 }
 
 func TestExpressionsAreChecked(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// book is the file that leases are written to, so that a worker may answer after a restart
-// of this process. It is not synced: a power cut ends workers, too. A lease that cannot be
+// book is the file that leases are written to, so that a worker can answer after a restart
+// of outlog. It is not synced, because a power cut ends the workers too. A lease that cannot be
 // written ends with this process, and its event is handed out again.
 type book struct {
 	path string
@@ -28,8 +28,8 @@ const keptAnswers = 4096
 // bookSize is the size above which the file is rewritten without the leases that have ended.
 const bookSize = 1 << 20
 
-// entry is a line of a book: a lease that has begun or was extended, or without Until one
-// that is over.
+// entry is one line of a book. It records a new or extended lease, or, without Until, the end
+// of a lease.
 type entry struct {
 	Receipt string    `json:"receipt"`
 	EventID string    `json:"event_id"`

@@ -15,7 +15,7 @@ const masked = "[secret]"
 
 // Shorter texts are not masked, because they would match ordinary words and numbers.
 const (
-	shortestSecret = 4  // a whole secret value
+	shortestSecret = 6  // a whole secret value
 	shortestPart   = 8  // a word, path segment or query value inside a secret
 	shortestToken  = 16 // a path segment or query value of a URL that is not declared secret
 )

@@ -165,6 +165,10 @@ func (o *outlet) reread(c *client) bool {
 	if spec.Reread == nil || o.removed || time.Since(o.rereadAt) < time.Second {
 		return false
 	}
+	if !o.set.changing.TryLock() { // a reload is reading the secrets, and may be about to reuse this sender
+		return false
+	}
+	defer o.set.changing.Unlock()
 	o.rereadAt = time.Now()
 	fresh, err := spec.Reread()
 	if err == nil && same(fresh.To, spec.To) {

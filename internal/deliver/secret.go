@@ -21,14 +21,13 @@ const (
 	newKeyBytes = 32
 )
 
-// Secret is the key that signs the webhooks of a target. Receivers have the same.
+// Secret is the key that signs the webhooks of a target. The receiver has the same key.
 type Secret struct{ key []byte }
 
 // errSecret never shows the secret.
 var errSecret = errors.New("not a signing secret, which is whsec_ and the base64 of 24 to 64 random bytes; `echo whsec_$(openssl rand -base64 32)` makes one")
 
-// ParseSecret reads a secret, with or without its prefix: the libraries of receivers
-// take both.
+// ParseSecret reads a secret, with or without its prefix, as the receivers' libraries do.
 func ParseSecret(text string) (Secret, error) {
 	key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(strings.TrimSpace(text), secretPrefix))
 	if err != nil || len(key) < minKeyBytes || len(key) > maxKeyBytes {

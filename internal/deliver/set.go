@@ -82,7 +82,8 @@ func (s *Set) Apply(ctx context.Context, specs []Spec) (Changes, error) {
 
 // sameAs reports whether two targets deliver in the same way.
 func (s Spec) sameAs(other Spec) bool {
-	other.Start, other.Known, other.Reread, s.Reread = s.Start, s.Known, nil, nil
+	other.Start, other.Known = s.Start, s.Known
+	other.Reread, other.Redact, s.Reread, s.Redact = nil, nil, nil, nil // functions are never equal
 	return same(s, other)
 }
 

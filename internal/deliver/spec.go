@@ -35,6 +35,8 @@ type Spec struct {
 	Token string
 	// Known lists secret values. They are masked wherever a receiver quotes them.
 	Known []string
+	// Redact replaces the values of variables by their names. It may be nil.
+	Redact func(string) string
 	// Reread reads the target's settings again, with the current contents of its secret
 	// files. It is called after the receiver has refused the credentials, and may be nil.
 	Reread func() (Spec, error)
@@ -58,6 +60,9 @@ const (
 // Describe returns the description of the target, with known secrets masked.
 func (s Spec) Describe() Description {
 	d, m := s.To.Describe(s.Name), newMask(s.Known)
+	if s.Redact != nil {
+		d.Host, d.Text = s.Redact(d.Host), s.Redact(d.Text)
+	}
 	d.Host, d.Text = m.apply(d.Host), m.apply(d.Text)
 	return d
 }

@@ -215,7 +215,7 @@ func TestSpellings(t *testing.T) {
 
 func comparableTargets(c *Config) (list []deliver.Spec) {
 	for _, t := range c.Targets {
-		t.Known, t.Reread = nil, nil
+		t.Known, t.Reread, t.Redact = nil, nil, nil
 		if dir := reflect.ValueOf(t.To).Elem().FieldByName("Dir"); dir.IsValid() {
 			dir.SetString("")
 		}

@@ -69,7 +69,7 @@ func (c *Config) readTargets(entries []pair) error {
 		errs = append(errs, err)
 	}
 	for i := range c.Targets { // a command inherits the environment, so it may print any secret
-		c.Targets[i].Known = c.secrets
+		c.Targets[i].Known, c.Targets[i].Redact = c.secrets, c.Redact
 	}
 	return errors.Join(errs...)
 }
