@@ -25,15 +25,18 @@ func TestLoginBehindAProxy(t *testing.T) {
 	target.Path = ""
 	mux := http.NewServeMux()
 	mux.Handle("/shop/outlog/", http.StripPrefix("/shop/outlog", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) }}))
+	mux.HandleFunc("/shop/cart", func(w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte("cookies:" + r.Header.Get("Cookie"))) })
 	proxy := httptest.NewServer(mux)
 	defer proxy.Close()
 
 	tab := tab(t, chromium, 390, true)
 	login := func(token string) {
-		do(t, tab, chromedp.Navigate(proxy.URL+"/shop/outlog/"), chromedp.SendKeys(`//input[@name="name"]`, "Ada"),
-			chromedp.SendKeys(`//input[@name="token"]`, token+kb.Enter), chromedp.Query(`//h2[starts-with(., "Dead letters")]`, chromedp.NodeVisible))
+		do(t, tab, chromedp.Navigate(proxy.URL+"/shop/outlog/status/consumer/"+url.PathEscape(name)+"?state=dead"), chromedp.SendKeys(`//input[@name="name"]`, "Ada"),
+			chromedp.SendKeys(`//input[@name="token"]`, token+kb.Enter), chromedp.Query(`//h2[.="Errors"]`, chromedp.NodeVisible))
 	}
 	login("may-read")
+	require.Equal(t, "?state=dead", ask(t, tab, chromedp.Evaluate[string](`location.search`)), "the login keeps the link")
+	require.Empty(t, ask(t, tab, chromedp.Evaluate[string](`document.cookie`)))
 	require.Zero(t, ask(t, tab, chromedp.Evaluate[int](`document.querySelectorAll("main button").length`)))
 	do(t, tab, chromedp.Click(`//button[.="Log out"]`), chromedp.Query(`//input[@name="token"]`, chromedp.NodeVisible))
 
@@ -41,5 +44,8 @@ func TestLoginBehindAProxy(t *testing.T) {
 	mouse(t, tab, button("Give up…"), "")
 	mouse(t, tab, field("reason"), "sold out")
 	mouse(t, tab, button("Give up"), "")
-	do(t, tab, chromedp.Query(`//*[@role="status"]`, chromedp.NodeVisible), chromedp.Click(`//a[.="History"]`), chromedp.Query(`//td[normalize-space()="Ada: sold out"]`, chromedp.NodeVisible))
+	do(t, tab, chromedp.Query(`//*[@role="status"]`, chromedp.NodeVisible), chromedp.Click(`//a[.="History"]`), chromedp.Query(`//tr[td[normalize-space()="Ada"]]/td[normalize-space()="sold out"]`, chromedp.NodeVisible))
+
+	do(t, tab, chromedp.Navigate(proxy.URL+"/shop/cart"))
+	require.Equal(t, "cookies:", ask(t, tab, chromedp.Evaluate[string](`document.body.innerText`)), "the shop on the same host does not get the login")
 }
