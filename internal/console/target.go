@@ -57,12 +57,7 @@ func (p reader) Label() string {
 }
 
 // Untried returns how many events wait and have not failed.
-func (p reader) Untried() int64 {
-	if p.Waiting >= health.CountLimit && p.Failing >= health.CountLimit {
-		return min(p.LagEvents+p.Blocked, health.CountLimit)
-	}
-	return max(p.Waiting-p.Failing, 0) + p.Later
-}
+func (p reader) Untried() int64 { return max(p.Waiting-p.Failing, 0) + p.Later }
 
 // readers returns the consumers of a status, and the relays that exist.
 func readers(ctx context.Context, s admin.Status, reasons []health.Reason, stream bool) []reader {

@@ -87,7 +87,7 @@ func when(now, t time.Time) template.HTML {
 	case d >= time.Second:
 		text = "in " + span(d)
 	case d > -time.Second:
-		text = "now"
+		text = "just now"
 	}
 	return template.HTML(fmt.Sprintf(`<time datetime="%s" title="%s UTC">%s</time>`, t.UTC().Format(time.RFC3339), utc(t), text))
 }
