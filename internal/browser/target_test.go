@@ -3,12 +3,12 @@ package browser
 import (
 	"context"
 	"database/sql"
-	"errors"
+	"encoding/json"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -17,9 +17,6 @@ import (
 
 	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/require"
-
-	"outlog/internal/run"
-	"outlog/internal/testkit"
 )
 
 // service is `outlog run` with one webhook, whose retries are an hour apart.
@@ -29,6 +26,19 @@ type service struct {
 	status   atomic.Int64 // of the receiver's responses
 	accepted atomic.Int64
 	stop     func()
+}
+
+// binary builds outlog, unless OUTLOG_TEST_BINARY names it.
+func binary(t *testing.T) string {
+	if path := os.Getenv("OUTLOG_TEST_BINARY"); path != "" {
+		return path
+	}
+	path := filepath.Join(t.TempDir(), "outlog")
+	build := exec.Command("go", "build", "-ldflags=-s -w", "-o", path, ".")
+	build.Dir = "../.."
+	out, err := build.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	return path
 }
 
 func newService(t *testing.T, tab context.Context) *service {
@@ -51,19 +61,18 @@ func newService(t *testing.T, tab context.Context) *service {
 		aggregate_type TEXT NOT NULL, aggregate_id TEXT NOT NULL, type TEXT NOT NULL, payload TEXT NOT NULL, created_at TEXT DEFAULT CURRENT_TIMESTAMP)`)
 	file := filepath.Join(dir, "outlog.yaml")
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, "database: app.db\nhttp: 127.0.0.1:0\ndeliver:\n  crm: { webhook: '%s', backoff: 1h }\n", receiver.URL), 0o600))
-	config, err := run.Read(file)
+	cmd := exec.Command(binary(t), "run", "--file", file)
+	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
-	r, err := run.Open(t.Context(), config, run.Options{Logger: slog.New(slog.DiscardHandler)})
-	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	ready, ended := make(chan string, 1), make(chan error, 1)
-	go func() { ended <- r.Run(ctx, func(address string) error { ready <- address; return nil }) }()
+	require.NoError(t, cmd.Start())
 	s.stop = sync.OnceFunc(func() {
-		cancel()
-		require.NoError(t, errors.Join(testkit.Receive(t, ended), r.Close()))
+		require.NoError(t, cmd.Process.Kill())
+		require.Error(t, cmd.Wait())
 	})
 	t.Cleanup(s.stop)
-	s.night = &night{&shop{url: "http://" + testkit.Receive(t, ready) + "/status"}, tab, mouse}
+	var ready struct{ HTTP string }
+	require.NoError(t, json.NewDecoder(out).Decode(&ready))
+	s.night = &night{&shop{url: "http://" + ready.HTTP + "/status"}, tab, mouse}
 	return s
 }
 
