@@ -4,14 +4,17 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"outlog/consumer"
 	"outlog/internal/intake"
 	"outlog/internal/parked"
 	"outlog/internal/platform"
+	"outlog/internal/retry"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -26,7 +29,13 @@ type bulk struct {
 	note    parked.Note
 	// change acts on events of one consumer, and returns how many it changed.
 	change func(*store.Tx, parked.Queue, parked.Note, []selected) (int, error)
+	// patient repeats the change for events whose retry is running, for up to awaitAttempt.
+	patient bool
 }
+
+// awaitAttempt is how long a discard waits for running attempts to end. While a target is
+// probed, one of its events is running at almost any time.
+const awaitAttempt, awaitStep = 3 * time.Second, 30 * time.Millisecond
 
 // run changes events, which are sorted by consumer, and returns how many it changed, also
 // after an error.
@@ -40,7 +49,14 @@ func (b bulk) run(ctx context.Context, db *store.DB, events []selected) (done in
 		whole.Consumer = events[0].consumer
 	}
 	several := slices.ContainsFunc(events, func(e selected) bool { return e.eventID != events[0].eventID || e.position != events[0].position })
-	for len(events) > 0 {
+	var running []selected
+	for rounds := awaitAttempt / awaitStep; len(events) > 0 || len(running) > 0; {
+		if len(events) == 0 {
+			if rounds--; rounds < 0 || !retry.Pause(ctx, awaitStep) {
+				break
+			}
+			events, running = running, nil
+		}
 		part := events[:min(chunk, len(events))]
 		if other := slices.IndexFunc(part, func(e selected) bool { return e.consumer != part[0].consumer }); other > 0 {
 			part = part[:other]
@@ -48,6 +64,7 @@ func (b bulk) run(ctx context.Context, db *store.DB, events []selected) (done in
 		events = events[len(part):]
 		var n int
 		var note parked.Note
+		var busy []selected
 		if err := db.Update(ctx, func(tx *store.Tx) error {
 			q, err := parked.Of(ctx, tx, part[0].consumer)
 			if note = b.note; err == nil && several && done == 0 {
@@ -56,6 +73,9 @@ func (b bulk) run(ctx context.Context, db *store.DB, events []selected) (done in
 			if err == nil {
 				n, err = b.change(tx, q, note, part)
 			}
+			if err == nil && b.patient && n < len(part) {
+				busy, err = stillRunning(ctx, tx, part)
+			}
 			if err != nil {
 				return fmt.Errorf("at %s: %w", q.Consumer, err)
 			}
@@ -63,9 +83,16 @@ func (b bulk) run(ctx context.Context, db *store.DB, events []selected) (done in
 		}); err != nil {
 			return done, err
 		}
-		b.note, done = note, done+n
+		b.note, done, running = note, done+n, append(running, busy...)
 	}
 	return done, nil
+}
+
+// stillRunning returns those of one consumer's events whose retry is running.
+func stillRunning(ctx context.Context, q store.Querier, events []selected) ([]selected, error) {
+	ids, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
+		`SELECT event_id FROM outlog_parked WHERE consumer = ? AND `+isRerunning, events[0].consumer)
+	return slices.DeleteFunc(slices.Clone(events), func(e selected) bool { return !slices.Contains(ids, e.eventID) }), err
 }
 
 // idsOf returns the ids of the events that match.
@@ -179,7 +206,7 @@ const MaxReasonBytes = 1000
 //
 // By default it selects dead events. An event that is named by its id is also taken while it
 // waits for a retry, unless it is dead at another selected consumer: giving up there must not
-// cost a delivery that may still succeed.
+// cost a delivery that may still succeed. If a retry is running, it waits up to 3 s for its end.
 //
 // Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the
 // store's.
@@ -188,17 +215,24 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 		return 0, ErrNoReason
 	}
 	byDefault := s.States == 0
-	s.States = cmp.Or(s.States, Dead)
+	if s.States = cmp.Or(s.States, Dead); s.States&Retrying != 0 {
+		s.States |= Rerunning
+	}
 	found, err := s.read(ctx, db)
 	if err == nil && byDefault && s.EventID != "" && len(found.events) == 0 && len(found.rows) == 0 {
-		s.States = Dead | Retrying
+		s.States = Dead | Retrying | Rerunning
 		found, err = s.read(ctx, db)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("discard: %w", err)
 	}
-	n, err := bulk{"discarded", parked.Note{Reason: reason}, func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
-		return q.Discard(ctx, tx, found.states, note, idsOf(part, func(selected) bool { return true })...)
+	records, err := parked.HasRecords(ctx, db.Reader())
+	states, err2 := (s.States &^ Rerunning).condition(ctx, db.Reader())
+	if err := errors.Join(err, err2); err != nil {
+		return 0, fmt.Errorf("discard: %w", err)
+	}
+	n, err := bulk{outcome: "discarded", note: parked.Note{Reason: reason}, patient: records && s.States&Rerunning != 0, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+		return q.Discard(ctx, tx, states, note, idsOf(part, func(selected) bool { return true })...)
 	}}.run(ctx, db, found.events)
 	if err == nil && len(found.rows) > 0 {
 		var rows int64

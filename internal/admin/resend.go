@@ -62,7 +62,7 @@ func resend(ctx context.Context, db *store.DB, name string, positions []int64, r
 	for i, p := range positions {
 		events[i] = selected{consumer: name, position: p}
 	}
-	n, err := bulk{"resent", parked.Note{Reason: reason}, func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+	n, err := bulk{outcome: "resent", note: parked.Note{Reason: reason}, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
 		if err := CheckKnown(ctx, tx, name); err != nil { // it may have been removed since
 			return 0, err
 		}

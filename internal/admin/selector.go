@@ -1,10 +1,12 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
 	"slices"
+	"strings"
 
 	"outlog/internal/intake"
 	"outlog/internal/parked"
@@ -31,8 +33,9 @@ type States int
 
 // The states that an action can select.
 const (
-	Dead     States = 1 << iota // no further attempt is planned; also invalid rows
-	Retrying                    // it was tried, and waits for another attempt
+	Dead      States = 1 << iota // no further attempt is planned; also invalid rows
+	Retrying                     // it was tried, and waits for another attempt
+	Rerunning                    // it has failed, and another attempt is running
 )
 
 // Shown is the set of deliveries or rows that a preview has counted.
@@ -77,24 +80,26 @@ type selected struct {
 type selection struct {
 	events []selected // by consumer and position
 	rows   []string   // event ids of invalid rows
-	// states is the condition on outlog_parked that the events met.
-	states string
 }
 
 // condition returns the states as a condition on outlog_parked. A log that an older service
 // owns does not record which events wait for a retry.
 func (s States) condition(ctx context.Context, q store.Querier) (string, error) {
 	records, err := parked.HasRecords(ctx, q)
-	switch {
-	case s&Retrying == 0 || !records && s&Dead != 0:
-		return parked.IsDead, err
-	case !records:
-		return "0", err
-	case s&Dead == 0:
-		return parked.AwaitsRetry, err
+	var any []string
+	if s&Dead != 0 {
+		any = append(any, parked.IsDead)
 	}
-	return "(" + parked.IsDead + " OR " + parked.AwaitsRetry + ")", err
+	if s&Retrying != 0 && records {
+		any = append(any, parked.AwaitsRetry)
+	}
+	if s&Rerunning != 0 && records {
+		any = append(any, isRerunning)
+	}
+	return "(" + cmp.Or(strings.Join(any, " OR "), "0") + ")", err
 }
+
+const isRerunning = `state = 'running' AND failing_since > 0`
 
 // read returns what the selector matches now. An event that never failed and a consumer that
 // never ran are errors; an event in another state is not.
@@ -103,12 +108,13 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 		return found, err
 	}
 	q := db.Reader()
-	if found.states, err = s.States.condition(ctx, q); err != nil {
+	states, err := s.States.condition(ctx, q)
+	if err != nil {
 		return found, err
 	}
 	events, err := store.All(ctx, q, func(rows *sql.Rows, e *selected) error {
 		return rows.Scan(&e.consumer, &e.eventID, &e.position, &e.dead)
-	}, `SELECT consumer, event_id, position, state = 'dead' FROM outlog_parked WHERE `+s.where()+` AND `+found.states+` ORDER BY consumer, position`, s.args()...)
+	}, `SELECT consumer, event_id, position, state = 'dead' FROM outlog_parked WHERE `+s.where()+` AND `+states+` ORDER BY consumer, position`, s.args()...)
 	if err != nil {
 		return found, err
 	}
@@ -200,9 +206,13 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 			p.Retrying++
 		}
 	}
+	states, err := s.States.condition(ctx, db.Reader())
+	if err != nil {
+		return p, err
+	}
 	err = db.Reader().QueryRowContext(ctx, `SELECT coalesce(sum((SELECT count(*) FROM outlog_parked b WHERE b.aggregate_id = m.aggregate_id
 			AND b.aggregate_type = m.aggregate_type AND b.consumer = ?3 AND b.state = 'blocked' AND b.position > m.first)), 0)
-		FROM (SELECT aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+` AND `+found.states+`
+		FROM (SELECT aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+` AND `+states+`
 			GROUP BY +aggregate_id, aggregate_type) m`, s.args()...).Scan(&p.Blocked)
 	return p, err
 }

@@ -96,6 +96,22 @@ func TestGivingUpADeadEventSparesOtherTargets(t *testing.T) {
 	require.Equal(t, "1", r.ask(`SELECT count(*) FROM outlog_consumers WHERE nudged_at > 0`))
 }
 
+// TestDiscardWaitsForARunningRetry: the event is given up once that attempt has failed too.
+func TestDiscardWaitsForARunningRetry(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.append("a", "b")
+	r.park("crm", "a/1 retrying", "b/1 retrying")
+	r.failing()
+	r.exec(`UPDATE outlog_parked SET state = 'running' WHERE aggregate_id = 'b'`)
+	// The attempt ends in the transaction that gives up the other event, after the discard has seen it running.
+	r.exec(`CREATE TRIGGER attempt_ends AFTER UPDATE OF events ON outlog_attempts BEGIN UPDATE outlog_parked SET state = 'retrying'; END`)
+	n, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true, States: admin.Retrying}, "enough")
+	require.NoError(t, err)
+	require.Equal(t, 2, n)
+	require.Equal(t, "2", r.ask(`SELECT group_concat(events) FROM outlog_attempts WHERE event_id = ''`))
+}
+
 // TestActionOnWhatWasShown: events that die after the preview stay, and an action of several
 // transactions is one entry in the history, with its user.
 func TestActionOnWhatWasShown(t *testing.T) {

@@ -82,7 +82,11 @@ func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
 
 // askAboutFailed sets the question of redrive and discard.
 func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
-	p, err := a.selector().Preview(ctx, db)
+	s := a.selector()
+	if a.Do == "discard" && s.States&admin.Retrying != 0 {
+		s.States |= admin.Rerunning
+	}
+	p, err := s.Preview(ctx, db)
 	if err != nil {
 		return err
 	}

@@ -191,12 +191,12 @@ func (p *targetPage) firstTab() string {
 }
 
 func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
-	for i, states := range []admin.States{admin.Retrying, admin.Dead} {
+	for i, states := range []admin.States{admin.Retrying | admin.Rerunning, admin.Dead} {
 		groups, err := admin.GroupFailed(ctx, db, p.Name, states)
 		if err != nil {
 			return err
 		}
-		if states == admin.Retrying { // an event that a worker has postponed has no error
+		if states != admin.Dead { // an event that a worker has postponed has no error
 			groups = slices.DeleteFunc(groups, func(g admin.DeadGroup) bool { return g.Fingerprint == "" })
 		}
 		p.MoreErrors += max(len(groups)-errorGroups, 0)

@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/console"
 	"outlog/internal/deliver"
+	"outlog/internal/web"
 )
 
 // scopedToken returns the function that finds the token of a request's route: a pull target's
@@ -29,6 +30,13 @@ func scopedToken(targets *deliver.Set, post string) func(*http.Request) string {
 		}
 		segment, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/pull/"), "/")
 		return targets.Token(segment)
+	}
+}
+
+// warnOfShortTokens logs a warning for each pull target whose token could be guessed.
+func (r *Runner) warnOfShortTokens(c *Config) {
+	for _, t := range c.Targets {
+		web.WarnIfShort(r.log, "deliver."+t.Name+".token", t.Token)
 	}
 }
 

@@ -18,6 +18,7 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	for _, t := range r.targets.List() {
 		r.log.Info("target", "name", t.Name, "to", t.Text)
 	}
+	r.warnOfShortTokens(r.config)
 	r.node.AddReasons(r.reloadReasons)
 	return nil
 }

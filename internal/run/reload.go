@@ -38,6 +38,7 @@ func (r *Runner) reload(ctx context.Context, c *Config) error {
 	if err != nil {
 		return err
 	}
+	r.warnOfShortTokens(c)
 	r.mu.Lock()
 	r.config = c
 	r.mu.Unlock()
