@@ -11,6 +11,7 @@ import (
 	"outlog/internal/intake"
 	"outlog/internal/parked"
 	"outlog/internal/retry"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -184,8 +185,12 @@ func (s Selector) checkKnown(ctx context.Context, db *store.DB) error {
 type Preview struct {
 	Dead, Retrying, Rows int64
 	Blocked              int64  // later events of their aggregates, or later rows, that wait for them
+	First []Link // the first few of the events
 	Shown                *Shown // makes the action change no others
 }
+
+// previewed is how many events a Preview names.
+const previewed = 5
 
 // Total returns how many deliveries and rows the action would change.
 func (p Preview) Total() int64 { return p.Dead + p.Retrying + p.Rows }
@@ -198,6 +203,11 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 		return p, err
 	}
 	p.Rows, p.Shown = int64(len(found.rows)), &Shown{rows: slices.Sorted(slices.Values(found.rows))}
+	for _, e := range found.events[:min(len(found.events), previewed)] {
+		if r, err := outbox.GetFrom(ctx, db.Reader(), e.eventID); err == nil { // one that is damaged is still counted
+			p.First = append(p.First, link(&r))
+		}
+	}
 	for _, e := range found.events {
 		p.Shown.positions = append(p.Shown.positions, e.position)
 		if e.dead {

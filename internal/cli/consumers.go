@@ -23,7 +23,7 @@ type consumersCmd struct {
 	Pause  consumersPauseCmd  `cmd:"" help:"Stop a consumer after the batch it is in."`
 	Resume consumersResumeCmd `cmd:"" help:"Resume a target or consumer, and send the events that wait for a retry now."`
 	Resend consumersResendCmd `cmd:"" help:"Send one delivered event to a target again."`
-	Replay consumersReplayCmd `cmd:"" help:"Count the events delivered to a target since a time; with --yes, send them again."`
+	Replay consumersReplayCmd `cmd:"" help:"Send the events delivered to a target since a time again. It shows the count first."`
 	Reset  consumersResetCmd  `cmd:"" help:"Move a consumer to another position. A target gets every later event again; a Go consumer first runs its Clear function."`
 	Remove consumersRemoveCmd `cmd:"" help:"Delete an unused consumer, so that it no longer blocks pruning. If it runs again, it repeats its effects."`
 }

@@ -60,6 +60,8 @@ func (a action) Page() string {
 		return "rows?"
 	case a.Event != "" && a.Back != "list":
 		return "event/" + url.PathEscape(a.Event) + "?"
+	case a.Back == "list":
+		return a.kind + "/" + url.PathEscape(a.Consumer) + "?state=" + url.QueryEscape(a.State) + "&"
 	}
 	return a.kind + "/" + url.PathEscape(a.Consumer) + "?"
 }

@@ -16,6 +16,8 @@ import (
 type question struct {
 	Question string
 	Means    string // what will happen
+	First []admin.Link // the first of the events
+	Others int64 // how many more there are
 	Nothing  bool   // there is nothing to confirm
 }
 
@@ -90,7 +92,7 @@ func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
 	if err != nil {
 		return err
 	}
-	a.shown = p.Shown
+	a.shown, a.First, a.Others = p.Shown, p.First, p.Total()-int64(len(p.First))
 	things, rows := a.things(p.Total()), a.Consumer == parked.InvalidRows
 	switch {
 	case p.Total() == 0:
@@ -102,10 +104,10 @@ func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
 	case a.Do == "redrive":
 		a.Question, a.Means = "Retry "+things+" now?", a.Consumer+" will get "+things+" again, in order."
 	default:
-		a.Question, a.Means = "Give up "+things+"?", a.Consumer+" will not get "+things+". The history keeps your reason."
+		a.Question, a.Means = "Give up "+things+"?", a.Consumer+" will not get "+map[bool]string{true: "it", false: "them"}[p.Total() == 1]+"."
 	}
 	if p.Blocked > 0 {
-		a.Means += " " + count(p.Blocked, "later event of the same aggregate is waiting, and follows.", "later events of the same aggregates are waiting, and follow.")
+		a.Means += " " + count(p.Blocked, "later event of the same aggregate is waiting, and is sent next.", "later events of the same aggregates are waiting, and are sent next.")
 	}
 	return nil
 }

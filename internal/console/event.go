@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 	"unicode/utf8"
 
 	"outlog/consumer"
@@ -53,6 +54,26 @@ func (c *console) event(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	c.show(w, r, http.StatusOK, "event", x.Type+" "+x.AggregateID+" – outlog", page)
+}
+
+// timeline is the history of one delivery, newest first.
+type timeline struct{ Latest, Earlier []entry }
+
+type entry struct {
+	admin.Attempt
+	Repeats bool // the entry above it has the same response
+}
+
+// latestEntries is how many entries of a timeline are shown unfolded.
+const latestEntries = 3
+
+func timelineOf(history []admin.Attempt) timeline {
+	var all []entry
+	for i, a := range slices.Backward(history) {
+		all = append(all, entry{a, i+1 < len(history) && history[i+1].Error == a.Error})
+	}
+	n := min(len(all), latestEntries)
+	return timeline{all[:n], all[n:]}
 }
 
 // notReceived is the state of an event that is not meant for a consumer.

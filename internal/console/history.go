@@ -26,6 +26,7 @@ type past struct {
 type trouble struct {
 	From, To time.Time
 	Why      string
+	Ongoing bool
 	part     string
 }
 
@@ -57,13 +58,16 @@ func sortPast(list []health.Happening) (p past) {
 				p.Troubles[i].To = h.At
 				delete(open, part)
 			}
-		case "started":
+		case "started", "stopped":
 			clear(open) // it ended with its process
 			fallthrough
 		default:
 			h.Detail = detail(h)
 			p.Actions = append(p.Actions, h)
 		}
+	}
+	for _, i := range open {
+		p.Troubles[i].Ongoing = true
 	}
 	slices.Reverse(p.Troubles)
 	slices.Reverse(p.Actions)
@@ -79,5 +83,10 @@ func detail(h health.Happening) string {
 	return strings.TrimSuffix("to "+q.To+", "+q.Reason, ", ")
 }
 
-// Cause returns the text of the trouble, without the word that a user of targets does not know.
-func (t trouble) Cause() string { return strings.TrimPrefix(t.Why, "consumer ") }
+// Cause returns the text of the trouble. That of a target or consumer already has its name.
+func (t trouble) Cause() string {
+	if name, ok := strings.CutPrefix(t.part, "consumer "); ok {
+		return name + strings.TrimPrefix(strings.TrimPrefix(t.Why, t.part), ": "+name)
+	}
+	return t.Why
+}

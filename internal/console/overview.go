@@ -80,7 +80,8 @@ func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	if err != nil {
 		return o, err
 	}
-	o.Troubles = p.Troubles[:min(latestTroubles, len(p.Troubles))]
+	over := slices.DeleteFunc(p.Troubles, func(t trouble) bool { return t.Ongoing }) // those are shown at the top
+	o.Troubles = over[:min(latestTroubles, len(over))]
 	found, err := admin.Search{}.Find(ctx, db)
 	if err == nil {
 		o.Latest, err = withStates(ctx, db, found.Events[:min(latestEvents, len(found.Events))])

@@ -40,6 +40,7 @@ var functions = template.FuncMap{
 	"firstLine":   retry.FirstLine,
 	"rest":        func(text string) string { return strings.TrimSpace(strings.TrimPrefix(text, retry.FirstLine(text))) },
 	"response":    response,
+	"timeline": timelineOf,
 	"body":        func(b *admin.Body) string { return text(*b) },
 	"mood":        func(word string) string { return moods[word] },
 	"reasonMood":  func(r health.Reason) string { return moodOf(max(r.Level(), health.Degraded)) },
@@ -84,8 +85,8 @@ func utc(t time.Time) string { return t.UTC().Format(time.DateTime) }
 func when(now, t time.Time) template.HTML {
 	text := span(now.Sub(t)) + " ago"
 	switch d := t.Sub(now); {
-	case d >= time.Second:
-		text = "in " + span(d)
+	case d > 0:
+		text = "in " + span(max(d, time.Second))
 	case d > -time.Second:
 		text = "just now"
 	}
