@@ -185,7 +185,7 @@ func (s Selector) checkKnown(ctx context.Context, db *store.DB) error {
 type Preview struct {
 	Dead, Retrying, Rows int64
 	Blocked              int64  // later events of their aggregates, or later rows, that wait for them
-	First []Link // the first few of the events
+	First                []Link // the first few of the events
 	Shown                *Shown // makes the action change no others
 }
 

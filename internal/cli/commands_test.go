@@ -91,6 +91,8 @@ var samples = map[string]sample{
 	"consumers resume": {needs: settled, forms: []string{"old"}, unknown: []string{"nobody"}, wrong: []string{"", "old surplus"}},
 	"consumers reset": {needs: settled, forms: []string{"old --to now --no-wait", "old --to 1 --no-wait"}, unknown: []string{"nobody --to now", "nobody --to now --no-wait"},
 		wrong: []string{"", "old", "old --to soon"}},
+	"consumers resend": {needs: settled, forms: []string{"old " + sampleID}, unknown: []string{"nobody " + sampleID, "old " + unknownID}, wrong: []string{"", "old"}},
+	"consumers replay": {needs: settled, forms: []string{"old --since 1h", "old --since 2020-01-01 --yes"}, unknown: []string{"nobody --since 1h"}, wrong: []string{"old", "old --since soon"}},
 	"consumers remove": {needs: settled, forms: []string{"old"}, unknown: []string{"nobody"}, wrong: []string{"", "old surplus"}},
 	"reconcile":        {needs: settled, asks: true, forms: []string{"", "--dry-run"}, wrong: []string{"surplus"}},
 	"identity keep":    {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
@@ -207,7 +209,7 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 				return err
 			}
 		}
-		_, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('old', 1, 0, '[]', 0, 0);
+		_, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at, resendable) VALUES ('old', 1, 0, '[]', 0, 0, 1);
 			INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, failed_at, parked_at)
 			VALUES ('old', '`+sampleID+`', 1, 'parcel', '0', 'dead', 1, 'no such street', 0, 0);
 			INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at) VALUES ('shop-042', 'A', 'A', 'till', 1, 1, 0, 0);

@@ -26,7 +26,7 @@ type past struct {
 type trouble struct {
 	From, To time.Time
 	Why      string
-	Ongoing bool
+	Ongoing  bool
 	part     string
 }
 

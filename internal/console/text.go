@@ -40,7 +40,7 @@ var functions = template.FuncMap{
 	"firstLine":   retry.FirstLine,
 	"rest":        func(text string) string { return strings.TrimSpace(strings.TrimPrefix(text, retry.FirstLine(text))) },
 	"response":    response,
-	"timeline": timelineOf,
+	"timeline":    timelineOf,
 	"body":        func(b *admin.Body) string { return text(*b) },
 	"mood":        func(word string) string { return moods[word] },
 	"reasonMood":  func(r health.Reason) string { return moodOf(max(r.Level(), health.Degraded)) },
