@@ -41,6 +41,8 @@ var examples = map[string][]string{
 	"consumers list":   {"outlog consumers list"},
 	"consumers pause":  {"outlog consumers pause notifications --reason maintenance"},
 	"consumers resume": {"outlog consumers resume notifications"},
+	"consumers resend": {"outlog consumers resend crm 01ARZ3NDEKTSV4RRFFQ69G5FAV"},
+	"consumers replay": {"outlog consumers replay crm --since 2h", "outlog consumers replay crm --since 2026-12-01 --yes"},
 	"consumers reset":  {"outlog consumers reset inventory --to beginning", "outlog consumers reset inventory --to 184211"},
 	"consumers remove": {"outlog consumers remove mail"},
 	"reconcile":        {"outlog reconcile --dry-run"},
