@@ -25,7 +25,9 @@ func TestLoginBehindAProxy(t *testing.T) {
 	target.Path = ""
 	mux := http.NewServeMux()
 	mux.Handle("/shop/outlog/", http.StripPrefix("/shop/outlog", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) }}))
-	mux.HandleFunc("/shop/cart", func(w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte("cookies:" + r.Header.Get("Cookie"))) })
+	mux.HandleFunc("/shop/cart", func(w http.ResponseWriter, r *http.Request) {
+		_, _ = w.Write([]byte("cookies:" + r.Header.Get("Cookie")))
+	})
 	proxy := httptest.NewServer(mux)
 	defer proxy.Close()
 
