@@ -6,8 +6,8 @@
 //
 //  1. No request is answered, and the service is not reported as ready, before Begin has
 //     returned (TestStartAndStopOrder).
-//  2. At a stop, tasks and requests end before the node drains, so every event that was
-//     accepted is still processed (TestStartAndStopOrder).
+//  2. At a stop, tasks and requests end before the node stops, so a request that is in
+//     progress can still wait for a consumer (TestStartAndStopOrder).
 package service
 
 import (

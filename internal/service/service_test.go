@@ -15,7 +15,6 @@ import (
 	"outlog/internal/testkit"
 	"outlog/internal/web"
 	"outlog/node"
-	"outlog/store"
 )
 
 func open(t *testing.T) (*node.Node, Options) {
@@ -35,8 +34,8 @@ func TestStartAndStopOrder(t *testing.T) {
 		mux.HandleFunc("GET /poll", func(http.ResponseWriter, *http.Request) {
 			steps <- "request"
 			<-released
-			if n.Update(context.Background(), func(*store.Tx) error { return nil }) == nil {
-				steps <- "request wrote"
+			if n.Drain(context.Background()) == nil {
+				steps <- "node still runs"
 			}
 		})
 	}
@@ -66,7 +65,7 @@ func TestStartAndStopOrder(t *testing.T) {
 		expect("reload")
 	}
 	stop()
-	expect("task ended", "release", "request wrote")
+	expect("task ended", "release", "node still runs")
 	require.NoError(t, testkit.Receive(t, ended))
 }
 
