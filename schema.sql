@@ -542,26 +542,58 @@ CREATE TABLE notifications (
 -- The intake (package intake), in the log of `outlog run`
 ------------------------------------------------------------------------------
 
--- The intake's place in each source.
+-- The application files that rows are imported from, and the cursor in each.
 CREATE TABLE intake_sources (
-    name TEXT NOT NULL PRIMARY KEY CONSTRAINT intake_sources_name CHECK (name <> ''), -- the source: for a SQLite file its path
-    number INTEGER NOT NULL, -- number of the last row taken, 0 for none
-    key TEXT NOT NULL, -- that row's event_id. If the row at this number has another one, the source is read again from its beginning
-    updated_at INTEGER NOT NULL -- when this row last changed
+    name TEXT NOT NULL PRIMARY KEY CONSTRAINT intake_sources_name CHECK (name <> ''), -- the file's absolute path at the last start
+    number INTEGER NOT NULL, -- cursor: the number of the last row imported, 0 for none. If intake_rows describes another row, the table is read from its beginning
+    key TEXT NOT NULL, -- that row's event_id when format 1 imported it; only read while legacy_through is set
+    updated_at INTEGER NOT NULL, -- when this row last changed
+    id INTEGER NOT NULL DEFAULT 0, -- identifies the source in other tables, wherever the file is moved
+    label TEXT NOT NULL DEFAULT '', -- the file's name when it was first seen; it goes into the ids that are made from content
+    relative TEXT NOT NULL DEFAULT '', -- the file's path from the data directory, which survives a move or copy of both
+    layout TEXT NOT NULL DEFAULT '', -- JSON: the table and the columns that were last read
+    keep INTEGER NOT NULL DEFAULT 0, -- 1: remove_rows was false at the last start
+    log_file TEXT NOT NULL DEFAULT '', -- identifies the file that this database was in at the last start; a copy is another file
+    awaited_at INTEGER NOT NULL DEFAULT 0, -- since when the source has been missing without ever being read; -1 once the operator has been asked where to begin; else 0
+    skip_through INTEGER NOT NULL DEFAULT 0, -- rows up to this number are skipped because of --from now; 0 once all are in intake_rows
+    legacy_through INTEGER NOT NULL DEFAULT 0, -- the cursor of format 1; 0 once the rows up to it are in intake_rows
+    legacy_head INTEGER NOT NULL DEFAULT 0 -- the last position that format 1 wrote, whose rows may be gone; 0 once those events are finished
 ) STRICT, WITHOUT ROWID;
 
--- Every event that has come in, also those that the log has pruned: this is what
--- makes a row come in once, however often and under whatever number it is read.
+-- Every row that was ever read, also if the row is deleted and its event pruned. A row with the
+-- same key, scope and content is the same event, however often and under whatever number it is read.
+CREATE TABLE intake_imported (
+    key INTEGER NOT NULL, -- hash of the row's event_id, or of its number and time if it has none
+    scope INTEGER NOT NULL, -- intake_sources.id, or 0 for a ULID or UUID, which is unique across files
+    content INTEGER NOT NULL, -- hash of aggregate type, aggregate id, type and payload
+    event_id BLOB CONSTRAINT intake_imported_event_id CHECK (length(event_id) = 16), -- the event's ULID as bytes; NULL if the row was skipped
+    PRIMARY KEY (key, scope, content)
+) STRICT, WITHOUT ROWID;
+
+-- The ledger: the imported rows that are still in their table. It says which rows may be
+-- deleted, and reveals rows that appear or change below the cursor.
+CREATE TABLE intake_rows (
+    source INTEGER NOT NULL, -- intake_sources.id
+    number INTEGER NOT NULL, -- the row's primary key
+    mark INTEGER, -- hash of its event_id and time; NULL after other columns were named for them
+    content INTEGER, -- as in intake_imported; NULL after other columns were named for it
+    event_id TEXT NOT NULL, -- its event, which may be held or pruned; '' if the row was skipped and must stay
+    PRIMARY KEY (source, number)
+) STRICT, WITHOUT ROWID;
+
+-- The events that format 1 imported. Nothing is added any more.
 CREATE TABLE intake_known (
     event_id BLOB NOT NULL PRIMARY KEY CONSTRAINT intake_known_event_id CHECK (length(event_id) = 16) -- the event's ULID as bytes
 ) STRICT, WITHOUT ROWID;
+-- The part of an id that depends on the row's event_id and not on its time.
+CREATE INDEX intake_known_key ON intake_known (substr(event_id, 7));
 
 -- Rows that are not in the log: they cannot be events, or wait for such a row of
 -- their aggregate.
 --
 --   state     dead       cannot be an event: a person redrives or discards it
 --             blocked    an earlier row of its aggregate is held
---             retrying   a person asked for another try
+--             retrying   due: an operator has redriven it, or the row before it is gone
 --             discarded  a person gave it up; the row stays as history
 CREATE TABLE intake_held (
     id INTEGER PRIMARY KEY, -- the order in which the rows were read
@@ -572,13 +604,17 @@ CREATE TABLE intake_held (
     aggregate_type TEXT NOT NULL, -- as far as the row names it
     aggregate_id TEXT NOT NULL, -- as far as the row names it
     type TEXT NOT NULL, -- as far as the row names it
-    row BLOB NOT NULL, -- the row as JSON
+    row BLOB NOT NULL, -- a copy of the row as JSON; partial if max_disk left no room, empty after a discard
     state TEXT NOT NULL CONSTRAINT intake_held_state CHECK (state IN ('dead', 'blocked', 'retrying', 'discarded')), -- see above
     reason TEXT NOT NULL DEFAULT '', -- why it cannot be an event; for a discarded one the reason given
     held_at INTEGER NOT NULL -- when it was read
 ) STRICT;
 -- Whether an aggregate has a row that is held, and the next one of it.
 CREATE INDEX intake_held_aggregate ON intake_held (aggregate_id, aggregate_type, id) WHERE state <> 'discarded';
+-- The invalid rows and those that are due, among many blocked ones.
+CREATE INDEX intake_held_open ON intake_held (state, source, id) WHERE state IN ('dead', 'retrying');
+-- Discarded rows whose successors the intake has not made due yet.
+CREATE INDEX intake_held_unsettled ON intake_held (source) WHERE state = 'discarded' AND length(row) > 0;
 
 -- Events that programs have posted. The event's ULID cannot be made from their id, as
 -- that of a row can: a program that posts again may give another time.

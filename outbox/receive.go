@@ -13,6 +13,16 @@ import (
 // created, RFC 3339. Its Record.CreatedAt is when this log stored it.
 const OccurredAt = "occurred_at"
 
+// Headers of an event that `outlog run` made from a row of an application's table.
+const (
+	SourceEventID = "source_event_id" // the row's own event_id, if it has one
+	SourceRow     = "source_row"      // the row's id, which rises in the order of the commits
+)
+
+// maxOriginBytes is the longest value with which OccurredAt, SourceEventID and SourceRow count
+// towards no limit.
+const maxOriginBytes = 1100
+
 // Received is an event from a source that this log trusts: another log, or rows of
 // another application. Its Event.ID is required.
 type Received struct {
@@ -68,11 +78,18 @@ func (l *Log) receive(ctx context.Context, tx Execer, e Received, now time.Time)
 	if !e.CreatedAt.IsZero() {
 		added[OccurredAt] = e.CreatedAt.UTC().Format(time.RFC3339Nano)
 	}
-	if len(e.Origin) > 0 {
-		maps.Copy(added, e.Origin)
-		e.Headers = maps.Clone(e.Headers)
-		maps.DeleteFunc(e.Headers, func(name, _ string) bool { return e.Origin[name] != "" })
+	// An earlier log may have added these. They did not count there, so they do not count here.
+	for _, name := range []string{OccurredAt, SourceEventID, SourceRow} {
+		if value, ok := e.Headers[name]; ok && len(value) <= maxOriginBytes {
+			added[name] = value
+		}
 	}
+	maps.Copy(added, e.Origin)
+	e.Headers = maps.Clone(e.Headers)
+	maps.DeleteFunc(e.Headers, func(name, value string) bool {
+		moved, ok := added[name]
+		return ok && (moved == value || e.Origin[name] != "")
+	})
 	p, err := l.prepare(e.Event, added, now)
 	if err != nil {
 		return r, err

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/platform"
 	"outlog/store"
 )
 
@@ -28,7 +29,7 @@ func (r *Relay) knows(ctx context.Context, mark string) (known bool, err error) 
 		return true, nil
 	}
 	err = r.db.Reader().QueryRowContext(ctx, `SELECT file = ? AND (mark = ? OR ? IN (mark, mark_before)) FROM outlog_relay WHERE name = 'main'`,
-		fileID(r.db.Path()), anyMark, mark).Scan(&known)
+		platform.FileID(r.db.Path()), anyMark, mark).Scan(&known)
 	return known, err
 }
 
@@ -57,7 +58,7 @@ func (r *Relay) claimStream(ctx context.Context, t Tail) (done bool, err error) 
 
 func setMark(ctx context.Context, db *store.DB, tx *store.Tx, mark, before string) error {
 	_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET file = ?, mark = ?, mark_before = ? WHERE name = 'main'`,
-		fileID(db.Path()), mark, before)
+		platform.FileID(db.Path()), mark, before)
 	return err
 }
 

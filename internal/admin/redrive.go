@@ -147,7 +147,7 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 	n, err := b.run(ctx, db, found.events)
 	if err == nil && len(found.rows) > 0 {
 		var rows int64
-		rows, err = eachRow(found.rows, func(id string) (int64, error) { return intake.Redrive(ctx, db, id) })
+		rows, err = intake.RedriveRows(ctx, db, found.rows, "")
 		n += int(rows)
 	}
 	if err != nil {
@@ -236,7 +236,7 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 	}}.run(ctx, db, found.events)
 	if err == nil && len(found.rows) > 0 {
 		var rows int64
-		rows, err = eachRow(found.rows, func(id string) (int64, error) { return intake.Discard(ctx, db, id, reason) })
+		rows, err = intake.DiscardRows(ctx, db, found.rows, reason)
 		n += int(rows)
 	}
 	if err != nil {

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 
 	"outlog/internal/intake"
 	"outlog/store"
@@ -28,16 +27,4 @@ func FindRow(ctx context.Context, db *store.DB, id string) (h intake.Held, found
 		return h, false, err
 	}
 	return intake.FindHeld(ctx, db, id)
-}
-
-// eachRow acts on rows one by one, and skips those that are no longer invalid.
-func eachRow(ids []string, do func(id string) (int64, error)) (done int64, err error) {
-	for _, id := range ids {
-		n, err := do(id)
-		if err != nil && !errors.Is(err, intake.ErrNotHeld) {
-			return done, err
-		}
-		done += n
-	}
-	return done, nil
 }

@@ -55,6 +55,16 @@ for i in range(int(sys.argv[3])):
 print(failed)
 `
 
+// slowCommit inserts a row, and holds the write lock long enough to be seen.
+const slowCommit = `
+import sqlite3, sys, time
+c = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)
+c.execute("begin immediate")
+c.execute("insert into outbox (aggregate_type, aggregate_id, type, payload) values ('order', 1, 'OrderPlaced', '{}')")
+time.sleep(1)
+c.execute("commit")
+`
+
 // TestApplicationIsNotDisturbed: transactions that read and then write succeed, although
 // taken rows are removed meanwhile.
 func TestApplicationIsNotDisturbed(t *testing.T) {
@@ -74,7 +84,8 @@ func TestApplicationIsNotDisturbed(t *testing.T) {
 			failed := r.python(deferred, c.timeout, transactions)
 			require.Equal(t, "0", failed, "transactions that failed, of %d", transactions)
 			t.Log("rows removed meanwhile:", in.Status().Removed) // few where the machine is busy
-			r.eventually(func() bool { return in.Status().Removed == transactions-1 }, "all rows but the newest are taken and removed")
+			r.python(slowCommit)                                  // the last fast one may not have been seen under its lock
+			r.eventually(func() bool { return in.Status().Removed == transactions }, "all rows but the newest are taken and removed")
 		})
 	}
 }
@@ -96,9 +107,11 @@ func TestOldSQLite(t *testing.T) {
 		return string(out)
 	}
 	const insert = `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 1, 'OrderPlaced', '{}');`
-	old(ddl + insert + insert)
+	old(ddl + insert)
 	in := r.intake(intake.Options{})
 	r.run(in)
+	r.eventually(func() bool { return in.Status().Taken == 1 }, "the first row is imported")
+	old(insert)
 	r.eventually(func() bool { return in.Status().Removed == 1 }, "the older row is removed")
 	require.Equal(t, "ok\n", old(insert+"PRAGMA integrity_check;"))
 	r.eventually(func() bool { return in.Status().Taken == 3 }, "the next row is taken")

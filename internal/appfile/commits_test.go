@@ -20,7 +20,7 @@ func TestEveryCommitIsRead(t *testing.T) {
 			r := newRig(t)
 			r.exec("PRAGMA journal_mode = " + mode)
 			r.exec("PRAGMA synchronous = full")
-			in := r.intake(intake.Options{Keep: true})
+			in := r.intake(intake.Options{Remove: new(false)})
 			r.run(in)
 			var lags []time.Duration
 			for i := range int64(60) {
@@ -40,7 +40,7 @@ func TestEveryCommitIsRead(t *testing.T) {
 	}
 }
 
-// TestReadIsSynced: rows are returned only when the application's commit is on the disk,
+// TestReadIsSynced: rows are imported only when the application's commit is on the disk,
 // whether or not the application synced it.
 func TestReadIsSynced(t *testing.T) {
 	for mode, want := range map[string][]string{"wal": {"app.db", "app.db-wal", "."}, "delete": {"app.db", "."}, "persist": {"app.db", "app.db-journal", "."}} {
@@ -49,10 +49,10 @@ func TestReadIsSynced(t *testing.T) {
 			r.exec("PRAGMA journal_mode = " + mode)
 			r.order(1, `{}`)
 			synced := appfile.RecordSyncs(t)
-			f := r.file(appfile.Options{})
-			b, err := f.Read(t.Context(), intake.Place{})
-			require.NoError(t, err)
-			require.Len(t, b.Rows, 1)
+			in := r.intake(intake.Options{Remove: new(false)})
+			stop := r.run(in)
+			r.eventually(func() bool { return in.Status().Taken == 1 }, "the row is imported")
+			stop()
 			var names []string
 			for _, name := range synced() {
 				relative, err := filepath.Rel(filepath.Dir(r.path), name)
@@ -60,7 +60,6 @@ func TestReadIsSynced(t *testing.T) {
 				names = append(names, relative)
 			}
 			require.Equal(t, want, names)
-			require.NoError(t, f.Close())
 		})
 	}
 }

@@ -13,28 +13,32 @@ import (
 	"time"
 
 	"modernc.org/sqlite"
-	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/intake"
 	"outlog/internal/platform"
-	"outlog/store"
 )
 
 // File is the outbox table of an application's SQLite file. It serves one goroutine.
 type File struct {
 	opts    Options
 	handles handles
-	notices *notices
+	notices *notices // nil before the first Follow, and
+	blind   bool     // while the system gives none
 
-	db     *sql.DB // nil while no connection is open
-	conn   *sql.Conn
-	table  *table
-	schema int64 // PRAGMA schema_version when table was checked
+	db       *sql.DB // nil while no connection is open
+	conn     *sql.Conn
+	mode     string
+	opened   look      // the state of the files before the connection was opened
+	used     time.Time // when it was last used
+	table    *table
+	schema   int64 // PRAGMA schema_version when table was checked
+	isWAL    bool
+	appWrote time.Time // when the files were last changed by another program
+	ownWrite stamp     // what the last removal left behind
 
-	// The state of the file before the last read, and before the connection for that
-	// read was opened. While the file matches either, it has no new rows.
+	// The state of the files before the last Follow, and before the connection for it was
+	// opened. While they match either, the table has no new rows.
 	seen, before look
-	changed      time.Time // when it last changed
+	noticed      time.Time // when there was last a reason to expect a commit
 }
 
 // New returns the source for a file. It does no I/O.
@@ -43,100 +47,24 @@ func New(o Options) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &File{opts: o, handles: handles{path: o.Path, unclaimed: o.Trim}}, nil
+	return &File{opts: o, handles: handles{name: o.Path, path: o.Path, unclaimed: o.Trim}}, nil
 }
 
 // Name returns the file's path.
 func (f *File) Name() string { return f.opts.Path }
 
-// Bounds of a read. They limit memory use, and how long the read keeps the
-// application's -wal from being reset.
-const (
-	maxRows  = 500
-	maxBytes = 8 << 20
-)
+// Sync makes the rows that were read durable. The application may not have synced its commit,
+// and an event must not be delivered if a power cut can still undo its order.
+func (f *File) Sync() error { return f.handles.sync() }
 
-// Read returns the rows after a place, synced to the disk.
-func (f *File) Read(ctx context.Context, after intake.Place) (b intake.Batch, err error) {
-	if err := f.attach(ctx); err != nil {
-		return b, errors.Join(err, f.detach())
-	}
-	f.seen = f.handles.look()
-	f.changed = time.Now()
-	if b, err = f.read(ctx, after); err == nil && len(b.Rows) > 0 {
-		err = f.handles.sync()
-	}
-	if err != nil {
-		return intake.Batch{}, errors.Join(fmt.Errorf("read %s: %w", f.opts.Path, err), f.detach())
-	}
-	return b, nil
-}
-
-func (f *File) read(ctx context.Context, after intake.Place) (b intake.Batch, err error) {
-	ctx = context.WithoutCancel(ctx)    // the read is short, and each statement that can be cancelled costs goroutines
-	tx, err := f.conn.BeginTx(ctx, nil) // one snapshot
-	if err != nil {
-		return b, err
-	}
-	defer func() { err = errors.Join(err, tx.Rollback()) }()
-	if after.Number > 0 {
-		r, found, err := f.find(ctx, tx, after.Number)
-		if err != nil {
-			return b, err
-		}
-		if !found || r.Key != after.Key {
-			b.Again = fmt.Sprintf("row %d, the last one taken, is gone or another one: the table was emptied or rebuilt, or the file restored or replaced", after.Number)
-			after = intake.Place{}
-		}
-	}
-	var last sql.Null[int64]
-	if err := tx.QueryRowContext(ctx, `SELECT max(`+f.table.id+`) FROM `+f.table.name).Scan(&last); err != nil {
-		return b, err
-	}
-	b.Last = last.V
-	if b.Last <= after.Number {
-		return b, nil
-	}
-	rows, err := tx.QueryContext(ctx, `SELECT `+f.table.columns+` FROM `+f.table.name+` WHERE `+f.table.id+` > ? ORDER BY `+f.table.id, after.Number)
-	if err != nil {
-		return b, err
-	}
-	defer rows.Close()
-	for size := 0; size < maxBytes && len(b.Rows) < maxRows && rows.Next(); {
-		r, err := scanRow(rows.Scan)
-		if err != nil {
-			return b, err
-		}
-		b.Rows = append(b.Rows, r)
-		size += len(r.Event.Payload)
-	}
-	return b, rows.Err()
-}
-
-// Find returns the row at a place, if it still has its key.
-func (f *File) Find(ctx context.Context, p intake.Place) (r intake.Row, found bool, err error) {
-	if err := f.attach(ctx); err != nil {
-		return r, false, errors.Join(err, f.detach())
-	}
-	r, found, err = f.find(ctx, f.conn, p.Number)
-	return r, found && r.Key == p.Key, err
-}
-
-func (f *File) find(ctx context.Context, q store.Querier, number int64) (r intake.Row, found bool, err error) {
-	r, err = scanRow(q.QueryRowContext(ctx, `SELECT `+f.table.columns+` FROM `+f.table.name+` WHERE `+f.table.id+` = ?`, number).Scan)
-	if errors.Is(err, sql.ErrNoRows) {
-		return r, false, nil
-	}
-	return r, err == nil, err
-}
-
-// attach opens a connection, unless one is already open to the file that is now at the path.
-func (f *File) attach(ctx context.Context) error {
+// locate opens the handles of the file that the path now leads to, unless they are open.
+func (f *File) locate() error {
 	info, err := os.Stat(f.opts.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		f.seen, f.before = look{}, look{}
-		return absent("there is no file %s; the application creates it", f.opts.Path)
+		err := f.shut()
+		f.handles.release()
+		return errors.Join(absent("there is no file %s; the application creates it", f.opts.Path), err)
 	case err != nil:
 		return err
 	case info.IsDir():
@@ -144,38 +72,74 @@ func (f *File) attach(ctx context.Context) error {
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("%w: %s", ErrNoDatabase, f.opts.Path)
 	case f.db != nil && f.handles.same(info):
-		return f.judge(ctx)
+		return nil
 	}
-	if err := f.detach(); err != nil {
+	if err := f.shut(); err != nil {
 		return err
 	}
-	if on := platform.FileSystemOf(filepath.Dir(f.opts.Path)); on.Network && !f.opts.AllowNetworkFS {
+	path := platform.Resolve(f.opts.Path)
+	if on := platform.FileSystemOf(filepath.Dir(path)); on.Network && !f.opts.AllowNetworkFS {
 		return fmt.Errorf("%w (%s): %s; put it on a disk of this machine, or set allow_network_fs if no other machine opens it", ErrNetworkFS, on.Name, f.opts.Path)
 	}
-	if !f.handles.same(info) && platform.IsMount(f.opts.Path) {
+	if !f.handles.same(info) && platform.IsMount(path) {
 		return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too", ErrMounted, f.opts.Path)
 	}
-	if err := mayRead(f.opts.Path, info); err != nil {
+	if err := mayRead(path, info); err != nil {
 		return err
 	}
-	if err := f.handles.open(info); err != nil {
-		return err
+	return f.handles.open(path, info)
+}
+
+// Modes of a connection.
+const (
+	// readOnly cannot damage the file, whatever locks the application uses: it neither plays
+	// back a journal nor moves the -wal into the file.
+	readOnly = "ro"
+	// atRest is readOnly for a file in WAL mode that no program has open. It creates no -wal and
+	// no -shm, which only a writing connection could remove again. It takes no locks, so a read
+	// counts only if the files have not changed since the connection was opened.
+	atRest    = "ro&immutable=1"
+	readWrite = "rw"
+)
+
+// restTime is how old the file's last change must be for atRest. It exceeds the resolution of file
+// times, so that a further change gives another time.
+const restTime = 20 * time.Millisecond
+
+// readMode chooses the mode for reading the located file.
+func (f *File) readMode() string {
+	h := &f.handles
+	closed := func() bool {
+		_, err := os.Stat(h.path + "-wal")
+		return f.db == nil && errors.Is(err, fs.ErrNotExist) && h.isWAL()
 	}
-	f.before, f.handles.attached = f.handles.look(), true
+	if closed() && !h.stamp().restsFor(restTime) && !h.proven() {
+		time.Sleep(restTime)
+	}
+	if closed() && h.stamp().restsFor(restTime) {
+		return atRest
+	}
+	return readOnly
+}
+
+// readTimeout is how long a read waits for a lock.
+const readTimeout = time.Second
+
+// connect opens the connection to the located file, unless it is open.
+func (f *File) connect(ctx context.Context, mode string) (err error) {
+	if f.used = time.Now(); f.db != nil {
+		return nil
+	}
+	f.opened, f.mode = f.handles.look(), mode
 	_, _ = sqlite.OFDLocking(true) // as the log's own database; it is one setting of the process
-	dsn := "file:" + (&url.URL{Path: uriPath(f.opts.Path)}).EscapedPath() + "?mode=rw&_pragma=query_only(1)&_pragma=wal_autocheckpoint(0)" +
-		fmt.Sprintf("&_pragma=busy_timeout(%d)", readTimeout.Milliseconds())
+	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
+		(&url.URL{Path: uriPath(f.handles.path)}).EscapedPath(), mode, readTimeout.Milliseconds())
 	if f.db, err = sql.Open("sqlite", dsn); err != nil {
 		return err
 	}
 	f.db.SetMaxOpenConns(1)
-	if f.conn, err = f.db.Conn(ctx); err == nil {
-		err = f.judge(ctx)
-	}
-	switch store.Code(err) & 0xff {
-	case sqlite3.SQLITE_NOTADB:
-		return fmt.Errorf("%w, or an encrypted one: %s", ErrNoDatabase, f.opts.Path)
-	}
+	f.handles.connected = true
+	f.conn, err = f.db.Conn(ctx)
 	return err
 }
 
@@ -186,44 +150,57 @@ func uriPath(path string) string {
 	return path
 }
 
-// judge checks the table again if the schema has changed.
-func (f *File) judge(ctx context.Context) error {
-	var version int64
-	if err := f.conn.QueryRowContext(ctx, `PRAGMA schema_version`).Scan(&version); err != nil {
-		return err
-	}
-	if f.table != nil && version == f.schema {
-		return nil
-	}
-	t, err := judge(ctx, f.conn, f.opts)
-	if err == nil {
-		f.table, f.schema = t, version
-	}
-	return err
-}
-
-// detach closes the connection. If it is the last one, SQLite puts the commits of the
-// -wal into the file and removes it, as the application's own last close would have.
-func (f *File) detach() error {
-	var err error
+// shut closes the connection.
+func (f *File) shut() (err error) {
 	if f.conn != nil {
 		err = f.conn.Close()
 	}
 	if f.db != nil {
 		err = errors.Join(err, f.db.Close())
 	}
-	f.conn, f.db, f.table, f.handles.attached = nil, nil, nil, false
+	f.conn, f.db, f.table = nil, nil, nil
+	f.handles.connected, f.handles.indexed = false, false
 	f.handles.closeIndex() // not before: the system would drop the connection's locks
 	return err
+}
+
+// write runs do on a connection that may write. The caller has proof of the default locks.
+func (f *File) write(ctx context.Context, do func() error) error {
+	if err := errors.Join(f.shut(), f.handles.foreign()); err != nil {
+		return err
+	}
+	err := f.connect(ctx, readWrite)
+	if err == nil {
+		err = do()
+	}
+	err = errors.Join(err, f.shut())
+	f.handles.proof.stamp = f.handles.stamp()
+	return err
+}
+
+// detach closes the connection. While it was open, the application's last close could not move
+// the commits of the -wal into the file and remove it. So detach does that in its place, if it
+// has proof of the default locks and no other program is connected.
+func (f *File) detach() error {
+	if f.conn == nil || f.mode == atRest || !f.isWAL || !f.handles.proven() {
+		return f.shut()
+	}
+	if err := f.shut(); err != nil {
+		return err
+	}
+	if info, err := os.Stat(f.handles.path); err != nil || !f.handles.same(info) || f.handles.othersConnected() {
+		return nil
+	}
+	return unlessBusy(f.write(context.Background(), func() error {
+		return f.conn.QueryRowContext(context.Background(), `PRAGMA schema_version`).Scan(new(int64))
+	}))
 }
 
 // Close releases the file.
 func (f *File) Close() error {
 	err := f.detach()
 	f.handles.release()
-	if f.notices != nil {
-		f.notices.close()
-		f.notices = nil
-	}
+	f.notices.close()
+	f.notices = nil
 	return err
 }

@@ -44,7 +44,7 @@ func TestRemovesOnlyWhatWasTaken(t *testing.T) {
 		r.order(1, fmt.Sprint(i))
 	}
 	r.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
-	b, err := f.Read(t.Context(), intake.Place{})
+	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
 	r.exec(`DELETE FROM outbox`)
 	r.exec(`DELETE FROM sqlite_sequence`)
@@ -54,10 +54,10 @@ func TestRemovesOnlyWhatWasTaken(t *testing.T) {
 	r.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
 	places := make([]intake.Place, len(b.Rows))
 	for i := range places {
-		places[i] = b.Rows[i].Place
+		places[i] = b.Rows[i].Place()
 	}
-	n, err := f.Remove(t.Context(), places)
+	n, done, err := f.Remove(t.Context(), places)
 	require.NoError(t, err)
-	require.Zero(t, n)
+	require.Equal(t, []int{0, 4}, []int{n, done})
 	require.NoError(t, f.Close())
 }

@@ -7,38 +7,68 @@ import (
 	"time"
 )
 
+// stamp changes with each write to the file or its -wal. An empty -wal counts as none, because
+// every reader creates one.
+type stamp struct{ size, modified, walSize, walModified int64 }
+
+func stampOf(path string) (s stamp) {
+	if info, err := os.Stat(path); err == nil {
+		s.size, s.modified = info.Size(), info.ModTime().UnixNano()
+	}
+	if info, err := os.Stat(path + "-wal"); err == nil && info.Size() > 0 {
+		s.walSize, s.walModified = info.Size(), info.ModTime().UnixNano()
+	}
+	return s
+}
+
+// latest returns the time of the last write.
+func (s stamp) latest() time.Time { return time.Unix(0, max(s.modified, s.walModified)) }
+
+// restsFor reports whether the last write is older than d. A time without a fraction is from a
+// file system that counts in steps of up to two seconds.
+func (s stamp) restsFor(d time.Duration) bool {
+	if s.latest().Nanosecond() == 0 {
+		d += 2 * time.Second
+	}
+	return time.Since(s.latest()).Abs() > d
+}
+
 // look holds the values that reveal, without a lock, a commit by another connection.
 type look struct {
-	size     int64
-	modified time.Time
-	counter  [4]byte  // of the database's header: changes with each commit to a rollback journal
-	index    [48]byte // the head of -shm: changes with each commit to a write-ahead log
+	stamp
+	counter   [4]byte  // of the database's header: changes with each commit to a rollback journal
+	index     [48]byte // the head of -shm: changes with each commit to a write-ahead log
+	elsewhere bool     // the name leads to another file than the open one
 }
 
 // handles are descriptors of the file and its -shm. SQLite has locks on both, which the
 // system may drop when any descriptor of them is closed: so none is closed while a
 // connection is open.
 type handles struct {
-	path      string
-	unclaimed bool     // another process may have the claim
-	attached  bool     // a connection is open
+	name      string // as configured
+	path      string // after symbolic links; SQLite's other files are next to this one
+	unclaimed bool   // another process may have the claim
+	connected bool   // a connection is open,
+	indexed   bool   // and has checked or rebuilt -shm
+
 	file      *os.File // claimed for this process, unless unclaimed
 	fileInfo  fs.FileInfo
 	index     *os.File
 	indexInfo fs.FileInfo
+	proof     proof
 }
 
 // open opens the file that info describes, and claims it for this process.
-func (h *handles) open(info fs.FileInfo) error {
-	if h.same(info) {
+func (h *handles) open(path string, info fs.FileInfo) error {
+	if h.path = path; h.same(info) {
 		return nil
 	}
 	h.release()
 	open := openClaimed
 	if h.unclaimed {
-		open = os.Open
+		open = openMarked
 	}
-	file, err := open(h.path)
+	file, err := open(path)
 	if err != nil {
 		return err
 	}
@@ -53,30 +83,54 @@ func (h *handles) open(info fs.FileInfo) error {
 // same reports whether info describes the open file.
 func (h *handles) same(info fs.FileInfo) bool { return h.file != nil && os.SameFile(h.fileInfo, info) }
 
-// look reads the current state of the files. An unreadable file gives empty values.
+func (h *handles) stamp() stamp { return stampOf(h.path) }
+
+// isWAL reports whether the file's header says that it has a write-ahead log.
+func (h *handles) isWAL() bool {
+	var version [1]byte
+	_, _ = h.file.ReadAt(version[:], 18)
+	return version[0] == 2
+}
+
+// look reads the current state of the files, and collects proof of the default locks. An
+// unreadable file gives empty values.
 func (h *handles) look() (l look) {
-	if info, err := os.Stat(h.path); err == nil {
-		l.size, l.modified = info.Size(), info.ModTime()
+	if info, err := os.Stat(h.name); err == nil {
+		l.elsewhere = !h.same(info)
 	}
 	if h.file != nil {
 		_, _ = h.file.ReadAt(l.counter[:], 24)
 	}
+	index := h.readIndex()
+	copy(l.index[:], index[:])
+	witnessed := h.witness(index) // first: the stamp must include the change that was witnessed
+	if l.stamp = h.stamp(); witnessed {
+		h.proof.stamp = l.stamp
+	}
+	return l
+}
+
+// indexHead is the start of -shm: its header twice, and the progress of checkpoints.
+type indexHead [100]byte
+
+// readIndex returns the start of -shm, zeros if there is none.
+func (h *handles) readIndex() (head indexHead) {
 	info, err := os.Stat(h.path + "-shm")
 	if err != nil {
-		return l
+		return head
 	}
-	if h.index != nil && !h.attached && !os.SameFile(h.indexInfo, info) {
+	if h.index != nil && !h.connected && !os.SameFile(h.indexInfo, info) {
 		h.closeIndex()
 	}
 	if h.index == nil {
 		if h.index, err = os.OpenFile(h.path+"-shm", os.O_RDWR, 0); err != nil {
 			h.index = nil
-			return l
+			return head
 		}
 		h.indexInfo = info
 	}
-	_, _ = h.index.ReadAt(l.index[:], 0)
-	return l
+	_, _ = h.index.ReadAt(head[:], 0)
+	return head
 }
 
 func (h *handles) closeIndex() {
@@ -86,17 +140,16 @@ func (h *handles) closeIndex() {
 	h.index, h.indexInfo = nil, nil
 }
 
-// release closes all and gives the claim up.
+// release closes all, gives the claim up, and forgets the proof.
 func (h *handles) release() {
 	h.closeIndex()
 	if h.file != nil {
 		_ = h.file.Close()
 	}
-	h.file, h.fileInfo = nil, nil
+	h.file, h.fileInfo, h.proof = nil, nil, proof{}
 }
 
-// sync makes the rows that were read durable. The application may not have synced its
-// commit, and an event must not be delivered if a power cut can still undo its order.
+// sync puts the file, its -wal or -journal, and their names on the disk.
 func (h *handles) sync() error {
 	if err := syncs.data(h.file); err != nil {
 		return err

@@ -5,16 +5,45 @@ package appfile
 import (
 	"encoding/binary"
 	"io"
+	"os"
 
 	"golang.org/x/sys/unix"
 )
 
+// seesLocks says that writeLocked works on this system.
+const seesLocks = true
+
 // removesWithWAL says that holdReaders works on this system.
 const removesWithWAL = true
 
-// Bytes of -shm that SQLite locks: the five read marks to read, and one for as long as a
-// connection is open.
-const readMarks, readMarkCount, connected = 123, 5, 128
+// Bytes of -shm that SQLite locks: two to write and to checkpoint, five read marks to read, and
+// one for as long as a connection is open.
+const writing, writingCount, readMarks, readMarkCount, connected = 120, 2, 123, 5, 128
+
+// Bytes of the database file that SQLite locks exclusively to write with a rollback journal.
+// Readers lock some of them too, but never exclusively.
+const lockBytes, lockByteCount = 0x40000000, 512
+
+// isHeld reports whether another owner has a lock on a range that excludes one of this kind.
+func isHeld(f *os.File, command int, kind int16, start, count int64) bool {
+	l := unix.Flock_t{Type: kind, Whence: io.SeekStart, Start: start, Len: count}
+	return f != nil && unix.FcntlFlock(f.Fd(), command, &l) == nil && l.Type != unix.F_UNLCK
+}
+
+// writeLocked reports whether another connection is writing with SQLite's default locks.
+func (h *handles) writeLocked() bool {
+	return isHeld(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) || isHeld(h.index, getLock, unix.F_RDLCK, writing, writingCount)
+}
+
+// othersConnected reports whether another connection has -shm open.
+func (h *handles) othersConnected() bool {
+	command := unix.F_GETLK // ignores this process, whose connection holds the same lock
+	if !h.connected {
+		h.readIndex()
+		command = getLock
+	}
+	return isHeld(h.index, command, unix.F_WRLCK, connected, 1)
+}
 
 // Numbers in -shm: frames of the write-ahead log, and how many of them are in the database
 // file.
@@ -33,12 +62,7 @@ func (h *handles) losesReaders() bool {
 	if _, err := h.index.ReadAt(b[:], 0); err != nil {
 		return true
 	}
-	if binary.NativeEndian.Uint32(b[frames:]) != binary.NativeEndian.Uint32(b[framesInFile:]) {
-		return false
-	}
-	l := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: connected, Len: 1}
-	err := unix.FcntlFlock(h.index.Fd(), unix.F_GETLK, &l)
-	return err != nil || l.Type != unix.F_UNLCK
+	return binary.NativeEndian.Uint32(b[frames:]) == binary.NativeEndian.Uint32(b[framesInFile:]) && h.othersConnected()
 }
 
 func (h *handles) admitReaders() { h.lockReadMarks(unix.F_UNLCK) }

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/appfile"
-	"outlog/internal/intake"
 )
 
 // TestMountOfTheFileAlone: a file whose -wal is out of sight is refused, and mounted with its
@@ -21,7 +20,7 @@ func TestMountOfTheFileAlone(t *testing.T) {
 		f, err := appfile.New(appfile.Options{Path: path})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, f.Close()) }()
-		b, err := f.Read(t.Context(), intake.Place{})
+		b, err := f.Read(t.Context(), 1)
 		if err == nil {
 			require.Len(t, b.Rows, 1)
 		}

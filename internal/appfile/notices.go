@@ -1,68 +1,119 @@
 package appfile
 
 import (
-	"log/slog"
+	"io/fs"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"github.com/fsnotify/fsnotify"
 )
 
-// notices delivers the operating system's notifications of writes to the file, its
-// -wal or its -journal.
+// watcher receives the operating system's notifications for all files of the process. There is
+// one, because a user may have only 128 on Linux.
+var watcher struct {
+	sync.Mutex
+	*fsnotify.Watcher // nil while there is no subscriber
+	ended             chan struct{}
+	subscribers       []*notices
+}
+
+// notices delivers the notifications of writes to a file, its -wal or its -journal.
 type notices struct {
-	written chan struct{} // capacity 1
-	blind   bool          // the system gives no notifications
-	watcher *fsnotify.Watcher
-	ended   chan struct{}
+	path    string
+	folder  fs.FileInfo           // that is watched
+	written chan struct{}         // capacity 1
+	closed  atomic.Pointer[stamp] // the files when a closing connection last removed -shm
 }
 
-// watch subscribes to notifications. If that fails, the file must be polled more often.
-func watch(path string, log *slog.Logger) *notices {
-	n := &notices{written: make(chan struct{}, 1), ended: make(chan struct{})}
-	w, err := fsnotify.NewWatcher()
-	if err == nil {
-		if err = w.Add(filepath.Dir(path)); err != nil {
-			_ = w.Close()
-		}
-	}
+// watch subscribes to the notifications for a file.
+func watch(path string) (*notices, error) {
+	folder, err := os.Stat(filepath.Dir(path))
 	if err != nil {
-		log.Info("the system gives no notice of changes to the application's file; it is looked at every 20 ms", "error", err)
-		n.blind = true
-		close(n.ended)
-		return n
+		return nil, err
 	}
-	n.watcher = w
-	go n.run(path)
-	return n
+	n := &notices{path: path, folder: folder, written: make(chan struct{}, 1)}
+	watcher.Lock()
+	if watcher.Watcher == nil {
+		if watcher.Watcher, err = fsnotify.NewWatcher(); err != nil {
+			watcher.Unlock()
+			return nil, err
+		}
+		watcher.ended = make(chan struct{})
+		go dispatch(watcher.Watcher, watcher.ended)
+	}
+	watcher.subscribers = append(watcher.subscribers, n)
+	err = watcher.Add(filepath.Dir(path))
+	watcher.Unlock()
+	if err != nil {
+		n.close()
+		return nil, err
+	}
+	return n, nil
 }
 
-func (n *notices) run(path string) {
-	defer close(n.ended)
+// dispatch passes each notification to the subscribers that it concerns.
+func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
+	defer close(ended)
 	for {
+		var e fsnotify.Event
+		var ok bool
 		select {
-		case e, ok := <-n.watcher.Events:
-			if !ok {
-				return
-			}
-			if !strings.HasPrefix(e.Name, path) {
-				continue
-			}
-		case _, ok := <-n.watcher.Errors: // notifications were lost: check the file
-			if !ok {
-				return
-			}
+		case e, ok = <-w.Events:
+		case _, ok = <-w.Errors: // notifications were lost, so all subscribers check their files
 		}
-		select {
-		case n.written <- struct{}{}:
-		default:
+		if !ok {
+			return
 		}
+		watcher.Lock()
+		for _, n := range watcher.subscribers {
+			n.receive(e)
+		}
+		watcher.Unlock()
 	}
 }
 
-func (n *notices) close() {
-	if n.watcher != nil {
-		_ = n.watcher.Close()
+func (n *notices) receive(e fsnotify.Event) {
+	if e.Name != "" && !strings.HasPrefix(e.Name, n.path) && e.Name != filepath.Dir(n.path) {
+		return
 	}
-	<-n.ended
+	if e.Name == n.path+"-shm" && e.Has(fsnotify.Remove) {
+		s := stampOf(n.path)
+		s.walSize, s.walModified = 0, 0 // the same connection removes the -wal next
+		n.closed.Store(&s)
+	}
+	select {
+	case n.written <- struct{}{}:
+	default:
+	}
+}
+
+// current reports whether the watched folder is still the one that holds path.
+func (n *notices) current(path string) bool {
+	folder, err := os.Stat(filepath.Dir(path))
+	return n != nil && n.path == path && err == nil && os.SameFile(folder, n.folder)
+}
+
+// close ends the subscription, and the watcher with its last one. n may be nil.
+func (n *notices) close() {
+	if n == nil {
+		return
+	}
+	watcher.Lock()
+	w, ended := watcher.Watcher, watcher.ended
+	watcher.subscribers = slices.DeleteFunc(watcher.subscribers, func(other *notices) bool { return other == n })
+	last := len(watcher.subscribers) == 0
+	if last {
+		watcher.Watcher = nil
+	} else if !slices.ContainsFunc(watcher.subscribers, func(other *notices) bool { return filepath.Dir(other.path) == filepath.Dir(n.path) }) {
+		_ = w.Remove(filepath.Dir(n.path)) // fails if the folder is gone
+	}
+	watcher.Unlock()
+	if last {
+		_ = w.Close()
+		<-ended
+	}
 }

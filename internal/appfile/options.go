@@ -7,24 +7,28 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"outlog/internal/platform"
 )
 
 // Options configures a File. The zero value of each field but Path is its default.
 type Options struct {
-	// Path is the application's SQLite file. It need not exist yet. Required.
+	// Path is the application's SQLite file. It need not exist yet. Symbolic links in it are
+	// followed at each read. Required.
 	Path string
 	// Table is the name of the outbox table. Empty: DefaultTable.
 	Table string
 	// Columns names the table's columns where they have other names than those of
-	// `outlog init`: for example aggregate_id: order_id.
+	// `outlog init`: for example aggregate_id: order_id. A value in single quotes is a
+	// constant: aggregate_type: 'order'.
 	Columns map[string]string
 	// AllowNetworkFS allows a file on a network file system. Default:
 	// refuse it.
 	AllowNetworkFS bool
 	// Trim is for a command that runs alongside the intake process. The command does not
-	// claim the file, and Remove waits for its turn instead of skipping rows. Default: off.
+	// claim the file, and Remove waits for its turn like any other writer. It needs no proof
+	// of SQLite's default locks, because an operator has asked for it. Default: off.
 	Trim bool
 	// Logger receives the messages about the file. nil: none.
 	Logger *slog.Logger
@@ -34,12 +38,10 @@ func (o Options) withDefaults() (Options, error) {
 	if o.Path == "" {
 		return o, fmt.Errorf("%w: Path is empty", ErrInvalidOption)
 	}
-	path, err := filepath.Abs(o.Path)
-	if err != nil {
+	var err error
+	if o.Path, err = filepath.Abs(o.Path); err != nil {
 		return o, err
 	}
-	o.Path = platform.Resolve(path)
-	o.Table = cmp.Or(o.Table, DefaultTable)
 	for _, name := range slices.Sorted(maps.Keys(o.Columns)) {
 		if !slices.Contains(columnNames, name) {
 			return o, fmt.Errorf("%w: Columns has %q, must be of %v", ErrInvalidOption, name, columnNames)
@@ -49,10 +51,20 @@ func (o Options) withDefaults() (Options, error) {
 	return o, nil
 }
 
-// column returns what the table calls a column.
+func (o Options) table() string { return cmp.Or(o.Table, DefaultTable) }
+
+// column returns what the table calls a column, or a constant in quotes.
 func (o Options) column(name string) string { return cmp.Or(o.Columns[name], name) }
 
-// Dir returns the data directory of a node beside an application's file.
+// constant returns the text of a value of Options.Columns that is in single quotes.
+func constant(value string) (text string, ok bool) {
+	if len(value) < 2 || !strings.HasPrefix(value, "'") || !strings.HasSuffix(value, "'") {
+		return "", false
+	}
+	return value[1 : len(value)-1], true
+}
+
+// Dir returns the default data directory for an application's file.
 func Dir(path string) string { return platform.Resolve(path) + DirSuffix }
 
 // DirSuffix ends the name of such a directory.

@@ -4,10 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
-
-	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/intake"
 	"outlog/store"
@@ -17,43 +16,63 @@ import (
 // for its end.
 const removeRows = 100
 
+// How often a call of Remove finds that a program is reading before it gives up, and its pause
+// each time.
+const (
+	removeTries = 25
+	removePause = time.Millisecond
+)
+
+// appIdle is how long the application must not have written to count as idle.
+var appIdle = 2 * time.Second
+
+// trimTimeout is how long a trim waits for other programs.
+const trimTimeout = 10 * time.Second
+
+// Why Remove leaves rows in the table.
+var (
+	errUnproven = errors.New("outlog has not seen the application's latest change being made with SQLite's default locks, and a write could damage a file with other locks")
+	errReaders  = errors.New("another program is always reading or writing the file, as Litestream or a transaction that stays open does")
+	errSystem   = errors.New("this operating system does not show when other programs read the file")
+)
+
 // Remove deletes rows from the table, in short transactions, as long as no other process
 // reads the file. Otherwise SQLite would refuse the write of a program whose transaction
 // began with a read before the deletion committed.
-func (f *File) Remove(ctx context.Context, rows []intake.Place) (n int, err error) {
-	if err := f.attach(ctx); err != nil {
-		return 0, errors.Join(err, f.detach())
+func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done int, err error) {
+	if _, err := f.Find(ctx, nil); err != nil { // the file and its table are still there
+		return 0, 0, err
 	}
-	var mode string
-	if err := f.conn.QueryRowContext(ctx, `PRAGMA journal_mode`).Scan(&mode); err != nil {
-		return 0, err
+	f.Changed() // collects proof
+	switch {
+	case f.opts.Trim:
+	case !CanRemove(f.isWAL):
+		return 0, 0, errSystem
+	case !f.handles.proven():
+		return 0, 0, errUnproven
 	}
-	remove, timeout, synchronous := f.removeAlone, time.Duration(0), 2
-	if mode == "wal" { // the deletion need not be synced: rows that come back are recognised
-		remove, synchronous = f.removeHoldingReaders, 1
+	if s := f.handles.stamp(); s != f.ownWrite {
+		f.appWrote = s.latest()
 	}
-	if f.opts.Trim {
-		remove, timeout = f.removeInTurn, trimTimeout
-	}
-	if err := f.set(ctx, 0, timeout, synchronous); err != nil {
-		return 0, err
-	}
-	ctx = context.WithoutCancel(ctx)
-	defer func() { err = errors.Join(err, f.set(ctx, 1, readTimeout, 2)) }()
-	for tries := removeTries; len(rows) > 0 && tries > 0; tries-- {
-		chunk := rows[:min(removeRows, len(rows))]
-		removed, err := remove(ctx, chunk)
-		if unlessBusy(err) != nil {
-			return n, err
+	err = f.write(context.WithoutCancel(ctx), func() error {
+		remove, err := f.prepareRemoval(ctx)
+		for tries := removeTries; err == nil && done < len(rows); {
+			var n, examined int
+			n, examined, err = remove(context.WithoutCancel(ctx), rows[done:min(done+removeRows, len(rows))])
+			if err == nil {
+				deleted, done, err = deleted+n, done+examined, ctx.Err()
+			} else if tries--; (isBusy(err) || errors.Is(err, errReaders)) && tries > 0 && !f.opts.Trim {
+				err = nil
+				time.Sleep(removePause) // most reads are short
+			}
 		}
-		if removed == 0 { // a program reads, but most reads are short
-			time.Sleep(removePause)
-			continue
-		}
-		n += int(removed)
-		rows = rows[len(chunk):]
+		return err
+	})
+	f.ownWrite = f.handles.proof.stamp
+	if isBusy(err) {
+		err = errReaders
 	}
-	return n, nil
+	return deleted, done, err
 }
 
 // CanRemove reports whether this system shows when other programs read a file. Where it does
@@ -65,118 +84,120 @@ func CanRemove(wal bool) bool {
 	return removesWithRollback
 }
 
-// How often a call of Remove tries, and its pause after finding that a program reads.
-const (
-	removeTries = 25
-	removePause = time.Millisecond
-)
+// remover deletes rows in one transaction. It returns how many, and how many of the list it
+// has examined.
+type remover func(ctx context.Context, rows []intake.Place) (deleted, examined int, err error)
 
-// readTimeout is how long a read waits for a lock.
-const readTimeout = time.Second
-
-// set switches the connection between reading and removing.
-func (f *File) set(ctx context.Context, queryOnly int, timeout time.Duration, synchronous int) error {
-	_, err := f.conn.ExecContext(ctx, fmt.Sprintf(`PRAGMA query_only = %d; PRAGMA busy_timeout = %d; PRAGMA synchronous = %d`, queryOnly, timeout.Milliseconds(), synchronous))
-	return err
+// prepareRemoval sets the connection up for deleting, and chooses how.
+func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
+	if err := f.judge(ctx, f.conn); err != nil {
+		return nil, err
+	}
+	f.handles.readIndex() // opens it
+	remove, timeout, synchronous, checkpoint := remover(f.removeAlone), time.Duration(0), "FULL", 0
+	if f.isWAL { // the deletion need not be synced: rows that come back are recognised
+		remove, synchronous = f.removeHoldingReaders, "NORMAL"
+	}
+	if f.opts.Trim {
+		remove, timeout = f.removeInTurn, trimTimeout
+	}
+	if f.opts.Trim || f.appIsIdle() { // otherwise the application's own commits keep the -wal short
+		checkpoint = 1000 // pages, as SQLite's default
+	}
+	_, err := f.conn.ExecContext(ctx, fmt.Sprintf(`PRAGMA busy_timeout = %d; PRAGMA synchronous = %s; PRAGMA wal_autocheckpoint = %d`, timeout.Milliseconds(), synchronous, checkpoint))
+	return remove, err
 }
+
+func (f *File) appIsIdle() bool { return time.Since(f.appWrote).Abs() > appIdle }
 
 // removeHoldingReaders deletes rows from a file with a write-ahead log. It takes the
 // locks of all readers: it gets them only if no other process reads, and until it gives
 // them back SQLite makes new readers wait, whatever their busy timeout is.
-func (f *File) removeHoldingReaders(ctx context.Context, rows []intake.Place) (n int64, err error) {
+func (f *File) removeHoldingReaders(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
 	tx, err := f.conn.BeginTx(ctx, nil)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
-	defer tx.Rollback()                          // does nothing after Commit
-	query, args, err := f.removal(ctx, tx, rows) // this reads, so our own connection takes its lock
-	if err != nil || !f.handles.holdReaders() {
-		return 0, err
+	defer tx.Rollback()                              // does nothing after Commit
+	query, examined, err := f.removal(ctx, tx, rows) // this reads, so our own connection takes its lock
+	if err != nil || query == "" {
+		return 0, examined, err
+	}
+	if !f.handles.holdReaders() {
+		return 0, 0, errReaders
 	}
 	defer f.handles.admitReaders()
-	if f.handles.losesReaders() {
-		return 0, nil
+	// An idle application is very unlikely to begin in the moment without the locks, and
+	// would otherwise keep its rows until its next commit.
+	if f.handles.losesReaders() && !f.appIsIdle() {
+		return 0, 0, errReaders
 	}
-	if n, err = store.Affected(tx.ExecContext(ctx, query, args...)); err != nil {
-		return 0, errors.Join(err, tx.Rollback())
+	n, err := store.Affected(tx.ExecContext(ctx, query))
+	if err != nil {
+		return 0, 0, errors.Join(err, tx.Rollback())
 	}
-	return n, tx.Commit()
+	return int(n), examined, tx.Commit()
 }
 
 // removeAlone deletes rows from a file with a rollback journal, if no program reads it.
-func (f *File) removeAlone(ctx context.Context, rows []intake.Place) (int64, error) {
+func (f *File) removeAlone(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
 	if f.handles.othersRead() {
-		return 0, nil
+		return 0, 0, errReaders
 	}
 	return f.removeAfter(ctx, `BEGIN EXCLUSIVE`, rows)
 }
 
 // removeInTurn deletes rows as any other program would.
-func (f *File) removeInTurn(ctx context.Context, rows []intake.Place) (int64, error) {
+func (f *File) removeInTurn(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
 	return f.removeAfter(ctx, `BEGIN IMMEDIATE`, rows)
 }
 
-// trimTimeout is how long removeInTurn waits for other programs.
-const trimTimeout = 10 * time.Second
-
-func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Place) (n int64, err error) {
+func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Place) (deleted, examined int, err error) {
 	if _, err := f.conn.ExecContext(ctx, begin); err != nil {
-		return 0, err
+		return 0, 0, err
 	}
-	query, args, err := f.removal(ctx, f.conn, rows)
-	if err == nil {
-		n, err = store.Affected(f.conn.ExecContext(ctx, query, args...))
+	var n int64
+	query, examined, err := f.removal(ctx, f.conn, rows)
+	if err == nil && query != "" {
+		n, err = store.Affected(f.conn.ExecContext(ctx, query))
 	}
 	if err == nil {
 		_, err = f.conn.ExecContext(ctx, `COMMIT`)
 	}
 	if err != nil {
-		_, e := f.conn.ExecContext(ctx, `ROLLBACK`)
-		return 0, errors.Join(err, e)
+		_, _ = f.conn.ExecContext(ctx, `ROLLBACK`) // fails if SQLite has rolled back already
+		return 0, 0, err
 	}
-	return n, nil
+	return int(n), examined, nil
 }
 
-// removal is the statement that deletes rows by number and event_id, because the
-// number alone may by now belong to another row.
-func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place) (query string, args []any, err error) {
-	var exists bool
-	if err := q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM `+f.table.name+`)`).Scan(&exists); err != nil {
-		return "", nil, err
+// removal returns the statement that deletes the first rows of a list, "" if none is left. It
+// compares each row in the caller's transaction, because its number may by now belong to
+// another one.
+func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place) (query string, examined int, err error) {
+	if err := f.judge(ctx, q); err != nil {
+		return "", 0, err
 	}
-	var ids, nameless []string
-	for _, r := range rows {
-		id := fmt.Sprint(r.Number)
-		if !isContentKey(r.Key) {
-			ids, args = append(ids, id), append(args, r.Key)
-			continue
+	last := rows[len(rows)-1].Number
+	found, err := f.table.rows(ctx, q, rows[0].Number, last)
+	if err != nil {
+		return "", 0, err
+	}
+	now, size := make(map[intake.Place]bool, len(found)), 0
+	for i := range found {
+		now[found[i].Place()], size = true, size+sizeOf(&found[i])
+	}
+	if len(found) >= maxRows || size >= maxBytes {
+		last = found[len(found)-1].Number
+	}
+	var numbers []string
+	for ; examined < len(rows) && rows[examined].Number <= last; examined++ {
+		if now[rows[examined]] {
+			numbers = append(numbers, strconv.FormatInt(rows[examined].Number, 10))
 		}
-		now, found, err := f.find(ctx, q, r.Number)
-		if err != nil {
-			return "", nil, err
-		}
-		if found && now.Key == r.Key {
-			nameless = append(nameless, id)
-		}
 	}
-	var either []string // an empty list would make SQLite read the whole table
-	if len(ids) > 0 {
-		keys := strings.TrimSuffix(strings.Repeat("?,", len(args)), ",")
-		either = append(either, f.table.id+` IN (`+strings.Join(ids, ",")+`) AND `+f.table.eventID+` IN (`+keys+`)`)
+	if len(numbers) == 0 {
+		return "", examined, nil
 	}
-	if len(nameless) > 0 {
-		either = append(either, f.table.id+` IN (`+strings.Join(nameless, ",")+`)`)
-	}
-	if len(either) == 0 {
-		either = []string{"false"}
-	}
-	return `DELETE FROM ` + f.table.name + ` WHERE ` + strings.Join(either, " OR "), args, nil
-}
-
-// unlessBusy ignores the error that the file was in use: the rows are removed later.
-func unlessBusy(err error) error {
-	if store.Code(err)&0xff == sqlite3.SQLITE_BUSY {
-		return nil
-	}
-	return err
+	return `DELETE FROM ` + f.table.name + ` WHERE ` + f.table.id + ` IN (` + strings.Join(numbers, ",") + `)`, examined, nil
 }

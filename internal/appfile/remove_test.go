@@ -24,11 +24,11 @@ func TestRemovalKnowsItsRows(t *testing.T) {
 			r.exec(`UPDATE outbox SET event_id = NULL WHERE id = 1`)
 			r.order("3", "{}")
 			f := r.file(appfile.Options{Trim: trim})
-			b, err := f.Read(t.Context(), intake.Place{})
+			b, err := f.Read(t.Context(), 1)
 			require.NoError(t, err)
-			places := []intake.Place{b.Rows[0].Place, b.Rows[1].Place, b.Rows[2].Place}
-			r.exec(`UPDATE outbox SET event_id = 'another' WHERE id = 2`)
-			n, err := f.Remove(t.Context(), places)
+			places := []intake.Place{b.Rows[0].Place(), b.Rows[1].Place(), b.Rows[2].Place()}
+			r.witnessed(f, `UPDATE outbox SET event_id = 'another' WHERE id = 2`)
+			n, _, err := f.Remove(t.Context(), places)
 			require.NoError(t, err)
 			require.Equal(t, 2, n)
 			require.NoError(t, f.Close())
@@ -47,9 +47,9 @@ func TestRemovalReadsItsRowsOnly(t *testing.T) {
 	r.order("2", "{}")
 	r.exec(`UPDATE outbox SET event_id = NULL WHERE id = 2`)
 	f := r.file(appfile.Options{})
-	b, err := f.Read(t.Context(), intake.Place{})
+	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
-	named, nameless := b.Rows[0].Place, b.Rows[1].Place
+	named, nameless := b.Rows[0].Place(), b.Rows[1].Place()
 	for _, rows := range [][]intake.Place{{named}, {nameless}, {named, nameless}} {
 		plan, err := f.RemovalPlan(t.Context(), rows)
 		require.NoError(t, err)
@@ -93,10 +93,11 @@ sys.stdin.readline()
 	f := r.file(appfile.Options{})
 	remove := func() int {
 		require.True(t, said.Scan())
-		b, err := f.Read(t.Context(), intake.Place{})
+		appfile.NeverIdle(t)
+		b, err := f.Read(t.Context(), 1)
 		require.NoError(t, err)
-		n, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place})
-		require.NoError(t, err)
+		n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+		require.Equal(t, n == 0, err != nil, "it says why it has deleted nothing")
 		_, err = in.Write([]byte("\n"))
 		require.NoError(t, err)
 		return n

@@ -44,6 +44,10 @@ func newRig(t *testing.T, statements ...string) *rig {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	r.log, err = outbox.Open(t.Context(), db)
 	require.NoError(t, err)
+	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { // a target that finishes every event at once
+		_, err := tx.ExecContext(t.Context(), `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('crm', 1 << 40, 0, '["*"]', 0, 0)`)
+		return err
+	}))
 	r.connect()
 	t.Cleanup(r.disconnect)
 	r.exec("PRAGMA journal_mode = wal")
@@ -70,6 +74,16 @@ func (r *rig) exec(query string, args ...any) {
 	r.t.Helper()
 	_, err := r.app.Exec(query, args...)
 	require.NoError(r.t, err)
+}
+
+// witnessed commits a statement so that f sees the write lock.
+func (r *rig) witnessed(f *appfile.File, statement string) {
+	r.t.Helper()
+	r.exec(`BEGIN IMMEDIATE`)
+	r.exec(statement)
+	f.Changed()
+	r.exec(`COMMIT`)
+	f.Changed()
 }
 
 // order inserts an event of an aggregate.

@@ -1,15 +1,17 @@
 package appfile
 
 import (
+	"bytes"
 	"cmp"
-	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
-	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"outlog/internal/intake"
 	"outlog/outbox"
@@ -17,21 +19,23 @@ import (
 
 // scanRow makes a row of what a table's columns select.
 func scanRow(scan func(...any) error) (r intake.Row, err error) {
-	var eventID, aggregateType, aggregateID, kind, payload, length, createdAt, headers, contentType, version any
-	err = scan(&r.Number, &eventID, &aggregateType, &aggregateID, &kind, &payload, &length, &createdAt, &headers, &contentType, &version)
+	var eventID, aggregateType, aggregateID, kind, payload, createdAt, headers, contentType, version, tooLarge any
+	err = scan(&r.Number, &eventID, &aggregateType, &aggregateID, &kind, &payload, &createdAt, &headers, &contentType, &version, &tooLarge)
 	if err != nil {
 		return r, err
 	}
-	r.CreatedAt = instant(createdAt)
-	r.Event = outbox.Event{AggregateType: text(aggregateType), AggregateID: wholeNumber(text(aggregateID)), Type: text(kind),
-		ContentType: text(contentType), Payload: []byte(text(payload))}
-	r.Key = text(eventID)
-	if r.Key == "" || strings.Contains(r.Key, "randomblob(") { // an ORM wrote NULL, or the text of the default
-		r.Key = contentKey(&r)
+	if key := text(eventID); !strings.Contains(key, "randomblob(") { // an ORM may write the text of the default
+		r.Key, r.KeyText = key, idText(eventID)
 	}
+	r.IDTime, r.CreatedAt = idTime(createdAt), instant(createdAt)
+	if r.CreatedAt.IsZero() && text(createdAt) != "" {
+		r.Remark = "its created_at is in no known format, so the event has no occurred_at; write it like 2026-03-04T05:06:07Z"
+	}
+	r.Event = outbox.Event{AggregateType: text(aggregateType), AggregateID: wholeNumber(idText(aggregateID)), Type: text(kind),
+		ContentType: text(contentType), Payload: []byte(text(payload))}
 	switch {
-	case payload == nil && length != nil:
-		r.Invalid = fmt.Sprintf("the payload is %s long, the limit is %d bytes", text(length), outbox.MaxEventBytes)
+	case tooLarge != nil:
+		r.Invalid = fmt.Sprintf("%s bytes, the limit is %d", text(tooLarge), outbox.MaxEventBytes)
 	case payload == nil:
 		r.Invalid = "the payload is NULL; for an event without one write {}"
 	case text(version) != "":
@@ -43,6 +47,15 @@ func scanRow(scan func(...any) error) (r intake.Row, err error) {
 		r.Invalid = cmp.Or(r.Invalid, err.Error())
 	}
 	return r, nil
+}
+
+// idText is text for an id. Bytes that are no printable text, such as a UUID in a BLOB, are
+// written in hexadecimal.
+func idText(v any) string {
+	if b, ok := v.([]byte); ok && (!utf8.Valid(b) || bytes.ContainsFunc(b, unicode.IsControl)) {
+		return hex.EncodeToString(b)
+	}
+	return text(v)
 }
 
 // text returns a value of SQLite as text, "" for NULL. Some drivers bind every number
@@ -72,26 +85,15 @@ func wholeNumber(s string) string {
 	return s
 }
 
-// contentKey identifies a row that has no event_id by its whole content.
-func contentKey(r *intake.Row) string {
-	b, _ := json.Marshal([]any{r.Number, r.CreatedAt, r.Event.AggregateType, r.Event.AggregateID, r.Event.Type, r.Event.Payload}) // strings, bytes and times
-	sum := sha256.Sum256(b)
-	return contentKeyPrefix + hex.EncodeToString(sum[:16])
-}
-
-const contentKeyPrefix = "row-"
-
-func isContentKey(key string) bool { return strings.HasPrefix(key, contentKeyPrefix) }
-
 // parseHeaders reads a JSON object. A value that is not a string is kept as its JSON
 // text, with all digits of its numbers.
 func parseHeaders(s string) (map[string]string, error) {
-	if s == "" {
+	if s = strings.TrimSpace(s); s == "" || s == "[]" { // PHP writes an empty map as a list
 		return nil, nil
 	}
 	var values map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(s), &values); err != nil {
-		return nil, fmt.Errorf("headers are not a JSON object")
+		return nil, errors.New("headers are not a JSON object")
 	}
 	headers := make(map[string]string, len(values))
 	for name, v := range values {
@@ -102,42 +104,4 @@ func parseHeaders(s string) (map[string]string, error) {
 		headers[name] = value
 	}
 	return headers, nil
-}
-
-// layouts are how programs write a time into SQLite. Without a zone it is UTC, as that
-// of CURRENT_TIMESTAMP.
-var layouts = []string{"2006-01-02 15:04:05", time.RFC3339, "2006-01-02 15:04:05Z07:00", "2006-01-02T15:04:05", "2006-01-02 15:04:05 -07:00", "2006-01-02 15:04", "2006-01-02"}
-
-// instant parses a time in any common format. It returns the zero time if it cannot.
-func instant(v any) time.Time {
-	switch v := v.(type) {
-	case int64:
-		return epoch(float64(v))
-	case float64:
-		return epoch(v)
-	case string:
-		for _, l := range layouts {
-			if t, err := time.Parse(l, v); err == nil { // fractions of a second are accepted everywhere
-				return t.UTC()
-			}
-		}
-		if n, err := strconv.ParseFloat(v, 64); err == nil {
-			return epoch(n)
-		}
-	}
-	return time.Time{}
-}
-
-// epoch reads seconds, milliseconds or microseconds since 1970, told apart by their
-// size: each is between 1973 and 5138.
-func epoch(n float64) time.Time {
-	switch {
-	case n >= 1e8 && n < 1e11:
-		return time.UnixMicro(int64(n * 1e6)).UTC()
-	case n >= 1e11 && n < 1e14:
-		return time.UnixMicro(int64(n * 1e3)).UTC()
-	case n >= 1e14 && n < 1e17:
-		return time.UnixMicro(int64(n)).UTC()
-	}
-	return time.Time{}
 }

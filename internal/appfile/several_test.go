@@ -25,7 +25,7 @@ func TestSeveralFiles(t *testing.T) {
 	var intakes []*intake.Intake
 	for _, r := range []*rig{first, second, third} {
 		r.db, r.log = first.db, first.log
-		in := r.intake(intake.Options{Keep: true})
+		in := r.intake(intake.Options{Remove: new(false)})
 		intakes = append(intakes, in)
 		r.run(in)
 	}

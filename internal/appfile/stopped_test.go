@@ -16,7 +16,7 @@ import (
 // without -wal, and a backup that is copied over it is not undone.
 func TestBackupOverStoppedFile(t *testing.T) {
 	r := newRig(t)
-	in := r.intake(intake.Options{Keep: true})
+	in := r.intake(intake.Options{Remove: new(false)})
 	r.run(in)
 	r.order(1, `{"n":1}`)
 	r.exec(`VACUUM INTO ?`, r.path+".backup")
@@ -40,7 +40,7 @@ func TestBackupOverStoppedFile(t *testing.T) {
 
 	r.order(3, `{"n":3}`) // under a number that was taken before
 	r.eventually(func() bool { return in.Status().Taken == 52 }, "the new row is taken")
-	require.Contains(t, in.Status().Again, "the file restored")
+	require.Contains(t, in.Status().Notices[0].Text, "was restored")
 	require.Equal(t, `{"n":3}`, r.payloads()[51])
 }
 
@@ -63,6 +63,7 @@ func TestFileIsLeftAlone(t *testing.T) {
 func TestIdleFolderIsNotWritten(t *testing.T) {
 	r := newRig(t)
 	in := r.intake(intake.Options{})
+	require.NoError(t, in.Begin(t.Context()))
 	r.run(in)
 	for range 3 {
 		r.order(1, `{}`)
@@ -83,18 +84,22 @@ func TestTrimBesideARun(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			r := newRig(t)
 			r.exec("PRAGMA journal_mode = " + mode)
-			in := r.intake(intake.Options{Keep: true})
+			in := r.intake(intake.Options{Remove: new(false)})
 			r.run(in)
 			for range 700 {
 				r.order(1, `{}`)
 			}
 			r.eventually(func() bool { return in.Status().Taken == 700 }, "all rows are taken")
-			n, _, err := intake.Trim(t.Context(), r.db, r.file(appfile.Options{Trim: true}), 1000)
+			known, err := intake.KnownSources(t.Context(), r.db)
+			require.NoError(t, err)
+			file := r.file(appfile.Options{Trim: true})
+			n, err := intake.Trim(t.Context(), r.db, known[0], file)
+			require.NoError(t, file.Close())
 			require.NoError(t, err)
 			require.Equal(t, int64(699), n)
 			r.order(1, `{}`)
 			r.eventually(func() bool { return in.Status().Taken == 701 }, "the run goes on")
-			require.Empty(t, in.Status().Again, "it has found its place")
+			require.Empty(t, in.Status().Notices, "it has found its place")
 		})
 	}
 }

@@ -29,6 +29,25 @@ func openClaimed(path string) (*os.File, error) {
 	return f, nil // without such locks, every process may read
 }
 
+// markedByte is the byte that `outlog trim` locks, so that its writes prove nothing about the
+// application.
+const markedByte = claimedByte + 1
+
+// openMarked opens the file for a command that writes alongside the process with the claim.
+func openMarked(path string) (*os.File, error) {
+	f, err := os.Open(path)
+	if err == nil { // without such locks, nothing is marked
+		_ = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Whence: io.SeekStart, Start: markedByte, Len: 1})
+	}
+	return f, err
+}
+
+// marked reports whether such a command has the file open.
+func (h *handles) marked() bool { return isHeld(h.file, getLock, unix.F_WRLCK, markedByte, 1) }
+
+// getLock asks for a lock of any other open file, also in this process.
+const getLock = unix.F_OFD_GETLK
+
 func syncData(f *os.File) error { return unix.Fdatasync(int(f.Fd())) }
 
 func syncDir(f *os.File) error { return f.Sync() }
@@ -42,7 +61,5 @@ const shared, sharedCount = 0x40000002, 510
 // othersRead reports whether another program reads a file with a rollback journal. Our own
 // connection must not be reading.
 func (h *handles) othersRead() bool {
-	l := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: shared, Len: sharedCount}
-	err := unix.FcntlFlock(h.file.Fd(), unix.F_OFD_GETLK, &l)
-	return err != nil || l.Type != unix.F_UNLCK
+	return isHeld(h.file, getLock, unix.F_WRLCK, shared, sharedCount)
 }

@@ -11,6 +11,10 @@ import (
 // readers with different data directories are not told apart here.
 func openClaimed(path string) (*os.File, error) { return os.OpenFile(path, os.O_RDWR, 0) }
 
+func openMarked(path string) (*os.File, error) { return os.Open(path) }
+
+func (h *handles) marked() bool { return false }
+
 func syncData(f *os.File) error { return f.Sync() }
 
 func syncDir(f *os.File) error {

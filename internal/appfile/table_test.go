@@ -18,12 +18,11 @@ const outboxOf = `(id INTEGER PRIMARY KEY AUTOINCREMENT, aggregate_type TEXT, ag
 func TestUnfitTables(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ ddl, says string }{
-		"no AUTOINCREMENT":       {strings.Replace("CREATE TABLE outbox "+outboxOf, "AUTOINCREMENT", "/* AUTOINCREMENT */", 1), "without AUTOINCREMENT"},
-		"text key":               {strings.Replace("CREATE TABLE outbox "+outboxOf, "id INTEGER PRIMARY KEY AUTOINCREMENT", "id TEXT PRIMARY KEY", 1), "of type TEXT"},
-		"no event_id":            {strings.Replace("CREATE TABLE outbox "+outboxOf, ", event_id TEXT DEFAULT (lower(hex(randomblob(16))))", "", 1), "no column event_id"},
-		"event_id that may lack": {strings.Replace("CREATE TABLE outbox "+outboxOf, "DEFAULT (lower(hex(randomblob(16))))", "", 1), "event_id has no default"},
-		"the same event_id":      {strings.Replace("CREATE TABLE outbox "+outboxOf, "(lower(hex(randomblob(16))))", "'lower(hex(randomblob(16)))'", 1), "the same identity"},
-		"a view":                 {"CREATE VIEW outbox AS SELECT 1 AS id", "is a view"},
+		"no AUTOINCREMENT":  {strings.Replace("CREATE TABLE outbox "+outboxOf, "AUTOINCREMENT", "/* AUTOINCREMENT */", 1), "without AUTOINCREMENT"},
+		"text key":          {strings.Replace("CREATE TABLE outbox "+outboxOf, "id INTEGER PRIMARY KEY AUTOINCREMENT", "id TEXT PRIMARY KEY", 1), "of type TEXT"},
+		"no event_id":       {strings.Replace("CREATE TABLE outbox "+outboxOf, ", event_id TEXT DEFAULT (lower(hex(randomblob(16))))", "", 1), "no column event_id"},
+		"the same event_id": {strings.Replace("CREATE TABLE outbox "+outboxOf, "(lower(hex(randomblob(16))))", "'lower(hex(randomblob(16)))'", 1), "the same identity"},
+		"a view":            {"CREATE VIEW outbox AS SELECT 1 AS id", "is a view"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, c.ddl)
@@ -51,7 +50,7 @@ func TestOtherNames(t *testing.T) {
 	r := newRig(t, `CREATE TABLE "domain events" (seq INTEGER PRIMARY KEY AUTOINCREMENT, "order" INT, kind TEXT, name TEXT, body BLOB, uuid TEXT NOT NULL, meta TEXT)`)
 	o := appfile.Options{Table: "domain events", Columns: map[string]string{
 		"aggregate_id": "order", "aggregate_type": "kind", "type": "name", "payload": "body", "event_id": "uuid", "headers": "meta"}}
-	in, err := intake.New(r.db, r.log, r.file(o), intake.Options{Keep: true})
+	in, err := intake.New(r.db, r.log, r.file(o), intake.Options{Remove: new(false)})
 	require.NoError(t, err)
 	r.run(in)
 	r.exec(`INSERT INTO "domain events" ("order", kind, name, body, uuid, meta) VALUES (42, 'order', 'OrderPlaced', x'7b7d', 'u-1', '{"correlation_id":"c","n":9007199254740993}')`)
@@ -59,7 +58,7 @@ func TestOtherNames(t *testing.T) {
 	var id, headers string
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT aggregate_id, headers FROM outbox`).Scan(&id, &headers))
 	require.Equal(t, "42", id)
-	require.JSONEq(t, `{"correlation_id":"c","n":"9007199254740993"}`, headers)
+	require.JSONEq(t, `{"correlation_id":"c","n":"9007199254740993","source_event_id":"u-1","source_row":"1"}`, headers)
 
 	_, err = appfile.New(appfile.Options{Path: r.path, Columns: map[string]string{"aggregat_id": "x"}})
 	require.ErrorIs(t, err, appfile.ErrInvalidOption)
@@ -85,7 +84,7 @@ func TestWaitsForTheFile(t *testing.T) {
 	r.exec(ddl)
 	r.order(1, `{}`)
 	r.eventually(func() bool { return in.Status().Taken == 1 }, "all rows of a file that came later are new")
-	require.Equal(t, intake.Following, in.Status().State)
+	r.eventually(func() bool { return in.Status().State == intake.Following }, "it no longer waits")
 }
 
 // TestOneReaderPerFile: a second intake is refused, whatever name leads to the file and
@@ -100,11 +99,11 @@ func TestOneReaderPerFile(t *testing.T) {
 	require.NoError(t, os.Link(r.path, other))
 	f, err := appfile.New(appfile.Options{Path: other})
 	require.NoError(t, err)
-	_, err = f.Read(t.Context(), intake.Place{})
+	_, err = f.Read(t.Context(), 1)
 	require.ErrorIs(t, err, appfile.ErrOwned)
 	stop()
 	f = r.file(appfile.Options{})
-	_, err = f.Read(t.Context(), intake.Place{})
+	_, err = f.Read(t.Context(), 1)
 	require.NoError(t, err, "the first has let go")
 	require.NoError(t, f.Close())
 }

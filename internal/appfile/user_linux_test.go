@@ -1,6 +1,7 @@
 package appfile_test
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/appfile"
-	"outlog/internal/intake"
 )
 
 // TestFileOfAnotherUser: a reader that is not the file's owner leaves it alone.
@@ -23,14 +23,20 @@ func TestFileOfAnotherUser(t *testing.T) {
 	r.disconnect()
 	require.NoError(t, os.Chown(r.path, 4711, 4711))
 
-	// Root gives SQLite's files to the owner.
+	// A read of a closed file creates nothing.
+	require.Len(t, r.read(appfile.Options{}), 1)
+	require.False(t, exists(r.path+"-shm") || exists(r.path+"-wal"))
+
+	// Otherwise root gives SQLite's files to the owner.
+	require.NoError(t, os.WriteFile(r.path+"-wal", nil, 0o600))
 	f := r.file(appfile.Options{})
-	_, err := f.Read(t.Context(), intake.Place{})
+	_, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
 	info, err := os.Stat(r.path + "-shm")
 	require.NoError(t, err)
 	require.Equal(t, uint32(4711), info.Sys().(*syscall.Stat_t).Uid)
 	require.NoError(t, f.Close())
+	require.NoError(t, errors.Join(os.Remove(r.path+"-wal"), os.Remove(r.path+"-shm")))
 
 	// Another user is refused and leaves nothing.
 	for _, dir := range []string{filepath.Dir(r.path), filepath.Dir(filepath.Dir(r.path))} {
@@ -59,7 +65,7 @@ func TestReadAsAnother(t *testing.T) {
 	}
 	f, err := appfile.New(appfile.Options{Path: path})
 	require.NoError(t, err)
-	_, err = f.Read(t.Context(), intake.Place{})
+	_, err = f.Read(t.Context(), 1)
 	require.ErrorIs(t, err, appfile.ErrUser)
 	t.Log(err)
 }

@@ -49,7 +49,7 @@ type commands struct {
 	Verify     verifyCmd     `cmd:"" group:"Inspect:" help:"Check that the log, the stream and the consumers are consistent."`
 	Backup     backupCmd     `cmd:"" group:"Maintain:" help:"Copy the log, also while the service runs, and verify the copy."`
 	Prune      pruneCmd      `cmd:"" group:"Maintain:" help:"Delete old events that no consumer needs, and optionally archive them."`
-	Trim       trimCmd       `cmd:"" group:"Maintain:" help:"Delete imported rows from the application's outbox table."`
+	Trim       trimCmd       `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
 	Sites      sitesCmd      `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
 	Reconcile  reconcileCmd  `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log, or show the plan."`
 	Identity   identityCmd   `cmd:"" group:"Fleets and NATS:" help:"Choose the NATS stream that a copied database publishes to."`

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"outlog/internal/appfile"
 	"outlog/internal/intake"
@@ -17,22 +18,39 @@ type initCmd struct {
 
 // Run only prints: the application creates the table, with its own tool.
 func (c *initCmd) Run(ctx context.Context, out output) error {
+	var advice string
 	if c.DB != "" {
 		ready, err := hasOutbox(ctx, c.DB)
-		if err != nil {
+		unfit, isUnfit := errors.AsType[*appfile.TableError](err)
+		switch {
+		case isUnfit && c.For == "sql": // the migration below would fail on the name
+			advice = fmt.Sprintf("The table outbox in %s %s. So this migration creates the table %s. Set `table: %[3]s` and `remove_rows: true` in outlog.yaml, "+
+				"and insert into it directly or with a trigger on your table (docs/run.md, \"An existing table\").", c.DB, unfit.Problem, otherTable)
+		case isUnfit:
+			advice = fmt.Sprintf("The table outbox in %s %s. Give the table in this migration another name, and set `table: NAME` and `remove_rows: true` in outlog.yaml.", c.DB, unfit.Problem)
+		case err != nil:
 			return err
-		}
-		if ready {
+		case ready:
 			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n", c.DB, shellWord(c.DB))
 			return nil
 		}
 	}
 	text, err := appfile.Definition(c.For)
-	if err == nil {
-		_, err = fmt.Fprint(out.Out, text)
+	if err != nil {
+		return err
 	}
+	if advice != "" {
+		fmt.Fprintln(out.Err, printable(advice))
+		if c.For == "sql" {
+			text = strings.ReplaceAll(text, " outbox (", " "+otherTable+" (")
+		}
+	}
+	_, err = fmt.Fprint(out.Out, text)
 	return err
 }
+
+// otherTable is the name that init gives the table if the application uses outbox for one of its own.
+const otherTable = "outlog_outbox"
 
 // hasOutbox reports whether a file has a readable outbox table. A file that another
 // process has claimed counts as having one.
@@ -41,7 +59,7 @@ func hasOutbox(ctx context.Context, path string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	_, err = file.Read(ctx, intake.Place{})
+	_, err = file.Find(ctx, nil)
 	err = errors.Join(err, file.Close())
 	switch {
 	case errors.Is(err, intake.ErrAbsent):

@@ -12,9 +12,9 @@ import (
 
 // intakeCmd is about rows of an application that are not in the log.
 type intakeCmd struct {
-	List    intakeListCmd    `cmd:"" help:"List rows that cannot be events, each with its reason."`
-	Redrive intakeRedriveCmd `cmd:"" help:"Try a row again, as it is in the application's table."`
-	Discard intakeDiscardCmd `cmd:"" help:"Give up a row, so that its aggregate continues."`
+	List    intakeListCmd    `cmd:"" help:"List invalid rows, each with its reason."`
+	Redrive intakeRedriveCmd `cmd:"" help:"Try an invalid row again, as it now is in the application's table."`
+	Discard intakeDiscardCmd `cmd:"" help:"Give up an invalid row, so that its aggregate continues."`
 }
 
 type intakeListCmd struct {
@@ -54,13 +54,13 @@ type heldDocument struct {
 // oneOrAll says which rows are meant.
 type oneOrAll struct {
 	EventID string `arg:"" optional:"" help:"Event id of the row, as list shows it."`
-	All     bool   `help:"All dead rows."`
+	All     bool   `help:"All invalid rows."`
 }
 
 // Validate refuses an ambiguous selection.
 func (o *oneOrAll) Validate() error {
 	if (o.EventID == "") != o.All {
-		return errors.New("say which: an event id or --all")
+		return errors.New("give either an event id or --all")
 	}
 	return nil
 }
@@ -72,7 +72,7 @@ type intakeRedriveCmd struct {
 }
 
 func (c *intakeRedriveCmd) Run(ctx context.Context, out output) error {
-	return c.decide(ctx, out, c.jsonFlag, c.EventID, "redriven", func(db *store.DB) (int64, error) { return intake.Redrive(ctx, db, c.EventID) })
+	return c.decide(ctx, out, c.jsonFlag, c.EventID, "redriven", func(db *store.DB) (int64, error) { return intake.Redrive(asUser(ctx), db, c.EventID) })
 }
 
 type intakeDiscardCmd struct {
@@ -83,7 +83,7 @@ type intakeDiscardCmd struct {
 }
 
 func (c *intakeDiscardCmd) Run(ctx context.Context, out output) error {
-	return c.decide(ctx, out, c.jsonFlag, c.EventID, "discarded", func(db *store.DB) (int64, error) { return intake.Discard(ctx, db, c.EventID, c.Reason) })
+	return c.decide(ctx, out, c.jsonFlag, c.EventID, "discarded", func(db *store.DB) (int64, error) { return intake.Discard(asUser(ctx), db, c.EventID, c.Reason) })
 }
 
 // decide records a decision, which the running intake carries out.
@@ -107,7 +107,7 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 		return err
 	}
 	return f.write(out.Out, map[string]int64{verb: n}, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "%s: %d; a running service goes on from there\n", verb, n)
+		_, err := fmt.Fprintf(w, "%s: %d; the running service continues from there\n", verb, n)
 		return err
 	})
 }

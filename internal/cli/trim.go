@@ -2,54 +2,57 @@ package cli
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
-	"math"
+	"strings"
 
 	"outlog/internal/appfile"
 	"outlog/internal/intake"
+	runner "outlog/internal/run"
 	"outlog/store"
 )
 
-// trimCmd removes rows that `outlog run` could not, because the application is never idle.
+// trimCmd deletes the delivered rows that `outlog run` leaves in the application's table.
 type trimCmd struct {
 	dataDir
 	jsonFlag
-	Table string `placeholder:"NAME" help:"Name of the outbox table, if it is another one (outbox)."`
+	Table string `placeholder:"NAME" help:"Only trim this table (the one that outlog run reads)."`
 }
 
-// Run works whether or not a node is running.
-func (c *trimCmd) Run(ctx context.Context, out output) error {
+// Run works whether or not the service is running.
+func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	db, err := c.openWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	files, err := takenFrom(ctx, db)
+	files, err := knownFiles(ctx, db, out)
 	if err != nil {
 		return err
 	}
 	trimmed := []trimmedFile{}
-	for _, path := range files {
-		n, err := c.trim(ctx, db, path)
-		if errors.Is(err, intake.ErrAbsent) { // moved, or not there any more
-			fmt.Fprintf(out.Err, "%s: %v\n", path, err)
+	for _, k := range files {
+		if service != nil && service.RemoveRows != nil {
+			k.Keep = !*service.RemoveRows
+		}
+		n, skipped, err := c.trim(ctx, db, k, service != nil && service.AllowNetworkFS)
+		if err != nil {
+			return fmt.Errorf("%s: %d rows removed, then: %w", k.Path, n, err)
+		}
+		if skipped != "" {
+			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", printable(k.Path), printable(skipped))
 			continue
 		}
-		if err != nil {
-			return err
-		}
-		trimmed = append(trimmed, trimmedFile{path, n})
+		trimmed = append(trimmed, trimmedFile{k.Path, n})
 	}
 	if c.JSON {
 		return writeJSON(out.Out, trimDocument{trimmed})
 	}
-	if len(trimmed) == 0 {
-		fmt.Fprintln(out.Out, "no application's rows come into this log")
+	if len(files) == 0 {
+		fmt.Fprintln(out.Out, "no application's table is known to this data directory")
 	}
 	for _, f := range trimmed {
-		fmt.Fprintf(out.Out, "%s: %d rows removed\n", f.File, f.Rows)
+		fmt.Fprintf(out.Out, "%s: %d rows removed\n", printable(f.File), f.Rows)
 	}
 	return nil
 }
@@ -64,20 +67,38 @@ type trimmedFile struct {
 	Rows int64  `json:"rows"` // removed
 }
 
-// takenFrom lists the files whose rows come into a log.
-func takenFrom(ctx context.Context, db *store.DB) ([]string, error) {
-	takes, err := hasIntake(ctx, db)
-	if err != nil || !takes {
-		return nil, err
+// knownFiles lists the files whose rows a log has imported.
+func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.Known, error) {
+	if current, err := intake.Current(ctx, db); current || err != nil {
+		if err != nil {
+			return nil, err
+		}
+		return intake.KnownSources(ctx, db)
 	}
-	return store.All(ctx, db.Reader(), func(r *sql.Rows, s *string) error { return r.Scan(s) }, `SELECT name FROM intake_sources ORDER BY name`)
+	old, err := hasIntake(ctx, db)
+	if old {
+		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, and did not record which rows are delivered; start `outlog run` once, then trim again")
+	}
+	return nil, err
 }
 
-func (c *trimCmd) trim(ctx context.Context, db *store.DB, path string) (int64, error) {
-	file, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Trim: true})
-	if err != nil {
-		return 0, err
+// trim deletes the finished rows of one file, or says why it leaves the file alone.
+func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.Known, allowNetworkFS bool) (n int64, skipped string, err error) {
+	switch {
+	case k.Keep:
+		return 0, "remove_rows is false", nil
+	case k.Foreign:
+		return 0, "this data directory is a copy, and the file belongs to the original; if the copy replaces it, start `outlog run` once", nil
+	case c.Table != "" && !strings.EqualFold(c.Table, k.Layout.Table):
+		return 0, "outlog reads its table " + k.Layout.Table + ", not " + c.Table, nil
 	}
-	n, _, err := intake.Trim(ctx, db, file, math.MaxInt64)
-	return n, errors.Join(err, file.Close())
+	file, err := appfile.New(appfile.Options{Path: k.Path, Table: k.Layout.Table, Columns: k.Layout.Columns, AllowNetworkFS: allowNetworkFS, Trim: true})
+	if err != nil {
+		return 0, "", err
+	}
+	n, err = intake.Trim(ctx, db, k, file)
+	if err = errors.Join(err, file.Close()); errors.Is(err, intake.ErrAbsent) {
+		return n, err.Error(), nil
+	}
+	return n, "", err
 }

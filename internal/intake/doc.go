@@ -3,22 +3,22 @@
 //
 // # Model
 //
-//	source ─► Read ─► one transaction: events, their ids, the place in the source
-//	   ▲                 │
-//	   └── after the place
+//	source ─► follow ─► one transaction: events, ledger, cursor ─► targets
+//	   ▲                                                             │
+//	   └────────────── delete the rows of finished events ◄──────────┘
 //
-// A source has numbered rows. A number is not a row's identity: after a flush, a
-// rebuild or a restore numbers start again. So each row has a key, the event's
-// ULID is made from it, and the ids of all events that came in are kept. The place
-// names the last row taken by number and key. If the source no longer has that key
-// there, it is read from its beginning, and known rows are passed over.
+// A source has numbered rows. A number is not a row's identity: after a flush, a rebuild or
+// a restore, numbers start again. Two rows are the same event if they have the same key and
+// the same content. README.md describes the tables and the steps.
 //
 // # Invariants, each with its guard
 //
-//  1. Each row comes in once, whatever happens to the source (TestLivesOfASource).
-//  2. Events and place commit together (TestPlaceCommitsWithEvents).
+//  1. Each row is imported once, whatever happens to the source (TestLivesOfASource).
+//  2. Events and cursor commit together (TestPlaceCommitsWithEvents).
 //  3. A row that cannot be an event is held with its reason, and later rows of its
-//     aggregate wait for it; other aggregates go on (TestInvalidRowHoldsItsAggregate).
+//     aggregate wait for it; other aggregates continue (TestInvalidRowHoldsItsAggregate).
+//  4. A row is deleted only when its event and all earlier ones of its aggregate are
+//     finished, and that is on disk (TestRandomRemoval, TestRemovalWaitsForTheDisk).
 //
 // Start reading at intake.go.
 //

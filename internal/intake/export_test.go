@@ -1,6 +1,20 @@
 package intake
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
-// Step does what Run does between two waits: one read, and what follows from it.
-func (in *Intake) Step(ctx context.Context) (more bool, err error) { return in.step(ctx) }
+// Step does what Run does between two waits, as if all pauses had passed. more reports that
+// there is more to do at once.
+func (in *Intake) Step(ctx context.Context) (more bool, err error) {
+	in.audit.due, in.removal.due = time.Time{}, time.Time{}
+	_, err = in.step(ctx)
+	return in.behind || in.decided || in.audit.running || in.audit.wanted || in.removal.running, err
+}
+
+// Wake schedules all work, as changes of the source and of the log do.
+func (in *Intake) Wake() {
+	in.behind, in.audit.wanted, in.removal.wanted = true, true, true
+	in.logChanged()
+}

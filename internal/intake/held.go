@@ -4,14 +4,11 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
 
-	"github.com/oklog/ulid/v2"
-
-	"outlog/internal/retry"
+	"outlog/internal/parked"
 	"outlog/store"
 )
 
@@ -27,6 +24,7 @@ type Held struct {
 	Reason        string    `json:"reason"`
 	HeldAt        time.Time `json:"held_at"`
 	Waiting       int64     `json:"waiting"` // later rows of its aggregate
+	Payload       string    `json:"-"`       // its first KiB; it may be private, so lists leave it out
 }
 
 // ListHeld returns the dead rows and those that are tried again, in the order in which
@@ -38,9 +36,10 @@ func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
 	return readHeld(ctx, db, `state IN ('dead', 'retrying') ORDER BY id LIMIT ?`, limit)
 }
 
-// FindHeld returns the first held row with an event id or an aggregate id, alone or as TYPE/ID.
+// FindHeld returns the first held row with an event id, the application's own id, or an
+// aggregate id, alone or as TYPE/ID.
 func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool, err error) {
-	list, err := readHeld(ctx, db, `state <> 'discarded' AND (event_id = upper(?1) OR ?1 IN (aggregate_id, aggregate_type || '/' || aggregate_id)) ORDER BY id LIMIT 1`, id)
+	list, err := readHeld(ctx, db, `state <> 'discarded' AND (event_id = upper(?1) OR ?1 IN (nullif(key, ''), aggregate_id, aggregate_type || '/' || aggregate_id)) ORDER BY id LIMIT 1`, id)
 	if len(list) == 0 {
 		return h, false, err
 	}
@@ -50,11 +49,17 @@ func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool,
 func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held, error) {
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Held) error {
 		var at int64
-		err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type, &h.State, &h.Reason, &at, &h.Waiting)
+		var stored sql.RawBytes
+		err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type, &h.State, &h.Reason, &at, &stored, &h.Waiting)
 		h.HeldAt = time.UnixMicro(at).UTC()
+		var c rowCopy
+		if err == nil && json.Unmarshal(stored, &c) == nil { // a discarded row has no copy
+			h.Payload = validText(string(c.Event.Payload[:min(len(c.Event.Payload), previewBytes)]))
+		}
 		return err
-	}, `SELECT event_id, source, number, aggregate_type, aggregate_id, type, state, reason, held_at,
-			(SELECT count(*) FROM intake_held b WHERE b.aggregate_type = h.aggregate_type AND b.aggregate_id = h.aggregate_id AND b.state = 'blocked' AND b.id > h.id)
+	}, `SELECT event_id, source, number, aggregate_type, aggregate_id, type, state, reason, held_at, row,
+			(SELECT count(*) FROM intake_held b WHERE b.aggregate_type = h.aggregate_type AND b.aggregate_id = h.aggregate_id AND b.state <> 'discarded'
+				AND b.state = 'blocked' AND b.source = h.source AND b.id > h.id)
 		FROM intake_held h WHERE `+where, arg)
 	if err != nil {
 		return nil, fmt.Errorf("list held rows: %w", err)
@@ -62,140 +67,83 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held,
 	return list, nil
 }
 
-// Redrive asks the running intake to try a dead row again ("" for all of them),
+// HeldCount counts the rows of a source that hold up others.
+type HeldCount struct {
+	Dead  int64     // invalid rows
+	Since time.Time // when the oldest was read
+}
+
+// CountHeld returns a count for each source that has held rows, by its path.
+func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) {
+	counts := map[string]HeldCount{}
+	_, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, c *HeldCount) error {
+		var source string
+		var at int64
+		err := rows.Scan(&source, &c.Dead, &at)
+		counts[source] = HeldCount{c.Dead, time.UnixMicro(at).UTC()}
+		return err
+	}, `SELECT source, sum(state = 'dead'), min(held_at) FROM intake_held WHERE state IN ('dead', 'retrying') GROUP BY source`)
+	return counts, err
+}
+
+// Redrive asks the running intake to try an invalid row again ("" for all of them),
 // with the content that it then has in the source: the application may have
 // corrected it. It returns how many there were. Errors: ErrNotHeld, or the store's.
 func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
-	return decide(ctx, db, eventID, `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead' AND (?1 = '' OR event_id = ?1)`)
+	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) { return RedriveRows(ctx, db, ids, "") })
 }
 
-// MaxReasonBytes bounds the reason of a discard.
-const MaxReasonBytes = 1000
-
-// Discard drops a dead row permanently ("" for all of them): it never becomes an
-// event, and the next row of its aggregate goes on once the intake runs. It returns
+// Discard gives up an invalid row permanently ("" for all of them): it never becomes an
+// event, and the later rows of its aggregate are imported once the intake runs. It returns
 // how many there were. Errors: ErrNoReason, ErrNotHeld, or the store's.
 func Discard(ctx context.Context, db *store.DB, eventID, reason string) (int64, error) {
-	if reason = strings.TrimSpace(reason); reason == "" || len(reason) > MaxReasonBytes {
-		return 0, ErrNoReason
-	}
-	return decide(ctx, db, eventID, `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state = 'dead' AND (?1 = '' OR event_id = ?1)`, reason)
+	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) { return DiscardRows(ctx, db, ids, reason) })
 }
 
-func decide(ctx context.Context, db *store.DB, eventID, query string, args ...any) (n int64, err error) {
-	err = db.Update(ctx, func(tx *store.Tx) error {
-		n, err = store.Affected(tx.ExecContext(ctx, query, append([]any{eventID}, args...)...))
-		return err
-	})
+// oneOrAll calls do with one id, or with those of all invalid rows if eventID is "".
+func oneOrAll(ctx context.Context, db *store.DB, eventID string, do func(ids []string) (int64, error)) (n int64, err error) {
+	ids := []string{strings.ToUpper(eventID)}
+	if eventID == "" {
+		ids, err = store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
+	}
+	if err == nil {
+		n, err = do(ids)
+	}
 	if err == nil && n == 0 && eventID != "" {
 		err = fmt.Errorf("%w: %s", ErrNotHeld, eventID)
 	}
 	return n, err
 }
 
-// hold keeps a row that is not in the log.
-func (in *Intake) hold(ctx context.Context, tx *store.Tx, id ulid.ULID, r *Row, state, reason string) error {
-	row, err := json.Marshal(r)
-	if err != nil {
-		return err
+// RedriveRows is Redrive for a list of rows. It ignores ids that no invalid row has.
+func RedriveRows(ctx context.Context, db *store.DB, ids []string, reason string) (int64, error) {
+	return decide(ctx, db, ids, "redriven", reason, `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead'`)
+}
+
+// MaxReasonBytes bounds the reason of a discard.
+const MaxReasonBytes = 1000
+
+// DiscardRows is Discard for a list of rows. It ignores ids that no invalid row has.
+func DiscardRows(ctx context.Context, db *store.DB, ids []string, reason string) (int64, error) {
+	if reason = strings.TrimSpace(reason); reason == "" || len(reason) > MaxReasonBytes {
+		return 0, ErrNoReason
 	}
-	text := func(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
-	_, err = tx.ExecContext(ctx, `INSERT INTO intake_held (event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
-		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, id.String(), in.source.Name(), r.Number, r.Key,
-		text(r.Event.AggregateType), text(r.Event.AggregateID), text(r.Event.Type), row, state, retry.Shorten(reason), tx.Now().UnixMicro())
-	return err
+	return decide(ctx, db, ids, "discarded", reason, `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`)
 }
 
-// anyHeld reports whether a row may have to wait.
-func anyHeld(ctx context.Context, tx *store.Tx) (any bool, err error) {
-	err = tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE state <> 'discarded')`).Scan(&any)
-	return any, err
-}
-
-// isBlocked reports whether an earlier row of a row's aggregate is held. A row that
-// names no aggregate waits for none.
-func isBlocked(ctx context.Context, tx *store.Tx, r *Row) (is bool, err error) {
-	if r.Event.AggregateType == "" || r.Event.AggregateID == "" {
-		return false, nil
+// decide runs an operator's action on some rows, and adds one entry to the history. The
+// statement gets the reason as ?2.
+func decide(ctx context.Context, db *store.DB, ids []string, outcome, reason, update string) (n int64, err error) {
+	list, err := json.Marshal(ids)
+	if err != nil || len(ids) == 0 {
+		return 0, err
 	}
-	err = tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE aggregate_type = ? AND aggregate_id = ? AND state <> 'discarded')`,
-		r.Event.AggregateType, r.Event.AggregateID).Scan(&is)
-	return is, err
-}
-
-// countHeld updates the status.
-func (in *Intake) countHeld(ctx context.Context) error {
-	var held, dead int64
-	err := in.db.Reader().QueryRowContext(ctx, `SELECT count(*), coalesce(sum(state = 'dead'), 0) FROM intake_held WHERE state <> 'discarded'`).Scan(&held, &dead)
-	if err == nil {
-		in.update(func(s *Status) { s.Held, s.Dead = held, dead })
-	}
-	return err
-}
-
-// retryDue tries the rows of this source that were redriven, and those that are no longer
-// blocked.
-func (in *Intake) retryDue(ctx context.Context) error {
-	for in.Status().Held > 0 {
-		h, found, err := in.nextDue(ctx)
-		if err != nil || !found {
-			return errors.Join(err, in.countHeld(ctx))
+	err = db.Update(ctx, func(tx *store.Tx) error {
+		n, err = store.Affected(tx.ExecContext(ctx, update+` AND event_id IN (SELECT value FROM json_each(?1))`, string(list), reason))
+		if err == nil && n > 0 {
+			_, err = parked.Queue{Consumer: parked.InvalidRows}.NoteAction(ctx, tx, outcome, reason, n)
 		}
-		if err := in.retry(ctx, h); err != nil {
-			return fmt.Errorf("try row %d again: %w", h.Number, err)
-		}
-	}
-	return nil
-}
-
-// heldRow is a held row that may be tried.
-type heldRow struct {
-	id      int64
-	eventID ulid.ULID
-	Row
-}
-
-// nextDue returns the first row of this source that is to be tried: a person
-// asked for it, or no earlier one of its aggregate is held any more.
-func (in *Intake) nextDue(ctx context.Context) (h heldRow, found bool, err error) {
-	var eventID string
-	var row []byte
-	found, err = store.Found(in.db.Reader().QueryRowContext(ctx, `SELECT id, event_id, row FROM intake_held h WHERE source = ? AND state IN ('retrying', 'blocked')
-		AND NOT EXISTS (SELECT 1 FROM intake_held e WHERE e.aggregate_type = h.aggregate_type AND e.aggregate_id = h.aggregate_id
-			AND e.aggregate_type <> '' AND e.aggregate_id <> '' AND e.id < h.id AND e.state <> 'discarded') ORDER BY id LIMIT 1`, in.source.Name()), &h.id, &eventID, &row)
-	if err != nil || !found {
-		return h, false, err
-	}
-	if h.eventID, err = ulid.ParseStrict(eventID); err != nil {
-		return h, false, err
-	}
-	return h, true, json.Unmarshal(row, &h.Row)
-}
-
-// retry tries a held row again, with its current content in the source. If the source
-// no longer has the row, the stored copy is used.
-func (in *Intake) retry(ctx context.Context, h heldRow) error {
-	now, found, err := in.source.Find(ctx, h.Place)
-	if err != nil {
-		return err
-	}
-	if found {
-		h.Row = now
-	}
-	var reason string
-	err = in.db.Update(ctx, func(tx *store.Tx) error {
-		if reason, err = in.append(ctx, tx, h.eventID, &h.Row); err != nil {
-			return err
-		}
-		if reason != "" {
-			_, err = tx.ExecContext(ctx, `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`, retry.Shorten(reason), h.id)
-			return err
-		}
-		_, err = tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, h.id)
 		return err
 	})
-	if err == nil && reason == "" {
-		in.update(func(s *Status) { s.Taken++ })
-	}
-	return err
+	return n, err
 }

@@ -2,24 +2,118 @@ package intake
 
 import (
 	"crypto/sha256"
+	byteorder "encoding/binary"
+	"encoding/hex"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
+
+	"outlog/outbox"
 )
 
-// eventID returns the ULID of a row's event. A key that is a ULID is kept. From any
-// other key the id is made, with the row's time: the same row has the same id at each
-// read, and rising ids keep the indexes on them dense.
-func eventID(key string, createdAt time.Time) ulid.ULID {
+// Place identifies a row where it is. A number alone does not: after a restore or a rebuild,
+// another row may have it.
+type Place struct {
+	Number  int64
+	mark    int64 // hash of the key, and of the time unless the key is globally unique
+	content int64 // hash of aggregate, type and payload
+}
+
+// Place returns the identity of the row.
+func (r *Row) Place() Place {
+	at := ""
+	if _, global := canonical(r.KeyText); !global {
+		at = millis(r.IDTime)
+	}
+	return Place{r.Number, hash64(r.Key, at), contentOf(&r.Event)}
+}
+
+func contentOf(e *outbox.Event) int64 {
+	return hash64(e.AggregateType, e.AggregateID, e.Type, string(e.Payload))
+}
+
+// canonical returns one spelling for all ways to write a key, and whether the key is unique
+// beyond its file: a ULID, a UUID or 32 hexadecimal digits.
+func canonical(key string) (text string, global bool) {
+	if id, err := ulid.ParseStrict(strings.ToUpper(key)); err == nil {
+		return id.String(), true
+	}
+	digits := key
+	if len(key) == 36 && key[8] == '-' && key[13] == '-' && key[18] == '-' && key[23] == '-' {
+		digits = strings.ReplaceAll(key, "-", "")
+	}
+	if _, err := hex.DecodeString(digits); err == nil && len(digits) == 32 {
+		return strings.ToLower(digits), true
+	}
+	return key, false
+}
+
+// identity is what makes two rows the same event: they have the same key, scope and content.
+type identity struct {
+	key     int64 // hash of the canonical key; for a row without one, of its number and time
+	scope   int64 // the source's id, or 0 for a globally unique key
+	content int64
+}
+
+func (s *record) identify(r *Row, content int64) identity {
+	key, global := canonical(r.KeyText)
+	switch {
+	case global:
+		return identity{hash64(key), 0, content}
+	case key == "":
+		return identity{hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime)), s.id, content}
+	}
+	return identity{hash64(key), s.id, content}
+}
+
+// idOfKey returns the event id for a globally unique key. A ULID is kept. Any other id begins
+// with the row's time, because rising ids keep the indexes on them dense.
+func idOfKey(key string, at time.Time) ulid.ULID {
 	if id, err := ulid.ParseStrict(strings.ToUpper(key)); err == nil {
 		return id
 	}
-	var id ulid.ULID
-	if ms := createdAt.UnixMilli(); ms > 0 {
+	return makeID(at, sha256.Sum256([]byte(key)))
+}
+
+// idOfContent returns the event id for a row whose key alone does not identify it. It depends
+// only on the row and the file's name, so it is the same after a lost data directory.
+func (s *record) idOfContent(r *Row) ulid.ULID {
+	file, number, at := s.label, "", time.Time{}
+	key, global := canonical(r.KeyText)
+	switch {
+	case global: // reused; a copy of the file has the same event
+		file = ""
+	case key == "": // two such rows with the same content are two events
+		number, at = strconv.FormatInt(r.Number, 10), r.IDTime
+	}
+	e := &r.Event
+	return makeID(at, hash(file, key, number, e.AggregateType, e.AggregateID, e.Type, string(e.Payload)))
+}
+
+func makeID(at time.Time, sum [sha256.Size]byte) (id ulid.ULID) {
+	if ms := at.UnixMilli(); ms > 0 {
 		_ = id.SetTime(uint64(ms)) // fails after the year 10889, and leaves 0
 	}
-	sum := sha256.Sum256([]byte(key))
 	_ = id.SetEntropy(sum[:10]) // fails for another length
 	return id
+}
+
+func millis(t time.Time) string { return strconv.FormatInt(t.UnixMilli(), 10) }
+
+// hash digests a list of texts. Each is preceded by its length, so their borders count.
+func hash(parts ...string) (sum [sha256.Size]byte) {
+	h := sha256.New()
+	for _, p := range parts {
+		h.Write(byteorder.BigEndian.AppendUint64(sum[:0], uint64(len(p))))
+		h.Write([]byte(p))
+	}
+	h.Sum(sum[:0])
+	return sum
+}
+
+func hash64(parts ...string) int64 {
+	sum := hash(parts...)
+	return int64(byteorder.BigEndian.Uint64(sum[:]))
 }

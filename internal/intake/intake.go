@@ -1,12 +1,13 @@
 package intake
 
 import (
+	"cmp"
 	"context"
 	"embed"
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -26,10 +27,17 @@ var Migrations = store.Migrations{Table: "intake_migrations", FS: files, Dir: "m
 type Options struct {
 	// From says where to begin in a source of which the log knows no row: Beginning
 	// or Now. Empty: at the beginning, unless there are more than 100 rows; then
-	// Check returns a *FromError, and Run waits.
+	// Check and Begin return a *FromError.
 	From string
-	// Keep leaves taken rows in the source. Default: remove them.
-	Keep bool
+	// Remove says whether finished rows are deleted from the source. nil: they are,
+	// unless the source says that other programs may need them.
+	Remove *bool
+	// Files are the names of all sources of the log. Default: this one alone.
+	Files []string
+	// Room is how many bytes of the log the source's held rows may take. 0: any number.
+	Room int64
+	// Restored says that the log's database is a backup that has not been used yet.
+	Restored bool
 	// Logger receives the intake's messages. nil: none.
 	Logger *slog.Logger
 }
@@ -40,21 +48,29 @@ const (
 	Now       = "now"
 )
 
-// manyRows is the number of rows above which a first start asks where to begin.
-const manyRows = 100
-
-// Intake takes the rows of one source into a log.
+// Intake imports the rows of one source into a log.
 type Intake struct {
 	db     *store.DB
 	log    *outbox.Log
 	source Source
 	opts   Options
 
-	// Owned by the goroutine in Run:
-	place   Place
-	begun   bool // place was read
-	outage  retry.Outage
-	removal removal
+	// Owned by the goroutine in Begin or Run:
+	record        record
+	begun         bool  // record is settled, and the source has been read
+	legacy        bool  // the log has rows that format 1 imported
+	behind        bool  // the source has to be read, whether or not it changes
+	decided       bool  // an operator may have redriven or discarded a row
+	rereadThrough int64 // up to this number, rows that were imported before are expected
+	cursors       int64 // the sum of those of the targets that are far behind
+	held          heldSize
+	audit         pass
+	removal       removal
+	file, shared  string // as of the last read
+	modified      time.Time
+	busySince     time.Time
+	outage        retry.Outage
+	logged        map[Kind]time.Time
 
 	status atomic.Pointer[Status]
 }
@@ -68,100 +84,144 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Intake, erro
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
+	if len(o.Files) == 0 {
+		o.Files = []string{source.Name()}
+	}
 	o.Logger = o.Logger.With("source", source.Name())
-	in := &Intake{db: db, log: log, source: source, opts: o}
+	in := &Intake{db: db, log: log, source: source, opts: o, logged: map[Kind]time.Time{}}
 	in.status.Store(&Status{Source: source.Name(), State: Starting, Since: time.Now()})
 	return in, nil
 }
 
-// Check looks at the source once, without taking anything. Call it before Run, to end
-// a start that cannot succeed. A source that is not there yet is no error.
+// Check reads the source once, without importing anything. Call it before Begin, to end a start
+// that cannot succeed. A source that is missing or busy is no error.
 //
 // Errors: *FromError, the source's own, or the store's.
 func (in *Intake) Check(ctx context.Context) error {
 	err := in.begin(ctx, false)
-	if errors.Is(err, ErrAbsent) {
+	if errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy) {
 		err = nil
 	}
 	return errors.Join(err, in.source.Close())
 }
 
-// Run takes the source's rows until ctx ends, then returns nil. Trouble with the
+// Close releases the source. Run does that itself when it ends.
+func (in *Intake) Close() error { return in.source.Close() }
+
+// How long Run waits after a failure.
+const (
+	busyEvery      = 20 * time.Millisecond
+	busyPatience   = 5 * time.Second // until a busy source is reported
+	retryEvery     = 250 * time.Millisecond
+	retryUnchanged = 10 * time.Second // while an absent or unreadable source does not change
+)
+
+// Run imports the source's rows until ctx ends, then returns nil. Trouble with the
 // source or the database does not end Run: Status reports it, and Run tries again.
 func (in *Intake) Run(ctx context.Context) error {
-	commits, stop := in.db.SubscribeAll() // a person may have redriven a held row
+	commits, stop := in.db.SubscribeAll()
 	defer stop()
 	for ctx.Err() == nil {
-		more, err := in.step(ctx)
-		in.tell(ctx, err)
-		switch {
-		case err != nil:
-			if retry.Pause(ctx, retryEvery) && !store.IsUnavailable(err) {
-				in.wait(ctx, commits, retryUnchanged)
-			}
-		case !more:
-			in.wait(ctx, commits, in.untilRemoval())
+		select {
+		case <-commits:
+			in.logChanged()
+		default:
+		}
+		began := time.Now()
+		idle, err := in.step(ctx)
+		switch reported := in.tell(ctx, err); {
+		case err == nil && idle != 0:
+			in.wait(ctx, idle)
+		case err == nil && in.behind && in.targetsCatchUp(ctx):
+			retry.Pause(ctx, 2*time.Since(began))
+		case err == nil:
+		case !reported:
+			in.wait(ctx, busyEvery)
+			retry.Pause(ctx, time.Millisecond)
+		case retry.Pause(ctx, retryEvery) && !store.IsUnavailable(err) && !errors.Is(err, ErrBusy):
+			in.wait(ctx, retryUnchanged)
 		}
 	}
 	return in.source.Close()
 }
 
-// How long Run waits after a failure: the minimum, and the wait while an absent or
-// unreadable source does not change.
-const (
-	retryEvery     = 250 * time.Millisecond
-	retryUnchanged = 10 * time.Second
-)
+// farBehind is how many events a target must have waiting before the import slows down for it.
+const farBehind = 5000
 
-// wait returns when there may be rows, or after limit if there is one. While rows are
-// held it also returns after a commit, which may be a person's decision about them.
-func (in *Intake) wait(ctx context.Context, commits <-chan struct{}, limit time.Duration) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	if limit > 0 {
-		defer time.AfterFunc(limit, cancel).Stop()
-	}
-	if in.Status().Held == 0 {
-		in.source.Wait(ctx)
-		return
-	}
-	var watch sync.WaitGroup
-	watch.Go(func() {
-		select {
-		case <-commits:
-			cancel()
-		case <-ctx.Done():
-		}
-	})
-	in.source.Wait(ctx)
-	cancel()
-	watch.Wait()
+// targetsCatchUp reports whether a target is far behind and has moved since the last call. The
+// import then leaves it two thirds of the time: the rows are safe in the table, and importing
+// them sooner would only delay the deliveries.
+func (in *Intake) targetsCatchUp(ctx context.Context) bool {
+	before := in.cursors
+	err := in.db.Reader().QueryRowContext(ctx, `SELECT coalesce(sum(position), 0) FROM outlog_consumers WHERE position < (SELECT max(position) FROM outbox) - ?`, farBehind).Scan(&in.cursors)
+	return err == nil && in.cursors > before
 }
 
-// step takes the next rows. more reports that further rows may be ready.
-func (in *Intake) step(ctx context.Context) (more bool, err error) {
+// logChanged schedules the work that depends on targets and operators.
+func (in *Intake) logChanged() {
+	in.decided = in.decided || in.held.rows > 0
+	in.removal.wanted = in.removal.wanted || in.removal.sweep.waiting
+}
+
+// wait returns when the source has changed, or after limit unless that is negative.
+func (in *Intake) wait(ctx context.Context, limit time.Duration) {
+	if limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, limit)
+		defer cancel()
+	}
+	in.source.Wait(ctx)
+}
+
+// step does a bounded share of each kind of work. It returns how long there is nothing to do
+// unless the source changes, -1 for no limit.
+func (in *Intake) step(ctx context.Context) (idle time.Duration, err error) {
 	if !in.begun {
 		if err := in.begin(ctx, true); err != nil {
-			return false, err
-		}
-		in.begun = true
-		if err := in.countHeld(ctx); err != nil {
-			return false, err
+			return 0, err
 		}
 	}
-	if err := in.retryDue(ctx); err != nil {
-		return false, err
+	var stalled error // the other work may be what makes room in the log
+	if in.behind || in.source.Changed() {
+		if stalled = in.follow(ctx); stalled != nil {
+			in.behind = true
+			if errors.Is(stalled, ErrAbsent) || errors.Is(stalled, ErrBusy) || in.file == "" {
+				return 0, stalled
+			}
+		}
 	}
-	b, err := in.source.Read(ctx, in.place)
-	if err != nil {
-		return false, err
+	if !in.behind || stalled != nil || in.record.skipThrough+in.record.legacyThrough > 0 {
+		err = in.auditNext(ctx)
 	}
-	if b.Again != "" {
-		in.opts.Logger.Warn("the source is read again from its beginning; known rows are passed over", "reason", b.Again)
-		in.update(func(s *Status) { s.Again, s.AgainAt = b.Again, time.Now() })
+	if in.record.legacyThrough == 0 { // before that, the ledger does not show which rows are held
+		err = cmp.Or(err, in.releaseNext(ctx))
 	}
-	if len(b.Rows) == 0 && b.Again == "" {
-		return in.remove(ctx)
+	if err = cmp.Or(stalled, err); err == nil && !in.behind {
+		err = in.removeNext(ctx)
 	}
-	return len(b.Rows) > 0, in.take(ctx, b)
+	in.behind = in.behind || err != nil
+	return in.idle(), err
+}
+
+// idle returns the time until work is due that needs no change of the source, -1 for none.
+func (in *Intake) idle() time.Duration {
+	if in.behind || in.decided {
+		return 0
+	}
+	var waits []time.Duration
+	for _, p := range []*pass{&in.audit, &in.removal.pass} {
+		if wait, ok := p.pending(); ok {
+			waits = append(waits, max(wait, 0))
+		}
+	}
+	if in.held.rows > 0 {
+		waits = append(waits, retryEvery) // to see an operator's decision
+	}
+	if in.removal.sweep.waiting {
+		waits = append(waits, removeMin) // to see the targets' progress
+	}
+	if len(waits) == 0 {
+		return -1
+	}
+	return slices.Min(waits)
 }

@@ -27,6 +27,7 @@ func TestPlaceCommitsWithEvents(t *testing.T) {
 	r.follow()
 	r.insert(1, `{"n":2}`)
 	fail = errors.New("no commit")
+	r.in.Wake()
 	_, err := r.in.Step(t.Context())
 	require.ErrorIs(t, err, fail)
 	require.Len(t, r.events(), 1)
@@ -55,8 +56,10 @@ func TestInvalidRowHoldsItsAggregate(t *testing.T) {
 	require.Equal(t, int64(2), held[0].Waiting)
 	require.Contains(t, held[0].Reason, "not valid JSON")
 	require.Contains(t, held[1].Reason, "AggregateID")
-	s := r.in.Status()
-	require.Equal(t, []int64{4, 2}, []int64{s.Held, s.Dead})
+	require.Equal(t, `{"n":2`, held[0].Payload)
+	counts, err := intake.CountHeld(t.Context(), r.db)
+	require.NoError(t, err)
+	require.Equal(t, []int64{4, 2}, []int64{r.in.Status().Held, counts[r.path].Dead})
 
 	// A second try changes nothing while the row is as it was.
 	n, err := intake.Redrive(t.Context(), r.db, held[0].EventID)
@@ -128,7 +131,11 @@ func TestFirstStart(t *testing.T) {
 			r.exec(`UPDATE outbox SET id = id + 5000`) // the table is read again
 			r.follow()
 			require.Len(t, r.events(), want)
-			require.NotEmpty(t, r.in.Status().Again)
+			require.Contains(t, r.noticed(), intake.Reread)
+
+			r.finish("crm", everything)
+			r.trim()
+			require.Len(t, r.rows(), 702-want, "skipped rows stay, and the newest")
 		})
 	}
 }
@@ -137,7 +144,7 @@ func TestFirstStart(t *testing.T) {
 // NULL that defeats the default of event_id.
 func TestValuesOfDrivers(t *testing.T) {
 	r := newRig(t, store.Options{})
-	r.begin(intake.Options{Keep: true})
+	r.begin(intake.Options{Remove: new(false)})
 	r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at) VALUES ('order', 5.0, 'T', '{}', '2026-01-02T03:04:05.678Z')`)
 	r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at) VALUES ('order', 5, 'T', '{}', 1767323045678)`)
 	for range 2 { // the same but for its number
@@ -157,9 +164,8 @@ func TestValuesOfDrivers(t *testing.T) {
 	r.follow()
 	require.Len(t, r.events(), 4, "rows without an event_id are known as well")
 
-	n, _, err := intake.Trim(t.Context(), r.db, r.file, 100)
-	require.NoError(t, err)
-	require.Equal(t, int64(2), n, "all but the newest of the three")
+	r.finish("crm", everything)
+	require.Equal(t, int64(2), r.trim(), "all but the newest of the three")
 }
 
 // cutOff is a source that fails at its n-th read.
@@ -168,11 +174,11 @@ type cutOff struct {
 	left int
 }
 
-func (c *cutOff) Read(ctx context.Context, after intake.Place) (intake.Batch, error) {
+func (c *cutOff) Read(ctx context.Context, from int64) (intake.Batch, error) {
 	if c.left--; c.left == 0 {
 		return intake.Batch{}, errors.New("cut off")
 	}
-	return c.Source.Read(ctx, after)
+	return c.Source.Read(ctx, from)
 }
 
 // TestStartCutOff: a first start that was to leave out what is there, and ended halfway,
@@ -183,7 +189,9 @@ func TestStartCutOff(t *testing.T) {
 	for range 1200 {
 		r.insert("1", "{}")
 	}
-	in, err := intake.New(r.db, r.log, &cutOff{Source: r.file, left: 3}, intake.Options{From: intake.Now})
+	in, err := intake.New(r.db, r.log, &cutOff{Source: r.file, left: 2}, intake.Options{From: intake.Now})
+	require.NoError(t, err)
+	_, err = in.Step(t.Context())
 	require.NoError(t, err)
 	_, err = in.Step(t.Context())
 	require.ErrorContains(t, err, "cut off")

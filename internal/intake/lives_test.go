@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/intake"
 	"outlog/internal/testkit"
 	"outlog/store"
 )
@@ -50,6 +49,7 @@ func TestLivesOfASource(t *testing.T) {
 type life struct {
 	*rig
 	random  *rand.Rand
+	key     string          // SQL for the event_id of a new row
 	rows    int             // inserted so far
 	columns int             // that rebuilds have added
 	backup  int             // columns of the backup, -1 if there is none
@@ -59,6 +59,8 @@ type life struct {
 func newLife(t *testing.T, seed uint64) *life {
 	l := &life{rig: newRig(t, store.Options{}), random: rand.New(rand.NewPCG(seed, 0)), backup: -1, visible: map[string]bool{}}
 	l.exec(`PRAGMA journal_mode = ` + []string{"wal", "delete"}[seed%2])
+	l.key = []string{`lower(hex(randomblob(16)))`, `(SELECT count(*) FROM outbox)`, `printf('%032d', (SELECT count(*) % 3 FROM outbox))`}[seed%3]
+	l.finish("crm", everything)
 	return l
 }
 
@@ -68,7 +70,7 @@ func (l *life) happen() {
 	case x < 0.70:
 		for range 1 + l.random.IntN(6) {
 			l.rows++
-			l.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('a', ?, 'T', ?)`, l.rows%5, fmt.Sprint(l.rows))
+			l.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id) VALUES ('a', ?, 'T', ?, `+l.key+`)`, l.rows%5, fmt.Sprint(l.rows))
 		}
 	case x < 0.75: // a flush, or migrate:fresh
 		l.exec(`DELETE FROM outbox`)
@@ -99,7 +101,10 @@ func (l *life) happen() {
 			require.NoError(l.t, os.Rename(l.path+".new", l.path))
 		}
 		l.open()
-	case x < 0.94:
+	case x < 0.92: // a fixture takes a free id
+		l.rows++
+		l.exec(`INSERT OR IGNORE INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (?, 'a', 1, 'T', ?)`, l.random.IntN(l.rows), fmt.Sprint(l.rows))
+	case x < 0.95:
 		l.exec(`VACUUM`)
 	default: // the application removes old rows itself, perhaps all
 		l.exec(`DELETE FROM outbox WHERE id <= (SELECT max(id) FROM outbox) - ? AND payload IN (SELECT value FROM json_each(?))`, l.random.IntN(3), l.seen())
@@ -125,8 +130,7 @@ func (l *life) look() {
 	}
 	l.follow()
 	if l.random.IntN(3) == 0 {
-		_, _, err := intake.Trim(l.t.Context(), l.db, l.file, 1000)
-		require.NoError(l.t, err)
+		l.trim()
 	}
 	if l.random.IntN(2) == 0 { // nothing happens for a while
 		require.NoError(l.t, l.file.Close())

@@ -3,129 +3,208 @@ package intake
 import (
 	"context"
 	"database/sql"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
 	"outlog/store"
 )
 
-// Each removal is a write to another program's file. So there is one a second at most,
-// and fewer while other programs are in the way.
+// A row is deleted only when its event is finished: every target, the stream and headquarters
+// have delivered or discarded it, and that is on disk. Until then the application's file is the
+// copy from which the event can be made again.
+
+// Each removal is a write to another program's file. So a pass starts once a second at most,
+// and less often while other programs are in the way.
 const (
-	removeMin = time.Second
-	removeMax = 10 * time.Second
+	removeMin   = time.Second
+	removeMax   = 10 * time.Second
+	removePause = 20 * time.Millisecond // between two steps of a pass
 )
 
-// removeAtOnce bounds how many rows a removal deletes while new ones wait.
-const removeAtOnce = 2000
+// removeAtOnce is how many rows one step examines; new rows wait meanwhile.
+const removeAtOnce = 1000
 
-// removal is what was last removed, and when to do it again.
-type removal struct {
-	due     time.Time
-	pause   time.Duration // grows each time a removal meets another program; otherwise removeMin
-	through Place         // the intake's place when all earlier rows had been removed
+// mostUnfinished bounds the memory of a pass, which ends after so many unfinished aggregates.
+const mostUnfinished = 200_000
+
+// selectHorizon gives the position up to which all readers of the log have finished or parked
+// every event, and NULL if the log has no reader.
+const selectHorizon = `SELECT min(position) FROM (SELECT position FROM outlog_consumers UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
+
+// selectCandidates lists rows with the state of their events, in one snapshot. An event that is
+// neither in the log nor held was pruned or discarded, so it is finished.
+const selectCandidates = `SELECT r.number, r.mark, r.content, coalesce(o.aggregate_type, ''), coalesce(o.aggregate_id, ''),
+		coalesce(o.position, 0) > coalesce((` + selectHorizon + `), -1),
+		CASE WHEN o.position IS NULL THEN EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state <> 'discarded')
+		ELSE EXISTS (SELECT 1 FROM outlog_parked p WHERE p.event_id = r.event_id
+			AND p.consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream'))) END
+	FROM intake_rows r LEFT JOIN outbox o ON o.event_id = r.event_id
+	WHERE r.source = ?1 AND r.number >= ?2 AND r.number < ?3 AND r.event_id <> '' ORDER BY r.number LIMIT ?4`
+
+// sweep goes through a source's ledger in search of finished rows.
+type sweep struct {
+	next int64
+	// unfinished holds the aggregates with an unfinished row. Their later rows stay too:
+	// otherwise an event could come again without the later ones, and be the last to arrive.
+	unfinished map[int64]struct{}
+	waiting    bool // rows remain whose events are not finished
+	done       bool
 }
 
-// untilRemoval returns the time until rows are to be removed, 0 if there are none.
-func (in *Intake) untilRemoval() time.Duration {
-	if in.opts.Keep || in.place == in.removal.through {
-		return 0
-	}
-	return max(time.Until(in.removal.due), 1)
-}
-
-// remove deletes from the source the rows that are in the log, if a removal is due.
-// It reports whether it has read the source.
-func (in *Intake) remove(ctx context.Context) (read bool, err error) {
-	if in.untilRemoval() != 1 {
-		return false, nil
-	}
-	r := &in.removal
-	n, inTheWay, err := Trim(ctx, in.db, in.source, removeAtOnce)
-	switch {
-	case err != nil || inTheWay:
-		r.pause = min(max(2*r.pause, removeMin), removeMax)
-	case n < removeAtOnce:
-		r.through = in.place
-		fallthrough
-	default:
-		r.pause = removeMin
-	}
-	r.due = time.Now().Add(r.pause)
-	in.update(func(s *Status) { s.Removed += n })
-	return true, err
-}
-
-// Trim deletes rows from the source that have come in, at least limit of them if there
-// are as many, and returns how many it has deleted. inTheWay reports that it ended early
-// because another program was using the source. The newest row stays, because the next
-// start finds its place by it; so do rows that are held, because the application may
-// correct them.
-func Trim(ctx context.Context, db *store.DB, source Source, limit int64) (n int64, inTheWay bool, err error) {
-	var place Place
-	found, err := store.Found(db.Reader().QueryRowContext(ctx, `SELECT number FROM intake_sources WHERE name = ?`, source.Name()), &place.Number)
-	if err != nil || !found {
-		return 0, false, err
-	}
-	synced := false
-	for at := (Place{}); ctx.Err() == nil && n < limit; {
-		b, err := source.Read(ctx, at)
-		if err != nil {
-			return n, false, err
-		}
-		taken, err := removable(ctx, db, b.Rows, place.Number)
-		if err != nil {
-			return n, false, err
-		}
-		if len(taken) > 0 {
-			if !synced { // rows deleted from the source must be durable in the log
-				if err := db.Sync(); err != nil {
-					return n, false, err
-				}
-				synced = true
-			}
-			removed, err := source.Remove(ctx, taken)
-			n += int64(removed)
-			if err != nil {
-				return n, false, fmt.Errorf("remove taken rows: %w", err)
-			}
-			if removed == 0 {
-				return n, true, nil
-			}
-		}
-		if len(b.Rows) == 0 || b.Rows[len(b.Rows)-1].Number >= place.Number {
-			return n, false, nil
-		}
-		at = b.Rows[len(b.Rows)-1].Place
-	}
-	return n, false, nil
-}
-
-// removable returns the rows before a number that have come in and are not held.
-func removable(ctx context.Context, db *store.DB, rows []Row, before int64) ([]Place, error) {
-	var ids []byte
-	names := []string{}
-	for i := range rows {
-		if rows[i].Number >= before {
-			break
-		}
-		id := eventID(rows[i].Key, rows[i].CreatedAt)
-		ids, names = append(ids, id[:]...), append(names, id.String())
-	}
-	list, err := json.Marshal(names)
+// finished returns the next rows that may be deleted. The newest row is never among them,
+// because it shows whether the table is still the one that was read.
+func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) (list []Place, err error) {
+	rows, err := db.Reader().QueryContext(ctx, selectCandidates, s.id, w.next, s.cursor, removeAtOnce)
 	if err != nil {
 		return nil, err
 	}
-	return store.All(ctx, db.Reader(), func(found *sql.Rows, p *Place) error {
-		var i int
-		err := found.Scan(&i)
-		*p = rows[i].Place
-		return err
-	}, selectRemovable, string(list), ids)
+	defer rows.Close()
+	seen := 0
+	for ; rows.Next(); seen++ {
+		var number int64
+		var mark, content sql.Null[int64]
+		var aggregateType, aggregateID string
+		var ahead, parked bool
+		if err := rows.Scan(&number, &mark, &content, &aggregateType, &aggregateID, &ahead, &parked); err != nil {
+			return nil, err
+		}
+		if ahead || !mark.Valid || !content.Valid || len(w.unfinished) >= mostUnfinished {
+			w.waiting, w.done = true, true
+			return list, nil
+		}
+		w.next = number + 1
+		aggregate := hash64(aggregateType, aggregateID)
+		if _, behind := w.unfinished[aggregate]; parked || behind && aggregateID != "" {
+			w.unfinished[aggregate], w.waiting = struct{}{}, true
+			continue
+		}
+		list = append(list, Place{number, mark.V, content.V})
+	}
+	w.done = seen < removeAtOnce
+	return list, rows.Err()
 }
 
-// selectRemovable takes ids as a JSON array and as one BLOB of 16 bytes each, and returns
-// indexes. It is one statement for all rows, because new rows wait meanwhile.
-const selectRemovable = `SELECT j.key FROM json_each(?1) j CROSS JOIN intake_known k ON k.event_id = substr(?2, 1 + 16 * j.key, 16)
-	WHERE NOT EXISTS (SELECT 1 FROM intake_held WHERE event_id = j.value AND state <> 'discarded')`
+func newSweep() sweep { return sweep{next: beforeAll, unfinished: map[int64]struct{}{}} }
+
+// remove deletes finished rows from the source, and then from the ledger.
+func (s *record) remove(ctx context.Context, db *store.DB, source Source, rows []Place) (int64, error) {
+	if len(rows) == 0 {
+		return 0, nil
+	}
+	if err := db.Sync(); err != nil { // otherwise a power cut could make the events unfinished again
+		return 0, err
+	}
+	deleted, done, err := source.Remove(ctx, rows)
+	numbers := make([]int64, done)
+	for i := range numbers {
+		numbers[i] = rows[i].Number
+	}
+	return int64(deleted), errors.Join(err, s.forget(context.WithoutCancel(ctx), db, numbers))
+}
+
+// Trim deletes all finished rows of a known source, and returns how many. It may run alongside
+// the source's intake.
+func Trim(ctx context.Context, db *store.DB, k Known, source Source) (n int64, err error) {
+	for w := newSweep(); !w.done; {
+		rows, err := w.finished(ctx, db, &k.record)
+		if err != nil {
+			return n, fmt.Errorf("find finished rows: %w", err)
+		}
+		deleted, err := k.record.remove(ctx, db, source, rows)
+		if n += deleted; err != nil {
+			return n, err
+		}
+	}
+	return n, nil
+}
+
+// removal is the running intake's schedule for deleting rows.
+type removal struct {
+	pass
+	sweep sweep
+	pause time.Duration // grows each time a pass is blocked; otherwise 0
+}
+
+// removes reports whether the intake deletes finished rows.
+func (in *Intake) removes() bool {
+	if in.opts.Remove != nil {
+		return *in.opts.Remove
+	}
+	return in.shared == ""
+}
+
+// removeNext does one step of a removal, if one is due. What keeps it from deleting rows is
+// reported in the status, and does not stop the import.
+func (in *Intake) removeNext(ctx context.Context) error {
+	r := &in.removal
+	if !in.removes() {
+		r.wanted, r.running = false, false
+		in.update(func(s *Status) { s.Stuck, s.Unfinished = nil, false })
+		return nil
+	}
+	if !r.running {
+		r.sweep.done = true
+	}
+	if !r.start() {
+		return nil
+	}
+	if r.sweep.done {
+		r.sweep = newSweep()
+	}
+	began := time.Now()
+	rows, err := r.sweep.finished(ctx, in.db, &in.record)
+	if err != nil {
+		return fmt.Errorf("find finished rows: %w", err)
+	}
+	if len(rows) == 0 { // deleting is useful work, and earns no pause
+		r.spent += time.Since(began)
+	}
+	deleted, blocked := in.record.remove(ctx, in.db, in.source, rows)
+	in.update(func(s *Status) {
+		s.Removed, s.Unfinished = s.Removed+deleted, r.sweep.waiting || s.Unfinished && !r.sweep.done
+		switch {
+		case blocked == nil || deleted > 0:
+			s.Stuck = nil
+		case s.Stuck == nil:
+			s.Stuck = &Stuck{Since: time.Now(), Rows: len(rows), Reason: blocked.Error()}
+		default:
+			s.Stuck = &Stuck{Since: s.Stuck.Since, Rows: len(rows), Reason: blocked.Error()}
+		}
+	})
+	switch {
+	case blocked != nil:
+		if deleted > 0 {
+			r.pause = 0
+		}
+		r.pause = min(max(2*r.pause, removeMin), removeMax)
+		r.end(r.pause)
+		r.wanted = true
+	case r.sweep.done:
+		r.pause, r.sweep.unfinished = 0, nil
+		r.end(removeMin)
+		return in.checkBacklog(ctx)
+	case len(rows) > 0:
+		r.due = time.Now().Add(removePause)
+	}
+	return nil
+}
+
+// checkBacklog updates whether events from before the upgrade to format 2 are unfinished.
+func (in *Intake) checkBacklog(ctx context.Context) error {
+	if in.record.legacyHead == 0 {
+		return nil
+	}
+	waits, err := in.record.legacyBacklog(ctx, in.db.Reader())
+	if err != nil {
+		return err
+	}
+	in.removal.sweep.waiting = in.removal.sweep.waiting || waits
+	if in.update(func(s *Status) { s.Unprotected = waits }); waits {
+		return nil
+	}
+	return in.change(ctx, func(tx *store.Tx, s *record) error {
+		s.legacyHead = 0
+		return s.save(ctx, tx)
+	})
+}

@@ -1,7 +1,9 @@
 package intake_test
 
 import (
+	"cmp"
 	"database/sql"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"testing"
@@ -35,7 +37,8 @@ func newRig(t *testing.T, o store.Options) *rig {
 	var err error
 	r.db, err = store.Open(t.Context(), o)
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, r.db.Close()) })
+	db := r.db
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	r.log, err = outbox.Open(t.Context(), r.db)
 	require.NoError(t, err)
 	r.file, err = appfile.New(appfile.Options{Path: r.path})
@@ -77,6 +80,7 @@ func (r *rig) insert(aggregateID, payload any) {
 // follow lets the intake read until there is nothing more.
 func (r *rig) follow() {
 	r.t.Helper()
+	r.in.Wake()
 	for more := true; more; {
 		var err error
 		more, err = r.in.Step(r.t.Context())
@@ -84,9 +88,72 @@ func (r *rig) follow() {
 	}
 }
 
+// update runs a statement on the log, as targets and operators do.
+func (r *rig) update(query string, args ...any) {
+	r.t.Helper()
+	require.NoError(r.t, r.db.Update(r.t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(r.t.Context(), query, args...)
+		return err
+	}))
+}
+
+// finish moves a target's cursor, and creates the target if it is new.
+func (r *rig) finish(target string, position int64) {
+	r.t.Helper()
+	r.update(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES (?1, ?2, 0, '["*"]', 0, 0)
+		ON CONFLICT DO UPDATE SET position = ?2`, target, position)
+}
+
+// everything is a position after all events.
+const everything = 1 << 40
+
+// trim does what `outlog trim` does, and returns how many rows it has deleted.
+func (r *rig) trim() int64 {
+	r.t.Helper()
+	known, err := intake.KnownSources(r.t.Context(), r.db)
+	require.NoError(r.t, err)
+	require.Len(r.t, known, 1)
+	file, err := appfile.New(appfile.Options{Path: known[0].Path, Table: known[0].Layout.Table, Columns: known[0].Layout.Columns, Trim: true})
+	require.NoError(r.t, err)
+	n, err := intake.Trim(r.t.Context(), r.db, known[0], file)
+	require.NoError(r.t, errors.Join(err, file.Close()))
+	return n
+}
+
+// reopen makes another intake that reads a file, as a start with other settings does.
+func (r *rig) reopen(file appfile.Options, o intake.Options) {
+	r.t.Helper()
+	require.NoError(r.t, r.file.Close())
+	var err error
+	file.Path = cmp.Or(file.Path, r.path)
+	r.file, err = appfile.New(file)
+	require.NoError(r.t, err)
+	r.begin(o)
+}
+
+// column returns one column of a query.
+func column(t *testing.T, q store.Querier, query string) []string {
+	t.Helper()
+	list, err := store.All(t.Context(), q, func(rows *sql.Rows, s *string) error { return rows.Scan(s) }, query)
+	require.NoError(t, err)
+	return list
+}
+
+// rows are the payloads in the application's table, and ids the ids of the log's events.
+func (r *rig) rows() []string { return column(r.t, r.app, `SELECT payload FROM outbox ORDER BY id`) }
+func (r *rig) ids() []string {
+	return column(r.t, r.db.Reader(), `SELECT event_id FROM outbox ORDER BY position`)
+}
+
+// noticed are the kinds of the intake's notices.
+func (r *rig) noticed() (kinds []intake.Kind) {
+	for _, n := range r.in.Status().Notices {
+		kinds = append(kinds, n.Kind)
+	}
+	return kinds
+}
+
 // events are the payloads in the log, in its order.
 func (r *rig) events() []string {
-	rows, err := store.All(r.t.Context(), r.db.Reader(), func(rows *sql.Rows, s *string) error { return rows.Scan(s) }, `SELECT payload FROM outbox ORDER BY position`)
-	require.NoError(r.t, err)
-	return rows
+	return column(r.t, r.db.Reader(), `SELECT payload FROM outbox ORDER BY position`)
 }

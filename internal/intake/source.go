@@ -8,46 +8,68 @@ import (
 )
 
 // Source has the rows that become events. One goroutine uses it.
+//
+// A read never waits for rows, and returns a few hundred at most. Its error wraps ErrAbsent
+// if the source does not exist yet, and ErrBusy if it cannot be read safely right now.
 type Source interface {
-	// Name identifies the source in the log's database and in messages.
+	// Name is the source's absolute path.
 	Name() string
-	// Read returns the rows after a place, at most a few hundred, without waiting for
-	// any. A power cut does not take back what it returns.
-	//
-	// An error that wraps ErrAbsent says that the source is not there yet.
-	Read(ctx context.Context, after Place) (Batch, error)
-	// Find returns the row at a place as it is now. found is false if the source
-	// has no such row any more.
-	Find(ctx context.Context, p Place) (r Row, found bool, err error)
-	// Wait returns when the source has changed since the last Read, or ctx ends.
+	// Read returns the rows with a number from the given one on.
+	Read(ctx context.Context, from int64) (Batch, error)
+	// Follow is Read for the newest rows: Changed and Wait refer to its last call.
+	Follow(ctx context.Context, from int64) (Batch, error)
+	// Find returns the row with each number, nil where there is none. If the rows are large,
+	// it answers for the first numbers only.
+	Find(ctx context.Context, numbers []int64) ([]*Row, error)
+	// Sync ensures that a power cut cannot undo the rows that were just read.
+	Sync() error
+	// Changed reports whether the source may have changed since Follow.
+	Changed() bool
+	// Wait returns when Changed is true, or ctx ends.
 	Wait(ctx context.Context)
-	// Remove deletes rows if that harms no other program now, and reports how many
-	// it has deleted.
-	Remove(ctx context.Context, rows []Place) (int, error)
+	// Remove deletes those of the rows that are unchanged, as long as that harms no other
+	// program. It returns how many it has deleted, and how many from the start of the list
+	// it has dealt with. If those are not all, the error says why.
+	Remove(ctx context.Context, rows []Place) (deleted, done int, err error)
 	// Close releases the source. It may be read again afterwards.
 	Close() error
 }
 
-// Place is a row of a source.
-type Place struct {
-	Number int64  // 0: before the first row
-	Key    string // identifies the row
-}
-
-// Row is what a source has for one event.
+// Row is what a source has for one event. Held rows are stored as its JSON.
 type Row struct {
-	Place
-	CreatedAt time.Time    // zero: the source does not say
-	Event     outbox.Event // without an ID
-	Invalid   string       // why the row cannot be an event, "" if the source sees no reason
+	Number int64
+	// Key is the application's own id of the event, byte for byte. "": it has none.
+	Key string `json:"-"`
+	// KeyText is Key as people write it: bytes are in hexadecimal.
+	KeyText   string    `json:",omitempty"`
+	CreatedAt time.Time // zero: the source does not say
+	// IDTime is the time that goes into the event's id. It is zero for the forms of CreatedAt
+	// that the first release did not understand, because ids must not change.
+	IDTime  time.Time    `json:",omitzero"`
+	Event   outbox.Event // without an ID
+	Invalid string       // why the row cannot be an event, "" if the source sees no reason
+	Remark  string       `json:"-"` // what was left out because it was not understood
 }
 
 // Batch is the result of a read.
 type Batch struct {
 	Rows []Row
-	// Again says why the read restarted at the source's beginning instead of the given
-	// place; "" if it did not.
-	Again string
 	// Last is the highest number in the source, 0 if it is empty.
 	Last int64
+	// Modified is when the source was last written.
+	Modified time.Time
+	// File is what the source's name leads to, after symbolic links.
+	File   string
+	Layout Layout
+	// Shared says why other programs may need the rows too, "" if nothing suggests that.
+	Shared string
+}
+
+// more reports whether the source has rows after those of the batch.
+func (b Batch) more() bool { return len(b.Rows) > 0 && b.Rows[len(b.Rows)-1].Number < b.Last }
+
+// Layout says where the parts of an event are in a source.
+type Layout struct {
+	Table   string
+	Columns map[string]string // by outlog's name: the column, or a constant in single quotes
 }

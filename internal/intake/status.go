@@ -3,6 +3,7 @@ package intake
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -12,44 +13,111 @@ type State string
 // The states of an intake.
 const (
 	Starting  State = "starting"  // has not read the source yet
-	Following State = "following" // takes rows as they appear
-	Waiting   State = "waiting"   // the source is not there yet
+	Following State = "following" // imports rows as they appear
+	Waiting   State = "waiting"   // the source is not there
 	Failing   State = "failing"   // the source cannot be read, or the log not written
 )
 
 // Status is the state of an intake.
 type Status struct {
-	Source string    `json:"source"`
-	State  State     `json:"state"`
-	Since  time.Time `json:"since"`            // of the state
-	Reason string    `json:"reason,omitempty"` // for Waiting and Failing: why, and what to do
-	Number int64     `json:"number"`           // of the last row taken
-	Last   int64     `json:"last"`             // highest number in the source when it was last read
+	Source string
+	State  State
+	Since  time.Time // of the state
+	Reason string    // for Waiting and Failing: why, and what to do
+	Read   bool      // the source has been read since the start
+	Number int64     // of the last row imported
+	Last   int64     // highest number in the source when it was last read
 
-	Taken   int64 `json:"taken"`   // rows that became events since the start
-	Known   int64 `json:"known"`   // rows that had come in before
-	Held    int64 `json:"held"`    // rows that are dead, or wait for such a row, now; of all sources
-	Dead    int64 `json:"dead"`    // how many of them are dead
-	Removed int64 `json:"removed"` // rows deleted from the source since the start
+	Taken   int64 // rows that became events since the start
+	Known   int64 // rows that had been imported before
+	Held    int64 // rows that are invalid, or wait for one that is
+	Removed int64 // rows deleted from the source since the start
 
-	Again   string    `json:"again,omitempty"`   // why the source was last read again from its beginning
-	AgainAt time.Time `json:"again_at,omitzero"` // when
+	Notices []Notice // the latest of each kind
+	Stuck   *Stuck   // nil unless finished rows cannot be deleted
+	// Unfinished says that rows stay which will be deleted once their events are finished.
+	Unfinished bool
+	// Unprotected says that events are unfinished whose rows an earlier version may have deleted.
+	Unprotected bool
 }
+
+// Stuck says why finished rows stay in the source.
+type Stuck struct {
+	Since  time.Time
+	Rows   int // at least so many
+	Reason string
+}
+
+// Notice is something that the intake has dealt with, and that an operator should know.
+type Notice struct {
+	Kind Kind
+	At   time.Time
+	Text string // never quotes a payload
+}
+
+// Kind is what a notice is about.
+type Kind int
+
+// The kinds of notices.
+const (
+	Fresh    Kind = iota // the data directory is new or restored
+	Reread               // the source was replaced, or is read from its beginning
+	Reused               // a key came again with other content
+	Repeated             // a key came again with the same content
+	Late                 // a row appeared below the cursor
+	Unclear              // a value was not understood
+	invalid              // a row was held; it is only logged, because held rows are listed
+)
 
 // Status returns what the intake does. Safe from any goroutine.
 func (in *Intake) Status() Status { return *in.status.Load() }
 
-// update changes the status. Only the goroutine in Run calls it.
+// update changes the status. Only the goroutine in Begin or Run calls it.
 func (in *Intake) update(change func(*Status)) {
 	s := in.Status()
 	change(&s)
 	in.status.Store(&s)
 }
 
-// tell records how a step ended.
-func (in *Intake) tell(ctx context.Context, err error) {
-	if err != nil && ctx.Err() != nil {
+// logEvery limits each kind of notice in the log, because every row may cause one.
+const logEvery = time.Minute
+
+// notice records and logs a notice.
+func (in *Intake) notice(kind Kind, text string) {
+	now := time.Now()
+	if kind != invalid {
+		in.update(func(s *Status) {
+			s.Notices = append(slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind }), Notice{kind, now, text})
+		})
+	}
+	if now.Sub(in.logged[kind]) < logEvery {
 		return
+	}
+	in.logged[kind] = now
+	switch log := in.opts.Logger; kind {
+	case Fresh:
+		log.Warn("the data directory is new or restored", "reason", text)
+	case Reread:
+		log.Warn("the application's table is read again; rows that were imported before are skipped", "reason", text)
+	case invalid:
+		log.Warn("a row is invalid, and later rows of its aggregate wait; `outlog intake list` says why", "first", text)
+	default:
+		log.Warn("a row was imported with a warning", "reason", text)
+	}
+}
+
+// tell records how a step ended. It reports false for a source that has been busy only briefly.
+func (in *Intake) tell(ctx context.Context, err error) (reported bool) {
+	if err != nil && ctx.Err() != nil {
+		return true
+	}
+	if !errors.Is(err, ErrBusy) {
+		in.busySince = time.Time{}
+	} else if in.busySince.IsZero() {
+		in.busySince = time.Now()
+	}
+	if !in.busySince.IsZero() && time.Since(in.busySince) < busyPatience {
+		return false
 	}
 	state, reason := Following, ""
 	if err != nil {
@@ -59,13 +127,14 @@ func (in *Intake) tell(ctx context.Context, err error) {
 		}
 	}
 	if s := in.Status(); s.State == state && s.Reason == reason {
-		return
+		return true
 	}
-	in.outage.Tell(ctx, in.opts.Logger, err, "the source cannot be taken in", "the source is taken in")
+	in.outage.Tell(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
 	in.update(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = reason
 	})
+	return true
 }

@@ -4,116 +4,269 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"github.com/oklog/ulid/v2"
+	"math"
+	"strconv"
+	"strings"
 
 	"outlog/outbox"
 	"outlog/store"
 )
 
-// taken counts what a transaction did.
-type taken struct{ events, known, held int64 }
-
-// take puts rows into the log and remembers the place after them, in one
-// transaction. A power cut takes back both, so the transaction need not wait for
-// the disk; rows are removed from the source only after it has confirmed.
-func (in *Intake) take(ctx context.Context, b Batch) error {
-	var place Place // none for an empty source
-	if len(b.Rows) > 0 {
-		place = b.Rows[len(b.Rows)-1].Place
+// follow imports the rows after the cursor. The same read shows whether the row at the cursor
+// is still the one that was imported; if it is not, the source is read from its beginning.
+func (in *Intake) follow(ctx context.Context) error {
+	s := &in.record
+	b, err := in.source.Follow(ctx, max(s.cursor, 1))
+	if err == nil {
+		err = in.observe(ctx, b)
 	}
-	var t taken
-	err := in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		t = taken{}
-		held, err := anyHeld(ctx, tx)
-		if err != nil {
+	if err != nil {
+		return err
+	}
+	in.behind = b.more()
+	rows := b.Rows
+	if s.cursor > 0 {
+		var first *Row
+		if len(rows) > 0 {
+			first, rows = &rows[0], rows[1:]
+		}
+		if same, err := s.atCursor(ctx, in.db.Reader(), first); err != nil {
+			return err
+		} else if !same {
+			return in.readAgain(ctx, b.Last)
+		}
+	}
+	if len(rows) == 0 {
+		return nil
+	}
+	return in.take(ctx, rows, following)
+}
+
+// observe records what a read says about the source as a whole.
+func (in *Intake) observe(ctx context.Context, b Batch) error {
+	if !b.Layout.equal(in.record.layout) {
+		if err := in.change(ctx, func(tx *store.Tx, s *record) error { return s.relayout(ctx, tx, b.Layout) }); err != nil {
 			return err
 		}
-		for i := range b.Rows {
-			if err := in.takeRow(ctx, tx, &b.Rows[i], &held, &t); err != nil {
-				return fmt.Errorf("row %d: %w", b.Rows[i].Number, err)
-			}
-		}
-		return in.store(ctx, tx, place)
-	})
-	if err != nil {
-		return fmt.Errorf("take rows in: %w", err)
+		in.audit = pass{wanted: true}
 	}
-	in.place = place
-	in.update(func(s *Status) {
-		s.Number, s.Last = place.Number, b.Last
-		s.Taken += t.events
-		s.Known += t.known
-	})
-	if t.held > 0 || in.Status().Held > 0 {
-		return in.countHeld(ctx)
+	if in.file != "" && in.file != b.File {
+		in.notice(Reread, fmt.Sprintf("the path now leads to %s; rows that are still written to %s are not read", b.File, in.file))
 	}
+	if !b.Modified.Equal(in.modified) || in.shared != b.Shared {
+		in.audit.wanted, in.removal.wanted = true, true
+	}
+	in.file, in.modified, in.shared = b.File, b.Modified, b.Shared
+	in.update(func(s *Status) { s.Last = b.Last })
 	return nil
 }
 
-// takeRow makes an event of a row, unless it has come in before. held says whether
-// any row is held, and is set when this one is.
-func (in *Intake) takeRow(ctx context.Context, tx *store.Tx, r *Row, held *bool, t *taken) error {
-	id := eventID(r.Key, r.CreatedAt)
-	isNew, err := learn(ctx, tx, id)
-	if err != nil || !isNew {
-		t.known++
+// change stores a change of the source's record.
+func (in *Intake) change(ctx context.Context, do func(*store.Tx, *record) error) error {
+	var s record
+	err := in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		s = in.record
+		return do(tx, &s)
+	})
+	if err == nil {
+		in.record = s
+	}
+	return err
+}
+
+// readAgain moves the cursor to the source's beginning.
+func (in *Intake) readAgain(ctx context.Context, last int64) error {
+	lost := in.record.cursor
+	err := in.change(ctx, func(tx *store.Tx, s *record) error {
+		s.cursor, s.skipThrough, s.legacyThrough = 0, 0, 0 // those numbers may now belong to new rows
+		return s.save(ctx, tx)
+	})
+	if err != nil {
 		return err
 	}
-	if *held {
-		waits, err := isBlocked(ctx, tx, r)
-		if err != nil {
-			return err
-		}
-		if waits {
-			t.held++
-			return in.hold(ctx, tx, id, r, "blocked", "")
-		}
+	in.behind, in.rereadThrough, in.audit = true, last, pass{wanted: true}
+	in.notice(Reread, fmt.Sprintf("row %d, the last one imported, is gone or has changed, so the table is read from its beginning: "+
+		"it was emptied or rebuilt, or the file or the data directory was restored", lost))
+	return nil
+}
+
+// arrival says how rows were found.
+type arrival bool
+
+const (
+	following arrival = false // after the cursor, which moves past them
+	auditing  arrival = true  // below the cursor
+)
+
+// importing is one transaction that imports rows. What it counts and notices is reported
+// only after the commit.
+type importing struct {
+	*Intake
+	tx            *store.Tx
+	how           arrival
+	held          heldSize
+	events, known int64
+	notices       []Notice
+}
+
+// transact runs do in one transaction. A power cut undoes all of it, and the rows are then
+// still in the source, so it need not wait for the disk.
+func (in *Intake) transact(ctx context.Context, how arrival, do func(*importing) error) error {
+	if err := in.source.Sync(); err != nil { // an event must not outlive the commit that made it
+		return err
 	}
-	reason, err := in.append(ctx, tx, id, r)
+	var t importing
+	err := in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		t = importing{Intake: in, tx: tx, how: how, held: in.held}
+		return do(&t)
+	})
+	if err != nil {
+		return fmt.Errorf("import rows: %w", err)
+	}
+	in.held, in.removal.wanted = t.held, true
+	for _, n := range t.notices {
+		in.notice(n.Kind, n.Text)
+	}
+	in.update(func(s *Status) { s.Taken, s.Known, s.Held = s.Taken+t.events, s.Known+t.known, t.held.rows })
+	return nil
+}
+
+// take imports rows, which are ordered by number, together with the cursor.
+func (in *Intake) take(ctx context.Context, rows []Row, how arrival) error {
+	last := rows[len(rows)-1].Number
+	err := in.transact(ctx, how, func(t *importing) error {
+		entries, err := in.record.entries(ctx, t.tx, rows[0].Number, last)
+		for i := 0; i < len(rows) && err == nil; i++ {
+			e, entered := entries[rows[i].Number]
+			if p := rows[i].Place(); entered && e.is(p) {
+				err = t.link(ctx, &rows[i], p, e.eventID)
+			} else {
+				err = t.takeRow(ctx, &rows[i], p)
+			}
+		}
+		if err == nil && how == following {
+			_, err = t.tx.ExecContext(ctx, `UPDATE intake_sources SET number = ?, updated_at = ? WHERE name = ?`, last, t.tx.Now().UnixMicro(), in.record.path)
+		}
+		return err
+	})
+	if err == nil && how == following {
+		in.record.cursor = last
+		in.update(func(s *Status) { s.Number = last })
+	}
+	return err
+}
+
+// takeRow makes an event of a row that the ledger does not have, unless an earlier row had
+// its key and its content.
+func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
+	s := &t.record
+	who, byKey := s.identify(r, p.content), idOfKey(r.Key, r.IDTime)
+	v, err := judge(ctx, t.tx, who, byKey)
+	if err == nil && v.repeat && t.how == following && r.Number > t.rereadThrough {
+		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
+	}
+	if err == nil && !v.repeat && t.legacy {
+		v.eventID, v.repeat, err = t.legacyEvent(ctx, t.tx, r, who)
+	}
 	switch {
 	case err != nil:
 		return err
-	case reason != "":
-		*held = true
-		t.held++
-		in.opts.Logger.Warn("a row cannot be an event; later ones of its aggregate wait; `outlog intake list` says why", "number", r.Number, "event_id", id.String())
-		return in.hold(ctx, tx, id, r, "dead", reason)
+	case v.repeat || r.Number <= s.skipThrough && s.skipThrough > 0:
+		return t.link(ctx, r, p, v.eventID)
 	}
-	t.events++
-	return nil
-}
-
-// append puts a row's event into the log. reason says why it cannot be one.
-func (in *Intake) append(ctx context.Context, tx *store.Tx, id ulid.ULID, r *Row) (reason string, err error) {
-	if r.Invalid != "" {
-		return r.Invalid, nil
+	id := byKey
+	if who.scope != 0 || v.idTaken {
+		id = s.idOfContent(r)
 	}
-	e := outbox.Received{Event: r.Event, CreatedAt: r.CreatedAt}
-	e.ID = id.String()
-	receipt, err := in.log.Receive(ctx, tx, e)
-	invalid, isInvalid := errors.AsType[*outbox.InvalidEventError](err)
+	eventID, err := t.admit(ctx, r, id.String())
+	if err != nil {
+		return fmt.Errorf("row %d: %w", r.Number, err)
+	}
 	switch {
-	case isInvalid: // only the cause, without the log's wrapping
-		return invalid.Error(), nil
-	case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
-		return err.Error(), nil
-	case err == nil && receipt.Differs:
-		return "the log has another event with this id", nil
+	case v.reused && r.Key != "" || eventID != id.String():
+		t.note(Reused, "row %d has the event_id of an earlier row but other content, so it became an event of its own, %s", r.Number, eventID)
+	case t.how == auditing:
+		t.note(Late, "row %d appeared or changed after later rows were imported, so its event %s is delivered after theirs", r.Number, eventID)
 	}
-	return "", err
+	if r.Remark != "" {
+		t.note(Unclear, "row %d: %s", r.Number, r.Remark)
+	}
+	return errors.Join(remember(ctx, t.tx, who, eventID), s.enter(ctx, t.tx, p, eventID))
 }
 
-// learn records an event as known, and reports whether it was new.
-func learn(ctx context.Context, tx *store.Tx, id ulid.ULID) (isNew bool, err error) {
-	n, err := store.Affected(tx.ExecContext(ctx, `INSERT INTO intake_known (event_id) VALUES (?) ON CONFLICT DO NOTHING`, id[:]))
-	return n == 1, err
+// link records that a row belongs to an event that exists already, or was skipped.
+func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) error {
+	t.known++
+	if t.held.rows > 0 {
+		if err := t.relink(ctx, r, eventID); err != nil {
+			return err
+		}
+	}
+	return errors.Join(remember(ctx, t.tx, t.record.identify(r, p.content), eventID), t.record.enter(ctx, t.tx, p, eventID))
 }
 
-// store remembers the last row taken.
-func (in *Intake) store(ctx context.Context, tx *store.Tx, p Place) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO intake_sources (name, number, key, updated_at) VALUES (?, ?, ?, ?)
-		ON CONFLICT (name) DO UPDATE SET number = excluded.number, key = excluded.key, updated_at = excluded.updated_at`,
-		in.source.Name(), p.Number, p.Key, tx.Now().UnixMicro())
-	return err
+// admit appends a new row's event, or holds the row. It returns the id that it has used.
+func (t *importing) admit(ctx context.Context, r *Row, id string) (string, error) {
+	if t.held.rows > 0 {
+		if waits, err := t.isBlocked(ctx, r); err != nil || waits {
+			if err != nil {
+				return "", err
+			}
+			return t.hold(ctx, r, id, "blocked", "")
+		}
+	}
+	id, reason, err := t.append(ctx, r, id)
+	if err != nil || reason == "" {
+		return id, err
+	}
+	t.note(invalid, "row %d", r.Number)
+	return t.hold(ctx, r, id, "dead", reason)
 }
+
+// maxKeyHeader bounds the header with the application's id, which counts towards no other limit.
+const maxKeyHeader = 1024
+
+// append puts a row's event into the log, and returns its id. That is another one than asked
+// for if the log has given that id to other content. reason says why the row is no event.
+func (t *importing) append(ctx context.Context, r *Row, id string) (used, reason string, err error) {
+	if r.Invalid != "" {
+		return id, r.Invalid, nil
+	}
+	e := outbox.Received{Event: r.Event, CreatedAt: r.CreatedAt, Origin: map[string]string{outbox.SourceRow: strconv.FormatInt(r.Number, 10)}}
+	if r.KeyText != "" {
+		e.Origin[outbox.SourceEventID] = validText(r.KeyText[:min(len(r.KeyText), maxKeyHeader)])
+	}
+	e.ID = id
+	receipt, err := t.log.Receive(ctx, t.tx, e)
+	if byContent := t.record.idOfContent; err == nil && receipt.Known && byContent(r).String() != id {
+		e.ID = byContent(r).String()
+		receipt, err = t.log.Receive(ctx, t.tx, e)
+	}
+	wrong, isWrong := errors.AsType[*outbox.InvalidEventError](err)
+	switch {
+	case isWrong: // only the cause, without the log's wrapping
+		return id, wrong.Error(), nil
+	case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
+		return id, err.Error(), nil
+	case err == nil && receipt.Known: // the id is made from the content, so this is the same event
+		t.known++
+	case err == nil:
+		t.events++
+	}
+	return e.ID, "", err
+}
+
+// note keeps the first notice of each kind for after the commit.
+func (t *importing) note(kind Kind, format string, args ...any) {
+	for _, n := range t.notices {
+		if n.Kind == kind {
+			return
+		}
+	}
+	t.notices = append(t.notices, Notice{Kind: kind, Text: fmt.Sprintf(format, args...)})
+}
+
+func validText(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
+
+// beforeAll is below the number of every row.
+const beforeAll = math.MinInt64

@@ -148,7 +148,7 @@ func TestRunResumesInAnotherFolder(t *testing.T) {
 	eachVersionOfRun(t, func(t *testing.T, version string) {
 		r := record(t, version, "run")
 		in := unpackRun(t, version, r.Left)
-		arrivals, _ := Resume(in, r.Left, false)
+		arrivals, _ := Resume(in, r.Left, true)
 		want := unfinished()
 		delete(want, "crm invalid")
 		requireDelivered(t, r, want, arrivals)

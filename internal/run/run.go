@@ -42,10 +42,11 @@ type Options struct {
 
 // Runner is a node with its intakes and targets.
 type Runner struct {
-	o       Options
-	log     *slog.Logger
-	node    *node.Node
-	intakes []*intake.Intake
+	o        Options
+	log      *slog.Logger
+	node     *node.Node
+	intakes  []*intake.Intake
+	restored bool // the log is a backup that this start has opened first
 
 	targets *deliver.Set
 
@@ -67,6 +68,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	options.NoBroker, options.Logger, options.TracerProvider = !c.Streams(), o.Logger, o.TracerProvider
 	options.Migrations = []store.Migrations{intake.Migrations}
 	ownDir := !isThere(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
+	restored := c.isBackup()
 	n, err := service.Open(ctx, options, log)
 	if err != nil {
 		return nil, err
@@ -74,7 +76,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	if ownDir {
 		platform.IgnoreInGit(c.Dir)
 	}
-	r := &Runner{o: o, log: log, node: n, config: c, targets: deliver.NewSet(n, c.Dir)}
+	r := &Runner{o: o, log: log, node: n, restored: restored, config: c, targets: deliver.NewSet(n, c.Dir)}
 	if err := r.open(ctx); err != nil {
 		return nil, errors.Join(err, r.Close())
 	}

@@ -470,7 +470,7 @@ func TestReadyWhileTheTableIsRebuilt(t *testing.T) {
 	a.emit("2", "OrderPlaced", "2")
 	require.NotEqual(t, before, r.next(t, 1))
 	answers(http.StatusOK, `"ready":true,"reasons":[],"warnings":[`)
-	answers(http.StatusOK, "the table was emptied or rebuilt")
+	answers(http.StatusOK, "it was emptied or rebuilt")
 }
 
 // TestAttemptsTakeThreeDays by default, give or take the random part of each delay.
@@ -495,7 +495,7 @@ func TestLogHasNoPayloads(t *testing.T) {
 	s := launch(t, a.config("deliver:\n  crm: { webhook: "+echo.URL+"/hunter2, attempts: 1 }\n  mail: { command: [sh, -c, 'cat; exit 1'], attempts: 1 }\n"))
 	a.emit("1", "OrderPlaced", `{hunter2`)
 	a.emit("2", "OrderPlaced", `"hunter2"`)
-	for _, failure := range []string{"a row cannot be an event", "500 Internal Server Error", "exit status 1"} {
+	for _, failure := range []string{"a row is invalid", "500 Internal Server Error", "exit status 1"} {
 		require.Eventually(t, func() bool { return strings.Contains(s.logged.String(), failure) }, time.Minute, 10*time.Millisecond, failure)
 	}
 	s.stop()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -33,9 +34,10 @@ func dataDirOf(databases []string) (string, error) {
 	return logs[0], fmt.Errorf("both %s and %s hold a log; set dir to the one to use", near(logs[0]), near(logs[1]))
 }
 
-// keeps says that taken rows are not deleted: a table that was there before outlog may
-// have other readers.
-func (c *Config) keeps() bool { return c.Table != "" || len(c.Columns) > 0 }
+// source returns the reader of an application's file.
+func (c *Config) source(path string, log *slog.Logger) (*appfile.File, error) {
+	return appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.AllowNetworkFS, Logger: log})
+}
 
 // folderExists returns an error if the folder of an application's file is missing. The
 // file may come later, but a folder made for outlog's own files would be inaccessible
@@ -60,22 +62,31 @@ func (c *Config) mayStart(ctx context.Context) error {
 		if err == nil && first {
 			_, err = c.firstRows(ctx, path)
 		}
-		if err != nil && !errors.Is(err, intake.ErrAbsent) {
+		if err != nil && !errors.Is(err, intake.ErrAbsent) && !errors.Is(err, intake.ErrBusy) {
 			return err
 		}
 	}
 	return nil
 }
 
+// isBackup reports whether the log was made by `outlog backup` and has not been opened since:
+// every other log has a write-ahead log.
+func (c *Config) isBackup() bool { return journal(node.DatabasePath(c.Dir)) == rollback }
+
 // openSources creates an intake for each application file.
 func (r *Runner) openSources(ctx context.Context) error {
-	c := r.config
+	c, log := r.config, r.o.Logger.With("component", "intake")
+	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Logger: log}
 	for _, path := range c.Databases {
-		source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.AllowNetworkFS, Logger: r.o.Logger.With("component", "intake")})
+		o.Files = append(o.Files, platform.Absolute(path))
+	}
+	for _, path := range c.Databases {
+		source, err := c.source(path, log)
 		if err != nil {
 			return err
 		}
-		in, err := intake.New(r.node.Store(), r.node.Log(), source, intake.Options{From: r.o.From, Keep: c.keeps(), Logger: r.o.Logger.With("component", "intake")})
+		o.Room = c.MaxDisk / 2 / int64(len(c.Databases)) // the other half stays free for events
+		in, err := intake.New(r.node.Store(), r.node.Log(), source, o)
 		if err != nil {
 			return err
 		}
@@ -93,7 +104,17 @@ func (r *Runner) openSources(ctx context.Context) error {
 
 // beginSources decides where each intake starts. The targets must be registered. Every row
 // that is committed after it returns is delivered.
-func (r *Runner) beginSources(ctx context.Context) error { return ctx.Err() }
+func (r *Runner) beginSources(ctx context.Context) error {
+	for _, in := range r.intakes {
+		if err := in.Begin(ctx); err != nil {
+			for _, in := range r.intakes {
+				err = errors.Join(err, in.Close())
+			}
+			return err
+		}
+	}
+	return nil
+}
 
 // runSources imports rows until ctx ends.
 func (r *Runner) runSources(ctx context.Context) {

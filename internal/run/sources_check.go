@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 
 	"outlog/internal/appfile"
@@ -19,20 +20,20 @@ type SourceReport struct {
 
 // firstRows reads the oldest rows of an application's file, and closes it.
 func (c *Config) firstRows(ctx context.Context, path string) (intake.Batch, error) {
-	source, err := appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.AllowNetworkFS})
+	source, err := c.source(path, nil)
 	if err != nil {
 		return intake.Batch{}, err
 	}
-	batch, err := source.Read(ctx, intake.Place{})
+	batch, err := source.Read(ctx, math.MinInt64)
 	return batch, errors.Join(err, source.Close())
 }
 
-// checkSource takes one look at a file, as a start would.
+// checkSource reads a file once, as a start would.
 func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bool) {
 	s := SourceReport{Path: path}
+	var batch intake.Batch
 	err := folderExists(path)
 	if err == nil {
-		var batch intake.Batch
 		batch, err = c.firstRows(ctx, path)
 		s.State = fmt.Sprintf("can be read; %d rows in the outbox table", len(batch.Rows))
 		if len(batch.Rows) > 0 && batch.Rows[len(batch.Rows)-1].Number < batch.Last {
@@ -50,8 +51,13 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		return s, false
 	}
 	mode := journal(path)
-	if !c.keeps() && !appfile.CanRemove(mode != rollback) {
-		s.Advice = append(s.Advice, "taken rows stay in it on this system until you run `outlog trim`")
+	switch {
+	case c.RemoveRows != nil && !*c.RemoveRows:
+		s.Advice = append(s.Advice, "delivered rows stay in the table, because remove_rows is false")
+	case c.RemoveRows == nil && batch.Shared != "":
+		s.Advice = append(s.Advice, "delivered rows stay in the table, because "+batch.Shared+"; `remove_rows: true` lets outlog delete them")
+	case !appfile.CanRemove(mode != rollback):
+		s.Advice = append(s.Advice, "on this system, delivered rows stay in the table until you run `outlog trim`")
 	}
 	if mode == rollback {
 		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 "+path+" 'PRAGMA journal_mode=wal'` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")

@@ -2,62 +2,128 @@ package run
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
+	"outlog/consumer"
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/node"
 )
 
+const (
+	// noticeShown is how long a notice of an intake stays a warning.
+	noticeShown = time.Hour
+	// absentPatience is how long a file or table may be missing after the start, while the
+	// application starts too.
+	absentPatience = 30 * time.Second
+	// Finished rows that cannot be deleted are a warning from so many on, after so long.
+	stuckRows     = 100
+	stuckPatience = 10 * time.Second
+)
+
 // sourceReasons reports problems with the application's files and their rows.
-func (r *Runner) sourceReasons(ctx context.Context) []node.Reason {
-	return append(r.unread(), r.refusedRows(ctx)...)
-}
-
-// rereadShown is how long a warning says that a table was read again.
-const rereadShown = time.Hour
-
-func (r *Runner) unread() (list []node.Reason) {
+func (r *Runner) sourceReasons(ctx context.Context) (list []node.Reason) {
+	if len(r.intakes) == 0 {
+		return nil
+	}
+	invalid, _ := intake.CountHeld(ctx, r.node.Store()) // the node itself reports an unreadable log
+	names, _ := consumer.Names(ctx, r.node.Store().Reader())
+	removed := slices.DeleteFunc(names, r.targets.Has)
 	for _, in := range r.intakes {
 		s := in.Status()
-		if time.Since(s.AgainAt) < rereadShown {
-			list = append(list, node.Reason{Component: "source " + s.Source, Symptom: health.Reread, Severity: health.Warning, Since: &s.AgainAt,
-				Detail: s.Again, Advice: "nothing, if you expected it: known rows are skipped, new ones become events"})
+		own := slices.Concat(unread(s), invalidRows(s, invalid[s.Source]), noticed(s), keptRows(s, removed))
+		for _, reason := range own {
+			reason.Component = "source " + s.Source
+			list = append(list, reason)
 		}
-		reason := node.Reason{Component: "source " + s.Source, Symptom: health.Unread, Severity: health.Problem, Since: &s.Since, Advice: "the reason says what to do; events wait in the file meanwhile"}
-		switch {
-		case s.State == intake.Waiting:
-			reason.Severity, reason.NotReady = health.Warning, true
-			reason.Detail, reason.Advice = "waiting for the application: "+s.Reason, "start the application, or run its migrations"
-		case s.State == intake.Failing:
-			reason.Detail, reason.NotReady = s.Reason, true
-		default:
-			continue
-		}
-		list = append(list, reason)
+		delete(invalid, s.Source)
+	}
+	for path, held := range invalid {
+		list = append(list, node.Reason{Component: "source " + path, Symptom: health.Rows, Severity: health.Warning, Since: &held.Since,
+			Detail: "it has rows that were never imported, but is no longer listed under database",
+			Advice: "list it again and restart, so that its rows can be corrected and delivered; `outlog intake list` shows them"})
 	}
 	return list
 }
 
-// refusedRows reports rows that cannot become events, under the source of the oldest.
-func (r *Runner) refusedRows(ctx context.Context) []node.Reason {
-	if len(r.intakes) == 0 {
+// unread reports a source from which nothing is imported.
+func unread(s intake.Status) []node.Reason {
+	reason := node.Reason{Symptom: health.Unread, Severity: health.Problem, NotReady: true, Since: &s.Since, Detail: s.Reason,
+		Advice: "the reason says what to do; rows wait in the table meanwhile"}
+	switch {
+	case s.State == intake.Waiting && s.Read:
+		reason.Advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
+	case s.State == intake.Waiting:
+		reason.Detail, reason.Advice = "waiting for the application: "+s.Reason, "start the application, or run its migrations"
+		if time.Since(s.Since) < absentPatience {
+			reason.Severity = health.Warning
+		}
+	case s.State != intake.Failing:
 		return nil
 	}
-	oldest, _ := intake.ListHeld(ctx, r.node.Store(), 1) // the node itself reports an unreadable log
-	if len(oldest) == 0 {
+	return []node.Reason{reason}
+}
+
+// invalidRows reports rows that cannot become events.
+func invalidRows(s intake.Status, held intake.HeldCount) []node.Reason {
+	if held.Dead == 0 {
 		return nil
 	}
-	i := slices.IndexFunc(r.intakes, func(in *intake.Intake) bool { return in.Status().Source == oldest[0].Source })
-	s := r.intakes[max(i, 0)].Status() // each counts the rows of all sources
-	if s.Dead == 0 {
-		return nil
-	}
-	detail := health.Count(s.Dead, "row cannot become an event", "rows cannot become events")
-	if later := s.Held - s.Dead; later > 0 {
+	detail := health.Count(held.Dead, "row cannot become an event", "rows cannot become events")
+	if later := s.Held - held.Dead; later > 0 {
 		detail += ", and " + health.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}
-	return []node.Reason{{Component: "source " + oldest[0].Source, Symptom: health.Rows, Severity: health.Problem, Since: &oldest[0].HeldAt, Detail: detail,
+	return []node.Reason{{Symptom: health.Rows, Severity: health.Problem, Since: &held.Since, Detail: detail,
 		Advice: "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog intake redrive ID`"}}
+}
+
+// noticeTexts has the symptom and the advice for each kind of notice.
+var noticeTexts = map[intake.Kind][2]string{
+	intake.Fresh:    {health.Fresh, "receivers must skip each event_id that they know; if they now refuse the signature, give them the secret that `outlog secret NAME` prints"},
+	intake.Reread:   {health.Reread, "check that this was intended; rows that were imported before are skipped, and all others are delivered"},
+	intake.Reused:   {health.Odd, "give each row an event_id of its own, or leave the column to its default"},
+	intake.Repeated: {health.Odd, "if it was meant as another event, insert it with an event_id of its own"},
+	intake.Late:     {health.Odd, "leave the column id to SQLite, and do not change a row after its commit"},
+	intake.Unclear:  {health.Odd, "correct what the application writes"},
+}
+
+// noticed reports recent notices. Those with one symptom become one reason.
+func noticed(s intake.Status) (list []node.Reason) {
+	for _, n := range s.Notices {
+		if time.Since(n.At) >= noticeShown {
+			continue
+		}
+		symptom, advice := noticeTexts[n.Kind][0], noticeTexts[n.Kind][1]
+		if i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == symptom }); i >= 0 {
+			list[i].Detail, list[i].Advice = list[i].Detail+"; "+n.Text, list[i].Advice+"; "+advice
+			continue
+		}
+		list = append(list, node.Reason{Symptom: symptom, Severity: health.Warning, Since: &n.At, Detail: n.Text, Advice: advice})
+	}
+	if s.Unprotected && !slices.ContainsFunc(list, func(r node.Reason) bool { return r.Symptom == health.Fresh }) {
+		list = append(list, node.Reason{Symptom: health.Fresh, Severity: health.Warning,
+			Detail: "events from before the upgrade are not delivered yet, and the earlier version may have deleted their rows",
+			Advice: "do not delete or restore the data directory until they are delivered or discarded"})
+	}
+	return list
+}
+
+// keptRows reports why rows stay in a table from which outlog would delete them. removed are
+// the targets that the log still waits for, although the configuration has dropped them.
+func keptRows(s intake.Status, removed []string) []node.Reason {
+	reason := node.Reason{Symptom: health.Kept, Severity: health.Warning}
+	switch {
+	case s.Unfinished && len(removed) > 0:
+		reason.Detail = fmt.Sprintf("rows stay in the table for the target %s, which is no longer in the configuration", removed[0])
+		reason.Advice = "put the target back, or give its events up with `outlog consumers remove " + health.Word(removed[0]) + "`"
+	case s.Stuck != nil && s.Stuck.Rows >= stuckRows && time.Since(s.Stuck.Since) >= stuckPatience:
+		reason.Since = &s.Stuck.Since
+		reason.Detail = fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.Stuck.Rows, s.Stuck.Reason)
+		reason.Advice = "`outlog trim` deletes them (first stop an application that does not use SQLite's default locks); `remove_rows: false` keeps them without this warning"
+	default:
+		return nil
+	}
+	return []node.Reason{reason}
 }

@@ -1,4 +1,4 @@
-package relay
+package platform
 
 import (
 	"fmt"
@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fileID distinguishes a file from its copies by inode number and birth time. It is "" where
+// FileID distinguishes a file from its copies by inode number and birth time. It is "" where
 // the file system does not know that time, because its numbers may not last either.
-func fileID(path string) string {
+func FileID(path string) string {
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &st); err != nil || st.Mask&unix.STATX_BTIME == 0 {
 		return ""

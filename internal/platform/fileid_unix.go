@@ -1,6 +1,6 @@
 //go:build darwin || freebsd
 
-package relay
+package platform
 
 import (
 	"fmt"
@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fileID distinguishes a file from its copies by inode number and birth time.
-func fileID(path string) string {
+// FileID distinguishes a file from its copies by inode number and birth time.
+func FileID(path string) string {
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil {
 		return ""

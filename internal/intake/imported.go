@@ -1,0 +1,88 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"outlog/store"
+)
+
+// Table intake_imported has the identity of every row that was ever read. It outlives rows and
+// events, so a row that comes back with a backup is recognised.
+
+// verdict is what earlier rows say about a row.
+type verdict struct {
+	repeat  bool   // a row with its key and content was read before,
+	eventID string // and belongs to this event; "" if it was skipped
+	reused  bool   // a row with its key had other content
+	idTaken bool   // and got the id that the key gives
+}
+
+// usesCompared bounds the work for a key that very many rows have.
+const usesCompared = 64
+
+// judge looks a row up among the earlier ones.
+func judge(ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID) (v verdict, err error) {
+	uses, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
+		`SELECT event_id FROM intake_imported WHERE key = ? AND scope = ? LIMIT ?`, who.key, who.scope, usesCompared)
+	if err != nil || len(uses) == 0 {
+		return v, err
+	}
+	v.repeat, err = store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`,
+		who.key, who.scope, who.content), idText{&v.eventID})
+	v.reused = !v.repeat
+	v.idTaken = len(uses) == usesCompared || slices.Contains(uses, byKey.String())
+	return v, err
+}
+
+// remember records that a row belongs to an event, or was skipped if eventID is "".
+func remember(ctx context.Context, tx *store.Tx, who identity, eventID string) error {
+	var stored any
+	if id, err := ulid.ParseStrict(eventID); err == nil {
+		stored = id[:]
+	}
+	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id) VALUES (?, ?, ?, ?)`, who.key, who.scope, who.content, stored)
+	return err
+}
+
+// idText scans the 16 bytes of a ULID as its text, and NULL as "".
+type idText struct{ to *string }
+
+// Scan is sql.Scanner.
+func (t idText) Scan(value any) error {
+	*t.to = ""
+	if b, ok := value.([]byte); ok && len(b) == len(ulid.ULID{}) {
+		*t.to = ulid.ULID(b).String()
+	}
+	return nil
+}
+
+// mostEventIDs bounds the result of EventIDs.
+const mostEventIDs = 100
+
+// EventIDs returns the ids of the events that were made from rows with the application's own
+// id, at most 100. It returns none for a log without an intake.
+func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
+	if ok, err := Current(ctx, db); err != nil || !ok || key == "" {
+		return nil, err
+	}
+	text, _ := canonical(key)
+	ids, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
+		`SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL
+		UNION SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ?2 LIMIT ?3`, hash64(text), idOfKey(key, time.Time{}).Entropy(), mostEventIDs)
+	if err != nil {
+		return nil, fmt.Errorf("find the events of an application's id: %w", err)
+	}
+	return ids, nil
+}
+
+// Current reports whether the log has an intake that this version has migrated.
+func Current(ctx context.Context, db *store.DB) (ok bool, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'intake_rows')`).Scan(&ok)
+	return ok, err
+}

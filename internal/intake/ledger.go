@@ -1,0 +1,71 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+
+	"outlog/store"
+)
+
+// The ledger, table intake_rows, has an entry for each imported row that is still in its
+// source. It shows whether the row with a number is still the one that was imported, and which
+// rows belong to finished events.
+
+// entry is what the ledger knows about a row.
+type entry struct {
+	number int64
+	// A part is NULL after the columns that it was made of have changed.
+	mark, content sql.Null[int64]
+	eventID       string // "": the row was skipped
+	held          bool   // the row is invalid, or waits for one that is
+}
+
+// is reports whether the entry describes this row. A held row may have other content by
+// now, because that is how the application corrects it.
+func (e entry) is(p Place) bool {
+	return e.number == p.Number && (!e.mark.Valid || e.mark.V == p.mark) && (!e.content.Valid || e.content.V == p.content || e.held)
+}
+
+// current reports whether the entry needs no update for this row.
+func (e entry) current(p Place) bool {
+	return e.mark.Valid && e.content.Valid && p == Place{e.number, e.mark.V, e.content.V}
+}
+
+// entries returns the ledger's entries with numbers in a closed range, by number.
+func (s *record) entries(ctx context.Context, q store.Querier, from, through int64) (map[int64]entry, error) {
+	list, err := store.All(ctx, q, func(rows *sql.Rows, e *entry) error {
+		return rows.Scan(&e.number, &e.mark, &e.content, &e.eventID, &e.held)
+	}, `SELECT number, mark, content, event_id, EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state <> 'discarded')
+		FROM intake_rows r WHERE source = ? AND number BETWEEN ? AND ?`, s.id, from, through)
+	if err != nil {
+		return nil, fmt.Errorf("read which rows were imported: %w", err)
+	}
+	byNumber := make(map[int64]entry, len(list))
+	for _, e := range list {
+		byNumber[e.number] = e
+	}
+	return byNumber, nil
+}
+
+// enter records which event a row belongs to.
+func (s *record) enter(ctx context.Context, tx *store.Tx, p Place, eventID string) error {
+	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_rows (source, number, mark, content, event_id) VALUES (?, ?, ?, ?, ?)`,
+		s.id, p.Number, p.mark, p.content, eventID)
+	return err
+}
+
+// forget removes the entries of rows that have left the source.
+func (s *record) forget(ctx context.Context, db *store.DB, numbers []int64) error {
+	if len(numbers) == 0 {
+		return nil
+	}
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		for _, n := range numbers {
+			if _, err := tx.ExecContext(ctx, `DELETE FROM intake_rows WHERE source = ? AND number = ?`, s.id, n); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}

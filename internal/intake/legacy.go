@@ -1,0 +1,104 @@
+package intake
+
+import (
+	"context"
+	"crypto/sha256"
+	"database/sql"
+	"encoding/hex"
+	"encoding/json"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Format 1 of the intake kept only the id of each imported row, in intake_known, and made
+// every id from the key and the time. This file recognises those rows, so that they keep
+// their ids and are not delivered again.
+
+// legacyKeys returns the keys that format 1 may have given a row. For a row without one it
+// made a key of the whole row, with the time if a column for that was named.
+func legacyKeys(r *Row) (keys []string) {
+	if r.Key != "" {
+		return []string{r.Key}
+	}
+	e := &r.Event
+	for _, at := range []time.Time{r.IDTime, {}} {
+		b, _ := json.Marshal([]any{r.Number, at, e.AggregateType, e.AggregateID, e.Type, append([]byte{}, e.Payload...)}) // strings, bytes and times
+		sum := sha256.Sum256(b)
+		keys = append(keys, "row-"+hex.EncodeToString(sum[:16]))
+	}
+	return keys
+}
+
+// legacyEvent returns the event that format 1 made of a row. The id is "" if it made none of
+// a row that it knew, or has pruned it: such a row may have been skipped, so it stays.
+func (in *Intake) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who identity) (eventID string, found bool, err error) {
+	passed := r.Number > 0 && r.Number <= in.record.legacyThrough // format 1 has read this row, or one with its number
+	if passed && in.held.rows > 0 {
+		found, err := store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_held
+			WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? AND number = ?`,
+			validText(r.Event.AggregateID), validText(r.Event.AggregateType), in.source.Name(), r.Number), &eventID)
+		if err != nil || found {
+			return eventID, found, err
+		}
+	}
+	for _, key := range legacyKeys(r) {
+		own := idOfKey(key, r.IDTime)
+		// The time differs if a column for it was named or dropped since.
+		ids, err := store.All(ctx, tx, func(rows *sql.Rows, id *ulid.ULID) error { return rows.Scan(id) },
+			`SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ? ORDER BY event_id = ? DESC LIMIT ?`, own.Entropy(), own[:], usesCompared)
+		if err != nil {
+			return "", false, err
+		}
+		for _, id := range ids {
+			if id != own && id.Time() != 0 && own.Time() != 0 && !passed {
+				continue
+			}
+			if eventID, found, err = in.legacyMatch(ctx, tx, r, who, id, own, passed); err != nil || found {
+				return eventID, found, err
+			}
+		}
+	}
+	return "", false, nil
+}
+
+// legacyMatch reports whether format 1 gave id to this row, which has the same key. own is the
+// id that it would give the row today.
+func (in *Intake) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who identity, id, own ulid.ULID, passed bool) (eventID string, found bool, err error) {
+	var e outbox.Event
+	logged, err := store.Found(tx.QueryRowContext(ctx, `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`, id.String()),
+		&e.AggregateType, &e.AggregateID, &e.Type, &e.Payload)
+	if err != nil || logged && contentOf(&e) == who.content {
+		return id.String(), err == nil, err
+	}
+	var claimed, held bool // by an earlier row with this key; as an invalid or waiting row
+	err = tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ?1 AND scope = ?2 AND (event_id = ?3 OR event_id IS NULL)),
+		EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?4)`, who.key, who.scope, id[:], id.String()).Scan(&claimed, &held)
+	switch {
+	case err != nil || claimed:
+		return "", false, err
+	case logged: // with other content: it is the same row only if it is now read through other columns
+		return id.String(), passed && in.shared != "" && (id == own || id.Time() == 0 || own.Time() == 0), nil
+	case held:
+		return id.String(), true, nil
+	}
+	return "", passed || who.scope == 0 || r.Key == "" || id == own && id.Time() != 0, nil
+}
+
+// isLegacy reports whether format 1 gave out an id.
+func (t *importing) isLegacy(ctx context.Context, eventID string) (is bool, err error) {
+	id, err := ulid.ParseStrict(eventID)
+	if err == nil && t.legacy {
+		err = t.tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`, id[:]).Scan(&is)
+	}
+	return is, err
+}
+
+// legacyBacklog reports whether events are unfinished whose rows format 1 may have deleted.
+func (s *record) legacyBacklog(ctx context.Context, q store.Querier) (waits bool, err error) {
+	err = q.QueryRowContext(ctx, `SELECT coalesce((`+selectHorizon+`), ?1) < ?1 OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`, s.legacyHead).Scan(&waits)
+	return waits, err
+}
