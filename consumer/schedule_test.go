@@ -128,6 +128,26 @@ func TestFailuresStarveNoGoodEvent(t *testing.T) {
 	}
 }
 
+// TestParkedEventsLeaveRoom: while more parked events are due than can be pending, a new event
+// still gets the next free worker.
+func TestParkedEventsLeaveRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, p := newRig(t, store.Options{}), &receiver{}
+		p.set("bad", time.Second, consumer.Later(errRefused, 0))
+		o := target(p)
+		o.Concurrency = 2
+		r.append(named("bad", 20)...)
+		r.run(nil, o)
+		time.Sleep(30*time.Second + time.Second/2)
+		for i, name := range named("good", 6) {
+			r.append(name)
+			time.Sleep(time.Second)
+			require.Len(t, p.since(time.Time{}, "good"), i+1)
+			time.Sleep(time.Duration(i) * time.Second)
+		}
+	})
+}
+
 // TestBacklogStarvesNoRetry: a retry is made when it is due, although new events take every slot.
 func TestBacklogStarvesNoRetry(t *testing.T) {
 	for _, rate := range []float64{0, 5} {
@@ -424,6 +444,23 @@ func TestLineNeedsOneTransactionPerEvent(t *testing.T) {
 		r.run(nil, target(p))
 		r.eventually("100", `SELECT count(*) FROM outlog_inbox`)
 		require.Less(t, r.db.Stats().Holds.Count-before, uint64(120))
+	})
+}
+
+// TestResultStartsNoApplyHandler: the next event of an aggregate gets a transaction if its route
+// needs one.
+func TestResultStartsNoApplyHandler(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, p := newRig(t, store.Options{}), &receiver{}
+		p.set("", time.Second, nil)
+		o := target(p)
+		o.Routes = append(o.Routes, consumer.Apply("Cancelled", failing("c", fine)))
+		r.append("a")
+		r.cancelled("a")
+		r.run(nil, o)
+		time.Sleep(2 * time.Second)
+		require.Equal(t, "a2", r.effects("c"))
+		require.Zero(t, r.count(`outlog_attempts`))
 	})
 }
 
