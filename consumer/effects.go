@@ -70,8 +70,8 @@ func newEffects(stop context.Context, c *Consumer) *effects {
 	n := c.opts.Concurrency
 	x := &effects{c: c, stop: stop, unstored: make(chan struct{}, n), claiming: make(chan struct{}, 1), pending: map[*effect]bool{}}
 	x.ctx, x.cut = context.WithCancel(context.WithoutCancel(stop))
-	x.calls = pool{stop: stop.Done(), wake: make(chan struct{}, n), each: 1, do: func(one []*effect) { x.run(one[0]) }}
-	x.successes = pool{stop: stop.Done(), wake: make(chan struct{}, 1), each: maxResults, do: x.storeTogether}
+	x.calls = pool{stop: x.ctx.Done(), wake: make(chan struct{}, n), each: 1, do: func(one []*effect) { x.run(one[0]) }}
+	x.successes = pool{stop: x.ctx.Done(), wake: make(chan struct{}, 1), each: maxResults, do: x.storeTogether}
 	if c.opts.Rate > 0 {
 		x.rate.interval = time.Duration(float64(time.Second) / c.opts.Rate)
 	}
