@@ -75,6 +75,22 @@ python_tools() {
   conda python=3.12.15 ruff=0.16.9 mypy=1.20.0 pytest=9.1.1 shellcheck=0.11.0 django=6.0.3 sqlalchemy=2.1.4 alembic=1.18.4
 }
 
+# node_client builds a copy of clients/node, and prints its directory. Its node_modules also
+# has the client itself. SQLite is compiled without optimization, which saves two minutes.
+node_client() {
+  local dir
+  dir=$tools/node-$(cksum <clients/node/package-lock.json | cut -d ' ' -f 1)
+  mkdir -p "$dir"
+  find "$dir" -mindepth 1 -maxdepth 1 ! -name node_modules -exec rm -r {} +
+  (cd clients/node && sources . | tar -cf - -T -) | tar -C "$dir" -xf -
+  if [[ ! -e $dir/node_modules/outlog ]]; then
+    npm ci --prefix "$dir" --ignore-scripts --no-audit --no-fund >&2 &&
+      CFLAGS=-O0 CXXFLAGS=-O0 npm rebuild --prefix "$dir" better-sqlite3 >&2 &&
+      ln -s .. "$dir/node_modules/outlog" || return
+  fi
+  npm run --prefix "$dir" --silent build >&2 && echo "$dir"
+}
+
 # main SECTIONS [NAME…] runs the named sections, or all of them. A failed section does not
 # stop the others, so one run shows everything that is wrong.
 main() {

@@ -22,8 +22,10 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml"
+	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/appfile"
 	"outlog/internal/run"
 )
 
@@ -55,6 +57,8 @@ type place struct {
 	t   *testing.T
 	dir string
 	env []string
+	// pullPath follows outlog's address in the argument of a worker that uses no client.
+	pullPath string
 }
 
 func newPlace(t *testing.T, example string) *place {
@@ -103,8 +107,9 @@ func next(t *testing.T, lines *bufio.Scanner, n int) (list []string) {
 	go func() {
 		defer close(done)
 		for len(list) < n && lines.Scan() {
-			_, rest, _ := strings.Cut(lines.Text(), " ")
-			list = append(list, strings.NewReplacer(" ", "", "'", `"`).Replace(rest))
+			if id, rest, _ := strings.Cut(lines.Text(), " "); len(id) == ulid.EncodedSize { // Django's server prints other lines too
+				list = append(list, strings.NewReplacer(" ", "", "'", `"`).Replace(rest))
+			}
 		}
 	}()
 	select {
@@ -143,7 +148,7 @@ func (p *place) deliver(order, receiver, worker []string) {
 	var document struct{ Event, HTTP, Dir string }
 	require.NoError(t, json.Unmarshal(ready.Bytes(), &document))
 	require.Equal(t, "app.db.outlog", document.Dir)
-	worked := p.begin(worker[0], append(worker[1:], "http://"+document.HTTP+"/pull/reports")...)
+	worked := p.begin(worker[0], append(worker[1:], "http://"+document.HTTP+p.pullPath)...)
 	p.do(order[0], append(order[1:], "2")...)
 
 	want := []string{`OrderPlaced1{"customer":"ada","qty":1}`, `OrderPlaced2{"customer":"ada","qty":1}`, `OrderPlaced3{"customer":"ada","qty":2}`}
@@ -154,7 +159,7 @@ func (p *place) deliver(order, receiver, worker []string) {
 	// The receiver accepts a request during a rotation, and refuses one with another secret.
 	p.env = append(p.env, "OTHER=whsec_"+strings.Repeat("QUFB", 12))
 	for secrets, answer := range map[string]string{"env:OTHER, env:WEBHOOK_SECRET": "accepted", "env:OTHER": "401 Unauthorized"} {
-		text := "database: app.db\ndeliver: { crm: { webhook: 'http://localhost:" + port + "', secrets: [" + secrets + "] } }\n"
+		text := "database: app.db\ndeliver: { crm: { webhook: 'http://localhost:" + port + "/hook', secrets: [" + secrets + "] } }\n"
 		require.NoError(t, os.WriteFile(filepath.Join(p.dir, "rotation.yaml"), []byte(text), 0o600))
 		require.Contains(t, p.do("sh", "-c", `"$0" send-test crm --file rotation.yaml || true`, outlog), answer)
 	}
@@ -167,14 +172,24 @@ func needs(t *testing.T, program string, args ...string) {
 	}
 }
 
-// newPython returns the Python example with the official Standard Webhooks library. The Go
-// module of its makers, which other tests import, includes the Python package.
+// newPython returns the Python example, which imports the client from this repository.
 func newPython(t *testing.T) *place {
-	dir, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Module.Dir}}", "github.com/standard-webhooks/standard-webhooks/libraries/go").Output()
+	client, err := filepath.Abs("../clients/python")
 	require.NoError(t, err)
 	p := newPlace(t, "python")
-	p.env = append(p.env, "PYTHONPATH="+filepath.Join(strings.TrimSpace(string(dir)), "python"))
+	p.env = append(p.env, "PYTHONPATH="+client)
 	return p
+}
+
+// TestDjangoModelIsThatOfInit keeps the example and `outlog init --for django` the same.
+func TestDjangoModelIsThatOfInit(t *testing.T) {
+	printed, err := appfile.Definition("django")
+	require.NoError(t, err)
+	_, model, ok := strings.Cut(printed, "class Outbox")
+	require.True(t, ok)
+	example, err := os.ReadFile("python/django/shop/models.py")
+	require.NoError(t, err)
+	require.Contains(t, string(example), model)
 }
 
 func TestPython(t *testing.T) {
@@ -187,6 +202,7 @@ func TestPHP(t *testing.T) {
 	needs(t, "php", "-r", `new PDO("sqlite::memory:");`)
 	server := `exec php -d display_errors=1 -S "127.0.0.1:$0" receiver.php`
 	p := newPlace(t, "php")
+	p.pullPath = "/pull/reports"
 	port := freePort(t)
 	p.begin("sh", "-c", server, port) // without its secret
 	require.Eventually(t, func() bool {
@@ -212,19 +228,19 @@ func TestDjango(t *testing.T) {
 	require.NoError(t, os.CopyFS(p.dir, os.DirFS("python/django")))
 	p.do(python, "manage.py", "makemigrations", "--check", "--dry-run")
 	p.do(python, "manage.py", "migrate")
-	p.deliver([]string{python, "manage.py", "order"}, []string{python, "receiver.py"}, []string{python, "-u", "worker.py"})
+	p.deliver([]string{python, "manage.py", "order"}, []string{python, "manage.py", "runserver", "--noreload", "--skip-checks"}, []string{python, "-u", "worker.py"})
 }
 
-// TestNode needs the packages of examples/node: `npm install` there, or a directory of
-// them in OUTLOG_TEST_NODE_MODULES.
+// TestNode needs better-sqlite3 and the built client, in examples/node/node_modules or in
+// the directory that OUTLOG_TEST_NODE_MODULES names.
 func TestNode(t *testing.T) {
 	modules, err := filepath.Abs("node/node_modules")
 	require.NoError(t, err)
 	if other := os.Getenv("OUTLOG_TEST_NODE_MODULES"); other != "" {
 		modules = other
 	}
-	if _, err := os.Stat(filepath.Join(modules, "better-sqlite3")); err != nil {
-		t.Skip("examples/node has no packages: npm install")
+	if _, err := os.Stat(filepath.Join(modules, "outlog")); err != nil {
+		t.Skip("the package outlog is not installed; `.ci/run clients` runs this test")
 	}
 	p := &place{t: t, dir: t.TempDir(), env: os.Environ()}
 	files, err := filepath.Glob("node/*.*")

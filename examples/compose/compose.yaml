@@ -14,9 +14,11 @@ services:
     user: "1000:1000"
     working_dir: /data
     command: [python, /app/shop.py, "3"]
+    environment: [PYTHONPATH=/client]
     volumes:
       - ./data:/data
       - ../python:/app:ro
+      - ../../clients/python:/client:ro
 
   outlog:
     image: debian:stable-slim
@@ -33,6 +35,8 @@ services:
 
   receiver:
     image: python:3-slim
-    command: [sh, -c, "pip install standardwebhooks && exec python /app/receiver.py 3000 0.0.0.0"]
-    environment: [WEBHOOK_SECRET]
-    volumes: [../python:/app:ro]
+    command: [python, /app/receiver.py, "3000", 0.0.0.0]
+    environment: [WEBHOOK_SECRET, PYTHONPATH=/client]
+    volumes:
+      - ../python:/app:ro
+      - ../../clients/python:/client:ro

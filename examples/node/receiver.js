@@ -1,20 +1,24 @@
-// Receives webhooks and checks who sent them.
+// Receives webhooks, checks their signatures, and applies each event once.
 //
-//   WEBHOOK_SECRET=$(outlog secret crm) node receiver.js 3000
+//   WEBHOOK_SECRET=$(npx --no outlog secret crm) node receiver.js 3000
 import { createServer } from 'node:http'
-import { Webhook } from 'standardwebhooks'
+import Database from 'better-sqlite3'
+import { once, VerificationError, verify } from 'outlog'
 
-const webhook = new Webhook(process.env.WEBHOOK_SECRET)
+const db = new Database('crm.db')
+
+const apply = db.transaction((event) => {
+  if (!once(db, event)) return
+  // Write your own rows here, in the same transaction.
+  console.log(event.event_id, event.type, event.aggregate_id, JSON.stringify(event.payload))
+})
 
 createServer(async (request, response) => {
-  const parts = []
-  for await (const part of request) parts.push(part)
   try {
-    const event = webhook.verify(Buffer.concat(parts).toString(), request.headers)
-    // An event may come again, with the same id: remember the ids of what you have done.
-    console.log(event.event_id, event.type, event.aggregate_id, JSON.stringify(event.payload))
+    for (const event of await verify(request, process.env.WEBHOOK_SECRET)) apply(event)
     response.writeHead(204).end()
-  } catch {
-    response.writeHead(401).end()
+  } catch (error) {
+    console.error(error)
+    response.writeHead(error instanceof VerificationError ? 401 : 500).end()
   }
 }).listen(Number(process.argv[2]), '127.0.0.1')

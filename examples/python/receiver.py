@@ -1,31 +1,34 @@
-"""Receive webhooks and check who sent them.
+"""Receive webhooks, check their signatures, and apply each event once.
 
-    pip install standardwebhooks
     WEBHOOK_SECRET=$(outlog secret crm) python3 receiver.py 3000
 """
 
 import os
+import sqlite3
 import sys
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from standardwebhooks import Webhook, WebhookVerificationError
+import outlog
 
-webhook = Webhook(os.environ["WEBHOOK_SECRET"])
+SECRET = os.environ["WEBHOOK_SECRET"]
 
 
 class Receiver(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"  # keeps the connection for the next event
+    protocol_version = "HTTP/1.1"  # keeps the connection open for the next event
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         try:
-            event = webhook.verify(body, dict(self.headers))
-        except WebhookVerificationError as error:
-            self.send_error(401, str(error))
+            events = outlog.verify_body(body, self.headers, SECRET)
+        except outlog.VerificationError as error:
+            self.send_error(401, explain=str(error))
             return
-        # An event may come again, with the same id: remember the ids of what you have done.
-        line = f"{event['event_id']} {event['type']} {event['aggregate_id']} {event['payload']}\n"
-        print(line, end="", flush=True)  # at once, because other threads print, too
+        with closing(sqlite3.connect("crm.db", timeout=5)) as db, db:
+            for event in events:
+                if outlog.once(db, event):  # write your own rows in this transaction
+                    # A single write, because other threads print too.
+                    print(f"{event.event_id} {event.type} {event.aggregate_id} {event.payload}\n", end="", flush=True)
         self.send_response(204)
         self.end_headers()
 

@@ -1,12 +1,15 @@
 """Place an order: the order and its event in one transaction.
 
     python3 shop.py 3     # three orders
+
+docs/python.md shows how to install the package outlog.
 """
 
-import json
 import sqlite3
 import sys
 from pathlib import Path
+
+import outlog
 
 
 def connect(path="app.db"):
@@ -19,10 +22,7 @@ def connect(path="app.db"):
 def place(db, customer, qty):
     with db:  # commits both rows, or neither
         order = db.execute("INSERT INTO orders (customer, qty) VALUES (?, ?)", (customer, qty)).lastrowid
-        db.execute(
-            "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', ?, 'OrderPlaced', ?)",
-            (str(order), json.dumps({"customer": customer, "qty": qty})),
-        )
+        outlog.emit(db, "order", order, "OrderPlaced", {"customer": customer, "qty": qty})
     return order
 
 

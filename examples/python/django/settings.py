@@ -1,5 +1,7 @@
 SECRET_KEY = "for this example only"
 INSTALLED_APPS = ["shop"]
+ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
+ROOT_URLCONF = "urls"
 USE_TZ = True
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {

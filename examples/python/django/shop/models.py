@@ -1,23 +1,20 @@
-from django.db import models, transaction
+from django.db import connection, models, transaction
+from django.db.models import Func, Value
 from django.db.models.functions import Now
 
-
-class RandomKey(models.Func):
-    """What identifies a row after a restore, when numbers start again."""
-
-    template = "lower(hex(randomblob(16)))"
-    output_field = models.TextField()
+import outlog
 
 
+# As `outlog init app.db --for django` prints it.
 class Outbox(models.Model):
-    """The table that outlog reads. The database fills event_id and created_at."""
-
+    id = models.BigAutoField(primary_key=True)
     aggregate_type = models.TextField()
     aggregate_id = models.TextField()
     type = models.TextField()
-    payload = models.JSONField()
-    event_id = models.TextField(db_default=RandomKey())
-    created_at = models.DateTimeField(db_default=Now())
+    payload = models.TextField()
+    # The database identifies the row: leave both out.
+    event_id = models.TextField(null=True, editable=False, db_default=Func(Func(Func(Value(16), function="randomblob"), function="hex"), function="lower"))
+    created_at = models.DateTimeField(null=True, editable=False, db_default=Now())
 
     class Meta:
         db_table = "outbox"
@@ -32,5 +29,5 @@ def place(customer, qty):
     """Store an order and its event, or neither."""
     with transaction.atomic():
         order = Order.objects.create(customer=customer, qty=qty)
-        Outbox.objects.create(aggregate_type="order", aggregate_id=order.pk, type="OrderPlaced", payload={"customer": customer, "qty": qty})
+        outlog.emit(connection, "order", order.pk, "OrderPlaced", {"customer": customer, "qty": qty})
     return order

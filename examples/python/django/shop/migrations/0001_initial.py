@@ -1,5 +1,4 @@
 import django.db.models.functions.datetime
-import shop.models
 from django.db import migrations, models
 
 
@@ -22,13 +21,13 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             name='Outbox',
             fields=[
-                ('id', models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name='ID')),
+                ('id', models.BigAutoField(primary_key=True, serialize=False)),
                 ('aggregate_type', models.TextField()),
                 ('aggregate_id', models.TextField()),
                 ('type', models.TextField()),
-                ('payload', models.JSONField()),
-                ('event_id', models.TextField(db_default=shop.models.RandomKey())),
-                ('created_at', models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ('payload', models.TextField()),
+                ('event_id', models.TextField(db_default=models.Func(models.Func(models.Func(models.Value(16), function='randomblob'), function='hex'), function='lower'), editable=False, null=True)),
+                ('created_at', models.DateTimeField(db_default=django.db.models.functions.datetime.Now(), editable=False, null=True)),
             ],
             options={
                 'db_table': 'outbox',

@@ -1,0 +1,17 @@
+/** An event as outlog delivers it. It may arrive more than once, always with the same event_id. */
+export interface Event<Payload = unknown> {
+  event_id: string
+  type: string
+  aggregate_type: string
+  aggregate_id: string
+  aggregate_version: number
+  position: number
+  schema_version: number
+  content_type: string
+  /** When outlog stored the event, in RFC 3339. */
+  created_at: string
+  headers?: Record<string, string>
+  /** The decoded JSON. If the payload is not JSON, this is absent and payload_base64 holds it. */
+  payload: Payload
+  payload_base64?: string
+}

@@ -1,0 +1,60 @@
+// Verification of webhooks, as https://www.standardwebhooks.com specifies it.
+import { createHmac, timingSafeEqual } from 'node:crypto'
+import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
+import type { Event } from './event.js'
+
+const toleranceSeconds = 5 * 60
+const maxBodyBytes = 16 * 1024 * 1024 // far above the largest batch
+
+/** The request is not a current webhook from outlog. Respond with 401. */
+export class VerificationError extends Error {
+  override name = 'VerificationError'
+}
+
+/**
+ * Reads a request of node:http or of the Fetch API, checks its signature, and returns its events.
+ * The result is a list, because a request may carry a batch. secret is the output of
+ * `outlog secret TARGET`. Rejects with VerificationError.
+ */
+export async function verify<Payload = unknown>(request: IncomingMessage | Request, secret: string): Promise<Event<Payload>[]> {
+  const isFetch = 'bodyUsed' in request
+  if (isFetch ? request.bodyUsed : request.readableEnded) {
+    throw new TypeError('the body has already been read, probably by a JSON parser; verify the request first, or pass the raw body to verifyBody')
+  }
+  const parts: Uint8Array[] = []
+  let size = 0
+  for await (const part of (isFetch ? (request.body ?? []) : request) as AsyncIterable<Uint8Array>) {
+    if ((size += part.length) > maxBodyBytes) throw new VerificationError('the body is too large to come from outlog')
+    parts.push(part)
+  }
+  return verifyBody(Buffer.concat(parts), request.headers, secret)
+}
+
+/** Does the same as verify, for the raw body and the headers of a request in any framework. */
+export function verifyBody<Payload = unknown>(body: Uint8Array | string, headers: Headers | IncomingHttpHeaders, secret: string): Event<Payload>[] {
+  const key = keyOf(secret)
+  const header = (name: string) => String((typeof headers.get === 'function' ? headers.get(name) : (headers as IncomingHttpHeaders)[name]) ?? '')
+  const timestamp = header('webhook-timestamp')
+  if (!/^\d{1,15}$/.test(timestamp)) throw new VerificationError('the header webhook-timestamp is missing or invalid')
+  const expected = Buffer.from('v1,' + createHmac('sha256', key).update(`${header('webhook-id')}.${timestamp}.`).update(body).digest('base64'))
+  const signatures = header('webhook-signature').split(' ').map((text) => Buffer.from(text))
+  if (!signatures.some((signature) => signature.length === expected.length && timingSafeEqual(signature, expected))) {
+    throw new VerificationError('no signature matches; check the secret, and that the body is unchanged')
+  }
+  if (Math.abs(Date.now() / 1000 - Number(timestamp)) > toleranceSeconds) {
+    throw new VerificationError('the request is more than five minutes old or ahead; check both clocks')
+  }
+  const events = [JSON.parse(Buffer.from(body).toString()) as unknown].flat() as (Partial<Event<Payload>> | null)[]
+  if (!events.every((event) => typeof event?.event_id === 'string')) {
+    throw new TypeError('the signature is valid, but the body is not an event; remove `body` from the target')
+  }
+  return events as Event<Payload>[]
+}
+
+function keyOf(secret: string | undefined): Buffer {
+  const text = (secret ?? '').trim().replace(/^whsec_/, '')
+  const key = Buffer.from(text, 'base64')
+  // With an empty key, any sender could sign.
+  if (key.length < 24 || key.toString('base64') !== text) throw new TypeError('invalid secret; use the output of `outlog secret TARGET`')
+  return key
+}

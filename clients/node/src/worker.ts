@@ -1,0 +1,153 @@
+// A worker for a pull target.
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { Event } from './event.js'
+
+export type Handler<Payload = unknown> = (event: Event<Payload>) => unknown
+
+export interface WorkOptions {
+  /** Where outlog listens. The default is http://127.0.0.1:7117. */
+  url?: string
+  /** The token, if outlog requires one. */
+  token?: string
+  /** The length of a lease in seconds. The default is 60. */
+  lease?: number
+  /** Stops the worker after the current event. Without it, SIGINT and SIGTERM do that. */
+  signal?: AbortSignal
+}
+
+/** outlog refused a request, for example because of a wrong target name or token. */
+export class OutlogError extends Error {
+  override name = 'OutlogError'
+}
+
+/** outlog is unreachable or restarting. The request can be repeated. */
+class Unavailable extends Error {}
+
+const retryMilliseconds = 500 // between requests while outlog is unreachable
+
+/**
+ * Calls handler for each event of a pull target, one event at a time, until it is told to stop.
+ *
+ * An event is acknowledged when handler returns or resolves. If it throws, outlog counts a failed
+ * attempt and retries later. The event's lease is renewed while handler runs, unless handler blocks
+ * the event loop. The worker waits for outlog if that restarts. Rejects with OutlogError.
+ */
+export async function work<Payload = unknown>(target: string, handler: Handler<Payload>, options: WorkOptions = {}): Promise<void> {
+  const queue = new Queue(target, options)
+  const signals = options.signal ? [] : ['SIGINT', 'SIGTERM']
+  let stopping = false
+  const stop = () => {
+    stopping = true
+    for (const name of signals) process.off(name, stop) // a second signal has its usual effect
+  }
+  for (const name of signals) process.on(name, stop)
+  try {
+    for (let reachable = true; !stopping && !options.signal?.aborted; ) {
+      try {
+        // A short wait lets the worker stop without abandoning a request, which might be
+        // leasing an event at that moment.
+        const leased = await queue.lease<Payload>(1)
+        reachable = true
+        const failure = leased && (await queue.handle(leased, handler))
+        if (failure) console.error(`outlog: the handler failed for event ${leased.event.event_id}:`, failure.error)
+      } catch (error) {
+        if (!(error instanceof Unavailable)) throw error
+        if (reachable) console.warn(`outlog is unreachable; retrying: ${error.message}`)
+        reachable = false
+        await sleep(retryMilliseconds)
+      }
+    }
+  } finally {
+    stop()
+  }
+}
+
+interface Leased<Payload> {
+  receipt: string
+  event: Event<Payload>
+}
+
+/** The HTTP interface of one pull target. */
+export class Queue {
+  readonly #url: string
+  readonly #headers: Record<string, string> = { 'Content-Type': 'application/json' }
+  readonly #lease: number
+
+  constructor(target: string, { url = 'http://127.0.0.1:7117', token, lease = 60 }: WorkOptions) {
+    if (!/^https?:\/\/[^@/]+(\/|$)/.test(url) || !URL.canParse(url)) {
+      throw new TypeError('invalid url; write it like http://127.0.0.1:7117, and pass credentials as token')
+    }
+    if (token && !/^[ -~]+$/.test(token)) throw new TypeError('invalid token; remove the line break or other special characters from it')
+    this.#url = `${url.replace(/\/$/, '')}/pull/${encodeURIComponent(target)}`
+    if (token) this.#headers.Authorization = `Bearer ${token}`
+    this.#lease = lease
+  }
+
+  /** Returns the next event with its receipt, or undefined if there is none within wait seconds. */
+  async lease<Payload>(wait: number): Promise<Leased<Payload> | undefined> {
+    const response = await this.#post(`?max=1&wait=${wait}s&lease=${this.#lease}s`, {}, wait + 30)
+    const [document] = (response as { events: (Event<Payload> & { receipt: string })[] }).events
+    if (!document) return undefined
+    const { receipt, ...event } = document
+    return { receipt, event }
+  }
+
+  /** Runs the handler, reports the outcome to outlog, and returns what the handler threw. */
+  async handle<Payload>({ receipt, event }: Leased<Payload>, handler: Handler<Payload>): Promise<{ error: unknown } | undefined> {
+    const done = new AbortController()
+    const renewal = this.#renew(receipt, done.signal)
+    let failure
+    try {
+      await handler(event)
+    } catch (error) {
+      failure = { error }
+    }
+    done.abort()
+    await renewal
+    const receipts = [receipt]
+    const settled = failure ? this.#settle('/nack', { receipts, error: String(failure.error).slice(0, 1000) }) : this.#settle('/ack', { receipts })
+    if (!(await settled)) console.warn(`outlog: the lease of event ${event.event_id} has expired, so the event will be delivered again`)
+    return failure
+  }
+
+  async #renew(receipt: string, signal: AbortSignal): Promise<void> {
+    const usual = (this.#lease * 1000) / 3
+    for (let pause = usual; await sleep(pause, true, { signal }).catch(() => false); ) {
+      try {
+        if (!(await this.#post(`/extend?lease=${this.#lease}s`, { receipts: [receipt] }, this.#lease / 3))) return
+        pause = usual
+      } catch {
+        pause = Math.min(retryMilliseconds, usual) // if the error lasts, #settle reports it
+      }
+    }
+  }
+
+  /** Sends an ack or nack. A lease survives a restart of outlog, so it retries until the lease must have expired. */
+  async #settle(action: string, body: object): Promise<boolean> {
+    for (const deadline = performance.now() + this.#lease * 1000; performance.now() < deadline; await sleep(retryMilliseconds)) {
+      try {
+        return (await this.#post(action, body, 30)) !== undefined
+      } catch (error) {
+        if (!(error instanceof Unavailable)) throw error
+      }
+    }
+    return false
+  }
+
+  /** Returns the decoded response, or undefined if the lease has expired. */
+  async #post(action: string, body: object, timeoutSeconds: number): Promise<unknown> {
+    let status, text
+    try {
+      const signal = AbortSignal.timeout(Math.ceil(timeoutSeconds * 1000))
+      const response = await fetch(this.#url + action, { method: 'POST', headers: this.#headers, body: JSON.stringify(body), redirect: 'manual', signal })
+      status = response.status
+      text = await response.text()
+    } catch (error) {
+      throw new Unavailable(String((error as Error).cause instanceof Error ? (error as Error).cause : error))
+    }
+    if (status === 200) return JSON.parse(text)
+    if (status === 409 && 'receipts' in body) return undefined
+    const message = `POST ${this.#url}: ${status} ${text.slice(0, 500).trim()}`
+    throw status >= 500 || status === 429 ? new Unavailable(message) : new OutlogError(message)
+  }
+}

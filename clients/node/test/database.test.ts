@@ -1,0 +1,66 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import Database from 'better-sqlite3'
+import { drizzle } from 'drizzle-orm/better-sqlite3'
+import { emit, once, type Connection } from 'outlog'
+import { startOutbox } from 'outlog/testing'
+
+const open = (path: string) => new Database(path)
+
+const libraries: Record<string, <T>(db: Database.Database, body: (connection: Connection) => T) => T> = {
+  'better-sqlite3': (db, body) => db.transaction(() => body(db))(),
+  Drizzle: (db, body) => drizzle(db).transaction((tx) => body(tx)),
+}
+
+for (const [library, transaction] of Object.entries(libraries)) {
+  test(`rows commit and roll back with a transaction of ${library}`, async (t) => {
+    const outbox = await startOutbox(t, open)
+    const rollBack = (body: (connection: Connection) => void) =>
+      assert.throws(() => transaction(outbox.db, (connection) => {
+        body(connection)
+        throw new Error('rolled back')
+      }), /rolled back/)
+    const payload = { text: "50% ? 'größer' 🎉" }
+    rollBack((connection) => emit(connection, 'order', 1, 'RolledBack', {}))
+    transaction(outbox.db, (connection) => emit(connection, 'order', 1n, 'OrderPlaced', payload))
+    const events = await outbox.deliver()
+    assert.deepEqual(events.map((e) => [e.aggregate_type, e.aggregate_id, e.type, e.payload]), [['order', '1', 'OrderPlaced', payload]])
+    assert.deepEqual(await outbox.deliver(), [])
+
+    const event = events[0]!
+    rollBack((connection) => assert.ok(once(connection, event)))
+    for (const first of [true, false]) {
+      assert.deepEqual(transaction(outbox.db, (c) => [once(c, event), once(c, event, 'another handler')]), [first, first])
+    }
+    assert.throws(() => transaction(outbox.db, (c) => once(c, events as never)), /no event_id/)
+  })
+}
+
+test('emit accepts only what outlog delivers, and only in a transaction', async (t) => {
+  const outbox = await startOutbox(t, open)
+  const largest: [string, string, string, string] = ['t'.repeat(128), 'é'.repeat(256), 'T'.repeat(128), 'x'.repeat(767 * 1024 - 2)]
+  assert.throws(() => emit(outbox.db, ...largest), /there is no transaction/)
+  assert.throws(() => emit(drizzle(outbox.db), ...largest), /there is no transaction/)
+  assert.throws(() => emit({} as Connection, ...largest), /unsupported connection/)
+  const invalid: [number, unknown][] = [...largest.map((value, i): [number, string] => [i, value + 'x']), [0, ''], [1, undefined], [2, 'a\nb'], [3, undefined]]
+  outbox.db.transaction(() => {
+    for (const [i, value] of invalid) {
+      assert.throws(() => emit(outbox.db, ...(Object.assign([...largest], { [i]: value }) as typeof largest)), /RangeError|TypeError/)
+    }
+    emit(outbox.db, ...largest)
+  })()
+  assert.deepEqual((await outbox.deliver()).map((e) => [e.aggregate_type, e.aggregate_id, e.type, e.payload]), [largest])
+})
+
+test('deliver rejects after a lasting failure, follows new events, and reports an invalid row', async (t) => {
+  const outbox = await startOutbox(t, open)
+  const add = outbox.db.transaction((type: string) => emit(outbox.db, 'order', 1, type, null))
+  add('First')
+  await assert.rejects(outbox.deliver(() => Promise.reject(new Error('always'))), /always/)
+  const events = await outbox.deliver((event) => event.type === 'First' && add('Second'))
+  assert.deepEqual(events.map((e) => e.type), ['First', 'Second'])
+  outbox.db.exec("INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', '1', 'Broken', '{')")
+  await assert.rejects(outbox.deliver(undefined, { timeout: 0.1 }), /1 of the committed events did not arrive/)
+  outbox.db.exec('DELETE FROM outbox')
+  await assert.rejects(outbox.deliver(), /rows were deleted/)
+})

@@ -1,0 +1,50 @@
+import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import type { TestContext } from 'node:test'
+import Database from 'better-sqlite3'
+import { emit } from 'outlog'
+
+/** An `outlog run` with a configuration of the test's choice, which can be killed and restarted. */
+export class Service {
+  readonly #cwd = mkdtempSync(join(tmpdir(), 'outlog-test-'))
+  readonly #db = new Database(join(this.#cwd, 'app.db'), { timeout: 120_000 })
+  #address = '127.0.0.1:0'
+  #child?: ChildProcess
+
+  constructor(t: TestContext, settings: string) {
+    this.#db.exec('PRAGMA journal_mode = wal;' + this.command('init', 'app.db'))
+    writeFileSync(join(this.#cwd, 'outlog.yaml'), 'database: app.db\n' + settings)
+    t.after(async () => {
+      await this.kill()
+      this.#db.close()
+      rmSync(this.#cwd, { recursive: true })
+    })
+  }
+
+  get url() {
+    return 'http://' + this.#address
+  }
+
+  command(...args: string[]) {
+    return execFileSync('outlog', args, { cwd: this.#cwd, encoding: 'utf8' })
+  }
+
+  async start() {
+    const child = (this.#child = spawn('outlog', ['run', '--http', this.#address], { cwd: this.#cwd, stdio: ['ignore', 'pipe', 'inherit'] }))
+    const [ready] = (await once(createInterface(child.stdout), 'line')) as [string]
+    this.#address = (JSON.parse(ready) as { http: string }).http
+    return this
+  }
+
+  async kill() {
+    if (this.#child?.kill('SIGKILL')) await once(this.#child, 'exit')
+  }
+
+  emit(...payloads: unknown[]) {
+    this.#db.transaction(() => payloads.forEach((payload) => emit(this.#db, 'order', 1, 'OrderPlaced', payload))).immediate()
+  }
+}

@@ -1,0 +1,59 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { OutlogError, work } from 'outlog'
+import { Service } from './service.js'
+
+const jobs = 'deliver: { jobs: { pull: true, backoff: 1ms } }\n'
+
+test('a job that outlasts its lease runs once', async (t) => {
+  const service = await new Service(t, jobs).start()
+  service.emit('slow', 'next')
+  const stop = new AbortController()
+  const calls: unknown[] = []
+  await work('jobs', (event) => (calls.push(event.payload) === 1 ? sleep(5000) : stop.abort()), { url: service.url, lease: 4, signal: stop.signal })
+  assert.deepEqual(calls, ['slow', 'next'])
+})
+
+test('the worker survives restarts and failures', async (t) => {
+  const service = await new Service(t, jobs).start()
+  service.emit('killed', 'fails', 'last')
+  await service.kill()
+  const stop = new AbortController()
+  const calls: unknown[] = []
+  let started = service.start()
+  await work('jobs', async (event) => {
+    switch (calls.push(event.payload)) {
+      case 1:
+        await started
+        await service.kill()
+        started = service.start() // the ack finds no server at first
+        break
+      case 2:
+        throw new Error('no such card')
+      case 4:
+        stop.abort()
+    }
+  }, { url: service.url, signal: stop.signal })
+  assert.deepEqual(calls, ['killed', 'fails', 'fails', 'last'])
+  assert.match(service.command('explain', 'order/1', '--json'), /no such card/)
+})
+
+test('a signal stops the worker after the current event', async (t) => {
+  const service = await new Service(t, jobs).start()
+  service.emit('first', 'second')
+  const listeners = process.listenerCount('SIGTERM')
+  const calls: unknown[] = []
+  for (let i = 0; i < 2; i++) {
+    await work('jobs', (event) => calls.push(event.payload) && process.emit('SIGTERM'), { url: service.url })
+  }
+  assert.deepEqual([calls, process.listenerCount('SIGTERM')], [['first', 'second'], listeners])
+})
+
+test('a wrong name or token is an error', async (t) => {
+  const token = (process.env.TOKEN = 'a-token-of-thirty-two-characters')
+  const { url } = await new Service(t, jobs + 'token: env:TOKEN').start()
+  await assert.rejects(work('jobs', () => {}, { url }), (error) => error instanceof OutlogError && error.message.includes('401'))
+  await assert.rejects(work('jbos', () => {}, { url, token }), /404/)
+  await assert.rejects(work('jobs', () => {}, { url, token: token + '\n' }), /invalid token/)
+})

@@ -1,0 +1,66 @@
+"""Verification of webhooks, as https://www.standardwebhooks.com specifies it."""
+
+import base64
+import hmac
+import json
+import re
+import time
+from collections.abc import Iterable
+from typing import Any, Protocol
+
+from .event import Event
+
+_TOLERANCE_SECONDS = 5 * 60
+
+
+class VerificationError(Exception):
+    """The request is not a current webhook from outlog. Respond with 401."""
+
+
+class Headers(Protocol):
+    """The headers of a request, in any framework."""
+
+    def items(self) -> Iterable[tuple[str, str]]: ...
+
+
+def verify(request: Any, secret: str) -> list[Event]:
+    """Check the signature of a Django or Flask request, and return its events.
+
+    secret is the output of `outlog secret TARGET`. The result is a list, because a request
+    may carry a batch. Raises VerificationError.
+    """
+    body = request.get_data() if hasattr(request, "get_data") else request.body
+    if not isinstance(body, bytes):
+        raise TypeError("the request's body is not available as bytes; read it, and call verify_body")
+    return verify_body(body, request.headers, secret)
+
+
+def verify_body(body: bytes, headers: Headers, secret: str) -> list[Event]:
+    """Do the same as verify, for the raw body and the headers of a request in any framework."""
+    key = _key(secret)
+    values = {name.lower(): value for name, value in headers.items()}
+    message_id, timestamp = values.get("webhook-id", ""), values.get("webhook-timestamp", "")
+    if not re.fullmatch(r"[0-9]{1,15}", timestamp):
+        raise VerificationError("the header webhook-timestamp is missing or invalid")
+    digest = hmac.digest(key, f"{message_id}.{timestamp}.".encode(errors="replace") + body, "sha256")
+    expected = b"v1," + base64.b64encode(digest)
+    signatures = values.get("webhook-signature", "").encode(errors="replace").split()
+    if not any(hmac.compare_digest(signature, expected) for signature in signatures):
+        raise VerificationError("no signature matches; check the secret, and that the body is unchanged")
+    if abs(time.time() - int(timestamp)) > _TOLERANCE_SECONDS:
+        raise VerificationError("the request is more than five minutes old or ahead; check both clocks")
+    try:
+        documents = json.loads(body)
+        return [Event.from_document(d) for d in (documents if isinstance(documents, list) else [documents])]
+    except (KeyError, TypeError, ValueError) as error:
+        raise ValueError("the signature is valid, but the body is not an event; remove `body` from the target") from error
+
+
+def _key(secret: str) -> bytes:
+    try:
+        key = base64.b64decode(secret.strip().removeprefix("whsec_"), validate=True)
+    except ValueError:
+        key = b""
+    if len(key) < 24:  # with an empty key, any sender could sign
+        raise ValueError("invalid secret; use the output of `outlog secret TARGET`")
+    return key

@@ -1,0 +1,115 @@
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import django.conf
+import django.db
+import pytest
+import sqlalchemy
+import sqlalchemy.orm
+
+import outlog
+from outlog.testing import Outbox
+
+Transaction = Callable[[Path], AbstractContextManager[Any]]
+
+django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}})
+django.setup()
+
+
+def django_connection(path: Path) -> Any:
+    django.db.connection.close()
+    django.db.connection.settings_dict["NAME"] = path
+    return django.db.connection
+
+
+@contextmanager
+def with_sqlite3(path: Path) -> Iterator[Any]:
+    with closing(sqlite3.connect(path)) as db, db:
+        yield db
+
+
+@contextmanager
+def with_django(path: Path) -> Iterator[Any]:
+    connection = django_connection(path)
+    with django.db.transaction.atomic():
+        yield connection
+
+
+@contextmanager
+def with_session(path: Path) -> Iterator[Any]:
+    with sqlalchemy.orm.Session(sqlalchemy.create_engine(f"sqlite:///{path}")) as session, session.begin():
+        yield session
+
+
+def with_engine(path: Path) -> AbstractContextManager[Any]:
+    return sqlalchemy.create_engine(f"sqlite:///{path}").begin()
+
+
+@pytest.mark.parametrize("transaction", [with_sqlite3, with_django, with_session, with_engine])
+def test_rows_commit_and_roll_back_with_the_transaction(outbox: Outbox, transaction: Transaction) -> None:
+    payload = {"text": "50% ? 'größer' \N{PARTY POPPER}", "big": 2**63}
+    with pytest.raises(ZeroDivisionError), transaction(outbox.database) as connection:
+        outlog.emit(connection, "order", 1, "RolledBack", {})
+        raise ZeroDivisionError
+    with transaction(outbox.database) as connection:
+        outlog.emit(connection, "order", 1, "OrderPlaced", payload)
+    [event] = outbox.deliver()
+    assert (event.aggregate_type, event.aggregate_id, event.type, event.payload) == ("order", "1", "OrderPlaced", payload)
+    assert outbox.deliver() == []
+
+    with pytest.raises(ZeroDivisionError), transaction(outbox.database) as connection:
+        assert outlog.once(connection, event)
+        raise ZeroDivisionError
+    for first in (True, False):
+        with transaction(outbox.database) as connection:
+            assert outlog.once(connection, event) is first
+            assert outlog.once(connection, event, "another handler") is first
+
+
+def test_a_write_outside_a_transaction_is_refused(outbox: Outbox) -> None:
+    engine = sqlalchemy.create_engine(f"sqlite:///{outbox.database}", isolation_level="AUTOCOMMIT")
+    for connection in (sqlite3.connect(outbox.database, isolation_level=None), django_connection(outbox.database), engine.connect()):
+        with closing(connection), pytest.raises(RuntimeError, match="there is no transaction"):
+            outlog.emit(connection, "order", 1, "OrderPlaced", {})
+    with pytest.raises(TypeError, match="unsupported connection Engine"):
+        outlog.emit(engine, "order", 1, "OrderPlaced", {})
+    assert outbox.deliver() == []
+
+
+def test_emit_accepts_only_what_outlog_delivers(outbox: Outbox) -> None:
+    largest = ("t" * 128, "é" * 256, "T" * 128, "x" * ((767 << 10) - 2))
+    invalid: list[tuple[int, Any]] = [(i, value + "x") for i, value in enumerate(largest)]
+    invalid += [(0, ""), (1, None), (2, "a\nb"), (3, float("nan")), (3, "\ud800")]
+    with with_sqlite3(outbox.database) as db:
+        for i, value in invalid:
+            with pytest.raises(ValueError):
+                outlog.emit(db, *(value if j == i else valid for j, valid in enumerate(largest)))
+        outlog.emit(db, *largest)
+    [event] = outbox.deliver()
+    assert (event.aggregate_type, event.aggregate_id, event.type, event.payload) == largest
+
+
+def test_deliver_raises_a_lasting_failure_and_follows_new_events(outbox: Outbox) -> None:
+    def emit(event_type: str) -> None:
+        with with_sqlite3(outbox.database) as db:
+            outlog.emit(db, "order", 1, event_type, None)
+
+    emit("First")
+    with pytest.raises(ZeroDivisionError):
+        outbox.deliver(lambda _: 1 / 0)
+    events = outbox.deliver(lambda event: emit("Second") if event.type == "First" else None)
+    assert [(e.type, e.payload) for e in events] == [("First", None), ("Second", None)]
+    with with_sqlite3(outbox.database) as db:
+        db.execute("DELETE FROM outbox")
+    with pytest.raises(RuntimeError, match="rows were deleted"):
+        outbox.deliver()
+
+
+def test_deliver_reports_an_invalid_row(outbox: Outbox) -> None:
+    with with_sqlite3(outbox.database) as db:
+        db.execute("INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', '1', 'Broken', '{')")
+    with pytest.raises(TimeoutError, match="1 of the committed events did not arrive"):
+        outbox.deliver(timeout=0.1)

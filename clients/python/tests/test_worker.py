@@ -1,0 +1,84 @@
+import signal
+import sqlite3
+import threading
+import time
+
+import pytest
+from conftest import Service
+
+import outlog
+from outlog.testing import Outbox
+from outlog.worker import Queue
+
+JOBS = "deliver: { jobs: { pull: true, backoff: 1ms } }\n"
+
+
+def test_a_job_that_outlasts_its_lease_runs_once(service: Service) -> None:
+    service.start(JOBS)
+    service.emit("slow", "next")
+    stop, calls = threading.Event(), []
+
+    def handler(event: outlog.Event) -> None:
+        calls.append(event.payload)
+        if len(calls) == 1:
+            time.sleep(5)  # the job itself
+        else:
+            stop.set()
+
+    outlog.work("jobs", handler, url=service.url, lease=4, stop=stop)
+    assert calls == ["slow", "next"]
+
+
+def test_the_worker_survives_restarts_and_failures(service: Service) -> None:
+    service.start(JOBS)
+    service.emit("killed", "fails", "last")
+    service.kill()
+    restarts = [threading.Thread(target=service.start) for _ in range(2)]
+    stop, calls = threading.Event(), []
+
+    def handler(event: outlog.Event) -> None:
+        calls.append(event.payload)
+        if len(calls) == 1:
+            restarts[0].join()
+            service.kill()
+            restarts[1].start()  # the ack finds no server at first
+        elif len(calls) == 2:
+            raise KeyError("no such card")
+        elif len(calls) == 4:
+            stop.set()
+
+    restarts[0].start()
+    outlog.work("jobs", handler, url=service.url, stop=stop)
+    assert calls == ["killed", "fails", "fails", "last"]
+    assert "no such card" in service.command("explain", "order/1", "--json")
+
+
+def test_a_signal_stops_the_worker_after_the_current_event(service: Service) -> None:
+    service.start(JOBS)
+    service.emit("first", "second")
+    before = signal.getsignal(signal.SIGTERM)
+    outlog.work("jobs", lambda _: signal.raise_signal(signal.SIGTERM), url=service.url)
+    assert signal.getsignal(signal.SIGTERM) == before
+    leased = Queue(service.url, "jobs", None, 60).lease(wait=50)
+    assert leased and leased[1].payload == "second"
+
+
+def test_a_wrong_name_or_token_is_an_error(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    token = "a-token-of-thirty-two-characters"
+    monkeypatch.setenv("TOKEN", token)
+    service.start(JOBS + "token: env:TOKEN")
+    with pytest.raises(outlog.OutlogError, match="401"):
+        outlog.work("jobs", print, url=service.url)
+    with pytest.raises(outlog.OutlogError, match="404"):
+        outlog.work("jbos", print, url=service.url, token=token)
+    with pytest.raises(ValueError, match="invalid token"):
+        outlog.work("jobs", print, url=service.url, token=token + "\n")
+
+
+def test_an_async_handler_is_not_acknowledged(outbox: Outbox) -> None:
+    async def handler(_: outlog.Event) -> None: ...
+
+    with sqlite3.connect(outbox.database) as db:
+        outlog.emit(db, "order", 1, "OrderPlaced", {})
+    with pytest.raises(TypeError, match="async"):
+        outbox.deliver(handler)
