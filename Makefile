@@ -8,7 +8,7 @@ build:
 test:
 	go test ./...
 
-# Archives and packages of the commit's tag, into dist/; TARGETS=linux/amd64 builds one.
+# Archives, wheels and packages of the commit's tag, into dist/ (requires npm); TARGETS=linux/amd64 builds one.
 release:
 	go -C internal/release run . -root $(CURDIR) -out $(CURDIR)/dist $(if $(TARGETS),-targets "$(TARGETS)")
 

@@ -5,56 +5,96 @@ import (
 	"archive/zip"
 	"compress/gzip"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"time"
 )
 
 // entry starts a file in an archive.
 type entry func(name string, mode os.FileMode, size int64, modified time.Time) (io.Writer, error)
 
-// writeArchive packs the binary and the files that are not for a system's own
-// directories: as a .zip for Windows, else as a .tar.gz.
-func (b *binary) writeArchive(name string, files []file) (err error) {
-	program, suffix := "outlog", ".tar.gz"
-	if b.goos == "windows" {
-		program, suffix = "outlog.exe", ".zip"
+// format starts an archive. It returns the function that adds a file, and the one that ends
+// the archive.
+type format func(io.Writer) (entry, func() error)
+
+// packed collects the files of an archive. write returns the errors of all earlier calls.
+type packed struct {
+	members []member
+	err     error
+}
+
+type member struct {
+	name string
+	mode os.FileMode
+	data []byte
+}
+
+func (p *packed) addText(name, text string) {
+	p.members = append(p.members, member{name, 0o644, []byte(text)})
+}
+
+func (p *packed) addFile(name, source string, mode os.FileMode) {
+	data, err := os.ReadFile(source)
+	p.members, p.err = append(p.members, member{name, mode, data}), errors.Join(p.err, err)
+}
+
+// addAll adds the files in dir that match the patterns, each with prefix before its name.
+func (p *packed) addAll(prefix, dir string, patterns ...string) {
+	for _, pattern := range patterns {
+		names, err := fs.Glob(os.DirFS(dir), pattern)
+		if len(names) == 0 {
+			p.err = errors.Join(p.err, err, fmt.Errorf("%s has no file %s", dir, pattern))
+		}
+		for _, name := range names {
+			p.addFile(prefix+name, filepath.Join(dir, name), 0o644)
+		}
 	}
-	f, err := os.Create(name + suffix)
+}
+
+func (p *packed) write(path string, start format, modified time.Time) error {
+	if p.err != nil {
+		return p.err
+	}
+	f, err := os.Create(path)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	next, end := tarGz(f)
-	if b.goos == "windows" {
-		next, end = zipped(f)
-	}
-	defer func() { err = errors.Join(err, end()) }()
-	add := func(source, name string, mode os.FileMode) error {
-		in, err := os.Open(source)
+	next, end := start(f)
+	for _, m := range p.members {
+		var w io.Writer
+		if w, err = next(m.name, m.mode, int64(len(m.data)), modified); err == nil {
+			_, err = w.Write(m.data)
+		}
 		if err != nil {
-			return err
+			break
 		}
-		defer in.Close()
-		st, err := in.Stat()
-		if err != nil {
-			return err
-		}
-		w, err := next(b.folder()+"/"+name, mode, st.Size(), b.committed)
-		if err == nil {
-			_, err = io.Copy(w, in)
-		}
-		return err
 	}
-	if err := add(b.path, program, 0o755); err != nil {
-		return err
-	}
+	return errors.Join(err, end(), f.Close())
+}
+
+// writeArchive packs the binary with the manual and the other files: as a .zip for Windows,
+// and otherwise as a .tar.gz.
+func (b *binary) writeArchive(name string, files []file) error {
+	var p packed
+	p.addFile(b.folder()+"/"+b.program(), b.path, 0o755)
 	for _, file := range files {
-		if err := add(file.source, file.archived(), 0o644); err != nil {
-			return err
-		}
+		p.addFile(b.folder()+"/"+file.archived(), file.source, 0o644)
 	}
-	return nil
+	if b.goos == "windows" {
+		return p.write(name+".zip", zipped, b.committed)
+	}
+	return p.write(name+".tar.gz", tarGz, b.committed)
+}
+
+// program is the binary's file name.
+func (b *binary) program() string {
+	if b.goos == "windows" {
+		return "outlog.exe"
+	}
+	return "outlog"
 }
 
 // folder is the directory that an archive unpacks to.

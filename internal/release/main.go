@@ -1,6 +1,6 @@
-// Release builds what is published of a version: for each target an archive and the
-// list of its modules, for Linux also a .deb and an .rpm, and SHA256SUMS of all. In the
-// root of the repository:
+// Release builds the files of a version. Each target gets an archive, the list of its modules,
+// a Python wheel and an npm package, and Linux also gets a .deb and an .rpm. The npm package
+// with the client and SHA256SUMS exist once. It requires npm. In the root of the repository:
 //
 //	make release                              # into dist/
 //	make release TARGETS="linux/amd64 darwin/arm64"
@@ -11,6 +11,7 @@ package main
 
 import (
 	"crypto/sha256"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -49,7 +50,7 @@ func release(root, out string, targets []string) error {
 	if err != nil {
 		return err
 	}
-	for _, target := range targets {
+	for i, target := range targets {
 		b, err := build(root, work, target)
 		if err != nil {
 			return err
@@ -60,6 +61,14 @@ func release(root, out string, targets []string) error {
 		}
 		if err := b.writeArchive(name, shared); err != nil {
 			return err
+		}
+		if err := errors.Join(b.writeWheel(out), b.writePlatformPackage(out)); err != nil {
+			return err
+		}
+		if i == 0 { // it is the same for all targets
+			if err := b.writeClientPackage(work, out); err != nil {
+				return err
+			}
 		}
 		if b.goos == "linux" {
 			if err := b.writePackages(out, shared); err != nil {

@@ -65,7 +65,7 @@ func TestRelease(t *testing.T) {
 	repeated, err := os.ReadFile(filepath.Join(again, "SHA256SUMS"))
 	require.NoError(t, err)
 	require.Equal(t, string(sums), string(repeated))
-	require.Equal(t, 4, strings.Count(string(sums), "1.98.7"), string(sums))
+	require.Equal(t, 7, strings.Count(string(sums), "1.98.7"), string(sums))
 
 	name := filepath.Join(out, "outlog_1.98.7_linux_"+runtime.GOARCH)
 	root := t.TempDir()
@@ -91,6 +91,8 @@ func TestRelease(t *testing.T) {
 	require.Contains(t, string(b), "pkg:golang/modernc.org/sqlite@v")
 	require.Greater(t, len(bom.Components), 30)
 
+	t.Run("pip", func(t *testing.T) { followPython(t, out) })
+	t.Run("npm", func(t *testing.T) { followNode(t, out) })
 	installed(t, filepath.Join(out, "outlog_1.98.7_"+runtime.GOARCH+".deb"))
 }
 
