@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
@@ -29,7 +30,8 @@ import (
 	"outlog/store"
 )
 
-// documents are the files whose claims are tested here.
+// documents returns the pages whose claims are tested here. A new page in docs/, or a new
+// package's README.md, is found without a change to this file.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	names := []string{"README.md", "ARCHITECTURE.md"}
@@ -52,7 +54,7 @@ func goFiles(t *testing.T) []string {
 	t.Helper()
 	var files []string
 	require.NoError(t, filepath.WalkDir(".", func(path string, d os.DirEntry, err error) error {
-		if err == nil && d.IsDir() && path != "." && (d.Name()[0] == '.' || d.Name() == "testdata" || d.Name() == "tools") {
+		if err == nil && d.IsDir() && path != "." && (d.Name()[0] == '.' || d.Name() == "testdata" || d.Name() == "tools" || d.Name() == "node_modules") {
 			return filepath.SkipDir
 		}
 		if strings.HasSuffix(path, ".go") {
@@ -71,7 +73,7 @@ func TestReadmeIsTheQuickstart(t *testing.T) {
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["README.md"], -1)
 	require.Len(t, blocks, 1)
 	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into README.md")
-	require.LessOrEqual(t, strings.Count(string(program), "\n"), 60, "one looks at it, one does not study it")
+	require.LessOrEqual(t, strings.Count(string(program), "\n"), 60, "the README's program must stay short")
 }
 
 // TestTestingIsTheExample: the tests in docs/testing.md are those that
@@ -102,7 +104,7 @@ func TestCodeInManualRuns(t *testing.T) {
 		}
 		for _, block := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(text, -1) {
 			blocks++
-			require.Contains(t, examples, unindented(block[1]), "%s: copy it from an example", page)
+			assert.True(t, strings.Contains(examples, unindented(block[1])), "%s: no example_test.go contains this block:\n%s", page, block[1])
 		}
 	}
 	require.Greater(t, blocks, 10)
@@ -138,20 +140,33 @@ func TestNamedTestsExist(t *testing.T) {
 	for name, text := range texts {
 		for _, m := range regexp.MustCompile(`(?:\b([a-z]+)\.)?\b((?:Test|Fuzz|Benchmark)[A-Z]\w+)`).FindAllStringSubmatch(text, -1) {
 			pkg, test := m[1], m[2]
-			require.Contains(t, defined, test, "%s names it", name)
-			if pkg != "" {
-				require.Contains(t, defined[test], pkg, "%s says that %s is in %s", name, test, pkg)
+			if assert.NotEmpty(t, defined[test], "%s names %s, which does not exist", name, test) && pkg != "" {
+				assert.Contains(t, defined[test], pkg, "%s says that %s is in %s", name, test, pkg)
 			}
 		}
 	}
-	promises := 0
-	for line := range strings.Lines(texts["README.md"]) {
-		if regexp.MustCompile(`^\| \*\*G[1-5]\*\*`).MatchString(line) {
-			promises++
-			require.Regexp(t, `[a-z]+\.Test[A-Z]\w+`, line, "a promise without a test")
-		}
+}
+
+// TestPromisesHaveTests: each promise of docs/guarantees.md has a section in ARCHITECTURE.md
+// that names its tests.
+func TestPromisesHaveTests(t *testing.T) {
+	texts := documents(t)
+	promises := regexp.MustCompile(`(?m)^\| \*\*(G\d [^*]+)\*\*`).FindAllStringSubmatch(texts["docs/guarantees.md"], -1)
+	require.Len(t, promises, 5)
+	for _, m := range promises {
+		_, section, _ := strings.Cut(texts["ARCHITECTURE.md"], "\n### "+m[1]+"\n")
+		section, _, _ = strings.Cut(section, "\n#")
+		assert.Regexp(t, `[a-z]+\.Test[A-Z]\w+`, section, "ARCHITECTURE.md names no test for %s", m[1])
 	}
-	require.Equal(t, 5, promises)
+}
+
+// TestClientPagesShowTheirTests: the tests on the clients' pages are the ones that CI runs.
+func TestClientPagesShowTheirTests(t *testing.T) {
+	for page, file := range map[string]string{"docs/python.md": "clients/python/tests/test_example.py", "docs/node.md": "clients/node/test/example.test.ts"} {
+		test, err := os.ReadFile(file)
+		require.NoError(t, err)
+		assert.True(t, strings.Contains(documents(t)[page], string(test)), "copy %s into %s", file, page)
+	}
 }
 
 // TestLinksLeadSomewhere: every relative link of a document names a file, and
@@ -172,15 +187,15 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			if m[1] != "" {
 				target = filepath.Join(filepath.Dir(name), m[1])
 				_, err := os.Stat(target)
-				require.NoError(t, err, "%s links to %s", name, m[1])
+				assert.NoError(t, err, "%s links to %s", name, m[1])
 			}
 			if m[2] != "" {
-				require.Contains(t, anchors(texts[target]), m[2], "%s links to %s", name, target)
+				assert.Contains(t, anchors(texts[target]), m[2], "%s links to %s", name, target)
 			}
 		}
 		for _, m := range regexp.MustCompile("`((?:[a-z]+/)+[a-z_]+\\.(?:go|sql|md))`").FindAllStringSubmatch(text, -1) {
 			_, err := os.Stat(m[1])
-			require.NoError(t, err, "%s names %s", name, m[1])
+			assert.NoError(t, err, "%s names %s", name, m[1])
 		}
 	}
 }
@@ -192,7 +207,7 @@ func TestVariablesAreConfiguration(t *testing.T) {
 	for name, text := range texts {
 		for _, variable := range regexp.MustCompile(`\bOUTLOG_[A-Z_]*[A-Z]\b`).FindAllString(text, -1) {
 			if !strings.HasPrefix(variable, "OUTLOG_TEST_") {
-				require.Contains(t, texts["docs/settings.md"], "| `"+variable+"` |", "%s names it", name)
+				assert.True(t, strings.Contains(texts["docs/settings.md"], "| `"+variable+"` |"), "%s names %s, which docs/settings.md lacks", name, variable)
 			}
 		}
 	}
@@ -213,7 +228,7 @@ func TestLimitsInConfiguration(t *testing.T) {
 func kib(n int) string { return fmt.Sprintf("%d KiB", n>>10) }
 
 // TestLogLinesAreLogged: the messages that messages.md explains are those of
-// the code, at their level, and it explains all that an operator can meet.
+// the code, at their level.
 func TestLogLinesAreLogged(t *testing.T) {
 	logged := map[string]bool{}
 	for _, file := range goFiles(t) {
@@ -235,7 +250,7 @@ func TestLogLinesAreLogged(t *testing.T) {
 	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/messages.md"], -1)
 	require.Greater(t, len(explained), 15)
 	for _, m := range explained {
-		require.Contains(t, logged, m[1], "messages.md explains a line that the code does not log")
+		assert.True(t, logged[m[1]], "docs/messages.md explains %s, which the code does not log", m[1])
 	}
 }
 
