@@ -160,6 +160,16 @@ func TestPromisesHaveTests(t *testing.T) {
 	}
 }
 
+// TestReadmeListsEveryPage: a reader can reach each page of the manual from the README.
+func TestReadmeListsEveryPage(t *testing.T) {
+	texts := documents(t)
+	for page := range texts {
+		if strings.HasPrefix(page, "docs/") {
+			assert.True(t, strings.Contains(texts["README.md"], "]("+page+")"), "add %s to the table of pages in README.md", page)
+		}
+	}
+}
+
 // TestClientPagesShowTheirTests: the tests on the clients' pages are the ones that CI runs.
 func TestClientPagesShowTheirTests(t *testing.T) {
 	for page, file := range map[string]string{"docs/python.md": "clients/python/tests/test_example.py", "docs/node.md": "clients/node/test/example.test.ts"} {

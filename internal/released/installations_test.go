@@ -137,7 +137,7 @@ func TestRunResumesInPlace(t *testing.T) {
 		require.NoError(t, err)
 		in.Exec("app.db.outlog/outlog.db", `UPDATE intake_sources SET name = ?`, path)
 		in.Exec("app.db.outlog/outlog.db", `UPDATE intake_held SET source = ?`, path)
-		arrivals, surface := Resume(in, r.Left, true)
+		arrivals, surface := Resume(in, r.Left)
 		requireDelivered(t, r, unfinished(), arrivals)
 		requireLines(t, version, "run.txt", surface)
 	})
@@ -148,7 +148,7 @@ func TestRunResumesInAnotherFolder(t *testing.T) {
 	eachVersionOfRun(t, func(t *testing.T, version string) {
 		r := record(t, version, "run")
 		in := unpackRun(t, version, r.Left)
-		arrivals, _ := Resume(in, r.Left, true)
+		arrivals, _ := Resume(in, r.Left)
 		want := unfinished()
 		delete(want, "crm invalid")
 		requireDelivered(t, r, want, arrivals)

@@ -91,8 +91,7 @@ func (in Installation) Mailed(name string) func() bool {
 // repeated delivery has too.
 //
 // It returns all deliveries, and lines that describe the responses and the output on the way.
-// If correctRow is false, the invalid row is left as it is.
-func Resume(in Installation, left Left, correctRow bool) (arrivals []Arrival, surface []string) {
+func Resume(in Installation, left Left) (arrivals []Arrival, surface []string) {
 	t, r := in.T, NewReceiver(in.T, nil)
 	in = in.Sending(r)
 	note := func(name string, resp Response) { surface = append(surface, describe(name, resp)...) }
@@ -134,12 +133,10 @@ func Resume(in Installation, left Left, correctRow bool) (arrivals []Arrival, su
 	in.Emit("Audited", "paused-2")
 	in.Until("the dead event is delivered", r.Has("erp", "dead-3"))
 	in.Until("the paused target has caught up", r.Has("audit", "paused-2"))
-	if correctRow {
-		in.Exec("app.db", `UPDATE outbox SET payload = '{"name":"invalid-1"}' WHERE NOT json_valid(payload)`)
-		in.Do("intake redrive --all")
-		in.Emit("OrderPlaced", "invalid-3")
-		in.Until("the corrected row is delivered", r.Has("crm", "invalid-3"))
-	}
+	in.Exec("app.db", `UPDATE outbox SET payload = '{"name":"invalid-1"}' WHERE NOT json_valid(payload)`)
+	in.Do("intake redrive --all")
+	in.Emit("OrderPlaced", "invalid-3")
+	in.Until("the corrected row is delivered", r.Has("crm", "invalid-3"))
 	for target, secret := range left.Secrets {
 		require.Equal(t, secret, in.Do("secret "+target))
 	}

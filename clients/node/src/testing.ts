@@ -52,7 +52,7 @@ export async function startOutbox<DB extends Database>(t: { after(cleanup: () =>
     db.exec(execFileSync(binary, ['init', 'app.db'], { cwd, env, encoding: 'utf8' }))
   }
   // The rows stay, because deliver counts them. JSON is valid YAML.
-  const settings = { database: 'app.db', table: 'outbox', remove_rows: false, deliver: { test: { pull: true, backoff: '1ms', attempts: 1000 } } }
+  const settings = { database: 'app.db', remove_rows: false, deliver: { test: { pull: true, backoff: '1ms', attempts: 1000 } } }
   writeFileSync(join(cwd, 'outlog.yaml'), JSON.stringify(settings))
   const child = spawn(binary, ['run', '--http', '127.0.0.1:0', '--from', 'beginning', '--log-level', 'error'], { cwd, env, stdio: ['ignore', 'pipe', 'inherit'] })
   const exited = once(child, 'exit')

@@ -43,7 +43,6 @@ class Outbox:
         settings = {
             "database": str(self.database),
             "dir": "data",
-            "table": "outbox",
             "remove_rows": False,  # deliver counts them
             "deliver": {"test": {"pull": True, "backoff": "1ms", "attempts": 1000}},
         }

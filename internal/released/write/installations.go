@@ -65,7 +65,7 @@ func installations(ctx context.Context, outlog, dir, out string) {
 	in := folder("run")
 	left := leaveRun(in)
 	pack("run")
-	arrivals, surface := released.Resume(in, left, true)
+	arrivals, surface := released.Resume(in, left)
 	store("run", released.Record{Left: left}, arrivals, surface)
 
 	in = folder("fleet")
