@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"mime"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -111,9 +112,17 @@ func checkPayload(payload []byte, contentType string, headers int) error {
 		return refuse("Payload", "", "and headers have %d bytes, the limit is %d", n, MaxEventBytes)
 	}
 	if isJSON(contentType) && (!jsonv1.Valid(payload) || !utf8.Valid(payload)) { // Valid takes any bytes in a string
-		return refuse("Payload", string(payload), "is not valid JSON, which ContentType %q declares", contentType)
+		return refuse("Payload", string(payload), "is not valid JSON%s, which ContentType %q declares", placeOfError(payload), contentType)
 	}
 	return nil
+}
+
+// placeOfError says where invalid JSON goes wrong, without quoting it.
+func placeOfError(payload []byte) string {
+	if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(payload, new(json.RawMessage))); ok {
+		return " (at byte " + strconv.FormatInt(syntax.Offset, 10) + ")"
+	}
+	return " (it is not UTF-8)"
 }
 
 // CheckPayload returns an error that wraps ErrInvalidEvent if the event could not have been

@@ -3,6 +3,7 @@ package admin
 import (
 	"encoding/json"
 	"fmt"
+	"mime"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -27,7 +28,8 @@ type Event struct {
 	Body
 }
 
-// Body is a payload: JSON as it is, or anything else as base64.
+// Body is a payload: JSON as it is, or anything else as base64. A payload of another content type
+// that happens to be valid JSON is in both fields, because only base64 keeps its exact bytes.
 type Body struct {
 	Payload       json.RawMessage `json:"payload,omitempty"`
 	PayloadBase64 []byte          `json:"payload_base64,omitempty"`
@@ -40,6 +42,14 @@ func newBody(payload []byte) Body {
 	return Body{PayloadBase64: payload}
 }
 
+func declaresJSON(contentType string) bool {
+	if contentType == "" || contentType == "application/json" {
+		return true
+	}
+	media, _, _ := mime.ParseMediaType(contentType)
+	return media == "application/json" || strings.HasSuffix(media, "+json")
+}
+
 // NewEvent returns the document of a record, with its payload or without.
 func NewEvent(r *outbox.Record, payload bool) Event {
 	e := Event{
@@ -50,6 +60,9 @@ func NewEvent(r *outbox.Record, payload bool) Event {
 	e.Headers, _ = r.Headers() // damaged headers must not hide the event
 	if payload {
 		e.Body = newBody(r.Payload)
+		if !declaresJSON(r.ContentType) {
+			e.PayloadBase64 = r.Payload
+		}
 	}
 	return e
 }

@@ -23,3 +23,10 @@ func TestEventDocumentIsJSON(t *testing.T) {
 		require.Contains(t, string(text), field)
 	}
 }
+
+// TestTextStaysText: text that happens to be valid JSON keeps its exact bytes.
+func TestTextStaysText(t *testing.T) {
+	text, err := json.Marshal(admin.NewEvent(&outbox.Record{ContentType: "text/plain", Payload: []byte(" 42\n")}, true))
+	require.NoError(t, err)
+	require.Contains(t, string(text), `"payload":42,"payload_base64":"IDQyCg=="`)
+}

@@ -5,12 +5,15 @@ import (
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"mime"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"outlog/internal/web"
 	"outlog/outbox"
@@ -38,7 +41,7 @@ func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
 	}
 	if r.Header.Get("ce-specversion") == "" {
 		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type",
-			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source, ce-type and ce-subject"}
+			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source and ce-type"}
 	}
 	e, err := binary(r.Header, body)
 	return []Posted{e}, err
@@ -47,7 +50,7 @@ func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
 func batch(body []byte) ([]Posted, error) {
 	var list []json.RawMessage
 	if err := json.Unmarshal(body, &list); err != nil {
-		return nil, web.Refuse("body", "must be a JSON array of events")
+		return nil, notJSON(body, err, "array of events")
 	}
 	if len(list) > maxEvents {
 		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", len(list), maxEvents))
@@ -67,7 +70,7 @@ func batch(body []byte) ([]Posted, error) {
 func structured(body []byte) (e Posted, err error) {
 	var members map[string]json.RawMessage
 	if err := json.Unmarshal(body, &members); err != nil || members == nil {
-		return e, web.Refuse("body", "must be a JSON object")
+		return e, notJSON(body, err, "object")
 	}
 	a := attributes{}
 	for name, value := range members {
@@ -83,7 +86,30 @@ func structured(body []byte) (e Posted, err error) {
 	if err != nil {
 		return e, err
 	}
+	if _, isBytes := members["data_base64"]; isBytes {
+		a.typeBytes(data)
+	}
 	return a.event(data)
+}
+
+// notJSON refuses a body that could not be decoded, with the place of a syntax error.
+func notJSON(body []byte, err error, want string) error {
+	syntax, ok := errors.AsType[*json.SyntaxError](err)
+	if !ok {
+		return web.Refuse("body", "must be a JSON "+want)
+	}
+	before := body[:max(min(int(syntax.Offset), len(body))-1, 0)]
+	line, column := bytes.Count(before, []byte("\n"))+1, utf8.RuneCount(before[bytes.LastIndexByte(before, '\n')+1:])+1
+	return web.Refuse("body", fmt.Sprintf("is not valid JSON at line %d, column %d: %v", line, column, syntax))
+}
+
+// typeBytes gives bytes that came without a content type one, unless they are a JSON object or
+// array. They would otherwise count as JSON.
+func (a attributes) typeBytes(data []byte) {
+	text := bytes.TrimSpace(data)
+	if a["datacontenttype"] == "" && len(data) > 0 && !(json.Valid(text) && utf8.Valid(text) && (text[0] == '{' || text[0] == '[')) {
+		a["datacontenttype"] = "application/octet-stream"
+	}
 }
 
 // attribute returns the text of a string, a number or a boolean.
@@ -108,7 +134,7 @@ func dataOf(members map[string]json.RawMessage, contentType string) ([]byte, err
 	data, isData := members["data"]
 	encoded, isEncoded := members["data_base64"]
 	if isData && isEncoded {
-		return nil, web.Refuse("data_base64", "is there beside data")
+		return nil, web.Refuse("data_base64", "and data are both there; send one of them")
 	}
 	var text string
 	switch {
@@ -143,11 +169,23 @@ func binary(h http.Header, body []byte) (e Posted, err error) {
 		if len(values) > 1 {
 			return e, web.Refuse(header, "is there twice")
 		}
-		if a[name], err = url.PathUnescape(values[0]); err != nil {
+		if a[name], err = url.PathUnescape(unquote(values[0])); err != nil {
 			return e, web.Refuse(header, "is not percent-encoded as it should be")
 		}
 	}
+	a.typeBytes(body)
 	return a.event(body)
+}
+
+// quotedPair is a backslash and the character that it escapes.
+var quotedPair = regexp.MustCompile(`(?s)\\(.)`)
+
+// unquote returns the content of a header value that is a quoted string.
+func unquote(value string) string {
+	if len(value) < 2 || value[0] != '"' || value[len(value)-1] != '"' {
+		return value
+	}
+	return quotedPair.ReplaceAllString(value[1:len(value)-1], "$1")
 }
 
 // event makes an event of a CloudEvent's attributes and data.
@@ -160,19 +198,18 @@ func (a attributes) event(data []byte) (e Posted, err error) {
 			return e, web.Refuse(name, "is missing")
 		}
 	}
-	if a["subject"] == "" {
-		return e, web.Refuse("subject", "is missing: it names the aggregate, by which order is kept")
-	}
 	if a["time"] != "" {
-		if e.CreatedAt, err = time.Parse(time.RFC3339, a["time"]); err != nil {
+		if e.CreatedAt, err = parseTime(a["time"]); err != nil {
 			return e, web.Refuse("time", "is not an RFC 3339 time")
 		}
 	}
 	if len(bytes.TrimSpace(data)) == 0 && isJSON(a["datacontenttype"]) {
 		data = []byte("null") // there is none
+	} else if data == nil {
+		data = []byte{}
 	}
 	e.Source, e.SourceID = a["source"], a["id"]
-	e.Event = outbox.Event{AggregateType: cmp.Or(a["aggregatetype"], lastPart(a["source"])), AggregateID: a["subject"],
+	e.Event = outbox.Event{AggregateType: cmp.Or(a["aggregatetype"], lastPart(a["source"])), AggregateID: cmp.Or(a["subject"], a["partitionkey"], a["source"]),
 		Type: a["type"], ContentType: a["datacontenttype"], Payload: data, Headers: map[string]string{}}
 	for name, value := range a {
 		switch name {
@@ -186,6 +223,15 @@ func (a attributes) event(data []byte) (e Posted, err error) {
 		}
 	}
 	return e, nil
+}
+
+// parseTime reads RFC 3339, which unlike Go allows lower case and leap seconds.
+func parseTime(text string) (time.Time, error) {
+	const seconds = len("2006-01-02T15:04:")
+	if len(text) > seconds && strings.HasPrefix(text[seconds:], "60") {
+		text = text[:seconds] + "59" + text[seconds+2:]
+	}
+	return time.Parse(time.RFC3339, strings.ToUpper(text))
 }
 
 // lastPart returns the part of a URI after its last slash: "order" for /shop/order.

@@ -36,6 +36,6 @@
 //	Content-Type: application/cloudevents-batch+json   several: all are stored, or none
 //	ce-id, ce-source, …                                one event whose data is the body
 //
-// An event's subject is the aggregate's id, and the last part of its source the aggregate's
+// An event's subject, or else its partitionkey or source, is the aggregate's id, and the last part of its source the aggregate's
 // type, unless the extension aggregatetype names another. Source and id identify the event.
 package intake

@@ -100,6 +100,23 @@ func TestAttributes(t *testing.T) {
 	require.Equal(t, "null", string(list[4].Payload))
 }
 
+// TestEveryValidForm: what the specification allows is accepted, and bytes stay as they are.
+func TestEveryValidForm(t *testing.T) {
+	r := newPoster(t)
+	for i, more := range []string{`"data":{}`, `"partitionkey":"k","data_base64":"AAH/"`, `"subject":"1","datacontenttype":"text/plain"`, `"time":"2016-12-31t23:59:60z"`} {
+		status, _, text := r.post(fmt.Sprintf(`{"specversion":"1.0","id":"%d","source":"/meter","type":"Read",%s}`, i, more), one)
+		require.Equal(t, http.StatusOK, status, text)
+	}
+	status, _, text := r.post(" 42\n", `ce-specversion: "1.0"`, `ce-id: "q"`, "ce-source: /meter", `ce-type: "Read"`, `ce-subject: "a \"b\"%21"`)
+	require.Equal(t, http.StatusOK, status, text)
+	var got [][]string
+	for _, e := range r.events() {
+		got = append(got, []string{e.AggregateID, e.Type, e.ContentType, string(e.Payload)})
+	}
+	require.Equal(t, [][]string{{"/meter", "Read", "application/json", "{}"}, {"k", "Read", "application/octet-stream", "\x00\x01\xff"}, {"1", "Read", "text/plain", ""},
+		{"/meter", "Read", "application/json", "null"}, {`a "b"!`, "Read", "application/octet-stream", " 42\n"}}, got)
+}
+
 // TestRefused: a request that is not right stores nothing, and is told why.
 func TestRefused(t *testing.T) {
 	r := newPoster(t)
@@ -107,9 +124,10 @@ func TestRefused(t *testing.T) {
 		body, contentType, says string
 		status                  int
 	}{
-		"one of a batch is wrong": {"[" + fmt.Sprintf(event, "a", "1") + `,{"specversion":"1.0","id":"b","source":"s","type":"T"}]`, many, "event 2 of 2: subject is missing", 400},
+		"one of a batch is wrong": {"[" + fmt.Sprintf(event, "a", "1") + `,{"specversion":"1.0","id":"b","source":"s"}]`, many, "event 2 of 2: type is missing", 400},
 		"a form":                  {"a=b", "Content-Type: application/x-www-form-urlencoded", "ce-specversion", 415},
-		"no JSON":                 {"{", one, "must be a JSON object", 400},
+		"no JSON":                 {"{\n \"é\": NaN}", one, "at line 2, column 7", 400},
+		"no object":               {"42", one, "must be a JSON object", 400},
 		"another version":         {`{"specversion":"0.3"}`, one, "must be 1.0", 400},
 		"time":                    {strings.Replace(fmt.Sprintf(event, "a", "1"), "2026-01-02T", "", 1), one, "RFC 3339", 400},
 		"what the log refuses":    {strings.Replace(fmt.Sprintf(event, "a", "1"), "OrderPlaced", strings.Repeat("x", 200), 1), one, "limit is 128", 400},
