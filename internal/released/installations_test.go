@@ -149,10 +149,7 @@ func TestRunResumesInAnotherFolder(t *testing.T) {
 		r := record(t, version, "run")
 		in := unpackRun(t, version, r.Left)
 		arrivals, _ := Resume(in, r.Left)
-		want := unfinished()
-		delete(want, "crm invalid")
-		requireDelivered(t, r, want, arrivals)
-		require.Regexp(t, `"aggregate_id":"invalid".*"state":"dead".*"waiting":1`, in.Do("intake list --json"))
+		requireDelivered(t, r, unfinished(), arrivals)
 	})
 }
 
