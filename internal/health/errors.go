@@ -15,10 +15,10 @@ const (
 	AdviceFull     = "free space outside the data directory, or remove old events with `outlog prune`, which has a reserve for that: docs/operations.md, A full disk"
 	AdviceDamaged  = "stop the service, keep a copy of the directory, and restore a backup: docs/operations.md, Backup"
 	AdviceReplaced = "find the file and put it back before you start anything on this directory; if it is gone for good, remove its -wal"
-	AdviceReadOnly = "the data directory cannot be written; looking at it works"
-	AdviceOwner    = "`ls -la` of the directory shows whose its files are: run outlog as that user, or give them to yours with `chown -R`"
-	AdviceBusy     = "`fuser` of the database file names the programs that have it open: end the one that is in a transaction"
-	AdviceDisk     = "try again; if it lasts, look at the service's log, and at the kernel's for errors of the disk"
+	AdviceReadOnly = "the data directory cannot be written; commands that only read still work"
+	AdviceOwner    = "`ls -la` of the directory shows who owns its files: run outlog as that user, or change the owner with `chown -R`"
+	AdviceBusy     = "`fuser` of the database file lists the programs that have it open: end the one that is in a transaction"
+	AdviceDisk     = "try again; if it persists, check the service's log, and `dmesg` for disk errors"
 )
 
 // OfError returns the symptom that an error of the database belongs to, and what
