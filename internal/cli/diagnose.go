@@ -82,7 +82,7 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 		} else if program != "" {
 			advice = "start " + printable(program)
 		}
-		add(health.Stopped, health.Warning, advice, "nothing is delivered until it runs; stored events are safe")
+		add(health.Stopped, health.Warning, advice, "outlog is not running, so nothing is delivered; stored events are safe")
 	case s.Owner.Address == "":
 		add(health.Locked, health.Warning, fmt.Sprintf("`ps -p %d` shows the process; a program of your own answers with ops.Serve, see docs/operations.md", s.Owner.PID), "process %d owns the directory, and serves no HTTP", s.Owner.PID)
 	case s.Running == nil:

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"time"
 
@@ -33,10 +34,12 @@ type Recipient struct {
 func parseRecipient(text string, secret deliver.Secret, spec deliver.Spec) (*Recipient, error) {
 	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
 		if err := (&deliver.Webhook{URL: text}).Check(); err != nil {
-			return nil, fmt.Errorf("notify %s: %w", u.Host, err)
+			return nil, fmt.Errorf("notify %s: %w", u.Host, withoutAllow(err))
 		}
 		hook := &deliver.Webhook{URL: text, Secrets: []string{secret.Reveal()}}
-		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error { return sendOnce(ctx, spec, hook, e) }}, nil
+		return &Recipient{u.Host, func(ctx context.Context, e deliver.Event, _ string) error {
+			return withoutAllow(sendOnce(ctx, spec, hook, e))
+		}}, nil
 	}
 	words := strings.Fields(text)
 	switch {
@@ -55,6 +58,17 @@ func parseRecipient(text string, secret deliver.Secret, spec deliver.Spec) (*Rec
 	return &Recipient{words[0], func(ctx context.Context, e deliver.Event, text string) error {
 		return sendOnce(ctx, spec, &deliver.Command{Args: append([]string{path}, words[1:]...), Env: []string{"EVENT_TEXT=" + text}}, e)
 	}}, nil
+}
+
+// allowAdvice matches the end of a webhook's error that recommends a target's key allow.
+var allowAdvice = regexp.MustCompile(`(;|, or,) if [^;]* the target's allow .*`)
+
+// withoutAllow replaces advice that works only for targets, because notify has no key allow.
+func withoutAllow(err error) error {
+	if err == nil || !allowAdvice.MatchString(err.Error()) {
+		return err
+	}
+	return errors.New(allowAdvice.ReplaceAllString(err.Error(), "; for a receiver on a private network, use its IP address, or a command such as curl"))
 }
 
 // sendOnce makes one attempt to deliver a notification.

@@ -179,6 +179,7 @@ func TestParse(t *testing.T) {
 		"": "give an http or https URL", "no-such-program-here": "neither", "http://example.com/x": "plain http",
 		"https://me:secret@example.com/": "not allowed in the URL", "ftp://example.com": "typing errors",
 		"htps://example.com/secret": "typing errors", "https://example.com/%secret": "typing errors", "example.com/secret": "neither",
+		"http://ntfy.shop/x":       "use https; for a receiver on a private network, use its IP address",
 		"https://example.com/hook": "", "go version": "",
 	} {
 		to, err := parseRecipient(text, deliver.NewSecret(), deliver.Spec{})
