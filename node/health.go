@@ -72,6 +72,8 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 		f.Database.Unwritable = withCause(f.Database.Unwritable, filepath.Dir(n.db.Path()))
 	}
 	f.Database.Holder, f.Database.HeldSince, _ = n.db.Holder()
+	// A handler in a transaction runs inside a callback of outlog, but is the program's code.
+	f.Database.OwnHolder = n.db.HolderIsOwn() && !slices.ContainsFunc(s.Consumers, func(c consumer.Status) bool { return c.Overdue })
 	f.Database.WAL, _ = n.db.WAL(ctx)
 	f.Database.Risks = n.db.Risks()
 	f.Pruning.Since, f.Pruning.Why = n.pruner.Trouble()

@@ -41,6 +41,14 @@ func (db *DB) Holder() (name string, since time.Time, ok bool) {
 	return callbackName(tx.fn), tx.since, true
 }
 
+// HolderIsOwn reports whether the callback that holds the writer is one of outlog's own.
+//
+// For package node of this module.
+func (db *DB) HolderIsOwn() bool {
+	tx := db.writer.holder.Load()
+	return tx != nil && isOwnCallback(tx.fn)
+}
+
 // Inside runs fn as a part of the Update callback that waits for it on another
 // goroutine: a write there that does not use the callback's Tx is ErrNested too.
 //

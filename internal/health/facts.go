@@ -42,6 +42,7 @@ type Database struct {
 	Unwritable error // why writes fail
 	Since      time.Time
 	Holder     string // Update callback that has the writer
+	OwnHolder  bool   // that callback is outlog's own, so only a slow machine can delay it
 	HeldSince  time.Time
 	WAL        store.WAL
 	Risks      []error // dangers of its location

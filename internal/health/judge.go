@@ -12,13 +12,14 @@ const Patience = 30 * time.Second
 
 // Trouble below these thresholds is not reported.
 const (
-	heldAfter   = time.Second     // an Update callback, which blocks all writers
-	outageAfter = 5 * time.Second // of the broker, the stream, or a part's database access
-	apartAfter  = time.Minute     // a site that is offline
-	pinnedAfter = time.Minute     // a read that pins the write-ahead log,
-	pinnedBytes = 256 << 20       // once the log is this large
-	littleRoom  = 256 << 20       // free bytes on a disk that is much larger
-	manyDeaths  = 3               // in an hour
+	heldAfter    = time.Second      // an Update callback, which blocks all writers
+	ownHeldAfter = 15 * time.Second // one of outlog's own
+	outageAfter  = 5 * time.Second  // of the broker, the stream, or a part's database access
+	apartAfter   = time.Minute      // a site that is offline
+	pinnedAfter  = time.Minute      // a read that pins the write-ahead log,
+	pinnedBytes  = 256 << 20        // once the log is this large
+	littleRoom   = 256 << 20        // free bytes on a disk that is much larger
+	manyDeaths   = 3                // in an hour
 )
 
 // Judge returns the reasons in the order of Sort. An empty list is a healthy log.
@@ -64,7 +65,12 @@ func (l *reasons) database(f Facts) {
 		}
 		l.notReady(component, symptom, d.Since, trouble.what+": "+trouble.err.Error(), advice)
 	}
-	if held := f.Now.Sub(d.HeldSince); d.Holder != "" && held > heldAfter {
+	switch held := f.Now.Sub(d.HeldSince); {
+	case d.Holder == "":
+	case d.OwnHolder && held > ownHeldAfter:
+		l.notReady("database", NoWrites, d.HeldSince, fmt.Sprintf("a write has been running for %v, and all others wait for it", held.Round(time.Second)),
+			"check the load of this machine's processors and disk; restarting loses nothing that was committed")
+	case !d.OwnHolder && held > heldAfter:
 		l.notReady("database", Holding, d.HeldSince, fmt.Sprintf("the Update callback %s has blocked all writers for %v", d.Holder, held.Round(time.Second)),
 			"find out what that function waits for; restarting the program ends it, and loses nothing that was committed")
 	}
