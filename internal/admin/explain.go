@@ -83,8 +83,8 @@ const (
 	maxEffects = 100 // of each consumer
 )
 
-// Explain returns the history of the event with the given id (see EventIDs). It also tries the
-// text as an aggregate id (alone, or as TYPE/ID), then as a position. It reads one snapshot.
+// Explain returns the history of the event with the given id. If there is none, it tries the
+// text as an aggregate id (alone, or as TYPE/ID), then as a position, then as for EventIDs. It reads one snapshot.
 // more is how many events those aggregates have beyond the first 100 of each. Errors:
 // outbox.ErrNotFound.
 func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation, more int, err error) {
@@ -129,8 +129,13 @@ func inSnapshot(ctx context.Context, db *store.DB, fn func(store.Querier) error)
 }
 
 // find returns the events that a text names, and how many more there are. ids are its EventIDs.
-// An application's id or the beginning of an event id can equal an aggregate id; then both count.
+// They come last, so that an application's id 42 hides neither the aggregate nor the position 42.
 func find(ctx context.Context, q store.Querier, what string, ids []string) (found []outbox.Record, more int, err error) {
+	if len(ids) == 1 && ids[0] == strings.ToUpper(what) {
+		if found, err = eventsOf(ctx, q, ids); err != nil || len(found) > 0 {
+			return found, 0, err
+		}
+	}
 	aggregates, err := aggregates(ctx, q, what)
 	if err != nil {
 		return nil, 0, err
@@ -143,18 +148,6 @@ func find(ctx context.Context, q store.Querier, what string, ids []string) (foun
 		shown := min(len(records), MaxEvents)
 		found, more = append(found, records[:shown]...), more+len(records)-shown
 	}
-	for _, id := range ids {
-		r, err := outbox.GetFrom(ctx, q, id)
-		switch {
-		case errors.Is(err, outbox.ErrNotFound): // it was pruned, or its row is invalid
-		case err != nil:
-			return nil, 0, err
-		case id == strings.ToUpper(what):
-			return []outbox.Record{r}, 0, nil
-		case !slices.ContainsFunc(found, func(f outbox.Record) bool { return f.EventID == id }):
-			found = append(found, r)
-		}
-	}
 	if len(found) > 0 {
 		return found, more, nil
 	}
@@ -163,6 +156,9 @@ func find(ctx context.Context, q store.Querier, what string, ids []string) (foun
 		if err == nil || !errors.Is(err, outbox.ErrNotFound) {
 			return []outbox.Record{r}, 0, err
 		}
+	}
+	if found, err = eventsOf(ctx, q, ids); err != nil || len(found) > 0 {
+		return found, 0, err
 	}
 	var pruned int64
 	if err := q.QueryRowContext(ctx, `SELECT pruned_through FROM outlog_meta`).Scan(&pruned); err != nil {
@@ -173,6 +169,19 @@ func find(ctx context.Context, q store.Querier, what string, ids []string) (foun
 		gone = fmt.Sprintf("; events through position %d were pruned", pruned)
 	}
 	return nil, 0, fmt.Errorf("%w: %s is not an event id, an aggregate id or a position%s", outbox.ErrNotFound, what, gone)
+}
+
+// eventsOf returns those events that are in the log. Others were pruned, or their rows are invalid.
+func eventsOf(ctx context.Context, q store.Querier, ids []string) (found []outbox.Record, err error) {
+	for _, id := range ids {
+		r, err := outbox.GetFrom(ctx, q, id)
+		if err == nil {
+			found = append(found, r)
+		} else if !errors.Is(err, outbox.ErrNotFound) {
+			return nil, err
+		}
+	}
+	return found, nil
 }
 
 // aggregates returns those that text may name. It does one look-up per aggregate type.

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 
+	"outlog/internal/intake"
 	"outlog/store"
 )
 
@@ -22,6 +23,9 @@ func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) 
 		return store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
 	}
 	ids, err := read(`SELECT event_id FROM outbox WHERE event_id = ?`, strings.ToUpper(text))
+	if err == nil && len(ids) == 0 {
+		ids, err = intake.EventIDs(ctx, db, text)
+	}
 	prefix := strings.ToUpper(strings.TrimSuffix(text, "…"))
 	if err != nil || len(ids) > 0 || !idPrefix.MatchString(prefix) {
 		return ids, err

@@ -160,6 +160,7 @@ func printRow(w io.Writer, h *intake.Held) error {
 	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, printable(h.Source), h.State)
 	fmt.Fprintf(t, "type\t%s\n", printable(h.Type))
 	fmt.Fprintf(t, "aggregate\t%s/%s\n", printable(h.AggregateType), printable(h.AggregateID))
+	fmt.Fprintf(t, "payload\t%s\n", printable(h.Payload))
 	fmt.Fprintf(t, "reason\t%s\n", printable(h.Reason))
 	fmt.Fprintf(t, "blocks\t%d later rows\n", h.Waiting)
 	return t.Flush()

@@ -90,9 +90,12 @@ func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w
 	if len(ids) == 0 {
 		ids = []string{c.ID} // for the log's error
 	}
-	found := make([]outbox.Record, len(ids))
+	var found []outbox.Record
 	for i, id := range ids {
-		if found[i], err = log.Get(ctx, id); err != nil {
+		r, err := log.Get(ctx, id)
+		if err == nil {
+			found = append(found, r)
+		} else if !errors.Is(err, outbox.ErrNotFound) || i == len(ids)-1 && found == nil { // some may have been pruned
 			return err
 		}
 	}
