@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"bufio"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -111,6 +112,26 @@ func TestHubChecksKeyAndSecret(t *testing.T) {
 	}
 	_, err = StartHub(HubOptions{Host: "127.0.0.1", Port: int(netip.MustParseAddrPort(h.Address()).Port())})
 	require.ErrorContains(t, err, "address already in use")
+}
+
+// TestHubEndsAConnectionThatSkipsTheLogin publishes without logging in.
+func TestHubEndsAConnectionThatSkipsTheLogin(t *testing.T) {
+	t.Parallel()
+	h := startTestHub(t)
+	conn, err := tls.Dial("tcp", h.Address(), &tls.Config{InsecureSkipVerify: true})
+	require.NoError(t, err)
+	defer conn.Close()
+	require.NoError(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	_, err = io.WriteString(conn, "GET / HTTP/1.1\r\nHost: hub\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: b3V0bG9nb3V0bG9nb3V0bA==\r\n\r\n")
+	require.NoError(t, err)
+	in := bufio.NewReader(conn)
+	_, err = in.ReadString('}') // the end of the greeting
+	require.NoError(t, err)
+	const publish = "PUB up.a _INBOX_a.x 0\r\n\r\n"
+	_, err = conn.Write(append([]byte{0x82, 0x80 | byte(len(publish)), 0, 0, 0, 0}, publish...)) // a binary frame with a mask of zeros
+	require.NoError(t, err)
+	rest, _ := io.ReadAll(in)
+	require.Contains(t, string(rest), "Authorization Violation")
 }
 
 // TestHubConfinesASite tries every other subject with a site's login.

@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"outlog/internal/headquarters"
 	"outlog/internal/health"
+	"outlog/internal/platform"
+	"outlog/node"
 	"outlog/store"
 )
 
@@ -224,15 +227,45 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	return c.say(out.Out, map[string]int{"logs": logs}, "headquarters continues with %d logs of sites\n", logs)
 }
 
+// orHeadquartersHere returns d, unless d is the default and no headquarters, and exactly one
+// headquarters is running in a folder of the working directory. A folder without a running
+// process may be a backup, so it is never chosen.
+func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
+	if d.Dir != findDir() || d.collects(ctx) {
+		return d
+	}
+	files, _ := filepath.Glob(node.DatabasePath("*")) // fails for a bad pattern
+	files = slices.DeleteFunc(files, func(file string) bool {
+		_, running, err := platform.OwnerOf(platform.Resolve(file))
+		return err != nil || !running || !(dataDir{Dir: filepath.Dir(file)}).collects(ctx)
+	})
+	if len(files) == 1 {
+		d.Dir = filepath.Dir(files[0])
+	}
+	return d
+}
+
+// collects reports whether the directory is that of a headquarters.
+func (d dataDir) collects(ctx context.Context) bool {
+	db, err := d.openReader(ctx)
+	if err != nil {
+		return false
+	}
+	defer db.Close()
+	is, _ := headquarters.Collects(ctx, db.Reader())
+	return is
+}
+
 // openHeadquarters opens a headquarters' log to change something, whether or not its node is running.
 func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
+	d = d.orHeadquartersHere(ctx)
 	db, err := d.openWriter(ctx)
 	if err != nil {
 		return nil, err
 	}
 	collects, err := headquarters.Collects(ctx, db.Reader())
 	if err == nil && !collects {
-		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there", d.Dir)
+		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
 	}
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
@@ -242,7 +275,7 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 
 // sites reads the sites of a headquarters' log.
 func (d dataDir) sites(ctx context.Context, name string) ([]headquarters.Site, error) {
-	db, err := d.openReader(ctx)
+	db, err := d.orHeadquartersHere(ctx).openReader(ctx)
 	if err != nil {
 		return nil, err
 	}

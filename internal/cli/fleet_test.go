@@ -1,6 +1,8 @@
 package cli_test
 
 import (
+	"net"
+	"strconv"
 	"testing"
 	"time"
 
@@ -9,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestFleet runs the scripts of testdata/fleet, with a NATS server at $HUB.
+// TestFleet runs the scripts of testdata/fleet, with a NATS server at $HUB and a free
+// port in $PORT.
 func TestFleet(t *testing.T) {
 	hub, err := nats.NewServer(&nats.Options{Host: "127.0.0.1", Port: nats.RANDOM_PORT, NoSigs: true})
 	require.NoError(t, err)
@@ -22,10 +25,15 @@ func TestFleet(t *testing.T) {
 		Setup: func(env *testscript.Env) error {
 			env.Values[runningKey] = running{}
 			env.Setenv("HUB", hub.ClientURL())
-			return nil
+			free, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				return err
+			}
+			env.Setenv("PORT", strconv.Itoa(free.Addr().(*net.TCPAddr).Port))
+			return free.Close()
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"append": scriptAppend, "http": scriptHTTP, "id": scriptID, "serve": scriptServe, "until": scriptUntil,
+			"append": scriptAppend, "http": scriptHTTP, "id": scriptID, "serve": scriptServe, "sql": scriptSQL, "until": scriptUntil,
 		},
 	})
 }

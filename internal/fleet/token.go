@@ -21,7 +21,7 @@ type Token struct {
 const tokenPrefix = "outlog1."
 
 // ErrToken is returned by ParseToken for any other text; the caller should copy the token again.
-var ErrToken = errors.New("not a complete join token; it is the line that `outlog sites add` prints, and begins with " + tokenPrefix)
+var ErrToken = errors.New("not a complete join token; copy the whole line that `outlog sites add` printed")
 
 // ErrURL is returned by CheckURL; the caller should give the hub's public address.
 var ErrURL = errors.New("invalid hub URL")

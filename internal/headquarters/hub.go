@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"strconv"
 	"strings"
 
@@ -59,6 +60,9 @@ func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address stri
 	}
 	h.links = append(h.links, &link{line: h.hub.Line(), subjects: allSites})
 	h.opts.Logger.Info("the hub listens for sites", "address", h.hub.Address(), "tls", !a.Plain)
+	if ip, _ := netip.ParseAddr(a.Host); a.Plain && !ip.IsLoopback() && a.Host != "localhost" {
+		h.opts.Logger.Warn("the hub has no TLS and is reachable from the network; let only the reverse proxy connect to it", "address", h.hub.Address())
+	}
 	return h.hub.Address(), nil
 }
 

@@ -27,6 +27,7 @@ type wire struct {
 	address string
 	budget  atomic.Int64 // a new connection ends after this many bytes towards the server; 0: never
 	era     atomic.Int64 // connections of an earlier era stay open and lead nowhere
+	delay   atomic.Int64 // of each read, in each direction
 	sent    atomic.Int64 // bytes towards the server
 }
 
@@ -54,6 +55,7 @@ func (w *wire) pass(client net.Conn, to string) {
 	forward := func(to net.Conn, from io.Reader, count *atomic.Int64) {
 		buffer := make([]byte, 16<<10)
 		for n, err := from.Read(buffer); err == nil; n, err = from.Read(buffer) {
+			time.Sleep(time.Duration(w.delay.Load()))
 			if count.Add(int64(n)); w.era.Load() == era {
 				_, _ = to.Write(buffer[:n])
 			}
@@ -162,6 +164,18 @@ func TestHeadquartersLeavesADeadServer(t *testing.T) {
 	s.sell(1)
 	h.waitFor(2)
 	require.Less(t, time.Since(begun), time.Minute)
+}
+
+// TestFarSiteJoins connects to headquarters' own hub with a round trip of 1.5 s.
+func TestFarSiteJoins(t *testing.T) {
+	testkit.OnlyWhole(t)
+	t.Parallel() // it mostly waits
+	h := collect(t, t.TempDir(), ownHub, headquarters.Options{})
+	link := newWire(t, h.hub)
+	link.delay.Store(int64(750 * time.Millisecond))
+	s := join(t, "shop", h.invite("shop", link.address), t.TempDir())
+	s.sell(1)
+	h.waitFor(1)
 }
 
 // TestExternalServerOverWebSocket uses the WebSocket port of examples/fleet/hub.conf.

@@ -50,7 +50,7 @@ func cluster(t *testing.T, changes ...func(*server.Options)) (hubs []*hub, all b
 func process(t *testing.T, test, dir string, n broker.NATS) (kill func()) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^"+test+"$")
-	cmd.Env = append(os.Environ(), "OUTLOG_TEST_DIR="+dir, "OUTLOG_TEST_URL="+n.URL)
+	cmd.Env = append(os.Environ(), "OUTLOG_TEST_DIR="+dir, "OUTLOG_TEST_URL="+n.URL, "OUTLOG_TEST_HUB="+n.Listen)
 	stdin, err := cmd.StdinPipe() // its end tells the process that this one is gone
 	require.NoError(t, err)
 	stdout, err := cmd.StdoutPipe()
@@ -85,7 +85,7 @@ func inProcess(t *testing.T) (dir string, n broker.NATS) {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(1)
 	}()
-	return dir, broker.NATS{URL: os.Getenv("OUTLOG_TEST_URL")}
+	return dir, broker.NATS{URL: os.Getenv("OUTLOG_TEST_URL"), Listen: os.Getenv("OUTLOG_TEST_HUB")}
 }
 
 func TestHeadquartersProcess(t *testing.T) {

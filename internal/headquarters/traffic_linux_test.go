@@ -204,3 +204,22 @@ func TestTraffic(t *testing.T) {
 	defer m.mu.Unlock()
 	month("forbidden", m.bytes/m.ended, 10*time.Minute)
 }
+
+// TestHubTraffic measures what an idle site of headquarters' own hub costs.
+func TestHubTraffic(t *testing.T) {
+	if *traffic == 0 {
+		t.Skip("-traffic 5m measures")
+	}
+	t.Parallel() // it mostly waits
+	h := collect(t, t.TempDir(), ownHub, headquarters.Options{})
+	m := newMeter(t, h.hub)
+	open(t, "shop", broker.NATS{}, node.Options{Dir: t.TempDir(), Join: h.invite("shop", m.address), NoBroker: true, Relay: relay.Options{Poll: time.Second}}).sell(1)
+	h.waitFor(1)
+	time.Sleep(10 * time.Second)
+	before := m.total()
+	time.Sleep(*traffic)
+	mb := float64(m.total()-before) * float64(30*24*time.Hour) / float64(*traffic) / 1e6
+	fmt.Printf("an idle site of the built-in hub: %.0f MB a month\n", mb)
+	require.Positive(t, mb)
+	require.Less(t, mb, 100.0)
+}

@@ -11,6 +11,8 @@ import (
 	"outlog/broker"
 	"outlog/internal/deliver"
 	"outlog/internal/fleet"
+	"outlog/internal/headquarters"
+	"outlog/internal/health"
 	"outlog/internal/platform"
 	"outlog/internal/settings"
 	"outlog/internal/web"
@@ -54,8 +56,8 @@ func Load(in settings.Input) (*Config, error) {
 		{[]string{"notify"}, c.checkNotify},
 		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
 		{[]string{"nats"}, c.checkStream},
-		{[]string{"upstream"}, c.checkSite},
-		{[]string{"collect"}, c.checkHeadquarters},
+		{[]string{"upstream", "join"}, c.checkSite},
+		{[]string{"collect", "hub"}, c.checkHeadquarters},
 	} {
 		if !slices.ContainsFunc(invalid, func(e *settings.Error) bool { return slices.Contains(check.keys, strings.Split(e.Key, ".")[0]) }) {
 			errs = append(errs, check.run())
@@ -156,6 +158,9 @@ func (c *Config) checkStream() error {
 }
 
 func (c *Config) checkSite() error {
+	if c.Given("join") {
+		return c.checkJoin()
+	}
 	if !c.Given("upstream") {
 		return nil
 	}
@@ -168,9 +173,31 @@ func (c *Config) checkSite() error {
 	return nil
 }
 
-func (c *Config) checkHeadquarters() error {
-	if !c.Collects {
+// checkJoin checks a site's token, and the keys that may accompany it.
+func (c *Config) checkJoin() error {
+	t, err := fleet.ParseToken(c.Join)
+	switch u := c.Upstream; {
+	case c.Join == settings.Hidden: // another command reads the settings of a running site
 		return nil
+	case err != nil:
+		return c.Errorf("join", "%v; for a file, write file:PATH", err)
+	case c.Site != "" && c.Site != t.Site:
+		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", t.Site, health.Printable(c.Site))
+	case u.Creds != "" || u.Token != "":
+		return c.Errorf("join", "the token is the site's login; remove creds and token from upstream")
+	case u.URL != "" && fleet.CheckURL(u.URL) != nil:
+		return c.Errorf("upstream.url", "with a token this can only be the hub's new address, such as wss://hq.example:8443; otherwise remove it")
+	}
+	c.Site = t.Site
+	return nil
+}
+
+func (c *Config) checkHeadquarters() error {
+	if !c.Collects && c.Hub == "" {
+		return nil
+	}
+	if _, err := headquarters.ParseHub(c.Hub); c.Hub != "" && err != nil {
+		return c.Errorf("hub", "%v", err)
 	}
 	for subject := range strings.SplitSeq(c.CollectSubject, ",") {
 		subject = strings.TrimSpace(subject)
@@ -180,6 +207,13 @@ func (c *Config) checkHeadquarters() error {
 		c.CollectSubjects = append(c.CollectSubjects, subject)
 	}
 	c.KeepIDs = c.CollectIDs == "keep"
+	switch {
+	case c.Collect != (broker.NATS{}):
+	case c.Hub != "":
+		return nil
+	default:
+		return c.Errorf("collect", "the NATS servers are missing; run a hub here with --hub :8443, or name external servers with url (--nats-url)")
+	}
 	return c.checkHub("collect", "--nats-url", c.Collect)
 }
 

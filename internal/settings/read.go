@@ -121,6 +121,9 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 	case Path, File:
 		return d.path(v.text, r.Type == File)
 	case Secret:
+		if r.Indirect && isReference(v.text) {
+			return d.resolve(v.text)
+		}
 		return d.secret(v.text)
 	case Recipient:
 		return d.recipient(v.text)

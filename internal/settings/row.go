@@ -54,6 +54,9 @@ type Row struct {
 	Shared bool
 	// NoVariable is for flags that apply to a single start.
 	NoVariable bool
+	// Indirect lets the flag and the variable of a Secret be file:PATH or env:NAME too. Never set
+	// it on an existing row, whose secret may begin like that.
+	Indirect bool
 
 	Type     Type
 	List     bool     // a list of values of Type, or a single one; the field is a []string

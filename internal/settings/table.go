@@ -133,6 +133,8 @@ var table = []Row{
 		Help: "Private key of that certificate."},
 
 	// A site of a fleet.
+	{Key: "join", Flag: "join", Arg: "TOKEN", Type: Secret, Indirect: true, Field: func(c *Config) any { return &c.Join },
+		Help: "Token from outlog sites add, such as file:shop-042.token. It makes this a site of that headquarters, which receives every event of this log."},
 	{Key: "upstream.site", Flag: "site", Arg: "NAME", Shared: true, Field: func(c *Config) any { return &c.Site },
 		Help: "Name of this site at headquarters, which receives every event of this log."},
 	{Key: "upstream.url", Flag: "upstream", Arg: "URL", Shared: true, Type: Servers, Field: func(c *Config) any { return &c.Upstream.URL },
@@ -144,8 +146,10 @@ var table = []Row{
 	{Key: "upstream.key", Type: File, Field: func(c *Config) any { return &c.Upstream.Key }, Help: "Private key of that certificate."},
 
 	// Headquarters of a fleet.
+	{Key: "hub", Flag: "hub", Arg: "ADDR", Only: Run, Field: func(c *Config) any { return &c.Hub },
+		Help: "Run as headquarters, with a hub for sites on this address, such as :8443. With ws://127.0.0.1:8080 the hub has no TLS, for a proxy that ends it."},
 	{Flag: "collect", Only: Run, Type: Bool, Field: func(c *Config) any { return &c.Collects },
-		Help: "Run as headquarters: collect the events of all sites from the servers at --nats-url."},
+		Help: "Run as headquarters: collect the events of all sites through --hub, or from the servers at --nats-url."},
 	{Key: "collect.url", Only: Run, Type: Servers, Field: func(c *Config) any { return &c.Collect.URL },
 		Help: "NATS servers through which sites reach this headquarters, separated by commas. They do not need JetStream."},
 	{Key: "collect.subject", Only: Run, Default: "up.*", Field: func(c *Config) any { return &c.CollectSubject },
