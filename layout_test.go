@@ -34,6 +34,7 @@ var layers = [][]string{
 	{"ops", "internal/terminal"},
 	{"internal/run", "internal/bench", "internal/trial"},
 	{"internal/cli"},
+	{"internal/lives"},
 	{""}, // main
 }
 

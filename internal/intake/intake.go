@@ -145,6 +145,31 @@ func (in *Intake) Run(ctx context.Context) error {
 	return in.source.Close()
 }
 
+// Drain imports the rows that are in the source now, and releases it. Rows that are committed
+// meanwhile may be imported too, but do not keep it from ending. It waits a few seconds for a
+// busy source. Errors: those of the source or the store, and *FromError.
+func (in *Intake) Drain(ctx context.Context) (err error) {
+	defer func() { err = errors.Join(err, in.source.Close()) }()
+	through := int64(-1) // the source's last row at the first read
+	for ctx.Err() == nil {
+		_, err := in.step(ctx)
+		if reported := in.tell(ctx, err); err != nil && reported {
+			return err
+		} else if err != nil {
+			retry.Pause(ctx, busyEvery)
+			continue
+		}
+		last := in.Status().Last
+		if through < 0 || last < through {
+			through = last
+		}
+		if in.record.cursor >= through && !in.decided && !in.audit.running {
+			return nil
+		}
+	}
+	return ctx.Err()
+}
+
 // farBehind is how many events a target must have waiting before the import slows down for it.
 const farBehind = 5000
 

@@ -33,6 +33,7 @@ type Status struct {
 	Held    int64 // rows that are invalid, or wait for one that is
 	Removed int64 // rows deleted from the source since the start
 
+	Removes bool     // finished rows are deleted
 	Notices []Notice // the latest of each kind
 	Stuck   *Stuck   // nil unless finished rows cannot be deleted
 	// Unfinished says that rows stay which will be deleted once their events are finished.
