@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 }
 
 // TestDeploymentLives: after each step, every row that some target has not got is still in its
-// table. At the end, every committed row has reached every target that wants it, under one id
+// table, and a healthy aggregate's event arrives whatever else fails. At the end, every committed row has reached every target that wants it, under one id
 // and first in the order of its aggregate; nothing else has arrived; and the files are intact.
 func TestDeploymentLives(t *testing.T) {
 	seed := testkit.Seed(t)
@@ -49,6 +49,7 @@ func TestDeploymentLives(t *testing.T) {
 				l.story = append(l.story, s.name)
 				s.do(l)
 				l.checkTables()
+				l.checkHealthyAggregate()
 			}
 			l.settle()
 			l.service.stop()
@@ -68,6 +69,7 @@ type life struct {
 	folder  string // of the applications' files and outlog.yaml
 	apps    []*application
 	targets []*receiver
+	pager   *receiver // of notifications
 	service *service
 	ledger  []*event
 	backup  string // the latest, "" for none
@@ -92,6 +94,7 @@ func newLife(t *testing.T, n int, random *rand.Rand) *life {
 		l.apps = append(l.apps, newApplication(t, filepath.Join(l.folder, name), habits[(2*n+i)%len(habits)]))
 	}
 	l.targets = []*receiver{newReceiver(t, "crm", "*"), newReceiver(t, "mail", "Paid")}
+	l.pager = newReceiver(t, "notify", "")
 	l.configure()
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -108,9 +111,9 @@ func (l *life) newName(what string) string {
 
 // configure writes outlog.yaml.
 func (l *life) configure() {
-	text := fmt.Sprintf("database: [%s, %s]\nhttp: 127.0.0.1:0\ndeliver:\n", filepath.Base(l.apps[0].path), filepath.Base(l.apps[1].path))
+	text := fmt.Sprintf("database: [%s, %s]\nhttp: 127.0.0.1:0\nnotify: %s\ndeliver:\n", filepath.Base(l.apps[0].path), filepath.Base(l.apps[1].path), l.pager.url)
 	for _, r := range l.targets {
-		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, backoff: 20ms..200ms }\n", r.name, r.url, r.types, 1+l.random.IntN(8))
+		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, 1+l.random.IntN(8))
 	}
 	next := filepath.Join(l.root, "next.yaml") // a reload that is under way must not read half of it
 	require.NoError(l.t, os.WriteFile(next, []byte(text), 0o600))
@@ -144,10 +147,11 @@ func (l *life) checkTables() {
 	}
 }
 
-// settle repairs receivers and rows, and waits until everything has arrived.
+// settle repairs receivers and rows, with at most one command for each target, and waits until
+// everything has arrived.
 func (l *life) settle() {
 	for _, r := range l.targets {
-		r.answer(healthy)
+		l.change(r, healthy)
 	}
 	for _, app := range l.apps {
 		app.correct()

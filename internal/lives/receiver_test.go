@@ -4,38 +4,70 @@ package lives
 
 import (
 	"encoding/json"
+	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 )
 
-// behaviour answers a request, and reports whether the receiver has accepted the event.
-type behaviour func(w http.ResponseWriter, a arrival) (accepted bool)
+// behaviour is how a receiver answers.
+type behaviour struct {
+	// respond answers a request, and reports whether the receiver has accepted the event.
+	respond func(w http.ResponseWriter, r *http.Request, a arrival) (accepted bool)
+	// cause is what outlog must report if every request ends this way. It is "" for a receiver
+	// that accepts the events of healthy aggregates.
+	cause string
+	// lingers says that outlog keeps waiting after the repair, until an operator resumes the target.
+	lingers bool
+}
 
-func healthy(http.ResponseWriter, arrival) bool { return true }
+var healthy = behaviour{respond: func(http.ResponseWriter, *http.Request, arrival) bool { return true }}
 
-func status(code int) behaviour {
-	return func(w http.ResponseWriter, _ arrival) bool {
-		w.WriteHeader(code)
-		return false
-	}
+// healthyAggregate begins the ids of aggregates that only a wholly failing receiver refuses.
+const healthyAggregate = "healthy-"
+
+// status is a receiver that answers every request with a status, and with Retry-After unless that is "".
+func status(code int, retryAfter string) behaviour {
+	return behaviour{cause: fmt.Sprint("answered ", code), lingers: retryAfter != "" || code == http.StatusGone,
+		respond: func(w http.ResponseWriter, _ *http.Request, _ arrival) bool {
+			if retryAfter != "" {
+				w.Header().Set("Retry-After", retryAfter)
+			}
+			w.WriteHeader(code)
+			return false
+		}}
+}
+
+// some is a receiver that fails like b for two of three events, and never for a healthy aggregate.
+func some(b behaviour) behaviour {
+	return behaviour{lingers: b.lingers, respond: func(w http.ResponseWriter, r *http.Request, a arrival) bool {
+		return a.Payload.N%3 == 0 || strings.HasPrefix(a.AggregateID, healthyAggregate) || b.respond(w, r, a)
+	}}
 }
 
 // failures are the ways in which a receiver fails.
 var failures = []behaviour{
-	status(http.StatusInternalServerError),
-	status(http.StatusUnauthorized),
-	func(w http.ResponseWriter, a arrival) bool { // only for some events
-		return a.Payload.N%3 != 0 || status(http.StatusUnprocessableEntity)(w, a)
-	},
-	func(w http.ResponseWriter, _ arrival) bool { // the connection breaks
+	status(http.StatusInternalServerError, ""),
+	status(http.StatusUnauthorized, ""),
+	status(http.StatusGone, ""),
+	status(http.StatusServiceUnavailable, "3600"),
+	status(http.StatusTooManyRequests, "0"),
+	some(status(http.StatusUnprocessableEntity, "")),
+	some(status(http.StatusTooManyRequests, "3600")),
+	{cause: "failed every attempt", respond: func(w http.ResponseWriter, _ *http.Request, _ arrival) bool { // the connection breaks
 		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
 			_ = conn.Close()
 		}
 		return false
-	},
+	}},
+	{cause: "failed every attempt", respond: func(_ http.ResponseWriter, r *http.Request, _ arrival) bool { // it never answers
+		<-r.Context().Done()
+		return false
+	}},
 }
 
 // arrival is one request to a receiver.
@@ -44,12 +76,14 @@ type arrival struct {
 	AggregateID string `json:"aggregate_id"`
 	Type        string
 	Payload     struct{ N int }
+	Summary     string // of a notification
 	accepted    bool
 }
 
 // receiver is the webhook of a target.
 type receiver struct {
 	name, types, url string
+	lingered         bool // it has had a behaviour that lingers, which a restore can bring back
 
 	mu        sync.Mutex
 	behaviour behaviour
@@ -66,13 +100,14 @@ func newReceiver(t *testing.T, name, types string) *receiver {
 
 func (r *receiver) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	var a arrival
-	if json.NewDecoder(request.Body).Decode(&a) != nil { // outlog was killed while it sent
+	// Only after the whole body does the server notice that the client has gone.
+	if body, err := io.ReadAll(request.Body); err != nil || json.Unmarshal(body, &a) != nil { // outlog was killed while it sent
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
+	a.accepted = r.current().respond(w, request, a)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a.accepted = r.behaviour(w, a)
 	r.arrivals = append(r.arrivals, a)
 }
 
@@ -82,7 +117,13 @@ func (r *receiver) wants(kind string) bool { return r.types == "*" || r.types ==
 func (r *receiver) answer(b behaviour) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.behaviour = b
+	r.behaviour, r.lingered = b, r.lingered || b.lingers
+}
+
+func (r *receiver) current() behaviour {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.behaviour
 }
 
 // all returns every request so far.

@@ -32,8 +32,8 @@ var steps = []step{
 	{"explicit id", 2, (*life).explicitID},
 	{"post", 3, (*life).post},
 	{"application restarts", 3, func(l *life) { app := l.app(); app.close(); app.open() }},
-	{"receiver fails", 7, func(l *life) { l.target().answer(failures[l.random.IntN(len(failures))]) }},
-	{"receiver recovers", 5, func(l *life) { l.target().answer(healthy) }},
+	{"receiver fails", 7, func(l *life) { l.change(l.target(), failures[l.random.IntN(len(failures))]) }},
+	{"receiver recovers", 5, func(l *life) { l.change(l.target(), healthy) }},
 	{"settle", 3, (*life).settle},
 	{"rows are removed", 2, (*life).awaitRemoval},
 	{"trim", 7, (*life).trim},
@@ -135,8 +135,9 @@ func (l *life) explicitID() {
 	app.insert(-n, e, n, payloadOf(n))
 }
 
-func (l *life) post() {
-	n, e := l.enter(nil)
+func (l *life) post() { l.postEvent(l.enter(nil)) }
+
+func (l *life) postEvent(n int, e *event) {
 	body := fmt.Sprintf(`{"specversion":"1.0","id":"%d","source":"order","subject":%q,"type":%q,"data":%s}`, n, e.aggregate, e.kind, payloadOf(n))
 	answer, err := http.Post(l.service.url+"/events", "application/cloudevents+json", strings.NewReader(body))
 	require.NoError(l.t, err)
@@ -207,6 +208,9 @@ func (l *life) restore() {
 		require.NoError(l.t, os.CopyFS(dir, os.DirFS(l.backup)))
 		require.NoError(l.t, os.Chmod(dir, 0o700))
 	})
+	for _, r := range l.targets { // the backup may have a pause or a long delay
+		l.change(r, r.current())
+	}
 }
 
 // whileClosed runs do while the applications have closed their files.
