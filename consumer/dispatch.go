@@ -1,6 +1,7 @@
 package consumer
 
 import (
+	"context"
 	"database/sql/driver"
 	"errors"
 	"time"
@@ -142,7 +143,7 @@ func (b *run) due(it *item) (next string, err error) {
 	if it.missing {
 		return "", b.park(it, newFailure(it.Record, Permanent(errMissing), ""))
 	}
-	if err := b.load(it); err != nil {
+	if err := b.c.load(b.ctx, b.tx, it); err != nil {
 		return "", err
 	}
 	if wait := it.Wait(b.now); wait > 0 { // released early, or the clock was set back
@@ -170,9 +171,9 @@ func (b *run) due(it *item) (next string, err error) {
 var errMissing = errors.New("the event is not in the log any more")
 
 // load reads the rest of a parked event's row, with its corrected payload if it has one.
-func (b *run) load(it *item) error {
+func (c *Consumer) load(ctx context.Context, q store.Querier, it *item) error {
 	var at int64
-	err := b.tx.QueryRowContext(b.ctx, `SELECT `+parked.Payload+`, headers, created_at FROM outbox o WHERE position = ?2`, b.c.opts.Name, it.Position).Scan(&it.Payload, &it.RawHeaders, &at)
+	err := q.QueryRowContext(ctx, `SELECT `+parked.Payload+`, headers, created_at FROM outbox o WHERE position = ?2`, c.opts.Name, it.Position).Scan(&it.Payload, &it.RawHeaders, &at)
 	it.CreatedAt = time.UnixMicro(at).UTC()
 	return err
 }

@@ -55,6 +55,8 @@ type effects struct {
 // effect is one event on its way through its handler.
 type effect struct {
 	item
+	of         *Consumer
+	followers  []Follower               // that its success has finished too
 	generation int64                    // of the consumer when it was started
 	durable    int64                    // the cursor when it was started: one sync covers all events up to there
 	since      time.Time                // when its handler was called, zero before
@@ -82,7 +84,7 @@ func newEffects(stop context.Context, c *Consumer) *effects {
 // transaction that marked the event as running. The effect keeps copies of the event, so that it
 // holds neither its page nor, once its handler is called, its payload in memory.
 func (x *effects) start(it item, s state) {
-	e := &effect{item: it, generation: s.generation, durable: max(it.Position, s.position), whole: new(*it.Record)}
+	e := &effect{item: it, of: x.c, generation: s.generation, durable: max(it.Position, s.position), whole: new(*it.Record)}
 	e.Record = new(*it.Record)
 	e.Payload = nil
 	if e.alone {
@@ -193,7 +195,7 @@ func (x *effects) call(e *effect) {
 	if crowded {
 		c.nudge()
 	}
-	ctx, cancel := context.WithTimeout(context.WithValue(x.ctx, responseKey{}, &e.response), c.opts.HandlerTimeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(x.ctx, callKey{}, e), c.opts.HandlerTimeout)
 	late := time.AfterFunc(c.opts.HandlerTimeout, func() { c.warnLate(&busy{e.Record, e.since}) })
 	ctx, span := c.span(ctx, observe.Do, &item{Record: whole, attempts: e.attempts}, e.since)
 	c.invoke(ctx, nil, &e.item, whole, func(f *failure) {
@@ -239,7 +241,10 @@ func (x *effects) note(e *effect) {
 		return
 	}
 	answer := strings.ToValidUTF8(strings.Clone(r.Text[:min(len(r.Text), maxAnswerBytes)]), "\uFFFD")
-	x.c.succeeded(1, e.since, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.attempts + 1, Status: r.Status, Answer: answer}, true)
+	kept := parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.attempts + 1, Status: r.Status, Answer: answer}
+	x.c.succeeded(1, e.since, kept, true)
+	e.followers = r.Followers
+	x.noteFollowers(e, kept)
 }
 
 // putBack makes an effect due that must not begin now. If that fails, orphans finds it.

@@ -98,6 +98,9 @@ func (x *effects) store(all ...*effect) error {
 		if e.failure == nil {
 			e.followed = len(claimed) == len(all) && e.lane == fromLine
 			p.applied = append(p.applied, e.DueAt().UnixMicro())
+			for _, f := range e.followers {
+				p.applied = append(p.applied, f.CreatedAt.UnixMicro())
+			}
 		} else if e.failure.parks() && e.fresh {
 			p.parked++
 		}
@@ -149,6 +152,9 @@ func (x *effects) done(ctx context.Context, tx *store.Tx, all []*effect) (lines 
 	ids := make([]string, len(all))
 	for i, e := range all {
 		ids[i] = e.EventID
+		if err := x.finishFollowers(ctx, tx, e); err != nil {
+			return nil, err
+		}
 	}
 	for group := range slices.Chunk(ids, parked.Group) {
 		if _, err := tx.ExecContext(ctx, insertDone[len(group)], parked.GroupArgs(x.c.opts.Name, tx.Now().UnixMicro(), group)...); err != nil {

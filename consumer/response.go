@@ -1,9 +1,6 @@
 package consumer
 
-import (
-	"context"
-	"sync/atomic"
-)
+import "context"
 
 // Response is what the receiver of an external effect answered.
 type Response struct {
@@ -20,15 +17,18 @@ type Response struct {
 	// receiver. If the handler returns nil, the event is finished, but the call proves nothing
 	// about the receiver: it ends no back-off, is not recorded, and does not use up Options.Rate.
 	Skipped bool
+	// Followers are the first events of Following, if a successful call has finished them too.
+	Followers []Follower
 }
 
 // Report records the receiver's response with the current call of a Do handler, so that
 // the console and commands can show it. Pass the handler's context, before the handler
 // returns. The last report counts. With any other context Report does nothing.
 func Report(ctx context.Context, r Response) {
-	if slot, ok := ctx.Value(responseKey{}).(*atomic.Pointer[Response]); ok {
-		slot.Store(&r)
+	if call, ok := ctx.Value(callKey{}).(*effect); ok {
+		call.response.Store(&r)
 	}
 }
 
-type responseKey struct{}
+// callKey is the key of the effect in the context of its handler.
+type callKey struct{}

@@ -17,10 +17,11 @@ import (
 // client applies the rules that hold for every kind to the attempts of a sender: the
 // when and body expressions, the timeout, the masking of secrets, and the limit on what is kept of a response.
 type client struct {
-	spec  Spec
-	link  *link
-	mask  mask
-	shape shape
+	spec    Spec
+	link    *link
+	mask    mask
+	shape   shape
+	batcher *batcher // nil without Spec.Batch
 }
 
 // link is an opened sender. Clients share it across reloads that do not change the kind's
@@ -65,6 +66,9 @@ func newClient(spec Spec, env Env, previous *client) (*client, error) {
 		known = slices.Concat(known, s.secrets())
 	}
 	c.mask = newMask(known)
+	if spec.Batch > 0 {
+		c.batcher = &batcher{client: c, slots: make(chan struct{}, c.spec.Concurrency)}
+	}
 	return c, nil
 }
 
@@ -73,6 +77,9 @@ func (c *client) send(ctx context.Context, e Event) Result {
 	e, instead := c.shape.apply(e)
 	if instead != nil {
 		return c.clean(*instead)
+	}
+	if c.batcher != nil {
+		return c.batcher.send(ctx, e)
 	}
 	return c.attempt(ctx, e)
 }
@@ -134,6 +141,9 @@ func SendOnce(ctx context.Context, spec Spec, dir string, e Event) (Result, erro
 	if instead != nil {
 		return c.clean(*instead), nil
 	}
+	if c.batcher != nil {
+		e, _ = batchOf([]part{{id: e.ID, body: element(e)}})
+	}
 	r := c.attempt(ctx, e)
 	r.Sent = e.Body
 	return r, nil
@@ -155,6 +165,6 @@ func Trial(eventType string, payload []byte) (Event, error) {
 	}
 	e, err := NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
 		ContentType: "application/json", CreatedAt: time.Now().UTC(), Data: payload})
-	e.Unconditional = unconditional
+	e.Unconditional, e.Alone = unconditional, true
 	return e, err
 }

@@ -66,7 +66,20 @@ func (o *outlet) options(c *client, replaced <-chan struct{}) consumer.Options {
 			return p.Room() + o.owed
 		}
 	}
+	if c.batcher != nil {
+		options.Room = o.batchRoom
+	}
 	return options
+}
+
+// batchRoom is consumer.Options.Room for a target with batches. A reload may have ended them.
+func (o *outlet) batchRoom() int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.client == nil || o.client.batcher == nil {
+		return maxConcurrency
+	}
+	return o.client.batcher.room()
 }
 
 // handle is the consumer's handler: it waits for the result of an attempt.
@@ -128,6 +141,7 @@ func (o *outlet) fly(ctx context.Context, f *flight, c *client, e *consumer.Even
 		f.result = Result{Verdict: Invalid, Status: "the event cannot be encoded", Answer: err.Error()}
 		return
 	}
+	document.Alone = attempt > 1
 	r := c.send(ctx, document)
 	if r.Unauthorized && o.reread(c) {
 		r.Verdict = Returned // the new credentials get their own attempt

@@ -28,6 +28,8 @@ type Result struct {
 	Unauthorized bool
 	// Took is the duration of the attempt. A Sender leaves it zero.
 	Took time.Duration
+	// Followers are later events of the aggregate that were delivered in the same batch.
+	Followers []consumer.Follower
 	// Sent is the body that was sent. Only SendOnce sets it.
 	Sent []byte
 }
@@ -55,7 +57,7 @@ func (v Verdict) String() string { return verdictNames[v] }
 
 // response returns what the consumer stores with the attempt.
 func (r Result) response() consumer.Response {
-	response := consumer.Response{Status: r.Code, Text: r.Answer, Skipped: r.Verdict == Skipped}
+	response := consumer.Response{Status: r.Code, Text: r.Answer, Skipped: r.Verdict == Skipped, Followers: r.Followers}
 	if r.GroupByAnswer {
 		response.Group = r.Status + ": " + strings.TrimSpace(r.Answer)
 	}

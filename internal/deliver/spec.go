@@ -26,6 +26,7 @@ type Spec struct {
 	Skip        bool           // later events of an aggregate do not wait for a dead one
 	Start       consumer.Start // where the target begins the first time; the default is Now
 	Rate        float64        // attempts per second; 0 means no limit
+	Batch       int            // most events in one request, which is then a JSON array; 0 sends plain events
 	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
 	BackoffMin, BackoffMax time.Duration
 	// When and Body are jq expressions over the document. When selects the events to send,
@@ -85,6 +86,9 @@ func (s Spec) schedule() consumer.Options {
 	o := consumer.Options{Name: s.Name, MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax,
 		Concurrency: s.Concurrency, Rate: s.Rate, NewTypes: consumer.FromNow, OutOfProcess: true,
 		HandlerTimeout: longestAttempt} // each attempt has its own timeout, which outlives a reload
+	if s.Batch > 0 { // a call for each event of the requests in flight
+		o.Concurrency = min(s.Concurrency*s.Batch, maxConcurrency)
+	}
 	if s.Skip {
 		o.OnDead = consumer.Skip
 	}

@@ -101,7 +101,7 @@ var whereFollowing = forms(`k.consumer = ?1 AND k.aggregate_type = ?2 AND k.aggr
 		SELECT min(position) AS position FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state = 'retrying' AND position > ?4 UNION ALL
 		SELECT min(position) FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state = 'delayed' AND position > ?4 UNION ALL
 		SELECT min(position) FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state = 'dead' AND position > ?4 AND 'dead' IN (BLOCKING))), 9223372036854775807)
-	ORDER BY k.position LIMIT ?5`)
+	ORDER BY k.position LIMIT +?5`)
 
 // Reschedule makes those due now that a clock scheduled which has since stepped back:
 // they are further away than their own delay. It reads the times of all events that

@@ -22,6 +22,14 @@ func (q Queue) Done(ctx context.Context, tx *store.Tx, eventID string) (next str
 	return q.Next(ctx, tx, a)
 }
 
+// DoneBlocked removes a blocked event that was sent together with the running event of its
+// aggregate, and reports whether it was still blocked.
+func (q Queue) DoneBlocked(ctx context.Context, tx *store.Tx, r *outbox.Record) (bool, error) {
+	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND event_id = ?
+		AND +aggregate_type = ? AND +aggregate_id = ? AND +state = 'blocked'`, q.Consumer, r.EventID, r.AggregateType, r.AggregateID))
+	return n == 1, err
+}
+
 // Next makes the first blocked event of an aggregate due now, unless another one
 // blocks it still, and returns its id, "" if there is none.
 func (q Queue) Next(ctx context.Context, tx *store.Tx, a outbox.Aggregate) (eventID string, err error) {

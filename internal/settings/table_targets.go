@@ -30,6 +30,8 @@ var targetTable = []Row{
 		Help: "Signing secret. List two secrets while you rotate them."},
 	{Key: "headers", Kinds: []string{"webhook"}, Type: Headers, Target: func(t *deliver.Spec) any { return &webhook(t).Headers },
 		Help: "HTTP headers to send. A header whose name suggests a secret, such as Authorization, must refer to a variable or a file."},
+	{Key: "batch", Kinds: []string{"webhook"}, Type: Int, Min: "1", Max: strconv.Itoa(deliver.MaxBatch), Otherwise: "one event per request, without an array", Target: func(t *deliver.Spec) any { return &t.Batch },
+		Help: "Highest number of events in one request, whose body is then a JSON array."},
 	{Key: "proxy", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhook(t).Proxy },
 		Help: "URL of an HTTP or SOCKS5 proxy. Variables such as HTTPS_PROXY are ignored."},
 	{Key: "token_url", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhook(t).OAuth2.TokenURL },
