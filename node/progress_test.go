@@ -22,7 +22,7 @@ func TestBlockedLoopIsNotReady(t *testing.T) {
 	for point, want := range map[string]string{
 		"relay.before-publish":   "relay: nothing was published for ",
 		"consumer.after-commit":  "a has received nothing since ",
-		"consumer.after-handler": "database: the Update callback ", // and the writer with it
+		"consumer.after-handler": "database: a write has been running for ", // and the writer with it
 	} {
 		t.Run(point, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
