@@ -170,4 +170,6 @@ func TestEventsOfAnOlderVersion(t *testing.T) {
 	require.Equal(t, 2, send(2))
 	e.Headers = `{"source_row":"app.db:7"}`
 	require.Equal(t, 2, send(3), "the same row was imported again")
+	e.Payload = []byte(`{"third":true}`)
+	require.Equal(t, 3, send(4), "the second has a hash, which differs")
 }
