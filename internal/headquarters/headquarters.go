@@ -117,11 +117,13 @@ func (h *Headquarters) Run(ctx context.Context) {
 func (h *Headquarters) serve(ctx context.Context, l *link) {
 	defer l.line.Close()
 	for ctx.Err() == nil {
-		err := h.listen(ctx, l, func() { l.down.Tell(ctx, h.opts.Logger, nil, "", "sites reach headquarters again") })
+		err := h.listen(ctx, l, func() {
+			l.down.Tell(ctx, h.opts.Logger, nil, "no site can reach headquarters", "sites reach headquarters again")
+		})
 		if err == nil {
 			return
 		}
-		l.down.Tell(ctx, h.opts.Logger, err, "no site can reach headquarters", "")
+		l.down.Tell(ctx, h.opts.Logger, err, "no site can reach headquarters", "sites reach headquarters again")
 		retry.Pause(ctx, l.down.Delay(50*time.Millisecond, 10*time.Second))
 	}
 }
