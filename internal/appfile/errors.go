@@ -42,7 +42,10 @@ func (e *TableError) Error() string {
 
 func (e *TableError) Unwrap() error { return ErrTable }
 
-// absent is an error for something that does not exist yet.
-func absent(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", intake.ErrAbsent, fmt.Sprintf(format, args...))
-}
+// absentError says that the file or its table is missing. It may have existed before.
+type absentError string
+
+func (e absentError) Error() string { return string(e) }
+func (e absentError) Unwrap() error { return intake.ErrAbsent }
+
+func absent(format string, args ...any) error { return absentError(fmt.Sprintf(format, args...)) }

@@ -64,7 +64,7 @@ func (f *File) locate() error {
 	case errors.Is(err, fs.ErrNotExist):
 		err := f.shut()
 		f.handles.release()
-		return errors.Join(absent("there is no file %s; the application creates it", f.opts.Path), err)
+		return errors.Join(absent("there is no file %s", f.opts.Path), err)
 	case err != nil:
 		return err
 	case info.IsDir():

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	sqlite3 "modernc.org/sqlite/lib"
+
 	"outlog/internal/intake"
 	"outlog/store"
 )
@@ -69,8 +71,11 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 		return err
 	})
 	f.ownWrite = f.handles.proof.stamp
-	if isBusy(err) {
+	switch {
+	case isBusy(err):
 		err = errReaders
+	case store.Code(err) == sqlite3.SQLITE_CONSTRAINT_TRIGGER:
+		err = fmt.Errorf("a trigger of the table refuses to delete rows (%w); drop the trigger, or set remove_rows: false", err)
 	}
 	return deleted, done, err
 }
@@ -199,5 +204,9 @@ func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place
 	if len(numbers) == 0 {
 		return "", examined, nil
 	}
-	return `DELETE FROM ` + f.table.name + ` WHERE ` + f.table.id + ` IN (` + strings.Join(numbers, ",") + `)`, examined, nil
+	list := strings.Join(numbers, ",")
+	if err := f.table.unreferenced(ctx, q, list); err != nil {
+		return "", 0, err
+	}
+	return `DELETE FROM ` + f.table.name + ` WHERE ` + f.table.id + ` IN (` + list + `)`, examined, nil
 }

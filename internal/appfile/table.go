@@ -37,6 +37,8 @@ type table struct {
 	columns string // what to select, in the order of scanRow
 	layout  intake.Layout
 	shared  string // see intake.Batch
+
+	references []reference
 }
 
 // column is one of a table, as SQLite describes it.
@@ -69,6 +71,9 @@ func judge(ctx context.Context, q store.Querier, o Options) (*table, error) {
 	}
 	if t.id == "" || !hasAutoincrement(ddl) {
 		return nil, o.unfit("has a key without AUTOINCREMENT, so a number may be given out twice", needsKey)
+	}
+	if err := t.findReferences(ctx, q); err != nil {
+		return nil, err
 	}
 	if err := t.selectColumns(ctx, q, o, columns); err != nil {
 		return nil, err
