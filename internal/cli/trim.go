@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"outlog/internal/appfile"
+	"outlog/internal/health"
 	"outlog/internal/intake"
 	runner "outlog/internal/run"
 	"outlog/store"
@@ -36,14 +37,21 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 			k.Keep = !*service.RemoveRows
 		}
 		n, skipped, err := c.trim(ctx, db, k, service != nil && service.AllowNetworkFS)
-		if err != nil {
+		switch {
+		case err != nil && n == 0:
+			return fmt.Errorf("no rows were removed from %s: %w", k.Path, err)
+		case err != nil:
 			return fmt.Errorf("%s: %d rows removed, then: %w", k.Path, n, err)
 		}
 		if skipped != "" {
 			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", printable(k.Path), printable(skipped))
 			continue
 		}
-		trimmed = append(trimmed, trimmedFile{k.Path, n})
+		remaining, err := k.Remaining(ctx, db)
+		if err != nil {
+			return err
+		}
+		trimmed = append(trimmed, trimmedFile{k.Path, n, remaining})
 	}
 	if c.JSON {
 		return writeJSON(out.Out, trimDocument{trimmed})
@@ -53,6 +61,10 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	}
 	for _, f := range trimmed {
 		fmt.Fprintf(out.Out, "%s: %d rows removed\n", printable(f.File), f.Rows)
+		if f.remaining > 0 {
+			fmt.Fprintf(out.Out, "%s: %s until every target has finished, which is recorded a few seconds after delivery; see `outlog status`\n",
+				printable(f.File), health.Count(f.remaining, "row stays", "rows stay"))
+		}
 	}
 	return nil
 }
@@ -65,6 +77,8 @@ type trimDocument struct {
 type trimmedFile struct {
 	File string `json:"file"`
 	Rows int64  `json:"rows"` // removed
+
+	remaining int64
 }
 
 // knownFiles lists the files whose rows a log has imported.

@@ -79,6 +79,10 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	}
 	logFile := platform.FileID(in.db.Path())
 	copied := !fresh && (in.opts.Restored || s.logFile != "" && s.logFile != logFile)
+	var used bool // the log has events, so the data directory is not new
+	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
+		return err
+	}
 	if s, err = in.register(ctx, s, all, logFile, skipped); err != nil {
 		return err
 	}
@@ -88,7 +92,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 		in.notice(Fresh, "the data directory is a copy or was restored: events that were delivered since it was saved may be sent again with the same ids, "+
 			"also after later events of their aggregate, and aggregate versions continue from the saved ones")
 	case fresh && unread == nil:
-		in.tellOfStart(b, skipped)
+		in.tellOfStart(b, skipped, used)
 	}
 	if unread != nil {
 		return unread
@@ -239,16 +243,22 @@ func (in *Intake) register(ctx context.Context, found record, all []record, logF
 	return s, nil
 }
 
-// tellOfStart says what follows for the rows that a new source already has.
-func (in *Intake) tellOfStart(b Batch, skipped *Row) {
+// tellOfStart says what follows for the rows that a new source already has. used says that
+// the source joins a log with events, whose data directory must not be called new or be deleted.
+func (in *Intake) tellOfStart(b Batch, skipped *Row, used bool) {
+	advice, note := "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning",
+		"if this data directory replaces a lost one, "+afterLoss
+	if used {
+		advice, note = "to deliver one of them, insert it again with a new event_id",
+			"if another data directory has read this file, its events may be sent again with the same ids"
+	}
 	switch {
 	case skipped != nil:
-		in.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number,
-			"advice", "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning")
-	case len(b.Rows) > 0 && b.Rows[0].Number > 1: // earlier rows were deleted, probably by outlog
+		in.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)
+	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && !used: // earlier rows were deleted, probably by outlog
 		in.notice(Fresh, "the data directory is new, but the table was used before: "+afterLoss)
 	case len(b.Rows) > 0:
-		in.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", "if this data directory replaces a lost one, "+afterLoss)
+		in.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", note)
 	}
 }
 

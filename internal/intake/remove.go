@@ -119,6 +119,13 @@ func Trim(ctx context.Context, db *store.DB, k Known, source Source) (n int64, e
 	return n, nil
 }
 
+// Remaining counts the imported rows that are still in the source, without the newest one and
+// those that were skipped. After Trim, these are the rows that wait for a target.
+func (k Known) Remaining(ctx context.Context, db *store.DB) (n int64, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM intake_rows WHERE source = ? AND number < ? AND event_id <> ''`, k.record.id, k.record.cursor).Scan(&n)
+	return n, err
+}
+
 // removal is the running intake's schedule for deleting rows.
 type removal struct {
 	pass

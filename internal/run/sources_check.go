@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"outlog/internal/appfile"
+	"outlog/internal/health"
 	"outlog/internal/intake"
 )
 
@@ -60,7 +61,7 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.Advice = append(s.Advice, "on this system, delivered rows stay in the table until you run `outlog trim`")
 	}
 	if mode == rollback {
-		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 "+path+" 'PRAGMA journal_mode=wal'` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
+		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd '.timeout 5000' "+health.Word(path)+" 'PRAGMA journal_mode=wal'` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
 }

@@ -51,7 +51,7 @@ func (r *Runner) sourceReasons(ctx context.Context) (list []node.Reason) {
 // unread reports a source from which nothing is imported.
 func unread(s intake.Status) []node.Reason {
 	reason := node.Reason{Symptom: health.Unread, Severity: health.Problem, NotReady: true, Since: &s.Since, Detail: s.Reason,
-		Advice: "the reason says what to do; rows wait in the table meanwhile"}
+		Advice: "rows wait in the table, and outlog continues as soon as the cause is fixed"}
 	switch {
 	case s.State == intake.Waiting && s.Read:
 		reason.Advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
@@ -121,7 +121,7 @@ func keptRows(s intake.Status, removed []string) []node.Reason {
 	case s.Stuck != nil && s.Stuck.Rows >= stuckRows && time.Since(s.Stuck.Since) >= stuckPatience:
 		reason.Since = &s.Stuck.Since
 		reason.Detail = fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.Stuck.Rows, s.Stuck.Reason)
-		reason.Advice = "`outlog trim` deletes them (first stop an application that does not use SQLite's default locks); `remove_rows: false` keeps them without this warning"
+		reason.Advice = "`outlog trim` deletes them or says why it cannot (first stop an application that does not use SQLite's default locks); `remove_rows: false` keeps them without this warning"
 	default:
 		return nil
 	}
