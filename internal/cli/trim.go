@@ -62,8 +62,8 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	for _, f := range trimmed {
 		fmt.Fprintf(out.Out, "%s: %d rows removed\n", printable(f.File), f.Rows)
 		if f.remaining > 0 {
-			fmt.Fprintf(out.Out, "%s: %s until every target has finished, which is recorded a few seconds after delivery; see `outlog status`\n",
-				printable(f.File), health.Count(f.remaining, "row stays", "rows stay"))
+			fmt.Fprintf(out.Out, "%s: %s not finished yet; `outlog status` shows what waits, and a delivery may take a few seconds to count\n",
+				printable(f.File), health.Count(f.remaining, "row is", "rows are"))
 		}
 	}
 	return nil

@@ -120,7 +120,7 @@ func Trim(ctx context.Context, db *store.DB, k Known, source Source) (n int64, e
 }
 
 // Remaining counts the imported rows that are still in the source, without the newest one and
-// those that were skipped. After Trim, these are the rows that wait for a target.
+// those that were skipped. After Trim, these are the rows that are not finished.
 func (k Known) Remaining(ctx context.Context, db *store.DB) (n int64, err error) {
 	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM intake_rows WHERE source = ? AND number < ? AND event_id <> ''`, k.record.id, k.record.cursor).Scan(&n)
 	return n, err

@@ -245,7 +245,7 @@ func (t *importing) append(ctx context.Context, r *Row, id string) (used, reason
 	wrong, isWrong := errors.AsType[*outbox.InvalidEventError](err)
 	switch {
 	case isWrong: // only the cause, without the log's wrapping
-		return id, wrong.Error(), nil
+		return id, reasonOf(wrong), nil
 	case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
 		return id, err.Error(), nil
 	case err == nil && receipt.Known: // the id is made from the content, so this is the same event

@@ -51,7 +51,7 @@ func (r *Runner) sourceReasons(ctx context.Context) (list []node.Reason) {
 // unread reports a source from which nothing is imported.
 func unread(s intake.Status) []node.Reason {
 	reason := node.Reason{Symptom: health.Unread, Severity: health.Problem, NotReady: true, Since: &s.Since, Detail: s.Reason,
-		Advice: "rows wait in the table, and outlog continues as soon as the cause is fixed"}
+		Advice: "rows wait in the table until the cause is fixed; a change of the configuration requires a restart"}
 	switch {
 	case s.State == intake.Waiting && s.Read:
 		reason.Advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
