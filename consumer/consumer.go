@@ -83,8 +83,8 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 	o.Logger = o.Logger.With("consumer", o.Name)
 	c := &Consumer{db: db, log: log, source: source, opts: o, routes: routes, tracer: observe.NewTracer(o.TracerProvider, "outlog/consumer"), moved: make(chan struct{}), nudged: make(chan struct{}, 1),
 		latency: observe.Durations(), handlers: observe.Durations()}
-	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess}
-	c.pause.log, c.pause.round = o.Logger, o.Concurrency
+	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess, DueBy: o.DueBy}
+	c.pause.log, c.pause.round, c.pause.never = o.Logger, o.Concurrency, !o.DueBy.IsZero() && !routes.hasApply
 	c.journal.changed = make(chan struct{}, 1)
 	c.status.Name = o.Name
 	return c, nil

@@ -78,6 +78,10 @@ type Options struct {
 	// Rate limits the calls of Do handlers per second, from 0.00001 to 1,000,000. The calls
 	// are evenly spaced, and retries count too. If zero, there is no limit.
 	Rate float64
+	// DueBy, when set, limits the consumer to one pass. It retries only the events that
+	// were due by that time, which must have passed, so an event that fails waits for the next
+	// Run. Unless it has Apply routes, it never backs off as a whole.
+	DueBy time.Time
 	// Room, when set, says how many more external effects may begin now, beside
 	// Concurrency: what the workers that wait for them can take, for example. It is
 	// called before each batch, must not block, and counts an effect from the call of

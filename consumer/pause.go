@@ -47,6 +47,7 @@ func (p pace) gap(passed time.Duration) time.Duration {
 type pauser struct {
 	log    *slog.Logger
 	round  int          // how many throttled calls in a row start a back-off
+	never  bool         // there is no back-off; a storm still excuses failures
 	outage retry.Outage // the back-off, for Status
 
 	mu        sync.Mutex
@@ -106,7 +107,7 @@ func (p *pauser) probed(retried bool) {
 
 // begin starts a back-off, or changes the pace of the current one.
 func (p *pauser) begin(reason string, at pace) {
-	if p.pace == at {
+	if p.pace == at || p.never {
 		return
 	}
 	if p.pace == (pace{}) {

@@ -14,7 +14,8 @@ import (
 
 // runCmd runs a node alongside an application in any language.
 type runCmd struct {
-	Print bool `help:"Print each new event with its payload on stdout, as one line of JSON."`
+	Print bool `xor:"mode" help:"Print each new event with its payload on stdout, as one line of JSON."`
+	Once  bool `xor:"mode" help:"Import the committed rows, attempt each due delivery once, print a summary and exit. The exit status is 1 if events are failing, dead or invalid."`
 	runFlags
 }
 
@@ -35,7 +36,7 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 		if err := mayRun(ctx, config.Dir); err != nil {
 			return err
 		}
-		r, err := runner.Open(ctx, config, runner.Options{From: config.From, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
+		r, err := runner.Open(ctx, config, runner.Options{From: config.From, Once: c.Once, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
 			next, err := c.read()
 			if err == nil {
 				p.use(next.Config)
@@ -43,6 +44,13 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 			return next, err
 		}})
 		if err != nil {
+			return err
+		}
+		if c.Once {
+			ok, err := runOnce(ctx, r, out)
+			if err = errors.Join(err, r.Close()); err == nil && !ok {
+				return exitError(exitFailed)
+			}
 			return err
 		}
 		if c.Print {

@@ -53,7 +53,7 @@ var handedOver = Result{Verdict: Returned, Status: "the configuration was reload
 // options returns the options of a new consumer for c. Closing replaced makes its handlers return.
 func (o *outlet) options(c *client, replaced <-chan struct{}) consumer.Options {
 	options := c.spec.schedule()
-	options.Start = c.spec.Start
+	options.Start, options.DueBy = c.spec.Start, o.set.DueBy
 	options.Clear = func(context.Context, *store.Tx, int64) error { return nil } // a replay sends again and undoes nothing
 	options.Routes = []consumer.Route{consumer.DoAny(c.spec.Types, func(ctx context.Context, e consumer.Event[[]byte]) error {
 		return o.handle(ctx, e, replaced)

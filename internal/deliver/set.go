@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"time"
 
 	"outlog/consumer"
 	"outlog/internal/web"
@@ -19,6 +20,9 @@ import (
 
 // Set runs the targets of a node, each as a consumer. It is safe for concurrent use.
 type Set struct {
+	// DueBy is consumer.Options.DueBy for all targets. Set it before the first Apply.
+	DueBy time.Time
+
 	node *node.Node
 	dir  string
 	log  *slog.Logger

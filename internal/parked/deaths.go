@@ -28,7 +28,7 @@ const killed = "the process ended three times while this event alone was being h
 // stopping the consumer, and that its handlers may be the reason. It reads all running
 // and blocked events.
 func (q Queue) Restart(ctx context.Context, tx *store.Tx, died bool) error {
-	now := tx.Now().UnixMicro()
+	now := q.clock(tx.Now()).UnixMicro()
 	if died {
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET deaths = deaths + 1
 			WHERE consumer = ? AND state = 'running' AND (deaths < ? OR alone = 1)`, q.Consumer, suspectAfter); err != nil {

@@ -52,7 +52,7 @@ func (q Queue) Due(ctx context.Context, rd store.Querier, now time.Time, limit i
 	if q.Trusted {
 		most = deadAfter
 	}
-	return items(ctx, rd, whereDue, q.Consumer, now.UnixMicro(), limit, most)
+	return items(ctx, rd, whereDue, q.Consumer, q.clock(now).UnixMicro(), limit, most)
 }
 
 // NewestUntried returns the id of the newest due event that has never failed, or "". It searches
@@ -81,13 +81,16 @@ func (q Queue) Get(ctx context.Context, rd store.Querier, eventID string) ([]Ite
 	return items(ctx, rd, `k.consumer = ? AND k.event_id = ?`, q.Consumer, eventID)
 }
 
-// NextDue returns when the earliest event is due, the zero time if none is.
+// NextDue returns when the earliest event is due, the zero time if none is, or none by DueBy.
 func (q Queue) NextDue(ctx context.Context, rd store.Querier) (time.Time, error) {
 	var at sql.NullInt64
 	if err := rd.QueryRowContext(ctx, selectNextDue, q.Consumer).Scan(&at); err != nil || !at.Valid {
 		return time.Time{}, err
 	}
-	return time.UnixMicro(at.Int64), nil
+	if due := time.UnixMicro(at.Int64); q.clock(due).Equal(due) {
+		return due, nil
+	}
+	return time.Time{}, nil
 }
 
 // Following returns up to limit events of an aggregate that are blocked after position

@@ -38,7 +38,7 @@ func (q Queue) Next(ctx context.Context, tx *store.Tx, a outbox.Aggregate) (even
 
 // NextIn is Next in a transaction that is not the store's.
 func (q Queue) NextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate, now time.Time) (eventID string, err error) {
-	_, err = store.Found(tx.QueryRowContext(ctx, q.form(releaseNext), now.UnixMicro(), q.Consumer, a.Type, a.ID), &eventID)
+	_, err = store.Found(tx.QueryRowContext(ctx, q.form(releaseNext), q.clock(now).UnixMicro(), q.Consumer, a.Type, a.ID), &eventID)
 	return eventID, err
 }
 

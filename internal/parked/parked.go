@@ -58,6 +58,17 @@ type Queue struct {
 	Consumer string
 	SkipDead bool // a dead event does not block the later ones of its aggregate
 	Trusted  bool // its handlers cannot end the process: there are no suspects
+	// DueBy, unless it is zero, stops the clock for due events: those that are released or put
+	// back are due by then, and those that fail later are not.
+	DueBy time.Time
+}
+
+// clock returns the time by which events count as due.
+func (q Queue) clock(now time.Time) time.Time {
+	if !q.DueBy.IsZero() && now.After(q.DueBy) {
+		return q.DueBy
+	}
+	return now
 }
 
 // The states of a parked event.
@@ -206,7 +217,7 @@ func (q Queue) PutBack(ctx context.Context, tx *store.Tx, eventID string) error 
 	var a outbox.Aggregate
 	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
 		WHERE consumer = ? AND event_id = ? AND state = 'running' RETURNING aggregate_type, aggregate_id`,
-		tx.Now().UnixMicro(), q.Consumer, eventID), &a.Type, &a.ID)
+		q.clock(tx.Now()).UnixMicro(), q.Consumer, eventID), &a.Type, &a.ID)
 	if !found {
 		return cmp.Or(err, ErrNotRunning)
 	}

@@ -31,6 +31,8 @@ type Options struct {
 	// From says where to begin in a file whose rows the log does not know:
 	// intake.Beginning or intake.Now. Empty: intake.Options has the rule.
 	From string
+	// Once prepares the Runner for Once instead of Run.
+	Once bool
 	// Logger receives all messages. Required.
 	Logger *slog.Logger
 	// TracerProvider makes the node's spans. nil: none.
@@ -61,6 +63,9 @@ const StopTime = 5 * time.Second
 // Open opens the node of a configuration and checks the application's files. A start that
 // cannot succeed fails here.
 func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
+	if err := c.mayRunOnce(); o.Once && err != nil {
+		return nil, err
+	}
 	if err := c.mayStart(ctx); err != nil {
 		return nil, err
 	}
@@ -77,6 +82,9 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 		platform.IgnoreInGit(c.Dir)
 	}
 	r := &Runner{o: o, log: log, node: n, restored: restored, config: c, targets: deliver.NewSet(n, c.Dir)}
+	if o.Once {
+		r.targets.DueBy = n.Store().Now()
+	}
 	if err := r.open(ctx); err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
@@ -181,12 +189,20 @@ func Notifier(c *settings.Config) (*Recipient, error) {
 // event is accepted before that. The targets of a first start, which begin "now", therefore
 // begin with the oldest event, also when that start is interrupted.
 func (r *Runner) begin(ctx context.Context) error {
+	if err := r.awaitTargets(ctx); err != nil {
+		return err
+	}
+	return r.beginSources(ctx)
+}
+
+// awaitTargets waits until each target has its cursor in the log.
+func (r *Runner) awaitTargets(ctx context.Context) error {
 	for _, t := range r.config.Targets {
 		if err := r.node.WaitApplied(ctx, t.Name, 0); err != nil {
 			return err
 		}
 	}
-	return r.beginSources(ctx)
+	return nil
 }
 
 // routes adds the routes for operators, workers and programs that post events.

@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"outlog/internal/health"
+	runner "outlog/internal/run"
+	"outlog/internal/terminal"
+)
+
+// runOnce makes one pass and prints its summary. ok is false if events are failing, dead or invalid.
+func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err error) {
+	s, err := r.Once(ctx)
+	if err != nil {
+		return false, err
+	}
+	fmt.Fprintf(out.Out, "Rows: %d imported, %d invalid.\n", s.Imported, s.Invalid)
+	table := terminal.NewTable(out.Out)
+	if len(s.Targets) > 0 {
+		fmt.Fprintln(table, "TARGET\tDELIVERED\tFAILING\tDEAD\tWAITING\tNOTE")
+	}
+	for _, t := range s.Targets {
+		note := t.LastError
+		if t.Pulled {
+			note = "pull target; its workers need `outlog run` without --once"
+		} else if t.Paused != "" {
+			note = "paused: " + t.Paused
+		}
+		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%s\n", t.Name, t.Finished, t.Failing, t.Dead, t.Waiting, health.Printable(note))
+	}
+	return s.OK(), table.Flush()
+}
