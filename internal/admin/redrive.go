@@ -204,7 +204,7 @@ const MaxReasonBytes = 1000
 // reason stays in its history, and the next event of its aggregate continues. Resend or a
 // reset brings an event back. It returns how many there were, each counted once.
 //
-// By default it selects dead events. An event that is named by its id is also taken while it
+// By default it selects dead events; All does not include invalid rows. An event that is named by its id is also taken while it
 // waits for a retry, unless it is dead at another selected consumer: giving up there must not
 // cost a delivery that may still succeed. If a retry is running, it waits up to 3 s for its end.
 //
@@ -219,6 +219,9 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 		s.States |= Rerunning
 	}
 	found, err := s.read(ctx, db)
+	if s.All { // a row that is given up cannot be brought back, so it must be asked for by name
+		found.rows = nil
+	}
 	if err == nil && byDefault && s.EventID != "" && len(found.events) == 0 && len(found.rows) == 0 {
 		s.States = Dead | Retrying | Rerunning
 		found, err = s.read(ctx, db)

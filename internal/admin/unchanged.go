@@ -17,11 +17,13 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 	if s.EventID != "" {
 		return whyNotEvent(ctx, db, s)
 	}
-	s.States, s.Shown = Retrying, nil
+	s.States, s.Shown = Dead|Retrying, nil // no event is dead, or it would have changed
 	found, err := s.read(ctx, db)
 	switch {
 	case err != nil:
 		return "", err
+	case len(found.rows) > 0 && len(found.events) == 0:
+		return "--all does not give up invalid rows; use --consumer " + parked.InvalidRows + " for those", nil
 	case len(found.events) > 0:
 		return fmt.Sprintf("no selected event is dead, but %s for a retry; add --retrying to include them",
 			health.Count(int64(len(found.events)), "is waiting", "are waiting")), nil
