@@ -55,6 +55,7 @@ func Load(in settings.Input) (*Config, error) {
 		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
 		{[]string{"notify"}, c.checkNotify},
 		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
+		{[]string{"archive"}, c.checkArchive},
 		{[]string{"nats"}, c.checkStream},
 		{[]string{"upstream", "join"}, c.checkSite},
 		{[]string{"collect", "hub"}, c.checkHeadquarters},
@@ -130,7 +131,7 @@ func (c *Config) checkAccess() error {
 }
 
 func (c *Config) checkNotify() error {
-	if _, err := parseRecipient(c.Notify, deliver.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil {
+	if _, err := parseRecipient(c.Notify, deliver.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil && !c.Recorded("notify") {
 		return c.Errorf("notify", "%s", strings.TrimPrefix(err.Error(), "notify: "))
 	}
 	var errs []error
@@ -145,6 +146,13 @@ func (c *Config) checkNotify() error {
 func (c *Config) checkDisk() error {
 	if c.MaxDisk != 0 && c.RetentionBytes > c.MaxDisk {
 		return c.Errorf("retention_bytes", "must not be larger than max_disk, or events would be refused before any is deleted")
+	}
+	return nil
+}
+
+func (c *Config) checkArchive() error {
+	if info, err := os.Stat(c.Archive); err == nil && !info.IsDir() {
+		return c.Errorf("archive", "%s is not a directory; name the directory for the archive's files", c.Archive)
 	}
 	return nil
 }

@@ -84,7 +84,15 @@ var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": 
 // unknownKey returns the error for a key that is not one of valid.
 func (c *Config) unknownKey(path string, p pair, valid []string) error {
 	text := "unknown key " + path
-	if near := nearest(p.key, valid); near != "" {
+	section, below, dotted := strings.Cut(p.key, ".")
+	inTarget := strings.HasPrefix(path, deliverKey+".")
+	if dotted && slices.Contains(valid, section) {
+		text += fmt.Sprintf("; write %s: on a line of its own, and indent %s below it", section, below)
+	} else if path != p.key && slices.Contains(keysBelow(""), p.key) && (inTarget || nearest(p.key, valid) == "") {
+		text += "; " + p.key + " is a top-level key, so remove its indentation"
+	} else if path == p.key && slices.Contains(targetKeys(), p.key) {
+		text += "; it is a key of a target, so indent it below deliver and the target's name"
+	} else if near := nearest(p.key, valid); near != "" {
 		text += "; did you mean " + near + "?"
 	} else {
 		if path == p.key && p.value.shape == mapping {
@@ -95,6 +103,14 @@ func (c *Config) unknownKey(path string, p pair, valid []string) error {
 	return &Error{File: c.File, Line: p.line, Column: p.column, Key: path, Text: text}
 }
 
+// notATarget returns the error for an entry below deliver that is not a mapping.
+func (c *Config) notATarget(name string) error {
+	if slices.Contains(targetKeys(), name) {
+		return c.errorf(targetKey(name, ""), "this is a key of a target; indent it below the target's name, as in crm: { %s: ... }", name)
+	}
+	return c.errorf(targetKey(name, ""), "%v, such as webhook: URL", errNotMapping)
+}
+
 // nearest returns the word that was probably meant, or "".
 func nearest(typed string, words []string) (near string) {
 	if word := synonyms[typed]; slices.Contains(words, word) {
@@ -102,15 +118,15 @@ func nearest(typed string, words []string) (near string) {
 	}
 	least := len(typed)/3 + 2
 	for _, w := range words {
-		if n := distance(strings.ToLower(typed), w); n < least {
+		if n := Distance(strings.ToLower(typed), w); n < least {
 			near, least = w, n
 		}
 	}
 	return near
 }
 
-// distance returns the edit distance between a and b.
-func distance(a, b string) int {
+// Distance returns the edit distance between a and b.
+func Distance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

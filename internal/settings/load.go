@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -136,7 +137,9 @@ func (c *Config) index(section string, v *value) (errs []error) {
 		case !p.value.isEmpty():
 			c.given[key] = &given{position: p.position, value: p.value}
 			isSection := len(keysBelow(key)) > 0
-			if (isSection || key == deliverKey) && p.value.shape != mapping {
+			if key == deliverKey && p.value.shape == sequence {
+				errs = append(errs, c.errorf(key, "targets are not a list; write each name as a key without a dash, as in crm: { webhook: URL }"))
+			} else if (isSection || key == deliverKey) && p.value.shape != mapping {
 				errs = append(errs, c.errorf(key, "%v", errNotMapping))
 			} else if isSection {
 				errs = append(errs, c.index(key, p.value)...)
@@ -158,7 +161,7 @@ func (c *Config) override(in Input) {
 			}
 		}
 		if strings.Join(texts, "") == "" {
-			by, texts = "--"+r.Flag+" of the service", in.Started[r.Flag]
+			by, texts = "--"+r.Flag+ofTheService, in.Started[r.Flag]
 		}
 		if strings.Join(texts, "") == "" {
 			continue
@@ -174,6 +177,13 @@ func (c *Config) override(in Input) {
 		c.given[r.name()] = &given{by: by, value: v}
 	}
 	c.shareCredentials()
+}
+
+const ofTheService = " of the service"
+
+// Recorded reports whether a setting comes from Input.Started, where URLs and commands are shortened.
+func (c *Config) Recorded(key string) bool {
+	return c.given[key] != nil && strings.HasSuffix(c.given[key].by, ofTheService)
 }
 
 // Hidden stands for a secret in Overrides.
@@ -258,11 +268,16 @@ func (c *Config) warn() {
 		n := int(c.Retention.Minutes())
 		c.warnf("retention", "%s means minutes, not months; write %dd for months, or %dmin to silence this warning", g.value.text, 30*n, n)
 	}
+	for _, other := range [][2]string{{"read_token", c.Access.ReadToken}, {"post_token", c.PostToken}} {
+		if other[1] != "" && other[1] != Hidden && other[1] == c.Access.Token {
+			c.warnf(other[0], "it has the same value as token, so it allows everything; use a different value")
+		}
+	}
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
 		isRead := slices.ContainsFunc(Rows(Run), func(r *Row) bool { return r.Variable(Run) == name })
 		if c.service == Run && strings.HasPrefix(name, "OUTLOG_RUN_") && !isRead {
-			c.Warnings = append(c.Warnings, "outlog does not read "+name+"; `outlog run --help` lists the variables")
+			c.Warnings = append(c.Warnings, "outlog does not read "+name+"; "+suggestVariable(name))
 		}
 	}
 	for _, r := range Rows(c.service) {
@@ -275,4 +290,18 @@ func (c *Config) warn() {
 
 func (c *Config) warnf(key, format string, args ...any) {
 	c.Warnings = append(c.Warnings, c.errorf(key, format, args...).Error())
+}
+
+// suggestVariable returns advice for an unknown variable that begins with OUTLOG_RUN_.
+func suggestVariable(name string) string {
+	variables := map[string]string{} // by flag and by key
+	for _, r := range Rows(Run) {
+		if v := r.Variable(Run); v != "" {
+			variables[strings.ReplaceAll(r.Flag, "-", "_")], variables[r.name()] = v, v
+		}
+	}
+	if near := nearest(strings.TrimPrefix(name, "OUTLOG_RUN_"), slices.Sorted(maps.Keys(variables))); near != "" {
+		return "did you mean " + variables[near] + "?"
+	}
+	return "`outlog run --help` lists the variables"
 }

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"outlog/internal/appfile"
 	"outlog/internal/deliver"
@@ -21,6 +22,7 @@ import (
 var (
 	errNotMapping = errors.New("expected a mapping: { key: value }, or indented lines of key: value")
 	errNotScalar  = errors.New("expected a single value")
+	errNotAPath   = errors.New("URLs, ~, $NAME and wildcards are not expanded; write a plain path, in which only ${NAME} is expanded")
 )
 
 // reader converts given values to the types of their rows.
@@ -291,7 +293,9 @@ func (d *reader) path(text string, mustExist bool) (string, error) {
 		return path, err
 	case d.service == Serve:
 	case notAPath.MatchString(text):
-		return "", errors.New("URLs, ~, $NAME and wildcards are not expanded; write a plain path, in which only ${NAME} is expanded")
+		return "", errNotAPath
+	case strings.ContainsFunc(text, unicode.IsControl):
+		return "", errors.New("the path contains a control character; a backslash between double quotes is an escape, so use single quotes")
 	case mustExist:
 		return "", fmt.Errorf("there is no file %s", path)
 	}

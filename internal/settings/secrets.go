@@ -68,6 +68,8 @@ func (d *reader) resolve(reference string) (string, error) {
 		return "", errors.New("the name is missing; write env:NAME or file:PATH")
 	case name[0] == ' ':
 		return "", errors.New(spaceAfterColon)
+	case kind == "env" && name[0] == '$':
+		return "", errors.New("write either env:NAME or ${NAME}, not both")
 	case kind == "env":
 		return d.variable(name)
 	}
@@ -79,10 +81,15 @@ func (d *reader) resolve(reference string) (string, error) {
 	if err != nil {
 		if errors.Is(err, os.ErrPermission) {
 			err = unavailableError{err}
+		} else if errors.Is(err, os.ErrNotExist) && notAPath.MatchString(path) {
+			err = errNotAPath
 		}
 		return "", err
 	}
-	value := strings.TrimSpace(string(text))
+	if slices.Contains(text, 0) {
+		return "", fmt.Errorf("%s is binary or UTF-16; save it as UTF-8 text", name)
+	}
+	value := strings.TrimSpace(strings.TrimPrefix(string(text), "\uFEFF")) // editors on Windows add a byte order mark
 	if value == "" {
 		return "", fmt.Errorf("%s is empty", name)
 	}

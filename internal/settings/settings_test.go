@@ -142,7 +142,7 @@ func TestPrecedence(t *testing.T) {
 	t.Setenv("OUTLOG_RUN_TOKEN", "secret")
 	c = mustLoad(t, file)
 	require.Equal(t, 3*time.Hour, c.Retention)
-	require.Contains(t, c.Warnings[0], "outlog does not read OUTLOG_RUN_TOKEN")
+	require.Contains(t, c.Warnings[0], "outlog does not read OUTLOG_RUN_TOKEN; did you mean OUTLOG_TOKEN?")
 }
 
 // TestZero: in the file, 0 must not silently mean the default. Released flags accept it.
@@ -256,7 +256,10 @@ func TestRereadSeesANewSecret(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "secret")
 	require.NoError(t, os.WriteFile(path, []byte("old\n"), 0o600))
 	c := mustLoad(t, fmt.Sprintf("deliver: { a: { webhook: 'https://a.example', headers: { Authorization: 'file:%s' } } }", path))
-	require.NoError(t, os.WriteFile(path, []byte("new\n"), 0o600))
+	require.NoError(t, os.WriteFile(path, []byte("\xFF\xFEn\x00"), 0o600))
+	_, err := c.Targets[0].Reread()
+	require.ErrorContains(t, err, "save it as UTF-8")
+	require.NoError(t, os.WriteFile(path, []byte("\uFEFFnew\r\n"), 0o600))
 	again, err := c.Targets[0].Reread()
 	require.NoError(t, err)
 	require.Equal(t, "new", webhook(&again).Headers["Authorization"])
@@ -269,7 +272,19 @@ func TestRereadSeesANewSecret(t *testing.T) {
 }
 
 func TestWarnings(t *testing.T) {
+	t.Setenv("A", "one-token")
+	t.Setenv("B", "another-token")
+	const hook = "deliver: { a: { webhook: 'https://a.example', "
 	for text, want := range map[string]string{
+		"token: env:A\nread_token: env:A":                     "same value as token",
+		"token: env:A\npost_token: env:B":                     "",
+		hook + "types: '${A}' } }":                            "not expanded in types",
+		hook + "headers: { X-Shop: $A } } }":                  "sent as typed",
+		hook + "headers: { X-Shop: 'Shop env:A' } } }":        "sent as typed",
+		hook + "headers: { X-Shop: '${A}', X-Price: $5 } } }": "",
+		"deliver: { '${A}': { pull: true } }":                 "not expanded in a target's name",
+		"deliver: { a: { command: [sh, run.sh, '${A}'] } }":   "in an argument as typed",
+		"deliver: { a: { command: [sh, -ec, 'echo ${A}'] } }": "",
 		"retention: 6m":   "write 180d for months",
 		"retention: 6min": "",
 		"retention: 90m":  "",

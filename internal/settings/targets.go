@@ -4,6 +4,7 @@ import (
 	"errors"
 	"maps"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -65,6 +66,7 @@ func (c *Config) readTargets(entries []pair) error {
 		if t.To != nil {
 			c.Targets = append(c.Targets, t)
 			c.warnOfTypes(t)
+			c.warnOfLiterals(t)
 		}
 		errs = append(errs, err)
 	}
@@ -77,7 +79,7 @@ func (c *Config) readTargets(entries []pair) error {
 // indexTarget records the keys of a target, and refuses unknown ones.
 func (c *Config) indexTarget(name string, v *value) error {
 	if v.shape != mapping && !v.isEmpty() {
-		return c.errorf(targetKey(name, ""), "%v", errNotMapping)
+		return c.notATarget(name)
 	}
 	var errs []error
 	for _, p := range v.pairs {
@@ -165,3 +167,35 @@ func (c *Config) warnOfTypes(t deliver.Spec) {
 		}
 	}
 }
+
+var (
+	bracedVariable = regexp.MustCompile(`\$\{[A-Za-z_]\w*\}`)
+	// shellVariable matches a header such as "$KEY" or "Bearer $KEY".
+	shellVariable = regexp.MustCompile(`^(\w+ )?\$[A-Z_][A-Z0-9_]*$`)
+)
+
+// warnOfLiterals warns of text that looks like a variable or a reference, but is used as typed.
+func (c *Config) warnOfLiterals(t deliver.Spec) {
+	if bracedVariable.MatchString(t.Name) {
+		c.warnf(targetKey(t.Name, ""), "variables are not expanded in a target's name")
+	}
+	if slices.ContainsFunc(t.Types, bracedVariable.MatchString) {
+		c.warnf(targetKey(t.Name, "types"), "variables are not expanded in types; write the event types themselves")
+	}
+	if command, ok := t.To.(*deliver.Command); ok && len(command.Args) > 1 {
+		isScript := slices.ContainsFunc(command.Args, scriptOption.MatchString)
+		if !isScript && slices.ContainsFunc(command.Args[1:], bracedVariable.MatchString) {
+			c.warnf(targetKey(t.Name, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write sh -c '...'")
+		}
+	}
+	if g := c.given[targetKey(t.Name, "headers")]; g != nil {
+		for _, p := range g.value.pairs {
+			if !deliver.IsSecretHeader(p.key) && (shellVariable.MatchString(p.value.text) || prefixedReference.MatchString(p.value.text)) {
+				c.warnf(targetKey(t.Name, "headers."+p.key), "this value is sent as typed; write ${NAME} for a variable, or env:NAME or file:PATH as the whole value")
+			}
+		}
+	}
+}
+
+// scriptOption matches the option with which a shell or an interpreter takes a script.
+var scriptOption = regexp.MustCompile(`^-[a-z]{0,3}[ce]$`)

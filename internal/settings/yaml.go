@@ -103,7 +103,7 @@ func (d *document) convert(node ast.Node) (*value, error) {
 	case *ast.AliasNode:
 		name := n.Value.GetToken().Value
 		if d.anchors[name] == nil {
-			return nil, d.errorAt(v.position, fmt.Sprintf("no anchor &%s is defined above; %s", name, starNeedsQuotes))
+			return nil, d.errorAt(v.position, "no anchor of this name is defined above; "+starNeedsQuotes) // the name may be a password
 		}
 		return d.anchors[name], nil
 	case *ast.TagNode:
@@ -140,7 +140,7 @@ func (d *document) convert(node ast.Node) (*value, error) {
 func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 	tag := n.Start.Value
 	if !slices.Contains([]string{"!!str", "!!int", "!!float", "!!bool", "!!null", "!!map", "!!seq"}, tag) {
-		return nil, d.errorAt(positionOf(n.Start), "the tag "+tag+" is not supported; write ${NAME} for an environment variable, or put quotes around a value that begins with !")
+		return nil, d.errorAt(positionOf(n.Start), "YAML tags are not supported; write ${NAME} for an environment variable, or put quotes around a value that begins with !")
 	}
 	v, err := d.convert(n.Value)
 	if err == nil && tag == "!!str" {
@@ -215,6 +215,9 @@ func (d *document) checkCharacters(text []byte) error {
 		if strings.HasPrefix(line, "```") {
 			return d.errorAt(position{number, 1}, "this line is a Markdown code fence, not YAML; remove it")
 		}
+		if strings.HasPrefix(line, "<<<<<<<") || strings.HasPrefix(line, ">>>>>>>") {
+			return d.errorAt(position{number, 1}, "this line marks a merge conflict; resolve the conflict")
+		}
 		if i, problem := confusing(line); problem != "" {
 			return d.errorAt(position{number, utf8.RuneCountInString(line[:i]) + 1}, problem)
 		}
@@ -282,7 +285,11 @@ func (d *document) explain(err error, file []byte) error {
 		text = spaceAfterColon
 	case strings.Contains(text, "not allowed in this context"):
 		text = "this line is not indented like its neighbours; all keys of a mapping must begin in the same column"
-	case strings.Contains(text, "unexpected key name"):
+	case bytes.Contains(line, []byte("{{")):
+		text = "{{ }} belongs to a template that was not rendered; for an environment variable, write ${NAME}"
+	case strings.Contains(text, "invalid header option") || strings.Contains(text, "reserved character"): // the first quotes the value
+		text = "a value that begins with >, |, @ or ` needs quotes"
+	case strings.Contains(text, "unexpected key name") || strings.Contains(text, "non-map value"):
 		text = "expected key: value, with a space after the colon"
 	}
 	return d.errorAt(positionOf(t), text)
