@@ -81,7 +81,7 @@ func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 			Detail: strings.ReplaceAll(invalid.Error(), "\n", "; "), Advice: "`outlog config` shows where each setting comes from"}
 		_, running, _ := platform.OwnerOf(c.data().database())
 		if errs := settings.Errors(invalid); running && len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable }) {
-			r.Symptom, r.Severity, r.Advice = health.Suspect, health.Warning, "nothing, if only the service has these variables and files; otherwise its next start fails"
+			r.Symptom, r.Severity, r.Advice = health.Suspect, health.Warning, "ignore this if the service has its own variables or runs as another user; otherwise its next start fails"
 		}
 		list = append(list, r)
 	}
@@ -124,6 +124,9 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 	if err != nil {
 		return err
 	}
+	unmatched = slices.DeleteFunc(unmatched, func(warning string) bool { // a running service reports some itself
+		return slices.ContainsFunc(s.Health, func(r health.Reason) bool { return r.Detail == warning })
+	})
 	d.Findings = append(d.Findings, suspectSettings(unmatched)...)
 	other, err := program(ctx, db)
 	if err != nil {

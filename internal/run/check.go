@@ -2,12 +2,10 @@ package run
 
 import (
 	"context"
-	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
@@ -78,31 +76,6 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 	}
 	slices.Sort(r.TakenOut)
 	return r, nil
-}
-
-// UnmatchedTypes returns a warning for each entry of a target's types that matches none of the
-// latest 10,000 events. An empty log causes no warning.
-func UnmatchedTypes(ctx context.Context, db *store.DB, targets []Target) (warnings []string, err error) {
-	recent, err := store.All(ctx, db.Reader(), func(r *sql.Rows, s *string) error { return r.Scan(s) },
-		`SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type`)
-	if err != nil || len(recent) == 0 {
-		return nil, err
-	}
-	encoded, _ := json.Marshal(recent) // strings cannot fail
-	for _, t := range targets {
-		for _, pattern := range t.Types {
-			var matches bool
-			err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM json_each(?1) e WHERE `+consumer.Takes("e.value", "json_array(?2)")+`)`, string(encoded), pattern).Scan(&matches)
-			if err != nil {
-				return nil, err
-			}
-			if !matches {
-				warnings = append(warnings, fmt.Sprintf("deliver.%s.types: %q matches no recent event; check its spelling and case. Recent types include %s",
-					t.Name, pattern, strings.Join(recent[:min(len(recent), 10)], ", ")))
-			}
-		}
-	}
-	return warnings, nil
 }
 
 // readPlaces returns the position of each consumer.

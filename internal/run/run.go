@@ -52,9 +52,10 @@ type Runner struct {
 
 	targets *deliver.Set
 
-	mu      sync.Mutex // guards what a reload changes:
-	config  *Config
-	refused []node.Reason // reports the last reload, if it failed
+	mu         sync.Mutex // guards what a reload changes:
+	config     *Config
+	refused    []node.Reason // reports the last reload, if it failed
+	misspelled []node.Reason // reports entries of types; see scanTypes
 }
 
 // StopTime limits how long a reload waits for a new target.
@@ -106,6 +107,7 @@ func (r *Runner) open(ctx context.Context) error {
 	}
 	r.node.AddReasons(r.redacted(r.sourceReasons))
 	r.node.AddReasons(r.reasons)
+	r.node.AddReasons(r.typeReasons)
 	if err := r.openTargets(ctx); err != nil {
 		return err
 	}
@@ -154,7 +156,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	return service.Run(ctx, r.node, service.Options{
 		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
 		Begin:   r.begin,
-		Tasks:   append(tasks, r.runSources),
+		Tasks:   append(tasks, r.watchTypes, r.runSources),
 		Ready:   ready,
 		Reloads: r.o.Reloads,
 		Reload:  func(ctx context.Context) error { return r.Reload(ctx, r.o.Read) },
