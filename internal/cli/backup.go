@@ -12,6 +12,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/intake"
 	"outlog/internal/platform"
+	runner "outlog/internal/run"
 	"outlog/node"
 	"outlog/store"
 )
@@ -52,7 +53,7 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 		d.LogID, d.Head, d.Checks, err = checkCopy(ctx, partial, out)
 	}
 	if err == nil {
-		err = deliver.CopySecrets(c.folder(), c.To)
+		err = errors.Join(deliver.CopySecrets(c.folder(), c.To), runner.CopyRecord(c.folder(), c.To))
 	}
 	if err == nil {
 		err = errors.Join(os.Rename(partial, final), store.SyncDir(c.To), store.SyncDir(filepath.Dir(c.To)))
@@ -86,7 +87,7 @@ func (c *backupCmd) nextStep(ctx context.Context, db *store.DB) (string, error) 
 	beside, err := hasMigrations(ctx, db, intake.Migrations)
 	switch {
 	case beside:
-		next = "`outlog run --dir " + to + "` starts from it, with the original's configuration"
+		next = "to restore it, stop outlog and replace the directory " + shellWord(c.folder()) + " with a copy of it"
 	case other != "":
 		next = fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(c.To), printable(other))
 	}

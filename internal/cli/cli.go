@@ -181,6 +181,6 @@ func usage(parser *kong.Kong, err error, bare bool, out output) int {
 			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, wrong.Context)
 		}
 	}
-	fmt.Fprintf(out.Err, "\noutlog: %v\n", err)
+	fmt.Fprintf(out.Err, "\noutlog: %s\n", usageLine(err.Error()))
 	return exitUsage
 }

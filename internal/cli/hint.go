@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"syscall"
 
@@ -59,4 +60,26 @@ func inDir(text, dir string) string {
 		return text
 	}
 	return health.InDir(text, dir)
+}
+
+// usageHints give the next step for command lines that similar programs accept.
+var usageHints = []struct {
+	fits *regexp.Regexp
+	hint string
+}{
+	{regexp.MustCompile(`^(unknown flag (--config|-c|-f)|unexpected argument \S+\.ya?ml)(,|$)`), "name the configuration with --file"},
+	{regexp.MustCompile(`^unexpected argument \S+\.(db|sqlite3?)(,|$)`), "name the application's file with --db"},
+	{regexp.MustCompile(`^unexpected argument \S+\.outlog/?(,|$)`), "name the data directory with --dir"},
+	{regexp.MustCompile(`^unexpected argument reload(,|$)`), "to reload the configuration, send SIGHUP to the process that `outlog status` shows"},
+	{regexp.MustCompile(`^unexpected argument restore(,|$)`), "to restore a backup, stop outlog and replace its data directory with a copy of the backup"},
+}
+
+// usageLine returns an error of the command line's parser, with a hint in place of its guess.
+func usageLine(text string) string {
+	for _, h := range usageHints {
+		if found := h.fits.FindString(text); found != "" {
+			return strings.TrimSuffix(found, ",") + "; " + h.hint
+		}
+	}
+	return text
 }

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/platform"
 	"outlog/internal/retention"
+	runner "outlog/internal/run"
 	"outlog/internal/service"
 	"outlog/outbox"
 	"outlog/store"
@@ -22,6 +23,7 @@ type pruneCmd struct {
 	MaxBytes  byteSize      `placeholder:"BYTES" help:"Prune the oldest events until the log is no larger than this. An event counts with its payload, its headers and 256 bytes."`
 	DryRun    bool          `help:"Show what would be pruned and why the other events are kept, without changing anything."`
 	archiveFlags
+	NoArchive bool `help:"Delete the events without archiving them, even if the service has an archive."`
 }
 
 // archiveFlags say where events are kept before they are pruned.
@@ -48,9 +50,14 @@ func (c *pruneCmd) Validate() error {
 	return nil
 }
 
-// Run prunes whether or not a node is running. On a full disk it gives up the
-// reserve that the service keeps: SQLite needs room to delete.
-func (c *pruneCmd) Run(ctx context.Context, out output) error {
+// Run prunes whether or not a node is running. On a full disk it deletes the
+// reserve that the service keeps, because SQLite needs space to delete events.
+func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) error {
+	if c.NoArchive {
+		c.Archive = ""
+	} else if c.Archive == "" && !c.DryRun && (runner.Archived(c.folder()) || config != nil && config.Given("archive")) {
+		return errors.New("the service archives events before it deletes them, but this command cannot find the archive's directory; name it with --archive, or use --no-archive")
+	}
 	err := c.prune(ctx, out)
 	if !store.IsFull(err) {
 		return err

@@ -20,7 +20,11 @@ type checkCmd struct {
 
 // Run shows what the configuration would do, and fails if it cannot be used.
 func (c *checkCmd) Run(ctx context.Context, out output) error {
-	config, err := c.readInstalled()
+	read := c.readService
+	if c.standsAlone() { // it checks what run would do with the same flags
+		read = c.read
+	}
+	config, err := read()
 	if _, inFile := errors.AsType[*settings.Error](err); inFile && !isUsage(err) { // a line for each, as editors read them
 		for line := range strings.Lines(err.Error()) {
 			fmt.Fprintf(out.Err, "outlog: %s\n", printable(strings.TrimSuffix(line, "\n")))
@@ -72,6 +76,10 @@ func printReport(w io.Writer, r runner.Report) error {
 		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
 	}
 	for _, name := range r.TakenOut {
+		if r.File == "" {
+			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; if it is in a configuration file, add --file\n", printable(name))
+			continue
+		}
 		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog consumers remove %s` releases them\n", printable(name), shellWord(name))
 	}
 	if err := t.Flush(); err != nil {

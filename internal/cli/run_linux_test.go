@@ -41,7 +41,7 @@ func TestInstalledServiceIsFound(t *testing.T) {
 	require.Contains(t, call(t, t.Context(), "serve --help").stdout, usualDir)
 	closed(t, at, func() {
 		require.Equal(t, filepath.Join(at, "events"), defaultDir())
-		config, err := (&runFlags{}).readInstalled()
+		config, err := (&runFlags{}).readService()
 		require.NoError(t, err)
 		require.Equal(t, installedConfig, config.File)
 	})

@@ -21,9 +21,9 @@ import (
 type secretCmd struct {
 	configFile
 	jsonFlag
-	DB     string `name:"db" placeholder:"FILE" help:"SQLite file of the application, for a try without a configuration."`
-	Dir    string `predictor:"dir" env:"-" placeholder:"DIR" help:"Data directory of serve, or of run --dir."`
-	Target string `arg:"" help:"Name of a webhook target; that of run --webhook is webhook, that of --notify is notify."`
+	DB     string `name:"db" placeholder:"FILE" help:"SQLite file of the application."`
+	Dir    string `predictor:"dir" env:"-" placeholder:"DIR" help:"Data directory of the service."`
+	Target string `arg:"" help:"Name of a webhook target, or notify. The target that run --webhook adds is named webhook."`
 }
 
 // secretDocument is the output of secret.
@@ -45,21 +45,31 @@ func (c *secretCmd) Run(out output) error {
 }
 
 func (c *secretCmd) find() (s deliver.Secret, err error) {
+	var dir string
 	if c.DB != "" {
 		if _, err := os.Stat(c.DB); err != nil && !isLog(appfile.Dir(c.DB)) {
 			return s, fmt.Errorf("%w; --db names the application's SQLite file", err)
 		}
-		return deliver.MadeSecret(appfile.Dir(c.DB), c.Target)
+		dir = appfile.Dir(c.DB)
+	} else if c.Dir != "" {
+		dir = cmp.Or(dataDir{c.Dir}.options().Dir, appfile.Dir(c.Dir))
 	}
-	if c.Dir != "" {
-		return deliver.MadeSecret(cmp.Or(dataDir{c.Dir}.options().Dir, appfile.Dir(c.Dir)), c.Target)
+	flags := &runFlags{configFile: c.configFile}
+	if dir != "" {
+		if in, _ := findRun(dir); c.File == "" {
+			flags.File = in.File
+		}
+		if flags.File == "" { // only a file can set a secret
+			return deliver.MadeSecret(dir, c.Target)
+		}
+		flags.collected()["dir"] = []string{dir}
 	}
-	config, err := (&runFlags{configFile: c.configFile}).readInstalled()
+	config, err := flags.readFor("deliver." + c.Target + ".secrets")
 	if err != nil {
 		return s, err
 	}
 	t, err := config.Target(c.Target)
-	if err != nil && c.Target == runner.NotifyTarget {
+	if err != nil && (c.Target == runner.NotifyTarget || dir != "" && c.Target == "webhook") { // a flag may have added it
 		return deliver.MadeSecret(config.Dir, c.Target)
 	}
 	if err != nil {
@@ -94,7 +104,11 @@ type sendTestDocument struct {
 
 // Run sends one event as a running node would, and shows the request and the response.
 func (c *sendTestCmd) Run(ctx context.Context, out output) error {
-	config, err := c.readInstalled()
+	keys := []string{"deliver." + c.Target}
+	if c.Target == runner.NotifyTarget {
+		keys = append(keys, "notify")
+	}
+	config, err := c.readFor(keys...)
 	if err != nil {
 		return err
 	}
@@ -134,6 +148,8 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r deliver.Result, err error) {
 	t, err := config.Target(c.Target)
 	switch {
+	case err != nil && c.Target == runner.NotifyTarget && config.Recorded("notify"), config.Recorded("deliver." + c.Target + ".webhook"):
+		return r, fmt.Errorf("the service was started with --%s, whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
 	case err != nil && c.Target == runner.NotifyTarget:
 		return sendTestNotification(ctx, config)
 	case err != nil:

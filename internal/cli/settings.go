@@ -52,6 +52,15 @@ func (f *settingFlags) standsAlone() bool {
 
 // read returns the settings with which run starts in this directory.
 func (f *runFlags) read() (*runner.Config, error) {
+	c, err := f.load()
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// load is like read, but may return the valid settings together with an error.
+func (f *runFlags) load() (*runner.Config, error) {
 	file := f.File
 	if file == "" && !f.standsAlone() {
 		if file = fileHere(); file == "" && !f.has("db", "dir") {
@@ -60,7 +69,7 @@ func (f *runFlags) read() (*runner.Config, error) {
 	}
 	c, err := loadRun(settings.Input{File: file, Flags: f.given})
 	if err != nil {
-		return nil, err
+		return c, err
 	}
 	if here := fileHere(); file == "" && here != "" {
 		c.Warnings = append(c.Warnings, fmt.Sprintf("%s is not read, because the flags describe the service; add --file %[1]s to combine both", here))
@@ -70,13 +79,46 @@ func (f *runFlags) read() (*runner.Config, error) {
 	return c, nil
 }
 
-// readInstalled is like read, but falls back to the configuration of the installed service.
-func (f *runFlags) readInstalled() (*runner.Config, error) {
-	c, err := f.read()
+// readService returns the settings for check, send-test and secret. If the command line and the
+// working directory do not describe a whole service, they are those of the service that the other
+// commands find. If some are invalid it returns both the settings and an error.
+func (f *runFlags) readService() (*runner.Config, error) {
+	db := f.given["db"]
+	if f.File != "" || f.has("db") && (len(db) == 0 || f.has("webhook")) || !f.standsAlone() && fileHere() != "" {
+		return f.load()
+	}
+	flags, dir := maps.Clone(f.given), cmp.Or(strings.Join(f.given["dir"], ""), os.Getenv("OUTLOG_DIR"))
+	if dir == "" && len(db) > 0 {
+		dir = db[0]
+	} else if dir != "" {
+		flags["dir"] = []string{cmp.Or(dataDir{dir}.options().Dir, dir)}
+	}
+	if in, found := findRun(dir); found {
+		in.Flags = flags
+		return loadRun(in)
+	}
+	c, err := f.load()
 	if _, missing := os.Stat(installedConfig); errors.Is(err, errNoConfiguration) && !errors.Is(missing, fs.ErrNotExist) {
 		return loadRun(settings.Input{File: installedConfig, Flags: f.given})
 	}
 	return c, err
+}
+
+// readFor is readService for a command that uses only some keys, and those below them. It accepts
+// other keys whose variables or files only the service can read.
+func (f *runFlags) readFor(keys ...string) (*runner.Config, error) {
+	c, err := f.readService()
+	if c == nil {
+		return nil, err
+	}
+	keys = append(keys, "dir", "database")
+	var errs []error
+	for _, e := range settings.Errors(err) {
+		if !e.Unavailable || slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(e.Key+".", key+".") }) {
+			errs = append(errs, e)
+		}
+	}
+	return c, errors.Join(errs...)
 }
 
 // loadRun is run.Load, with advice if the file is missing.
@@ -107,12 +149,15 @@ func findRun(dir string) (in settings.Input, found bool) {
 		return started, true
 	}
 	for _, file := range []string{here, installedConfig} {
-		if its, err := runner.FindDir(file); err == nil && platform.Resolve(platform.Absolute(its)) == platform.Resolve(platform.Absolute(dir)) {
+		if runner.Describes(file, dir) {
 			return settings.Input{File: file}, true
 		}
 	}
 	if here != "" && !named && !isLog(dir) { // before the first start
 		return settings.Input{File: here}, true
+	}
+	if file := runner.FileNextTo(dir); !recorded && file != "" { // the folder was moved or copied
+		return settings.Input{File: file}, true
 	}
 	return started, recorded
 }

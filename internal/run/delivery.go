@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -32,5 +33,5 @@ func (c *Config) Target(name string) (*Target, error) {
 		}
 		names[i] = c.Targets[i].Name
 	}
-	return nil, fmt.Errorf("%s has no target %q; it has %q", c.File, name, names)
+	return nil, fmt.Errorf("%s has no target %q; it has %q", cmp.Or(c.File, "the service"), name, names)
 }

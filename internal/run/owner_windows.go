@@ -1,3 +1,5 @@
 package run
 
 func ownerBesideRoot(string) string { return "" }
+
+func isTrusted(string) bool { return true }
