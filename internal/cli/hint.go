@@ -67,7 +67,7 @@ var usageHints = []struct {
 	fits *regexp.Regexp
 	hint string
 }{
-	{regexp.MustCompile(`^(unknown flag (--config|-c|-f)|unexpected argument \S+\.ya?ml)(,|$)`), "name the configuration with --file"},
+	{regexp.MustCompile(`^(unknown flag -+(config|c|f)|unexpected argument \S+\.ya?ml)(,|$)`), "name the configuration with --file"},
 	{regexp.MustCompile(`^unexpected argument \S+\.(db|sqlite3?)(,|$)`), "name the application's file with --db"},
 	{regexp.MustCompile(`^unexpected argument \S+\.outlog/?(,|$)`), "name the data directory with --dir"},
 	{regexp.MustCompile(`^unexpected argument reload(,|$)`), "to reload the configuration, send SIGHUP to the process that `outlog status` shows"},
