@@ -104,7 +104,7 @@ func TestBatchesAreFilled(t *testing.T) {
 
 // TestRandomBatches: the receiver refuses each batch that has a bad event, and is sometimes
 // unavailable. It must get every other event once and in order, unless when rejects it or it waits
-// for a dead one, and only bad events may die.
+// for a dead one, and only bad events may be blamed for a refusal.
 func TestRandomBatches(t *testing.T) {
 	seed := testkit.Seed(t)
 	for _, refusal := range []int{400, 413, 422, 500} {
@@ -141,6 +141,8 @@ func TestRandomBatches(t *testing.T) {
 			})
 			r.await(fmt.Sprint(dead, waiting, 120-dead-waiting), `SELECT count(*) FILTER (WHERE state = 'dead') || ' ' || count(*) FILTER (WHERE state = 'blocked')
 				|| ' ' || (SELECT count(*) FROM outlog_inbox) FROM outlog_parked`)
+			r.await("0", `SELECT count(*) FROM outlog_attempts JOIN outbox USING (position)
+				WHERE outcome = 'failed' AND status <> 502 AND CAST(outbox.payload AS TEXT) NOT LIKE '%"bad"%'`)
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			require.Equal(t, want, w.accepted)

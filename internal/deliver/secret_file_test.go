@@ -21,8 +21,9 @@ func TestMadeSecret(t *testing.T) {
 	require.NotEqual(t, first, other)
 	files, err := os.ReadDir(dir)
 	require.NoError(t, err)
-	require.Len(t, files, 2)
-	info, err := files[0].Info()
+	require.Len(t, files, 3)
+	require.Equal(t, ".gitignore", files[0].Name())
+	info, err := files[1].Info()
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode())
 }
