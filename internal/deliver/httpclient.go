@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -139,7 +140,11 @@ func (c *httpClient) once(ctx context.Context, r *http.Request) (resp *http.Resp
 }
 
 // plain removes the local port from a network error, so that equal failures have equal texts.
+// It also says what "EOF" means.
 func plain(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return fmt.Errorf("the server closed the connection (%w)", err)
+	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Source != nil {
 		return op.Err
 	}

@@ -80,13 +80,13 @@ func (r Result) Err() error {
 		return consumer.RetryAfter(0, err)
 	case Invalid:
 		return consumer.Permanent(err)
-	case Outage:
+	case Outage, Gone:
 		return consumer.Outage(err)
 	case Throttled:
 		return consumer.Throttled(err, r.After)
 	case Deferred:
 		return consumer.Later(err, r.After)
-	case Returned, Gone:
+	case Returned:
 		return consumer.Later(err, 0)
 	}
 	return err

@@ -179,7 +179,7 @@ func TestNoConnectionIsAnOutage(t *testing.T) {
 	require.ErrorContains(t, err, "no connection: ")
 
 	err = serving(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).send(t.Context(), event).Err()
-	require.ErrorContains(t, err, "no answer: ")
+	require.Regexp(t, "^no answer: .*(the server closed the connection|reset|broken pipe)", err.Error())
 
 	ctx, cancel := context.WithCancel(t.Context())
 	err = serving(t, func(_ http.ResponseWriter, r *http.Request) {

@@ -175,8 +175,12 @@ func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
 		since = *c.PausedSince
 	}
 	if c.PausedReason == GoneReason {
-		l.notReady(part, Gone, since, fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting()),
-			"correct the URL or the receiver, then "+resume)
+		advice := "correct the URL or the receiver, then " + resume
+		if f := c.Retried; f != nil && f.Error == GoneReason {
+			advice += fmt.Sprintf("; if the receiver refuses only the event of %s, first give that up with `outlog dead discard %s --consumer %s --reason TEXT`",
+				f.aggregate(), Word(f.EventID), Word(c.Name))
+		}
+		l.notReady(part, Gone, since, fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting()), advice)
 		return
 	}
 	detail := name + " was paused by a person"

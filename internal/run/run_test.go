@@ -244,7 +244,7 @@ func TestCorrectedPayloadIsDelivered(t *testing.T) {
 	require.Equal(t, []string{"{}"}, r.next(t, 1))
 }
 
-// TestGonePausesTheTarget, and a resume begins with the event that was refused.
+// TestGonePausesTheTarget: the response is on record, and a resume begins with the event that was refused.
 func TestGonePausesTheTarget(t *testing.T) {
 	t.Parallel()
 	a, r := newApp(t), newReceiver(t)
@@ -253,8 +253,19 @@ func TestGonePausesTheTarget(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	require.Eventually(t, func() bool {
 		status, err := admin.ReadStatus(t.Context(), s.node.Store())
-		return err == nil && status.Consumers[0].Paused && status.Consumers[0].PausedReason == "answered 410 Gone"
+		return err == nil && status.Consumers[0].Paused && status.Consumers[0].PausedReason == "answered 410 Gone" && status.Consumers[0].Failing == 1
 	}, time.Minute, 10*time.Millisecond)
+	var list []admin.Explanation
+	require.Eventually(t, func() bool { // responses are stored a moment later
+		list, _, _ = admin.Explain(t.Context(), s.node.Store(), "1")
+		return len(list) == 1 && len(list[0].Consumers[0].Responses) > 0
+	}, time.Minute, 10*time.Millisecond)
+	fate := list[0].Consumers[0]
+	require.Zero(t, fate.Attempts)
+	require.Equal(t, 410, fate.Responses[0].Status)
+	require.Eventually(t, func() bool {
+		return strings.Contains(fmt.Sprintf("%#v", s.node.Health(t.Context())), "outlog dead discard "+list[0].EventID)
+	}, time.Minute, 10*time.Millisecond, "the advice for a receiver that refuses only this event")
 	r.answer(nil)
 	_, err := admin.Resume(t.Context(), s.node.Store(), "crm", "")
 	require.NoError(t, err)
