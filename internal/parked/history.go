@@ -24,8 +24,30 @@ func (q Queue) Clear(ctx context.Context, tx *store.Tx, after int64, why string)
 // Undiscard makes the events after a position that a person has discarded count as reset, so
 // that the consumer handles them again.
 func (q Queue) Undiscard(ctx context.Context, tx *store.Tx, after int64, why string) error {
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET outcome = 'reset', error = ? || 'discarded: ' || error
-		WHERE consumer = ? AND position > ? AND event_id <> '' AND outcome = 'discarded'`, why, q.Consumer, after)
+	return q.undiscard(ctx, tx, `consumer = ?1 AND position > ?2`, after, why)
+}
+
+// WasDiscarded begins the text of an event's "reset" entry that stands for an undone discard.
+const WasDiscarded = "discarded: "
+
+// undiscard undoes the discards that a condition on consumer ?1 and the value ?2 selects.
+//
+// The entry of a single discard is also the operator's action in the log's history, which must
+// not lose it. So that entry stays as one about no event, and the event gets a copy.
+func (q Queue) undiscard(ctx context.Context, tx *store.Tx, condition string, value any, why string) error {
+	records, err := HasRecords(ctx, tx)
+	if err != nil {
+		return err
+	}
+	discards := ` WHERE ` + condition + ` AND event_id <> '' AND outcome = 'discarded'`
+	statements := `UPDATE outlog_attempts SET outcome = 'reset', error = ?3 || error` + discards
+	if records {
+		statements = `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, actor)
+				SELECT consumer, event_id, position, attempt, 'reset', ?3 || error, at, actor FROM outlog_attempts` + discards + ` AND part_of = 0;
+			UPDATE outlog_attempts SET error = error || ' (event ' || event_id || '; undone later)', event_id = '', position = 0, attempt = 0, events = 1` +
+			discards + ` AND part_of = 0;` + statements
+	}
+	_, err = tx.ExecContext(ctx, statements, q.Consumer, value, why+WasDiscarded)
 	return err
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
-	"strings"
 
 	"outlog/outbox"
 	"outlog/store"
@@ -174,14 +173,14 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, n Note, positions ...in
 	if err != nil {
 		return 0, err
 	}
+	if err := q.undiscard(ctx, tx, listed, jsonOf(eventIDs), ""); err != nil {
+		return 0, err
+	}
 	ids, count, err := q.note(ctx, tx, eventIDs, "1", "resent", n)
 	if err != nil {
 		return 0, err
 	}
-	if _, err := tx.ExecContext(ctx, strings.Join([]string{
-		`DELETE FROM outlog_inbox WHERE ` + listed,
-		`UPDATE outlog_attempts SET outcome = 'reset', error = 'discarded: ' || error WHERE ` + listed + ` AND outcome = 'discarded'`,
-	}, ";"), q.Consumer, ids); err != nil {
+	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE `+listed, q.Consumer, ids); err != nil {
 		return 0, err
 	}
 	return count, q.lineUp(ctx, tx, ids)
