@@ -15,6 +15,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/intake"
+	"outlog/internal/parked"
 	"outlog/internal/terminal"
 	"outlog/outbox"
 	"outlog/store"
@@ -98,9 +99,17 @@ func printDead(w io.Writer, letters []admin.DeadLetter) error {
 	fmt.Fprintln(t, "ID\tCONSUMER\tERROR\tSTATE\tPOSITION\tATTEMPTS\tWAITING\tFAILED\tTYPE\tVERSION\tAGGREGATE")
 	for _, d := range letters {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s/%s\n", printable(d.EventID), printable(d.Consumer), brief(w, d.Error),
-			map[bool]string{true: "retrying", false: "dead"}[d.Retrying], d.Position, d.Attempts, d.Waiting, second(d.FailedAt), printable(d.Type), d.AggregateVersion, printable(d.AggregateType), printable(d.AggregateID))
+			map[bool]string{true: "retrying", false: "dead"}[d.Retrying], d.Position, d.Attempts, d.Waiting, failureTime(d.FailedAt), printable(d.Type), d.AggregateVersion, printable(d.AggregateType), printable(d.AggregateID))
 	}
 	return t.Flush()
+}
+
+// failureTime formats when an event failed. One that a worker has only postponed has no such time.
+func failureTime(t time.Time) string {
+	if t.Unix() <= 0 {
+		return "-"
+	}
+	return second(t)
 }
 
 // briefError is how much of an error a list shows on a terminal, so that the columns after
@@ -120,7 +129,7 @@ func printDeadGroups(w io.Writer, groups []admin.DeadGroup) error {
 	fmt.Fprintln(t, "FINGERPRINT\tCONSUMER\tCOUNT\tERROR\tFIRST\tLAST\tSAMPLE")
 	for _, g := range groups {
 		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", printable(g.Fingerprint), printable(g.Consumer), g.Count, brief(w, g.SampleError),
-			second(g.First), second(g.Last), printable(g.SampleEventID))
+			failureTime(g.First), failureTime(g.Last), printable(g.SampleEventID))
 	}
 	return t.Flush()
 }
@@ -198,14 +207,21 @@ func printCorrection(t io.Writer, a *admin.Attempt) {
 
 // attemptText describes an entry of an event's history on one line, with the whole response.
 func attemptText(a *admin.Attempt) string {
-	text := fmt.Sprintf("%s %d", a.Outcome, a.Attempt)
+	text, said := fmt.Sprintf("%s %d", a.Outcome, a.Attempt), strings.Join(strings.Fields(a.Error), " ")
+	switch reason, undone := strings.CutPrefix(said, parked.WasDiscarded); {
+	case a.Outcome == "reset" && undone:
+		text, said = "discarded", reason+" (undone later)"
+	case a.Outcome == "postponed":
+		text = "failed (not counted)"
+	case a.Outcome == "resent":
+		text = a.Outcome
+	}
 	if a.Milliseconds > 0 {
 		text += " after " + ageText(time.Duration(a.Milliseconds*float64(time.Millisecond)))
 	}
 	if a.User != "" {
 		text += " by " + printable(a.User)
 	}
-	said := strings.Join(strings.Fields(a.Error), " ")
 	if status := strconv.Itoa(a.Status); a.Status != 0 && !strings.Contains(said, status) {
 		said = strings.TrimSpace(status + " " + said)
 	}
@@ -242,7 +258,7 @@ func (s *deadSelector) selector() admin.Selector {
 }
 
 // act runs an action on the selection, and prints why if it changes nothing.
-func (s *deadSelector) act(ctx context.Context, db *store.DB, out output, do func(context.Context) (int, error)) (n int, err error) {
+func (s *deadSelector) act(ctx context.Context, db *store.DB, out output, dir string, do func(context.Context) (int, error)) (n int, err error) {
 	if s.EventID, err = admin.OneEventID(ctx, db, s.EventID); err != nil {
 		return 0, err
 	}
@@ -252,7 +268,7 @@ func (s *deadSelector) act(ctx context.Context, db *store.DB, out output, do fun
 	if err := s.elsewhere(ctx, db); err != nil {
 		return 0, err
 	}
-	return 0, tellWhyUnchanged(ctx, db, out, s.selector())
+	return 0, tellWhyUnchanged(ctx, db, out, dir, s.selector())
 }
 
 // elsewhere returns an error when --consumer has kept a command from finding what
@@ -300,7 +316,7 @@ func (c *deadRedriveCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, out, func(ctx context.Context) (int, error) { return c.redrive(ctx, db) })
+	n, err := c.act(ctx, db, out, c.Dir, func(ctx context.Context) (int, error) { return c.redrive(ctx, db) })
 	if err == nil && n > 0 {
 		err = tellIfIdle(ctx, db, out, c.Dir, c.Consumer)
 	}
@@ -359,7 +375,7 @@ func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, out, func(ctx context.Context) (int, error) {
+	n, err := c.act(ctx, db, out, c.Dir, func(ctx context.Context) (int, error) {
 		s := c.selector()
 		if c.Retrying {
 			s.States = admin.Dead | admin.Retrying

@@ -32,10 +32,17 @@ func (c *explainCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	if err := c.tellOfHeld(ctx, db, out.Err); err != nil {
+	held, err := c.heldRow(ctx, db)
+	if err != nil {
 		return err
 	}
 	list, more, err := admin.Explain(ctx, db, c.What)
+	if held != "" && errors.Is(err, outbox.ErrNotFound) {
+		return errors.New(held)
+	}
+	if held != "" {
+		fmt.Fprintln(out.Err, "outlog:", inDir(held, c.Dir))
+	}
 	if err != nil {
 		return err
 	}
@@ -66,14 +73,14 @@ func rest(list []admin.Explanation) (commands []string) {
 	return commands
 }
 
-// tellOfHeld reports an application row that has this id or aggregate and is not in the log.
-func (c *explainCmd) tellOfHeld(ctx context.Context, db *store.DB, w io.Writer) error {
+// heldRow describes an application row that has this id or aggregate and is not in the log. It
+// returns "" if there is none.
+func (c *explainCmd) heldRow(ctx context.Context, db *store.DB) (string, error) {
 	h, found, err := admin.FindRow(ctx, db, c.What)
-	if found {
-		_, err = fmt.Fprintf(w, "outlog: row %d of %s is not in the log, it is %s: %s; %s\n", h.Number, printable(h.Source), h.State,
-			printable(h.Reason), inDir("see `outlog dead list`", c.Dir))
+	if !found {
+		return "", err
 	}
-	return err
+	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog dead list`", h.Number, printable(h.Source), h.State, printable(h.Reason)), err
 }
 
 // tellOfPosition points out that a number was read as an aggregate id, if a
@@ -138,7 +145,11 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool) e
 	for i := range x.Consumers {
 		c := x.Consumers[i]
 		c.History = c.Timeline()
-		printFate(t, x.EventID, c.Name, fateText(x, &c, run), c.Parked, &c.Trouble, dir)
+		fate, p := fateText(x, &c, run), c.Parked
+		if c.Paused && p != nil && p.NextAttemptAt != nil && p.LastError != outbox.WaitsForTime { // that time does not hold
+			fate, p = inDir(fmt.Sprintf("waiting, because %s is paused; `outlog consumers resume %s` continues", c.Name, shellWord(c.Name)), dir), nil
+		}
+		printFate(t, x.EventID, c.Name, fate, p, &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)
 	return t.Flush()
@@ -192,12 +203,16 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 	switch {
 	case p.State == "blocked" && trouble.WaitsFor != nil:
 		w := trouble.WaitsFor
-		return fmt.Sprintf("waits for %s at position %d: %s", w.EventID, w.Position, retry.FirstLine(trouble.Why))
+		return strings.TrimSuffix(fmt.Sprintf("waits for %s at position %d: %s", w.EventID, w.Position, retry.FirstLine(trouble.Why)), ": ")
+	case p.State == "running":
+		return "running: an attempt has begun, and has no result yet"
 	case p.State == "dead":
 		here := shellWord(id) + " --consumer " + shellWord(place) // elsewhere it may be dead for another reason
 		return fmt.Sprintf("dead at attempt %d; `outlog dead redrive %s` tries again, `outlog dead discard %s --reason TEXT` gives it up", p.Attempts, here, here)
 	case p.State == "delayed" && p.LastError == outbox.WaitsForTime && p.NextAttemptAt != nil:
 		return fmt.Sprintf("%s, %s", p.LastError, stamp(*p.NextAttemptAt))
+	case p.NextAttemptAt != nil && p.NextAttemptAt.Before(time.Now()):
+		return "waiting for its turn; `outlog status` shows whether deliveries are stalled"
 	case p.NextAttemptAt != nil && p.Attempts == 0:
 		return strings.TrimSuffix(fmt.Sprintf("waiting, next attempt %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError)), ": ")
 	case p.NextAttemptAt != nil:

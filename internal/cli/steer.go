@@ -25,13 +25,33 @@ func asUser(ctx context.Context) context.Context {
 	return parked.WithActor(ctx, cmp.Or(os.Getenv("SUDO_USER"), name))
 }
 
-// tellWhyUnchanged prints why an action found nothing to change.
-func tellWhyUnchanged(ctx context.Context, db *store.DB, out output, s admin.Selector) error {
+// tellWhyUnchanged prints why an action found nothing to change. For one event it also names
+// the command that would send it.
+func tellWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string, s admin.Selector) error {
 	why, err := admin.WhyUnchanged(ctx, db, s)
-	if err == nil {
-		_, err = fmt.Fprintln(out.Err, "outlog: nothing changed:", printable(why))
+	if err != nil {
+		return err
 	}
-	return err
+	fmt.Fprintln(out.Err, "outlog: nothing changed:", printable(why))
+	x, err := admin.ExplainEvent(ctx, db, s.EventID)
+	if err != nil { // the selection is not one event of the log
+		return nil
+	}
+	for _, f := range x.Consumers {
+		if s.Consumer != "" && s.Consumer != f.Name {
+			continue
+		}
+		var command string
+		if p := f.Parked; p != nil && (p.State == parked.Dead || f.Failing && p.NextAttemptAt != nil) {
+			command = fmt.Sprintf("`outlog dead redrive %s --consumer %s` sends it now", x.EventID, shellWord(f.Name))
+		} else if resendable, _ := admin.Resendable(ctx, db.Reader(), f.Name); resendable && f.Finished() {
+			command = fmt.Sprintf("`outlog consumers resend %s %s` sends it again", shellWord(f.Name), x.EventID)
+		}
+		if command != "" {
+			fmt.Fprintln(out.Err, "outlog:", inDir(command, dir))
+		}
+	}
+	return nil
 }
 
 // tellIfIdle prints which consumers ("": any) have due events but are paused or not running.
@@ -78,7 +98,7 @@ func (c *consumersResendCmd) Run(ctx context.Context, out output) error {
 	if done {
 		n, err = 1, tellIfIdle(ctx, db, out, c.Dir, c.Name)
 	} else if err == nil {
-		err = tellWhyUnchanged(ctx, db, out, admin.Selector{EventID: id, Consumer: c.Name})
+		err = tellWhyUnchanged(ctx, db, out, c.Dir, admin.Selector{EventID: id, Consumer: c.Name})
 	}
 	if err != nil {
 		return err
