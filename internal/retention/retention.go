@@ -29,6 +29,9 @@ const (
 	// Limits of one archive file.
 	fileRows  = 100_000
 	fileBytes = 64 << 20
+	// worthBytes of payloads and headers are archived at once, whatever MinArchive says. A few
+	// large events would otherwise use up the disk budget while they wait.
+	worthBytes = 4 << 20
 )
 
 // Options says which events to prune, and how.
@@ -37,7 +40,7 @@ type Options struct {
 	Needs outbox.Needs
 	// Archive, when set, gets the events before they are deleted.
 	Archive *Archive
-	// MinArchive is how many events are worth a file; fewer stay in the log.
+	// MinArchive is how many events are worth a file; fewer stay in the log, unless they are large.
 	MinArchive int
 	// DryRun changes nothing.
 	DryRun bool

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -373,6 +374,22 @@ func TestFewEventsAreNotWorthAFile(t *testing.T) {
 	require.Zero(t, r.prune(o).Events)
 	r.append(1, 10*day)
 	require.Equal(t, int64(51), r.prune(o).Events)
+}
+
+// TestLargeEventsDoNotWait for more, because they may fill the disk meanwhile.
+func TestLargeEventsDoNotWait(t *testing.T) {
+	r := newRig(t)
+	for range 7 {
+		require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := r.log.Append(t.Context(), tx, outbox.Event{AggregateType: "scan", AggregateID: "1", Type: "Stored", Data: strings.Repeat("a", 700<<10)})
+			return err
+		}))
+	}
+	r.append(0, 10*day)
+	o := older(day)
+	o.Archive, _ = r.archive(retention.NDJSON)
+	o.MinArchive = 10_000
+	require.Equal(t, int64(7), r.prune(o).Events)
 }
 
 // TestBesideAppendsAndNewConsumers prunes while events are appended, and

@@ -23,7 +23,7 @@ func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Ext
 		events = before(events, f.Last)
 		return events, compare(f, events)
 	}
-	if len(events) < r.MinArchive {
+	if len(events) < r.MinArchive && bytesOf(events) < worthBytes {
 		return nil, nil
 	}
 	if f, err = r.write(ctx, events); err != nil {
