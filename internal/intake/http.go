@@ -47,7 +47,7 @@ func fail(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err error
 	case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
 		web.Problem(w, http.StatusBadRequest, "", err.Error(), "")
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		detail := "the database does not answer now; send the request again with the same ids"
+		detail := "outlog cannot store events now, and `outlog status` shows why; send the request again with the same ids"
 		if store.IsFull(err) {
 			detail = "the disk is full; nothing can be written until there is space"
 		}
