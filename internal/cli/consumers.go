@@ -120,7 +120,7 @@ func (c *consumersResumeCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if dead, err := admin.ListDead(ctx, db, c.Name, 1); err == nil && len(dead) > 0 {
-		defer fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s has dead events, which a resume does not send; `outlog dead redrive --consumer %s` does", printable(c.Name), shellWord(c.Name)), c.Dir))
+		defer fmt.Fprintln(c.notes(out).Err, inDir(fmt.Sprintf("outlog: %s has dead events, which a resume does not send; `outlog dead redrive --consumer %s` does", printable(c.Name), shellWord(c.Name)), c.Dir))
 	}
 	what := map[bool]string{true: "resumed", false: "was not paused"}[changed]
 	if retried > 0 {

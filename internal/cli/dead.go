@@ -316,9 +316,9 @@ func (c *deadRedriveCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, out, c.Dir, func(ctx context.Context) (int, error) { return c.redrive(ctx, db) })
+	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context) (int, error) { return c.redrive(ctx, db) })
 	if err == nil && n > 0 {
-		err = tellIfIdle(ctx, db, out, c.Dir, c.Consumer)
+		err = tellIfIdle(ctx, db, c.notes(out), c.Dir, c.Consumer)
 	}
 	if err != nil {
 		return err
@@ -375,7 +375,7 @@ func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, out, c.Dir, func(ctx context.Context) (int, error) {
+	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context) (int, error) {
 		s := c.selector()
 		if c.Retrying {
 			s.States = admin.Dead | admin.Retrying

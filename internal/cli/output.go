@@ -23,6 +23,15 @@ func (f jsonFlag) write(w io.Writer, document any, print func(io.Writer) error) 
 	return print(w)
 }
 
+// notes returns the output for remarks to people. With --json it drops them, because scripts
+// take any text on stderr for an error.
+func (f jsonFlag) notes(out output) output {
+	if f.JSON {
+		out.Err = io.Discard
+	}
+	return out
+}
+
 // say is write for a document whose text form is one sentence.
 func (f jsonFlag) say(w io.Writer, document any, format string, args ...any) error {
 	return f.write(w, document, func(w io.Writer) error {

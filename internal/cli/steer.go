@@ -96,9 +96,9 @@ func (c *consumersResendCmd) Run(ctx context.Context, out output) error {
 	done, err := admin.Resend(asUser(ctx), db, c.Name, id, c.Reason)
 	n := 0
 	if done {
-		n, err = 1, tellIfIdle(ctx, db, out, c.Dir, c.Name)
+		n, err = 1, tellIfIdle(ctx, db, c.notes(out), c.Dir, c.Name)
 	} else if err == nil {
-		err = tellWhyUnchanged(ctx, db, out, c.Dir, admin.Selector{EventID: id, Consumer: c.Name})
+		err = tellWhyUnchanged(ctx, db, c.notes(out), c.Dir, admin.Selector{EventID: id, Consumer: c.Name})
 	}
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ func (c *consumersReplayCmd) Run(ctx context.Context, out output) error {
 	if result.Resent, err = r.Run(asUser(ctx), db, c.Reason); err != nil {
 		return fmt.Errorf("after %d of %d events: %w", result.Resent, result.Selected, err)
 	}
-	if err := tellIfIdle(ctx, db, out, c.Dir, c.Name); err != nil {
+	if err := tellIfIdle(ctx, db, c.notes(out), c.Dir, c.Name); err != nil {
 		return err
 	}
 	return c.say(out.Out, result, "%d resent\n", result.Resent)
