@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"outlog/broker"
+	"outlog/internal/fleet"
 	"outlog/internal/health"
 	"outlog/internal/service"
 	"outlog/outbox"
@@ -41,7 +42,7 @@ func errorLine(ctx context.Context, err error) string {
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return "interrupted"
 	}
-	line := printable(strings.ReplaceAll(err.Error(), "\n", "; "))
+	line := printable(fleet.HideTokens(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	for _, h := range hints {
 		if h.fits(err) {
 			return fmt.Sprintf("%s; %s", line, h.hint)
@@ -76,6 +77,7 @@ var usageHints = []struct {
 
 // usageLine returns an error of the command line's parser, with a hint in place of its guess.
 func usageLine(text string) string {
+	text = fleet.HideTokens(text)
 	for _, h := range usageHints {
 		if found := h.fits.FindString(text); found != "" {
 			return strings.TrimSuffix(found, ",") + "; " + h.hint

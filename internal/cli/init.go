@@ -52,20 +52,17 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 // otherTable is the name that init gives the table if the application uses outbox for one of its own.
 const otherTable = "outlog_outbox"
 
-// hasOutbox reports whether a file has a readable outbox table. A file that another
-// process has claimed counts as having one.
+// hasOutbox reports whether a file has a readable outbox table. It does not claim the file, so
+// it also works while the service waits for the table.
 func hasOutbox(ctx context.Context, path string) (bool, error) {
-	file, err := appfile.New(appfile.Options{Path: path})
+	file, err := appfile.New(appfile.Options{Path: path, Trim: true})
 	if err != nil {
 		return false, err
 	}
 	_, err = file.Find(ctx, nil)
 	err = errors.Join(err, file.Close())
-	switch {
-	case errors.Is(err, intake.ErrAbsent):
+	if errors.Is(err, intake.ErrAbsent) {
 		return false, nil
-	case errors.Is(err, appfile.ErrOwned):
-		return true, nil
 	}
 	return err == nil, err
 }

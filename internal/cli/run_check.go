@@ -8,6 +8,7 @@ import (
 	"io"
 	"strings"
 
+	"outlog/internal/fleet"
 	runner "outlog/internal/run"
 	"outlog/internal/settings"
 )
@@ -26,7 +27,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	}
 	config, err := read()
 	if _, inFile := errors.AsType[*settings.Error](err); inFile && !isUsage(err) { // a line for each, as editors read them
-		for line := range strings.Lines(err.Error()) {
+		for line := range strings.Lines(fleet.HideTokens(err.Error())) {
 			fmt.Fprintf(out.Err, "outlog: %s\n", printable(strings.TrimSuffix(line, "\n")))
 		}
 		return errReported

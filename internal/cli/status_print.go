@@ -53,7 +53,7 @@ func (d *statusDocument) printNode(t io.Writer) {
 
 // printEvents describes the log of `outlog run`.
 func (d *statusDocument) printEvents(t io.Writer) {
-	fmt.Fprintf(t, "events\t%d so far, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
+	fmt.Fprintf(t, "events\tup to position %d, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
 	if d.Running != nil && d.Running.Stream.Name != "" {
 		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
 	}

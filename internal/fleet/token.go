@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"net/url"
+	"regexp"
 	"strings"
 )
 
@@ -34,6 +35,13 @@ func (t Token) Reveal() string {
 
 // String describes the token without its secret.
 func (t Token) String() string { return "token of " + t.Site + " for " + t.URL }
+
+// revealed matches what Reveal returns, also if it is cut short. Its JSON always begins with {".
+var revealed = regexp.MustCompile(regexp.QuoteMeta(tokenPrefix) + `eyJ[\w-]*`)
+
+// HideTokens replaces each token in a text. Errors quote names, paths and arguments, and a user
+// may have pasted a token in place of any of them.
+func HideTokens(text string) string { return revealed.ReplaceAllString(text, "[a join token]") }
 
 // ParseToken reads a token. Its error never quotes the text.
 func ParseToken(text string) (t Token, err error) {

@@ -14,6 +14,7 @@ func TestToken(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 	require.NotContains(t, fmt.Sprintf("%v %+v", got, &got), "TOPSECRET")
+	require.Equal(t, `open [a join token]: "[a join token]" in outlog1.db`, HideTokens(fmt.Sprintf("open %s: %q in outlog1.db", text, text[:90])))
 
 	for i := range len(text) {
 		_, err := ParseToken(text[:i])
