@@ -13,7 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-var errOtherKey = errors.New("the server's key is not the one in the token; if a proxy ends TLS in front of the hub, make a token with `outlog sites add --no-pin`")
+var errOtherKey = errors.New("the server's key is not the one in the token: the token is from another headquarters, or this one has lost its database; " +
+	"make a new token at headquarters; if a proxy ends TLS in front of the hub, run `outlog sites add --no-pin` at headquarters")
 
 // serverTimeouts is what a NATS server allows by default for a TLS handshake, and for a login.
 const serverTimeouts = 2 * time.Second
@@ -36,7 +37,8 @@ func (l *Line) explain(err error, reached bool, took time.Duration) error {
 	case invalid && certificate.Reason == x509.Expired:
 		return fmt.Errorf("%w; check this machine's clock, and the server's certificate", err)
 	case rejected && joined:
-		return fmt.Errorf("%w: headquarters has revoked or replaced this token; get a new one with `outlog sites add %s --replace` there", err, l.login.user)
+		return fmt.Errorf("%w: headquarters has revoked or replaced this token, or does not know it; "+
+			"get a new one with `outlog sites add %s --replace` at headquarters", err, l.login.user)
 	case rejected && l.nats.Creds != "":
 		if end := l.Expires(); !end.IsZero() && end.Before(time.Now()) {
 			return fmt.Errorf("%w: the credentials in %s expired at %s; replace the file", err, l.nats.Creds, end.Format(time.RFC3339))
@@ -46,6 +48,13 @@ func (l *Line) explain(err error, reached bool, took time.Duration) error {
 		return fmt.Errorf("%w after %v; on a slow link, raise `timeout` in the server's `tls` and `authorization` blocks from 2 to 20", err, took.Round(100*time.Millisecond))
 	}
 	return withRemedy(err)
+}
+
+// TokenRejected reports whether a Hub has rejected the login, or had another key than the pin,
+// since the last response. Unlike an outage, that rarely ends without an operator.
+func (l *Line) TokenRejected() bool {
+	r := l.refusal.Load()
+	return r != nil && l.login.user != "" && (errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errOtherKey))
 }
 
 // Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they do

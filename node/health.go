@@ -94,6 +94,7 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	if u := stored.Upstream; u != nil {
 		f.Upstream.Relay, f.Upstream.Gone = *u, n.up == nil
 		f.Upstream.Outage = health.Spell{Since: s.Upstream.OutageSince, Why: s.Upstream.LastError}
+		f.Upstream.NeedsPerson = n.line != nil && n.line.TokenRejected()
 	}
 	f.Deaths, _ = health.Deaths(ctx, n.db, n.db.Now().Add(-time.Hour), true)
 	switch {

@@ -18,7 +18,7 @@ func (r *Relay) align(ctx context.Context) error {
 	}
 	for {
 		if err := r.guard(ctx, r.db.Reader()); err != nil {
-			return fmt.Errorf("look at the stream: %w", err)
+			return r.notRead(err)
 		}
 		p, o, err := r.plan(ctx, r.cursor)
 		if err != nil {
@@ -46,6 +46,15 @@ func (r *Relay) align(ctx context.Context) error {
 		}
 		return nil
 	}
+}
+
+// notRead adds context to an error that kept the relay from comparing the stream with the log.
+// A site's operator knows of no stream, and the error itself names the hub.
+func (r *Relay) notRead(err error) error {
+	if r.opts.Upstream {
+		return err
+	}
+	return fmt.Errorf("look at the stream: %w", err)
 }
 
 // carryOut changes the stream or the cursor as planned, and syncs the change.
@@ -94,14 +103,14 @@ const looks = 10
 func (r *Relay) plan(ctx context.Context, c Cursor) (p plan, o observed, err error) {
 	for range looks {
 		if o, err = r.observe(ctx, c); err != nil {
-			return p, o, fmt.Errorf("look at the stream: %w", err)
+			return p, o, r.notRead(err)
 		}
 		if p = reconcile(o); p.action != rebuild {
 			return p, o, nil
 		}
 		now, err := r.pub.Tail(ctx)
 		if err != nil {
-			return p, o, fmt.Errorf("look at the stream again: %w", err)
+			return p, o, r.notRead(err)
 		}
 		switch {
 		case now.Kept && o.tail.Kept: // a copy of this node may keep appending to the old stream

@@ -39,7 +39,7 @@ type sitesListCmd struct {
 
 // Run lists all sites.
 func (c *sitesListCmd) Run(ctx context.Context, out output) error {
-	sites, err := c.sites(ctx, "")
+	sites, err := c.sites(ctx, "", out.Err)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ type sitesShowCmd struct {
 
 // Run shows one site.
 func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
-	sites, err := c.sites(ctx, c.Name)
+	sites, err := c.sites(ctx, c.Name, out.Err)
 	if err != nil {
 		return err
 	}
@@ -154,7 +154,7 @@ func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, map[string]any{"site": c.Name, "missing_events": events}, "dismissed the warnings about %s, which lacks %s\n", c.Name, health.Count(events, "event", "events"))
+	return c.say(out.Out, map[string]any{"site": c.Name, "missing_events": events}, "dismissed the warnings about %s; missing events: %d\n", c.Name, events)
 }
 
 type sitesSplitCmd struct {
@@ -273,13 +273,18 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	return db, nil
 }
 
-// sites reads the sites of a headquarters' log.
-func (d dataDir) sites(ctx context.Context, name string) ([]headquarters.Site, error) {
-	db, err := d.orHeadquartersHere(ctx).openReader(ctx)
+// sites reads the sites of a headquarters' log. It warns if headquarters is not running, because
+// the states would then blame the sites for their silence.
+func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) ([]headquarters.Site, error) {
+	d = d.orHeadquartersHere(ctx)
+	db, err := d.openReader(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer db.Close()
 	sites, err := headquarters.Sites(ctx, db.Reader(), name, db.Now())
+	if _, running, unknown := platform.OwnerOf(platform.Resolve(d.database())); len(sites) > 0 && unknown == nil && !running {
+		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
+	}
 	return append([]headquarters.Site{}, sites...), err
 }

@@ -25,6 +25,9 @@ func (s *Site) Notes() (notes []string) {
 	if s.copied {
 		notes = append(notes, "two nodes run under this name; headquarters imports the events of both")
 	}
+	if s.swappedWith != "" {
+		notes = append(notes, s.swapNote())
+	}
 	for _, p := range s.Problems {
 		notes = append(notes, "the site reports: "+p.Text)
 	}

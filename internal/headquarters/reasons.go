@@ -73,10 +73,13 @@ var siteWarnings = []struct {
 		"`outlog sites show %s` shows which; restore them at the site, or accept the loss with `outlog sites dismiss %[1]s`"},
 	{health.Apart, func(s *Site, _ time.Time) bool { return s.stopped() != "" },
 		func(s *Site) string { return health.Printable(s.stopped()) },
-		"`outlog sites show %s` shows what the site reports; `outlog status` there says what to do"},
+		"`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"},
 	{health.Copied, func(s *Site, _ time.Time) bool { return s.copied },
 		func(*Site) string { return "two nodes run under this name" },
 		"`outlog sites show %s` shows both; stop one, or give it a name of its own"},
+	{health.Copied, func(s *Site, _ time.Time) bool { return s.swappedWith != "" },
+		func(s *Site) string { return s.swapNote() },
+		"swap the tokens back and restart both sites; `outlog events --site %s` lists what was imported under this name"},
 	{health.SameID, func(s *Site, now time.Time) bool {
 		return slices.ContainsFunc(s.Logs, func(l Log) bool { return now.Sub(l.renamedAt) < renamedShown })
 	},

@@ -49,8 +49,9 @@ type Site struct {
 	// Token is "valid" or "revoked" for a site of headquarters' own hub.
 	Token string `json:"token,omitempty"`
 
-	copied    bool
-	revokedAt time.Time
+	copied      bool
+	swappedWith string // the site whose data directory now runs under this name, and the reverse
+	revokedAt   time.Time
 }
 
 // Log is one log of a site: a second one appears when a site's directory was copied, restored
@@ -138,6 +139,7 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 	for i := 0; err == nil && i < len(sites); i++ {
 		if err = sites[i].findGaps(ctx, q, now); err == nil {
 			sites[i].judge(now)
+			err = sites[i].findSwap(ctx, q, now)
 		}
 	}
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,6 +15,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/fleet"
 	"outlog/internal/headquarters"
+	"outlog/internal/health"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/store"
@@ -55,6 +57,7 @@ func TestTokens(t *testing.T) {
 		return strings.Contains(s.node.Status().Upstream.LastError, "revoked or replaced this token")
 	})
 	require.NotContains(t, s.node.Status().Upstream.LastError, token.Secret)
+	requireRejected(t, s, "revoked or replaced this token")
 	require.Equal(t, 3, h.count())
 	require.Equal(t, headquarters.Revoked, h.site("shop").State)
 
@@ -69,6 +72,53 @@ func TestTokens(t *testing.T) {
 	stored, err := os.ReadFile(node.DatabasePath(h.dir))
 	require.NoError(t, err)
 	require.False(t, bytes.Contains(stored, []byte(second.Secret)), "only the hash is stored")
+}
+
+// requireRejected waits until the site has a problem that says why it needs a new token.
+func requireRejected(t *testing.T, s *shop, why string) {
+	t.Helper()
+	eventually(t, "the site has a problem", func() bool {
+		return slices.ContainsFunc(s.node.Health(t.Context()), func(r health.Reason) bool {
+			return r.Severity == health.Problem && !r.NotReady && strings.Contains(r.Detail, why)
+		})
+	})
+}
+
+// TestTokenOfALostHeadquarters joins a hub that has another key than the token's.
+func TestTokenOfALostHeadquarters(t *testing.T) {
+	t.Parallel()
+	lost, h := collect(t, t.TempDir(), ownHub, headquarters.Options{}), collect(t, t.TempDir(), ownHub, headquarters.Options{})
+	requireRejected(t, join(t, "shop", lost.invite("shop", h.hub), t.TempDir()), "has lost its database")
+}
+
+// TestSwappedTokens gives two sites each other's token, and then their own again.
+func TestSwappedTokens(t *testing.T) {
+	t.Parallel()
+	h, sold := collect(t, t.TempDir(), ownHub, headquarters.Options{}), 0
+	tokens := map[string]string{"a": h.invite("a", h.hub), "b": h.invite("b", h.hub)}
+	run := func(name, dir string) {
+		s := join(t, name, tokens[name], dir)
+		s.sell(1)
+		sold++
+		h.waitFor(sold)
+		s.stop()
+	}
+	notes := func(name string) string {
+		s := h.site(name)
+		return strings.Join(s.Notes(), "\n")
+	}
+	dirA, dirB := t.TempDir(), t.TempDir()
+	run("a", dirA)
+	run("b", dirB)
+	run("a", dirB)
+	require.NotContains(t, notes("a"), "swapped", "a replacement box may be a copy of another shop's")
+	run("b", dirA)
+	require.Contains(t, notes("a"), "swapped with that of b")
+	require.Contains(t, notes("b"), "swapped with that of a")
+	require.Contains(t, h.reasons(), "swapped")
+	run("a", dirA)
+	run("b", dirB)
+	require.NotContains(t, notes("a")+notes("b")+h.reasons(), "swapped")
 }
 
 // TestBackupHasKeyAndSites starts headquarters from a copy of its database alone.

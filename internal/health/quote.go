@@ -36,14 +36,15 @@ func Word(text string) string {
 	return "$'" + b.String() + "'"
 }
 
-// suggested is a command line of outlog in a text for people.
-var suggested = regexp.MustCompile("`outlog [a-z][^`]*`")
+// suggested is a command line of outlog in a text for people, with the words that place it on
+// another machine if they follow.
+var suggested = regexp.MustCompile("`outlog [a-z][^`]*`( at the site| at headquarters)?")
 
-// InDir adds --dir to each command line of outlog in a text, unless it has one,
-// so that it can be pasted wherever the reader is.
+// InDir adds --dir to each command line of outlog in a text, so that it can be pasted wherever the
+// reader is. It skips a line that has one, or is followed by "at the site" or "at headquarters".
 func InDir(text, dir string) string {
 	return suggested.ReplaceAllStringFunc(text, func(line string) string {
-		if strings.Contains(line, " --dir ") || strings.Contains(line, " --help") {
+		if !strings.HasSuffix(line, "`") || strings.Contains(line, " --dir ") || strings.Contains(line, " --help") {
 			return line
 		}
 		return strings.TrimSuffix(line, "`") + " --dir " + Word(dir) + "`"
