@@ -52,7 +52,7 @@ func (b *book) remember(e entry) {
 	}
 }
 
-// open returns the leases that are still in force, by their receipts.
+// open returns the leases that no earlier process has ended, by their receipts.
 func (b *book) open() (map[string]entry, error) {
 	leases := map[string]entry{}
 	f, err := os.Open(b.path)
@@ -70,7 +70,7 @@ func (b *book) open() (map[string]entry, error) {
 		}
 		b.remember(e)
 		leases[e.Receipt] = e
-		if !time.Now().Before(e.Until) {
+		if e.Until.IsZero() {
 			delete(leases, e.Receipt)
 		}
 	}

@@ -35,8 +35,9 @@ func (*Pull) Open(env Env) (Sender, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, e := range entries {
-		l := &lease{eventID: e.EventID, receipt: e.Receipt, result: make(chan Result, 1)}
-		q.begin(l, time.Until(e.Until))
+		left := time.Until(e.Until)
+		l := &lease{eventID: e.EventID, receipt: e.Receipt, lapsed: left <= 0, result: make(chan Result, 1)}
+		q.begin(l, max(left, restartGrace))
 		q.earlier[l.eventID] = l
 	}
 	q.unclaimed = len(q.earlier)
@@ -84,6 +85,7 @@ type lease struct {
 	eventID string
 	receipt string
 	until   time.Time
+	lapsed  bool // its time ended while outlog was down, and its worker has not extended it since
 	timer   *time.Timer
 	result  chan Result // capacity 1
 }
@@ -96,12 +98,16 @@ const (
 	fetchPoll = 10 * time.Millisecond
 	// responseBytes is the size after which a response takes no further event.
 	responseBytes = 8 << 20
+	// restartGrace is how long a restored lease lasts at least. Its worker may still be busy with
+	// the event, and could not extend the lease while outlog was down.
+	restartGrace = 5 * time.Second
 )
 
 var (
-	noWorker  = Result{Verdict: Returned, Status: "no worker has asked for it"}
-	stopping  = Result{Verdict: Returned, Status: "outlog is stopping"}
-	leaseOver = Result{Verdict: Abandoned, Status: "the lease ended before the worker answered"}
+	noWorker    = Result{Verdict: Returned, Status: "no worker has asked for it"}
+	stopping    = Result{Verdict: Returned, Status: "outlog is stopping"}
+	leaseOver   = Result{Verdict: Abandoned, Status: "the lease ended before the worker answered"}
+	leaseLapsed = Result{Verdict: Returned, Status: "the lease ended while outlog was not running"}
 )
 
 // Room implements Puller.
@@ -172,13 +178,17 @@ func (q *queue) hand(e Event) *lease {
 }
 
 // expire ends a lease whose time is over, unless it was extended meanwhile. That counts as an
-// attempt, because the event may be crashing its workers.
+// attempt, because the event may be crashing its workers, unless outlog was down at that time.
 func (q *queue) expire(l *lease) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.leases[l.receipt] == l && !time.Now().Before(l.until) {
 		q.book.write(entry{Receipt: l.receipt}, q.leases)
-		q.end(l, leaseOver)
+		if l.lapsed {
+			q.end(l, leaseLapsed)
+		} else {
+			q.end(l, leaseOver)
+		}
 		delete(q.earlier, l.eventID) // if the consumer sends it now, it goes to the next worker
 	}
 }
@@ -211,7 +221,7 @@ func (q *queue) extend(receipt string, d time.Duration) bool {
 	defer q.mu.Unlock()
 	l := q.leases[receipt]
 	if l != nil {
-		l.until = time.Now().Add(d)
+		l.until, l.lapsed = time.Now().Add(d), false
 		l.timer.Reset(d)
 		q.book.write(l.entry(), q.leases)
 	}

@@ -324,3 +324,32 @@ func TestLeasedEventsCostNoMemory(t *testing.T) {
 		}
 	})
 }
+
+// TestLeaseOutlastsALongDowntime: a worker that could not extend its lease keeps its event, and
+// the event of a worker that is gone loses no attempt.
+func TestLeaseOutlastsALongDowntime(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		d := openDesk(t, dir)
+		receipt := map[string]string{}
+		for _, id := range []string{"busy", "gone"} {
+			d.send(t, id)
+			got, _ := d.pull(t, "?lease=10s")
+			receipt[id] = got[0]
+		}
+		d.Close()
+		time.Sleep(time.Hour)
+
+		d = openDesk(t, dir)
+		busy, gone := d.hand(Event{ID: "busy"}), d.hand(Event{ID: "gone"})
+		require.NotNil(t, busy, "the event does not wait for another worker")
+		time.Sleep(restartGrace - time.Second)
+		status, text := d.post(t, "/pull/reports/extend?lease=1m", receipts(receipt["busy"]))
+		require.Equal(t, 200, status, text)
+		began := time.Now()
+		require.Equal(t, Returned, (<-gone.result).Verdict)
+		require.Equal(t, time.Second, time.Since(began))
+		require.Equal(t, leaseOver, <-busy.result)
+		require.Equal(t, time.Minute, time.Since(began))
+	})
+}
