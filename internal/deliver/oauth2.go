@@ -33,6 +33,7 @@ type tokens struct {
 	config   *clientcredentials.Config
 	client   *httpClient
 	fetching singleflight.Group
+	verbatim atomic.Bool // the provider has accepted credentials that were not form-encoded
 
 	mu      sync.Mutex
 	current *token
@@ -132,11 +133,39 @@ func (t *tokens) drop(refused *token) {
 }
 
 // RoundTrip sends the library's request for a token through the guarded client.
+//
+// The library form-encodes the credentials in Basic authentication, as RFC 6749 requires. Many
+// providers do not decode them, so refused credentials are tried again as they were written.
 func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 	form, err := io.ReadAll(r.Body)
 	if err = errors.Join(err, r.Body.Close()); err != nil {
 		return nil, err
 	}
+	id, secret, basic := r.BasicAuth()
+	if !basic || id == t.config.ClientID && secret == t.config.ClientSecret {
+		return t.post(r, form)
+	}
+	if !t.verbatim.Load() {
+		if resp, err := t.post(r, form); err != nil || !refusesClient(resp.StatusCode) {
+			return resp, err
+		}
+	}
+	r = r.Clone(r.Context())
+	r.SetBasicAuth(t.config.ClientID, t.config.ClientSecret)
+	resp, err := t.post(r, form)
+	if err == nil {
+		t.verbatim.Store(resp.StatusCode == http.StatusOK)
+	}
+	return resp, err
+}
+
+// refusesClient reports whether a provider uses the status for wrong credentials.
+func refusesClient(status int) bool {
+	return status == http.StatusUnauthorized || status == http.StatusBadRequest
+}
+
+// post sends one request for a token, whose body is form.
+func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
 	resp, body, err := t.client.do(r.Context(), func() *http.Request {
 		again := r.Clone(r.Context())
 		again.Body, again.GetBody = io.NopCloser(bytes.NewReader(form)), nil
@@ -154,7 +183,7 @@ func tokenFailure(err error) Result {
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		r.Code, r.Answer = refusal.Response.StatusCode, string(refusal.Body)
 		r.Status += strings.TrimSpace(fmt.Sprintf("token_url answered %d %s", r.Code, http.StatusText(r.Code)))
-		r.Unauthorized = r.Code == http.StatusUnauthorized || r.Code == http.StatusBadRequest
+		r.Unauthorized = refusesClient(r.Code)
 	} else if request, ok := errors.AsType[*url.Error](err); ok {
 		r.Status += request.Err.Error() // without the URL
 	} else {
