@@ -299,11 +299,19 @@ func (p *publisher) connect() (*session, error) {
 	case ack != nil && ack.ReasonCode >= 0x80:
 		return nil, connectRefusal(ack.ReasonCode)
 	case err != nil:
-		return nil, fmt.Errorf("%w; the broker must support MQTT 5", plain(err))
+		return nil, fmt.Errorf("%w; %s", plain(err), p.adviceAfterHangUp())
 	case ack.Properties != nil && ack.Properties.MaximumPacketSize != nil:
 		s.maxPacket = int64(*ack.Properties.MaximumPacketSize)
 	}
 	return s, nil
+}
+
+// adviceAfterHangUp lists the reasons for which a broker closes a connection without a reason code.
+func (p *publisher) adviceAfterHangUp() string {
+	if p.plain {
+		return "check whether this port needs mqtts://, and that the broker supports MQTT 5"
+	}
+	return "check whether the broker needs a client certificate (cert and key), and that it supports MQTT 5"
 }
 
 // noAuth ignores enhanced authentication. Without a handler, the library panics if a broker
