@@ -28,6 +28,9 @@ func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
 	if err != nil {
 		return nil, err
 	}
+	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
+		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Encoding", Reason: "is not supported; send the body without compression"}
+	}
 	media, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
 	if err != nil && r.Header.Get("Content-Type") != "" {
 		return nil, web.Refuse("Content-Type", "is not a media type")
@@ -169,8 +172,10 @@ func binary(h http.Header, body []byte) (e Posted, err error) {
 		if len(values) > 1 {
 			return e, web.Refuse(header, "is there twice")
 		}
-		if a[name], err = url.PathUnescape(unquote(values[0])); err != nil {
-			return e, web.Refuse(header, "is not percent-encoded as it should be")
+		// Several of the official SDKs do not percent-encode, so a value such as 100% stays as it is.
+		a[name] = unquote(values[0])
+		if decoded, err := url.PathUnescape(a[name]); err == nil {
+			a[name] = decoded
 		}
 	}
 	a.typeBytes(body)

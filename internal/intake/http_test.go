@@ -109,12 +109,14 @@ func TestEveryValidForm(t *testing.T) {
 	}
 	status, _, text := r.post(" 42\n", `ce-specversion: "1.0"`, `ce-id: "q"`, "ce-source: /meter", `ce-type: "Read"`, `ce-subject: "a \"b\"%21"`)
 	require.Equal(t, http.StatusOK, status, text)
+	status, _, text = r.post("{}", "ce-specversion: 1.0", "ce-id: not encoded", "ce-source: /meter", "ce-type: Read", "ce-subject: 100%")
+	require.Equal(t, http.StatusOK, status, text)
 	var got [][]string
 	for _, e := range r.events() {
 		got = append(got, []string{e.AggregateID, e.Type, e.ContentType, string(e.Payload)})
 	}
 	require.Equal(t, [][]string{{"/meter", "Read", "application/json", "{}"}, {"k", "Read", "application/octet-stream", "\x00\x01\xff"}, {"1", "Read", "text/plain", ""},
-		{"/meter", "Read", "application/json", "null"}, {`a "b"!`, "Read", "application/octet-stream", " 42\n"}}, got)
+		{"/meter", "Read", "application/json", "null"}, {`a "b"!`, "Read", "application/octet-stream", " 42\n"}, {"100%", "Read", "application/json", "{}"}}, got)
 }
 
 // TestRefused: a request that is not right stores nothing, and is told why.
@@ -126,6 +128,7 @@ func TestRefused(t *testing.T) {
 	}{
 		"one of a batch is wrong": {"[" + fmt.Sprintf(event, "a", "1") + `,{"specversion":"1.0","id":"b","source":"s"}]`, many, "event 2 of 2: type is missing", 400},
 		"a form":                  {"a=b", "Content-Type: application/x-www-form-urlencoded", "ce-specversion", 415},
+		"compressed":              {"x", "Content-Encoding: gzip", "without compression", 415},
 		"no JSON":                 {"{\n \"é\": NaN}", one, "at line 2, column 7", 400},
 		"no object":               {"42", one, "must be a JSON object", 400},
 		"another version":         {`{"specversion":"0.3"}`, one, "must be 1.0", 400},
