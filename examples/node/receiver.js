@@ -1,6 +1,6 @@
 // Receives webhooks, checks their signatures, and applies each event once.
 //
-//   WEBHOOK_SECRET=$(npx --no outlog secret crm) node receiver.js 3000
+//   WEBHOOK_SECRET=$(npx --no -- outlog secret crm) node receiver.js 3000
 import { createServer } from 'node:http'
 import Database from 'better-sqlite3'
 import { once, VerificationError, verify } from 'outlog'

@@ -29,7 +29,10 @@ export function emit(connection: Connection, aggregateType: string, aggregateId:
   if (!['string', 'number', 'bigint'].includes(typeof aggregateId)) {
     throw new TypeError(`aggregateId is of type ${typeof aggregateId}; pass a string or a number`)
   }
-  const text = JSON.stringify(payload) as string | undefined
+  if (typeof aggregateId === 'number' && !Number.isSafeInteger(aggregateId)) {
+    throw new RangeError(`aggregateId ${aggregateId} is not an exact integer; pass a string or a bigint`)
+  }
+  const text = JSON.stringify(payload, refuseLoss) as string | undefined
   if (text === undefined) throw new TypeError('the payload cannot be written as JSON; pass {} if the event has no data')
   if (Buffer.byteLength(text) > maxPayloadBytes) {
     throw new RangeError(`the payload has ${Buffer.byteLength(text)} bytes, but the limit is ${maxPayloadBytes}; store the data in a table and send its key`)
@@ -59,6 +62,14 @@ export function once(connection: Connection, event: Pick<Event, 'event_id'>, han
   db.prepare(`CREATE TABLE IF NOT EXISTS outlog_seen (handler TEXT NOT NULL, event_id TEXT NOT NULL,
     seen_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP, PRIMARY KEY (handler, event_id)) WITHOUT ROWID`).run()
   return insert()
+}
+
+/** Throws for a value that JSON.stringify would silently turn into {} or null. */
+function refuseLoss(_key: string, value: unknown): unknown {
+  if (value instanceof Promise) throw new TypeError('the payload contains a Promise; await it before the transaction')
+  if (value instanceof Map || value instanceof Set) throw new TypeError('the payload contains a Map or a Set; convert it to an object or an array')
+  if (typeof value === 'number' && !Number.isFinite(value)) throw new RangeError(`the payload contains ${value}, which JSON cannot represent`)
+  return value
 }
 
 function name(field: string, value: string, limit: number): string {

@@ -24,7 +24,8 @@ export interface Outbox<DB> {
   /**
    * Passes each committed event that is not delivered yet to handler, and returns these events.
    * Events that handler itself emits are included. If handler throws, the event is retried at once;
-   * after attempts (3) failures of one event, deliver rejects with the error. timeout (30) is in seconds.
+   * after attempts (3) failures of one event, deliver rejects with the error. timeout (30) is how many
+   * seconds it waits for each event, without the time that handler takes.
    */
   deliver<Payload = unknown>(handler?: Handler<Payload>, options?: { attempts?: number; timeout?: number }): Promise<Event<Payload>[]>
 }
@@ -66,7 +67,7 @@ export async function startOutbox<DB extends Database>(t: { after(cleanup: () =>
   async function deliver<Payload>(handler: Handler<Payload> = () => {}, { attempts = 3, timeout = 30 } = {}) {
     const events: Event<Payload>[] = []
     const failures = new Map<string, number>()
-    for (const deadline = performance.now() + timeout * 1000; missing() !== 0; ) {
+    for (let deadline = performance.now() + timeout * 1000; missing() !== 0; ) {
       if (missing() < 0) throw new Error('rows were deleted from the table outbox; start a new outbox after clearing the database')
       if (performance.now() > deadline) {
         const status = spawnSync(binary, ['status'], { cwd, env, encoding: 'utf8' }).stdout
@@ -83,6 +84,7 @@ export async function startOutbox<DB extends Database>(t: { after(cleanup: () =>
         events.push(leased.event)
         delivered++
       }
+      deadline = performance.now() + timeout * 1000
     }
     return events
   }

@@ -33,7 +33,10 @@ export async function verify<Payload = unknown>(request: IncomingMessage | Reque
 /** Does the same as verify, for the raw body and the headers of a request in any framework. */
 export function verifyBody<Payload = unknown>(body: Uint8Array | string, headers: Headers | IncomingHttpHeaders, secret: string): Event<Payload>[] {
   const key = keyOf(secret)
-  const header = (name: string) => String((typeof headers.get === 'function' ? headers.get(name) : (headers as IncomingHttpHeaders)[name]) ?? '')
+  if (typeof body !== 'string' && !ArrayBuffer.isView(body)) throw new TypeError('the body is not raw; pass its bytes or its text, before any JSON parser')
+  // Some platforms keep the sender's spelling in a plain object, such as Webhook-Id.
+  const field = (name: string) => Object.entries(headers as IncomingHttpHeaders).find(([spelling]) => spelling.toLowerCase() === name)?.[1]
+  const header = (name: string) => String((typeof headers.get === 'function' ? headers.get(name) : field(name)) ?? '')
   const timestamp = header('webhook-timestamp')
   if (!/^\d{1,15}$/.test(timestamp)) throw new VerificationError('the header webhook-timestamp is missing or invalid')
   const expected = Buffer.from('v1,' + createHmac('sha256', key).update(`${header('webhook-id')}.${timestamp}.`).update(body).digest('base64'))

@@ -1,5 +1,6 @@
 // A worker for a pull target.
 import { setTimeout as sleep } from 'node:timers/promises'
+import { inspect } from 'node:util'
 import type { Event } from './event.js'
 
 export type Handler<Payload = unknown> = (event: Event<Payload>) => unknown
@@ -62,6 +63,11 @@ export async function work<Payload = unknown>(target: string, handler: Handler<P
   }
 }
 
+/** Returns the text of a thrown value. String alone gives "[object Object]" for a plain object, or throws. */
+function describe(error: unknown): string {
+  return error instanceof Error || typeof error === 'string' ? String(error) : inspect(error, { breakLength: Infinity })
+}
+
 interface Leased<Payload> {
   receipt: string
   event: Event<Payload>
@@ -105,7 +111,7 @@ export class Queue {
     done.abort()
     await renewal
     const receipts = [receipt]
-    const settled = failure ? this.#settle('/nack', { receipts, error: String(failure.error).slice(0, 1000) }) : this.#settle('/ack', { receipts })
+    const settled = failure ? this.#settle('/nack', { receipts, error: describe(failure.error).slice(0, 1000) }) : this.#settle('/ack', { receipts })
     if (!(await settled)) console.warn(`outlog: the lease of event ${event.event_id} has expired, so the event will be delivered again`)
     return failure
   }

@@ -43,6 +43,7 @@ test('emit accepts only what outlog delivers, and only in a transaction', async 
   assert.throws(() => emit(drizzle(outbox.db), ...largest), /there is no transaction/)
   assert.throws(() => emit({} as Connection, ...largest), /unsupported connection/)
   const invalid: [number, unknown][] = [...largest.map((value, i): [number, string] => [i, value + 'x']), [0, ''], [1, undefined], [2, 'a\nb'], [3, undefined]]
+  invalid.push([1, NaN], [1, 2 ** 53], [3, Promise.resolve({})], [3, { total: NaN }], [3, { tags: new Set(['a']) }])
   outbox.db.transaction(() => {
     for (const [i, value] of invalid) {
       assert.throws(() => emit(outbox.db, ...(Object.assign([...largest], { [i]: value }) as typeof largest)), /RangeError|TypeError/)
@@ -63,4 +64,13 @@ test('deliver rejects after a lasting failure, follows new events, and reports a
   await assert.rejects(outbox.deliver(undefined, { timeout: 0.1 }), /1 of the committed events did not arrive/)
   outbox.db.exec('DELETE FROM outbox')
   await assert.rejects(outbox.deliver(), /rows were deleted/)
+})
+
+test('the timeout of deliver leaves out the handler', async (t) => {
+  const outbox = await startOutbox(t, open)
+  outbox.db.transaction(() => [1, 2].forEach((n) => emit(outbox.db, 'order', 1, 'OrderPlaced', n)))()
+  const clock = performance.now.bind(performance)
+  let hours = 0 // each call of the handler takes one
+  t.mock.method(performance, 'now', () => clock() + hours * 3_600_000)
+  assert.equal((await outbox.deliver(() => hours++)).length, 2)
 })

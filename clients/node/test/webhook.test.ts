@@ -38,6 +38,8 @@ test('verify agrees with Standard Webhooks, and returns a batch', async () => {
   const body = JSON.stringify(batch)
   const headers = signed(body)
   assert.deepEqual(await verify(new Request('http://localhost/', { method: 'POST', headers, body }), secret), batch)
+  assert.deepEqual(verifyBody(body, Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toUpperCase(), value])), secret), batch)
+  assert.throws(() => verifyBody(batch as never, headers, secret), /not raw/)
   for (const forged of [
     () => verifyBody(body + ' ', headers, secret),
     () => verifyBody(body, headers, 'whsec_' + 'QkJC'.repeat(12)),

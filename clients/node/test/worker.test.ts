@@ -30,7 +30,7 @@ test('the worker survives restarts and failures', async (t) => {
         started = service.start() // the ack finds no server at first
         break
       case 2:
-        throw new Error('no such card')
+        throw Object.assign(Object.create(null), { reason: 'no such card' }) // not every library throws an Error
       case 4:
         stop.abort()
     }

@@ -16,7 +16,7 @@ _MAX_PAYLOAD_BYTES = 767 << 10  # an event has 768 KiB, including the headers th
 _CONTROL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f]")
 
 
-def emit(connection: Any, aggregate_type: str, aggregate_id: str | int | UUID, type: str, payload: Any) -> None:
+def emit(connection: Any, aggregate_type: str, aggregate_id: str | int | UUID | bytes, type: str, payload: Any) -> None:
     """Insert an event into the table outbox, in the connection's current transaction.
 
     connection is a sqlite3.Connection, Django's connection, or an SQLAlchemy Session or
@@ -25,14 +25,12 @@ def emit(connection: Any, aggregate_type: str, aggregate_id: str | int | UUID, t
     Raises ValueError or TypeError if outlog could not deliver the event, and RuntimeError if
     the row would be committed on its own, outside a transaction.
     """
-    if aggregate_id is None:
-        raise ValueError("aggregate_id is None; save or flush the object first, so that it has an id")
     text = json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
     if (size := len(text.encode())) > _MAX_PAYLOAD_BYTES:
         raise ValueError(f"the payload has {size} bytes, but the limit is {_MAX_PAYLOAD_BYTES}; store the data in a table and send its key")
     row = (
         _name("aggregate_type", aggregate_type, _MAX_NAME_BYTES),
-        _name("aggregate_id", str(aggregate_id), _MAX_ID_BYTES),
+        _name("aggregate_id", _id_text(aggregate_id), _MAX_ID_BYTES),
         _name("type", type, _MAX_NAME_BYTES),
         text,
     )
@@ -61,6 +59,18 @@ def once(connection: Any, event: Event, handler: str = "") -> bool:
         (),
     )
     return _execute(connection, insert, (handler, event.event_id)) == 1
+
+
+def _id_text(value: object) -> str:
+    """Return an id as text. Bytes are written in hexadecimal, as outlog writes a BLOB."""
+    if value is None:
+        raise ValueError("aggregate_id is None; save or flush the object first, so that it has an id")
+    if isinstance(value, bytes):
+        return value.hex()
+    # The text of any other object, such as a model, may change and so split the aggregate.
+    if isinstance(value, bool) or not isinstance(value, str | int | UUID):
+        raise TypeError(f"aggregate_id is of type {value.__class__.__name__}; pass a str, an int, a UUID or bytes")
+    return str(value)
 
 
 def _name(field: str, value: str, limit: int) -> str:

@@ -61,6 +61,7 @@ class Outbox:
 
         Events that handler itself emits are included. If handler raises an exception, the event is
         retried at once; after attempts failures of one event, the exception is raised here.
+        timeout limits the wait for each event, without the time that handler takes.
         """
         events: list[Event] = []
         failures: Counter[str] = Counter()
@@ -82,6 +83,7 @@ class Outbox:
             else:
                 events.append(event)
                 self._delivered += 1
+            deadline = time.monotonic() + timeout
         return events
 
     def close(self) -> None:

@@ -38,6 +38,8 @@ def verify(request: Any, secret: str) -> list[Event]:
 def verify_body(body: bytes, headers: Headers, secret: str) -> list[Event]:
     """Do the same as verify, for the raw body and the headers of a request in any framework."""
     key = _key(secret)
+    if not isinstance(body, bytes | bytearray):
+        raise TypeError(f"the body is of type {body.__class__.__name__}; pass its raw bytes, before any decoding")
     values = {name.lower(): value for name, value in headers.items()}
     message_id, timestamp = values.get("webhook-id", ""), values.get("webhook-timestamp", "")
     if not re.fullmatch(r"[0-9]{1,15}", timestamp):
@@ -56,9 +58,9 @@ def verify_body(body: bytes, headers: Headers, secret: str) -> list[Event]:
         raise ValueError("the signature is valid, but the body is not an event; remove `body` from the target") from error
 
 
-def _key(secret: str) -> bytes:
+def _key(secret: str | None) -> bytes:
     try:
-        key = base64.b64decode(secret.strip().removeprefix("whsec_"), validate=True)
+        key = base64.b64decode((secret or "").strip().removeprefix("whsec_"), validate=True)
     except ValueError:
         key = b""
     if len(key) < 24:  # with an empty key, any sender could sign

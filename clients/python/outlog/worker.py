@@ -8,7 +8,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -96,6 +96,10 @@ class Queue:
                 raise TypeError("the handler is async; wrap it in a function that calls asyncio.run")
         except Exception as error:
             failure = error
+        except BaseException as error:  # such as SystemExit or pytest.fail; the event need not wait for its lease
+            with suppress(Unavailable, OutlogError):
+                self._post("/nack", {"receipts": [receipt], "error": repr(error)[:1000]}, timeout=1)
+            raise
         finally:
             done.set()
             renewal.join()

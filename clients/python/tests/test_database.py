@@ -113,3 +113,14 @@ def test_deliver_reports_an_invalid_row(outbox: Outbox) -> None:
         db.execute("INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', '1', 'Broken', '{')")
     with pytest.raises(TimeoutError, match="1 of the committed events did not arrive"):
         outbox.deliver(timeout=0.1)
+
+
+def test_an_id_of_bytes_is_the_aggregate_of_the_same_blob(outbox: Outbox) -> None:
+    with with_sqlite3(outbox.database) as db:
+        outlog.emit(db, "order", b"\xab\x01", "OrderPlaced", {})
+        db.execute("INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', x'ab01', 'OrderPaid', '{}')")
+        invalid: list[Any] = [object(), {"id": 1}, True, 1.0]
+        for value in invalid:
+            with pytest.raises(TypeError, match="aggregate_id is of type"):
+                outlog.emit(db, "order", value, "OrderPlaced", {})
+    assert [(e.aggregate_id, e.aggregate_version) for e in outbox.deliver()] == [("ab01", 1), ("ab01", 2)]

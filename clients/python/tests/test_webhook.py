@@ -64,3 +64,10 @@ def test_verify(service: Service) -> None:
     assert [e.payload for e in outlog.verify_body(batch, signed(batch), OTHER_SECRET)] == [{"qty": 2}, b"\xff"]
     with pytest.raises(ValueError, match="not an event"):
         outlog.verify_body(b'{"text":"hi"}', signed(b'{"text":"hi"}'), OTHER_SECRET)
+
+
+def test_wrong_arguments_are_explained() -> None:
+    with pytest.raises(ValueError, match="invalid secret"):
+        outlog.verify_body(b"[]", signed(b"[]"), None)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="raw bytes"):
+        outlog.verify_body("[]", signed(b"[]"), OTHER_SECRET)  # type: ignore[arg-type]

@@ -1,5 +1,6 @@
 import signal
 import sqlite3
+import sys
 import threading
 import time
 
@@ -82,3 +83,21 @@ def test_an_async_handler_is_not_acknowledged(outbox: Outbox) -> None:
         outlog.emit(db, "order", 1, "OrderPlaced", {})
     with pytest.raises(TypeError, match="async"):
         outbox.deliver(handler)
+
+
+def test_a_handler_that_exits_gives_its_event_back(outbox: Outbox) -> None:
+    with sqlite3.connect(outbox.database) as db:
+        outlog.emit(db, "order", 1, "OrderPlaced", {})
+    with pytest.raises(SystemExit):
+        outbox.deliver(lambda _: sys.exit(1))
+    assert len(outbox.deliver()) == 1  # the lease is longer than the timeout
+
+
+def test_the_timeout_of_deliver_leaves_out_the_handler(outbox: Outbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    with sqlite3.connect(outbox.database) as db:
+        for _ in range(2):
+            outlog.emit(db, "order", 1, "OrderPlaced", {})
+    clock = time.monotonic
+    hours: list[outlog.Event] = []  # each call of the handler takes one
+    monkeypatch.setattr(time, "monotonic", lambda: clock() + 3600 * len(hours))
+    assert len(outbox.deliver(hours.append)) == 2
