@@ -126,7 +126,11 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 			outcome = strings.TrimSuffix("accepted, "+outcome, ", ")
 		}
 		text := fmt.Sprintf("%s: %s (%s)\n", d.Target, outcome, d.Took)
-		for _, part := range [][2]string{{"sent", d.Sent}, {"response", d.Answer}} {
+		label := "sent"
+		if r.Verdict == deliver.Outage { // the receiver has probably not seen it
+			label = "body"
+		}
+		for _, part := range [][2]string{{label, d.Sent}, {"response", d.Answer}} {
 			if part[1] != "" {
 				text += part[0] + ": " + strings.TrimRight(part[1], "\n") + "\n"
 			}
