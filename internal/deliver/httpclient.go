@@ -82,6 +82,10 @@ func newHTTPClient(key, address, proxy string, n Network) (*httpClient, error) {
 		if peer, err = url.Parse(proxy); err != nil || !slices.Contains([]string{"http", "https", "socks5"}, peer.Scheme) || peer.Hostname() == "" || !hasValidPort(peer) {
 			return nil, wrong(key, "not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
 		}
+		// After a bare / ? or # in the password, a part of the credentials is read as the host.
+		if peer.Path != "" && peer.Path != "/" || peer.RawQuery != "" || peer.Fragment != "" {
+			return nil, wrong(key, "a proxy URL ends after the port; percent-encode special characters in the password, such as %%2F for /")
+		}
 		c.proxy = peer
 	}
 	g := n.guard(peer.Hostname(), peer.Scheme != "https")

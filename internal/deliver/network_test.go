@@ -77,6 +77,7 @@ func TestConnectionSettingsAreChecked(t *testing.T) {
 		"does not match":              {Network: Network{Cert: cert, Key: otherKey}},
 		"ca: the URL does not use":    {URL: "http://localhost/", Network: Network{CA: cert}},
 		"proxy: not a proxy":          {Proxy: "proxy.corp:3128"},
+		"proxy: a proxy URL ends":     {Proxy: "http://me:x@hunter2/y@proxy.corp:3128"},
 		"proxy: plain http":           {Proxy: "http://me:hunter2@proxy.example:3128"},
 		"webhook: not an http or htt": {URL: "ftp://crm.example", Proxy: "http://proxy.corp:3128"},
 	} {
