@@ -555,7 +555,7 @@ CREATE TABLE intake_sources (
     keep INTEGER NOT NULL DEFAULT 0, -- 1: remove_rows was false at the last start
     log_file TEXT NOT NULL DEFAULT '', -- identifies the file that this database was in at the last start; a copy is another file
     awaited_at INTEGER NOT NULL DEFAULT 0, -- since when the source has been missing without ever being read; -1 once the operator has been asked where to begin; else 0
-    skip_through INTEGER NOT NULL DEFAULT 0, -- rows up to this number are skipped because of --from now; 0 once all are in intake_rows
+    skip_through INTEGER NOT NULL DEFAULT 0, -- rows up to this number are skipped because of --from now, with -1 for up to 0; 0 once all are in intake_rows
     legacy_through INTEGER NOT NULL DEFAULT 0, -- the cursor of format 1; 0 once the rows up to it are in intake_rows
     legacy_head INTEGER NOT NULL DEFAULT 0 -- the last position that format 1 wrote, whose rows may be gone; 0 once those events are finished
 ) STRICT, WITHOUT ROWID;

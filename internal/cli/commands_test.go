@@ -373,7 +373,7 @@ func TestCommandsOnUnfitDirectories(t *testing.T) {
 func TestCommandsBesideAnOwner(t *testing.T) {
 	for address, o := range map[string]struct{ hint, symptom string }{
 		"":            {`pid \d+.*; (end|stop) it`, health.Locked},
-		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would go on).*; stop it`, health.Silent},
+		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would keep the old id).*; stop it`, health.Silent},
 	} {
 		for command, s := range samples {
 			if s.needs != settled && s.needs != makes {

@@ -118,7 +118,7 @@ func (in *Intake) endAudit(ctx context.Context, last int64) error {
 	var stale bool // entries of rows that a rebuild or a restore has taken away
 	beyond := max(last, in.record.cursor)
 	err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_rows WHERE source = ? AND number > ?)`, in.record.id, beyond).Scan(&stale)
-	if err == nil && (stale || in.record.skipThrough+in.record.legacyThrough > 0) {
+	if err == nil && (stale || in.record.settling()) {
 		err = in.change(ctx, func(tx *store.Tx, s *record) error {
 			if _, err := tx.ExecContext(ctx, `DELETE FROM intake_rows WHERE source = ? AND number > ?`, s.id, beyond); err != nil {
 				return err

@@ -31,7 +31,7 @@ func (in *Intake) Begin(ctx context.Context) error {
 	if errors.Is(err, ErrBusy) {
 		in.busySince = time.Now().Add(-busyPatience)
 	}
-	for end := time.Now().Add(auditAtStart); err == nil && in.record.skipThrough+in.record.legacyThrough > 0 && time.Now().Before(end); {
+	for end := time.Now().Add(auditAtStart); err == nil && in.record.settling() && time.Now().Before(end); {
 		_, err = in.step(ctx)
 	}
 	if errors.Is(err, ErrFrom) {
@@ -229,7 +229,8 @@ func (in *Intake) register(ctx context.Context, found record, all []record, logF
 			}
 		}
 		if skipped != nil {
-			s.cursor, s.skipThrough = skipped.Number, skipped.Number
+			s.cursor = max(skipped.Number, 0)
+			s.skipThrough = cmp.Or(s.cursor, -1)
 		}
 		if err := s.save(ctx, tx); err != nil || skipped == nil {
 			return err

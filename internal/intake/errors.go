@@ -18,7 +18,7 @@ var (
 	// ErrInvalidOption is returned by New for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
 	// ErrNotHeld is returned by Redrive and Discard for an id that no invalid row has.
-	ErrNotHeld = errors.New("no invalid row has this id")
+	ErrNotHeld = errors.New("no such invalid row")
 	// ErrNoReason is returned by Discard without a reason, or with one that is too long.
 	ErrNoReason = errors.New("a discard needs a reason of at most 1000 bytes")
 )

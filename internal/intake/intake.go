@@ -215,7 +215,7 @@ func (in *Intake) step(ctx context.Context) (idle time.Duration, err error) {
 			}
 		}
 	}
-	if !in.behind || stalled != nil || in.record.skipThrough+in.record.legacyThrough > 0 {
+	if !in.behind || stalled != nil || in.record.settling() {
 		err = in.auditNext(ctx)
 	}
 	if in.record.legacyThrough == 0 { // before that, the ledger does not show which rows are held

@@ -203,3 +203,14 @@ func TestStartCutOff(t *testing.T) {
 	r.follow()
 	require.Equal(t, []string{`"new"`}, r.events())
 }
+
+// TestFromNowSkipsAnyID: also ids of 0 and below, which the cursor never visits.
+func TestFromNowSkipsAnyID(t *testing.T) {
+	r := newRig(t, store.Options{})
+	r.exec(`INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (-5, 'order', 1, 'T', '1'), (0, 'order', 1, 'T', '2')`)
+	r.begin(intake.Options{From: intake.Now})
+	r.follow()
+	r.insert(1, `3`)
+	r.follow()
+	require.Equal(t, []string{`3`}, r.events())
+}

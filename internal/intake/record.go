@@ -25,6 +25,15 @@ type record struct {
 	awaitedAt, skipThrough, legacyThrough, legacyHead int64
 }
 
+// settling reports whether rows from before the first start or the upgrade may be missing
+// from the ledger. The first audit enters them.
+func (s *record) settling() bool { return s.skipThrough != 0 || s.legacyThrough != 0 }
+
+// skips reports whether --from now applies to a row that the ledger does not have.
+func (s *record) skips(number int64) bool {
+	return s.skipThrough != 0 && number <= max(s.skipThrough, 0)
+}
+
 // readRecords returns all sources of a log, the most recently used first.
 func readRecords(ctx context.Context, q store.Querier) ([]record, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, s *record) error {

@@ -171,7 +171,7 @@ func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
 	switch {
 	case err != nil:
 		return err
-	case v.repeat || r.Number <= s.skipThrough && s.skipThrough > 0:
+	case v.repeat || s.skips(r.Number):
 		return t.link(ctx, r, p, v.eventID)
 	}
 	id := byKey
