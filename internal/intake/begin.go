@@ -263,7 +263,7 @@ func (in *Intake) tellOfStart(b Batch, skipped *Row, used bool) {
 	}
 }
 
-const afterLoss = "events may be sent again with the same ids, aggregate versions start again at 1, and generated signing secrets are new"
+const afterLoss = "events may be sent again with the same ids, aggregate versions start again at 1, and generated signing secrets are new unless their files were kept"
 
 // resume loads what the intake keeps in memory about its source.
 func (in *Intake) resume(ctx context.Context) error {
