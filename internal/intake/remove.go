@@ -147,7 +147,7 @@ func (in *Intake) removeNext(ctx context.Context) error {
 	r := &in.removal
 	if !in.removes() {
 		r.wanted, r.running = false, false
-		in.update(func(s *Status) { s.Stuck, s.Unfinished = nil, false })
+		in.update(func(s *Status) { s.Stuck = nil })
 		return nil
 	}
 	if !r.running {
@@ -169,7 +169,7 @@ func (in *Intake) removeNext(ctx context.Context) error {
 	}
 	deleted, blocked := in.record.remove(ctx, in.db, in.source, rows)
 	in.update(func(s *Status) {
-		s.Removed, s.Unfinished = s.Removed+deleted, r.sweep.waiting || s.Unfinished && !r.sweep.done
+		s.Removed += deleted
 		switch {
 		case blocked == nil || deleted > 0:
 			s.Stuck = nil

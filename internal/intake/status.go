@@ -36,8 +36,6 @@ type Status struct {
 	Removes bool     // finished rows are deleted
 	Notices []Notice // the latest of each kind
 	Stuck   *Stuck   // nil unless finished rows cannot be deleted
-	// Unfinished says that rows stay which will be deleted once their events are finished.
-	Unfinished bool
 	// Unprotected says that events are unfinished whose rows an earlier version may have deleted.
 	Unprotected bool
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/node"
@@ -29,11 +28,9 @@ func (r *Runner) sourceReasons(ctx context.Context) (list []node.Reason) {
 		return nil
 	}
 	invalid, _ := intake.CountHeld(ctx, r.node.Store()) // the node itself reports an unreadable log
-	names, _ := consumer.Names(ctx, r.node.Store().Reader())
-	removed := slices.DeleteFunc(names, r.targets.Has)
 	for _, in := range r.intakes {
 		s := in.Status()
-		own := slices.Concat(unread(s), invalidRows(s, invalid[s.Source]), noticed(s), keptRows(s, removed))
+		own := slices.Concat(unread(s), invalidRows(s, invalid[s.Source]), noticed(s), keptRows(s))
 		for _, reason := range own {
 			reason.Component = "source " + s.Source
 			list = append(list, reason)
@@ -110,20 +107,12 @@ func noticed(s intake.Status) (list []node.Reason) {
 	return list
 }
 
-// keptRows reports why rows stay in a table from which outlog would delete them. removed are
-// the targets that the log still waits for, although the configuration has dropped them.
-func keptRows(s intake.Status, removed []string) []node.Reason {
-	reason := node.Reason{Symptom: health.Kept, Severity: health.Warning}
-	switch {
-	case s.Unfinished && len(removed) > 0:
-		reason.Detail = fmt.Sprintf("rows stay in the table for the target %s, which is no longer in the configuration", removed[0])
-		reason.Advice = "put the target back, or give its events up with `outlog consumers remove " + health.Word(removed[0]) + "`"
-	case s.Stuck != nil && s.Stuck.Rows >= stuckRows && time.Since(s.Stuck.Since) >= stuckPatience:
-		reason.Since = &s.Stuck.Since
-		reason.Detail = fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.Stuck.Rows, s.Stuck.Reason)
-		reason.Advice = "`outlog trim` deletes them or says why it cannot (first stop an application that does not use SQLite's default locks); `remove_rows: false` keeps them without this warning"
-	default:
+// keptRows reports why delivered rows stay in a table from which outlog would delete them.
+func keptRows(s intake.Status) []node.Reason {
+	if s.Stuck == nil || s.Stuck.Rows < stuckRows || time.Since(s.Stuck.Since) < stuckPatience {
 		return nil
 	}
-	return []node.Reason{reason}
+	return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Since: &s.Stuck.Since,
+		Detail: fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.Stuck.Rows, s.Stuck.Reason),
+		Advice: "`outlog trim` deletes them (first stop an application that does not use SQLite's default locks); `remove_rows: false` keeps them without this warning"}}
 }

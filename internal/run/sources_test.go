@@ -102,13 +102,14 @@ func TestWhyRowsStay(t *testing.T) {
 	s = launch(t, a.config("deliver: { crm: { webhook: "+r.url+" } }\n"))
 	a.emit("1", "OrderPlaced", "1")
 	a.emit("1", "OrderPaid", "2")
-	require.Contains(t, s.reports(health.Kept).Advice, "outlog consumers remove old")
+	r.next(t, 2)
+	require.Contains(t, s.reasons(t.Context())[0].Detail, "their rows in the application's table")
 	require.Equal(t, 2, a.rows())
 
 	stuck := intake.Stuck{Since: time.Now(), Rows: stuckRows, Reason: "Litestream"}
-	require.Empty(t, keptRows(intake.Status{Stuck: &stuck}, nil))
+	require.Empty(t, keptRows(intake.Status{Stuck: &stuck}))
 	stuck.Since = stuck.Since.Add(-stuckPatience)
-	reason := keptRows(intake.Status{Stuck: &stuck}, nil)[0]
+	reason := keptRows(intake.Status{Stuck: &stuck})[0]
 	require.Contains(t, reason.Detail, "Litestream")
 	require.Contains(t, reason.Advice, "outlog trim")
 }
