@@ -304,7 +304,7 @@ var unfit = map[string]struct {
 	"empty":   {func(*testing.T, string) {}, "`outlog serve --dir data` creates one, and --dir selects another directory", true},
 	"a file": {func(t *testing.T, dir string) {
 		require.NoError(t, errors.Join(os.Remove(dir), os.WriteFile(dir, []byte("data"), 0o600)))
-	}, "not an outlog database: .*; use another|not a directory; --dir names another", false},
+	}, "not an outlog database: .*; use another|not a directory; (--dir selects another directory|name the application's file with --db)", false},
 	"no database": {func(t *testing.T, dir string) {
 		require.NoError(t, os.WriteFile(node.DatabasePath(dir), []byte(strings.Repeat("this is no database\n", 100)), 0o600))
 	}, "not an outlog database: .*; use another", false},
@@ -360,7 +360,7 @@ func TestCommandsOnUnfitDirectories(t *testing.T) {
 							refused(t, exitFailed, line+" --json", u.hint)
 						}
 					case s.needs == fillsNew && name != "missing" && name != "empty":
-						refused(t, exitFailed, line, "give "+command+" a directory of its own|--dir names another")
+						refused(t, exitFailed, line, "give "+command+" a directory of its own|--dir selects another directory")
 					}
 				}
 			}

@@ -39,7 +39,7 @@ type sitesListCmd struct {
 
 // Run lists all sites.
 func (c *sitesListCmd) Run(ctx context.Context, out output) error {
-	sites, err := c.sites(ctx, "", out.Err)
+	sites, err := c.sites(ctx, "", c.notes(out).Err)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ type sitesShowCmd struct {
 
 // Run shows one site.
 func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
-	sites, err := c.sites(ctx, c.Name, out.Err)
+	sites, err := c.sites(ctx, c.Name, c.notes(out).Err)
 	if err != nil {
 		return err
 	}

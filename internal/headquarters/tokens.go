@@ -18,7 +18,7 @@ var (
 	// ErrHasToken is returned by Add for a site whose token is valid; the caller may set Replace.
 	ErrHasToken = errors.New("this site already has a token")
 	// ErrNoToken is returned by Revoke for a site that never had a token.
-	ErrNoToken = errors.New("this site has no token")
+	ErrNoToken = errors.New("no such site with a token")
 	// ErrNoURL is returned by Add for the first token, if it has no URL.
 	ErrNoURL = errors.New("the first token needs the address at which sites reach the hub")
 )

@@ -43,6 +43,15 @@ func (p *pass) start() bool {
 	return true
 }
 
+// mostPerRow bounds what a row is charged. A step that takes longer has waited for a lock or for
+// the processor, which is no reason to rest.
+const mostPerRow = time.Millisecond
+
+// charge adds the cost of a step to the running pass.
+func (p *pass) charge(began time.Time, rows int) {
+	p.spent += min(time.Since(began), time.Duration(rows)*mostPerRow)
+}
+
 // end finishes a pass. The next one begins after least, or later if this one was expensive.
 func (p *pass) end(least time.Duration) {
 	p.running, p.due = false, time.Now().Add(max(least, restFactor*p.spent))
@@ -79,7 +88,7 @@ func (in *Intake) auditNext(ctx context.Context) error {
 		return entered && e.current(r.Place())
 	})
 	delete(entries, cursor) // if that row is gone, follow needs its entry to notice
-	a.spent += time.Since(began)
+	a.charge(began, len(b.Rows))
 	if err := in.auditRows(ctx, rows); err != nil || in.record.cursor != cursor {
 		return err
 	}

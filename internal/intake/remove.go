@@ -45,6 +45,7 @@ const selectCandidates = `SELECT r.number, r.mark, r.content, coalesce(o.aggrega
 // sweep goes through a source's ledger in search of finished rows.
 type sweep struct {
 	next int64
+	seen int // rows, in the last step
 	// unfinished holds the aggregates with an unfinished row. Their later rows stay too:
 	// otherwise an event could come again without the later ones, and be the last to arrive.
 	unfinished map[int64]struct{}
@@ -60,8 +61,7 @@ func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) (list []P
 		return nil, err
 	}
 	defer rows.Close()
-	seen := 0
-	for ; rows.Next(); seen++ {
+	for w.seen = 0; rows.Next(); w.seen++ {
 		var number int64
 		var mark, content sql.Null[int64]
 		var aggregateType, aggregateID string
@@ -81,7 +81,7 @@ func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) (list []P
 		}
 		list = append(list, Place{number, mark.V, content.V})
 	}
-	w.done = seen < removeAtOnce
+	w.done = w.seen < removeAtOnce
 	return list, rows.Err()
 }
 
@@ -165,14 +165,15 @@ func (in *Intake) removeNext(ctx context.Context) error {
 		return fmt.Errorf("find finished rows: %w", err)
 	}
 	if len(rows) == 0 { // deleting is useful work, and earns no pause
-		r.spent += time.Since(began)
+		r.charge(began, r.sweep.seen)
 	}
 	deleted, blocked := in.record.remove(ctx, in.db, in.source, rows)
 	in.update(func(s *Status) {
 		s.Removed += deleted
 		switch {
-		case blocked == nil || deleted > 0:
+		case deleted > 0 || blocked == nil && r.sweep.done:
 			s.Stuck = nil
+		case blocked == nil: // a later step of the pass may still be blocked
 		case s.Stuck == nil:
 			s.Stuck = &Stuck{Since: time.Now(), Rows: len(rows), Reason: blocked.Error()}
 		default:
