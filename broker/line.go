@@ -166,8 +166,8 @@ func (l *Line) connect(ctx context.Context) (*contact, error) {
 }
 
 // open connects to one server. reached reports that a failure was the server's decision.
-func (l *Line) open(ctx context.Context, address string) (c *contact, reached bool, err error) {
-	c = &contact{url: address}
+func (l *Line) open(ctx context.Context, address string) (_ *contact, reached bool, err error) {
+	c := &contact{url: address} // not the named result: callbacks use it after a failure has returned nil
 	c.over, c.end = context.WithCancelCause(context.Background())
 	// The client library does not limit a TLS handshake, and knows no context.
 	limited, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("the server did not complete the connection within %v", connectTimeout))

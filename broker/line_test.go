@@ -76,3 +76,16 @@ func TestRejectedCredentialsAreExplained(t *testing.T) {
 		require.ErrorContains(t, l.explain(nats.ErrAuthorization, true, 0), want)
 	}
 }
+
+// TestConnectAfterItsContextHasEnded: the callback that ends the attempt may run after it has failed.
+func TestConnectAfterItsContextHasEnded(t *testing.T) {
+	l, err := NewLine(NATS{URL: "nats://127.0.0.1:4222"}, "test", nil)
+	require.NoError(t, err)
+	defer l.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	for range 1000 {
+		_, _, err := l.open(ctx, "nats://[") // fails at once, without a connection
+		require.ErrorIs(t, err, context.Canceled)
+	}
+}
