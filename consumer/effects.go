@@ -63,6 +63,7 @@ type effect struct {
 	part       int64                    // what it holds of trial
 	trialEnds  *time.Timer              // releases part; nil before the call
 	failure    *failure                 // how the handler ended; nil: it succeeded
+	skipped    bool                     // it succeeded without sending anything; see Response.Skipped
 	followed   bool                     // its result has started the next event in its place, and has released nothing else
 	whole      *outbox.Record           // the event with its payload, until the handler is called
 	response   atomic.Pointer[Response] // what the handler has reported
@@ -235,7 +236,7 @@ func (x *effects) note(e *effect) {
 		x.c.failed(f)
 		return
 	}
-	if r.Skipped {
+	if e.skipped = r.Skipped; e.skipped {
 		x.rate.giveBack()
 		x.c.pause.skipped(e.since)
 		return

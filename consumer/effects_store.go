@@ -149,15 +149,37 @@ func (x *effects) write(ctx context.Context, tx *store.Tx, s state, all []*effec
 // done replaces the running rows of successes by inbox rows, and returns the aggregates in which
 // events are blocked.
 func (x *effects) done(ctx context.Context, tx *store.Tx, all []*effect) (lines []outbox.Aggregate, err error) {
-	ids := make([]string, len(all))
-	for i, e := range all {
-		ids[i] = e.EventID
+	var sent, skipped []string
+	for _, e := range all {
+		if e.skipped {
+			skipped = append(skipped, e.EventID)
+		} else {
+			sent = append(sent, e.EventID)
+		}
 		if err := x.finishFollowers(ctx, tx, e); err != nil {
 			return nil, err
 		}
 	}
+	if lines, err = x.intoInbox(ctx, tx, sent, appliedAt(tx, false)); err != nil {
+		return nil, err
+	}
+	more, err := x.intoInbox(ctx, tx, skipped, appliedAt(tx, true))
+	return append(lines, more...), err
+}
+
+// appliedAt returns outlog_inbox.applied_at for an event that is finished now. It is 0 if the
+// handler has skipped the event.
+func appliedAt(tx *store.Tx, skipped bool) int64 {
+	if skipped {
+		return 0
+	}
+	return tx.Now().UnixMicro()
+}
+
+// intoInbox is done for events with the same applied_at.
+func (x *effects) intoInbox(ctx context.Context, tx *store.Tx, ids []string, at int64) (lines []outbox.Aggregate, err error) {
 	for group := range slices.Chunk(ids, parked.Group) {
-		if _, err := tx.ExecContext(ctx, insertDone[len(group)], parked.GroupArgs(x.c.opts.Name, tx.Now().UnixMicro(), group)...); err != nil {
+		if _, err := tx.ExecContext(ctx, insertDone[len(group)], parked.GroupArgs(x.c.opts.Name, at, group)...); err != nil {
 			return nil, err
 		}
 		some, err := x.c.queue.DoneAll(ctx, tx, group)

@@ -68,7 +68,7 @@ func (x *effects) finishFollowers(ctx context.Context, tx *store.Tx, e *effect) 
 		r := outbox.Record{EventID: f.ID, AggregateType: e.AggregateType, AggregateID: e.AggregateID}
 		found, err := x.c.queue.DoneBlocked(ctx, tx, &r)
 		if found { // else an operator has discarded it meanwhile
-			_, err = tx.ExecContext(ctx, insertInbox, x.c.opts.Name, f.ID, f.Position, tx.Now().UnixMicro())
+			_, err = tx.ExecContext(ctx, insertInbox, x.c.opts.Name, f.ID, f.Position, appliedAt(tx, f.Skipped))
 		}
 		if err != nil {
 			return err

@@ -16,8 +16,8 @@ import (
 //   - applied: its effect is there, since AppliedAt if that is still known;
 //   - parked: it failed, or waits for one that did; see Parked;
 //   - discarded: a person gave it up for this consumer;
-//   - skipped: the consumer left it out (a person moved it on, or the type is
-//     newer to it);
+//   - skipped: the consumer left it out (an operator moved its cursor, the type
+//     is newer to it, or its handler reported Response.Skipped);
 //   - pending: the consumer is not there yet;
 //   - passed_over: the consumer has no route for the type, or began later.
 type Outcome struct {
@@ -42,6 +42,7 @@ var outcomes = `
 SELECT c.name,
        CASE WHEN k.event_id IS NOT NULL THEN 'parked'
             WHEN EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = c.name AND h.event_id = ?1 AND h.outcome = 'discarded') THEN 'discarded'
+            WHEN i.applied_at = 0 THEN 'skipped'
             WHEN i.event_id IS NOT NULL THEN 'applied'
             WHEN EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = c.name AND (s.type IN ('', ?3) OR ?3 GLOB s.type) AND ?2 > s.after_position AND ?2 <= s.through_position) THEN 'skipped'
             WHEN ?2 <= c.start_position OR NOT ` + Takes("?3", "c.types") + ` THEN 'passed_over'

@@ -15,7 +15,8 @@ type Response struct {
 	Group string
 	// Skipped says that the handler has sent nothing, because the event is not meant for the
 	// receiver. If the handler returns nil, the event is finished, but the call proves nothing
-	// about the receiver: it ends no back-off, is not recorded, and does not use up Options.Rate.
+	// about the receiver: it ends no back-off, counts as no delivery, and does not use up
+	// Options.Rate. Outcomes reports the event as skipped.
 	Skipped bool
 	// Followers are the first events of Following, if a successful call has finished them too.
 	Followers []Follower

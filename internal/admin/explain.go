@@ -50,6 +50,8 @@ type Fate struct {
 	Position int64 `json:"position"`          // the consumer's cursor
 	Paused   bool  `json:"paused"`            // by a person
 	Failing  bool  `json:"failing,omitempty"` // it was tried without success, and is not dead
+	// Filtered says that the state is skipped because the target's when did not accept the event.
+	Filtered bool `json:"filtered,omitempty"`
 	// Responses are the successes, and the latest failures that did not count as attempts, as
 	// far as they are still kept. The oldest is first.
 	Responses []Attempt `json:"responses,omitempty"`
@@ -295,7 +297,8 @@ func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, erro
 	for i, o := range outcomes {
 		f := &list[i]
 		f.Outcome = o
-		if err := q.QueryRowContext(ctx, `SELECT position, paused FROM outlog_consumers WHERE name = ?`, o.Name).Scan(&f.Position, &f.Paused); err != nil {
+		if err := q.QueryRowContext(ctx, `SELECT position, paused, EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?2 AND applied_at = 0)
+			FROM outlog_consumers WHERE name = ?1`, o.Name, r.EventID).Scan(&f.Position, &f.Paused, &f.Filtered); err != nil {
 			return nil, err
 		}
 		if f.Trouble, err = trouble(ctx, q, o.Name, r); err != nil {

@@ -35,7 +35,7 @@ func checkResendable(ctx context.Context, q store.Querier, name string) error {
 }
 
 // Resend sends an event to a consumer again, with the same id. It reports false unless the
-// event was delivered or given up there.
+// event is finished there; see Fate.Finished.
 //
 // Errors: ErrResend, ErrNoReason for one that is too long, outbox.ErrNotFound,
 // consumer.ErrUnknown, or the store's.
@@ -51,8 +51,8 @@ func Resend(ctx context.Context, db *store.DB, name, eventID, reason string) (bo
 	return n == 1, err
 }
 
-// Finished reports whether the event was delivered or given up.
-func (f *Fate) Finished() bool { return f.State == "applied" || f.State == "discarded" }
+// Finished reports whether the event was delivered, given up, or skipped by when.
+func (f *Fate) Finished() bool { return f.State == "applied" || f.State == "discarded" || f.Filtered }
 
 func resend(ctx context.Context, db *store.DB, name string, positions []int64, reason string) (int, error) {
 	if len(reason) > MaxReasonBytes {
@@ -91,7 +91,8 @@ type Replay struct {
 }
 
 // wasDelivered is the condition that consumer c has delivered or applied event o. It is the
-// state "applied" of consumer.Outcomes, for events up to the cursor.
+// state "applied" of consumer.Outcomes, for events up to the cursor. It also holds for events
+// that when has skipped, so that a replay evaluates the current expression for them.
 var wasDelivered = `o.position > c.start_position AND o.position <= c.position AND ` + consumer.Takes("o.type", "c.types") + `
 	AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id)
 	AND NOT EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = c.name AND h.event_id = o.event_id AND h.outcome = 'discarded')

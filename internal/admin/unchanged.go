@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"outlog/internal/health"
 	"outlog/internal/parked"
@@ -63,6 +64,8 @@ func (f *Fate) Describe() string {
 	switch p := f.Parked; {
 	case p == nil && f.State == "pending" && f.Paused:
 		return "not tried yet, because it is paused"
+	case f.Filtered:
+		return "skipped, because its `when` expression did not accept the event"
 	case p == nil:
 		return finishedStates[f.State]
 	case p.State == parked.Blocked && f.WaitsFor != nil:
@@ -86,4 +89,20 @@ var finishedStates = map[string]string{
 	"skipped":     "skipped",
 	"pending":     "not tried yet",
 	"passed_over": "it does not receive this type, or started after this event",
+}
+
+// WaitsForRate says that a rate, in attempts per second, limits how soon the delivery gets its
+// turn. It returns "" if there is no rate, or if the delivery is not due.
+func (f *Fate) WaitsForRate(rate float64, now time.Time) string {
+	due := f.State == "pending" || f.Parked != nil && f.Parked.NextAttemptAt != nil && !f.Parked.NextAttemptAt.After(now)
+	if rate == 0 || f.Paused || !due {
+		return ""
+	}
+	unit := "second"
+	for _, longer := range []string{"minute", "hour"} {
+		if rate < 0.9999 { // 1/m is not exact in binary
+			rate, unit = rate*60, longer
+		}
+	}
+	return fmt.Sprintf("the `rate` of %s limits its attempts to %.7g per %s", f.Name, rate, unit)
 }

@@ -15,6 +15,7 @@ import (
 	"outlog/internal/headquarters"
 	"outlog/internal/parked"
 	"outlog/internal/retry"
+	runner "outlog/internal/run"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -26,7 +27,7 @@ type explainCmd struct {
 }
 
 // Run prints the history of one event, or of each event of an aggregate.
-func (c *explainCmd) Run(ctx context.Context, out output) error {
+func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	db, err := c.openReader(ctx)
 	if err != nil {
 		return err
@@ -58,7 +59,7 @@ func (c *explainCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, run) })
+	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, run, service) })
 }
 
 // rest are the commands that list the events beyond those that were shown.
@@ -100,20 +101,20 @@ func (c *explainCmd) tellOfPosition(ctx context.Context, db *store.DB, list []ad
 	return err
 }
 
-func (c *explainCmd) print(w io.Writer, list []admin.Explanation, run bool) error {
+func (c *explainCmd) print(w io.Writer, list []admin.Explanation, run bool, service *runner.Config) error {
 	for i := range list {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
-		if err := printExplanation(w, &list[i], c.Dir, run); err != nil {
+		if err := printExplanation(w, &list[i], c.Dir, run, service); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// printExplanation prints one event. run selects the words of `outlog run`.
-func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool) error {
+// printExplanation prints one event. run selects the words of `outlog run`. service may be nil.
+func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, service *runner.Config) error {
 	t := newTable(w)
 	printEvent(t, &x.Event)
 	if x.TraceID != "" {
@@ -149,10 +150,23 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool) e
 		if c.Paused && p != nil && p.NextAttemptAt != nil && p.LastError != outbox.WaitsForTime { // that time does not hold
 			fate, p = inDir(fmt.Sprintf("waiting, because %s is paused; `outlog consumers resume %s` continues", c.Name, shellWord(c.Name)), dir), nil
 		}
+		if limit := c.WaitsForRate(rateOf(service, c.Name), time.Now()); limit != "" {
+			fate, p = "waiting for its turn: "+limit, nil
+		}
 		printFate(t, x.EventID, c.Name, fate, p, &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)
 	return t.Flush()
+}
+
+// rateOf returns a target's rate, or 0 if it has none or the settings are unknown.
+func rateOf(service *runner.Config, name string) float64 {
+	if service != nil {
+		if t, err := service.Target(name); err == nil {
+			return t.Rate
+		}
+	}
+	return 0
 }
 
 func fateText(x *admin.Explanation, c *admin.Fate, run bool) string {
@@ -164,6 +178,8 @@ func fateText(x *admin.Explanation, c *admin.Fate, run bool) string {
 		return fmt.Sprintf("%s %s%s", done, stamp(*c.AppliedAt), later(x, *c.AppliedAt))
 	case c.State == "applied":
 		return done
+	case c.Filtered && run:
+		return "not sent: " + c.Describe()
 	case c.State == "pending" && run:
 		return "waiting: " + c.Describe()
 	case c.State == "pending" && c.Paused:

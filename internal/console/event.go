@@ -31,6 +31,7 @@ type delivery struct {
 	*admin.Fate
 	Label      string
 	Resendable bool
+	Limit      string // the rate that it waits for, in words
 }
 
 func (c *console) event(w http.ResponseWriter, r *http.Request) {
@@ -46,6 +47,7 @@ func (c *console) event(w http.ResponseWriter, r *http.Request) {
 		if d.Failing {
 			d.Label = admin.StateFailing
 		}
+		d.Limit = d.WaitsForRate(targetOf(ctx, d.Name).Rate, db.Now())
 		d.Resendable, err = admin.Resendable(ctx, db.Reader(), d.Name)
 		page.Deliveries = append(page.Deliveries, d)
 	}

@@ -11,6 +11,7 @@ type Target struct {
 	Kind     string   // webhook, command, pull, or a kind that a program has added
 	To       string   // the host or the program
 	Types    []string // the event types that it receives
+	Rate     float64  // attempts per second; 0 means no limit
 	Testable bool     // SendTest works for it
 }
 
@@ -36,6 +37,18 @@ func WithService(next http.Handler, s Service) http.Handler {
 func serviceOf(ctx context.Context) Service {
 	s, _ := ctx.Value(serviceKey{}).(Service)
 	return s
+}
+
+// targetOf returns a configured target, or the zero value.
+func targetOf(ctx context.Context, name string) Target {
+	if service := serviceOf(ctx); service != nil {
+		for _, t := range service.Targets() {
+			if t.Name == name {
+				return t
+			}
+		}
+	}
+	return Target{}
 }
 
 // kindOf returns what the pages call a reader of the log. It is also the folder of their pages.

@@ -61,17 +61,9 @@ func (p reader) Untried() int64 { return max(p.Waiting-p.Failing, 0) + p.Later }
 
 // readers returns the consumers of a status, and the relays that exist.
 func readers(ctx context.Context, s admin.Status, reasons []health.Reason, stream bool) []reader {
-	var targets []Target
-	if service := serviceOf(ctx); service != nil {
-		targets = service.Targets()
-	}
 	var list []reader
 	for _, c := range s.Consumers {
-		p := reader{Consumer: c, Verdict: health.Of(reasons, c.Name)}
-		if i := slices.IndexFunc(targets, func(t Target) bool { return t.Name == c.Name }); i >= 0 {
-			p.Target = targets[i]
-		}
-		list = append(list, p)
+		list = append(list, reader{Consumer: c, Verdict: health.Of(reasons, c.Name), Target: targetOf(ctx, c.Name)})
 	}
 	relay := func(name, to string, r *health.Relay, components ...string) {
 		p := reader{Consumer: health.Consumer{Name: name, Position: r.Position, Backlog: r.Backlog, Running: true}, Target: Target{Kind: to}, Verdict: health.Verdict{State: "healthy"}}

@@ -50,7 +50,7 @@ type consoleTargets struct{ set *deliver.Set }
 
 func (c consoleTargets) Targets() (list []console.Target) {
 	for _, t := range c.set.List() {
-		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Testable: t.CanTest})
+		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Rate: t.Rate, Testable: t.CanTest})
 	}
 	return list
 }
