@@ -16,6 +16,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
+	"outlog/internal/targetfile"
 	"outlog/node"
 )
 
@@ -101,7 +102,7 @@ type Set struct {
 // Pass the context of the node's Run. When it ends, waiting workers are answered, so that the
 // node can stop without waiting for them.
 func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
-	dir := n.Store().Path() + ".targets"
+	dir := n.Store().Path() + targetfile.DirSuffix
 	specs := make([]deliver.Spec, len(targets))
 	for i, o := range targets {
 		var err error

@@ -52,6 +52,8 @@ type Fate struct {
 	Failing  bool  `json:"failing,omitempty"` // it was tried without success, and is not dead
 	// Filtered says that the state is skipped because the target's when did not accept the event.
 	Filtered bool `json:"filtered,omitempty"`
+	// LeasedUntil is when the lease of the worker that holds the event ends.
+	LeasedUntil *time.Time `json:"leased_until,omitempty"`
 	// Responses are the successes, and the latest failures that did not count as attempts, as
 	// far as they are still kept. The oldest is first.
 	Responses []Attempt `json:"responses,omitempty"`
@@ -102,6 +104,7 @@ func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation
 			if err != nil {
 				return err
 			}
+			x.readLeases(db)
 			list = append(list, x)
 		}
 		return err
@@ -118,6 +121,7 @@ func ExplainEvent(ctx context.Context, db *store.DB, id string) (x Explanation, 
 		}
 		return err
 	})
+	x.readLeases(db)
 	return x, err
 }
 

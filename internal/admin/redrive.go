@@ -110,6 +110,7 @@ func isDead(e selected) bool { return e.dead }
 // Redrive sends failed deliveries now. A dead one starts over with no attempt counted, and
 // still waits for earlier parked events of its aggregate. One that waits for a retry keeps its
 // count. An invalid row is read again. A consumer that backs off as a whole stops doing so.
+// If the selector names both an event and a pull target, a worker's lease on it ends.
 //
 // It returns how many there were. A running consumer notices within consumer.Options.Poll.
 // The reason may be "".
@@ -124,6 +125,9 @@ func Redrive(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (int, error) {
 	if len(note.Reason) > MaxReasonBytes {
 		return 0, ErrNoReason
+	}
+	if n, err := endLease(ctx, db, s, note.Reason); err != nil || n > 0 {
+		return n, err
 	}
 	found, err := s.read(ctx, db)
 	if err != nil {

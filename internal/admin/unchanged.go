@@ -50,7 +50,7 @@ func whyNotEvent(ctx context.Context, db *store.DB, s Selector) (string, error) 
 	var states []string
 	for _, f := range x.Consumers {
 		if s.Consumer == "" || s.Consumer == f.Name {
-			states = append(states, f.Name+": "+f.Describe())
+			states = append(states, f.Name+": "+f.Describe()+f.LeaseAdvice(x.EventID))
 		}
 	}
 	if len(states) == 0 {
@@ -70,6 +70,8 @@ func (f *Fate) Describe() string {
 		return finishedStates[f.State]
 	case p.State == parked.Blocked && f.WaitsFor != nil:
 		return "waiting for the earlier event " + f.WaitsFor.EventID + " of its aggregate"
+	case f.LeasedUntil != nil:
+		return "a worker holds it until " + f.LeasedUntil.Format(time.RFC3339) + ", or longer if it extends its lease"
 	case p.State == parked.Running:
 		return "an attempt is running; try again when it has ended"
 	case p.State == parked.Dead:
@@ -95,7 +97,7 @@ var finishedStates = map[string]string{
 // turn. It returns "" if there is no rate, or if the delivery is not due.
 func (f *Fate) WaitsForRate(rate float64, now time.Time) string {
 	due := f.State == "pending" || f.Parked != nil && f.Parked.NextAttemptAt != nil && !f.Parked.NextAttemptAt.After(now)
-	if rate == 0 || f.Paused || !due {
+	if rate == 0 || f.Paused || f.LeasedUntil != nil || !due {
 		return ""
 	}
 	unit := "second"

@@ -153,6 +153,9 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 		if limit := c.WaitsForRate(rateOf(service, c.Name), time.Now()); limit != "" {
 			fate, p = "waiting for its turn: "+limit, nil
 		}
+		if c.LeasedUntil != nil {
+			fate, p = "running: "+c.Describe()+inDir(c.LeaseAdvice(x.EventID), dir), nil
+		}
 		printFate(t, x.EventID, c.Name, fate, p, &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)

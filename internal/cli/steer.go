@@ -32,7 +32,7 @@ func tellWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(out.Err, "outlog: nothing changed:", printable(why))
+	fmt.Fprintln(out.Err, "outlog: nothing changed:", inDir(printable(why), dir))
 	x, err := admin.ExplainEvent(ctx, db, s.EventID)
 	if err != nil { // the selection is not one event of the log
 		return nil

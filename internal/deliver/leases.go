@@ -1,12 +1,10 @@
 package deliver
 
 import (
-	"bufio"
 	"encoding/json"
-	"errors"
-	"io/fs"
 	"os"
-	"time"
+
+	"outlog/internal/targetfile"
 )
 
 // book is the file that leases are written to, so that a worker can answer after a restart
@@ -28,14 +26,8 @@ const keptAnswers = 4096
 // bookSize is the size above which the file is rewritten without the leases that have ended.
 const bookSize = 1 << 20
 
-// entry is one line of a book. It records a new or extended lease, or, without Until, the end
-// of a lease.
-type entry struct {
-	Receipt string    `json:"receipt"`
-	EventID string    `json:"event_id"`
-	Until   time.Time `json:"until,omitzero"`
-	Answer  string    `json:"answer,omitempty"` // of a lease that a worker has ended
-}
+// entry is one line of a book.
+type entry = targetfile.Lease
 
 // remember records how a worker ended a lease, and forgets the oldest such record.
 func (b *book) remember(e entry) {
@@ -54,27 +46,7 @@ func (b *book) remember(e entry) {
 
 // open returns the leases that no earlier process has ended, by their receipts.
 func (b *book) open() (map[string]entry, error) {
-	leases := map[string]entry{}
-	f, err := os.Open(b.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return leases, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	for lines := bufio.NewScanner(f); lines.Scan(); {
-		var e entry
-		if json.Unmarshal(lines.Bytes(), &e) != nil { // cut off when the process was killed
-			continue
-		}
-		b.remember(e)
-		leases[e.Receipt] = e
-		if e.Until.IsZero() {
-			delete(leases, e.Receipt)
-		}
-	}
-	return leases, nil
+	return targetfile.ReadLeases(b.path, b.remember)
 }
 
 // write adds an entry. all holds the active leases, with which the file is rewritten once it

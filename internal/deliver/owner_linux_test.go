@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/targetfile"
 )
 
 // TestSecretMadeByRoot belongs to the user of the service: the owner of the application's
@@ -23,7 +25,7 @@ func TestSecretMadeByRoot(t *testing.T) {
 		dir := filepath.Join(folder, name)
 		_, err := MadeSecret(dir, "crm")
 		require.NoError(t, err)
-		for _, path := range []string{dir, targetFile(dir, "secret", "crm")} {
+		for _, path := range []string{dir, targetfile.Path(dir, targetfile.Secret, "crm")} {
 			info, err := os.Stat(path)
 			require.NoError(t, err)
 			require.Equal(t, owner, info.Sys().(*syscall.Stat_t).Uid, path)

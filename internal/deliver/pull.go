@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"outlog/internal/targetfile"
 )
 
 // Pull hands events to workers that ask for them over HTTP; see pull_http.go. Each event is
@@ -27,7 +29,7 @@ func (*Pull) Check() error { return nil }
 // stays with the worker that has it.
 func (*Pull) Open(env Env) (Sender, error) {
 	q := &queue{backlog: env.Backlog, fetchTime: 2 * time.Second, made: make(chan struct{}, 1), released: make(chan struct{}),
-		leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: targetFile(env.Dir, "leases", env.Name)}}
+		leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: targetfile.Path(env.Dir, targetfile.Leases, env.Name)}}
 	entries, err := q.book.open()
 	if err != nil {
 		return nil, fmt.Errorf("read the leases: %w", err)
@@ -36,11 +38,14 @@ func (*Pull) Open(env Env) (Sender, error) {
 	defer q.mu.Unlock()
 	for _, e := range entries {
 		left := time.Until(e.Until)
-		l := &lease{eventID: e.EventID, receipt: e.Receipt, lapsed: left <= 0, result: make(chan Result, 1)}
+		l := &lease{eventID: e.EventID, receipt: e.Receipt, since: e.Since, lapsed: left <= 0, result: make(chan Result, 1)}
 		q.begin(l, max(left, restartGrace))
 		q.earlier[l.eventID] = l
 	}
 	q.unclaimed = len(q.earlier)
+	if env.EndedLeases != nil {
+		go q.watchOperators(env.EndedLeases)
+	}
 	return q, nil
 }
 
@@ -84,6 +89,7 @@ type offer struct {
 type lease struct {
 	eventID string
 	receipt string
+	since   time.Time
 	until   time.Time
 	lapsed  bool // its time ended while outlog was down, and its worker has not extended it since
 	timer   *time.Timer
@@ -101,12 +107,15 @@ const (
 	// restartGrace is how long a restored lease lasts at least. Its worker may still be busy with
 	// the event, and could not extend the lease while outlog was down.
 	restartGrace = 5 * time.Second
+	// operatorPoll is how often a queue with leases checks whether an operator has ended one.
+	operatorPoll = time.Second
 )
 
 var (
 	noWorker    = Result{Verdict: Returned, Status: "no worker has asked for it"}
 	stopping    = Result{Verdict: Returned, Status: "outlog is stopping"}
 	leaseOver   = Result{Verdict: Abandoned, Status: "the lease ended before the worker answered"}
+	leaseEnded  = Result{Verdict: Returned, Status: "an operator ended the lease"}
 	leaseLapsed = Result{Verdict: Returned, Status: "the lease ended while outlog was not running"}
 )
 
@@ -147,7 +156,9 @@ func (q *queue) begin(l *lease, d time.Duration) {
 	q.leases[l.receipt] = l
 }
 
-func (l *lease) entry() entry { return entry{Receipt: l.receipt, EventID: l.eventID, Until: l.until} }
+func (l *lease) entry() entry {
+	return entry{Receipt: l.receipt, EventID: l.eventID, Since: l.since, Until: l.until}
+}
 
 // hand leases an event to the oldest request, and returns nil if there is none. If a worker
 // has the event from before a restart, hand returns that lease.
@@ -163,7 +174,7 @@ func (q *queue) hand(e Event) *lease {
 		return nil
 	}
 	r := q.asking[0]
-	l := &lease{eventID: e.ID, receipt: rand.Text(), result: make(chan Result, 1)}
+	l := &lease{eventID: e.ID, receipt: rand.Text(), since: time.Now(), result: make(chan Result, 1)}
 	q.begin(l, r.lease)
 	q.book.write(l.entry(), q.leases)
 	r.offers, r.bytes = append(r.offers, offer{l.receipt, e.Body}), r.bytes+len(e.Body)
@@ -190,6 +201,32 @@ func (q *queue) expire(l *lease) {
 			q.end(l, leaseOver)
 		}
 		delete(q.earlier, l.eventID) // if the consumer sends it now, it goes to the next worker
+	}
+}
+
+// watchOperators ends the leases that an operator has asked to end, until the queue is released.
+func (q *queue) watchOperators(requests func() map[string]time.Time) {
+	for tick := time.Tick(operatorPoll); ; {
+		select {
+		case <-q.released:
+			return
+		case <-tick:
+		}
+		if q.leased() > 0 {
+			q.endEarly(requests())
+		}
+	}
+}
+
+// endEarly ends each lease that began before the time given for its event.
+func (q *queue) endEarly(asked map[string]time.Time) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, l := range q.leases {
+		if asked[l.eventID].After(l.since) {
+			q.book.write(entry{Receipt: l.receipt}, q.leases)
+			q.end(l, leaseEnded)
+		}
 	}
 }
 

@@ -1,8 +1,6 @@
 package deliver
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,13 +10,14 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/platform"
+	"outlog/internal/targetfile"
 	"outlog/store"
 )
 
 // MadeSecret returns the signing secret that outlog keeps for a target without secrets
 // of its own. The first call generates it and stores it in the data directory.
 func MadeSecret(dir, target string) (Secret, error) {
-	path := targetFile(dir, "secret", target)
+	path := targetfile.Path(dir, targetfile.Secret, target)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if err = keepSecret(dir, path, NewSecret()); err == nil {
@@ -33,13 +32,6 @@ func MadeSecret(dir, target string) (Secret, error) {
 		return s, fmt.Errorf("%s: %w", path, err)
 	}
 	return s, nil
-}
-
-// targetFile is the path of a file that outlog keeps for a target, whose name may not be
-// a valid file name.
-func targetFile(dir, kind, target string) string {
-	name := sha256.Sum256([]byte(target))
-	return filepath.Join(dir, kind+"-"+hex.EncodeToString(name[:8]))
 }
 
 // keepSecret writes a secret to a file atomically, unless the file exists.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/admin"
 	"outlog/internal/web"
 	"outlog/node"
 )
@@ -129,6 +130,10 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 		return p, fmt.Errorf("the node already has a consumer named %q", spec.Name)
 	} else {
 		env := Env{Name: spec.Name, Dir: s.dir, Backlog: func(ctx context.Context, leased int) bool { return s.backlog(ctx, spec.Name, leased) }}
+		env.EndedLeases = func() map[string]time.Time {
+			asked, _ := admin.EndedLeases(context.Background(), s.node.Store().Reader(), spec.Name) // the next poll tries again
+			return asked
+		}
 		p.outlet = &outlet{set: s, env: env, log: s.log.With("target", spec.Name), flights: map[string]*flight{}}
 	}
 	start, err := spec.start(ctx, s.node.Store())

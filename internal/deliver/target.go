@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"time"
 )
 
 // Target is a destination for events. Each kind is a struct of plain settings, so that it
@@ -35,6 +36,9 @@ type Env struct {
 	// Backlog reports whether an event is due for the target, apart from those that are
 	// leased to workers. It may be nil.
 	Backlog func(ctx context.Context, leased int) bool
+	// EndedLeases returns when an operator last asked to end a worker's lease, by event id. It
+	// may be nil.
+	EndedLeases func() map[string]time.Time
 }
 
 // Sender delivers events to an opened target.

@@ -139,6 +139,13 @@ func (q Queue) Retry(ctx context.Context, tx *store.Tx, n Note, eventIDs ...stri
 	return count, err
 }
 
+// Recall notes that an operator wants an unfinished event sent again although an attempt is
+// running. It leaves the row alone: the owner of that attempt must end it.
+func (q Queue) Recall(ctx context.Context, tx *store.Tx, n Note, eventID string) (int, error) {
+	_, count, err := q.note(ctx, tx, []string{eventID}, `state IN ('running', 'retrying', 'delayed')`, "retried", n)
+	return count, err
+}
+
 // Discard gives up events that meet a condition (IsDead, AwaitsRetry) for good, and makes the
 // next event of each aggregate due.
 func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n Note, eventIDs ...string) (int, error) {

@@ -1,10 +1,12 @@
 package run
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -12,8 +14,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin"
 	"outlog/internal/testkit"
+	"outlog/node"
 	"outlog/outbox"
+	"outlog/store"
 )
 
 // shows waits until a page of the console contains a text, and returns the page.
@@ -69,4 +74,51 @@ func TestEventPageNamesTheRate(t *testing.T) {
 	require.NotContains(t, s.shows(s.eventPage(1), ">delivered<"), "rate</code>")
 	a.emit("b", "Placed", `{}`)
 	s.shows(s.eventPage(2), "the <code>rate</code> of crm limits its attempts to 2 per hour")
+}
+
+// TestOperatorEndsALease: only a redrive that names the event and the target does, also while
+// outlog is stopped, and the request does not end the next worker's lease.
+func TestOperatorEndsALease(t *testing.T) {
+	a := newApp(t)
+	c := a.config("deliver: { reports: { pull: true } }\n")
+	s := launch(t, c)
+	a.emit("a", "Placed", `{}`)
+	const ask = "?lease=24h&wait=60s"
+	first := s.worker(ask, "")
+	id := first.Events[0].EventID
+	s.shows("event/"+id, "A worker holds it")
+	n, err := admin.Redrive(t.Context(), s.node.Store(), admin.Selector{Consumer: "reports"}, "")
+	require.NoError(t, err)
+	require.Zero(t, n)
+	n, err = admin.Redrive(t.Context(), s.node.Store(), admin.Selector{EventID: id}, "")
+	require.NoError(t, err)
+	require.Zero(t, n)
+	why, err := admin.WhyUnchanged(t.Context(), s.node.Store(), admin.Selector{EventID: id})
+	require.NoError(t, err)
+	require.Contains(t, why, "`outlog dead redrive "+id+" --consumer reports` ends the lease")
+
+	pressed, err := http.PostForm("http://"+s.address+"/status/act", url.Values{"do": {"redrive"}, "consumer": {"reports"}, "event": {id}, "confirm": {"yes"}})
+	require.NoError(t, err)
+	require.NoError(t, pressed.Body.Close())
+	require.Len(t, s.worker(ask, "").Events, 1)
+	late, err := http.Post("http://"+s.address+"/pull/reports/ack", "application/json", strings.NewReader(first.receipts()))
+	require.NoError(t, err)
+	require.NoError(t, late.Body.Close())
+	require.Equal(t, http.StatusConflict, late.StatusCode)
+
+	s.stop()
+	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(c.Dir), NoMigrate: true})
+	require.NoError(t, err)
+	n, err = admin.Redrive(t.Context(), db, admin.Selector{EventID: id, Consumer: "reports"}, "the machine is gone")
+	require.NoError(t, errors.Join(err, db.Close()))
+	require.Equal(t, 1, n)
+	s = launch(t, c)
+	third := s.worker(ask, "")
+	require.Len(t, third.Events, 1)
+	require.Empty(t, s.worker("?wait=1500ms", "").Events, "the queue has checked the requests again by now")
+	s.worker("/ack", third.receipts())
+	require.Contains(t, s.shows("event/"+id, ">delivered<"), "lease: the machine is gone")
+	x, err := admin.ExplainEvent(t.Context(), s.node.Store(), id)
+	require.NoError(t, err)
+	require.Equal(t, 1, x.Consumers[0].Attempts)
 }

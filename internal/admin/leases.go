@@ -1,0 +1,81 @@
+package admin
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"outlog/internal/health"
+	"outlog/internal/parked"
+	"outlog/internal/targetfile"
+	"outlog/store"
+)
+
+// outlog cannot see that a worker has died, so an operator can end its lease. The request is an
+// entry in the event's history, which the process that runs the target reads.
+
+// endsLease begins the text of that entry.
+const endsLease = "ended the worker's lease"
+
+// leasedUntil returns when a worker's lease on an event ends, or nil if it has none or the
+// leases cannot be read.
+func leasedUntil(db *store.DB, target, eventID string) *time.Time {
+	for _, dir := range []string{filepath.Dir(db.Path()), db.Path() + targetfile.DirSuffix} {
+		leases, _ := targetfile.ReadLeases(targetfile.Path(dir, targetfile.Leases, target), nil)
+		for _, l := range leases {
+			if l.EventID == eventID && l.Until.After(time.Now()) {
+				return new(l.Until.UTC())
+			}
+		}
+	}
+	return nil
+}
+
+// readLeases sets LeasedUntil for each consumer.
+func (x *Explanation) readLeases(db *store.DB) {
+	for i := range x.Consumers {
+		if f := &x.Consumers[i]; f.Parked != nil && f.Parked.State != parked.Blocked && f.Parked.State != parked.Dead {
+			f.LeasedUntil = leasedUntil(db, f.Name, x.EventID)
+		}
+	}
+}
+
+// endLease asks for the end of a worker's lease, and returns 1 if there is one. It acts only if
+// the selector names both the event and the target, because other workers may be healthy.
+func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n int, err error) {
+	if s.EventID == "" || s.Consumer == "" || s.States&Retrying == 0 || leasedUntil(db, s.Consumer, s.EventID) == nil {
+		return 0, nil
+	}
+	if records, err := parked.HasRecords(ctx, db.Reader()); err != nil || !records { // an older service reads no such request
+		return 0, err
+	}
+	note := parked.Note{Reason: strings.TrimSuffix(endsLease+": "+reason, ": ")}
+	return bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.Note, _ []selected) (int, error) {
+		return q.Recall(ctx, tx, note, s.EventID)
+	}}.run(ctx, db, []selected{{consumer: s.Consumer, eventID: s.EventID}})
+}
+
+// EndedLeases returns when an operator last asked to end a lease, for each running event of a
+// target that has such a request.
+func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
+	asked := map[string]time.Time{}
+	_, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error {
+		var at int64
+		err := rows.Scan(id, &at)
+		asked[*id] = instant(at)
+		return err
+	}, `SELECT k.event_id, h.at FROM outlog_parked k CROSS JOIN outlog_attempts h ON h.consumer = k.consumer AND h.event_id = k.event_id
+		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1 ORDER BY h.id`, target, endsLease)
+	return asked, err
+}
+
+// LeaseAdvice continues Describe with the command that ends a lease. It is "" without a lease.
+func (f *Fate) LeaseAdvice(eventID string) string {
+	if f.LeasedUntil == nil {
+		return ""
+	}
+	return fmt.Sprintf("; if that worker has died, `outlog dead redrive %s --consumer %s` ends the lease", health.Word(eventID), health.Word(f.Name))
+}
