@@ -167,6 +167,9 @@ func (c *httpClient) acquire() (*pool, error) {
 		c.pool = &pool{created: time.Now(), Transport: &http.Transport{
 			Proxy: http.ProxyURL(c.proxy), DialContext: c.dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: connectTimeout, ForceAttemptHTTP2: true, DisableCompression: true,
 			MaxIdleConnsPerHost: maxConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: readBytes}}
+		if c.proxy != nil && c.proxy.Scheme == "https" { // the transport would offer HTTP/2 to the proxy, and then send CONNECT in HTTP/1.1
+			c.pool.DialTLSContext = (&tls.Dialer{NetDialer: c.dialer, Config: config.Clone()}).DialContext
+		}
 	}
 	c.pool.users++
 	return c.pool, nil

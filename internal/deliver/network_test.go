@@ -107,3 +107,110 @@ func TestProxy(t *testing.T) {
 	require.Equal(t, Outage, through("https://localhost:1/hook").Verdict)
 	require.Equal(t, "CONNECT localhost:1 Basic bWU6cHc=", testkit.Receive(t, seen))
 }
+
+// tunnel connects a proxy's client to a server until either closes its connection.
+func tunnel(client net.Conn, server *httptest.Server) {
+	upstream, err := net.Dial("tcp", server.Listener.Addr().String())
+	if err != nil {
+		return
+	}
+	go func() {
+		_, _ = io.Copy(upstream, client)
+		_ = upstream.Close()
+	}()
+	_, _ = io.Copy(client, upstream)
+}
+
+// TestProxyWithTLS: ca must cover the proxy and the receiver, and the receiver never sees the
+// proxy's password. Both servers offer HTTP/2, which cannot carry this CONNECT.
+func TestProxyWithTLS(t *testing.T) {
+	startTLS := func(h http.HandlerFunc) *httptest.Server {
+		srv := httptest.NewUnstartedServer(h)
+		srv.EnableHTTP2, srv.Config.ErrorLog, srv.TLS = true, log.New(io.Discard, "", 0), &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+		srv.StartTLS()
+		t.Cleanup(srv.Close)
+		return srv
+	}
+	receiver := startTLS(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, "received "+r.URL.Path+r.Header.Get("Proxy-Authorization"))
+	})
+	seen := make(chan string, 4)
+	proxy := startTLS(func(w http.ResponseWriter, r *http.Request) {
+		seen <- r.Method + " " + r.RequestURI + " " + r.Header.Get("Proxy-Authorization")
+		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+			defer conn.Close()
+			_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+			if r.Method == http.MethodConnect {
+				tunnel(conn, receiver)
+			}
+		}
+	})
+	through := func(address, ca string) Result {
+		return open(t, Spec{To: &Webhook{URL: address, Proxy: strings.Replace(proxy.URL, "//", "//me:pw@", 1), Network: Network{CA: ca}}}).send(t.Context(), event)
+	}
+	other, _ := selfSigned(t, "other")
+	require.Equal(t, Outage, through(receiver.URL+"/hook", other).Verdict)
+	require.Empty(t, seen, "a proxy that is not trusted gets no password")
+
+	ca := pemFile(t, "CERTIFICATE", proxy.Certificate().Raw) // all test servers have this certificate
+	r := through(receiver.URL+"/hook", ca)
+	require.Equal(t, []any{Delivered, "received /hook"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, "CONNECT "+receiver.Listener.Addr().String()+" Basic bWU6cHc=", testkit.Receive(t, seen))
+	r = through("http://localhost:1/hook", ca)
+	require.Equal(t, Delivered, r.Verdict, r.Status)
+	require.Equal(t, "POST http://localhost:1/hook Basic bWU6cHc=", testkit.Receive(t, seen))
+}
+
+// serveSOCKS serves one SOCKS5 client that logs in as me with the password pw (RFC 1928 and
+// 1929) and asks for a host by name. It reports that name, and connects the client to server.
+func serveSOCKS(conn net.Conn, server *httptest.Server, names chan<- string) {
+	defer conn.Close()
+	read := func(n byte) []byte {
+		b := make([]byte, n)
+		_, _ = io.ReadFull(conn, b)
+		return b
+	}
+	field := func() string { return string(read(read(1)[0])) }
+	read(1) // the version
+	field() // the login methods
+	_, _ = conn.Write([]byte{5, 2})
+	read(1)
+	if user, password := field(), field(); user != "me" || password != "pw" {
+		_, _ = conn.Write([]byte{1, 1})
+		return
+	}
+	_, _ = conn.Write([]byte{1, 0})
+	if string(read(4)) != "\x05\x01\x00\x03" { // connect to a name
+		return
+	}
+	names <- field()
+	read(2) // the port
+	_, _ = conn.Write([]byte{5, 0, 0, 1, 0, 0, 0, 0, 0, 0})
+	tunnel(conn, server)
+}
+
+// TestSOCKSProxy: the proxy resolves the receiver's name, and a refused login is an outage.
+func TestSOCKSProxy(t *testing.T) {
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, r.Host+r.URL.Path)
+	}))
+	defer receiver.Close()
+	proxy, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer proxy.Close()
+	names := make(chan string, 1)
+	go func() {
+		for conn, err := proxy.Accept(); err == nil; conn, err = proxy.Accept() {
+			go serveSOCKS(conn, receiver, names)
+		}
+	}()
+	through := func(password string) Result {
+		return open(t, Spec{To: &Webhook{URL: "http://localhost:1/hook", Proxy: "socks5://me:" + password + "@" + proxy.Addr().String()}}).send(t.Context(), event)
+	}
+	r := through("pw")
+	require.Equal(t, []any{Delivered, "localhost:1/hook"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, "localhost", testkit.Receive(t, names))
+	r = through("hunter2")
+	require.Equal(t, Outage, r.Verdict, r.Status)
+	require.NotContains(t, r.Err().Error(), "hunter2")
+}
