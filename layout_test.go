@@ -18,7 +18,7 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/observe", "internal/platform", "internal/targetfile", "internal/units"},
+	{"internal/mediatype", "internal/observe", "internal/platform", "internal/targetfile", "internal/units"},
 	{"internal/fault", "internal/retry", "internal/testkit", "internal/web"},
 	{"store"},
 	{"outbox"},

@@ -14,6 +14,8 @@ import (
 
 	jsonv1 "github.com/go-json-experiment/json/v1"
 	"github.com/oklog/ulid/v2"
+
+	"outlog/internal/mediatype"
 )
 
 // Limits of an event. Together they keep every message under the broker's
@@ -111,7 +113,7 @@ func checkPayload(payload []byte, contentType string, headers int) error {
 	if n := len(payload) + headers; n > MaxEventBytes {
 		return refuse("Payload", "", "and headers have %d bytes, the limit is %d", n, MaxEventBytes)
 	}
-	if isJSON(contentType) && (!jsonv1.Valid(payload) || !utf8.Valid(payload)) { // Valid takes any bytes in a string
+	if mediatype.IsJSON(contentType) && (!jsonv1.Valid(payload) || !utf8.Valid(payload)) { // Valid takes any bytes in a string
 		return refuse("Payload", string(payload), "is not valid JSON%s, which ContentType %q declares", placeOfError(payload), contentType)
 	}
 	return nil
@@ -162,10 +164,4 @@ func encodeHeaders(h map[string]string) (string, error) {
 	}
 	b, err := json.Marshal(h)
 	return string(b), err
-}
-
-func isJSON(contentType string) bool {
-	media, _, _ := strings.Cut(contentType, ";")
-	media = strings.ToLower(strings.TrimSpace(media))
-	return media == jsonContentType || strings.HasSuffix(media, "+json")
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6/kind"
 	"golang.org/x/text/language"
 	"golang.org/x/text/message"
+
+	"outlog/internal/mediatype"
 )
 
 // Schema is one version of an event type's payload.
@@ -169,7 +171,7 @@ func (r *Registry) check(e *Event) error {
 	if err != nil || list[0].compiled == nil {
 		return err
 	}
-	if !isJSON(e.ContentType) {
+	if !mediatype.IsJSON(e.ContentType) {
 		return refuse("ContentType", e.ContentType, "is not JSON, which the schema of %s describes", e.Type)
 	}
 	payload, err := jsonschema.UnmarshalJSON(bytes.NewReader(e.Payload))

@@ -3,11 +3,11 @@ package admin
 import (
 	"encoding/json"
 	"fmt"
-	"mime"
 	"strings"
 	"time"
 	"unicode/utf8"
 
+	"outlog/internal/mediatype"
 	"outlog/internal/units"
 	"outlog/outbox"
 )
@@ -42,14 +42,6 @@ func newBody(payload []byte) Body {
 	return Body{PayloadBase64: payload}
 }
 
-func declaresJSON(contentType string) bool {
-	if contentType == "" || contentType == "application/json" {
-		return true
-	}
-	media, _, _ := mime.ParseMediaType(contentType)
-	return media == "application/json" || strings.HasSuffix(media, "+json")
-}
-
 // NewEvent returns the document of a record, with its payload or without.
 func NewEvent(r *outbox.Record, payload bool) Event {
 	e := Event{
@@ -60,7 +52,7 @@ func NewEvent(r *outbox.Record, payload bool) Event {
 	e.Headers, _ = r.Headers() // damaged headers must not hide the event
 	if payload {
 		e.Body = newBody(r.Payload)
-		if !declaresJSON(r.ContentType) {
+		if r.ContentType != "" && !mediatype.IsJSON(r.ContentType) {
 			e.PayloadBase64 = r.Payload
 		}
 	}
