@@ -4,9 +4,12 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
+	"time"
 
 	"outlog/internal/deliver"
+	"outlog/internal/retry"
 )
 
 // untilSignal returns a context that ends with the first SIGINT or SIGTERM.
@@ -19,6 +22,7 @@ func untilSignal() (context.Context, func()) {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	go deliver.ReapOrphans(ctx)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	stopWithWrapper(ctx, cancel)
 	done := make(chan struct{})
 	go func() {
 		for range 2 {
@@ -38,4 +42,21 @@ func untilSignal() (context.Context, func()) {
 		close(done)
 		cancel()
 	}
+}
+
+// wrapperVariable holds the process id of the npm package's script, which is outlog's parent.
+const wrapperVariable = "OUTLOG_WRAPPER_PID"
+
+// stopWithWrapper calls stop once that script is gone, because it cannot pass on a SIGKILL.
+func stopWithWrapper(ctx context.Context, stop func()) {
+	wrapper, err := strconv.Atoi(os.Getenv(wrapperVariable))
+	if err != nil {
+		return
+	}
+	_ = os.Unsetenv(wrapperVariable) // a command that outlog starts has another parent
+	go func() {
+		for os.Getppid() == wrapper && retry.Pause(ctx, 250*time.Millisecond) {
+		}
+		stop()
+	}()
 }

@@ -9,7 +9,9 @@ if (binary === undefined) {
   console.error(`outlog: the binary is missing; install the release's file ${platformPackage}-VERSION.tgz with npm`)
   process.exit(1)
 }
-const child = spawn(binary, process.argv.slice(2), { stdio: 'inherit' })
+// SIGKILL cannot be passed on, so outlog stops by itself when this process is gone.
+const env = { ...process.env, OUTLOG_WRAPPER_PID: String(process.pid) }
+const child = spawn(binary, process.argv.slice(2), { stdio: 'inherit', env })
 process.on('SIGTERM', () => child.kill('SIGTERM'))
 process.on('SIGHUP', () => child.kill('SIGHUP'))
 // A terminal sends Ctrl-C to the child too, and a second SIGINT would cut its clean stop short.
