@@ -25,6 +25,11 @@ func (o Options) migrations() []store.Migrations {
 // openHeadquarters makes the part that imports the events of sites, and starts its hub.
 func (n *Node) openHeadquarters(ctx context.Context) (err error) {
 	o, log := n.opts, n.opts.logger(fleet.Component)
+	if tokens, err := headquarters.HasTokens(ctx, n.db.Reader()); err != nil {
+		return err
+	} else if tokens && o.Hub == "" {
+		n.AddReasons(func(ctx context.Context) []Reason { return headquarters.WithoutHub(ctx, n.db.Reader()) })
+	}
 	if !o.collects() {
 		return nil
 	}

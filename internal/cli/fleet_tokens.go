@@ -35,7 +35,8 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	t, err := headquarters.Add(ctx, db, headquarters.Invitation{Site: c.Name, URL: c.URL, NoPin: c.NoPin, Replace: c.Replace})
 	switch {
 	case errors.Is(err, headquarters.ErrHasToken):
-		return fmt.Errorf("%w, which cannot be shown again; --replace makes a new one and ends the old one", err)
+		return fmt.Errorf("%w, which stays valid but cannot be shown again; if you redirected this command into the token's file, the shell has emptied it: "+
+			"copy the file back from the site, or repeat the command with --replace and restart the site with the new token", err)
 	case errors.Is(err, headquarters.ErrNoURL):
 		return fmt.Errorf("%w; add --url wss://HOST:PORT", err)
 	case err != nil:

@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/fleet"
 	"outlog/internal/health"
+	"outlog/store"
 )
 
 // renamedShown is how long a warning reports that an event got a new id.
@@ -85,4 +86,23 @@ var siteWarnings = []struct {
 	},
 		func(*Site) string { return "an event had the id of a different event, and was imported under a new id" },
 		"give events unique ids at the site; `outlog sites dismiss %s` clears this warning"},
+}
+
+// WithoutHub returns a warning if sites have valid tokens. Call it for a node that runs no hub.
+func WithoutHub(ctx context.Context, q store.Querier) []health.Reason {
+	var sites int
+	var first string
+	err := q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(site), '') FROM fleet_tokens WHERE hash IS NOT NULL`).Scan(&sites, &first)
+	if err != nil || sites == 0 { // the node itself reports an unreadable log
+		return nil
+	}
+	return []health.Reason{{Component: fleet.Component, Symptom: health.Apart, Severity: health.Warning,
+		Detail: "site " + first + andMore(sites) + " has a token, but the hub is not running, so its events wait at the site",
+		Advice: "restart with --hub and its address, such as --hub :8443; or, if the site no longer uses the hub, run `outlog sites revoke " + first + "`"}}
+}
+
+// HasTokens reports whether a log has the table of the sites' tokens.
+func HasTokens(ctx context.Context, q store.Querier) (bool, error) {
+	v, err := version(ctx, q)
+	return v == migrated, err
 }
