@@ -69,7 +69,7 @@ func TestMaxDisk(t *testing.T) {
 		defer cancel()
 		require.NoError(t, n.Drain(ctx))
 		require.NotEmpty(t, reasons)
-		require.Contains(t, reasons[0], "disk: appends are refused: ", "what handlers append is taken meanwhile")
+		require.Contains(t, reasons[0], "disk: no new events are accepted: ", "what handlers append is taken meanwhile")
 		var notes int
 		require.NoError(t, n.Store().Reader().QueryRow(`SELECT count(*) FROM outbox WHERE type = 'Noted'`).Scan(&notes))
 		require.Equal(t, stored, notes)

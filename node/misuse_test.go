@@ -98,7 +98,7 @@ func TestMisuse(t *testing.T) {
 		"two nodes on a database": {func(t *testing.T, n *node.Node) error {
 			_, err := node.Open(t.Context(), node.Options{DB: n.Store().Path()})
 			return err
-		}, node.ErrOwned, "stop it, use another directory, or wait for its end with Standby"},
+		}, node.ErrOwned, "stop it, or use another directory; Options.Standby waits until it exits"},
 		"Run twice": {func(t *testing.T, n *node.Node) error {
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel()

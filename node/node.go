@@ -137,7 +137,11 @@ func acquire(ctx context.Context, dbPath string, standby bool) (*platform.Lock, 
 	if standby {
 		return platform.WaitToOwn(ctx, dbPath)
 	}
-	return platform.Own(dbPath)
+	lock, err := platform.Own(dbPath)
+	if held, ok := errors.AsType[*platform.HeldError](err); ok && !held.OtherName {
+		err = fmt.Errorf("%w; Options.Standby waits until it exits", err)
+	}
+	return lock, err
 }
 
 func (n *Node) open(ctx context.Context, dbPath, streamDir string) (err error) {

@@ -16,6 +16,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/intake"
 	"outlog/internal/parked"
+	runner "outlog/internal/run"
 	"outlog/internal/terminal"
 	"outlog/outbox"
 	"outlog/store"
@@ -142,7 +143,7 @@ type deadShowCmd struct {
 }
 
 // Run prints one event and its history.
-func (c *deadShowCmd) Run(ctx context.Context, out output) error {
+func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	db, err := c.openReader(ctx)
 	if err != nil {
 		return err
@@ -155,7 +156,7 @@ func (c *deadShowCmd) Run(ctx context.Context, out output) error {
 	if h, held, err := admin.FindRow(ctx, db, id); err != nil {
 		return err
 	} else if held && h.EventID == id {
-		return c.write(out.Out, h, func(w io.Writer) error { return printRow(w, &h) })
+		return c.write(out.Out, h, func(w io.Writer) error { return printRow(w, &h, service) })
 	}
 	p, err := admin.ShowParked(ctx, db, id, c.Consumer)
 	if err != nil {
@@ -164,9 +165,9 @@ func (c *deadShowCmd) Run(ctx context.Context, out output) error {
 	return c.write(out.Out, p, func(w io.Writer) error { return printParked(w, &p) })
 }
 
-func printRow(w io.Writer, h *intake.Held) error {
+func printRow(w io.Writer, h *intake.Held, service *runner.Config) error {
 	t := newTable(w)
-	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, printable(h.Source), h.State)
+	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, printable(hideVariables(service, h.Source)), h.State)
 	fmt.Fprintf(t, "type\t%s\n", printable(h.Type))
 	fmt.Fprintf(t, "aggregate\t%s/%s\n", printable(h.AggregateType), printable(h.AggregateID))
 	fmt.Fprintf(t, "payload\t%s\n", printable(h.Payload))

@@ -33,7 +33,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		return err
 	}
 	defer db.Close()
-	held, err := c.heldRow(ctx, db)
+	held, err := c.heldRow(ctx, db, service)
 	if err != nil {
 		return err
 	}
@@ -76,12 +76,12 @@ func rest(list []admin.Explanation) (commands []string) {
 
 // heldRow describes an application row that has this id or aggregate and is not in the log. It
 // returns "" if there is none.
-func (c *explainCmd) heldRow(ctx context.Context, db *store.DB) (string, error) {
+func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.Config) (string, error) {
 	h, found, err := admin.FindRow(ctx, db, c.What)
 	if !found {
 		return "", err
 	}
-	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog dead list`", h.Number, printable(h.Source), h.State, printable(h.Reason)), err
+	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog dead list`", h.Number, printable(hideVariables(service, h.Source)), h.State, printable(h.Reason)), err
 }
 
 // tellOfPosition points out that a number was read as an aggregate id, if a

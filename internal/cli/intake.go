@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"outlog/internal/intake"
+	runner "outlog/internal/run"
 	"outlog/store"
 )
 
@@ -22,7 +23,7 @@ type intakeListCmd struct {
 	jsonFlag
 }
 
-func (c *intakeListCmd) Run(ctx context.Context, out output) error {
+func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	db, err := c.openReader(ctx)
 	if err != nil {
 		return err
@@ -40,7 +41,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output) error {
 		t := newTable(w)
 		for _, h := range held {
 			fmt.Fprintf(t, "%s\t%s\t%s/%s\trow %d of %s\t%d waiting\t%s\n", h.EventID, h.State,
-				printable(h.AggregateType), printable(h.AggregateID), h.Number, printable(h.Source), h.Waiting, printable(h.Reason))
+				printable(h.AggregateType), printable(h.AggregateID), h.Number, printable(hideVariables(service, h.Source)), h.Waiting, printable(h.Reason))
 		}
 		return t.Flush()
 	})

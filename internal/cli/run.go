@@ -43,6 +43,9 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 			}
 			return next, err
 		}})
+		if c.Once {
+			err = adviseIfBusy(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
+		}
 		if err != nil {
 			return err
 		}

@@ -9,6 +9,8 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"outlog/internal/platform"
+	runner "outlog/internal/run"
 	"outlog/internal/service"
 	"outlog/internal/settings"
 	"outlog/store"
@@ -60,7 +62,15 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(pro
 	if err = run(p); ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
 	}
-	return redact(c, err)
+	return redact(c, adviseIfBusy(err, "--standby waits until it exits"))
+}
+
+// adviseIfBusy replaces the library's advice for a directory that another process owns.
+func adviseIfBusy(err error, advice string) error {
+	if held, ok := errors.AsType[*platform.HeldError](err); ok && !held.OtherName {
+		return fmt.Errorf("%s; %s", held.Error(), advice) // not wrapped, so that the first advice stays
+	}
+	return err
 }
 
 // redactedError shows ${NAME} instead of the values of variables.
@@ -77,6 +87,15 @@ func redact(c *settings.Config, err error) error {
 		return nil
 	}
 	return redactedError{err, c}
+}
+
+// hideVariables shows ${NAME} instead of the values of variables in a path, or in a text that
+// names one. service may be nil.
+func hideVariables(service *runner.Config, text string) string {
+	if service == nil {
+		return text
+	}
+	return service.Redact(text)
 }
 
 // pluginOf returns the built-in application that a database belongs to, or nil.

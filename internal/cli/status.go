@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"net/url"
+	"slices"
 	"time"
 
 	"outlog/internal/admin"
@@ -13,6 +14,7 @@ import (
 	"outlog/internal/health"
 	"outlog/internal/platform"
 	"outlog/internal/retry"
+	runner "outlog/internal/run"
 	"outlog/internal/service"
 	"outlog/internal/terminal"
 	"outlog/store"
@@ -71,7 +73,7 @@ type sizes struct {
 }
 
 // Run prints the status, once or repeatedly.
-func (c *statusCmd) Run(ctx context.Context, out output) error {
+func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.openReader(ctx)
 	if err != nil {
 		if c.Check {
@@ -92,7 +94,7 @@ func (c *statusCmd) Run(ctx context.Context, out output) error {
 		d, err := c.read(ctx, db)
 		if err == nil {
 			d.before, before = before, &d
-			err = c.write(w, d, d.print)
+			err = c.write(w, d, func(w io.Writer) error { return d.withoutVariables(config).print(w) })
 		}
 		if err == nil && w == io.Writer(screen) {
 			err = screen.Show()
@@ -146,6 +148,17 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 		d.Health[i].Advice = inDir(d.Health[i].Advice, d.Dir)
 	}
 	return d, err
+}
+
+// withoutVariables returns a copy for people, with ${NAME} in its paths. Programs get the real
+// paths, which they may open.
+func (d statusDocument) withoutVariables(config *runner.Config) *statusDocument {
+	d.Dir, d.Health = hideVariables(config, d.Dir), slices.Clone(d.Health)
+	for i := range d.Health {
+		r := &d.Health[i]
+		r.Detail, r.Advice = hideVariables(config, r.Detail), hideVariables(config, r.Advice)
+	}
+	return &d
 }
 
 // ask completes the document with what the running node says.

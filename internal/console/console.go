@@ -148,7 +148,7 @@ func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name,
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
-	_, _ = io.WriteString(w, revealDirection(body.String())) // a client that has disconnected needs no response
+	_, _ = io.WriteString(w, revealDirection(redactCommands(r.Context(), body.String()))) // a client that has disconnected needs no response
 }
 
 // root returns the relative path from the requested page to the first page's folder.

@@ -22,5 +22,9 @@ func (c *console) rows(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, err)
 		return
 	}
-	c.show(w, r, http.StatusOK, "rows", "Invalid rows – outlog", rowsPage{rows[:min(len(rows), rowsPerPage)], len(rows)})
+	page := rowsPage{rows[:min(len(rows), rowsPerPage)], len(rows)}
+	for i := range page.Rows {
+		page.Rows[i].Source = redact(r.Context(), page.Rows[i].Source)
+	}
+	c.show(w, r, http.StatusOK, "rows", "Invalid rows – outlog", page)
 }

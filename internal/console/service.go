@@ -2,7 +2,10 @@ package console
 
 import (
 	"context"
+	"html"
 	"net/http"
+	"regexp"
+	"strings"
 )
 
 // Target describes a target of `outlog run`. It holds no secret.
@@ -22,6 +25,8 @@ type Service interface {
 	// SendTest sends a test event to a target and describes the response. Known secrets
 	// are masked in both results.
 	SendTest(ctx context.Context, name string) (answer string, err error)
+	// Redact replaces the value of each ${NAME} of the configuration by ${NAME}.
+	Redact(text string) string
 }
 
 type serviceKey struct{}
@@ -37,6 +42,24 @@ func WithService(next http.Handler, s Service) http.Handler {
 func serviceOf(ctx context.Context) Service {
 	s, _ := ctx.Value(serviceKey{}).(Service)
 	return s
+}
+
+// redact hides the values of variables in a path, or in a text that names one.
+func redact(ctx context.Context, text string) string {
+	if service := serviceOf(ctx); service != nil {
+		return service.Redact(text)
+	}
+	return text
+}
+
+// advisedCommand matches a command line on a page.
+var advisedCommand = regexp.MustCompile(`<code>outlog [^<]* --dir [^<]*`)
+
+// redactCommands hides the values of variables in the --dir of the commands on a page.
+func redactCommands(ctx context.Context, page string) string {
+	return advisedCommand.ReplaceAllStringFunc(page, func(found string) string {
+		return "<code>" + html.EscapeString(redact(ctx, html.UnescapeString(strings.TrimPrefix(found, "<code>"))))
+	})
 }
 
 // targetOf returns a configured target, or the zero value.

@@ -82,14 +82,15 @@ func (l *reasons) database(f Facts) {
 
 func (l *reasons) disk(f Facts) {
 	const advice = "`outlog prune --help` shows how to remove old events"
+	const raise = "; or raise max_disk (--max-disk) and restart"
 	switch d := f.Disk; {
 	case d.Spent != "":
-		l.notReady("disk", Filling, time.Time{}, "appends are refused: "+d.Spent, advice+"; or raise --max-disk")
+		l.notReady("disk", Filling, time.Time{}, "no new events are accepted: "+d.Spent, advice+raise)
 	case l.has("disk"):
 	case d.Total > 0 && d.Free < min(littleRoom, d.Total/20):
 		l.add("disk", Filling, Problem, time.Time{}, fmt.Sprintf("%d MiB are free", d.Free>>20), advice)
 	case d.Narrow != "":
-		l.add("disk", Filling, Warning, time.Time{}, "appends will be refused soon: "+d.Narrow, advice+"; or raise --max-disk")
+		l.add("disk", Filling, Warning, time.Time{}, "new events will soon be refused: "+d.Narrow, advice+raise)
 	}
 }
 

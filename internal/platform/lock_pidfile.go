@@ -45,7 +45,7 @@ func (e *HeldError) Error() string {
 		}
 		fmt.Fprintf(&by, ", since %s)", e.Owner.StartedAt.Format(time.RFC3339))
 	}
-	return fmt.Sprintf("%s is in use by %s; stop it, use another directory, or wait for its end with Standby (the flag --standby)", e.Path, by.String())
+	return fmt.Sprintf("%s is in use by %s; stop it, or use another directory", e.Path, by.String())
 }
 
 func ownerFile(path string) string { return path + ".owner" }

@@ -83,7 +83,7 @@ func TestSecondOwner(t *testing.T) {
 	require.Equal(t, ownerOf(t, db), held.Owner)
 	require.Equal(t, os.Getpid(), held.Owner.PID)
 	require.ErrorContains(t, err, fmt.Sprintf("in use by another process (pid %d, http://127.0.0.1:8080, since ", os.Getpid()))
-	require.ErrorContains(t, err, "--standby")
+	require.ErrorContains(t, err, "; stop it, or use another directory")
 
 	require.NoError(t, first.Release())
 	require.NoError(t, first.Release())

@@ -42,11 +42,16 @@ func (r *Runner) warnOfShortTokens(c *Config) {
 
 // withTargets gives the console the configured targets.
 func (r *Runner) withTargets(next http.Handler) http.Handler {
-	return console.WithService(next, consoleTargets{r.targets})
+	return console.WithService(next, consoleTargets{r.targets, r.config})
 }
 
 // consoleTargets implements console.Service.
-type consoleTargets struct{ set *deliver.Set }
+type consoleTargets struct {
+	set     *deliver.Set
+	started *Config // paths do not change at a reload
+}
+
+func (c consoleTargets) Redact(text string) string { return c.started.Redact(text) }
 
 func (c consoleTargets) Targets() (list []console.Target) {
 	for _, t := range c.set.List() {

@@ -99,9 +99,12 @@ func (c *Config) findDir() error {
 			errs = append(errs, c.Errorf("dir", "%s is not a directory; name the application's file with --db or the key database", c.Dir))
 		}
 	case len(c.Databases) > 0:
-		dir, err := dataDirOf(c.Databases)
-		if c.Dir = near(dir); err != nil {
+		var err error
+		if c.Dir, err = dataDirOf(c.Databases); err != nil {
 			errs = append(errs, c.Errorf("database", "%v", err))
+		}
+		if c.Redact(c.Dir) == c.Dir { // Redact would not recognize a part of a variable's value
+			c.Dir = near(c.Dir)
 		}
 	case c.File == "":
 		errs = append(errs, c.Errorf("database", "name the application's SQLite file, or use --dir for a log without one"))

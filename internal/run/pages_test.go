@@ -1,12 +1,15 @@
 package run
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/health"
+	"outlog/internal/platform"
 	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -121,4 +126,20 @@ func TestOperatorEndsALease(t *testing.T) {
 	x, err := admin.ExplainEvent(t.Context(), s.node.Store(), id)
 	require.NoError(t, err)
 	require.Equal(t, 1, x.Consumers[0].Attempts)
+}
+
+func TestPagesHideVariablesInPaths(t *testing.T) {
+	a := newApp(t)
+	t.Setenv("STATE", platform.Resolve(a.dir))
+	file := filepath.Join(t.TempDir(), FileName)
+	require.NoError(t, os.WriteFile(file, []byte("database: ${STATE}/app.db\nhttp: 127.0.0.1:0\n"), 0o600))
+	c, err := Read(file)
+	require.NoError(t, err)
+	s := launch(t, c)
+	a.emit("a", "Placed", `{`)
+	require.NotContains(t, s.shows("rows", "${STATE}"), filepath.Base(filepath.Dir(a.dir)))
+	s.node.AddReasons(func(context.Context) []node.Reason {
+		return []node.Reason{{Component: "disk", Symptom: health.Filling, Severity: health.Warning, Advice: "run `outlog prune`"}}
+	})
+	require.NotContains(t, s.shows("", "outlog prune --dir ${STATE}"), filepath.Base(filepath.Dir(a.dir)))
 }
