@@ -273,7 +273,7 @@ func (b *Broker) StreamName() string { return b.stream }
 
 func (b *Broker) setUp() {
 	if after, was := b.lost.End(); was && b.external() {
-		b.log.Info("the NATS server is reached again", "after", after)
+		b.log.Info("the NATS server is reachable again", "after", after)
 	} else if was {
 		b.log.Info("the embedded server is up again", "after", after)
 	}

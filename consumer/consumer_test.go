@@ -673,7 +673,7 @@ func TestSlowHandlerIsNamed(t *testing.T) {
 	c, stop := r.run(down{}, o)
 	require.NoError(t, r.wait(c, 1))
 	stop()
-	require.Contains(t, out.String(), `msg="slow handler held up all writers" consumer=c type=Placed`)
+	require.Contains(t, out.String(), `msg="slow handler blocked all writers" consumer=c type=Placed`)
 }
 
 // TestCheckFindsDisagreement damages the bookkeeping in every way that the

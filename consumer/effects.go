@@ -161,7 +161,7 @@ func (x *effects) begin(e *effect) bool {
 func (x *effects) outlived(e *effect) {
 	err := x.c.db.UpdateLazy(x.ctx, func(tx *store.Tx) error { return x.c.queue.NotAlone(x.ctx, tx, e.EventID) })
 	if err != nil && x.ctx.Err() == nil {
-		x.c.opts.Logger.Warn("not noted that a suspect outlived its trial", "event", e.EventID, "error", err)
+		x.c.opts.Logger.Warn("could not record that the event ran without a crash", "event", e.EventID, "error", err)
 	}
 }
 
@@ -258,7 +258,7 @@ func (x *effects) putBack(e *effect) {
 		return c.queue.PutBack(ctx, tx, e.EventID)
 	})
 	if err != nil && !errors.Is(err, parked.ErrNotRunning) {
-		c.opts.Logger.Warn("external effect not put back, trying again", "event", e.EventID, "error", err)
+		c.opts.Logger.Warn("could not requeue an external effect, trying again", "event", e.EventID, "error", err)
 	}
 }
 

@@ -223,7 +223,7 @@ func TestStormPausesTheConsumer(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		require.Zero(t, c.Status().PausedSince)
 		r.eventually("40", `SELECT count(*) FROM effects`)
-		require.Equal(t, 1, strings.Count(out.String(), "consumer pauses by itself"), "one line at its start")
+		require.Equal(t, 1, strings.Count(out.String(), "consumer is backing off"), "one line at its start")
 		require.Contains(t, out.String(), "paused_for=")
 	})
 }
@@ -245,7 +245,7 @@ func TestPermanentFailuresAreNoStorm(t *testing.T) {
 				o.Routes, o.Logger = []consumer.Route{route}, slog.New(slog.NewTextHandler(&out, nil))
 				r.run(down{}, o)
 				r.eventually("40", `SELECT count(*) FROM outlog_parked WHERE state = 'dead'`)
-				require.NotContains(t, out.String(), "consumer pauses by itself")
+				require.NotContains(t, out.String(), "consumer is backing off")
 			})
 		})
 	}
@@ -702,8 +702,8 @@ func TestParkedUnseenIsTwoLines(t *testing.T) {
 		r.exec(`ALTER TABLE away RENAME TO outlog_parked`)
 		time.Sleep(10 * time.Second)
 		stop()
-		require.Equal(t, 1, strings.Count(out.String(), "parked events not looked at"), out.String())
-		require.Equal(t, 1, strings.Count(out.String(), "parked events looked at again"), out.String())
+		require.Equal(t, 1, strings.Count(out.String(), "could not check parked events"), out.String())
+		require.Equal(t, 1, strings.Count(out.String(), "parked events are checked again"), out.String())
 	})
 }
 

@@ -42,7 +42,7 @@ func (b *run) call(it *item) *failure {
 		}
 		b.c.handlers.Observe(int64(d))
 		if d > slowHandler && b.c.slowWarnings.Allow() {
-			b.c.opts.Logger.Warn("slow handler held up all writers", "type", it.Type,
+			b.c.opts.Logger.Warn("slow handler blocked all writers", "type", it.Type,
 				"event", it.EventID, "held", d.Round(time.Millisecond))
 		}
 	})
@@ -123,7 +123,7 @@ func (c *Consumer) apart(ctx context.Context, fn func() error) error {
 				return &failure{event: b.Record, kind: kindPermanent, left: true,
 					text: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.patience())}
 			case took >= 2*lookEvery && platform.OwnerAsked(c.db.Path()):
-				c.opts.Logger.Warn("a handler is interrupted, because a person's change waits for the database; its event runs again", "type", b.Type, "event", b.EventID)
+				c.opts.Logger.Warn("a handler is interrupted, because an operator's change waits for the database; its event runs again", "type", b.Type, "event", b.EventID)
 				c.busy.CompareAndSwap(b, nil)
 				return errInterrupted
 			}

@@ -125,7 +125,7 @@ func (c *Consumer) tick(ctx context.Context) error {
 		}
 	}
 	c.unseen.Tell(ctx, c.opts.Logger, errors.Join(err, c.lookAtParked(ctx)),
-		"parked events not looked at, trying again", "parked events looked at again")
+		"could not check parked events, trying again", "parked events are checked again")
 	return nil
 }
 

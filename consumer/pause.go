@@ -115,7 +115,7 @@ func (p *pauser) begin(reason string, at pace) {
 	}
 	p.pace, p.until = at, time.Now().Add(at.gap(time.Since(p.began)))
 	if p.outage.Fail(errors.New(reason)) {
-		p.log.Warn("consumer pauses by itself", "reason", reason, "first_pause", at.least)
+		p.log.Warn("consumer is backing off", "reason", reason, "first_pause", at.least)
 	}
 }
 
@@ -214,7 +214,7 @@ func (p *pauser) idle() bool {
 	return true
 }
 
-// release ends the back-off at an operator's request. A storm goes on until a call succeeds,
+// release ends the back-off at an operator's request. A storm lasts until a call succeeds,
 // so asking too early costs no attempts.
 func (p *pauser) release() {
 	p.mu.Lock()
@@ -229,5 +229,5 @@ func (p *pauser) end() {
 	}
 	p.pace, p.until = pace{}, time.Time{}
 	after, _ := p.outage.End()
-	p.log.Info("consumer goes on", "paused_for", after)
+	p.log.Info("consumer resumed", "paused_for", after)
 }

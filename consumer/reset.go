@@ -72,7 +72,7 @@ func (c *Consumer) serveRequest(ctx context.Context) (done bool, err error) {
 	if errors.Is(err, ErrRemoved) || errors.Is(err, ErrStuck) {
 		return done, err
 	}
-	c.unserved.Tell(ctx, c.opts.Logger, err, "reset request not served, trying again", "reset request served")
+	c.unserved.Tell(ctx, c.opts.Logger, err, "could not carry out the reset, trying again", "reset carried out")
 	return done, nil
 }
 

@@ -210,7 +210,7 @@ func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []newType, pos
 		if err := recordSkip(ctx, tx, c.opts.Name, t.pattern, t.first-1, position); err != nil {
 			return err
 		}
-		c.opts.Logger.Info("consumer leaves out earlier events of a new type", "type", name, "through", position)
+		c.opts.Logger.Info("consumer skips earlier events of a new type", "type", name, "through", position)
 	}
 	return nil
 }

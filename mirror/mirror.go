@@ -57,7 +57,7 @@ func (m *Mirror) Run(ctx context.Context) error {
 		case ctx.Err() != nil, err == nil && m.refused:
 		case err == nil:
 			if after, was := m.outage.End(); was {
-				m.opts.Logger.Info("the mirror goes on", "seq", m.place.Seq, "held_up_for", after)
+				m.opts.Logger.Info("the mirror resumed", "seq", m.place.Seq, "held_up_for", after)
 			}
 		case errors.Is(err, ErrGap) && !m.asked:
 			m.asked = true
@@ -67,7 +67,7 @@ func (m *Mirror) Run(ctx context.Context) error {
 			return err
 		default:
 			if m.outage.Fail(err) {
-				m.opts.Logger.Warn("the mirror is held up", "seq", m.place.Seq, "error", err)
+				m.opts.Logger.Warn("the mirror is blocked", "seq", m.place.Seq, "error", err)
 			}
 			retry.Pause(ctx, m.outage.Delay(10*time.Millisecond, time.Second))
 		}

@@ -264,7 +264,7 @@ func TestOutage(t *testing.T) {
 		require.Empty(t, m.Status().LastError)
 		require.NoError(t, stop())
 		require.Equal(t, []int64{1, 2, 3}, r.held())
-		require.Equal(t, []int{1, 1}, []int{r.lines.With("the mirror is held up"), r.lines.With("the mirror goes on")})
+		require.Equal(t, []int{1, 1}, []int{r.lines.With("the mirror is blocked"), r.lines.With("the mirror resumed")})
 	})
 }
 

@@ -106,7 +106,7 @@ func (n *Node) logHappenings(ctx context.Context, log *slog.Logger, seen int64) 
 		switch h.What {
 		case "started", "stopped", "trouble", "recovered", "notified": // this process, which has logged it
 		default:
-			log.Info("a person changed something", "what", h.What, "consumer", h.Consumer, "event", h.EventID, "detail", h.Detail)
+			log.Info("operator action by command", "what", h.What, "consumer", h.Consumer, "event", h.EventID, "detail", h.Detail)
 		}
 	}
 	return seen

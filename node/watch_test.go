@@ -30,7 +30,7 @@ func TestPeopleAndDeathsLeaveATrace(t *testing.T) {
 		_, err := admin.Pause(t.Context(), n.Store(), "a", "stocktaking")
 		require.NoError(t, err)
 		time.Sleep(10 * time.Second)
-		require.Equal(t, 1, lines.With(`msg="a person changed something" component=health what=paused consumer=a event="" detail=stocktaking`))
+		require.Equal(t, 1, lines.With(`msg="operator action by command" component=health what=paused consumer=a event="" detail=stocktaking`))
 		require.Equal(t, 1, lines.With(`reason="a was paused by a person: stocktaking"`))
 		for range 3 { // the state that killed processes leave
 			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return health.Note(t.Context(), tx, tx.Now(), "started", "") }))

@@ -83,7 +83,7 @@ func TestExternalStreamIsNotDeleted(t *testing.T) {
 			stop()
 			require.Len(t, r.stream(s), 35)
 			require.Equal(t, 1, log.With("until a person decides"))
-			require.Equal(t, 1, log.With("relay goes on"))
+			require.Equal(t, 1, log.With("relay resumed"))
 		})
 	}
 }

@@ -62,7 +62,7 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 // makeWay parks the next event of the log, which holds up the others.
 func (r *Relay) makeWay(ctx context.Context, e *outbox.Record) error {
 	cause := r.blame.last.err
-	r.opts.Logger.Warn("event is not stored and is parked, to see whether others are", "event", e.EventID, "type", e.Type,
+	r.opts.Logger.Warn("the broker did not store the event; it is parked while others are tried", "event", e.EventID, "type", e.Type,
 		"position", e.Position, "error", cause)
 	r.blame.passed++
 	wait := r.retryIn(1)

@@ -18,7 +18,7 @@ import (
 )
 
 // logHeldUp is expected both present and absent, so a changed message fails a test.
-const logHeldUp = "relay is held up"
+const logHeldUp = "relay is blocked"
 
 // quick retries at once; slow does not retry within a test.
 var (
@@ -228,7 +228,7 @@ func TestOutageCountsNoAttempt(t *testing.T) {
 				require.Empty(t, r.parked())
 				require.Zero(t, re.Status().OutageSince)
 				require.Equal(t, 1, log.With(logHeldUp))
-				require.Equal(t, 1, log.With("goes on"))
+				require.Equal(t, 1, log.With("relay resumed"))
 				require.Equal(t, 1, log.With(testkit.Sized("held_up_for=10m", "held_up_for=1h0m")))
 				if name == "no answer" {
 					require.Equal(t, r.list(`SELECT event_id FROM outbox ORDER BY position`),
@@ -258,7 +258,7 @@ func TestRefusalDuringOutage(t *testing.T) {
 	r.eventually(2, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
 	stop()
 	require.Equal(t, 1, log.With(logHeldUp))
-	require.Equal(t, 1, log.With("goes on"))
+	require.Equal(t, 1, log.With("relay resumed"))
 }
 
 // TestStuckEvent: the broker never answers for one event. With nothing else to

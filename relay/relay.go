@@ -358,9 +358,9 @@ func (r *Relay) trouble(err error) time.Duration {
 	}
 	_, before := r.outage.Last()
 	if begins := r.outage.Fail(err); needsPerson(err) && !needsPerson(before) {
-		r.opts.Logger.Error("relay is held up until a person decides about the stream", "position", r.cursor.Position, "error", err)
+		r.opts.Logger.Error("relay is blocked until an operator reconciles the stream", "position", r.cursor.Position, "error", err)
 	} else if begins {
-		r.opts.Logger.Warn("relay is held up", "position", r.cursor.Position, "error", err)
+		r.opts.Logger.Warn("relay is blocked", "position", r.cursor.Position, "error", err)
 	}
 	return retry.Jitter(20*time.Millisecond, r.opts.BackoffMax, r.failed)
 }
@@ -384,7 +384,7 @@ func (r *Relay) unanswered(ctx context.Context, n int) bool {
 func (r *Relay) recovered() {
 	r.failed = 0
 	if after, was := r.outage.End(); was {
-		r.opts.Logger.Info("relay goes on", "position", r.cursor.Position, "held_up_for", after)
+		r.opts.Logger.Info("relay resumed", "position", r.cursor.Position, "held_up_for", after)
 	}
 }
 

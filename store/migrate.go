@@ -65,7 +65,7 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	// Large sorts write files, and a service must not need another directory than its own.
 	dir := strings.ReplaceAll(filepath.Dir(o.Path), "'", "''")
 	if _, err := db.ExecContext(ctx, "PRAGMA temp_store_directory = '"+dir+"'"); err != nil {
-		o.Logger.Warn("large sorts need the machine's temporary directory: they cannot be done beside the database", "error", err)
+		o.Logger.Warn("large sorts need the machine's temporary directory: they cannot be done next to the database", "error", err)
 	}
 
 	var providers []*goose.Provider // of the sets with something to do

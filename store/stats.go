@@ -54,7 +54,7 @@ func (w *writer) countHold(tx *Tx) {
 	case own && held > overloadedHold && w.counts.warns(""):
 		w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk", "took", held.Round(time.Millisecond))
 	case !own && w.counts.warns(name):
-		w.db.opts.Logger.Warn("slow Update callback held up all writers", "callback", name, "held", held, "times", times)
+		w.db.opts.Logger.Warn("slow Update callback blocked all writers", "callback", name, "held", held, "times", times)
 	}
 }
 

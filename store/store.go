@@ -244,7 +244,7 @@ func (db *DB) Close() error {
 	}
 	err := errors.Join(append(errs, db.reader.Close())...)
 	if size, _ := db.WALBytes(); size > 0 && db.wpool != nil && !db.opts.ExternalCheckpoint { // another program still has it open
-		db.opts.Logger.Warn("the write-ahead log is left: the database is not complete without it", "bytes", size)
+		db.opts.Logger.Warn("the write-ahead log remains: the database is not complete without it", "bytes", size)
 	}
 	return err
 }

@@ -216,6 +216,6 @@ func TestLogLeftAtClose(t *testing.T) {
 		}
 		write(t, db)
 		require.NoError(t, db.Close())
-		require.Equal(t, reads, bytes.Contains(said.Bytes(), []byte("the write-ahead log is left")), said.String())
+		require.Equal(t, reads, bytes.Contains(said.Bytes(), []byte("the write-ahead log remains")), said.String())
 	}
 }

@@ -85,7 +85,7 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, web.Refuse("do", "is none of add, replace, revoke and dismiss"))
 		return
 	}
-	c.log.Info("a person changed a site", "action", do, "site", p.Site, "who", web.Caller(r), "from", r.RemoteAddr, "error", err)
+	c.log.Info("an operator changed a site", "action", do, "site", p.Site, "who", web.Caller(r), "from", r.RemoteAddr, "error", err)
 	for _, input := range []error{fleet.ErrSite, fleet.ErrURL, headquarters.ErrNoURL, headquarters.ErrHasToken, headquarters.ErrNoToken, headquarters.ErrUnknown, headquarters.ErrOld} {
 		if errors.Is(err, input) {
 			p.Done, p.Wrong = "", err.Error()

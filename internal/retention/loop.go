@@ -56,7 +56,7 @@ func (l *Loop) Run(ctx context.Context) {
 	l.clock = clock{wall: l.db.Now(), steady: time.Now()}
 	for retry.Pause(ctx, every) {
 		err := errors.Join(l.events(ctx), l.inboxes(ctx), l.history(ctx))
-		l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is held up", "pruning goes on")
+		l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
 	}
 }
 

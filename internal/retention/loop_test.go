@@ -17,7 +17,7 @@ import (
 )
 
 // logGoesOn is expected both present and absent, so a changed message fails a test.
-const logGoesOn = "pruning goes on"
+const logGoesOn = "pruning resumed"
 
 // loop runs the loop of a node on r until the bubble's test ends. The rig's
 // clock goes with the bubble's.
@@ -157,14 +157,14 @@ func TestHeldUpIsTwoLines(t *testing.T) {
 		r.exec(`ALTER TABLE outlog_attempts RENAME TO away`)
 		log, pass := r.loop(retention.LoopOptions{HistoryAge: 90 * day})
 		pass(5 * time.Minute)
-		require.Equal(t, 1, strings.Count(log.String(), "pruning is held up"))
+		require.Equal(t, 1, strings.Count(log.String(), "pruning is blocked"))
 		require.NotContains(t, log.String(), logGoesOn)
 		since, reason := r.pruning.Trouble()
 		require.Equal(t, 4*time.Minute, time.Since(since).Round(time.Minute))
 		require.Contains(t, reason, "no such table: outlog_attempts")
 		r.exec(`ALTER TABLE away RENAME TO outlog_attempts`)
 		pass(5 * time.Minute)
-		require.Equal(t, 1, strings.Count(log.String(), "pruning is held up"))
+		require.Equal(t, 1, strings.Count(log.String(), "pruning is blocked"))
 		require.Equal(t, 1, strings.Count(log.String(), logGoesOn))
 		since, reason = r.pruning.Trouble()
 		require.Zero(t, since)

@@ -29,7 +29,7 @@ import (
 // until the directory is free.
 func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, error) {
 	if owner, held, _ := platform.OwnerOf(node.DatabasePath(o.Dir)); held && o.Standby {
-		log.Info("standing by until the owner of the directory ends", "dir", o.Dir, "owner_pid", owner.PID)
+		log.Info("standing by until the process that owns the directory exits", "dir", o.Dir, "owner_pid", owner.PID)
 	}
 	n, err := node.Open(ctx, o)
 	if err != nil {
@@ -39,7 +39,7 @@ func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, er
 	if text, full := n.Guarantee(); full {
 		log.Info("the guarantee in force", "guarantee", text, "file_system", on.Name)
 	} else {
-		log.Warn("the guarantee is less than it could be", "guarantee", text, "file_system", on.Name)
+		log.Warn("the durability guarantee is reduced", "guarantee", text, "file_system", on.Name)
 	}
 	return n, nil
 }
