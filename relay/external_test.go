@@ -82,7 +82,7 @@ func TestExternalStreamIsNotDeleted(t *testing.T) {
 			require.Eventually(t, func() bool { return re.Status().Position == int64(r.appended) && re.Status().LastError == "" }, time.Minute, time.Millisecond)
 			stop()
 			require.Len(t, r.stream(s), 35)
-			require.Equal(t, 1, log.With("until a person decides"))
+			require.Equal(t, 1, log.With("until an operator reconciles"))
 			require.Equal(t, 1, log.With("relay resumed"))
 		})
 	}
