@@ -25,7 +25,7 @@ var layers = [][]string{
 	{"internal/parked"},
 	{"relay", "consumer", "internal/intake"},
 	{"mirror", "event", "internal/appfile", "internal/health", "internal/retention"},
-	{"broker"},
+	{"broker", "internal/capture"},
 	{"internal/fleet"},
 	{"internal/headquarters"},
 	{"node", "internal/admin"},

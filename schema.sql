@@ -625,6 +625,51 @@ CREATE TABLE intake_posted (
 ) STRICT, WITHOUT ROWID;
 
 ------------------------------------------------------------------------------
+-- Capture (package capture), in the log of `outlog run`; made by the intake's migrations
+------------------------------------------------------------------------------
+
+-- The application's tables that are compared with a copy.
+CREATE TABLE capture_tables (
+    id INTEGER PRIMARY KEY, -- capture_rows.source
+    name TEXT NOT NULL COLLATE NOCASE CONSTRAINT capture_tables_name UNIQUE, -- of the table in the application's file
+    event_name TEXT NOT NULL, -- the aggregate type of its events, at the last start
+    listed INTEGER NOT NULL DEFAULT 1, -- 1 if the configuration had the table at the last start
+    log_file TEXT NOT NULL DEFAULT '', -- identifies this database's file; it differs in a copy or a restored backup
+    all_columns TEXT, -- JSON list of the columns that `columns: all` stands for; NULL if they are listed, or not known yet
+    first_scan TEXT CONSTRAINT capture_tables_first_scan CHECK (first_scan IN ('skip', 'snapshot', 'created', 'done')), -- what the unfinished first scan makes of a row; NULL before it begins
+    begun_at INTEGER NOT NULL DEFAULT 0, -- when the first scan began; earlier changes are unknown
+    row_count INTEGER NOT NULL DEFAULT 0, -- of the copy
+    schema_version INTEGER, -- of the application's file at the last complete scan
+    scanned_at INTEGER NOT NULL DEFAULT 0, -- when that scan ended, 0 for never
+    scan_micros INTEGER NOT NULL DEFAULT 0, -- how long it took
+    state TEXT NOT NULL DEFAULT 'starting', -- as the service last reported it: starting, watching, waiting, held or failing
+    reason TEXT NOT NULL DEFAULT '', -- why it is waiting, held or failing
+    held INTEGER NOT NULL DEFAULT 0, -- deletions that wait for an operator
+    accepted INTEGER NOT NULL DEFAULT 0, -- deletions that an operator has allowed; 0 after the scan that makes them
+    resend_after TEXT -- a snapshot is being sent, and continues after this capture_rows.id; NULL for none
+) STRICT;
+
+-- The copy: each row as its last event described it. It changes in that event's transaction.
+CREATE TABLE capture_rows (
+    source INTEGER NOT NULL, -- capture_tables.id
+    chunk INTEGER NOT NULL, -- in which the row was last seen; 0 if it has left that chunk, and must be looked up by its key
+    id TEXT NOT NULL, -- the primary key as text: the aggregate id
+    key BLOB NOT NULL, -- the primary key's values with their types; see internal/capture/value.go
+    data TEXT NOT NULL, -- the captured columns as a JSON object, those of the key first
+    PRIMARY KEY (source, chunk, id)
+) STRICT, WITHOUT ROWID;
+
+CREATE UNIQUE INDEX capture_rows_id ON capture_rows (source, id);
+
+-- Runs of about 128 neighbouring rows. A scan reads the copy only where a hash differs.
+CREATE TABLE capture_chunks (
+    source INTEGER NOT NULL, -- capture_tables.id
+    chunk INTEGER NOT NULL, -- a hash of the key of its first row
+    hash BLOB, -- first half of the SHA-256 of its columns and rows; NULL if the copy may differ from them
+    PRIMARY KEY (source, chunk)
+) STRICT, WITHOUT ROWID;
+
+------------------------------------------------------------------------------
 -- Headquarters (package headquarters), in the log of `outlog run --collect`
 ------------------------------------------------------------------------------
 

@@ -25,7 +25,7 @@ var names = []string{"a", "b", "definitions", "$ref"}
 
 func (r random) value(depth int) any {
 	if depth <= 0 || r.IntN(3) > 0 {
-		return pick[any](r, nil, true, 0, 1, 2, 1.5, 9007199254740992, json.Number("9007199254740993"), "", "a", "ab", "abc", []any{}, object{})
+		return pick[any](r, nil, true, 0, 1, 2, 1.5, int64(9007199254740992), json.Number("9007199254740993"), "", "a", "ab", "abc", []any{}, object{})
 	}
 	if r.IntN(2) == 0 {
 		return []any{r.value(depth - 1), r.value(depth - 1)}

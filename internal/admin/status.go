@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/capture"
 	"outlog/internal/health"
 	"outlog/internal/platform"
 	"outlog/outbox"
@@ -25,6 +26,8 @@ type Status struct {
 	PrunableThrough int64          `json:"prunable_through"`
 	HeldBy          *outbox.Holder `json:"held_by"`
 	health.Cursors
+	// Capture lists the tables that are compared with a copy.
+	Capture []capture.Table `json:"capture,omitempty"`
 	// Run says that the log belongs to `outlog run`, whose consumers are called targets.
 	Run bool `json:"-"`
 }
@@ -78,6 +81,9 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 		if err := readProgress(ctx, q, &s.Consumers[i], now); err != nil {
 			return s, fmt.Errorf("consumer %s: %w", s.Consumers[i].Name, err)
 		}
+	}
+	if s.Capture, err = capture.List(ctx, q); err != nil {
+		return s, err
 	}
 	s.AppendRate, err = appendRate(ctx, q, now)
 	return s, err

@@ -24,6 +24,8 @@ func Summary(list []health.Reason) string {
 			stalled = append(stalled, name)
 		case kind == "source" && r.NotReady:
 			unread = append(unread, name)
+		case kind == "table" && r.Symptom == health.Uncaptured:
+			unread = append(unread, "table "+name)
 		case kind == "consumer" && r.Symptom == health.Retried:
 			failing = append(failing, name)
 		case kind == "consumer" && r.Symptom == health.Dead:

@@ -1,6 +1,6 @@
-// Package appfile reads the outbox table of an application's SQLite file, as a source
-// of an intake. The file belongs to the application, which may be written in any
-// language and knows nothing of its reader.
+// Package appfile reads an application's SQLite file: its outbox table as the source of an
+// intake, and other tables for a capture. The file belongs to the application, which may be
+// written in any language and knows nothing of its reader.
 //
 // # Sharing a file with another program
 //
@@ -21,5 +21,5 @@
 //     (TestApplicationIsNotDisturbed).
 //  7. One process reads a file, whatever path leads to it (TestOneReaderPerFile).
 //
-// Start reading at read.go.
+// Start reading at read.go for the outbox table, and at reader.go for other tables.
 package appfile

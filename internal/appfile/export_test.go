@@ -33,7 +33,7 @@ func NeverIdle(t *testing.T) {
 
 // RemovalPlan says how SQLite finds the rows that a removal deletes.
 func (f *File) RemovalPlan(ctx context.Context, rows []intake.Place) (plan []string, err error) {
-	err = f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, _ look) error {
+	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) error {
 		query, _, err := f.removal(ctx, tx, rows)
 		if err == nil {
 			plan, err = store.All(ctx, tx, func(rows *sql.Rows, detail *string) error { return rows.Scan(new(any), new(any), new(any), detail) }, `EXPLAIN QUERY PLAN `+query)

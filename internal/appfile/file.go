@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"modernc.org/sqlite"
@@ -17,13 +18,14 @@ import (
 	"outlog/internal/platform"
 )
 
-// File is the outbox table of an application's SQLite file. It serves one goroutine.
+// File is an application's SQLite file. Its methods read the outbox table, and serve one
+// goroutine. Another goroutine may read other tables through a Reader.
 type File struct {
-	opts    Options
-	handles handles
-	notices *notices // nil before the first Follow, and
-	blind   bool     // while the system gives none
+	opts Options
+	follower
 
+	mu       sync.Mutex // guards the rest, which a Reader shares
+	handles  handles
 	db       *sql.DB // nil while no connection is open
 	conn     *sql.Conn
 	mode     string
@@ -34,11 +36,6 @@ type File struct {
 	isWAL    bool
 	appWrote time.Time // when the files were last changed by another program
 	ownWrite stamp     // what the last removal left behind
-
-	// The state of the files before the last Follow, and before the connection for it was
-	// opened. While they match either, the table has no new rows.
-	seen, before look
-	noticed      time.Time // when there was last a reason to expect a commit
 }
 
 // New returns the source for a file. It does no I/O.
@@ -47,7 +44,9 @@ func New(o Options) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &File{opts: o, handles: handles{name: o.Path, path: o.Path, unclaimed: o.Trim}}, nil
+	f := &File{opts: o, handles: handles{name: o.Path, path: o.Path, unclaimed: o.Trim}}
+	f.follower.file = f
+	return f, nil
 }
 
 // Name returns the file's path.
@@ -55,7 +54,16 @@ func (f *File) Name() string { return f.opts.Path }
 
 // Sync makes the rows that were read durable. The application may not have synced its commit,
 // and an event must not be delivered if a power cut can still undo its order.
-func (f *File) Sync() error { return f.handles.sync() }
+func (f *File) Sync() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.handles.file == nil { // the file's other reader has released it
+		if err := f.locate(); err != nil {
+			return err
+		}
+	}
+	return f.handles.sync()
+}
 
 // locate opens the handles of the file that the path now leads to, unless they are open.
 func (f *File) locate() error {
@@ -194,13 +202,4 @@ func (f *File) detach() error {
 	return unlessBusy(f.write(context.Background(), func() error {
 		return f.conn.QueryRowContext(context.Background(), `PRAGMA schema_version`).Scan(new(int64))
 	}))
-}
-
-// Close releases the file.
-func (f *File) Close() error {
-	err := f.detach()
-	f.handles.release()
-	f.notices.close()
-	f.notices = nil
-	return err
 }

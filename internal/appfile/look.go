@@ -1,6 +1,7 @@
 package appfile
 
 import (
+	"encoding/binary"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -39,6 +40,14 @@ type look struct {
 	counter   [4]byte  // of the database's header: changes with each commit to a rollback journal
 	index     [48]byte // the head of -shm: changes with each commit to a write-ahead log
 	elsewhere bool     // the name leads to another file than the open one
+}
+
+// commits returns the look without what a connection changes by merely opening the file.
+func (l look) commits() look {
+	if l.walSize == 0 && binary.NativeEndian.Uint32(l.index[commits:]) == 0 {
+		clear(l.index[:])
+	}
+	return l
 }
 
 // handles are descriptors of the file and its -shm. SQLite has locks on both, which the

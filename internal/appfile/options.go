@@ -23,6 +23,9 @@ type Options struct {
 	// `outlog init`: for example aggregate_id: order_id. A value in single quotes is a
 	// constant: aggregate_type: 'order'.
 	Columns map[string]string
+	// Optional says that the file is read for its other tables. A table with the outbox table's
+	// name that cannot be one then belongs to the application, and counts as missing.
+	Optional bool
 	// AllowNetworkFS allows a file on a network file system. Default:
 	// refuse it.
 	AllowNetworkFS bool

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"maps"
 
 	sqlite3 "modernc.org/sqlite/lib"
@@ -22,7 +21,7 @@ const (
 
 // Read returns the rows with a number from the given one on.
 func (f *File) Read(ctx context.Context, from int64) (b intake.Batch, err error) {
-	err = f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, _ look) (err error) {
+	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
 		b, err = f.read(ctx, tx, from)
 		return err
 	})
@@ -31,132 +30,59 @@ func (f *File) Read(ctx context.Context, from int64) (b intake.Batch, err error)
 
 // Follow is Read, and notes the state of the files for Changed and Wait.
 func (f *File) Follow(ctx context.Context, from int64) (b intake.Batch, err error) {
-	f.subscribe()
-	f.seen = f.handles.look() // for a read that fails early
-	f.before = f.seen
-	err = f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, began look) (err error) {
-		f.seen, f.before = began, f.opened
+	err = f.follow(ctx, f.judged(func(ctx context.Context, tx *sql.Tx) (err error) {
 		b, err = f.read(ctx, tx, from)
 		return err
-	})
-	f.noticed = f.used
+	}))
 	return b, err
 }
 
 // Find returns the row with each number, nil where there is none.
 func (f *File) Find(ctx context.Context, numbers []int64) (found []*intake.Row, err error) {
-	err = f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, _ look) (err error) {
+	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
 		found, err = f.find(ctx, tx, numbers)
 		return err
 	})
 	return found, err
 }
 
-// readTries is how often a read is tried at once when the file changes during it.
-const readTries = 3
-
-// snapshot runs do in one read transaction on committed data. It passes the state of the files
-// before the transaction.
-func (f *File) snapshot(ctx context.Context, do func(context.Context, *sql.Tx, look) error) (err error) {
-	ctx = context.WithoutCancel(ctx) // the read is short, and each statement that can be cancelled costs goroutines
-	for range readTries {
-		if err = f.locate(); err != nil {
-			return errors.Join(err, f.detach())
-		}
-		if err = f.trySnapshot(ctx, do); err == nil {
-			return nil
-		}
-		err = errors.Join(f.explain(err), f.detach()) // the connection's cache may hold uncommitted pages
-		if !errors.Is(err, errChanged) {
-			break
-		}
-	}
-	return err
+// inOutbox runs do in one read transaction, in which the outbox table is usable.
+func (f *File) inOutbox(ctx context.Context, do func(context.Context, *sql.Tx) error) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.snapshot(ctx, f.judged(do))
 }
 
-// trySnapshot is one try of snapshot. SQLite's locks keep out only programs that use the same
-// locks, so it checks before and after the read that no other kind of program was writing.
-func (f *File) trySnapshot(ctx context.Context, do func(context.Context, *sql.Tx, look) error) (err error) {
-	h := &f.handles
-	if err := h.foreign(); err != nil {
-		return err
-	}
-	if f.db != nil && f.mode == atRest && h.look() != f.opened {
-		if err := f.shut(); err != nil {
+// judged returns a read that checks the outbox table, and then runs do.
+func (f *File) judged(do func(context.Context, *sql.Tx) error) reading {
+	return func(ctx context.Context, tx *sql.Tx, at moment) error {
+		if err := f.judgeAt(ctx, tx, at.schema); err != nil {
 			return err
 		}
+		return do(ctx, tx)
 	}
-	began, mode := h.look(), f.readMode() // a change between the two is seen after the read
-	defer func() {
-		// A torn read may fail in any way, or not at all.
-		if foreign := h.foreign(); foreign != nil {
-			err = foreign
-		} else if !isBusy(err) && f.mayBeTorn(began) {
-			err = errChanged
-		}
-	}()
-	if err := f.connect(ctx, mode); err != nil {
-		return err
-	}
-	tx, err := f.conn.BeginTx(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, tx.Rollback()) }()
-	if err := f.judge(ctx, tx); err != nil {
-		return err
-	}
-	return do(ctx, tx, began)
-}
-
-// mayBeTorn reports whether the files have changed during a read in a way that the connection's
-// locks do not cover.
-func (f *File) mayBeTorn(began look) bool {
-	now := f.handles.look()
-	if f.mode == atRest {
-		return now.stamp != began.stamp || now.stamp != f.opened.stamp || now.walSize > 0
-	}
-	if f.isWAL { // the connection learns of commits through -shm only, so it must not outlive any other change
-		began = f.opened
-	}
-	return (now.stamp != began.stamp || now.counter != began.counter) && !f.handles.proven()
 }
 
 // judge takes the read lock, and checks the table again if the schema has changed.
 func (f *File) judge(ctx context.Context, q store.Querier) error {
-	var version int64
-	if err := q.QueryRowContext(ctx, `PRAGMA schema_version`).Scan(&version); err != nil {
+	version, err := f.lock(ctx, q)
+	if err != nil {
 		return err
 	}
-	f.isWAL = f.handles.isWAL()
-	f.handles.indexed = f.isWAL && f.mode != atRest
+	return f.judgeAt(ctx, q, version)
+}
+
+func (f *File) judgeAt(ctx context.Context, q store.Querier, version int64) error {
 	if f.table != nil && version == f.schema {
 		return nil
 	}
 	t, err := judge(ctx, q, f.opts)
-	if err == nil {
+	if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional {
+		return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
+	} else if err == nil {
 		f.table, f.schema = t, version
 	}
 	return err
-}
-
-// explain says in the operator's terms why a read has failed.
-func (f *File) explain(err error) error {
-	var unsafe unsafeError
-	switch code := store.Code(err); {
-	case errors.As(err, &unsafe):
-	case code == sqlite3.SQLITE_READONLY_ROLLBACK:
-		unsafe = errJournal
-	case isBusy(err):
-		unsafe = errLocked
-	case code&0xff == sqlite3.SQLITE_NOTADB:
-		return fmt.Errorf("%w, or an encrypted one: %s", ErrNoDatabase, f.opts.Path)
-	case errors.Is(err, intake.ErrAbsent), errors.Is(err, ErrTable), errors.Is(err, ErrHoldsLog):
-		return err
-	default:
-		return fmt.Errorf("read %s: %w", f.opts.Path, err)
-	}
-	return fmt.Errorf("%s %w: %w", f.opts.Path, intake.ErrBusy, unsafe)
 }
 
 func (f *File) read(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
@@ -228,17 +154,4 @@ func sizeOf(r *intake.Row) int {
 		size += len(name) + len(value)
 	}
 	return size
-}
-
-func isBusy(err error) bool {
-	code := store.Code(err) & 0xff
-	return code == sqlite3.SQLITE_BUSY || code == sqlite3.SQLITE_PROTOCOL
-}
-
-// unlessBusy ignores the error that the file was in use.
-func unlessBusy(err error) error {
-	if isBusy(err) {
-		return nil
-	}
-	return err
 }

@@ -45,7 +45,9 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	if _, err := f.Find(ctx, nil); err != nil { // the file and its table are still there
 		return 0, 0, err
 	}
-	f.Changed() // collects proof
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.changed() // collects proof
 	switch {
 	case f.opts.Trim:
 	case !CanRemove(f.isWAL):

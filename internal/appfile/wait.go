@@ -2,9 +2,11 @@ package appfile
 
 import (
 	"context"
+	"database/sql"
 	"time"
 
 	"outlog/internal/platform"
+	"outlog/internal/retry"
 )
 
 // quiet is how long the connection stays open without being used.
@@ -21,78 +23,148 @@ const (
 	lookBlind = 20 * time.Millisecond // where the system gives no notices
 )
 
+// follower tells one reader of a file whether there was a commit since it last followed.
+type follower struct {
+	file    *File
+	notices *notices // nil before the first follow, and
+	blind   bool     // while the system gives none
+
+	// The state of the files before the last follow, and before the connection for it was
+	// opened. While they match either, there was no commit.
+	seen, before look
+	noticed      time.Time // when there was last a reason to expect a commit
+}
+
+// follow runs a read, and notes the state of the files for Changed and Wait.
+func (w *follower) follow(ctx context.Context, do reading) error {
+	f := w.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	w.subscribe()
+	w.seen = f.handles.look() // for a read that fails early
+	w.before = w.seen
+	err := f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, at moment) error {
+		w.seen, w.before = at.look, f.opened
+		return do(ctx, tx, at)
+	})
+	w.noticed = f.used
+	return err
+}
+
 // subscribe renews the notifications if the path leads to another folder than before. Without
 // them the file is polled more often.
-func (f *File) subscribe() {
-	if f.notices.current(f.handles.path) && f.handles.file != nil {
+func (w *follower) subscribe() {
+	f := w.file
+	if w.notices.current(f.handles.path) && f.handles.file != nil {
 		return
 	}
 	path := platform.Resolve(f.opts.Path)
-	if f.notices.current(path) {
+	if w.notices.current(path) {
 		return
 	}
-	f.notices.close()
+	w.notices.close()
 	var err error
-	if f.notices, err = watch(path); err != nil && !f.blind {
+	if w.notices, err = watch(path); err != nil && !w.blind {
 		f.opts.Logger.Info("the system does not report changes to the application's file; it is checked every 20 ms", "error", err)
 	}
-	f.blind = err != nil
+	w.blind = err != nil
 }
 
 // Changed reports whether the files have changed since the last Follow.
-func (f *File) Changed() bool {
-	l := f.handles.look()
-	if f.notices != nil {
-		if s := f.notices.closed.Load(); s != nil && *s == l.stamp {
-			f.handles.proof.stamp = *s
+func (w *follower) Changed() bool {
+	w.file.mu.Lock()
+	defer w.file.mu.Unlock()
+	return w.changed()
+}
+
+func (w *follower) changed() bool {
+	h := &w.file.handles
+	l := h.look().commits()
+	if w.notices != nil {
+		if s := w.notices.closed.Load(); s != nil && *s == l.stamp {
+			h.proof.stamp = *s
 		}
 	}
-	return l != f.seen && l != f.before
+	return l != w.seen.commits() && l != w.before.commits()
 }
 
 // Wait returns when the file has changed since the last Follow, or ctx ends. It closes the
 // connection once that has not been used for a while.
-func (f *File) Wait(ctx context.Context) {
+func (w *follower) Wait(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		var written <-chan struct{}
-		if f.notices != nil {
-			written = f.notices.written
+		if w.notices != nil {
+			written = w.notices.written
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-written:
-			f.noticed = time.Now()
+			w.noticed = time.Now()
 		case <-timer.C:
 		}
-		if f.Changed() {
+		if w.Changed() {
 			return
 		}
-		if f.db != nil && time.Since(f.used) >= quiet {
-			// This changes the files too, but into a state that Changed knows, unless
-			// another program has committed meanwhile.
-			if err := f.detach(); err != nil {
-				f.opts.Logger.Warn("the application's file was not closed cleanly", "error", err)
-			}
-		}
-		if f.db == nil {
-			f.subscribe()
-		}
-		timer.Reset(f.pause())
+		timer.Reset(w.pause(w.closeUnused()))
 	}
 }
 
+// Rest returns after d, or when ctx ends. Like Wait, it closes the connection meanwhile.
+func (w *follower) Rest(ctx context.Context, d time.Duration) {
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		pause := time.Until(end)
+		if w.closeUnused() {
+			pause = min(pause, quiet)
+		}
+		if !retry.Pause(ctx, pause) {
+			return
+		}
+	}
+}
+
+// closeUnused closes the connection if it has not been used for a while, and reports whether it
+// is still open.
+func (w *follower) closeUnused() (open bool) {
+	f := w.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.db != nil && time.Since(f.used) >= quiet {
+		// This changes the files too, but into a state that Changed knows, unless
+		// another program has committed meanwhile.
+		if err := f.detach(); err != nil {
+			f.opts.Logger.Warn("the application's file was not closed cleanly", "error", err)
+		}
+	}
+	if f.db == nil {
+		w.subscribe()
+	}
+	return f.db != nil
+}
+
 // pause returns the time until the next poll.
-func (f *File) pause() time.Duration {
-	switch since := time.Since(f.noticed); {
+func (w *follower) pause(connected bool) time.Duration {
+	switch since := time.Since(w.noticed); {
 	case since < soon:
 		return lookSoon
-	case since < later || f.db != nil:
+	case since < later || connected:
 		return lookLater
-	case f.blind:
+	case w.blind:
 		return lookBlind
 	}
 	return lookIdle
+}
+
+// Close releases the file. It may be read again afterwards.
+func (w *follower) Close() error {
+	f := w.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	err := f.detach()
+	f.handles.release()
+	w.notices.close()
+	w.notices = nil
+	return err
 }

@@ -32,7 +32,7 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 
 // commands is the grammar of the command line, in the order of --help.
 type commands struct {
-	Init       initCmd       `cmd:"" group:"Start here:" help:"Print the migration that creates the outbox table in your application's database."`
+	Init       initCmd       `cmd:"" group:"Start here:" help:"Print the migration that creates the outbox table in your application's database, or the settings to capture its tables."`
 	Run        runCmd        `cmd:"" group:"Start here:" help:"Deliver events from your application's SQLite file to webhooks, commands and workers."`
 	Check      checkCmd      `cmd:"" group:"Start here:" help:"Validate outlog.yaml and show where each target starts."`
 	Status     statusCmd     `cmd:"" group:"Start here:" help:"Show whether events are being delivered, and what is wrong if not."`
@@ -44,6 +44,7 @@ type commands struct {
 	Dead       deadCmd       `cmd:"" group:"Fix deliveries:" help:"List, show, redrive and discard dead letters."`
 	Consumers  consumersCmd  `cmd:"" group:"Fix deliveries:" help:"List, pause, resume, reset and remove targets and other consumers."`
 	Intake     intakeCmd     `cmd:"" group:"Fix deliveries:" help:"List, redrive and discard invalid rows of the outbox table."`
+	Capture    captureCmd    `cmd:"" group:"Fix deliveries:" help:"List captured tables, accept their deletions, and resend their rows."`
 	Events     eventsCmd     `cmd:"" group:"Inspect:" help:"List the events in the log."`
 	History    historyCmd    `cmd:"" group:"Inspect:" help:"Show what operators and processes did: starts, stops, crashes, pauses and redrives."`
 	Verify     verifyCmd     `cmd:"" group:"Inspect:" help:"Check that the log, the stream and the consumers are consistent."`

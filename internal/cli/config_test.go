@@ -75,7 +75,7 @@ func TestUnits(t *testing.T) {
 	require.Equal(t, "720h0m0s", got["retention"].Value)
 	require.Equal(t, "36h0m0s", got["history-age"].Value)
 	require.Equal(t, "1.5s", got["drain-timeout"].Value)
-	require.EqualValues(t, 20<<30, got["max-disk"].Value)
+	require.EqualValues(t, int64(20<<30), got["max-disk"].Value)
 	require.EqualValues(t, 500_000_000, got["retention-bytes"].Value)
 	atWork(t, nil)
 	for line, hint := range map[string]string{

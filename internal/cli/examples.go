@@ -9,7 +9,11 @@ import (
 // examples are shown by a command's --help: one for each question that it answers.
 var examples = map[string][]string{
 	"serve":            {"outlog serve --dir /var/lib/orders --retention 30d --max-disk 20GiB"},
-	"init":             {"outlog init app.db", "outlog init app.db --for django"},
+	"init":             {"outlog init app.db", "outlog init app.db --for django", "outlog init app.db --capture"},
+	"capture list":     {"outlog capture list"},
+	"capture accept":   {"outlog capture accept tasks --reason cleanup"},
+	"capture resend":   {"outlog capture resend tasks"},
+	"capture remove":   {"outlog capture remove tasks"},
 	"sites list":       {"outlog sites --dir hq", "outlog sites --dir hq --json"},
 	"sites show":       {"outlog sites show shop-042 --dir hq"},
 	"sites add":        {"outlog sites add shop-042 --url wss://hq.example:8443 --dir hq", "outlog sites add shop-042 --replace --dir hq"},

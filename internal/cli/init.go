@@ -12,12 +12,27 @@ import (
 
 // initCmd prints how an application makes its outbox table.
 type initCmd struct {
-	DB  string `arg:"" optional:"" name:"db" predictor:"file" help:"SQLite file of the application, to see whether it needs one."`
-	For string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"The application's migration tool: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
+	DB      string `arg:"" optional:"" name:"db" predictor:"file" help:"SQLite file of the application, to see whether it needs one."`
+	For     string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"The application's migration tool: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
+	Capture bool   `help:"Print an outlog.yaml that captures the file's tables instead, for an application that you cannot change."`
+}
+
+// Validate refuses flags that contradict each other.
+func (c *initCmd) Validate() error {
+	switch {
+	case c.Capture && c.DB == "":
+		return errors.New("--capture needs the application's file, as in `outlog init app.db --capture`")
+	case c.Capture && c.For != "sql":
+		return errors.New("--capture needs no migration; remove --for")
+	}
+	return nil
 }
 
 // Run only prints: the application creates the table, with its own tool.
 func (c *initCmd) Run(ctx context.Context, out output) error {
+	if c.Capture {
+		return printCaptureSettings(ctx, c.DB, out.Out)
+	}
 	var advice string
 	if c.DB != "" {
 		ready, err := hasOutbox(ctx, c.DB)

@@ -65,6 +65,12 @@ func printReport(w io.Writer, r runner.Report) error {
 			fmt.Fprintf(t, "\t\t%s\n", printable(advice))
 		}
 	}
+	for _, table := range r.Capture {
+		fmt.Fprintf(t, "capture\t%s\t%s\n", printable(table.Table), printable(table.State))
+		for _, advice := range table.Advice {
+			fmt.Fprintf(t, "\t\t%s\n", printable(advice))
+		}
+	}
 	for _, target := range r.Targets {
 		types := "all types"
 		if len(target.Types) > 0 {

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"outlog/internal/health"
 	runner "outlog/internal/run"
@@ -16,6 +17,11 @@ func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err er
 		return false, err
 	}
 	fmt.Fprintf(out.Out, "Rows: %d imported, %d invalid.\n", s.Imported, s.Invalid)
+	if len(s.Tables) > 0 {
+		if err := printCaptured(out.Out, s.Tables, true, time.Now()); err != nil {
+			return false, err
+		}
+	}
 	table := terminal.NewTable(out.Out)
 	if len(s.Targets) > 0 {
 		fmt.Fprintln(table, "TARGET\tDELIVERED\tFAILING\tDEAD\tWAITING\tNOTE")

@@ -30,7 +30,16 @@ func (d *statusDocument) print(w io.Writer) error {
 	}
 	d.printDisk(t)
 	fmt.Fprintln(t)
-	return errors.Join(t.Flush(), progress(w), d.printReasons(w))
+	return errors.Join(t.Flush(), d.printCaptured(w), progress(w), d.printReasons(w))
+}
+
+func (d *statusDocument) printCaptured(w io.Writer) error {
+	if len(d.Capture) == 0 {
+		return nil
+	}
+	err := printCaptured(w, d.Capture, d.Owner != nil, d.at)
+	fmt.Fprintln(w)
+	return err
 }
 
 func (d *statusDocument) printNode(t io.Writer) {

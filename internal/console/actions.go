@@ -14,6 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/capture"
 	"outlog/internal/parked"
 	"outlog/internal/web"
 	"outlog/outbox"
@@ -24,11 +25,11 @@ import (
 // would do. The buttons of harmless actions set confirm at once.
 type action struct {
 	Do       string // a key of buttons
-	Consumer string
+	Consumer string // or a captured table
 	Event    string // this event
 	Group    string // or all with this fingerprint; neither: all of the consumer
 	State    string // "dead" or "failing"; "": the action's default
-	To       string // reset: beginning, now or a position
+	To       string // reset: beginning, now or a position; accept: the number of deletions
 	Since    string // replay
 	Payload  string // correct
 	Reason   string
@@ -43,7 +44,7 @@ type action struct {
 
 // buttons maps each action to the label of the button that confirms it.
 var buttons = map[string]string{"redrive": "Retry now", "correct": "Retry with this payload", "discard": "Give up", "pause": "Pause", "resume": "Resume",
-	"reset": "Reset", "resend": "Resend", "replay": "Replay", "test": "Send test"}
+	"reset": "Reset", "resend": "Resend", "replay": "Replay", "test": "Send test", "accept": "Accept deletions", "snapshot": "Send snapshot"}
 
 // Button returns the label of the action's button.
 func (a action) Button() string { return buttons[a.Do] }
@@ -54,7 +55,7 @@ func (a action) NeedsReason() bool { return a.Do == "discard" }
 // Page returns the address of the page that the action came from, ready for another parameter.
 func (a action) Page() string {
 	switch {
-	case a.Back == "overview":
+	case a.Back == "overview" || a.isAboutTable():
 		return "?"
 	case a.Consumer == parked.InvalidRows:
 		return "rows?"
@@ -120,6 +121,9 @@ func (a action) check(ctx context.Context, db *store.DB) error {
 	switch {
 	case a.Button() == "":
 		return web.Refuse("do", "is not a known action")
+	case a.isAboutTable():
+		_, err := capture.Find(ctx, db.Reader(), a.Consumer)
+		return err
 	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows):
 		return nil
 	}
@@ -183,6 +187,8 @@ func (a action) run(ctx context.Context, db *store.DB) (result, error) {
 		return done("Resumed %s.", a.Consumer), err
 	case "test":
 		return a.sendTest(ctx)
+	case "accept", "snapshot":
+		return a.runOnTable(ctx, db)
 	}
 	return a.reset(ctx, db)
 }

@@ -49,6 +49,8 @@ func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
 	switch a.Do {
 	case "redrive", "discard":
 		return a.askAboutFailed(ctx, db)
+	case "accept", "snapshot":
+		return a.askAboutTable(ctx, db)
 	case "correct":
 		a.Question, a.Means = "Correct the payload?", "Only "+a.Consumer+" gets this payload. The stored event does not change."
 		if a.Payload == "" {

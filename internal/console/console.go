@@ -1,7 +1,7 @@
 // Package console serves the web pages on which an operator inspects a running node
 // and repairs what is stuck.
 //
-//	/                  health, each target or consumer, the latest events
+//	/                  health, each target or consumer, captured tables, the latest events
 //	/find              events by id, aggregate, type, time and text
 //	/event/{id}        one event, with each attempt to deliver it
 //	/target/{name}     one target with its errors and deliveries; also /consumer/{name}
@@ -33,6 +33,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/capture"
 	"outlog/internal/headquarters"
 	"outlog/internal/parked"
 	"outlog/internal/web"
@@ -166,7 +167,7 @@ func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	status := http.StatusServiceUnavailable
 	var input *web.InputError
 	switch {
-	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown):
+	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, capture.ErrUnknown):
 		status = http.StatusNotFound
 	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, admin.ErrResend):
 		status = http.StatusBadRequest

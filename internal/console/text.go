@@ -30,6 +30,7 @@ var functions = template.FuncMap{
 	"took":        took,
 	"tookMs":      func(ms float64) string { return took(time.Duration(ms * float64(time.Millisecond))) },
 	"number":      number,
+	"tableMood":   tableMood,
 	"atLeast":     health.Number,
 	"count":       func(n any, one, many string) string { return count(reflect.ValueOf(n).Int(), one, many) },
 	"percent":     func(v float64) string { return strconv.FormatFloat(v, 'f', 2, 64) + "%" },

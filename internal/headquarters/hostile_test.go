@@ -76,7 +76,7 @@ func TestQuestionsOutOfOrder(t *testing.T) {
 func FuzzEvent(f *testing.F) {
 	f.Add("00000000000000000000000001", "order", "42", "Sold", "{}", "application/json", []byte("{}"), int64(1), int64(0), 1)
 	f.Add("", "", "", "", "", "", []byte(nil), int64(-1), int64(math.MinInt64), -1)
-	f.Add("7ZZZZZZZZZZZZZZZZZZZZZZZZZ", "a\x00b", "\xff", strings.Repeat("x", 300), `{"site":"shop-2","not_before":"soon","occurred_at":"x"}`, "text/plain", []byte{0xff}, int64(math.MaxInt64), int64(math.MaxInt64), 1<<40)
+	f.Add("7ZZZZZZZZZZZZZZZZZZZZZZZZZ", "a\x00b", "\xff", strings.Repeat("x", 300), `{"site":"shop-2","not_before":"soon","occurred_at":"x"}`, "text/plain", []byte{0xff}, int64(math.MaxInt64), int64(math.MaxInt64), math.MaxInt)
 	f.Add("00000000000000000000000002", "order", strings.Repeat("9", 1000), "Sold", `{"a":1}`, "application/json", []byte("{"), int64(2), int64(1)<<61, 0)
 	ask, _ := asked(f)
 	seq := uint64(0)

@@ -74,7 +74,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	default:
 		return unread
 	}
-	if !write {
+	if registered := in.record.id != 0 && in.record.id == s.id; !write || unread != nil && registered {
 		return unread
 	}
 	logFile := platform.FileID(in.db.Path())

@@ -38,6 +38,8 @@ type Options struct {
 	Room int64
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
+	// Optional says that the source need not exist, unless the log has read it before.
+	Optional bool
 	// Logger receives the intake's messages. nil: none.
 	Logger *slog.Logger
 }
@@ -114,6 +116,7 @@ const (
 	busyPatience   = 5 * time.Second // until a busy source is reported
 	retryEvery     = 250 * time.Millisecond
 	retryUnchanged = 10 * time.Second // while an absent or unreadable source does not change
+	retryUnused    = 2 * time.Second  // at least, until an optional source is checked again
 )
 
 // Run imports the source's rows until ctx ends, then returns nil. Trouble with the
@@ -135,6 +138,11 @@ func (in *Intake) Run(ctx context.Context) error {
 		case err == nil && in.behind && in.targetsCatchUp(ctx):
 			retry.Pause(ctx, 2*time.Since(began))
 		case err == nil:
+		case in.unused(err):
+			in.source.Rest(ctx, retryUnused)
+			if errors.Is(err, ErrAbsent) {
+				in.wait(ctx, -1)
+			}
 		case !reported:
 			in.wait(ctx, busyEvery)
 			retry.Pause(ctx, time.Millisecond)
@@ -153,7 +161,9 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 	through := int64(-1) // the source's last row at the first read
 	for ctx.Err() == nil {
 		_, err := in.step(ctx)
-		if reported := in.tell(ctx, err); err != nil && reported {
+		if reported := in.tell(ctx, err); in.unused(err) && errors.Is(err, ErrAbsent) {
+			return nil
+		} else if err != nil && reported {
 			return err
 		} else if err != nil {
 			retry.Pause(ctx, busyEvery)
@@ -168,6 +178,12 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 		}
 	}
 	return ctx.Err()
+}
+
+// unused reports whether a step has failed only because an optional source is missing or busy.
+func (in *Intake) unused(err error) bool {
+	neverRead := in.record.id == 0 || in.record.awaitedAt != 0
+	return in.opts.Optional && neverRead && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
 }
 
 // farBehind is how many events a target must have waiting before the import slows down for it.

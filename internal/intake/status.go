@@ -15,6 +15,7 @@ const (
 	Starting  State = "starting"  // has not read the source yet
 	Following State = "following" // imports rows as they appear
 	Waiting   State = "waiting"   // the source is not there
+	Unused    State = "unused"    // an optional source is not there
 	Failing   State = "failing"   // the source cannot be read, or the log not written
 )
 
@@ -119,7 +120,9 @@ func (in *Intake) tell(ctx context.Context, err error) (reported bool) {
 		return false
 	}
 	state, reason := Following, ""
-	if err != nil {
+	if in.unused(err) {
+		state, err = Unused, nil
+	} else if err != nil {
 		state, reason = Failing, err.Error()
 		if errors.Is(err, ErrAbsent) {
 			state = Waiting

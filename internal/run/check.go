@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"outlog/consumer"
+	"outlog/internal/capture"
 	"outlog/internal/deliver"
 	"outlog/node"
 	"outlog/store"
@@ -20,6 +21,8 @@ type Report struct {
 	Dir     string         `json:"dir"`
 	Sources []SourceReport `json:"sources"`
 	Targets []TargetReport `json:"targets"`
+	// Capture lists the captured tables.
+	Capture []CaptureReport `json:"capture,omitempty"`
 	// TakenOut lists the targets that have a cursor in the log but are no longer in the file.
 	TakenOut []string `json:"taken_out"`
 	// Warnings are about settings that are valid, but probably not what was meant.
@@ -52,8 +55,12 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		return r, err
 	}
 	places := map[string]int64{}
+	var known []capture.Table
 	if db != nil {
 		defer db.Close()
+		if known, err = capture.List(ctx, db.Reader()); err != nil {
+			return r, err
+		}
 		if places, err = readPlaces(ctx, db); err != nil {
 			return r, err
 		}
@@ -62,6 +69,13 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 			return r, err
 		}
 		r.Warnings = slices.Concat(r.Warnings, unmatched)
+	}
+	for _, path := range c.Databases {
+		tables, err := c.checkCaptured(ctx, path, known)
+		if err != nil {
+			return r, err
+		}
+		r.Capture, r.OK = append(r.Capture, tables...), r.OK && !slices.ContainsFunc(tables, func(t CaptureReport) bool { return !t.OK })
 	}
 	for _, t := range c.Targets {
 		report, err := reportTarget(ctx, t, db, places)

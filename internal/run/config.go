@@ -52,6 +52,7 @@ func Load(in settings.Input) (*Config, error) {
 		run  func() error
 	}{
 		{[]string{"database", "dir"}, c.findDir},
+		{[]string{"database", "capture"}, c.checkCapture},
 		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
 		{[]string{"notify"}, c.checkNotify},
 		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},

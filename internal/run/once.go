@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/capture"
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/retry"
@@ -14,9 +15,11 @@ import (
 
 // Summary is the result of Runner.Once.
 type Summary struct {
-	Imported int64 // rows that became events
-	Invalid  int64 // rows that cannot be events, also from earlier runs
-	Targets  []TargetSummary
+	Imported   int64 // rows that became events
+	Invalid    int64 // rows that cannot be events, also from earlier runs
+	Uncaptured bool  // one of the Tables could not be scanned
+	Tables     []capture.Table
+	Targets    []TargetSummary
 }
 
 // TargetSummary is the state of one target after Runner.Once.
@@ -31,15 +34,15 @@ type TargetSummary struct {
 	LastError              string // the first line of this run's last failure, if the last attempt failed
 }
 
-// OK reports whether no row is invalid, and no delivery is failing or dead. A target that its
-// receiver has stopped with 410 counts as failing. Pull targets do not count.
+// OK reports whether no row is invalid, every captured table was scanned, and no delivery is failing
+// or dead. A target that its receiver has stopped with 410 counts as failing. Pull targets do not count.
 func (s Summary) OK() bool {
 	for _, t := range s.Targets {
 		if !t.Pulled && (t.Failing > 0 || t.Dead > 0 || t.Paused == health.GoneReason) {
 			return false
 		}
 	}
-	return s.Invalid == 0
+	return s.Invalid == 0 && !s.Uncaptured
 }
 
 // mayRunOnce refuses settings that need a lasting process.
@@ -79,6 +82,13 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	if err := r.drainSources(ctx); err != nil {
 		return s, err
 	}
+	uncaptured := false // such a table does not hold back the events of the others
+	for _, c := range r.captures {
+		complete, err := c.Drain(ctx)
+		if uncaptured = uncaptured || !complete; err != nil {
+			return s, err
+		}
+	}
 	head, err := r.Head(ctx)
 	if err != nil {
 		return s, err
@@ -93,6 +103,7 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	if s, err = r.summarize(ctx); err != nil {
 		return s, err
 	}
+	s.Uncaptured = uncaptured
 	return s, r.drainSources(ctx) // this deletes the rows of delivered events
 }
 
@@ -140,6 +151,9 @@ func (r *Runner) summarize(ctx context.Context) (s Summary, err error) {
 	}
 	for _, count := range held {
 		s.Invalid += count.Dead
+	}
+	if s.Tables, err = capture.List(ctx, r.node.Store().Reader()); err != nil {
+		return s, err
 	}
 	for _, in := range r.intakes {
 		s.Imported += in.Status().Taken

@@ -14,6 +14,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/internal/appfile"
+	"outlog/internal/capture"
 	"outlog/internal/deliver"
 	"outlog/internal/intake"
 	"outlog/internal/platform"
@@ -42,12 +43,13 @@ type Options struct {
 	Reloads <-chan os.Signal
 }
 
-// Runner is a node with its intakes and targets.
+// Runner is a node with its sources and targets.
 type Runner struct {
 	o        Options
 	log      *slog.Logger
 	node     *node.Node
 	intakes  []*intake.Intake
+	captures []*capture.Capture
 	restored bool // the log is a backup that this start has opened first
 
 	targets *deliver.Set
@@ -106,6 +108,7 @@ func (r *Runner) open(ctx context.Context) error {
 		return err
 	}
 	r.node.AddReasons(r.redacted(r.sourceReasons))
+	r.node.AddReasons(r.redacted(r.captureReasons))
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.typeReasons)
 	if err := r.openTargets(ctx); err != nil {

@@ -36,7 +36,7 @@ func dataDirOf(databases []string) (string, error) {
 
 // source returns the reader of an application's file.
 func (c *Config) source(path string, log *slog.Logger) (*appfile.File, error) {
-	return appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, AllowNetworkFS: c.AllowNetworkFS, Logger: log})
+	return appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, Optional: c.outboxOptional(path), AllowNetworkFS: c.AllowNetworkFS, Logger: log})
 }
 
 // folderExists returns an error if the folder of an application's file is missing. The
@@ -65,6 +65,15 @@ func (c *Config) mayStart(ctx context.Context) error {
 		if err != nil && !errors.Is(err, intake.ErrAbsent) && !errors.Is(err, intake.ErrBusy) {
 			return err
 		}
+		if first {
+			file, err := c.source(path, nil)
+			if err == nil {
+				err = mayCapture(ctx, file, c.captured(path), nil)
+			}
+			if err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }
@@ -73,19 +82,21 @@ func (c *Config) mayStart(ctx context.Context) error {
 // every other log has a write-ahead log.
 func (c *Config) isBackup() bool { return journal(node.DatabasePath(c.Dir)) == rollback }
 
-// openSources creates an intake for each application file.
+// openSources creates an intake for each application file, and a capture where there are captured tables.
 func (r *Runner) openSources(ctx context.Context) error {
 	c, log := r.config, r.o.Logger.With("component", "intake")
 	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Logger: log}
 	for _, path := range c.Databases {
 		o.Files = append(o.Files, platform.Absolute(path))
 	}
+	var files []*appfile.File
 	for _, path := range c.Databases {
 		source, err := c.source(path, log)
 		if err != nil {
 			return err
 		}
 		o.Room = c.MaxDisk / 2 / int64(len(c.Databases)) // the other half stays free for events
+		o.Optional = c.outboxOptional(path)
 		in, err := intake.New(r.node.Store(), r.node.Log(), source, o)
 		if err != nil {
 			return err
@@ -93,16 +104,16 @@ func (r *Runner) openSources(ctx context.Context) error {
 		if err := in.Check(ctx); err != nil {
 			return err
 		}
-		r.intakes = append(r.intakes, in)
+		r.intakes, files = append(r.intakes, in), append(files, source)
 		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
 			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
 				"advice", "before you run outlog as that user: `chown -R "+health.Word(owner)+" "+health.Word(c.Dir)+"`")
 		}
 	}
-	return nil
+	return r.openCaptures(ctx, files)
 }
 
-// beginSources decides where each intake starts. The targets must be registered. Every row
+// beginSources decides where each source starts. The targets must be registered. Every row
 // that is committed after it returns is delivered.
 func (r *Runner) beginSources(ctx context.Context) error {
 	for _, in := range r.intakes {
@@ -113,14 +124,20 @@ func (r *Runner) beginSources(ctx context.Context) error {
 			return err
 		}
 	}
+	for _, c := range r.captures {
+		c.Begin(ctx)
+	}
 	return nil
 }
 
-// runSources imports rows until ctx ends.
+// runSources imports rows and scans tables until ctx ends.
 func (r *Runner) runSources(ctx context.Context) {
 	var running sync.WaitGroup
 	for _, in := range r.intakes {
 		running.Go(func() { _ = in.Run(ctx) }) // it reports errors only through its status
+	}
+	for _, c := range r.captures {
+		running.Go(func() { _ = c.Run(ctx) })
 	}
 	running.Wait()
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"strings"
 
 	"outlog/internal/appfile"
 	"outlog/internal/health"
@@ -33,6 +34,7 @@ func (c *Config) firstRows(ctx context.Context, path string) (intake.Batch, erro
 func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bool) {
 	s := SourceReport{Path: path}
 	var batch intake.Batch
+	var unused bool // there is no outbox table, and none is needed
 	err := folderExists(path)
 	if err == nil {
 		batch, err = c.firstRows(ctx, path)
@@ -44,6 +46,8 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 	switch {
 	case errors.Is(err, appfile.ErrOwned):
 		s.State = "is being read by a running outlog"
+	case errors.Is(err, intake.ErrAbsent) && c.outboxOptional(path) && isThere(path):
+		s.State, unused = "only its captured tables are read, because "+withoutAdvice(err), true
 	case errors.Is(err, intake.ErrAbsent):
 		s.State = err.Error() + "; outlog waits for it"
 		return s, true
@@ -53,6 +57,7 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 	}
 	mode := journal(path)
 	switch {
+	case unused, errors.Is(err, appfile.ErrOwned) && c.outboxOptional(path):
 	case c.RemoveRows != nil && !*c.RemoveRows:
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because remove_rows is false")
 	case c.RemoveRows == nil && batch.Shared != "":
@@ -64,6 +69,12 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd '.timeout 5000' "+health.Word(path)+" 'PRAGMA journal_mode=wal'` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
+}
+
+// withoutAdvice returns the part of an error that says what is wrong.
+func withoutAdvice(err error) string {
+	text, _, _ := strings.Cut(err.Error(), "; ")
+	return text
 }
 
 // Values of the file format's version in the header of an SQLite file.

@@ -88,11 +88,11 @@ func (c *Config) unknownKey(path string, p pair, valid []string) error {
 	inTarget := strings.HasPrefix(path, deliverKey+".")
 	if dotted && slices.Contains(valid, section) {
 		text += fmt.Sprintf("; write %s: on a line of its own, and indent %s below it", section, below)
-	} else if path != p.key && slices.Contains(keysBelow(""), p.key) && (inTarget || nearest(p.key, valid) == "") {
+	} else if path != p.key && slices.Contains(keysBelow(""), p.key) && (inTarget || Nearest(p.key, valid) == "") {
 		text += "; " + p.key + " is a top-level key, so remove its indentation"
 	} else if path == p.key && slices.Contains(targetKeys(), p.key) {
 		text += "; it is a key of a target, so indent it below deliver and the target's name"
-	} else if near := nearest(p.key, valid); near != "" {
+	} else if near := Nearest(p.key, valid); near != "" {
 		text += "; did you mean " + near + "?"
 	} else {
 		if path == p.key && p.value.shape == mapping {
@@ -111,8 +111,8 @@ func (c *Config) notATarget(name string) error {
 	return c.errorf(targetKey(name, ""), "%v, such as webhook: URL", errNotMapping)
 }
 
-// nearest returns the word that was probably meant, or "".
-func nearest(typed string, words []string) (near string) {
+// Nearest returns the word that was probably meant, or "".
+func Nearest(typed string, words []string) (near string) {
 	if word := synonyms[typed]; slices.Contains(words, word) {
 		return word
 	}

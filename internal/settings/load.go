@@ -300,7 +300,7 @@ func suggestVariable(name string) string {
 			variables[strings.ReplaceAll(r.Flag, "-", "_")], variables[r.name()] = v, v
 		}
 	}
-	if near := nearest(strings.TrimPrefix(name, "OUTLOG_RUN_"), slices.Sorted(maps.Keys(variables))); near != "" {
+	if near := Nearest(strings.TrimPrefix(name, "OUTLOG_RUN_"), slices.Sorted(maps.Keys(variables))); near != "" {
 		return "did you mean " + variables[near] + "?"
 	}
 	return "`outlog run --help` lists the variables"

@@ -15,6 +15,7 @@ import (
 	"unicode"
 
 	"outlog/internal/appfile"
+	"outlog/internal/capture"
 	"outlog/internal/deliver"
 	"outlog/internal/units"
 )
@@ -50,6 +51,10 @@ func (d *reader) read(r *Row, key string, field any) error {
 	switch {
 	case r.Type == Headers || r.Type == Columns:
 		if parsed, err = d.mapping(r, key, g.value); Errors(err) != nil {
+			return err
+		}
+	case r.Type == Tables:
+		if parsed, err = d.tables(g.value); Errors(err) != nil {
 			return err
 		}
 	case r.Type == Command:
@@ -94,6 +99,8 @@ func store(field, parsed any) error {
 		*f = parsed.([]string)
 	case *map[string]string:
 		*f = parsed.(map[string]string)
+	case *[]capture.Spec:
+		*f = parsed.([]capture.Spec)
 	case *bool:
 		*f = parsed.(bool)
 	case **bool:

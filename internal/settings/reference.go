@@ -17,6 +17,10 @@ func Reference() string {
 	for _, r := range Rows(Run) {
 		writeRow(&b, r, code(r.Key), r.flagCell(), code(r.Variable(Run)))
 	}
+	b.WriteString("\n## Captured tables\n\nThese keys go below `capture.TABLE`; see [Capture](capture.md). Changing them requires a restart.\n\n| key | default | meaning |\n|---|---|---|\n")
+	for i := range captureTable {
+		writeRow(&b, &captureTable[i], code(captureTable[i].Key))
+	}
 	b.WriteString("\n## Targets\n\nThese keys go below `deliver.NAME`. A reload applies changes to them.\n\n| key | kind of target | default | meaning |\n|---|---|---|---|\n")
 	for i := range targetTable {
 		r := &targetTable[i]

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/capture"
 	"outlog/internal/deliver"
 )
 
@@ -39,6 +40,7 @@ const (
 	Command               // []string; a list, or one string that is split into words
 	Headers               // map[string]string
 	Columns               // map[string]string
+	Tables                // []capture.Spec
 )
 
 // Row describes one setting.
@@ -71,6 +73,8 @@ type Row struct {
 
 	// Field returns a pointer to the field that receives the value.
 	Field func(*Config) any
+	// Table replaces Field in the rows of a captured table.
+	Table func(*capture.Spec) any
 
 	// The rest is for settings of targets. A reload applies these, and no others.
 
@@ -158,12 +162,16 @@ func keysBelow(section string) (keys []string) {
 	return keys
 }
 
-// Keys returns every key of the file. The keys of a target are listed as deliver.NAME.key.
+// Keys returns every key of the file. The keys of a target are listed as deliver.NAME.key,
+// and those of a captured table as capture.TABLE.key.
 func Keys() (keys []string) {
 	for _, r := range Rows(Run) {
 		if r.Key != "" {
 			keys = append(keys, r.Key)
 		}
+	}
+	for _, key := range captureKeys() {
+		keys = append(keys, CaptureKey("TABLE", key))
 	}
 	for _, key := range targetKeys() {
 		keys = append(keys, deliverKey+".NAME."+key)

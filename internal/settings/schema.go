@@ -90,6 +90,13 @@ func (r *Row) schema() object {
 	case Columns:
 		constant := object{"type": "object", "required": []string{"value"}, "additionalProperties": false, "properties": object{"value": text}}
 		forms = []object{{"type": "object", "additionalProperties": object{"anyOf": []object{text, constant}}}}
+	case Tables:
+		table := section()
+		for i := range captureTable {
+			table["properties"].(object)[captureTable[i].Key] = captureTable[i].schema()
+		}
+		table["type"], table["required"] = "object", []string{"columns"}
+		forms = []object{{"type": "object", "additionalProperties": table}}
 	default:
 		forms = []object{text}
 	}

@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"outlog/internal/capture"
 	"outlog/internal/deliver"
 	"outlog/internal/web"
 	"outlog/node"
@@ -19,6 +20,7 @@ type Config struct {
 	Table      string
 	Columns    map[string]string // a constant is enclosed in single quotes
 	RemoveRows *bool             // nil if it is not set
+	Capture    []capture.Spec
 	From       string
 	Webhook    string // of --webhook; it is also in Targets
 	Targets    []deliver.Spec
@@ -51,6 +53,8 @@ var table = []Row{
 		Help: "Columns of the table that have other names, such as aggregate_id: order_id, or constants, such as aggregate_type: { value: order }."},
 	{Key: "remove_rows", Flag: "remove-rows", Only: Run, Type: Bool, Otherwise: "true, unless table or columns is set or the table has other columns", Field: func(c *Config) any { return &c.RemoveRows },
 		Help: "Delete a row from the outbox table once every target has finished its event."},
+	{Key: captureKey, Only: Run, Type: Tables, Field: func(c *Config) any { return &c.Capture },
+		Help: "Tables whose changes become events without an INSERT in the application, by name."},
 	{Flag: "from", Arg: "WHERE", Only: Run, NoVariable: true, Type: Choice, Values: []string{"beginning", "now"}, Field: func(c *Config) any { return &c.From },
 		Help: "Where to start in a table that outlog has not read before."},
 	{Key: "dir", Flag: "dir", Arg: "DIR", Only: Run, Shared: true, Type: Path, Otherwise: "next to the database, as app.db.outlog", Field: func(c *Config) any { return &c.Dir },

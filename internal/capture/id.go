@@ -1,0 +1,63 @@
+package capture
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// maxID leaves room in an aggregate id for the name of a site.
+const maxID = 400
+
+// idOf returns the aggregate id of a packed key. It is text, so that a migration from INTEGER to
+// TEXT keys keeps the aggregates. The parts of a composite key are joined by slashes.
+func idOf(key []byte) string {
+	values := unpack(key)
+	parts := make([]string, len(values))
+	for i, v := range values {
+		switch v := v.(type) {
+		case nil:
+			parts[i] = "%null"
+		case int64:
+			parts[i] = strconv.FormatInt(v, 10)
+		case float64:
+			parts[i] = strconv.FormatFloat(v, 'f', -1, 64)
+		case []byte:
+			parts[i] = hex.EncodeToString(v)
+		case string:
+			if parts[i] = v; len(values) > 1 || !isPrintable(v) {
+				parts[i] = escape(v)
+			}
+		}
+	}
+	id := strings.Join(parts, "/")
+	switch {
+	case id == "":
+		return "%empty"
+	case len(id) > maxID:
+		sum := sha256.Sum256([]byte(id))
+		return strings.ToValidUTF8(id[:maxID-33], "") + "~" + hex.EncodeToString(sum[:16])
+	}
+	return id
+}
+
+// escape writes slashes, percent signs and unprintable bytes as in a URL.
+func escape(s string) string {
+	var b strings.Builder
+	for len(s) > 0 {
+		r, n := utf8.DecodeRuneInString(s)
+		if r == '/' || r == '%' || unicode.IsControl(r) || r == utf8.RuneError && n == 1 {
+			for _, c := range []byte(s[:n]) {
+				fmt.Fprintf(&b, "%%%02X", c)
+			}
+		} else {
+			b.WriteString(s[:n])
+		}
+		s = s[n:]
+	}
+	return b.String()
+}

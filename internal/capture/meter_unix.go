@@ -1,0 +1,15 @@
+//go:build unix
+
+package capture
+
+import (
+	"syscall"
+	"time"
+)
+
+// processorTime returns how long the process has computed.
+func processorTime() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // cannot fail with these arguments
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}

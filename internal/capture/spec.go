@@ -1,0 +1,56 @@
+package capture
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Spec describes a captured table.
+type Spec struct {
+	Table string
+	// Columns are captured in addition to the primary key. With All, they are those that the
+	// table has at its first scan.
+	Columns []string
+	All     bool
+	// As is the aggregate type, and the first part of each event type. Empty: Table.
+	As string
+	// Existing says what becomes of the rows that the first scan finds: Skip or Send.
+	Existing string
+	// Database is the application's file that has the table.
+	Database string
+}
+
+// Values of Spec.Existing.
+const (
+	Skip = "skip"
+	Send = "send"
+)
+
+// The last parts of the event types.
+const (
+	created  = "created"
+	updated  = "updated"
+	deleted  = "deleted"
+	snapshot = "snapshot"
+)
+
+// maxName leaves room in an event type for its last part.
+const maxName = 100
+
+// Name returns the aggregate type of the table's events.
+func (s Spec) Name() string { return cmp.Or(s.As, s.Table) }
+
+// CheckName returns an error if Name cannot be part of an event type.
+func (s Spec) CheckName() error {
+	if name := s.Name(); name == "" || len(name) > maxName || !isPrintable(name) || strings.Contains(name, "*") {
+		return fmt.Errorf("%q cannot name events; with the key as, give a name of 1 to %d printable characters without *", name, maxName)
+	}
+	return nil
+}
+
+func isPrintable(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
+}

@@ -1,0 +1,113 @@
+package capture
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+
+	"outlog/internal/health"
+	"outlog/internal/parked"
+	"outlog/store"
+)
+
+// This file has an operator's actions. Each is stored, and the service carries it out.
+
+// Errors of the actions.
+var (
+	ErrUnknown = errors.New("no such captured table")
+	ErrNotHeld = errors.New("no deletions wait")
+)
+
+// Find returns a captured table by its name, or else by the name of its events.
+func Find(ctx context.Context, q store.Querier, name string) (Table, error) {
+	r, err := findRecord(ctx, q, name)
+	return r.Table, err
+}
+
+func findRecord(ctx context.Context, q store.Querier, name string) (record, error) {
+	all, err := recordsIfAny(ctx, q)
+	if r := recordOf(all, name); err != nil || r.id != 0 {
+		return r, err
+	}
+	var names []string
+	for _, r := range all {
+		if names = append(names, r.Name); r.As == name {
+			return r, nil
+		}
+	}
+	if len(names) == 0 {
+		return record{}, fmt.Errorf("%w: %s; this log captures no table", ErrUnknown, name)
+	}
+	return record{}, fmt.Errorf("%w: %s; the captured tables are %s", ErrUnknown, name, strings.Join(names, ", "))
+}
+
+// All is the limit of Accept that allows every deletion that waits.
+const All = math.MaxInt64
+
+// Accept allows the deletions that a scan waits with, but not more than limit. It returns how many.
+func Accept(ctx context.Context, db *store.DB, table string, limit int64, reason string) (n int64, err error) {
+	err = act(ctx, db, table, func(tx *store.Tx, r record) error {
+		if n = min(r.Deletions, limit); n <= 0 {
+			return fmt.Errorf("%w in table %s", ErrNotHeld, r.Name)
+		}
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, n, r.id)
+		return errors.Join(err, note(ctx, tx, r, "resumed", "accepted the deletion of "+health.Count(n, "row", "rows"), reason))
+	})
+	return n, err
+}
+
+// Resend asks for a snapshot event for each row, after the table's next complete scan.
+func Resend(ctx context.Context, db *store.DB, table, reason string) error {
+	return act(ctx, db, table, func(tx *store.Tx, r record) error {
+		if !r.Listed {
+			return fmt.Errorf("table %s is no longer listed under capture; list it again and restart first", r.Name)
+		}
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = '' WHERE id = ?`, r.id)
+		return errors.Join(err, note(ctx, tx, r, "resent", "asked for a snapshot", reason))
+	})
+}
+
+// Remove deletes the copy of a table, in short transactions. No service may be scanning it. If
+// Remove is interrupted, the rest of the copy counts as an unfinished first scan.
+func Remove(ctx context.Context, db *store.DB, table string) error {
+	for more := true; more; {
+		err := act(ctx, db, table, func(tx *store.Tx, r record) error {
+			n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_rows WHERE source = ?1 AND (chunk, id) IN (SELECT chunk, id FROM capture_rows WHERE source = ?1 LIMIT 5000)`, r.id))
+			if more = n > 0; err == nil && more {
+				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1;
+					UPDATE capture_chunks SET hash = NULL WHERE source = ?1 AND hash IS NOT NULL`, r.id, n)
+			} else if err == nil {
+				_, err = tx.ExecContext(ctx, `DELETE FROM capture_chunks WHERE source = ?1; DELETE FROM capture_tables WHERE id = ?1`, r.id)
+				err = errors.Join(err, note(ctx, tx, r, "removed", "deleted the copy", ""))
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// act runs an action on a table's record in one transaction.
+func act(ctx context.Context, db *store.DB, table string, do func(*store.Tx, record) error) error {
+	return db.Update(ctx, func(tx *store.Tx) error {
+		r, err := findRecord(ctx, tx, table)
+		if err != nil {
+			return err
+		}
+		return do(tx, r)
+	})
+}
+
+// note adds an action to the history.
+func note(ctx context.Context, tx *store.Tx, r record, outcome, what, reason string) error {
+	text := "captured table " + r.Name + ": " + what
+	if reason != "" {
+		text += ": " + reason
+	}
+	_, err := parked.Queue{}.NoteAction(ctx, tx, outcome, text, 0)
+	return err
+}

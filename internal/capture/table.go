@@ -1,0 +1,174 @@
+package capture
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"outlog/internal/appfile"
+	"outlog/internal/intake"
+	"outlog/internal/platform"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// table is a captured table while the service runs.
+type table struct {
+	source
+	copy   tableCopy
+	logger *slog.Logger
+
+	due      bool      // the file has changed since the last scan began
+	retryAt  time.Time // when to scan again without a change; zero: never
+	missedAt time.Time // when this process first found the table missing
+	restored bool      // the log is a backup, and the first scan has not said so yet
+
+	status  atomic.Pointer[Status]
+	saved   Status // what capture_tables has of the status
+	savedAt time.Time
+}
+
+// How long to wait after a failed scan, unless the file changes.
+const (
+	retrySoon  = time.Second
+	retryLater = 10 * time.Second
+)
+
+// scan compares the table with its copy once.
+func (t *table) scan(ctx context.Context, r record) error {
+	began := time.Now()
+	if err := t.read(ctx, nil); err != nil {
+		return err
+	}
+	s := &scan{source: &t.source, copy: &t.copy, shape: t.shape}
+	var err error
+	if s.record, err = t.begin(ctx, r); err != nil {
+		return err
+	}
+	err = s.run(ctx)
+	if _, settling := errors.AsType[settlingError](err); !settling {
+		t.schema.scanned(t.limits.settle)
+	}
+	if err == nil && (r.firstScan != done || r.Accepted+r.Deletions > 0 || r.schema.Int64 != t.schema.version) {
+		err = t.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2`, t.schema.version)
+	}
+	if held, ok := errors.AsType[heldError](err); ok && (held.gone != r.Deletions || r.Accepted > 0) {
+		// An operator may have accepted during the scan.
+		if err := t.set(ctx, `held = ?2, accepted = iif(accepted = ?3, 0, accepted)`, held.gone, r.Accepted); err != nil {
+			return err
+		}
+	}
+	if err != nil {
+		return err
+	}
+	t.update(func(status *Status) {
+		status.ScannedAt, status.Took, status.Scans, status.Skipped = time.Now(), time.Since(began), status.Scans+1, s.skipped
+		if status.NewColumns = nil; t.All {
+			status.NewColumns = s.shape.others
+		}
+	})
+	return nil
+}
+
+// set changes the table's record. The arguments begin at ?2.
+func (t *table) set(ctx context.Context, assignments string, args ...any) error {
+	return t.copy.update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`, append([]any{t.copy.source}, args...)...)
+		return err
+	})
+}
+
+// begin stores what only the first scan decides, and says which changes are unknown.
+func (t *table) begin(ctx context.Context, r record) (record, error) {
+	logFile := platform.FileID(t.copy.db.Path())
+	pins, first := t.All && r.AllColumns == nil, r.firstScan == ""
+	if !pins && !first && !t.restored && r.logFile == logFile {
+		return r, nil
+	}
+	if pins {
+		r.AllColumns = t.shape.columns
+	}
+	if first {
+		r.firstScan, r.Since = t.firstScan(), new(t.copy.db.Now())
+	}
+	err := t.set(ctx, `log_file = ?2, all_columns = ?3, first_scan = ?4, begun_at = ?5`,
+		logFile, sql.NullString{String: jsonList(r.AllColumns), Valid: t.All}, r.firstScan, r.Since.UnixMicro())
+	if err != nil {
+		return r, err
+	}
+	if pins {
+		t.wanted = r.AllColumns
+	}
+	switch {
+	case first && r.firstScan != created:
+		t.noteGap(NewCopy)
+	case !first && (t.restored || r.logFile != logFile):
+		t.noteGap(RestoredCopy)
+	}
+	t.restored = false
+	return r, nil
+}
+
+// firstScan decides what the rows of the first scan become. A table that the application made
+// while outlog was waiting for it has only new rows.
+func (t *table) firstScan() string {
+	switch {
+	case t.Existing == Send:
+		return snapshot
+	case !t.missedAt.IsZero() && t.modified.After(t.missedAt.Add(-time.Second)): // file times are coarse
+		return created
+	}
+	return Skip
+}
+
+// retryAfter schedules the next scan after one has ended with err.
+func (t *table) retryAfter(err error) {
+	settling, isSettling := errors.AsType[settlingError](err)
+	_, isHeld := errors.AsType[heldError](err)
+	switch t.due, t.retryAt = false, (time.Time{}); {
+	case err == nil, isHeld:
+	case isSettling:
+		t.retryAt = time.Now().Add(settling.wait)
+	case errors.Is(err, intake.ErrAbsent):
+		if t.missedAt.IsZero() {
+			t.missedAt = time.Now()
+		}
+		if !t.schema.known { // there is no file; the application will begin with its migrations
+			t.schema = schemaWatch{known: true, version: -1}
+		}
+	case errors.Is(err, appfile.ErrTable):
+	case errors.Is(err, intake.ErrBusy), errors.Is(err, store.ErrUnavailable):
+		t.retryAt = time.Now().Add(retrySoon)
+	default:
+		t.retryAt = time.Now().Add(retryLater)
+	}
+}
+
+// resend sends the next part of a snapshot from the copy, and reports whether more follows. Its
+// cursor commits with its events, so it continues after a crash.
+func (t *table) resend(ctx context.Context) (more bool, err error) {
+	err = t.copy.update(ctx, func(tx *store.Tx) error {
+		rows, err := list(ctx, tx, selectCopied+`id > (SELECT resend_after FROM capture_tables WHERE id = ?1) ORDER BY id`, t.copy.source)
+		var events []outbox.Event
+		var cursor sql.NullString
+		for i := 0; i < len(rows) && err == nil; i++ {
+			var after, key object
+			after, key, err = rows[i].parse()
+			events, cursor = append(events, t.event(snapshot, rows[i].id, key, nil, after, nil)), sql.NullString{String: rows[i].id, Valid: true}
+		}
+		if more = cursor.Valid; err == nil {
+			_, err = t.copy.log.Append(ctx, tx, events...)
+		}
+		if err == nil {
+			_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = ? WHERE id = ?`, cursor, t.copy.source)
+		}
+		return err
+	})
+	if err == nil && !more {
+		t.update(func(s *Status) { s.Gap = "" })
+	}
+	return more, err
+}

@@ -1,0 +1,142 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"outlog/internal/capture"
+	"outlog/internal/health"
+	"outlog/internal/platform"
+	"outlog/store"
+)
+
+// captureCmd is about the tables that `outlog run` compares with a copy.
+type captureCmd struct {
+	List   captureListCmd   `cmd:"" default:"withargs" help:"List the captured tables, each with its rows, its last scan and why it waits."`
+	Accept captureAcceptCmd `cmd:"" help:"Allow a scan that waits because most rows of a table are gone."`
+	Resend captureResendCmd `cmd:"" help:"Send a snapshot event for every row of a table."`
+	Remove captureRemoveCmd `cmd:"" help:"Delete the copy of a table that is no longer captured."`
+}
+
+type captureListCmd struct {
+	dataDir
+	jsonFlag
+}
+
+func (c *captureListCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	tables, err := capture.List(ctx, db.Reader())
+	if err != nil {
+		return err
+	}
+	_, running, err := platform.OwnerOf(db.Path())
+	if err != nil {
+		return err
+	}
+	return c.write(out.Out, map[string]any{"tables": tables, "running": running}, func(w io.Writer) error {
+		if len(tables) == 0 {
+			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
+			return err
+		}
+		return printCaptured(w, tables, running, time.Now())
+	})
+}
+
+// printCaptured writes a line for each table.
+func printCaptured(w io.Writer, tables []capture.Table, running bool, now time.Time) error {
+	t := newList(w)
+	fmt.Fprintln(t, "TABLE\tSTATE\tROWS\tLAST SCAN\tNOTE")
+	for _, table := range tables {
+		state, last := table.Label(running), "-"
+		if table.ScannedAt != nil {
+			last = ageText(max(0, now.Sub(*table.ScannedAt))) + " ago"
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n", printable(table.Name), state, health.Grouped(table.Rows), last, printable(table.Note()),
+			alarmIf(state == string(capture.Held) || state == string(capture.Failing)))
+	}
+	return t.Flush()
+}
+
+// oneTable is what the actions on a captured table have in common.
+type oneTable struct {
+	dataDir
+	jsonFlag
+	Table string `arg:"" help:"Name of the table, as list shows it."`
+}
+
+// act runs an action, and prints its result. running says whether a service has the log.
+func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Context, db *store.DB, t capture.Table, running bool) (text string, rows int64, err error)) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	t, err := capture.Find(ctx, db.Reader(), c.Table)
+	if err != nil {
+		return err
+	}
+	_, running, err := platform.OwnerOf(db.Path())
+	if err != nil {
+		return err
+	}
+	text, rows, err := do(asUser(ctx), db, t, running)
+	if err != nil {
+		return err
+	}
+	return c.write(out.Out, map[string]any{"table": t.Name, "rows": rows}, func(w io.Writer) error {
+		_, err := fmt.Fprintln(w, printable(text))
+		return err
+	})
+}
+
+// whenSent says when the service carries out a request.
+func whenSent(running bool) string {
+	if running {
+		return "with the next scan"
+	}
+	return "after the next start of `outlog run`"
+}
+
+type captureAcceptCmd struct {
+	oneTable
+	Reason string `placeholder:"TEXT" help:"Why; it is kept in the history."`
+}
+
+func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
+		n, err := capture.Accept(ctx, db, t.Name, capture.All, c.Reason)
+		return fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", health.Grouped(n), t.Name, whenSent(running)), n, err
+	})
+}
+
+type captureResendCmd struct {
+	oneTable
+	Reason string `placeholder:"TEXT" help:"Why; it is kept in the history."`
+}
+
+func (c *captureResendCmd) Run(ctx context.Context, out output) error {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
+		text := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", t.Name, t.As, whenSent(running))
+		if running && t.Reason != "" {
+			text += "; the table must first stop " + map[bool]string{true: "failing", false: "waiting"}[t.State == capture.Failing] + ": " + t.Reason
+		}
+		return text, t.Rows, capture.Resend(ctx, db, t.Name, c.Reason)
+	})
+}
+
+type captureRemoveCmd struct{ oneTable }
+
+func (c *captureRemoveCmd) Run(ctx context.Context, out output) error {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
+		if running && t.Listed {
+			return "", 0, fmt.Errorf("the running service captures table %s; remove the table from capture and restart, or stop the service first", t.Name)
+		}
+		return fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name), t.Rows, capture.Remove(ctx, db, t.Name)
+	})
+}

@@ -1,0 +1,86 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"outlog/internal/appfile"
+	"outlog/internal/capture"
+	"outlog/internal/health"
+)
+
+// printCaptureSettings writes an outlog.yaml that captures the tables of a file. It does not claim
+// the file, so it also works while the service runs.
+func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
+	file, err := appfile.New(appfile.Options{Path: path, Trim: true})
+	if err != nil {
+		return err
+	}
+	reader := file.Reader()
+	tables, err := capture.Candidates(ctx, reader)
+	if err = errors.Join(err, reader.Close()); err != nil {
+		return err
+	}
+	if len(tables) == 0 {
+		return fmt.Errorf("%s has no tables; start the application first, or check the path", path)
+	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "# Keep only the tables and columns that you need: each row is read at every scan, and\n"+
+		"# each column is sent to every target. Check the list for secrets that were not recognized.\n"+
+		"database: %s\ncapture:\n", yamlText(strings.ReplaceAll(path, "${", "$${")))
+	for _, t := range tables {
+		writeCandidate(&b, t)
+	}
+	b.WriteString("# deliver:\n#   hook: { webhook: \"http://localhost:3000/hook\" }\n")
+	_, err = io.WriteString(w, b.String())
+	return err
+}
+
+// writeCandidate writes one table. What looks secret is commented out, so that it is off by default.
+func writeCandidate(b *strings.Builder, t capture.Candidate) {
+	name := yamlText(t.Name)
+	if t.Problem != "" {
+		fmt.Fprintf(b, "  # %s cannot be captured: it %s\n", name, printable(t.Problem))
+		return
+	}
+	off, note := "# ", health.Grouped(t.Rows)+map[bool]string{true: " row", false: " rows"}[t.Rows == 1]
+	switch {
+	case slices.ContainsFunc(t.Key, capture.LooksSecret):
+		note += "; its key looks secret, and is part of every event"
+	case capture.LooksSecret(t.Name):
+		note += "; looks secret"
+	case strings.EqualFold(t.Name, appfile.DefaultTable):
+		note += "; an outbox table needs no capture"
+	case capture.Spec{Table: t.Name}.CheckName() != nil:
+		note += "; its events need another name, with the key as"
+	default:
+		off = ""
+	}
+	fmt.Fprintf(b, "  %s%s: # %s\n  %[1]s  columns:\n", off, name, note)
+	for _, column := range t.Key {
+		fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))
+	}
+	for _, column := range t.Columns {
+		if capture.LooksSecret(column) {
+			fmt.Fprintf(b, "  %s    # - %s # looks secret\n", off, yamlText(column))
+		} else {
+			fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))
+		}
+	}
+}
+
+// plainText matches what YAML reads as the same text without quotes.
+var plainText = regexp.MustCompile(`^[A-Za-z_/][\w./-]*$`)
+
+func yamlText(s string) string {
+	if plainText.MatchString(s) && !slices.Contains([]string{"null", "true", "false", "yes", "no", "on", "off"}, strings.ToLower(s)) {
+		return s
+	}
+	return strconv.Quote(s) // YAML has all of Go's escapes
+}

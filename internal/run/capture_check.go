@@ -1,0 +1,93 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/appfile"
+	"outlog/internal/capture"
+	"outlog/internal/health"
+	"outlog/internal/intake"
+	"outlog/internal/settings"
+)
+
+// CaptureReport is about a captured table.
+type CaptureReport struct {
+	Table       string   `json:"table"`
+	Path        string   `json:"path"`
+	OK          bool     `json:"ok"` // it can be scanned, or may appear later
+	State       string   `json:"state"`
+	Rows        int64    `json:"rows"`
+	Columns     []string `json:"columns"`
+	ScanSeconds float64  `json:"scan_seconds"`
+	// The expected time from a commit to its event. All tables of a file share it.
+	IdleDelaySeconds float64  `json:"idle_delay_seconds"`
+	BusyDelaySeconds float64  `json:"busy_delay_seconds"`
+	Advice           []string `json:"advice,omitempty"`
+}
+
+// checkCaptured scans the captured tables of a file, without storing anything. It does not claim
+// the file, so it also works while the service runs.
+func (c *Config) checkCaptured(ctx context.Context, path string, known []capture.Table) (list []CaptureReport, err error) {
+	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: c.AllowNetworkFS, Trim: true})
+	if err != nil {
+		return nil, err
+	}
+	reader := file.Reader()
+	var total time.Duration
+	for _, spec := range c.captured(path) {
+		r, took := checkTable(ctx, reader, spec, knownAs(known, spec))
+		list, total = append(list, r), total+took
+	}
+	idle, busy := capture.Delays(total)
+	for i := range list {
+		if r := &list[i]; r.Columns != nil {
+			r.IdleDelaySeconds, r.BusyDelaySeconds = idle.Seconds(), busy.Seconds()
+			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", roughly(idle), roughly(busy))
+		}
+	}
+	return list, reader.Close()
+}
+
+func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, known capture.Table) (CaptureReport, time.Duration) {
+	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
+	m, err := capture.Measure(ctx, reader, spec, known.AllColumns)
+	switch {
+	case errors.Is(err, intake.ErrAbsent):
+		r.State = err.Error() + "; outlog waits for it"
+		names, _ := capture.TableNames(ctx, reader) // there are none if the file is missing
+		if near := settings.Nearest(spec.Table, names); near != "" {
+			r.Advice = []string{"did you mean " + near + "?"}
+		}
+		return r, 0
+	case err != nil:
+		r.State, r.OK = err.Error(), false
+		return r, 0
+	}
+	r.Rows, r.Columns, r.ScanSeconds = m.Rows, m.Columns, m.Took.Seconds()
+	r.State = fmt.Sprintf("%s scanned in %s", health.Count(m.Rows, "row", "rows"), roughly(m.Took))
+	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
+	if known.Since != nil {
+		first = ""
+	}
+	r.Advice = []string{fmt.Sprintf("events %s.* have the columns %s%s", spec.Name(), strings.Join(m.Columns, ", "), first)}
+	if secret := slices.DeleteFunc(slices.Clone(m.Columns), func(name string) bool { return !capture.LooksSecret(name) }); len(secret) > 0 {
+		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(secret, ", "))
+	}
+	if spec.All && len(m.Others) > 0 {
+		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Others, ", "))
+	}
+	return r, m.Took
+}
+
+// roughly writes a duration with about two digits.
+func roughly(d time.Duration) string {
+	if d < time.Second {
+		return fmt.Sprintf("%d ms", max(d.Milliseconds(), 1))
+	}
+	return fmt.Sprintf("%.1f s", d.Seconds())
+}
