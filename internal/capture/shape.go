@@ -115,7 +115,7 @@ func sameName(a, b string) bool {
 // primaryKey is the key of a table.
 type primaryKey struct {
 	columns, collations []string
-	clustered           bool // the table is stored in the order of the key
+	clustered           bool // the table is stored in the order of the key: it is the rowid, or there is none
 }
 
 func keyOf(ctx context.Context, q store.Querier, table string) (k primaryKey, err error) {

@@ -27,6 +27,7 @@ import (
 	"outlog/internal/bench"
 	"outlog/internal/headquarters"
 	"outlog/internal/health"
+	"outlog/internal/intake"
 	"outlog/internal/platform"
 	"outlog/internal/testkit"
 	"outlog/node"
@@ -66,7 +67,7 @@ const (
 // samples are all commands: TestSamplesAreAllCommands.
 var samples = map[string]sample{
 	"serve":     {needs: makes, asks: true, forms: []string{"--http 127.0.0.1:0"}, wrong: []string{"--synchronous off", "--drain-timeout soon"}},
-	"init":      {needs: nothing, forms: []string{"", "--for rails", "app.db"}, wrong: []string{"--for hibernate", "app.db surplus"}},
+	"init":      {needs: nothing, forms: []string{"", "--for rails", "app.db"}, wrong: []string{"--capture", "app.db --capture --for rails", "--for hibernate", "app.db surplus"}},
 	"run":       {needs: makes, asks: true, forms: []string{"--http 127.0.0.1:0"}, wrong: []string{"--from yesterday"}},
 	"check":     {needs: nothing, forms: []string{"--file shop.yaml"}, wrong: []string{"surplus"}},
 	"send-test": {needs: nothing, forms: []string{"mail --file shop.yaml"}, wrong: []string{"", "mail surplus"}},
@@ -109,6 +110,10 @@ var samples = map[string]sample{
 	"intake list":      {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"intake redrive":   {needs: settled, forms: []string{"--all"}, unknown: []string{sampleID}, wrong: []string{"", "--all " + sampleID}},
 	"intake discard":   {needs: settled, forms: []string{"--all --reason broken"}, unknown: []string{sampleID + " --reason broken"}, wrong: []string{"", sampleID}},
+	"capture list":     {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
+	"capture accept":   {needs: settled, forms: []string{"tasks"}, unknown: []string{"nothing"}, wrong: []string{""}},
+	"capture resend":   {needs: settled, forms: []string{"tasks"}, unknown: []string{"nothing"}, wrong: []string{""}},
+	"capture remove":   {needs: settled, forms: []string{"notes"}, unknown: []string{"nothing"}, wrong: []string{""}},
 	"trim":             {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"backup":           {needs: settled, forms: []string{"copy"}, wrong: []string{"", "copy surplus"}},
 	"config":           {needs: nothing, forms: []string{"", "--file shop.yaml"}, wrong: []string{"--synchronous off"}},
@@ -182,7 +187,7 @@ func atWork(t *testing.T, data func(dir string)) {
 }
 
 // settle makes a data directory with three events, of which one is dead at the
-// consumer old, and a site, shop-042.
+// consumer old, a site, shop-042, and the captured tables tasks and notes.
 func settle(t *testing.T, dir string) {
 	database, err := settledDatabase()
 	require.NoError(t, err)
@@ -196,7 +201,7 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	n, err := node.Open(ctx, node.Options{Dir: dir, NoBroker: true, Migrations: []store.Migrations{orders.Migrations(), headquarters.Migrations}})
+	n, err := node.Open(ctx, node.Options{Dir: dir, NoBroker: true, Migrations: []store.Migrations{orders.Migrations(), intake.Migrations, headquarters.Migrations}})
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +218,8 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 			INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, failed_at, parked_at)
 			VALUES ('old', '`+sampleID+`', 1, 'parcel', '0', 'dead', 1, 'no such street', 0, 0);
 			INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at) VALUES ('shop-042', 'A', 'A', 'till', 1, 1, 0, 0);
-			INSERT INTO fleet_tokens (site, hash, changed_at, revision) VALUES ('shop-042', zeroblob(32), 0, 1)`)
+			INSERT INTO fleet_tokens (site, hash, changed_at, revision) VALUES ('shop-042', zeroblob(32), 0, 1);
+			INSERT INTO capture_tables (name, event_name, listed, held) VALUES ('tasks', 'task', 1, 100), ('notes', 'note', 0, 0)`)
 		return err
 	})
 	if err = errors.Join(err, n.Close()); err != nil {

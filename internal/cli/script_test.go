@@ -173,8 +173,12 @@ func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptSQL changes a database directly, bypassing the service.
 func scriptSQL(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 2, "sql DIR STATEMENTS")
-	db, err := sql.Open("sqlite", filepath.Join(ts.MkAbs(args[0]), "outlog.db")+"?_pragma=busy_timeout(60000)") // a service may be writing
+	arguments(ts, neg, len(args) == 2, "sql DIR|FILE.db STATEMENTS")
+	path := ts.MkAbs(args[0])
+	if filepath.Ext(path) != ".db" {
+		path = filepath.Join(path, "outlog.db")
+	}
+	db, err := sql.Open("sqlite", path+"?_pragma=busy_timeout(60000)") // a service may be writing
 	ts.Check(err)
 	_, err = db.Exec(args[1])
 	ts.Check(errors.Join(err, db.Close()))

@@ -240,6 +240,9 @@ const everything = `
 database: [app.db, other.db]
 table: events
 columns: { aggregate_id: order_id }
+capture:
+  users: { columns: [name, email], as: user, database: app.db }
+  tasks: { columns: all, existing: send, database: other.db }
 dir: data
 deliver:
   crm:
