@@ -16,8 +16,8 @@ type Options struct {
 	Size Size
 	// Service is what the scenarios idle and pending start.
 	Service Service
-	// Beside starts what the scenario run measures: `outlog run` with the outlog.yaml in a
-	// directory, from the beginning of its database. It returns when that is ready.
+	// Beside starts what the scenarios run, deliveries and capture measure: `outlog run` with the
+	// outlog.yaml in a directory, from the beginning of its database. It returns when that is ready.
 	Beside func(ctx context.Context, dir string) (Process, error)
 	// Only are the scenarios to run. Empty: those of the size.
 	Only []string
@@ -33,6 +33,7 @@ type Size struct {
 	idle      time.Duration // that an idle service is watched
 	pending   int           // events when the service starts
 	large     int           // events in a long log
+	captured  []int         // rows of each captured table
 	scenarios []string      // to run
 }
 
@@ -41,10 +42,12 @@ var (
 	// Smoke is what a build can afford: the ratios that show a clear drop.
 	Smoke = Size{rounds: 3, appends: 6000, log: 20_000, load: 2 * time.Second, scenarios: []string{"append", "relay", "consume", "pipeline"}}
 	// Quick takes less than five minutes.
-	Quick = Size{rounds: 3, appends: 20_000, log: 50_000, load: 5 * time.Second, latency: 10 * time.Second, idle: 10 * time.Second, pending: 100_000, large: 300_000, scenarios: Scenarios()}
+	Quick = Size{rounds: 3, appends: 20_000, log: 50_000, load: 5 * time.Second, latency: 10 * time.Second, idle: 10 * time.Second, pending: 100_000, large: 300_000,
+		captured: []int{10_000, 100_000}, scenarios: Scenarios()}
 	// Full is what the documented figures come from.
 	Full = Size{rounds: 5, appends: 50_000, log: 100_000, load: 60 * time.Second,
-		latency: 30 * time.Second, idle: 60 * time.Second, pending: 1_000_000, large: 10_000_000, scenarios: Scenarios()}
+		latency: 30 * time.Second, idle: 60 * time.Second, pending: 1_000_000, large: 10_000_000,
+		captured: []int{10_000, 100_000, 1_000_000}, scenarios: Scenarios()}
 )
 
 // Bench is a run.
@@ -79,6 +82,7 @@ func (b *Bench) all() []scenario {
 		{"effects", 2 * n, b.effects},
 		{"run", 1 + 2*n, b.beside},
 		{"deliveries", 6 * n, b.deliveries},
+		{"capture", len(b.size.captured), b.capture},
 		{"idle", 1, b.idle},
 		{"pending", 1, b.pending},
 		{"large", 2, b.large},

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"log/slog"
 	"os"
@@ -19,7 +20,7 @@ import (
 )
 
 // tiny does everything once and proves nothing about speed.
-var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, pending: 200, large: 5000} // more than two windows of the relay
+var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, pending: 200, captured: []int{300}, large: 5000} // more than two windows of the relay
 
 // inside is the shop as a service, in the process of the test.
 type inside struct {
@@ -93,7 +94,7 @@ func TestEveryScenarioMeasures(t *testing.T) {
 	for _, f := range report.Figures {
 		require.False(t, keys[f.Key()], "%s twice", f.Key())
 		keys[f.Key()] = true
-		if f.Unit != "µs" && f.Unit != "events" { // which may be too small to see
+		if f.Unit != "µs" && f.Unit != "events" && f.Unit != "failures" { // which may be too small to see
 			require.Positive(t, f.Value, f.Key())
 		}
 		require.LessOrEqual(t, f.Low, f.Value)
@@ -102,7 +103,33 @@ func TestEveryScenarioMeasures(t *testing.T) {
 	require.True(t, keys["append: outlog / group commit by hand"])
 	require.True(t, keys["log of 5000, random ids: relay / on a log of 300"])
 	require.True(t, keys["latency at NORMAL: committed to both effects, p50"])
+	require.True(t, keys["capture of 300 rows: busy file: committed to webhook"])
 	require.Positive(t, report.Machine.SyncMS)
+}
+
+// TestCaptureCountsRefusedTransactions checks that only a locked file counts as a failure.
+func TestCaptureCountsRefusedTransactions(t *testing.T) {
+	ctx, dir := testkit.Limited(t), t.TempDir()
+	open := func(schema string) *sql.DB {
+		app, err := openApplication(ctx, dir, "http://127.0.0.1:1", "", 0, schema)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, app.db.Close()) })
+		return app.db
+	}
+	c := captured{app: open(`CREATE TABLE visits (at NOT NULL)`)}
+	const insert = `INSERT INTO visits VALUES (?)`
+	lock, err := open(`SELECT 1`).BeginTx(ctx, nil)
+	require.NoError(t, err)
+	ok, err := c.commit(ctx, insert, 1)
+	require.NoError(t, err)
+	require.False(t, ok)
+	require.NoError(t, lock.Rollback())
+	ok, err = c.commit(ctx, insert, 1)
+	require.NoError(t, err)
+	require.True(t, ok)
+	_, err = c.commit(ctx, insert, nil)
+	require.ErrorContains(t, err, "NOT NULL")
+	require.Equal(t, 1, c.failed)
 }
 
 func TestUnknownScenario(t *testing.T) {

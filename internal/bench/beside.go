@@ -18,6 +18,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/appfile"
 	"outlog/internal/deliver"
+	"outlog/internal/retry"
 	"outlog/node"
 )
 
@@ -54,23 +55,46 @@ type application struct {
 	dir string
 }
 
+// newApplication returns an application with an outbox table.
 func newApplication(ctx context.Context, dir, webhook string) (*application, error) {
-	config := fmt.Sprintf("database: app.db\nhttp: 127.0.0.1:0\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhooks)
-	if err := os.WriteFile(filepath.Join(dir, "outlog.yaml"), []byte(config), 0o600); err != nil {
-		return nil, err
-	}
-	db, err := sql.Open("sqlite", "file:"+filepath.Join(dir, "app.db")+"?_txlock=immediate&_pragma=journal_mode(wal)&_pragma=busy_timeout(5000)&_pragma=synchronous(normal)")
-	if err != nil {
-		return nil, err
-	}
 	table, err := appfile.Definition("sql")
-	if err == nil {
-		_, err = db.ExecContext(ctx, table)
-	}
 	if err != nil {
+		return nil, err
+	}
+	return openApplication(ctx, dir, webhook, "", 5*time.Second, table)
+}
+
+// openApplication writes an outlog.yaml that ends with settings, and creates the file from schema.
+func openApplication(ctx context.Context, dir, webhook, settings string, busyTimeout time.Duration, schema string) (*application, error) {
+	config := fmt.Sprintf("database: app.db\nhttp: 127.0.0.1:0\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhooks)
+	if err := os.WriteFile(filepath.Join(dir, "outlog.yaml"), []byte(config+settings), 0o600); err != nil {
+		return nil, err
+	}
+	db, err := sql.Open("sqlite", fmt.Sprintf("file:%s?_txlock=immediate&_pragma=journal_mode(wal)&_pragma=busy_timeout(%d)&_pragma=synchronous(normal)",
+		filepath.Join(dir, "app.db"), busyTimeout.Milliseconds()))
+	if err != nil {
+		return nil, err
+	}
+	if _, err := db.ExecContext(ctx, schema); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return &application{db, dir}, nil
+}
+
+// openLog opens the log of the `outlog run` that was started in dir.
+func openLog(dir string) (*sql.DB, error) {
+	return sql.Open("sqlite", "file:"+node.DatabasePath(filepath.Join(dir, "app.db.outlog"))+"?_pragma=busy_timeout(60000)")
+}
+
+// reaches repeats a query until its result is true.
+func reaches(ctx context.Context, log *sql.DB, query string) error {
+	for {
+		var done sql.NullBool
+		if err := log.QueryRowContext(ctx, query).Scan(&done); err != nil || done.Bool {
+			return err
+		}
+		retry.Pause(ctx, 20*time.Millisecond)
+	}
 }
 
 // commit writes events from one number up to another, in one transaction.

@@ -7,13 +7,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"outlog/internal/platform"
-	"outlog/internal/retry"
-	"outlog/node"
 )
 
 // delivery is one backlog that the scenario deliveries measures.
@@ -116,7 +113,7 @@ func (b *Bench) deliver(ctx context.Context, dir string, d delivery) (s sample, 
 			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', n % ?2, 'OrderPlaced', json_object('seq', n) FROM seq`, d.rows, d.aggregates)
 		return err
 	}
-	log, err := sql.Open("sqlite", "file:"+node.DatabasePath(filepath.Join(dir, "app.db.outlog"))+"?_pragma=busy_timeout(60000)")
+	log, err := openLog(dir)
 	if err != nil {
 		return s, errors.Join(err, p.Stop(ctx))
 	}
@@ -134,16 +131,7 @@ func (b *Bench) deliver(ctx context.Context, dir string, d delivery) (s sample, 
 
 // importPaused pauses the target, calls commit, and resumes the target when the log has n events.
 func importPaused(ctx context.Context, log *sql.DB, n int, commit func() error) error {
-	reaches := func(query string) error {
-		for {
-			var done sql.NullBool
-			if err := log.QueryRowContext(ctx, query).Scan(&done); err != nil || done.Bool {
-				return err
-			}
-			retry.Pause(ctx, 20*time.Millisecond)
-		}
-	}
-	if err := reaches(`SELECT count(*) FROM outlog_consumers`); err != nil {
+	if err := reaches(ctx, log, `SELECT count(*) FROM outlog_consumers`); err != nil {
 		return err
 	}
 	if _, err := log.ExecContext(ctx, `UPDATE outlog_consumers SET paused = 1`); err != nil {
@@ -152,7 +140,7 @@ func importPaused(ctx context.Context, log *sql.DB, n int, commit func() error) 
 	if err := commit(); err != nil {
 		return err
 	}
-	if err := reaches(fmt.Sprint(`SELECT max(position) >= `, n, ` FROM outbox`)); err != nil {
+	if err := reaches(ctx, log, fmt.Sprint(`SELECT max(position) >= `, n, ` FROM outbox`)); err != nil {
 		return err
 	}
 	_, err := log.ExecContext(ctx, `UPDATE outlog_consumers SET paused = 0`)
