@@ -216,7 +216,7 @@ CREATE TABLE outlog_inbox (
     consumer TEXT NOT NULL, -- the consumer that applied it
     event_id TEXT NOT NULL, -- the event
     position INTEGER NOT NULL, -- where it is in the log
-    applied_at INTEGER NOT NULL, -- when
+    applied_at INTEGER NOT NULL, -- when; 0 if the handler skipped the event
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -636,6 +636,7 @@ CREATE TABLE capture_tables (
     listed INTEGER NOT NULL DEFAULT 1, -- 1 if the configuration had the table at the last start
     log_file TEXT NOT NULL DEFAULT '', -- identifies this database's file; it differs in a copy or a restored backup
     all_columns TEXT, -- JSON list of the columns that `columns: all` stands for; NULL if they are listed, or not known yet
+    layouts TEXT NOT NULL DEFAULT '[]', -- JSON list of each set of columns that was ever captured: their names, and how many of the first are the key
     first_scan TEXT CONSTRAINT capture_tables_first_scan CHECK (first_scan IN ('skip', 'snapshot', 'created', 'done')), -- what the unfinished first scan makes of a row; NULL before it begins
     begun_at INTEGER NOT NULL DEFAULT 0, -- when the first scan began; earlier changes are unknown
     row_count INTEGER NOT NULL DEFAULT 0, -- of the copy
@@ -654,18 +655,18 @@ CREATE TABLE capture_rows (
     source INTEGER NOT NULL, -- capture_tables.id
     chunk INTEGER NOT NULL, -- in which the row was last seen; 0 if it has left that chunk, and must be looked up by its key
     id TEXT NOT NULL, -- the primary key as text: the aggregate id
-    key BLOB NOT NULL, -- the primary key's values with their types; see internal/capture/value.go
-    data TEXT NOT NULL, -- the captured columns as a JSON object, those of the key first
+    layout INTEGER NOT NULL, -- which of capture_tables.layouts names the values, from 0
+    data BLOB NOT NULL, -- the values with their types; see internal/capture/value.go
     PRIMARY KEY (source, chunk, id)
 ) STRICT, WITHOUT ROWID;
 
 CREATE UNIQUE INDEX capture_rows_id ON capture_rows (source, id);
 
--- Runs of about 128 neighbouring rows. A scan reads the copy only where a hash differs.
+-- Runs of about 64 neighbouring rows. A scan reads the copy only where a hash differs.
 CREATE TABLE capture_chunks (
     source INTEGER NOT NULL, -- capture_tables.id
     chunk INTEGER NOT NULL, -- a hash of the key of its first row
-    hash BLOB, -- first half of the SHA-256 of its columns and rows; NULL if the copy may differ from them
+    hash BLOB, -- first half of the SHA-256 of its layout and rows; NULL if the copy may differ from them
     PRIMARY KEY (source, chunk)
 ) STRICT, WITHOUT ROWID;
 

@@ -3,8 +3,8 @@ package capture
 import (
 	"context"
 	"crypto/sha256"
+	"fmt"
 	"slices"
-	"strings"
 )
 
 // chunk is a run of neighbouring rows. The rows themselves decide where a chunk begins, so an
@@ -24,7 +24,7 @@ const (
 )
 
 // chunkBytes is the average size of a chunk of large rows.
-const chunkBytes = 64 << 10
+const chunkBytes = 32 << 10
 
 // begins reports whether a row begins a chunk, and that chunk's name.
 func (s *source) begins(r row, current *chunk) (name int64, ok bool) {
@@ -41,8 +41,7 @@ func (s *source) begins(r row, current *chunk) (name int64, ok bool) {
 // walk reads the whole table, and calls visit with each chunk. The chunk is valid only during
 // the call. A row that moves during the walk may be seen twice, or not at all.
 func (s *source) walk(ctx context.Context, sh *shape, visit func(*chunk) error) error {
-	c, columns := &chunk{name: firstChunk}, []byte(strings.Join(sh.names, ","))
-	columns = append(columns, byte(sh.keys))
+	c, columns := &chunk{name: firstChunk}, fmt.Appendf(nil, "%d%q", sh.Keys, sh.Columns)
 	flush := func() error {
 		if c.len() == 0 {
 			return nil

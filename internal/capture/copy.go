@@ -26,25 +26,46 @@ type tableCopy struct {
 	log     Log
 	db      *store.DB
 	source  int64
+	layouts []layout
 	synced  int64         // the number of reads when the application's file was last synced
 	writing time.Duration // spent on syncs and transactions
 }
 
 // copiedRow is a row of capture_rows.
 type copiedRow struct {
-	id    string
-	chunk int64
-	key   []byte
-	data  string
+	id     string
+	chunk  int64
+	layout int64
+	data   []byte
 }
 
-// parse returns the row's columns, and those of its key.
-func (r *copiedRow) parse() (all, key object, err error) {
-	all, err = parseObject(r.data)
-	return all, all[:min(len(unpack(r.key)), len(all))], err
+// stateOf unpacks a row of the copy.
+func (c *tableCopy) stateOf(r *copiedRow) (state, error) {
+	values := unpack(r.data)
+	if r.layout < 0 || r.layout >= int64(len(c.layouts)) || len(values) != len(c.layouts[r.layout].Columns) {
+		return state{}, errors.New("its copy is damaged; restore a backup, or stop outlog and delete the copy with `outlog capture remove TABLE`")
+	}
+	return state{c.layouts[r.layout], values}, nil
 }
 
-const selectCopied = `SELECT id, chunk, key, data FROM capture_rows WHERE source = ? AND `
+// use returns the number of a layout, and stores it if it is new.
+func (c *tableCopy) use(ctx context.Context, l layout) (int64, error) {
+	if i := slices.IndexFunc(c.layouts, l.equal); i >= 0 {
+		return int64(i), nil
+	}
+	c.layouts = append(c.layouts, l)
+	return int64(len(c.layouts) - 1), c.set(ctx, `layouts = ?2`, jsonList(c.layouts))
+}
+
+// set changes the table's record. The arguments begin at ?2.
+func (c *tableCopy) set(ctx context.Context, assignments string, args ...any) error {
+	return c.update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`, append([]any{c.source}, args...)...)
+		return err
+	})
+}
+
+const selectCopied = `SELECT id, chunk, layout, data FROM capture_rows WHERE source = ? AND `
 
 // A list of copied rows has at most so many, and ends after so many bytes.
 const (
@@ -61,7 +82,7 @@ func list(ctx context.Context, q store.Querier, query string, args ...any) (foun
 	defer rows.Close()
 	for size := 0; size < listBytes && len(found) < listRows && rows.Next(); {
 		r := new(copiedRow)
-		if err := rows.Scan(&r.id, &r.chunk, &r.key, &r.data); err != nil {
+		if err := rows.Scan(&r.id, &r.chunk, &r.layout, &r.data); err != nil {
 			return nil, err
 		}
 		found, size = append(found, r), size+len(r.data)
@@ -74,24 +95,34 @@ func (c *tableCopy) missing(ctx context.Context, after string) ([]*copiedRow, er
 	return list(ctx, c.db.Reader(), selectCopied+`chunk = 0 AND id > ? ORDER BY id`, c.source, after)
 }
 
-// load returns, by id, the rows of a chunk and the rows with the given ids.
-func (c *tableCopy) load(ctx context.Context, chunk int64, ids []string) (map[string]*copiedRow, error) {
-	found := map[string]*copiedRow{}
-	add := func(v []driver.Value) bool {
-		r := &copiedRow{id: v[0].(string), chunk: v[1].(int64), key: v[2].([]byte), data: v[3].(string)}
-		found[r.id] = r
+// inChunk returns the ids of a chunk's rows: by their data if they have the layout, and the others.
+func (c *tableCopy) inChunk(ctx context.Context, chunk, layout int64) (same map[string]string, others []string, err error) {
+	same = map[string]string{}
+	err = c.db.Scan(ctx, `SELECT id, iif(layout = ?, data, NULL) FROM capture_rows WHERE source = ? AND chunk = ?`, []any{layout, c.source, chunk}, func(v []driver.Value) bool {
+		if data, ok := v[1].([]byte); ok {
+			same[string(data)] = v[0].(string)
+		} else {
+			others = append(others, v[0].(string))
+		}
 		return true
+	})
+	return same, others, err
+}
+
+// load returns the rows with the given ids.
+func (c *tableCopy) load(ctx context.Context, ids []string) (map[string]*copiedRow, error) {
+	found := map[string]*copiedRow{}
+	if len(ids) == 0 {
+		return found, nil
 	}
-	err := c.db.Scan(ctx, selectCopied+`chunk = ?`, []any{c.source, chunk}, add)
-	elsewhere := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return found[id] != nil })
-	if err == nil && len(elsewhere) > 0 {
-		err = c.db.Scan(ctx, selectByID, []any{c.source, jsonList(elsewhere)}, add)
-	}
-	return found, err
+	return found, c.db.Scan(ctx, selectByID, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
+		found[v[0].(string)] = &copiedRow{v[0].(string), v[1].(int64), v[2].(int64), v[3].([]byte)}
+		return true
+	})
 }
 
 // selectByID selects the rows of table ?1 whose ids are in the list ?2.
-const selectByID = `SELECT r.id, chunk, r.key, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
+const selectByID = `SELECT r.id, chunk, layout, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
 
 // count returns how many of the ids the copy has.
 func (c *tableCopy) count(ctx context.Context, ids []string) (n int64, err error) {
@@ -99,8 +130,8 @@ func (c *tableCopy) count(ctx context.Context, ids []string) (n int64, err error
 	return n, err
 }
 
-func jsonList(texts []string) string {
-	text, _ := json.Marshal(texts) // strings cannot fail
+func jsonList[T string | layout](items []T) string {
+	text, _ := json.Marshal(items) // these types cannot fail
 	return string(text)
 }
 
@@ -149,19 +180,19 @@ func (c *tableCopy) store(ctx context.Context, tx *store.Tx, b batch) error {
 		switch {
 		case e.old == nil:
 			growth++
-			exec(`INSERT INTO capture_rows (source, chunk, id, key, data) VALUES (?, ?, ?, ?, ?)`, e.now.chunk, e.now.id, e.now.key, e.now.data)
+			exec(`INSERT INTO capture_rows (source, chunk, id, layout, data) VALUES (?, ?, ?, ?, ?)`, e.now.chunk, e.now.id, e.now.layout, e.now.data)
 		case e.now == nil:
 			growth--
 			exec(`DELETE FROM capture_rows WHERE source = ? AND chunk = ? AND id = ?`, e.old.chunk, e.old.id)
 		default:
-			exec(`UPDATE capture_rows SET chunk = ?4, key = ?5, data = ?6 WHERE source = ?1 AND chunk = ?2 AND id = ?3`, e.old.chunk, e.old.id, e.now.chunk, e.now.key, e.now.data)
+			exec(`UPDATE capture_rows SET chunk = ?4, layout = ?5, data = ?6 WHERE source = ?1 AND chunk = ?2 AND id = ?3`, e.old.chunk, e.old.id, e.now.chunk, e.now.layout, e.now.data)
 		}
 		if e.old != nil && !spoiled[e.old.chunk] {
 			spoiled[e.old.chunk] = true
 			exec(`UPDATE capture_chunks SET hash = NULL WHERE source = ? AND chunk = ?`, e.old.chunk)
 		}
 	}
-	for _, id := range b.left {
+	for _, id := range b.left { // no edit is about these
 		exec(`UPDATE capture_rows SET chunk = 0 WHERE source = ? AND chunk = ? AND id = ?`, b.chunk, id)
 	}
 	if b.chunk != noChunk {

@@ -38,7 +38,7 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, all []string)
 	if err := s.read(ctx, nil); err != nil {
 		return m, err
 	}
-	m.Columns, m.Others = s.shape.columns, s.shape.others
+	m.Columns, m.Others = s.shape.Columns, s.shape.others
 	meter := startMeter()
 	err = s.walk(ctx, s.shape, func(c *chunk) error {
 		m.Rows += int64(c.len())
@@ -74,7 +74,7 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 		if unfit, ok := errors.AsType[*appfile.TableError](err); ok {
 			c.Problem, err = unfit.Problem, nil
 		} else if err == nil {
-			c.Key, c.Columns = s.shape.columns[:s.shape.keys], s.shape.columns[s.shape.keys:]
+			c.Key, c.Columns = s.shape.Columns[:s.shape.Keys], s.shape.Columns[s.shape.Keys:]
 		}
 		list = append(list, c)
 	}

@@ -16,39 +16,98 @@ import (
 	"outlog/outbox"
 )
 
-// object is a row as JSON. Its members keep the order of the columns, with the key first.
-type object []member
-
-// member is a column's name and value, both as JSON.
-type member struct {
-	name  string
-	value []byte
+// layout names the values of a row.
+type layout struct {
+	Columns []string `json:"columns"`
+	Keys    int      `json:"keys"` // how many of the first columns are the key
 }
 
-// maxObject limits a row's JSON, so that key, before and after fit into one event.
-const maxObject = outbox.MaxEventBytes/3 - 16<<10
+func (l layout) equal(other layout) bool {
+	return l.Keys == other.Keys && slices.Equal(l.Columns, other.Columns)
+}
 
-// objectOf converts a row. If it is too large, the largest values become digests.
-func objectOf(names []string, r row) object {
-	o, size := make(object, len(names)), 0
-	for i, v := range unpack(r.values) {
-		o[i] = member{names[i], jsonOf(v)}
-		size += len(names[i]) + len(o[i].value) + len(":,")
-	}
-	if size <= maxObject {
-		return o
-	}
-	largest := make([]*member, len(o))
-	for i := range o {
-		largest[i] = &o[i]
-	}
-	slices.SortStableFunc(largest, func(a, b *member) int { return cmp.Compare(len(b.value), len(a.value)) })
-	for _, m := range largest {
-		if short := omitted(m.value); size > maxObject && len(short) < len(m.value) {
-			size, m.value = size-len(m.value)+len(short), short
+// state is a row at one time. The zero value is a row that does not exist.
+type state struct {
+	layout
+	values []any
+}
+
+// key returns the packed key.
+func (s state) key() []byte { return packAll(s.values[:s.Keys]) }
+
+// changed returns the columns that differ as JSON. A column that only one side has is no change,
+// so that adding or removing a column makes no events.
+func changed(before, after state) (names []string) {
+	for i, name := range after.Columns {
+		if at := slices.Index(before.Columns, name); at >= 0 && !bytes.Equal(jsonOf(before.values[at]), jsonOf(after.values[i])) {
+			names = append(names, name)
 		}
 	}
-	return o
+	return names
+}
+
+// event returns an event about a row. Of before, it has only the columns that are captured now.
+func (s Spec) event(kind, id string, columns []string, before, after state, changed []string) outbox.Event {
+	keyed := after
+	if kind == deleted {
+		keyed = before
+	}
+	b := keyed.appendJSON([]byte(`{"key":`), keyed.Columns[:keyed.Keys])
+	b = before.appendJSON(append(b, `,"before":`...), columns)
+	b = after.appendJSON(append(b, `,"after":`...), columns)
+	b = append(b, `,"changed":[`...)
+	for _, name := range changed {
+		b = append(append(b, quoted(name)...), ',')
+	}
+	b = append(bytes.TrimSuffix(b, []byte(",")), "]}"...)
+	return outbox.Event{AggregateType: s.Name(), AggregateID: id, Type: s.Name() + "." + kind, Payload: b}
+}
+
+// appendJSON appends an object with some of the columns, or null for a row that does not exist.
+func (s state) appendJSON(b []byte, columns []string) []byte {
+	if s.values == nil {
+		return append(b, "null"...)
+	}
+	b = append(b, '{')
+	for i, value := range s.fitted() {
+		if slices.Contains(columns, s.Columns[i]) {
+			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
+		}
+	}
+	return append(bytes.TrimSuffix(b, []byte(",")), '}')
+}
+
+// maxRow limits a row's JSON, so that key, before and after fit into one event.
+const maxRow = outbox.MaxEventBytes/3 - 16<<10
+
+// fitted returns each value as JSON. If the row is too large, the largest values become digests.
+func (s state) fitted() [][]byte {
+	values, order, size := make([][]byte, len(s.values)), make([]int, len(s.values)), 0
+	for i, v := range s.values {
+		values[i], order[i] = jsonOf(v), i
+		size += len(s.Columns[i]) + len(values[i]) + len(`"":,`)
+	}
+	if size <= maxRow {
+		return values
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
+	for _, i := range order {
+		if short := jsonOf(omitted(s.values[i])); size > maxRow && len(short) < len(values[i]) {
+			size, values[i] = size-len(values[i])+len(short), short
+		}
+	}
+	return values
+}
+
+// omitted returns the digest of a text or a BLOB, and any other value as it is.
+func omitted(v any) any {
+	switch v := v.(type) {
+	case string:
+		return digestOf([]byte(v))
+	case []byte:
+		return digestOf(v)
+	}
+	return v
 }
 
 // jsonOf returns a value in a form that every JSON parser reads alike.
@@ -79,97 +138,12 @@ func jsonOf(v any) []byte {
 		}
 		return append(base64.StdEncoding.AppendEncode([]byte(`{"base64":"`), v), `"}`...)
 	case digest:
-		return fmt.Appendf(nil, `%s%d,"sha256":"%x"}`, omittedPrefix, v.size, v.sum)
+		return fmt.Appendf(nil, `{"omitted":%d,"sha256":"%x"}`, v.size, v.sum)
 	}
 	return []byte("null")
 }
 
-const omittedPrefix = `{"omitted":`
-
 func quoted(s string) []byte {
-	text, _ := jsontext.AppendQuote(nil, s) // it replaces invalid bytes, which only a column's name can have
+	text, _ := jsontext.AppendQuote(nil, s) // it fails only for invalid UTF-8
 	return text
-}
-
-// omitted returns the digest of a text or a BLOB, and any other value as it is.
-func omitted(value []byte) []byte {
-	var blob struct{ Base64 []byte }
-	if text, err := jsontext.AppendUnquote(nil, value); err == nil {
-		return jsonOf(digestOf(text))
-	} else if json.Unmarshal(value, &blob) == nil && blob.Base64 != nil {
-		return jsonOf(digestOf(blob.Base64))
-	}
-	return value
-}
-
-// sameValue reports whether two values are equal, although one may be the digest of the other.
-func sameValue(a, b []byte) bool {
-	isDigest := func(v []byte) bool { return bytes.HasPrefix(v, []byte(omittedPrefix)) }
-	return bytes.Equal(a, b) || isDigest(a) != isDigest(b) && bytes.Equal(omitted(a), omitted(b))
-}
-
-// parseObject reads what appendTo has written.
-func parseObject(data string) (o object, err error) {
-	d := jsontext.NewDecoder(bytes.NewBufferString(data), jsontext.AllowDuplicateNames(true))
-	_, err = d.ReadToken()
-	for err == nil && d.PeekKind() == '"' {
-		var name, value jsontext.Value
-		if name, err = d.ReadValue(); err == nil {
-			m := member{name: string(name)}
-			value, err = d.ReadValue()
-			m.value = bytes.Clone(value)
-			o = append(o, m)
-		}
-	}
-	if err != nil {
-		return nil, fmt.Errorf("the copy of a row is damaged: %w", err)
-	}
-	return o, nil
-}
-
-// appendTo appends the object as JSON, or null if it is nil.
-func (o object) appendTo(b []byte) []byte {
-	if o == nil {
-		return append(b, "null"...)
-	}
-	b = append(b, '{')
-	for i, m := range o {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(append(append(b, m.name...), ':'), m.value...)
-	}
-	return append(b, '}')
-}
-
-// only returns the members that have one of the names.
-func (o object) only(names []string) object {
-	return slices.DeleteFunc(slices.Clone(o), func(m member) bool { return !slices.Contains(names, m.name) })
-}
-
-// changed returns the names of the columns that differ. A column that only one side has is no
-// change, so that adding or removing a column makes no events.
-func changed(before, after object) (names []string) {
-	for _, m := range after {
-		i := slices.IndexFunc(before, func(old member) bool { return old.name == m.name })
-		if i >= 0 && !sameValue(before[i].value, m.value) {
-			names = append(names, m.name)
-		}
-	}
-	return names
-}
-
-// event returns an event about a row.
-func (s Spec) event(kind, id string, key, before, after object, changed []string) outbox.Event {
-	b := key.appendTo([]byte(`{"key":`))
-	b = before.appendTo(append(b, `,"before":`...))
-	b = after.appendTo(append(b, `,"after":`...))
-	b = append(b, `,"changed":[`...)
-	for i, name := range changed {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(b, name...)
-	}
-	return outbox.Event{AggregateType: s.Name(), AggregateID: id, Type: s.Name() + "." + kind, Payload: append(b, "]}"...)}
 }

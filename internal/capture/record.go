@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -72,6 +73,7 @@ type record struct {
 	Table
 	id                 int64
 	logFile, firstScan string
+	layouts            []layout
 	schema             sql.NullInt64
 }
 
@@ -89,14 +91,12 @@ func (r record) kindOfNew() string {
 func readRecords(ctx context.Context, q store.Querier) ([]record, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, r *record) error {
 		var begun, scanned int64
-		var columns []byte
-		err := rows.Scan(&r.id, &r.Name, &r.As, &r.Listed, &r.logFile, &columns, &r.firstScan, &begun, &r.Rows, &r.schema, &scanned, &r.ScanSeconds,
+		var columns, layouts []byte
+		err := rows.Scan(&r.id, &r.Name, &r.As, &r.Listed, &r.logFile, &columns, &layouts, &r.firstScan, &begun, &r.Rows, &r.schema, &scanned, &r.ScanSeconds,
 			&r.State, &r.Reason, &r.Deletions, &r.Accepted, &r.Resending)
-		if r.Since, r.ScannedAt = instant(begun), instant(scanned); err != nil || columns == nil {
-			return err
-		}
-		return json.Unmarshal(columns, &r.AllColumns)
-	}, `SELECT id, name, event_name, listed, log_file, all_columns, coalesce(first_scan, ''), begun_at, row_count, schema_version, scanned_at, scan_micros / 1e6,
+		r.Since, r.ScannedAt = instant(begun), instant(scanned)
+		return cmp.Or(err, json.Unmarshal(columns, &r.AllColumns), json.Unmarshal(layouts, &r.layouts))
+	}, `SELECT id, name, event_name, listed, log_file, coalesce(all_columns, 'null'), layouts, coalesce(first_scan, ''), begun_at, row_count, schema_version, scanned_at, scan_micros / 1e6,
 		state, reason, held, accepted, resend_after IS NOT NULL FROM capture_tables ORDER BY name`)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of captured tables: %w", err)

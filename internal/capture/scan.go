@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -14,6 +15,7 @@ type scan struct {
 	*source
 	copy    *tableCopy
 	shape   *shape
+	layout  int64  // the number of the shape's layout
 	record  record // as it was when the scan began
 	skipped int64  // rows whose id belongs to another row
 }
@@ -26,6 +28,9 @@ func (s *scan) run(ctx context.Context) error {
 	}
 	if err == nil {
 		err = s.copy.dissolve(ctx, unseen)
+	}
+	if err == nil {
+		err = s.guardAgain(ctx)
 	}
 	if err == nil {
 		err = s.deleteMissing(ctx)
@@ -43,34 +48,34 @@ func (s *scan) compare(ctx context.Context, g *guard) (unseen []int64, err error
 	if err != nil {
 		return nil, err
 	}
-	var kept []*chunk
+	var kept []*chunk // not counted yet: the equal chunks mostly suffice to pass the guard
 	size, dropped := 0, false
-	err = s.walk(ctx, s.shape, func(c *chunk) error {
-		same := hashes[c.name] == c.hash
-		delete(hashes, c.name)
-		if err := g.count(ctx, s.copy, c, same); err != nil {
-			return err
+	release := func() (err error) {
+		for i := 0; i < len(kept) && err == nil; i++ {
+			err = g.count(ctx, s.copy, kept[i], false)
 		}
-		if !same && !dropped {
+		if dropped = dropped || !g.passed(); dropped && g.passed() && err == nil {
+			return errAgain
+		}
+		for i := 0; i < len(kept) && err == nil && !dropped; i++ {
+			err = s.storeChunk(ctx, kept[i])
+		}
+		kept, size = nil, 0
+		return err
+	}
+	err = s.walk(ctx, s.shape, func(c *chunk) error {
+		if hashes[c.name] == c.hash {
+			g.gone -= int64(c.len())
+		} else {
 			kept, size = append(kept, c.clone()), size+len(c.buffer)
 		}
-		switch {
-		case !g.passed() && size > s.limits.keptBytes:
-			kept, dropped = nil, true
-		case !g.passed():
-		case dropped:
-			return errAgain
-		default:
-			for ; len(kept) > 0; kept = slices.Delete(kept, 0, 1) {
-				if err := s.storeChunk(ctx, kept[0]); err != nil {
-					return err
-				}
-			}
+		if delete(hashes, c.name); g.passed() || size > s.limits.keptBytes {
+			return release()
 		}
 		return nil
 	})
 	if err == nil {
-		err = g.verdict()
+		err = cmp.Or(release(), g.verdict())
 	}
 	return slices.Collect(maps.Keys(hashes)), err
 }
@@ -78,12 +83,25 @@ func (s *scan) compare(ctx context.Context, g *guard) (unseen []int64, err error
 // storeChunk stores the differences between a chunk and the copy in one transaction. Rows of the
 // copy that have left the chunk are only marked, because they may have moved.
 func (s *scan) storeChunk(ctx context.Context, c *chunk) error {
-	ids := c.ids()
-	copied, err := s.copy.load(ctx, c.name, ids)
+	had, left, err := s.copy.inChunk(ctx, c.name, s.layout)
 	if err != nil {
 		return err
 	}
-	rivals, err := s.rivals(ctx, c, ids, copied)
+	var differing []row
+	var ids []string
+	for i := range c.len() {
+		r := c.at(i)
+		if id, same := had[string(r.values)]; same && !slices.Contains(ids, id) { // a row that moves may be seen twice
+			delete(had, string(r.values))
+		} else {
+			differing, ids = append(differing, r), append(ids, idOf(r.key()))
+		}
+	}
+	copied, err := s.copy.load(ctx, ids)
+	if err != nil {
+		return err
+	}
+	rivals, err := s.rivals(ctx, differing, ids, copied)
 	if err != nil {
 		return err
 	}
@@ -92,33 +110,31 @@ func (s *scan) storeChunk(ctx context.Context, c *chunk) error {
 		if rivals[i] {
 			s.skipped++
 			b.hash = nil // compare it again at each scan: the row gets the id once the other is gone
-			continue
-		}
-		now, err := s.observe(&b, id, copied[id], c.at(i), c.name)
-		if err != nil {
+		} else if copied[id], err = s.observe(&b, id, copied[id], differing[i], c.name); err != nil {
 			return err
-		}
-		copied[id], seen[id] = now, true
-	}
-	for id, old := range copied {
-		if old.chunk == c.name && !seen[id] {
-			b.left = append(b.left, id)
+		} else {
+			seen[id] = true
 		}
 	}
+	b.left = slices.DeleteFunc(slices.AppendSeq(left, maps.Values(had)), func(id string) bool { return seen[id] })
 	return s.commit(ctx, b)
 }
 
-// rivals returns the rows of a chunk whose id belongs to another row of the table. Keys such as
-// 1 and '1' have the same id, and so have several NULLs. The id stays with the key that had it
-// first, and among equal keys with the row that a look-up finds.
-func (s *scan) rivals(ctx context.Context, c *chunk, ids []string, copied map[string]*copiedRow) (map[int]bool, error) {
+// rivals returns the rows whose id belongs to another row of the table. Keys such as 1 and '1'
+// have the same id, and so have several NULLs. The id stays with the key that had it first, and
+// among equal keys with the row that a look-up finds.
+func (s *scan) rivals(ctx context.Context, list []row, ids []string, copied map[string]*copiedRow) (map[int]bool, error) {
 	var doubtful []int
 	var keys [][]byte
 	first := map[string][]byte{}
 	for i, id := range ids {
-		key := c.at(i).key()
-		if old := copied[id]; old != nil {
-			first[id] = old.key
+		key := list[i].key()
+		if copied[id] != nil {
+			old, err := s.copy.stateOf(copied[id])
+			if err != nil {
+				return nil, err
+			}
+			first[id] = old.key()
 		} else if first[id] == nil {
 			first[id] = key
 		}
@@ -132,7 +148,7 @@ func (s *scan) rivals(ctx context.Context, c *chunk, ids []string, copied map[st
 	}
 	rivals := map[int]bool{}
 	for n, i := range doubtful {
-		rivals[i] = slices.Equal(owners[n].key(), keys[n]) && !slices.Equal(owners[n].values, c.at(i).values)
+		rivals[i] = slices.Equal(owners[n].key(), keys[n]) && !slices.Equal(owners[n].values, list[i].values)
 	}
 	return rivals, nil
 }
@@ -140,23 +156,22 @@ func (s *scan) rivals(ctx context.Context, c *chunk, ids []string, copied map[st
 // observe adds to a batch what follows from a row's present state, and returns its new copy.
 // old is nil for a row that the copy does not have.
 func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) (*copiedRow, error) {
-	after := objectOf(s.shape.names, r)
-	now := &copiedRow{id: id, chunk: chunk, key: r.key(), data: string(after.appendTo(nil))}
-	key := after[:s.shape.keys]
+	now := &copiedRow{id, chunk, s.layout, r.values}
 	switch {
 	case old == nil:
 		if kind := s.record.kindOfNew(); kind != Skip {
-			b.events = append(b.events, s.event(kind, id, key, nil, after, nil))
+			b.events = append(b.events, s.event(kind, id, s.shape.Columns, state{}, state{s.shape.layout, unpack(r.values)}, nil))
 		}
-	case old.data != now.data:
-		before, err := parseObject(old.data)
+	case old.layout != now.layout || !slices.Equal(old.data, now.data):
+		before, err := s.copy.stateOf(old)
 		if err != nil {
 			return nil, err
 		}
+		after := state{s.shape.layout, unpack(r.values)}
 		if names := changed(before, after); len(names) > 0 {
-			b.events = append(b.events, s.event(updated, id, key, before.only(s.shape.names), after, names))
+			b.events = append(b.events, s.event(updated, id, s.shape.Columns, before, after, names))
 		}
-	case old.chunk == chunk && slices.Equal(old.key, now.key):
+	case old.chunk == chunk:
 		return old, nil
 	}
 	b.edits = append(b.edits, edit{old, now})
@@ -166,44 +181,41 @@ func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) 
 // deleteMissing looks up each row of the copy that is in no chunk, and deletes it unless it has
 // only moved behind the walk.
 func (s *scan) deleteMissing(ctx context.Context) error {
-	if err := s.guardAgain(ctx); err != nil {
-		return err
-	}
 	for after := ""; ; {
 		missing, err := s.copy.missing(ctx, after)
 		if err != nil || len(missing) == 0 {
 			return err
 		}
-		keys := make([][]byte, len(missing))
-		for i, old := range missing {
-			keys[i], after = old.key, old.id
-		}
-		found, err := s.find(ctx, s.shape, keys)
-		var b batch
-		for i := 0; i < len(missing) && err == nil; i++ {
-			if old := missing[i]; found[i].values != nil && idOf(found[i].key()) == old.id {
-				_, err = s.observe(&b, old.id, old, found[i], noChunk)
-			} else {
-				err = s.delete(&b, old)
-			}
-		}
-		if err == nil {
-			err = s.commit(ctx, b)
-		}
-		if err != nil {
+		if err := s.confirm(ctx, missing); err != nil {
 			return err
 		}
+		after = missing[len(missing)-1].id
 	}
 }
 
-// delete adds the deletion of a row to a batch.
-func (s *scan) delete(b *batch, old *copiedRow) error {
-	before, key, err := old.parse()
-	if err == nil {
-		b.events = append(b.events, s.event(deleted, old.id, key, before.only(s.shape.names), nil, nil))
-		b.edits = append(b.edits, edit{old, nil})
+// confirm stores what a look-up says about rows of the copy.
+func (s *scan) confirm(ctx context.Context, missing []*copiedRow) (err error) {
+	states, keys := make([]state, len(missing)), make([][]byte, len(missing))
+	for i, old := range missing {
+		if states[i], err = s.copy.stateOf(old); err != nil {
+			return err
+		}
+		keys[i] = states[i].key()
 	}
-	return err
+	found, err := s.find(ctx, s.shape, keys)
+	if err != nil {
+		return err
+	}
+	var b batch
+	for i, old := range missing {
+		if found[i].values == nil || idOf(found[i].key()) != old.id {
+			b.events = append(b.events, s.event(deleted, old.id, s.shape.Columns, states[i], state{}, nil))
+			b.edits = append(b.edits, edit{old, nil})
+		} else if _, err := s.observe(&b, old.id, old, found[i], noChunk); err != nil {
+			return err
+		}
+	}
+	return s.commit(ctx, b)
 }
 
 // commit stores a batch, after everything that was read is on the disk: an event must not

@@ -111,7 +111,7 @@ func TestKeys(t *testing.T) {
 			require.Equal(t, []string{updated, deleted}, []string{events[0].kind, events[1].kind})
 			require.Len(t, events, 2)
 			sh := r.table().shape
-			for query, arguments := range map[string]int{sh.next: sh.cursor[1] - sh.cursor[0], sh.find: sh.keys} {
+			for query, arguments := range map[string]int{sh.next: sh.cursor[1] - sh.cursor[0], sh.find: sh.Keys} {
 				plan := testkit.QueryPlan(t, r.app, query, make([]any, arguments)...)
 				require.True(t, len(plan) == 1 && strings.HasPrefix(plan[0], "SEARCH"), "%s: %v", query, plan)
 			}
@@ -321,10 +321,12 @@ func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
 	r := newRig(t, people(500))
 	r.start()
 	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET data = '{' WHERE chunk <> (SELECT chunk FROM capture_rows WHERE id = '250')`)
+		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET data = x'74ff' WHERE chunk <> (SELECT chunk FROM capture_rows WHERE id = '250')`)
 		return err
 	}))
 	require.Equal(t, []string{"updated 250"}, r.changes(`UPDATE t SET name = '' WHERE id = 250`))
+	r.exec(`UPDATE t SET name = '' WHERE id = 1`)
+	require.Contains(t, r.round().Reason, "its copy is damaged")
 	for _, query := range []string{selectByID, selectCopied + `chunk = 0 AND id > ? ORDER BY id`, selectCopied + `id > ? ORDER BY id`} {
 		plan := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, 1, "[]"), "\n")
 		require.Contains(t, plan, " AND id", query)

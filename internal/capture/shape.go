@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	sqlite3 "modernc.org/sqlite/lib"
 
@@ -28,10 +29,8 @@ func definitionOf(ctx context.Context, q store.Querier, table string) (d definit
 
 // shape is how a table is read.
 type shape struct {
-	columns []string // the captured ones, those of the key first
-	names   []string // the same as JSON
-	keys    int      // how many belong to the key
-	others  []string // the columns that are not captured
+	layout
+	others []string // the columns that are not captured
 
 	first, next string // select a page; next takes the cursor
 	cursor      [2]int // the range of the selected values that is the cursor
@@ -69,7 +68,7 @@ func describe(ctx context.Context, q store.Querier, path string, spec Spec, d de
 	if len(key.columns) == 0 {
 		return nil, unfit("has no primary key, so its rows cannot be told apart", "remove it from capture")
 	}
-	s := &shape{columns: slices.Clone(key.columns), keys: len(key.columns)}
+	s := &shape{layout: layout{slices.Clone(key.columns), len(key.columns)}}
 	if wanted == nil {
 		wanted = all
 	}
@@ -78,14 +77,17 @@ func describe(ctx context.Context, q store.Querier, path string, spec Spec, d de
 		if i < 0 {
 			return nil, unfit("has no column "+name, "under capture, list the columns that it has now, and restart: "+strings.Join(all, ", "))
 		}
-		if !slices.Contains(s.columns, all[i]) {
-			s.columns = append(s.columns, all[i])
+		if !slices.Contains(s.Columns, all[i]) {
+			s.Columns = append(s.Columns, all[i])
 		}
 	}
-	s.others = slices.DeleteFunc(slices.Clone(all), func(name string) bool { return slices.Contains(s.columns, name) })
+	if !utf8.ValidString(strings.Join(s.Columns, ",")) {
+		return nil, unfit("has a column whose name is not UTF-8", "leave that column out")
+	}
+	s.others = slices.DeleteFunc(slices.Clone(all), func(name string) bool { return slices.Contains(s.Columns, name) })
 	s.writeQueries(spec.Table, key, rowidOf(all))
 	// A generated column or a key may need a function or a collation that only the application has.
-	for query, arguments := range map[string]int{s.first: 0, s.find: s.keys} {
+	for query, arguments := range map[string]int{s.first: 0, s.find: s.Keys} {
 		rows, err := q.QueryContext(ctx, `EXPLAIN `+query, make([]any, arguments)...)
 		if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
 			return nil, unfit("needs code that only the application has ("+err.Error()+")", "remove the generated column from the list, or else the table from capture")
@@ -154,10 +156,9 @@ func rowidOf(columns []string) string {
 // writeQueries builds the statements. Pages follow the order in which the table is stored.
 func (s *shape) writeQueries(table string, key primaryKey, rowid string) {
 	var selected, order, position, marks, match []string
-	for i, name := range s.columns {
-		s.names = append(s.names, string(quoted(name)))
+	for i, name := range s.Columns {
 		selected = append(selected, "+"+quote(name)) // without a declared type, the driver converts no dates
-		if i < s.keys {
+		if i < s.Keys {
 			collate := " COLLATE " + quote(key.collations[i])
 			order, position, marks = append(order, quote(name)+collate), append(position, quote(name)), append(marks, "?"+collate)
 			match = append(match, quote(name)+" IS ?"+collate)
@@ -165,7 +166,7 @@ func (s *shape) writeQueries(table string, key primaryKey, rowid string) {
 	}
 	from := ` FROM ` + quote(table)
 	s.find = `SELECT ` + strings.Join(selected, ", ") + from + ` WHERE ` + strings.Join(match, " AND ") + ` LIMIT 1`
-	s.cursor = [2]int{0, s.keys}
+	s.cursor = [2]int{0, s.Keys}
 	if !key.clustered && rowid != "" {
 		s.cursor = [2]int{len(selected), len(selected) + 1}
 		selected, order, position, marks = append(selected, rowid), []string{rowid}, []string{rowid}, []string{"?"}

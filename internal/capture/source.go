@@ -37,7 +37,7 @@ type limits struct {
 	afterRead func()
 }
 
-var usualLimits = limits{pageRows: 1000, chunkRows: 128, keptBytes: 4 << 20, settle: 5 * time.Second, afterRead: func() {}}
+var usualLimits = limits{pageRows: 1000, chunkRows: 64, keptBytes: 4 << 20, settle: 5 * time.Second, afterRead: func() {}}
 
 // pageBytes limits a read of large rows.
 const pageBytes = 2 << 20
@@ -128,7 +128,7 @@ func (s *source) page(ctx context.Context, sh *shape, after []any, into *rows) (
 		next = nil
 		size := 0
 		return at.Scan(ctx, query, after, func(values []driver.Value) bool {
-			into.pack(values[:len(sh.columns)], sh.keys)
+			into.pack(values[:len(sh.Columns)], sh.Keys)
 			if size += largeBytes(values); into.len() < s.limits.pageRows && size+len(into.buffer) < pageBytes {
 				return true
 			}
@@ -140,13 +140,6 @@ func (s *source) page(ctx context.Context, sh *shape, after []any, into *rows) (
 		err = fmt.Errorf("table %s cannot be read in the order of its key; run PRAGMA integrity_check on the file", s.Table)
 	}
 	return next, err
-}
-
-func packAll[T any](values []T) (b []byte) {
-	for _, v := range values {
-		b = pack(b, v, true)
-	}
-	return b
 }
 
 // largeBytes returns the size of the values that are read, but not kept.
@@ -176,12 +169,12 @@ func (s *source) find(ctx context.Context, sh *shape, keys [][]byte) (found []ro
 		found = make([]row, len(keys))
 		for i, key := range keys {
 			arguments := unpack(key)
-			if len(arguments) != sh.keys { // a migration has changed the key
+			if len(arguments) != sh.Keys { // a migration has changed the key
 				continue
 			}
 			err := at.Scan(ctx, sh.find, arguments, func(values []driver.Value) bool {
 				var one rows
-				one.pack(values, sh.keys)
+				one.pack(values, sh.Keys)
 				found[i] = one.at(0)
 				return false
 			})

@@ -98,7 +98,7 @@ func (t *table) save(ctx context.Context) (again time.Time) {
 		}
 	}
 	t.savedAt = time.Now()
-	err := t.set(ctx, `state = ?2, reason = ?3, scanned_at = iif(?4, ?5, scanned_at), scan_micros = iif(?4, ?6, scan_micros)`,
+	err := t.copy.set(ctx, `state = ?2, reason = ?3, scanned_at = iif(?4, ?5, scanned_at), scan_micros = iif(?4, ?6, scan_micros)`,
 		string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.Took.Microseconds())
 	if err != nil { // the node reports a log that cannot be written
 		return t.savedAt.Add(saveEvery)

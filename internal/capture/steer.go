@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"strings"
 
 	"outlog/internal/health"
 	"outlog/internal/parked"
@@ -31,16 +30,12 @@ func findRecord(ctx context.Context, q store.Querier, name string) (record, erro
 	if r := recordOf(all, name); err != nil || r.id != 0 {
 		return r, err
 	}
-	var names []string
 	for _, r := range all {
-		if names = append(names, r.Name); r.As == name {
+		if r.As == name {
 			return r, nil
 		}
 	}
-	if len(names) == 0 {
-		return record{}, fmt.Errorf("%w: %s; this log captures no table", ErrUnknown, name)
-	}
-	return record{}, fmt.Errorf("%w: %s; the captured tables are %s", ErrUnknown, name, strings.Join(names, ", "))
+	return record{}, fmt.Errorf("%w: %s; `outlog capture list` shows them", ErrUnknown, name)
 }
 
 // All is the limit of Accept that allows every deletion that waits.

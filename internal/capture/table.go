@@ -48,16 +48,20 @@ func (t *table) scan(ctx context.Context, r record) error {
 	if s.record, err = t.begin(ctx, r); err != nil {
 		return err
 	}
+	t.copy.layouts = r.layouts
+	if s.layout, err = t.copy.use(ctx, s.shape.layout); err != nil {
+		return err
+	}
 	err = s.run(ctx)
 	if _, settling := errors.AsType[settlingError](err); !settling {
 		t.schema.scanned(t.limits.settle)
 	}
 	if err == nil && (r.firstScan != done || r.Accepted+r.Deletions > 0 || r.schema.Int64 != t.schema.version) {
-		err = t.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2`, t.schema.version)
+		err = t.copy.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2`, t.schema.version)
 	}
 	if held, ok := errors.AsType[heldError](err); ok && (held.gone != r.Deletions || r.Accepted > 0) {
 		// An operator may have accepted during the scan.
-		if err := t.set(ctx, `held = ?2, accepted = iif(accepted = ?3, 0, accepted)`, held.gone, r.Accepted); err != nil {
+		if err := t.copy.set(ctx, `held = ?2, accepted = iif(accepted = ?3, 0, accepted)`, held.gone, r.Accepted); err != nil {
 			return err
 		}
 	}
@@ -73,14 +77,6 @@ func (t *table) scan(ctx context.Context, r record) error {
 	return nil
 }
 
-// set changes the table's record. The arguments begin at ?2.
-func (t *table) set(ctx context.Context, assignments string, args ...any) error {
-	return t.copy.update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`, append([]any{t.copy.source}, args...)...)
-		return err
-	})
-}
-
 // begin stores what only the first scan decides, and says which changes are unknown.
 func (t *table) begin(ctx context.Context, r record) (record, error) {
 	logFile := platform.FileID(t.copy.db.Path())
@@ -89,12 +85,12 @@ func (t *table) begin(ctx context.Context, r record) (record, error) {
 		return r, nil
 	}
 	if pins {
-		r.AllColumns = t.shape.columns
+		r.AllColumns = t.shape.Columns
 	}
 	if first {
 		r.firstScan, r.Since = t.firstScan(), new(t.copy.db.Now())
 	}
-	err := t.set(ctx, `log_file = ?2, all_columns = ?3, first_scan = ?4, begun_at = ?5`,
+	err := t.copy.set(ctx, `log_file = ?2, all_columns = ?3, first_scan = ?4, begun_at = ?5`,
 		logFile, sql.NullString{String: jsonList(r.AllColumns), Valid: t.All}, r.firstScan, r.Since.UnixMicro())
 	if err != nil {
 		return r, err
@@ -155,9 +151,11 @@ func (t *table) resend(ctx context.Context) (more bool, err error) {
 		var events []outbox.Event
 		var cursor sql.NullString
 		for i := 0; i < len(rows) && err == nil; i++ {
-			var after, key object
-			after, key, err = rows[i].parse()
-			events, cursor = append(events, t.event(snapshot, rows[i].id, key, nil, after, nil)), sql.NullString{String: rows[i].id, Valid: true}
+			var row state
+			if row, err = t.copy.stateOf(rows[i]); err == nil {
+				events = append(events, t.event(snapshot, rows[i].id, row.Columns, state{}, row, nil))
+			}
+			cursor = sql.NullString{String: rows[i].id, Valid: true}
 		}
 		if more = cursor.Valid; err == nil {
 			_, err = t.copy.log.Append(ctx, tx, events...)

@@ -8,7 +8,7 @@ import (
 )
 
 // This file packs SQLite's values into bytes, which a scan hashes without converting them.
-// Keys are stored in this form, so it must not change.
+// The copy is stored in this form, so it must not change.
 
 // maxValue is the size above which a text or a BLOB is replaced by its digest.
 const maxValue = 64 << 10
@@ -54,29 +54,46 @@ func packBytes[T string | []byte](b []byte, kind byte, v T, whole bool) []byte {
 	return append(binary.AppendUvarint(append(b, kind), uint64(len(v))), v...)
 }
 
-// unpack returns the values that pack has appended.
+// unpack returns the values that pack has appended. It stops at bytes that pack cannot have made.
 func unpack(b []byte) (values []any) {
 	for len(b) > 0 {
-		var v any
-		kind, n := b[0], 0
-		switch b = b[1:]; kind {
-		case isInteger:
-			v, n = binary.Varint(b)
-		case isReal:
-			v, n = math.Float64frombits(binary.BigEndian.Uint64(b)), 8
-		case isDigest:
-			size, head := binary.Uvarint(b)
-			v, n = digest{int(size), [sha256.Size]byte(b[head:])}, head+sha256.Size
-		case isText, isBlob:
-			size, head := binary.Uvarint(b)
-			n = head + int(size)
-			if v = b[head:n]; kind == isText {
-				v = string(b[head:n])
-			}
+		v, n := unpackOne(b[0], b[1:])
+		if n < 0 {
+			break
 		}
-		values, b = append(values, v), b[n:]
+		values, b = append(values, v), b[1+n:]
 	}
 	return values
+}
+
+// unpackOne returns a value and its length, which is negative if the value is damaged.
+func unpackOne(kind byte, b []byte) (v any, n int) {
+	size, head := binary.Uvarint(b)
+	switch {
+	case kind == isNull:
+		return nil, 0
+	case kind == isReal && len(b) >= 8:
+		return math.Float64frombits(binary.BigEndian.Uint64(b)), 8
+	case head <= 0:
+	case kind == isInteger:
+		return binary.Varint(b)
+	case kind == isDigest && len(b) >= head+sha256.Size:
+		return digest{int(size), [sha256.Size]byte(b[head:])}, head + sha256.Size
+	case size > uint64(len(b)-head):
+	case kind == isText:
+		return string(b[head:][:size]), head + int(size)
+	case kind == isBlob:
+		return b[head:][:size], head + int(size)
+	}
+	return nil, -1
+}
+
+// packAll packs a key, whose values are never replaced by digests.
+func packAll[T any](values []T) (b []byte) {
+	for _, v := range values {
+		b = pack(b, v, true)
+	}
+	return b
 }
 
 // row holds the packed values of the captured columns. Those of the key come first.

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"syscall"
 
 	"github.com/alecthomas/kong"
 
@@ -100,6 +101,8 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	args = usualWords(args)
 	command, err := parser.Parse(args)
 	switch {
+	case errors.Is(err, syscall.EPIPE): // the reader of --help has seen enough
+		return exitFailed
 	case err != nil && isPluginCall(args):
 		return pluginFailed(out.Out, errorLine(ctx, err))
 	case err != nil:

@@ -81,6 +81,8 @@ func TestEveryRow(t *testing.T) {
 				written = "env:SAMPLE"
 			case Columns:
 				written = "{ type: kind }"
+			case Tables:
+				written = "{ users: { columns: all } }"
 			}
 			var loaded []*Config
 			if r.Key != "" {

@@ -7,6 +7,7 @@ CREATE TABLE capture_tables (
     listed INTEGER NOT NULL DEFAULT 1,
     log_file TEXT NOT NULL DEFAULT '',
     all_columns TEXT,
+    layouts TEXT NOT NULL DEFAULT '[]',
     first_scan TEXT CONSTRAINT capture_tables_first_scan CHECK (first_scan IN ('skip', 'snapshot', 'created', 'done')),
     begun_at INTEGER NOT NULL DEFAULT 0,
     row_count INTEGER NOT NULL DEFAULT 0,
@@ -24,8 +25,8 @@ CREATE TABLE capture_rows (
     source INTEGER NOT NULL,
     chunk INTEGER NOT NULL,
     id TEXT NOT NULL,
-    key BLOB NOT NULL,
-    data TEXT NOT NULL,
+    layout INTEGER NOT NULL,
+    data BLOB NOT NULL,
     PRIMARY KEY (source, chunk, id)
 ) STRICT, WITHOUT ROWID;
 
