@@ -4,13 +4,14 @@ import (
 	"database/sql"
 	"errors"
 	"os"
+	"runtime"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/testkit"
 	"outlog/store"
 )
 
@@ -62,25 +63,25 @@ func TestNoScanWithoutACommit(t *testing.T) {
 	require.Equal(t, before, after)
 }
 
-// TestRestAfterAScan makes each read expensive, on a file that is always busy.
+// TestRestAfterAScan makes the two reads of each scan expensive, on a file that is always busy.
 func TestRestAfterAScan(t *testing.T) {
-	const cost = 10 * time.Millisecond
+	const cost = 40 * time.Millisecond
 	r := newRig(t, people(1))
 	r.start()
-	var reads atomic.Int64
+	reads := make(chan time.Time, 100)
 	r.afterRead = func() {
-		for began := processorTime(); processorTime()-began < 4*cost; { // parallel threads may count too
+		reads <- time.Now()
+		for began := processorTime(); processorTime()-began < cost; {
+			runtime.Gosched()
 		}
-		time.Sleep(cost)
-		reads.Add(1)
+		time.Sleep(cost) // other threads may have used that processor time
 		r.exec(`UPDATE t SET name = random()`)
 	}
 	r.exec(`UPDATE t SET name = ''`)
-	began := time.Now()
-	stop := r.run()
-	r.eventually(func() bool { return reads.Load() > 2 }) // the first read of the second scan
-	stop()
-	require.Greater(t, time.Since(began), restFactor*2*cost)
+	defer r.run()()
+	testkit.Receive(t, reads)
+	last := testkit.Receive(t, reads)
+	require.Greater(t, testkit.Receive(t, reads).Sub(last), 9*2*cost)
 }
 
 func TestResendContinuesAfterAFailure(t *testing.T) {

@@ -149,6 +149,33 @@ func TestRowThatMovesIsNotDeleted(t *testing.T) {
 	require.Equal(t, []string{"deleted 90"}, r.changes(`DELETE FROM t WHERE id = '90'`))
 }
 
+// TestRowSeenTwiceInAChunk: between two reads it moves ahead of the walk, and gets its old value back.
+func TestRowSeenTwiceInAChunk(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 1))
+	r.limits.pageRows, r.limits.chunkRows = 1, chunkBytes
+	r.start()
+	r.atRead(2, `UPDATE t SET rowid = 2, name = 'name 1'`)
+	events := r.scan(`UPDATE t SET name = 'other'`)
+	require.Len(t, events, 2)
+	require.Equal(t, `"name 1"`, string(events[1].After["name"]))
+}
+
+// TestRowThatMovesAndReturns during an unfinished scan gets into its chunk again.
+func TestRowThatMovesAndReturns(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 90))
+	r.start()
+	r.exec(`UPDATE t SET rowid = 0 WHERE id = '80'`)
+	r.limits.settle = time.Hour
+	r.open()
+	r.atRead(3, `CREATE TABLE other (a)`)
+	require.Equal(t, Waiting, r.round().State)
+	r.table().limits.settle = 0
+	require.Empty(t, r.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
+	missing, _, err := r.table().copy.sizes(t.Context())
+	require.NoError(t, err)
+	require.Zero(t, missing)
+}
+
 func TestOnlyListedColumnsAreStored(t *testing.T) {
 	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, Name, email, password); INSERT INTO t VALUES (1, 'ada', 'a@example.com', 'hunter2'), (2, 'bob', 'b@example.com', 'hunter2')`)
 	r.spec = Spec{Table: "T", Columns: []string{"name", "email"}, Existing: Send}
