@@ -26,6 +26,7 @@ soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
 	go test -timeout 60m -run TestLivesOfASource ./internal/intake -lives 150
+	go test -timeout 60m -run TestRandomHistories ./internal/capture -histories 200
 	go test -timeout 60m ./internal/lives -lives 300
 	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer
 	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/headquarters -soak

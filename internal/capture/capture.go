@@ -15,6 +15,8 @@ import (
 type Options struct {
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
+	// Redact removes secrets from the reason why a table waits or fails. nil: none.
+	Redact func(string) string
 	// Logger receives the messages. nil: none.
 	Logger *slog.Logger
 }
@@ -37,9 +39,12 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 		return nil, err
 	}
 	c := &Capture{log: log, file: file, logger: cmp.Or(o.Logger, slog.New(slog.DiscardHandler))}
+	if o.Redact == nil {
+		o.Redact = func(text string) string { return text }
+	}
 	for _, spec := range specs {
 		r := recordOf(records, spec.Table)
-		t := &table{source: newSource(file, spec, r.AllColumns), logger: c.logger.With("table", spec.Table), restored: o.Restored,
+		t := &table{source: newSource(file, spec, r.AllColumns), logger: c.logger.With("table", spec.Table), restored: o.Restored, redact: o.Redact,
 			copy: tableCopy{log: log, db: log.Store(), source: r.id}}
 		t.schema = schemaWatch{known: r.schema.Valid, version: r.schema.Int64}
 		t.saved = Status{Table: spec.Table, State: Starting, Since: time.Now()}

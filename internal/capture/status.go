@@ -36,7 +36,7 @@ type Gap string
 
 // The kinds of gaps.
 const (
-	NewCopy      Gap = "the copy is new, so earlier changes are unknown; if this data directory replaces a lost one, the changes in between are unknown too"
+	NewCopy      Gap = "this start made the first scan, so earlier changes are unknown; if this data directory replaces a lost one, the changes in between are unknown too"
 	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes in between are unknown; rows that differ from the saved copy are sent under new event ids"
 )
 
@@ -65,7 +65,7 @@ func (t *table) report(err error) {
 	case err != nil:
 		state, reason = Failing, err.Error()
 	}
-	before := *t.status.Load()
+	before, reason := *t.status.Load(), t.redact(reason)
 	t.update(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()

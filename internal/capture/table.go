@@ -20,6 +20,7 @@ type table struct {
 	source
 	copy   tableCopy
 	logger *slog.Logger
+	redact func(string) string
 
 	due      bool      // the file has changed since the last scan began
 	retryAt  time.Time // when to scan again without a change; zero: never

@@ -19,7 +19,7 @@ import (
 	"outlog/internal/testkit"
 )
 
-var lives = flag.Int("lives", testkit.Sized(2, 6), "how many lives TestDeploymentLives runs")
+var lives = flag.Int("lives", testkit.Sized(2, 6), "how many lives TestDeploymentLives runs; TestCaptureLives runs up to 4, or a tenth")
 
 // stepsPerLife is the length of a life.
 const stepsPerLife = 40

@@ -125,6 +125,16 @@ func TestKnownTableDoesNotPreventAStart(t *testing.T) {
 	require.Contains(t, launch(t, a.config("capture: { later: { columns: type } }\n")).has(health.Copy).Advice, "`outlog capture remove users")
 }
 
+func TestStoredReasonHidesVariables(t *testing.T) {
+	a := newUnchangedApp(t)
+	t.Setenv("FOLDER", a.dir)
+	c, err := Read(write(t, "database: ${FOLDER}/app.db\ncapture: { missing: { columns: all } }\n"))
+	require.NoError(t, err)
+	s := once(t, c)
+	require.False(t, s.OK())
+	require.Equal(t, "${FOLDER}/app.db has no table missing", s.Tables[0].Reason)
+}
+
 func TestHealthOfAWaitingTable(t *testing.T) {
 	settling := capture.Status{State: capture.Waiting, Since: time.Now()}
 	absent := settling

@@ -108,7 +108,7 @@ func (r *Runner) open(ctx context.Context) error {
 		return err
 	}
 	r.node.AddReasons(r.redacted(r.sourceReasons))
-	r.node.AddReasons(r.redacted(r.captureReasons))
+	r.node.AddReasons(r.captureReasons)
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.typeReasons)
 	if err := r.openTargets(ctx); err != nil {
