@@ -14,7 +14,7 @@ const Well = "Events are flowing."
 // The status page begins with it, and notifications carry it. It has no numbers or times, so the
 // same trouble always has the same summary.
 func Summary(list []health.Reason) string {
-	var stalled, unread, failing, dead, others []string
+	var stalled, unread, uncaptured, failing, dead, others []string
 	for _, r := range health.Urgent(list) {
 		kind, name, _ := strings.Cut(r.Component, " ")
 		switch {
@@ -25,7 +25,7 @@ func Summary(list []health.Reason) string {
 		case kind == "source" && r.NotReady:
 			unread = append(unread, name)
 		case kind == "table" && r.Symptom == health.Uncaptured:
-			unread = append(unread, "table "+name)
+			uncaptured = append(uncaptured, name)
 		case kind == "consumer" && r.Symptom == health.Retried:
 			failing = append(failing, name)
 		case kind == "consumer" && r.Symptom == health.Dead:
@@ -37,6 +37,7 @@ func Summary(list []health.Reason) string {
 	slices.Sort(others)
 	return sentences(
 		about("Events cannot be read from ", unread, "."),
+		about("Changes of ", uncaptured, " are not captured."),
 		about("Deliveries to ", stalled, " are stalled."),
 		about("Some deliveries to ", failing, " keep failing."),
 		about("There are dead events for ", dead, "."),

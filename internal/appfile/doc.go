@@ -6,7 +6,7 @@
 //
 //  1. Reads use a read-only connection, and are dropped if a program with other locks was
 //     writing meanwhile. Writes need proof of SQLite's default locks (proof.go; TestOtherLocks).
-//  2. A connection is closed after 100 ms without use: as long as one is open, commits stay in
+//  2. A connection is closed after 100 ms without use or commit: as long as one is open, commits stay in
 //     the -wal file when the application stops, and a backup copied over the file is undone
 //     (TestBackupOverStoppedFile).
 //  3. Only the file's owner reads it: the first reader of a file in WAL mode creates

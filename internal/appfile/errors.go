@@ -17,8 +17,8 @@ var (
 	ErrUser = errors.New("the file belongs to another user")
 	// ErrOwned is returned while another process reads the file.
 	ErrOwned = errors.New("another outlog process reads the file")
-	// ErrNoDatabase is returned for a file that is no SQLite database.
-	ErrNoDatabase = errors.New("the file is no SQLite database")
+	// ErrNoDatabase is returned for a file that is not an SQLite database.
+	ErrNoDatabase = errors.New("the file is not an SQLite database")
 	// ErrNetworkFS is returned for a file on a network file system, where SQLite's
 	// locks do not hold between machines.
 	ErrNetworkFS = errors.New("the file is on a network file system")

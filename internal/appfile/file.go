@@ -200,6 +200,8 @@ func (f *File) detach() error {
 		return nil
 	}
 	return unlessBusy(f.write(context.Background(), func() error {
-		return f.conn.QueryRowContext(context.Background(), `PRAGMA schema_version`).Scan(new(int64))
+		// The close would do this too, but would lock the application out until the disk has answered.
+		_, err := f.conn.ExecContext(context.Background(), `PRAGMA schema_version; PRAGMA wal_checkpoint(PASSIVE)`)
+		return err
 	}))
 }

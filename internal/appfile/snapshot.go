@@ -32,8 +32,9 @@ func (f *File) snapshot(ctx context.Context, do reading) (err error) {
 		if err = f.locate(); err != nil {
 			return errors.Join(err, f.detach())
 		}
-		if err = f.trySnapshot(ctx, do); err == nil {
-			return nil
+		err = f.trySnapshot(ctx, do)
+		if err == nil || f.opts.Optional && errors.Is(err, intake.ErrAbsent) { // the connection is fine, and in use for other tables
+			return err
 		}
 		err = errors.Join(f.explain(err), f.detach()) // the connection's cache may hold uncommitted pages
 		if !errors.Is(err, errChanged) {

@@ -131,7 +131,9 @@ func (w *follower) closeUnused() (open bool) {
 	f := w.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.db != nil && time.Since(f.used) >= quiet {
+	// Opening a file in WAL mode first, or closing it last, locks out an application that opens it
+	// at that moment. So such a connection also stays open while the application keeps writing.
+	if f.db != nil && time.Since(f.used) >= quiet && (!f.handles.indexed || time.Since(f.handles.stamp().latest()).Abs() >= quiet) {
 		// This changes the files too, but into a state that Changed knows, unless
 		// another program has committed meanwhile.
 		if err := f.detach(); err != nil {

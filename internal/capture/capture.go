@@ -153,11 +153,11 @@ func (c *Capture) round(ctx context.Context, chosen func(*table, record) bool) (
 			continue
 		}
 		m, err := startMeter(), unreadable
-		if t.copy.writing = 0; err == nil {
+		if t.copy.importing = 0; err == nil {
 			err = t.scan(ctx, r)
 		}
 		if r.firstScan == done || err != nil { // the first scan happens only once
-			cost += min(m.elapsed(), time.Since(m.began)-t.copy.writing)
+			cost += min(m.elapsed(), time.Since(m.began)-t.copy.importing)
 		}
 		for more := r.Resending; more && err == nil; {
 			more, err = t.resend(ctx)

@@ -23,12 +23,12 @@ type Log interface {
 
 // tableCopy is the copy of one table in the log's database. Only the goroutine that scans writes it.
 type tableCopy struct {
-	log     Log
-	db      *store.DB
-	source  int64
-	layouts []layout
-	synced  int64         // the number of reads when the application's file was last synced
-	writing time.Duration // spent on syncs and transactions
+	log       Log
+	db        *store.DB
+	source    int64
+	layouts   []layout
+	synced    int64         // the number of reads when the application's file was last synced
+	importing time.Duration // spent on rows that have changed, which does not count as scanning
 }
 
 // copiedRow is a row of capture_rows.
@@ -43,7 +43,7 @@ type copiedRow struct {
 func (c *tableCopy) stateOf(r *copiedRow) (state, error) {
 	values := unpack(r.data)
 	if r.layout < 0 || r.layout >= int64(len(c.layouts)) || len(values) != len(c.layouts[r.layout].Columns) {
-		return state{}, errors.New("its copy is damaged; restore a backup, or stop outlog and delete the copy with `outlog capture remove TABLE`")
+		return state{}, errors.New("its copy is damaged; restore a backup, or take the table out of capture, delete its copy with `outlog capture remove TABLE`, and list it again")
 	}
 	return state{c.layouts[r.layout], values}, nil
 }
@@ -156,6 +156,7 @@ func (c *tableCopy) hashes(ctx context.Context) (map[int64]chunkHash, error) {
 
 // batch is what one transaction stores.
 type batch struct {
+	began  time.Time
 	events []outbox.Event
 	edits  []edit
 	// The chunk that was compared, its new hash, and the ids of the rows that have left it.
@@ -224,7 +225,6 @@ func (c *tableCopy) syncAfter(reads int64, sync func() error) error {
 	if reads == c.synced {
 		return nil
 	}
-	defer c.timeWriting()()
 	if err := sync(); err != nil {
 		return err
 	}
@@ -235,14 +235,8 @@ func (c *tableCopy) syncAfter(reads int64, sync func() error) error {
 // update runs a transaction that does not wait for the disk. A power cut undoes events and copy
 // together, and the next scan finds the same differences.
 func (c *tableCopy) update(ctx context.Context, do func(*store.Tx) error) error {
-	defer c.timeWriting()()
 	if err := c.db.UpdateLazy(ctx, do); err != nil {
 		return fmt.Errorf("its changes cannot be stored: %w", err)
 	}
 	return nil
-}
-
-func (c *tableCopy) timeWriting() (stop func()) {
-	began := time.Now()
-	return func() { c.writing += time.Since(began) }
 }

@@ -24,10 +24,10 @@ func (s *scan) guard(copied int64) *guard {
 	return &guard{rows: s.record.Rows, gone: copied, accepted: s.record.Accepted}
 }
 
-// passed reports whether so many rows were met that the rest of the walk cannot matter.
+// passed reports whether so many rows were met that the rest of the walk cannot matter. A consent
+// also covers a few more rows, or it would always be out of date on a busy table.
 func (g *guard) passed() bool {
-	gone := g.gone - g.accepted
-	return gone < manyDeletions || 2*gone <= g.rows-g.accepted
+	return g.gone-g.accepted < manyDeletions || 2*g.gone <= g.rows
 }
 
 // count notes the rows of a chunk that the copy has. same says that it has all of them.

@@ -52,14 +52,19 @@ func TestConsentCoversOnlyWhatWasShown(t *testing.T) {
 	r.round()
 	_, err := Accept(t.Context(), r.db, "t", All, "")
 	require.NoError(t, err)
-	r.exec(`DELETE FROM t`)
+	r.exec(`DELETE FROM t WHERE id > 300`)
 	require.Equal(t, Held, r.round().State)
-	require.Equal(t, []int64{1000, 0}, []int64{r.stored().Deletions, r.stored().Accepted})
+	require.Equal(t, []int64{700, 0}, []int64{r.stored().Deletions, r.stored().Accepted})
 
 	_, err = Accept(t.Context(), r.db, "t", 600, "")
+	require.ErrorIs(t, err, ErrMore, "the page had shown the earlier number")
+
+	r.exec(fill(301, 400))
+	r.round()
+	_, err = Accept(t.Context(), r.db, "t", All, "")
 	require.NoError(t, err)
-	require.Equal(t, Held, r.round().State, "the page had shown the earlier number")
 	require.Empty(t, r.events())
+	require.Len(t, r.scan(`DELETE FROM t WHERE id > 301`), 699, "a few more need no new consent")
 }
 
 func TestConsentOutlastsAnInterruption(t *testing.T) {

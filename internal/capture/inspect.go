@@ -108,6 +108,11 @@ var (
 		`(^|[^a-z])(pw|pwd|pass|pin|salt|hash|hashed|digest|otp|totp|2fa|mfa|keys?|jwt|nonce|encrypted|recovery|ssn|cvv|iban)($|[^a-z])`)
 )
 
+// Secret returns the names that look secret.
+func Secret(names []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !LooksSecret(name) })
+}
+
 // LooksSecret reports whether the name of a column or a table suggests that it holds secrets.
 func LooksSecret(name string) bool {
 	return secretName.MatchString(strings.ToLower(wordStart.ReplaceAllString(name, "${1}_$2")))

@@ -35,26 +35,40 @@ type state struct {
 // key returns the packed key.
 func (s state) key() []byte { return packAll(s.values[:s.Keys]) }
 
-// changed returns the columns that differ as JSON. A column that only one side has is no change,
-// so that adding or removing a column makes no events.
-func changed(before, after state) (names []string) {
+// changed returns the columns that differ as JSON. A column that only one side has is no change, so
+// that adding or removing a column makes no events. But if columns have left the table, a new one
+// may be one of them renamed, and has changed unless one of them had its value.
+func changed(before, after state, unlisted []string) (names []string) {
+	var lost [][]byte
+	for i, name := range before.Columns {
+		if !slices.Contains(after.Columns, name) && !slices.Contains(unlisted, name) {
+			lost = append(lost, jsonOf(before.values[i]))
+		}
+	}
 	for i, name := range after.Columns {
-		if at := slices.Index(before.Columns, name); at >= 0 && !bytes.Equal(jsonOf(before.values[at]), jsonOf(after.values[i])) {
+		earlier := lost
+		if at := slices.Index(before.Columns, name); at >= 0 {
+			earlier = [][]byte{jsonOf(before.values[at])}
+		}
+		value := jsonOf(after.values[i])
+		if len(earlier) > 0 && !slices.ContainsFunc(earlier, func(old []byte) bool { return bytes.Equal(old, value) }) {
 			names = append(names, name)
 		}
 	}
 	return names
 }
 
-// event returns an event about a row. Of before, it has only the columns that are captured now.
-func (s Spec) event(kind, id string, columns []string, before, after state, changed []string) outbox.Event {
-	keyed := after
+// event returns an event about a row. It leaves the unlisted columns out of before, which may be
+// from a time when they were listed.
+func (s Spec) event(kind, id string, before, after state, changed, unlisted []string) outbox.Event {
+	key := after
 	if kind == deleted {
-		keyed = before
+		key = before
 	}
-	b := keyed.appendJSON([]byte(`{"key":`), keyed.Columns[:keyed.Keys])
-	b = before.appendJSON(append(b, `,"before":`...), columns)
-	b = after.appendJSON(append(b, `,"after":`...), columns)
+	key.values = key.values[:key.Keys]
+	b := key.appendJSON([]byte(`{"key":`), nil)
+	b = before.appendJSON(append(b, `,"before":`...), unlisted)
+	b = after.appendJSON(append(b, `,"after":`...), nil)
 	b = append(b, `,"changed":[`...)
 	for _, name := range changed {
 		b = append(append(b, quoted(name)...), ',')
@@ -63,14 +77,15 @@ func (s Spec) event(kind, id string, columns []string, before, after state, chan
 	return outbox.Event{AggregateType: s.Name(), AggregateID: id, Type: s.Name() + "." + kind, Payload: b}
 }
 
-// appendJSON appends an object with some of the columns, or null for a row that does not exist.
-func (s state) appendJSON(b []byte, columns []string) []byte {
+// appendJSON appends an object, or null for a row that does not exist. It has the key, and each
+// other column that is not in without.
+func (s state) appendJSON(b []byte, without []string) []byte {
 	if s.values == nil {
 		return append(b, "null"...)
 	}
 	b = append(b, '{')
 	for i, value := range s.fitted() {
-		if slices.Contains(columns, s.Columns[i]) {
+		if i < s.Keys || !slices.Contains(without, s.Columns[i]) {
 			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
 		}
 	}

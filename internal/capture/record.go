@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
 	"outlog/internal/health"
@@ -138,16 +139,32 @@ func recordsIfAny(ctx context.Context, q store.Querier) ([]record, error) {
 	return readRecords(ctx, q)
 }
 
+// predecessor returns the record of a table that a new one replaces, or an empty one. It is no
+// longer listed, and its events had the same name, so receivers have the rows of its copy.
+func predecessor(known []record, specs []Spec, s Spec) (found record) {
+	for _, r := range known {
+		if r.As == s.Name() && r.Since != nil && !slices.ContainsFunc(specs, func(other Spec) bool { return sameName(other.Table, r.Name) }) {
+			found = r
+		}
+	}
+	if recordOf(known, s.Table).id != 0 {
+		return record{}
+	}
+	return found
+}
+
 // Register stores which tables the configuration of this start has. The copies of the others stay.
 func Register(ctx context.Context, db *store.DB, specs []Spec) error {
-	if known, err := readRecords(ctx, db.Reader()); err != nil || len(known)+len(specs) == 0 {
+	known, err := readRecords(ctx, db.Reader())
+	if err != nil || len(known)+len(specs) == 0 {
 		return err
 	}
-	err := db.Update(ctx, func(tx *store.Tx) error {
+	err = db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET listed = 0, state = 'starting', reason = ''`)
 		for i := 0; i < len(specs) && err == nil; i++ {
-			_, err = tx.ExecContext(ctx, `INSERT INTO capture_tables (name, event_name) VALUES (?1, ?2)
-				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1, all_columns = iif(?3, all_columns, NULL)`, specs[i].Table, specs[i].Name(), specs[i].All)
+			name := cmp.Or(predecessor(known, specs, specs[i]).Name, specs[i].Table)
+			_, err = tx.ExecContext(ctx, `INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
+				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`, specs[i].Table, specs[i].Name(), name)
 		}
 		return err
 	})

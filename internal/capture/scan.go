@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"outlog/store"
 )
@@ -13,11 +14,12 @@ import (
 // scan is one comparison of a table with its copy.
 type scan struct {
 	*source
-	copy    *tableCopy
-	shape   *shape
-	layout  int64  // the number of the shape's layout
-	record  record // as it was when the scan began
-	skipped int64  // rows whose id belongs to another row
+	copy      *tableCopy
+	shape     *shape
+	layout    int64  // the number of the shape's layout
+	record    record // as it was when the scan began
+	skipped   int64  // rows whose id belongs to another row,
+	skippedID string // and one such id
 }
 
 // run makes an event of each difference, and brings the copy up to date.
@@ -97,6 +99,7 @@ func (s *scan) storeChunk(ctx context.Context, c *chunk) error {
 			differing, ids = append(differing, r), append(ids, idOf(r.key()))
 		}
 	}
+	b := batch{began: time.Now(), chunk: c.name, hash: c.hash[:]}
 	copied, err := s.copy.load(ctx, ids)
 	if err != nil {
 		return err
@@ -105,10 +108,10 @@ func (s *scan) storeChunk(ctx context.Context, c *chunk) error {
 	if err != nil {
 		return err
 	}
-	b, seen := batch{chunk: c.name, hash: c.hash[:]}, map[string]bool{}
+	seen := map[string]bool{}
 	for i, id := range ids {
 		if rivals[i] {
-			s.skipped++
+			s.skipped, s.skippedID = s.skipped+1, id
 			b.hash = nil // compare it again at each scan: the row gets the id once the other is gone
 		} else if copied[id], err = s.observe(&b, id, copied[id], differing[i], c.name); err != nil {
 			return err
@@ -160,7 +163,7 @@ func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) 
 	switch {
 	case old == nil:
 		if kind := s.record.kindOfNew(); kind != Skip {
-			b.events = append(b.events, s.event(kind, id, s.shape.Columns, state{}, state{s.shape.layout, unpack(r.values)}, nil))
+			b.events = append(b.events, s.event(kind, id, state{}, state{s.shape.layout, unpack(r.values)}, nil, nil))
 		}
 	case old.layout != now.layout || !slices.Equal(old.data, now.data):
 		before, err := s.copy.stateOf(old)
@@ -168,8 +171,8 @@ func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) 
 			return nil, err
 		}
 		after := state{s.shape.layout, unpack(r.values)}
-		if names := changed(before, after); len(names) > 0 {
-			b.events = append(b.events, s.event(updated, id, s.shape.Columns, before, after, names))
+		if names := changed(before, after, s.shape.others); len(names) > 0 {
+			b.events = append(b.events, s.event(updated, id, before, after, names, s.shape.others))
 		}
 	case old.chunk == chunk:
 		return old, nil
@@ -195,6 +198,7 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 
 // confirm stores what a look-up says about rows of the copy.
 func (s *scan) confirm(ctx context.Context, missing []*copiedRow) (err error) {
+	b := batch{began: time.Now()}
 	states, keys := make([]state, len(missing)), make([][]byte, len(missing))
 	for i, old := range missing {
 		if states[i], err = s.copy.stateOf(old); err != nil {
@@ -206,10 +210,9 @@ func (s *scan) confirm(ctx context.Context, missing []*copiedRow) (err error) {
 	if err != nil {
 		return err
 	}
-	var b batch
 	for i, old := range missing {
 		if found[i].values == nil || idOf(found[i].key()) != old.id {
-			b.events = append(b.events, s.event(deleted, old.id, s.shape.Columns, states[i], state{}, nil))
+			b.events = append(b.events, s.event(deleted, old.id, states[i], state{}, nil, s.shape.others))
 			b.edits = append(b.edits, edit{old, nil})
 		} else if _, err := s.observe(&b, old.id, old, found[i], noChunk); err != nil {
 			return err
@@ -223,6 +226,9 @@ func (s *scan) confirm(ctx context.Context, missing []*copiedRow) (err error) {
 func (s *scan) commit(ctx context.Context, b batch) error {
 	if b.chunk == noChunk && len(b.edits) == 0 {
 		return nil
+	}
+	if len(b.edits) > 0 {
+		defer func() { s.copy.importing += time.Since(b.began) }()
 	}
 	if err := s.copy.syncAfter(s.reads, s.file.Sync); err != nil {
 		return err

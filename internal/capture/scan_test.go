@@ -204,7 +204,7 @@ func TestColumnsComeAndGo(t *testing.T) {
 
 	r.exec(`ALTER TABLE t RENAME COLUMN name TO title; UPDATE t SET title = '' WHERE id = 3`)
 	s := r.round()
-	require.True(t, s.State == Failing && s.Unfit)
+	require.True(t, s.State == Failing)
 	require.Contains(t, s.Reason, "has no column name")
 	require.Equal(t, s.Reason, r.stored().Reason)
 	require.Equal(t, []string{"updated 3"}, r.changes(`ALTER TABLE t RENAME COLUMN title TO name`))
@@ -213,6 +213,30 @@ func TestColumnsComeAndGo(t *testing.T) {
 	require.Empty(t, r.start(), "a column that is added to the list makes no events")
 	events := r.scan(`UPDATE t SET token = 'new' WHERE id = 4`)
 	require.Equal(t, `"other"`, string(events[0].Before["token"]))
+
+	r.spec = Spec{Table: "t", All: true}
+	r.start()
+	require.Equal(t, []string{"token"}, r.status().NewColumns, "all still means the columns of the first scan")
+}
+
+// TestRenamesLoseNoChange renames the table, its key and a column, and changes rows before the
+// configuration is corrected.
+func TestRenamesLoseNoChange(t *testing.T) {
+	r := newRig(t, people(30))
+	r.spec = Spec{Table: "t", Columns: []string{"name"}, Existing: Skip}
+	r.start()
+	r.exec(`ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME COLUMN name TO title; ALTER TABLE u RENAME COLUMN id TO pk;
+		UPDATE u SET title = 'new' WHERE pk = 3; DELETE FROM u WHERE pk = 4`)
+	r.spec = Spec{Table: "u", As: "t", Columns: []string{"title"}, Existing: Skip}
+	r.open()
+	events := r.scan()
+	require.Len(t, events, 2)
+	require.Equal(t, `{"key":{"pk":3},"before":{"id":3,"name":"name 3"},"after":{"pk":3,"title":"new"},"changed":["title"]}`, events[0].payload)
+	require.Equal(t, `{"key":{"id":4},"before":{"id":4,"name":"name 4"},"after":null,"changed":[]}`, events[1].payload)
+
+	r.exec(`ALTER TABLE u ADD COLUMN other DEFAULT 1`)
+	r.spec.Columns = []string{"other"}
+	require.Empty(t, r.start(), "a column that the table still has was not renamed")
 }
 
 func TestRebuildToTextKeysKeepsTheAggregates(t *testing.T) {

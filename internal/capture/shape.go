@@ -75,7 +75,8 @@ func describe(ctx context.Context, q store.Querier, path string, spec Spec, d de
 	for _, name := range wanted {
 		i := slices.IndexFunc(all, func(own string) bool { return sameName(own, name) })
 		if i < 0 {
-			return nil, unfit("has no column "+name, "under capture, list the columns that it has now, and restart: "+strings.Join(all, ", "))
+			hidden := map[bool]string{true: ", and some that look secret"}[len(Secret(all)) > 0]
+			return nil, unfit("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, and restart")
 		}
 		if !slices.Contains(s.Columns, all[i]) {
 			s.Columns = append(s.Columns, all[i])
@@ -90,7 +91,7 @@ func describe(ctx context.Context, q store.Querier, path string, spec Spec, d de
 	for query, arguments := range map[string]int{s.first: 0, s.find: s.Keys} {
 		rows, err := q.QueryContext(ctx, `EXPLAIN `+query, make([]any, arguments)...)
 		if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
-			return nil, unfit("needs code that only the application has ("+err.Error()+")", "remove the generated column from the list, or else the table from capture")
+			return nil, unfit("needs a function or a collation that only the application has", "remove the generated column from the list, or else the table from capture")
 		} else if err != nil {
 			return nil, err
 		}

@@ -43,6 +43,14 @@ const maxName = 100
 // Name returns the aggregate type of the table's events.
 func (s Spec) Name() string { return cmp.Or(s.As, s.Table) }
 
+// Types returns the types of the table's events.
+func (s Spec) Types() (types []string) {
+	for _, kind := range []string{created, updated, deleted, snapshot} {
+		types = append(types, s.Name()+"."+kind)
+	}
+	return types
+}
+
 // CheckName returns an error if Name cannot be part of an event type.
 func (s Spec) CheckName() error {
 	if name := s.Name(); name == "" || len(name) > maxName || !isPrintable(name) || strings.Contains(name, "*") {

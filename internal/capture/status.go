@@ -8,6 +8,7 @@ import (
 	"outlog/internal/appfile"
 	"outlog/internal/health"
 	"outlog/internal/intake"
+	"outlog/store"
 )
 
 // Status is the state of a captured table in the running service.
@@ -17,7 +18,7 @@ type Status struct {
 	Since  time.Time // of the state
 	Reason string    // for Waiting, Held and Failing
 	Absent bool      // it waits because the file or the table is missing
-	Unfit  bool      // it fails because of the table's definition
+	Full   bool      // it fails because the log has no room, or cannot be written for another reason
 
 	Scans     int64 // complete ones since the start
 	ScannedAt time.Time
@@ -25,7 +26,8 @@ type Status struct {
 	// NewColumns were added after `columns: all` was fixed, and are not captured.
 	NewColumns []string
 	// Skipped rows have no id of their own, and make no events.
-	Skipped int64
+	Skipped   int64
+	SkippedID string // one of the ids that they share
 
 	Gap   Gap // "" if there is none, or a snapshot has been sent since
 	GapAt time.Time
@@ -36,8 +38,8 @@ type Gap string
 
 // The kinds of gaps.
 const (
-	NewCopy      Gap = "this start made the first scan, so earlier changes are unknown; if this data directory replaces a lost one, the changes in between are unknown too"
-	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes in between are unknown; rows that differ from the saved copy are sent under new event ids"
+	NewCopy      Gap = "capture has only just begun, so earlier changes are unknown, and so are the changes in between if an earlier data directory was lost"
+	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes since it was saved are unknown; rows that differ from it are sent under new event ids"
 )
 
 // update changes the status. Only the goroutine that scans calls it.
@@ -56,12 +58,15 @@ func (t *table) noteGap(gap Gap) {
 func (t *table) report(err error) {
 	state, reason := Watching, ""
 	_, settling := errors.AsType[settlingError](err)
+	unfit, isUnfit := errors.AsType[*appfile.TableError](err)
 	_, held := errors.AsType[heldError](err)
 	switch {
 	case settling, errors.Is(err, intake.ErrAbsent):
 		state, reason = Waiting, err.Error()
 	case held:
 		state, reason = Held, err.Error()
+	case isUnfit: // the table's name is shown next to the reason
+		state, reason = Failing, "it "+unfit.Problem+"; "+unfit.Fix
 	case err != nil:
 		state, reason = Failing, err.Error()
 	}
@@ -70,7 +75,7 @@ func (t *table) report(err error) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
 		}
-		s.Reason, s.Absent, s.Unfit = reason, errors.Is(err, intake.ErrAbsent), errors.Is(err, appfile.ErrTable)
+		s.Reason, s.Absent, s.Full = reason, errors.Is(err, intake.ErrAbsent), errors.Is(err, store.ErrUnavailable)
 	})
 	switch {
 	case state == before.State && (state != Waiting || reason == before.Reason):

@@ -16,7 +16,8 @@ import (
 // Errors of the actions.
 var (
 	ErrUnknown = errors.New("no such captured table")
-	ErrNotHeld = errors.New("no deletions wait")
+	ErrNotHeld = errors.New("no deletions are waiting")
+	ErrMore    = errors.New("more rows are gone than were shown")
 )
 
 // Find returns a captured table by its name, or else by the name of its events.
@@ -38,14 +39,18 @@ func findRecord(ctx context.Context, q store.Querier, name string) (record, erro
 	return record{}, fmt.Errorf("%w: %s; `outlog capture list` shows them", ErrUnknown, name)
 }
 
-// All is the limit of Accept that allows every deletion that waits.
+// All is the number to pass to Accept to allow every deletion that waits.
 const All = math.MaxInt64
 
-// Accept allows the deletions that a scan waits with, but not more than limit. It returns how many.
-func Accept(ctx context.Context, db *store.DB, table string, limit int64, reason string) (n int64, err error) {
+// Accept allows the deletions that a scan waits with, unless they are far more than the operator
+// was shown. It returns how many.
+func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason string) (n int64, err error) {
 	err = act(ctx, db, table, func(tx *store.Tx, r record) error {
-		if n = min(r.Deletions, limit); n <= 0 {
+		switch n = min(r.Deletions, shown); {
+		case n <= 0:
 			return fmt.Errorf("%w in table %s", ErrNotHeld, r.Name)
+		case r.Deletions-n >= manyDeletions:
+			return ErrMore
 		}
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, n, r.id)
 		return errors.Join(err, note(ctx, tx, r, "resumed", "accepted the deletion of "+health.Count(n, "row", "rows"), reason))

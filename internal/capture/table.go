@@ -70,7 +70,8 @@ func (t *table) scan(ctx context.Context, r record) error {
 		return err
 	}
 	t.update(func(status *Status) {
-		status.ScannedAt, status.Took, status.Scans, status.Skipped = time.Now(), time.Since(began), status.Scans+1, s.skipped
+		status.ScannedAt, status.Took, status.Scans = time.Now(), time.Since(began), status.Scans+1
+		status.Skipped, status.SkippedID = s.skipped, s.skippedID
 		if status.NewColumns = nil; t.All {
 			status.NewColumns = s.shape.others
 		}
@@ -92,12 +93,15 @@ func (t *table) begin(ctx context.Context, r record) (record, error) {
 		r.firstScan, r.Since = t.firstScan(), new(t.copy.db.Now())
 	}
 	err := t.copy.set(ctx, `log_file = ?2, all_columns = ?3, first_scan = ?4, begun_at = ?5`,
-		logFile, sql.NullString{String: jsonList(r.AllColumns), Valid: t.All}, r.firstScan, r.Since.UnixMicro())
+		logFile, sql.NullString{String: jsonList(r.AllColumns), Valid: r.AllColumns != nil}, r.firstScan, r.Since.UnixMicro())
 	if err != nil {
 		return r, err
 	}
 	if pins {
 		t.wanted = r.AllColumns
+		if secret := Secret(r.AllColumns); len(secret) > 0 {
+			t.logger.Warn("captured columns may hold secrets", "columns", secret)
+		}
 	}
 	switch {
 	case first && r.firstScan != created:
@@ -154,7 +158,7 @@ func (t *table) resend(ctx context.Context) (more bool, err error) {
 		for i := 0; i < len(rows) && err == nil; i++ {
 			var row state
 			if row, err = t.copy.stateOf(rows[i]); err == nil {
-				events = append(events, t.event(snapshot, rows[i].id, row.Columns, state{}, row, nil))
+				events = append(events, t.event(snapshot, rows[i].id, state{}, row, nil, nil))
 			}
 			cursor = sql.NullString{String: rows[i].id, Valid: true}
 		}

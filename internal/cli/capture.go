@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"outlog/internal/capture"
 	"outlog/internal/health"
 	"outlog/internal/platform"
+	runner "outlog/internal/run"
 	"outlog/store"
 )
 
@@ -124,7 +127,7 @@ func (c *captureResendCmd) Run(ctx context.Context, out output) error {
 	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
 		text := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", t.Name, t.As, whenSent(running))
 		if running && t.Reason != "" {
-			text += "; the table must first stop " + map[bool]string{true: "failing", false: "waiting"}[t.State == capture.Failing] + ": " + t.Reason
+			text += ", but the table is " + string(t.State) + " now: " + t.Reason
 		}
 		return text, t.Rows, capture.Resend(ctx, db, t.Name, c.Reason)
 	})
@@ -132,10 +135,14 @@ func (c *captureResendCmd) Run(ctx context.Context, out output) error {
 
 type captureRemoveCmd struct{ oneTable }
 
-func (c *captureRemoveCmd) Run(ctx context.Context, out output) error {
+func (c *captureRemoveCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
-		if running && t.Listed {
-			return "", 0, fmt.Errorf("the running service captures table %s; remove the table from capture and restart, or stop the service first", t.Name)
+		listed := t.Listed
+		if !running && service != nil && service.File != "" { // it may have been edited since the last start
+			listed = slices.ContainsFunc(service.Capture, func(s capture.Spec) bool { return strings.EqualFold(s.Table, t.Name) })
+		}
+		if listed {
+			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; take it out of capture and restart outlog first", t.Name)
 		}
 		return fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name), t.Rows, capture.Remove(ctx, db, t.Name)
 	})

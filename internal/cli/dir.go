@@ -38,8 +38,12 @@ func defaultDir() string { return cmp.Or(os.Getenv("OUTLOG_DIR"), findDir()) }
 // service.
 func findDir() string {
 	dir := dirHere()
-	if dir == "" && fileHere() == "" && !isLog(usualDir) {
+	switch {
+	case dir != "" || isLog(usualDir):
+	case fileHere() == "":
 		dir = dirInstalled()
+	default: // there is no log, and the command should report where it was expected
+		dir, _ = runner.FindDir(fileHere())
 	}
 	return cmp.Or(dir, usualDir)
 }

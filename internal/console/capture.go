@@ -33,7 +33,7 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 		a.Question = fmt.Sprintf("Send %s of %s?", count(t.Rows, "row", "rows"), t.Name)
 		a.Means = "Each row becomes a new event " + t.As + ".snapshot, for every target that takes this type."
 	case t.Deletions == 0:
-		a.Question, a.Means, a.Nothing = "Nothing to do", "No deletions wait in "+t.Name+".", true
+		a.Question, a.Means, a.Nothing = "Nothing to do", "No deletions are waiting in "+t.Name+".", true
 	default:
 		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", count(t.Deletions, "row", "rows"), t.Name), strconv.FormatInt(t.Deletions, 10)
 		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. If the rows should still be there, cancel, and put them or the file back."
@@ -51,7 +51,9 @@ func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 	}
 	n, err := capture.Accept(ctx, db, a.Consumer, shown, a.Reason)
 	if errors.Is(err, capture.ErrNotHeld) {
-		return result{"Nothing changed: no deletions wait in " + a.Consumer + ".", "warn"}, nil
+		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil
+	} else if errors.Is(err, capture.ErrMore) {
+		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil
 	}
 	return done("Accepted the deletion of %s.", count(n, "row", "rows")), err
 }

@@ -38,7 +38,7 @@ type Options struct {
 	Room int64
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
-	// Optional says that the source need not exist, unless the log has read it before.
+	// Optional says that the source need not exist, unless it was read since the start.
 	Optional bool
 	// Logger receives the intake's messages. nil: none.
 	Logger *slog.Logger
@@ -91,7 +91,7 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Intake, erro
 	}
 	o.Logger = o.Logger.With("source", source.Name())
 	in := &Intake{db: db, log: log, source: source, opts: o, logged: map[Kind]time.Time{}}
-	in.status.Store(&Status{Source: source.Name(), State: Starting, Since: time.Now()})
+	in.status.Store(&Status{Source: source.Name(), Optional: o.Optional, State: Starting, Since: time.Now()})
 	return in, nil
 }
 
@@ -182,8 +182,7 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 
 // unused reports whether a step has failed only because an optional source is missing or busy.
 func (in *Intake) unused(err error) bool {
-	neverRead := in.record.id == 0 || in.record.awaitedAt != 0
-	return in.opts.Optional && neverRead && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
+	return in.opts.Optional && !in.begun && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
 }
 
 // farBehind is how many events a target must have waiting before the import slows down for it.

@@ -21,13 +21,14 @@ const (
 
 // Status is the state of an intake.
 type Status struct {
-	Source string
-	State  State
-	Since  time.Time // of the state
-	Reason string    // for Waiting and Failing: why, and what to do
-	Read   bool      // the source has been read since the start
-	Number int64     // of the last row imported
-	Last   int64     // highest number in the source when it was last read
+	Source   string
+	State    State
+	Since    time.Time // of the state
+	Reason   string    // for Waiting and Failing: why, and what to do
+	Read     bool      // the source has been read since the start
+	Optional bool      // see Options
+	Number   int64     // of the last row imported
+	Last     int64     // highest number in the source when it was last read
 
 	Taken   int64 // rows that became events since the start
 	Known   int64 // rows that had been imported before

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -33,8 +34,25 @@ func (c *Config) checkCapture() error {
 		default:
 			s.Database = c.Databases[0]
 		}
+		c.warnOfCapturedTypes(*s)
 	}
 	return errors.Join(errs...)
+}
+
+// warnOfCapturedTypes warns of an entry of a target's types that is about a captured table, but
+// matches none of its events.
+func (c *Config) warnOfCapturedTypes(s capture.Spec) {
+	for _, t := range c.Targets {
+		for _, pattern := range t.Types {
+			matches := func(other capture.Spec) bool {
+				return slices.ContainsFunc(other.Types(), func(name string) bool { ok, err := path.Match(pattern, name); return ok || err != nil })
+			}
+			if about := strings.HasPrefix(pattern, s.Table+".") || strings.HasPrefix(pattern, s.Name()+"."); about && !slices.ContainsFunc(c.Capture, matches) {
+				types := s.Types()
+				c.Warnings = append(c.Warnings, fmt.Sprintf("deliver.%s.types: %q matches no event of table %s; those are %s and %s", t.Name, pattern, s.Table, strings.Join(types[:3], ", "), types[3]))
+			}
+		}
+	}
 }
 
 // captured returns the captured tables of an application's file.
@@ -130,6 +148,8 @@ func uncaptured(s capture.Status) []node.Reason {
 		}
 	case s.State == capture.Waiting && !brief:
 		reason.Advice = "outlog continues 5 s after the last change of the schema"
+	case s.Full:
+		reason.Advice = "make room: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
 	case s.State != capture.Failing:
 		return nil
 	}
@@ -144,7 +164,7 @@ func partlyCaptured(s capture.Status) []node.Reason {
 		advice = append(advice, "replace `columns: all` by a list, with or without the new columns, and restart")
 	}
 	if s.Skipped > 0 {
-		details = append(details, fmt.Sprintf("%s the same key as another row when written as text, such as a second NULL, and no events", health.Count(s.Skipped, "row has", "rows have")))
+		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", health.Count(s.Skipped, "row makes", "rows make"), s.SkippedID))
 		advice = append(advice, "give each row a key of its own")
 	}
 	if len(details) == 0 {

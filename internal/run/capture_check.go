@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -75,7 +74,7 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		first = ""
 	}
 	r.Advice = []string{fmt.Sprintf("events %s.* have the columns %s%s", spec.Name(), strings.Join(m.Columns, ", "), first)}
-	if secret := slices.DeleteFunc(slices.Clone(m.Columns), func(name string) bool { return !capture.LooksSecret(name) }); len(secret) > 0 {
+	if secret := capture.Secret(m.Columns); len(secret) > 0 {
 		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(secret, ", "))
 	}
 	if spec.All && len(m.Others) > 0 {

@@ -57,7 +57,7 @@ func (s *started) page(path string, form url.Values) string {
 	return string(body)
 }
 
-// TestCaptureNeedsNoOutbox, but reads one that appears later, and misses it from then on.
+// TestCaptureNeedsNoOutbox, but reads one that appears later, and misses it until a restart.
 func TestCaptureNeedsNoOutbox(t *testing.T) {
 	t.Parallel()
 	a, crm := newUnchangedApp(t), newReceiver(t)
@@ -68,7 +68,7 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	require.Equal(t, intake.Unused, s.intakes[0].Status().State)
 	reasons := s.node.Health(t.Context())
 	require.Equal(t, health.OK, health.LevelOf(reasons))
-	require.Contains(t, s.has(health.Fresh).Detail, "the changes in between are unknown")
+	require.Contains(t, s.has(health.Fresh).Detail, "earlier changes are unknown")
 	require.Zero(t, s.logged.With("rows cannot be imported"))
 
 	report, err := c.Check(t.Context())
@@ -81,7 +81,7 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	a.exec(`DROP TABLE outbox`)
 	require.True(t, s.reports(health.Unread).NotReady)
 	s.stop()
-	launch(t, c).reports(health.Unread)
+	require.Equal(t, intake.Unused, launch(t, c).intakes[0].Status().State)
 }
 
 func TestConsoleAcceptsDeletions(t *testing.T) {
@@ -159,8 +159,8 @@ func TestCaptureSettings(t *testing.T) {
 
 	for text, want := range map[string]string{
 		"[users]":                                         "without a dash",
-		"{ users: all }":                                  "capture.users: needs the key columns",
-		"{ users: { columns: [] } }":                      "capture.users: needs the key columns",
+		"{ users: all }":                                  "capture.users: no columns are listed",
+		"{ users: { columns: [] } }":                      "capture.users: no columns are listed",
 		"{ users: { colums: all } }":                      "did you mean columns?",
 		"\n  users:\n    columns: a, b":                   "outlog.yaml:4:5: capture.users.columns: a list needs brackets",
 		"{ users: { columns: a, b } }":                    "unknown key capture.users.b",
@@ -173,6 +173,10 @@ func TestCaptureSettings(t *testing.T) {
 		_, err := Read(write(t, "database: a.db\ncapture: "+text+"\n"))
 		require.ErrorContains(t, err, want, text)
 	}
+	c, err = Read(write(t, "database: a.db\ncapture: { t: { columns: all, as: user } }\ndeliver: { a: { pull: true, types: [t.*, user.update, user.created, user.*ted, Order*] } }\n"))
+	require.NoError(t, err)
+	require.Len(t, c.Warnings, 2)
+	require.Contains(t, c.Warnings[0], `"t.*" matches no event of table t; those are user.created, user.updated, user.deleted and user.snapshot`)
 	_, err = Read(write(t, "database: [a.db, b.db]\ncapture: { t: { columns: all } }\n"))
 	require.ErrorContains(t, err, "lists several files")
 	_, err = Read(write(t, "dir: data\ncapture: { t: { columns: all } }\n"))

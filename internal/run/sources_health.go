@@ -52,6 +52,9 @@ func unread(s intake.Status) []node.Reason {
 	switch {
 	case s.State == intake.Waiting && s.Read:
 		reason.Advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
+		if s.Optional {
+			reason.Advice += ". If you have dropped the outbox table and use only capture now, restart outlog"
+		}
 	case s.State == intake.Waiting:
 		reason.Detail, reason.Advice = "waiting for the application: "+s.Reason, "start the application, or run its migrations"
 		if time.Since(s.Since) < absentPatience {

@@ -76,7 +76,7 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 		return spec, err
 	}
 	if len(spec.Columns) == 0 {
-		return spec, d.errorf(CaptureKey(name, ""), "needs the key columns; write { columns: [first, second] }, or { columns: all }")
+		return spec, d.errorf(CaptureKey(name, ""), "no columns are listed; write { columns: [first, second] }, or { columns: all }")
 	}
 	if spec.All = v.get("columns").shape == scalar && strings.EqualFold(spec.Columns[0], "all"); spec.All {
 		spec.Columns = nil
