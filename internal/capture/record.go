@@ -125,9 +125,9 @@ func recordOf(all []record, table string) record {
 // List returns the captured tables of a log, by name. A log that cannot have any has none.
 func List(ctx context.Context, q store.Querier) ([]Table, error) {
 	records, err := recordsIfAny(ctx, q)
-	tables := make([]Table, len(records))
-	for i, r := range records {
-		tables[i] = r.Table
+	var tables []Table
+	for _, r := range records {
+		tables = append(tables, r.Table)
 	}
 	return tables, err
 }

@@ -42,7 +42,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.write(out.Out, map[string]any{"tables": tables, "running": running}, func(w io.Writer) error {
+	return c.write(out.Out, map[string]any{"tables": append([]capture.Table{}, tables...), "running": running}, func(w io.Writer) error {
 		if len(tables) == 0 {
 			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
 			return err

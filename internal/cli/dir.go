@@ -38,12 +38,8 @@ func defaultDir() string { return cmp.Or(os.Getenv("OUTLOG_DIR"), findDir()) }
 // service.
 func findDir() string {
 	dir := dirHere()
-	switch {
-	case dir != "" || isLog(usualDir):
-	case fileHere() == "":
+	if dir == "" && fileHere() == "" && !isLog(usualDir) {
 		dir = dirInstalled()
-	default: // there is no log, and the command should report where it was expected
-		dir, _ = runner.FindDir(fileHere())
 	}
 	return cmp.Or(dir, usualDir)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/capture"
 )
 
 func once(t *testing.T, c *Config) Summary {
@@ -82,6 +81,6 @@ func TestOnceReportsTrouble(t *testing.T) {
 	a = newApp(t)
 	a.emit("", "Placed", `{}`)
 	s = once(t, a.config(""))
-	require.Equal(t, Summary{Invalid: 1, Tables: []capture.Table{}}, s)
+	require.Equal(t, Summary{Invalid: 1}, s)
 	require.False(t, s.OK())
 }
