@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"outlog/internal/appfile"
@@ -87,7 +88,7 @@ func (c *Capture) Begin(ctx context.Context) {
 }
 
 const (
-	// restFactor is how many times as long as a round has taken the next one waits. Scanning
+	// restFactor is the pause after a round, as a multiple of its cost. Scanning
 	// therefore uses at most a tenth of a processor.
 	restFactor = 9
 	// gather is the time from a write to the scan. A write is reported before its commit is
@@ -145,7 +146,7 @@ func (c *Capture) round(ctx context.Context, chosen func(*table, record) bool) (
 		}
 		unreadable = cmp.Or(unreadable, whileBusy(ctx, func() error { return c.file.Follow(ctx, c.adviseOnJournal) }))
 	}
-	cost = m.elapsed()
+	cost = m.cost(0)
 	for _, t := range c.tables {
 		r := recordOf(records, t.Table)
 		requested := r.Accepted > 0 && t.status.Load().State == Held || r.Resending && t.status.Load().State == Watching
@@ -157,7 +158,7 @@ func (c *Capture) round(ctx context.Context, chosen func(*table, record) bool) (
 			err = t.scan(ctx, r)
 		}
 		if r.firstScan == done || err != nil { // the first scan happens only once
-			cost += min(m.elapsed(), time.Since(m.began)-t.copy.importing)
+			cost += m.cost(t.copy.importing)
 		}
 		for more := r.Resending; more && err == nil; {
 			more, err = t.resend(ctx)
@@ -197,18 +198,20 @@ func (c *Capture) save(ctx context.Context) (next time.Time) {
 // wait returns when the file has changed, when the log may have a request, or at a time unless
 // that is zero.
 func (c *Capture) wait(ctx context.Context, commits <-chan struct{}, until time.Time) {
+	var listening sync.WaitGroup
+	defer listening.Wait() // or it could take a signal that is meant for the next call
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if !until.IsZero() {
 		defer time.AfterFunc(time.Until(until), cancel).Stop()
 	}
-	go func() {
+	listening.Go(func() {
 		select {
 		case <-commits:
 			retry.Pause(ctx, requestDelay)
 			cancel()
 		case <-ctx.Done():
 		}
-	}()
+	})
 	c.file.Wait(ctx)
 }

@@ -44,7 +44,7 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, all []string)
 		m.Rows += int64(c.len())
 		return nil
 	})
-	m.Took = meter.elapsed()
+	m.Took = meter.cost(0)
 	return m, err
 }
 

@@ -129,7 +129,8 @@ func (t *table) firstScan() string {
 func (t *table) retryAfter(err error) {
 	settling, isSettling := errors.AsType[settlingError](err)
 	_, isHeld := errors.AsType[heldError](err)
-	switch t.due, t.retryAt = false, (time.Time{}); {
+	t.due, t.retryAt = false, time.Time{}
+	switch {
 	case err == nil, isHeld:
 	case isSettling:
 		t.retryAt = time.Now().Add(settling.wait)
