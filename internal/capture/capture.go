@@ -48,7 +48,7 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 		t := &table{source: newSource(file, spec, r.AllColumns), logger: c.logger.With("table", spec.Table), restored: o.Restored, redact: o.Redact,
 			copy: tableCopy{log: log, db: log.Store(), source: r.id}}
 		t.schema = schemaWatch{known: r.schema.Valid, version: r.schema.Int64}
-		t.saved = Status{Table: spec.Table, State: Starting, Since: time.Now()}
+		t.saved = Status{Table: spec.Table, As: spec.Name(), State: Starting, Since: time.Now()}
 		t.status.Store(new(t.saved))
 		c.tables = append(c.tables, t)
 	}

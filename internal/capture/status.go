@@ -14,6 +14,7 @@ import (
 // Status is the state of a captured table in the running service.
 type Status struct {
 	Table  string
+	As     string // the name of its events
 	State  State
 	Since  time.Time // of the state
 	Reason string    // for Waiting, Held and Failing

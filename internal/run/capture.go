@@ -142,7 +142,7 @@ func uncaptured(s capture.Status) []node.Reason {
 		reason.Symptom = health.Emptied
 		reason.Advice = "if that was intended, `outlog capture accept " + health.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back"
 	case s.State == capture.Waiting && s.Absent:
-		reason.Advice = "start the application or finish its migration; if the table has another name, correct it under capture and restart"
+		reason.Advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + health.Printable(s.As) + "`, and restart"
 		if brief {
 			reason.Severity, reason.NotReady = health.Warning, false
 		}
