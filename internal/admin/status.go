@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/health"
 	"outlog/internal/platform"
 	"outlog/outbox"
@@ -27,7 +27,7 @@ type Status struct {
 	HeldBy          *outbox.Holder `json:"held_by"`
 	health.Cursors
 	// Capture lists the tables that are compared with a copy.
-	Capture []capture.Table `json:"capture,omitempty"`
+	Capture []captured.Table `json:"capture,omitempty"`
 	// Run says that the log belongs to `outlog run`, whose consumers are called targets.
 	Run bool `json:"-"`
 }
@@ -82,7 +82,7 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 			return s, fmt.Errorf("consumer %s: %w", s.Consumers[i].Name, err)
 		}
 	}
-	if s.Capture, err = capture.List(ctx, q); err != nil {
+	if s.Capture, err = captured.List(ctx, q); err != nil {
 		return s, err
 	}
 	s.AppendRate, err = appendRate(ctx, q, now)

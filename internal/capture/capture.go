@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/appfile"
+	"outlog/internal/captured"
 	"outlog/internal/retry"
 )
 
@@ -35,7 +36,7 @@ type Capture struct {
 
 // New returns the capture of some tables of a file. Register must have been called with them.
 func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Options) (*Capture, error) {
-	records, err := readRecords(ctx, log.Store().Reader())
+	records, err := captured.ReadRecords(ctx, log.Store().Reader())
 	if err != nil {
 		return nil, err
 	}
@@ -44,11 +45,11 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 		o.Redact = func(text string) string { return text }
 	}
 	for _, spec := range specs {
-		r := recordOf(records, spec.Table)
+		r := captured.RecordOf(records, spec.Table)
 		t := &table{source: newSource(file, spec, r.AllColumns), logger: c.logger.With("table", spec.Table), restored: o.Restored, redact: o.Redact,
-			copy: tableCopy{log: log, db: log.Store(), source: r.id}}
-		t.schema = schemaWatch{known: r.schema.Valid, version: r.schema.Int64}
-		t.saved = Status{Table: spec.Table, As: spec.Name(), State: Starting, Since: time.Now()}
+			copy: tableCopy{log: log, db: log.Store(), source: r.ID}}
+		t.schema = schemaWatch{known: r.Schema.Valid, version: r.Schema.Int64}
+		t.saved = Status{Table: spec.Table, As: spec.Name(), State: captured.Starting, Since: time.Now()}
 		t.status.Store(new(t.saved))
 		c.tables = append(c.tables, t)
 	}
@@ -83,7 +84,7 @@ const beginLimit = 30 * time.Second
 func (c *Capture) Begin(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, beginLimit)
 	defer cancel()
-	c.round(ctx, func(_ *table, r record) bool { return r.firstScan != done })
+	c.round(ctx, func(_ *table, r captured.Record) bool { return r.FirstScan != done })
 	c.save(ctx)
 }
 
@@ -116,29 +117,29 @@ func (c *Capture) Run(ctx context.Context) error {
 	return c.Close()
 }
 
-func everyTable(*table, record) bool { return true }
+func everyTable(*table, captured.Record) bool { return true }
 
 // Drain scans each table once, and releases the file. It waits for a schema that has just
 // changed, and reports whether every table was scanned.
 func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 	pending := func(t *table) bool {
 		s := t.status.Load()
-		return s.State == Starting || s.State == Waiting && !s.Absent
+		return s.State == captured.Starting || s.State == captured.Waiting && !s.Absent
 	}
 	for end := time.Now().Add(beginLimit); ctx.Err() == nil && time.Now().Before(end); c.file.Rest(ctx, requestDelay) {
-		if c.round(ctx, func(t *table, _ record) bool { return pending(t) }); !slices.ContainsFunc(c.tables, pending) {
+		if c.round(ctx, func(t *table, _ captured.Record) bool { return pending(t) }); !slices.ContainsFunc(c.tables, pending) {
 			break
 		}
 	}
 	c.save(ctx)
-	complete = !slices.ContainsFunc(c.Status(), func(s Status) bool { return s.State != Watching })
+	complete = !slices.ContainsFunc(c.Status(), func(s Status) bool { return s.State != captured.Watching })
 	return complete, c.Close()
 }
 
 // round scans those of the chosen tables that need it, and returns what the scans have cost.
-func (c *Capture) round(ctx context.Context, chosen func(*table, record) bool) (cost time.Duration) {
+func (c *Capture) round(ctx context.Context, chosen func(*table, captured.Record) bool) (cost time.Duration) {
 	m := startMeter()
-	records, unreadable := readRecords(ctx, c.log.Store().Reader())
+	records, unreadable := captured.ReadRecords(ctx, c.log.Store().Reader())
 	if !c.followed || c.file.Changed() {
 		c.followed = true
 		for _, t := range c.tables {
@@ -148,8 +149,8 @@ func (c *Capture) round(ctx context.Context, chosen func(*table, record) bool) (
 	}
 	cost = m.cost(0)
 	for _, t := range c.tables {
-		r := recordOf(records, t.Table)
-		requested := r.Accepted > 0 && t.status.Load().State == Held || r.Resending && t.status.Load().State == Watching
+		r := captured.RecordOf(records, t.Table)
+		requested := r.Accepted > 0 && t.status.Load().State == captured.Held || r.Resending && t.status.Load().State == captured.Watching
 		if !chosen(t, r) || !t.due && !requested && (t.retryAt.IsZero() || time.Now().Before(t.retryAt)) {
 			continue
 		}
@@ -157,7 +158,7 @@ func (c *Capture) round(ctx context.Context, chosen func(*table, record) bool) (
 		if t.copy.importing = 0; err == nil {
 			err = t.scan(ctx, r)
 		}
-		if r.firstScan == done || err != nil { // the first scan happens only once
+		if r.FirstScan == done || err != nil { // the first scan happens only once
 			cost += m.cost(t.copy.importing)
 		}
 		for more := r.Resending; more && err == nil; {

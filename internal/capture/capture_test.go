@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/captured"
 	"outlog/internal/testkit"
 	"outlog/store"
 )
@@ -30,11 +31,11 @@ func TestRunFollowsCommitsAndRequests(t *testing.T) {
 	arrive(1)
 	r.exec(`CREATE INDEX name ON t (name); UPDATE t SET name = '' WHERE id = 2`) // no commit follows the wait
 	arrive(2)
-	require.NoError(t, Resend(t.Context(), r.db, "t", ""))
+	require.NoError(t, captured.Resend(t.Context(), r.db, "t", ""))
 	arrive(202)
 	r.exec(`DELETE FROM t`)
-	r.eventually(func() bool { return r.stored().Deletions == 200 && r.stored().State == Held })
-	_, err := Accept(t.Context(), r.db, "t", All, "")
+	r.eventually(func() bool { return r.stored().Deletions == 200 && r.stored().State == captured.Held })
+	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
 	require.NoError(t, err)
 	arrive(402)
 	r.exec(fill(1, 1))
@@ -87,7 +88,7 @@ func TestRestAfterAScan(t *testing.T) {
 func TestResendContinuesAfterAFailure(t *testing.T) {
 	r := newRig(t, people(600))
 	r.start()
-	require.NoError(t, Resend(t.Context(), r.db, "T", ""))
+	require.NoError(t, captured.Resend(t.Context(), r.db, "T", ""))
 	appends := 0
 	r.refuse = func() error {
 		if appends++; appends == 2 {
@@ -95,7 +96,7 @@ func TestResendContinuesAfterAFailure(t *testing.T) {
 		}
 		return nil
 	}
-	require.Equal(t, Failing, r.round().State)
+	require.Equal(t, captured.Failing, r.round().State)
 	r.open()
 	seen := map[string]bool{}
 	for _, e := range r.scan() {
@@ -112,16 +113,16 @@ func TestRemovedTable(t *testing.T) {
 	r.stop()
 	require.NoError(t, Register(t.Context(), r.db, nil))
 	require.Equal(t, "removed", r.stored().Label(true))
-	require.ErrorContains(t, Resend(t.Context(), r.db, "t", ""), "no longer listed")
+	require.ErrorContains(t, captured.Resend(t.Context(), r.db, "t", ""), "no longer listed")
 	r.exec(`DELETE FROM t WHERE id = 1`)
 	require.Equal(t, []string{"deleted 1"}, r.start(), "the copy was kept")
 
 	r.stop()
-	require.NoError(t, Remove(t.Context(), r.db, "t"))
+	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
 	var left int
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_chunks) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
 	require.Zero(t, left)
-	require.ErrorIs(t, Remove(t.Context(), r.db, "t"), ErrUnknown)
+	require.ErrorIs(t, captured.Remove(t.Context(), r.db, "t"), captured.ErrUnknown)
 	r.exec(`DELETE FROM t WHERE id = 2`)
 	require.Empty(t, r.start())
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/captured"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -26,7 +27,7 @@ type tableCopy struct {
 	log       Log
 	db        *store.DB
 	source    int64
-	layouts   []layout
+	layouts   []captured.Layout
 	synced    int64         // the number of reads when the application's file was last synced
 	importing time.Duration // spent on rows that have changed, which does not count as scanning
 }
@@ -49,8 +50,8 @@ func (c *tableCopy) stateOf(r *copiedRow) (state, error) {
 }
 
 // use returns the number of a layout, and stores it if it is new.
-func (c *tableCopy) use(ctx context.Context, l layout) (int64, error) {
-	if i := slices.IndexFunc(c.layouts, l.equal); i >= 0 {
+func (c *tableCopy) use(ctx context.Context, l captured.Layout) (int64, error) {
+	if i := slices.IndexFunc(c.layouts, l.Equal); i >= 0 {
 		return int64(i), nil
 	}
 	c.layouts = append(c.layouts, l)
@@ -130,7 +131,7 @@ func (c *tableCopy) count(ctx context.Context, ids []string) (n int64, err error
 	return n, err
 }
 
-func jsonList[T string | layout](items []T) string {
+func jsonList[T string | captured.Layout](items []T) string {
 	text, _ := json.Marshal(items) // these types cannot fail
 	return string(text)
 }

@@ -5,11 +5,9 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/captured"
 	"outlog/internal/health"
 )
-
-// manyDeletions is the least number of deletions that can need an operator's consent.
-const manyDeletions = 100
 
 // guard stops a scan that would delete more than half of the rows. An application may be
 // refilling the table, or may have started on an empty file by mistake. The zero value passes.
@@ -27,7 +25,7 @@ func (s *scan) guard(copied int64) *guard {
 // passed reports whether so many rows were met that the rest of the walk cannot matter. A consent
 // also covers a few more rows, or it would always be out of date on a busy table.
 func (g *guard) passed() bool {
-	return g.gone-g.accepted < manyDeletions || 2*g.gone <= g.rows
+	return g.gone-g.accepted < captured.ManyDeletions || 2*g.gone <= g.rows
 }
 
 // count notes the rows of a chunk that the copy has. same says that it has all of them.
@@ -62,7 +60,7 @@ var errPassed = errors.New("the guard has passed")
 // that was emptied during the walk has passed the guard with rows that are gone by now.
 func (s *scan) guardAgain(ctx context.Context) error {
 	missing, copied, err := s.copy.sizes(ctx)
-	if err != nil || missing < manyDeletions || !s.file.Changed() {
+	if err != nil || missing < captured.ManyDeletions || !s.file.Changed() {
 		return err
 	}
 	hashes, err := s.copy.hashes(ctx)

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/captured"
 )
 
 func TestLimitsOfTheGuard(t *testing.T) {
@@ -16,7 +18,7 @@ func TestLimitsOfTheGuard(t *testing.T) {
 		r := newRig(t, people(c.rows))
 		r.start()
 		r.exec(`DELETE FROM t WHERE id <= ?`, c.gone)
-		require.Equal(t, c.held, r.round().State == Held, "%+v", c)
+		require.Equal(t, c.held, r.round().State == captured.Held, "%+v", c)
 		require.Len(t, r.events(), map[bool]int{false: c.gone}[c.held], "%+v", c)
 	}
 }
@@ -24,8 +26,8 @@ func TestLimitsOfTheGuard(t *testing.T) {
 func TestMassDeletionIsHeld(t *testing.T) {
 	r := newRig(t, people(300))
 	r.start()
-	_, err := Accept(t.Context(), r.db, "t", All, "")
-	require.ErrorIs(t, err, ErrNotHeld, "consent cannot be given in advance")
+	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
+	require.ErrorIs(t, err, captured.ErrNotHeld, "consent cannot be given in advance")
 
 	r.exec(`DELETE FROM t; INSERT INTO t VALUES (1, 'admin');` + fill(1000, 1400))
 	require.Contains(t, r.round().Reason, "299 of its 300 rows are gone")
@@ -34,15 +36,15 @@ func TestMassDeletionIsHeld(t *testing.T) {
 	require.Zero(t, r.stored().Deletions)
 
 	r.exec(`DELETE FROM t WHERE id > 100`)
-	require.Equal(t, Held, r.round().State)
+	require.Equal(t, captured.Held, r.round().State)
 	r.stop()
-	n, err := Accept(t.Context(), r.db, "t", All, "cleanup")
+	n, err := captured.Accept(t.Context(), r.db, "t", captured.All, "cleanup")
 	require.NoError(t, err)
 	require.EqualValues(t, 200, n)
 	require.Len(t, r.start(), 200)
 
 	r.exec(`DELETE FROM t`)
-	require.Equal(t, Held, r.round().State, "the consent is used up")
+	require.Equal(t, captured.Held, r.round().State, "the consent is used up")
 }
 
 func TestConsentCoversOnlyWhatWasShown(t *testing.T) {
@@ -50,18 +52,18 @@ func TestConsentCoversOnlyWhatWasShown(t *testing.T) {
 	r.start()
 	r.exec(`DELETE FROM t WHERE id > 400`)
 	r.round()
-	_, err := Accept(t.Context(), r.db, "t", All, "")
+	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
 	require.NoError(t, err)
 	r.exec(`DELETE FROM t WHERE id > 300`)
-	require.Equal(t, Held, r.round().State)
+	require.Equal(t, captured.Held, r.round().State)
 	require.Equal(t, []int64{700, 0}, []int64{r.stored().Deletions, r.stored().Accepted})
 
-	_, err = Accept(t.Context(), r.db, "t", 600, "")
-	require.ErrorIs(t, err, ErrMore, "the page had shown the earlier number")
+	_, err = captured.Accept(t.Context(), r.db, "t", 600, "")
+	require.ErrorIs(t, err, captured.ErrMore, "the page had shown the earlier number")
 
 	r.exec(fill(301, 400))
 	r.round()
-	_, err = Accept(t.Context(), r.db, "t", All, "")
+	_, err = captured.Accept(t.Context(), r.db, "t", captured.All, "")
 	require.NoError(t, err)
 	require.Empty(t, r.events())
 	require.Len(t, r.scan(`DELETE FROM t WHERE id > 301`), 699, "a few more need no new consent")
@@ -72,7 +74,7 @@ func TestConsentOutlastsAnInterruption(t *testing.T) {
 	r.start()
 	r.exec(`DELETE FROM t`)
 	r.round()
-	_, err := Accept(t.Context(), r.db, "t", All, "")
+	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
 	require.NoError(t, err)
 	appends := 0
 	r.refuse = func() error {
@@ -81,7 +83,7 @@ func TestConsentOutlastsAnInterruption(t *testing.T) {
 		}
 		return nil
 	}
-	require.Equal(t, Failing, r.round().State)
+	require.Equal(t, captured.Failing, r.round().State)
 	require.Len(t, r.start(), 1000)
 }
 
@@ -91,7 +93,7 @@ func TestTableEmptiedDuringAScan(t *testing.T) {
 	r.start()
 	r.atRead(35, `DELETE FROM t`)
 	r.exec(`CREATE TABLE other (a)`)
-	require.Equal(t, Held, r.round().State)
+	require.Equal(t, captured.Held, r.round().State)
 	require.Empty(t, r.events())
 	require.Empty(t, r.scan(fill(1, 1000)))
 }

@@ -13,22 +13,13 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
+	"outlog/internal/captured"
 	"outlog/outbox"
 )
 
-// layout names the values of a row.
-type layout struct {
-	Columns []string `json:"columns"`
-	Keys    int      `json:"keys"` // how many of the first columns are the key
-}
-
-func (l layout) equal(other layout) bool {
-	return l.Keys == other.Keys && slices.Equal(l.Columns, other.Columns)
-}
-
 // state is a row at one time. The zero value is a row that does not exist.
 type state struct {
-	layout
+	captured.Layout
 	values []any
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/captured"
 	"outlog/internal/testkit"
 )
 
@@ -71,11 +72,11 @@ func (h *history) stir() {
 	}
 	for range 4 {
 		h.commit(h.statement())
-		if h.round().State == Failing || h.random.IntN(8) == 0 {
+		if h.round().State == captured.Failing || h.random.IntN(8) == 0 {
 			h.open()
 		}
 		if h.random.IntN(20) == 0 {
-			require.NoError(h.t, Resend(h.t.Context(), h.db, "t", ""))
+			require.NoError(h.t, captured.Resend(h.t.Context(), h.db, "t", ""))
 		}
 		h.checkEvents()
 	}
@@ -85,12 +86,12 @@ func (h *history) stir() {
 func (h *history) rest() {
 	h.afterRead, h.refuse = nil, nil
 	h.table().retryAt = h.db.Now()
-	if h.round().State == Held {
-		_, err := Accept(h.t.Context(), h.db, "t", All, "")
+	if h.round().State == captured.Held {
+		_, err := captured.Accept(h.t.Context(), h.db, "t", captured.All, "")
 		require.NoError(h.t, err)
 	}
 	s := h.round()
-	require.Equal(h.t, Watching, s.State, s.Reason)
+	require.Equal(h.t, captured.Watching, s.State, s.Reason)
 	h.checkEvents()
 	require.Equal(h.t, h.rows(), h.told)
 	require.EqualValues(h.t, len(h.told), h.stored().Rows)

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/appfile"
+	"outlog/internal/captured"
 	"outlog/internal/intake"
 	"outlog/internal/testkit"
 	"outlog/outbox"
@@ -147,8 +148,8 @@ func (r *rig) eventually(condition func() bool) {
 	require.Eventually(r.t, condition, testkit.Limit, 2*time.Millisecond)
 }
 
-func (r *rig) stored() Table {
-	t, err := Find(r.t.Context(), r.db.Reader(), r.spec.Table)
+func (r *rig) stored() captured.Table {
+	t, err := captured.Find(r.t.Context(), r.db.Reader(), r.spec.Table)
 	require.NoError(r.t, err)
 	return t
 }
@@ -180,7 +181,7 @@ func (r *rig) scan(statements ...string) []event {
 		r.exec(s)
 	}
 	s := r.round()
-	require.Equal(r.t, Watching, s.State, s.Reason)
+	require.Equal(r.t, captured.Watching, s.State, s.Reason)
 	return r.events()
 }
 

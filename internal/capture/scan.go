@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/captured"
 	"outlog/store"
 )
 
@@ -16,10 +17,10 @@ type scan struct {
 	*source
 	copy      *tableCopy
 	shape     *shape
-	layout    int64  // the number of the shape's layout
-	record    record // as it was when the scan began
-	skipped   int64  // rows whose id belongs to another row,
-	skippedID string // and one such id
+	layout    int64           // the number of the shape's layout
+	record    captured.Record // as it was when the scan began
+	skipped   int64           // rows whose id belongs to another row,
+	skippedID string          // and one such id
 }
 
 // run makes an event of each difference, and brings the copy up to date.
@@ -162,15 +163,15 @@ func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) 
 	now := &copiedRow{id, chunk, s.layout, r.values}
 	switch {
 	case old == nil:
-		if kind := s.record.kindOfNew(); kind != Skip {
-			b.events = append(b.events, s.event(kind, id, state{}, state{s.shape.layout, unpack(r.values)}, nil, nil))
+		if kind := kindOfNew(s.record); kind != Skip {
+			b.events = append(b.events, s.event(kind, id, state{}, state{s.shape.Layout, unpack(r.values)}, nil, nil))
 		}
 	case old.layout != now.layout || !slices.Equal(old.data, now.data):
 		before, err := s.copy.stateOf(old)
 		if err != nil {
 			return nil, err
 		}
-		after := state{s.shape.layout, unpack(r.values)}
+		after := state{s.shape.Layout, unpack(r.values)}
 		if names := changed(before, after, s.shape.others); len(names) > 0 {
 			b.events = append(b.events, s.event(updated, id, before, after, names, s.shape.others))
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/appfile"
+	"outlog/internal/captured"
 	"outlog/internal/testkit"
 	"outlog/store"
 )
@@ -168,7 +169,7 @@ func TestRowThatMovesAndReturns(t *testing.T) {
 	r.limits.settle = time.Hour
 	r.open()
 	r.atRead(3, `CREATE TABLE other (a)`)
-	require.Equal(t, Waiting, r.round().State)
+	require.Equal(t, captured.Waiting, r.round().State)
 	r.table().limits.settle = 0
 	require.Empty(t, r.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
 	missing, _, err := r.table().copy.sizes(t.Context())
@@ -204,7 +205,7 @@ func TestColumnsComeAndGo(t *testing.T) {
 
 	r.exec(`ALTER TABLE t RENAME COLUMN name TO title; UPDATE t SET title = '' WHERE id = 3`)
 	s := r.round()
-	require.True(t, s.State == Failing)
+	require.True(t, s.State == captured.Failing)
 	require.Contains(t, s.Reason, "has no column name")
 	require.Equal(t, s.Reason, r.stored().Reason)
 	require.Equal(t, []string{"updated 3"}, r.changes(`ALTER TABLE t RENAME COLUMN title TO name`))
@@ -258,10 +259,10 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 	r.start()
 	for _, step := range []string{`CREATE TABLE saved AS SELECT * FROM t`, `DROP TABLE t`, `CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`, `INSERT INTO t SELECT * FROM saved WHERE id < 20`} {
 		r.exec(step)
-		require.Equal(t, Waiting, r.round().State, step)
+		require.Equal(t, captured.Waiting, r.round().State, step)
 	}
 	r.open()
-	require.Equal(t, Waiting, r.round().State, "also after a restart")
+	require.Equal(t, captured.Waiting, r.round().State, "also after a restart")
 	r.table().limits.settle = 0
 	require.Empty(t, r.scan(`INSERT INTO t SELECT * FROM saved WHERE id >= 20`))
 
@@ -269,7 +270,7 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 	r.table().schema = schemaWatch{}
 	r.atRead(2, `DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`)
 	r.exec(`DELETE FROM saved`)
-	require.Equal(t, Waiting, r.round().State, "a change during a scan ends it")
+	require.Equal(t, captured.Waiting, r.round().State, "a change during a scan ends it")
 	require.Empty(t, r.events())
 }
 
@@ -310,7 +311,7 @@ func TestTableThatAppearsLater(t *testing.T) {
 	r := newRig(t, `CREATE TABLE other (a)`)
 	r.open()
 	s := r.round()
-	require.True(t, s.State == Waiting && s.Absent)
+	require.True(t, s.State == captured.Waiting && s.Absent)
 	require.Equal(t, []string{"created 1", "created 2"}, r.changes(people(2)))
 	require.Empty(t, r.status().Gap)
 }
@@ -342,7 +343,7 @@ func TestInterruptedFirstScan(t *testing.T) {
 			}
 			return nil
 		}
-		require.Equal(t, Failing, r.round().State)
+		require.Equal(t, captured.Failing, r.round().State)
 		r.refuse = nil
 		got := r.start()
 		require.Len(t, got, want)

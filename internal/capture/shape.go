@@ -11,6 +11,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/appfile"
+	"outlog/internal/captured"
 	"outlog/internal/intake"
 	"outlog/store"
 )
@@ -29,7 +30,7 @@ func definitionOf(ctx context.Context, q store.Querier, table string) (d definit
 
 // shape is how a table is read.
 type shape struct {
-	layout
+	captured.Layout
 	others []string // the columns that are not captured
 
 	first, next string // select a page; next takes the cursor
@@ -68,12 +69,12 @@ func describe(ctx context.Context, q store.Querier, path string, spec Spec, d de
 	if len(key.columns) == 0 {
 		return nil, unfit("has no primary key, so its rows cannot be told apart", "remove it from capture")
 	}
-	s := &shape{layout: layout{slices.Clone(key.columns), len(key.columns)}}
+	s := &shape{Layout: captured.Layout{Columns: slices.Clone(key.columns), Keys: len(key.columns)}}
 	if wanted == nil {
 		wanted = all
 	}
 	for _, name := range wanted {
-		i := slices.IndexFunc(all, func(own string) bool { return sameName(own, name) })
+		i := slices.IndexFunc(all, func(own string) bool { return captured.SameName(own, name) })
 		if i < 0 {
 			hidden := map[bool]string{true: ", and some that look secret"}[len(Secret(all)) > 0]
 			return nil, unfit("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, and restart")
@@ -103,17 +104,6 @@ func describe(ctx context.Context, q store.Querier, path string, spec Spec, d de
 }
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
-
-// sameName compares names as SQLite does, which ignores the case of ASCII letters only.
-func sameName(a, b string) bool {
-	lower := func(r rune) rune {
-		if 'A' <= r && r <= 'Z' {
-			return r + 'a' - 'A'
-		}
-		return r
-	}
-	return strings.Map(lower, a) == strings.Map(lower, b)
-}
 
 // primaryKey is the key of a table.
 type primaryKey struct {
@@ -147,7 +137,7 @@ func keyOf(ctx context.Context, q store.Querier, table string) (k primaryKey, er
 // rowidOf returns a name of the rowid that no column hides, or "".
 func rowidOf(columns []string) string {
 	for _, name := range []string{"_rowid_", "rowid", "oid"} {
-		if !slices.ContainsFunc(columns, func(own string) bool { return sameName(own, name) }) {
+		if !slices.ContainsFunc(columns, func(own string) bool { return captured.SameName(own, name) }) {
 			return name
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/appfile"
+	"outlog/internal/captured"
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/store"
@@ -15,7 +16,7 @@ import (
 type Status struct {
 	Table  string
 	As     string // the name of its events
-	State  State
+	State  captured.State
 	Since  time.Time // of the state
 	Reason string    // for Waiting, Held and Failing
 	Absent bool      // it waits because the file or the table is missing
@@ -57,19 +58,19 @@ func (t *table) noteGap(gap Gap) {
 
 // report records how a scan has ended.
 func (t *table) report(err error) {
-	state, reason := Watching, ""
+	state, reason := captured.Watching, ""
 	_, settling := errors.AsType[settlingError](err)
 	unfit, isUnfit := errors.AsType[*appfile.TableError](err)
 	_, held := errors.AsType[heldError](err)
 	switch {
 	case settling, errors.Is(err, intake.ErrAbsent):
-		state, reason = Waiting, err.Error()
+		state, reason = captured.Waiting, err.Error()
 	case held:
-		state, reason = Held, err.Error()
+		state, reason = captured.Held, err.Error()
 	case isUnfit: // the table's name is shown next to the reason
-		state, reason = Failing, "it "+unfit.Problem+"; "+unfit.Fix
+		state, reason = captured.Failing, "it "+unfit.Problem+"; "+unfit.Fix
 	case err != nil:
-		state, reason = Failing, err.Error()
+		state, reason = captured.Failing, err.Error()
 	}
 	before, reason := *t.status.Load(), t.redact(reason)
 	t.update(func(s *Status) {
@@ -79,8 +80,8 @@ func (t *table) report(err error) {
 		s.Reason, s.Absent, s.Full = reason, errors.Is(err, intake.ErrAbsent), errors.Is(err, store.ErrUnavailable)
 	})
 	switch {
-	case state == before.State && (state != Waiting || reason == before.Reason):
-	case state == Watching:
+	case state == before.State && (state != captured.Waiting || reason == before.Reason):
+	case state == captured.Watching:
 		t.logger.Info("a table is captured")
 	case settling:
 		t.logger.Info("a captured table waits", "reason", reason)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/appfile"
+	"outlog/internal/captured"
 	"outlog/internal/intake"
 	"outlog/internal/platform"
 	"outlog/outbox"
@@ -39,7 +40,7 @@ const (
 )
 
 // scan compares the table with its copy once.
-func (t *table) scan(ctx context.Context, r record) error {
+func (t *table) scan(ctx context.Context, r captured.Record) error {
 	began := time.Now()
 	if err := t.read(ctx, nil); err != nil {
 		return err
@@ -49,15 +50,15 @@ func (t *table) scan(ctx context.Context, r record) error {
 	if s.record, err = t.begin(ctx, r); err != nil {
 		return err
 	}
-	t.copy.layouts = r.layouts
-	if s.layout, err = t.copy.use(ctx, s.shape.layout); err != nil {
+	t.copy.layouts = r.Layouts
+	if s.layout, err = t.copy.use(ctx, s.shape.Layout); err != nil {
 		return err
 	}
 	err = s.run(ctx)
 	if _, settling := errors.AsType[settlingError](err); !settling {
 		t.schema.scanned(t.limits.settle)
 	}
-	if err == nil && (r.firstScan != done || r.Accepted+r.Deletions > 0 || r.schema.Int64 != t.schema.version) {
+	if err == nil && (r.FirstScan != done || r.Accepted+r.Deletions > 0 || r.Schema.Int64 != t.schema.version) {
 		err = t.copy.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2`, t.schema.version)
 	}
 	if held, ok := errors.AsType[heldError](err); ok && (held.gone != r.Deletions || r.Accepted > 0) {
@@ -80,20 +81,20 @@ func (t *table) scan(ctx context.Context, r record) error {
 }
 
 // begin stores what only the first scan decides, and says which changes are unknown.
-func (t *table) begin(ctx context.Context, r record) (record, error) {
+func (t *table) begin(ctx context.Context, r captured.Record) (captured.Record, error) {
 	logFile := platform.FileID(t.copy.db.Path())
-	pins, first := t.All && r.AllColumns == nil, r.firstScan == ""
-	if !pins && !first && !t.restored && r.logFile == logFile {
+	pins, first := t.All && r.AllColumns == nil, r.FirstScan == ""
+	if !pins && !first && !t.restored && r.LogFile == logFile {
 		return r, nil
 	}
 	if pins {
 		r.AllColumns = t.shape.Columns
 	}
 	if first {
-		r.firstScan, r.Since = t.firstScan(), new(t.copy.db.Now())
+		r.FirstScan, r.Since = t.firstScan(), new(t.copy.db.Now())
 	}
 	err := t.copy.set(ctx, `log_file = ?2, all_columns = ?3, first_scan = ?4, begun_at = ?5`,
-		logFile, sql.NullString{String: jsonList(r.AllColumns), Valid: r.AllColumns != nil}, r.firstScan, r.Since.UnixMicro())
+		logFile, sql.NullString{String: jsonList(r.AllColumns), Valid: r.AllColumns != nil}, r.FirstScan, r.Since.UnixMicro())
 	if err != nil {
 		return r, err
 	}
@@ -104,9 +105,9 @@ func (t *table) begin(ctx context.Context, r record) (record, error) {
 		}
 	}
 	switch {
-	case first && r.firstScan != created:
+	case first && r.FirstScan != created:
 		t.noteGap(NewCopy)
-	case !first && (t.restored || r.logFile != logFile):
+	case !first && (t.restored || r.LogFile != logFile):
 		t.noteGap(RestoredCopy)
 	}
 	t.restored = false

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/health"
 	"outlog/internal/platform"
 	runner "outlog/internal/run"
@@ -34,7 +35,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	tables, err := capture.List(ctx, db.Reader())
+	tables, err := captured.List(ctx, db.Reader())
 	if err != nil {
 		return err
 	}
@@ -42,7 +43,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.write(out.Out, map[string]any{"tables": append([]capture.Table{}, tables...), "running": running}, func(w io.Writer) error {
+	return c.write(out.Out, map[string]any{"tables": append([]captured.Table{}, tables...), "running": running}, func(w io.Writer) error {
 		if len(tables) == 0 {
 			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
 			return err
@@ -52,7 +53,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 }
 
 // printCaptured writes a line for each table.
-func printCaptured(w io.Writer, tables []capture.Table, running bool, now time.Time) error {
+func printCaptured(w io.Writer, tables []captured.Table, running bool, now time.Time) error {
 	t := newList(w)
 	fmt.Fprintln(t, "TABLE\tSTATE\tROWS\tLAST SCAN\tNOTE")
 	for _, table := range tables {
@@ -61,7 +62,7 @@ func printCaptured(w io.Writer, tables []capture.Table, running bool, now time.T
 			last = ageText(max(0, now.Sub(*table.ScannedAt))) + " ago"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n", printable(table.Name), state, health.Grouped(table.Rows), last, printable(table.Note()),
-			alarmIf(state == string(capture.Held) || state == string(capture.Failing)))
+			alarmIf(state == string(captured.Held) || state == string(captured.Failing)))
 	}
 	return t.Flush()
 }
@@ -74,13 +75,13 @@ type oneTable struct {
 }
 
 // act runs an action, and prints its result. running says whether a service has the log.
-func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Context, db *store.DB, t capture.Table, running bool) (text string, rows int64, err error)) error {
+func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Context, db *store.DB, t captured.Table, running bool) (text string, rows int64, err error)) error {
 	db, err := c.openWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	t, err := capture.Find(ctx, db.Reader(), c.Table)
+	t, err := captured.Find(ctx, db.Reader(), c.Table)
 	if err != nil {
 		return err
 	}
@@ -112,8 +113,8 @@ type captureAcceptCmd struct {
 }
 
 func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
-		n, err := capture.Accept(ctx, db, t.Name, capture.All, c.Reason)
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
+		n, err := captured.Accept(ctx, db, t.Name, captured.All, c.Reason)
 		return fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", health.Grouped(n), t.Name, whenSent(running)), n, err
 	})
 }
@@ -124,19 +125,19 @@ type captureResendCmd struct {
 }
 
 func (c *captureResendCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
 		text := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", t.Name, t.As, whenSent(running))
 		if running && t.Reason != "" {
 			text += ", but the table is " + string(t.State) + " now: " + t.Reason
 		}
-		return text, t.Rows, capture.Resend(ctx, db, t.Name, c.Reason)
+		return text, t.Rows, captured.Resend(ctx, db, t.Name, c.Reason)
 	})
 }
 
 type captureRemoveCmd struct{ oneTable }
 
 func (c *captureRemoveCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capture.Table, running bool) (string, int64, error) {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
 		listed := t.Listed
 		if !running && service != nil && service.File != "" { // it may have been edited since the last start
 			listed = slices.ContainsFunc(service.Capture, func(s capture.Spec) bool { return strings.EqualFold(s.Table, t.Name) })
@@ -144,6 +145,6 @@ func (c *captureRemoveCmd) Run(ctx context.Context, out output, service *runner.
 		if listed {
 			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; take it out of capture and restart outlog first", t.Name)
 		}
-		return fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name), t.Rows, capture.Remove(ctx, db, t.Name)
+		return fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name), t.Rows, captured.Remove(ctx, db, t.Name)
 	})
 }

@@ -14,7 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/parked"
 	"outlog/internal/web"
 	"outlog/outbox"
@@ -122,7 +122,7 @@ func (a action) check(ctx context.Context, db *store.DB) error {
 	case a.Button() == "":
 		return web.Refuse("do", "is not a known action")
 	case a.isAboutTable():
-		_, err := capture.Find(ctx, db.Reader(), a.Consumer)
+		_, err := captured.Find(ctx, db.Reader(), a.Consumer)
 		return err
 	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows):
 		return nil

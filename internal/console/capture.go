@@ -6,17 +6,17 @@ import (
 	"fmt"
 	"strconv"
 
-	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/web"
 	"outlog/store"
 )
 
 // tableMood returns the colour of a captured table.
-func tableMood(t capture.Table) string {
+func tableMood(t captured.Table) string {
 	switch {
-	case t.Listed && (t.State == capture.Held || t.State == capture.Failing):
+	case t.Listed && (t.State == captured.Held || t.State == captured.Failing):
 		return "bad"
-	case !t.Listed || t.State == capture.Waiting:
+	case !t.Listed || t.State == captured.Waiting:
 		return "warn"
 	}
 	return "good"
@@ -27,7 +27,7 @@ func (a action) isAboutTable() bool { return a.Do == "accept" || a.Do == "snapsh
 
 // askAboutTable sets the question. An acceptance keeps the number that it has shown in To.
 func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
-	t, err := capture.Find(ctx, db.Reader(), a.Consumer)
+	t, err := captured.Find(ctx, db.Reader(), a.Consumer)
 	switch {
 	case a.Do == "snapshot":
 		a.Question = fmt.Sprintf("Send %s of %s?", count(t.Rows, "row", "rows"), t.Name)
@@ -43,16 +43,16 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 
 func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 	if a.Do == "snapshot" {
-		return done("Sending a snapshot of %s with its next scan.", a.Consumer), capture.Resend(ctx, db, a.Consumer, a.Reason)
+		return done("Sending a snapshot of %s with its next scan.", a.Consumer), captured.Resend(ctx, db, a.Consumer, a.Reason)
 	}
 	shown, err := strconv.ParseInt(a.To, 10, 64)
 	if err != nil {
 		return result{}, web.Refuse("to", "must be the number of deletions")
 	}
-	n, err := capture.Accept(ctx, db, a.Consumer, shown, a.Reason)
-	if errors.Is(err, capture.ErrNotHeld) {
+	n, err := captured.Accept(ctx, db, a.Consumer, shown, a.Reason)
+	if errors.Is(err, captured.ErrNotHeld) {
 		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil
-	} else if errors.Is(err, capture.ErrMore) {
+	} else if errors.Is(err, captured.ErrMore) {
 		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil
 	}
 	return done("Accepted the deletion of %s.", count(n, "row", "rows")), err

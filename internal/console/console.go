@@ -33,7 +33,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/headquarters"
 	"outlog/internal/parked"
 	"outlog/internal/web"
@@ -167,7 +167,7 @@ func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	status := http.StatusServiceUnavailable
 	var input *web.InputError
 	switch {
-	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, capture.ErrUnknown):
+	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, captured.ErrUnknown):
 		status = http.StatusNotFound
 	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, admin.ErrResend):
 		status = http.StatusBadRequest

@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/health"
 	"outlog/internal/settings"
 	"outlog/node"
@@ -67,7 +68,7 @@ func (c *Config) outboxOptional(path string) bool {
 
 // mayCapture refuses a table that was never captured and cannot be. Trouble with a known table
 // does not prevent a start, because the other tables and the deliveries must continue.
-func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, known []capture.Table) (err error) {
+func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, known []captured.Table) (err error) {
 	reader := file.Reader()
 	for _, s := range specs {
 		if knownAs(known, s).Since == nil {
@@ -78,8 +79,8 @@ func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, k
 }
 
 // knownAs returns what the log knows about a table, or the zero value.
-func knownAs(known []capture.Table, s capture.Spec) (t capture.Table) {
-	if i := slices.IndexFunc(known, func(t capture.Table) bool { return strings.EqualFold(t.Name, s.Table) }); i >= 0 {
+func knownAs(known []captured.Table, s capture.Spec) (t captured.Table) {
+	if i := slices.IndexFunc(known, func(t captured.Table) bool { return strings.EqualFold(t.Name, s.Table) }); i >= 0 {
 		t = known[i]
 	}
 	return t
@@ -88,7 +89,7 @@ func knownAs(known []capture.Table, s capture.Spec) (t capture.Table) {
 // openCaptures creates a capture for each of the files that has captured tables.
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
 	c, db := r.config, r.node.Store()
-	known, err := capture.List(ctx, db.Reader())
+	known, err := captured.List(ctx, db.Reader())
 	for i := 0; i < len(files) && err == nil; i++ {
 		err = mayCapture(ctx, files[i], c.captured(c.Databases[i]), known)
 	}
@@ -122,7 +123,7 @@ func (r *Runner) captureReasons(ctx context.Context) (list []node.Reason) {
 		add(s.Table, slices.Concat(uncaptured(s), partlyCaptured(s)))
 	}
 	list = slices.Concat(list, gaps(all, capture.NewCopy), gaps(all, capture.RestoredCopy))
-	known, _ := capture.List(ctx, r.node.Store().Reader()) // the node itself reports an unreadable log
+	known, _ := captured.List(ctx, r.node.Store().Reader()) // the node itself reports an unreadable log
 	for _, t := range known {
 		if !t.Listed && t.Rows > 0 {
 			add(t.Name, []node.Reason{{Symptom: health.Copy, Severity: health.Warning, Detail: "it is no longer listed under capture, but the copy of its " + health.Count(t.Rows, "row", "rows") + " is kept",
@@ -138,19 +139,19 @@ func uncaptured(s capture.Status) []node.Reason {
 		Advice: "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"}
 	brief := time.Since(s.Since) < absentPatience
 	switch {
-	case s.State == capture.Held:
+	case s.State == captured.Held:
 		reason.Symptom = health.Emptied
 		reason.Advice = "if that was intended, `outlog capture accept " + health.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back"
-	case s.State == capture.Waiting && s.Absent:
+	case s.State == captured.Waiting && s.Absent:
 		reason.Advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + health.Printable(s.As) + "`, and restart"
 		if brief {
 			reason.Severity, reason.NotReady = health.Warning, false
 		}
-	case s.State == capture.Waiting && !brief:
+	case s.State == captured.Waiting && !brief:
 		reason.Advice = "outlog continues 5 s after the last change of the schema"
 	case s.Full:
 		reason.Advice = "make room: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
-	case s.State != capture.Failing:
+	case s.State != captured.Failing:
 		return nil
 	}
 	return []node.Reason{reason}

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/settings"
@@ -31,7 +32,7 @@ type CaptureReport struct {
 
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
 // the file, so it also works while the service runs.
-func (c *Config) checkCaptured(ctx context.Context, path string, known []capture.Table) (list []CaptureReport, err error) {
+func (c *Config) checkCaptured(ctx context.Context, path string, known []captured.Table) (list []CaptureReport, err error) {
 	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: c.AllowNetworkFS, Trim: true})
 	if err != nil {
 		return nil, err
@@ -52,7 +53,7 @@ func (c *Config) checkCaptured(ctx context.Context, path string, known []capture
 	return list, reader.Close()
 }
 
-func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, known capture.Table) (CaptureReport, time.Duration) {
+func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, known captured.Table) (CaptureReport, time.Duration) {
 	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
 	m, err := capture.Measure(ctx, reader, spec, known.AllColumns)
 	switch {

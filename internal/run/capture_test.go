@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/testkit"
@@ -136,7 +137,7 @@ func TestStoredReasonHidesVariables(t *testing.T) {
 }
 
 func TestHealthOfAWaitingTable(t *testing.T) {
-	settling := capture.Status{State: capture.Waiting, Since: time.Now()}
+	settling := capture.Status{State: captured.Waiting, Since: time.Now()}
 	absent := settling
 	absent.Absent = true
 	require.Empty(t, uncaptured(settling))

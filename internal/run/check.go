@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"outlog/consumer"
-	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/deliver"
 	"outlog/node"
 	"outlog/store"
@@ -55,10 +55,10 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		return r, err
 	}
 	places := map[string]int64{}
-	var known []capture.Table
+	var known []captured.Table
 	if db != nil {
 		defer db.Close()
-		if known, err = capture.List(ctx, db.Reader()); err != nil {
+		if known, err = captured.List(ctx, db.Reader()); err != nil {
 			return r, err
 		}
 		if places, err = readPlaces(ctx, db); err != nil {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/capture"
+	"outlog/internal/captured"
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/retry"
@@ -18,7 +18,7 @@ type Summary struct {
 	Imported   int64 // rows that became events
 	Invalid    int64 // rows that cannot be events, also from earlier runs
 	Uncaptured bool  // one of the Tables could not be scanned
-	Tables     []capture.Table
+	Tables     []captured.Table
 	Targets    []TargetSummary
 }
 
@@ -152,7 +152,7 @@ func (r *Runner) summarize(ctx context.Context) (s Summary, err error) {
 	for _, count := range held {
 		s.Invalid += count.Dead
 	}
-	if s.Tables, err = capture.List(ctx, r.node.Store().Reader()); err != nil {
+	if s.Tables, err = captured.List(ctx, r.node.Store().Reader()); err != nil {
 		return s, err
 	}
 	for _, in := range r.intakes {
