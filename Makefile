@@ -16,7 +16,7 @@ release:
 machine:
 	internal/release/machine/run.sh
 
-# On the disk of this directory, as --help says; ARGS=--quick takes five minutes.
+# On the disk of this directory, as --help says; ARGS=--quick has shorter rounds.
 bench: build
 	rm -rf bench.tmp && ./outlog bench --dir bench.tmp $(ARGS); rm -rf bench.tmp
 

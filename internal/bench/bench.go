@@ -41,7 +41,7 @@ type Size struct {
 var (
 	// Smoke is what a build can afford: the ratios that show a clear drop.
 	Smoke = Size{rounds: 3, appends: 6000, log: 20_000, load: 2 * time.Second, scenarios: []string{"append", "relay", "consume", "pipeline"}}
-	// Quick takes less than five minutes.
+	// Quick takes minutes instead of half an hour.
 	Quick = Size{rounds: 3, appends: 20_000, log: 50_000, load: 5 * time.Second, latency: 10 * time.Second, idle: 10 * time.Second, pending: 100_000, large: 300_000,
 		captured: []int{10_000, 100_000}, scenarios: Scenarios()}
 	// Full is what the documented figures come from.

@@ -21,7 +21,7 @@ import (
 type benchCmd struct {
 	jsonFlag
 	Dir     string   `env:"-" placeholder:"DIR" help:"New or empty directory on the disk to measure. Without it a temporary one is used, which may not be on a disk."`
-	Quick   bool     `help:"Run shorter rounds, which take less than five minutes in all."`
+	Quick   bool     `help:"Run shorter rounds, which take minutes instead of half an hour."`
 	Only    []string `placeholder:"SCENARIO" help:"Only these scenarios, separated by commas."`
 	Profile string   `placeholder:"FILE" help:"Write a CPU profile; its samples are labelled with the side that is measured."`
 	Check   string   `placeholder:"FILE" help:"Run for less than a minute, and exit with 1 if a ratio is below its floor in this JSON file."`
