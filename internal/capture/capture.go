@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/captured"
+	"outlog/internal/intake"
 	"outlog/internal/retry"
 )
 
@@ -145,7 +146,7 @@ func (c *Capture) round(ctx context.Context, chosen func(*table, captured.Record
 		for _, t := range c.tables {
 			t.due = true
 		}
-		unreadable = cmp.Or(unreadable, whileBusy(ctx, func() error { return c.file.Follow(ctx, c.adviseOnJournal) }))
+		unreadable = cmp.Or(unreadable, intake.WhileBusy(ctx, func() error { return c.file.Follow(ctx, c.adviseOnJournal) }))
 	}
 	cost = m.cost(0)
 	for _, t := range c.tables {

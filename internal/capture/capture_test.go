@@ -89,13 +89,7 @@ func TestResendContinuesAfterAFailure(t *testing.T) {
 	r := newRig(t, people(600))
 	r.start()
 	require.NoError(t, captured.Resend(t.Context(), r.db, "T", ""))
-	appends := 0
-	r.refuse = func() error {
-		if appends++; appends == 2 {
-			return errors.New("the disk is full")
-		}
-		return nil
-	}
+	r.failAppend(2)
 	require.Equal(t, captured.Failing, r.round().State)
 	r.open()
 	seen := map[string]bool{}

@@ -1,7 +1,6 @@
 package capture
 
 import (
-	"errors"
 	"fmt"
 	"testing"
 
@@ -76,13 +75,7 @@ func TestConsentOutlastsAnInterruption(t *testing.T) {
 	r.round()
 	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
 	require.NoError(t, err)
-	appends := 0
-	r.refuse = func() error {
-		if appends++; appends == 2 {
-			return errors.New("the disk is full")
-		}
-		return nil
-	}
+	r.failAppend(2)
 	require.Equal(t, captured.Failing, r.round().State)
 	require.Len(t, r.start(), 1000)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/appfile"
+	"outlog/internal/intake"
 	"outlog/store"
 )
 
@@ -88,7 +89,7 @@ var storesVirtual = regexp.MustCompile(`_(config|content|data|docsize|idx|node|p
 func TableNames(ctx context.Context, file *appfile.Reader) (names []string, err error) {
 	const tables = `SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'`
 	var virtual []string
-	err = whileBusy(ctx, func() error {
+	err = intake.WhileBusy(ctx, func() error {
 		return file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) (err error) {
 			if names, err = store.All(ctx, at, scanText, tables+` ORDER BY name`); err == nil {
 				virtual, err = store.All(ctx, at, scanText, tables+` AND rootpage = 0`)

@@ -24,13 +24,13 @@ func kindOfNew(r captured.Record) string {
 // predecessor returns the record of a table that a new one replaces, or an empty one. It is no
 // longer listed, and its events had the same name, so receivers have the rows of its copy.
 func predecessor(known []captured.Record, specs []Spec, s Spec) (found captured.Record) {
+	if captured.RecordOf(known, s.Table).ID != 0 {
+		return captured.Record{}
+	}
 	for _, r := range known {
 		if r.As == s.Name() && r.Since != nil && !slices.ContainsFunc(specs, func(other Spec) bool { return captured.SameName(other.Table, r.Name) }) {
 			found = r
 		}
-	}
-	if captured.RecordOf(known, s.Table).ID != 0 {
-		return captured.Record{}
 	}
 	return found
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -192,6 +193,16 @@ func (r *rig) changes(statements ...string) (list []string) {
 		list = append(list, e.kind+" "+e.id)
 	}
 	return list
+}
+
+// failAppend makes the nth Append from now on fail.
+func (r *rig) failAppend(n int) {
+	r.refuse = func() error {
+		if n--; n == 0 {
+			return errors.New("the disk is full")
+		}
+		return nil
+	}
 }
 
 // atRead runs statements after the nth read from now on.

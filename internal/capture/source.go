@@ -10,7 +10,6 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/intake"
-	"outlog/internal/retry"
 )
 
 // source reads one table of the application's file, in short transactions.
@@ -23,7 +22,6 @@ type source struct {
 
 	shape      *shape // nil until it is known for definition
 	definition definition
-	wal        bool
 	modified   time.Time
 	reads      int64
 }
@@ -42,21 +40,6 @@ var usualLimits = limits{pageRows: 1000, chunkRows: 64, keptBytes: 4 << 20, sett
 // pageBytes limits a read of large rows.
 const pageBytes = 2 << 20
 
-// How long a read is repeated while the file is busy, and the pause between two tries.
-const (
-	busyPatience = 5 * time.Second
-	busyEvery    = 20 * time.Millisecond
-)
-
-// whileBusy repeats a read for as long as the file is only briefly unreadable.
-func whileBusy(ctx context.Context, read func() error) error {
-	err := read()
-	for end := time.Now().Add(busyPatience); errors.Is(err, intake.ErrBusy) && time.Now().Before(end) && retry.Pause(ctx, busyEvery); {
-		err = read()
-	}
-	return err
-}
-
 // read runs do in one transaction, if the schema has settled and the table can be captured.
 // do must assign its results, because it may run again.
 func (s *source) read(ctx context.Context, do func(context.Context, appfile.Snapshot) error) error {
@@ -65,7 +48,7 @@ func (s *source) read(ctx context.Context, do func(context.Context, appfile.Snap
 	}
 	var next source // only a transaction that succeeds changes s
 	var refused error
-	err := whileBusy(ctx, func() error {
+	err := intake.WhileBusy(ctx, func() error {
 		return s.file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) (err error) {
 			next = *s
 			if refused, err = next.inspect(ctx, at); err != nil || refused != nil || do == nil {
@@ -93,7 +76,7 @@ func (s *source) inspect(ctx context.Context, at appfile.Snapshot) (refused, err
 	if redefined {
 		s.shape, s.definition = nil, d
 	}
-	s.wal, s.modified = at.WAL, at.Modified
+	s.modified = at.Modified
 	if wait := s.schema.observe(at.Schema, redefined, at.Modified, s.limits.settle); wait > 0 {
 		return settlingError{wait}, nil
 	}

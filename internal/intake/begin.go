@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"outlog/internal/platform"
-	"outlog/internal/retry"
 	"outlog/store"
 )
 
@@ -24,10 +23,7 @@ const auditAtStart = 2 * time.Second
 // imported. It fails only with a *FromError or when ctx ends; Status reports other trouble,
 // and Run tries again.
 func (in *Intake) Begin(ctx context.Context) error {
-	err := in.begin(ctx, true)
-	for end := time.Now().Add(busyPatience); errors.Is(err, ErrBusy) && time.Now().Before(end) && retry.Pause(ctx, busyEvery); {
-		err = in.begin(ctx, true)
-	}
+	err := WhileBusy(ctx, func() error { return in.begin(ctx, true) })
 	if errors.Is(err, ErrBusy) {
 		in.busySince = time.Now().Add(-busyPatience)
 	}

@@ -119,6 +119,15 @@ const (
 	retryUnused    = 2 * time.Second  // at least, until an optional source is checked again
 )
 
+// WhileBusy repeats a read for as long as its source is only briefly unreadable.
+func WhileBusy(ctx context.Context, read func() error) error {
+	err := read()
+	for end := time.Now().Add(busyPatience); errors.Is(err, ErrBusy) && time.Now().Before(end) && retry.Pause(ctx, busyEvery); {
+		err = read()
+	}
+	return err
+}
+
 // Run imports the source's rows until ctx ends, then returns nil. Trouble with the
 // source or the database does not end Run: Status reports it, and Run tries again.
 func (in *Intake) Run(ctx context.Context) error {
