@@ -18,6 +18,12 @@
 //	run.txt         routes, metrics and JSON keys that it showed meanwhile
 //	fleet.txt       the same for headquarters
 //
+// A version that has the built-in hub also has:
+//
+//	hub.tar.gz  a headquarters and a site that joined with a token, both left by a kill
+//	hub.json    the documents that the version delivered when it resumed from there
+//	hub.txt     metrics and JSON keys that it showed meanwhile
+//
 // All of it is written by ./write in a clone of that version.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a

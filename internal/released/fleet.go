@@ -1,6 +1,7 @@
 package released
 
 import (
+	"net"
 	"sync"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -65,12 +66,64 @@ func (f Fleet) Resume() (requests [][]byte, surface []string) {
 	f.Emit("OrderPlaced", "sale-5")
 	f.Until("headquarters has caught up", f.Receiver.Has("webhook", "sale-5"))
 	site.Stop()
-	surface = metrics(string(hq.Request("GET /metrics", "", "").Body))
-	hq.Stop()
-	surface = append(surface, printed(f.Try, "sites", []string{"sites", "--json", "--dir", "hq"})...)
-	surface = append(surface, printed(f.Try, "sites show", []string{"sites", "show", "shop-1", "--json", "--dir", "hq"})...)
-	f.Do("verify --dir hq")
+	surface = stopHeadquarters(f.Installation, hq)
 	mu.Lock()
 	defer mu.Unlock()
-	return requests, unique(surface)
+	return requests, surface
+}
+
+// stopHeadquarters stops and verifies headquarters, and returns lines that describe its output.
+func stopHeadquarters(in Installation, hq *Service) (surface []string) {
+	surface = metrics(string(hq.Request("GET /metrics", "", "").Body))
+	hq.Stop()
+	surface = append(surface, printed(in.Try, "sites", []string{"sites", "--json", "--dir", "hq"})...)
+	surface = append(surface, printed(in.Try, "sites show", []string{"sites", "show", "shop-1", "--json", "--dir", "hq"})...)
+	in.Do("verify --dir hq")
+	return unique(surface)
+}
+
+// Hub is the installation "hub": a headquarters with the built-in hub and a webhook, and the
+// site shop-1 in the same folder. NAME.token is the join token of a site.
+type Hub struct {
+	Installation
+	Receiver *Receiver
+	address  string
+}
+
+// NewHub starts the receiver, and chooses a free port for the hub.
+func NewHub(in Installation) Hub {
+	r := NewReceiver(in.T, nil)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(in.T, err)
+	require.NoError(in.T, l.Close())
+	return Hub{in, r, l.Addr().String()}
+}
+
+// URL returns the address at which sites reach the hub.
+func (h Hub) URL() string { return "wss://" + h.address }
+
+// StartHeadquarters starts headquarters, and waits until its hub accepts connections.
+func (h Hub) StartHeadquarters() *Service {
+	s := h.Start("run --dir hq --collect --http 127.0.0.1:0 --hub " + h.address + " --webhook " + h.Receiver.URL + "/webhook")
+	h.Until("the hub listens", func() bool {
+		conn, err := net.Dial("tcp", h.address)
+		return err == nil && conn.Close() == nil
+	})
+	return s
+}
+
+// Resume starts headquarters, and the site with its old token. It commits one more row, and
+// waits until headquarters has delivered it. It returns lines that describe the output of both.
+func (h Hub) Resume() (surface []string) {
+	hq := h.StartHeadquarters()
+	// The port in the token may belong to another program by now.
+	site := h.Start("run --db app.db --join file:shop-1.token --http 127.0.0.1:0 --upstream " + h.URL())
+	h.Emit("OrderPlaced", "sale-5")
+	h.Until("headquarters has caught up", h.Receiver.Has("webhook", "sale-5"))
+	for _, line := range metrics(string(site.Request("GET /metrics", "", "").Body)) {
+		surface = append(surface, "site: "+line)
+	}
+	site.Stop()
+	h.Do("verify --db app.db")
+	return append(unique(surface), stopHeadquarters(h.Installation, hq)...)
 }

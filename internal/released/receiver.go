@@ -1,6 +1,7 @@
 package released
 
 import (
+	"cmp"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -14,14 +15,21 @@ import (
 type Arrival struct {
 	Target   string
 	Header   http.Header     // nil unless the target is a webhook
+	Body     []byte          // of the webhook's request; for a batch it has other documents too
 	Document json.RawMessage // exactly as it arrived
 }
 
-// Name returns the name in the event's payload, such as "dead-2".
+// Name returns the name in the event's payload, such as "dead-2". For a captured row it
+// is the last value of the column name.
 func (a Arrival) Name() string {
-	var d struct{ Payload struct{ Name string } }
+	var d struct {
+		Payload struct {
+			Name          string
+			Before, After struct{ Name string }
+		}
+	}
 	_ = json.Unmarshal(a.Document, &d) // a malformed document has no name, which no test expects
-	return d.Payload.Name
+	return cmp.Or(d.Payload.Name, d.Payload.After.Name, d.Payload.Before.Name)
 }
 
 // Receiver records what reaches the targets of an installation. It serves each webhook
@@ -37,7 +45,7 @@ type Receiver struct {
 const Hang = -1
 
 // NewReceiver starts a receiver. It responds to "TARGET NAME" with the status in failures,
-// and to every other event with 204.
+// and to every other event with 204. A batch gets the status of its first failing event.
 func NewReceiver(t T, failures map[string]int) *Receiver {
 	r := &Receiver{}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -45,9 +53,17 @@ func NewReceiver(t T, failures map[string]int) *Receiver {
 		if err != nil {
 			return
 		}
-		a := Arrival{strings.TrimPrefix(req.URL.Path, "/"), req.Header, body}
-		r.add(a)
-		switch status := failures[a.Target+" "+a.Name()]; status {
+		var documents []json.RawMessage
+		if json.Unmarshal(body, &documents) != nil {
+			documents = []json.RawMessage{body}
+		}
+		status := 0
+		for _, document := range documents {
+			a := Arrival{strings.TrimPrefix(req.URL.Path, "/"), req.Header, body, document}
+			r.add(a)
+			status = cmp.Or(status, failures[a.Target+" "+a.Name()])
+		}
+		switch status {
 		case Hang:
 			<-req.Context().Done()
 		case 0:

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/stretchr/testify/require"
@@ -13,40 +14,67 @@ import (
 // Config is the outlog.yaml of the installation "run".
 const Config = `database: app.db
 http: 127.0.0.1:0
+capture:
+  users: { columns: [name, value], as: user }
+  tags:  { columns: all, existing: send, as: tag }
 deliver:
   crm:   { webhook: "env:CRM", types: "Order*", timeout: 1h }
   erp:   { webhook: "env:ERP", types: Invoiced, attempts: 1 }
   audit: { webhook: "env:AUDIT", types: Audited }
   jobs:  { pull: true, types: Job }
   mail:  { command: [sh, -c, '{ printf "%s %s " "$EVENT_ID" "$EVENT_TYPE"; cat; echo; } >> mail.log'], types: Mailed, concurrency: 1 }
+  bulk:  { webhook: "env:BULK", types: Counted, batch: 10, timeout: 1h }
+  picky: { webhook: "env:PICKY", types: Offered, when: '.payload.name != "skipped-1"', attempts: 1 }
+  sync:  { webhook: "env:SYNC", types: ["user.*", "tag.*"], timeout: 1h }
 `
+
+// Webhooks are the targets of Config that send requests.
+var Webhooks = []string{"crm", "erp", "audit", "bulk", "picky", "sync"}
 
 // Left is what the application and its receivers knew when the released version stopped.
 type Left struct {
 	Head    int64             // the last position in the log
 	Secrets map[string]string // by target
 	Receipt string            // of the lease that a worker still holds
+	// Captures is set if the version has capture, batch and when. The installations of older
+	// versions lack the captured tables and the targets bulk, picky and sync.
+	Captures bool `json:",omitempty"`
 }
 
 // Sending returns the installation with the environment in which Config's webhooks go to r.
 func (in Installation) Sending(r *Receiver) Installation {
-	in.Env = append([]string{"CRM=" + r.URL + "/crm", "ERP=" + r.URL + "/erp", "AUDIT=" + r.URL + "/audit"}, in.Env...)
+	in.Env = slices.Clone(in.Env)
+	for _, target := range Webhooks {
+		in.Env = append(in.Env, strings.ToUpper(target)+"="+r.URL+"/"+target)
+	}
 	return in
 }
 
-// Emit commits one row for each name. The name "dead-2" stands for the second event of the
-// aggregate "dead". A row's key and time depend only on its name, so its event id does too.
+// Emit commits one row for each name, in one transaction. The name "dead-2" stands for the
+// second event of the aggregate "dead". A row's key and time depend only on its name, so its
+// event id does too.
 func (in Installation) Emit(eventType string, names ...string) {
-	for _, name := range names {
-		in.EmitWithKey(eventType, name, fmt.Sprintf("%032x", name))
+	keys := make([]any, len(names))
+	for i, name := range names {
+		keys[i] = fmt.Sprintf("%032x", name)
 	}
+	in.emit(eventType, names, keys)
 }
 
 // EmitWithKey commits a row with the given event_id.
 func (in Installation) EmitWithKey(eventType, name string, key any) {
-	aggregate, _, _ := strings.Cut(name, "-")
-	in.Exec("app.db", `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, created_at)
-		VALUES ('order', ?, ?, json_object('name', ?), ?, '2026-12-01 03:10:47')`, aggregate, eventType, name, key)
+	in.emit(eventType, []string{name}, []any{key})
+}
+
+func (in Installation) emit(eventType string, names []string, keys []any) {
+	var rows []string
+	var args []any
+	for i, name := range names {
+		aggregate, _, _ := strings.Cut(name, "-")
+		rows = append(rows, `('order', ?, ?, json_object('name', ?), ?, '2026-12-01 03:10:47')`)
+		args = append(args, aggregate, eventType, name, keys[i])
+	}
+	in.Exec("app.db", `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, created_at) VALUES `+strings.Join(rows, ", "), args...)
 }
 
 // Post posts a CloudEvent whose id is its name.
@@ -96,6 +124,13 @@ func Resume(in Installation, left Left) (arrivals []Arrival, surface []string) {
 	in = in.Sending(r)
 	note := func(name string, resp Response) { surface = append(surface, describe(name, resp)...) }
 	surface = stoppedOutput(in)
+	if left.Captures {
+		surface = append(surface, storedStates(in)...)
+		// The new expression accepts skipped-1, so only the stored decision keeps it from being sent.
+		config, err := os.ReadFile(filepath.Join(in.Dir, "outlog.yaml"))
+		require.NoError(t, err)
+		in.Write("outlog.yaml", strings.Replace(string(config), "skipped-1", "skipped-3", 1))
+	}
 	s := in.Start("run")
 
 	note("POST /events, repeated", s.Post("posted-1"))
@@ -122,6 +157,11 @@ func Resume(in Installation, left Left) (arrivals []Arrival, surface []string) {
 	note("POST /pull/jobs/ack, unknown receipt", s.Request("POST /pull/jobs/ack", "application/json", `{"receipts":["none"]}`))
 	note("POST /pull/jobs/nack, no receipt", s.Request("POST /pull/jobs/nack", "application/json", `{}`))
 	note("POST /pull/none", s.Request("POST /pull/none", "", ""))
+	if left.Captures {
+		resumeCaptured(in, r)
+		resumeBatched(in, r)
+		resumeSkipped(in, r)
+	}
 	surface = append(surface, metrics(string(s.Request("GET /metrics", "", "").Body))...)
 
 	for _, a := range r.Arrivals() {
@@ -140,10 +180,77 @@ func Resume(in Installation, left Left) (arrivals []Arrival, surface []string) {
 	for target, secret := range left.Secrets {
 		require.Equal(t, secret, in.Do("secret "+target))
 	}
-	note("GET /healthz", s.Request("GET /healthz", "", ""))
+	for _, route := range []string{"GET /healthz", "GET /events", "GET /status"} {
+		note(route, s.Request(route, "", ""))
+	}
+	in.Until("outlog is ready", func() bool { return s.Request("GET /readyz", "", "").Status == 200 })
 	s.Stop()
+	// One more pass scans every table and sends whatever is still due, which must be nothing.
+	surface = append(surface, printed(in.Try, "run --once", []string{"run", "--once"})...)
 	in.Do("verify")
 	return append(r.Arrivals(), in.mails()...), unique(surface)
+}
+
+// resumeCaptured waits for the changes that were made while outlog was stopped, and makes more.
+func resumeCaptured(in Installation, r *Receiver) {
+	in.Until("sync has caught up", r.Has("sync", "stuck-2", "edited-3", "gone-1", "added-1"))
+	in.Exec("app.db", `UPDATE users SET name = replace(name, '-1', '-2') WHERE name IN ('created-1', 'blob-1', 'large-1');
+		UPDATE tags SET name = 'tag-2' WHERE name = 'tag-1'`)
+	in.Until("sync has the new changes", r.Has("sync", "created-2", "blob-2", "large-2", "tag-2"))
+}
+
+func resumeBatched(in Installation, r *Receiver) {
+	in.Emit("Counted", "accepted-3", "refused-3", "batched-3", "joined-2")
+	in.Until("bulk has caught up", r.Has("bulk", "accepted-3", "refused-3", "batched-3", "joined-2"))
+}
+
+// resumeSkipped requires that picky gets neither the event that it skipped nor the one that was
+// given up, until the operator asks for the skipped one.
+func resumeSkipped(in Installation, r *Receiver) {
+	in.Emit("Offered", "skipped-3", "skipped-4", "discarded-2")
+	in.Until("picky has caught up", r.Has("picky", "skipped-4", "discarded-2"))
+	require.False(in.T, r.Has("picky", "skipped-1")(), "delivered before the operator acted")
+	in.Do("consumers resend picky " + in.Explain("order/skipped")[0].EventID)
+	in.Until("the skipped event is delivered", r.Has("picky", "skipped-1"))
+}
+
+// Explained is a part of what `outlog explain` says about an event.
+type Explained struct {
+	EventID   string `json:"event_id"`
+	Consumers []struct {
+		Name, State       string
+		Attempts          int
+		Failing, Filtered bool
+	}
+}
+
+// Explain returns the events of an aggregate, such as order/dead, oldest first.
+func (in Installation) Explain(aggregate string) (events []Explained) {
+	for dec := json.NewDecoder(strings.NewReader(in.Do("explain --json " + aggregate))); dec.More(); {
+		var e Explained
+		require.NoError(in.T, dec.Decode(&e))
+		events = append(events, e)
+	}
+	require.NotEmpty(in.T, events, aggregate)
+	return events
+}
+
+// storedStates lists the state and the number of attempts of deliveries in the stopped
+// installation.
+func storedStates(in Installation) (lines []string) {
+	for aggregate, target := range map[string]string{
+		"hex": "crm", "retrying": "crm", "sending": "crm", "dead": "erp", "paused": "audit", "leased": "jobs",
+		"accepted": "bulk", "refused": "bulk", "batched": "bulk", "skipped": "picky", "discarded": "picky",
+	} {
+		for i, e := range in.Explain("order/" + aggregate) {
+			for _, c := range e.Consumers {
+				if c.Name == target {
+					lines = append(lines, fmt.Sprintf("state of %s-%d: %+v", aggregate, i+1, c))
+				}
+			}
+		}
+	}
+	return lines
 }
 
 // mails reads what the command of the target mail got, and checks its environment.
@@ -165,6 +272,7 @@ func stoppedOutput(in Installation) (lines []string) {
 	for _, line := range []string{
 		"status --json", "events --json --payload", "consumers list --json", "dead list --json", "dead list --group --json",
 		"intake list --json", "explain order/dead --json", "history --json", "secret crm --json", "init app.db --for django",
+		"capture list --json", "check --json",
 	} {
 		lines = append(lines, printed(in.Try, "run: "+line, strings.Fields(line))...)
 	}

@@ -1,6 +1,7 @@
 package released
 
 import (
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -43,6 +44,52 @@ deliver:
 	"other servers":  "dir: data\nnats: { url: \"nats://127.0.0.1:1\", token: \"env:TOKEN\", name: hq, subject: hq, replicas: 3 }\n",
 	"site":           "database: app.db\nupstream: { site: shop-042, url: \"nats://127.0.0.1:1\", token: \"env:TOKEN\" }\n",
 	"headquarters":   "dir: data\ncollect: { url: \"nats://127.0.0.1:1\", token: \"env:TOKEN\", subject: \"hq.1.*, hq.0.shop-042\", ids: keep }\n",
+	"hub":            "dir: data\nhub: \"127.0.0.1:8443\"\n",
+	"joined site":    "database: app.db\njoin: file:join\n",
+	"capture": `database: [app.db, other.db]
+capture:
+  users: { columns: [name, email], as: user, existing: skip, database: app.db }
+  tasks: { columns: all, existing: send, database: other.db }
+`,
+	"service": `database: app.db
+remove_rows: false
+post_token: env:TOKEN
+notify: https://alerts.example/outlog
+notify_when: 'true'
+notify_body: '{text: tostring}'
+retention: 30 days
+retention_bytes: 1.5GB
+archive: archive
+archive_format: parquet
+inbox_window: -1
+history_age: 2w
+drain_timeout: 10s
+standby: true
+external_checkpoint: yes
+log_format: json
+log_level: warn
+`,
+	"target options": `database: app.db
+x-partner: &partner { rate: 10/s, backoff: 1s..10m }
+deliver:
+  crm:
+    <<: *partner
+    webhook: https://crm.example/hooks
+    headers: { Authorization: "Bearer ${TOKEN}" }
+    batch: 100
+    proxy: socks5://127.0.0.1:1080
+    when: '.payload.total > 100'
+    body: '{id: .event_id}'
+  erp:
+    webhook: https://erp.example/events
+    token_url: https://erp.example/token
+    client_id: shop
+    client_secret: env:TOKEN
+    scopes: [events.write]
+    audience: erp
+  devices: { mqtt: "mqtts://broker.example", topic: "shop/{type}", username: shop, password: "env:TOKEN", client_id: shop }
+  reports: { pull: true, token: "file:token", concurrency: 10, rate: 100/m, backoff: 200ms }
+`,
 }
 
 // Settings lists the keys of outlog.yaml according to its JSON Schema, and what
@@ -56,6 +103,7 @@ func Settings(in Installation) (lines []string) {
 	in.Env = append([]string{"TOKEN=a-token-of-thirty-two-characters", "SECRET=" + secret}, in.Env...)
 	in.Write("token", "another-token-of-many-characters\n")
 	in.Write("secret", secret+"\n")
+	in.Write("join", "outlog1."+base64.RawURLEncoding.EncodeToString([]byte(`{"site":"shop-042","url":"wss://hq.example:8443","secret":"a-secret"}`)))
 	for name, text := range configurations {
 		in.Write("outlog.yaml", text)
 		lines = append(lines, printed(in.Try, name+": config", []string{"config", "--file", "outlog.yaml"})...)

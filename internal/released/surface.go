@@ -36,7 +36,7 @@ func CommandNames(outlog Program) (names []string) {
 }
 
 // Commands lists the flags of each named command, as its --help shows them. It also lists the
-// environment variables that serve has too, because only those are documented.
+// documented environment variables: those that serve has too, and those of run.
 func Commands(outlog Program, names []string) (lines []string) {
 	serve, _ := outlog("serve", "--help")
 	for _, command := range names {
@@ -44,7 +44,7 @@ func Commands(outlog Program, names []string) (lines []string) {
 		lines = append(lines, fmt.Sprintf("%s --help ends with %d", command, status))
 		_, flags, _ := strings.Cut(text, "\nFlags:\n")
 		for _, name := range flagOrEnv.FindAllString(flags, -1) {
-			if name[0] == '-' || slices.Contains(flagOrEnv.FindAllString(serve, -1), name) {
+			if name[0] == '-' || strings.HasPrefix(name, "$OUTLOG_RUN_") || slices.Contains(flagOrEnv.FindAllString(serve, -1), name) {
 				lines = append(lines, command+" "+name)
 			}
 		}

@@ -2,6 +2,7 @@ package released
 
 import (
 	"bytes"
+	"errors"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -10,8 +11,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/consumer"
 	"outlog/examples/orders"
 	"outlog/internal/cli"
+	"outlog/internal/testkit"
 	"outlog/node"
 	"outlog/store"
 )
@@ -67,7 +70,15 @@ func TestOutputStaysReadable(t *testing.T) {
 			Installation{T: t, Dir: dir}.Exec("outlog.db", `UPDATE outlog_parked SET next_attempt_at = ? WHERE state = 'delayed'`, time.Now().Add(time.Hour).UnixMicro())
 			return dir
 		})
-		n, _ := runApp(t, node.Options{Dir: unpack(t, version, "service"), Migrations: []store.Migrations{orders.Migrations()}})
+		// The metric outlog_health exists only while something is wrong, so the node gets a dead event.
+		n, _ := run(t, node.Options{Dir: unpack(t, version, "service"), Migrations: []store.Migrations{orders.Migrations()}}, func(o node.Options) (*node.Node, error) {
+			return App{Options: o, Handle: func(string, Fact) error { return consumer.Permanent(errors.New("never")) }}.Open(t.Context())
+		})
+		_, err := Append(t.Context(), n, "dead", time.Time{}, Fact{N: 1})
+		require.NoError(t, err)
+		require.Eventually(t, func() bool {
+			return query[bool](t, n, `SELECT count(*) > 0 FROM outlog_parked WHERE state = 'dead'`)
+		}, testkit.Limit, 10*time.Millisecond)
 		answers, err := Answers(n)
 		require.NoError(t, err)
 		requireLines(t, version, "surface.txt", append(today, answers...))
