@@ -636,7 +636,7 @@ CREATE TABLE capture_tables (
     listed INTEGER NOT NULL DEFAULT 1, -- 1 if the configuration had the table at the last start
     log_file TEXT NOT NULL DEFAULT '', -- identifies this database's file; it differs in a copy or a restored backup
     all_columns TEXT, -- JSON list of the columns that `columns: all` stands for; NULL if they are listed, or not known yet
-    layouts TEXT NOT NULL DEFAULT '[]', -- JSON list of each set of columns that was ever captured: their names, and how many of the first are the key
+    layouts TEXT NOT NULL DEFAULT '[]', -- JSON list of each set of columns that was ever captured: their names, how many of the first are the key, and what the setting renamed has said about them
     first_scan TEXT CONSTRAINT capture_tables_first_scan CHECK (first_scan IN ('skip', 'snapshot', 'created', 'done')), -- what the unfinished first scan makes of a row; NULL before it begins
     begun_at INTEGER NOT NULL DEFAULT 0, -- when the first scan began; earlier changes are unknown
     row_count INTEGER NOT NULL DEFAULT 0, -- of the copy

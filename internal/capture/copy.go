@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
+	"reflect"
 	"time"
 
 	"outlog/internal/captured"
@@ -49,13 +49,17 @@ func (c *tableCopy) stateOf(r *copiedRow) (state, error) {
 	return state{c.layouts[r.layout], values}, nil
 }
 
-// use returns the number of a layout, and stores it if it is new.
-func (c *tableCopy) use(ctx context.Context, l captured.Layout) (int64, error) {
-	if i := slices.IndexFunc(c.layouts, l.Equal); i >= 0 {
-		return int64(i), nil
+// use stores the layouts of a plan, if they differ from the stored ones. After a rename every chunk
+// must be compared, because the same values under the same names may be a change.
+func (c *tableCopy) use(ctx context.Context, stored []captured.Layout, p plan) error {
+	if c.layouts = p.layouts; reflect.DeepEqual(stored, p.layouts) {
+		return nil
 	}
-	c.layouts = append(c.layouts, l)
-	return int64(len(c.layouts) - 1), c.set(ctx, `layouts = ?2`, jsonList(c.layouts))
+	return c.update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET layouts = ?2 WHERE id = ?1;
+			UPDATE capture_chunks SET hash = NULL WHERE source = ?1 AND ?3`, c.source, jsonList(p.layouts), p.renames)
+		return err
+	})
 }
 
 // set changes the table's record. The arguments begin at ?2.

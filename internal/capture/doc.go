@@ -13,6 +13,7 @@
 //  4. No read counts until the schema has rested for five seconds (TestRebuildMakesNoEvents).
 //  5. A scan that would delete most rows stores nothing (TestMassDeletionIsHeld).
 //  6. Only listed columns reach the copy or the log (TestOnlyListedColumnsAreStored).
+//  7. Only the operator says that a column was renamed; values never do (TestRenamedColumns).
 //
 // README.md explains the chunks and what a crash leaves behind. Start reading at scan.go.
 package capture

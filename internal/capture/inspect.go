@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"outlog/internal/appfile"
+	"outlog/internal/captured"
 	"outlog/internal/intake"
 	"outlog/store"
 )
 
-// This file reads tables without a copy, for `outlog init` and `outlog check`.
+// This file reads tables without storing anything, for `outlog init` and `outlog check`.
 
 // Usable returns an *appfile.TableError if a table cannot be captured as specified. A table that
 // is missing, or a file that cannot be read, is no such error.
@@ -31,22 +32,68 @@ type Measurement struct {
 	Took    time.Duration
 	Columns []string // that are captured
 	Others  []string // that are not
+	Secret  []string // captured columns that may hold secrets
+
+	// Migrated says that rows of the copy have other columns than the table. Only then are Updates,
+	// Lost and Gained set.
+	Migrated bool
+	Updates  int64 // rows for which the next scan makes an update
+	// Each of the Gained columns may be any of the Lost ones under another name.
+	Lost, Gained []string
+	// Ignored lists the entries of Spec.Renamed that name an unknown column.
+	Ignored []string
 }
 
-// Measure reads a table as a scan does. all are the columns that Spec.All stands for, or nil.
-func Measure(ctx context.Context, file *appfile.Reader, spec Spec, all []string) (m Measurement, err error) {
-	s := newSource(file, spec, all)
+// Measure reads a table as a scan does. r is its record in db, or an empty one.
+func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, r captured.Record) (m Measurement, err error) {
+	s := newSource(file, spec, r.AllColumns)
 	if err := s.read(ctx, nil); err != nil {
 		return m, err
 	}
-	m.Columns, m.Others = s.shape.Columns, s.shape.others
+	p := s.shape.plan(r.Layouts, spec.Renamed)
+	m.Columns, m.Others, m.Secret, m.Ignored = s.shape.Columns, s.shape.others, s.shape.secrets(spec.Table), p.ignored
 	meter := startMeter()
 	err = s.walk(ctx, s.shape, func(c *chunk) error {
 		m.Rows += int64(c.len())
 		return nil
 	})
-	m.Took = meter.cost(0)
-	return m, err
+	if m.Took = meter.cost(0); err != nil || len(p.layouts) == 1 {
+		return m, err
+	}
+	return m, m.foresee(ctx, &s, &tableCopy{db: db, source: r.ID, layouts: p.layouts}, p)
+}
+
+// foresee counts the updates of the next scan, if the copy has rows with other columns.
+func (m *Measurement) foresee(ctx context.Context, s *source, copy *tableCopy, p plan) error {
+	for i, pairing := range p.pairings {
+		if s.shape.is(p.layouts[i]) {
+			continue
+		}
+		used, err := store.Found(copy.db.Reader().QueryRowContext(ctx, `SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, copy.source, i), new(int))
+		if err != nil {
+			return err
+		}
+		if m.Migrated = m.Migrated || used; used && pairing.lost != nil && pairing.gained != nil {
+			m.Lost, m.Gained = pairing.lost, pairing.gained
+		}
+	}
+	if !m.Migrated {
+		return nil
+	}
+	return s.walk(ctx, s.shape, func(c *chunk) error {
+		ids := c.ids()
+		copied, err := copy.load(ctx, ids)
+		for i := 0; i < len(ids) && err == nil; i++ {
+			// A running service may have stored the row with a layout that is newer than the plan.
+			if old := copied[ids[i]]; old != nil && old.layout < int64(len(p.layouts)) {
+				var before state
+				if before, err = copy.stateOf(old); err == nil && p.pairings[old.layout].changed(before, state{s.shape.Layout, unpack(c.at(i).values)}) != nil {
+					m.Updates++
+				}
+			}
+		}
+		return err
+	})
 }
 
 // Delays returns how long after a commit its event is in the log, given the time that a scan of all
@@ -61,6 +108,7 @@ type Candidate struct {
 	Rows    int64
 	Key     []string
 	Columns []string // without those of the key
+	Secret  []string // the columns that may hold secrets, with those of the key
 	Problem string   // why it cannot be captured, "" if it can
 }
 
@@ -76,6 +124,7 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 			c.Problem, err = unfit.Problem, nil
 		} else if err == nil {
 			c.Key, c.Columns = s.shape.Columns[:s.shape.Keys], s.shape.Columns[s.shape.Keys:]
+			c.Secret = s.shape.secrets(c.Name)
 		}
 		list = append(list, c)
 	}
@@ -101,20 +150,4 @@ func TableNames(ctx context.Context, file *appfile.Reader) (names []string, err 
 		suffix := storesVirtual.FindString(name)
 		return suffix != "" && slices.Contains(virtual, strings.TrimSuffix(name, suffix))
 	}), err
-}
-
-var (
-	wordStart  = regexp.MustCompile(`([a-z0-9])([A-Z])`)
-	secretName = regexp.MustCompile(`passw|passphrase|passcode|secret|token|credential|cookie|session|apikey|privatekey|` +
-		`(^|[^a-z])(pw|pwd|pass|pin|salt|hash|hashed|digest|otp|totp|2fa|mfa|keys?|jwt|nonce|encrypted|recovery|ssn|cvv|iban)($|[^a-z])`)
-)
-
-// Secret returns the names that look secret.
-func Secret(names []string) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !LooksSecret(name) })
-}
-
-// LooksSecret reports whether the name of a column or a table suggests that it holds secrets.
-func LooksSecret(name string) bool {
-	return secretName.MatchString(strings.ToLower(wordStart.ReplaceAllString(name, "${1}_$2")))
 }

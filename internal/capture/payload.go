@@ -26,29 +26,6 @@ type state struct {
 // key returns the packed key.
 func (s state) key() []byte { return packAll(s.values[:s.Keys]) }
 
-// changed returns the columns that differ as JSON. A column that only one side has is no change, so
-// that adding or removing a column makes no events. But if columns have left the table, a new one
-// may be one of them renamed, and has changed unless one of them had its value.
-func changed(before, after state, unlisted []string) (names []string) {
-	var lost [][]byte
-	for i, name := range before.Columns {
-		if !slices.Contains(after.Columns, name) && !slices.Contains(unlisted, name) {
-			lost = append(lost, jsonOf(before.values[i]))
-		}
-	}
-	for i, name := range after.Columns {
-		earlier := lost
-		if at := slices.Index(before.Columns, name); at >= 0 {
-			earlier = [][]byte{jsonOf(before.values[at])}
-		}
-		value := jsonOf(after.values[i])
-		if len(earlier) > 0 && !slices.ContainsFunc(earlier, func(old []byte) bool { return bytes.Equal(old, value) }) {
-			names = append(names, name)
-		}
-	}
-	return names
-}
-
 // event returns an event about a row. It leaves the unlisted columns out of before, which may be
 // from a time when they were listed.
 func (s Spec) event(kind, id string, before, after state, changed, unlisted []string) outbox.Event {
@@ -76,7 +53,7 @@ func (s state) appendJSON(b []byte, without []string) []byte {
 	}
 	b = append(b, '{')
 	for i, value := range s.fitted() {
-		if i < s.Keys || !slices.Contains(without, s.Columns[i]) {
+		if i < s.Keys || !slices.Contains(without, s.Present()[i]) {
 			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
 		}
 	}

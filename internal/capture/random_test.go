@@ -38,7 +38,8 @@ type history struct {
 
 // TestRandomHistories runs random statements and migrations between the reads of scans, fails
 // transactions and restarts. Each event must be a state from the ledger, in the ledger's order, and
-// must continue the previous event. Once the table rests, the events must give the table.
+// must continue the previous event. Once the table rests, the events must give the table. Other
+// histories rename, drop and add the captured columns; see runUpgrades.
 func TestRandomHistories(t *testing.T) {
 	seed := testkit.Seed(t)
 	for n := range *histories {
@@ -53,6 +54,10 @@ func TestRandomHistories(t *testing.T) {
 				h.stir()
 				h.rest()
 			}
+		})
+		t.Run(fmt.Sprint("upgrades ", n), func(t *testing.T) {
+			t.Parallel()
+			runUpgrades(t, rand.New(rand.NewPCG(seed, uint64(n))))
 		})
 	}
 }

@@ -21,11 +21,12 @@ func kindOfNew(r captured.Record) string {
 	return r.FirstScan
 }
 
-// predecessor returns the record of a table that a new one replaces, or an empty one. It is no
-// longer listed, and its events had the same name, so receivers have the rows of its copy.
-func predecessor(known []captured.Record, specs []Spec, s Spec) (found captured.Record) {
-	if captured.RecordOf(known, s.Table).ID != 0 {
-		return captured.Record{}
+// RecordFor returns the record with which one of the specs continues, or an empty one. A new table
+// replaces one that is no longer listed and whose events had the same name, because receivers have
+// the rows of that copy.
+func RecordFor(known []captured.Record, specs []Spec, s Spec) (found captured.Record) {
+	if own := captured.RecordOf(known, s.Table); own.ID != 0 {
+		return own
 	}
 	for _, r := range known {
 		if r.As == s.Name() && r.Since != nil && !slices.ContainsFunc(specs, func(other Spec) bool { return captured.SameName(other.Table, r.Name) }) {
@@ -44,7 +45,7 @@ func Register(ctx context.Context, db *store.DB, specs []Spec) error {
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET listed = 0, state = 'starting', reason = ''`)
 		for i := 0; i < len(specs) && err == nil; i++ {
-			name := cmp.Or(predecessor(known, specs, specs[i]).Name, specs[i].Table)
+			name := cmp.Or(RecordFor(known, specs, specs[i]).Name, specs[i].Table)
 			_, err = tx.ExecContext(ctx, `INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
 				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`, specs[i].Table, specs[i].Name(), name)
 		}

@@ -17,7 +17,7 @@ type scan struct {
 	*source
 	copy      *tableCopy
 	shape     *shape
-	layout    int64           // the number of the shape's layout
+	plan      plan
 	record    captured.Record // as it was when the scan began
 	skipped   int64           // rows whose id belongs to another row,
 	skippedID string          // and one such id
@@ -86,7 +86,7 @@ func (s *scan) compare(ctx context.Context, g *guard) (unseen []int64, err error
 // storeChunk stores the differences between a chunk and the copy in one transaction. Rows of the
 // copy that have left the chunk are only marked, because they may have moved.
 func (s *scan) storeChunk(ctx context.Context, c *chunk) error {
-	had, left, err := s.copy.inChunk(ctx, c.name, s.layout)
+	had, left, err := s.copy.inChunk(ctx, c.name, s.plan.current)
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (s *scan) rivals(ctx context.Context, list []row, ids []string, copied map[
 // observe adds to a batch what follows from a row's present state, and returns its new copy.
 // old is nil for a row that the copy does not have.
 func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) (*copiedRow, error) {
-	now := &copiedRow{id, chunk, s.layout, r.values}
+	now := &copiedRow{id, chunk, s.plan.current, r.values}
 	switch {
 	case old == nil:
 		if kind := kindOfNew(s.record); kind != Skip {
@@ -172,7 +172,7 @@ func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) 
 			return nil, err
 		}
 		after := state{s.shape.Layout, unpack(r.values)}
-		if names := changed(before, after, s.shape.others); len(names) > 0 {
+		if names := s.plan.pairings[old.layout].changed(before, after); len(names) > 0 {
 			b.events = append(b.events, s.event(updated, id, before, after, names, s.shape.others))
 		}
 	case old.chunk == chunk:

@@ -386,15 +386,6 @@ func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
 	}
 }
 
-func TestLooksSecret(t *testing.T) {
-	for _, name := range []string{"password", "encrypted_password", "tokenKey", "api_key", "apiKey", "pw", "cookie", "twofactor_secret", "session_data", "PasswordHash", "otp_backup"} {
-		require.True(t, LooksSecret(name), name)
-	}
-	for _, name := range []string{"id", "email", "keyword", "shipping", "passenger", "hashtag", "author"} {
-		require.False(t, LooksSecret(name), name)
-	}
-}
-
 // BenchmarkScan measures a scan that finds no change, in a table like that of `outlog bench`.
 func BenchmarkScan(b *testing.B) {
 	const n = 100_000

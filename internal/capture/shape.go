@@ -72,12 +72,14 @@ func describe(ctx context.Context, q store.Querier, path string, spec Spec, d de
 	s := &shape{Layout: captured.Layout{Columns: slices.Clone(key.columns), Keys: len(key.columns)}}
 	if wanted == nil {
 		wanted = all
+	} else if spec.All {
+		wanted = followRenames(wanted, all, spec.Renamed)
 	}
 	for _, name := range wanted {
-		i := slices.IndexFunc(all, func(own string) bool { return captured.SameName(own, name) })
+		i := indexOf(all, name)
 		if i < 0 {
-			hidden := map[bool]string{true: ", and some that look secret"}[len(Secret(all)) > 0]
-			return nil, unfit("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, and restart")
+			hidden := map[bool]string{true: ", and some that look secret"}[slices.ContainsFunc(all, LooksSecret)]
+			return nil, unfit("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, state any rename with the key renamed, and restart")
 		}
 		if !slices.Contains(s.Columns, all[i]) {
 			s.Columns = append(s.Columns, all[i])
@@ -137,7 +139,7 @@ func keyOf(ctx context.Context, q store.Querier, table string) (k primaryKey, er
 // rowidOf returns a name of the rowid that no column hides, or "".
 func rowidOf(columns []string) string {
 	for _, name := range []string{"_rowid_", "rowid", "oid"} {
-		if !slices.ContainsFunc(columns, func(own string) bool { return captured.SameName(own, name) }) {
+		if indexOf(columns, name) < 0 {
 			return name
 		}
 	}

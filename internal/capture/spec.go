@@ -15,6 +15,9 @@ type Spec struct {
 	// table has at its first scan.
 	Columns []string
 	All     bool
+	// Renamed has the new name of each column that a migration has renamed, or "" for a dropped one.
+	// If it is nil, any lost column may have been renamed; if it is empty, none was.
+	Renamed map[string]string
 	// As is the aggregate type, and the first part of each event type. Empty: Table.
 	As string
 	// Existing says what becomes of the rows that the first scan finds: Skip or Send.

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +28,7 @@ type table struct {
 	retryAt  time.Time // when to scan again without a change; zero: never
 	missedAt time.Time // when this process first found the table missing
 	restored bool      // the log is a backup, and the first scan has not said so yet
+	warned   bool      // of entries of Renamed that are ignored
 
 	status  atomic.Pointer[Status]
 	saved   Status // what capture_tables has of the status
@@ -45,14 +47,17 @@ func (t *table) scan(ctx context.Context, r captured.Record) error {
 	if err := t.read(ctx, nil); err != nil {
 		return err
 	}
-	s := &scan{source: &t.source, copy: &t.copy, shape: t.shape}
+	s := &scan{source: &t.source, copy: &t.copy, shape: t.shape, plan: t.shape.plan(r.Layouts, t.Renamed)}
 	var err error
 	if s.record, err = t.begin(ctx, r); err != nil {
 		return err
 	}
-	t.copy.layouts = r.Layouts
-	if s.layout, err = t.copy.use(ctx, s.shape.Layout); err != nil {
+	if err := t.copy.use(ctx, r.Layouts, s.plan); err != nil {
 		return err
+	}
+	if s.plan.ignored != nil && !t.warned {
+		t.warned = true
+		t.logger.Warn("entries of renamed are ignored, because the old column was not captured or the table lacks the new one", "entries", s.plan.ignored)
 	}
 	err = s.run(ctx)
 	if _, settling := errors.AsType[settlingError](err); !settling {
@@ -83,7 +88,8 @@ func (t *table) scan(ctx context.Context, r captured.Record) error {
 // begin stores what only the first scan decides, and says which changes are unknown.
 func (t *table) begin(ctx context.Context, r captured.Record) (captured.Record, error) {
 	logFile := platform.FileID(t.copy.db.Path())
-	pins, first := t.All && r.AllColumns == nil, r.FirstScan == ""
+	renamed := len(t.Renamed) > 0 && !slices.Equal(r.AllColumns, t.shape.Columns)
+	pins, first := t.All && (r.AllColumns == nil || renamed), r.FirstScan == ""
 	if !pins && !first && !t.restored && r.LogFile == logFile {
 		return r, nil
 	}
@@ -100,7 +106,7 @@ func (t *table) begin(ctx context.Context, r captured.Record) (captured.Record, 
 	}
 	if pins {
 		t.wanted = r.AllColumns
-		if secret := Secret(r.AllColumns); len(secret) > 0 {
+		if secret := t.shape.secrets(t.Table); len(secret) > 0 {
 			t.logger.Warn("captured columns may hold secrets", "columns", secret)
 		}
 	}

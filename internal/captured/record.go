@@ -86,9 +86,23 @@ type Record struct {
 type Layout struct {
 	Columns []string `json:"columns"`
 	Keys    int      `json:"keys"` // how many of the first columns are the key
+	// Now has what each column is called after the renames that the operator has stated, and ""
+	// for a dropped one. It is nil if the names are those of Columns.
+	Now []string `json:"now,omitempty"`
+	// Applied has the entries of the setting renamed that must not apply again. It is about all
+	// layouts of a table, and is kept in the first.
+	Applied map[string]string `json:"applied,omitzero"`
 }
 
-// Equal reports whether two layouts are the same.
+// Present returns what the columns are called now, as far as that is known.
+func (l Layout) Present() []string {
+	if l.Now != nil {
+		return l.Now
+	}
+	return l.Columns
+}
+
+// Equal reports whether two layouts have the same columns and key.
 func (l Layout) Equal(other Layout) bool {
 	return l.Keys == other.Keys && slices.Equal(l.Columns, other.Columns)
 }
@@ -129,7 +143,7 @@ func RecordOf(all []Record, table string) Record {
 
 // List returns the captured tables of a log, by name. A log that cannot have any has none.
 func List(ctx context.Context, q store.Querier) ([]Table, error) {
-	records, err := recordsIfAny(ctx, q)
+	records, err := RecordsIfAny(ctx, q)
 	var tables []Table
 	for _, r := range records {
 		tables = append(tables, r.Table)
@@ -137,7 +151,8 @@ func List(ctx context.Context, q store.Querier) ([]Table, error) {
 	return tables, err
 }
 
-func recordsIfAny(ctx context.Context, q store.Querier) ([]Record, error) {
+// RecordsIfAny is ReadRecords for a log that may be too old to have captured tables.
+func RecordsIfAny(ctx context.Context, q store.Querier) ([]Record, error) {
 	if has, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'capture_tables'`), new(int)); !has {
 		return nil, err
 	}
@@ -152,5 +167,5 @@ func SameName(a, b string) bool {
 		}
 		return r
 	}
-	return strings.Map(lower, a) == strings.Map(lower, b)
+	return len(a) == len(b) && strings.Map(lower, a) == strings.Map(lower, b)
 }

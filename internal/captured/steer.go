@@ -27,7 +27,7 @@ func Find(ctx context.Context, q store.Querier, name string) (Table, error) {
 }
 
 func findRecord(ctx context.Context, q store.Querier, name string) (Record, error) {
-	all, err := recordsIfAny(ctx, q)
+	all, err := RecordsIfAny(ctx, q)
 	if r := RecordOf(all, name); err != nil || r.ID != 0 {
 		return r, err
 	}

@@ -31,8 +31,9 @@ func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 		return fmt.Errorf("%s has no tables; start the application first, or check the path", path)
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "# Keep only the tables and columns that you need: each row is read at every scan, and\n"+
-		"# each column is sent to every target. Check the list for secrets that were not recognized.\n"+
+	fmt.Fprintf(&b, "# This list is a guess from names, and needs your review: it may still include secrets.\n"+
+		"# Keep only the tables and columns that you need: each row is read at every scan, and\n"+
+		"# each column is sent to every target.\n"+
 		"database: %s\ncapture:\n", yamlText(strings.ReplaceAll(path, "${", "$${")))
 	for _, t := range tables {
 		writeCandidate(&b, t)
@@ -50,8 +51,9 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 		return
 	}
 	off, note := "# ", health.Grouped(t.Rows)+map[bool]string{true: " row", false: " rows"}[t.Rows == 1]
+	secret := func(column string) bool { return slices.Contains(t.Secret, column) }
 	switch {
-	case slices.ContainsFunc(t.Key, capture.LooksSecret):
+	case slices.ContainsFunc(t.Key, secret):
 		note += "; its key looks secret, and is part of every event"
 	case capture.LooksSecret(t.Name):
 		note += "; looks secret"
@@ -67,7 +69,7 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 		fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))
 	}
 	for _, column := range t.Columns {
-		if capture.LooksSecret(column) {
+		if secret(column) {
 			fmt.Fprintf(b, "  %s    # - %s # looks secret\n", off, yamlText(column))
 		} else {
 			fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))

@@ -13,6 +13,7 @@ import (
 	"outlog/internal/health"
 	"outlog/internal/intake"
 	"outlog/internal/settings"
+	"outlog/store"
 )
 
 // CaptureReport is about a captured table.
@@ -25,14 +26,22 @@ type CaptureReport struct {
 	Columns     []string `json:"columns"`
 	ScanSeconds float64  `json:"scan_seconds"`
 	// The expected time from a commit to its event. All tables of a file share it.
-	IdleDelaySeconds float64  `json:"idle_delay_seconds"`
-	BusyDelaySeconds float64  `json:"busy_delay_seconds"`
-	Advice           []string `json:"advice,omitempty"`
+	IdleDelaySeconds float64 `json:"idle_delay_seconds"`
+	BusyDelaySeconds float64 `json:"busy_delay_seconds"`
+	// Updates is how many rows the next scan updates. It is only set if the captured columns have changed.
+	Updates *int64   `json:"updates,omitempty"`
+	Advice  []string `json:"advice,omitempty"`
 }
 
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
-// the file, so it also works while the service runs.
-func (c *Config) checkCaptured(ctx context.Context, path string, known []captured.Table) (list []CaptureReport, err error) {
+// the file, so it also works while the service runs. db is nil before the first start.
+func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (list []CaptureReport, err error) {
+	var known []captured.Record
+	if db != nil {
+		if known, err = captured.RecordsIfAny(ctx, db.Reader()); err != nil {
+			return nil, err
+		}
+	}
 	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: c.AllowNetworkFS, Trim: true})
 	if err != nil {
 		return nil, err
@@ -40,7 +49,7 @@ func (c *Config) checkCaptured(ctx context.Context, path string, known []capture
 	reader := file.Reader()
 	var total time.Duration
 	for _, spec := range c.captured(path) {
-		r, took := checkTable(ctx, reader, spec, knownAs(known, spec))
+		r, took := checkTable(ctx, reader, spec, db, capture.RecordFor(known, c.Capture, spec))
 		list, total = append(list, r), total+took
 	}
 	idle, busy := capture.Delays(total)
@@ -53,9 +62,9 @@ func (c *Config) checkCaptured(ctx context.Context, path string, known []capture
 	return list, reader.Close()
 }
 
-func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, known captured.Table) (CaptureReport, time.Duration) {
+func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record) (CaptureReport, time.Duration) {
 	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
-	m, err := capture.Measure(ctx, reader, spec, known.AllColumns)
+	m, err := capture.Measure(ctx, reader, spec, db, known)
 	switch {
 	case errors.Is(err, intake.ErrAbsent):
 		r.State = err.Error() + "; outlog waits for it"
@@ -75,13 +84,37 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		first = ""
 	}
 	r.Advice = []string{fmt.Sprintf("events %s.* have the columns %s%s", spec.Name(), strings.Join(m.Columns, ", "), first)}
-	if secret := capture.Secret(m.Columns); len(secret) > 0 {
-		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(secret, ", "))
+	if len(m.Secret) > 0 {
+		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(m.Secret, ", "))
 	}
 	if spec.All && len(m.Others) > 0 {
 		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Others, ", "))
 	}
+	if m.Migrated {
+		r.Updates = &m.Updates
+	}
+	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
 	return r, m.Took
+}
+
+// renameAdvice says what follows from a change of the captured columns.
+func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
+	for _, entry := range m.Ignored {
+		advice = append(advice, "renamed: { "+entry+" } is ignored, because the old column was not captured or the table lacks the new one; correct or remove it")
+	}
+	if m.Migrated {
+		advice = append(advice, "the captured columns have changed, and the next scan sends "+health.Count(m.Updates, "update", "updates"))
+	}
+	if m.Lost != nil {
+		doubt := fmt.Sprintf("the table has lost %s and gained %s, so a row gets an update unless it is unchanged under every possible rename; ", strings.Join(m.Lost, ", "), strings.Join(m.Gained, ", "))
+		if spec.Renamed == nil {
+			doubt += "add renamed: { OLD: NEW }, or renamed: {} if nothing was renamed"
+		} else {
+			doubt += "renamed applies only once, so add OLD: NEW to it for a renamed column, and OLD: null for a dropped one"
+		}
+		advice = append(advice, doubt)
+	}
+	return advice
 }
 
 // roughly writes a duration with about two digits.

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -126,6 +127,28 @@ func TestKnownTableDoesNotPreventAStart(t *testing.T) {
 	require.Contains(t, launch(t, a.config("capture: { later: { columns: type } }\n")).has(health.Copy).Advice, "`outlog capture remove users")
 }
 
+// TestCheckAnnouncesUpdates after a migration that renames the table too.
+func TestCheckAnnouncesUpdates(t *testing.T) {
+	t.Parallel()
+	a := newUnchangedApp(t)
+	once(t, a.config("capture: { users: { columns: name } }\n"))
+	a.exec(`ALTER TABLE users DROP name; ALTER TABLE users ADD active DEFAULT 1; ALTER TABLE users RENAME TO people`)
+	for renamed, want := range map[string]struct {
+		updates int64
+		advice  string
+	}{
+		"":                 {150, "the table has lost name and gained active"},
+		"{}":               {0, "the next scan sends 0 updates"},
+		"{ name: active }": {150, "the next scan sends 150 updates"},
+		"{ nmae: null }":   {150, "renamed: { nmae: null } is ignored"},
+	} {
+		report, err := a.config("capture:\n  people:\n    as: users\n    columns: active\n    renamed: " + renamed + "\n").Check(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, &want.updates, report.Capture[0].Updates, renamed)
+		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), want.advice)
+	}
+}
+
 func TestStoredReasonHidesVariables(t *testing.T) {
 	a := newUnchangedApp(t)
 	t.Setenv("FOLDER", a.dir)
@@ -151,11 +174,11 @@ func TestHealthOfAWaitingTable(t *testing.T) {
 }
 
 func TestCaptureSettings(t *testing.T) {
-	c, err := Read(write(t, "database: [a.db, b.db]\ncapture:\n  users: { columns: [all], as: user, database: ./b.db }\n  tasks: { columns: all, existing: send, database: a.db }\n"))
+	c, err := Read(write(t, "database: [a.db, b.db]\ncapture:\n  users: { columns: [all], as: user, database: ./b.db, renamed: { a: all, b: ~ } }\n  tasks: { columns: all, existing: send, database: a.db, renamed: {} }\n"))
 	require.NoError(t, err)
 	require.Equal(t, []capture.Spec{
-		{Table: "users", Columns: []string{"all"}, As: "user", Existing: capture.Skip, Database: c.Databases[1]},
-		{Table: "tasks", All: true, Existing: capture.Send, Database: c.Databases[0]},
+		{Table: "users", Columns: []string{"all"}, Renamed: map[string]string{"a": "all", "b": ""}, As: "user", Existing: capture.Skip, Database: c.Databases[1]},
+		{Table: "tasks", All: true, Renamed: map[string]string{}, Existing: capture.Send, Database: c.Databases[0]},
 	}, c.Capture)
 
 	for text, want := range map[string]string{
@@ -165,6 +188,10 @@ func TestCaptureSettings(t *testing.T) {
 		"{ users: { colums: all } }":                      "did you mean columns?",
 		"\n  users:\n    columns: a, b":                   "outlog.yaml:4:5: capture.users.columns: a list needs brackets",
 		"{ users: { columns: a, b } }":                    "unknown key capture.users.b",
+		"{ t: { columns: a, renamed: [b, a] } }":          "expected a mapping",
+		"{ t: { columns: a, renamed: { b: [a] } } }":      "expected the column's new name",
+		"{ t: { columns: a, renamed: { b: a, c: A } } }":  "renamed.c: A is the new name of b too",
+		"{ t: { columns: a, renamed: { b: a, B: c } } }":  "B is listed twice",
 		"{ t: { columns: a, as: t.* } }":                  "cannot name events",
 		"{ t: { columns: a, existing: yes } }":            "must be skip or send",
 		"{ t: { columns: a }, T: { columns: a, as: u } }": "listed twice",

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"outlog/consumer"
-	"outlog/internal/captured"
 	"outlog/internal/deliver"
 	"outlog/node"
 	"outlog/store"
@@ -55,12 +54,8 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		return r, err
 	}
 	places := map[string]int64{}
-	var known []captured.Table
 	if db != nil {
 		defer db.Close()
-		if known, err = captured.List(ctx, db.Reader()); err != nil {
-			return r, err
-		}
 		if places, err = readPlaces(ctx, db); err != nil {
 			return r, err
 		}
@@ -71,7 +66,7 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		r.Warnings = slices.Concat(r.Warnings, unmatched)
 	}
 	for _, path := range c.Databases {
-		tables, err := c.checkCaptured(ctx, path, known)
+		tables, err := c.checkCaptured(ctx, path, db)
 		if err != nil {
 			return r, err
 		}

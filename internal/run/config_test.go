@@ -241,7 +241,7 @@ database: [app.db, other.db]
 table: events
 columns: { aggregate_id: order_id }
 capture:
-  users: { columns: [name, email], as: user, database: app.db }
+  users: { columns: [name, email], as: user, database: app.db, renamed: { mail: email, fax: null } }
   tasks: { columns: all, existing: send, database: other.db }
 dir: data
 deliver:

@@ -2,6 +2,7 @@ package settings
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -15,6 +16,8 @@ const captureKey = "capture"
 var captureTable = []Row{
 	{Key: "columns", Type: Literal, List: true, Otherwise: "required", Table: func(s *capture.Spec) any { return &s.Columns },
 		Help: "Columns to capture in addition to the primary key, or all for those that the table has at its first scan."},
+	{Key: "renamed", Type: Renames, Table: func(s *capture.Spec) any { return &s.Renamed },
+		Help: "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed."},
 	{Key: "as", Type: Literal, Otherwise: "the table's name", Table: func(s *capture.Spec) any { return &s.As },
 		Help: "Aggregate type of the events, and the first part of their types, as in user.created."},
 	{Key: "existing", Type: Choice, Values: []string{capture.Skip, capture.Send}, Default: capture.Skip, Table: func(s *capture.Spec) any { return &s.Existing },
@@ -85,4 +88,22 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 		return spec, d.errorf(CaptureKey(name, ""), "%v", err)
 	}
 	return spec, nil
+}
+
+// newNames returns the function that reads each entry of one mapping of renamed columns.
+func newNames() func(old string, v *value) (string, error) {
+	taken := map[string]string{}
+	return func(old string, v *value) (string, error) {
+		name := strings.ToLower(v.text)
+		switch {
+		case v.shape != scalar:
+			return "", errors.New("expected the column's new name, or null if it was dropped")
+		case v.isEmpty():
+			return "", nil
+		case taken[name] != "":
+			return "", fmt.Errorf("%s is the new name of %s too; keep only one of the entries", v.text, taken[name])
+		}
+		taken[name] = old
+		return v.text, nil
+	}
 }

@@ -49,7 +49,7 @@ func (d *reader) read(r *Row, key string, field any) error {
 	var parsed any
 	var err error
 	switch {
-	case r.Type == Headers || r.Type == Columns:
+	case r.Type == Headers || r.Type == Columns || r.Type == Renames:
 		if parsed, err = d.mapping(r, key, g.value); Errors(err) != nil {
 			return err
 		}
@@ -229,19 +229,22 @@ func (d *reader) list(r *Row, v *value) (list []string, err error) {
 	return list, nil
 }
 
-// mapping reads headers or columns. An error about one entry has that entry's position.
+// mapping reads headers, columns or renames. An error about one entry has that entry's position.
 func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error) {
 	if v.shape != mapping {
 		return nil, errNotMapping
 	}
 	entries, read := map[string]string{}, d.header
-	if r.Type == Columns {
+	switch r.Type {
+	case Columns:
 		read = column
+	case Renames:
+		read = newNames()
 	}
 	var errs []error
 	seen := map[string]bool{}
 	for _, p := range v.pairs {
-		name := strings.ToLower(p.key) // header names ignore case
+		name := strings.ToLower(p.key) // the names of headers and columns ignore case
 		if seen[name] && p.merged {
 			continue
 		} else if seen[name] {

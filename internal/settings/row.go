@@ -40,6 +40,7 @@ const (
 	Command               // []string; a list, or one string that is split into words
 	Headers               // map[string]string
 	Columns               // map[string]string
+	Renames               // map[string]string
 	Tables                // []capture.Spec
 )
 

@@ -1,0 +1,64 @@
+package capture
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file guesses from names which columns hold secrets. It errs towards hiding.
+
+var (
+	// secretName matches tables and columns that are secret themselves.
+	secretName = regexp.MustCompile(`passw|passphrase|passcode|secret|token|credential|cookie|session|two ?fa|apikey|privatekey|pwd|pass\b|keys?\b|` +
+		`\b(pw|pin|salt|rand|hash|hashes|hashed|digest|[th]?otp|2 fa|mfa|jwt|nonce|encrypted|recovery|creds|ssn|cvv|iban)s?\b|` +
+		`\b(access|auth|authorization|activation|backup|confirmation|invite|invitation|reset|security|verification) (code|stamp)s?\b`)
+	// carrierName matches columns that often have a secret inside: configuration, connection
+	// strings, and documents without a fixed form.
+	carrierName = regexp.MustCompile(`config|setting|preference|header|webhook|connection|authori[sz]ation|authenticat|auth\b|\boauth|` +
+		`\bconn(ect)? ?str|\b(db|database|jdbc|mongo|mongodb|postgres|mysql|redis|amqp|broker|smtp|ldap|proxy|hook|remote|clone) ?(url|uri|address)|` +
+		`\b(conf|cfg|options|opts|pref|param|parameter|properties|props|env|environment|vars|variables|dsn|conn|bearer|cert|certificate|pem|psk|hmac|` +
+		`signature|seed|attributes|attrs|meta|metadata|extra)s?\b|\bdata$`)
+	// settingsTable matches tables of which any column may have a secret inside.
+	settingsTable = regexp.MustCompile(`config|setting|preference|webhook|meta(data)?\b|options\b|` +
+		`\b(conf|cfg|option|pref|param|parameter|property|properties|env|variable|var|kv|kvstore|key ?value|cache|integration|connection|data ?source)s?\b`)
+	// The columns of a table of names and values.
+	nameColumn  = regexp.MustCompile(`(key|name)s?$|\b(k|option|setting|param|parameter|property|variable|attribute|field|item|slug|code|label|type|path)$`)
+	valueColumn = regexp.MustCompile(`value|\b(v|val|vals)\b`)
+	// plainColumn matches columns that only say which row this is, and when it was written.
+	plainColumn = regexp.MustCompile(`\b(id|uuid|at)$|^(created|updated|modified)\b|^((option|setting|config|param) )?name$`)
+
+	word          = regexp.MustCompile(`[A-Z]?[a-z]+|[0-9]+`)
+	pluralAcronym = regexp.MustCompile(`([A-Z]{2})s([^a-z]|$)`)
+	separator     = regexp.MustCompile(`[^a-z0-9]+`)
+)
+
+// words returns a name as lower-case words with spaces between them.
+func words(name string) string {
+	name = word.ReplaceAllString(pluralAcronym.ReplaceAllString(name, "${1}S$2"), " $0 ")
+	return strings.TrimSpace(separator.ReplaceAllString(strings.ToLower(name), " "))
+}
+
+// LooksSecret reports whether the name of a column or a table says that it is secret.
+func LooksSecret(name string) bool { return secretName.MatchString(words(name)) }
+
+// secrets returns the captured columns that may hold secrets.
+func (s *shape) secrets(table string) (names []string) {
+	rest, named := 0, false
+	settings := LooksSecret(table) || settingsTable.MatchString(words(table))
+	for i, column := range slices.Concat(s.Columns, s.others) {
+		name := words(column)
+		named, settings = named || nameColumn.MatchString(name), settings || name == "key" || name == "k"
+		if i > 0 && !plainColumn.MatchString(name) {
+			rest++
+		}
+	}
+	for i, column := range s.Columns {
+		name := words(column)
+		value := i >= s.Keys && (settings || (named || rest == 1) && valueColumn.MatchString(name))
+		if LooksSecret(column) || (value || carrierName.MatchString(name)) && !plainColumn.MatchString(name) {
+			names = append(names, column)
+		}
+	}
+	return names
+}
