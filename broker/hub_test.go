@@ -213,7 +213,7 @@ func TestLineThroughAProxy(t *testing.T) {
 	through := func(password string) error {
 		l := h.line("a", "secret-a", h.pin)
 		l.nats.URL = "wss://hq.invalid"
-		l.proxy = http.ProxyURL(&url.URL{Scheme: "http", Host: proxy.Listener.Addr().String(), User: url.UserPassword("shop", password)})
+		l.proxy = &url.URL{Scheme: "http", Host: proxy.Listener.Addr().String(), User: url.UserPassword("shop", password)}
 		return echo(t, l)
 	}
 	require.NoError(t, through("open"))

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -31,9 +30,9 @@ type Line struct {
 	nats  NATS
 	name  string
 	log   *slog.Logger
-	login login                                 // zero unless the server is a Hub
-	hub   *Hub                                  // set if the server runs in this process
-	proxy func(*http.Request) (*url.URL, error) // for WebSocket connections
+	login login    // zero unless the server is a Hub
+	hub   *Hub     // set if the server runs in this process
+	proxy *url.URL // if set, it is used instead of HTTPS_PROXY
 
 	twice atomic.Pointer[func(first, second []byte)] // of OnSecondResponse
 
@@ -101,7 +100,7 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 	if err := n.validate(); err != nil {
 		return nil, err
 	}
-	return &Line{nats: n, name: name, log: platform.LoggerOption(logger), proxy: http.ProxyFromEnvironment}, nil
+	return &Line{nats: n, name: name, log: platform.LoggerOption(logger)}, nil
 }
 
 // LogIn makes the line log in at a Hub, as the site that NATS.Name names. With a pin, the line

@@ -27,9 +27,9 @@ func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.
 		}
 		return cutAt(ctx, conn), nil
 	}
-	var proxy *url.URL
-	if webSocket {
-		if proxy, err = l.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: host}}); err != nil {
+	proxy := l.proxy
+	if webSocket && proxy == nil {
+		if proxy, err = http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: host}}); err != nil {
 			return nil, errors.New("HTTPS_PROXY is not a URL; write http://host:port") // err would show its password
 		}
 	}
