@@ -3,7 +3,7 @@
 //
 // testdata has a directory for each released version:
 //
-//	api.txt       every exported name that other modules can import
+//	api.txtar     the declarations that other modules can use; the module ./api tests them
 //	commands.txt  commands with their flags and environment variables
 //	surface.txt   exit statuses, JSON keys, routes and metrics
 //	*.tar.gz      data directories

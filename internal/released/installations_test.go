@@ -48,7 +48,10 @@ func eachVersionWith(t *testing.T, name string, test func(t *testing.T, version 
 	require.NoError(t, err)
 	require.NotEmpty(t, found)
 	for _, path := range found {
-		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) { test(t, filepath.Dir(path)) })
+		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) {
+			t.Parallel()
+			test(t, filepath.Dir(path))
+		})
 	}
 }
 

@@ -3,8 +3,9 @@ package released
 import (
 	"bytes"
 	"errors"
+	"os"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,19 +26,21 @@ func program(args ...string) (string, int) {
 	return stdout.String(), status
 }
 
-// internalPackage matches the package of an internal type, which outside programs can use
-// through an exported field but cannot name.
-var internalPackage = regexp.MustCompile(`\binternal/\w+\.`)
+// list reads a file of lines.
+func list(t *testing.T, version, name string) []string {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join(version, name))
+	require.NoError(t, err)
+	lines := strings.Split(strings.TrimSuffix(string(b), "\n"), "\n")
+	require.Greater(t, len(lines), 1)
+	return lines
+}
 
 // requireLines: today's lines have all that the version listed.
 func requireLines(t *testing.T, version, name string, today []string) {
 	t.Helper()
-	have := map[string]bool{}
-	for _, line := range today {
-		have[internalPackage.ReplaceAllString(line, "")] = true
-	}
 	for _, line := range list(t, version, name) {
-		if !have[internalPackage.ReplaceAllString(line, "")] {
+		if !slices.Contains(today, line) {
 			t.Errorf("%s promises what no longer holds: %s", filepath.Join(version, name), line)
 		}
 	}

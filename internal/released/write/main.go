@@ -108,7 +108,9 @@ func write(ctx context.Context, outlog, out string) error {
 
 // lists writes what this version promises to programs.
 func lists(ctx context.Context, outlog released.Program, data func(string) string, out string) error {
-	api, err := released.API(ctx)
+	cmd := exec.CommandContext(ctx, "go", "-C", "internal/released/api", "run", ".", "../../..")
+	cmd.Stderr = os.Stderr
+	api, err := cmd.Output()
 	if err != nil {
 		return err
 	}
@@ -120,10 +122,9 @@ func lists(ctx context.Context, outlog released.Program, data func(string) strin
 	}); err != nil {
 		return err
 	}
-	for name, lines := range map[string][]string{"api.txt": api, "commands.txt": released.Commands(outlog, released.CommandNames(outlog)), "surface.txt": surface} {
-		writeLines(filepath.Join(out, name), lines)
-	}
-	return nil
+	writeLines(filepath.Join(out, "commands.txt"), released.Commands(outlog, released.CommandNames(outlog)))
+	writeLines(filepath.Join(out, "surface.txt"), surface)
+	return os.WriteFile(filepath.Join(out, "api.txtar"), api, 0o600)
 }
 
 func writeLines(path string, lines []string) {
