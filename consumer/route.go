@@ -172,10 +172,13 @@ var (
 // route for. eventType and types are SQL expressions: the event's type, and the
 // consumer's column types. Most consumers have no wildcard, which makes it a look-up.
 //
+// eventType is never evaluated in a query on json_each, where a name such as type, id or
+// value would mean that function's own column instead of the caller's.
+//
 // For packages internal/admin, internal/cli and internal/run of this module.
 func Takes(eventType, types string) string {
 	return fmt.Sprintf(`(%[1]s IN (SELECT value FROM json_each(%[2]s)) OR substr(%[2]s, 2) GLOB '*[*?[]*'
-		AND EXISTS (SELECT 1 FROM json_each(%[2]s) WHERE %[1]s GLOB value))`, eventType, types)
+		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pattern FROM json_each(%[2]s)) WHERE %[1]s GLOB taken_pattern))`, eventType, types)
 }
 
 // newType is a type that a consumer has a route for now, and had none for when it last ran.

@@ -1,8 +1,9 @@
 package run
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"slices"
@@ -128,15 +129,13 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 		r.Begins = "is new and begins where `from` says"
 		return r, nil
 	}
-	types := t.Types
-	if len(types) == 0 {
-		types = []string{"*"}
-	}
-	encoded, err := json.Marshal(types)
-	if err != nil {
-		return r, err
-	}
-	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM outbox WHERE `+consumer.Takes("type", "?1"), string(encoded)).Scan(&r.Missed)
+	takes := matcher(t.Types...)
+	err := db.Scan(ctx, `SELECT type FROM outbox`, nil, func(v []driver.Value) bool {
+		if eventType, _ := v[0].(string); takes(eventType) {
+			r.Missed++
+		}
+		return ctx.Err() == nil
+	})
 	r.Begins = fmt.Sprintf("is new and begins with the next event; %d earlier events are skipped, and `from: beginning` would deliver them", r.Missed)
-	return r, err
+	return r, cmp.Or(err, ctx.Err())
 }

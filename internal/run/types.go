@@ -1,17 +1,17 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
-	"encoding/json"
 	"fmt"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 	"unicode"
 
-	"outlog/consumer"
 	"outlog/internal/health"
 	"outlog/internal/retry"
 	"outlog/internal/settings"
@@ -46,14 +46,9 @@ func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []
 		return nil, err
 	}
 	for _, t := range targets {
-		skipped, err := typesOutside(ctx, db, recent, t.Types)
-		if err != nil {
-			return nil, err
-		}
+		skipped := slices.DeleteFunc(slices.Clone(recent), matcher(t.Types...))
 		for _, pattern := range t.Types {
-			if others, err := typesOutside(ctx, db, recent, []string{pattern}); err != nil {
-				return nil, err
-			} else if len(others) < len(recent) {
+			if slices.ContainsFunc(recent, matcher(pattern)) {
 				continue
 			}
 			advice := "check its spelling and case. Recent types include " + strings.Join(recent[:min(len(recent), 10)], ", ")
@@ -69,11 +64,14 @@ func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
 
-// typesOutside returns the types that match none of the patterns.
-func typesOutside(ctx context.Context, db *store.DB, types, patterns []string) ([]string, error) {
-	all, _ := json.Marshal(types) // strings cannot fail
-	wanted, _ := json.Marshal(patterns)
-	return store.All(ctx, db.Reader(), scanText, `SELECT e.value FROM json_each(?1) e WHERE NOT (`+consumer.Takes("e.value", "?2")+`)`, string(all), string(wanted))
+// matcher returns a function that reports whether a target with these types receives an event
+// type. Only * is a wildcard, and a target without types receives all.
+func matcher(types ...string) func(string) bool {
+	quoted := make([]string, len(types))
+	for i, t := range types {
+		quoted[i] = strings.ReplaceAll(regexp.QuoteMeta(t), `\*`, `.*`)
+	}
+	return regexp.MustCompile(`^(?s:` + cmp.Or(strings.Join(quoted, "|"), ".*") + `)$`).MatchString
 }
 
 // resembles reports whether a pattern differs from an event type only in case and punctuation,
