@@ -83,7 +83,7 @@ func (s Selector) rowsAndCondition(ctx context.Context, db *store.DB) (list []De
 				Error: retry.FirstLine(h.Reason), Fingerprint: retry.Fingerprint(0, h.Reason), FailedAt: h.HeldAt, Waiting: h.Waiting})
 		}
 	}
-	condition, err = s.States.condition(ctx, db.Reader())
+	condition, err = s.condition(ctx, db.Reader())
 	return list, condition, err
 }
 

@@ -109,7 +109,8 @@ func isDead(e selected) bool { return e.dead }
 
 // Redrive sends failed deliveries now. A dead one starts over with no attempt counted, and
 // still waits for earlier parked events of its aggregate. One that waits for a retry keeps its
-// count. An invalid row is read again. A consumer that backs off as a whole stops doing so.
+// count, and one that was postponed is sent too. An invalid row is read again. A consumer that
+// backs off as a whole stops doing so.
 // If the selector names both an event and a pull target, a worker's lease on it ends.
 //
 // It returns how many there were. A running consumer notices within consumer.Options.Poll.
@@ -118,7 +119,9 @@ func isDead(e selected) bool { return e.dead }
 // Errors: ErrSelector, ErrNotFound, ErrNoReason for one that is too long,
 // consumer.ErrUnknown, or the store's.
 func Redrive(ctx context.Context, db *store.DB, s Selector, reason string) (int, error) {
-	s.States = cmp.Or(s.States, Dead|Retrying)
+	if s.States = cmp.Or(s.States, Dead|Retrying); s.States&Retrying != 0 {
+		s.States |= postponed
+	}
 	return redrive(ctx, db, s, parked.Note{Reason: reason})
 }
 
@@ -234,7 +237,7 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 		return 0, fmt.Errorf("discard: %w", err)
 	}
 	records, err := parked.HasRecords(ctx, db.Reader())
-	states, err2 := (s.States &^ Rerunning).condition(ctx, db.Reader())
+	states, err2 := Selector{EventID: s.EventID, States: s.States &^ Rerunning}.condition(ctx, db.Reader())
 	if err := errors.Join(err, err2); err != nil {
 		return 0, fmt.Errorf("discard: %w", err)
 	}

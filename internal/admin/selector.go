@@ -35,8 +35,9 @@ type States int
 // The states that an action can select.
 const (
 	Dead      States = 1 << iota // no further attempt is planned; also invalid rows
-	Retrying                     // it was tried, and waits for another attempt
+	Retrying                     // it has failed, and waits for another attempt
 	Rerunning                    // it has failed, and another attempt is running
+	postponed                    // it was put back without a failure, and may never have been sent
 )
 
 // Shown is the set of deliveries or rows that a preview has counted.
@@ -83,18 +84,22 @@ type selection struct {
 	rows   []string   // event ids of invalid rows
 }
 
-// condition returns the states as a condition on outlog_parked. A log that an older service
-// owns does not record which events wait for a retry.
-func (s States) condition(ctx context.Context, q store.Querier) (string, error) {
+// condition returns the selected states as a condition on outlog_parked. Retrying includes a
+// postponed event only if it is named by its id. A log that an older service owns does not record
+// which events wait for a retry.
+func (s Selector) condition(ctx context.Context, q store.Querier) (string, error) {
 	records, err := parked.HasRecords(ctx, q)
 	var any []string
-	if s&Dead != 0 {
+	if s.States&Dead != 0 {
 		any = append(any, parked.IsDead)
 	}
-	if s&Retrying != 0 && records {
+	if s.States&Retrying != 0 && records {
 		any = append(any, parked.AwaitsRetry)
 	}
-	if s&Rerunning != 0 && records {
+	if (s.States&postponed != 0 || s.States&Retrying != 0 && s.EventID != "") && records {
+		any = append(any, parked.IsPostponed)
+	}
+	if s.States&Rerunning != 0 && records {
 		any = append(any, isRerunning)
 	}
 	return "(" + cmp.Or(strings.Join(any, " OR "), "0") + ")", err
@@ -109,7 +114,7 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 		return found, err
 	}
 	q := db.Reader()
-	states, err := s.States.condition(ctx, q)
+	states, err := s.condition(ctx, q)
 	if err != nil {
 		return found, err
 	}
@@ -216,7 +221,7 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 			p.Retrying++
 		}
 	}
-	states, err := s.States.condition(ctx, db.Reader())
+	states, err := s.condition(ctx, db.Reader())
 	if err != nil {
 		return p, err
 	}

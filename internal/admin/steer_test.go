@@ -305,3 +305,39 @@ func TestRandomSteering(t *testing.T) {
 	}
 	r.exec(`DELETE FROM outlog_consumers WHERE name = 'other'`)
 }
+
+// TestDiscardSparesEventsThatNeverFailed: they are neither listed, counted nor given up with the
+// failing ones. A redrive still sends a postponed event now, and its id still gives it up.
+func TestDiscardSparesEventsThatNeverFailed(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t), t.Context()
+	r.append("failed", "outage", "failedBefore", "returned", "postponed", "due")
+	r.park("jobs", "failed/1 retrying", "outage/1 retrying", "failedBefore/1 retrying", "returned/1 retrying", "postponed/1 retrying", "due/1 retrying")
+	for aggregate, set := range map[string]string{
+		"failed":       `attempts = 1, failing_since = 1, cause = 'failed'`,
+		"outage":       `attempts = 0, failing_since = 1, cause = 'outage'`,
+		"failedBefore": `attempts = 1, cause = 'later'`,
+		"returned":     `attempts = 0, cause = 'later'`,
+		"postponed":    `attempts = 0, cause = 'later', next_attempt_at = 1 << 60`,
+		"due":          `attempts = 0`,
+	} {
+		r.exec(`UPDATE outlog_parked SET `+set+` WHERE aggregate_id = ?`, aggregate)
+	}
+	listed, err := admin.ListFailed(ctx, r.op, "", admin.Retrying|admin.Rerunning, 0)
+	require.NoError(t, err)
+	p, err := admin.Selector{Consumer: "jobs", States: admin.Retrying | admin.Rerunning}.Preview(ctx, r.op)
+	require.NoError(t, err)
+	n, err := admin.Discard(ctx, r.op, admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "give up what fails")
+	require.NoError(t, err)
+	require.Equal(t, []int{3, 3, 3}, []int{len(listed), int(p.Total()), n})
+	require.Equal(t, "returned/1 retrying, postponed/1 retrying, due/1 retrying", r.parked("jobs"))
+
+	_, n, err = admin.Wake(ctx, r.op, "jobs", "")
+	require.NoError(t, err)
+	require.Equal(t, 2, n)
+	require.Equal(t, "0", r.ask(`SELECT count(*) FROM outlog_parked WHERE next_attempt_at = 1 << 60`))
+
+	n, err = admin.Discard(ctx, r.op, admin.Selector{EventID: r.id("postponed/1")}, "a test order")
+	require.NoError(t, err)
+	require.Equal(t, []any{1, "returned/1 retrying, due/1 retrying"}, []any{n, r.parked("jobs")})
+}

@@ -360,7 +360,7 @@ type deadDiscardCmd struct {
 	dataDir
 	jsonFlag
 	deadSelector
-	Retrying bool   `help:"Also give up events that wait for a retry. An event that is named by its id needs no flag."`
+	Retrying bool   `help:"Also give up events that have failed and wait for a retry. An event that is named by its id needs no flag."`
 	Reason   string `required:"" placeholder:"TEXT" help:"Why; it is kept with the event."`
 }
 

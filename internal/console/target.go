@@ -188,9 +188,6 @@ func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
 		if err != nil {
 			return err
 		}
-		if states != admin.Dead { // an event that a worker has postponed has no error
-			groups = slices.DeleteFunc(groups, func(g admin.DeadGroup) bool { return g.Fingerprint == "" })
-		}
 		p.MoreErrors += max(len(groups)-errorGroups, 0)
 		for _, g := range groups[:min(len(groups), errorGroups)] {
 			p.Errors = append(p.Errors, errorGroup{g, []string{admin.StateFailing, admin.StateDead}[i]})

@@ -72,8 +72,12 @@ func (q Queue) Sign(ctx context.Context, tx *store.Tx, outcomes ...string) error
 const (
 	// IsDead selects dead events.
 	IsDead = `state = 'dead'`
-	// AwaitsRetry selects events that were tried and wait for another attempt. It requires records.
-	AwaitsRetry = `state IN ('retrying', 'delayed') AND (failing_since > 0 OR cause = 'later')`
+	// AwaitsRetry selects events that have failed and wait for another attempt. Postponing an
+	// event clears failing_since, but keeps its attempts. It requires records.
+	AwaitsRetry = `state IN ('retrying', 'delayed') AND (failing_since > 0 OR cause = 'later' AND attempts > 0)`
+	// IsPostponed selects events that their handler has put back without a failure. A target does
+	// that at a stop or a reload, so they may never have been sent. It requires records.
+	IsPostponed = `state IN ('retrying', 'delayed') AND cause = 'later'`
 )
 
 // listed selects the rows of consumer ?1 for the event ids in the JSON array ?2.
@@ -130,9 +134,9 @@ func (q Queue) lineUp(ctx context.Context, tx *store.Tx, ids string) error {
 	return err
 }
 
-// Retry makes events due now that wait for another attempt. Their attempts still count.
+// Retry makes events due now that wait for another attempt or were postponed. Their attempts still count.
 func (q Queue) Retry(ctx context.Context, tx *store.Tx, n Note, eventIDs ...string) (int, error) {
-	ids, count, err := q.note(ctx, tx, eventIDs, AwaitsRetry, "retried", n)
+	ids, count, err := q.note(ctx, tx, eventIDs, AwaitsRetry+" OR "+IsPostponed, "retried", n)
 	if err == nil {
 		_, err = tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0 WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro())
 	}
@@ -146,8 +150,8 @@ func (q Queue) Recall(ctx context.Context, tx *store.Tx, n Note, eventID string)
 	return count, err
 }
 
-// Discard gives up events that meet a condition (IsDead, AwaitsRetry) for good, and makes the
-// next event of each aggregate due.
+// Discard gives up events that meet a condition (IsDead, AwaitsRetry, IsPostponed) for good, and
+// makes the next event of each aggregate due.
 func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n Note, eventIDs ...string) (int, error) {
 	ids, count, err := q.note(ctx, tx, eventIDs, condition, "discarded", n)
 	if err != nil || count == 0 {
