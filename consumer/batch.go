@@ -52,6 +52,7 @@ type progress struct {
 	state
 	rows    int       // events of the log that the cursor passed
 	applied []int64   // events applied: since when they were due, in microseconds
+	skipped bool      // an event was finished without being applied; see Response.Skipped
 	parked  int       // newly parked, for whatever reason
 	done    int       // events looked at, whatever became of them
 	failure *failure  // of the event that ended the batch, if one did

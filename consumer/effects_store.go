@@ -97,9 +97,13 @@ func (x *effects) store(all ...*effect) error {
 	for _, e := range all {
 		if e.failure == nil {
 			e.followed = len(claimed) == len(all) && e.lane == fromLine
-			p.applied = append(p.applied, e.DueAt().UnixMicro())
+			if p.skipped = p.skipped || e.skipped; !e.skipped {
+				p.applied = append(p.applied, e.DueAt().UnixMicro())
+			}
 			for _, f := range e.followers {
-				p.applied = append(p.applied, f.CreatedAt.UnixMicro())
+				if !f.Skipped {
+					p.applied = append(p.applied, f.CreatedAt.UnixMicro())
+				}
 			}
 		} else if e.failure.parks() && e.fresh {
 			p.parked++

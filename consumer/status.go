@@ -18,7 +18,7 @@ type Status struct {
 	Paused       bool      // by a person
 	PausedSince  time.Time // by itself, zero if it is not
 	PausedReason string
-	Applied      int64     // events applied by this process
+	Applied      int64     // events applied by this process, without those that a handler skipped
 	Parked       int64     // events parked by this process
 	Failed       int64     // attempts that failed and were counted
 	Outages      int64     // those that a handler called an outage, and that were not
@@ -145,7 +145,7 @@ func (c *Consumer) learn(p progress) {
 	case f.counts():
 		s.Failed++
 	}
-	if len(p.applied) > 0 {
+	if len(p.applied) > 0 || p.skipped {
 		s.MovedAt = time.Now()
 	}
 	c.signal()

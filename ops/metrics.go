@@ -3,11 +3,13 @@ package ops
 import (
 	"context"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"outlog/internal/console"
 	"outlog/internal/observe"
 	"outlog/node"
 )
@@ -37,15 +39,24 @@ type adder func(value float64, labels ...string)
 // no longer holds up others, however slowly its client reads.
 func metricsHandler(n *node.Node) http.Handler {
 	r := prometheus.NewRegistry()
-	r.MustRegister(newCollector(n))
+	c := newCollector(n)
+	r.MustRegister(c)
 	// TimeoutHandler sends the answer after the handler has returned.
-	return http.TimeoutHandler(promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: 2}), 2*scrapeTime, "no metrics in time")
+	scrape := http.TimeoutHandler(promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: 2}), 2*scrapeTime, "no metrics in time")
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if service := console.ServiceOf(r.Context()); service != nil {
+			c.service.Store(&service)
+		}
+		scrape.ServeHTTP(w, r)
+	})
 }
 
 // collector reads a node at each scrape.
 type collector struct {
 	node  *node.Node
 	descs []*prometheus.Desc // of table, by index
+	// service is that of `outlog run`, which comes with each request. A collector gets no context.
+	service atomic.Pointer[console.Service]
 }
 
 func newCollector(n *node.Node) *collector {
@@ -66,6 +77,11 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeTime)
 	defer cancel()
 	s := read(ctx, c.node)
+	if service := c.service.Load(); service != nil {
+		for _, t := range (*service).Targets() {
+			s.skipped[t.Name] = t.Skipped
+		}
+	}
 	kinds := map[string]prometheus.ValueType{"counter": prometheus.CounterValue, "gauge": prometheus.GaugeValue}
 	for i, m := range table {
 		desc := c.descs[i]

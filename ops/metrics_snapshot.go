@@ -22,6 +22,7 @@ type snapshot struct {
 	writer  store.Stats
 	health  []node.Reason
 	holding time.Duration
+	skipped map[string]int64 // by the when of each target
 
 	readable bool // the rest is valid
 	wal      store.WAL
@@ -61,7 +62,7 @@ var started = time.Now()
 
 func read(ctx context.Context, n *node.Node) *snapshot {
 	db := n.Store()
-	s := &snapshot{node: n.Status(), writer: db.Stats(), health: n.Health(ctx), free: -1}
+	s := &snapshot{node: n.Status(), writer: db.Stats(), health: n.Health(ctx), skipped: map[string]int64{}, free: -1}
 	if _, since, held := db.Holder(); held {
 		s.holding = time.Since(since)
 	}

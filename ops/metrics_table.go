@@ -154,6 +154,11 @@ var table = []metric{
 	ofConsumer("gauge", "outlog_consumer_database_trouble", "1 while database errors block it.", func(c consumer.Status) float64 { return flag(!c.TroubleSince.IsZero()) }),
 	ofConsumer("gauge", "outlog_consumer_without_stream", "1 while it polls the log instead of following a stream.", func(c consumer.Status) float64 { return flag(c.SourceDown) }),
 	ofConsumer("counter", "outlog_consumer_applied_total", "Events delivered or applied.", func(c consumer.Status) float64 { return float64(c.Applied) }),
+	{"outlog_consumer_skipped_total", "counter", []string{"consumer"}, "Events that a target's when has skipped. They do not count as delivered.", func(s *snapshot, add adder) {
+		for _, c := range s.node.Consumers {
+			add(float64(s.skipped[c.Name]), c.Name)
+		}
+	}},
 	ofConsumer("counter", "outlog_consumer_parked_total", "Events parked, including blocked ones.", func(c consumer.Status) float64 { return float64(c.Parked) }),
 	ofConsumer("counter", "outlog_consumer_failed_total", "Failed attempts that counted towards the limit of attempts.", func(c consumer.Status) float64 { return float64(c.Failed) }),
 	ofConsumer("counter", "outlog_consumer_outages_total", "Attempts that met an outage, and so did not count.", func(c consumer.Status) float64 { return float64(c.Outages) }),

@@ -72,7 +72,7 @@ var deliveryQueries = map[string]string{
 // deliveries of earlier versions.
 var deliveredWithoutResponses = `SELECT ` + eventColumns + `, '', 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), NULL` +
 	fromLog + wasDelivered + ` AND ?2 = ''
-	AND NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id AND i.applied_at = 0) ORDER BY o.position DESC` + onePage
+	AND NOT ` + wasSkipped + ` ORDER BY o.position DESC` + onePage
 
 // List returns the page: delivered events newest first, all others oldest first.
 func (s Deliveries) List(ctx context.Context, db *store.DB) ([]Delivery, error) {

@@ -82,8 +82,8 @@ func resend(ctx context.Context, db *store.DB, name string, positions []int64, r
 	return n, nil
 }
 
-// Replay selects the events of a period that were delivered to a consumer. Events that are
-// waiting, failing, dead or given up stay as they are.
+// Replay selects the events of a period that were delivered to a consumer, or skipped by its
+// when. Events that are waiting, failing, dead or given up stay as they are.
 type Replay struct {
 	Consumer     string
 	Since, Until time.Time // when they were appended; Until may be zero
@@ -98,6 +98,9 @@ var wasDelivered = `o.position > c.start_position AND o.position <= c.position A
 	AND NOT EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = c.name AND h.event_id = o.event_id AND h.outcome = 'discarded')
 	AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = c.name AND (s.type IN ('', o.type) OR o.type GLOB s.type)
 		AND o.position > s.after_position AND o.position <= s.through_position)`
+
+// wasSkipped is the condition that the when of target c has skipped event o.
+const wasSkipped = `EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id AND i.applied_at = 0)`
 
 // Preview returns the events that Run would send. It reads all events of the period.
 // Errors: ErrResend, consumer.ErrUnknown, or the store's.
@@ -114,10 +117,23 @@ func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
 	if err != nil {
 		return nil, err
 	}
-	positions, err := store.All(ctx, q, func(rows *sql.Rows, p *int64) error { return rows.Scan(p) },
-		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ? AND o.position >= ? AND o.position < ?
+	type finished struct {
+		position int64
+		skipped  bool
+	}
+	events, err := store.All(ctx, q, func(rows *sql.Rows, e *finished) error { return rows.Scan(&e.position, &e.skipped) },
+		`SELECT o.position, `+wasSkipped+` FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ? AND o.position >= ? AND o.position < ?
 		AND o.created_at BETWEEN ? AND ? AND `+wasDelivered+` ORDER BY o.position`, r.Consumer, lowest, beyond, r.Since.UnixMicro(), until)
-	return &Shown{positions: slices.DeleteFunc(positions, func(p int64) bool { return !r.Shown.hasEvent(p) })}, err
+	found := &Shown{}
+	for _, e := range events {
+		if !r.Shown.hasEvent(e.position) {
+			continue
+		}
+		if found.positions = append(found.positions, e.position); e.skipped {
+			found.Skipped++
+		}
+	}
+	return found, err
 }
 
 // Run sends the events again, in order per aggregate, and returns how many there are.

@@ -44,6 +44,8 @@ const (
 type Shown struct {
 	positions []int64  // sorted
 	rows      []string // sorted
+	// Skipped is how many of the events of a replay were skipped by when, and not delivered.
+	Skipped int
 }
 
 // Len returns the size of the set.

@@ -88,3 +88,17 @@ func TestReadStatus(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 2./60, s.AppendRate)
 }
+
+// TestRecentCountsOnlyFinishedEvents: not those that are dead, given up or ahead of the cursor.
+func TestRecentCountsOnlyFinishedEvents(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.append("sent", "skipped", "skipped", "dead", "discarded")
+	r.park("crm", "dead/1 dead")
+	r.append("waiting")
+	r.exec(`UPDATE outlog_inbox SET applied_at = 1 WHERE event_id IN (?, ?)`, r.id("sent/1"), r.id("discarded/1"))
+	r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, outcome, at) VALUES ('crm', ?, 5, 'discarded', 1)`, r.id("discarded/1"))
+	recent, err := admin.ReadRecent(t.Context(), r.op.Reader(), "crm")
+	require.NoError(t, err)
+	require.Equal(t, &health.Recent{Delivered: 1, Skipped: 2}, recent)
+}

@@ -41,6 +41,9 @@ func (c *consumersListCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 	s, err := admin.ReadStatus(ctx, db)
+	if err == nil {
+		err = s.AddRecent(ctx, db.Reader())
+	}
 	if err != nil {
 		return err
 	}
@@ -54,6 +57,9 @@ func printConsumers(w io.Writer, list []health.Consumer) error {
 		skipped := make([]string, len(c.Skipped))
 		for i, r := range c.Skipped {
 			skipped[i] = strings.TrimSuffix(fmt.Sprintf("%d-%d:%s", r.After+1, r.Through, printable(r.Type)), ":")
+		}
+		if r := c.Recent; r != nil && r.Skipped > 0 {
+			skipped = append(skipped, fmt.Sprintf("%d of the latest %d by when", r.Skipped, r.Skipped+r.Delivered))
 		}
 		fmt.Fprintf(t, "%s\t%d\t%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%s\n", printable(c.Name), c.Position, c.LagEvents, oldestText(c.Backlog),
 			c.State(), c.Dead, c.Retrying+c.Executing, c.Blocked, c.Delayed, c.OnDead, c.Generation, strings.Join(skipped, " "))

@@ -120,7 +120,7 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 		return err
 	}
 	d.Forecast = growth.Forecast(s.Bytes.Database+s.Bytes.Stream, s.Head-s.PrunedThrough, s.Bytes.Free, c.config.Retention)
-	unmatched, err := runner.UnmatchedTypes(ctx, db, c.config.Targets)
+	unmatched, err := runner.SuspectFilters(ctx, db, c.config.Targets)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,9 @@ import (
 	"io"
 	"strings"
 
+	"outlog/internal/deliver"
 	"outlog/internal/fleet"
+	"outlog/internal/health"
 	runner "outlog/internal/run"
 	"outlog/internal/settings"
 )
@@ -78,6 +80,9 @@ func printReport(w io.Writer, r runner.Report) error {
 		}
 		fmt.Fprintf(t, "to\t%s\t%s, %s\n", printable(target.Name), printable(target.To), printable(types))
 		fmt.Fprintf(t, "\t\t%s\n", target.Begins)
+		if target.When != nil {
+			fmt.Fprintf(t, "\t\t%s\n", trialText(*target.When))
+		}
 	}
 	if len(r.Targets) == 0 {
 		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
@@ -96,4 +101,16 @@ func printReport(w io.Writer, r runner.Report) error {
 		fmt.Fprintf(w, "\nwarning: %s\n", printable(warning))
 	}
 	return nil
+}
+
+// trialText says what a target's when does with recent events.
+func trialText(t deliver.WhenTrial) string {
+	if t.Tried == 0 {
+		return "`when` was not tried on any event; `outlog send-test NAME --payload JSON` tries it on one"
+	}
+	text := fmt.Sprintf("`when` passes %s of %s", health.Grouped(t.Passed), health.Count(t.Tried, "recent event", "recent events"))
+	if t.Failed > 0 {
+		text += fmt.Sprintf(", and fails for %s, whose delivery would be dead", health.Grouped(t.Failed))
+	}
+	return text
 }

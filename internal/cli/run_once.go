@@ -24,7 +24,7 @@ func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err er
 	}
 	table := terminal.NewTable(out.Out)
 	if len(s.Targets) > 0 {
-		fmt.Fprintln(table, "TARGET\tDELIVERED\tFAILING\tDEAD\tWAITING\tNOTE")
+		fmt.Fprintln(table, "TARGET\tDELIVERED\tFAILING\tDEAD\tWAITING\tSKIPPED\tNOTE")
 	}
 	for _, t := range s.Targets {
 		note := t.LastError
@@ -33,7 +33,7 @@ func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err er
 		} else if t.Paused != "" {
 			note = "paused: " + t.Paused
 		}
-		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%s\n", t.Name, t.Finished, t.Failing, t.Dead, t.Waiting, health.Printable(note))
+		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%s\n", t.Name, t.Finished, t.Failing, t.Dead, t.Waiting, t.Skipped, health.Printable(note))
 	}
 	return s.OK(), table.Flush()
 }

@@ -58,6 +58,7 @@ type statusDocument struct {
 	// stored has the consumers of a running node that could not be asked, as the database shows them.
 	stored []health.ConsumerFacts
 	before *statusDocument // that --watch showed last
+	config *runner.Config  // nil if the settings are not known
 	app    *service.Plugin // that the directory belongs to, or nil
 }
 
@@ -93,6 +94,10 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	for {
 		d, err := c.read(ctx, db)
 		if err == nil {
+			err = d.AddRecent(ctx, db.Reader())
+		}
+		if err == nil {
+			d.config = config
 			d.before, before = before, &d
 			err = c.write(w, d, func(w io.Writer) error { return d.withoutVariables(config).print(w) })
 		}

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/health"
+	runner "outlog/internal/run"
 	"outlog/internal/terminal"
 )
 
@@ -30,7 +31,7 @@ func (d *statusDocument) print(w io.Writer) error {
 	}
 	d.printDisk(t)
 	fmt.Fprintln(t)
-	return errors.Join(t.Flush(), d.printCaptured(w), progress(w), d.printReasons(w))
+	return errors.Join(t.Flush(), d.printCaptured(w), progress(w), d.printFilters(w), d.printReasons(w))
 }
 
 func (d *statusDocument) printCaptured(w io.Writer) error {
@@ -177,6 +178,23 @@ func (d *statusDocument) printTargets(w io.Writer) error {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s%s%s\n", r.name, r.state, health.Number(r.Waiting), health.Number(r.Failing), health.Number(r.Dead), last, d.trend(r), alarmIf(r.alarm))
 	}
 	return t.Flush()
+}
+
+// printFilters writes what each when has passed and skipped.
+func (d *statusDocument) printFilters(w io.Writer) error {
+	var lines string
+	for _, c := range d.Consumers {
+		hasWhen := d.config != nil && slices.ContainsFunc(d.config.Targets, func(t runner.Target) bool { return t.Name == c.Name && t.When != "" })
+		if r := c.Recent; r != nil && (r.Skipped > 0 || hasWhen && r.Delivered > 0) {
+			lines += fmt.Sprintf("%s: of %s, `when` passed %s and skipped %s\n", printable(c.Name),
+				health.Count(r.Delivered+r.Skipped, "recently finished event", "recently finished events"), health.Grouped(r.Delivered), health.Grouped(r.Skipped))
+		}
+	}
+	if lines == "" {
+		return nil
+	}
+	_, err := fmt.Fprint(w, "\n", lines)
+	return err
 }
 
 // printCursors writes how far each relay and consumer is.

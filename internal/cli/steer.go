@@ -80,6 +80,7 @@ type resentDocument struct {
 	Consumer string `json:"consumer"`
 	Selected int    `json:"selected"`
 	Resent   int    `json:"resent"`
+	Skipped  int    `json:"skipped,omitempty"` // of the selected events, those that when has skipped
 }
 
 // Run sends one event again.
@@ -103,7 +104,7 @@ func (c *consumersResendCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, resentDocument{c.Name, n, n}, "%d resent\n", n)
+	return c.say(out.Out, resentDocument{Consumer: c.Name, Selected: n, Resent: n}, "%d resent\n", n)
 }
 
 type consumersReplayCmd struct {
@@ -125,10 +126,13 @@ func (c *consumersReplayCmd) Run(ctx context.Context, out output) error {
 	if r.Shown, err = r.Preview(ctx, db); err != nil {
 		return err
 	}
-	result := resentDocument{Consumer: c.Name, Selected: r.Shown.Len()}
+	result := resentDocument{Consumer: c.Name, Selected: r.Shown.Len(), Skipped: r.Shown.Skipped}
 	switch {
 	case result.Selected == 0:
 		return c.say(out.Out, result, "nothing to replay: the log has no event of that period that was delivered to %s\n", c.Name)
+	case !c.Yes && result.Skipped > 0:
+		return c.say(out.Out, result, "%s and %s since %s would be offered to %s again, and sent if `when` passes them; add --yes to replay them\n",
+			health.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"), health.Count(int64(result.Skipped), "skipped event", "skipped events"), second(r.Since), c.Name)
 	case !c.Yes:
 		return c.say(out.Out, result, "%s since %s would be sent to %s again; add --yes to send them\n",
 			health.Count(int64(result.Selected), "delivered event", "delivered events"), second(r.Since), c.Name)
@@ -138,6 +142,9 @@ func (c *consumersReplayCmd) Run(ctx context.Context, out output) error {
 	}
 	if err := tellIfIdle(ctx, db, c.notes(out), c.Dir, c.Name); err != nil {
 		return err
+	}
+	if result.Skipped > 0 {
+		return c.say(out.Out, result, "%d offered again, of which `when` had skipped %d; it decides again for each\n", result.Resent, result.Skipped)
 	}
 	return c.say(out.Out, result, "%d resent\n", result.Resent)
 }

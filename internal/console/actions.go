@@ -227,7 +227,7 @@ func (a action) things(n int64) string {
 }
 
 func (a action) sendTest(ctx context.Context) (result, error) {
-	s := serviceOf(ctx)
+	s := ServiceOf(ctx)
 	if s == nil {
 		return result{}, web.Refuse("do", "is only for a target")
 	}

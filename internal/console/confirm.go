@@ -69,6 +69,10 @@ func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
 		a.Since = utc(replay.Since) // a duration would mean a later time when it is confirmed
 		a.Question = fmt.Sprintf("Send %s to %s again?", a.things(int64(a.shown.Len())), a.Consumer)
 		a.Means = "These are the events since " + a.Since + " UTC that were already delivered." + sameID
+		if skipped := int64(a.shown.Skipped); skipped > 0 {
+			a.Means = fmt.Sprintf("Of these events since %s UTC, %s delivered and %s skipped. Only those that the target's when passes now are sent.%s",
+				a.Since, count(int64(a.shown.Len())-skipped, "was", "were"), count(skipped, "was", "were"), sameID)
+		}
 		if a.shown.Len() == 0 {
 			a.Question, a.Means = "Nothing to replay", "No event since "+a.Since+" UTC was delivered to "+a.Consumer+"."
 		}

@@ -16,6 +16,7 @@ type Target struct {
 	Types    []string // the event types that it receives
 	Rate     float64  // attempts per second; 0 means no limit
 	Testable bool     // SendTest works for it
+	Skipped  int64    // events that its when has skipped in this process
 }
 
 // Service is what the console needs from `outlog run`, in addition to its node.
@@ -38,15 +39,15 @@ func WithService(next http.Handler, s Service) http.Handler {
 	})
 }
 
-// serviceOf returns the service of a request, or nil if the node runs Go consumers.
-func serviceOf(ctx context.Context) Service {
+// ServiceOf returns the service of a request, or nil if the node runs Go consumers.
+func ServiceOf(ctx context.Context) Service {
 	s, _ := ctx.Value(serviceKey{}).(Service)
 	return s
 }
 
 // redact hides the values of variables in a path, or in a text that names one.
 func redact(ctx context.Context, text string) string {
-	if service := serviceOf(ctx); service != nil {
+	if service := ServiceOf(ctx); service != nil {
 		return service.Redact(text)
 	}
 	return text
@@ -64,7 +65,7 @@ func redactCommands(ctx context.Context, page string) string {
 
 // targetOf returns a configured target, or the zero value.
 func targetOf(ctx context.Context, name string) Target {
-	if service := serviceOf(ctx); service != nil {
+	if service := ServiceOf(ctx); service != nil {
 		for _, t := range service.Targets() {
 			if t.Name == name {
 				return t
@@ -76,7 +77,7 @@ func targetOf(ctx context.Context, name string) Target {
 
 // kindOf returns what the pages call a reader of the log. It is also the folder of their pages.
 func kindOf(ctx context.Context) string {
-	if serviceOf(ctx) != nil {
+	if ServiceOf(ctx) != nil {
 		return "target"
 	}
 	return "consumer"

@@ -148,6 +148,11 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if p.Resendable, err = admin.Resendable(ctx, db.Reader(), name); err != nil {
 		return nil, err
 	}
+	if s.Run {
+		if p.Recent, err = admin.ReadRecent(ctx, db.Reader(), name); err != nil {
+			return nil, err
+		}
+	}
 	if p.NextAttempt, err = admin.NextAttempt(ctx, db, name); err != nil {
 		return nil, err
 	}

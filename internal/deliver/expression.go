@@ -146,6 +146,14 @@ func remaining(v any, limit int) int {
 	return limit
 }
 
+// decodeDocument returns the input of an expression.
+func decodeDocument(text []byte) (input any, err error) {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber() // large integers stay exact
+	err = decoder.Decode(&input)
+	return input, err
+}
+
 // shape holds a target's when and body. Either may be nil.
 type shape struct{ when, body *expression }
 
@@ -173,10 +181,8 @@ func (s shape) apply(e Event) (Event, *Result) {
 	failed := func(key string, err error) (Event, *Result) {
 		return Event{}, &Result{Verdict: Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
 	}
-	var input any
-	decoder := json.NewDecoder(bytes.NewReader(e.Body))
-	decoder.UseNumber() // large integers stay exact
-	if err := decoder.Decode(&input); err != nil {
+	input, err := decodeDocument(e.Body)
+	if err != nil {
 		return Event{}, &Result{Verdict: Invalid, Status: "the event cannot be decoded for when and body", Answer: err.Error()}
 	}
 	if s.when != nil && !e.Unconditional {
@@ -187,7 +193,6 @@ func (s shape) apply(e Event) (Event, *Result) {
 		}
 	}
 	if s.body != nil {
-		var err error
 		if e.Body, e.IsText, err = s.body.body(input); err != nil {
 			return failed("body", err)
 		}

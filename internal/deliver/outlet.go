@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"outlog/consumer"
@@ -25,6 +26,8 @@ type outlet struct {
 	set *Set
 	env Env
 	log *slog.Logger
+
+	skipped atomic.Int64 // events that when has skipped
 
 	mu       sync.Mutex
 	client   *client
@@ -105,6 +108,7 @@ func (o *outlet) handle(ctx context.Context, e consumer.Event[[]byte], replaced 
 		return handedOver.Err()
 	}
 	o.forget(id, f)
+	o.skipped.Add(f.result.skipped())
 	consumer.Report(ctx, f.result.response())
 	if f.result.Verdict == Gone {
 		_, err := admin.Pause(ctx, o.set.node.Store(), o.env.Name, health.GoneReason)

@@ -54,6 +54,14 @@ type Consumer struct {
 	ResetPending  bool    `json:"reset_pending"`  // a reset was asked for and is not done yet
 	// LastSuccess is when it last delivered or applied an event, null if that is not known.
 	LastSuccess *time.Time `json:"last_success,omitempty"`
+	// Recent is nil unless it is a target, and a command has counted its recent events.
+	Recent *Recent `json:"recent,omitempty"`
+}
+
+// Recent counts the finished events among the 10,000 up to a target's cursor.
+type Recent struct {
+	Delivered int64 `json:"delivered"`
+	Skipped   int64 `json:"skipped"` // by its when
 }
 
 // State returns "running", or the reasons why the consumer is not.

@@ -55,7 +55,7 @@ func (c consoleTargets) Redact(text string) string { return c.started.Redact(tex
 
 func (c consoleTargets) Targets() (list []console.Target) {
 	for _, t := range c.set.List() {
-		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Rate: t.Rate, Testable: t.CanTest})
+		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Rate: t.Rate, Testable: t.CanTest, Skipped: c.set.Skipped(t.Name)})
 	}
 	return list
 }

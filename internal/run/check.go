@@ -38,6 +38,8 @@ type TargetReport struct {
 	Position int64    `json:"position"`
 	Missed   int64    `json:"missed"` // events of its types that a new target leaves out
 	Begins   string   `json:"begins"` // the same in words
+	// When is what the target's when does with recent events, or nil if it has no when.
+	When *deliver.WhenTrial `json:"when,omitempty"`
 }
 
 // Check inspects everything that a configuration refers to, and changes nothing.
@@ -60,12 +62,12 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		if places, err = readPlaces(ctx, db); err != nil {
 			return r, err
 		}
-		unmatched, err := UnmatchedTypes(ctx, db, c.Targets)
-		if err != nil {
-			return r, err
-		}
-		r.Warnings = slices.Concat(r.Warnings, unmatched)
 	}
+	trials, warnings, err := checkFilters(ctx, db, c.Targets, c.waitingRows(ctx))
+	if err != nil {
+		return r, err
+	}
+	r.Warnings = slices.Concat(r.Warnings, warnings)
 	for _, path := range c.Databases {
 		tables, err := c.checkCaptured(ctx, path, db)
 		if err != nil {
@@ -78,6 +80,7 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		if err != nil {
 			return r, err
 		}
+		report.When = trials[t.Name]
 		r.Targets = append(r.Targets, report)
 		delete(places, t.Name)
 	}

@@ -65,6 +65,7 @@ func Load(in settings.Input) (*Config, error) {
 			errs = append(errs, check.run())
 		}
 	}
+	c.warnOfAssignments()
 	return c, errors.Join(errs...)
 }
 

@@ -27,7 +27,8 @@ type TargetSummary struct {
 	Name     string
 	Pulled   bool   // workers fetch its events, so Once attempts none
 	Paused   string // why it is paused, "" if it is not
-	Finished int64  // deliveries that this run finished
+	Finished int64  // events that this run delivered
+	Skipped  int64  // events that when skipped in this run
 	// Failing, Dead and Waiting include earlier runs. An event waits if it has not failed, and
 	// is blocked by another, is not due, or the target is paused or pulled.
 	Failing, Dead, Waiting int64
@@ -100,6 +101,7 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 			}
 		}
 	}
+	r.logFilters(ctx)
 	if s, err = r.summarize(ctx); err != nil {
 		return s, err
 	}
@@ -160,7 +162,7 @@ func (r *Runner) summarize(ctx context.Context) (s Summary, err error) {
 	}
 	for _, spec := range r.config.Targets {
 		c := r.live(spec.Name)
-		t := TargetSummary{Name: spec.Name, Pulled: spec.Describe().Pulled, Finished: c.Applied, LastError: retry.FirstLine(c.LastFailure)}
+		t := TargetSummary{Name: spec.Name, Pulled: spec.Describe().Pulled, Finished: c.Applied, Skipped: r.targets.Skipped(spec.Name), LastError: retry.FirstLine(c.LastFailure)}
 		if err := r.node.Store().Reader().QueryRowContext(ctx, selectLeft, t.Name).Scan(&t.Paused, &t.Failing, &t.Dead, &t.Waiting); err != nil {
 			return s, err
 		}

@@ -54,10 +54,10 @@ type Runner struct {
 
 	targets *deliver.Set
 
-	mu         sync.Mutex // guards what a reload changes:
-	config     *Config
-	refused    []node.Reason // reports the last reload, if it failed
-	misspelled []node.Reason // reports entries of types; see scanTypes
+	mu      sync.Mutex // guards what a reload changes:
+	config  *Config
+	refused []node.Reason // reports the last reload, if it failed
+	suspect []node.Reason // reports filters; see scanFilters
 }
 
 // StopTime limits how long a reload waits for a new target.
@@ -110,7 +110,7 @@ func (r *Runner) open(ctx context.Context) error {
 	r.node.AddReasons(r.redacted(r.sourceReasons))
 	r.node.AddReasons(r.captureReasons)
 	r.node.AddReasons(r.reasons)
-	r.node.AddReasons(r.typeReasons)
+	r.node.AddReasons(r.filterReasons)
 	if err := r.openTargets(ctx); err != nil {
 		return err
 	}
@@ -159,7 +159,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	return service.Run(ctx, r.node, service.Options{
 		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
 		Begin:   r.begin,
-		Tasks:   append(tasks, r.watchTypes, r.runSources),
+		Tasks:   append(tasks, r.watchFilters, r.runSources),
 		Ready:   ready,
 		Reloads: r.o.Reloads,
 		Reload:  func(ctx context.Context) error { return r.Reload(ctx, r.o.Read) },

@@ -9,13 +9,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 	"unicode"
 
-	"outlog/internal/health"
-	"outlog/internal/retry"
 	"outlog/internal/settings"
-	"outlog/node"
 	"outlog/store"
 )
 
@@ -27,21 +23,13 @@ type unmatchedType struct {
 	misspelled bool // the target skips a recent type that is spelled almost the same
 }
 
-// UnmatchedTypes returns a warning for each entry of a target's types that matches none of the
-// latest 10,000 events. An empty log causes no warning.
-func UnmatchedTypes(ctx context.Context, db *store.DB, targets []Target) (warnings []string, err error) {
-	list, err := findUnmatched(ctx, db, targets)
-	for _, u := range list {
-		warnings = append(warnings, u.warning)
-	}
-	return warnings, err
-}
-
+// findUnmatched returns each entry of a target's types that matches none of the recent events. An
+// empty log causes no warning.
 func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []unmatchedType, err error) {
 	if !slices.ContainsFunc(targets, func(t Target) bool { return len(t.Types) > 0 }) {
 		return nil, nil
 	}
-	recent, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type`)
+	recent, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?) ORDER BY type`, recentLimit)
 	if err != nil || len(recent) == 0 {
 		return nil, err
 	}
@@ -88,49 +76,4 @@ func resembles(pattern, name string) bool {
 	pattern, name = plain(pattern), plain(name)
 	matches, _ := path.Match(pattern, name) // only * is left of its syntax
 	return matches || settings.Distance(pattern, name) <= min(len(pattern)/5, 2)
-}
-
-// typesInterval is how often a running service compares the targets' types with the log.
-const typesInterval = 10 * time.Second
-
-// watchTypes calls scanTypes whenever the log or the configuration has changed.
-func (r *Runner) watchTypes(ctx context.Context) {
-	var scanned *Config
-	var scannedHead int64
-	for more := true; more; more = retry.Pause(ctx, typesInterval) {
-		r.mu.Lock()
-		c := r.config
-		r.mu.Unlock()
-		head, err := r.Head(ctx) // the node itself reports an unreadable log
-		if err == nil && (c != scanned || head != scannedHead) && r.scanTypes(ctx, c) == nil {
-			scanned, scannedHead = c, head
-		}
-	}
-}
-
-// scanTypes updates the warnings about misspelled types. An entry that resembles no recent type
-// is left to check and doctor: its events may just be rare, and the warning would never end.
-func (r *Runner) scanTypes(ctx context.Context, c *Config) error {
-	list, err := findUnmatched(ctx, r.node.Store(), c.Targets)
-	if err != nil {
-		return err
-	}
-	var reasons []node.Reason
-	for _, u := range list {
-		if u.misspelled {
-			reasons = append(reasons, node.Reason{Component: "settings", Symptom: health.Suspect, Severity: health.Warning, Detail: u.warning,
-				Advice: "correct the entry and reload; the target then receives new events of that type, but not the earlier ones"})
-		}
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.misspelled = reasons
-	return nil
-}
-
-// typeReasons returns the warnings of the last scan.
-func (r *Runner) typeReasons(context.Context) []node.Reason {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Clone(r.misspelled)
 }

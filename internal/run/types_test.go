@@ -28,7 +28,7 @@ func TestMisspelledTypeShows(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	r.next(t, 1)
 	ctx := testkit.Limited(t)
-	require.NoError(t, s.scanTypes(ctx, s.Runner.config))
+	require.NoError(t, s.scanFilters(ctx, s.Runner.config))
 	suspect := slices.DeleteFunc(s.node.Health(ctx), func(r node.Reason) bool { return r.Symptom != health.Suspect })
 	require.Len(t, suspect, 1)
 	require.Equal(t, `deliver.crm.types: "order_placed" matches no recent event; did you mean "OrderPlaced"?`, suspect[0].Detail)

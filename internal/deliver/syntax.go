@@ -1,0 +1,111 @@
+package deliver
+
+import (
+	"reflect"
+	"regexp"
+	"strconv"
+
+	"github.com/itchyny/gojq"
+)
+
+// This file reads the syntax tree of a jq expression.
+
+// Assignment returns the first assignment operator of an expression, such as = or |=. It returns
+// "" if there is none, or if the expression is invalid.
+func Assignment(text string) (operator string) {
+	query, err := gojq.Parse(text)
+	if err != nil {
+		return ""
+	}
+	var visit func(node any)
+	visit = func(node any) {
+		if q, ok := node.(*gojq.Query); ok && operator == "" && q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt {
+			operator = q.Op.String()
+		}
+		eachChild(node, visit)
+	}
+	visit(query)
+	return operator
+}
+
+// eachChild calls visit with the nodes directly below a node. Each is a pointer to a struct of gojq.
+func eachChild(node any, visit func(any)) {
+	for _, field := range reflect.ValueOf(node).Elem().Fields() {
+		switch {
+		case field.Kind() == reflect.Pointer && !field.IsNil():
+			visit(field.Interface())
+		case field.Kind() == reflect.Slice && field.Type().Elem().Kind() == reflect.Pointer:
+			for _, element := range field.Seq2() {
+				visit(element.Interface())
+			}
+		}
+	}
+}
+
+// splitTerm returns a term as its head and the steps after it: .a.b[] is . followed by .a, .b and [].
+func splitTerm(t *gojq.Term) (head *gojq.Term, steps []*gojq.Suffix) {
+	if t.Type == gojq.TermTypeIndex {
+		return &gojq.Term{Type: gojq.TermTypeIdentity}, append([]*gojq.Suffix{{Index: t.Index}}, t.SuffixList...)
+	}
+	head = new(*t)
+	head.SuffixList = nil
+	return head, t.SuffixList
+}
+
+// keyOf returns the key of a step such as .a, ."a" or ["a"].
+func keyOf(step *gojq.Suffix) (key string, ok bool) {
+	index := step.Index
+	if index == nil || index.IsSlice {
+		return "", false
+	}
+	text := index.Str
+	if q := index.Start; q != nil && q.Term != nil && q.Term.Type == gojq.TermTypeString && len(q.Term.SuffixList) == 0 {
+		text = q.Term.Str
+	}
+	if text != nil {
+		return text.Str, len(text.Queries) == 0
+	}
+	return index.Name, index.Name != ""
+}
+
+var plainKey = regexp.MustCompile(`^[A-Za-z_]\w*$`)
+
+// pathText writes steps for a warning, such as .payload.items[].sku. It quotes only their keys,
+// because any other constant of an expression may be a secret.
+func pathText(steps []*gojq.Suffix) (text string) {
+	for _, step := range steps {
+		switch key, ok := keyOf(step); {
+		case ok && plainKey.MatchString(key):
+			text += "." + key
+		case ok:
+			text += "." + strconv.Quote(key)
+		case !step.Optional:
+			text += "[]"
+		}
+	}
+	return text
+}
+
+// pathIn returns the first path of an operand, or "" if it has none.
+func pathIn(node any) (text string) {
+	if t, ok := node.(*gojq.Term); ok {
+		_, steps := splitTerm(t)
+		text = pathText(steps)
+	}
+	eachChild(node, func(child any) {
+		if text == "" {
+			text = pathIn(child)
+		}
+	})
+	return text
+}
+
+// call returns the term that calls a function.
+func call(name string, args ...*gojq.Query) *gojq.Term {
+	return &gojq.Term{Type: gojq.TermTypeFunc, Func: &gojq.Func{Name: name, Args: args}}
+}
+
+// piped returns the term (from | to).
+func piped(from, to *gojq.Term) *gojq.Term {
+	return &gojq.Term{Type: gojq.TermTypeQuery, Query: &gojq.Query{Left: &gojq.Query{Term: from}, Op: gojq.OpPipe, Right: &gojq.Query{Term: to}}}
+}
