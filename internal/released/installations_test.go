@@ -9,9 +9,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -194,6 +196,22 @@ func TestRunResumesInAnotherFolder(t *testing.T) {
 		in := unpackRun(t, version, r.Left)
 		arrivals, _ := Resume(in, r.Left)
 		requireDelivered(t, r, unfinished(r.Left), arrivals)
+	})
+}
+
+// TestAttemptsStillCount lets a delivery fail again that has failed once under the released
+// version. That attempt counts together with the new ones.
+func TestAttemptsStillCount(t *testing.T) {
+	eachVersionWith(t, "run", func(t *testing.T, version string) {
+		r := NewReceiver(t, map[string]int{"crm retrying-1": http.StatusInternalServerError})
+		in := today(t, unpack(t, version, "run")).Sending(r)
+		s := in.Start("run")
+		in.Until("the delivery is retried", r.Has("crm", "retrying-1"))
+		s.Stop()
+		retries := slices.DeleteFunc(r.Arrivals(), func(a Arrival) bool { return a.Name() != "retrying-1" })
+		var failing struct{ Attempts int }
+		require.NoError(t, json.Unmarshal([]byte(in.Do("dead list --retrying --consumer crm --json")), &failing))
+		require.Equal(t, 1+len(retries), failing.Attempts)
 	})
 }
 
