@@ -5,7 +5,8 @@
 // # Sharing a file with another program
 //
 //  1. Reads use a read-only connection, and are dropped if a program with other locks was
-//     writing meanwhile. Writes need proof of SQLite's default locks (proof.go; TestOtherLocks).
+//     writing meanwhile. Writes need proof of shared locks (proof.go; TestOtherLocks,
+//     TestApplicationInAVirtualMachine).
 //  2. A connection is closed after 100 ms without use or commit: as long as one is open, commits stay in
 //     the -wal file when the application stops, and a backup copied over the file is undone
 //     (TestBackupOverStoppedFile).

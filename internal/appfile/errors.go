@@ -34,6 +34,8 @@ type TableError struct {
 	Path, Table string
 	Problem     string
 	Fix         string
+
+	resembles bool // it has most of the columns that an outbox table requires
 }
 
 func (e *TableError) Error() string {

@@ -104,30 +104,46 @@ const (
 	// back a journal nor moves the -wal into the file.
 	readOnly = "ro"
 	// atRest is readOnly for a file in WAL mode that no program has open. It creates no -wal and
-	// no -shm, which only a writing connection could remove again. It takes no locks, so a read
-	// counts only if the files have not changed since the connection was opened.
-	atRest    = "ro&immutable=1"
+	// no -shm, which only a writing connection could remove again. It takes no locks.
+	atRest = "ro&immutable=1"
+	// apart is readOnly for a -wal whose writer may not see outlog's locks. It builds its index in
+	// memory, because rebuilding -shm under that writer would make it overwrite its own commits.
+	apart     = "ro&readonly_shm=1"
 	readWrite = "rw"
 )
 
-// restTime is how old the file's last change must be for atRest. It exceeds the resolution of file
-// times, so that a further change gives another time.
+// sharesIndex reports whether a connection is open that learns of commits through -shm. A read
+// on any other connection to a file in WAL mode counts only if the files have not changed since it
+// was opened.
+func (f *File) sharesIndex() bool { return f.db != nil && f.isWAL && f.mode == readOnly }
+
+// restTime is how old the file's last change must be for a read that no lock protects. It exceeds
+// the resolution of file times, so that a further change gives another time.
 const restTime = 20 * time.Millisecond
 
-// readMode chooses the mode for reading the located file.
-func (f *File) readMode() string {
+// readMode chooses the mode of a new connection for reading the located file.
+func (f *File) readMode() (string, error) {
 	h := &f.handles
-	closed := func() bool {
-		_, err := os.Stat(h.path + "-wal")
-		return f.db == nil && errors.Is(err, fs.ErrNotExist) && h.isWAL()
-	}
-	if closed() && !h.stamp().restsFor(restTime) && !h.proven() {
+	for waited := false; h.isWAL(); waited = true {
+		h.readIndex()
+		s, indexed := h.stamp(), h.index != nil
+		switch rests := s.restsFor(restTime); {
+		case h.othersConnected():
+			return readOnly, nil
+		case rests && s.walSize == 0:
+			return atRest, nil
+		case !seesLocks, h.lockedWithin(sameBurst) && h.unproven() == nil:
+			return readOnly, nil
+		case indexed && s.walSize > 0:
+			return apart, nil
+		case rests: // there is no -shm to damage, and SQLite cannot read the -wal without creating one
+			return readOnly, nil
+		case waited:
+			return "", errChanged
+		}
 		time.Sleep(restTime)
 	}
-	if closed() && h.stamp().restsFor(restTime) {
-		return atRest
-	}
-	return readOnly
+	return readOnly, nil
 }
 
 // readTimeout is how long a read waits for a lock.
@@ -146,7 +162,7 @@ func (f *File) connect(ctx context.Context, mode string) (err error) {
 		return err
 	}
 	f.db.SetMaxOpenConns(1)
-	f.handles.connected = true
+	f.handles.connected = mode != atRest
 	f.conn, err = f.db.Conn(ctx)
 	return err
 }
@@ -167,12 +183,12 @@ func (f *File) shut() (err error) {
 		err = errors.Join(err, f.db.Close())
 	}
 	f.conn, f.db, f.table = nil, nil, nil
-	f.handles.connected, f.handles.indexed = false, false
+	f.handles.connected = false
 	f.handles.closeIndex() // not before: the system would drop the connection's locks
 	return err
 }
 
-// write runs do on a connection that may write. The caller has proof of the default locks.
+// write runs do on a connection that may write. The caller has proof of shared locks.
 func (f *File) write(ctx context.Context, do func() error) error {
 	if err := errors.Join(f.shut(), f.handles.foreign()); err != nil {
 		return err
@@ -188,15 +204,14 @@ func (f *File) write(ctx context.Context, do func() error) error {
 
 // detach closes the connection. While it was open, the application's last close could not move
 // the commits of the -wal into the file and remove it. So detach does that in its place, if it
-// has proof of the default locks and no other program is connected.
+// has proof of shared locks and no other program is connected.
 func (f *File) detach() error {
-	if f.conn == nil || f.mode == atRest || !f.isWAL || !f.handles.proven() {
-		return f.shut()
-	}
-	if err := f.shut(); err != nil {
+	h := &f.handles
+	held := f.conn != nil && f.isWAL && f.mode != atRest
+	if err := f.shut(); err != nil || !held {
 		return err
 	}
-	if info, err := os.Stat(f.handles.path); err != nil || !f.handles.same(info) || f.handles.othersConnected() {
+	if info, err := os.Stat(h.path); err != nil || !h.same(info) || h.unproven() != nil || h.othersConnected() {
 		return nil
 	}
 	return unlessBusy(f.write(context.Background(), func() error {

@@ -42,6 +42,9 @@ type look struct {
 	elsewhere bool     // the name leads to another file than the open one
 }
 
+// commits is the offset in -shm of the number of commits since it was built.
+const commits = 8
+
 // commits returns the look without what a connection changes by merely opening the file.
 func (l look) commits() look {
 	if l.walSize == 0 && binary.NativeEndian.Uint32(l.index[commits:]) == 0 {
@@ -57,8 +60,7 @@ type handles struct {
 	name      string // as configured
 	path      string // after symbolic links; SQLite's other files are next to this one
 	unclaimed bool   // another process may have the claim
-	connected bool   // a connection is open,
-	indexed   bool   // and has checked or rebuilt -shm
+	connected bool   // a connection that takes locks is open
 
 	file      *os.File // claimed for this process, unless unclaimed
 	fileInfo  fs.FileInfo
@@ -96,12 +98,12 @@ func (h *handles) stamp() stamp { return stampOf(h.path) }
 
 // isWAL reports whether the file's header says that it has a write-ahead log.
 func (h *handles) isWAL() bool {
-	var version [1]byte
+	var version [1]byte // stays 0 without a file
 	_, _ = h.file.ReadAt(version[:], 18)
 	return version[0] == 2
 }
 
-// look reads the current state of the files, and collects proof of the default locks. An
+// look reads the current state of the files, and collects proof of shared locks. An
 // unreadable file gives empty values.
 func (h *handles) look() (l look) {
 	if info, err := os.Stat(h.name); err == nil {
@@ -110,26 +112,19 @@ func (h *handles) look() (l look) {
 	if h.file != nil {
 		_, _ = h.file.ReadAt(l.counter[:], 24)
 	}
-	index := h.readIndex()
-	copy(l.index[:], index[:])
-	witnessed := h.witness(index) // first: the stamp must include the change that was witnessed
-	if l.stamp = h.stamp(); witnessed {
-		h.proof.stamp = l.stamp
-	}
+	l.index = h.readIndex()
+	l.stamp = h.witness()
 	return l
 }
 
-// indexHead is the start of -shm: its header twice, and the progress of checkpoints.
-type indexHead [100]byte
-
-// readIndex returns the start of -shm, zeros if there is none.
-func (h *handles) readIndex() (head indexHead) {
+// readIndex returns the header of -shm, zeros if there is none.
+func (h *handles) readIndex() (head [48]byte) {
 	info, err := os.Stat(h.path + "-shm")
+	if h.index != nil && !h.connected && (err != nil || !os.SameFile(h.indexInfo, info)) {
+		h.closeIndex()
+	}
 	if err != nil {
 		return head
-	}
-	if h.index != nil && !h.connected && !os.SameFile(h.indexInfo, info) {
-		h.closeIndex()
 	}
 	if h.index == nil {
 		if h.index, err = os.OpenFile(h.path+"-shm", os.O_RDWR, 0); err != nil {

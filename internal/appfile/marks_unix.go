@@ -35,14 +35,13 @@ func (h *handles) writeLocked() bool {
 	return isHeld(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) || isHeld(h.index, getLock, unix.F_RDLCK, writing, writingCount)
 }
 
-// othersConnected reports whether another connection has -shm open.
+// othersConnected reports whether another connection holds a lock that it keeps for as long as it
+// has a file in WAL mode open. It uses the -shm of the last readIndex.
 func (h *handles) othersConnected() bool {
-	command := unix.F_GETLK // ignores this process, whose connection holds the same lock
-	if !h.connected {
-		h.readIndex()
-		command = getLock
+	if h.connected { // F_GETLK ignores this process, whose connection holds the same lock
+		return isHeld(h.index, unix.F_GETLK, unix.F_WRLCK, connected, 1)
 	}
-	return isHeld(h.index, command, unix.F_WRLCK, connected, 1)
+	return isHeld(h.file, getLock, unix.F_WRLCK, lockBytes, lockByteCount)
 }
 
 // Numbers in -shm: frames of the write-ahead log, and how many of them are in the database

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/fsnotify/fsnotify"
 )
@@ -24,9 +23,8 @@ var watcher struct {
 // notices delivers the notifications of writes to a file, its -wal or its -journal.
 type notices struct {
 	path    string
-	folder  fs.FileInfo           // that is watched
-	written chan struct{}         // capacity 1
-	closed  atomic.Pointer[stamp] // the files when a closing connection last removed -shm
+	folder  fs.FileInfo   // that is watched
+	written chan struct{} // capacity 1
 }
 
 // watch subscribes to the notifications for a file.
@@ -79,11 +77,6 @@ func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
 func (n *notices) receive(e fsnotify.Event) {
 	if e.Name != "" && !strings.HasPrefix(e.Name, n.path) && e.Name != filepath.Dir(n.path) {
 		return
-	}
-	if e.Name == n.path+"-shm" && e.Has(fsnotify.Remove) {
-		s := stampOf(n.path)
-		s.walSize, s.walModified = 0, 0 // the same connection removes the -wal next
-		n.closed.Store(&s)
 	}
 	select {
 	case n.written <- struct{}{}:

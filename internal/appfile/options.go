@@ -23,15 +23,15 @@ type Options struct {
 	// `outlog init`: for example aggregate_id: order_id. A value in single quotes is a
 	// constant: aggregate_type: 'order'.
 	Columns map[string]string
-	// Optional says that the file is read for its other tables. A table with the outbox table's
-	// name that cannot be one then belongs to the application, and counts as missing.
+	// Optional says that the file is read for its other tables. A table that has the outbox table's
+	// name but not its columns then belongs to the application, and counts as missing.
 	Optional bool
 	// AllowNetworkFS allows a file on a network file system. Default:
 	// refuse it.
 	AllowNetworkFS bool
 	// Trim is for a command that runs alongside the intake process. The command does not
 	// claim the file, and Remove waits for its turn like any other writer. It needs no proof
-	// of SQLite's default locks, because an operator has asked for it. Default: off.
+	// of shared locks, because an operator has asked for it. Default: off.
 	Trim bool
 	// Logger receives the messages about the file. nil: none.
 	Logger *slog.Logger

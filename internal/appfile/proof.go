@@ -1,57 +1,99 @@
 package appfile
 
 import (
-	"encoding/binary"
 	"os"
+	"time"
 )
 
-// Not every SQLite locks its file in the default way: some builds make a directory app.db.lock,
-// some take no locks. They do not see outlog's locks, nor outlog theirs, so two writers would
-// destroy the file. Nothing in the file says which kind of program uses it. So outlog writes
-// only while it has seen that the latest change was made with the default locks, in one of
-// three ways:
+// Not every program shares SQLite's locks with outlog: some builds make a directory app.db.lock,
+// some take no locks, and the locks of a program in a virtual machine stay inside it. Two writers
+// that do not see each other's locks destroy the file, and nothing in the file says which kind of
+// program uses it. So outlog writes only if it has seen another process's lock together with the
+// latest change. Which lock counts depends on the journal:
 //
-//   - another process held SQLite's write lock;
-//   - a commit or a checkpoint went through -shm, which only such programs use;
-//   - a closing connection removed -shm.
+//   - with a rollback journal, the write lock;
+//   - with a write-ahead log, also the lock that a connection holds for as long as it is open.
+//
+// An application that opens the file for each request holds that lock for about a millisecond, so
+// outlog misses some of its changes. Such a change counts if a lock was seen shortly before, and no
+// program has the -wal open without a lock.
 //
 // outlog's own commands do not count. The proof is never stored, because the application may
 // have changed by the next start.
 
+// How long before a change a lock may have been seen. The longer time applies only where the system
+// shows that no program has the -wal open without a lock.
+const (
+	sameRequest = 20 * time.Millisecond
+	sameBurst   = 2 * time.Second
+)
+
 // proof is what a File has witnessed.
 type proof struct {
-	stamp  stamp     // the files were in this state after a change with the default locks
-	locked bool      // the write lock was held at the last look
-	index  indexHead // when it was last in use
+	stamp   stamp         // the files at the last look
+	known   bool          // a lock was seen before they got into that state,
+	gap     time.Duration // so long before
+	lockAt  time.Time     // when another process last held a lock
+	writing bool          // the write lock was held at the last look
 }
 
-// commits is the offset in -shm of the number of commits since it was built.
-const commits = 8
-
-// witness reports whether a program with the default locks has written since the last look.
-func (h *handles) witness(index indexHead) bool {
-	p := &h.proof
-	witnessed := p.locked // what that writer did after the last look is its change too
-	p.locked = h.writeLocked()
-	// A -shm that no connection has open is a leftover, and says nothing about later changes.
-	if index != p.index && binary.NativeEndian.Uint32(index[commits:]) > 0 && (h.indexed || !h.connected && h.othersConnected()) {
-		p.index, witnessed = index, true
+// witness notes the locks of other processes, and returns the state of the files.
+func (h *handles) witness() stamp {
+	p, now := &h.proof, time.Now()
+	writing := h.writeLocked()
+	locked := writing || h.othersConnected()
+	if locked && h.marked() {
+		writing, locked, p.writing = false, false, false
 	}
-	if (witnessed || p.locked) && h.marked() {
-		p.locked = false
-		return false
+	if locked {
+		p.lockAt = now
 	}
-	return witnessed || p.locked
+	s := h.stamp() // after the locks, so that it includes the change that was made under them
+	switch {
+	case writing || p.writing: // what that writer did after the last look is its change too
+		p.known, p.gap = true, 0
+	case s != p.stamp:
+		p.known, p.gap = !p.lockAt.IsZero() && h.isWAL(), now.Sub(p.lockAt)
+	}
+	p.stamp, p.writing = s, writing
+	return s
 }
 
-// proven reports whether the latest change was made with the default locks.
-func (h *handles) proven() bool {
+// lockedWithin reports whether a lock was seen at most d before the latest change.
+func (h *handles) lockedWithin(d time.Duration) bool {
 	for range 2 { // a commit may fall between the two halves of a look
-		if l := h.look(); h.file != nil && l.stamp == h.proof.stamp {
+		if h.look(); h.file != nil && h.proof.known && h.proof.gap <= d {
 			return true
 		}
 	}
 	return false
+}
+
+// unproven returns why outlog may not write, or nil if it may. The connection must be closed.
+func (h *handles) unproven() error {
+	unlocked, sure := h.openWithoutLock()
+	switch {
+	case unlocked:
+		return errUnlocked
+	case h.lockedWithin(sameRequest), sure && h.lockedWithin(sameBurst):
+		return nil
+	}
+	return errUnproven
+}
+
+// openWithoutLock reports whether a program has the -wal open although no process holds a lock.
+// sure is false if the system does not say.
+func (h *handles) openWithoutLock() (is, sure bool) {
+	for range 5 { // a connection may open or close between the two checks
+		if h.othersConnected() {
+			return false, true
+		}
+		if is, sure = isOpen(h.path + "-wal"); !is {
+			return false, sure
+		}
+		time.Sleep(time.Millisecond)
+	}
+	return true, true
 }
 
 // unsafeError says why the file cannot be read right now.

@@ -77,7 +77,7 @@ func (f *File) judgeAt(ctx context.Context, q store.Querier, version int64) erro
 		return nil
 	}
 	t, err := judge(ctx, q, f.opts)
-	if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional {
+	if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional && !unfit.resembles {
 		return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
 	} else if err == nil {
 		f.table, f.schema = t, version

@@ -33,7 +33,8 @@ const trimTimeout = 10 * time.Second
 
 // Why Remove leaves rows in the table.
 var (
-	errUnproven = errors.New("outlog has not seen the application's latest change being made with SQLite's default locks, and a write could damage a file with other locks")
+	errUnproven = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, and a write could damage a file with other locks or in a virtual machine")
+	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
 	errReaders  = errors.New("another program is always reading or writing the file, as Litestream or a transaction that stays open does")
 	errSystem   = errors.New("this operating system does not show when other programs read the file")
 )
@@ -52,8 +53,13 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	case f.opts.Trim:
 	case !CanRemove(f.isWAL):
 		return 0, 0, errSystem
-	case !f.handles.proven():
-		return 0, 0, errUnproven
+	default:
+		if err := f.shut(); err != nil {
+			return 0, 0, err
+		}
+		if err := f.handles.unproven(); err != nil {
+			return 0, 0, err
+		}
 	}
 	if s := f.handles.stamp(); s != f.ownWrite {
 		f.appWrote = s.latest()

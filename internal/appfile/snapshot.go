@@ -51,12 +51,17 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	if err := h.foreign(); err != nil {
 		return err
 	}
-	if f.db != nil && f.mode == atRest && h.look() != f.opened {
+	began, mode := h.look(), f.mode // a change from here on is seen after the read
+	if f.db != nil && mode != readOnly && began != f.opened {
 		if err := f.shut(); err != nil {
 			return err
 		}
 	}
-	began, mode := h.look(), f.readMode() // a change between the two is seen after the read
+	if f.db == nil {
+		if mode, err = f.readMode(); err != nil {
+			return err
+		}
+	}
 	defer func() {
 		// A torn read may fail in any way, or not at all.
 		if foreign := h.foreign(); foreign != nil {
@@ -83,14 +88,17 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 // mayBeTorn reports whether the files have changed during a read in a way that the connection's
 // locks do not cover.
 func (f *File) mayBeTorn(began look) bool {
-	now := f.handles.look()
-	if f.mode == atRest {
-		return now.stamp != began.stamp || now.stamp != f.opened.stamp || now.walSize > 0
+	h := &f.handles
+	now := h.look()
+	switch {
+	case f.mode != readOnly:
+		return now.stamp != began.stamp || now.stamp != f.opened.stamp || f.mode == atRest && now.walSize > 0
+	case f.isWAL: // the connection learns of commits through -shm only, so it must not outlive any other change
+		if began = f.opened; now.index != began.index && (!seesLocks || h.lockedWithin(sameBurst)) {
+			return false
+		}
 	}
-	if f.isWAL { // the connection learns of commits through -shm only, so it must not outlive any other change
-		began = f.opened
-	}
-	return (now.stamp != began.stamp || now.counter != began.counter) && !f.handles.proven()
+	return (now.stamp != began.stamp || now.counter != began.counter) && !h.lockedWithin(sameRequest)
 }
 
 // lock takes the read lock, and returns the version of the schema.
@@ -99,7 +107,6 @@ func (f *File) lock(ctx context.Context, q store.Querier) (version int64, err er
 		return 0, err
 	}
 	f.isWAL = f.handles.isWAL()
-	f.handles.indexed = f.isWAL && f.mode != atRest
 	return version, nil
 }
 

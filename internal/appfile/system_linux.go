@@ -45,6 +45,22 @@ func openMarked(path string) (*os.File, error) {
 // marked reports whether such a command has the file open.
 func (h *handles) marked() bool { return isHeld(h.file, getLock, unix.F_WRLCK, markedByte, 1) }
 
+// isOpen reports whether any process has a file open. The kernel grants a lease only if none has,
+// and closing the descriptor ends the lease. sure is false on a file system without leases.
+func isOpen(path string) (is, sure bool) {
+	f, err := os.Open(path)
+	if err != nil {
+		return false, os.IsNotExist(err)
+	}
+	defer f.Close()
+	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
+	if err == nil { // a child process that is being started may still share the descriptor
+		_, _ = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+	}
+	is = errors.Is(err, unix.EAGAIN)
+	return is, is || err == nil
+}
+
 // getLock asks for a lock of any other open file, also in this process.
 const getLock = unix.F_OFD_GETLK
 

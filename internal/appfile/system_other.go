@@ -15,6 +15,9 @@ func openMarked(path string) (*os.File, error) { return os.Open(path) }
 
 func (h *handles) marked() bool { return false }
 
+// isOpen cannot tell here whether another process has a file open.
+func isOpen(string) (is, sure bool) { return false, false }
+
 func syncData(f *os.File) error { return f.Sync() }
 
 func syncDir(f *os.File) error {

@@ -3,6 +3,7 @@ package appfile
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -54,6 +55,16 @@ func judge(ctx context.Context, q store.Querier, o Options) (*table, error) {
 	if err != nil {
 		return nil, err
 	}
+	t, err := layOut(ctx, q, o, columns, ddl)
+	if unfit, ok := errors.AsType[*TableError](err); ok {
+		missing := slices.DeleteFunc(Columns()[:requiredColumns], func(name string) bool { _, ok := find(columns, name); return ok })
+		unfit.resembles = len(missing) <= requiredColumns/2
+	}
+	return t, err
+}
+
+// layOut works out how to read a table with these columns.
+func layOut(ctx context.Context, q store.Querier, o Options, columns []column, ddl string) (*table, error) {
 	t := &table{name: quote(o.table()), layout: intake.Layout{Table: o.table(), Columns: map[string]string{}}}
 	if o.Table != "" || len(o.Columns) > 0 {
 		t.shared = "table or columns is set"

@@ -28,7 +28,7 @@ func TestFileOfAnotherUser(t *testing.T) {
 	require.False(t, exists(r.path+"-shm") || exists(r.path+"-wal"))
 
 	// Otherwise root gives SQLite's files to the owner.
-	require.NoError(t, os.WriteFile(r.path+"-wal", nil, 0o600))
+	require.NoError(t, os.WriteFile(r.path+"-wal", []byte("no frame"), 0o600))
 	f := r.file(appfile.Options{})
 	_, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)

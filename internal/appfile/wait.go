@@ -78,13 +78,7 @@ func (w *follower) Changed() bool {
 }
 
 func (w *follower) changed() bool {
-	h := &w.file.handles
-	l := h.look().commits()
-	if w.notices != nil {
-		if s := w.notices.closed.Load(); s != nil && *s == l.stamp {
-			h.proof.stamp = *s
-		}
-	}
+	l := w.file.handles.look().commits()
 	return l != w.seen.commits() && l != w.before.commits()
 }
 
@@ -133,7 +127,7 @@ func (w *follower) closeUnused() (open bool) {
 	defer f.mu.Unlock()
 	// Opening a file in WAL mode first, or closing it last, locks out an application that opens it
 	// at that moment. So such a connection also stays open while the application keeps writing.
-	if f.db != nil && time.Since(f.used) >= quiet && (!f.handles.indexed || time.Since(f.handles.stamp().latest()).Abs() >= quiet) {
+	if f.db != nil && time.Since(f.used) >= quiet && (!f.sharesIndex() || time.Since(f.handles.stamp().latest()).Abs() >= quiet) {
 		// This changes the files too, but into a state that Changed knows, unless
 		// another program has committed meanwhile.
 		if err := f.detach(); err != nil {

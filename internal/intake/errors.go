@@ -12,6 +12,9 @@ var (
 	// ErrBusy is wrapped by the error of a source that cannot be read safely right now. The
 	// intake tries again soon, and reports the error once it has lasted a few seconds.
 	ErrBusy = errors.New("cannot be read right now")
+	// ErrUnshared is wrapped by the error of a removal if the application's locks are certain to be
+	// invisible. That does not pass, so it is reported at once.
+	ErrUnshared = errors.New("a program has the file open without a lock that outlog can see")
 	// ErrFrom is returned by Check and Begin for a source with many rows of which the log
 	// knows none; the caller should say with Options.From where to begin. See *FromError.
 	ErrFrom = errors.New("where to begin is not specified")
