@@ -557,7 +557,9 @@ CREATE TABLE intake_sources (
     awaited_at INTEGER NOT NULL DEFAULT 0, -- since when the source has been missing without ever being read; -1 once the operator has been asked where to begin; else 0
     skip_through INTEGER NOT NULL DEFAULT 0, -- rows up to this number are skipped because of --from now, with -1 for up to 0; 0 once all are in intake_rows
     legacy_through INTEGER NOT NULL DEFAULT 0, -- the cursor of format 1; 0 once the rows up to it are in intake_rows
-    legacy_head INTEGER NOT NULL DEFAULT 0 -- the last position that format 1 wrote, whose rows may be gone; 0 once those events are finished
+    legacy_head INTEGER NOT NULL DEFAULT 0, -- the last position that format 1 wrote, whose rows may be gone; 0 once those events are finished
+    listed INTEGER NOT NULL DEFAULT 1, -- 0: a start has not listed the file, so another file may have taken its place
+    timed_since INTEGER NOT NULL DEFAULT 0 -- in ms since 1970: rows imported before then may have no usable intake_imported.created_at
 ) STRICT, WITHOUT ROWID;
 
 -- Every row that was ever read, also if the row is deleted and its event pruned. A row with the
@@ -565,8 +567,9 @@ CREATE TABLE intake_sources (
 CREATE TABLE intake_imported (
     key INTEGER NOT NULL, -- hash of the row's event_id, or of its number and time if it has none
     scope INTEGER NOT NULL, -- intake_sources.id, or 0 for a ULID or UUID, which is unique across files
-    content INTEGER NOT NULL, -- hash of aggregate type, aggregate id, type and payload
+    content INTEGER NOT NULL, -- hash of aggregate type, aggregate id, type and payload; also of the time, if an earlier row had the same integer key and content
     event_id BLOB CONSTRAINT intake_imported_event_id CHECK (length(event_id) = 16), -- the event's ULID as bytes; NULL if the row was skipped
+    created_at INTEGER, -- of a row with an integer key, in ms since 1970; 0 if it is unknown, NULL if only the event's header occurred_at can tell
     PRIMARY KEY (key, scope, content)
 ) STRICT, WITHOUT ROWID;
 
@@ -578,8 +581,22 @@ CREATE TABLE intake_rows (
     mark INTEGER, -- hash of its event_id and time; NULL after other columns were named for them
     content INTEGER, -- as in intake_imported; NULL after other columns were named for it
     event_id TEXT NOT NULL, -- its event, which may be held or pruned; '' if the row was skipped and must stay
+    position INTEGER, -- of that event, also after it is pruned; NULL if it was not in the log when the row was read
     PRIMARY KEY (source, number)
 ) STRICT, WITHOUT ROWID;
+
+-- The positions that relays and removed targets were offered. outlog_consumers says the same for
+-- the other targets. A row is deleted only if its event is in one of these ranges.
+CREATE TABLE intake_offered (
+    relay TEXT CONSTRAINT intake_offered_relay UNIQUE, -- outlog_relay.name, NULL for a removed target
+    after INTEGER NOT NULL, -- the range begins after this position
+    through INTEGER -- the position up to which the target had finished every event; NULL for a relay, whose cursor says that
+) STRICT;
+
+CREATE TRIGGER intake_target_removed AFTER DELETE ON outlog_consumers BEGIN
+    INSERT INTO intake_offered (after, through)
+    VALUES (OLD.start_position, coalesce((SELECT min(min(position) - 1, OLD.position) FROM outlog_parked WHERE consumer = OLD.name), OLD.position));
+END;
 
 -- The events that format 1 imported. Nothing is added any more.
 CREATE TABLE intake_known (

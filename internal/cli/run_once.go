@@ -35,5 +35,11 @@ func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err er
 		}
 		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%s\n", t.Name, t.Finished, t.Failing, t.Dead, t.Waiting, t.Skipped, health.Printable(note))
 	}
-	return s.OK(), table.Flush()
+	if err := table.Flush(); err != nil {
+		return false, err
+	}
+	for _, kept := range s.Kept {
+		fmt.Fprintln(out.Out, health.Printable(kept))
+	}
+	return s.OK(), s.Unread
 }

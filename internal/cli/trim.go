@@ -47,11 +47,11 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", printable(k.Path), printable(skipped))
 			continue
 		}
-		remaining, err := k.Remaining(ctx, db)
+		unfinished, unoffered, err := k.Remaining(ctx, db)
 		if err != nil {
 			return err
 		}
-		trimmed = append(trimmed, trimmedFile{k.Path, n, remaining})
+		trimmed = append(trimmed, trimmedFile{k.Path, n, unfinished, unoffered})
 	}
 	if c.JSON {
 		return writeJSON(out.Out, trimDocument{trimmed})
@@ -61,9 +61,13 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	}
 	for _, f := range trimmed {
 		fmt.Fprintf(out.Out, "%s: %d rows removed\n", printable(f.File), f.Rows)
-		if f.remaining > 0 {
+		if f.unfinished > 0 {
 			fmt.Fprintf(out.Out, "%s: %s not finished yet; `outlog status` shows what waits, and a delivery may take a few seconds to count\n",
-				printable(f.File), health.Count(f.remaining, "row is", "rows are"))
+				printable(f.File), health.Count(f.unfinished, "row is", "rows are"))
+		}
+		if f.unoffered > 0 {
+			fmt.Fprintf(out.Out, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",
+				printable(f.File), health.Count(f.unoffered, "row stays", "rows stay"))
 		}
 	}
 	return nil
@@ -78,7 +82,7 @@ type trimmedFile struct {
 	File string `json:"file"`
 	Rows int64  `json:"rows"` // removed
 
-	remaining int64
+	unfinished, unoffered int64
 }
 
 // knownFiles lists the files whose rows a log has imported.

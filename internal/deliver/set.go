@@ -1,7 +1,6 @@
 package deliver
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -136,11 +135,11 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 		}
 		p.outlet = &outlet{set: s, env: env, log: s.log.With("target", spec.Name), flights: map[string]*flight{}}
 	}
-	start, err := spec.start(ctx, s.node.Store())
+	start, err := spec.Begins(ctx, s.node.Store())
 	if err != nil {
 		return p, err
 	}
-	if p.before == nil && start != cmp.Or(spec.Start, consumer.Now) {
+	if p.before == nil && spec.Start != (consumer.Start{}) && start != spec.Start {
 		p.outlet.log.Warn("the log is new, so the target begins with the first event instead of its from position")
 	}
 	spec.Start = start

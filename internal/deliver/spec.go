@@ -11,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/intake"
 	"outlog/store"
 )
 
@@ -24,7 +25,7 @@ type Spec struct {
 	Attempts    int            // failed attempts after which an event is dead
 	Timeout     time.Duration  // of one attempt; a pull target has leases instead
 	Skip        bool           // later events of an aggregate do not wait for a dead one
-	Start       consumer.Start // where the target begins the first time; the default is Now
+	Start       consumer.Start // where the target begins the first time; see Begins for the default
 	Rate        float64        // attempts per second; 0 means no limit
 	Batch       int            // most events in one request, which is then a JSON array; 0 sends plain events
 	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
@@ -95,20 +96,24 @@ func (s Spec) schedule() consumer.Options {
 	return o
 }
 
-// CheckStart returns an error if the target cannot begin in this log, because its position
-// is beyond the newest event or was pruned.
-func CheckStart(ctx context.Context, db *store.DB, s Spec) error {
-	_, err := s.start(ctx, db)
-	return err
-}
-
-// start returns where the target begins in this log. A log that has never had an event may
-// replace a lost one, whose positions mean nothing here, so a position becomes Beginning.
-func (s Spec) start(ctx context.Context, db *store.DB) (consumer.Start, error) {
+// Begins returns where the target begins in this log, or an error if that position is beyond the
+// newest event or was pruned.
+//
+// By default a target begins now, unless the log has no target: then it begins with the oldest
+// event that none has had. A log that has never had an event may replace a lost one, whose
+// positions mean nothing here, so a position becomes Beginning.
+func (s Spec) Begins(ctx context.Context, db *store.DB) (consumer.Start, error) {
 	start := cmp.Or(s.Start, consumer.Now)
 	var unused bool
-	err := db.Reader().QueryRowContext(ctx, `SELECT pruned_through = 0 AND NOT EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&unused)
-	if unused && start != consumer.Now && start != consumer.At(0) {
+	var pruned int64
+	offered, first, err := intake.Unoffered(ctx, db)
+	if err == nil {
+		err = db.Reader().QueryRowContext(ctx, `SELECT pruned_through = 0 AND NOT EXISTS (SELECT 1 FROM outbox), pruned_through FROM outlog_meta`).Scan(&unused, &pruned)
+	}
+	switch byDefault := s.Start == (consumer.Start{}); {
+	case byDefault && first && offered > pruned:
+		start = consumer.At(offered)
+	case byDefault && first, unused && start != consumer.Now && start != consumer.At(0):
 		start = consumer.Beginning
 	}
 	if err == nil {

@@ -49,6 +49,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	if err != nil {
 		return err
 	}
+	in.required = in.required || s.wasRead()
 	fresh := s.id == 0 || s.awaitedAt != 0
 	var skipped *Row // the last one
 	switch {
@@ -79,7 +80,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
 		return err
 	}
-	if s, err = in.register(ctx, s, all, logFile, skipped); err != nil {
+	if s, err = in.register(ctx, s, logFile, skipped); err != nil {
 		return err
 	}
 	in.record, in.opts.Restored = s, false
@@ -97,19 +98,21 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 }
 
 // findRecord returns the record that belongs to the source, or an empty one. A source is
-// recognised by its place, else by its last imported row, else by its name.
+// recognised by its place if it has been listed ever since, else by its last imported row. Its name
+// proves nothing: every tenant's file may be called app.db.
 func (in *Intake) findRecord(ctx context.Context, all []record, readable bool) (record, error) {
 	var here record
-	if i := slices.IndexFunc(all, func(s record) bool { return s.path == in.source.Name() }); i >= 0 {
+	if i := slices.IndexFunc(all, func(s record) bool { return s.listed && s.path == in.source.Name() }); i >= 0 {
 		here = all[i]
-	} else if i := slices.IndexFunc(all, func(s record) bool { return s.isAt(in.db, in.source.Name()) && !slices.Contains(in.opts.Files, s.path) }); i >= 0 {
+	} else if i := slices.IndexFunc(all, func(s record) bool {
+		return s.listed && s.isAt(in.db, in.source.Name()) && !slices.Contains(in.opts.Files, s.path)
+	}); i >= 0 {
 		here = all[i]
 	}
 	if here.id != 0 && here.awaitedAt == 0 || !readable {
 		return here, nil
 	}
-	free := slices.DeleteFunc(slices.Clone(all), in.claimed)
-	for _, s := range free {
+	for _, s := range slices.DeleteFunc(slices.Clone(all), in.claimed) {
 		rows, err := in.source.Find(ctx, []int64{s.cursor})
 		if err != nil {
 			return here, err
@@ -118,15 +121,12 @@ func (in *Intake) findRecord(ctx context.Context, all []record, readable bool) (
 			return s, err
 		}
 	}
-	if i := slices.IndexFunc(free, func(s record) bool { return s.movedTo(in.source.Name()) }); i >= 0 {
-		return free[i], nil
-	}
 	return here, nil
 }
 
 // claimed reports whether a record belongs to one of the configured files by its place.
 func (in *Intake) claimed(s record) bool {
-	return slices.ContainsFunc(in.opts.Files, func(path string) bool { return s.isAt(in.db, path) })
+	return s.listed && slices.ContainsFunc(in.opts.Files, func(path string) bool { return s.isAt(in.db, path) })
 }
 
 // atCursor reports whether r is the last row that was imported.
@@ -136,7 +136,7 @@ func (s *record) atCursor(ctx context.Context, q store.Querier, r *Row) (bool, e
 	}
 	entries, err := s.entries(ctx, q, s.cursor, s.cursor)
 	if e, ok := entries[s.cursor]; ok || err != nil {
-		return ok && e.is(r.Place()), err
+		return ok && e.is(r, r.Place()), err
 	}
 	return s.legacyThrough == s.cursor && slices.Contains(legacyKeys(r), s.legacyKey), nil
 }
@@ -201,27 +201,23 @@ func (in *Intake) anyImported(ctx context.Context, rows []Row) (known bool, err 
 }
 
 // register stores that a record belongs to the source at its current path, with its held rows.
-func (in *Intake) register(ctx context.Context, found record, all []record, logFile string, skipped *Row) (s record, err error) {
+func (in *Intake) register(ctx context.Context, found record, logFile string, skipped *Row) (s record, err error) {
 	path := in.source.Name()
 	err = in.db.Update(ctx, func(tx *store.Tx) error {
 		s = found
-		for _, other := range all {
-			// Format 1 left a record behind at each move, and a missing file gets an empty one.
-			if other.id == s.id || other.path == path || other.relative == "" && other.movedTo(path) && !in.claimed(other) {
-				if _, err := tx.ExecContext(ctx, `UPDATE intake_held SET source = ?1 WHERE source = ?2 AND ?1 <> ?2`, path, other.path); err != nil {
-					return err
-				}
-				if _, err := tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, other.id); err != nil {
-					return err
-				}
-			}
+		all, err := readRecords(ctx, tx)
+		if err == nil {
+			err = errors.Join(in.displace(ctx, tx, s, all), noteRelays(ctx, tx))
 		}
-		s.path, s.relative, s.logFile = path, relativeTo(in.db, path), logFile
+		if err != nil {
+			return err
+		}
+		s.path, s.relative, s.logFile, s.listed = path, relativeTo(in.db, path), logFile, true
 		s.keep = in.opts.Remove != nil && !*in.opts.Remove
-		if s.label == "" {
-			s.label = labelOf(path, in.opts.Files)
-			if slices.ContainsFunc(all, func(other record) bool { return other.label == s.label && other.path != path }) {
-				s.label = filepath.ToSlash(path) // two sources must not make the same ids
+		// Two sources must not make the same ids.
+		for _, label := range []string{labelOf(path, in.opts.Files), filepath.ToSlash(path), fmt.Sprint(filepath.ToSlash(path), "#", tx.Now().UnixMicro())} {
+			if s.label == "" && !slices.ContainsFunc(all, func(other record) bool { return other.label == label && (other.wasRead() || other.path != path) }) {
+				s.label = label
 			}
 		}
 		if skipped != nil {
@@ -238,6 +234,37 @@ func (in *Intake) register(ctx context.Context, found record, all []record, logF
 		return s, fmt.Errorf("store where to begin in %s: %w", path, err)
 	}
 	return s, nil
+}
+
+// displace frees the source's path for its record s, and moves the held rows of s there. The record
+// of a file that was read stays for good, so that no other file gets its id.
+func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record, all []record) (err error) {
+	path := in.source.Name()
+	moveHeld := func(from, to string) {
+		_, failed := tx.ExecContext(ctx, `UPDATE intake_held SET source = ?1 WHERE source = ?2 AND ?1 <> ?2`, to, from)
+		err = cmp.Or(err, failed)
+	}
+	var same []string // paths of this source
+	for _, other := range all {
+		var failed error
+		switch {
+		case other.id == s.id:
+			same = append(same, other.path)
+		case other.path == path && other.wasRead():
+			former := fmt.Sprintf("%s (former file %d)", path, other.id)
+			moveHeld(path, former)
+			_, failed = tx.ExecContext(ctx, `UPDATE intake_sources SET name = ?, listed = 0 WHERE id = ?`, former, other.id)
+		// A missing file gets an empty record, and format 1 left one behind at each move.
+		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !in.claimed(other):
+			same = append(same, other.path)
+			_, failed = tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, other.id)
+		}
+		err = cmp.Or(err, failed)
+	}
+	for _, from := range same {
+		moveHeld(from, path)
+	}
+	return err
 }
 
 // tellOfStart says what follows for the rows that a new source already has. used says that

@@ -9,7 +9,7 @@
 //
 // A source has numbered rows. A number is not a row's identity: after a flush, a rebuild or
 // a restore, numbers start again. Two rows are the same event if they have the same key and
-// the same content. README.md describes the tables and the steps.
+// the same content, and with an integer key also the same time. README.md describes the tables and the steps.
 //
 // # Invariants, each with its guard
 //
@@ -17,8 +17,9 @@
 //  2. Events and cursor commit together (TestPlaceCommitsWithEvents).
 //  3. A row that cannot be an event is held with its reason, and later rows of its
 //     aggregate wait for it; other aggregates continue (TestInvalidRowHoldsItsAggregate).
-//  4. A row is deleted only when its event and all earlier ones of its aggregate are
-//     finished, and that is on disk (TestRandomRemoval, TestRemovalWaitsForTheDisk).
+//  4. A row is deleted only when a target was offered its event, that event and all earlier ones
+//     of its aggregate are finished, and that is on disk (TestRowsThatNoTargetWasOffered,
+//     TestRandomRemoval, TestRemovalWaitsForTheDisk).
 //
 // Start reading at intake.go.
 //

@@ -23,11 +23,31 @@ type Place struct {
 
 // Place returns the identity of the row.
 func (r *Row) Place() Place {
-	at := ""
-	if _, global := canonical(r.KeyText); !global {
-		at = millis(r.IDTime)
+	at := r.IDTime
+	if r.timed() {
+		at = r.CreatedAt
 	}
-	return Place{r.Number, hash64(r.Key, at), contentOf(&r.Event)}
+	return Place{r.Number, r.mark(at), contentOf(&r.Event)}
+}
+
+func (r *Row) mark(at time.Time) int64 {
+	if _, global := canonical(r.KeyText); global {
+		return hash64(r.Key, "")
+	}
+	return hash64(r.Key, millis(at))
+}
+
+// formerMark is the mark that format 3 stored, which lacks some forms of the time.
+func (r *Row) formerMark() int64 { return r.mark(r.IDTime) }
+
+// timed reports whether the row's time is part of its identity. That holds for an integer key,
+// because a restored or emptied table gives the same integers to other events.
+func (r *Row) timed() bool {
+	if r.CreatedAt.IsZero() || len(r.KeyText) > 20 {
+		return false
+	}
+	_, err := strconv.ParseInt(strings.TrimSuffix(r.KeyText, ".0"), 10, 64) // some drivers bind every number as REAL
+	return err == nil
 }
 
 func contentOf(e *outbox.Event) int64 {
@@ -55,17 +75,22 @@ type identity struct {
 	key     int64 // hash of the canonical key; for a row without one, of its number and time
 	scope   int64 // the source's id, or 0 for a globally unique key
 	content int64
+	time    int64 // of a timed row, in ms; otherwise 0
 }
 
 func (s *record) identify(r *Row, content int64) identity {
 	key, global := canonical(r.KeyText)
 	switch {
 	case global:
-		return identity{hash64(key), 0, content}
+		return identity{hash64(key), 0, content, 0}
 	case key == "":
-		return identity{hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime)), s.id, content}
+		return identity{hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime)), s.id, content, 0}
+	case !r.timed():
+		return identity{hash64(key), s.id, content, 0}
+	case r.again:
+		content = hash64(strconv.FormatInt(content, 10), millis(r.CreatedAt))
 	}
-	return identity{hash64(key), s.id, content}
+	return identity{hash64(key), s.id, content, r.CreatedAt.UnixMilli()}
 }
 
 // idOfKey returns the event id for a globally unique key. A ULID is kept. Any other id begins
@@ -87,6 +112,8 @@ func (s *record) idOfContent(r *Row) ulid.ULID {
 		file = ""
 	case key == "": // two such rows with the same content are two events
 		number, at = strconv.FormatInt(r.Number, 10), r.IDTime
+	case r.again:
+		number, at = millis(r.CreatedAt), r.CreatedAt
 	}
 	e := &r.Event
 	return makeID(at, hash(file, key, number, e.AggregateType, e.AggregateID, e.Type, string(e.Payload)))

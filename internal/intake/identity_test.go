@@ -4,8 +4,10 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +17,7 @@ import (
 
 	"outlog/internal/appfile"
 	"outlog/internal/intake"
+	"outlog/internal/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -269,4 +272,89 @@ func TestFileThatAppearsLate(t *testing.T) {
 			require.Len(t, r.events(), c.rest)
 		})
 	}
+}
+
+// numbered inserts a row whose event_id is its number, with the same content as all others.
+func (r *rig) numbered(number int, createdAt any) {
+	r.t.Helper()
+	r.exec(`INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload, event_id, created_at) VALUES (?1, 'door', 'front', 'Opened', '{}', ?1, ?2)`, number, createdAt)
+}
+
+// TestRandomRestores: with integer keys, each pair of key and time is one event, however often the
+// table is set back to a backup. The first use of a key has the same id in a new data directory.
+func TestRandomRestores(t *testing.T) {
+	t.Parallel()
+	seed := testkit.Seed(t)
+	for life := range uint64(12) {
+		random := rand.New(rand.NewPCG(seed, life))
+		format := []string{time.DateTime, time.RFC1123Z}[life%2]
+		r := newRig(t, store.Options{})
+		r.exec(`ALTER TABLE outbox ADD COLUMN other_time DEFAULT '2001-02-03'`)
+		type row struct {
+			number int
+			at     string
+		}
+		var table []row
+		backups, ledger, firstID := [][]row{nil}, []row{}, map[row]string{}
+		for step := range 60 {
+			switch n := random.IntN(10); {
+			case n < 6:
+				next := row{len(table) + 1, time.Date(2020, 1, 1, 0, 0, step, 0, time.UTC).Format(format)}
+				r.numbered(next.number, next.at)
+				r.follow()
+				if !slices.ContainsFunc(ledger, func(earlier row) bool { return earlier.number == next.number }) {
+					firstID[next] = r.ids()[len(ledger)]
+				}
+				table, ledger = append(table, next), append(ledger, next)
+			case n < 7:
+				backups = append(backups, slices.Clone(table))
+			case n < 8: // as a directory of format 3 has them
+				r.update(`UPDATE intake_imported SET created_at = NULL`)
+				r.reopen(appfile.Options{}, intake.Options{})
+			default:
+				table = slices.Clone(backups[random.IntN(len(backups))])
+				r.exec(`DELETE FROM outbox`)
+				for _, old := range table {
+					r.numbered(old.number, old.at)
+				}
+			}
+			if random.IntN(2) == 0 {
+				r.follow()
+			}
+			require.Len(t, r.events(), len(ledger), "life %d, step %d", life, step)
+		}
+		r.follow()
+		r.reopen(appfile.Options{Columns: map[string]string{"created_at": "other_time"}}, intake.Options{})
+		r.follow()
+		r.exec(`DELETE FROM outbox`)
+		for _, old := range backups[len(backups)-1] {
+			r.numbered(old.number, old.at)
+		}
+		r.follow()
+		require.Len(t, r.events(), len(ledger), "another column for the time makes no row new")
+
+		lost := newRig(t, store.Options{})
+		var want []string
+		for _, first := range ledger {
+			if id, ok := firstID[first]; ok {
+				lost.numbered(first.number, first.at)
+				want = append(want, id)
+			}
+		}
+		lost.follow()
+		require.Equal(t, want, lost.ids())
+	}
+}
+
+// TestReusedKeyOfAPrunedEvent: if the first row's time is lost, a row from after the upgrade is new.
+func TestReusedKeyOfAPrunedEvent(t *testing.T) {
+	r := newRig(t, store.Options{})
+	r.numbered(1, aTime)
+	r.follow()
+	r.update(`UPDATE intake_imported SET created_at = NULL, event_id = randomblob(16)`)
+	r.update(`UPDATE intake_sources SET timed_since = unixepoch('2026-06-01') * 1000`)
+	r.reopen(appfile.Options{}, intake.Options{})
+	r.exec(`UPDATE outbox SET created_at = '2026-06-02'`)
+	r.follow()
+	require.Len(t, r.events(), 2)
 }

@@ -1,6 +1,7 @@
 package intake
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -40,13 +42,44 @@ func judge(ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID) (v 
 	return v, err
 }
 
+// identify returns the identity of a row, and decides whether it repeats the integer key and the
+// content of an earlier row at another time. eventID is the row's event, "" if that is not known.
+func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID string) (identity, error) {
+	r.again = false
+	first := t.record.identify(r, content)
+	if first.time == 0 {
+		return first, nil
+	}
+	var firstID string
+	var at sql.Null[int64]
+	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`,
+		first.key, first.scope, first.content), idText{&firstID}, &at)
+	var logged string
+	if err == nil && found && !at.Valid {
+		_, err = store.Found(t.tx.QueryRowContext(ctx, `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`, outbox.OccurredAt, firstID), &logged)
+	}
+	switch {
+	case err != nil || !found:
+	case eventID != "" && firstID != "":
+		r.again = eventID != firstID
+	case at.V != 0:
+		r.again = at.V != first.time
+	case logged != "":
+		r.again = logged != cmp.Or(r.Event.Headers[outbox.OccurredAt], r.CreatedAt.UTC().Format(time.RFC3339Nano))
+	default: // the first row's time is lost, but it was imported before timedSince
+		r.again = t.record.timedSince != 0 && first.time > t.record.timedSince
+	}
+	return t.record.identify(r, content), err
+}
+
 // remember records that a row belongs to an event, or was skipped if eventID is "".
 func remember(ctx context.Context, tx *store.Tx, who identity, eventID string) error {
 	var stored any
 	if id, err := ulid.ParseStrict(eventID); err == nil {
 		stored = id[:]
 	}
-	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id) VALUES (?, ?, ?, ?)`, who.key, who.scope, who.content, stored)
+	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at) VALUES (?, ?, ?, ?, ?)`,
+		who.key, who.scope, who.content, stored, who.time)
 	return err
 }
 
@@ -68,7 +101,7 @@ const mostEventIDs = 100
 // EventIDs returns the ids of the events that were made from rows with the application's own
 // id, at most 100. It returns none for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
-	if ok, err := Current(ctx, db); err != nil || !ok || key == "" {
+	if ok, err := hasTable(ctx, db, "intake_imported"); err != nil || !ok || key == "" {
 		return nil, err
 	}
 	text, _ := canonical(key)
@@ -82,7 +115,11 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 }
 
 // Current reports whether the log has an intake that this version has migrated.
-func Current(ctx context.Context, db *store.DB) (ok bool, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'intake_rows')`).Scan(&ok)
+func Current(ctx context.Context, db *store.DB) (bool, error) {
+	return hasTable(ctx, db, "intake_offered")
+}
+
+func hasTable(ctx context.Context, db *store.DB, name string) (ok bool, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, name).Scan(&ok)
 	return ok, err
 }

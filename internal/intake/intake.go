@@ -38,7 +38,7 @@ type Options struct {
 	Room int64
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
-	// Optional says that the source need not exist, unless it was read since the start.
+	// Optional says that the source need not exist, unless it has ever been read.
 	Optional bool
 	// Logger receives the intake's messages. nil: none.
 	Logger *slog.Logger
@@ -60,6 +60,7 @@ type Intake struct {
 	// Owned by the goroutine in Begin or Run:
 	record        record
 	begun         bool  // record is settled, and the source has been read
+	required      bool  // the source has been read, by this run or an earlier one
 	legacy        bool  // the log has rows that format 1 imported
 	behind        bool  // the source has to be read, whether or not it changes
 	decided       bool  // an operator may have redriven or discarded a row
@@ -191,7 +192,7 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 
 // unused reports whether a step has failed only because an optional source is missing or busy.
 func (in *Intake) unused(err error) bool {
-	return in.opts.Optional && !in.begun && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
+	return in.opts.Optional && !in.begun && !in.required && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
 }
 
 // farBehind is how many events a target must have waiting before the import slows down for it.

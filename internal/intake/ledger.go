@@ -23,8 +23,8 @@ type entry struct {
 
 // is reports whether the entry describes this row. A held row may have other content by
 // now, because that is how the application corrects it.
-func (e entry) is(p Place) bool {
-	return e.number == p.Number && (!e.mark.Valid || e.mark.V == p.mark) && (!e.content.Valid || e.content.V == p.content || e.held)
+func (e entry) is(r *Row, p Place) bool {
+	return e.number == p.Number && (!e.mark.Valid || e.mark.V == p.mark || e.mark.V == r.formerMark()) && (!e.content.Valid || e.content.V == p.content || e.held)
 }
 
 // current reports whether the entry needs no update for this row.
@@ -50,7 +50,9 @@ func (s *record) entries(ctx context.Context, q store.Querier, from, through int
 
 // enter records which event a row belongs to.
 func (s *record) enter(ctx context.Context, tx *store.Tx, p Place, eventID string) error {
-	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_rows (source, number, mark, content, event_id) VALUES (?, ?, ?, ?, ?)`,
+	_, err := tx.ExecContext(ctx, `INSERT INTO intake_rows (source, number, mark, content, event_id, position)
+		VALUES (?1, ?2, ?3, ?4, ?5, (SELECT position FROM outbox WHERE event_id = ?5))
+		ON CONFLICT DO UPDATE SET mark = ?3, content = ?4, event_id = ?5, position = coalesce(excluded.position, iif(event_id = ?5, position, NULL))`,
 		s.id, p.Number, p.mark, p.content, eventID)
 	return err
 }

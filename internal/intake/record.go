@@ -20,8 +20,8 @@ type record struct {
 	id                                                int64
 	path, relative, label, logFile, legacyKey         string
 	layout                                            Layout
-	keep                                              bool
-	cursor                                            int64
+	keep, listed                                      bool
+	cursor, timedSince                                int64
 	awaitedAt, skipThrough, legacyThrough, legacyHead int64
 }
 
@@ -39,12 +39,12 @@ func readRecords(ctx context.Context, q store.Querier) ([]record, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, s *record) error {
 		var layout []byte
 		err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout, &s.keep, &s.cursor,
-			&s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead)
+			&s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead, &s.listed, &s.timedSince)
 		if err != nil || len(layout) == 0 {
 			return err
 		}
 		return json.Unmarshal(layout, &s.layout)
-	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head
+	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since
 		FROM intake_sources ORDER BY updated_at DESC`)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of application files: %w", err)
@@ -64,9 +64,9 @@ func (s *record) save(ctx context.Context, tx *store.Tx) error {
 		_, err = tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, s.id)
 	}
 	if err == nil {
-		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, updated_at)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
-			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, tx.Now().UnixMicro())
+		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, updated_at)
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
+			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, tx.Now().UnixMicro())
 	}
 	return err
 }
@@ -85,8 +85,17 @@ func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 			return err
 		}
 	}
+	if from.Table != "" && from.Columns["created_at"] != to.Columns["created_at"] {
+		s.timedSince = tx.Now().UnixMilli()
+		if _, err := tx.ExecContext(ctx, `UPDATE intake_imported SET created_at = 0 WHERE scope = ? AND created_at IS NOT 0`, s.id); err != nil {
+			return err
+		}
+	}
 	return s.save(ctx, tx)
 }
+
+// wasRead reports whether the source's table has ever been read.
+func (s *record) wasRead() bool { return s.layout.Table != "" || s.cursor > 0 }
 
 func (l Layout) equal(other Layout) bool {
 	return l.Table == other.Table && maps.Equal(l.Columns, other.Columns)
@@ -141,7 +150,8 @@ type Known struct {
 func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
 	records, err := readRecords(ctx, db.Reader())
 	for _, s := range records {
-		if s.layout.Table == "" { // never read by this version
+		replaced := !s.listed && slices.ContainsFunc(records, func(other record) bool { return other.listed && other.relative == s.relative })
+		if s.layout.Table == "" || replaced { // the former was never read by this version
 			continue
 		}
 		k := Known{Path: s.relative, Layout: s.layout, Keep: s.keep, record: s}
@@ -153,4 +163,32 @@ func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
 	}
 	slices.SortFunc(list, func(a, b Known) int { return strings.Compare(a.Path, b.Path) })
 	return list, err
+}
+
+// Unlist records that only these files are sources now, and returns those that were read until now
+// and no longer are. Call it when the intakes have begun.
+func Unlist(ctx context.Context, db *store.DB, files []string) (dropped []string, err error) {
+	all, err := readRecords(ctx, db.Reader())
+	for _, s := range all {
+		if err != nil || !s.listed || slices.Contains(files, s.path) {
+			continue
+		}
+		if s.wasRead() {
+			dropped = append(dropped, s.path)
+		}
+		err = db.Update(ctx, func(tx *store.Tx) error {
+			_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE id = ?`, s.id)
+			return err
+		})
+	}
+	return dropped, err
+}
+
+// WasRead reports whether a log has read the outbox table of a file, and still expects it.
+func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
+	if ok, err := Current(ctx, db); err != nil || !ok {
+		return false, err
+	}
+	all, err := readRecords(ctx, db.Reader())
+	return slices.ContainsFunc(all, func(s record) bool { return s.listed && s.wasRead() && s.isAt(db, path) }), err
 }

@@ -161,12 +161,16 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 		return false, err
 	}
 	id := h.eventID
-	inSource := r != nil && entries[h.number].eventID == id && entries[h.number].is(r.Place())
+	inSource := r != nil && entries[h.number].eventID == id && entries[h.number].is(r, r.Place())
 	legacy, err := t.isLegacy(ctx, id)
+	var who identity
+	if err == nil && inSource {
+		who, err = t.identify(ctx, r, contentOf(&r.Event), "")
+	}
 	switch {
 	case err != nil:
 		return false, err
-	case inSource && t.record.identify(r, 0).scope != 0 && !legacy:
+	case who.scope != 0 && !legacy:
 		id = t.record.idOfContent(r).String() // the id that the corrected row would get in a new data directory
 	case !inSource && c.Partial:
 		r = &Row{Invalid: "the row was deleted from the table while it waited, and max_disk left no room for a copy"}

@@ -1,6 +1,7 @@
 package intake
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -10,8 +11,8 @@ import (
 	"outlog/store"
 )
 
-// A row is deleted only when its event is finished: every target, the stream and headquarters
-// have delivered or discarded it, and that is on disk. Until then the application's file is the
+// A row is deleted only when its event was offered (offered.go) and is finished: every target, the
+// stream and headquarters have delivered or discarded it, and that is on disk. Until then the application's file is the
 // copy from which the event can be made again.
 
 // Each removal is a write to another program's file. So a pass starts once a second at most,
@@ -36,6 +37,7 @@ const selectHorizon = `SELECT min(position) FROM (SELECT position FROM outlog_co
 // neither in the log nor held was pruned or discarded, so it is finished.
 const selectCandidates = `SELECT r.number, r.mark, r.content, coalesce(o.aggregate_type, ''), coalesce(o.aggregate_id, ''),
 		coalesce(o.position, 0) > coalesce((` + selectHorizon + `), -1),
+		` + wasOffered + `,
 		CASE WHEN o.position IS NULL THEN EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state <> 'discarded')
 		ELSE EXISTS (SELECT 1 FROM outlog_parked p WHERE p.event_id = r.event_id
 			AND p.consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream'))) END
@@ -65,8 +67,8 @@ func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) (list []P
 		var number int64
 		var mark, content sql.Null[int64]
 		var aggregateType, aggregateID string
-		var ahead, parked bool
-		if err := rows.Scan(&number, &mark, &content, &aggregateType, &aggregateID, &ahead, &parked); err != nil {
+		var ahead, offered, parked bool
+		if err := rows.Scan(&number, &mark, &content, &aggregateType, &aggregateID, &ahead, &offered, &parked); err != nil {
 			return nil, err
 		}
 		if ahead || !mark.Valid || !content.Valid || len(w.unfinished) >= mostUnfinished {
@@ -79,7 +81,9 @@ func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) (list []P
 			w.unfinished[aggregate], w.waiting = struct{}{}, true
 			continue
 		}
-		list = append(list, Place{number, mark.V, content.V})
+		if offered {
+			list = append(list, Place{number, mark.V, content.V})
+		}
 	}
 	w.done = w.seen < removeAtOnce
 	return list, rows.Err()
@@ -120,10 +124,40 @@ func Trim(ctx context.Context, db *store.DB, k Known, source Source) (n int64, e
 }
 
 // Remaining counts the imported rows that are still in the source, without the newest one and
-// those that were skipped. After Trim, these are the rows that are not finished.
-func (k Known) Remaining(ctx context.Context, db *store.DB) (n int64, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM intake_rows WHERE source = ? AND number < ? AND event_id <> ''`, k.record.id, k.record.cursor).Scan(&n)
-	return n, err
+// those that were skipped. After Trim, they are either unfinished or were offered to no target.
+func (k Known) Remaining(ctx context.Context, db *store.DB) (unfinished, unoffered int64, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE waits), count(*) FILTER (WHERE NOT waits)
+		FROM (SELECT `+wasOffered+` OR r.position > coalesce((`+selectHorizon+`), r.position) AS waits FROM intake_rows r WHERE source = ? AND number < ? AND event_id <> '')`,
+		k.record.id, k.record.cursor).Scan(&unfinished, &unoffered)
+	return unfinished, unoffered, err
+}
+
+// Tidy deletes the finished rows now, and releases the source. It returns how many finished rows
+// stay although the operator has not asked for that, and why. Call it after Drain.
+func (in *Intake) Tidy(ctx context.Context) (kept int, why string, err error) {
+	if !in.begun || in.opts.Remove != nil && !*in.opts.Remove {
+		return 0, "", nil
+	}
+	defer func() { err = errors.Join(err, in.source.Close()) }()
+	if !in.removes() {
+		why = in.shared + ", and remove_rows is not true"
+	}
+	for w := newSweep(); !w.done; {
+		rows, err := w.finished(ctx, in.db, &in.record)
+		if err != nil {
+			return 0, "", fmt.Errorf("find finished rows: %w", err)
+		}
+		var deleted int64
+		if why == "" {
+			if deleted, err = in.record.remove(ctx, in.db, in.source, rows); err != nil {
+				why = err.Error()
+			}
+		}
+		if why != "" {
+			kept += len(rows) - int(deleted)
+		}
+	}
+	return kept, why, ctx.Err()
 }
 
 // removal is the running intake's schedule for deleting rows.
@@ -174,10 +208,9 @@ func (in *Intake) removeNext(ctx context.Context) error {
 		case deleted > 0 || blocked == nil && r.sweep.done:
 			s.Stuck = nil
 		case blocked == nil: // a later step of the pass may still be blocked
-		case s.Stuck == nil:
-			s.Stuck = &Stuck{Since: time.Now(), Rows: len(rows), Reason: blocked.Error()}
 		default:
-			s.Stuck = &Stuck{Since: s.Stuck.Since, Rows: len(rows), Reason: blocked.Error()}
+			since := cmp.Or(s.Stuck, &Stuck{Since: time.Now()}).Since
+			s.Stuck = &Stuck{Since: since, Rows: len(rows), Reason: blocked.Error(), Unshared: errors.Is(blocked, ErrUnshared)}
 		}
 	})
 	switch {

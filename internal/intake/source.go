@@ -51,6 +51,8 @@ type Row struct {
 	Event   outbox.Event // without an ID
 	Invalid string       // why the row cannot be an event, "" if the source sees no reason
 	Remark  string       `json:"-"` // what was left out because it was not understood
+
+	again bool // an earlier row had its integer key and its content, and another time
 }
 
 // Batch is the result of a read.

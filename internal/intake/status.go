@@ -47,6 +47,8 @@ type Stuck struct {
 	Since  time.Time
 	Rows   int // at least so many
 	Reason string
+	// Unshared says that the cause is ErrUnshared.
+	Unshared bool
 }
 
 // Notice is something that the intake has dealt with, and that an operator should know.

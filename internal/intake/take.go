@@ -138,7 +138,7 @@ func (in *Intake) take(ctx context.Context, rows []Row, how arrival) error {
 		entries, err := in.record.entries(ctx, t.tx, rows[0].Number, last)
 		for i := 0; i < len(rows) && err == nil; i++ {
 			e, entered := entries[rows[i].Number]
-			if p := rows[i].Place(); entered && e.is(p) {
+			if p := rows[i].Place(); entered && e.is(&rows[i], p) {
 				err = t.link(ctx, &rows[i], p, e.eventID)
 			} else {
 				err = t.takeRow(ctx, &rows[i], p)
@@ -160,12 +160,16 @@ func (in *Intake) take(ctx context.Context, rows []Row, how arrival) error {
 // its key and its content.
 func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
 	s := &t.record
-	who, byKey := s.identify(r, p.content), idOfKey(r.Key, r.IDTime)
+	who, err := t.identify(ctx, r, p.content, "")
+	if err != nil {
+		return err
+	}
+	byKey := idOfKey(r.Key, r.IDTime)
 	v, err := judge(ctx, t.tx, who, byKey)
 	if err == nil && v.repeat && t.how == following && r.Number > t.rereadThrough {
 		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
 	}
-	if err == nil && !v.repeat && t.legacy {
+	if err == nil && !v.repeat && t.legacy && !r.again {
 		v.eventID, v.repeat, err = t.legacyEvent(ctx, t.tx, r, who)
 	}
 	switch {
@@ -183,6 +187,8 @@ func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
 		return fmt.Errorf("row %d: %w", r.Number, err)
 	}
 	switch {
+	case r.again:
+		t.note(Reused, "row %d has the event_id and the content of an earlier row but another created_at, so it became an event of its own, %s", r.Number, eventID)
 	case v.reused && r.Key != "" || eventID != id.String():
 		t.note(Reused, "row %d has the event_id of an earlier row but other content, so it became an event of its own, %s", r.Number, eventID)
 	case t.how == auditing:
@@ -202,7 +208,11 @@ func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) e
 			return err
 		}
 	}
-	return errors.Join(remember(ctx, t.tx, t.record.identify(r, p.content), eventID), t.record.enter(ctx, t.tx, p, eventID))
+	who, err := t.identify(ctx, r, p.content, eventID)
+	if err != nil {
+		return err
+	}
+	return errors.Join(remember(ctx, t.tx, who, eventID), t.record.enter(ctx, t.tx, p, eventID))
 }
 
 // admit appends a new row's event, or holds the row. It returns the id that it has used.

@@ -5,6 +5,7 @@ package lives
 import (
 	"database/sql"
 	"fmt"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -36,13 +37,13 @@ var habits = []habit{
 type application struct {
 	habit
 	t            *testing.T
-	path         string
+	name, path   string // the name stays when the file moves
 	db           *sql.DB
 	wroteInvalid bool
 }
 
 func newApplication(t *testing.T, path string, h habit) *application {
-	a := &application{habit: h, t: t, path: path}
+	a := &application{habit: h, t: t, name: filepath.Base(filepath.Dir(path)) + "-" + filepath.Base(path), path: path}
 	a.open()
 	t.Cleanup(a.close)
 	table, err := appfile.Definition("sql")

@@ -19,7 +19,7 @@ import (
 	"outlog/internal/testkit"
 )
 
-var lives = flag.Int("lives", testkit.Sized(2, 6), "how many lives TestDeploymentLives runs; TestCaptureLives runs up to 4, or a tenth")
+var lives = flag.Int("lives", testkit.Sized(2, 6), "how many lives TestDeploymentLives runs; TestConfigurationLives and TestCaptureLives run up to 4, or a third and a tenth")
 
 // stepsPerLife is the length of a life.
 const stepsPerLife = 40
@@ -73,6 +73,7 @@ type life struct {
 	service *service
 	ledger  []*event
 	backup  string // the latest, "" for none
+	from    string // the value of --from
 	names   int    // of folders made so far
 	story   []string
 }
@@ -87,7 +88,7 @@ type event struct {
 }
 
 func newLife(t *testing.T, n int, random *rand.Rand) *life {
-	l := &life{t: t, random: random, root: t.TempDir()}
+	l := &life{t: t, random: random, root: t.TempDir(), from: "beginning"}
 	l.folder = l.newName("shop")
 	require.NoError(t, os.Mkdir(l.folder, 0o700))
 	for i, name := range []string{"north.db", "south.db"} {

@@ -56,7 +56,7 @@ func (l *life) start() {
 	log, err := os.OpenFile(l.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	require.NoError(l.t, err)
 	defer log.Close()
-	cmd := l.command(l.folder, "run", "--from", "beginning")
+	cmd := l.command(l.folder, "run", "--from", l.from)
 	cmd.Stderr = log
 	out, err := cmd.StdoutPipe()
 	require.NoError(l.t, err)

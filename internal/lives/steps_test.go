@@ -69,7 +69,7 @@ func (l *life) target() *receiver { return l.targets[l.random.IntN(len(l.targets
 func (l *life) enter(app *application) (int, *event) {
 	owner := fmt.Sprint("posted", len(l.ledger)) // a restore may bring it back after later ones
 	if app != nil {
-		owner = filepath.Base(app.path)
+		owner = app.name
 	}
 	e := &event{app: app, aggregate: fmt.Sprint(owner, "-", l.random.IntN(4)), kind: []string{"Placed", "Paid"}[l.random.IntN(2)]}
 	l.ledger = append(l.ledger, e)

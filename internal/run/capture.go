@@ -37,6 +37,9 @@ func (c *Config) checkCapture() error {
 		}
 		c.warnOfCapturedTypes(*s)
 	}
+	if c.Outbox != nil && !*c.Outbox && len(c.Capture) == 0 {
+		errs = append(errs, c.Errorf("outbox", "no table is captured, so there would be no events; remove this setting, or add tables under capture"))
+	}
 	return errors.Join(errs...)
 }
 
@@ -61,10 +64,25 @@ func (c *Config) captured(path string) []capture.Spec {
 	return slices.DeleteFunc(slices.Clone(c.Capture), func(s capture.Spec) bool { return s.Database != path })
 }
 
-// outboxOptional reports whether a file may be without an outbox table.
+// outboxOptional reports whether a file may be without an outbox table, unless that was read before.
 func (c *Config) outboxOptional(path string) bool {
 	return len(c.captured(path)) > 0 && c.Table == "" && len(c.Columns) == 0
 }
+
+// readsOutbox reports whether a file's outbox table is read at all.
+func (c *Config) readsOutbox(path string) bool {
+	return c.Outbox == nil || *c.Outbox || len(c.captured(path)) == 0
+}
+
+// withoutOutbox adds to the error about a file's outbox table how to do without it.
+func (c *Config) withoutOutbox(path string, err error) error {
+	if errors.Is(err, appfile.ErrTable) && len(c.captured(path)) > 0 {
+		return fmt.Errorf("%w. %s", err, onlyCapture)
+	}
+	return err
+}
+
+const onlyCapture = "If you use only capture, set `outbox: false`"
 
 // mayCapture refuses a table that was never captured and cannot be. Trouble with a known table
 // does not prevent a start, because the other tables and the deliveries must continue.

@@ -59,7 +59,7 @@ func (s *started) page(path string, form url.Values) string {
 	return string(body)
 }
 
-// TestCaptureNeedsNoOutbox, but reads one that appears later, and misses it until a restart.
+// TestCaptureNeedsNoOutbox, but reads one that appears later, and misses it until outbox is false.
 func TestCaptureNeedsNoOutbox(t *testing.T) {
 	t.Parallel()
 	a, crm := newUnchangedApp(t), newReceiver(t)
@@ -83,7 +83,10 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	a.exec(`DROP TABLE outbox`)
 	require.True(t, s.reports(health.Unread).NotReady)
 	s.stop()
-	require.Equal(t, intake.Unused, launch(t, c).intakes[0].Status().State)
+	s = launch(t, c)
+	require.Contains(t, s.reports(health.Unread).Advice, "outbox: false")
+	s.stop()
+	require.Empty(t, launch(t, a.config("outbox: false\ncapture: { users: { columns: name, as: user } }\n")).intakes)
 }
 
 func TestConsoleAcceptsDeletions(t *testing.T) {

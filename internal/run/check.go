@@ -116,8 +116,10 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	var known bool
 	r.Position, known = places[t.Name]
 	r.New = !known
+	start := consumer.Beginning
 	if db != nil {
-		if err := deliver.CheckStart(ctx, db, t); err != nil {
+		var err error
+		if start, err = t.Begins(ctx, db); err != nil {
 			return r, err
 		}
 	}
@@ -125,10 +127,13 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	case known:
 		r.Begins = fmt.Sprintf("continues after position %d", r.Position)
 		return r, nil
-	case db == nil && (t.Start == consumer.Now || t.Start == consumer.Beginning):
+	case start == consumer.Beginning:
 		r.Begins = "begins with the oldest event"
 		return r, nil
-	case t.Start != consumer.Now:
+	case start != consumer.Now && t.Start == (consumer.Start{}):
+		r.Begins = "is new and begins with the oldest event that no removed target has finished"
+		return r, nil
+	case start != consumer.Now:
 		r.Begins = "is new and begins where `from` says"
 		return r, nil
 	}

@@ -20,6 +20,8 @@ type Summary struct {
 	Uncaptured bool  // one of the Tables could not be scanned
 	Tables     []captured.Table
 	Targets    []TargetSummary
+	Unread     error    // why files could not be read
+	Kept       []string // for each file in which delivered rows stay: how many, and why
 }
 
 // TargetSummary is the state of one target after Runner.Once.
@@ -35,7 +37,7 @@ type TargetSummary struct {
 	LastError              string // the first line of this run's last failure, if the last attempt failed
 }
 
-// OK reports whether no row is invalid, every captured table was scanned, and no delivery is failing
+// OK reports whether every file was read, no row is invalid, every captured table was scanned, and no delivery is failing
 // or dead. A target that its receiver has stopped with 410 counts as failing. Pull targets do not count.
 func (s Summary) OK() bool {
 	for _, t := range s.Targets {
@@ -43,7 +45,7 @@ func (s Summary) OK() bool {
 			return false
 		}
 	}
-	return s.Invalid == 0 && !s.Uncaptured
+	return s.Unread == nil && s.Invalid == 0 && !s.Uncaptured
 }
 
 // mayRunOnce refuses settings that need a lasting process.
@@ -65,6 +67,7 @@ func (r *Runner) Once(ctx context.Context) (Summary, error) {
 		stop()
 	}()
 	s, err := r.pass(running)
+	r.targets.Release() // leases outlast the run, as they outlast a stop
 	stop()
 	if failed := <-ended; failed != nil {
 		return s, failed
@@ -80,10 +83,12 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	if err := r.awaitTargets(ctx); err != nil {
 		return s, err
 	}
-	if err := r.drainSources(ctx); err != nil {
-		return s, err
+	var unread error // a file or table that cannot be read does not hold back the events of the others
+	for _, in := range r.intakes {
+		unread = errors.Join(unread, in.Drain(ctx))
 	}
-	uncaptured := false // such a table does not hold back the events of the others
+	r.unlistSources(ctx)
+	uncaptured := false
 	for _, c := range r.captures {
 		complete, err := c.Drain(ctx)
 		if uncaptured = uncaptured || !complete; err != nil {
@@ -105,16 +110,24 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	if s, err = r.summarize(ctx); err != nil {
 		return s, err
 	}
-	s.Uncaptured = uncaptured
-	return s, r.drainSources(ctx) // this deletes the rows of delivered events
+	s.Uncaptured, s.Unread = uncaptured, unread
+	s.Kept, err = r.removeRows(ctx)
+	return s, err
 }
 
-// drainSources imports the rows of all application files, also if one of them fails.
-func (r *Runner) drainSources(ctx context.Context) (err error) {
+// removeRows deletes the rows of delivered events, and says where and why some stay.
+func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
 	for _, in := range r.intakes {
-		err = errors.Join(err, in.Drain(ctx))
+		rows, why, err := in.Tidy(ctx)
+		if err != nil {
+			return kept, err
+		}
+		if rows > 0 {
+			kept = append(kept, r.config.Redact(fmt.Sprintf("%s: %s in the table, because %s. %s.",
+				near(in.Status().Source), health.Count(int64(rows), "delivered row stays", "delivered rows stay"), why, trimAdvice)))
+		}
 	}
-	return err
+	return kept, nil
 }
 
 // troubleLimit is how long Once waits for a log that cannot be written.

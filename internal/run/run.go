@@ -115,7 +115,7 @@ func (r *Runner) open(ctx context.Context) error {
 		return err
 	}
 	if len(c.Targets) == 0 && len(c.Databases) > 0 && c.Site == "" {
-		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; from: beginning delivers these events, too")
+		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; the first target gets these events, too")
 	}
 	return nil
 }
@@ -191,8 +191,8 @@ func Notifier(c *settings.Config) (*Recipient, error) {
 }
 
 // begin waits until each target has its cursor in the log, and then lets the sources begin. No
-// event is accepted before that. The targets of a first start, which begin "now", therefore
-// begin with the oldest event, also when that start is interrupted.
+// event is accepted before that. All targets of a first start therefore begin with the oldest
+// event, also when that start is interrupted.
 func (r *Runner) begin(ctx context.Context) error {
 	if err := r.awaitTargets(ctx); err != nil {
 		return err

@@ -59,7 +59,7 @@ func (c *Config) mayStart(ctx context.Context) error {
 	first := !isThere(node.DatabasePath(c.Dir))
 	for _, path := range c.Databases {
 		err := folderExists(path)
-		if err == nil && first {
+		if err == nil && first && c.readsOutbox(path) {
 			_, err = c.firstRows(ctx, path)
 		}
 		if err != nil && !errors.Is(err, intake.ErrAbsent) && !errors.Is(err, intake.ErrBusy) {
@@ -82,13 +82,21 @@ func (c *Config) mayStart(ctx context.Context) error {
 // every other log has a write-ahead log.
 func (c *Config) isBackup() bool { return journal(node.DatabasePath(c.Dir)) == rollback }
 
+// outboxFiles returns the absolute paths of the files whose outbox table is read.
+func (c *Config) outboxFiles() (files []string) {
+	for _, path := range c.Databases {
+		if c.readsOutbox(path) {
+			files = append(files, platform.Absolute(path))
+		}
+	}
+	return files
+}
+
 // openSources creates an intake for each application file, and a capture where there are captured tables.
 func (r *Runner) openSources(ctx context.Context) error {
 	c, log := r.config, r.o.Logger.With("component", "intake")
 	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Logger: log}
-	for _, path := range c.Databases {
-		o.Files = append(o.Files, platform.Absolute(path))
-	}
+	o.Files = c.outboxFiles()
 	var files []*appfile.File
 	for _, path := range c.Databases {
 		source, err := c.source(path, log)
@@ -97,14 +105,16 @@ func (r *Runner) openSources(ctx context.Context) error {
 		}
 		o.Room = c.MaxDisk / 2 / int64(len(c.Databases)) // the other half stays free for events
 		o.Optional = c.outboxOptional(path)
-		in, err := intake.New(r.node.Store(), r.node.Log(), source, o)
-		if err != nil {
-			return err
+		if files = append(files, source); c.readsOutbox(path) {
+			in, err := intake.New(r.node.Store(), r.node.Log(), source, o)
+			if err == nil {
+				err = in.Check(ctx)
+			}
+			if err != nil {
+				return c.withoutOutbox(path, err)
+			}
+			r.intakes = append(r.intakes, in)
 		}
-		if err := in.Check(ctx); err != nil {
-			return err
-		}
-		r.intakes, files = append(r.intakes, in), append(files, source)
 		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
 			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
 				"advice", "before you run outlog as that user: `chown -R "+health.Word(owner)+" "+health.Word(c.Dir)+"`")
@@ -127,7 +137,16 @@ func (r *Runner) beginSources(ctx context.Context) error {
 	for _, c := range r.captures {
 		c.Begin(ctx)
 	}
+	r.unlistSources(ctx)
 	return nil
+}
+
+// unlistSources records and reports the outbox tables that the configuration no longer includes.
+func (r *Runner) unlistSources(ctx context.Context) {
+	dropped, _ := intake.Unlist(ctx, r.node.Store(), r.config.outboxFiles()) // the node itself reports a log that cannot be written
+	for _, path := range dropped {
+		r.log.Warn("an outbox table that was read until now is no longer configured; new rows stay in it and are not delivered", "file", r.config.Redact(path))
+	}
 }
 
 // runSources imports rows and scans tables until ctx ends.

@@ -11,6 +11,9 @@ import (
 	"outlog/internal/appfile"
 	"outlog/internal/health"
 	"outlog/internal/intake"
+	"outlog/internal/platform"
+	"outlog/node"
+	"outlog/store"
 )
 
 // SourceReport is about an application's file.
@@ -27,7 +30,7 @@ func (c *Config) firstRows(ctx context.Context, path string) (intake.Batch, erro
 		return intake.Batch{}, err
 	}
 	batch, err := source.Read(ctx, math.MinInt64)
-	return batch, errors.Join(err, source.Close())
+	return batch, errors.Join(c.withoutOutbox(path, err), source.Close())
 }
 
 // checkSource reads a file once, as a start would.
@@ -36,7 +39,11 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 	var batch intake.Batch
 	var unused bool // there is no outbox table, and none is needed
 	err := folderExists(path)
-	if err == nil {
+	switch {
+	case err != nil:
+	case !c.readsOutbox(path):
+		s.State, unused = "only its captured tables are read, because outbox is false", true
+	default:
 		batch, err = c.firstRows(ctx, path)
 		s.State = fmt.Sprintf("can be read; %d rows in the outbox table", len(batch.Rows))
 		if len(batch.Rows) > 0 && batch.Rows[len(batch.Rows)-1].Number < batch.Last {
@@ -46,6 +53,9 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 	switch {
 	case errors.Is(err, appfile.ErrOwned):
 		s.State = "is being read by a running outlog"
+	case errors.Is(err, intake.ErrAbsent) && c.outboxOptional(path) && isThere(path) && c.outboxWasRead(ctx, path):
+		s.State = withoutAdvice(err) + "; outlog has read that table before, and waits for it. " + onlyCapture
+		return s, true
 	case errors.Is(err, intake.ErrAbsent) && c.outboxOptional(path) && isThere(path):
 		s.State, unused = "only its captured tables are read, because "+withoutAdvice(err), true
 	case errors.Is(err, intake.ErrAbsent):
@@ -69,6 +79,17 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd '.timeout 5000' "+health.Word(path)+" 'PRAGMA journal_mode=wal'` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
+}
+
+// outboxWasRead reports whether the log expects a file to have an outbox table.
+func (c *Config) outboxWasRead(ctx context.Context, path string) bool {
+	db, err := store.OpenReader(ctx, node.DatabasePath(c.Dir))
+	if err != nil { // Check reports that
+		return false
+	}
+	defer db.Close()
+	read, _ := intake.WasRead(ctx, db, platform.Absolute(path))
+	return read
 }
 
 // withoutAdvice returns the part of an error that says what is wrong.

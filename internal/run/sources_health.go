@@ -24,7 +24,7 @@ const (
 
 // sourceReasons reports problems with the application's files and their rows.
 func (r *Runner) sourceReasons(ctx context.Context) (list []node.Reason) {
-	if len(r.intakes) == 0 {
+	if len(r.intakes)+len(r.captures) == 0 {
 		return nil
 	}
 	invalid, _ := intake.CountHeld(ctx, r.node.Store()) // the node itself reports an unreadable log
@@ -50,10 +50,10 @@ func unread(s intake.Status) []node.Reason {
 	reason := node.Reason{Symptom: health.Unread, Severity: health.Problem, NotReady: true, Since: &s.Since, Detail: s.Reason,
 		Advice: "rows wait in the table until the cause is fixed; a change of the configuration requires a restart"}
 	switch {
-	case s.State == intake.Waiting && s.Read:
+	case s.State == intake.Waiting && (s.Read || s.Optional):
 		reason.Advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
 		if s.Optional {
-			reason.Advice += ". If you have dropped the outbox table and use only capture now, restart outlog"
+			reason.Advice += ". " + onlyCapture + " and restart"
 		}
 	case s.State == intake.Waiting:
 		reason.Detail, reason.Advice = "waiting for the application: "+s.Reason, "start the application, or run its migrations"
@@ -112,10 +112,16 @@ func noticed(s intake.Status) (list []node.Reason) {
 
 // keptRows reports why delivered rows stay in a table from which outlog would delete them.
 func keptRows(s intake.Status) []node.Reason {
-	if s.Stuck == nil || s.Stuck.Rows < stuckRows || time.Since(s.Stuck.Since) < stuckPatience {
+	switch {
+	case s.Stuck != nil && s.Stuck.Unshared:
+		return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Since: &s.Stuck.Since, Detail: "delivered rows cannot be deleted: " + s.Stuck.Reason,
+			Advice: "run outlog on the same side of a virtual machine as the application; otherwise stop the application before you run `outlog trim`, or set `remove_rows: false`"}}
+	case s.Stuck == nil || s.Stuck.Rows < stuckRows || time.Since(s.Stuck.Since) < stuckPatience:
 		return nil
 	}
 	return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Since: &s.Stuck.Since,
 		Detail: fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.Stuck.Rows, s.Stuck.Reason),
-		Advice: "`outlog trim` deletes them (first stop an application that does not use SQLite's default locks); `remove_rows: false` keeps them without this warning"}}
+		Advice: trimAdvice + "; `remove_rows: false` keeps them without this warning"}}
 }
+
+const trimAdvice = "`outlog trim` deletes them (first stop an application that runs in a virtual machine or does not use SQLite's default locks)"

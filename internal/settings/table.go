@@ -17,6 +17,7 @@ type Config struct {
 	NotifyWhen, NotifyBody string
 
 	Databases  []string
+	Outbox     *bool // nil if it is not set
 	Table      string
 	Columns    map[string]string // a constant is enclosed in single quotes
 	RemoveRows *bool             // nil if it is not set
@@ -47,6 +48,8 @@ var table = []Row{
 		Help: "SQLite file of the application, or several files."},
 	{Flag: "webhook", Arg: "URL", Only: Run, Type: Recipient, Field: func(c *Config) any { return &c.Webhook },
 		Help: "Post every event to this URL, as a target named webhook."},
+	{Key: "outbox", Only: Run, Type: Bool, Otherwise: "true", Field: func(c *Config) any { return &c.Outbox },
+		Help: "Read the outbox table. With false, files that have captured tables are read for those alone."},
 	{Key: "table", Flag: "table", Arg: "NAME", Only: Run, Otherwise: "outbox", Field: func(c *Config) any { return &c.Table },
 		Help: "Name of the outbox table in the application's file."},
 	{Key: "columns", Only: Run, Type: Columns, Field: func(c *Config) any { return &c.Columns },

@@ -79,7 +79,7 @@ var targetTable = []Row{
 		Help: "A jq expression that selects the events to deliver."},
 	{Key: "body", Kinds: pushed, Type: Literal, Otherwise: "the event's document", Target: func(t *deliver.Spec) any { return expression(&t.Body) },
 		Help: "A jq expression that yields what is sent."},
-	{Key: "from", Default: "now", Target: func(t *deliver.Spec) any { return parseStart(&t.Start) },
+	{Key: "from", Otherwise: "now; for the first targets, the oldest event", Target: func(t *deliver.Spec) any { return parseStart(&t.Start) },
 		Help: "Where a new target starts: now, beginning, or after a position in the log."},
 	{Key: "concurrency", Kinds: pushed, Type: Int, Min: "1", Max: "1024", Default: "8", Target: func(t *deliver.Spec) any { return &t.Concurrency },
 		Help: "Number of deliveries in progress at the same time."},

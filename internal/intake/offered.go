@@ -1,0 +1,40 @@
+package intake
+
+import (
+	"context"
+	"fmt"
+
+	"outlog/store"
+)
+
+// A cursor beyond an event does not prove that the event was handled: the target may have begun
+// after it. So a row is deleted only if some target, the stream or headquarters was offered its
+// event. Table intake_offered keeps that fact for targets that were removed.
+
+// wasOffered is a condition on the ledger's entry r. An entry without a position is of a discarded
+// row, or of one that came back after its event was pruned.
+const wasOffered = `(r.position IS NULL OR r.position > coalesce((SELECT min(start_position) FROM outlog_consumers), r.position)
+	OR EXISTS (SELECT 1 FROM intake_offered f WHERE r.position > f.after AND r.position <= coalesce(f.through, (SELECT position FROM outlog_relay WHERE name = f.relay))))`
+
+// noteRelays records where each new relay begins: it is never offered the events that are pruned already.
+func noteRelays(ctx context.Context, tx *store.Tx) error {
+	_, err := tx.ExecContext(ctx, `INSERT OR IGNORE INTO intake_offered (relay, after) SELECT name, pruned_through FROM outlog_relay, outlog_meta WHERE token > 0`)
+	return err
+}
+
+// Unoffered returns the position after which no target has had the events, and false if the log
+// has a target. A target that is added to a log without one begins there.
+func Unoffered(ctx context.Context, db *store.DB) (after int64, none bool, err error) {
+	removed := "0"
+	current, err := Current(ctx, db)
+	if current {
+		removed = `coalesce((SELECT max(through) FROM intake_offered), 0)`
+	}
+	if err == nil {
+		err = db.Reader().QueryRowContext(ctx, `SELECT `+removed+`, NOT EXISTS (SELECT 1 FROM outlog_consumers)`).Scan(&after, &none)
+	}
+	if err != nil {
+		return 0, false, fmt.Errorf("find the events that no target has had: %w", err)
+	}
+	return after, none, nil
+}
