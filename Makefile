@@ -10,11 +10,11 @@ test:
 
 # Archives, wheels and packages of the commit's tag, into dist/ (requires npm); TARGETS=linux/amd64 builds one.
 release:
-	go -C internal/release run . -root $(CURDIR) -out $(CURDIR)/dist $(if $(TARGETS),-targets "$(TARGETS)")
+	go -C internal/dev/release run . -root $(CURDIR) -out $(CURDIR)/dist $(if $(TARGETS),-targets "$(TARGETS)")
 
 # The packages under a real systemd, in an emulated machine: root on Debian, ten minutes.
 machine:
-	internal/release/machine/run.sh
+	internal/dev/release/machine/run.sh
 
 # On the disk of this directory, as --help says; ARGS=--quick has shorter rounds.
 bench: build
@@ -25,11 +25,11 @@ bench: build
 soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
-	go test -timeout 60m -run TestLivesOfASource ./internal/intake -lives 150
-	go test -timeout 60m -run TestRandomHistories ./internal/capture -histories 200
-	go test -timeout 60m ./internal/lives -lives 300
+	go test -timeout 60m -run TestLivesOfASource ./internal/source/intake -lives 150
+	go test -timeout 60m -run TestRandomHistories ./internal/source/capture -histories 200
+	go test -timeout 60m ./internal/dev/lives -lives 300
 	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer
-	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/headquarters -soak
+	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/fleet/headquarters -soak
 
 ci:
 	.ci/run

@@ -2,9 +2,9 @@
 --
 -- This file is for reading. The migrations create the schema (store/migrations for
 -- the core, examples/orders/migrations for the order service,
--- internal/intake/migrations for the intake, internal/headquarters/migrations for
--- headquarters); schema_test.go proves that both give the same tables, indexes,
--- views and triggers.
+-- internal/source/intake/migrations for the intake, internal/fleet/headquarters/migrations for
+-- headquarters); internal/dev/repo/schema_test.go proves that both give the same tables,
+-- indexes, views and triggers.
 --
 -- Conventions: every table is STRICT and every state has a named CHECK. Columns
 -- named _at are microseconds UTC since 1970. A position is a place in the log:
@@ -673,7 +673,7 @@ CREATE TABLE capture_rows (
     chunk INTEGER NOT NULL, -- in which the row was last seen; 0 if it has left that chunk, and must be looked up by its key
     id TEXT NOT NULL, -- the primary key as text: the aggregate id
     layout INTEGER NOT NULL, -- which of capture_tables.layouts names the values, from 0
-    data BLOB NOT NULL, -- the values with their types; see internal/capture/value.go
+    data BLOB NOT NULL, -- the values with their types; see internal/source/capture/value.go
     PRIMARY KEY (source, chunk, id)
 ) STRICT, WITHOUT ROWID;
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 )
 
 // Broker supervises one embedded NATS server, or follows an external one, and
@@ -257,7 +257,7 @@ func (b *Broker) WaitUp(ctx context.Context) error {
 // AwaitStart waits for the end of the embedded server's first start, but no longer than
 // limit. It does not wait for an external server. It reports whether the server is up.
 //
-// For packages internal/console and node of this module.
+// For packages internal/admin/console and node of this module.
 func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
 	if !b.external() {
 		select {

@@ -21,12 +21,12 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // HubOptions configures a Hub.
 //
-// For package internal/headquarters of this module.
+// For package internal/fleet/headquarters of this module.
 type HubOptions struct {
 	// Host and Port are where the hub listens. An empty host is every interface, and port 0
 	// picks a free port.
@@ -46,7 +46,7 @@ type HubOptions struct {
 // Hub is a NATS server for sites, with a WebSocket listener and nothing else. It is separate
 // from the server of a Broker, so that sites share neither its limits nor its restarts.
 //
-// For package internal/headquarters of this module.
+// For package internal/fleet/headquarters of this module.
 type Hub struct {
 	opts    HubOptions
 	log     *slog.Logger
@@ -81,7 +81,7 @@ const (
 
 // StartHub starts a hub, which runs until Close.
 //
-// For package internal/headquarters of this module.
+// For package internal/fleet/headquarters of this module.
 func StartHub(o HubOptions) (*Hub, error) {
 	h := &Hub{opts: o, log: platform.LoggerOption(o.Logger), secret: rand.Text(), logins: map[string]logins{}}
 	options := &server.Options{
@@ -122,7 +122,7 @@ func hubTLS(key *ecdsa.PrivateKey) (*tls.Config, error) {
 
 // Pin returns the text by which Line.LogIn recognises a hub with this key.
 //
-// For package internal/headquarters of this module.
+// For package internal/fleet/headquarters of this module.
 func Pin(key *ecdsa.PrivateKey) (string, error) {
 	info, err := x509.MarshalPKIXPublicKey(key.Public())
 	return pinOf(info), err

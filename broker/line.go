@@ -18,14 +18,14 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Line carries requests and responses over NATS servers, which need no JetStream. It connects
 // when it is used, and again at the next use after the connection has ended. So only the caller
 // notices a missing server or permission, and the caller decides when to try again.
 //
-// For packages internal/fleet, internal/headquarters, internal/run and node of this module.
+// For packages internal/fleet, internal/fleet/headquarters, internal/service/run and node of this module.
 type Line struct {
 	nats  NATS
 	name  string
@@ -91,7 +91,7 @@ const (
 // NewLine returns a line to the servers of n.URL. The connection is shown on the server
 // under this name. It does no I/O. Errors: ErrInvalidOption.
 //
-// For packages internal/run and node of this module.
+// For packages internal/service/run and node of this module.
 func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 	n.Replicas, n.Subject = cmp.Or(n.Replicas, 1), cmp.Or(n.Subject, "outlog")
 	if n.URL == "" {

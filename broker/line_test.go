@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 )
 
 // TestOneSenderCannotTakeAllRoom keeps a site's requests from ending, and sends one more.

@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"time"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Options configure a Broker. The zero value of every field but Dir and LogID

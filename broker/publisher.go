@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/relay"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/relay"
 )
 

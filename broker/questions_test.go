@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outlog/consumer"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/outbox"
 )
 

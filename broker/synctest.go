@@ -3,7 +3,7 @@ package broker
 import (
 	"github.com/nats-io/nats-server/v2/server/ats"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // keepClock starts the server library's clock, one goroutine per process that

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // TestBubble: a broker lives in a testing/synctest bubble, where ten minutes are over at

@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 )
 
 // suspicion is a reason for an immediate health check.

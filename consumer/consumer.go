@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/internal/observe"
-	"outlog/internal/parked"
-	"outlog/internal/platform"
-	"outlog/internal/retry"
+	"outlog/internal/base/observe"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

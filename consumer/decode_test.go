@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 

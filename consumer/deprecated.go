@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

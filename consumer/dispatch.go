@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -20,8 +20,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/fault"
-	"outlog/internal/testkit"
+	"outlog/internal/base/fault"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )

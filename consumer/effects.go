@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/internal/observe"
-	"outlog/internal/parked"
+	"outlog/internal/base/observe"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/parked"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

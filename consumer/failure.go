@@ -9,8 +9,8 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/parked"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/store"
 )
 

@@ -5,7 +5,7 @@ import (
 	"iter"
 	"time"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -7,9 +7,9 @@ import (
 	"runtime/debug"
 	"time"
 
-	"outlog/internal/observe"
-	"outlog/internal/platform"
-	"outlog/internal/retry"
+	"outlog/internal/base/observe"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/store"
 )

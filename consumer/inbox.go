@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -22,7 +22,7 @@ import (
 // Forget removes the inbox rows of the events after position after, up to
 // through, in the transaction that prunes these events and before it does.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
 	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE (consumer, event_id) IN (
 		SELECT c.name, o.event_id FROM outlog_consumers c CROSS JOIN outbox o
@@ -44,7 +44,7 @@ const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_throug
 // for fewer than limit positions, so that an idle database is not written to.
 // It reports whether there is more to do.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
 	var from, through int64
 	found, err := store.Found(db.Reader().QueryRowContext(ctx, inboxSpan, name, window), &from, &through)
@@ -81,7 +81,7 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 // are older than age, but for those of events that are parked now, and for
 // discarded ones. It reports whether there may be more.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func TrimAttempts(ctx context.Context, db *store.DB, age time.Duration, limit int) (more bool, err error) {
 	return parked.TrimHistory(ctx, db, age, limit)
 }

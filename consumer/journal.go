@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/parked"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/outbox"
 )
 

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/store"
 )
 

@@ -5,7 +5,7 @@ import (
 	"database/sql/driver"
 	"time"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 )
 
 // While a consumer backs off (pause.go), its probes alternate between the event that has been

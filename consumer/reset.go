@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/fault"
+	"outlog/internal/base/fault"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -175,7 +175,7 @@ var (
 // eventType is never evaluated in a query on json_each, where a name such as type, id or
 // value would mean that function's own column instead of the caller's.
 //
-// For packages internal/admin, internal/cli and internal/run of this module.
+// For packages internal/admin, internal/cli and internal/service/run of this module.
 func Takes(eventType, types string) string {
 	return fmt.Sprintf(`(%[1]s IN (SELECT value FROM json_each(%[2]s)) OR substr(%[2]s, 2) GLOB '*[*?[]*'
 		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pattern FROM json_each(%[2]s)) WHERE %[1]s GLOB taken_pattern))`, eventType, types)

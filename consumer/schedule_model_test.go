@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/parked"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

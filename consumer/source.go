@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/outbox"
 )
 

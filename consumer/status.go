@@ -3,8 +3,8 @@ package consumer
 import (
 	"time"
 
-	"outlog/internal/observe"
-	"outlog/internal/parked"
+	"outlog/internal/base/observe"
+	"outlog/internal/engine/parked"
 )
 
 // What a consumer says of itself, and what it learns from a batch or an effect

@@ -7,8 +7,8 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/observe"
-	"outlog/internal/retry"
+	"outlog/internal/base/observe"
+	"outlog/internal/base/retry"
 )
 
 // Each call of a handler for an event that is part of a trace has a span there,

@@ -18,8 +18,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/consumer"
-	"outlog/internal/observe"
-	"outlog/internal/testkit"
+	"outlog/internal/base/observe"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )

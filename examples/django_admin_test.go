@@ -19,8 +19,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/run"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/service/run"
 	"outlog/node"
 )
 

@@ -25,8 +25,8 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/appfile"
-	"outlog/internal/run"
+	"outlog/internal/service/run"
+	"outlog/internal/source/appfile"
 )
 
 // builtIn is the directory of built, "" until a test needs that.

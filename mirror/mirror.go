@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/internal/platform"
-	"outlog/internal/retry"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -17,8 +17,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/fault"
-	"outlog/internal/testkit"
+	"outlog/internal/base/fault"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

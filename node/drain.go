@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/store"
 )

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/fault"
+	"outlog/internal/base/fault"
 )
 
 // pairs is a source that delivers the next two sequences with each Fetch.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Guarantee says what a committed Update survives, and whether that is the strongest

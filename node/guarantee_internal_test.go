@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // TestGuarantee: the weakest of file system and settings counts.

@@ -17,7 +17,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/retention"
+	"outlog/internal/engine/retention"
 	"outlog/mirror"
 	"outlog/node"
 	"outlog/outbox"

@@ -7,7 +7,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/fleet"
-	"outlog/internal/headquarters"
+	"outlog/internal/fleet/headquarters"
 	"outlog/store"
 )
 

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/health"
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
 )
 
 // Reason is one health problem or warning, with its component, start, severity and advice.
@@ -56,7 +56,7 @@ func (n *Node) Health(ctx context.Context) []Reason {
 // AddReasons makes Health include what f returns, for parts of the program that
 // the node does not know. It is safe from any goroutine. f must return at once.
 //
-// For package internal/run of this module.
+// For package internal/service/run of this module.
 func (n *Node) AddReasons(f func(ctx context.Context) []Reason) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -8,9 +8,9 @@ import (
 	"os"
 	"time"
 
-	"outlog/internal/health"
-	"outlog/internal/platform"
-	"outlog/internal/retry"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/health"
 	"outlog/store"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 )
 
 // Sample is how the relay and the consumers stood at one moment.
@@ -36,7 +36,7 @@ type history struct {
 // History returns samples of the last hour, one every 15 s since Run began, the
 // oldest first.
 //
-// For package internal/console of this module.
+// For package internal/admin/console of this module.
 func (n *Node) History() []Sample {
 	n.history.mu.Lock()
 	defer n.history.mu.Unlock()

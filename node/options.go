@@ -10,8 +10,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/broker"
-	"outlog/internal/platform"
-	"outlog/internal/retention"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/retention"
 	"outlog/mirror"
 	"outlog/outbox"
 	"outlog/relay"

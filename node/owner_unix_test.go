@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/fault"
+	"outlog/internal/base/fault"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"

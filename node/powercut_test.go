@@ -21,7 +21,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -11,8 +11,8 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/fault"
-	"outlog/internal/testkit"
+	"outlog/internal/base/fault"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/broker"
-	"outlog/internal/retention"
+	"outlog/internal/engine/retention"
 	"outlog/relay"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"outlog/broker"
+	"outlog/internal/base/retry"
 	"outlog/internal/fleet"
-	"outlog/internal/retry"
 	"outlog/relay"
 )
 

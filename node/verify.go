@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/relay"
 	"outlog/store"
 )

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/admin"
+	"outlog/internal/deliver/document"
 	"outlog/outbox"
 )
 
@@ -76,7 +76,7 @@ func (c *client) encode(events []outbox.Record) error {
 			}
 			c.page.WriteString("data: ")
 		}
-		if err := enc.Encode(admin.NewEvent(&events[i], c.query.payload)); err != nil {
+		if err := enc.Encode(document.NewEvent(&events[i], c.query.payload)); err != nil {
 			return err
 		}
 		if c.query.sse {

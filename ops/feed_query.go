@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 	"outlog/outbox"
 )
 

@@ -18,9 +18,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/fault"
-	"outlog/internal/testkit"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
+	"outlog/internal/base/fault"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )

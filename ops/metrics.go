@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"outlog/internal/console"
-	"outlog/internal/observe"
+	"outlog/internal/admin/console"
+	"outlog/internal/base/observe"
 	"outlog/node"
 )
 

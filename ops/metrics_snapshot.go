@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/headquarters"
-	"outlog/internal/health"
-	"outlog/internal/observe"
-	queue "outlog/internal/parked"
-	"outlog/internal/platform"
+	"outlog/internal/base/observe"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	queue "outlog/internal/engine/parked"
+	"outlog/internal/fleet/headquarters"
 	"outlog/node"
 	"outlog/store"
 )

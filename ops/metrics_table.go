@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/headquarters"
-	"outlog/internal/health"
-	"outlog/internal/observe"
+	"outlog/internal/base/observe"
+	"outlog/internal/engine/health"
+	"outlog/internal/fleet/headquarters"
 )
 
 func counter(name, help string, read func(*snapshot) float64) metric {

@@ -20,9 +20,9 @@ import (
 	"net/http"
 	"time"
 
-	"outlog/internal/console"
+	"outlog/internal/admin/console"
+	"outlog/internal/admin/web"
 	"outlog/internal/service"
-	"outlog/internal/web"
 	"outlog/node"
 )
 

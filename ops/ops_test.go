@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/console"
+	"outlog/internal/admin/console"
 	"outlog/node"
 	"outlog/ops"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"outlog/internal/observe"
+	"outlog/internal/base/observe"
 	"outlog/store"
 )
 

@@ -15,7 +15,7 @@ import (
 	jsonv1 "github.com/go-json-experiment/json/v1"
 	"github.com/oklog/ulid/v2"
 
-	"outlog/internal/mediatype"
+	"outlog/internal/base/mediatype"
 )
 
 // Limits of an event. Together they keep every message under the broker's

@@ -13,7 +13,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/observe"
+	"outlog/internal/base/observe"
 	"outlog/store"
 )
 

@@ -33,7 +33,7 @@ type Extent struct {
 
 // Extents reads the events after position after, in log order, at most limit.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func (l *Log) Extents(ctx context.Context, after int64, limit int) ([]Extent, error) {
 	out, err := store.All(ctx, l.db.Reader(), func(rows *sql.Rows, e *Extent) error {
 		var at int64
@@ -50,7 +50,7 @@ func (l *Log) Extents(ctx context.Context, after int64, limit int) ([]Extent, er
 
 // Horizon returns pruned_through: events up to there may be gone.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func (l *Log) Horizon(ctx context.Context) (through int64, err error) {
 	err = l.db.Reader().QueryRowContext(ctx, `SELECT pruned_through FROM outlog_meta`).Scan(&through)
 	return through, err
@@ -78,7 +78,7 @@ type Needs struct {
 // Errors: *HeldError, ErrHorizonMoved, or the store's; nothing may be committed
 // after one.
 //
-// For packages internal/cli and internal/retention of this module.
+// For packages internal/cli and internal/engine/retention of this module.
 func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs) error {
 	if len(events) == 0 {
 		return nil
@@ -158,7 +158,7 @@ const fastClock = time.Second
 // NextBefore returns the time of the first event after position after that was
 // created before a time.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func (l *Log) NextBefore(ctx context.Context, after int64, before time.Time) (at time.Time, found bool, err error) {
 	var us int64
 	found, err = store.Found(l.db.Reader().QueryRowContext(ctx, `SELECT created_at FROM outbox WHERE position > ? AND created_at < ? ORDER BY position LIMIT 1`,

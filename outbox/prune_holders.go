@@ -55,7 +55,7 @@ SELECT 'stream', 'main', max(min(p.first_position) - 1, ?1) FROM outlog_publicat
 // pruned at this time, in log order. Cost: it reads all parked rows, and the
 // publications of these events.
 //
-// For packages internal/admin and internal/retention of this module.
+// For packages internal/admin and internal/engine/retention of this module.
 func Holders(ctx context.Context, q store.Querier, after, through int64, now time.Time, n Needs) ([]Holder, error) {
 	out, err := store.All(ctx, q, func(rows *sql.Rows, h *Holder) error { return rows.Scan(&h.Kind, &h.Name, &h.Position) },
 		holders, after, through, now.Add(-settled).UnixMicro(), !n.NoRelay, now.UnixMicro())

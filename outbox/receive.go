@@ -53,7 +53,7 @@ type Receipt struct {
 // Everything else is as for Append: limits, schemas, versions (this log's own, so leave
 // Event.Version 0) and errors, and that of Admit. Cost: two statements.
 //
-// For packages internal/headquarters and internal/intake of this module.
+// For packages internal/fleet/headquarters and internal/source/intake of this module.
 func (l *Log) Receive(ctx context.Context, tx Execer, e Received) (r Receipt, err error) {
 	if l.admit != nil {
 		if err := l.admit(ctx); err != nil {

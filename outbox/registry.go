@@ -14,7 +14,7 @@ import (
 	"golang.org/x/text/language"
 	"golang.org/x/text/message"
 
-	"outlog/internal/mediatype"
+	"outlog/internal/base/mediatype"
 )
 
 // Schema is one version of an event type's payload.

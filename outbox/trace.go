@@ -6,7 +6,7 @@ import (
 
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
 
-	"outlog/internal/observe"
+	"outlog/internal/base/observe"
 )
 
 // appendTraced is appendAll with a span, which the events then name as theirs.

@@ -15,7 +15,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 	"go.opentelemetry.io/otel/trace/noop"
 
-	"outlog/internal/observe"
+	"outlog/internal/base/observe"
 	"outlog/outbox"
 	"outlog/store"
 )

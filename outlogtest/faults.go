@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"outlog/internal/fault"
+	"outlog/internal/base/fault"
 	"outlog/relay"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/outlogtest"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -46,7 +46,7 @@ const decide = "If the other one is gone for good, run `outlog identity keep`; i
 // It may be called while another one runs on the same log, which is then often
 // found a little ahead of its stored cursor. Errors: ErrOutage, the store's.
 //
-// For packages internal/console and node of this module.
+// For packages internal/admin/console and node of this module.
 func (r *Relay) Plan(ctx context.Context) (Plan, error) {
 	c, err := r.stored(ctx, r.db.Reader())
 	if err != nil {

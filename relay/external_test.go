@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/retention"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/retention"
 	"outlog/relay"
 )
 

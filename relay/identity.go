@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 	"outlog/store"
 )
 

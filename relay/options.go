@@ -9,7 +9,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Options configures a Relay. The zero value of each field is its default.

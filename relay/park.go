@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/parked"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

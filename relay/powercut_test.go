@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/fault"
+	"outlog/internal/base/fault"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"

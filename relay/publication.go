@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -121,7 +121,7 @@ func (r *Relay) cutAfterPosition(ctx context.Context, tx *store.Tx, c Cursor) er
 // prunes them. A publication that extends past the position stays whole: sequences are counted
 // from its end.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, through int64) error {
 	for _, w := range []rows{ofStream, ofHeadquarters} {
 		err := w.exec(ctx, tx, "forget publications", []any{through},

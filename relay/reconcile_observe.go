@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"errors"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

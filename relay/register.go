@@ -23,7 +23,7 @@ func RegisterUpstream(ctx context.Context, db *store.DB) error {
 // because it is not published. The next Register undoes that; the relay then goes on at its
 // cursor. No relay may run on the database.
 //
-// For package internal/run of this module.
+// For package internal/service/run of this module.
 func Retire(ctx context.Context, db *store.DB) error {
 	var token int64
 	if err := db.Reader().QueryRowContext(ctx, `SELECT token FROM outlog_relay WHERE name = 'main'`).Scan(&token); err != nil || token < 0 {

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/retention"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/retention"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"

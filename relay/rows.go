@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

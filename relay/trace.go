@@ -6,7 +6,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/observe"
+	"outlog/internal/base/observe"
 	"outlog/outbox"
 )
 

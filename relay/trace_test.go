@@ -12,7 +12,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/observe"
+	"outlog/internal/base/observe"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"

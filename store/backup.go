@@ -12,7 +12,7 @@ import (
 	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // backupBeside copies the database next to itself and returns the copy's name.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/platform"
-	"outlog/internal/testkit"
+	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 

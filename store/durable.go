@@ -62,7 +62,7 @@ func (db *DB) Settle() {
 // Sync syncs every commit so far, including other processes' and those without events.
 // Errors: ErrNotSynced, ErrReplaced.
 //
-// For packages internal/intake, internal/retention, internal/run and relay of this module.
+// For packages internal/source/intake, internal/engine/retention, internal/service/run and relay of this module.
 func (db *DB) Sync() error { return db.sync(0) }
 
 // sync is Sync that also notes the events up to a position, which must be committed, as durable.
@@ -105,7 +105,7 @@ func syncFile(path string, mode int) error {
 // SyncDir makes the names in a directory survive power loss. A sync of a new file does not
 // include its name. Windows has no such call, and needs none.
 //
-// For packages internal/cli, internal/retention, internal/run and node of this module.
+// For packages internal/cli, internal/engine/retention, internal/service/run and node of this module.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil

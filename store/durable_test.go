@@ -15,8 +15,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/fault"
-	"outlog/internal/testkit"
+	"outlog/internal/base/fault"
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 

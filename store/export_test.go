@@ -7,7 +7,7 @@ import (
 
 	"modernc.org/sqlite"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // SetMaxPages limits the database's size as a full disk would.

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Where the file is. SQLite finds its write-ahead log by the database's name, and relies on

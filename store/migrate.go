@@ -17,7 +17,7 @@ import (
 	"github.com/pressly/goose/v3"
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Migrations is one set of versioned schema changes: goose SQL files

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Options configures a DB. The zero value of each field is its default.

@@ -7,7 +7,7 @@ import (
 
 	"modernc.org/sqlite"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // SQLite syncs with fdatasync from here on. It is as durable as fsync, without forcing the

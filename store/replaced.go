@@ -9,7 +9,7 @@ import (
 	"os"
 	"runtime"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Whether the files that SQLite has open are still those of the database. What is

@@ -31,7 +31,7 @@ func (db *DB) Subscribe() (<-chan struct{}, func()) { return db.signal.subscribe
 
 // SubscribeAll is Subscribe for all commits, whatever they stored.
 //
-// For packages consumer, internal/intake and node of this module.
+// For packages consumer, internal/source/intake and node of this module.
 func (db *DB) SubscribeAll() (<-chan struct{}, func()) { return db.commits.subscribe() }
 
 func (s *signal) subscribe() (<-chan struct{}, func()) {

@@ -31,7 +31,7 @@ const keptFree = 256
 // without auto_vacuum. The file itself becomes shorter with the next
 // checkpoint. Cost: each page given back is one page written.
 //
-// For package internal/retention of this module.
+// For package internal/engine/retention of this module.
 func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
 	if left, err = tx.spare(); err != nil || left == 0 {
 		return 0, err

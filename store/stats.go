@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/internal/observe"
-	"outlog/internal/retry"
+	"outlog/internal/base/observe"
+	"outlog/internal/base/retry"
 )
 
 // Stats is what the writer has done since Open, for metrics.

@@ -17,7 +17,7 @@ import (
 
 	"modernc.org/sqlite"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // DB is an open database: one group-commit writer and a pool of readers.
@@ -124,7 +124,7 @@ func (o Options) look(ctx context.Context) (existed bool, err error) {
 // owner or without one: no migration, no writer, no lock. Update fails on it.
 // The file may be on a read-only file system, see ErrReadOnlyFS.
 //
-// For packages internal/cli and internal/run of this module.
+// For packages internal/cli and internal/service/run of this module.
 func OpenReader(ctx context.Context, path string, migrations ...Migrations) (*DB, error) {
 	o, err := Options{Path: path, MustExist: true, Migrations: migrations}.withDefaults()
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // Whether writes succeed now. Health needs this: while the database refuses every write, no

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 )
 
 // written reports that a program writes to the write-ahead log, or removes one of the files.

@@ -16,7 +16,12 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
-	"outlog/internal/targetfile"
+	"outlog/internal/deliver/command"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/network"
+	"outlog/internal/deliver/pull"
+	"outlog/internal/deliver/targetfile"
+	"outlog/internal/deliver/webhook"
 	"outlog/node"
 )
 
@@ -50,7 +55,7 @@ type Options struct {
 // Destination is a Webhook, a Command or Pull.
 type Destination interface {
 	// target returns the implementation. dir is where it may keep files.
-	target(dir string) (deliver.Target, error)
+	target(dir string) (kind.Target, error)
 }
 
 // Webhook posts each event to a URL, signed as Standard Webhooks specifies.
@@ -65,28 +70,28 @@ type Webhook struct {
 	Allow []string
 }
 
-func (w Webhook) target(string) (deliver.Target, error) {
+func (w Webhook) target(string) (kind.Target, error) {
 	if len(w.Secrets) == 0 {
 		return nil, errors.New("a Webhook needs a secret; `echo whsec_$(openssl rand -base64 32)` makes one")
 	}
-	return &deliver.Webhook{URL: w.URL, Secrets: w.Secrets, Headers: w.Headers, Network: deliver.Network{Allow: w.Allow}}, nil
+	return &webhook.Webhook{URL: w.URL, Secrets: w.Secrets, Headers: w.Headers, Network: network.Network{Allow: w.Allow}}, nil
 }
 
 // Command is a program and its arguments. It runs once for each event, without a shell, and
 // reads the event from its standard input.
 type Command []string
 
-func (c Command) target(string) (deliver.Target, error) { return &deliver.Command{Args: c}, nil }
+func (c Command) target(string) (kind.Target, error) { return &command.Command{Args: c}, nil }
 
 // Pull hands events to workers that ask for them through the ServeHTTP method of Set. Their
 // leases are kept in a directory named after the database, with the suffix ".targets".
 type Pull struct{}
 
-func (Pull) target(dir string) (deliver.Target, error) {
+func (Pull) target(dir string) (kind.Target, error) {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
-	return &deliver.Pull{}, nil
+	return &pull.Pull{}, nil
 }
 
 // Set is the targets that one call of Add has added.

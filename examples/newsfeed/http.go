@@ -18,7 +18,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 	"outlog/node"
 	"outlog/store"
 )

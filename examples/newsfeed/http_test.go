@@ -12,8 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
+	"outlog/internal/dev/testkit"
 )
 
 // client talks to the service as it is served.

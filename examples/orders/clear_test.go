@@ -12,7 +12,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/store"
 )

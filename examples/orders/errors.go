@@ -3,7 +3,7 @@ package orders
 import (
 	"errors"
 
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 )
 
 var (

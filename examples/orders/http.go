@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"strings"
 
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 	"outlog/node"
 	"outlog/store"
 )

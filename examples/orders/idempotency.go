@@ -10,7 +10,7 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 	"outlog/store"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode"
 
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 )
 
 // maxWait bounds GET /orders/{id}?wait=.

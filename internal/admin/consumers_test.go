@@ -14,9 +14,9 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/health"
-	"outlog/internal/platform"
-	"outlog/internal/testkit"
+	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

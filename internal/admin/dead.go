@@ -7,8 +7,9 @@ import (
 	"math"
 	"time"
 
-	"outlog/internal/parked"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver/document"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -148,7 +149,7 @@ func GroupFailed(ctx context.Context, db *store.DB, consumer string, states Stat
 
 // Parked is one event and everything that happened to it where it failed.
 type Parked struct {
-	Event
+	document.Event
 	Places []Place `json:"places"` // by consumer
 }
 
@@ -178,7 +179,7 @@ type Attempt struct {
 	Stack        string    `json:"stack,omitempty"`
 	// Corrected is the payload that the consumer got from then on, null if a redrive did
 	// not correct it.
-	Corrected *Body `json:"corrected,omitempty"`
+	Corrected *document.Body `json:"corrected,omitempty"`
 }
 
 // Blocked is an event that waits for an earlier one of its aggregate.
@@ -197,7 +198,7 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (p 
 		if err != nil {
 			return err
 		}
-		p.Event = NewEvent(&r, true)
+		p.Event = document.NewEvent(&r, true)
 		p.Places, err = places(ctx, q, &r, consumer)
 		if err == nil && len(p.Places) == 0 {
 			err = fmt.Errorf("%w: %s is not parked and never failed; `outlog dead list` shows those that are dead", ErrNotFound, eventID)
@@ -250,7 +251,7 @@ func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]
 		var payload []byte
 		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected, &a.Status, &a.Milliseconds, &a.User)
 		if a.At = instant(at); corrected {
-			body := newBody(payload)
+			body := document.NewBody(payload)
 			a.Corrected = &body
 		}
 		return err

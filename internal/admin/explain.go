@@ -12,16 +12,17 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/health"
-	"outlog/internal/observe"
-	"outlog/internal/parked"
+	"outlog/internal/base/observe"
+	"outlog/internal/deliver/document"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
 
 // Explanation is the whole life of one event.
 type Explanation struct {
-	Event
+	document.Event
 	TraceID      string       `json:"trace_id,omitempty"` // of its header traceparent
 	Relay        Publication  `json:"relay"`
 	Headquarters *Publication `json:"headquarters,omitempty"` // nil unless the node is a site
@@ -206,7 +207,7 @@ SELECT aggregate_type, aggregate_id FROM types JOIN outlog_aggregates ON aggrega
 }
 
 func explain(ctx context.Context, q store.Querier, r *outbox.Record) (x Explanation, err error) {
-	x.Event = NewEvent(r, true)
+	x.Event = document.NewEvent(r, true)
 	if sc := observe.RemoteSpan(r.RawHeaders); sc.IsValid() {
 		x.TraceID = sc.TraceID().String()
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"outlog/internal/deliver/document"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -35,7 +36,7 @@ type Search struct {
 
 // Found is the result of one call of Find.
 type Found struct {
-	Events []Event // without payload
+	Events []document.Event // without payload
 	// Through is the lowest position that was searched. Next is where to continue, 0
 	// when the search is complete.
 	Through, Next int64
@@ -60,7 +61,7 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 	}
 	for began := time.Now(); before > lowest && len(f.Events) < searchRows && time.Since(began) < searchWithin; {
 		from := max(lowest, before-searchChunk)
-		events, err := store.All(ctx, q, func(rows *sql.Rows, e *Event) error {
+		events, err := store.All(ctx, q, func(rows *sql.Rows, e *document.Event) error {
 			var at int64
 			err := rows.Scan(&e.Position, &e.EventID, &e.AggregateType, &e.AggregateID, &e.AggregateVersion, &e.Type, &at)
 			e.CreatedAt = time.UnixMicro(at).UTC()

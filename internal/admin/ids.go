@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"strings"
 
-	"outlog/internal/intake"
+	"outlog/internal/source/intake"
 	"outlog/store"
 )
 

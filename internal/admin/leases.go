@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/health"
-	"outlog/internal/parked"
-	"outlog/internal/targetfile"
+	"outlog/internal/deliver/targetfile"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"outlog/internal/parked"
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 	"outlog/store"
 )
 

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/intake"
-	"outlog/internal/parked"
-	"outlog/internal/platform"
-	"outlog/internal/retry"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"outlog/consumer"
-	"outlog/internal/parked"
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/parked"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

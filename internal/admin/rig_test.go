@@ -14,8 +14,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/health"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -3,7 +3,7 @@ package admin
 import (
 	"context"
 
-	"outlog/internal/intake"
+	"outlog/internal/source/intake"
 	"outlog/store"
 )
 

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/intake"
-	"outlog/internal/parked"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
 )

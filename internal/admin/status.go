@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/captured"
-	"outlog/internal/health"
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	"outlog/internal/source/captured"
 	"outlog/outbox"
 	"outlog/store"
 )

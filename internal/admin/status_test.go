@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 	"outlog/outbox"
 	"outlog/store"
 )

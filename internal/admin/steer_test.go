@@ -17,9 +17,9 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/health"
-	"outlog/internal/parked"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/node"
 	"outlog/outbox"
 )

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 
 	"github.com/stretchr/testify/require"
 )

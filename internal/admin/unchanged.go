@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/health"
-	"outlog/internal/parked"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 var (
@@ -95,7 +95,7 @@ func TestAdviceExists(t *testing.T) {
 func printers(file string, commands map[string]*kong.Node) (services []settings.Service, others []*kong.Node) {
 	pkg := filepath.Base(filepath.Dir(file))
 	switch {
-	case slices.Contains([]string{"run", "settings", "deliver", "intake", "appfile", "headquarters"}, pkg):
+	case slices.Contains([]string{"run", "settings", "deliver", "kind", "network", "mask", "webhook", "command", "pull", "mqtt", "intake", "appfile", "headquarters"}, pkg):
 		return []settings.Service{settings.Run}, nil
 	case slices.Contains([]string{"store", "outbox", "relay", "broker", "consumer", "node", "fleet", "health", "web", "service"}, pkg):
 		return []settings.Service{settings.Run, settings.Serve}, nil

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/deliver"
-	"outlog/internal/intake"
-	"outlog/internal/platform"
-	runner "outlog/internal/run"
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver/webhook"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/intake"
 	"outlog/node"
 	"outlog/store"
 )
@@ -53,7 +53,7 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 		d.LogID, d.Head, d.Checks, err = checkCopy(ctx, partial, out)
 	}
 	if err == nil {
-		err = errors.Join(deliver.CopySecrets(c.folder(), c.To), runner.CopyRecord(c.folder(), c.To))
+		err = errors.Join(webhook.CopySecrets(c.folder(), c.To), runner.CopyRecord(c.folder(), c.To))
 	}
 	if err == nil {
 		err = errors.Join(os.Rename(partial, final), store.SyncDir(c.To), store.SyncDir(filepath.Dir(c.To)))

@@ -12,9 +12,9 @@ import (
 	"runtime/pprof"
 
 	"outlog/examples/orders"
-	"outlog/internal/bench"
-	runner "outlog/internal/run"
-	"outlog/internal/trial"
+	"outlog/internal/dev/bench"
+	"outlog/internal/dev/trial"
+	runner "outlog/internal/service/run"
 	"outlog/outbox"
 )
 

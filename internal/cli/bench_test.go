@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/bench"
+	"outlog/internal/dev/bench"
 )
 
 func TestBenchPrintsMeasurementsAndFloors(t *testing.T) {

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/capture"
-	"outlog/internal/captured"
-	"outlog/internal/health"
-	"outlog/internal/platform"
-	runner "outlog/internal/run"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/capture"
+	"outlog/internal/source/captured"
 	"outlog/store"
 )
 

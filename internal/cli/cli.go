@@ -11,7 +11,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 // Exit statuses.

@@ -13,7 +13,7 @@ import (
 	"github.com/willabides/kongplete"
 
 	"outlog/consumer"
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 // completionCmd prints the shell script for command-line completion. The shell then

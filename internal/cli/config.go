@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 // configCmd accepts the flags of run and serve, so that it shows what either makes of them.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 // configOf runs config and returns its settings by name, and all it printed.

@@ -11,8 +11,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/health"
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -14,10 +14,11 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/intake"
-	"outlog/internal/parked"
-	runner "outlog/internal/run"
-	"outlog/internal/terminal"
+	"outlog/internal/cli/terminal"
+	"outlog/internal/deliver/document"
+	"outlog/internal/engine/parked"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -185,7 +186,7 @@ func printParked(w io.Writer, p *admin.Parked) error {
 	return t.Flush()
 }
 
-func printEvent(t io.Writer, e *admin.Event) {
+func printEvent(t io.Writer, e *document.Event) {
 	fmt.Fprintf(t, "event\t%s at position %d\n", printable(e.EventID), e.Position)
 	fmt.Fprintf(t, "type\t%s, schema version %d\n", printable(e.Type), e.SchemaVersion)
 	fmt.Fprintf(t, "aggregate\t%s/%s at version %d\n", printable(e.AggregateType), printable(e.AggregateID), e.AggregateVersion)
@@ -195,7 +196,7 @@ func printEvent(t io.Writer, e *admin.Event) {
 	fmt.Fprintf(t, "payload\t%s\n", payloadText(&e.Body))
 }
 
-func payloadText(b *admin.Body) string {
+func payloadText(b *document.Body) string {
 	return printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64)))) // the second is not JSON: often that is why the event is dead
 }
 

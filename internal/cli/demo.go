@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
-	"outlog/internal/trial"
+	"outlog/internal/dev/trial"
 )
 
 type demoCmd struct {

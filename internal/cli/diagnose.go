@@ -9,7 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 	"outlog/store"
 )
 

@@ -15,10 +15,10 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/appfile"
-	"outlog/internal/platform"
-	runner "outlog/internal/run"
-	"outlog/internal/settings"
+	"outlog/internal/base/platform"
+	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/appfile"
 	"outlog/node"
 	"outlog/store"
 )

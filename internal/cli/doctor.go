@@ -15,10 +15,10 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/health"
-	"outlog/internal/platform"
-	runner "outlog/internal/run"
-	"outlog/internal/settings"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
 	"outlog/store"
 )
 

@@ -10,9 +10,10 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/headquarters"
-	"outlog/internal/retry"
-	"outlog/internal/terminal"
+	"outlog/internal/base/retry"
+	"outlog/internal/cli/terminal"
+	"outlog/internal/deliver/document"
+	"outlog/internal/fleet/headquarters"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -173,7 +174,7 @@ func isFrom(r *outbox.Record, site string) bool {
 // printer prints each event immediately.
 func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
 	if c.JSON {
-		return func(r *outbox.Record) error { return writeJSON(w, admin.NewEvent(r, c.Payload)) }
+		return func(r *outbox.Record) error { return writeJSON(w, document.NewEvent(r, c.Payload)) }
 	}
 	w = terminal.Cut(w)
 	line := func(cells ...any) error {

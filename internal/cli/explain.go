@@ -12,10 +12,10 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/headquarters"
-	"outlog/internal/parked"
-	"outlog/internal/retry"
-	runner "outlog/internal/run"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/internal/fleet/headquarters"
+	runner "outlog/internal/service/run"
 	"outlog/outbox"
 	"outlog/store"
 )

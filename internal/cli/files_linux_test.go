@@ -18,9 +18,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"outlog/internal/health"
-	"outlog/internal/platform"
-	"outlog/internal/trial"
+	"outlog/internal/base/platform"
+	"outlog/internal/dev/trial"
+	"outlog/internal/engine/health"
 	"outlog/store"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 // settingFlags gives a command a flag for each row of the settings table, and collects their

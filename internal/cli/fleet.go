@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"outlog/internal/headquarters"
-	"outlog/internal/health"
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	"outlog/internal/fleet/headquarters"
 	"outlog/node"
 	"outlog/store"
 )

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"outlog/internal/headquarters"
+	"outlog/internal/fleet/headquarters"
 )
 
 type sitesAddCmd struct {

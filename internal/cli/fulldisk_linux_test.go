@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"outlog/internal/health"
-	"outlog/internal/testkit"
-	"outlog/internal/trial"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/dev/trial"
+	"outlog/internal/engine/health"
 
 	"github.com/stretchr/testify/require"
 )

@@ -9,8 +9,8 @@ import (
 	"syscall"
 
 	"outlog/broker"
+	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
-	"outlog/internal/health"
 	"outlog/internal/service"
 	"outlog/outbox"
 	"outlog/store"

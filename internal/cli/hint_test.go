@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -8,7 +8,7 @@ import (
 	"io"
 	"math"
 
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 )
 
 type historyCmd struct {

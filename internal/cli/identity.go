@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 	"outlog/relay"
 )
 

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/appfile"
-	"outlog/internal/intake"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
 )
 
 // initCmd prints how an application makes its outbox table.

@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"strings"
 
-	"outlog/internal/appfile"
-	"outlog/internal/capture"
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/capture"
 )
 
 // printCaptureSettings writes an outlog.yaml that captures the tables of a file. It does not claim

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"io"
 
-	"outlog/internal/intake"
-	runner "outlog/internal/run"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/intake"
 	"outlog/store"
 )
 

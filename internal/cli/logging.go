@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 // newLogger returns the logger of a service. It passes every text and error through redact.

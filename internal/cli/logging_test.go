@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/settings"
+	"outlog/internal/service/settings"
 )
 
 func TestLogFormat(t *testing.T) {

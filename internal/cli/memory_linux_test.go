@@ -6,7 +6,7 @@ import (
 	"sync"
 	"testing"
 
-	"outlog/internal/platform"
+	"outlog/internal/base/platform"
 
 	"github.com/stretchr/testify/require"
 )

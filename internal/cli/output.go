@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"time"
 
-	"outlog/internal/health"
-	"outlog/internal/terminal"
+	"outlog/internal/cli/terminal"
+	"outlog/internal/engine/health"
 )
 
 // jsonFlag is the flag of all commands that can print JSON.

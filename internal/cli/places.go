@@ -8,9 +8,9 @@ import (
 	"os"
 	"strings"
 
-	"outlog/internal/health"
-	"outlog/internal/platform"
-	"outlog/internal/settings"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	"outlog/internal/service/settings"
 )
 
 // place is a directory that the service writes to.

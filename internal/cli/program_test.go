@@ -16,8 +16,8 @@ import (
 	"go.opentelemetry.io/otel/trace/noop"
 
 	"outlog/consumer"
-	"outlog/internal/platform"
-	"outlog/internal/testkit"
+	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/ops"
 	"outlog/outbox"

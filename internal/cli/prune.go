@@ -7,10 +7,10 @@ import (
 	"io"
 	"time"
 
-	"outlog/internal/platform"
-	"outlog/internal/retention"
-	runner "outlog/internal/run"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/retention"
 	"outlog/internal/service"
+	runner "outlog/internal/service/run"
 	"outlog/outbox"
 	"outlog/store"
 )

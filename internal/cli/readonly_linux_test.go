@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
-	"outlog/internal/trial"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/dev/trial"
 )
 
 // TestReadOnlyDisk: the kernel finds an error on the disk and makes its file system

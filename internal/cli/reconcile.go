@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"outlog/internal/console"
+	"outlog/internal/admin/console"
 	"outlog/node"
 	"outlog/relay"
 )

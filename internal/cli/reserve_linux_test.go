@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/platform"
-	"outlog/internal/trial"
+	"outlog/internal/base/platform"
+	"outlog/internal/dev/trial"
 )
 
 // TestPruneOnAFullDisk: the advice that a full disk gives works on one.

@@ -8,8 +8,8 @@ import (
 	"os/signal"
 	"syscall"
 
-	"outlog/internal/platform"
-	runner "outlog/internal/run"
+	"outlog/internal/base/platform"
+	runner "outlog/internal/service/run"
 )
 
 // runCmd runs a node alongside an application in any language.

@@ -9,10 +9,10 @@ import (
 	"strings"
 
 	"outlog/internal/deliver"
+	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
-	"outlog/internal/health"
-	runner "outlog/internal/run"
-	"outlog/internal/settings"
+	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
 )
 
 // checkCmd validates a configuration before it is used.

@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	runner "outlog/internal/run"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
+	runner "outlog/internal/service/run"
 	"outlog/node"
 )
 

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/health"
-	runner "outlog/internal/run"
-	"outlog/internal/terminal"
+	"outlog/internal/cli/terminal"
+	"outlog/internal/engine/health"
+	runner "outlog/internal/service/run"
 )
 
 // runOnce makes one pass and prints its summary. ok is false if events are failing, dead or invalid.

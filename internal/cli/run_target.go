@@ -12,9 +12,11 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/appfile"
 	"outlog/internal/deliver"
-	runner "outlog/internal/run"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/webhook"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/appfile"
 )
 
 // secretCmd prints what a webhook's receiver needs to verify it.
@@ -44,7 +46,7 @@ func (c *secretCmd) Run(out output) error {
 	})
 }
 
-func (c *secretCmd) find() (s deliver.Secret, err error) {
+func (c *secretCmd) find() (s webhook.Secret, err error) {
 	var dir string
 	if c.DB != "" {
 		if _, err := os.Stat(c.DB); err != nil && !isLog(appfile.Dir(c.DB)) {
@@ -60,7 +62,7 @@ func (c *secretCmd) find() (s deliver.Secret, err error) {
 			flags.File = in.File
 		}
 		if flags.File == "" { // only a file can set a secret
-			return deliver.MadeSecret(dir, c.Target)
+			return webhook.MadeSecret(dir, c.Target)
 		}
 		flags.collected()["dir"] = []string{dir}
 	}
@@ -70,16 +72,16 @@ func (c *secretCmd) find() (s deliver.Secret, err error) {
 	}
 	t, err := config.Target(c.Target)
 	if err != nil && (c.Target == runner.NotifyTarget || dir != "" && c.Target == "webhook") { // a flag may have added it
-		return deliver.MadeSecret(config.Dir, c.Target)
+		return webhook.MadeSecret(config.Dir, c.Target)
 	}
 	if err != nil {
 		return s, err
 	}
-	signer, ok := t.To.(deliver.Signer)
+	signer, ok := t.To.(webhook.Signer)
 	if !ok {
 		return s, fmt.Errorf("%s is a %s target; only webhooks are signed", t.Name, t.Describe().Kind)
 	}
-	return signer.SigningSecret(deliver.Env{Name: t.Name, Dir: config.Dir})
+	return signer.SigningSecret(kind.Env{Name: t.Name, Dir: config.Dir})
 }
 
 // sendTestCmd tries a target without touching the log.
@@ -122,12 +124,12 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	}
 	err = c.write(out.Out, d, func(w io.Writer) error {
 		outcome := d.Status
-		if r.Verdict == deliver.Delivered {
+		if r.Verdict == kind.Delivered {
 			outcome = strings.TrimSuffix("accepted, "+outcome, ", ")
 		}
 		text := fmt.Sprintf("%s: %s (%s)\n", d.Target, outcome, d.Took)
 		label := "sent"
-		if r.Verdict == deliver.Outage { // the receiver has probably not seen it
+		if r.Verdict == kind.Outage { // the receiver has probably not seen it
 			label = "body"
 		}
 		for _, part := range [][2]string{{label, d.Sent}, {"response", d.Answer}} {
@@ -149,7 +151,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 }
 
 // send makes the attempt. Its error says why none could be made.
-func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r deliver.Result, err error) {
+func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r kind.Result, err error) {
 	t, err := config.Target(c.Target)
 	switch {
 	case err != nil && c.Target == runner.NotifyTarget && config.Recorded("notify"), config.Recorded("deliver." + c.Target + ".webhook"):
@@ -175,7 +177,7 @@ func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r delive
 	return deliver.SendOnce(ctx, *t, config.Dir, e)
 }
 
-func sendTestNotification(ctx context.Context, config *runner.Config) (r deliver.Result, err error) {
+func sendTestNotification(ctx context.Context, config *runner.Config) (r kind.Result, err error) {
 	if config.Notify == "" {
 		return r, errors.New("no recipient of notifications is set; set the key notify, or use --notify")
 	}
@@ -187,7 +189,7 @@ func sendTestNotification(ctx context.Context, config *runner.Config) (r deliver
 	if err := to.Test(ctx); err != nil {
 		r.Status, r.Answer, _ = strings.Cut(err.Error(), "\n")
 	} else {
-		r.Verdict = deliver.Delivered
+		r.Verdict = kind.Delivered
 	}
 	r.Took = time.Since(began)
 	return r, nil

@@ -16,7 +16,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 )
 
 // longDrain lets an orderly stop finish on a loaded machine.

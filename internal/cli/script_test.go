@@ -19,9 +19,9 @@ import (
 	_ "modernc.org/sqlite" // driver "sqlite", to damage databases past our own code
 
 	"outlog/examples/orders"
+	"outlog/internal/base/platform"
 	"outlog/internal/cli"
-	"outlog/internal/platform"
-	"outlog/internal/testkit"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )

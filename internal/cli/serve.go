@@ -8,10 +8,10 @@ import (
 	"net/http"
 
 	"outlog/examples/orders"
-	runner "outlog/internal/run"
+	"outlog/internal/dev/trial"
 	"outlog/internal/service"
-	"outlog/internal/settings"
-	"outlog/internal/trial"
+	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
 	"outlog/node"
 	"outlog/ops"
 	"outlog/store"

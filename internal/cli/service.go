@@ -9,10 +9,10 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/platform"
-	runner "outlog/internal/run"
+	"outlog/internal/base/platform"
 	"outlog/internal/service"
-	"outlog/internal/settings"
+	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
 	"outlog/store"
 )
 

@@ -14,10 +14,10 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/platform"
-	runner "outlog/internal/run"
-	"outlog/internal/settings"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
+	"outlog/internal/base/platform"
+	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
 )
 
 // This file decides which settings a command sees.

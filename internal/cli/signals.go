@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"outlog/internal/deliver"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver/command"
 )
 
 // untilSignal returns a context that ends with the first SIGINT or SIGTERM.
@@ -20,7 +20,7 @@ func untilSignal() (context.Context, func()) {
 	// A log reader that ends must not end the service. SIGPIPE is caught rather than ignored,
 	// because commands would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	go deliver.ReapOrphans(ctx)
+	go command.ReapOrphans(ctx)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	stopWithWrapper(ctx, cancel)
 	done := make(chan struct{})

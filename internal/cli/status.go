@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/console"
-	"outlog/internal/health"
-	"outlog/internal/platform"
-	"outlog/internal/retry"
-	runner "outlog/internal/run"
+	"outlog/internal/admin/console"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/cli/terminal"
+	"outlog/internal/engine/health"
 	"outlog/internal/service"
-	"outlog/internal/terminal"
+	runner "outlog/internal/service/run"
 	"outlog/store"
 )
 

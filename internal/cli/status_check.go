@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 	"outlog/store"
 )
 

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/health"
-	runner "outlog/internal/run"
-	"outlog/internal/terminal"
+	"outlog/internal/cli/terminal"
+	"outlog/internal/engine/health"
+	runner "outlog/internal/service/run"
 )
 
 // longRead is how long a read may take before the status mentions it.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/health"
-	"outlog/internal/parked"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 

@@ -8,8 +8,8 @@ import (
 	"os"
 
 	"outlog/broker"
-	"outlog/internal/console"
-	"outlog/internal/platform"
+	"outlog/internal/admin/console"
+	"outlog/internal/base/platform"
 	"outlog/node"
 	"outlog/store"
 )

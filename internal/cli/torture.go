@@ -8,7 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"outlog/internal/trial"
+	"outlog/internal/dev/trial"
 )
 
 type tortureCmd struct {

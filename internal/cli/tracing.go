@@ -17,8 +17,8 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/retry"
-	"outlog/internal/settings"
+	"outlog/internal/base/retry"
+	"outlog/internal/service/settings"
 )
 
 const logTraceTrouble = "trouble with traces"

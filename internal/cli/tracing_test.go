@@ -18,8 +18,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/examples/orders"
-	"outlog/internal/observe"
-	"outlog/internal/testkit"
+	"outlog/internal/base/observe"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

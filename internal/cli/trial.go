@@ -7,7 +7,7 @@ import (
 	"io"
 	"os"
 
-	"outlog/internal/trial"
+	"outlog/internal/dev/trial"
 )
 
 // judged is a command that tests a service in its own directory, and checks from

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/appfile"
-	"outlog/internal/health"
-	"outlog/internal/intake"
-	runner "outlog/internal/run"
+	"outlog/internal/engine/health"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
 	"outlog/store"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/units"
+	"outlog/internal/base/units"
 )
 
 // byteSize is a flag's number of bytes, with or without a unit: 20GiB, 500MB.

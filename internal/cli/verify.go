@@ -9,7 +9,7 @@ import (
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/console"
+	"outlog/internal/admin/console"
 	"outlog/node"
 	"outlog/store"
 )

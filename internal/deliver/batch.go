@@ -12,7 +12,8 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/retry"
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver/kind"
 )
 
 // With Spec.Batch, a request is a JSON array of events. The consumer still makes one call per
@@ -41,11 +42,11 @@ type batcher struct {
 
 // line is one call: an event, and later events of its aggregate that are sent with it.
 type line struct {
-	first Event
+	first kind.Event
 	// following yields the next events of the aggregate.
 	following func(limit int) iter.Seq[consumer.Event[[]byte]]
 	done      chan struct{} // closed when result is final
-	result    Result        // of first
+	result    kind.Result   // of first
 	stopped   bool          // one of its events was not delivered, so no later one may be sent
 }
 
@@ -64,13 +65,13 @@ func (b *batcher) room() int {
 	if b.bytes >= cap(b.slots)*batchBytes {
 		return 0
 	}
-	return maxConcurrency
+	return kind.MaxConcurrency
 }
 
 // send delivers an event to which when and body were applied. ctx is that of a consumer's call.
 // A call that gets a slot makes the request for all the lines in it.
-func (b *batcher) send(ctx context.Context, e Event) Result {
-	l := &line{first: e, done: make(chan struct{}), result: Result{Verdict: Returned, Status: "its batch was not sent"},
+func (b *batcher) send(ctx context.Context, e kind.Event) kind.Result {
+	l := &line{first: e, done: make(chan struct{}), result: kind.Result{Verdict: kind.Returned, Status: "its batch was not sent"},
 		following: func(limit int) iter.Seq[consumer.Event[[]byte]] { return consumer.Following(ctx, limit) }}
 	b.mu.Lock()
 	b.waiting, b.bytes = append(b.waiting, l), b.bytes+len(e.Body)
@@ -134,7 +135,7 @@ func (b *batcher) fill(lines []*line) (parts []part) {
 				break
 			}
 			e, instead := b.client.shape.apply(e)
-			if instead != nil && instead.Verdict != Skipped || size+len(e.Body) > batchBytes {
+			if instead != nil && instead.Verdict != kind.Skipped || size+len(e.Body) > batchBytes {
 				break
 			}
 			p := part{line: l, id: next.ID, follower: &consumer.Follower{ID: next.ID, Position: next.Position, CreatedAt: next.CreatedAt, Skipped: instead != nil}}
@@ -154,7 +155,7 @@ func (b *batcher) deliver(ctx context.Context, parts []part, refused *int, split
 	if len(parts) == 0 || *refused >= refusedInARow {
 		return
 	}
-	r := Result{Verdict: Delivered}
+	r := kind.Result{Verdict: kind.Delivered}
 	request, events := batchOf(parts)
 	if events > 0 {
 		r = b.client.attempt(ctx, request)
@@ -170,13 +171,13 @@ func (b *batcher) deliver(ctx context.Context, parts []part, refused *int, split
 		return
 	case suspect:
 		*refused++
-	case r.Verdict != Delivered: // not the fault of an event, so the other halves would fail too
+	case r.Verdict != kind.Delivered: // not the fault of an event, so the other halves would fail too
 		*refused = refusedInARow
 	case events > 0:
 		*refused = 0
 	}
 	for _, p := range parts {
-		p.line.stopped = r.Verdict != Delivered
+		p.line.stopped = r.Verdict != kind.Delivered
 		if p.follower == nil {
 			p.line.result = r
 		} else if !p.line.stopped {
@@ -186,7 +187,7 @@ func (b *batcher) deliver(ctx context.Context, parts []part, refused *int, split
 }
 
 // batchOf returns the request for parts, and how many events it has. Its id depends only on theirs.
-func batchOf(parts []part) (request Event, events int) {
+func batchOf(parts []part) (request kind.Event, events int) {
 	ids, separator := sha256.New(), byte('[')
 	for _, p := range parts {
 		if p.body != nil {
@@ -200,7 +201,7 @@ func batchOf(parts []part) (request Event, events int) {
 }
 
 // element returns an event as an element of a JSON array. Text that is not JSON becomes a string.
-func element(e Event) []byte {
+func element(e kind.Event) []byte {
 	if e.IsText && !json.Valid(e.Body) {
 		quoted, _ := json.Marshal(string(e.Body)) // a string always encodes
 		return quoted

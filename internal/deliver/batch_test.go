@@ -17,7 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/testkit"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
 )
 
 // warehouse is a receiver of batches that keeps a ledger of what it has accepted.
@@ -66,7 +68,7 @@ func newWarehouse(t *testing.T, status func([]ware) int) *warehouse {
 
 // backlog starts a target for w, and calls emit while it is paused.
 func (w *warehouse) backlog(t *testing.T, spec Spec, emit func(*running)) *running {
-	spec.Name, spec.To = "wms", &Webhook{URL: w.url}
+	spec.Name, spec.To = "wms", &webhook.Webhook{URL: w.url}
 	r := start(t, spec)
 	r.await("1", `SELECT count(*) FROM outlog_consumers`)
 	_, err := admin.Pause(t.Context(), r.node.Store(), "wms", "")
@@ -157,8 +159,8 @@ func TestTestEventIsABatch(t *testing.T) {
 	defer server.Close()
 	e, err := Trial(TrialType, nil)
 	require.NoError(t, err)
-	r, err := SendOnce(t.Context(), Spec{Name: "wms", To: &Webhook{URL: server.URL}, Batch: 10, Body: `"an \(.type)"`}, t.TempDir(), e)
+	r, err := SendOnce(t.Context(), Spec{Name: "wms", To: &webhook.Webhook{URL: server.URL}, Batch: 10, Body: `"an \(.type)"`}, t.TempDir(), e)
 	require.NoError(t, err)
-	require.Equal(t, Delivered, r.Verdict)
+	require.Equal(t, kind.Delivered, r.Verdict)
 	require.Equal(t, `["an OutlogTest"]`, string(r.Sent))
 }

@@ -2,7 +2,6 @@ package deliver
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,6 +11,8 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"outlog/consumer"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/mask"
 )
 
 // client applies the rules that hold for every kind to the attempts of a sender: the
@@ -19,7 +20,7 @@ import (
 type client struct {
 	spec    Spec
 	link    *link
-	mask    mask
+	mask    mask.Mask
 	shape   shape
 	batcher *batcher // nil without Spec.Batch
 }
@@ -27,7 +28,7 @@ type client struct {
 // link is an opened sender. Clients share it across reloads that do not change the kind's
 // own settings.
 type link struct {
-	Sender
+	kind.Sender
 	sending sync.WaitGroup
 }
 
@@ -35,15 +36,9 @@ type link struct {
 // usually gives its reason first, and a traceback last.
 const keptBytes = 1 << 10
 
-// readBytes limits how much of an answer a sender holds in memory.
-const readBytes = 64 << 10
-
-// errTimeout is the cause of a context that ended with the target's timeout.
-var errTimeout = errors.New("timed out")
-
 // newClient checks a target and opens it. It reuses the sender of previous, which may be
 // nil, if the kind's settings are the same.
-func newClient(spec Spec, env Env, previous *client) (*client, error) {
+func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 	c := &client{spec: spec.withDefaults()}
 	var err error
 	if c.shape, err = newShape(spec); err != nil {
@@ -62,10 +57,10 @@ func newClient(spec Spec, env Env, previous *client) (*client, error) {
 		c.link = &link{Sender: sender}
 	}
 	known := spec.Known
-	if s, ok := c.link.Sender.(confidential); ok {
-		known = slices.Concat(known, s.secrets())
+	if s, ok := c.link.Sender.(kind.Confidential); ok {
+		known = slices.Concat(known, s.Secrets())
 	}
-	c.mask = newMask(known)
+	c.mask = mask.New(known)
 	if spec.Batch > 0 {
 		c.batcher = &batcher{client: c, slots: make(chan struct{}, c.spec.Concurrency)}
 	}
@@ -73,7 +68,7 @@ func newClient(spec Spec, env Env, previous *client) (*client, error) {
 }
 
 // send makes one attempt.
-func (c *client) send(ctx context.Context, e Event) Result {
+func (c *client) send(ctx context.Context, e kind.Event) kind.Result {
 	e, instead := c.shape.apply(e)
 	if instead != nil {
 		return c.clean(*instead)
@@ -85,8 +80,8 @@ func (c *client) send(ctx context.Context, e Event) Result {
 }
 
 // attempt sends an event to which when and body were applied.
-func (c *client) attempt(ctx context.Context, e Event) Result {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, errTimeout)
+func (c *client) attempt(ctx context.Context, e kind.Event) kind.Result {
+	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
 	began := time.Now()
 	r := c.link.Send(ctx, e)
@@ -95,8 +90,8 @@ func (c *client) attempt(ctx context.Context, e Event) Result {
 }
 
 // clean masks a result and then cuts it. In the other order, the cut could split a secret.
-func (c *client) clean(r Result) Result {
-	r.Status, r.Answer = c.mask.apply(r.Status), excerpt(c.mask.apply(r.Answer))
+func (c *client) clean(r kind.Result) kind.Result {
+	r.Status, r.Answer = c.mask.Apply(r.Status), excerpt(c.mask.Apply(r.Answer))
 	return r
 }
 
@@ -109,8 +104,8 @@ func excerpt(text string) string {
 }
 
 // puller returns the sender as a Puller, or nil if it is none.
-func (l *link) puller() Puller {
-	p, _ := l.Sender.(Puller)
+func (l *link) puller() kind.Puller {
+	p, _ := l.Sender.(kind.Puller)
 	return p
 }
 
@@ -128,13 +123,13 @@ func (l *link) close() {
 }
 
 // SendOnce opens a target, makes one attempt and closes it. dir is the data directory.
-func SendOnce(ctx context.Context, spec Spec, dir string, e Event) (Result, error) {
+func SendOnce(ctx context.Context, spec Spec, dir string, e kind.Event) (kind.Result, error) {
 	if spec.Describe().Pulled {
-		return Result{}, errPulled(spec.Name)
+		return kind.Result{}, errPulled(spec.Name)
 	}
-	c, err := newClient(spec, Env{Name: spec.Name, Dir: dir}, nil)
+	c, err := newClient(spec, kind.Env{Name: spec.Name, Dir: dir}, nil)
 	if err != nil {
-		return Result{}, err
+		return kind.Result{}, err
 	}
 	defer c.link.close()
 	e, instead := c.shape.apply(e)
@@ -158,7 +153,7 @@ const TrialType = "OutlogTest"
 
 // Trial returns a test event, which is in no log. With a nil payload it has {"test":true}, and
 // is sent whatever the target's when says.
-func Trial(eventType string, payload []byte) (Event, error) {
+func Trial(eventType string, payload []byte) (kind.Event, error) {
 	unconditional := payload == nil
 	if unconditional {
 		payload = []byte(`{"test":true}`)

@@ -1,9 +1,8 @@
 // Package deliver sends events to programs outside the process.
 //
-// A kind of target is one file that implements Target: webhook.go, command.go, pull.go
-// and mqtt.go.
-// Code outside those files does not branch on the kind. A Spec adds the settings that all
-// kinds share, and a Set runs each Spec as a consumer of a node. Start reading at target.go.
+// A kind of target is a package that implements kind.Target: webhook, command, pull and mqtt.
+// Code outside those packages does not branch on the kind. A Spec adds the settings that all
+// kinds share, and a Set runs each Spec as a consumer of a node. Start reading at kind/target.go.
 //
 // # Invariants, each with its guard
 //

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/itchyny/gojq"
+
+	"outlog/internal/deliver/kind"
 )
 
 // expression is a compiled jq expression over the document of an event. It has no access to
@@ -160,36 +162,36 @@ type shape struct{ when, body *expression }
 func newShape(s Spec) (shape, error) {
 	when, err := compile(s.When)
 	if err != nil {
-		return shape{}, wrong("when", "%v", err)
+		return shape{}, kind.Wrong("when", "%v", err)
 	}
 	body, err := compile(s.Body)
 	if err != nil {
-		return shape{}, wrong("body", "%v", err)
+		return shape{}, kind.Wrong("body", "%v", err)
 	}
 	if body != nil && s.To.Describe(s.Name).Pulled {
-		return shape{}, wrong("body", "workers always get the document; remove this key")
+		return shape{}, kind.Wrong("body", "workers always get the document; remove this key")
 	}
 	return shape{when, body}, nil
 }
 
 // apply returns the event to send, or else the result of a delivery that sends nothing. The
 // error of an expression may quote the payload, so it goes into Answer, which is never logged.
-func (s shape) apply(e Event) (Event, *Result) {
+func (s shape) apply(e kind.Event) (kind.Event, *kind.Result) {
 	if s.when == nil && s.body == nil {
 		return e, nil
 	}
-	failed := func(key string, err error) (Event, *Result) {
-		return Event{}, &Result{Verdict: Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
+	failed := func(key string, err error) (kind.Event, *kind.Result) {
+		return kind.Event{}, &kind.Result{Verdict: kind.Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
 	}
 	input, err := decodeDocument(e.Body)
 	if err != nil {
-		return Event{}, &Result{Verdict: Invalid, Status: "the event cannot be decoded for when and body", Answer: err.Error()}
+		return kind.Event{}, &kind.Result{Verdict: kind.Invalid, Status: "the event cannot be decoded for when and body", Answer: err.Error()}
 	}
 	if s.when != nil && !e.Unconditional {
 		if accepted, err := s.when.accepts(input); err != nil {
 			return failed("when", err)
 		} else if !accepted {
-			return Event{}, &Result{Verdict: Skipped, Status: "skipped, because when does not accept it"}
+			return kind.Event{}, &kind.Result{Verdict: kind.Skipped, Status: "skipped, because when does not accept it"}
 		}
 	}
 	if s.body != nil {

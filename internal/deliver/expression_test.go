@@ -10,12 +10,15 @@ import (
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/pull"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
 )
 
-var order = Event{ID: event.ID, Body: []byte(`{"type":"OrderPlaced","payload":{"id":12345678901234567891,"total":500.10,"name":"Müller <&>","lines":[1,200]}}`)}
+var order = kind.Event{ID: event.ID, Body: []byte(`{"type":"OrderPlaced","payload":{"id":12345678901234567891,"total":500.10,"name":"Müller <&>","lines":[1,200]}}`)}
 
-func shaped(t *testing.T, s Spec) (Event, *Result) {
+func shaped(t *testing.T, s Spec) (kind.Event, *kind.Result) {
 	s.To = script()
 	shape, err := newShape(s)
 	require.NoError(t, err)
@@ -36,7 +39,7 @@ func TestWhen(t *testing.T) {
 			require.Nil(t, r, when)
 			require.Equal(t, order, e)
 		} else {
-			require.Equal(t, Skipped, r.Verdict, when)
+			require.Equal(t, kind.Skipped, r.Verdict, when)
 		}
 	}
 }
@@ -68,7 +71,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 		"halt error":       {Body: `.payload.name | halt_error`},
 	} {
 		_, r := shaped(t, s)
-		require.Equal(t, Invalid, r.Verdict, want)
+		require.Equal(t, kind.Invalid, r.Verdict, want)
 		require.Contains(t, r.Answer, want)
 		require.Regexp(t, "^the (when|body) expression failed$", r.Status)
 	}
@@ -86,13 +89,13 @@ func TestExpressionsAreChecked(t *testing.T) {
 	for text, want := range map[string]string{`.type === 1`: "at byte 9", `nope(1)`: "nope/1", `$x`: "$x", `input`: "input", `import "a" as a; .`: "module", `include "a"; .`: "module"} {
 		require.ErrorContains(t, CheckExpression(text), want)
 	}
-	_, err := newShape(Spec{To: &Pull{}, Body: "."})
+	_, err := newShape(Spec{To: &pull.Pull{}, Body: "."})
 	require.ErrorContains(t, err, "body: workers always get the document")
 }
 
 // TestBodyIsSigned as it is sent, with a content type that fits it.
 func TestBodyIsSigned(t *testing.T) {
-	secret, got := NewSecret().Reveal(), make(chan string, 1)
+	secret, got := webhook.NewSecret().Reveal(), make(chan string, 1)
 	receiver, err := standardwebhooks.NewWebhook(secret)
 	require.NoError(t, err)
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -104,7 +107,7 @@ func TestBodyIsSigned(t *testing.T) {
 	}))
 	defer srv.Close()
 	send := func(body string, headers map[string]string) string {
-		require.NoError(t, open(t, Spec{To: &Webhook{URL: srv.URL, Secrets: []string{secret}, Headers: headers}, Body: body}).send(t.Context(), order).Err())
+		require.NoError(t, open(t, Spec{To: &webhook.Webhook{URL: srv.URL, Secrets: []string{secret}, Headers: headers}, Body: body}).send(t.Context(), order).Err())
 		return testkit.Receive(t, got)
 	}
 	require.Equal(t, `application/json {"text":"OrderPlaced"}`, send(`{text: .type}`, nil))

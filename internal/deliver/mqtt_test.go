@@ -18,7 +18,10 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/testkit"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/mqtt"
+	"outlog/internal/deliver/network"
+	"outlog/internal/dev/testkit"
 )
 
 // mosquitto is a real broker on a loopback port.
@@ -77,8 +80,8 @@ func (m *mosquitto) kill() {
 	_ = m.process.Wait()
 }
 
-func (m *mosquitto) target(topic string) *MQTT {
-	return &MQTT{URL: "mqtt://" + m.address, Topic: topic, Username: "shop", Password: "correct-horse"}
+func (m *mosquitto) target(topic string) *mqtt.MQTT {
+	return &mqtt.MQTT{URL: "mqtt://" + m.address, Topic: topic, Username: "shop", Password: "correct-horse"}
 }
 
 // subscribe returns the messages of shop/#.
@@ -110,23 +113,23 @@ func TestMQTT(t *testing.T) {
 
 	e.Body = make([]byte, 2000)
 	r := c.send(t.Context(), e)
-	require.Equal(t, []any{Failed, "the message is larger than the broker's limit of 2000 bytes"}, []any{r.Verdict, r.Status})
+	require.Equal(t, []any{kind.Failed, "the message is larger than the broker's limit of 2000 bytes"}, []any{r.Verdict, r.Status})
 
 	r = open(t, Spec{To: m.target("denied/{type}")}).send(t.Context(), event)
-	require.Equal(t, []any{Failed, "answered 0x87 Not authorized"}, []any{r.Verdict, r.Status})
+	require.Equal(t, []any{kind.Failed, "answered 0x87 Not authorized"}, []any{r.Verdict, r.Status})
 
 	stranger := m.target("shop/x")
 	stranger.Password = "wrong"
 	r = open(t, Spec{To: stranger}).send(t.Context(), event)
-	require.Equal(t, []any{Outage, true}, []any{r.Verdict, r.Unauthorized}, r.Status)
+	require.Equal(t, []any{kind.Outage, true}, []any{r.Verdict, r.Unauthorized}, r.Status)
 }
 
 func TestMQTTOverTLS(t *testing.T) {
 	t.Parallel()
-	server, serverKey := selfSigned(t, "broker")
-	cert, key := selfSigned(t, "shop")
+	server, serverKey := testkit.SelfSigned(t, "broker")
+	cert, key := testkit.SelfSigned(t, "shop")
 	m := newMosquitto(t, fmt.Sprintf("certfile %s\nkeyfile %s\ncafile %s\nrequire_certificate true\n", server, serverKey, cert))
-	for want, n := range map[Verdict][]Network{Delivered: {{CA: server, Cert: cert, Key: key}}, Outage: {{CA: server}, {Cert: cert, Key: key}}} {
+	for want, n := range map[kind.Verdict][]network.Network{kind.Delivered: {{CA: server, Cert: cert, Key: key}}, kind.Outage: {{CA: server}, {Cert: cert, Key: key}}} {
 		for _, network := range n {
 			to := m.target("shop/x")
 			to.URL, to.Network = "mqtts://"+m.address, network
@@ -173,19 +176,4 @@ func TestMQTTBrokerIsKilled(t *testing.T) {
 	r.await("outage", `SELECT cause FROM outlog_parked`)
 	m.start()
 	r.finished() // the same sender has reconnected
-}
-
-func TestMQTTSettingsAreChecked(t *testing.T) {
-	for want, m := range map[string]MQTT{
-		"not an MQTT URL":        {URL: "tcp://localhost", Topic: "a"},
-		"remove the credentials": {URL: "mqtts://me:pw@broker.example", Topic: "a"},
-		"remove the path":        {URL: "mqtts://broker.example/shop", Topic: "a"},
-		"use mqtts":              {URL: "mqtt://broker.example", Topic: "a"},
-		"unknown placeholder":    {URL: "mqtts://broker.example", Topic: "a/{payload}"},
-		"without + or #":         {URL: "mqtts://broker.example", Topic: "a/#"},
-		"not a topic":            {URL: "mqtts://broker.example", Topic: "a/{type"},
-	} {
-		require.ErrorContains(t, m.Check(), want)
-	}
-	require.Equal(t, "%24SYS%25", topicFor("{type}", Event{Type: "$SYS%"}))
 }

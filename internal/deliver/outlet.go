@@ -6,13 +6,16 @@ import (
 	"fmt"
 	"log/slog"
 	"reflect"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/health"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/pull"
+	"outlog/internal/engine/health"
 	"outlog/store"
 )
 
@@ -24,7 +27,7 @@ import (
 // same flights instead of sending again.
 type outlet struct {
 	set *Set
-	env Env
+	env kind.Env
 	log *slog.Logger
 
 	skipped atomic.Int64 // events that when has skipped
@@ -44,14 +47,14 @@ type outlet struct {
 type flight struct {
 	cancel context.CancelCauseFunc
 	done   chan struct{} // closed when result is set
-	result Result
+	result kind.Result
 }
 
 // unclaimedFor is how long a result is kept when no handler comes for it, for example
 // because the new configuration no longer takes the event's type.
 const unclaimedFor = time.Hour
 
-var handedOver = Result{Verdict: Returned, Status: "the configuration was reloaded"}
+var handedOver = kind.Result{Verdict: kind.Returned, Status: "the configuration was reloaded"}
 
 // options returns the options of a new consumer for c. Closing replaced makes its handlers return.
 func (o *outlet) options(c *client, replaced <-chan struct{}) consumer.Options {
@@ -80,7 +83,7 @@ func (o *outlet) batchRoom() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.client == nil || o.client.batcher == nil {
-		return maxConcurrency
+		return kind.MaxConcurrency
 	}
 	return o.client.batcher.room()
 }
@@ -103,14 +106,14 @@ func (o *outlet) handle(ctx context.Context, e consumer.Event[[]byte], replaced 
 		f.cancel(context.Cause(ctx))
 		<-f.done
 	}
-	if !isClosed(f.done) {
+	if !kind.IsClosed(f.done) {
 		go o.expire(id, f)
 		return handedOver.Err()
 	}
 	o.forget(id, f)
-	o.skipped.Add(f.result.skipped())
-	consumer.Report(ctx, f.result.response())
-	if f.result.Verdict == Gone {
+	o.skipped.Add(skippedBy(f.result))
+	consumer.Report(ctx, responseOf(f.result))
+	if f.result.Verdict == kind.Gone {
 		_, err := admin.Pause(ctx, o.set.node.Store(), o.env.Name, health.GoneReason)
 		return errors.Join(f.result.Err(), err)
 	}
@@ -123,7 +126,7 @@ func (o *outlet) flight(ctx context.Context, e consumer.Event[[]byte], replaced 
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.owed = max(o.owed-1, 0)
-	if f := o.flights[e.ID]; f != nil || o.removed || isClosed(replaced) {
+	if f := o.flights[e.ID]; f != nil || o.removed || kind.IsClosed(replaced) {
 		return f
 	}
 	f := &flight{done: make(chan struct{})}
@@ -142,16 +145,16 @@ func (o *outlet) fly(ctx context.Context, f *flight, c *client, e *consumer.Even
 	id, eventType, attempt := e.ID, e.Type, e.Attempt
 	document, err := NewEvent(*e)
 	if err != nil {
-		f.result = Result{Verdict: Invalid, Status: "the event cannot be encoded", Answer: err.Error()}
+		f.result = kind.Result{Verdict: kind.Invalid, Status: "the event cannot be encoded", Answer: err.Error()}
 		return
 	}
 	document.Alone = attempt > 1
 	r := c.send(ctx, document)
 	if r.Unauthorized && o.reread(c) {
-		r.Verdict = Returned // the new credentials get their own attempt
+		r.Verdict = kind.Returned // the new credentials get their own attempt
 	}
 	f.result = r
-	if r.Status != noWorker.Status && o.log.Enabled(ctx, slog.LevelDebug) {
+	if r.Status != pull.NoWorker.Status && o.log.Enabled(ctx, slog.LevelDebug) {
 		o.log.Debug("delivery", "event", id, "type", eventType, "attempt", attempt, "result", r.Verdict.String(), "status", r.Status, "took", r.Took.Round(time.Microsecond))
 	}
 }
@@ -232,7 +235,7 @@ func (o *outlet) apply(c *client) error {
 	old := o.client
 	keep := old != nil && !o.removed && old.link.puller() == c.link.puller() &&
 		same(old.spec.Types, c.spec.Types) && same(old.spec.schedule(), c.spec.schedule())
-	consuming := old != nil && !isClosed(o.replaced)
+	consuming := old != nil && !kind.IsClosed(o.replaced)
 	if consuming && !keep {
 		close(o.replaced)
 	}
@@ -277,11 +280,11 @@ func (o *outlet) remove() (running []*flight) {
 
 func same[T any](a, b T) bool { return reflect.DeepEqual(a, b) }
 
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
+// responseOf returns what the consumer stores with the attempt.
+func responseOf(r kind.Result) consumer.Response {
+	response := consumer.Response{Status: r.Code, Text: r.Answer, Skipped: r.Verdict == kind.Skipped, Followers: r.Followers}
+	if r.GroupByAnswer {
+		response.Group = r.Status + ": " + strings.TrimSpace(r.Answer)
 	}
+	return response
 }

@@ -14,7 +14,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/web"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/pull"
 	"outlog/node"
 )
 
@@ -128,7 +129,7 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 	} else if slices.ContainsFunc(s.node.Status().Consumers, func(c consumer.Status) bool { return c.Name == spec.Name }) {
 		return p, fmt.Errorf("the node already has a consumer named %q", spec.Name)
 	} else {
-		env := Env{Name: spec.Name, Dir: s.dir, Backlog: func(ctx context.Context, leased int) bool { return s.backlog(ctx, spec.Name, leased) }}
+		env := kind.Env{Name: spec.Name, Dir: s.dir, Backlog: func(ctx context.Context, leased int) bool { return s.backlog(ctx, spec.Name, leased) }}
 		env.EndedLeases = func() map[string]time.Time {
 			asked, _ := admin.EndedLeases(context.Background(), s.node.Store().Reader(), spec.Name) // the next poll tries again
 			return asked
@@ -157,7 +158,7 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 func (s *Set) retire(o *outlet) error {
 	running, replaced := o.remove(), o.replaced
 	stop := func() error {
-		if s.closed || isClosed(replaced) { // a later Apply has brought the target back
+		if s.closed || kind.IsClosed(replaced) { // a later Apply has brought the target back
 			return nil
 		}
 		close(replaced)
@@ -267,7 +268,7 @@ func (s *Set) Names() (names []string) {
 // Info describes a configured target. It contains no secret.
 type Info struct {
 	Name string
-	Description
+	kind.Description
 	Types   []string // none means all
 	Rate    float64  // attempts per second; 0 means no limit
 	CanTest bool     // SendTest works for it
@@ -304,14 +305,14 @@ func (s *Set) Token(name string) string {
 
 // SendTest sends a test event to a target with its current settings. The event is in no log,
 // and the result does not affect the target's health.
-func (s *Set) SendTest(ctx context.Context, name string) (Result, error) {
+func (s *Set) SendTest(ctx context.Context, name string) (kind.Result, error) {
 	o := s.outlet(name)
 	if o == nil {
-		return Result{}, errNoTarget(name)
+		return kind.Result{}, errNoTarget(name)
 	}
 	e, err := Trial(TrialType, nil)
 	if err != nil {
-		return Result{}, err
+		return kind.Result{}, err
 	}
 	o.mu.Lock()
 	c, removed := o.client, o.removed
@@ -322,9 +323,9 @@ func (s *Set) SendTest(ctx context.Context, name string) (Result, error) {
 	o.mu.Unlock()
 	switch {
 	case removed:
-		return Result{}, errNoTarget(name)
+		return kind.Result{}, errNoTarget(name)
 	case c.link.puller() != nil:
-		return Result{}, errPulled(name)
+		return kind.Result{}, errPulled(name)
 	}
 	return c.send(ctx, e), nil
 }
@@ -333,24 +334,10 @@ func errNoTarget(name string) error { return fmt.Errorf("there is no target name
 
 // Routes adds the routes for workers to mux: POST /pull/NAME, and ack, nack and extend below it.
 func (s *Set) Routes(mux *http.ServeMux) {
-	routes(mux, func(name string) Puller {
+	pull.Routes(mux, func(name string) kind.Puller {
 		if c := s.client(name); c != nil {
 			return c.link.puller()
 		}
 		return nil
 	})
-}
-
-func routes(mux *http.ServeMux, find func(name string) Puller) {
-	for _, action := range []string{"", "/ack", "/nack", "/extend"} {
-		mux.HandleFunc("POST /pull/{name}"+action, func(w http.ResponseWriter, r *http.Request) {
-			p := find(r.PathValue("name"))
-			if p == nil {
-				web.Problem(w, http.StatusNotFound, "", "there is no pull target with this name", "name")
-				return
-			}
-			r.SetPathValue("action", action)
-			p.ServeHTTP(w, r)
-		})
-	}
 }

@@ -17,7 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/testkit"
+	"outlog/internal/deliver/command"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/pull"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -102,7 +106,7 @@ type attempt struct {
 	Aggregate string `json:"aggregate_id"`
 	Payload   int
 	ctx       context.Context
-	result    chan Result
+	result    chan kind.Result
 }
 
 func script() *scripted {
@@ -111,24 +115,24 @@ func script() *scripted {
 
 func (s scripted) as(label string) *scripted { s.Label = label; return &s }
 
-func (*scripted) Describe(string) Description { return Description{Kind: "scripted"} }
-func (*scripted) Check() error                { return nil }
-func (s *scripted) Open(Env) (Sender, error)  { s.Senders.Add(1); return s, nil }
-func (s *scripted) Close()                    { s.Senders.Add(-1) }
+func (*scripted) Describe(string) kind.Description     { return kind.Description{Kind: "scripted"} }
+func (*scripted) Check() error                         { return nil }
+func (s *scripted) Open(kind.Env) (kind.Sender, error) { s.Senders.Add(1); return s, nil }
+func (s *scripted) Close()                             { s.Senders.Add(-1) }
 
-func (s *scripted) Send(ctx context.Context, e Event) Result {
-	a := attempt{label: s.Label, ctx: ctx, result: make(chan Result, 1)}
+func (s *scripted) Send(ctx context.Context, e kind.Event) kind.Result {
+	a := attempt{label: s.Label, ctx: ctx, result: make(chan kind.Result, 1)}
 	_ = json.Unmarshal(e.Body, &a)
 	s.Attempts <- a
 	select {
 	case r := <-a.result:
 		return r
 	case <-ctx.Done():
-		return Result{Status: context.Cause(ctx).Error()}
+		return kind.Result{Status: context.Cause(ctx).Error()}
 	}
 }
 
-var accepted = Result{Verdict: Delivered, Status: "accepted"}
+var accepted = kind.Result{Verdict: kind.Delivered, Status: "accepted"}
 
 // TestReloadLetsDeliveriesFinish: new events use the new settings at once, and a running
 // attempt is neither cut off nor repeated, whichever setting changes.
@@ -250,7 +254,7 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 	for want, wrong := range map[string]Spec{
 		"deliver.audit.from: ": {Name: "audit", To: s, Start: consumer.At(5000)},
 		"MaxAttempts":          {Name: "audit", To: s, Attempts: 5000},
-		"not in PATH":          {Name: "audit", To: &Command{Args: []string{"set_test.go"}}},
+		"not in PATH":          {Name: "audit", To: &command.Command{Args: []string{"set_test.go"}}},
 		"Name":                 {Name: "relay", To: s},
 	} {
 		_, err := r.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("new")}, wrong})
@@ -270,7 +274,7 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 // the request is answered when the target is removed.
 func TestWorkersAcrossReloads(t *testing.T) {
 	t.Parallel()
-	r := start(t, Spec{Name: "reports", To: &Pull{}})
+	r := start(t, Spec{Name: "reports", To: &pull.Pull{}})
 	q := r.client("reports").link.puller()
 	waiting := func() <-chan []string {
 		answered := make(chan []string, 1)
@@ -284,11 +288,11 @@ func TestWorkersAcrossReloads(t *testing.T) {
 		r.finished()
 	}
 	worker := waiting()
-	r.apply(Spec{Name: "reports", To: &Pull{}, Attempts: 5, Token: "its-own"})
+	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Attempts: 5, Token: "its-own"})
 	require.Equal(t, "its-own", r.Token("reports"))
 	r.emit("1", 1)
 	leased := testkit.Receive(t, worker)
-	r.apply(Spec{Name: "reports", To: &Pull{}, Attempts: 6})
+	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Attempts: 6})
 	ack(leased) // it is stored although no worker asks for more
 
 	worker = waiting()
@@ -299,8 +303,7 @@ func TestWorkersAcrossReloads(t *testing.T) {
 // TestPullWithoutWaiting: wait=0s returns the events that are due, and at once if there are none.
 func TestPullWithoutWaiting(t *testing.T) {
 	t.Parallel()
-	r := start(t, Spec{Name: "reports", To: &Pull{}})
-	r.client("reports").link.Sender.(*queue).fetchTime = time.Hour // longer than a busy machine needs, and than the test may take
+	r := start(t, Spec{Name: "reports", To: &pull.Pull{FetchTime: time.Hour}}) // longer than a busy machine needs, and than the test may take
 	for i := range 5 {
 		r.emit(strconv.Itoa(i), i)
 	}
@@ -322,7 +325,7 @@ func TestOnDead(t *testing.T) {
 		r := start(t, Spec{Name: "crm", To: s, Attempts: 1, Skip: skip})
 		r.emit("1", 1)
 		r.emit("1", 2)
-		testkit.Receive(t, s.Attempts).result <- Result{Status: "refused"}
+		testkit.Receive(t, s.Attempts).result <- kind.Result{Status: "refused"}
 		if skip {
 			testkit.Receive(t, s.Attempts).result <- accepted
 		}
@@ -337,7 +340,7 @@ func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 	r := start(t, Spec{Name: "crm", To: s, Attempts: 11, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond, Rate: 20})
 	r.emit("1", 1)
 	for range 11 {
-		testkit.Receive(t, s.Attempts).result <- Result{Status: "refused"}
+		testkit.Receive(t, s.Attempts).result <- kind.Result{Status: "refused"}
 	}
 	require.Greater(t, time.Since(began), 450*time.Millisecond)
 	r.await("dead", `SELECT state FROM outlog_parked`)
@@ -348,11 +351,11 @@ func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 func TestFailuresAreGroupedByAnswer(t *testing.T) {
 	t.Parallel()
 	s := script()
-	r := start(t, Spec{Name: "mail", To: s, Attempts: 1}, Spec{Name: "reports", To: &Pull{}, Attempts: 1})
+	r := start(t, Spec{Name: "mail", To: s, Attempts: 1}, Spec{Name: "reports", To: &pull.Pull{}, Attempts: 1})
 	for i, why := range []string{"card 17 expired", "card 18 expired", "database is down"} {
 		r.emit(strconv.Itoa(i), 123456789)
 		code := 1 + i/2
-		testkit.Receive(t, s.Attempts).result <- Result{Code: code, Status: fmt.Sprint("exit status ", code), Answer: why}
+		testkit.Receive(t, s.Attempts).result <- kind.Result{Code: code, Status: fmt.Sprint("exit status ", code), Answer: why}
 		got, _ := r.pull(t, "")
 		r.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"`+why+`"}`)
 	}
@@ -378,7 +381,7 @@ func TestSecretIsReadAgainAfter401(t *testing.T) {
 	valid.Store("new-token")
 	var read func() (Spec, error)
 	read = func() (Spec, error) {
-		return Spec{Name: "crm", To: &Webhook{URL: srv.URL, Headers: map[string]string{"X-Token": inFile.Load().(string)}}, Attempts: 1, Reread: read}, nil
+		return Spec{Name: "crm", To: &webhook.Webhook{URL: srv.URL, Headers: map[string]string{"X-Token": inFile.Load().(string)}}, Attempts: 1, Reread: read}, nil
 	}
 	spec, _ := read()
 	r := start(t, spec)

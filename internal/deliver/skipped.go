@@ -1,5 +1,7 @@
 package deliver
 
+import "outlog/internal/deliver/kind"
+
 // Skipped returns how many events a target's when has skipped in this process.
 func (s *Set) Skipped(name string) int64 {
 	if o := s.outlet(name); o != nil {
@@ -8,9 +10,9 @@ func (s *Set) Skipped(name string) int64 {
 	return 0
 }
 
-// skipped returns how many events an attempt has finished without sending them.
-func (r Result) skipped() (n int64) {
-	if r.Verdict == Skipped {
+// skippedBy returns how many events an attempt has finished without sending them.
+func skippedBy(r kind.Result) (n int64) {
+	if r.Verdict == kind.Skipped {
 		n++
 	}
 	for _, f := range r.Followers {

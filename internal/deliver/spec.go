@@ -11,7 +11,9 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/intake"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/mask"
+	"outlog/internal/source/intake"
 	"outlog/store"
 )
 
@@ -19,7 +21,7 @@ import (
 // default.
 type Spec struct {
 	Name        string
-	To          Target
+	To          kind.Target
 	Types       []string       // event types, with * as a wildcard; none means all
 	Concurrency int            // deliveries that run at once
 	Attempts    int            // failed attempts after which an event is dead
@@ -47,34 +49,28 @@ type Spec struct {
 // Defaults of a Spec. With these delays, 25 attempts take about three days.
 const (
 	DefaultConcurrency     = 8
-	DefaultPullConcurrency = maxConcurrency
-	DefaultTimeout         = 30 * time.Second
+	DefaultPullConcurrency = kind.MaxConcurrency
 	DefaultAttempts        = 25
 	DefaultBackoffMin      = 10 * time.Second
 	DefaultBackoffMax      = 5*time.Hour + 45*time.Minute
 )
 
-const (
-	maxConcurrency = 1024
-	longestAttempt = 24 * time.Hour // of a timeout or a lease
-)
-
 // Describe returns the description of the target, with known secrets masked.
-func (s Spec) Describe() Description {
-	d, m := s.To.Describe(s.Name), newMask(s.Known)
+func (s Spec) Describe() kind.Description {
+	d, m := s.To.Describe(s.Name), mask.New(s.Known)
 	if s.Redact != nil {
 		d.Host, d.Text = s.Redact(d.Host), s.Redact(d.Text)
 	}
-	d.Host, d.Text = m.apply(d.Host), m.apply(d.Text)
+	d.Host, d.Text = m.Apply(d.Host), m.Apply(d.Text)
 	return d
 }
 
 // withDefaults fills in the zero fields.
 func (s Spec) withDefaults() Spec {
 	if s.To.Describe(s.Name).Pulled {
-		s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultPullConcurrency), longestAttempt
+		s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultPullConcurrency), kind.LongestAttempt
 	}
-	s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultConcurrency), cmp.Or(s.Timeout, DefaultTimeout)
+	s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultConcurrency), cmp.Or(s.Timeout, kind.DefaultTimeout)
 	s.Attempts, s.Start = cmp.Or(s.Attempts, DefaultAttempts), cmp.Or(s.Start, consumer.Now)
 	s.BackoffMin = cmp.Or(s.BackoffMin, min(DefaultBackoffMin, cmp.Or(s.BackoffMax, DefaultBackoffMin)))
 	s.BackoffMax = cmp.Or(s.BackoffMax, DefaultBackoffMax)
@@ -86,9 +82,9 @@ func (s Spec) withDefaults() Spec {
 func (s Spec) schedule() consumer.Options {
 	o := consumer.Options{Name: s.Name, MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax,
 		Concurrency: s.Concurrency, Rate: s.Rate, NewTypes: consumer.FromNow, OutOfProcess: true,
-		HandlerTimeout: longestAttempt} // each attempt has its own timeout, which outlives a reload
+		HandlerTimeout: kind.LongestAttempt} // each attempt has its own timeout, which outlives a reload
 	if s.Batch > 0 { // a call for each event of the requests in flight
-		o.Concurrency = min(s.Concurrency*s.Batch, maxConcurrency)
+		o.Concurrency = min(s.Concurrency*s.Batch, kind.MaxConcurrency)
 	}
 	if s.Skip {
 		o.OnDead = consumer.Skip

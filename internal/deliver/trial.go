@@ -12,7 +12,7 @@ import (
 
 	"github.com/itchyny/gojq"
 
-	"outlog/internal/admin"
+	"outlog/internal/deliver/document"
 )
 
 // A trial evaluates a copy of a when in which each key that is read and each comparison reports
@@ -38,7 +38,7 @@ const (
 )
 
 // TryWhen evaluates a when for up to 1,000 events or 32 MiB of them, and stops at the deadline.
-func TryWhen(when string, events iter.Seq[admin.Event], deadline time.Time) (WhenTrial, error) {
+func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (WhenTrial, error) {
 	query, err := gojq.Parse(when)
 	if err != nil {
 		return WhenTrial{}, err

@@ -9,23 +9,24 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin"
-	"outlog/internal/testkit"
+	"outlog/internal/deliver/document"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/dev/testkit"
 )
 
 // cycle yields n events that repeat some, each written as its type, a space and its payload.
-func cycle(n int, events ...string) iter.Seq[admin.Event] {
-	return func(yield func(admin.Event) bool) {
+func cycle(n int, events ...string) iter.Seq[document.Event] {
+	return func(yield func(document.Event) bool) {
 		for i := range n {
 			eventType, payload, _ := strings.Cut(events[i%len(events)], " ")
-			if !yield(admin.Event{Type: eventType, AggregateID: "42", Body: admin.Body{Payload: json.RawMessage(payload)}}) {
+			if !yield(document.Event{Type: eventType, AggregateID: "42", Body: document.Body{Payload: json.RawMessage(payload)}}) {
 				return
 			}
 		}
 	}
 }
 
-func tryWhen(t *testing.T, when string, events iter.Seq[admin.Event]) WhenTrial {
+func tryWhen(t *testing.T, when string, events iter.Seq[document.Event]) WhenTrial {
 	t.Helper()
 	trial, err := TryWhen(when, events, time.Now().Add(testkit.Limit))
 	require.NoError(t, err, when)
@@ -114,9 +115,9 @@ func TestDoubts(t *testing.T) {
 			body, err := json.Marshal(e)
 			require.NoError(t, err)
 			delivery.Tried++
-			if _, r := (shape{when: plain}).apply(Event{Body: body}); r == nil {
+			if _, r := (shape{when: plain}).apply(kind.Event{Body: body}); r == nil {
 				delivery.Passed++
-			} else if r.Verdict == Invalid {
+			} else if r.Verdict == kind.Invalid {
 				delivery.Failed++
 			}
 		}

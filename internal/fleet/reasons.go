@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"outlog/broker"
-	"outlog/internal/health"
+	"outlog/internal/engine/health"
 )
 
 // expiryShown is how long before credentials expire a warning says so.

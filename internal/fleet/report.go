@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/health"
-	"outlog/internal/parked"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -10,7 +10,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
 	"outlog/node"
 )
 

@@ -18,9 +18,9 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/platform"
-	"outlog/internal/retry"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
 	"outlog/node"
 	"outlog/store"
 )

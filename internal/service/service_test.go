@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/platform"
-	"outlog/internal/testkit"
-	"outlog/internal/web"
+	"outlog/internal/admin/web"
+	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 )
 

@@ -1,0 +1,262 @@
+package console
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/admin/web"
+	"outlog/internal/engine/parked"
+	"outlog/internal/source/captured"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// action is a change that an operator requests. A request without confirm shows what the action
+// would do. The buttons of harmless actions set confirm at once.
+type action struct {
+	Do       string // a key of buttons
+	Consumer string // or a captured table
+	Event    string // this event
+	Group    string // or all with this fingerprint; neither: all of the consumer
+	State    string // "dead" or "failing"; "": the action's default
+	To       string // reset: beginning, now or a position; accept: the number of deletions
+	Since    string // replay
+	Payload  string // correct
+	Reason   string
+	Back     string // "overview" or "list": the page to return to, if not that of the event
+
+	question
+	Ticket string // the key of shown
+	Wrong  string // why it failed, shown for another try
+	shown  *admin.Shown
+	kind   string // "target" or "consumer"
+}
+
+// buttons maps each action to the label of the button that confirms it.
+var buttons = map[string]string{"redrive": "Retry now", "correct": "Retry with this payload", "discard": "Give up", "pause": "Pause", "resume": "Resume",
+	"reset": "Reset", "resend": "Resend", "replay": "Replay", "test": "Send test", "accept": "Accept deletions", "snapshot": "Send snapshot"}
+
+// Button returns the label of the action's button.
+func (a action) Button() string { return buttons[a.Do] }
+
+// NeedsReason reports whether a reason is required.
+func (a action) NeedsReason() bool { return a.Do == "discard" }
+
+// Page returns the address of the page that the action came from, ready for another parameter.
+func (a action) Page() string {
+	switch {
+	case a.Back == "overview" || a.isAboutTable():
+		return "?"
+	case a.Consumer == parked.InvalidRows:
+		return "rows?"
+	case a.Event != "" && a.Back != "list":
+		return "event/" + url.PathEscape(a.Event) + "?"
+	case a.Back == "list":
+		return a.kind + "/" + url.PathEscape(a.Consumer) + "?state=" + url.QueryEscape(a.State) + "&"
+	}
+	return a.kind + "/" + url.PathEscape(a.Consumer) + "?"
+}
+
+// result is what an action has done.
+type result struct {
+	Text string
+	Mood string // good, warn or bad
+}
+
+func done(format string, args ...any) result { return result{fmt.Sprintf(format, args...), "good"} }
+
+// maxForm allows for a payload in which every byte is encoded as three.
+const maxForm = 3*outbox.MaxEventBytes + 16<<10
+
+func (c *console) act(w http.ResponseWriter, r *http.Request) {
+	if !web.MayAct(r) {
+		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
+		return
+	}
+	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
+	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: field("state"), To: field("to"), Since: field("since"),
+		Payload: field("payload"), Reason: strings.TrimSpace(field("reason")), Back: field("back"), Ticket: field("shown"), kind: kindOf(r.Context())}
+	user := cmp.Or(web.Caller(r), "console")
+	ctx, db := parked.WithActor(r.Context(), user), c.node.Store()
+	if err := a.check(ctx, db); err != nil {
+		c.fail(w, r, err)
+		return
+	}
+	var known bool
+	if a.shown, known = c.shown.get(a.Ticket); a.Ticket != "" && !known {
+		a.Wrong = "This confirmation has expired, so nothing changed. Check the numbers and confirm again."
+	}
+	if field("confirm") == "" || a.Wrong != "" {
+		c.confirm(w, r, a)
+		return
+	}
+	takesLong(w)
+	res, err := a.run(context.WithoutCancel(ctx), db) // a phone that loses its connection must not leave half of it undone
+	c.log.Info("operator action", "action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group, "to", a.To, "since", a.Since, "reason", a.Reason,
+		"user", user, "from", r.RemoteAddr, "result", res.Text, "error", err)
+	switch {
+	case errors.Is(err, admin.ErrNoReason), errors.Is(err, outbox.ErrInvalidEvent), errors.As(err, new(*consumer.RefusedError)), errors.Is(err, context.DeadlineExceeded):
+		a.Wrong = err.Error()
+		c.confirm(w, r, a)
+	case err != nil:
+		c.fail(w, r, err)
+	default:
+		web.SeeOther(w, "./"+a.Page()+"done="+c.results.put(res, 1))
+	}
+}
+
+// check refuses an unknown action or consumer.
+func (a action) check(ctx context.Context, db *store.DB) error {
+	switch {
+	case a.Button() == "":
+		return web.Refuse("do", "is not a known action")
+	case a.isAboutTable():
+		_, err := captured.Find(ctx, db.Reader(), a.Consumer)
+		return err
+	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows):
+		return nil
+	}
+	return admin.CheckKnown(ctx, db.Reader(), a.Consumer)
+}
+
+// selector returns the deliveries that redrive or discard are for.
+func (a action) selector() admin.Selector {
+	s := admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer, States: admin.Dead | admin.Retrying, Shown: a.shown}
+	switch {
+	case a.Event != "" || a.State == admin.StateFailing && a.shown != nil: // it may have died since it was shown
+	case a.State == admin.StateFailing:
+		s.States = admin.Retrying
+	case a.State == admin.StateDead || a.Do == "discard":
+		s.States = admin.Dead
+	}
+	return s
+}
+
+func (a action) replay(now time.Time) (admin.Replay, error) {
+	since, err := admin.ParseSince(a.Since, now)
+	if err != nil {
+		err = web.Refuse("Since:", err.Error())
+	}
+	return admin.Replay{Consumer: a.Consumer, Since: since, Shown: a.shown}, err
+}
+
+// run carries out the action.
+func (a action) run(ctx context.Context, db *store.DB) (result, error) {
+	switch a.Do {
+	case "redrive":
+		n, err := admin.Redrive(ctx, db, a.selector(), a.Reason)
+		return a.changed(ctx, db, n, "Retrying %s now.", err)
+	case "discard":
+		n, err := admin.Discard(ctx, db, a.selector(), a.Reason)
+		return a.changed(ctx, db, n, "Gave up %s.", err)
+	case "correct":
+		ok, err := admin.Correct(ctx, db, a.Event, a.Consumer, compact(a.Payload), a.Reason)
+		return a.changed(ctx, db, oneIf(ok), "Retrying %s with the corrected payload.", err)
+	case "resend":
+		ok, err := admin.Resend(ctx, db, a.Consumer, a.Event, a.Reason)
+		return a.changed(ctx, db, oneIf(ok), "Sending %s again.", err)
+	case "replay":
+		replay, err := a.replay(db.Now())
+		if err != nil {
+			return result{}, err
+		}
+		n, err := replay.Run(ctx, db, a.Reason)
+		return a.changed(ctx, db, n, "Sending %s again.", err)
+	case "pause":
+		changed, err := admin.Pause(ctx, db, a.Consumer, a.Reason)
+		if !changed {
+			return result{"Nothing changed: " + a.Consumer + " was already paused.", "warn"}, err
+		}
+		return done("Paused %s.", a.Consumer), err
+	case "resume":
+		changed, retried, err := admin.Wake(ctx, db, a.Consumer, a.Reason)
+		if !changed && retried == 0 {
+			return result{"Nothing changed: " + a.Consumer + " was not paused.", "warn"}, err
+		}
+		return done("Resumed %s.", a.Consumer), err
+	case "test":
+		return a.sendTest(ctx)
+	case "accept", "snapshot":
+		return a.runOnTable(ctx, db)
+	}
+	return a.reset(ctx, db)
+}
+
+func oneIf(ok bool) int {
+	if ok {
+		return 1
+	}
+	return 0
+}
+
+// changed describes an action that has changed n events, or says why it has changed none.
+func (a action) changed(ctx context.Context, db *store.DB, n int, format string, err error) (result, error) {
+	switch {
+	case err != nil:
+		return result{}, err
+	case n == 0 && a.Event != "":
+		why, err := admin.WhyUnchanged(ctx, db, a.selector())
+		return result{"Nothing changed. " + why + ".", "warn"}, err
+	case n == 0:
+		return result{"Nothing changed: the selected events have been delivered or given up, or an attempt is running.", "warn"}, nil
+	}
+	res := done(format, a.things(int64(n)))
+	if a.shown != nil && n < a.shown.Len() {
+		res = result{fmt.Sprintf("%s %s had changed in the meantime, or an attempt was running.", res.Text, a.things(int64(a.shown.Len()-n))), "warn"}
+	}
+	return res, nil
+}
+
+// things counts events, or rows.
+func (a action) things(n int64) string {
+	if a.Consumer == parked.InvalidRows {
+		return count(n, "row", "rows")
+	}
+	return count(n, "event", "events")
+}
+
+func (a action) sendTest(ctx context.Context) (result, error) {
+	s := ServiceOf(ctx)
+	if s == nil {
+		return result{}, web.Refuse("do", "is only for a target")
+	}
+	answer, err := s.SendTest(ctx, a.Consumer)
+	if err != nil {
+		return result{"The test event failed: " + err.Error(), "bad"}, nil
+	}
+	return done("The test event was delivered: %s", answer), nil
+}
+
+// resetWithin is how long a page waits for the program that has the consumer to begin a
+// reset.
+const resetWithin = 20 * time.Second
+
+func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
+	ctx, cancel := context.WithTimeout(ctx, resetWithin)
+	defer cancel()
+	r, err := admin.Reset(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: a.Reason})
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("nothing changed: no running program has %s, or it is busy: %w", a.Consumer, err)
+	}
+	return done("%s continues after position %s.", a.Consumer, number(r.To)), err
+}
+
+// compact undoes the layout that the form gave to JSON.
+func compact(payload string) []byte {
+	var b bytes.Buffer
+	if json.Compact(&b, []byte(payload)) != nil {
+		return []byte(payload)
+	}
+	return b.Bytes()
+}

@@ -1,0 +1,59 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"outlog/internal/admin/web"
+	"outlog/internal/source/captured"
+	"outlog/store"
+)
+
+// tableMood returns the colour of a captured table.
+func tableMood(t captured.Table) string {
+	switch {
+	case t.Listed && (t.State == captured.Held || t.State == captured.Failing):
+		return "bad"
+	case !t.Listed || t.State == captured.Waiting:
+		return "warn"
+	}
+	return "good"
+}
+
+// isAboutTable reports whether the action is on a captured table, whose name is then in Consumer.
+func (a action) isAboutTable() bool { return a.Do == "accept" || a.Do == "snapshot" }
+
+// askAboutTable sets the question. An acceptance keeps the number that it has shown in To.
+func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
+	t, err := captured.Find(ctx, db.Reader(), a.Consumer)
+	switch {
+	case a.Do == "snapshot":
+		a.Question = fmt.Sprintf("Send %s of %s?", count(t.Rows, "row", "rows"), t.Name)
+		a.Means = "Each row becomes a new event " + t.As + ".snapshot, for every target that takes this type."
+	case t.Deletions == 0:
+		a.Question, a.Means, a.Nothing = "Nothing to do", "No deletions are waiting in "+t.Name+".", true
+	default:
+		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", count(t.Deletions, "row", "rows"), t.Name), strconv.FormatInt(t.Deletions, 10)
+		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. If the rows should still be there, cancel, and put them or the file back."
+	}
+	return err
+}
+
+func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
+	if a.Do == "snapshot" {
+		return done("Sending a snapshot of %s with its next scan.", a.Consumer), captured.Resend(ctx, db, a.Consumer, a.Reason)
+	}
+	shown, err := strconv.ParseInt(a.To, 10, 64)
+	if err != nil {
+		return result{}, web.Refuse("to", "must be the number of deletions")
+	}
+	n, err := captured.Accept(ctx, db, a.Consumer, shown, a.Reason)
+	if errors.Is(err, captured.ErrNotHeld) {
+		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil
+	} else if errors.Is(err, captured.ErrMore) {
+		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil
+	}
+	return done("Accepted the deletion of %s.", count(n, "row", "rows")), err
+}

@@ -1,0 +1,106 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// period is a span of time that a chart can show.
+type period struct {
+	Name       string
+	bar, tick  time.Duration
+	bars       int
+	tickLayout string
+}
+
+var periods = []period{
+	{"1h", time.Minute, 15 * time.Minute, 60, "15:04"},
+	{"24h", 30 * time.Minute, 6 * time.Hour, 48, "15:04"},
+	{"7d", 3 * time.Hour, 48 * time.Hour, 56, "Jan 2"},
+}
+
+// periodOf returns the period of a name, or the last hour.
+func periodOf(name string) period {
+	for _, p := range periods {
+		if p.Name == name {
+			return p
+		}
+	}
+	return periods[0]
+}
+
+// chart is one consumer's deliveries and failed attempts over time. Coordinates are percentages
+// of the drawing, so that it fills any width without stretching its text.
+type chart struct {
+	Period            string
+	Bars              []bar
+	Ticks             []tick
+	Width             float64 // of a bar
+	Top               int64   // the count at the upper edge
+	Delivered, Failed int64   // in the whole period
+}
+
+// bar has the deliveries at the bottom, and the failed attempts on top of them.
+type bar struct {
+	X, DeliveredY, DeliveredHeight, FailedY, FailedHeight float64
+	Label                                                 string
+}
+
+type tick struct {
+	X     float64
+	Label string
+}
+
+// Half returns the count at the middle line.
+func (c chart) Half() int64 { return c.Top / 2 }
+
+func readChart(ctx context.Context, db *store.DB, name string, p period) (chart, error) {
+	from := db.Now().UTC().Truncate(p.bar).Add(-time.Duration(p.bars-1) * p.bar)
+	minutes, err := parked.ReadMinutes(ctx, db.Reader(), name, from, db.Now())
+	return drawChart(minutes, from, p), err
+}
+
+func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
+	step := 100 / float64(p.bars)
+	c := chart{Period: p.Name, Width: .8 * step}
+	sums, highest := make([]parked.Minute, p.bars), int64(0)
+	for _, m := range minutes {
+		s := &sums[min(max(int(m.Start.Sub(from)/p.bar), 0), p.bars-1)]
+		s.Delivered, s.Failed = s.Delivered+m.Delivered, s.Failed+m.Failed
+		c.Delivered, c.Failed, highest = c.Delivered+m.Delivered, c.Failed+m.Failed, max(highest, s.Delivered+s.Failed)
+	}
+	c.Top = roundUp(highest)
+	height := func(n int64) float64 {
+		if n == 0 {
+			return 0
+		}
+		return max(100*float64(n)/float64(c.Top), 2) // one failure among thousands stays visible
+	}
+	for i, s := range sums {
+		start := from.Add(time.Duration(i) * p.bar)
+		if x := float64(i) * step; start.Equal(start.Truncate(p.tick)) && x > 2 && x < 98 {
+			c.Ticks = append(c.Ticks, tick{x, start.Format(p.tickLayout)})
+		}
+		if s.Delivered+s.Failed > 0 {
+			ok, failed := height(s.Delivered), height(s.Failed)
+			c.Bars = append(c.Bars, bar{(float64(i) + .1) * step, 100 - ok, ok, 100 - ok - failed, failed,
+				fmt.Sprintf("%s UTC: %s delivered, %s failed", start.Format("Jan 2 15:04"), number(s.Delivered), number(s.Failed))})
+		}
+	}
+	return c
+}
+
+// roundUp returns a round, even number that is at least n.
+func roundUp(n int64) int64 {
+	for scale := int64(1); ; scale *= 10 {
+		for _, top := range []int64{2 * scale, 4 * scale, 6 * scale, 10 * scale} {
+			if top >= n {
+				return top
+			}
+		}
+	}
+}

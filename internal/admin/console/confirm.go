@@ -1,0 +1,168 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strconv"
+
+	"outlog/internal/admin"
+	"outlog/internal/admin/web"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// question is what a confirmation page asks.
+type question struct {
+	Question string
+	Means    string       // what will happen
+	First    []admin.Link // the first of the events
+	Others   int64        // how many more there are
+	Nothing  bool         // there is nothing to confirm
+}
+
+// shownOverhead is the size that a remembered confirmation has apart from its events.
+const shownOverhead = 1000
+
+// confirm shows what an action would do, and remembers which events it has counted.
+func (c *console) confirm(w http.ResponseWriter, r *http.Request, a action) {
+	status := http.StatusOK
+	if a.Wrong != "" {
+		status = http.StatusUnprocessableEntity
+	}
+	a.shown, a.Ticket = nil, ""
+	if err := a.ask(r.Context(), c.node.Store()); err != nil {
+		c.fail(w, r, err)
+		return
+	}
+	if a.shown != nil {
+		a.Ticket, a.Nothing = c.shown.put(a.shown, a.shown.Len()+shownOverhead), a.shown.Len() == 0
+	}
+	c.show(w, r, status, "confirm", a.Question+" – outlog", a)
+}
+
+const sameID = " Each keeps its id, so a receiver that remembers ids will ignore it."
+
+// ask sets the question, and the events that it is about.
+func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
+	a.Question = a.Button() + " " + a.Consumer + "?"
+	switch a.Do {
+	case "redrive", "discard":
+		return a.askAboutFailed(ctx, db)
+	case "accept", "snapshot":
+		return a.askAboutTable(ctx, db)
+	case "correct":
+		a.Question, a.Means = "Correct the payload?", "Only "+a.Consumer+" gets this payload. The stored event does not change."
+		if a.Payload == "" {
+			a.Payload, err = a.currentPayload(ctx, db)
+		}
+	case "resend":
+		a.Question, a.Means = "Resend this event to "+a.Consumer+"?", "It keeps its id, so a receiver that remembers ids will ignore it. It may arrive after later events of its aggregate."
+	case "replay":
+		replay, err := a.replay(db.Now())
+		if err == nil {
+			a.shown, err = replay.Preview(ctx, db)
+		}
+		if err != nil {
+			return err
+		}
+		a.Since = utc(replay.Since) // a duration would mean a later time when it is confirmed
+		a.Question = fmt.Sprintf("Send %s to %s again?", a.things(int64(a.shown.Len())), a.Consumer)
+		a.Means = "These are the events since " + a.Since + " UTC that were already delivered." + sameID
+		if skipped := int64(a.shown.Skipped); skipped > 0 {
+			a.Means = fmt.Sprintf("Of these events since %s UTC, %s delivered and %s skipped. Only those that the target's when passes now are sent.%s",
+				a.Since, count(int64(a.shown.Len())-skipped, "was", "were"), count(skipped, "was", "were"), sameID)
+		}
+		if a.shown.Len() == 0 {
+			a.Question, a.Means = "Nothing to replay", "No event since "+a.Since+" UTC was delivered to "+a.Consumer+"."
+		}
+	case "pause":
+		a.Means = "Running attempts finish. New events are stored and wait until you resume " + a.Consumer + "."
+	case "resume":
+		a.Means = "The waiting events are sent now, including those that wait for a retry."
+	case "test":
+		a.Question, a.Means = "Send a test event to "+a.Consumer+"?", "The test event is not stored."
+	case "reset":
+		a.Means, err = a.resetMeans(ctx, db)
+	}
+	return err
+}
+
+// askAboutFailed sets the question of redrive and discard.
+func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
+	s := a.selector()
+	if a.Do == "discard" && s.States&admin.Retrying != 0 {
+		s.States |= admin.Rerunning
+	}
+	p, err := s.Preview(ctx, db)
+	if err != nil {
+		return err
+	}
+	a.shown, a.First, a.Others = p.Shown, p.First, p.Total()-int64(len(p.First))
+	things, rows := a.things(p.Total()), a.Consumer == parked.InvalidRows
+	switch {
+	case p.Total() == 0:
+		a.Question, a.Means = "Nothing to do", "The selected events have been delivered or given up, or an attempt is running."
+	case a.Do == "redrive" && rows:
+		a.Question, a.Means = "Retry "+things+" now?", "Each row is read again from the application's table, so correct it there first."
+	case rows:
+		a.Question, a.Means = "Give up "+things+"?", "A row that you give up never becomes an event. Later rows of its aggregate continue. This cannot be undone."
+	case a.Do == "redrive":
+		a.Question, a.Means = "Retry "+things+" now?", a.Consumer+" will get "+things+" again, in order."
+	default:
+		a.Question, a.Means = "Give up "+things+"?", a.Consumer+" will not get "+map[bool]string{true: "it", false: "them"}[p.Total() == 1]+"."
+	}
+	if p.Blocked > 0 {
+		a.Means += " " + count(p.Blocked, "later event of the same aggregate is waiting, and is sent next.", "later events of the same aggregates are waiting, and are sent next.")
+	}
+	return nil
+}
+
+// currentPayload returns the payload that the consumer gets now, formatted for editing.
+func (a action) currentPayload(ctx context.Context, db *store.DB) (string, error) {
+	x, err := admin.ExplainEvent(ctx, db, a.Event)
+	if err != nil {
+		return "", err
+	}
+	now := x.Body
+	for _, c := range x.Consumers {
+		for _, h := range c.History {
+			if c.Name == a.Consumer && h.Corrected != nil {
+				now = *h.Corrected
+			}
+		}
+	}
+	return text(now), nil
+}
+
+// resetMeans describes a reset, and replaces "now" by the position that it has counted up to.
+func (a *action) resetMeans(ctx context.Context, db *store.DB) (string, error) {
+	var head, to int64
+	err := db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT max(position) FROM outbox), pruned_through), pruned_through FROM outlog_meta`).Scan(&head, &to)
+	if err != nil {
+		return "", err
+	}
+	if a.To == "now" {
+		a.To = strconv.FormatInt(head, 10)
+	}
+	if a.To != "beginning" {
+		if to, err = strconv.ParseInt(a.To, 10, 64); err != nil || to < 0 || to > head {
+			return "", web.Refuse("to", fmt.Sprintf("must be beginning, now or a position up to %d", head))
+		}
+	}
+	n, err := admin.ResetCount(ctx, db, a.Consumer, to)
+	if err != nil {
+		return "", err
+	}
+	external, err := admin.Resendable(ctx, db.Reader(), a.Consumer)
+	switch {
+	case n < 0:
+		return fmt.Sprintf("%s skips %s and will not get them.", a.Consumer, a.things(-n)), err
+	case n == 0:
+		return "No event is skipped or repeated.", err
+	case external:
+		return fmt.Sprintf("%s will get %s again, including any that were given up.%s", a.Consumer, a.things(n), sameID), err
+	}
+	return fmt.Sprintf("%s runs its Clear function for the events after position %s, and then handles %s again. Without a Clear function the reset is refused.",
+		a.Consumer, number(to), a.things(n)), err
+}

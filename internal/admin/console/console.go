@@ -1,0 +1,176 @@
+// Package console serves the web pages on which an operator inspects a running node
+// and repairs what is stuck.
+//
+//	/                  health, each target or consumer, captured tables, the latest events
+//	/find              events by id, aggregate, type, time and text
+//	/event/{id}        one event, with each attempt to deliver it
+//	/target/{name}     one target with its errors and deliveries; also /consumer/{name}
+//	/rows              the application's rows that cannot become events
+//	/history           what operators and processes have done
+//	/sites             the sites of a headquarters
+//	POST /act          an action, or the page that asks for its confirmation
+//
+// The pages work without JavaScript. One script refreshes them in place, and shows when the
+// node stops responding. Links are relative, so the pages work below any path and behind
+// a proxy. Permission to act is checked before a request gets here: see web.MayAct.
+//
+// The outlog command asks a running node through the routes of peer.go.
+package console
+
+import (
+	"bytes"
+	"embed"
+	"errors"
+	"html/template"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"path"
+	"strings"
+	"sync"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/admin/web"
+	"outlog/internal/engine/parked"
+	"outlog/internal/fleet/headquarters"
+	"outlog/internal/source/captured"
+	"outlog/node"
+	"outlog/outbox"
+)
+
+//go:embed pages/*.html pages/refresh.js
+var files embed.FS
+
+//go:embed pages/style.css
+var style string
+
+// pages are parsed when the first is shown, so that a program that shows none starts sooner.
+var pages = sync.OnceValue(func() *template.Template {
+	return template.Must(template.New("").Funcs(functions).ParseFS(files, "pages/*.html"))
+})
+
+// console serves the pages of a node.
+type console struct {
+	node *node.Node
+	log  *slog.Logger
+	// shown has the events that each open confirmation has counted, results what the latest actions did.
+	shown   memos[*admin.Shown]
+	results memos[result]
+}
+
+// Handler returns the pages of a node. Mount it with http.StripPrefix. log gets a
+// line for each action.
+func Handler(n *node.Node, log *slog.Logger) http.Handler {
+	c := &console{node: n, log: log, shown: memos[*admin.Shown]{age: time.Hour, budget: 1_000_000}, results: memos[result]{age: time.Minute, budget: 100}}
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /{$}", c.overview)
+	mux.HandleFunc("GET /find", c.find)
+	mux.HandleFunc("GET /event/{id}", c.event)
+	mux.HandleFunc("GET /consumer/{name}", c.target)
+	mux.HandleFunc("GET /target/{name}", c.target)
+	mux.HandleFunc("GET /rows", c.rows)
+	mux.HandleFunc("GET /history", c.history)
+	mux.HandleFunc("GET /sites", c.sites)
+	mux.HandleFunc("POST /sites", c.actOnSite)
+	mux.HandleFunc("POST /act", c.act)
+	mux.HandleFunc("GET /act", func(w http.ResponseWriter, _ *http.Request) { web.SeeOther(w, "./") }) // after a login on the way to an action
+	mux.HandleFunc("GET /refresh.js", func(w http.ResponseWriter, r *http.Request) {
+		http.ServeFileFS(w, r, files, "pages/refresh.js")
+	})
+	guarded := http.NewCrossOriginProtection().Handler(mux) // a program that mounts this may have no guard
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "" { // mounted at /status, asked for without a slash
+			r = r.Clone(r.Context())
+			r.URL.Path = "/"
+		}
+		guarded.ServeHTTP(w, r)
+	})
+}
+
+// frame holds the data that all pages share.
+type frame struct {
+	Name     string // of its template
+	Root     string // relative path of the first page's folder
+	Title    string
+	Now      time.Time
+	MayAct   bool
+	Who      string // the user who asks, "" if unknown
+	LoggedIn bool
+	Sites    bool   // there is a page for them
+	Kind     string // target or consumer
+	Done     result // what the last action did
+	Page     any
+}
+
+// Live reports whether the page refreshes itself.
+func (f frame) Live() bool { return f.Name != "confirm" && f.Name != "failed" && f.Name != "find" }
+
+// Link returns the address of the page of a target or consumer.
+func (f frame) Link(name string) string {
+	if name == parked.InvalidRows {
+		return f.Root + "rows"
+	}
+	return f.Root + f.Kind + "/" + url.PathEscape(name)
+}
+
+// With returns the frame for a part of the page that has its own template.
+func (f frame) With(part any) frame {
+	f.Page = part
+	return f
+}
+
+// Form returns the frame for the template "form": an action for a consumer, with pairs of
+// further field names and values.
+func (f frame) Form(consumer string, pairs ...string) frame {
+	fields := map[string]string{"consumer": consumer}
+	for i := 0; i+1 < len(pairs); i += 2 {
+		fields[pairs[i]] = pairs[i+1]
+	}
+	return f.With(fields)
+}
+
+// show renders a page. name is a template in pages/.
+func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
+	f := frame{Name: name, Root: root(r), Title: title, Now: c.node.Store().Now().UTC(), MayAct: web.MayAct(r), Who: web.Caller(r), LoggedIn: web.LoggedIn(r), Kind: kindOf(r.Context()), Page: data}
+	f.Sites, _ = headquarters.Collects(r.Context(), c.node.Store().Reader()) // without an answer there is no link
+	f.Done, _ = c.results.get(r.URL.Query().Get("done"))
+	var body bytes.Buffer
+	if err := pages().ExecuteTemplate(&body, name, f); err != nil {
+		web.Problem(w, http.StatusInternalServerError, "", err.Error(), "")
+		return
+	}
+	h := w.Header()
+	h.Set("Content-Type", "text/html; charset=utf-8")
+	h.Set("Content-Security-Policy", policy)
+	h.Set("Cache-Control", "no-store")
+	h.Set("Referrer-Policy", "same-origin")
+	h.Set("X-Content-Type-Options", "nosniff")
+	w.WriteHeader(status)
+	_, _ = io.WriteString(w, revealDirection(redactCommands(r.Context(), body.String()))) // a client that has disconnected needs no response
+}
+
+// root returns the relative path from the requested page to the first page's folder.
+func root(r *http.Request) string {
+	below := strings.TrimPrefix(r.URL.EscapedPath(), "/")
+	asked, _, _ := strings.Cut(r.RequestURI, "?")
+	if below == "" && !strings.HasSuffix(asked, "/") {
+		return path.Base(asked) + "/"
+	}
+	return "./" + strings.Repeat("../", strings.Count(below, "/"))
+}
+
+// fail answers with a page that says what went wrong.
+func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
+	status := http.StatusServiceUnavailable
+	var input *web.InputError
+	switch {
+	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, captured.ErrUnknown):
+		status = http.StatusNotFound
+	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, admin.ErrResend):
+		status = http.StatusBadRequest
+	}
+	c.show(w, r, status, "failed", "That did not work", err.Error())
+}

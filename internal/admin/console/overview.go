@@ -1,0 +1,104 @@
+package console
+
+import (
+	"context"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"outlog/internal/admin"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	"outlog/node"
+	"outlog/store"
+)
+
+// overview is the first page.
+type overview struct {
+	admin.Status
+	Node     Status
+	Readers  []reader  // those in trouble first
+	Latest   []listed  // the newest first
+	Troubles []trouble // the latest first
+	Disk     sizes
+}
+
+// sizes are bytes, -1 if they are not known.
+type sizes struct{ Free, Database, WAL int64 }
+
+// How many of each the first page lists.
+const (
+	latestEvents   = 10
+	latestTroubles = 3
+)
+
+// marks begin the title of a page, so that its tab shows its mood.
+var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
+
+// Summary says in a sentence what works and what does not.
+func (o overview) Summary() string { return admin.Summary(o.Node.Health) }
+
+// Mood returns the colour of the summary.
+func (o overview) Mood() string { return moodOf(health.LevelOf(o.Node.Health)) }
+
+func moodOf(l health.Level) string {
+	return map[health.Level]string{health.OK: "good", health.Degraded: "warn", health.Critical: "bad"}[l]
+}
+
+// Reasons returns those that are not about one target or consumer.
+func (o overview) Reasons() []node.Reason {
+	return slices.DeleteFunc(slices.Clone(o.Node.Health), func(r node.Reason) bool {
+		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool { return r.Component == health.Component(c.Name) })
+	})
+}
+
+func (c *console) overview(w http.ResponseWriter, r *http.Request) {
+	o, err := c.readOverview(r.Context())
+	if err != nil {
+		c.fail(w, r, err)
+		return
+	}
+	c.show(w, r, http.StatusOK, "overview", marks[o.Mood()]+o.Summary()+" – outlog", o)
+}
+
+func (c *console) readOverview(ctx context.Context) (o overview, err error) {
+	db := c.node.Store()
+	o.Node, o.Disk = StatusOf(ctx, c.node), sizesOf(ctx, db)
+	if o.Status, err = admin.ReadStatus(ctx, db); err != nil {
+		return o, err
+	}
+	o.Readers = readers(ctx, o.Status, o.Node.Health, o.Node.Stream.Name != "")
+	rank := map[string]int{"bad": 0, "warn": 1, "good": 2}
+	slices.SortStableFunc(o.Readers, func(a, b reader) int { return rank[a.Mood()] - rank[b.Mood()] })
+	for i := range o.Readers {
+		if err := o.Readers[i].readRecords(ctx, db, periods[0]); err != nil {
+			return o, err
+		}
+	}
+	p, err := c.readPast(ctx)
+	if err != nil {
+		return o, err
+	}
+	over := slices.DeleteFunc(p.Troubles, func(t trouble) bool { return t.Ongoing }) // those are shown at the top
+	o.Troubles = over[:min(latestTroubles, len(over))]
+	found, err := admin.Search{}.Find(ctx, db)
+	if err == nil {
+		o.Latest, err = withStates(ctx, db, found.Events[:min(latestEvents, len(found.Events))])
+	}
+	return o, err
+}
+
+func sizesOf(ctx context.Context, db *store.DB) sizes {
+	s := sizes{-1, -1, -1}
+	if room, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {
+		s.Free = room.Free
+	}
+	if f, err := os.Stat(db.Path()); err == nil {
+		s.Database = f.Size()
+	}
+	if wal, err := db.WAL(ctx); err == nil {
+		s.WAL = wal.Bytes
+	}
+	return s
+}

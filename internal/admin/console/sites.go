@@ -1,0 +1,101 @@
+package console
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"outlog/internal/admin/web"
+	"outlog/internal/fleet"
+	"outlog/internal/fleet/headquarters"
+)
+
+// sitesPage is the list of sites, with the outcome of an action if there was one.
+type sitesPage struct {
+	Sites []headquarters.Site
+	Hub   bool   // headquarters runs a hub, so sites can be added
+	URL   string // for the next token
+	Site  string // the action was about
+	Token string // that was just made; it is shown only this once
+	Done  string
+	Wrong string
+}
+
+// siteAction is an action that waits for confirmation.
+type siteAction struct{ Do, Site, Button, Means string }
+
+// siteActions are the actions that cannot be undone, and so need a confirmation.
+var siteActions = map[string]siteAction{
+	"revoke":  {Button: "Revoke token", Means: "The site is disconnected and cannot log in again. Its new events wait there until it gets a new token. The events that it has sent stay."},
+	"replace": {Button: "Make a new token", Means: "The site's current token stops working at once. Its events wait there until it is restarted with the new token."},
+	"dismiss": {Button: "Dismiss warnings", Means: "Headquarters stops warning about the events that this site has lost so far, and about its duplicate ids. The events stay missing."},
+}
+
+// sites shows the sites of a headquarters, with their logs.
+func (c *console) sites(w http.ResponseWriter, r *http.Request) {
+	c.showSites(w, r, http.StatusOK, sitesPage{})
+}
+
+func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, p sitesPage) {
+	db := c.node.Store()
+	last, err := headquarters.HubURL(r.Context(), db.Reader())
+	if err == nil {
+		p.Sites, err = headquarters.Sites(r.Context(), db.Reader(), "", db.Now())
+	}
+	if err != nil && p.Token == "" { // a new token must not get lost
+		c.fail(w, r, err)
+		return
+	}
+	if p.Hub = c.node.HubAddress() != ""; p.URL == "" {
+		p.URL = last
+	}
+	c.show(w, r, status, "sites", "Sites – outlog", p)
+}
+
+// actOnSite adds a site, or runs one of siteActions.
+func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
+	if !web.MayAct(r) {
+		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
+		return
+	}
+	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
+	do, ctx, db := r.PostFormValue("do"), r.Context(), c.node.Store()
+	p := sitesPage{Site: strings.TrimSpace(r.PostFormValue("site")), URL: strings.TrimSpace(r.PostFormValue("url"))}
+	if a, ok := siteActions[do]; ok && r.PostFormValue("confirm") == "" {
+		a.Do, a.Site = do, p.Site
+		c.show(w, r, http.StatusOK, "confirm-site", a.Button+"? – outlog", a)
+		return
+	}
+	var err error
+	switch do {
+	case "add", "replace":
+		var t fleet.Token
+		t, err = headquarters.Add(ctx, db, headquarters.Invitation{Site: p.Site, URL: p.URL, NoPin: r.PostFormValue("no_pin") != "", Replace: do == "replace"})
+		if err == nil {
+			p.Token = t.Reveal()
+		}
+	case "revoke":
+		p.Done, err = "The token of "+p.Site+" is revoked.", headquarters.Revoke(ctx, db, p.Site)
+	case "dismiss":
+		var events int64
+		events, err = headquarters.Dismiss(ctx, db, p.Site)
+		p.Done = fmt.Sprintf("The warnings about %s are dismissed. Missing events: %d.", p.Site, events)
+	default:
+		c.fail(w, r, web.Refuse("do", "is none of add, replace, revoke and dismiss"))
+		return
+	}
+	c.log.Info("an operator changed a site", "action", do, "site", p.Site, "who", web.Caller(r), "from", r.RemoteAddr, "error", err)
+	for _, input := range []error{fleet.ErrSite, fleet.ErrURL, headquarters.ErrNoURL, headquarters.ErrHasToken, headquarters.ErrNoToken, headquarters.ErrUnknown, headquarters.ErrOld} {
+		if errors.Is(err, input) {
+			p.Done, p.Wrong = "", err.Error()
+			c.showSites(w, r, http.StatusUnprocessableEntity, p)
+			return
+		}
+	}
+	if err != nil {
+		c.fail(w, r, err)
+		return
+	}
+	c.showSites(w, r, http.StatusOK, p)
+}

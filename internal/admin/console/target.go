@@ -1,0 +1,202 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// reader is a target, a consumer or a relay, as the overview and its own page show it.
+type reader struct {
+	health.Consumer
+	Verdict  health.Verdict
+	Target   Target // zero unless it is a configured target
+	Progress parked.Progress
+	Chart    chart
+}
+
+// IsRelay reports whether it is a relay, which has no chart and cannot be paused.
+func (p reader) IsRelay() bool { return parked.IsRelay(p.Name) }
+
+// Mood returns the colour of its state.
+func (p reader) Mood() string {
+	switch {
+	case p.Verdict.Level == health.Critical:
+		return "bad"
+	case p.Label() != "healthy":
+		return "warn"
+	}
+	return "good"
+}
+
+// Label returns its state in a word or two.
+func (p reader) Label() string {
+	switch {
+	case p.Verdict.State != "healthy":
+		return p.Verdict.State
+	case p.Paused:
+		return "paused"
+	case !p.Running:
+		return "not running"
+	case p.Dead > 0:
+		return "dead events"
+	case p.Failing > 0 || p.Verdict.Level != health.OK:
+		return "failing"
+	}
+	return "healthy"
+}
+
+// Untried returns how many events wait and have not failed.
+func (p reader) Untried() int64 { return max(p.Waiting-p.Failing, 0) + p.Later }
+
+// readers returns the consumers of a status, and the relays that exist.
+func readers(ctx context.Context, s admin.Status, reasons []health.Reason, stream bool) []reader {
+	var list []reader
+	for _, c := range s.Consumers {
+		list = append(list, reader{Consumer: c, Verdict: health.Of(reasons, c.Name), Target: targetOf(ctx, c.Name)})
+	}
+	relay := func(name, to string, r *health.Relay, components ...string) {
+		p := reader{Consumer: health.Consumer{Name: name, Position: r.Position, Backlog: r.Backlog, Running: true}, Target: Target{Kind: to}, Verdict: health.Verdict{State: "healthy"}}
+		p.Verdict.Level = health.LevelOf(slices.DeleteFunc(slices.Clone(reasons), func(r health.Reason) bool { return !slices.Contains(components, r.Component) }))
+		if p.Verdict.Level == health.Critical {
+			p.Verdict.State = "stalled"
+		}
+		list = append(list, p)
+	}
+	if stream && !s.Relay.Mirror || s.Relay.Dead > 0 {
+		relay(parked.Relay, "publishes to the stream", &s.Relay, "relay", "broker", "stream")
+	}
+	if s.Upstream != nil {
+		relay(parked.Upstream, "sends to headquarters", s.Upstream, parked.Upstream, "headquarters", "upstream")
+	}
+	return list
+}
+
+// readRecords reads its last results and its chart.
+func (p *reader) readRecords(ctx context.Context, db *store.DB, over period) (err error) {
+	if p.Progress, err = parked.ReadProgress(ctx, db.Reader(), p.Name); err == nil {
+		p.Chart, err = readChart(ctx, db, p.Name, over)
+	}
+	return err
+}
+
+// targetPage is the page of one reader.
+type targetPage struct {
+	reader
+	Resendable  bool
+	NextAttempt time.Time
+	Errors      []errorGroup
+	MoreErrors  int
+	Tabs        []tab
+	Periods     []period
+	List        admin.Deliveries
+	Deliveries  []admin.Delivery
+	Next        int // the offset of the next page, 0 at the end
+}
+
+// errorGroup is the failing or the dead events that have the same error.
+type errorGroup struct {
+	admin.DeadGroup
+	State string
+}
+
+// tab is a filter of the list of deliveries.
+type tab struct {
+	State string
+	Count string // "" if it is not counted
+}
+
+const (
+	deliveriesPerPage = 25
+	errorGroups       = 8 // listed for each state
+)
+
+func (c *console) target(w http.ResponseWriter, r *http.Request) {
+	p, err := c.readTarget(r)
+	if err != nil {
+		c.fail(w, r, err)
+		return
+	}
+	c.show(w, r, http.StatusOK, "target", marks[p.Mood()]+p.Name+": "+p.Label()+" – outlog", p)
+}
+
+func (c *console) readTarget(r *http.Request) (*targetPage, error) {
+	ctx, db, name, query := r.Context(), c.node.Store(), r.PathValue("name"), r.URL.Query()
+	s, err := admin.ReadStatus(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	all := readers(ctx, s, c.node.Health(ctx), c.node.Broker() != nil)
+	i := slices.IndexFunc(all, func(p reader) bool { return p.Name == name })
+	if i < 0 {
+		return nil, fmt.Errorf("%w: %s", consumer.ErrUnknown, name)
+	}
+	p := &targetPage{reader: all[i], Periods: periods}
+	if err := p.readRecords(ctx, db, periodOf(query.Get("period"))); err != nil {
+		return nil, err
+	}
+	if p.Resendable, err = admin.Resendable(ctx, db.Reader(), name); err != nil {
+		return nil, err
+	}
+	if s.Run {
+		if p.Recent, err = admin.ReadRecent(ctx, db.Reader(), name); err != nil {
+			return nil, err
+		}
+	}
+	if p.NextAttempt, err = admin.NextAttempt(ctx, db, name); err != nil {
+		return nil, err
+	}
+	if probe := p.Progress.NextProbeAt; probe.After(db.Now()) {
+		p.NextAttempt = probe
+	}
+	if err := p.readErrors(ctx, db); err != nil {
+		return nil, err
+	}
+	offset, _ := strconv.Atoi(query.Get("skip"))
+	p.List = admin.Deliveries{Consumer: name, State: cmp.Or(query.Get("state"), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
+	p.Tabs = []tab{{admin.StateWaiting, health.Number(p.Untried())}, {admin.StateFailing, health.Number(p.Failing)}, {admin.StateDead, health.Number(p.Dead)}, {admin.StateDelivered, ""}}
+	if p.IsRelay() {
+		p.Tabs = p.Tabs[1:3]
+	}
+	if p.Deliveries, err = p.List.List(ctx, db); len(p.Deliveries) > deliveriesPerPage {
+		p.Deliveries, p.Next = p.Deliveries[:deliveriesPerPage], p.List.Offset+deliveriesPerPage
+	}
+	return p, err
+}
+
+// firstTab returns the state that most needs attention.
+func (p *targetPage) firstTab() string {
+	switch {
+	case p.Failing > 0:
+		return admin.StateFailing
+	case p.Dead > 0 || p.IsRelay():
+		return admin.StateDead
+	case p.Mood() != "good" && p.Untried() > 0:
+		return admin.StateWaiting
+	}
+	return admin.StateDelivered
+}
+
+func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
+	for i, states := range []admin.States{admin.Retrying | admin.Rerunning, admin.Dead} {
+		groups, err := admin.GroupFailed(ctx, db, p.Name, states)
+		if err != nil {
+			return err
+		}
+		p.MoreErrors += max(len(groups)-errorGroups, 0)
+		for _, g := range groups[:min(len(groups), errorGroups)] {
+			p.Errors = append(p.Errors, errorGroup{g, []string{admin.StateFailing, admin.StateDead}[i]})
+		}
+	}
+	return nil
+}

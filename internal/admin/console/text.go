@@ -1,0 +1,207 @@
+package console
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"html/template"
+	"net/url"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"outlog/internal/admin"
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver/document"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
+)
+
+// functions format values in the templates.
+var functions = template.FuncMap{
+	"age":            func(seconds float64) string { return span(time.Duration(seconds * float64(time.Second))) },
+	"since":          func(now, t time.Time) string { return span(now.Sub(t)) },
+	"when":           when,
+	"utc":            utc,
+	"clock":          clock,
+	"took":           took,
+	"tookMs":         func(ms float64) string { return took(time.Duration(ms * float64(time.Millisecond))) },
+	"number":         number,
+	"tableMood":      tableMood,
+	"atLeast":        health.Number,
+	"count":          func(n any, one, many string) string { return count(reflect.ValueOf(n).Int(), one, many) },
+	"percent":        func(v float64) string { return strconv.FormatFloat(v, 'f', 2, 64) + "%" },
+	"bytes":          size,
+	"path":           url.PathEscape,
+	"prose":          prose,
+	"join":           strings.Join,
+	"firstLine":      retry.FirstLine,
+	"rest":           func(text string) string { return strings.TrimSpace(strings.TrimPrefix(text, retry.FirstLine(text))) },
+	"response":       response,
+	"timeline":       timelineOf,
+	"body":           func(b *document.Body) string { return text(*b) },
+	"mood":           func(word string) string { return moods[word] },
+	"reasonMood":     func(r health.Reason) string { return moodOf(max(r.Level(), health.Degraded)) },
+	"hasButton":      func(r health.Reason) bool { return slices.Contains(solvedByButtons, r.Symptom) },
+	"aboutRows":      func(r health.Reason) bool { return r.Symptom == health.Rows },
+	"aboutDeletions": func(r health.Reason) bool { return r.Symptom == health.Emptied },
+	"did":            func(what string) string { return cmp.Or(verbs[what], what) },
+	"style":          func() template.CSS { return template.CSS(style) },
+	"icon":           icon,
+	"invalidRows":    func() string { return parked.InvalidRows },
+}
+
+// solvedByButtons are the symptoms whose advice the pages replace with buttons.
+var solvedByButtons = []string{health.Still, health.Gone, health.Retried, health.Dead, health.Rows}
+
+// moods has the colour of each state of a delivery, and of each outcome of an attempt.
+var moods = map[string]string{
+	admin.StateDelivered: "good", "published": "good", admin.StateFailing: "warn", "parked": "warn", "postponed": "warn", admin.StateDead: "bad", "failed": "bad",
+}
+
+// verbs has the pages' word for an entry of the history, where it differs from the stored one.
+var verbs = map[string]string{"redriven": "retried", "discarded": "gave up", "postponed": "failed, not counted"}
+
+// response returns the first line of a response, with its status unless the line has it.
+func response(status int, answer string) string {
+	line := retry.FirstLine(answer)
+	if code := strconv.Itoa(status); status != 0 && !strings.Contains(line, code) {
+		return strings.TrimSpace(code + " " + line)
+	}
+	return line
+}
+
+func count(n int64, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return number(n) + " " + many
+}
+
+func utc(t time.Time) string { return t.UTC().Format(time.DateTime) }
+
+// when formats a time relative to now, with the exact time as its tooltip.
+func when(now, t time.Time) template.HTML {
+	text := span(now.Sub(t)) + " ago"
+	switch d := t.Sub(now); {
+	case d > 0:
+		text = "in " + span(max(d, time.Second))
+	case d > -time.Second:
+		text = "just now"
+	}
+	return template.HTML(fmt.Sprintf(`<time datetime="%s" title="%s UTC">%s</time>`, t.UTC().Format(time.RFC3339), utc(t), text))
+}
+
+// took formats the duration of an attempt.
+func took(d time.Duration) string {
+	if d < time.Second {
+		return fmt.Sprintf("%d\u00a0ms", max(d.Milliseconds(), 1))
+	}
+	return fmt.Sprintf("%.1f\u00a0s", d.Seconds())
+}
+
+// revealDirection replaces the characters that change the direction of text by their escapes,
+// in all visible text of a page. An id could otherwise reverse the words after it. Tags and
+// text areas stay as they are, because forms send them back.
+func revealDirection(page string) string {
+	if !strings.ContainsFunc(page, func(r rune) bool { return unicode.Is(unicode.Bidi_Control, r) }) {
+		return page
+	}
+	var b strings.Builder
+	var inTag, inField bool // the templates escape every < and > of the data
+	for i, r := range page {
+		switch {
+		case r == '<':
+			inTag, inField = true, strings.HasPrefix(page[i:], "<textarea")
+		case r == '>':
+			inTag = false
+		case !inTag && !inField && unicode.Is(unicode.Bidi_Control, r):
+			fmt.Fprintf(&b, `\u%04x`, r)
+			continue
+		}
+		b.WriteRune(r)
+	}
+	return b.String()
+}
+
+// span formats a duration for people, with at most two units.
+func span(d time.Duration) string {
+	switch {
+	case d < time.Minute:
+		return fmt.Sprintf("%ds", int(d.Seconds()))
+	case d < time.Hour:
+		return fmt.Sprintf("%dm", int(d.Minutes()))
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%dh%02dm", int(d.Hours()), int(d.Minutes())%60)
+	}
+	return fmt.Sprintf("%dd", int(d.Hours()/24))
+}
+
+// clock is a time of the last day without its date.
+func clock(now, t time.Time) string {
+	if now.Sub(t) < 24*time.Hour {
+		return t.UTC().Format("15:04:05")
+	}
+	return t.UTC().Format("2006-01-02 15:04")
+}
+
+// number groups the digits of an integer by thousands.
+func number(n any) string {
+	digits := fmt.Sprint(n)
+	for i := len(digits) - 3; i > 0 && digits[i-1] != '-'; i -= 3 {
+		digits = digits[:i] + "," + digits[i:]
+	}
+	return digits
+}
+
+// size is a number of bytes to two places at least, -1 for one that is not known.
+func size(n int64) string {
+	if n < 0 {
+		return "?"
+	}
+	value, unit := float64(n), 0
+	for ; value >= 1024 && unit < 4; unit++ {
+		value /= 1024
+	}
+	places := 1
+	if value >= 100 || unit == 0 {
+		places = 0
+	}
+	return strconv.FormatFloat(value, 'f', places, 64) + "\u00a0" + []string{"B", "KiB", "MiB", "GiB", "TiB"}[unit]
+}
+
+// prose renders text between backticks as code.
+func prose(text string) template.HTML {
+	var b strings.Builder
+	for i, part := range strings.Split(text, "`") {
+		part = template.HTMLEscapeString(part)
+		if i%2 == 1 {
+			part = "<code>" + part + "</code>"
+		}
+		b.WriteString(part)
+	}
+	return template.HTML(b.String())
+}
+
+// icon is a dot for the browser's tab, in the colour of the page's mood.
+func icon(f frame) template.URL {
+	colour := "%2317693a"
+	if strings.HasPrefix(f.Title, marks["bad"]) {
+		colour = "%23b3261e"
+	} else if strings.HasPrefix(f.Title, marks["warn"]) {
+		colour = "%23d98e04"
+	}
+	return template.URL("data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'><circle cx='4' cy='4' r='4' fill='" + colour + "'/></svg>")
+}
+
+// policy lets a page use its own style sheet and script, and nothing else, whatever an
+// event's text contains.
+var policy = func() string {
+	sum := sha256.Sum256([]byte(style))
+	return "default-src 'none'; style-src 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) +
+		"'; script-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
+}()

@@ -1,0 +1,49 @@
+package admin
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"outlog/internal/base/units"
+	"outlog/outbox"
+)
+
+// ParseAggregate reads TYPE/ID. It splits at the first slash: an id may contain
+// more.
+func ParseAggregate(text string) (a outbox.Aggregate, err error) {
+	var ok bool
+	if a.Type, a.ID, ok = strings.Cut(text, "/"); !ok || a.Type == "" || a.ID == "" {
+		return a, fmt.Errorf("%q is not TYPE/ID", text)
+	}
+	return a, nil
+}
+
+// ParseDuration reads a duration such as 90s, 30d or 2 weeks.
+func ParseDuration(text string) (time.Duration, error) { return units.ParseDuration(text) }
+
+// timeLayouts are the forms of a time that ParseSince accepts. Those without a zone are UTC,
+// as all times are that outlog prints.
+var timeLayouts = []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly}
+
+// ParseSince reads a time in any form that outlog prints, a date, a time of day within the
+// last 24 hours, or a duration before now.
+func ParseSince(text string, now time.Time) (time.Time, error) {
+	plain := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSpace(text), " UTC"), " ago")
+	if d, err := ParseDuration(plain); err == nil && d >= 0 {
+		return now.Add(-d), nil
+	}
+	for _, layout := range timeLayouts {
+		if t, err := time.Parse(layout, strings.Replace(plain, " ", "T", 1)); err == nil {
+			return t, nil
+		}
+	}
+	for _, layout := range []string{time.TimeOnly, "15:04"} {
+		if t, err := time.Parse(time.DateOnly+layout, now.UTC().Format(time.DateOnly)+plain); err == nil && t.After(now) {
+			return t.AddDate(0, 0, -1), nil
+		} else if err == nil {
+			return t, nil
+		}
+	}
+	return time.Time{}, fmt.Errorf("invalid time %q; write 2026-12-01, 2026-12-01 03:10 (UTC), or a duration such as 10m", text)
+}

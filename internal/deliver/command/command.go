@@ -1,0 +1,149 @@
+// Package command is the kind of target that runs a program for each event.
+package command
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/base/observe"
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver/kind"
+)
+
+// Command runs a program for each event, without a shell. The document is its standard input.
+type Command struct {
+	Args []string // the program and its arguments
+	Dir  string   // the working directory, where a relative program is found too
+	Env  []string // variables in addition to those of outlog, as NAME=value
+}
+
+// exitLater is the exit status that reports an outage: EX_TEMPFAIL of sysexits.h.
+const exitLater = 75
+
+const (
+	// outputTime limits the wait for output after the program has ended, because one of its
+	// children may keep the pipe open.
+	outputTime = time.Second
+	// stopTime is how long a command has between SIGTERM and SIGKILL.
+	stopTime = 3 * time.Second
+)
+
+// Describe implements kind.Target. It leaves out the arguments, which may hold secrets.
+func (c *Command) Describe(string) kind.Description {
+	path, err := c.program()
+	if err != nil && len(c.Args) > 0 {
+		path = c.Args[0]
+	}
+	return kind.Description{Kind: "command", Host: path, Text: "command " + path}
+}
+
+// Check implements kind.Target.
+func (c *Command) Check() error {
+	_, err := c.program()
+	return err
+}
+
+// Open implements kind.Target.
+func (c *Command) Open(kind.Env) (kind.Sender, error) {
+	path, err := c.program()
+	if err != nil {
+		return nil, err
+	}
+	return &program{path: path, args: c.Args[1:], dir: c.Dir, env: append(os.Environ(), c.Env...)}, nil
+}
+
+// program returns the absolute path of the program. A name with a slash is relative to Dir,
+// and any other name is looked up in PATH.
+func (c *Command) program() (string, error) {
+	if len(c.Args) == 0 || c.Args[0] == "" {
+		return "", kind.Wrong("command", "the program is missing")
+	}
+	name := c.Args[0]
+	local, bare := name, filepath.Base(name) == name
+	if !filepath.IsAbs(name) {
+		local = platform.Absolute(filepath.Join(c.Dir, name))
+	}
+	if !bare {
+		name = local
+	}
+	path, err := exec.LookPath(name)
+	if err == nil || errors.Is(err, exec.ErrDot) {
+		return filepath.Abs(path)
+	}
+	if lookup, ok := errors.AsType[*exec.Error](err); ok {
+		err = lookup.Err
+	}
+	info, missing := os.Stat(local)
+	switch {
+	case missing == nil && bare:
+		return "", kind.Wrong("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
+	case missing == nil && !info.IsDir():
+		return "", kind.Wrong("command", "%s may not be executed: `chmod +x` it", name)
+	case strings.Contains(filepath.Base(name), " "):
+		return "", kind.Wrong("command", "%s: %v; separate program and arguments with commas", name, err)
+	}
+	return "", kind.Wrong("command", "%s: %v", name, err)
+}
+
+// program is the sender of a Command.
+type program struct {
+	path, dir string
+	args, env []string
+}
+
+// Close implements kind.Sender.
+func (*program) Close() {}
+
+// Send implements kind.Sender. When ctx ends, the program and its children are stopped, and the
+// attempt fails whatever the exit status: a script's trap may exit with 0.
+func (p *program) Send(ctx context.Context, e kind.Event) kind.Result {
+	var output ends
+	cmd := exec.Command(p.path, p.args...)
+	cmd.Dir, cmd.Env = p.dir, slices.Concat(p.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
+	if parent := observe.Traceparent(ctx); parent != "" {
+		cmd.Env = append(cmd.Env, "TRACEPARENT="+parent)
+	}
+	if !e.IsText {
+		e.Body = slices.Concat(e.Body, []byte("\n"))
+	}
+	cmd.Stdin = bytes.NewReader(e.Body)
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &output, &output, outputTime
+	stopped, err := runProcess(ctx, cmd)
+	r := kind.Result{Answer: output.String()}
+	switch state := cmd.ProcessState; {
+	case state == nil:
+		r.Verdict, r.Status = kind.Outage, fmt.Sprint("cannot start: ", err)
+	case stopped:
+		r.Status = fmt.Sprint("stopped by outlog: ", context.Cause(ctx))
+	case state.Success():
+		r.Verdict, r.Status = kind.Delivered, state.String()
+	case state.ExitCode() == exitLater:
+		r.Verdict, r.Code, r.Status = kind.Outage, exitLater, state.String()+": try later"
+	default:
+		r.Code, r.Status = max(state.ExitCode(), 0), state.String()
+	}
+	return r
+}
+
+// ends keeps the first and the last bytes that are written to it, ReadBytes in all.
+type ends struct{ first, last []byte }
+
+func (b *ends) Write(p []byte) (int, error) {
+	const half = kind.ReadBytes / 2
+	n := min(len(p), half-len(b.first))
+	b.first, b.last = append(b.first, p[:n]...), append(b.last, p[n:]...)
+	if extra := len(b.last) - half; extra > 0 {
+		b.last = b.last[extra:]
+	}
+	return len(p), nil
+}
+
+func (b *ends) String() string { return string(b.first) + string(b.last) }

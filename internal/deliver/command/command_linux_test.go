@@ -1,0 +1,154 @@
+package command
+
+import (
+	"bufio"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"outlog/internal/deliver/kind"
+	"outlog/internal/dev/testkit"
+)
+
+var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
+
+// shell returns the sender of a command that runs a script.
+func shell(t *testing.T, script string, args ...string) kind.Sender {
+	sender, err := (&Command{Args: append([]string{"/bin/sh", "-c", script}, args...)}).Open(kind.Env{})
+	require.NoError(t, err)
+	return sender
+}
+
+func TestMissingProgramIsAnOutage(t *testing.T) {
+	r := (&program{path: "/no/such/program"}).Send(t.Context(), event)
+	require.Equal(t, kind.Outage, r.Verdict)
+	require.Contains(t, r.Status, "cannot start: ")
+}
+
+// TestCommandGetsTheEvent on its standard input, and no shell reads its arguments.
+func TestCommandGetsTheEvent(t *testing.T) {
+	out := filepath.Join(t.TempDir(), "out")
+	c := shell(t, `{ cat; printf '%s\n' "$EVENT_ID" "$EVENT_TYPE" "$1"; } > "$0"`, out, "$(id); rm")
+	require.NoError(t, c.Send(t.Context(), event).Err())
+	got, err := os.ReadFile(out)
+	require.NoError(t, err)
+	require.Equal(t, string(event.Body)+"\n"+event.ID+"\nOrderPlaced\n$(id); rm\n", string(got))
+}
+
+// TestCommandEndsWithItsTime: a time-out kills the command and the processes that
+// it has started, even those that ignore SIGTERM.
+func TestCommandEndsWithItsTime(t *testing.T) {
+	t.Parallel()
+	fifo := filepath.Join(t.TempDir(), "alive")
+	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
+	ctx, cancel := context.WithCancel(t.Context())
+	sent := make(chan error, 1)
+	c := shell(t, `(trap "" TERM; exec sleep 600 > "$0") & wait`, fifo)
+	go func() { sent <- c.Send(ctx, event).Err() }()
+	alive, err := os.Open(fifo) // returns when the grandchild has it open
+	require.NoError(t, err)
+	defer alive.Close()
+	cancel()
+	require.ErrorContains(t, testkit.Receive(t, sent), "stopped by outlog")
+	requireEnds(t, alive)
+}
+
+// requireEnds waits until the last writer of a pipe has ended.
+func requireEnds(t *testing.T, alive *os.File) {
+	t.Helper()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		_, _ = bufio.NewReader(alive).ReadByte()
+	}()
+	select {
+	case <-ended:
+	case <-time.After(time.Minute):
+		require.Fail(t, "it lives on")
+	}
+}
+
+// TestCommandDiesWithThisProcess, also when that is killed.
+func TestCommandDiesWithThisProcess(t *testing.T) {
+	if os.Getenv("OUTLOG_TEST_SLEEPS") != "" {
+		_ = (&program{path: "/bin/sleep", args: []string{"60"}}).Send(t.Context(), event)
+		return
+	}
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^TestCommandDiesWithThisProcess$")
+	cmd.Env = append(os.Environ(), "OUTLOG_TEST_SLEEPS=1")
+	require.NoError(t, cmd.Start())
+	child := 0
+	require.Eventually(t, func() bool {
+		children, err := os.ReadFile("/proc/" + strconv.Itoa(cmd.Process.Pid) + "/task/" + strconv.Itoa(cmd.Process.Pid) + "/children")
+		if err != nil {
+			return false
+		}
+		tasks, _ := filepath.Glob("/proc/" + strconv.Itoa(cmd.Process.Pid) + "/task/*/children")
+		for _, task := range tasks {
+			more, _ := os.ReadFile(task)
+			children = append(children, more...)
+		}
+		if fields := strings.Fields(string(children)); len(fields) > 0 {
+			child, err = strconv.Atoi(fields[0])
+		}
+		return child > 0 && err == nil
+	}, time.Minute, time.Millisecond)
+	require.NoError(t, cmd.Process.Kill())
+	_ = cmd.Wait()
+	require.Eventually(t, func() bool {
+		stat, err := os.ReadFile("/proc/" + strconv.Itoa(child) + "/stat")
+		return err != nil || strings.Contains(string(stat), ") Z ")
+	}, time.Minute, time.Millisecond)
+}
+
+// TestCommandGetsSIGTERMFirst: its trap runs, and the attempt fails although the trap exits with 0.
+func TestCommandGetsSIGTERMFirst(t *testing.T) {
+	t.Parallel()
+	fifo := filepath.Join(t.TempDir(), "ready")
+	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
+	ctx, cancel := context.WithCancel(t.Context())
+	c, sent := shell(t, `trap "echo cleaned up; exit 0" TERM; echo > "$0"; while :; do sleep 0.05; done`, fifo), make(chan kind.Result, 1)
+	go func() { sent <- c.Send(ctx, event) }()
+	_, err := os.ReadFile(fifo)
+	require.NoError(t, err)
+	cancel()
+	r := testkit.Receive(t, sent)
+	require.Equal(t, kind.Failed, r.Verdict)
+	require.Contains(t, r.Answer, "cleaned up")
+}
+
+// TestOrphansAreReaped, but no command loses its exit status to the reaper. A subreaper inherits
+// orphans as process 1 does.
+func TestOrphansAreReaped(t *testing.T) {
+	require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
+	defer func() { require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)) }()
+	zombie := func(pid string) func() bool {
+		return func() bool {
+			stat, _ := os.ReadFile("/proc/" + pid + "/stat")
+			return strings.Contains(string(stat), ") Z ")
+		}
+	}
+	orphan := shell(t, `(while kill -0 $$; do sleep 0.01; done) >/dev/null 2>&1 & printf $!`).Send(t.Context(), event).Answer
+	command, other := exec.Command("true"), exec.Command("true")
+	command.SysProcAttr = processAttributes()
+	require.NoError(t, command.Start())
+	require.NoError(t, other.Start())
+	awaited.Store(command.Process.Pid, command)
+	defer awaited.Delete(command.Process.Pid)
+	for _, pid := range []string{orphan, strconv.Itoa(command.Process.Pid), strconv.Itoa(other.Process.Pid)} {
+		require.Eventually(t, zombie(pid), time.Minute, time.Millisecond)
+	}
+	reap()
+	require.False(t, zombie(orphan)())
+	require.NoError(t, command.Wait())
+	require.NoError(t, other.Wait())
+}

@@ -1,0 +1,52 @@
+package command
+
+import (
+	"context"
+	"os"
+	"os/signal"
+	"strconv"
+	"syscall"
+	"time"
+
+	"outlog/internal/base/retry"
+)
+
+// processAttributes gives a program its own process group, and kills it if outlog is killed.
+func processAttributes() *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+}
+
+// ReapOrphans collects the ended children of commands until ctx ends, if outlog is process 1.
+// In a container without an init process they would otherwise stay zombies.
+func ReapOrphans(ctx context.Context) {
+	if os.Getpid() != 1 {
+		return
+	}
+	ended := make(chan os.Signal, 1)
+	signal.Notify(ended, syscall.SIGCHLD)
+	defer signal.Stop(ended)
+	for retry.Pause(ctx, 100*time.Millisecond) {
+		select {
+		case <-ended:
+			reap()
+		case <-ctx.Done():
+		}
+	}
+}
+
+// reap collects every ended child that no other code waits for. Children in outlog's own
+// process group were not started by a command, so they are left to the code that started them.
+func reap() {
+	entries, _ := os.ReadDir("/proc") // without /proc there is nothing to find
+	starting.Lock()
+	defer starting.Unlock()
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if _, waited := awaited.Load(pid); err != nil || waited {
+			continue
+		}
+		if group, err := syscall.Getpgid(pid); err == nil && group != syscall.Getpgrp() {
+			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil) // it fails for a process that is not a child
+		}
+	}
+}

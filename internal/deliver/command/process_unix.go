@@ -1,0 +1,57 @@
+//go:build unix
+
+package command
+
+import (
+	"context"
+	"os/exec"
+	"runtime"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// The reaper must not collect a process that runProcess waits for.
+var (
+	starting sync.RWMutex // read-locked from the start of a process until it is in awaited
+	awaited  sync.Map     // process ids
+)
+
+// runProcess runs a program in a process group of its own, and reports whether it had to stop
+// that group because ctx ended.
+func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
+	runtime.LockOSThread() // Linux ties the program to the thread that started it
+	defer runtime.UnlockOSThread()
+	cmd.SysProcAttr = processAttributes()
+	starting.RLock()
+	if err = cmd.Start(); err == nil {
+		awaited.Store(cmd.Process.Pid, cmd)
+		defer awaited.CompareAndDelete(cmd.Process.Pid, cmd)
+	}
+	starting.RUnlock()
+	if err != nil {
+		return false, err
+	}
+	gone := make(chan struct{})
+	keep := context.AfterFunc(ctx, func() {
+		defer close(gone)
+		stopGroup(cmd.Process.Pid)
+	})
+	err = cmd.Wait()
+	if keep() {
+		return false, err
+	}
+	<-gone
+	return true, err
+}
+
+// stopGroup sends SIGTERM to a process group, and SIGKILL to what is left of it after stopTime.
+func stopGroup(id int) {
+	_ = syscall.Kill(-id, syscall.SIGTERM) // it fails only if the group is gone
+	for deadline := time.Now().Add(stopTime); syscall.Kill(-id, 0) == nil; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			_ = syscall.Kill(-id, syscall.SIGKILL)
+			return
+		}
+	}
+}

@@ -1,0 +1,25 @@
+package kind
+
+import "encoding/json"
+
+// Event is an event as it is passed to a target.
+type Event struct {
+	ID                         string // ULID, the same at each attempt
+	Type                       string
+	AggregateType, AggregateID string
+	Body                       []byte // the document without a newline, or the result of the target's body expression
+	// IsText is true if Body is a string that the body expression has yielded.
+	IsText bool
+	// Unconditional is true for a test event, which is sent whatever the target's when says.
+	Unconditional bool
+	// Alone is true for a retry or a test event, which shares no batch with other events.
+	Alone bool
+}
+
+// ContentType returns the media type of Body.
+func (e Event) ContentType() string {
+	if e.IsText && !json.Valid(e.Body) {
+		return "text/plain; charset=utf-8"
+	}
+	return "application/json"
+}

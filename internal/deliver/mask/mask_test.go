@@ -1,0 +1,31 @@
+package mask
+
+import (
+	"encoding/base64"
+	"html"
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMask(t *testing.T) {
+	const key = "k3y/<with>+odd&signs"
+	m := New([]string{"Bearer " + key, "https://hooks.example/services/T0K3N-in-path?code=in-the-query", "1", "abcdefgh", "efghijkl",
+		"Basic " + base64.StdEncoding.EncodeToString([]byte("ada:correct-horse"))})
+	for text, want := range map[string]string{
+		"bad header Bearer " + key:                              "bad header [secret]",
+		"unknown key " + key + ".":                              "unknown key [secret].",
+		"<p>" + html.EscapeString(key):                          "<p>[secret]",
+		"?key=" + url.QueryEscape(key):                          "?key=[secret]",
+		`"k3y\/\u003cwith\u003e+odd\u0026signs"`:                `"[secret]"`,
+		`"k3y\/<with>+odd&signs"`:                               `"[secret]"`,
+		"Cannot POST /services/T0K3N-in-path?code=in-the-query": "Cannot POST [secret]",
+		"no hook T0K3N-in-path at hooks.example":                "no hook [secret] at hooks.example",
+		"wrong password correct-horse":                          "wrong password [secret]",
+		"abcdefghijkl, abcdefgh":                                "[secret], [secret]",
+		"order 1 of Bearer Ltd":                                 "order 1 of Bearer Ltd",
+	} {
+		require.Equal(t, want, m.Apply(text))
+	}
+}

@@ -1,0 +1,178 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"syscall"
+
+	"outlog/internal/deliver/kind"
+)
+
+// The guard follows one rule: a destination that the operator typed is allowed, one
+// that is reached indirectly is not. The operator types a host. If that is an address,
+// or a name that only exists on this machine or network, local addresses are allowed.
+// A public name is controlled by the owner of its DNS, who could point it at the
+// operator's own network.
+
+// reach classifies an address by where it can be reached from.
+type reach int
+
+const (
+	public   reach = iota
+	loopback       // this machine
+	private        // this network
+	closed         // never a webhook receiver: link-local, metadata, multicast, reserved
+)
+
+var (
+	privateRanges = prefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7", "fec0::/10",
+		// Ranges for documentation, benchmarks and segment routing, which some networks use internally.
+		"192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32", "3fff::/20", "5f00::/16")
+	closedRanges = prefixes("0.0.0.0/8", "169.254.0.0/16", "192.0.0.0/24", "192.88.99.0/24", "224.0.0.0/3",
+		"2001::/23", // protocol assignments, such as Teredo
+		// Metadata servers of clouds outside the link-local ranges.
+		"100.100.100.200/32", "168.63.129.16/32", "fd00:ec2::254/128", "fd20:ce::254/128")
+	// globalUnicast holds all public IPv6 addresses. The rest is link-local, multicast, reserved,
+	// or translated by a local NAT64 to an IPv4 address that cannot be seen here.
+	globalUnicast = netip.MustParsePrefix("2000::/3")
+	nat64         = netip.MustParsePrefix("64:ff9b::/96")
+	sixTo4        = netip.MustParsePrefix("2002::/16")
+)
+
+func prefixes(texts ...string) []netip.Prefix {
+	list := make([]netip.Prefix, len(texts))
+	for i, t := range texts {
+		list[i] = netip.MustParsePrefix(t)
+	}
+	return list
+}
+
+func within(list []netip.Prefix, ip netip.Addr) bool {
+	return slices.ContainsFunc(list, func(p netip.Prefix) bool { return p.Contains(ip) })
+}
+
+// bare returns the effective destination of ip: it drops the zone, and unwraps an
+// IPv4 address that is embedded in an IPv6 one.
+func bare(ip netip.Addr) netip.Addr {
+	ip = ip.Unmap().WithZone("")
+	if b := ip.As16(); nat64.Contains(ip) {
+		return netip.AddrFrom4([4]byte(b[12:16]))
+	} else if sixTo4.Contains(ip) {
+		return netip.AddrFrom4([4]byte(b[2:6]))
+	}
+	return ip
+}
+
+// reachOf judges a bare address.
+func reachOf(ip netip.Addr) reach {
+	switch {
+	case ip.IsLoopback():
+		return loopback
+	case within(closedRanges, ip):
+		return closed
+	case within(privateRanges, ip):
+		return private
+	case ip.Is6() && !globalUnicast.Contains(ip):
+		return closed
+	}
+	return public
+}
+
+// localSuffixes end names that no public DNS serves.
+var localSuffixes = []string{".localhost", ".local", ".internal", ".lan", ".home", ".home.arpa", ".corp", ".private", ".intranet", ".test"}
+
+// isLocalName reports whether a host name only exists on this machine or network.
+func isLocalName(host string) bool {
+	host = strings.ToLower(strings.TrimSuffix(host, "."))
+	return !strings.Contains(host, ".") || slices.ContainsFunc(localSuffixes, func(s string) bool { return strings.HasSuffix(host, s) })
+}
+
+// Guard decides which addresses a target may connect to for one host.
+type Guard struct {
+	typed netip.Addr // the URL's host, if that is an address
+	local bool       // the URL's host is a local name
+	plain bool       // the connection has no TLS
+	allow []netip.Prefix
+}
+
+func newGuard(host string, plain bool, allow []netip.Prefix) Guard {
+	g := Guard{plain: plain, allow: allow}
+	if ip, err := netip.ParseAddr(host); err == nil {
+		g.typed = bare(ip)
+	} else {
+		g.local = isLocalName(host)
+	}
+	return g
+}
+
+var (
+	errPlain   = errors.New("plain http is allowed only to this machine and private networks; use https")
+	errAddress = errors.New("a public name may not resolve to this machine or a private network")
+)
+
+// check returns an error for an address that must not be connected to.
+func (g Guard) check(ip netip.Addr) error {
+	ip = bare(ip)
+	r := reachOf(ip)
+	switch {
+	case r == public && g.plain:
+		return errPlain
+	case r == public, ip == g.typed, within(g.allow, ip), g.local && r != closed:
+		return nil
+	}
+	return fmt.Errorf("%w; if %s is the right address, add it to the target's allow list", errAddress, ip)
+}
+
+// Precheck returns an error if the guard will refuse every connection, as far as that is
+// clear before the name is resolved.
+func (g Guard) Precheck() error {
+	switch {
+	case g.typed.IsValid():
+		return g.check(g.typed)
+	case g.plain && !g.local && len(g.allow) == 0:
+		return fmt.Errorf("%w, or, if the name belongs to a private network, list that network in the target's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlain)
+	}
+	return nil
+}
+
+// Dialer returns a dialer that asks the guard before each connection.
+func (g Guard) Dialer() *net.Dialer {
+	return &net.Dialer{Timeout: ConnectTimeout, Control: g.control}
+}
+
+// parseAllow reads the addresses and networks of the key allow.
+func parseAllow(texts []string) (list []netip.Prefix, err error) {
+	var errs []error
+	for _, text := range texts {
+		prefix, err := netip.ParsePrefix(text)
+		if err != nil {
+			var ip netip.Addr
+			ip, err = netip.ParseAddr(text)
+			ip = bare(ip)
+			prefix = netip.PrefixFrom(ip, ip.BitLen())
+		}
+		if err != nil {
+			errs = append(errs, kind.Wrong("allow", "%q is not an address, such as 10.0.0.5 or 10.0.0.0/8", text))
+		}
+		list = append(list, prefix)
+	}
+	return list, errors.Join(errs...)
+}
+
+// control is the Control function of a net.Dialer: it sees the resolved address
+// just before connecting.
+func (g Guard) control(_, address string, _ syscall.RawConn) error {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return err
+	}
+	ip, err := netip.ParseAddr(host)
+	if err != nil {
+		return err
+	}
+	return g.check(ip)
+}

@@ -1,0 +1,341 @@
+// Package pull is the kind of target whose workers ask for events over HTTP.
+package pull
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/targetfile"
+)
+
+// Pull hands events to workers that ask for them over HTTP; see pull_http.go. Each event is
+// leased to one worker. If the lease ends without an answer, the event goes to the next.
+type Pull struct {
+	// FetchTime is how long a request waits at least while events are due. If zero, it is 2 s.
+	// Only tests set it.
+	FetchTime time.Duration
+}
+
+// Describe implements kind.Target.
+func (*Pull) Describe(name string) kind.Description {
+	route := "/pull/" + url.PathEscape(name)
+	return kind.Description{Kind: "pull", Host: route, Text: "workers at " + route, Pulled: true}
+}
+
+// Check implements kind.Target.
+func (*Pull) Check() error { return nil }
+
+// Open implements kind.Target. It restores the leases of the previous process, so that each event
+// stays with the worker that has it.
+func (p *Pull) Open(env kind.Env) (kind.Sender, error) {
+	q := &queue{backlog: env.Backlog, fetchTime: cmp.Or(p.FetchTime, 2*time.Second), made: make(chan struct{}, 1), released: make(chan struct{}),
+		leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: targetfile.Path(env.Dir, targetfile.Leases, env.Name)}}
+	entries, err := q.book.open()
+	if err != nil {
+		return nil, fmt.Errorf("read the leases: %w", err)
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, e := range entries {
+		left := time.Until(e.Until)
+		l := &lease{eventID: e.EventID, receipt: e.Receipt, since: e.Since, lapsed: left <= 0, result: make(chan kind.Result, 1)}
+		q.begin(l, max(left, restartGrace))
+		q.earlier[l.eventID] = l
+	}
+	q.unclaimed = len(q.earlier)
+	if env.EndedLeases != nil {
+		go q.watchOperators(env.EndedLeases)
+	}
+	return q, nil
+}
+
+// queue is the sender of a Pull.
+type queue struct {
+	backlog func(ctx context.Context, leased int) bool
+	// fetchTime is how long a request waits at least while events are due. The consumer reads
+	// them only when a worker asks, so even wait=0s must give it time.
+	fetchTime time.Duration
+	made      chan struct{} // capacity 1: a request has arrived
+	released  chan struct{} // closed by Release
+
+	mu     sync.Mutex
+	asking []*request        // in order of arrival
+	leases map[string]*lease // by receipt
+	// earlier holds the leases of the previous process by event id, until the consumer sends
+	// that event. unclaimed adds room for them, or their results would wait for the next worker.
+	earlier   map[string]*lease
+	unclaimed int
+	book      book
+}
+
+// request is a worker that waits for events.
+type request struct {
+	most   int
+	lease  time.Duration
+	offers []offer
+	bytes  int           // of the documents in offers
+	begun  chan struct{} // closed with the first event
+	full   chan struct{} // closed with the last one that fits
+}
+
+// offer is an event on its way to a worker. Only the request holds the document, so a leased
+// event costs no memory here once the response is written.
+type offer struct {
+	receipt  string
+	document []byte
+}
+
+// lease is an event that a worker holds.
+type lease struct {
+	eventID string
+	receipt string
+	since   time.Time
+	until   time.Time
+	lapsed  bool // its time ended while outlog was down, and its worker has not extended it since
+	timer   *time.Timer
+	result  chan kind.Result // capacity 1
+}
+
+const (
+	// gather is how long a request that has an event waits for more, because events from one
+	// read of the log arrive together.
+	gather = 2 * time.Millisecond
+	// fetchPoll is how often a request whose wait is over checks whether events are still due.
+	fetchPoll = 10 * time.Millisecond
+	// responseBytes is the size after which a response takes no further event.
+	responseBytes = 8 << 20
+	// restartGrace is how long a restored lease lasts at least. Its worker may still be busy with
+	// the event, and could not extend the lease while outlog was down.
+	restartGrace = 5 * time.Second
+	// operatorPoll is how often a queue with leases checks whether an operator has ended one.
+	operatorPoll = time.Second
+)
+
+// NoWorker is the result of a Send for which no worker is waiting.
+var NoWorker = kind.Result{Verdict: kind.Returned, Status: "no worker has asked for it"}
+
+var (
+	stopping    = kind.Result{Verdict: kind.Returned, Status: "outlog is stopping"}
+	leaseOver   = kind.Result{Verdict: kind.Abandoned, Status: "the lease ended before the worker answered"}
+	leaseEnded  = kind.Result{Verdict: kind.Returned, Status: "an operator ended the lease"}
+	leaseLapsed = kind.Result{Verdict: kind.Returned, Status: "the lease ended while outlog was not running"}
+)
+
+// Room implements kind.Puller.
+func (q *queue) Room() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	n := q.unclaimed
+	for _, r := range q.asking {
+		n += r.most - len(r.offers)
+	}
+	return n
+}
+
+// RoomMade implements kind.Puller.
+func (q *queue) RoomMade() <-chan struct{} { return q.made }
+
+// Send implements kind.Sender. It gives the event to the worker that has waited longest, and
+// returns that worker's answer.
+func (q *queue) Send(ctx context.Context, e kind.Event) kind.Result {
+	l := q.hand(e)
+	if l == nil {
+		return NoWorker
+	}
+	select {
+	case r := <-l.result:
+		return r
+	case <-ctx.Done():
+		q.settle(l.receipt, "", kind.Result{Status: fmt.Sprint("the worker did not answer: ", context.Cause(ctx))})
+		return <-l.result
+	}
+}
+
+// begin activates a lease. The caller must hold mu.
+func (q *queue) begin(l *lease, d time.Duration) {
+	l.until = time.Now().Add(d)
+	l.timer = time.AfterFunc(d, func() { q.expire(l) })
+	q.leases[l.receipt] = l
+}
+
+func (l *lease) entry() entry {
+	return entry{Receipt: l.receipt, EventID: l.eventID, Since: l.since, Until: l.until}
+}
+
+// hand leases an event to the oldest request, and returns nil if there is none. If a worker
+// has the event from before a restart, hand returns that lease.
+func (q *queue) hand(e kind.Event) *lease {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.unclaimed = max(q.unclaimed-1, 0)
+	if l := q.earlier[e.ID]; l != nil {
+		delete(q.earlier, e.ID)
+		return l
+	}
+	if len(q.asking) == 0 {
+		return nil
+	}
+	r := q.asking[0]
+	l := &lease{eventID: e.ID, receipt: rand.Text(), since: time.Now(), result: make(chan kind.Result, 1)}
+	q.begin(l, r.lease)
+	q.book.write(l.entry(), q.leases)
+	r.offers, r.bytes = append(r.offers, offer{l.receipt, e.Body}), r.bytes+len(e.Body)
+	if len(r.offers) == 1 {
+		close(r.begun)
+	}
+	if len(r.offers) == r.most || r.bytes >= responseBytes {
+		close(r.full)
+		q.asking = slices.Delete(q.asking, 0, 1)
+	}
+	return l
+}
+
+// expire ends a lease whose time is over, unless it was extended meanwhile. That counts as an
+// attempt, because the event may be crashing its workers, unless outlog was down at that time.
+func (q *queue) expire(l *lease) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.leases[l.receipt] == l && !time.Now().Before(l.until) {
+		q.book.write(entry{Receipt: l.receipt}, q.leases)
+		if l.lapsed {
+			q.end(l, leaseLapsed)
+		} else {
+			q.end(l, leaseOver)
+		}
+		delete(q.earlier, l.eventID) // if the consumer sends it now, it goes to the next worker
+	}
+}
+
+// watchOperators ends the leases that an operator has asked to end, until the queue is released.
+func (q *queue) watchOperators(requests func() map[string]time.Time) {
+	for tick := time.Tick(operatorPoll); ; {
+		select {
+		case <-q.released:
+			return
+		case <-tick:
+		}
+		if q.leased() > 0 {
+			q.endEarly(requests())
+		}
+	}
+}
+
+// endEarly ends each lease that began before the time given for its event.
+func (q *queue) endEarly(asked map[string]time.Time) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, l := range q.leases {
+		if asked[l.eventID].After(l.since) {
+			q.book.write(entry{Receipt: l.receipt}, q.leases)
+			q.end(l, leaseEnded)
+		}
+	}
+}
+
+// end ends an active lease. The caller must hold mu.
+func (q *queue) end(l *lease, r kind.Result) {
+	l.timer.Stop()
+	delete(q.leases, l.receipt)
+	l.result <- r
+}
+
+// settle ends a lease with a result. action is the worker's "ack" or "nack", or "" if outlog
+// ends the lease. It reports whether the lease was active, or had ended with the same action:
+// a worker repeats a request whose response it has missed.
+func (q *queue) settle(receipt, action string, r kind.Result) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := q.leases[receipt]
+	if l == nil {
+		return action != "" && q.book.answered[receipt] == action
+	}
+	q.book.write(entry{Receipt: receipt, Answer: action}, q.leases)
+	q.end(l, r)
+	return true
+}
+
+// extend makes a lease end d from now, and reports whether it was still active.
+func (q *queue) extend(receipt string, d time.Duration) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := q.leases[receipt]
+	if l != nil {
+		l.until, l.lapsed = time.Now().Add(d), false
+		l.timer.Reset(d)
+		q.book.write(l.entry(), q.leases)
+	}
+	return l != nil
+}
+
+// ask waits for up to most events, and leases them for d. It returns none when wait is over,
+// ctx ends or the queue is released.
+func (q *queue) ask(ctx context.Context, most int, wait, d time.Duration) []offer {
+	r := &request{most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
+	q.mu.Lock()
+	if !kind.IsClosed(q.released) {
+		q.asking = append(q.asking, r)
+	}
+	q.mu.Unlock()
+	select {
+	case q.made <- struct{}{}:
+	default:
+	}
+	q.await(ctx, r, wait)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.asking = slices.DeleteFunc(q.asking, func(other *request) bool { return other == r })
+	return r.offers
+}
+
+// await returns when a request can be answered.
+func (q *queue) await(ctx context.Context, r *request, wait time.Duration) {
+	fetched := time.Now().Add(q.fetchTime)
+	for timer := time.NewTimer(wait); ; timer.Reset(fetchPoll) {
+		select {
+		case <-r.begun:
+			select {
+			case <-r.full:
+			case <-time.After(gather):
+			case <-ctx.Done():
+			}
+		case <-timer.C:
+			if q.backlog != nil && time.Now().Before(fetched) && q.backlog(ctx, q.leased()) {
+				continue
+			}
+		case <-q.released:
+		case <-ctx.Done():
+		}
+		return
+	}
+}
+
+func (q *queue) leased() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.leases)
+}
+
+// Release implements kind.Puller. The leases stay in the file for the next process.
+func (q *queue) Release() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if kind.IsClosed(q.released) {
+		return
+	}
+	close(q.released)
+	q.asking, q.earlier, q.unclaimed = nil, nil, 0
+	for _, l := range q.leases {
+		q.end(l, stopping)
+	}
+	q.book.close()
+}
+
+// Close implements kind.Sender.
+func (q *queue) Close() { q.Release() }

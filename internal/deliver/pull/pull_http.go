@@ -1,0 +1,184 @@
+package pull
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+
+	"outlog/internal/admin/web"
+	"outlog/internal/deliver/kind"
+)
+
+// Limits of the parameters of a request for events, and their defaults.
+const (
+	maxEvents    = 1000
+	defaultWait  = 30 * time.Second
+	maxWait      = 5 * time.Minute
+	defaultLease = time.Minute
+	maxLease     = kind.LongestAttempt
+	maxReceipts  = 64 << 10 // bytes of a request's body
+	answerTime   = time.Minute
+)
+
+// ServeHTTP implements kind.Puller:
+//
+//   - POST /pull/NAME?max=1&wait=30s&lease=60s answers {"events":[…]}, each event
+//     with its receipt, as soon as there is one, or none after wait;
+//   - POST /pull/NAME/ack, /nack and /extend take {"receipts":[…]}.
+func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var err error
+	switch r.PathValue("action") {
+	case "/ack":
+		err = q.serveAnswer(w, r, func(receipt string, _ workerAnswer) bool { return q.settle(receipt, "ack", acknowledged) })
+	case "/nack":
+		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.settle(receipt, "nack", a.refusal()) })
+	case "/extend":
+		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.extend(receipt, a.lease) })
+	default:
+		err = q.serveEvents(w, r)
+	}
+	if refused, ok := errors.AsType[*web.InputError](err); ok {
+		web.Problem(w, refused.Status, "", refused.Error(), refused.Field)
+	}
+}
+
+var acknowledged = kind.Result{Verdict: kind.Delivered, Status: "the worker acknowledged it"}
+
+// serveEvents answers a request for events.
+func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
+	query := r.URL.Query()
+	most := 1
+	if text := query.Get("max"); text != "" {
+		var err error
+		if most, err = strconv.Atoi(text); err != nil || most < 1 || most > maxEvents {
+			return web.Refuse("max", fmt.Sprintf("must be a number from 1 to %d", maxEvents))
+		}
+	}
+	wait, err := duration(query, "wait", defaultWait, 0, maxWait)
+	if err != nil {
+		return err
+	}
+	lease, err := duration(query, "lease", defaultLease, time.Second, maxLease)
+	if err != nil {
+		return err
+	}
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime)) // without it the answer is cut off early, but the lease remains
+	ctx, release := web.UntilStop(r.Context())
+	defer release()
+	offers := q.ask(ctx, most, wait, lease)
+	if r.Context().Err() != nil || writeOffers(w, offers) != nil { // the worker has disconnected
+		for _, o := range offers {
+			q.settle(o.receipt, "", NoWorker)
+		}
+	}
+	return nil
+}
+
+// writeOffers writes the response with the events, without copying their documents.
+func writeOffers(w http.ResponseWriter, offers []offer) error {
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Cache-Control", "no-store")
+	out := bufio.NewWriter(w) // it keeps the first error for Flush
+	_, _ = out.WriteString(`{"events":[`)
+	for i, o := range offers {
+		if i > 0 {
+			_ = out.WriteByte(',')
+		}
+		_, _ = out.WriteString(`{"receipt":"` + o.receipt + `",`)
+		_, _ = out.Write(o.document[1:]) // a document is an object with members
+	}
+	_, _ = out.WriteString("]}\n")
+	return out.Flush()
+}
+
+func duration(q url.Values, name string, usual, low, high time.Duration) (time.Duration, error) {
+	text := q.Get(name)
+	if text == "" {
+		return usual, nil
+	}
+	d, err := time.ParseDuration(text)
+	if err != nil || d < low || d > high {
+		return 0, web.Refuse(name, fmt.Sprintf("must be a duration from %s to %s, such as 30s", low, high))
+	}
+	return d, nil
+}
+
+// workerAnswer is the body of ack, nack and extend.
+type workerAnswer struct {
+	Receipts []string `json:"receipts"`
+	Error    string   `json:"error"` // of nack: kept with the attempt
+	After    string   `json:"after"` // of nack: gives the event back without counting an attempt
+
+	after, lease time.Duration
+}
+
+// refusal returns the result that a nack stands for.
+func (a *workerAnswer) refusal() kind.Result {
+	if a.After != "" {
+		return kind.Result{Verdict: kind.Deferred, After: a.after, Status: "the worker postponed it", Answer: a.Error}
+	}
+	return kind.Result{Status: "the worker refused it", Answer: a.Error, GroupByAnswer: true}
+}
+
+// serveAnswer applies an action to each receipt of a request. A receipt whose lease has ended
+// does not affect the others.
+func (q *queue) serveAnswer(w http.ResponseWriter, r *http.Request, apply func(receipt string, a workerAnswer) bool) error {
+	a, err := readAnswer(w, r)
+	if err != nil {
+		return err
+	}
+	over := 0
+	for _, receipt := range a.Receipts {
+		if !apply(receipt, a) {
+			over++
+		}
+	}
+	switch {
+	case over > 0 && kind.IsClosed(q.released): // the leases are still valid for the next process
+		w.Header().Set("Retry-After", "1")
+		web.Problem(w, http.StatusServiceUnavailable, "", "outlog is stopping; repeat the request", "")
+	case over > 0:
+		web.Problem(w, http.StatusConflict, "Lease over", fmt.Sprintf("the lease of %d of %d receipts is over, and events that were not acknowledged go to the next worker; the other receipts were accepted", over, len(a.Receipts)), "receipts")
+	default:
+		web.JSON(w, http.StatusOK, map[string]int{"receipts": len(a.Receipts)})
+	}
+	return nil
+}
+
+func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err error) {
+	body, err := web.ReadBody(w, r, maxReceipts, "body")
+	if err != nil {
+		return a, err
+	}
+	if json.Unmarshal(body, &a) != nil || len(a.Receipts) == 0 {
+		return a, web.Refuse("body", `must be {"receipts":["…"]}, with the receipts of the events`)
+	}
+	if a.lease, err = duration(r.URL.Query(), "lease", defaultLease, time.Second, maxLease); err != nil {
+		return a, err
+	}
+	if a.After != "" {
+		a.after, err = duration(url.Values{"after": {a.After}}, "after", 0, 0, maxLease)
+	}
+	return a, err
+}
+
+// Routes adds the routes below /pull/ to mux. find returns the target of a name, or nil.
+func Routes(mux *http.ServeMux, find func(name string) kind.Puller) {
+	for _, action := range []string{"", "/ack", "/nack", "/extend"} {
+		mux.HandleFunc("POST /pull/{name}"+action, func(w http.ResponseWriter, r *http.Request) {
+			p := find(r.PathValue("name"))
+			if p == nil {
+				web.Problem(w, http.StatusNotFound, "", "there is no pull target with this name", "name")
+				return
+			}
+			r.SetPathValue("action", action)
+			p.ServeHTTP(w, r)
+		})
+	}
+}

@@ -1,0 +1,358 @@
+package pull
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+	"weak"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/admin/web"
+	"outlog/internal/deliver/kind"
+)
+
+var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
+
+// desk is the HTTP interface of one pull target, called without a network.
+type desk struct {
+	*queue
+	handler http.Handler
+}
+
+func newDesk(t *testing.T) *desk { return openDesk(t, t.TempDir()) }
+
+// openDesk keeps its leases in dir.
+func openDesk(t *testing.T, dir string) *desk {
+	sender, err := (&Pull{}).Open(kind.Env{Name: "reports", Dir: dir})
+	require.NoError(t, err)
+	t.Cleanup(sender.Close)
+	q, mux := sender.(*queue), http.NewServeMux()
+	Routes(mux, func(name string) kind.Puller {
+		if name == "reports" {
+			return q
+		}
+		return nil
+	})
+	return &desk{q, web.Recover(slog.New(slog.DiscardHandler), web.Mux(mux))}
+}
+
+func (d *desk) post(t *testing.T, path, body string) (int, string) {
+	t.Helper()
+	w := httptest.NewRecorder()
+	d.handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "POST", path, strings.NewReader(body)))
+	answer, err := io.ReadAll(w.Result().Body)
+	require.NoError(t, err)
+	return w.Code, string(answer)
+}
+
+// pull asks for events and returns their receipts and ids.
+func (d *desk) pull(t *testing.T, query string) (receipts, ids []string) {
+	t.Helper()
+	status, text := d.post(t, "/pull/reports"+query, "")
+	require.Equal(t, 200, status, text)
+	var answer struct {
+		Events []struct{ Receipt, Type, ID string }
+	}
+	require.NoError(t, json.Unmarshal([]byte(text), &answer))
+	require.NotNil(t, answer.Events, text)
+	for _, e := range answer.Events {
+		require.Equal(t, "OrderPlaced", e.Type)
+		receipts, ids = append(receipts, e.Receipt), append(ids, e.ID)
+	}
+	return receipts, ids
+}
+
+// send hands an event over as a consumer does, as soon as a worker asks.
+func (d *desk) send(t *testing.T, id string) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		for d.Room() == 0 {
+			<-d.RoomMade()
+		}
+		result <- d.Send(t.Context(), kind.Event{ID: id, Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","id":"` + id + `"}`)}).Err()
+	}()
+	return result
+}
+
+func receipts(list ...string) string {
+	body, _ := json.Marshal(map[string][]string{"receipts": list})
+	return string(body)
+}
+
+func TestPullAcknowledges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		a := d.send(t, "a")
+		got, ids := d.pull(t, "")
+		require.Equal(t, []string{"a"}, ids)
+		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 200, status, text)
+		require.NoError(t, <-a)
+		require.Zero(t, d.Room(), "no worker asks any more")
+
+		status, text = d.post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 200, status, "a repeated ack is harmless: %s", text)
+		for _, other := range []string{"nack", "extend"} {
+			status, text = d.post(t, "/pull/reports/"+other, receipts(got...))
+			require.Equal(t, 409, status, text)
+		}
+	})
+}
+
+// TestPullGathers: a request takes as many events as it wants and no more.
+func TestPullGathers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		results := []<-chan error{d.send(t, "a"), d.send(t, "b")}
+		synctest.Wait()
+		var got, ids []string
+		done := make(chan struct{})
+		go func() { defer close(done); got, ids = d.pull(t, "?max=2&wait=1s") }()
+		<-done
+		if len(ids) == 1 { // only one of the senders saw the room
+			more, id := d.pull(t, "?max=1&wait=1s")
+			got, ids = append(got, more...), append(ids, id...)
+		}
+		require.ElementsMatch(t, []string{"a", "b"}, ids)
+		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 200, status, text)
+		for _, r := range results {
+			require.NoError(t, <-r)
+		}
+	})
+}
+
+// TestPullLeaseEnds: the event of a worker that died is due again, and its receipt is
+// void; another worker that extends its lease keeps it.
+func TestPullLeaseEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		a := d.send(t, "a")
+		got, _ := d.pull(t, "?lease=10s")
+		time.Sleep(9 * time.Second)
+		status, text := d.post(t, "/pull/reports/extend?lease=20s", receipts(got...))
+		require.Equal(t, 200, status, text)
+		time.Sleep(19 * time.Second)
+		require.Empty(t, a)
+		time.Sleep(2 * time.Second)
+		require.EqualError(t, <-a, leaseOver.Status)
+		for _, path := range []string{"ack", "nack", "extend"} {
+			status, text = d.post(t, "/pull/reports/"+path, receipts(got...))
+			require.Equal(t, 409, status, text)
+		}
+	})
+}
+
+// TestPullRefuses: what a worker says is kept below the first line.
+func TestPullRefuses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		a := d.send(t, "a")
+		got, _ := d.pull(t, "")
+		status, text := d.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"no such card"}`)
+		require.Equal(t, 200, status, text)
+		require.EqualError(t, <-a, "the worker refused it\nno such card")
+	})
+}
+
+// TestPullWaits as long as it is told to, and a stop gives back what workers have.
+func TestPullWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		began := time.Now()
+		got, _ := d.pull(t, "?wait=7s")
+		require.Empty(t, got)
+		require.Equal(t, 7*time.Second, time.Since(began))
+		require.Equal(t, NoWorker, d.Send(t.Context(), event))
+
+		a := d.send(t, "a")
+		_, ids := d.pull(t, "")
+		require.Len(t, ids, 1)
+		d.Close()
+		require.EqualError(t, <-a, stopping.Status)
+		began = time.Now()
+		got, _ = d.pull(t, "?wait=7s")
+		require.Empty(t, got)
+		require.Zero(t, time.Since(began))
+	})
+}
+
+// TestLeasesOutlastARestart: the event of a worker stays with it, also if the process before
+// was killed, and is due again if the worker does not answer in time.
+func TestLeasesOutlastARestart(t *testing.T) {
+	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": func(*desk) {}} {
+		t.Run(name, func(t *testing.T) {
+			path := t.TempDir()
+			synctest.Test(t, func(t *testing.T) {
+				d := openDesk(t, path)
+				var results []<-chan error
+				receipt := map[string]string{}
+				for _, id := range []string{"a", "b", "c", "d"} {
+					results = append(results, d.send(t, id))
+					got, ids := d.pull(t, "?lease=10s")
+					receipt[ids[0]] = got[0]
+				}
+				status, text := d.post(t, "/pull/reports/ack", receipts(receipt["d"]))
+				require.Equal(t, 200, status, text)
+				stop(d)
+
+				d = openDesk(t, path)
+				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["a"]))
+				require.Equal(t, 200, status, text)
+				again := func(id string) <-chan error { // one at a time: RoomMade wakes one sender
+					result := d.send(t, id)
+					got, _ := d.pull(t, "?wait=1s")
+					require.Empty(t, got, "no other worker gets it")
+					return result
+				}
+				a, b := again("a"), again("b")
+				require.NoError(t, <-a, "answered before the consumer had sent it")
+				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["d"]))
+				require.Equal(t, 200, status, "the ack is repeated after the restart: %s", text)
+				time.Sleep(10 * time.Second)
+				require.EqualError(t, <-b, leaseOver.Status)
+				c := d.send(t, "c")
+				got, _ := d.pull(t, "")
+				require.Len(t, got, 1, "the lease ended before the consumer had sent it")
+				status, text = d.post(t, "/pull/reports/ack", receipts(got...))
+				require.Equal(t, 200, status, text)
+				require.NoError(t, <-c)
+				for _, r := range results {
+					<-r
+				}
+				d.Close()
+			})
+		})
+	}
+}
+
+// TestBookStaysShort: the lease file stays small although many leases have ended.
+func TestBookStaysShort(t *testing.T) {
+	b := book{path: filepath.Join(t.TempDir(), "leases")}
+	live := &lease{eventID: "live", receipt: "r", until: time.Now().Add(time.Hour)}
+	for range 30_000 {
+		b.write(entry{Receipt: rand.Text(), Answer: "ack"}, map[string]*lease{"r": live})
+	}
+	b.close()
+	info, err := os.Stat(b.path)
+	require.NoError(t, err)
+	require.Less(t, info.Size(), int64(bookSize+1000))
+	leases, err := b.open()
+	require.NoError(t, err)
+	require.Len(t, leases, 1)
+	require.Len(t, b.answered, keptAnswers)
+}
+
+func TestPullRefusesNonsense(t *testing.T) {
+	d := newDesk(t)
+	for path, want := range map[string]int{
+		"/pull/other": 404, "/pull/reports?max=0": 400, "/pull/reports?max=x": 400, "/pull/reports?wait=30": 400, "/pull/reports?wait=1h": 400,
+		"/pull/reports?lease=1ms": 400, "/pull/reports/ack": 400, "/pull/reports/nack": 400, "/pull/other/ack": 404,
+	} {
+		status, text := d.post(t, path, `{"receipts":[]}`)
+		require.Equal(t, want, status, "%s: %s", path, text)
+		require.Contains(t, text, `"detail"`)
+	}
+	status, text := d.post(t, "/pull/reports/nack", `{"receipts":["x"],"after":"soon"}`)
+	require.Equal(t, 400, status, text)
+}
+
+// TestExtendedLeaseOutlastsARestart: the next process knows the new end.
+func TestExtendedLeaseOutlastsARestart(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		d := openDesk(t, dir)
+		a := d.send(t, "a")
+		got, _ := d.pull(t, "?lease=10s")
+		d.post(t, "/pull/reports/extend?lease=1h", receipts(got...))
+		d.Close()
+		<-a
+		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 503, status, "the worker is asked to repeat it: %s", text)
+
+		time.Sleep(time.Minute)
+		status, text = openDesk(t, dir).post(t, "/pull/reports/ack", receipts(got...))
+		require.Equal(t, 200, status, text)
+	})
+}
+
+// TestDisconnectedWorkerReturnsItsEvents at once, and without using up an attempt.
+func TestDisconnectedWorkerReturnsItsEvents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		ctx, disconnect := context.WithCancel(t.Context())
+		go d.handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "POST", "/pull/reports?max=2", nil))
+		a := d.send(t, "a")
+		synctest.Wait() // the request has one event, and waits for a second
+		began := time.Now()
+		disconnect()
+		require.EqualError(t, <-a, NoWorker.Status)
+		require.Zero(t, time.Since(began))
+	})
+}
+
+// TestLeasedEventsCostNoMemory: a response is limited in bytes, and once it is written nothing
+// refers to its documents.
+func TestLeasedEventsCostNoMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		answered := make(chan []string)
+		go func() { got, _ := d.pull(t, "?max=100"); answered <- got }()
+		var documents []weak.Pointer[byte]
+		for i := 0; i < 100; i++ {
+			if synctest.Wait(); d.Room() == 0 {
+				break
+			}
+			body := []byte(`{"type":"OrderPlaced","id":"` + strings.Repeat("x", 1<<20) + `"}`)
+			documents = append(documents, weak.Make(&body[0]))
+			go d.Send(t.Context(), kind.Event{ID: strconv.Itoa(i), Body: body})
+		}
+		require.Len(t, <-answered, responseBytes>>20)
+		runtime.GC()
+		for _, document := range documents {
+			require.True(t, document.Value() == nil)
+		}
+	})
+}
+
+// TestLeaseOutlastsALongDowntime: a worker that could not extend its lease keeps its event, and
+// the event of a worker that is gone loses no attempt.
+func TestLeaseOutlastsALongDowntime(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		d := openDesk(t, dir)
+		receipt := map[string]string{}
+		for _, id := range []string{"busy", "gone"} {
+			d.send(t, id)
+			got, _ := d.pull(t, "?lease=10s")
+			receipt[id] = got[0]
+		}
+		d.Close()
+		time.Sleep(time.Hour)
+
+		d = openDesk(t, dir)
+		busy, gone := d.hand(kind.Event{ID: "busy"}), d.hand(kind.Event{ID: "gone"})
+		require.NotNil(t, busy, "the event does not wait for another worker")
+		time.Sleep(restartGrace - time.Second)
+		status, text := d.post(t, "/pull/reports/extend?lease=1m", receipts(receipt["busy"]))
+		require.Equal(t, 200, status, text)
+		began := time.Now()
+		require.Equal(t, kind.Returned, (<-gone.result).Verdict)
+		require.Equal(t, time.Second, time.Since(began))
+		require.Equal(t, leaseOver, <-busy.result)
+		require.Equal(t, time.Minute, time.Since(began))
+	})
+}

@@ -1,0 +1,157 @@
+package webhook
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/network"
+	"outlog/internal/dev/testkit"
+)
+
+// secure starts an HTTPS server and returns a client that trusts it.
+func secure(t *testing.T, srv *httptest.Server) *hook {
+	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
+	srv.StartTLS()
+	t.Cleanup(srv.Close)
+	return open(t, &Webhook{URL: srv.URL, Network: network.Network{CA: testkit.PEMFile(t, "CERTIFICATE", srv.Certificate().Raw)}})
+}
+
+// TestSilentConnectionIsReplaced: an HTTP/2 connection survives the timeout of a request, so
+// every later request would use it again.
+func TestSilentConnectionIsReplaced(t *testing.T) {
+	ctx, timeOut := context.WithCancel(t.Context())
+	peers := make(chan string, 3)
+	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if peers <- r.Proto + " " + r.RemoteAddr; len(peers) == 2 {
+			timeOut()
+			<-r.Context().Done()
+		}
+	}))
+	srv.EnableHTTP2 = true
+	c := secure(t, srv)
+	require.Equal(t, kind.Delivered, c.Send(t.Context(), event).Verdict)
+	require.Equal(t, kind.Failed, c.Send(ctx, event).Verdict)
+	require.Equal(t, kind.Delivered, c.Send(t.Context(), event).Verdict)
+	first := <-peers
+	require.Contains(t, first, "HTTP/2")
+	require.Equal(t, first, <-peers)
+	require.NotEqual(t, first, <-peers)
+}
+
+// TestFailingConnectionIsReplaced: after a failover, the old server may answer 502 for ever.
+func TestFailingConnectionIsReplaced(t *testing.T) {
+	peers := make(chan string, 1)
+	c := serving(t, func(w http.ResponseWriter, r *http.Request) {
+		peers <- r.RemoteAddr
+		w.WriteHeader(http.StatusBadGateway)
+	})
+	peer := func() string {
+		require.Equal(t, 502, c.Send(t.Context(), event).Code)
+		return <-peers
+	}
+	first := peer()
+	pool := c.client.pool
+	pool.created = time.Now().Add(time.Hour)
+	for range 2 * failuresPerPool {
+		require.Equal(t, first, peer(), "a young connection stays")
+	}
+	pool.created = time.Now().Add(-shortestPool)
+	require.Equal(t, first, peer())
+	require.NotEqual(t, first, peer())
+}
+
+// TestAttemptIsAtMostTwoRequests, however many idle connections there are. It counts as an
+// attempt, because the server is alive.
+func TestAttemptIsAtMostTwoRequests(t *testing.T) {
+	t.Parallel()
+	const idle = 8
+	var arrived, senders sync.WaitGroup
+	var fatal atomic.Int32
+	arrived.Add(idle)
+	c := serving(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Webhook-Id") == "fatal" {
+			fatal.Add(1)
+			panic(http.ErrAbortHandler)
+		}
+		arrived.Done()
+		arrived.Wait()
+	})
+	for range idle {
+		senders.Go(func() { c.Send(t.Context(), event) })
+	}
+	senders.Wait()
+	r := c.Send(t.Context(), kind.Event{ID: "fatal", Body: event.Body})
+	require.Equal(t, kind.Failed, r.Verdict, r.Status)
+	require.EqualValues(t, 2, fatal.Load())
+}
+
+// TestClosedIdleConnectionIsNoFailure: the second request goes over a new connection.
+func TestClosedIdleConnectionIsNoFailure(t *testing.T) {
+	var requests atomic.Int32
+	c := serving(t, func(http.ResponseWriter, *http.Request) {
+		if requests.Add(1) == 2 {
+			panic(http.ErrAbortHandler)
+		}
+	})
+	require.NoError(t, c.Send(t.Context(), event).Err())
+	require.NoError(t, c.Send(t.Context(), event).Err())
+}
+
+// TestServerThatDropsEveryConnectionIsAnOutage, so it uses up no attempts.
+func TestServerThatDropsEveryConnectionIsAnOutage(t *testing.T) {
+	requireOutage := func(c *hook, cause string) {
+		t.Helper()
+		c.client.hangUpWithin = time.Minute // a busy machine may be slow to hang up
+		r := c.Send(t.Context(), event)
+		require.Equal(t, kind.Outage, r.Verdict, r.Status)
+		require.Contains(t, r.Status, cause)
+	}
+	forwarder, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer forwarder.Close()
+	go func() {
+		for conn, err := forwarder.Accept(); err == nil; conn, err = forwarder.Accept() {
+			_ = conn.Close()
+		}
+	}()
+	requireOutage(hookTo(t, "http://"+forwarder.Addr().String()), "no connection: ")
+	requireOutage(hookTo(t, "https://"+forwarder.Addr().String()), "no connection: ")
+
+	for _, http2 := range []bool{false, true} {
+		srv := httptest.NewUnstartedServer(nil)
+		srv.TLS, srv.EnableHTTP2 = &tls.Config{ClientAuth: tls.RequireAnyClientCert}, http2
+		requireOutage(secure(t, srv), "no connection: ")
+		requireOutage(hookTo(t, srv.URL), "certificate signed by unknown authority")
+	}
+}
+
+// TestHeadersAreSentOrRefused: no configured header is dropped.
+func TestHeadersAreSentOrRefused(t *testing.T) {
+	got := make(chan *http.Request, 1)
+	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got <- r }))
+	defer srv.Close()
+	for _, name := range []string{"host", "User-Agent", "content-type", "Accept", "Accept-Encoding", "Idempotency-Key", "Traceparent", "X_Shop"} {
+		c := open(t, &Webhook{URL: srv.URL, Headers: map[string]string{name: "shop.example"}})
+		require.NoError(t, c.Send(t.Context(), event).Err())
+		r := testkit.Receive(t, got)
+		r.Header.Set("Host", r.Host)
+		require.Equal(t, []string{"shop.example"}, r.Header.Values(name), name)
+	}
+	for _, headers := range []map[string]string{{"content-length": "1"}, {"Webhook-Id": "1"}, {"Connection": "close"}, {"Host": "a b"}, {"A": "1", "a": "2"}, {"A": "1\r\nB: 2"}} {
+		wrong := kind.SettingErrors((&Webhook{URL: srv.URL, Headers: headers}).Check())
+		require.Len(t, wrong, 1, headers)
+		require.Contains(t, wrong[0].Key, "headers.")
+	}
+}

@@ -1,0 +1,198 @@
+package webhook
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"reflect"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/oauth2"
+	"golang.org/x/oauth2/clientcredentials"
+	"golang.org/x/sync/singleflight"
+
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/mask"
+	"outlog/internal/deliver/network"
+)
+
+// OAuth2 holds the client credentials with which a webhook gets its access tokens. The zero
+// value means that it needs none.
+type OAuth2 struct {
+	TokenURL               string
+	ClientID, ClientSecret string
+	Scopes                 []string
+	Audience               string
+}
+
+// tokens gets access tokens, and keeps the latest until it expires or is refused.
+type tokens struct {
+	config   *clientcredentials.Config
+	client   *httpClient
+	fetching singleflight.Group
+	verbatim atomic.Bool // the provider has accepted credentials that were not form-encoded
+
+	mu      sync.Mutex
+	current *token
+}
+
+type token struct {
+	*oauth2.Token
+	worked atomic.Bool // the receiver has accepted it
+}
+
+// open checks the settings, and returns nil if there are none. The token endpoint is reached
+// under the same address rules, proxy and client certificate as the receiver.
+func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
+	switch {
+	case reflect.DeepEqual(o, OAuth2{}):
+		return nil, nil
+	case o.TokenURL == "" || o.ClientID == "" || o.ClientSecret == "":
+		return nil, kind.Wrong("token_url", "OAuth2 needs all of token_url, client_id and client_secret")
+	}
+	client, err := newHTTPClient("token_url", o.TokenURL, proxy, n)
+	if err != nil {
+		return nil, err
+	}
+	client.tls = func() (*tls.Config, error) { // a receiver with a private CA often uses a public identity provider
+		config, err := n.TLSConfig()
+		if system, unknown := x509.SystemCertPool(); err == nil && unknown == nil && n.CA != "" {
+			config.RootCAs, err = system, network.AddAuthorities(system, n.CA)
+		}
+		return config, err
+	}
+	config := &clientcredentials.Config{TokenURL: o.TokenURL, ClientID: o.ClientID, ClientSecret: o.ClientSecret, Scopes: o.Scopes}
+	if o.Audience != "" {
+		config.EndpointParams = url.Values{"audience": {o.Audience}}
+	}
+	return &tokens{config: config, client: client}, nil
+}
+
+// authorized calls send with the value of the Authorization header.
+func (t *tokens) authorized(ctx context.Context, send func(authorization string) kind.Result) kind.Result {
+	current, err := t.get(ctx)
+	if err != nil {
+		return tokenFailure(err)
+	}
+	r := send(current.Type() + " " + current.AccessToken)
+	if r.Answer != "" {
+		r.Answer = mask.New([]string{current.AccessToken}).Apply(r.Answer)
+	}
+	if r.Verdict == kind.Delivered {
+		current.worked.Store(true)
+	}
+	if r.Unauthorized {
+		t.drop(current)
+		if current.worked.Load() { // it was revoked or has expired early, which is not the event's fault
+			r.Verdict, r.Unauthorized = kind.Returned, false
+		}
+	}
+	return r
+}
+
+// get returns a valid token. Concurrent callers share one request for it.
+func (t *tokens) get(ctx context.Context) (*token, error) {
+	fetched := t.fetching.DoChan("", func() (any, error) {
+		t.mu.Lock()
+		current := t.current
+		t.mu.Unlock()
+		if current != nil && current.Valid() {
+			return current, nil
+		}
+		noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+		ctx, cancel := context.WithTimeoutCause(context.Background(), kind.DefaultTimeout, kind.ErrTimeout)
+		defer cancel()
+		fresh, err := t.config.Token(context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Transport: t, CheckRedirect: noRedirect}))
+		if err != nil {
+			return nil, err
+		}
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.current = &token{Token: fresh}
+		return t.current, nil
+	})
+	select {
+	case r := <-fetched:
+		current, _ := r.Val.(*token)
+		return current, r.Err
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// drop forgets a token, unless a newer one has replaced it.
+func (t *tokens) drop(refused *token) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.current == refused {
+		t.current = nil
+	}
+}
+
+// RoundTrip sends the library's request for a token through the guarded client.
+//
+// The library form-encodes the credentials in Basic authentication, as RFC 6749 requires. Many
+// providers do not decode them, so refused credentials are tried again as they were written.
+func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
+	form, err := io.ReadAll(r.Body)
+	if err = errors.Join(err, r.Body.Close()); err != nil {
+		return nil, err
+	}
+	id, secret, basic := r.BasicAuth()
+	if !basic || id == t.config.ClientID && secret == t.config.ClientSecret {
+		return t.post(r, form)
+	}
+	if !t.verbatim.Load() {
+		if resp, err := t.post(r, form); err != nil || !refusesClient(resp.StatusCode) {
+			return resp, err
+		}
+	}
+	r = r.Clone(r.Context())
+	r.SetBasicAuth(t.config.ClientID, t.config.ClientSecret)
+	resp, err := t.post(r, form)
+	if err == nil {
+		t.verbatim.Store(resp.StatusCode == http.StatusOK)
+	}
+	return resp, err
+}
+
+// refusesClient reports whether a provider uses the status for wrong credentials.
+func refusesClient(status int) bool {
+	return status == http.StatusUnauthorized || status == http.StatusBadRequest
+}
+
+// post sends one request for a token, whose body is form.
+func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
+	resp, body, err := t.client.do(r.Context(), func() *http.Request {
+		again := r.Clone(r.Context())
+		again.Body, again.GetBody = io.NopCloser(bytes.NewReader(form)), nil
+		return again
+	})
+	if err == nil {
+		resp.Body = io.NopCloser(bytes.NewReader(body))
+	}
+	return resp, err
+}
+
+// tokenFailure describes a failed request for a token. It is an outage, because no event can be sent.
+func tokenFailure(err error) kind.Result {
+	r := kind.Result{Verdict: kind.Outage, Status: "no OAuth2 token: "}
+	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
+		r.Code, r.Answer = refusal.Response.StatusCode, string(refusal.Body)
+		r.Status += strings.TrimSpace(fmt.Sprintf("token_url answered %d %s", r.Code, http.StatusText(r.Code)))
+		r.Unauthorized = refusesClient(r.Code)
+	} else if request, ok := errors.AsType[*url.Error](err); ok {
+		r.Status += request.Err.Error() // without the URL
+	} else {
+		r.Status, r.Answer = r.Status+"token_url gave no usable response", err.Error()
+	}
+	return r
+}

@@ -1,0 +1,17 @@
+//go:build unix
+
+package webhook
+
+import (
+	"os"
+	"syscall"
+)
+
+// giveAway calls chown with the owner of model if the process runs as root. The service
+// runs as that user, and must be able to read what `sudo outlog secret` creates.
+func giveAway(model string, chown func(uid, gid int) error) {
+	if info, err := os.Stat(model); err == nil && os.Geteuid() == 0 {
+		owner := info.Sys().(*syscall.Stat_t)
+		_ = chown(int(owner.Uid), int(owner.Gid)) // root in a container may lack the right, and keeps the file
+	}
+}

@@ -1,0 +1,83 @@
+package webhook
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver/targetfile"
+	"outlog/internal/source/appfile"
+	"outlog/store"
+)
+
+// MadeSecret returns the signing secret that outlog keeps for a target without secrets
+// of its own. The first call generates it and stores it in the data directory.
+func MadeSecret(dir, target string) (Secret, error) {
+	path := targetfile.Path(dir, targetfile.Secret, target)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = keepSecret(dir, path, NewSecret()); err == nil {
+			text, err = os.ReadFile(path) // another process may have been first
+		}
+	}
+	if err != nil {
+		return Secret{}, fmt.Errorf("signing secret of %s: %w", target, err)
+	}
+	s, err := ParseSecret(string(text))
+	if err != nil {
+		return s, fmt.Errorf("%s: %w", path, err)
+	}
+	return s, nil
+}
+
+// keepSecret writes a secret to a file atomically, unless the file exists.
+func keepSecret(dir, path string, s Secret) error {
+	if err := os.Mkdir(dir, 0o700); err == nil {
+		model := strings.TrimSuffix(dir, appfile.DirSuffix) // the application's file
+		if _, err := os.Stat(model); model == dir || err != nil {
+			model = filepath.Dir(dir)
+		}
+		giveAway(model, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
+		platform.IgnoreInGit(dir)
+	} else if !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	f, err := os.CreateTemp(dir, ".secret-*") // mode 0600
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	giveAway(dir, f.Chown)
+	_, err = f.WriteString(s.Reveal() + "\n")
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err = os.Link(f.Name(), path); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return store.SyncDir(dir)
+}
+
+// CopySecrets copies the generated secrets to another data directory, so that receivers
+// accept the webhooks of a restored backup.
+func CopySecrets(from, to string) error {
+	names, err := fs.Glob(os.DirFS(from), "secret-"+strings.Repeat("[0-9a-f]", 16))
+	for _, name := range names {
+		text, err := os.ReadFile(filepath.Join(from, name))
+		if err != nil {
+			return err
+		}
+		s, err := ParseSecret(string(text))
+		if err == nil {
+			err = keepSecret(to, filepath.Join(to, name), s)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return err
+}

@@ -1,0 +1,46 @@
+package deliver
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// desk is the HTTP interface of the pull targets, called without a network.
+type desk struct{ handler http.Handler }
+
+func (d *desk) post(t *testing.T, path, body string) (int, string) {
+	t.Helper()
+	w := httptest.NewRecorder()
+	d.handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "POST", path, strings.NewReader(body)))
+	answer, err := io.ReadAll(w.Result().Body)
+	require.NoError(t, err)
+	return w.Code, string(answer)
+}
+
+// pull asks for events and returns their receipts and ids.
+func (d *desk) pull(t *testing.T, query string) (receipts, ids []string) {
+	t.Helper()
+	status, text := d.post(t, "/pull/reports"+query, "")
+	require.Equal(t, 200, status, text)
+	var answer struct {
+		Events []struct{ Receipt, Type, ID string }
+	}
+	require.NoError(t, json.Unmarshal([]byte(text), &answer))
+	require.NotNil(t, answer.Events, text)
+	for _, e := range answer.Events {
+		require.Equal(t, "OrderPlaced", e.Type)
+		receipts, ids = append(receipts, e.Receipt), append(ids, e.ID)
+	}
+	return receipts, ids
+}
+
+func receipts(list ...string) string {
+	body, _ := json.Marshal(map[string][]string{"receipts": list})
+	return string(body)
+}

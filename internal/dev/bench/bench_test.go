@@ -1,0 +1,194 @@
+package bench
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/service/run"
+	"outlog/node"
+	"outlog/outbox"
+)
+
+// tiny does everything once and proves nothing about speed.
+var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, pending: 200, captured: []int{300}, large: 5000} // more than two windows of the relay
+
+// inside is the shop as a service, in the process of the test.
+type inside struct {
+	stop func()
+	done chan error
+}
+
+func (p inside) PID() int { return os.Getpid() }
+
+func (p inside) Stop(context.Context) error {
+	p.stop()
+	select {
+	case err := <-p.done:
+		return err
+	case <-time.After(testkit.Limit):
+		return errors.New("the service does not stop")
+	}
+}
+
+func shopService() Service {
+	return Service{
+		Migrations: shopMigrations(),
+		Placed:     func(id string, seq int) outbox.Event { return newOrder(id, seq).event() },
+		Start: func(ctx context.Context, dir string) (Process, error) {
+			nd, err := openShop(ctx, dir, node.Options{})
+			if err != nil {
+				return nil, err
+			}
+			ctx, stop := context.WithCancel(ctx)
+			p := inside{stop, make(chan error, 1)}
+			go func() { p.done <- errors.Join(nd.Run(ctx), nd.Close()) }()
+			return p, nil
+		},
+	}
+}
+
+// runBeside is `outlog run` in the process of the test.
+func runBeside(ctx context.Context, dir string) (Process, error) {
+	c, err := run.Read(filepath.Join(dir, run.FileName))
+	if err != nil {
+		return nil, err
+	}
+	r, err := run.Open(ctx, c, run.Options{From: "beginning", Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return nil, err
+	}
+	ctx, stop := context.WithCancel(ctx)
+	p, ready := inside{stop, make(chan error, 1)}, make(chan struct{})
+	go func() {
+		p.done <- errors.Join(r.Run(ctx, func(string) error { close(ready); return nil }), r.Close())
+	}()
+	select {
+	case <-ready:
+		return p, nil
+	case <-time.After(testkit.Limit):
+		return nil, errors.Join(errors.New("the service does not become ready"), p.Stop(ctx))
+	}
+}
+
+// TestEveryScenarioMeasures runs all but idle, which is long for a test.
+func TestEveryScenarioMeasures(t *testing.T) {
+	testkit.OnlyWhole(t)
+	names := slices.DeleteFunc(Scenarios(), func(name string) bool { return name == "idle" })
+	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: names, Service: shopService(), Beside: runBeside})
+	require.NoError(t, err)
+	steps := 0
+	report, err := b.Run(t.Context(), func() { steps++ })
+	require.NoError(t, err)
+	require.Equal(t, b.Steps(), steps, "the progress bar ends where it should")
+	keys := map[string]bool{}
+	for _, f := range report.Figures {
+		require.False(t, keys[f.Key()], "%s twice", f.Key())
+		keys[f.Key()] = true
+		if f.Unit != "µs" && f.Unit != "events" && f.Unit != "failures" { // which may be too small to see
+			require.Positive(t, f.Value, f.Key())
+		}
+		require.LessOrEqual(t, f.Low, f.Value)
+		require.GreaterOrEqual(t, f.High, f.Value)
+	}
+	require.True(t, keys["append: outlog / group commit by hand"])
+	require.True(t, keys["log of 5000, random ids: relay / on a log of 300"])
+	require.True(t, keys["latency at NORMAL: committed to both effects, p50"])
+	require.True(t, keys["capture of 300 rows: busy file: committed to webhook"])
+	require.Positive(t, report.Machine.SyncMS)
+}
+
+// TestCaptureCountsRefusedTransactions checks that only a locked file counts as a failure.
+func TestCaptureCountsRefusedTransactions(t *testing.T) {
+	ctx, dir := testkit.Limited(t), t.TempDir()
+	open := func(schema string) *sql.DB {
+		app, err := openApplication(ctx, dir, "http://127.0.0.1:1", "", 0, schema)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, app.db.Close()) })
+		return app.db
+	}
+	c := captured{app: open(`CREATE TABLE visits (at NOT NULL)`)}
+	const insert = `INSERT INTO visits VALUES (?)`
+	lock, err := open(`SELECT 1`).BeginTx(ctx, nil)
+	require.NoError(t, err)
+	ok, err := c.commit(ctx, insert, 1)
+	require.NoError(t, err)
+	require.False(t, ok)
+	require.NoError(t, lock.Rollback())
+	ok, err = c.commit(ctx, insert, 1)
+	require.NoError(t, err)
+	require.True(t, ok)
+	_, err = c.commit(ctx, insert, nil)
+	require.ErrorContains(t, err, "NOT NULL")
+	require.Equal(t, 1, c.failed)
+}
+
+func TestUnknownScenario(t *testing.T) {
+	_, err := New(Options{Only: []string{"append", "fly"}})
+	require.ErrorContains(t, err, `no scenario "fly"; there are append, relay`)
+}
+
+// TestRatioIsByRound: a machine that is slow for a whole round changes no ratio.
+func TestRatioIsByRound(t *testing.T) {
+	a, z := side{name: "a", unit: "things/s"}, side{name: "z", unit: "things/s"}
+	second := func(n int) sample { return sample{n: n, took: time.Second} }
+	all := samples{"a": {second(100), second(10), second(60)}, "z": {second(200), second(20), second(100)}}
+	require.Equal(t, Figure{Name: "a / z", Unit: "x", Value: 0.5, Low: 0.5, High: 0.6}, all.ratio(a, z))
+	require.Equal(t, Figure{Name: "a", Unit: "things/s", Value: 60, Low: 10, High: 100}, all.rates(a))
+}
+
+func TestMedian(t *testing.T) {
+	require.Equal(t, Figure{Value: 2, Low: 1, High: 3}, figure("", "", []float64{3, 1, 2}))
+	require.Equal(t, Figure{Value: 2.5, Low: 1, High: 4}, figure("", "", []float64{4, 1}))
+}
+
+// TestFloors: a clear drop is found, and so is a floor that no figure has.
+func TestFloors(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "floor.json")
+	require.NoError(t, os.WriteFile(file, []byte(`{"relay: a / z": 0.5, "append: a / z": 0.6}`), 0o600))
+	floors, err := ReadFloors(file)
+	require.NoError(t, err)
+	b := Bench{}
+	b.found("append", figure("a / z", ratio, []float64{0.59}))
+	b.found("relay", figure("a / z", ratio, []float64{0.5}))
+	dropped, err := floors.Below(b.report)
+	require.NoError(t, err)
+	require.Len(t, dropped, 1)
+	require.Equal(t, "append: a / z", dropped[0].Key())
+	require.Equal(t, Floors{"append: a / z": 0.6}, floors.Of(dropped))
+
+	floors["relay: renamed"] = 0.1
+	_, err = floors.Below(b.report)
+	require.ErrorContains(t, err, "relay: renamed")
+	require.NoError(t, os.WriteFile(file, []byte(`{}`), 0o600))
+	_, err = ReadFloors(file)
+	require.ErrorContains(t, err, "no floors")
+}
+
+// TestCommittedFloors: every floor is of a ratio that the smoke measures.
+func TestCommittedFloors(t *testing.T) {
+	floors, err := ReadFloors("floor.json")
+	require.NoError(t, err)
+	size := tiny
+	size.scenarios = Smoke.scenarios
+	b, err := New(Options{Dir: t.TempDir(), Size: size})
+	require.NoError(t, err)
+	report, err := b.Run(t.Context(), func() {})
+	require.NoError(t, err)
+	_, err = floors.Below(report)
+	require.NoError(t, err)
+	for _, f := range report.Figures {
+		if _, ok := floors[f.Key()]; ok {
+			require.Equal(t, ratio, f.Unit, f.Key())
+		}
+	}
+}

@@ -1,0 +1,258 @@
+package bench
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/HdrHistogram/hdrhistogram-go"
+	"github.com/oklog/ulid/v2"
+
+	"outlog/consumer"
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/source/appfile"
+	"outlog/node"
+)
+
+// eventsPerSecond is how many events the application beside `outlog run` commits when
+// latency is measured.
+const eventsPerSecond = 200
+
+// beside measures `outlog run`: from the commit of an application to its webhook, from a
+// backlog, and with nothing to do.
+func (b *Bench) beside(ctx context.Context) error {
+	var latency *hdrhistogram.Histogram
+	var idle idleCost
+	_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
+		latency, err = b.webhookLatency(ctx, dir, func(p Process) (err error) {
+			if b.size.idle == 0 {
+				return nil
+			}
+			idle, err = watchIdle(ctx, p.PID(), node.DatabasePath(filepath.Join(dir, "app.db.outlog")), b.size.idle)
+			return err
+		})
+		return s, err
+	}})
+	if err != nil {
+		return err
+	}
+	b.found("run", percentiles("committed to webhook", latency, 5, 25, 0)...)
+	b.found("run", idle.figures("idle: ", 0.5)...)
+	return b.webhookBacklog(ctx)
+}
+
+// application is a program that only shares a file with outlog.
+type application struct {
+	db  *sql.DB
+	dir string
+}
+
+// newApplication returns an application with an outbox table.
+func newApplication(ctx context.Context, dir, webhook string) (*application, error) {
+	table, err := appfile.Definition("sql")
+	if err != nil {
+		return nil, err
+	}
+	return openApplication(ctx, dir, webhook, "", 5*time.Second, table)
+}
+
+// openApplication writes an outlog.yaml that ends with settings, and creates the file from schema.
+func openApplication(ctx context.Context, dir, webhook, settings string, busyTimeout time.Duration, schema string) (*application, error) {
+	config := fmt.Sprintf("database: app.db\nhttp: 127.0.0.1:0\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhooks)
+	if err := os.WriteFile(filepath.Join(dir, "outlog.yaml"), []byte(config+settings), 0o600); err != nil {
+		return nil, err
+	}
+	db, err := sql.Open("sqlite", fmt.Sprintf("file:%s?_txlock=immediate&_pragma=journal_mode(wal)&_pragma=busy_timeout(%d)&_pragma=synchronous(normal)",
+		filepath.Join(dir, "app.db"), busyTimeout.Milliseconds()))
+	if err != nil {
+		return nil, err
+	}
+	if _, err := db.ExecContext(ctx, schema); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return &application{db, dir}, nil
+}
+
+// openLog opens the log of the `outlog run` that was started in dir.
+func openLog(dir string) (*sql.DB, error) {
+	return sql.Open("sqlite", "file:"+node.DatabasePath(filepath.Join(dir, "app.db.outlog"))+"?_pragma=busy_timeout(60000)")
+}
+
+// reaches repeats a query until its result is true.
+func reaches(ctx context.Context, log *sql.DB, query string) error {
+	for {
+		var done sql.NullBool
+		if err := log.QueryRowContext(ctx, query).Scan(&done); err != nil || done.Bool {
+			return err
+		}
+		retry.Pause(ctx, 20*time.Millisecond)
+	}
+}
+
+// commit writes events from one number up to another, in one transaction.
+func (a *application) commit(ctx context.Context, from, to int) error {
+	tx, err := a.db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback() // does nothing after Commit
+	for n := from; n < to; n++ {
+		_, err := tx.ExecContext(ctx, `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', ?, 'OrderPlaced', ?)`, n%aggregates, fmt.Sprintf(`{"seq":%d}`, n))
+		if err != nil {
+			return err
+		}
+	}
+	return tx.Commit()
+}
+
+// arrivals notes when the webhooks of n events first come.
+type arrivals struct {
+	mu   sync.Mutex
+	at   []time.Time
+	left int
+	all  chan struct{}
+}
+
+func newArrivals(n int) *arrivals {
+	return &arrivals{at: make([]time.Time, n), left: n, all: make(chan struct{})}
+}
+
+func (a *arrivals) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var e struct {
+		Payload struct{ Seq int }
+	}
+	if json.NewDecoder(r.Body).Decode(&e) != nil || e.Payload.Seq >= len(a.at) {
+		w.WriteHeader(http.StatusBadRequest)
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.at[e.Payload.Seq].IsZero() {
+		a.at[e.Payload.Seq] = time.Now()
+		if a.left--; a.left == 0 {
+			close(a.all)
+		}
+	}
+}
+
+func (a *arrivals) wait(ctx context.Context) error {
+	select {
+	case <-a.all:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// webhookLatency commits events at their times, and calls after once all have arrived.
+func (b *Bench) webhookLatency(ctx context.Context, dir string, after func(Process) error) (h *hdrhistogram.Histogram, err error) {
+	n := int(b.size.latency/time.Second) * eventsPerSecond
+	got := newArrivals(n)
+	t, err := newTarget(got)
+	if err != nil {
+		return nil, err
+	}
+	defer t.close()
+	app, err := newApplication(ctx, dir, t.url)
+	if err != nil {
+		return nil, err
+	}
+	defer app.db.Close()
+	p, err := b.opts.Beside(ctx, dir)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, p.Stop(ctx)) }()
+	committed := make([]time.Time, n)
+	begin := time.Now()
+	for i := range n {
+		time.Sleep(time.Until(begin.Add(time.Duration(i) * time.Second / eventsPerSecond)))
+		if err := app.commit(ctx, i, i+1); err != nil {
+			return nil, err
+		}
+		committed[i] = time.Now()
+	}
+	if err := got.wait(ctx); err != nil {
+		return nil, err
+	}
+	h = hdrhistogram.New(1, 60_000_000, 3)
+	for i := range n {
+		_ = h.RecordValue(max(1, got.at[i].Sub(committed[i]).Microseconds()))
+	}
+	return h, after(p)
+}
+
+// webhookBacklog starts outlog beside an application that has committed much before, in turn
+// with the same number of POSTs.
+func (b *Bench) webhookBacklog(ctx context.Context) error {
+	n := max(b.size.log/5, 1)
+	outlog := side{"outlog run from a backlog", "events/s", func(ctx context.Context, dir string) (s sample, err error) {
+		got := newArrivals(n)
+		t, err := newTarget(got)
+		if err != nil {
+			return s, err
+		}
+		defer t.close()
+		app, err := newApplication(ctx, dir, t.url)
+		if err == nil {
+			err = errors.Join(app.commit(ctx, 0, n), app.db.Close())
+		}
+		if err != nil {
+			return s, err
+		}
+		var p Process
+		s, err = timed(func() (int, error) {
+			if p, err = b.opts.Beside(ctx, dir); err != nil {
+				return 0, err
+			}
+			return n, got.wait(ctx)
+		})
+		if p != nil {
+			err = errors.Join(err, p.Stop(ctx))
+		}
+		return s, err
+	}}
+	posts := sameRequests(n)
+	all, err := b.compare(ctx, b.size.rounds, outlog, posts)
+	if err != nil {
+		return err
+	}
+	b.found("run", all.rates(outlog), all.rates(posts), all.ratio(outlog, posts).atLeast(0.2))
+	return nil
+}
+
+// sameRequests sends n requests as `outlog run` does, with its client, to the same receiver.
+func sameRequests(n int) side {
+	return side{"the same requests without outlog", "requests/s", func(ctx context.Context, _ string) (s sample, err error) {
+		t, err := newTarget(newArrivals(n))
+		if err != nil {
+			return s, err
+		}
+		defer t.close()
+		hook, err := (&webhook.Webhook{URL: t.url, Secrets: []string{webhook.NewSecret().Reveal()}}).Open(kind.Env{})
+		if err != nil {
+			return s, err
+		}
+		defer hook.Close()
+		return timed(func() (int, error) {
+			return n, each(webhooks, n, func(i int) error {
+				e, err := deliver.NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), Position: int64(i), AggregateType: "order", AggregateID: fmt.Sprint(i % aggregates),
+					AggregateVersion: 1, Type: "OrderPlaced", SchemaVersion: 1, ContentType: "application/json", CreatedAt: time.Now(), Data: fmt.Appendf(nil, `{"seq":%d}`, i-1)})
+				if err != nil {
+					return err
+				}
+				return hook.Send(ctx, e).Err()
+			})
+		})
+	}}
+}

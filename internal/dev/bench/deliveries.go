@@ -1,0 +1,148 @@
+package bench
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"outlog/internal/base/platform"
+)
+
+// delivery is one backlog that the scenario deliveries measures.
+type delivery struct {
+	name       string
+	events     int // deliveries that are timed
+	rows       int // that the application commits; if there are more than events, their import is timed too
+	aggregates int
+	aim        float64 // for the ratio to a bare client
+}
+
+// deliveries measures the webhooks of `outlog run` from three backlogs. Each is compared with a
+// bare Go client that has as many requests in flight.
+func (b *Bench) deliveries(ctx context.Context) error {
+	n := max(b.size.log/5, 4)
+	for _, d := range []delivery{
+		{"many aggregates", n, n, aggregates, 0.40},
+		{"during an import", n, 10 * n, aggregates, 0.20},
+		{"one aggregate", n / 2, n / 2, 1, 0.25},
+	} {
+		outlog := side{d.name, "events/s", func(ctx context.Context, dir string) (sample, error) { return b.deliver(ctx, dir, d) }}
+		bare := side{"bare client, " + d.name, "requests/s", func(ctx context.Context, _ string) (sample, error) { return d.bare(ctx) }}
+		all, err := b.compare(ctx, b.size.rounds, outlog, bare)
+		if err != nil {
+			return err
+		}
+		b.found("deliveries", all.rates(outlog), all.rates(bare), all.cpu(outlog, "per event, "+d.name), all.ratio(outlog, bare).atLeast(d.aim))
+	}
+	return nil
+}
+
+// bare sends as many requests without outlog. Their body has the size of an event's document.
+func (d delivery) bare(ctx context.Context) (sample, error) {
+	t, err := newTarget(accept{})
+	if err != nil {
+		return sample{}, err
+	}
+	defer t.close()
+	body := make([]byte, 300)
+	return timed(func() (int, error) {
+		return d.events, each(min(webhooks, d.aggregates), d.events, func(int) error { return t.post(ctx, body) })
+	})
+}
+
+// stopwatch is a receiver that measures the time, and the processor time of a process, from its
+// first request to its nth.
+type stopwatch struct {
+	n        int64
+	pid      atomic.Int64
+	requests atomic.Int64
+	marks    chan mark // capacity 2
+}
+
+type mark struct {
+	at  time.Time
+	cpu time.Duration
+}
+
+func (w *stopwatch) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
+	_, _ = io.Copy(io.Discard, r.Body)
+	if i := w.requests.Add(1); i == 1 || i == w.n {
+		f, _ := platform.FootprintOf(int(w.pid.Load()))
+		w.marks <- mark{time.Now(), f.CPU}
+	}
+}
+
+// wait returns the sample when the nth request has come.
+func (w *stopwatch) wait(ctx context.Context) (sample, error) {
+	var marks [2]mark
+	for i := range marks {
+		select {
+		case marks[i] = <-w.marks:
+		case <-ctx.Done():
+			return sample{}, ctx.Err()
+		}
+	}
+	return sample{int(w.n) - 1, marks[1].at.Sub(marks[0].at).Abs(), (marks[1].cpu - marks[0].cpu).Abs()}, nil
+}
+
+// deliver starts `outlog run`, gives it a backlog, and times its requests.
+func (b *Bench) deliver(ctx context.Context, dir string, d delivery) (s sample, err error) {
+	w := &stopwatch{n: int64(d.events), marks: make(chan mark, 2)}
+	t, err := newTarget(w)
+	if err != nil {
+		return s, err
+	}
+	defer t.close()
+	app, err := newApplication(ctx, dir, t.url)
+	if err != nil {
+		return s, err
+	}
+	defer app.db.Close()
+	p, err := b.opts.Beside(ctx, dir)
+	if err != nil {
+		return s, err
+	}
+	w.pid.Store(int64(p.PID()))
+	commit := func() error {
+		_, err := app.db.ExecContext(ctx, `WITH RECURSIVE seq (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seq WHERE n + 1 < ?1)
+			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', n % ?2, 'OrderPlaced', json_object('seq', n) FROM seq`, d.rows, d.aggregates)
+		return err
+	}
+	log, err := openLog(dir)
+	if err != nil {
+		return s, errors.Join(err, p.Stop(ctx))
+	}
+	defer func() { err = errors.Join(err, p.Stop(ctx), log.Close()) }()
+	if d.rows > d.events {
+		err = commit()
+	} else {
+		err = importPaused(ctx, log, d.rows, commit)
+	}
+	if err != nil {
+		return s, err
+	}
+	return w.wait(ctx)
+}
+
+// importPaused pauses the target, calls commit, and resumes the target when the log has n events.
+func importPaused(ctx context.Context, log *sql.DB, n int, commit func() error) error {
+	if err := reaches(ctx, log, `SELECT count(*) FROM outlog_consumers`); err != nil {
+		return err
+	}
+	if _, err := log.ExecContext(ctx, `UPDATE outlog_consumers SET paused = 1`); err != nil {
+		return err
+	}
+	if err := commit(); err != nil {
+		return err
+	}
+	if err := reaches(ctx, log, fmt.Sprint(`SELECT max(position) >= `, n, ` FROM outbox`)); err != nil {
+		return err
+	}
+	_, err := log.ExecContext(ctx, `UPDATE outlog_consumers SET paused = 0`)
+	return err
+}

@@ -1,0 +1,145 @@
+// Command peers measures queues that work on the same SQLite file as the
+// application beside outlog: goqite, backlite and River, through their documented
+// interfaces, with the settings their documents show and with tuned ones.
+//
+//	go -C internal/dev/bench/peers run . --dir /a/directory/on/the/disk
+//
+// All write the same order row in the same transaction as their job, and the
+// same effect row when the job is done, with the same SQLite library and the same
+// pragmas. What they promise differs: they are job queues for one reader, outlog
+// keeps a log for many, in order per aggregate, with a stream beside it. It is a
+// module of its own, because outlog itself does not need them.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"text/tabwriter"
+	"time"
+
+	"github.com/HdrHistogram/hdrhistogram-go"
+)
+
+// system is a queue on an open database.
+type system interface {
+	// Place commits an order and its job in one transaction.
+	Place(ctx context.Context, o order) error
+	// Fill adds the jobs of many orders, as fast as the system can.
+	Fill(ctx context.Context, orders []order) error
+	// Work runs the jobs until Close; each writes its effect, then calls done.
+	Work(ctx context.Context, done func(seq int)) error
+	Close() error
+}
+
+// peer is a system with settings.
+type peer struct {
+	name     string
+	settings string
+	open     func(ctx context.Context, dir, synchronous string) (system, error)
+}
+
+var peers = []peer{
+	{"outlog", "default", openOutlog},
+	{"goqite", "default: jobs.Runner, 2 at once, polls every 100 ms", openGoqite(false)},
+	{"goqite", "tuned: 100 messages per transaction, polls every ms", openGoqite(true)},
+	{"backlite", "default: 10 workers", openBacklite(10)},
+	{"backlite", "tuned: 500 workers", openBacklite(500)},
+	{"river", "default: 100 workers, fetches every 100 ms", openRiver(100, 0)},
+	{"river", "tuned: 1000 workers, fetches every ms", openRiver(1000, time.Millisecond)},
+}
+
+// options are the flags.
+type options struct {
+	dir, synchronous string
+	rounds           int
+	length           time.Duration
+	rate             int
+}
+
+func main() {
+	var o options
+	flag.StringVar(&o.dir, "dir", "", "directory on the disk to measure, required")
+	flag.StringVar(&o.synchronous, "synchronous", "FULL", "FULL or NORMAL")
+	flag.IntVar(&o.rounds, "rounds", 5, "runs of each")
+	flag.DurationVar(&o.length, "length", 3*time.Second, "of each measurement")
+	flag.IntVar(&o.rate, "rate", 200, "orders a second when latency is measured")
+	flag.Parse()
+	if err := run(context.Background(), o); err != nil {
+		fmt.Fprintln(os.Stderr, "peers:", err)
+		os.Exit(1)
+	}
+}
+
+// result is what the rounds of one peer gave.
+type result struct {
+	append, drain []float64 // a second
+	p50, p99      []float64 // ms
+}
+
+func run(ctx context.Context, o options) error {
+	if o.dir == "" {
+		return errors.New("--dir is required")
+	}
+	results := make([]result, len(peers))
+	for range o.rounds {
+		for i, p := range peers {
+			if err := o.measure(ctx, p, &results[i]); err != nil {
+				return fmt.Errorf("%s (%s): %w", p.name, p.settings, err)
+			}
+			fmt.Fprint(os.Stderr, ".")
+		}
+	}
+	fmt.Fprintln(os.Stderr)
+	t := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(t, "%s, median of %d (lowest to highest)\tappend/s\tdrain/s\tdrain of outlog\tp50 ms\tp99 ms\n", o.synchronous, o.rounds)
+	for i, p := range peers {
+		r := results[i]
+		var times []float64
+		for round := range o.rounds {
+			times = append(times, results[0].drain[round]/r.drain[round])
+		}
+		fmt.Fprintf(t, "%s, %s\t%s\t%s\t%sx\t%s\t%s\n", p.name, p.settings, spread(r.append), spread(r.drain), spread(times), spread(r.p50), spread(r.p99))
+	}
+	return t.Flush()
+}
+
+// spread is the median of values, and the lowest and highest.
+func spread(v []float64) string {
+	v = slices.Sorted(slices.Values(v))
+	text := func(x float64) string {
+		if x >= 100 {
+			return fmt.Sprintf("%.0f", x)
+		}
+		return fmt.Sprintf("%.2f", x)
+	}
+	return fmt.Sprintf("%s (%s to %s)", text(v[len(v)/2]), text(v[0]), text(v[len(v)-1]))
+}
+
+// measure runs the three measurements, each in a directory of its own.
+func (o options) measure(ctx context.Context, p peer, r *result) error {
+	for _, m := range []func(context.Context, system, *result) error{o.append, o.drain, o.latency} {
+		dir, err := os.MkdirTemp(o.dir, "peer-")
+		if err != nil {
+			return err
+		}
+		s, err := p.open(ctx, dir, o.synchronous)
+		if err == nil {
+			ctx, cancel := context.WithCancel(ctx)
+			err = m(ctx, s, r)
+			cancel()
+			err = errors.Join(err, s.Close())
+		}
+		if err = errors.Join(err, os.RemoveAll(dir)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func quantile(h *hdrhistogram.Histogram, q float64) float64 {
+	return float64(h.ValueAtQuantile(q)) / 1000
+}

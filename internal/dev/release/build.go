@@ -1,0 +1,129 @@
+package main
+
+import (
+	"debug/buildinfo"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+)
+
+// binary is a built program with what Go has written into it.
+type binary struct {
+	root         string // of the repository
+	path         string
+	goos, goarch string
+	version      string // without v
+	committed    time.Time
+	info         *buildinfo.BuildInfo
+}
+
+// goarm is the oldest 32-bit ARM that a release runs on, as in Debian's armhf.
+const goarm = "7"
+
+// build builds a target.
+func build(root, work, target string) (*binary, error) {
+	b := &binary{root: root, path: filepath.Join(work, strings.ReplaceAll(target, "/", "_"))}
+	var ok bool
+	if b.goos, b.goarch, ok = strings.Cut(target, "/"); !ok {
+		return nil, fmt.Errorf("invalid target %q: it is GOOS/GOARCH, such as linux/amd64", target)
+	}
+	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=true", "-ldflags=-s -w", "-o", b.path, ".")
+	cmd.Dir, cmd.Stderr = root, os.Stderr
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "GOOS="+b.goos, "GOARCH="+b.goarch, "GOARM="+goarm)
+	if err := cmd.Run(); err != nil {
+		return nil, fmt.Errorf("build %s: %w", target, err)
+	}
+	var err error
+	if b.info, err = buildinfo.ReadFile(b.path); err != nil {
+		return nil, err
+	}
+	if b.version, ok = strings.CutPrefix(b.info.Main.Version, "v"); !ok {
+		return nil, errors.New("the version is unknown: build in a git clone")
+	}
+	for _, s := range b.info.Settings {
+		if s.Key == "vcs.time" {
+			b.committed, err = time.Parse(time.RFC3339, s.Value)
+		}
+	}
+	return b, err
+}
+
+// file is a file of a release, with its place in a package for Linux.
+type file struct {
+	source string
+	place  string // "" if it is in archives only
+	folder string // in archives; "": beside the binary
+}
+
+// archived is the file's name in an archive.
+func (f file) archived() string { return f.folder + filepath.Base(f.source) }
+
+// manual returns the pages that messages of the program name, such as docs/run.md.
+func manual(root string) (files []file, err error) {
+	err = filepath.WalkDir(filepath.Join(root, "docs"), func(path string, d os.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		name, err := filepath.Rel(root, path)
+		name = filepath.ToSlash(name)
+		files = append(files, file{path, "usr/share/doc/outlog/" + name, name[:strings.LastIndex(name, "/")+1]})
+		return err
+	})
+	return files, err
+}
+
+func ownFile(root, name string) string {
+	return filepath.Join(root, "internal", "dev", "release", "files", name)
+}
+
+// commonFiles are those that do not depend on the target. What the program prints is
+// taken from one for this machine.
+func commonFiles(root, work string) ([]file, error) {
+	files, err := manual(root)
+	if err != nil {
+		return nil, err
+	}
+	add := func(source, place string) { files = append(files, file{source: source, place: place}) }
+	add(filepath.Join(root, "README.md"), "usr/share/doc/outlog/README.md")
+	add(filepath.Join(root, "LICENSE"), "usr/share/doc/outlog/copyright")
+	add(filepath.Join(root, "THIRD_PARTY.txt"), "usr/share/doc/outlog/THIRD_PARTY.txt")
+	add(ownFile(root, "outlog.yaml"), "etc/outlog.yaml")
+	add(ownFile(root, "outlog.service"), "usr/lib/systemd/system/outlog.service")
+	add(ownFile(root, "Containerfile"), "")
+	here, err := build(root, work, runtime.GOOS+"/"+runtime.GOARCH)
+	if err != nil {
+		return nil, err
+	}
+	for shell, place := range map[string]string{
+		"bash": "usr/share/bash-completion/completions/outlog",
+		"zsh":  "usr/share/zsh/vendor-completions/_outlog",
+		"fish": "usr/share/fish/vendor_completions.d/outlog.fish",
+	} {
+		script, err := exec.Command(here.path, "completion", shell).Output()
+		if err != nil {
+			return nil, fmt.Errorf("completion for %s: %w", shell, err)
+		}
+		script = []byte(strings.ReplaceAll(string(script), here.path, "/usr/bin/outlog"))
+		source := filepath.Join(work, "outlog."+shell)
+		if err := os.WriteFile(source, script, 0o644); err != nil {
+			return nil, err
+		}
+		add(source, place)
+	}
+	pages := filepath.Join(work, "man")
+	if out, err := exec.Command(here.path, "man", pages).CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("manual pages: %w: %s", err, out)
+	}
+	entries, err := os.ReadDir(pages)
+	for _, e := range entries {
+		add(filepath.Join(pages, e.Name()), "usr/share/man/man1/"+e.Name())
+	}
+	slices.SortFunc(files, func(a, b file) int { return strings.Compare(a.archived(), b.archived()) }) // archives are to be equal
+	return files, err
+}

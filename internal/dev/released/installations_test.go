@@ -1,0 +1,316 @@
+package released
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/cli"
+	"outlog/internal/dev/testkit"
+)
+
+// asOutlog is the variable that makes the test binary act as outlog.
+const asOutlog = "RELEASED_TEST_AS_OUTLOG"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asOutlog) != "" {
+		os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr))
+	}
+	os.Exit(m.Run())
+}
+
+// today returns an installation of today's code in a folder.
+func today(t *testing.T, dir string) Installation {
+	self, err := os.Executable()
+	require.NoError(t, err)
+	return Installation{T: t, Binary: self, Env: []string{asOutlog + "=1"}, Dir: dir}
+}
+
+// eachVersionWith runs a test for each released version that has the named installation.
+func eachVersionWith(t *testing.T, name string, test func(t *testing.T, version string)) {
+	t.Parallel()
+	found, err := filepath.Glob("testdata/*/" + name + ".tar.gz")
+	require.NoError(t, err)
+	require.NotEmpty(t, found)
+	for _, path := range found {
+		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) {
+			t.Parallel()
+			test(t, filepath.Dir(path))
+		})
+	}
+}
+
+func record(t *testing.T, version, name string) (r Record) {
+	text, err := os.ReadFile(filepath.Join(version, name+".json"))
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &r))
+	return r
+}
+
+// unpackRun unpacks the installation "run", and moves the end of the worker's lease to an hour
+// from now. A lease lasts a day at most, and the test runs years later.
+func unpackRun(t *testing.T, version string, left Left) Installation {
+	in := today(t, unpack(t, version, "run"))
+	files, err := filepath.Glob(filepath.Join(in.Dir, "app.db.outlog", "leases-*"))
+	require.NoError(t, err)
+	require.Len(t, files, 1)
+	text, err := os.ReadFile(files[0])
+	require.NoError(t, err)
+	end := regexp.MustCompile(`(` + regexp.QuoteMeta(left.Receipt) + `.*"until":")[^"]+`)
+	require.Regexp(t, end, string(text))
+	require.NoError(t, os.WriteFile(files[0], end.ReplaceAll(text, []byte("${1}"+time.Now().Add(time.Hour).Format(time.RFC3339))), 0o600))
+	return in
+}
+
+// stayInPlace makes an unpacked data directory look as if it had never moved. The released
+// version stored the path of app.db and the identity of outlog.db, which both differ here.
+func stayInPlace(t *testing.T, in Installation) {
+	const name = "app.db.outlog/outlog.db"
+	path, err := filepath.EvalSymlinks(filepath.Join(in.Dir, "app.db"))
+	require.NoError(t, err)
+	id := platform.FileID(filepath.Join(in.Dir, name))
+	db := in.Open(name)
+	defer db.Close()
+	for _, c := range []struct{ table, column, value string }{
+		{"intake_sources", "name", path}, {"intake_held", "source", path},
+		{"intake_sources", "log_file", id}, {"capture_tables", "log_file", id}, {"outlog_relay", "file", id},
+	} {
+		var exists bool
+		require.NoError(t, db.QueryRow(`SELECT count(*) FROM pragma_table_info(?) WHERE name = ?`, c.table, c.column).Scan(&exists))
+		if exists {
+			_, err := db.Exec(fmt.Sprintf(`UPDATE %s SET %s = ? WHERE %[2]s <> ''`, c.table, c.column), c.value)
+			require.NoError(t, err)
+		}
+	}
+}
+
+// unfinished lists what each target must get for each aggregate, in order, when the
+// installation "run" resumes. An aggregate whose list starts at 2 or 3 had its earlier events
+// delivered by the released version.
+func unfinished(left Left) map[string]string {
+	want := map[string]string{
+		"crm removed": "3", "crm hex": "2", "crm ulid": "2", "crm uuid": "2", "crm text": "2", "crm null": "2", "crm posted": "2",
+		"crm retrying": "1 2 3", "crm sending": "1 2 3", "crm unread": "1 2", "crm invalid": "1 2 3",
+		"erp invoice": "2", "erp dead": "1 2 3",
+		"audit paused": "1 2",
+		"jobs acked":   "2", "jobs leased": "2", "jobs abandoned": "1",
+		"mail mail": "2",
+	}
+	if left.Captures {
+		maps.Copy(want, map[string]string{
+			"bulk accepted": "3", "bulk refused": "1 2 3", "bulk batched": "1 2 3", "bulk joined": "1 2",
+			"picky skipped": "4 1", "picky discarded": "2", // the operator asks for skipped-1 at the end
+			"sync stuck": "1 2", "sync edited": "3", "sync gone": "1", "sync added": "1",
+			"sync created": "2", "sync blob": "2", "sync large": "2", "sync tag": "2",
+		})
+	}
+	return want
+}
+
+// requireDelivered requires that exactly the wanted events arrived, as the released version
+// would have sent them, and signed with its secrets.
+func requireDelivered(t *testing.T, r Record, want map[string]string, arrivals []Arrival) {
+	t.Helper()
+	got := map[string]string{}
+	for _, a := range arrivals {
+		aggregate, number, _ := strings.Cut(a.Name(), "-")
+		got[a.Target+" "+aggregate] = strings.TrimSpace(got[a.Target+" "+aggregate] + " " + number)
+	}
+	require.Equal(t, want, got)
+	for _, a := range arrivals {
+		var then, now map[string]any
+		require.NoError(t, json.Unmarshal(r.Documents[a.Name()], &then))
+		require.NoError(t, json.Unmarshal(a.Document, &now))
+		if a.Header != nil {
+			requireSigned(t, a, now["event_id"], r.Secrets[a.Target])
+		}
+		if then["position"].(float64) > float64(r.Head) { // appended after the upgrade
+			varying := []string{"position", "created_at"}
+			if a.Name() == "posted-2" || a.Target == "sync" {
+				varying = append(varying, "event_id") // the id of a posted or captured event holds the time of its import
+			}
+			for _, key := range varying {
+				require.IsType(t, then[key], now[key], key)
+				delete(then, key)
+			}
+		}
+		if then["headers"] != nil {
+			require.Subset(t, now["headers"], then["headers"], a.Name())
+		}
+		delete(then, "headers")
+		require.Subset(t, now, then, a.Name())
+	}
+}
+
+// requireSigned checks a request as the Standard Webhooks specification describes it.
+func requireSigned(t *testing.T, a Arrival, eventID any, secret string) {
+	t.Helper()
+	require.Equal(t, "application/json", a.Header.Get("Content-Type"))
+	if a.Target == "bulk" {
+		require.Regexp(t, `^\[`, string(a.Body))
+		require.Regexp(t, `^batch_\w+$`, a.Header.Get("webhook-id"))
+	} else {
+		require.Equal(t, string(a.Document), string(a.Body))
+		require.Equal(t, eventID, a.Header.Get("webhook-id"))
+	}
+	key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(secret, "whsec_"))
+	require.NoError(t, err)
+	mac := hmac.New(sha256.New, key)
+	mac.Write([]byte(a.Header.Get("webhook-id") + "." + a.Header.Get("webhook-timestamp") + "." + string(a.Body)))
+	require.Equal(t, "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)), a.Header.Get("webhook-signature"), a.Name())
+}
+
+// TestRunResumesInPlace upgrades the binary of an installation that stays where it is.
+func TestRunResumesInPlace(t *testing.T) {
+	eachVersionWith(t, "run", func(t *testing.T, version string) {
+		r := record(t, version, "run")
+		in := unpackRun(t, version, r.Left)
+		stayInPlace(t, in)
+		arrivals, surface := Resume(in, r.Left)
+		requireDelivered(t, r, unfinished(r.Left), arrivals)
+		requireLines(t, version, "run.txt", surface)
+	})
+}
+
+// TestRunResumesInAnotherFolder upgrades an installation and moves it at the same time.
+func TestRunResumesInAnotherFolder(t *testing.T) {
+	eachVersionWith(t, "run", func(t *testing.T, version string) {
+		r := record(t, version, "run")
+		in := unpackRun(t, version, r.Left)
+		arrivals, _ := Resume(in, r.Left)
+		requireDelivered(t, r, unfinished(r.Left), arrivals)
+	})
+}
+
+// TestAttemptsStillCount lets a delivery fail again that has failed once under the released
+// version. That attempt counts together with the new ones.
+func TestAttemptsStillCount(t *testing.T) {
+	eachVersionWith(t, "run", func(t *testing.T, version string) {
+		r := NewReceiver(t, map[string]int{"crm retrying-1": http.StatusInternalServerError})
+		in := today(t, unpack(t, version, "run")).Sending(r)
+		s := in.Start("run")
+		in.Until("the delivery is retried", r.Has("crm", "retrying-1"))
+		s.Stop()
+		retries := slices.DeleteFunc(r.Arrivals(), func(a Arrival) bool { return a.Name() != "retrying-1" })
+		var failing struct{ Attempts int }
+		require.NoError(t, json.Unmarshal([]byte(in.Do("dead list --retrying --consumer crm --json")), &failing))
+		require.Equal(t, 1+len(retries), failing.Attempts)
+	})
+}
+
+// TestFleetResumes upgrades a site and its headquarters.
+func TestFleetResumes(t *testing.T) {
+	eachVersionWith(t, "fleet", func(t *testing.T, version string) {
+		f := NewFleet(today(t, unpack(t, version, "fleet")))
+		_, surface := f.Resume()
+		r := record(t, version, "fleet")
+		for name, document := range r.Documents { // a site that has moved starts a log with a new name
+			r.Documents[name] = regexp.MustCompile(`"site_log": "\w+",`).ReplaceAll(document, nil)
+		}
+		requireDelivered(t, r, map[string]string{"webhook sale": "3 4 5"}, f.Receiver.Arrivals())
+		requireLines(t, version, "fleet.txt", surface)
+	})
+}
+
+// TestReleasedSiteIsUnderstood sends the requests of a released site to today's headquarters,
+// and reads the responses as that site would.
+func TestReleasedSiteIsUnderstood(t *testing.T) {
+	eachVersionWith(t, "fleet", func(t *testing.T, version string) {
+		f, r := NewFleet(today(t, unpack(t, version, "fleet"))), record(t, version, "fleet")
+		hq := f.StartHeadquarters()
+		var last map[string]any
+		stored := 0.0
+		for _, request := range r.Requests {
+			response, err := f.Hub.Request(SiteSubject, request, testkit.Limit)
+			require.NoError(t, err)
+			last = nil
+			require.NoError(t, json.Unmarshal(response.Data, &last))
+			require.NotContains(t, last, "error")
+			n, _ := last["stored"].(float64)
+			stored += n
+		}
+		require.Equal(t, 3.0, stored)
+		require.Subset(t, last, map[string]any{"exists": true, "first_seq": 1.0, "last_seq": 5.0, "position": 5.0})
+		f.Until("headquarters has delivered", f.Receiver.Has("webhook", "sale-5"))
+		hq.Stop()
+		requireDelivered(t, r, map[string]string{"webhook sale": "3 4 5"}, f.Receiver.Arrivals())
+	})
+}
+
+// TestHubResumes upgrades a headquarters with the built-in hub and its site, which both stay
+// where they are. The site joins with its old token, and continues its old log.
+func TestHubResumes(t *testing.T) {
+	eachVersionWith(t, "hub", func(t *testing.T, version string) {
+		h := NewHub(today(t, unpack(t, version, "hub")))
+		stayInPlace(t, h.Installation)
+		surface := h.Resume()
+		requireDelivered(t, record(t, version, "hub"), map[string]string{"webhook sale": "3 4 5"}, h.Receiver.Arrivals())
+		requireLines(t, version, "hub.txt", surface)
+	})
+}
+
+// TestReleasedSiteLogsIn connects to today's hub as a released site would, with each token that
+// the released headquarters has issued.
+func TestReleasedSiteLogsIn(t *testing.T) {
+	eachVersionWith(t, "hub", func(t *testing.T, version string) {
+		h := NewHub(today(t, unpack(t, version, "hub")))
+		h.StartHeadquarters()
+		logIn := func(site string) (*nats.Conn, error) {
+			text, err := os.ReadFile(filepath.Join(h.Dir, site+".token"))
+			require.NoError(t, err)
+			text, err = base64.RawURLEncoding.DecodeString(strings.TrimPrefix(strings.TrimSpace(string(text)), "outlog1."))
+			require.NoError(t, err)
+			var token struct{ Site, Secret, Pin string }
+			require.NoError(t, json.Unmarshal(text, &token))
+			pinned := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(s tls.ConnectionState) error {
+				if sum := sha256.Sum256(s.PeerCertificates[0].RawSubjectPublicKeyInfo); base64.RawURLEncoding.EncodeToString(sum[:]) != token.Pin {
+					return errors.New("the hub has another key than the token")
+				}
+				return nil
+			}}
+			return nats.Connect(h.URL(), nats.Secure(pinned), nats.UserInfo(token.Site, token.Secret),
+				nats.CustomInboxPrefix("_INBOX_"+token.Site), nats.Timeout(testkit.Limit), nats.NoReconnect())
+		}
+		request := record(t, version, "fleet").Requests[0] // asks how much of a log headquarters has
+		for _, site := range []string{"shop-1", "invited"} {
+			conn, err := logIn(site)
+			require.NoError(t, err, site)
+			defer conn.Close()
+			var response *nats.Msg
+			h.Until("headquarters has subscribed", func() bool {
+				response, err = conn.Request("up."+site, request, testkit.Limit)
+				return !errors.Is(err, nats.ErrNoResponders)
+			})
+			require.NoError(t, err, site)
+			var members map[string]any
+			require.NoError(t, json.Unmarshal(response.Data, &members))
+			require.NotContains(t, members, "error", site)
+		}
+		_, err := logIn("revoked")
+		require.ErrorIs(t, err, nats.ErrAuthorization)
+	})
+}
+
+// TestSettingsStayValid: outlog.yaml has all the keys that it had, and accepts their values.
+func TestSettingsStayValid(t *testing.T) {
+	eachVersionWith(t, "run", func(t *testing.T, version string) {
+		requireLines(t, version, "settings.txt", Settings(today(t, t.TempDir())))
+	})
+}

@@ -1,0 +1,89 @@
+package released
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/examples/orders"
+	"outlog/internal/cli"
+	"outlog/internal/dev/testkit"
+	"outlog/node"
+	"outlog/store"
+)
+
+func program(args ...string) (string, int) {
+	var stdout, stderr bytes.Buffer
+	status := cli.Main(args, &stdout, &stderr)
+	return stdout.String(), status
+}
+
+// list reads a file of lines.
+func list(t *testing.T, version, name string) []string {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join(version, name))
+	require.NoError(t, err)
+	lines := strings.Split(strings.TrimSuffix(string(b), "\n"), "\n")
+	require.Greater(t, len(lines), 1)
+	return lines
+}
+
+// requireLines: today's lines have all that the version listed.
+func requireLines(t *testing.T, version, name string, today []string) {
+	t.Helper()
+	for _, line := range list(t, version, name) {
+		if !slices.Contains(today, line) {
+			t.Errorf("%s promises what no longer holds: %s", filepath.Join(version, name), line)
+		}
+	}
+}
+
+// TestCommandLinesStillParse: each command has the flags and environment variables that
+// it had.
+func TestCommandLinesStillParse(t *testing.T) {
+	for _, version := range versions(t) {
+		var names []string
+		for _, line := range list(t, version, "commands.txt") {
+			if name, _, ok := strings.Cut(line, " --help ends with "); ok {
+				names = append(names, name)
+			}
+		}
+		requireLines(t, version, "commands.txt", Commands(program, names))
+	}
+}
+
+// TestOutputStaysReadable: exit statuses, JSON keys, routes and metrics stay as released, for
+// scripts and dashboards.
+func TestOutputStaysReadable(t *testing.T) {
+	for _, version := range versions(t) {
+		today := Documents(program, func(name string) string {
+			if name == "missing" {
+				return filepath.Join(t.TempDir(), name)
+			}
+			dir := unpack(t, version, name)
+			// Some keys appear only while an event is delayed, and the test may run years later.
+			Installation{T: t, Dir: dir}.Exec("outlog.db", `UPDATE outlog_parked SET next_attempt_at = ? WHERE state = 'delayed'`, time.Now().Add(time.Hour).UnixMicro())
+			return dir
+		})
+		// The metric outlog_health exists only while something is wrong, so the node gets a dead event.
+		n, _ := run(t, node.Options{Dir: unpack(t, version, "service"), Migrations: []store.Migrations{orders.Migrations()}}, func(o node.Options) (*node.Node, error) {
+			return App{Options: o, Handle: func(string, Fact) error { return consumer.Permanent(errors.New("never")) }}.Open(t.Context())
+		})
+		_, err := Append(t.Context(), n, "dead", time.Time{}, Fact{N: 1})
+		require.NoError(t, err)
+		require.Eventually(t, func() bool {
+			return query[bool](t, n, `SELECT count(*) > 0 FROM outlog_parked WHERE state = 'dead'`)
+		}, testkit.Limit, 10*time.Millisecond)
+		answers, err := Answers(n)
+		require.NoError(t, err)
+		requireLines(t, version, "surface.txt", append(today, answers...))
+	}
+}

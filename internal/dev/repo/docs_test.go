@@ -1,0 +1,515 @@
+package repo
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"outlog/broker"
+	"outlog/consumer"
+	"outlog/mirror"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/relay"
+	"outlog/store"
+)
+
+// documents returns the pages whose claims are tested here. A new page in docs/, or a new
+// package's README.md, is found without a change to this file.
+func documents(t *testing.T) map[string]string {
+	t.Helper()
+	names := []string{"README.md", "ARCHITECTURE.md"}
+	for _, pattern := range []string{"docs/*.md", "*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
+		found, err := filepath.Glob(pattern)
+		require.NoError(t, err)
+		names = append(names, found...)
+	}
+	texts := map[string]string{}
+	for _, name := range names {
+		b, err := os.ReadFile(name)
+		require.NoError(t, err)
+		texts[name] = string(b)
+	}
+	return texts
+}
+
+// goFiles are the module's Go files, from testdata aside.
+func goFiles(t *testing.T) []string {
+	t.Helper()
+	var files []string
+	require.NoError(t, filepath.WalkDir(".", func(path string, d os.DirEntry, err error) error {
+		if err == nil && d.IsDir() && path != "." && (d.Name()[0] == '.' || d.Name() == "testdata" || d.Name() == "tools" || d.Name() == "node_modules") {
+			return filepath.SkipDir
+		}
+		if strings.HasSuffix(path, ".go") {
+			files = append(files, path)
+		}
+		return err
+	}))
+	return files
+}
+
+// TestReadmeIsTheQuickstart: the program in README.md is the one that
+// examples/quickstart compiles and tests.
+func TestReadmeIsTheQuickstart(t *testing.T) {
+	program, err := os.ReadFile("examples/quickstart/main.go")
+	require.NoError(t, err)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["README.md"], -1)
+	require.Len(t, blocks, 1)
+	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into README.md")
+	require.LessOrEqual(t, strings.Count(string(program), "\n"), 60, "the README's program must stay short")
+}
+
+// TestTestingIsTheExample: the tests in docs/testing.md are those that
+// outlogtest runs.
+func TestTestingIsTheExample(t *testing.T) {
+	tests, err := os.ReadFile("outlogtest/example_test.go")
+	require.NoError(t, err)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/testing.md"], -1)
+	require.Len(t, blocks, 1)
+	require.Equal(t, string(tests), blocks[0][1], "copy outlogtest/example_test.go into docs/testing.md")
+}
+
+// TestCodeInManualRuns: each block of Go in README.md and the manual is part of an example
+// that a package runs, or at least compiles.
+func TestCodeInManualRuns(t *testing.T) {
+	examples := ""
+	for _, file := range goFiles(t) {
+		if name := filepath.Base(file); strings.HasSuffix(name, "example_test.go") || name == "guide_test.go" || file == "examples/quickstart/main.go" {
+			b, err := os.ReadFile(file)
+			require.NoError(t, err)
+			examples += unindented(strings.ReplaceAll(string(b), "testdata/", "")) // where the examples have their files
+		}
+	}
+	blocks := 0
+	for page, text := range documents(t) {
+		if page != "README.md" && !strings.HasPrefix(page, "docs/") {
+			continue
+		}
+		for _, block := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(text, -1) {
+			blocks++
+			assert.True(t, strings.Contains(examples, unindented(block[1])), "%s: no example_test.go contains this block:\n%s", page, block[1])
+		}
+	}
+	require.Greater(t, blocks, 10)
+}
+
+// unindented is a text without white space at the beginning of its lines.
+func unindented(text string) string {
+	return regexp.MustCompile(`(?m)^[ \t]+`).ReplaceAllString(text, "")
+}
+
+// TestNamedTestsExist: every test that a document or a comment names is there;
+// one that is named with its package is in that package.
+func TestNamedTestsExist(t *testing.T) {
+	defined := map[string][]string{} // name → packages
+	texts := documents(t)
+	for _, file := range goFiles(t) {
+		b, err := os.ReadFile(file)
+		require.NoError(t, err)
+		if strings.HasSuffix(file, "_test.go") {
+			for _, m := range regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Benchmark)\w+)\(`).FindAllSubmatch(b, -1) {
+				defined[string(m[1])] = append(defined[string(m[1])], filepath.Base(filepath.Dir(file)))
+			}
+		}
+		for line := range strings.Lines(string(b)) {
+			if _, comment, ok := strings.Cut(line, "//"); ok && !strings.HasSuffix(file, "_test.go") {
+				texts[file] += comment
+			}
+		}
+	}
+	schema, err := os.ReadFile("schema.sql")
+	require.NoError(t, err)
+	texts["schema.sql"] = string(schema)
+	for name, text := range texts {
+		for _, m := range regexp.MustCompile(`(?:\b([a-z]+)\.)?\b((?:Test|Fuzz|Benchmark)[A-Z]\w+)`).FindAllStringSubmatch(text, -1) {
+			pkg, test := m[1], m[2]
+			if assert.NotEmpty(t, defined[test], "%s names %s, which does not exist", name, test) && pkg != "" {
+				assert.Contains(t, defined[test], pkg, "%s says that %s is in %s", name, test, pkg)
+			}
+		}
+	}
+}
+
+// TestPromisesHaveTests: each promise of docs/guarantees.md has a section in ARCHITECTURE.md
+// that names its tests.
+func TestPromisesHaveTests(t *testing.T) {
+	texts := documents(t)
+	promises := regexp.MustCompile(`(?m)^\| \*\*(G\d [^*]+)\*\*`).FindAllStringSubmatch(texts["docs/guarantees.md"], -1)
+	require.Len(t, promises, 5)
+	for _, m := range promises {
+		_, section, _ := strings.Cut(texts["ARCHITECTURE.md"], "\n### "+m[1]+"\n")
+		section, _, _ = strings.Cut(section, "\n#")
+		assert.Regexp(t, `[a-z]+\.Test[A-Z]\w+`, section, "ARCHITECTURE.md names no test for %s", m[1])
+	}
+}
+
+// TestReadmeListsEveryPage: a reader can reach each page of the manual from the README.
+func TestReadmeListsEveryPage(t *testing.T) {
+	texts := documents(t)
+	for page := range texts {
+		if strings.HasPrefix(page, "docs/") {
+			assert.True(t, strings.Contains(texts["README.md"], "]("+page+")"), "add %s to the table of pages in README.md", page)
+		}
+	}
+}
+
+// TestClientPagesShowTheirTests: the tests on the clients' pages are the ones that CI runs.
+func TestClientPagesShowTheirTests(t *testing.T) {
+	for page, file := range map[string]string{"docs/python.md": "clients/python/tests/test_example.py", "docs/node.md": "clients/node/test/example.test.ts"} {
+		test, err := os.ReadFile(file)
+		require.NoError(t, err)
+		assert.True(t, strings.Contains(documents(t)[page], string(test)), "copy %s into %s", file, page)
+	}
+}
+
+// TestLinksLeadSomewhere: every relative link of a document names a file, and
+// every anchor a heading of it.
+func TestLinksLeadSomewhere(t *testing.T) {
+	texts := documents(t)
+	anchors := func(text string) (out []string) {
+		for _, m := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(text, -1) {
+			a := regexp.MustCompile(`[^a-z0-9 _-]`).ReplaceAllString(strings.ToLower(m[1]), "")
+			out = append(out, strings.ReplaceAll(a, " ", "-"))
+		}
+		return out
+	}
+	for name, text := range texts {
+		text = regexp.MustCompile("(?s)```.*?```").ReplaceAllString(text, "")
+		for _, m := range regexp.MustCompile(`\]\(([^)#:]*)(?:#([^)]*))?\)`).FindAllStringSubmatch(text, -1) {
+			target := name
+			if m[1] != "" {
+				target = filepath.Join(filepath.Dir(name), m[1])
+				_, err := os.Stat(target)
+				assert.NoError(t, err, "%s links to %s", name, m[1])
+			}
+			if m[2] != "" {
+				assert.Contains(t, anchors(texts[target]), m[2], "%s links to %s", name, target)
+			}
+		}
+		for _, m := range regexp.MustCompile("`((?:[a-z]+/)+[a-z_]+\\.(?:go|sql|md))`").FindAllStringSubmatch(text, -1) {
+			_, err := os.Stat(m[1])
+			assert.NoError(t, err, "%s names %s", name, m[1])
+		}
+	}
+}
+
+// TestVariablesAreConfiguration: an environment variable that a document tells
+// people to set is in docs/settings.md.
+func TestVariablesAreConfiguration(t *testing.T) {
+	texts := documents(t)
+	for name, text := range texts {
+		for _, variable := range regexp.MustCompile(`\bOUTLOG_[A-Z_]*[A-Z]\b`).FindAllString(text, -1) {
+			if !strings.HasPrefix(variable, "OUTLOG_TEST_") {
+				assert.True(t, strings.Contains(texts["docs/settings.md"], "| `"+variable+"` |"), "%s names %s, which docs/settings.md lacks", name, variable)
+			}
+		}
+	}
+}
+
+// TestLimitsInConfiguration compares its table of limits with the constants.
+func TestLimitsInConfiguration(t *testing.T) {
+	for row, limit := range map[string]string{
+		"payload and headers of an event": kib(outbox.MaxEventBytes),
+		"headers, as JSON":                kib(outbox.MaxHeaderBytes),
+		"aggregate id":                    fmt.Sprintf("%d bytes", outbox.MaxAggregateIDBytes),
+		"aggregate type, event type, content type, header name": fmt.Sprintf("%d bytes", outbox.MaxNameBytes),
+	} {
+		require.Contains(t, documents(t)["docs/configuration.md"], fmt.Sprintf("| %s | %s |", row, limit))
+	}
+}
+
+func kib(n int) string { return fmt.Sprintf("%d KiB", n>>10) }
+
+// TestLogLinesAreLogged: the messages that messages.md explains are those of
+// the code, at their level.
+func TestLogLinesAreLogged(t *testing.T) {
+	logged := map[string]bool{}
+	for _, file := range goFiles(t) {
+		if strings.HasSuffix(file, "_test.go") {
+			continue
+		}
+		b, err := os.ReadFile(file)
+		require.NoError(t, err)
+		for _, m := range regexp.MustCompile(`const (log\w+) = ("[^"]+")`).FindAllSubmatch(b, -1) {
+			b = bytes.ReplaceAll(b, m[1], m[2])
+		}
+		for _, m := range regexp.MustCompile(`\.(Info|Warn|Error)\("([^"]+)"`).FindAllSubmatch(b, -1) {
+			logged[strings.ToUpper(string(m[1]))+" `"+string(m[2])+"`"] = true
+		}
+		for _, m := range regexp.MustCompile(`\.Tell\([^"]*"([^"]+)",\s*"([^"]+)"`).FindAllSubmatch(b, -1) {
+			logged["WARN `"+string(m[1])+"`"], logged["INFO `"+string(m[2])+"`"] = true, true
+		}
+	}
+	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/messages.md"], -1)
+	require.Greater(t, len(explained), 15)
+	for _, m := range explained {
+		assert.True(t, logged[m[1]], "docs/messages.md explains %s, which the code does not log", m[1])
+	}
+}
+
+// TestStatesOfParkedEvents: the states that consumer/README.md lists are
+// those that the schema allows.
+func TestStatesOfParkedEvents(t *testing.T) {
+	schema, err := os.ReadFile("schema.sql")
+	require.NoError(t, err)
+	check := regexp.MustCompile(`outlog_parked_state CHECK \(state IN \(([^)]*)\)`).FindStringSubmatch(string(schema))
+	require.NotNil(t, check)
+	allowed := strings.Split(strings.ReplaceAll(check[1], "'", ""), ", ")
+	_, table, ok := strings.Cut(documents(t)["consumer/README.md"], "| state | meaning |\n|---|---|\n")
+	require.True(t, ok)
+	table, _, _ = strings.Cut(table, "\n\n")
+	var listed []string
+	for line := range strings.Lines(table) {
+		listed = append(listed, strings.Trim(strings.Split(line, "|")[1], " `"))
+	}
+	require.ElementsMatch(t, allowed, listed)
+}
+
+// setting is a row of the table in options.md.
+type setting struct{ option, unit, def, rng string }
+
+func settings(t *testing.T) (rows []setting) {
+	t.Helper()
+	for line := range strings.Lines(documents(t)["docs/options.md"]) {
+		cells := strings.Split(line, "|")
+		if len(cells) != 6 || strings.Contains(line, "---") || strings.HasPrefix(line, "| option ") {
+			continue
+		}
+		for i, c := range cells {
+			cells[i] = strings.Trim(c, " `\n")
+		}
+		rows = append(rows, setting{cells[1], cells[2], cells[3], cells[4]})
+	}
+	require.Greater(t, len(rows), 50)
+	return rows
+}
+
+// optionStructs are the option structs and how to find out what they accept,
+// without doing anything when they accept it.
+var optionStructs = map[string]struct {
+	dir     string
+	options any
+	try     func(o any) error
+}{
+	"node": {"node", node.Options{Dir: "d"}, func(o any) error { return o.(node.Options).Check() }},
+	"store": {"store", store.Options{Path: "no such directory/db", MustExist: true}, func(o any) error {
+		if _, err := store.Open(context.Background(), o.(store.Options)); errors.Is(err, store.ErrInvalidOption) {
+			return err
+		}
+		return nil // it got as far as the file, which is not there
+	}},
+	"mirror": {"mirror", mirror.Options{Log: "00000000000000aa"}, func(o any) error { return o.(mirror.Options).Check() }},
+	"relay": {"relay", relay.Options{}, func(o any) error {
+		_, err := relay.New(nil, nil, nil, o.(relay.Options))
+		return err
+	}},
+	"consumer": {"consumer", consumer.Options{Name: "c", Start: consumer.Beginning, BackoffMax: 24 * time.Hour,
+		Routes: []consumer.Route{consumer.Apply("T", func(context.Context, *store.Tx, consumer.Event[[]byte]) error { return nil })}}, func(o any) error {
+		_, err := consumer.New(nil, nil, nil, o.(consumer.Options))
+		return err
+	}},
+	"broker.NATS": {"broker", broker.NATS{}, func(o any) error {
+		n := o.(broker.NATS)
+		n.URL = "nats://127.0.0.1"
+		_, err := broker.New(broker.Options{LogID: "l", NATS: n})
+		return err
+	}},
+	"broker": {"broker", broker.Options{Dir: "d", LogID: "l"}, func(o any) error {
+		_, err := broker.New(o.(broker.Options))
+		return err
+	}},
+}
+
+// TestOptionsInConfiguration compares the table with the option structs, in
+// both directions: each field is there, its comment says the default, and its
+// constructor accepts the ends of its range and nothing beyond.
+func TestOptionsInConfiguration(t *testing.T) {
+	listed := map[string]setting{}
+	for _, s := range settings(t) {
+		if s.option != "" {
+			listed[s.option] = s
+		}
+	}
+	for pkg, x := range optionStructs {
+		typ := reflect.TypeOf(x.options)
+		comments := fieldComments(t, x.dir, typ.Name())
+		for i := range typ.NumField() {
+			if !typ.Field(i).IsExported() {
+				continue
+			}
+			name := typ.Field(i).Name
+			option := strings.TrimSuffix(pkg, "."+typ.Name()) + "." + typ.Name() + "." + name
+			s, ok := listed[option]
+			require.True(t, ok, "%s is not in docs/options.md", option)
+			delete(listed, option)
+			if comment := comments[name]; !slices.Contains([]string{"0", "0s", "none", "required", "off", "the node's"}, s.def) {
+				require.Contains(t, compact(comment), compact(s.def), "default of %s", option)
+			}
+			tryRange(t, option, s, x.options, i, x.try)
+		}
+	}
+	require.Empty(t, listed, "options that do not exist")
+}
+
+// constructed returns what the constructors make of empty options, by the keys of
+// optionStructs.
+func constructed(t *testing.T) map[string]reflect.Value {
+	t.Helper()
+	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir()})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, n.Close()) })
+	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "db")})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	r, err := relay.New(nil, nil, nil, relay.Options{})
+	require.NoError(t, err)
+	b, err := broker.New(broker.Options{Dir: "d", LogID: "l"})
+	require.NoError(t, err)
+	o := optionStructs["consumer"].options.(consumer.Options)
+	o.BackoffMax = 0
+	c, err := consumer.New(nil, nil, nil, o)
+	require.NoError(t, err)
+	m, err := mirror.New(nil, nil, nil, optionStructs["mirror"].options.(mirror.Options))
+	require.NoError(t, err)
+	made := map[string]reflect.Value{}
+	for pkg, x := range map[string]any{"node": n, "store": db, "relay": r, "broker": b, "consumer": c, "mirror": m} {
+		made[pkg] = reflect.ValueOf(x).Elem().FieldByName("opts")
+	}
+	made["broker.NATS"] = made["broker"].FieldByName("NATS")
+	return made
+}
+
+// TestDefaultsInConfiguration compares the table's defaults with those that the
+// constructors fill in.
+func TestDefaultsInConfiguration(t *testing.T) {
+	made := constructed(t)
+	compared := 0
+	for _, s := range settings(t) {
+		at := strings.LastIndexByte(s.option, '.')
+		if s.def == "required" || at < 0 {
+			continue
+		}
+		opts, ok := made[strings.TrimSuffix(s.option[:at], ".Options")]
+		require.True(t, ok, "no constructor for %s", s.option)
+		switch field := opts.FieldByName(s.option[at+1:]); {
+		case field.CanInt():
+			require.Equal(t, defaultQuantity(t, s.def), field.Int(), "default of %s", s.option)
+		case field.Kind() == reflect.String:
+			require.Equal(t, strings.TrimPrefix(strings.ToLower(s.def), "none"), strings.ToLower(field.String()), "default of %s", s.option)
+		case field.Kind() == reflect.Bool:
+			require.Equal(t, "off", s.def, s.option)
+			require.False(t, field.Bool(), "default of %s", s.option)
+		default:
+			continue // a function, a logger, …: it has no text
+		}
+		compared++
+	}
+	require.Greater(t, compared, 60)
+}
+
+// defaultQuantity reads a default. Policies begin with theirs.
+func defaultQuantity(t *testing.T, text string) int64 {
+	t.Helper()
+	switch text {
+	case "for ever", "Block", "Refuse":
+		return 0
+	}
+	if days, ok := strings.CutSuffix(text, " days"); ok {
+		return quantity(t, days) * int64(24*time.Hour)
+	}
+	return quantity(t, text)
+}
+
+// tryRange sets a field to the ends of its range and just beyond.
+func tryRange(t *testing.T, option string, s setting, options any, field int, try func(any) error) {
+	t.Helper()
+	m := regexp.MustCompile(`^(?:from )?(\d[^;]*?)(?: to (\d[^;]*?))?(?:;.*)?$`).FindStringSubmatch(s.rng)
+	if m == nil {
+		return
+	}
+	set := func(value int64) error {
+		v := reflect.New(reflect.TypeOf(options)).Elem()
+		v.Set(reflect.ValueOf(options))
+		v.Field(field).SetInt(value)
+		return try(v.Interface())
+	}
+	if !reflect.ValueOf(options).Field(field).CanInt() {
+		return
+	}
+	low := quantity(t, m[1])
+	require.NoError(t, set(low), "%s = %s", option, m[1])
+	if low > 1 {
+		require.Error(t, set(low-1), "%s below %s", option, m[1])
+	} else {
+		require.Error(t, set(-2), "%s below %s", option, m[1])
+	}
+	if m[2] != "" {
+		top := quantity(t, m[2])
+		require.NoError(t, set(top), "%s = %s", option, m[2])
+		require.Error(t, set(top+1), "%s above %s", option, m[2])
+	}
+}
+
+// quantity reads a number, a size or a duration.
+func quantity(t *testing.T, text string) int64 {
+	t.Helper()
+	if n, err := strconv.ParseInt(text, 10, 64); err == nil {
+		return n
+	}
+	if d, err := time.ParseDuration(text); err == nil {
+		return int64(d)
+	}
+	for unit, shift := range map[string]int{" KiB": 10, " MiB": 20, " GiB": 30} {
+		if n, err := strconv.ParseInt(strings.TrimSuffix(text, unit), 10, 64); err == nil {
+			return n << shift
+		}
+	}
+	require.NoError(t, errors.New("neither number nor size nor duration"), text)
+	return 0
+}
+
+// fieldComments are the comments of the fields of an option struct. Fields declared
+// together share one.
+func fieldComments(t *testing.T, dir, name string) map[string]string {
+	t.Helper()
+	file := map[bool]string{true: "options.go", false: strings.ToLower(name) + ".go"}[name == "Options"]
+	f, err := parser.ParseFile(token.NewFileSet(), filepath.Join(dir, file), nil, parser.ParseComments)
+	require.NoError(t, err)
+	comments := map[string]string{}
+	ast.Inspect(f, func(n ast.Node) bool {
+		spec, ok := n.(*ast.TypeSpec)
+		if !ok || spec.Name.Name != name {
+			return true
+		}
+		for _, field := range spec.Type.(*ast.StructType).Fields.List {
+			for _, name := range field.Names {
+				comments[name.Name] = field.Doc.Text()
+			}
+		}
+		return false
+	})
+	return comments
+}
+
+// compact is a text without white space, with durations as Go writes them.
+func compact(text string) string {
+	text = strings.Join(strings.Fields(text), "")
+	return strings.ReplaceAll(text, "min", "m")
+}

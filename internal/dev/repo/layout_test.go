@@ -1,0 +1,158 @@
+package repo
+
+import (
+	"encoding/json"
+	"errors"
+	"go/parser"
+	"go/token"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// layers is the import rule: a package imports only packages of lines above
+// its own. A new package of the core is given its place here.
+var layers = [][]string{
+	{"internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/units"},
+	{"internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/admin/web"},
+	{"store"},
+	{"outbox"},
+	{"internal/engine/parked", "internal/deliver/document", "internal/deliver/mask"},
+	{"relay", "consumer", "internal/source/intake"},
+	{"mirror", "event", "internal/deliver/kind", "internal/source/appfile", "internal/engine/health", "internal/engine/retention"},
+	{"broker", "internal/source/captured", "internal/deliver/network"},
+	{"internal/deliver/webhook", "internal/deliver/command", "internal/deliver/pull", "internal/deliver/mqtt"},
+	{"internal/fleet", "internal/source/capture"},
+	{"internal/fleet/headquarters"},
+	{"node", "internal/admin"},
+	{"outlogtest", "examples/orders", "internal/deliver"},
+	{"target", "internal/admin/console", "internal/service", "internal/service/settings"},
+	{"ops", "internal/cli/terminal"},
+	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},
+	{"internal/cli"},
+	{"internal/dev/lives", "internal/dev/repo"},
+	{""}, // main
+}
+
+// natsImporters are the only packages that know the broker's libraries.
+var natsImporters = []string{"broker", "internal/dev/bench", "internal/dev/trial", "internal/dev/released"}
+
+// sdkImporters are the only packages that record and send spans; all others
+// know the API of OpenTelemetry only.
+var sdkImporters = []string{"internal/cli", ""}
+
+// serviceImporters are the only packages that know the order service: the command
+// that runs it, the trials that it has to stand, and the test of released versions.
+var serviceImporters = []string{"internal/cli", "internal/dev/trial", "internal/dev/released", "internal/dev/released/write"}
+
+// TestGeneralCommandsDoNotKnowTheShop: among the commands, only those that run the order service
+// import it. The others reach it as a service.Plugin, and only in its own data directories.
+func TestGeneralCommandsDoNotKnowTheShop(t *testing.T) {
+	runIt := []string{"serve.go", "demo.go", "torture.go", "trial.go", "bench.go"}
+	files, err := filepath.Glob("internal/cli/*.go")
+	require.NoError(t, err)
+	require.NotEmpty(t, files)
+	for _, file := range files {
+		if strings.HasSuffix(file, "_test.go") || slices.Contains(runIt, filepath.Base(file)) {
+			continue
+		}
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
+		require.NoError(t, err)
+		for _, imported := range parsed.Imports {
+			require.NotRegexp(t, `outlog/(examples/|internal/dev/trial)`, imported.Path.Value, file)
+		}
+	}
+}
+
+// goPackage is a package of this module with what it imports, tests aside.
+type goPackage struct {
+	ImportPath string
+	Imports    []string
+	Deps       []string // Imports and everything they import
+}
+
+// name is the path inside the module; ok is false outside.
+func name(importPath string) (string, bool) {
+	if importPath == "outlog" {
+		return "", true
+	}
+	return strings.CutPrefix(importPath, "outlog/")
+}
+
+func listPackages(t *testing.T) []goPackage {
+	cmd := exec.Command("go", "list", "-deps", "-e", "-json=ImportPath,Imports,Deps", "./...")
+	out, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	var ours []goPackage
+	for dec := json.NewDecoder(out); ; {
+		var p goPackage
+		err := dec.Decode(&p)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		require.NoError(t, err)
+		if _, ok := name(p.ImportPath); ok {
+			ours = append(ours, p)
+		}
+	}
+	require.NoError(t, cmd.Wait())
+	return ours
+}
+
+// layerOf returns the line of layers a package is in, -1 if in none.
+func layerOf(name string) int {
+	return slices.IndexFunc(layers, func(l []string) bool { return slices.Contains(l, name) })
+}
+
+func isExample(name string) bool { return strings.HasPrefix(name, "examples/") }
+
+func isNATS(importPath string) bool { return strings.HasPrefix(importPath, "github.com/nats-io/") }
+
+// isTracingSDK reports what is of OpenTelemetry and not its API.
+func isTracingSDK(importPath string) bool {
+	return slices.ContainsFunc([]string{"otel/sdk", "otel/exporters/", "contrib/", "proto/"}, func(part string) bool {
+		return strings.HasPrefix(importPath, "go.opentelemetry.io/"+part)
+	})
+}
+
+// TestImports keeps the packages in their layers.
+func TestImports(t *testing.T) {
+	for _, p := range listPackages(t) {
+		from, _ := name(p.ImportPath)
+		if strings.HasPrefix(from, "internal/") && !strings.HasPrefix(from, "internal/dev/released") {
+			require.GreaterOrEqual(t, layerOf(from), 0, "%q has no place in layers: does its code belong to a package that has one?", from)
+		}
+		for _, imported := range p.Imports {
+			if isNATS(imported) {
+				require.Contains(t, natsImporters, from, "%q must not import %s", from, imported)
+			}
+			to, ours := name(imported)
+			if !ours {
+				continue
+			}
+			require.NotEmpty(t, to, "%q must not import main", from)
+			if layer := layerOf(from); layer >= 0 {
+				require.GreaterOrEqual(t, layerOf(to), 0, "%q imports %q, which has no place in layers", from, to)
+				require.Less(t, layerOf(to), layer, "%q must not import %q", from, to)
+			}
+			if isExample(to) {
+				require.True(t, slices.Contains(serviceImporters, from) || isExample(from), "%q must not import %q: the core knows no example", from, to)
+			}
+			if from == "" {
+				require.Equal(t, "internal/cli", to, "main calls internal/cli and nothing else")
+			}
+		}
+		if from == "relay" || from == "consumer" || from == "mirror" {
+			require.False(t, slices.ContainsFunc(p.Deps, isNATS), "%q must work without NATS, also indirectly", from)
+		}
+		if !slices.Contains(sdkImporters, from) {
+			require.False(t, slices.ContainsFunc(p.Deps, isTracingSDK), "%q must know the API of OpenTelemetry only, also indirectly", from)
+		}
+	}
+}

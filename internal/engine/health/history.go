@@ -1,0 +1,90 @@
+package health
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Happening is something that a person or a process did to a log, or a trouble
+// that the node had.
+type Happening struct {
+	ID       int64     `json:"id"`
+	At       time.Time `json:"at"`
+	What     string    `json:"what"`     // started, stopped, trouble, recovered, paused, resumed, reset, removed, redriven, retried, resent, discarded
+	Consumer string    `json:"consumer"` // "" if it is about none
+	EventID  string    `json:"event_id"` // "" if it is about none
+	Detail   string    `json:"detail"`
+	User     string    `json:"user,omitempty"`   // the operator, if known
+	Events   int64     `json:"events,omitempty"` // how many events an action on several has changed
+}
+
+// Note adds a happening to the history that no statement of the database adds by
+// itself.
+func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail string) error {
+	if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error) VALUES (?, ?, ?)`, at.UnixMicro(), what, detail); err != nil {
+		return fmt.Errorf("note in the history: %w", err)
+	}
+	return nil
+}
+
+// hasHistory reports whether the database is of a version that keeps one.
+func hasHistory(ctx context.Context, db *store.DB) (ok bool, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'outlog_attempts_history')`).Scan(&ok)
+	return ok, err
+}
+
+// ReadHistory returns the last limit entries after an entry, the oldest first. An action on
+// several events is one entry.
+func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
+	if ok, err := hasHistory(ctx, db); err != nil || !ok {
+		return nil, err
+	}
+	records, err := parked.HasRecords(ctx, db.Reader())
+	if err != nil {
+		return nil, err
+	}
+	columns, whole := `'', 0`, ``
+	if records {
+		columns, whole = `iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events`, ` AND part_of = 0`
+	}
+	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Happening) error {
+		var at int64
+		err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events)
+		h.At = time.UnixMicro(at).UTC()
+		return err
+	}, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error, `+columns+` FROM outlog_attempts
+		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '')`+whole+` ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
+	if err != nil {
+		return nil, fmt.Errorf("read history: %w", err)
+	}
+	return list, nil
+}
+
+// Deaths counts how often a process that owned the log ended without an orderly
+// stop since a time. owned: the last one still lives.
+func Deaths(ctx context.Context, db *store.DB, since time.Time, owned bool) (n int, err error) {
+	list, err := ReadHistory(ctx, db, 0, 100)
+	if err != nil {
+		return 0, err
+	}
+	for alive := owned; len(list) > 0; list = list[:len(list)-1] { // the latest first
+		switch h := list[len(list)-1]; {
+		case h.At.Before(since):
+			return n, nil
+		case h.What == "stopped":
+			alive = true // the start before it belongs to this stop
+		case h.What == "started":
+			if !alive {
+				n++
+			}
+			alive = false
+		}
+	}
+	return n, nil
+}

@@ -1,0 +1,31 @@
+package health
+
+import (
+	"os"
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestSymptomsAreHeadings of docs/troubleshooting.md, each of them and no other.
+func TestSymptomsAreHeadings(t *testing.T) {
+	text, err := os.ReadFile("../../../docs/troubleshooting.md")
+	require.NoError(t, err)
+	var headings []string
+	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
+		headings = append(headings, string(m[1]))
+	}
+	require.ElementsMatch(t, symptoms(t), headings)
+}
+
+// symptoms returns the constants of symptoms.go.
+func symptoms(t *testing.T) (list []string) {
+	code, err := os.ReadFile("symptoms.go")
+	require.NoError(t, err)
+	for _, m := range regexp.MustCompile(`(?m)^\t\w+ += "(.*)"$`).FindAllSubmatch(code, -1) {
+		list = append(list, string(m[1]))
+	}
+	require.Contains(t, list, Dead)
+	return list
+}

@@ -1,0 +1,226 @@
+// Package parked owns the events that were set aside (outlog_parked) and their history
+// (outlog_attempts). Consumers, the relay and the operator's commands change both tables
+// through it only.
+//
+// # Model
+//
+// A Queue is the parked events of one consumer, or of the relay. Per aggregate they
+// form a line, in log order: the first is due at some time, is under way, or is dead;
+// those after it are blocked until it leaves.
+//
+//	Park ──► retrying ──Due, Start──► running ──Done──► gone, the next one is due
+//	            ▲  ▲                     │  └──Fail──► retrying, or dead
+//	            │  └─────PutBack─────────┘
+//	            └── Redrive ── dead ── Discard ──► gone, the next one is due
+//
+// With SkipDead a dead event leaves its place in the line, and the next one is due.
+//
+// # Cost
+//
+// A line may hold thousands of events. No statement that runs once per event reads
+// more than a few rows of it (TestDeepLine); what reads more says so.
+package parked
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"outlog/internal/base/retry"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// The consumer names of events that a relay has parked: the one to the stream, and the one
+// to headquarters. They are reserved.
+const (
+	Relay    = "relay"
+	Upstream = "relay:upstream"
+)
+
+// IsRelay reports whether a queue holds what the relay could not send, to the stream or to
+// headquarters, and not a consumer's events.
+func IsRelay(name string) bool { return name == Relay || name == Upstream }
+
+// IsConsumer reports whether a consumer may have this name: people can read it, and tell it
+// from the relay.
+func IsConsumer(name string) bool {
+	n := utf8.RuneCountInString(name)
+	return n >= 1 && n <= 64 && !IsRelay(name) && utf8.ValidString(name) && !strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
+}
+
+// Queue is the parked events of one consumer, or of the relay.
+type Queue struct {
+	Consumer string
+	SkipDead bool // a dead event does not block the later ones of its aggregate
+	Trusted  bool // its handlers cannot end the process: there are no suspects
+	// DueBy, unless it is zero, stops the clock for due events: those that are released or put
+	// back are due by then, and those that fail later are not.
+	DueBy time.Time
+}
+
+// clock returns the time by which events count as due.
+func (q Queue) clock(now time.Time) time.Time {
+	if !q.DueBy.IsZero() && now.After(q.DueBy) {
+		return q.DueBy
+	}
+	return now
+}
+
+// The states of a parked event.
+const (
+	Retrying = "retrying" // due at a time: it failed, or was blocked before
+	Delayed  = "delayed"  // due at a time for another reason, or at the next start (Forever)
+	Running  = "running"  // its handler is at work, or was when the process died
+	Blocked  = "blocked"  // an earlier event of its aggregate is parked
+	Dead     = "dead"     // waits for a person
+)
+
+// Forever is the delay of an event that is due at the next start only.
+const Forever time.Duration = -1
+
+// Of returns a consumer's queue as it is stored, for callers that do not run it.
+func Of(ctx context.Context, q store.Querier, consumer string) (Queue, error) {
+	var skip bool
+	_, err := store.Found(q.QueryRowContext(ctx, `SELECT on_dead = 'skip' FROM outlog_consumers WHERE name = ?`, consumer), &skip)
+	return Queue{Consumer: consumer, SkipDead: skip}, err
+}
+
+// Wait is why and for how long an event is set aside without a failed attempt.
+type Wait struct {
+	State  string
+	For    time.Duration // 0: due now; Forever
+	Reason string
+	Cause  string // Later, or empty
+}
+
+// The causes of a parked event's delay. An event that only waits for its turn has none.
+const (
+	Failed    = "failed"    // it failed, and waits out its own back-off
+	Outage    = "outage"    // it failed while the whole consumer did, and waits only for that to end
+	Throttled = "throttled" // it failed, and the receiver or handler named the time of the retry
+	Later     = "later"     // its handler postponed it, which is no failure
+)
+
+// Park sets an event aside. One that is parked already stays as it is.
+func (q Queue) Park(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait) error {
+	return q.insert(ctx, tx, r, w, `DO NOTHING`)
+}
+
+// ParkRange is Park for all events of the log at positions first to last, in one statement.
+//
+// OR FAIL spares SQLite a copy of each page that a statement for many rows changes. The store
+// undoes a failed callback anyway.
+func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, w Wait) error {
+	_, err := tx.ExecContext(ctx, `INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
+			next_attempt_at, delay_us, last_error, parked_at)
+		SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, ?, ?, ?, ? FROM outbox WHERE position BETWEEN ? AND ? ON CONFLICT DO NOTHING`,
+		q.Consumer, w.State, dueAt(tx.Now(), w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), tx.Now().UnixMicro(), first, last)
+	return err
+}
+
+// Postpone is Park, and gives an event that is parked already its new state, time and
+// reason. Its attempts stay. With the cause Later it no longer counts as failing.
+func (q Queue) Postpone(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait) error {
+	return q.insert(ctx, tx, r, w, `(consumer, event_id) DO UPDATE SET state = excluded.state, next_attempt_at = excluded.next_attempt_at,
+			delay_us = excluded.delay_us, last_error = excluded.last_error, alone = 0,
+			cause = iif(excluded.cause = '', cause, excluded.cause), failing_since = iif(excluded.cause = 'later', 0, failing_since)`)
+}
+
+func (q Queue) insert(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait, conflict string) error {
+	now := tx.Now()
+	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
+			next_attempt_at, delay_us, last_error, parked_at, cause) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT `+conflict,
+		q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, w.State,
+		dueAt(now, w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), now.UnixMicro(), w.Cause)
+	return err
+}
+
+// dueAt returns the value of next_attempt_at for a delay.
+func dueAt(now time.Time, delay time.Duration) any {
+	if delay == Forever {
+		return nil
+	}
+	return now.Add(delay).UnixMicro()
+}
+
+// Failure is a call of a handler that failed.
+type Failure struct {
+	Attempt  int           // which, from 1
+	Excused  bool          // it does not count as an attempt, and the history does not keep it
+	Dead     bool          // there is no further attempt
+	Retry    time.Duration // until the next attempt, or Forever
+	Cause    string        // Failed if empty
+	Error    string
+	Stack    string // of a panic
+	Status   int    // HTTP or exit status, 0 if there is none
+	Group    string // replaces Error in the fingerprint, if it is not empty
+	Duration time.Duration
+}
+
+// Fail parks an event after a failure, and adds a failure that counts to its history.
+func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failure) error {
+	now, text := tx.Now(), retry.Shorten(f.Error)
+	state, cause, since, attempts := Retrying, cmp.Or(f.Cause, Failed), now.UnixMicro(), f.Attempt
+	if f.Dead {
+		state, cause, since = Dead, "", 0
+	} else if f.Retry == Forever {
+		state = Delayed
+	}
+	if f.Excused {
+		attempts--
+	}
+	if _, err := tx.ExecContext(ctx, upsertFailed, q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, state, attempts,
+		dueAt(now, f.Retry), max(f.Retry, 0).Microseconds(), text, retry.Fingerprint(f.Status, cmp.Or(f.Group, text)), now.UnixMicro(),
+		since, cause, f.Status, f.Duration.Microseconds()); err != nil {
+		return err
+	}
+	if !f.Excused {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, status, duration_us)
+			VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, f.Attempt, text, retry.Shorten(f.Stack),
+			now.UnixMicro(), f.Status, f.Duration.Microseconds()); err != nil {
+			return err
+		}
+	}
+	if !q.SkipDead {
+		return nil
+	}
+	_, err := q.Next(ctx, tx, r.Aggregate()) // a dead event blocks no others, and an event redriven meanwhile waited for this one
+	return err
+}
+
+// upsertFailed moves parked_at to the first failure, because until then the event only waited.
+const upsertFailed = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, next_attempt_at, delay_us,
+		last_error, fingerprint, failed_at, parked_at, failing_since, cause, status, duration_us)
+	VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?12, ?13, ?14, ?15, ?16)
+	ON CONFLICT (consumer, event_id) DO UPDATE SET state = ?6, attempts = ?7, next_attempt_at = ?8, delay_us = ?9, last_error = ?10,
+		fingerprint = ?11, failed_at = ?12, cause = ?14, status = ?15, duration_us = ?16, deaths = 0, alone = 0,
+		parked_at = iif(attempts = 0 AND failing_since = 0, ?12, parked_at), failing_since = iif(failing_since = 0 OR ?13 = 0, ?13, failing_since)`
+
+// Start marks a parked event as running, a suspect as running alone.
+func (q Queue) Start(ctx context.Context, tx *store.Tx, eventID string, alone bool) error {
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'running', alone = ? WHERE consumer = ? AND event_id = ?`, alone, q.Consumer, eventID)
+	return err
+}
+
+// ErrNotRunning is returned for an event that should be running and is not: it was reset,
+// removed or taken over.
+var ErrNotRunning = errors.New("event is not running")
+
+// PutBack makes a running event due now, and keeps its attempts and its last error. An earlier
+// event of its aggregate, redriven meanwhile, may have waited for it. Errors: ErrNotRunning.
+func (q Queue) PutBack(ctx context.Context, tx *store.Tx, eventID string) error {
+	var a outbox.Aggregate
+	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
+		WHERE consumer = ? AND event_id = ? AND state = 'running' RETURNING aggregate_type, aggregate_id`,
+		q.clock(tx.Now()).UnixMicro(), q.Consumer, eventID), &a.Type, &a.ID)
+	if !found {
+		return cmp.Or(err, ErrNotRunning)
+	}
+	_, err = q.Next(ctx, tx, a)
+	return err
+}

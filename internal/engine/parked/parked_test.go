@@ -1,0 +1,275 @@
+package parked
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// rig is a log with one consumer's row and its queue.
+type rig struct {
+	t     testing.TB
+	db    *store.DB
+	log   *outbox.Log
+	queue Queue
+}
+
+func newRig(t testing.TB, skipDead bool) *rig {
+	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	log, err := outbox.Open(t.Context(), db)
+	require.NoError(t, err)
+	return &rig{t, db, log, Queue{Consumer: "c", SkipDead: skipDead}}
+}
+
+// do runs fn in a transaction.
+func (r *rig) do(fn func(ctx context.Context, tx *store.Tx) error) {
+	r.t.Helper()
+	require.NoError(r.t, r.db.Update(r.t.Context(), func(tx *store.Tx) error { return fn(r.t.Context(), tx) }))
+}
+
+// append adds n events of one aggregate.
+func (r *rig) append(aggregate string, n int) []outbox.Record {
+	events := make([]outbox.Event, n)
+	for i := range events {
+		events[i] = outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: i}
+	}
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		_, err := r.log.Append(ctx, tx, events...)
+		return err
+	})
+	all, err := r.log.Aggregate(r.t.Context(), outbox.Aggregate{Type: "order", ID: aggregate})
+	require.NoError(r.t, err)
+	return all
+}
+
+// states returns the states of an aggregate's parked events, in order.
+func (r *rig) states(aggregate string) string {
+	var s string
+	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT coalesce(group_concat(state, ' ' ORDER BY position), '') FROM outlog_parked WHERE aggregate_id = ?`, aggregate).Scan(&s))
+	return s
+}
+
+// line parks all events, the first as it failed, and the others after it.
+func (r *rig) line(events []outbox.Record, dead int) {
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		for i := range events {
+			var err error
+			switch {
+			case i < dead:
+				err = r.queue.Fail(ctx, tx, &events[i], Failure{Attempt: 1, Dead: true, Error: "no"})
+			case i == dead:
+				err = r.queue.Fail(ctx, tx, &events[i], Failure{Attempt: 1, Error: "no"})
+			default:
+				err = r.queue.Park(ctx, tx, &events[i], Wait{State: Blocked})
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// TestLineMovesUp: what leaves makes the next one due, and only that.
+func TestLineMovesUp(t *testing.T) {
+	r := newRig(t, false)
+	e := r.append("a", 4)
+	r.line(e, 0)
+	require.Equal(t, "retrying blocked blocked blocked", r.states("a"))
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		next, err := r.queue.Done(ctx, tx, e[0].EventID)
+		require.Equal(t, e[1].EventID, next)
+		return err
+	})
+	require.Equal(t, "retrying blocked blocked", r.states("a"))
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		return r.queue.Fail(ctx, tx, &e[1], Failure{Attempt: 2, Dead: true, Error: "no"})
+	})
+	require.Equal(t, "dead blocked blocked", r.states("a"))
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		done, err := r.queue.Discard(ctx, tx, IsDead, Note{Reason: "enough"}, e[1].EventID)
+		require.Equal(t, 1, done)
+		return err
+	})
+	require.Equal(t, "retrying blocked", r.states("a"))
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		done, err := r.queue.Redrive(ctx, tx, Note{}, e[2].EventID)
+		require.Zero(t, done, "it is not dead")
+		return err
+	})
+}
+
+// TestRedrivenWaitsForEarlier: of two dead events that are redriven, the later one waits.
+func TestRedrivenWaitsForEarlier(t *testing.T) {
+	r := newRig(t, true)
+	e := r.append("a", 3)
+	r.line(e, 2)
+	require.Equal(t, "dead dead retrying", r.states("a"))
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		for _, i := range []int{1, 0} {
+			if _, err := r.queue.Redrive(ctx, tx, Note{}, e[i].EventID); err != nil {
+				return err
+			}
+		}
+		for _, i := range []int{2, 1, 0} {
+			blocked, err := r.queue.Block(ctx, tx, &e[i])
+			require.Equal(t, i > 0, blocked)
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	require.Equal(t, "retrying blocked blocked", r.states("a"))
+}
+
+// TestRunningEventMakesWay: a redriven event waits for a later one that is running. If that
+// one is blocked before its handler begins, as one that was marked after a death is, the
+// redriven one is due.
+func TestRunningEventMakesWay(t *testing.T) {
+	r := newRig(t, true)
+	e := r.append("a", 2)
+	r.line(e, 1)
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		if err := r.queue.Start(ctx, tx, e[1].EventID, false); err != nil {
+			return err
+		}
+		_, err := r.queue.Redrive(ctx, tx, Note{}, e[0].EventID)
+		return err
+	})
+	require.Equal(t, "blocked running", r.states("a"))
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		_, err := r.queue.Block(ctx, tx, &e[1])
+		return err
+	})
+	require.Equal(t, "retrying blocked", r.states("a"))
+}
+
+// TestDeathsOfAnEvent: three deaths make it a suspect, which is due last; then only those
+// while it is alone count, and three of them make it dead.
+func TestDeathsOfAnEvent(t *testing.T) {
+	r := newRig(t, false)
+	e := r.append("a", 1)
+	r.do(func(ctx context.Context, tx *store.Tx) error {
+		return r.queue.Park(ctx, tx, &e[0], Wait{State: Running})
+	})
+	due := func() (plain, suspects int) {
+		p, err := r.queue.Due(t.Context(), r.db.Reader(), r.db.Now(), 10)
+		require.NoError(t, err)
+		s, err := r.queue.Suspect(t.Context(), r.db.Reader(), r.db.Now())
+		require.NoError(t, err)
+		return len(p), len(s)
+	}
+	die := func(alone, outlives bool) {
+		r.do(func(ctx context.Context, tx *store.Tx) error {
+			if err := r.queue.Start(ctx, tx, e[0].EventID, alone); err != nil {
+				return err
+			}
+			if outlives {
+				if err := r.queue.NotAlone(ctx, tx, e[0].EventID); err != nil {
+					return err
+				}
+			}
+			return r.queue.Restart(ctx, tx, true)
+		})
+	}
+	for range 2 {
+		die(false, false)
+		plain, suspects := due()
+		require.Equal(t, []int{1, 0}, []int{plain, suspects})
+	}
+	die(false, false)
+	for range 10 {
+		die(true, true)
+	}
+	for range 2 {
+		die(true, false)
+		plain, suspects := due()
+		require.Equal(t, []int{0, 1}, []int{plain, suspects})
+	}
+	r.do(func(ctx context.Context, tx *store.Tx) error { // a graceful stop does not count
+		if err := r.queue.Start(ctx, tx, e[0].EventID, true); err != nil {
+			return err
+		}
+		return r.queue.Restart(ctx, tx, false)
+	})
+	require.Equal(t, "retrying", r.states("a"))
+	die(true, false)
+	require.Equal(t, "dead", r.states("a"))
+}
+
+// TestPlans: no statement for each event reads all parked events, or a whole line.
+func TestPlans(t *testing.T) {
+	r := newRig(t, false)
+	const due, line = "outlog_parked_due (consumer=? AND state=?", "outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=?"
+	for query, args := range map[string][]any{
+		selectItems + whereDue:          {"c", 1, 1, 3},
+		selectClaim:                     {"c", "order", "1"},
+		selectNextDue:                   {"c"},
+		"SELECT 1" + fromTooFar:         {"c", 1},
+		releaseNext[0]:                  {1, "c", "order", "1"},
+		releaseNext[1]:                  {1, "c", "order", "1"},
+		blockAgain[0]:                   {"c", "id", "order", "1", 1},
+		blockAgain[1]:                   {"c", "id", "order", "1", 1},
+		selectItems + whereFollowing[0]: {"c", "order", "1", 1, 1},
+	} {
+		steps := testkit.QueryPlan(t, r.db.Reader(), query, args...)
+		require.True(t, slices.ContainsFunc(steps, func(s string) bool { return strings.Contains(s, due) || strings.Contains(s, line) }), "%s\n%s", query, strings.Join(steps, "\n"))
+		for _, s := range steps {
+			require.NotContains(t, s, "PRIMARY KEY (consumer=?)", query)
+			require.NotContains(t, s, "SCAN outlog_parked", query)
+		}
+	}
+}
+
+// TestDeepLine: what an event costs does not grow with the number of events of its
+// aggregate that are parked, whatever their states.
+func TestDeepLine(t *testing.T) {
+	testkit.OnlyWhole(t)
+	for name, tc := range map[string]struct {
+		skipDead bool
+		dead     int // of 10
+	}{"blocked": {false, 0}, "dead and skipped": {true, 9}} {
+		t.Run(name, func(t *testing.T) {
+			cost := func(events int) time.Duration {
+				r := newRig(t, tc.skipDead)
+				e := r.append("a", events)
+				r.line(e, events*tc.dead/10)
+				head := events * tc.dead / 10
+				least := time.Hour
+				for i := head; i < head+20; i++ {
+					r.do(func(ctx context.Context, tx *store.Tx) error {
+						began := time.Now()
+						due, err := r.queue.Due(ctx, tx, tx.Now().Add(time.Hour), 100)
+						require.Len(t, due, 1)
+						if err == nil {
+							_, err = r.queue.Block(ctx, tx, &e[i])
+						}
+						if err == nil {
+							err = r.queue.Start(ctx, tx, e[i].EventID, false)
+						}
+						if err == nil {
+							_, err = r.queue.Done(ctx, tx, e[i].EventID)
+						}
+						least = min(least, time.Since(began))
+						return err
+					})
+				}
+				return least
+			}
+			few, many := cost(250), cost(4000)
+			require.Less(t, many, 3*few, "an event with 4000 instead of 250 in its line")
+		})
+	}
+}

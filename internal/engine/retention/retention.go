@@ -1,0 +1,241 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sort"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/base/retry"
+	"outlog/outbox"
+	"outlog/relay"
+	"outlog/store"
+)
+
+const (
+	// chunkRows is how many events a transaction deletes at most; fewer when
+	// they take longer than chunkTime, because all writers wait for it.
+	chunkRows    = 1000
+	chunkRowsMin = 20
+	chunkTime    = 2 * time.Millisecond
+	// rest is how much longer than a transaction the pause after it is.
+	rest = 19
+	// chunkPages is how many free pages a transaction gives back.
+	chunkPages = 200
+
+	// Limits of one archive file.
+	fileRows  = 100_000
+	fileBytes = 64 << 20
+	// worthBytes of payloads and headers are archived at once, whatever MinArchive says. A few
+	// large events would otherwise use up the disk budget while they wait.
+	worthBytes = 4 << 20
+)
+
+// Options says which events to prune, and how.
+type Options struct {
+	Rule
+	Needs outbox.Needs
+	// Archive, when set, gets the events before they are deleted.
+	Archive *Archive
+	// MinArchive is how many events are worth a file; fewer stay in the log, unless they are large.
+	MinArchive int
+	// DryRun changes nothing.
+	DryRun bool
+	// Progress, when set, is called with the number of events of each step.
+	Progress func(events int)
+	// Failpoint, when set, is called at the named points; an error ends the run
+	// there. For tests only.
+	Failpoint func(point string) error
+}
+
+// Result describes the events that were pruned, or would be.
+type Result struct {
+	DryRun  bool            `json:"dry_run"`
+	From    int64           `json:"from"`           // the horizon before
+	Through int64           `json:"pruned_through"` // and after
+	Events  int64           `json:"events"`         // deleted
+	Bytes   int64           `json:"bytes"`          // of their payloads and headers
+	Held    []outbox.Holder `json:"held_by"`        // the holders of the next expired event, in log order
+	Files   []string        `json:"archived"`       // files written
+}
+
+// run is one Prune.
+type run struct {
+	Options
+	db     *store.DB
+	log    *outbox.Log
+	sizer  *sizer
+	rows   int // of the next chunk
+	result Result
+}
+
+// Prune removes the events that the rule lets go and that have no holder, the oldest
+// first. It can be ended at any time and goes on from there at the next call. Several
+// processes may prune the same log.
+//
+// Errors: ErrNoRule, ErrNotStored, ErrConflict, ctx's, or the
+// store's. The Result is true in any case.
+func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Result, error) {
+	return prune(ctx, db, log, o, &sizer{})
+}
+
+func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, s *sizer) (Result, error) {
+	r := &run{Options: o, db: db, log: log, sizer: s, rows: 100,
+		result: Result{DryRun: o.DryRun, Held: []outbox.Holder{}, Files: []string{}}}
+	if err := r.all(ctx); err != nil {
+		return r.result, fmt.Errorf("prune: %w", err)
+	}
+	return r.result, nil
+}
+
+func (r *run) all(ctx context.Context) error {
+	if err := r.check(); err != nil {
+		return err
+	}
+	err := r.look(ctx)
+	r.result.From = r.result.Through
+	for err == nil {
+		var events []outbox.Extent
+		if events, err = r.gather(ctx); len(events) > 0 && r.Archive != nil && !r.DryRun {
+			events, err = r.archive(ctx, events)
+		}
+		if err != nil || len(events) == 0 {
+			return errors.Join(err, r.giveBack(ctx))
+		}
+		err = r.delete(ctx, events)
+		// Since gather, an event has got a holder or another process has pruned: gather again.
+		if _, held := errors.AsType[*outbox.HeldError](err); held || errors.Is(err, outbox.ErrHorizonMoved) {
+			err = r.look(ctx)
+		}
+	}
+	return err
+}
+
+// look reads where the log begins, and its size if the rule has one.
+func (r *run) look(ctx context.Context) (err error) {
+	if r.result.Through, err = r.log.Horizon(ctx); err != nil || r.MaxBytes == 0 {
+		return err
+	}
+	return r.sizer.update(ctx, r.log, r.result.Through)
+}
+
+// gather returns the oldest events that have expired and have no holder: one page, or for
+// an archive one file.
+func (r *run) gather(ctx context.Context) (events []outbox.Extent, err error) {
+	for after := r.result.Through; ; after = events[len(events)-1].Position {
+		page, err := r.log.Extents(ctx, after, chunkRows)
+		if err == nil {
+			page, err = r.expired(ctx, r.log, page, r.sizer.bytes-sizeOf(events), r.db.Now())
+		}
+		if err == nil {
+			page, err = r.unneeded(ctx, after, page)
+		}
+		if err != nil {
+			return nil, err
+		}
+		events = append(events, page...)
+		if len(page) < chunkRows || r.Archive == nil || len(events) >= fileRows || bytesOf(events) >= fileBytes {
+			return events, nil
+		}
+	}
+}
+
+// unneeded returns the leading events that have no holder.
+func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent) ([]outbox.Extent, error) {
+	if len(events) == 0 {
+		return nil, nil
+	}
+	held, err := outbox.Holders(ctx, r.db.Reader(), after, events[len(events)-1].Position, r.db.Now(), r.Needs)
+	if err != nil || len(held) == 0 {
+		return events, err
+	}
+	r.result.Held = held
+	return before(events, held[0].Position), nil
+}
+
+// before returns the leading events up to a position.
+func before(events []outbox.Extent, through int64) []outbox.Extent {
+	return events[:sort.Search(len(events), func(i int) bool { return events[i].Position > through })]
+}
+
+// delete removes events in as many transactions as it takes.
+func (r *run) delete(ctx context.Context, events []outbox.Extent) error {
+	for len(events) > 0 {
+		chunk := events[:min(r.rows, len(events))]
+		events = events[len(chunk):]
+		took, err := r.transact(ctx, chunk)
+		if err != nil {
+			return err
+		}
+		r.count(chunk)
+		if took > 0 { // find out how many events can be deleted without holding up others for long
+			r.rows = min(max(int(int64(len(chunk))*int64(chunkTime)/int64(took)), r.rows/2, chunkRowsMin), 2*r.rows, chunkRows)
+		}
+		if err := pause(ctx, took); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// transact deletes events in one transaction. A power cut may take it back, whole.
+func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.Duration, err error) {
+	if r.DryRun {
+		return 0, nil
+	}
+	first, last := events[0].Position, events[len(events)-1].Position
+	err = r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		start := time.Now()
+		defer func() { took = time.Since(start) }()
+		var moved bool // then the log was smaller than gather took it to be
+		if err := tx.QueryRowContext(ctx, `SELECT pruned_through <> ? FROM outlog_meta`, r.result.Through).Scan(&moved); err != nil || moved {
+			return cmp.Or(err, outbox.ErrHorizonMoved)
+		}
+		if err := consumer.Forget(ctx, tx, first-1, last); err != nil {
+			return err
+		}
+		if err := r.log.Prune(ctx, tx, events, r.Needs); err != nil {
+			return err
+		}
+		if err := relay.Forget(ctx, tx, last); err != nil {
+			return err
+		}
+		_, err := tx.GiveBack(chunkPages)
+		return err
+	})
+	return took, err
+}
+
+func (r *run) count(events []outbox.Extent) {
+	r.result.Through = events[len(events)-1].Position
+	r.result.Events += int64(len(events))
+	r.result.Bytes += bytesOf(events)
+	r.sizer.pruned(events)
+	if r.Progress != nil {
+		r.Progress(len(events))
+	}
+}
+
+// pause leaves the database to others for most of the time, after a transaction that took so long.
+func pause(ctx context.Context, took time.Duration) error {
+	retry.Pause(ctx, min(rest*took, time.Second))
+	return ctx.Err()
+}
+
+// giveBack shrinks the file by the pages that are free.
+func (r *run) giveBack(ctx context.Context) error {
+	if r.result.Events == 0 || r.DryRun {
+		return nil
+	}
+	return repeat(ctx, func() (bool, error) {
+		var left int64
+		err := r.db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+			left, err = tx.GiveBack(chunkPages)
+			return err
+		})
+		return left > 0, err
+	})
+}

@@ -1,0 +1,73 @@
+package retention
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"outlog/internal/base/platform"
+	"outlog/outbox"
+)
+
+// archive makes sure that events are in a file, and returns those that are:
+// fewer when a file ends among them, none when they are not worth one yet.
+//
+// A file that holds the first of them was left by a run that was cut short. It must hold
+// the same events as the log, and then they need no second file.
+func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Extent, error) {
+	f, have, err := r.Archive.Covers(events[0].Position)
+	if err != nil {
+		return nil, err
+	}
+	if have {
+		events = before(events, f.Last)
+		return events, compare(f, events)
+	}
+	if len(events) < r.MinArchive && bytesOf(events) < worthBytes {
+		return nil, nil
+	}
+	if f, err = r.write(ctx, events); err != nil {
+		return nil, err
+	}
+	r.result.Files = append(r.result.Files, f.Path)
+	return events, platform.Failpoint(r.Failpoint, "retention.after-archive")
+}
+
+// write stores events in a new file.
+func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, error) {
+	page := outbox.Page{Rows: 500, Bytes: 8 << 20, Through: events[len(events)-1].Position} // so that no read is long
+	after, n := events[0].Position-1, 0
+	return r.Archive.Write(func() ([]outbox.Record, error) {
+		if after >= page.Through {
+			return nil, ctx.Err()
+		}
+		rows, err := r.log.Read(ctx, after, page)
+		if err != nil {
+			return nil, err
+		}
+		if len(rows) == 0 || n+len(rows) > len(events) || rows[0].EventID != events[n].EventID {
+			return nil, outbox.ErrHorizonMoved // another process prunes the same events
+		}
+		after, n = rows[len(rows)-1].Position, n+len(rows)
+		return rows, nil
+	})
+}
+
+// compare makes sure that a file holds events.
+func compare(f ArchiveFile, events []outbox.Extent) error {
+	filed, err := f.entries()
+	if err != nil {
+		return err
+	}
+	filed = slices.DeleteFunc(filed, func(e entry) bool { return e.Position < events[0].Position })
+	for i, e := range events {
+		if i == len(filed) {
+			return fmt.Errorf("%w: %s lacks the event at position %d", ErrConflict, f.Path, e.Position)
+		}
+		if filed[i] != (entry{e.Position, validText(e.EventID)}) {
+			return fmt.Errorf("%w: %s has event %s at position %d, the log has %s at position %d", ErrConflict,
+				f.Path, filed[i].EventID, filed[i].Position, e.EventID, e.Position)
+		}
+	}
+	return nil
+}

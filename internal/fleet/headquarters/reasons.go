@@ -1,0 +1,108 @@
+package headquarters
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"outlog/internal/engine/health"
+	"outlog/internal/fleet"
+	"outlog/store"
+)
+
+// renamedShown is how long a warning reports that an event got a new id.
+const renamedShown = 7 * 24 * time.Hour
+
+// Reasons returns headquarters' problems and warnings, with one reason for all sites that have
+// the same trouble. Only an Outage makes headquarters unready. A silent site is no reason,
+// because shops close at night; metrics show it.
+func (h *Headquarters) Reasons(ctx context.Context) (list []health.Reason) {
+	if o := h.Outage(); o != nil && time.Since(o.Since) > health.Patience {
+		list = append(list, health.Reason{Component: fleet.Component, Symptom: health.Apart, Severity: health.Problem, Since: &o.Since, NotReady: true,
+			Detail: o.Err.Error(), Advice: "events wait in the sites' logs, and are sent once the cause ends"})
+	}
+	for _, l := range h.links {
+		list = append(list, fleet.Expiry(l.line, time.Now())...)
+	}
+	if sites, d := h.doubts.current(&h.doubts.rivals, 1); len(sites) > 0 {
+		list = append(list, fleet.Rivalry(sites[0]+andMore(len(sites)), d.names))
+	}
+	if sites, d := h.doubts.current(&h.doubts.failures, failuresShown); len(sites) > 0 {
+		list = append(list, health.Reason{Component: fleet.Component, Symptom: health.Apart, Severity: health.Warning, Since: &d.since,
+			Detail: fmt.Sprintf("the requests of site %s%s keep failing: %s", sites[0], andMore(len(sites)), health.Printable(d.err.Error())),
+			Advice: "run `outlog status` at the site; if it runs an older version, check that no other process collects the same subject"})
+	}
+	now := h.db.Now()
+	sites, _ := Sites(ctx, h.db.Reader(), "", now) // the node itself reports an unreadable log
+	for _, w := range siteWarnings {
+		var with []*Site
+		for i := range sites {
+			if s := &sites[i]; s.Expected() && w.applies(s, now) {
+				with = append(with, s)
+			}
+		}
+		if len(with) > 0 {
+			list = append(list, health.Reason{Component: fleet.Component, Symptom: w.symptom, Severity: health.Warning,
+				Detail: "site " + with[0].Name + andMore(len(with)) + ": " + w.detail(with[0]), Advice: fmt.Sprintf(w.advice, with[0].Name)})
+		}
+	}
+	return list
+}
+
+func andMore(sites int) string {
+	if sites == 1 {
+		return ""
+	}
+	return fmt.Sprintf(" (and %d more)", sites-1)
+}
+
+// siteWarnings are the troubles of a site that headquarters warns about. A site may have several.
+var siteWarnings = []struct {
+	symptom string
+	applies func(s *Site, now time.Time) bool
+	detail  func(s *Site) string
+	advice  string // with the site's name
+}{
+	{health.Apart, func(s *Site, _ time.Time) bool { return s.State == Held },
+		func(*Site) string { return "an event is refused, or cannot be sent" },
+		"`outlog sites show %s` shows the event and the reason"},
+	{health.Apart, func(s *Site, _ time.Time) bool { return s.MissingEvents > 0 },
+		func(s *Site) string {
+			return "up to " + health.Count(s.MissingEvents, "event was", "events were") + " lost there before reaching headquarters"
+		},
+		"`outlog sites show %s` shows which; restore them at the site, or accept the loss with `outlog sites dismiss %[1]s`"},
+	{health.Apart, func(s *Site, _ time.Time) bool { return s.stopped() != "" },
+		func(s *Site) string { return health.Printable(s.stopped()) },
+		"`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"},
+	{health.Copied, func(s *Site, _ time.Time) bool { return s.copied },
+		func(*Site) string { return "two nodes run under this name" },
+		"`outlog sites show %s` shows both; stop one, or give it a name of its own"},
+	{health.Copied, func(s *Site, _ time.Time) bool { return s.swappedWith != "" },
+		func(s *Site) string { return s.swapNote() },
+		"swap the tokens back and restart both sites; `outlog events --site %s` lists what was imported under this name"},
+	{health.SameID, func(s *Site, now time.Time) bool {
+		return slices.ContainsFunc(s.Logs, func(l Log) bool { return now.Sub(l.renamedAt) < renamedShown })
+	},
+		func(*Site) string { return "an event had the id of a different event, and was imported under a new id" },
+		"give events unique ids at the site; `outlog sites dismiss %s` clears this warning"},
+}
+
+// WithoutHub returns a warning if sites have valid tokens. Call it for a node that runs no hub.
+func WithoutHub(ctx context.Context, q store.Querier) []health.Reason {
+	var sites int
+	var first string
+	err := q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(site), '') FROM fleet_tokens WHERE hash IS NOT NULL`).Scan(&sites, &first)
+	if err != nil || sites == 0 { // the node itself reports an unreadable log
+		return nil
+	}
+	return []health.Reason{{Component: fleet.Component, Symptom: health.Apart, Severity: health.Warning,
+		Detail: "site " + first + andMore(sites) + " has a token, but the hub is not running, so its events wait at the site",
+		Advice: "restart with --hub and its address, such as --hub :8443; or, if the site no longer uses the hub, run `outlog sites revoke " + first + "`"}}
+}
+
+// HasTokens reports whether a log has the table of the sites' tokens.
+func HasTokens(ctx context.Context, q store.Querier) (bool, error) {
+	v, err := version(ctx, q)
+	return v == migrated, err
+}

@@ -1,0 +1,77 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"outlog/internal/admin/console"
+	"outlog/internal/admin/web"
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/kind"
+)
+
+// scopedToken returns the function that finds the token of a request's route: a pull target's
+// own, or post for POST /events. It uses a mux, so that it reads a path as the routes do.
+func scopedToken(targets *deliver.Set, post string) func(*http.Request) string {
+	const postEvents = "POST /events"
+	mux := http.NewServeMux()
+	for _, pattern := range []string{postEvents, "POST /pull/{name}", "POST /pull/{name}/{verb}"} {
+		mux.Handle(pattern, http.NotFoundHandler())
+	}
+	return func(r *http.Request) string {
+		switch _, pattern := mux.Handler(r); pattern {
+		case "":
+			return ""
+		case postEvents:
+			return post
+		}
+		segment, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/pull/"), "/")
+		return targets.Token(segment)
+	}
+}
+
+// warnOfShortTokens logs a warning for each pull target whose token could be guessed.
+func (r *Runner) warnOfShortTokens(c *Config) {
+	for _, t := range c.Targets {
+		web.WarnIfShort(r.log, "deliver."+t.Name+".token", t.Token)
+	}
+}
+
+// withTargets gives the console the configured targets.
+func (r *Runner) withTargets(next http.Handler) http.Handler {
+	return console.WithService(next, consoleTargets{r.targets, r.config})
+}
+
+// consoleTargets implements console.Service.
+type consoleTargets struct {
+	set     *deliver.Set
+	started *Config // paths do not change at a reload
+}
+
+func (c consoleTargets) Redact(text string) string { return c.started.Redact(text) }
+
+func (c consoleTargets) Targets() (list []console.Target) {
+	for _, t := range c.set.List() {
+		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Rate: t.Rate, Testable: t.CanTest, Skipped: c.set.Skipped(t.Name)})
+	}
+	return list
+}
+
+func (c consoleTargets) SendTest(ctx context.Context, name string) (string, error) {
+	r, err := c.set.SendTest(ctx, name)
+	if err != nil {
+		return "", err
+	}
+	text := fmt.Sprintf("%s after %s", r.Status, r.Took.Round(time.Millisecond))
+	if r.Answer != "" {
+		text += ": " + r.Answer
+	}
+	if r.Verdict != kind.Delivered {
+		return "", errors.New(text)
+	}
+	return text, nil
+}

@@ -1,0 +1,126 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"outlog/internal/engine/health"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/capture"
+	"outlog/internal/source/captured"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// CaptureReport is about a captured table.
+type CaptureReport struct {
+	Table       string   `json:"table"`
+	Path        string   `json:"path"`
+	OK          bool     `json:"ok"` // it can be scanned, or may appear later
+	State       string   `json:"state"`
+	Rows        int64    `json:"rows"`
+	Columns     []string `json:"columns"`
+	ScanSeconds float64  `json:"scan_seconds"`
+	// The expected time from a commit to its event. All tables of a file share it.
+	IdleDelaySeconds float64 `json:"idle_delay_seconds"`
+	BusyDelaySeconds float64 `json:"busy_delay_seconds"`
+	// Updates is how many rows the next scan updates. It is only set if the captured columns have changed.
+	Updates *int64   `json:"updates,omitempty"`
+	Advice  []string `json:"advice,omitempty"`
+}
+
+// checkCaptured scans the captured tables of a file, without storing anything. It does not claim
+// the file, so it also works while the service runs. db is nil before the first start.
+func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (list []CaptureReport, err error) {
+	var known []captured.Record
+	if db != nil {
+		if known, err = captured.RecordsIfAny(ctx, db.Reader()); err != nil {
+			return nil, err
+		}
+	}
+	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: c.AllowNetworkFS, Trim: true})
+	if err != nil {
+		return nil, err
+	}
+	reader := file.Reader()
+	var total time.Duration
+	for _, spec := range c.captured(path) {
+		r, took := checkTable(ctx, reader, spec, db, capture.RecordFor(known, c.Capture, spec))
+		list, total = append(list, r), total+took
+	}
+	idle, busy := capture.Delays(total)
+	for i := range list {
+		if r := &list[i]; r.Columns != nil {
+			r.IdleDelaySeconds, r.BusyDelaySeconds = idle.Seconds(), busy.Seconds()
+			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", roughly(idle), roughly(busy))
+		}
+	}
+	return list, reader.Close()
+}
+
+func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record) (CaptureReport, time.Duration) {
+	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
+	m, err := capture.Measure(ctx, reader, spec, db, known)
+	switch {
+	case errors.Is(err, intake.ErrAbsent):
+		r.State = err.Error() + "; outlog waits for it"
+		names, _ := capture.TableNames(ctx, reader) // there are none if the file is missing
+		if near := settings.Nearest(spec.Table, names); near != "" {
+			r.Advice = []string{"did you mean " + near + "?"}
+		}
+		return r, 0
+	case err != nil:
+		r.State, r.OK = err.Error(), false
+		return r, 0
+	}
+	r.Rows, r.Columns, r.ScanSeconds = m.Rows, m.Columns, m.Took.Seconds()
+	r.State = fmt.Sprintf("%s scanned in %s", health.Count(m.Rows, "row", "rows"), roughly(m.Took))
+	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
+	if known.Since != nil {
+		first = ""
+	}
+	r.Advice = []string{fmt.Sprintf("events %s.* have the columns %s%s", spec.Name(), strings.Join(m.Columns, ", "), first)}
+	if len(m.Secret) > 0 {
+		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(m.Secret, ", "))
+	}
+	if spec.All && len(m.Others) > 0 {
+		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Others, ", "))
+	}
+	if m.Migrated {
+		r.Updates = &m.Updates
+	}
+	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
+	return r, m.Took
+}
+
+// renameAdvice says what follows from a change of the captured columns.
+func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
+	for _, entry := range m.Ignored {
+		advice = append(advice, "renamed: { "+entry+" } is ignored, because the old column was not captured or the table lacks the new one; correct or remove it")
+	}
+	if m.Migrated {
+		advice = append(advice, "the captured columns have changed, and the next scan sends "+health.Count(m.Updates, "update", "updates"))
+	}
+	if m.Lost != nil {
+		doubt := fmt.Sprintf("the table has lost %s and gained %s, so a row gets an update unless it is unchanged under every possible rename; ", strings.Join(m.Lost, ", "), strings.Join(m.Gained, ", "))
+		if spec.Renamed == nil {
+			doubt += "add renamed: { OLD: NEW }, or renamed: {} if nothing was renamed"
+		} else {
+			doubt += "renamed applies only once, so add OLD: NEW to it for a renamed column, and OLD: null for a dropped one"
+		}
+		advice = append(advice, doubt)
+	}
+	return advice
+}
+
+// roughly writes a duration with about two digits.
+func roughly(d time.Duration) string {
+	if d < time.Second {
+		return fmt.Sprintf("%d ms", max(d.Milliseconds(), 1))
+	}
+	return fmt.Sprintf("%.1f s", d.Seconds())
+}

@@ -1,0 +1,263 @@
+package run
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"outlog/broker"
+	"outlog/internal/admin/web"
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/health"
+	"outlog/internal/fleet"
+	"outlog/internal/fleet/headquarters"
+	"outlog/internal/service/settings"
+)
+
+// FileName is the configuration file that is read by default.
+const FileName = "outlog.yaml"
+
+// Config holds the settings of `outlog run`. Package settings checks each setting alone; this
+// file checks them against each other.
+type Config struct {
+	*settings.Config
+}
+
+// Read returns the settings of a configuration file, or an error.
+func Read(path string) (*Config, error) {
+	c, err := Load(settings.Input{File: path})
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// Load is settings.Load for run. Like that, it may return both an error and a Config with the
+// valid settings.
+func Load(in settings.Input) (*Config, error) {
+	in.Service = settings.Run
+	loaded, err := settings.Load(in)
+	if loaded == nil {
+		return nil, err
+	}
+	c := &Config{Config: loaded}
+	invalid := settings.Errors(err)
+	errs := []error{err}
+	for _, check := range []struct {
+		keys []string // it is skipped if one of these is invalid
+		run  func() error
+	}{
+		{[]string{"database", "dir"}, c.findDir},
+		{[]string{"database", "capture"}, c.checkCapture},
+		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
+		{[]string{"notify"}, c.checkNotify},
+		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
+		{[]string{"archive"}, c.checkArchive},
+		{[]string{"nats"}, c.checkStream},
+		{[]string{"upstream", "join"}, c.checkSite},
+		{[]string{"collect", "hub"}, c.checkHeadquarters},
+	} {
+		if !slices.ContainsFunc(invalid, func(e *settings.Error) bool { return slices.Contains(check.keys, strings.Split(e.Key, ".")[0]) }) {
+			errs = append(errs, check.run())
+		}
+	}
+	c.warnOfAssignments()
+	return c, errors.Join(errs...)
+}
+
+// FindDir returns the data directory of a configuration file, and ignores the rest of the file.
+func FindDir(path string) (string, error) {
+	if path == "" {
+		return "", fs.ErrNotExist
+	}
+	loaded, err := settings.Load(settings.Input{Service: settings.Run, File: path, Only: []string{"database", "dir"}})
+	if loaded == nil || err != nil && loaded.Dir == "" {
+		return "", err
+	}
+	c := &Config{Config: loaded}
+	err = c.findDir()
+	return c.Dir, err
+}
+
+// Streams reports whether other programs may read the stream. If not, there is no stream, and
+// targets read the log directly.
+func (c *Config) Streams() bool { return c.Given("nats") }
+
+// findDir checks the application's files, and sets the default data directory.
+func (c *Config) findDir() error {
+	var errs []error
+	for i, path := range c.Databases {
+		if slices.ContainsFunc(c.Databases[:i], func(other string) bool { return realPath(other) == realPath(path) }) {
+			errs = append(errs, c.Errorf("database", "item %d of the list is the same file as an earlier one", i+1))
+		}
+	}
+	switch {
+	case c.Dir != "":
+		if info, err := os.Stat(c.Dir); err == nil && !info.IsDir() {
+			errs = append(errs, c.Errorf("dir", "%s is not a directory; name the application's file with --db or the key database", c.Dir))
+		}
+	case len(c.Databases) > 0:
+		var err error
+		if c.Dir, err = dataDirOf(c.Databases); err != nil {
+			errs = append(errs, c.Errorf("database", "%v", err))
+		}
+		if c.Redact(c.Dir) == c.Dir { // Redact would not recognize a part of a variable's value
+			c.Dir = near(c.Dir)
+		}
+	case c.File == "":
+		errs = append(errs, c.Errorf("database", "name the application's SQLite file, or use --dir for a log without one"))
+	default:
+		errs = append(errs, c.Errorf("database", "name the application's SQLite file (database: app.db), or a directory for a log without one (dir: events)"))
+	}
+	return errors.Join(errs...)
+}
+
+func (c *Config) checkAccess() error {
+	a := c.Access
+	if strings.ContainsAny(a.PublicHost, "/ ,") {
+		return c.Errorf("public_host", "invalid host name %q; write the name alone, such as shop.example.com", a.PublicHost)
+	}
+	for key, token := range map[string]string{"token": a.Token, "read_token": a.ReadToken, "post_token": c.PostToken} {
+		if web.CheckListen(settings.DefaultHTTP, token) != nil {
+			return c.Errorf(key, "the token cannot be sent in a header; use printable ASCII without spaces")
+		}
+	}
+	if err := web.CheckListen(a.Addr, a.Token); err != nil {
+		return c.Errorf("http", "%v", err)
+	}
+	if a.ReadToken != "" && a.Token == "" {
+		return c.Errorf("read_token", "without token, every client may make changes; set token, too")
+	}
+	return nil
+}
+
+func (c *Config) checkNotify() error {
+	if _, err := parseRecipient(c.Notify, webhook.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil && !c.Recorded("notify") {
+		return c.Errorf("notify", "%s", strings.TrimPrefix(err.Error(), "notify: "))
+	}
+	var errs []error
+	for _, x := range [][2]string{{"notify_when", c.NotifyWhen}, {"notify_body", c.NotifyBody}} {
+		if err := deliver.CheckExpression(x[1]); err != nil {
+			errs = append(errs, c.Errorf(x[0], "%v", err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (c *Config) checkDisk() error {
+	if c.MaxDisk != 0 && c.RetentionBytes > c.MaxDisk {
+		return c.Errorf("retention_bytes", "must not be larger than max_disk, or events would be refused before any is deleted")
+	}
+	return nil
+}
+
+func (c *Config) checkArchive() error {
+	if info, err := os.Stat(c.Archive); err == nil && !info.IsDir() {
+		return c.Errorf("archive", "%s is not a directory; name the directory for the archive's files", c.Archive)
+	}
+	return nil
+}
+
+// checkStream checks the settings of the stream as the broker does at a start.
+func (c *Config) checkStream() error {
+	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil { // New does no I/O
+		return c.Errorf("nats", "%v", err)
+	}
+	return nil
+}
+
+func (c *Config) checkSite() error {
+	if c.Given("join") {
+		return c.checkJoin()
+	}
+	if !c.Given("upstream") {
+		return nil
+	}
+	if err := c.checkHub("upstream", "--upstream", c.Upstream); err != nil {
+		return err
+	}
+	if !fleet.SiteForm.MatchString(c.Site) {
+		return c.Errorf("upstream.site", "%q: %v", c.Site, fleet.ErrSite)
+	}
+	return nil
+}
+
+// checkJoin checks a site's token, and the keys that may accompany it.
+func (c *Config) checkJoin() error {
+	t, err := fleet.ParseToken(c.Join)
+	switch u := c.Upstream; {
+	case c.Join == settings.Hidden: // another command reads the settings of a running site
+		return nil
+	case err != nil:
+		return c.Errorf("join", "%v; for a file, write file:PATH", err)
+	case c.Site != "" && c.Site != t.Site:
+		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", t.Site, health.Printable(c.Site))
+	case u.Creds != "" || u.Token != "":
+		return c.Errorf("join", "the token is the site's login; remove creds and token from upstream")
+	case u.URL != "" && fleet.CheckURL(u.URL) != nil:
+		return c.Errorf("upstream.url", "with a token this can only be the hub's new address, such as wss://hq.example:8443; otherwise remove it")
+	}
+	c.Site = t.Site
+	return nil
+}
+
+func (c *Config) checkHeadquarters() error {
+	if !c.Collects && c.Hub == "" {
+		return nil
+	}
+	if _, err := headquarters.ParseHub(c.Hub); c.Hub != "" && err != nil {
+		return c.Errorf("hub", "%v", err)
+	}
+	for subject := range strings.SplitSeq(c.CollectSubject, ",") {
+		subject = strings.TrimSpace(subject)
+		if !fleet.SubjectForm.MatchString(subject) {
+			return c.Errorf("collect.subject", "%q does not end in .* or a site's name; the default is %s.*", subject, fleet.Subject)
+		}
+		c.CollectSubjects = append(c.CollectSubjects, subject)
+	}
+	c.KeepIDs = c.CollectIDs == "keep"
+	switch {
+	case c.Collect != (broker.NATS{}):
+	case c.Hub != "":
+		return nil
+	default:
+		return c.Errorf("collect", "the NATS servers are missing; run a hub here with --hub :8443, or name external servers with url (--nats-url)")
+	}
+	return c.checkHub("collect", "--nats-url", c.Collect)
+}
+
+// checkHub checks a connection to the NATS servers between sites and headquarters.
+func (c *Config) checkHub(key, flag string, n broker.NATS) error {
+	if n.URL == "" {
+		return c.Errorf(key, "the NATS servers are missing; set url (%s) to nats://host:port or tls://host:port", flag)
+	}
+	if _, err := broker.NewLine(n, key, nil); err != nil {
+		return c.Errorf(key, "%v", err)
+	}
+	return nil
+}
+
+func realPath(path string) string { return platform.Resolve(platform.Absolute(path)) }
+
+func isThere(path string) bool {
+	_, err := os.Stat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// near returns a path relative to the working directory, if it is below it.
+func near(path string) string {
+	here, err := os.Getwd()
+	if err != nil || here == filepath.Dir(here) { // a service runs in /, and its messages are read elsewhere
+		return path
+	}
+	below, err := filepath.Rel(platform.Resolve(here), path)
+	if err != nil || !filepath.IsLocal(below) {
+		return path
+	}
+	return below
+}

@@ -1,0 +1,111 @@
+package run
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver"
+	"outlog/internal/engine/health"
+	"outlog/node"
+	"outlog/store"
+)
+
+// This file reports filters, which are a target's types and when, that do not fit the recent events.
+
+// recentLimit is how many of a log's latest events count as recent.
+const recentLimit = 10_000
+
+// SuspectFilters returns the warnings about the filters of some targets.
+func SuspectFilters(ctx context.Context, db *store.DB, targets []Target) (warnings []string, err error) {
+	_, warnings, err = checkFilters(ctx, db, targets)
+	return warnings, err
+}
+
+// checkFilters is SuspectFilters, and also returns the trial of each when. If the log has no event
+// for a target, its when is tried on the other samples. db is nil before the first start.
+func checkFilters(ctx context.Context, db *store.DB, targets []Target, samples ...sample) (trials map[string]*deliver.WhenTrial, warnings []string, err error) {
+	if db != nil {
+		unmatched, err := findUnmatched(ctx, db, targets)
+		if err != nil {
+			return nil, nil, err
+		}
+		for _, u := range unmatched {
+			warnings = append(warnings, u.warning)
+		}
+		samples = append([]sample{recentEvents(ctx, db)}, samples...)
+	}
+	trials, doubts, err := tryWhens(targets, samples...)
+	return trials, append(warnings, doubts...), err
+}
+
+const (
+	// filtersInterval is how often a running service compares the filters with the log.
+	filtersInterval = 10 * time.Second
+	// filtersRest is how many times its own duration a scan waits before the next one.
+	filtersRest = 50
+)
+
+// watchFilters calls scanFilters whenever the log or the configuration has changed. New events
+// alone make it use at most 2% of a processor.
+func (r *Runner) watchFilters(ctx context.Context) {
+	var scanned *Config
+	var scannedHead int64
+	var rested time.Time
+	for more := true; more; more = retry.Pause(ctx, filtersInterval) {
+		r.mu.Lock()
+		c := r.config
+		r.mu.Unlock()
+		head, err := r.Head(ctx) // the node itself reports an unreadable log
+		began := time.Now()
+		if err == nil && (c != scanned || head != scannedHead && began.After(rested)) && r.scanFilters(ctx, c) == nil {
+			scanned, scannedHead, rested = c, head, time.Now().Add(filtersRest*time.Since(began))
+		}
+	}
+}
+
+// scanFilters updates the warnings about filters. An entry of types that resembles no recent type
+// is left to check and doctor: its events may just be rare, and the warning would never end.
+func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
+	db := r.node.Store()
+	unmatched, err := findUnmatched(ctx, db, c.Targets)
+	if err != nil {
+		return err
+	}
+	_, doubts, err := tryWhens(c.Targets, recentEvents(ctx, db))
+	if err != nil {
+		return err
+	}
+	var reasons []node.Reason
+	warn := func(detail, advice string) {
+		reasons = append(reasons, node.Reason{Component: "settings", Symptom: health.Suspect, Severity: health.Warning, Detail: detail, Advice: advice})
+	}
+	for _, u := range unmatched {
+		if u.misspelled {
+			warn(u.warning, "correct the entry and reload; the target then receives new events of that type, but not the earlier ones")
+		}
+	}
+	for _, doubt := range doubts {
+		warn(doubt, "correct the expression and reload; `outlog consumers replay` can then send the events that it has skipped")
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.suspect = reasons
+	return nil
+}
+
+// filterReasons returns the warnings of the last scan.
+func (r *Runner) filterReasons(context.Context) []node.Reason {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.suspect)
+}
+
+// logFilters logs the warnings that the health of a running service would have.
+func (r *Runner) logFilters(ctx context.Context) {
+	_ = r.scanFilters(ctx, r.config) // the node itself reports an unreadable log
+	for _, reason := range r.filterReasons(ctx) {
+		r.log.Warn("a setting may not do what you expect", "detail", reason.Detail, "advice", reason.Advice)
+	}
+}

@@ -1,0 +1,190 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/health"
+	"outlog/internal/source/captured"
+	"outlog/internal/source/intake"
+)
+
+// Summary is the result of Runner.Once.
+type Summary struct {
+	Imported   int64 // rows that became events
+	Invalid    int64 // rows that cannot be events, also from earlier runs
+	Uncaptured bool  // one of the Tables could not be scanned
+	Tables     []captured.Table
+	Targets    []TargetSummary
+	Unread     error    // why files could not be read
+	Kept       []string // for each file in which delivered rows stay: how many, and why
+}
+
+// TargetSummary is the state of one target after Runner.Once.
+type TargetSummary struct {
+	Name     string
+	Pulled   bool   // workers fetch its events, so Once attempts none
+	Paused   string // why it is paused, "" if it is not
+	Finished int64  // events that this run delivered
+	Skipped  int64  // events that when skipped in this run
+	// Failing, Dead and Waiting include earlier runs. An event waits if it has not failed, and
+	// is blocked by another, is not due, or the target is paused or pulled.
+	Failing, Dead, Waiting int64
+	LastError              string // the first line of this run's last failure, if the last attempt failed
+}
+
+// OK reports whether every file was read, no row is invalid, every captured table was scanned, and no delivery is failing
+// or dead. A target that its receiver has stopped with 410 counts as failing. Pull targets do not count.
+func (s Summary) OK() bool {
+	for _, t := range s.Targets {
+		if !t.Pulled && (t.Failing > 0 || t.Dead > 0 || t.Paused == health.GoneReason) {
+			return false
+		}
+	}
+	return s.Unread == nil && s.Invalid == 0 && !s.Uncaptured
+}
+
+// mayRunOnce refuses settings that need a lasting process.
+func (c *Config) mayRunOnce() error {
+	if c.Streams() || c.Site != "" || c.Join != "" || c.Hub != "" || c.Given("collect") {
+		return errors.New("--once only delivers to targets, and cannot serve a stream or take part in a fleet; run it with a configuration without nats, upstream, join, hub and collect")
+	}
+	return nil
+}
+
+// Once imports the rows that are committed, attempts each due delivery once, and stops. It opens
+// no port. The Runner must have been opened with Options.Once.
+func (r *Runner) Once(ctx context.Context) (Summary, error) {
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	ended := make(chan error, 1)
+	go func() {
+		ended <- r.node.Run(running)
+		stop()
+	}()
+	s, err := r.pass(running)
+	r.targets.Release() // leases outlast the run, as they outlast a stop
+	stop()
+	if failed := <-ended; failed != nil {
+		return s, failed
+	}
+	if ctx.Err() != nil {
+		return s, errors.New("the run was interrupted; the next run attempts the remaining deliveries")
+	}
+	return s, err
+}
+
+// pass is Once while the node runs.
+func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
+	if err := r.awaitTargets(ctx); err != nil {
+		return s, err
+	}
+	var unread error // a file or table that cannot be read does not hold back the events of the others
+	for _, in := range r.intakes {
+		unread = errors.Join(unread, in.Drain(ctx))
+	}
+	r.unlistSources(ctx)
+	uncaptured := false
+	for _, c := range r.captures {
+		complete, err := c.Drain(ctx)
+		if uncaptured = uncaptured || !complete; err != nil {
+			return s, err
+		}
+	}
+	head, err := r.Head(ctx)
+	if err != nil {
+		return s, err
+	}
+	for _, t := range r.config.Targets {
+		for busy := !t.Describe().Pulled; busy; retry.Pause(ctx, 5*time.Millisecond) {
+			if busy, err = r.isBusy(ctx, t.Name, head); err != nil {
+				return s, err
+			}
+		}
+	}
+	r.logFilters(ctx)
+	if s, err = r.summarize(ctx); err != nil {
+		return s, err
+	}
+	s.Uncaptured, s.Unread = uncaptured, unread
+	s.Kept, err = r.removeRows(ctx)
+	return s, err
+}
+
+// removeRows deletes the rows of delivered events, and says where and why some stay.
+func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
+	for _, in := range r.intakes {
+		rows, why, err := in.Tidy(ctx)
+		if err != nil {
+			return kept, err
+		}
+		if rows > 0 {
+			kept = append(kept, r.config.Redact(fmt.Sprintf("%s: %s in the table, because %s. %s.",
+				near(in.Status().Source), health.Count(int64(rows), "delivered row stays", "delivered rows stay"), why, trimAdvice)))
+		}
+	}
+	return kept, nil
+}
+
+// troubleLimit is how long Once waits for a log that cannot be written.
+const troubleLimit = 30 * time.Second
+
+// selectBusy asks whether target ?1 has work left up to position ?2 that was due by ?3.
+const selectBusy = `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'running')
+	OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0)
+	OR NOT paused AND (position < ?2 OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at <= ?3))
+	FROM outlog_consumers WHERE name = ?1`
+
+// isBusy reports whether a target has deliveries left to attempt in this run.
+func (r *Runner) isBusy(ctx context.Context, name string, head int64) (busy bool, err error) {
+	if since, cause := r.node.Store().Trouble(); cause != nil && time.Since(since) > troubleLimit {
+		return false, fmt.Errorf("the log cannot be written: %w", cause)
+	}
+	err = r.node.Store().Reader().QueryRowContext(ctx, selectBusy, name, head, r.targets.DueBy.UnixMicro()).Scan(&busy)
+	return busy || r.live(name).Running > 0, err // a result is counted just after it is stored
+}
+
+// live returns the status of a target's consumer.
+func (r *Runner) live(name string) consumer.Status {
+	for _, c := range r.node.Status().Consumers {
+		if c.Name == name {
+			return c
+		}
+	}
+	return consumer.Status{}
+}
+
+// summarize counts what this run has done, and what is left.
+func (r *Runner) summarize(ctx context.Context) (s Summary, err error) {
+	held, err := intake.CountHeld(ctx, r.node.Store())
+	if err != nil {
+		return s, err
+	}
+	for _, count := range held {
+		s.Invalid += count.Dead
+	}
+	if s.Tables, err = captured.List(ctx, r.node.Store().Reader()); err != nil {
+		return s, err
+	}
+	for _, in := range r.intakes {
+		s.Imported += in.Status().Taken
+	}
+	for _, spec := range r.config.Targets {
+		c := r.live(spec.Name)
+		t := TargetSummary{Name: spec.Name, Pulled: spec.Describe().Pulled, Finished: c.Applied, Skipped: r.targets.Skipped(spec.Name), LastError: retry.FirstLine(c.LastFailure)}
+		if err := r.node.Store().Reader().QueryRowContext(ctx, selectLeft, t.Name).Scan(&t.Paused, &t.Failing, &t.Dead, &t.Waiting); err != nil {
+			return s, err
+		}
+		s.Targets = append(s.Targets, t)
+	}
+	return s, nil
+}
+
+var selectLeft = `SELECT iif(NOT paused, '', iif(paused_reason = '', 'no reason given', paused_reason)), failing, dead,
+		parked - failing - dead + (SELECT count(*) FROM outbox o WHERE o.position > c.position AND ` + consumer.Takes("o.type", "c.types") + `)
+	FROM outlog_consumers c, (SELECT count(*) AS parked, count(*) FILTER (WHERE failing_since > 0) AS failing, count(*) FILTER (WHERE state = 'dead') AS dead
+		FROM outlog_parked WHERE consumer = ?1) WHERE name = ?1`

@@ -1,0 +1,61 @@
+package run
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/engine/health"
+	"outlog/node"
+)
+
+// Reload reads the configuration again while the node runs, and adds, changes and removes
+// targets; see deliver.Set.Apply. If the new configuration cannot be used, nothing changes,
+// and the node's health reports the error until a reload succeeds.
+func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) error {
+	c, err := read()
+	if err == nil {
+		err = r.reload(ctx, c)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.refused = nil
+	if err != nil {
+		now := time.Now()
+		r.refused = []node.Reason{{Component: "settings", Symptom: health.Reload, Severity: health.Problem, Since: &now,
+			Detail: "the last reload was refused, so the previous configuration is still in use: " + strings.ReplaceAll(err.Error(), "\n", "; "),
+			Advice: "correct the file and reload again; a new environment variable requires a restart"}}
+	}
+	return err
+}
+
+func (r *Runner) reload(ctx context.Context, c *Config) error {
+	if err := r.config.RequireRestart(c.Config); err != nil {
+		return err
+	}
+	changes, err := r.targets.Apply(ctx, c.Targets)
+	if err != nil {
+		return err
+	}
+	r.warnOfShortTokens(c)
+	r.mu.Lock()
+	r.config = c
+	r.mu.Unlock()
+	// A new target gets every event that is committed after Reload has returned. The wait is
+	// limited, because a target cannot register while the disk is full.
+	ctx, cancel := context.WithTimeout(ctx, StopTime)
+	defer cancel()
+	for _, name := range changes.Added {
+		_ = r.node.WaitApplied(ctx, name, 0) // the node's health reports a target that cannot start
+	}
+	r.log.Info("configuration read again", "added", changes.Added, "changed", changes.Changed, "removed", changes.Removed, "unchanged", changes.Unchanged)
+	return nil
+}
+
+// reloadReasons reports a refused reload.
+func (r *Runner) reloadReasons(context.Context) []node.Reason {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.refused)
+}

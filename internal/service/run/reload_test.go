@@ -1,0 +1,60 @@
+package run
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/health"
+	"outlog/node"
+)
+
+// TestRefusedReloadShows in the node's health until a reload succeeds, whichever step refuses
+// it. `outlog check` refuses the same file.
+func TestRefusedReloadShows(t *testing.T) {
+	t.Parallel()
+	a, r := newApp(t), newReceiver(t)
+	crm := "deliver:\n  crm: { webhook: " + r.url + " }\n"
+	s := launch(t, a.config(crm))
+	refusal := func() string {
+		list := s.node.Health(t.Context())
+		if i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == health.Reload }); i >= 0 {
+			return list[i].Detail
+		}
+		return ""
+	}
+	a.emit("1", "OrderPlaced", "1")
+	r.next(t, 1)
+
+	require.Error(t, s.Reload(t.Context(), func() (*Config, error) { return nil, errors.New("the environment has no CRM_URL") }))
+	require.Contains(t, refusal(), "the environment has no CRM_URL")
+
+	beyond := a.config(crm + "  audit: { pull: true, from: 5000 }\n")
+	_, err := beyond.Check(t.Context())
+	require.ErrorContains(t, err, "deliver.audit.from")
+	require.ErrorContains(t, s.reloadTo(beyond), "deliver.audit.from")
+	require.Contains(t, refusal(), "deliver.audit.from")
+	a.emit("1", "OrderPaid", "2")
+	require.Equal(t, []string{"2"}, r.next(t, 1))
+
+	require.NoError(t, s.reloadTo(a.config(crm)))
+	require.Empty(t, refusal())
+}
+
+// TestOnDeadSkip in the file lets the next event of the aggregate pass a dead one.
+func TestOnDeadSkip(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	s := launch(t, a.config("deliver: { reports: { pull: true, attempts: 1, on_dead: skip } }\n"))
+	a.emit("1", "OrderPlaced", "1")
+	a.emit("1", "OrderPaid", "2")
+	first := s.worker("", "")
+	s.worker("/nack", first.receipts())
+	second := s.worker("", "")
+	require.Len(t, second.Events, 1)
+	s.worker("/ack", second.receipts())
+	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "reports", 2))
+}

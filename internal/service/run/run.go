@@ -1,0 +1,219 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"outlog/internal/admin/web"
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/service"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/capture"
+	"outlog/internal/source/intake"
+	"outlog/node"
+	"outlog/ops"
+	"outlog/relay"
+	"outlog/store"
+)
+
+// Options is what a Runner needs besides its configuration.
+type Options struct {
+	// From says where to begin in a file whose rows the log does not know:
+	// intake.Beginning or intake.Now. Empty: intake.Options has the rule.
+	From string
+	// Once prepares the Runner for Once instead of Run.
+	Once bool
+	// Logger receives all messages. Required.
+	Logger *slog.Logger
+	// TracerProvider makes the node's spans. nil: none.
+	TracerProvider trace.TracerProvider
+	// Read returns the current configuration. Run calls it for each value from Reloads.
+	Read    func() (*Config, error)
+	Reloads <-chan os.Signal
+}
+
+// Runner is a node with its sources and targets.
+type Runner struct {
+	o        Options
+	log      *slog.Logger
+	node     *node.Node
+	intakes  []*intake.Intake
+	captures []*capture.Capture
+	restored bool // the log is a backup that this start has opened first
+
+	targets *deliver.Set
+
+	mu      sync.Mutex // guards what a reload changes:
+	config  *Config
+	refused []node.Reason // reports the last reload, if it failed
+	suspect []node.Reason // reports filters; see scanFilters
+}
+
+// StopTime limits how long a reload waits for a new target.
+const StopTime = 5 * time.Second
+
+// Open opens the node of a configuration and checks the application's files. A start that
+// cannot succeed fails here.
+func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
+	if err := c.mayRunOnce(); o.Once && err != nil {
+		return nil, err
+	}
+	if err := c.mayStart(ctx); err != nil {
+		return nil, err
+	}
+	options, log := c.Options, o.Logger.With("component", "run")
+	options.NoBroker, options.Logger, options.TracerProvider = !c.Streams(), o.Logger, o.TracerProvider
+	options.Migrations = []store.Migrations{intake.Migrations}
+	ownDir := !isThere(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
+	restored := c.isBackup()
+	n, err := service.Open(ctx, options, log)
+	if err != nil {
+		return nil, err
+	}
+	if ownDir {
+		platform.IgnoreInGit(c.Dir)
+	}
+	r := &Runner{o: o, log: log, node: n, restored: restored, config: c, targets: deliver.NewSet(n, c.Dir)}
+	if o.Once {
+		r.targets.DueBy = n.Store().Now()
+	}
+	if err := r.open(ctx); err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	if err := c.recordStart(); err != nil {
+		log.Warn("could not record the settings for other commands", "error", err)
+	}
+	return r, nil
+}
+
+func (r *Runner) open(ctx context.Context) error {
+	c := r.config
+	if !c.Streams() {
+		if err := relay.Retire(ctx, r.node.Store()); err != nil {
+			return err
+		}
+	}
+	if err := r.openSources(ctx); err != nil {
+		return err
+	}
+	r.node.AddReasons(r.redacted(r.sourceReasons))
+	r.node.AddReasons(r.captureReasons)
+	r.node.AddReasons(r.reasons)
+	r.node.AddReasons(r.filterReasons)
+	if err := r.openTargets(ctx); err != nil {
+		return err
+	}
+	if len(c.Targets) == 0 && len(c.Databases) > 0 && c.Site == "" {
+		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; the first target gets these events, too")
+	}
+	return nil
+}
+
+// redacted shows ${NAME} instead of the values of variables in reasons that name files.
+func (r *Runner) redacted(reasons func(context.Context) []node.Reason) func(context.Context) []node.Reason {
+	c := r.config // paths do not change at a reload
+	return func(ctx context.Context) []node.Reason {
+		list := slices.Clone(reasons(ctx))
+		for i := range list {
+			x := &list[i]
+			x.Component, x.Detail, x.Advice = c.Redact(x.Component), c.Redact(x.Detail), c.Redact(x.Advice)
+		}
+		return list
+	}
+}
+
+// Head returns the position of the newest event in the log.
+func (r *Runner) Head(ctx context.Context) (head int64, err error) {
+	err = r.node.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox`).Scan(&head)
+	return head, err
+}
+
+// Close closes the node. Run has ended, or was never called.
+func (r *Runner) Close() error {
+	r.targets.Close()
+	return r.node.Close()
+}
+
+// Run delivers until ctx ends, then stops gracefully. It calls ready with the address of its
+// HTTP server once events are imported; an error from ready ends Run.
+func (r *Runner) Run(ctx context.Context, ready func(address string) error) error {
+	c := r.config
+	tasks, err := Notifications(r.node, c.Config)
+	if err != nil {
+		return err
+	}
+	access := c.Access
+	access.Scoped = scopedToken(r.targets, c.PostToken)
+	web.WarnIfShort(r.log, "post_token", c.PostToken)
+	return service.Run(ctx, r.node, service.Options{
+		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
+		Begin:   r.begin,
+		Tasks:   append(tasks, r.watchFilters, r.runSources),
+		Ready:   ready,
+		Reloads: r.o.Reloads,
+		Reload:  func(ctx context.Context) error { return r.Reload(ctx, r.o.Read) },
+		Release: r.targets.Release, // a stop does not wait for workers
+		Log:     r.log,
+	})
+}
+
+// Notifications returns the task that reports changes of a node's health, or no task if the
+// settings name no recipient.
+func Notifications(n *node.Node, c *settings.Config) ([]func(context.Context), error) {
+	if c.Notify == "" {
+		return nil, nil
+	}
+	to, err := Notifier(c)
+	return []func(context.Context){func(ctx context.Context) { Notify(ctx, n, to, n.Logger("notify")) }}, err
+}
+
+// NotifyTarget is the name under which the signing secret of notifications is kept.
+const NotifyTarget = "notify"
+
+// Notifier returns the recipient of notifications, with the signing secret that outlog keeps for it.
+func Notifier(c *settings.Config) (*Recipient, error) {
+	secret, err := webhook.MadeSecret(c.Dir, NotifyTarget)
+	if err != nil {
+		return nil, err
+	}
+	return parseRecipient(c.Notify, secret, deliver.Spec{When: c.NotifyWhen, Body: c.NotifyBody, Known: c.Secrets()})
+}
+
+// begin waits until each target has its cursor in the log, and then lets the sources begin. No
+// event is accepted before that. All targets of a first start therefore begin with the oldest
+// event, also when that start is interrupted.
+func (r *Runner) begin(ctx context.Context) error {
+	if err := r.awaitTargets(ctx); err != nil {
+		return err
+	}
+	return r.beginSources(ctx)
+}
+
+// awaitTargets waits until each target has its cursor in the log.
+func (r *Runner) awaitTargets(ctx context.Context) error {
+	for _, t := range r.config.Targets {
+		if err := r.node.WaitApplied(ctx, t.Name, 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// routes adds the routes for operators, workers and programs that post events.
+func (r *Runner) routes(mux *http.ServeMux) {
+	ops.Routes(mux, r.node)
+	r.targets.Routes(mux)
+	intake.PostHandler(mux, r.node.Store(), r.node.Log(), r.node.Logger("http"))
+}

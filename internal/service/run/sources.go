@@ -1,0 +1,162 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+	"outlog/node"
+)
+
+// dataDirOf returns the default data directory for a list of application files: the one
+// that already has a log, so that the order of the list does not matter.
+func dataDirOf(databases []string) (string, error) {
+	var logs []string
+	for _, path := range databases {
+		if dir := appfile.Dir(platform.Absolute(path)); isThere(node.DatabasePath(dir)) && !slices.Contains(logs, dir) {
+			logs = append(logs, dir)
+		}
+	}
+	switch len(logs) {
+	case 0:
+		return appfile.Dir(databases[0]), nil
+	case 1:
+		return logs[0], nil
+	}
+	return logs[0], fmt.Errorf("both %s and %s hold a log; set dir to the one to use", near(logs[0]), near(logs[1]))
+}
+
+// source returns the reader of an application's file.
+func (c *Config) source(path string, log *slog.Logger) (*appfile.File, error) {
+	return appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, Optional: c.outboxOptional(path), AllowNetworkFS: c.AllowNetworkFS, Logger: log})
+}
+
+// folderExists returns an error if the folder of an application's file is missing. The
+// file may come later, but a folder made for outlog's own files would be inaccessible
+// to an application that runs as another user.
+func folderExists(path string) error {
+	if folder := filepath.Dir(path); !isThere(folder) {
+		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
+	}
+	return nil
+}
+
+// mayStart refuses an unusable application's file before the first start makes a data
+// directory. Other commands would find that directory, and it may have the wrong owner. It
+// also refuses root in the data directory of another user.
+func (c *Config) mayStart(ctx context.Context) error {
+	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" {
+		return fmt.Errorf("the log in %s belongs to %s, who could not open the files that root would add; run outlog as that user", c.Dir, owner)
+	}
+	first := !isThere(node.DatabasePath(c.Dir))
+	for _, path := range c.Databases {
+		err := folderExists(path)
+		if err == nil && first && c.readsOutbox(path) {
+			_, err = c.firstRows(ctx, path)
+		}
+		if err != nil && !errors.Is(err, intake.ErrAbsent) && !errors.Is(err, intake.ErrBusy) {
+			return err
+		}
+		if first {
+			file, err := c.source(path, nil)
+			if err == nil {
+				err = mayCapture(ctx, file, c.captured(path), nil)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// isBackup reports whether the log was made by `outlog backup` and has not been opened since:
+// every other log has a write-ahead log.
+func (c *Config) isBackup() bool { return journal(node.DatabasePath(c.Dir)) == rollback }
+
+// outboxFiles returns the absolute paths of the files whose outbox table is read.
+func (c *Config) outboxFiles() (files []string) {
+	for _, path := range c.Databases {
+		if c.readsOutbox(path) {
+			files = append(files, platform.Absolute(path))
+		}
+	}
+	return files
+}
+
+// openSources creates an intake for each application file, and a capture where there are captured tables.
+func (r *Runner) openSources(ctx context.Context) error {
+	c, log := r.config, r.o.Logger.With("component", "intake")
+	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Logger: log}
+	o.Files = c.outboxFiles()
+	var files []*appfile.File
+	for _, path := range c.Databases {
+		source, err := c.source(path, log)
+		if err != nil {
+			return err
+		}
+		o.Room = c.MaxDisk / 2 / int64(len(c.Databases)) // the other half stays free for events
+		o.Optional = c.outboxOptional(path)
+		if files = append(files, source); c.readsOutbox(path) {
+			in, err := intake.New(r.node.Store(), r.node.Log(), source, o)
+			if err == nil {
+				err = in.Check(ctx)
+			}
+			if err != nil {
+				return c.withoutOutbox(path, err)
+			}
+			r.intakes = append(r.intakes, in)
+		}
+		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
+			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
+				"advice", "before you run outlog as that user: `chown -R "+health.Word(owner)+" "+health.Word(c.Dir)+"`")
+		}
+	}
+	return r.openCaptures(ctx, files)
+}
+
+// beginSources decides where each source starts. The targets must be registered. Every row
+// that is committed after it returns is delivered.
+func (r *Runner) beginSources(ctx context.Context) error {
+	for _, in := range r.intakes {
+		if err := in.Begin(ctx); err != nil {
+			for _, in := range r.intakes {
+				err = errors.Join(err, in.Close())
+			}
+			return err
+		}
+	}
+	for _, c := range r.captures {
+		c.Begin(ctx)
+	}
+	r.unlistSources(ctx)
+	return nil
+}
+
+// unlistSources records and reports the outbox tables that the configuration no longer includes.
+func (r *Runner) unlistSources(ctx context.Context) {
+	dropped, _ := intake.Unlist(ctx, r.node.Store(), r.config.outboxFiles()) // the node itself reports a log that cannot be written
+	for _, path := range dropped {
+		r.log.Warn("an outbox table that was read until now is no longer configured; new rows stay in it and are not delivered", "file", r.config.Redact(path))
+	}
+}
+
+// runSources imports rows and scans tables until ctx ends.
+func (r *Runner) runSources(ctx context.Context) {
+	var running sync.WaitGroup
+	for _, in := range r.intakes {
+		running.Go(func() { _ = in.Run(ctx) }) // it reports errors only through its status
+	}
+	for _, c := range r.captures {
+		running.Go(func() { _ = c.Run(ctx) })
+	}
+	running.Wait()
+}

@@ -1,0 +1,132 @@
+package run
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/document"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/health"
+	"outlog/internal/source/intake"
+	"outlog/node"
+)
+
+func (a *app) rows() (n int) {
+	require.NoError(a.t, a.db.QueryRow(`SELECT count(*) FROM outbox`).Scan(&n))
+	return n
+}
+
+// reports waits until the sources have a reason with a symptom, and returns it.
+func (s *started) reports(symptom string) (reason node.Reason) {
+	s.t.Helper()
+	require.Eventually(s.t, func() bool {
+		list := s.sourceReasons(s.t.Context())
+		i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == symptom })
+		if i >= 0 {
+			reason = list[i]
+		}
+		return i >= 0
+	}, testkit.Limit, 10*time.Millisecond, symptom)
+	return reason
+}
+
+// TestRowsOfAnExistingTableStay: settings decide whether delivered rows are deleted. After a
+// restart with removal allowed, outlog deletes all that the first run left.
+func TestRowsOfAnExistingTableStay(t *testing.T) {
+	t.Parallel()
+	for _, keeps := range []string{"table: outbox\n", "columns: { type: type }\n", "remove_rows: false\n"} {
+		t.Run(keeps, func(t *testing.T) {
+			t.Parallel()
+			a, r := newApp(t), newReceiver(t)
+			target := "deliver: { crm: { webhook: " + r.url + " } }\n"
+			s := launch(t, a.config(keeps+target))
+			for range 3 {
+				a.emit("1", "OrderPlaced", "{}")
+			}
+			r.next(t, 3)
+			require.NoError(t, s.node.WaitApplied(t.Context(), "crm", 3))
+			require.False(t, s.intakes[0].Status().Removes)
+			s.stop()
+
+			s = launch(t, a.config("table: outbox\nremove_rows: true\n"+target))
+			a.emit("1", "OrderPaid", "{}")
+			require.Eventually(t, func() bool { return s.intakes[0].Status().Removed == 3 }, testkit.Limit, 10*time.Millisecond)
+			require.Equal(t, 1, a.rows())
+		})
+	}
+}
+
+// TestDataDirectoryIsNewOrRestored: both starts say what follows, and deliver the waiting row.
+func TestDataDirectoryIsNewOrRestored(t *testing.T) {
+	t.Parallel()
+	a, r := newApp(t), newReceiver(t)
+	yaml := "deliver: { crm: { webhook: " + r.url + " } }\n"
+	s := launch(t, a.config(yaml))
+	a.emit("1", "OrderPlaced", "1")
+	a.emit("1", "OrderPaid", "2")
+	require.Eventually(t, func() bool { return a.rows() == 1 }, testkit.Limit, 10*time.Millisecond)
+	require.Empty(t, s.sourceReasons(t.Context()))
+	backup := filepath.Join(t.TempDir(), "outlog.db")
+	require.NoError(t, s.node.Store().Backup(t.Context(), backup))
+	r.answer(func(document.Event) int { return http.StatusInternalServerError })
+	a.emit("2", "OrderPlaced", "3")
+	s.stop()
+	r.next(t, 2)
+	r.answer(nil)
+
+	saved, err := os.ReadFile(backup)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(node.DatabasePath(s.config.Dir), saved, 0o600)) // the same file, with other content
+	s = launch(t, a.config(yaml))
+	require.Contains(t, s.reports(health.Fresh).Detail, "restored")
+	require.Equal(t, []string{"3"}, r.next(t, 1))
+	s.stop()
+
+	require.NoError(t, os.RemoveAll(s.config.Dir))
+	s = launch(t, a.config(yaml))
+	require.Contains(t, s.reports(health.Fresh).Detail, "versions start again")
+}
+
+// TestWhyRowsStay: a removed target is named at once, and a lasting obstacle after a while.
+func TestWhyRowsStay(t *testing.T) {
+	t.Parallel()
+	a, r := newApp(t), newReceiver(t)
+	s := launch(t, a.config("deliver: { crm: { webhook: "+r.url+" }, old: { webhook: "+r.url+" } }\n"))
+	s.stop()
+	s = launch(t, a.config("deliver: { crm: { webhook: "+r.url+" } }\n"))
+	a.emit("1", "OrderPlaced", "1")
+	a.emit("1", "OrderPaid", "2")
+	r.next(t, 2)
+	require.Contains(t, s.reasons(t.Context())[0].Detail, "their rows in the application's table")
+	require.Equal(t, 2, a.rows())
+
+	stuck := intake.Stuck{Since: time.Now(), Rows: stuckRows, Reason: "Litestream"}
+	require.Empty(t, keptRows(intake.Status{Stuck: &stuck}))
+	stuck.Since = stuck.Since.Add(-stuckPatience)
+	reason := keptRows(intake.Status{Stuck: &stuck})[0]
+	require.Contains(t, reason.Detail, "Litestream")
+	require.Contains(t, reason.Advice, "outlog trim")
+}
+
+// TestOrderOfDatabases: the data directory of a list is the one that has a log.
+func TestOrderOfDatabases(t *testing.T) {
+	root := t.TempDir()
+	files := []string{filepath.Join(root, "acme.db"), filepath.Join(root, "shop.db")}
+	makeLog := func(file string) {
+		require.NoError(t, os.Mkdir(file+".outlog", 0o700))
+		require.NoError(t, os.WriteFile(node.DatabasePath(file+".outlog"), nil, 0o600))
+	}
+	makeLog(files[1])
+	dir, err := dataDirOf(files)
+	require.NoError(t, err)
+	require.Equal(t, "shop.db.outlog", filepath.Base(dir))
+	makeLog(files[0])
+	_, err = dataDirOf(files)
+	require.ErrorContains(t, err, "set dir")
+}

@@ -1,0 +1,104 @@
+package run
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/service/settings"
+)
+
+// startedName is the file in the data directory that records how the service was last started.
+// Other commands read it, so that they see the same settings from any working directory.
+const startedName = "settings.json"
+
+// startRecord is the content of that file. It holds no secrets.
+type startRecord struct {
+	Dir      string              `json:"dir"` // differs in a copy of the directory
+	File     string              `json:"file,omitempty"`
+	Flags    map[string][]string `json:"flags"`              // also those that were given as variables
+	Archives bool                `json:"archives,omitempty"` // it wrote events to an archive before deleting them
+}
+
+// recordStart writes the record. The caller owns the directory.
+func (c *Config) recordStart() error {
+	text, err := json.MarshalIndent(startRecord{realPath(c.Dir), platform.Absolute(c.File), c.Overrides(), c.Archive != ""}, "", "  ")
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(c.Dir, startedName)
+	if err = os.WriteFile(path+".new", append(text, '\n'), 0o600); err == nil {
+		err = os.Rename(path+".new", path)
+	}
+	if err != nil { // no record is better than that of an earlier start
+		_, _ = os.Remove(path+".new"), os.Remove(path)
+	}
+	return err
+}
+
+// Started returns where the settings of the last start in a data directory came from.
+//
+// It ignores the record in a copy of the directory, which would lead to the original's files and
+// servers. Root also ignores the record of another user, who could use it to make root read and
+// write any file.
+func Started(dir string) (in settings.Input, found bool) {
+	r, ok := readRecord(dir)
+	if !ok || r.Dir != realPath(dir) || ownerBesideRoot(filepath.Join(dir, startedName)) != "" {
+		return in, false
+	}
+	if info, err := os.Stat(r.File); r.File != "" && (err != nil || !info.Mode().IsRegular()) {
+		r.File = "" // it was removed, or was a pipe
+	}
+	if r.Flags == nil {
+		r.Flags = map[string][]string{}
+	}
+	if len(r.Flags["dir"])+len(r.Flags["db"]) > 0 || !Describes(r.File, dir) { // otherwise the file is its source
+		r.Flags["dir"] = []string{dir}
+	}
+	return settings.Input{File: near(r.File), Started: r.Flags}, true
+}
+
+func readRecord(dir string) (r startRecord, ok bool) {
+	text, err := os.ReadFile(filepath.Join(dir, startedName))
+	ok = err == nil && json.Unmarshal(text, &r) == nil
+	return r, ok
+}
+
+// Archived reports whether the service last ran with an archive. Unlike Started, it also uses the
+// record of a copy or of another user, because the result names no file.
+func Archived(dir string) bool {
+	r, _ := readRecord(dir)
+	return r.Archives
+}
+
+// CopyRecord copies the record into a backup, if there is one. It applies again once the backup
+// is restored to the original's path.
+func CopyRecord(from, to string) error {
+	text, err := os.ReadFile(filepath.Join(from, startedName))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(to, startedName), text, 0o600)
+}
+
+// Describes reports whether a configuration file has this data directory.
+func Describes(file, dir string) bool {
+	its, err := FindDir(file)
+	return err == nil && realPath(its) == realPath(dir)
+}
+
+// FileNextTo returns the configuration file in the folder that contains a data directory, or ""
+// if no file there describes that directory. It ignores another user's file, because the folder
+// may be one that all users can write to.
+func FileNextTo(dir string) string {
+	for _, name := range []string{FileName, "outlog.yml"} {
+		if file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name); isTrusted(file) && Describes(file, dir) {
+			return near(file)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,118 @@
+package run
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"outlog/internal/base/mediatype"
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/document"
+	"outlog/internal/source/intake"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// This file checks the effect of each target's when.
+
+// warnOfAssignments adds a warning for each filter that assigns where it probably meant to compare.
+func (c *Config) warnOfAssignments() {
+	warn := func(key, when string) {
+		if operator := deliver.Assignment(when); operator != "" {
+			c.Warnings = append(c.Warnings, c.Errorf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator).Error())
+		}
+	}
+	for _, t := range c.Targets {
+		warn("deliver."+t.Name+".when", t.When)
+	}
+	warn("notify_when", c.NotifyWhen)
+}
+
+// trialTime limits the trials of all targets together. Each gets an equal share.
+const trialTime = 4 * time.Second
+
+// sample yields events of the types that a function takes.
+type sample func(takes func(string) bool) iter.Seq[document.Event]
+
+// tryWhens tries each target's when on the first of the samples that has events for it. It returns
+// the trials by the target's name, and their warnings.
+func tryWhens(targets []Target, samples ...sample) (trials map[string]*deliver.WhenTrial, warnings []string, err error) {
+	trials = map[string]*deliver.WhenTrial{}
+	filtered := slices.DeleteFunc(slices.Clone(targets), func(t Target) bool { return t.When == "" })
+	for _, t := range filtered {
+		var trial deliver.WhenTrial
+		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
+		for i := 0; i < len(samples) && trial.Tried == 0; i++ {
+			if trial, err = deliver.TryWhen(t.When, samples[i](matcher(t.Types...)), deadline); err != nil {
+				return nil, nil, fmt.Errorf("deliver.%s.when: %w", t.Name, err)
+			}
+		}
+		trials[t.Name] = &trial
+		for _, doubt := range trial.Doubts {
+			warnings = append(warnings, fmt.Sprintf("deliver.%s.when: %s", t.Name, doubt))
+		}
+	}
+	return trials, warnings, nil
+}
+
+// recentEvents is the latest 10,000 events of a log, newest first. It leaves out those that cannot
+// be read, because they may have been pruned meanwhile, and health checks report a damaged log.
+func recentEvents(ctx context.Context, db *store.DB) sample {
+	return func(takes func(string) bool) iter.Seq[document.Event] {
+		return func(yield func(document.Event) bool) {
+			recent, _ := store.All(ctx, db.Reader(), func(rows *sql.Rows, r *outbox.Record) error { return rows.Scan(&r.Position, &r.Type) },
+				`SELECT position, type FROM outbox ORDER BY position DESC LIMIT ?`, recentLimit)
+			for _, e := range recent {
+				if !takes(e.Type) {
+					continue
+				}
+				if r, err := outbox.AtFrom(ctx, db.Reader(), e.Position); ctx.Err() != nil || err == nil && !yield(document.NewEvent(&r, true)) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// waitingRows is the first rows of each application's table, as the events that they would become.
+func (c *Config) waitingRows(ctx context.Context) sample {
+	return func(takes func(string) bool) iter.Seq[document.Event] {
+		return func(yield func(document.Event) bool) {
+			versions := map[outbox.Aggregate]int64{}
+			for _, path := range c.Databases {
+				batch, _ := c.firstRows(ctx, path) // checkSource reports a file that cannot be read
+				for _, row := range batch.Rows {
+					e, valid := eventOf(row)
+					aggregate := outbox.Aggregate{Type: e.AggregateType, ID: e.AggregateID}
+					versions[aggregate]++
+					if e.AggregateVersion = versions[aggregate]; valid && takes(e.Type) && !yield(e) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// eventOf returns the document that a row would get, without its id and version.
+func eventOf(row intake.Row) (e document.Event, valid bool) {
+	from := row.Event
+	r := outbox.Record{Position: row.Number, AggregateType: from.AggregateType, AggregateID: from.AggregateID, Type: from.Type,
+		SchemaVersion: max(from.SchemaVersion, 1), ContentType: cmp.Or(from.ContentType, "application/json"), Payload: from.Payload, CreatedAt: time.Now().UTC()}
+	e = document.NewEvent(&r, true)
+	e.Headers = map[string]string{outbox.SourceRow: strconv.FormatInt(row.Number, 10)}
+	if !row.CreatedAt.IsZero() {
+		e.Headers[outbox.OccurredAt] = row.CreatedAt.UTC().Format(time.RFC3339Nano)
+	}
+	if row.KeyText != "" {
+		e.Headers[outbox.SourceEventID] = row.KeyText
+	}
+	maps.Copy(e.Headers, from.Headers)
+	return e, row.Invalid == "" && (e.Payload != nil || !mediatype.IsJSON(e.ContentType))
+}

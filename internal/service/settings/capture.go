@@ -1,0 +1,109 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"outlog/internal/source/capture"
+)
+
+// captureKey is the key below which the file lists captured tables.
+const captureKey = "capture"
+
+// captureTable has a row for each setting of a captured table.
+var captureTable = []Row{
+	{Key: "columns", Type: Literal, List: true, Otherwise: "required", Table: func(s *capture.Spec) any { return &s.Columns },
+		Help: "Columns to capture in addition to the primary key, or all for those that the table has at its first scan."},
+	{Key: "renamed", Type: Renames, Table: func(s *capture.Spec) any { return &s.Renamed },
+		Help: "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed."},
+	{Key: "as", Type: Literal, Otherwise: "the table's name", Table: func(s *capture.Spec) any { return &s.As },
+		Help: "Aggregate type of the events, and the first part of their types, as in user.created."},
+	{Key: "existing", Type: Choice, Values: []string{capture.Skip, capture.Send}, Default: capture.Skip, Table: func(s *capture.Spec) any { return &s.Existing },
+		Help: "With send, each row that the first scan finds becomes a snapshot event."},
+	{Key: "database", Type: Path, Otherwise: "the only file", Table: func(s *capture.Spec) any { return &s.Database },
+		Help: "File that has the table, if the top-level key database lists several."},
+}
+
+// CaptureKey returns the full name of a key of a captured table.
+func CaptureKey(table, key string) string {
+	return strings.TrimSuffix(captureKey+"."+table+"."+key, ".")
+}
+
+func captureKeys() (keys []string) {
+	for _, r := range captureTable {
+		keys = append(keys, r.Key)
+	}
+	return keys
+}
+
+// tables reads the entries below capture. An error about one entry has that entry's position.
+func (d *reader) tables(v *value) (specs []capture.Spec, err error) {
+	if v.shape != mapping {
+		return nil, errors.New("write each table as a key without a dash, as in users: { columns: [name, email] }")
+	}
+	var errs []error
+	for _, p := range v.pairs {
+		d.given[CaptureKey(p.key, "")] = &given{position: p.position, value: p.value}
+		spec, err := d.table(p.key, p.value)
+		for _, other := range specs {
+			if err == nil && strings.EqualFold(other.Table, spec.Table) {
+				err = d.errorf(CaptureKey(p.key, ""), "the table is listed twice; SQLite ignores the case of names")
+			} else if err == nil && other.Name() == spec.Name() {
+				err = d.errorf(CaptureKey(p.key, "as"), "the events of table %s are named %s too; choose another name", other.Table, spec.Name())
+			}
+		}
+		if errs = append(errs, err); err == nil {
+			specs = append(specs, spec)
+		}
+	}
+	return specs, errors.Join(errs...)
+}
+
+func (d *reader) table(name string, v *value) (capture.Spec, error) {
+	spec := capture.Spec{Table: name}
+	var errs []error
+	for _, p := range v.pairs {
+		if key := CaptureKey(name, p.key); !slices.Contains(captureKeys(), p.key) {
+			errs = append(errs, d.unknownKey(key, p, captureKeys()))
+		} else if !p.value.isEmpty() {
+			d.given[key] = &given{position: p.position, value: p.value}
+		}
+	}
+	for i := range captureTable {
+		r := &captureTable[i]
+		errs = append(errs, d.read(r, CaptureKey(name, r.Key), r.Table(&spec)))
+	}
+	if err := errors.Join(errs...); err != nil {
+		return spec, err
+	}
+	if len(spec.Columns) == 0 {
+		return spec, d.errorf(CaptureKey(name, ""), "no columns are listed; write { columns: [first, second] }, or { columns: all }")
+	}
+	if spec.All = v.get("columns").shape == scalar && strings.EqualFold(spec.Columns[0], "all"); spec.All {
+		spec.Columns = nil
+	}
+	if err := spec.CheckName(); err != nil {
+		return spec, d.errorf(CaptureKey(name, ""), "%v", err)
+	}
+	return spec, nil
+}
+
+// newNames returns the function that reads each entry of one mapping of renamed columns.
+func newNames() func(old string, v *value) (string, error) {
+	taken := map[string]string{}
+	return func(old string, v *value) (string, error) {
+		name := strings.ToLower(v.text)
+		switch {
+		case v.shape != scalar:
+			return "", errors.New("expected the column's new name, or null if it was dropped")
+		case v.isEmpty():
+			return "", nil
+		case taken[name] != "":
+			return "", fmt.Errorf("%s is the new name of %s too; keep only one of the entries", v.text, taken[name])
+		}
+		taken[name] = old
+		return v.text, nil
+	}
+}

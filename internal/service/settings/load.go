@@ -1,0 +1,307 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"outlog/internal/base/platform"
+)
+
+// Input is where the settings of a service come from.
+type Input struct {
+	Service Service
+	File    string              // outlog.yaml, or "" for none
+	Flags   map[string][]string // by name without dashes; only a List has several values
+	// Started holds the Overrides with which the service was started. A command that works on the
+	// service's directory applies them after the file, and before its own variables and flags.
+	Started map[string][]string
+	// Only limits Load to these keys of the file, without variables, flags and targets. No secret
+	// is read then, unless it is listed.
+	Only []string
+}
+
+// origins records where the values of a Config came from.
+type origins struct {
+	File string // "" if there is none
+	// Warnings are about settings that are valid, but probably not what was meant.
+	Warnings []string
+
+	service   Service
+	given     map[string]*given // by key; it also has sections, targets and single headers
+	expanded  map[string]string // the value of each ${NAME} that was used
+	secrets   []string          // every token, and every value that was read from the environment or a file
+	overrides map[*Row][]string // the values of flags and variables
+}
+
+// given is a value as it was written, and where.
+type given struct {
+	position        // of the key in the file
+	by       string // the flag or variable; "" for the file
+	value    *value
+}
+
+// Service returns the service that the settings are for.
+func (c *Config) Service() Service { return c.service }
+
+// Given reports whether a key, or any key below it, was set by the file, a variable or a flag.
+func (c *Config) Given(key string) bool {
+	for name, g := range c.given {
+		if (name == key || strings.HasPrefix(name, key+".")) && g.value.shape != mapping {
+			return true
+		}
+	}
+	return false
+}
+
+// maxFile limits the configuration file and files with secrets, so that a wrong path cannot
+// exhaust memory.
+const maxFile = 1 << 20
+
+func readSmall(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	text, err := io.ReadAll(io.LimitReader(f, maxFile+1))
+	if len(text) > maxFile {
+		return nil, fmt.Errorf("%s is larger than 1 MiB; check that it is the right file", path)
+	}
+	return text, err
+}
+
+// Load reads and checks each setting. It changes nothing on disk.
+//
+// If the file cannot be read or is not valid YAML, the Config is nil. Otherwise the error joins
+// an *Error for each invalid setting, and the Config has the valid ones.
+func Load(in Input) (*Config, error) {
+	c := &Config{origins: origins{File: in.File, service: in.Service, given: map[string]*given{}, expanded: map[string]string{}, overrides: map[*Row][]string{}}}
+	var errs []error
+	var targets []pair
+	if in.File != "" {
+		text, err := readSmall(in.File)
+		if err != nil {
+			return nil, err
+		}
+		root, err := parse(in.File, text)
+		if err != nil {
+			return nil, err
+		}
+		if root.shape != mapping {
+			return nil, &Error{File: in.File, Line: root.line, Column: root.column, Text: "expected lines of key: value, with a space after each colon"}
+		}
+		errs = c.index("", root)
+		if v := root.get(deliverKey); v != nil {
+			targets = v.pairs
+		}
+	}
+	if in.Only != nil {
+		return c, c.readOnly(in.Only)
+	}
+	c.override(in)
+	for _, r := range Rows(c.service) {
+		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
+	}
+	errs = append(errs, c.readTargets(targets), c.finish())
+	c.warn()
+	return c, errors.Join(errs...)
+}
+
+func (c *Config) readOnly(keys []string) error {
+	var errs []error
+	for _, r := range Rows(c.service) {
+		if slices.Contains(keys, r.Key) {
+			errs = append(errs, (&reader{Config: c}).read(r, r.Key, r.Field(c)))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// index records the keys of a mapping, and refuses unknown ones. Top-level keys that begin
+// with x- are ignored, so that they can hold anchors.
+func (c *Config) index(section string, v *value) (errs []error) {
+	valid := keysBelow(section)
+	for _, p := range v.pairs {
+		key := strings.TrimPrefix(section+"."+p.key, ".")
+		switch {
+		case section == "" && strings.HasPrefix(key, "x-"):
+		case !slices.Contains(valid, p.key):
+			errs = append(errs, c.unknownKey(key, p, valid))
+		case !p.value.isEmpty():
+			c.given[key] = &given{position: p.position, value: p.value}
+			isSection := len(keysBelow(key)) > 0
+			if key == deliverKey && p.value.shape == sequence {
+				errs = append(errs, c.errorf(key, "targets are not a list; write each name as a key without a dash, as in crm: { webhook: URL }"))
+			} else if (isSection || key == deliverKey) && p.value.shape != mapping {
+				errs = append(errs, c.errorf(key, "%v", errNotMapping))
+			} else if isSection {
+				errs = append(errs, c.index(key, p.value)...)
+			}
+		}
+	}
+	return errs
+}
+
+// override replaces values of the file by those of variables, and both by those of flags. An
+// empty flag or variable counts as not set.
+func (c *Config) override(in Input) {
+	for _, r := range Rows(c.service) {
+		by, texts := "--"+r.Flag, in.Flags[r.Flag]
+		if variable := r.Variable(c.service); len(texts) == 0 && variable != "" {
+			by, texts = variable, []string{os.Getenv(variable)}
+			if r.List {
+				texts = strings.Split(texts[0], ",")
+			}
+		}
+		if strings.Join(texts, "") == "" {
+			by, texts = "--"+r.Flag+ofTheService, in.Started[r.Flag]
+		}
+		if strings.Join(texts, "") == "" {
+			continue
+		}
+		c.overrides[r] = texts
+		v := &value{text: texts[len(texts)-1], quoted: true}
+		if r.List {
+			v = &value{shape: sequence}
+			for _, text := range texts {
+				v.items = append(v.items, &value{text: text, quoted: true})
+			}
+		}
+		c.given[r.name()] = &given{by: by, value: v}
+	}
+	c.shareCredentials()
+}
+
+const ofTheService = " of the service"
+
+// Recorded reports whether a setting comes from Input.Started, where URLs and commands are shortened.
+func (c *Config) Recorded(key string) bool {
+	return c.given[key] != nil && strings.HasSuffix(c.given[key].by, ofTheService)
+}
+
+// Hidden stands for a secret in Overrides.
+const Hidden = "(hidden-secret-value)"
+
+// Overrides returns the settings that were given by flags and variables, by flag name, in a form
+// that can be stored: without secrets, and with absolute paths.
+func (c *Config) Overrides() map[string][]string {
+	all := map[string][]string{}
+	for r, texts := range c.overrides {
+		for _, text := range texts {
+			switch r.Type {
+			case Secret:
+				text = Hidden
+			case Path, File:
+				text = platform.Absolute(text)
+			default:
+				text = r.hide(text, false)
+			}
+			all[r.Flag] = append(all[r.Flag], text)
+		}
+	}
+	return all
+}
+
+// shareCredentials applies the --nats flags to the connections that a node has. The file has
+// separate keys for its stream, for upstream and for collect; the command line has one set.
+func (c *Config) shareCredentials() {
+	if g := c.given["--collect"]; g != nil {
+		if on, _ := parseBool(g.value.text); on && c.overridden("nats.url") {
+			c.given["collect.url"] = c.given["nats.url"]
+			delete(c.given, "nats.url")
+		}
+	}
+	listens := c.Given("nats.listen")
+	for _, field := range []string{"creds", "token", "ca", "cert", "key"} {
+		key := "nats." + field
+		if !c.overridden(key) || listens && field != "creds" { // these then protect the embedded server
+			continue
+		}
+		g := c.given[key]
+		for _, section := range []string{"upstream", "collect"} {
+			if c.Given(section + ".url") {
+				c.given[section+"."+field] = g
+				if !c.Given("nats.url") {
+					delete(c.given, key)
+				}
+			}
+		}
+	}
+}
+
+// overridden reports whether a flag or variable sets a key.
+func (c *Config) overridden(key string) bool { return c.given[key] != nil && c.given[key].by != "" }
+
+// finish derives the fields that depend on more than their own text.
+func (c *Config) finish() error {
+	c.Synchronous = strings.ToUpper(c.Synchronous)
+	if section := c.given["collect"]; section != nil && len(section.value.pairs) > 0 {
+		c.Collects = true
+	}
+	if new(slog.Level).UnmarshalText([]byte(c.LogLevel)) != nil {
+		e := c.errorf("log_level", "must be debug, info, warn or error")
+		e.Usage = c.overridden("log_level")
+		return e
+	}
+	return nil
+}
+
+// Level returns the lowest level that is logged.
+func (c *Config) Level() (level slog.Level) {
+	_ = level.UnmarshalText([]byte(c.LogLevel)) // checked by Load
+	return level
+}
+
+// fewMinutes matches a number of minutes that was probably meant as months.
+var fewMinutes = regexp.MustCompile(`^([12]?\d|3[0-6]) ?m$`)
+
+// warn adds the warnings about settings other than those of targets.
+func (c *Config) warn() {
+	if g := c.given["retention"]; g != nil && fewMinutes.MatchString(g.value.text) {
+		n := int(c.Retention.Minutes())
+		c.warnf("retention", "%s means minutes, not months; write %dd for months, or %dmin to silence this warning", g.value.text, 30*n, n)
+	}
+	for _, other := range [][2]string{{"read_token", c.Access.ReadToken}, {"post_token", c.PostToken}} {
+		if other[1] != "" && other[1] != Hidden && other[1] == c.Access.Token {
+			c.warnf(other[0], "it has the same value as token, so it allows everything; use a different value")
+		}
+	}
+	for _, entry := range os.Environ() {
+		name, _, _ := strings.Cut(entry, "=")
+		isRead := slices.ContainsFunc(Rows(Run), func(r *Row) bool { return r.Variable(Run) == name })
+		if c.service == Run && strings.HasPrefix(name, "OUTLOG_RUN_") && !isRead {
+			c.Warnings = append(c.Warnings, "outlog does not read "+name+"; "+suggestVariable(name))
+		}
+	}
+	for _, r := range Rows(c.service) {
+		ignored := r.Variable(Serve)
+		if ignored != "" && r.Only == "" && ignored != r.Variable(c.service) && os.Getenv(ignored) != "" && !c.Given(r.Key) {
+			c.Warnings = append(c.Warnings, fmt.Sprintf("%s applies only to outlog serve; for outlog run, set %s or the key %s", ignored, r.Variable(Run), r.Key))
+		}
+	}
+}
+
+func (c *Config) warnf(key, format string, args ...any) {
+	c.Warnings = append(c.Warnings, c.errorf(key, format, args...).Error())
+}
+
+// suggestVariable returns advice for an unknown variable that begins with OUTLOG_RUN_.
+func suggestVariable(name string) string {
+	variables := map[string]string{} // by flag and by key
+	for _, r := range Rows(Run) {
+		if v := r.Variable(Run); v != "" {
+			variables[strings.ReplaceAll(r.Flag, "-", "_")], variables[r.name()] = v, v
+		}
+	}
+	if near := Nearest(strings.TrimPrefix(name, "OUTLOG_RUN_"), slices.Sorted(maps.Keys(variables))); near != "" {
+		return "did you mean " + variables[near] + "?"
+	}
+	return "`outlog run --help` lists the variables"
+}

@@ -1,0 +1,382 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"outlog/internal/base/units"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/capture"
+)
+
+var (
+	errNotMapping = errors.New("expected a mapping: { key: value }, or indented lines of key: value")
+	errNotScalar  = errors.New("expected a single value")
+	errNotAPath   = errors.New("URLs, ~, $NAME and wildcards are not expanded; write a plain path, in which only ${NAME} is expanded")
+)
+
+// reader converts given values to the types of their rows.
+type reader struct {
+	*Config
+	inFile bool // the current value is from the file, not from a flag or variable
+}
+
+// typeError marks text that is not of its row's type.
+type typeError struct{ error }
+
+// read stores the value of a key, or else its default, in field.
+func (d *reader) read(r *Row, key string, field any) error {
+	g := d.given[key]
+	if g == nil {
+		if r.Default == "" {
+			return nil
+		}
+		g = &given{by: "default", value: &value{text: r.Default}}
+	}
+	d.inFile = g.by == ""
+	used := len(d.secrets)
+	var parsed any
+	var err error
+	switch {
+	case r.Type == Headers || r.Type == Columns || r.Type == Renames:
+		if parsed, err = d.mapping(r, key, g.value); Errors(err) != nil {
+			return err
+		}
+	case r.Type == Tables:
+		if parsed, err = d.tables(g.value); Errors(err) != nil {
+			return err
+		}
+	case r.Type == Command:
+		parsed, err = d.command(g.value)
+	case r.List:
+		parsed, err = d.list(r, g.value)
+	default:
+		parsed, err = d.scalar(r, g.value)
+	}
+	if err == nil {
+		err = store(field, parsed)
+	}
+	if err == nil {
+		return nil
+	}
+	e := d.locate(key, err)
+	if len(d.secrets) > used && g.value.shape == scalar { // the error may quote a value that is too short for Redact
+		text, _ := d.expand(g.value.text)
+		e.Text = strings.ReplaceAll(e.Text, strconv.Quote(text), strconv.Quote(g.value.text))
+	}
+	return e
+}
+
+// locate turns an error about a value into an *Error.
+func (d *reader) locate(key string, err error) *Error {
+	e := d.errorf(key, "%v", err)
+	_, wrongType := errors.AsType[typeError](err)
+	_, e.Unavailable = errors.AsType[unavailableError](err)
+	e.Usage = wrongType && !d.inFile
+	return e
+}
+
+// store assigns a parsed value to a field. It panics if a row's Type does not fit its field.
+func store(field, parsed any) error {
+	switch f := field.(type) {
+	case nil:
+	case func(string) error:
+		return f(parsed.(string))
+	case *string:
+		*f = parsed.(string)
+	case *[]string:
+		*f = parsed.([]string)
+	case *map[string]string:
+		*f = parsed.(map[string]string)
+	case *[]capture.Spec:
+		*f = parsed.([]capture.Spec)
+	case *bool:
+		*f = parsed.(bool)
+	case **bool:
+		*f = new(parsed.(bool))
+	case *int:
+		*f = int(parsed.(int64))
+	case *int64:
+		*f = parsed.(int64)
+	case *time.Duration:
+		*f = time.Duration(parsed.(int64))
+	default:
+		panic(fmt.Sprintf("settings: a field of type %T is not supported", field))
+	}
+	return nil
+}
+
+func (d *reader) scalar(r *Row, v *value) (any, error) {
+	if v.shape == mapping && len(v.pairs) == 1 && isReference(v.pairs[0].key+":") {
+		return nil, errors.New(spaceAfterColon)
+	}
+	if v.shape != scalar {
+		return nil, errNotScalar
+	}
+	switch r.Type {
+	case Literal:
+		return v.text, nil
+	case Path, File:
+		return d.path(v.text, r.Type == File)
+	case Secret:
+		if r.Indirect && isReference(v.text) {
+			return d.resolve(v.text)
+		}
+		return d.secret(v.text)
+	case Recipient:
+		return d.recipient(v.text)
+	case Referable:
+		if isReference(v.text) {
+			return d.resolve(v.text)
+		}
+	case Servers:
+		if d.service == Run && d.inFile && strings.Contains(v.text, "@") && !strings.Contains(v.text, "}@") {
+			return nil, errors.New("remove the credentials from the URL; use token or creds")
+		}
+	}
+	text, err := d.expand(v.text)
+	if err != nil {
+		return nil, err
+	}
+	switch r.Type {
+	case Bool:
+		return parseBool(text)
+	case Choice:
+		if !slices.Contains(r.Values, text) {
+			return nil, typeError{fmt.Errorf("must be %s", r.Range())}
+		}
+	case Int, Size, Duration:
+		return r.quantity(text, d.inFile)
+	}
+	return text, nil
+}
+
+func parseBool(text string) (bool, error) {
+	switch strings.ToLower(text) {
+	case "true", "yes", "on", "1":
+		return true, nil
+	case "false", "no", "off", "0":
+		return false, nil
+	}
+	return false, typeError{fmt.Errorf("%q is not true or false", text)}
+}
+
+// quantity parses a number, size or duration, and checks its range. A flag or variable may also be 0, which
+// selects the default.
+func (r *Row) quantity(text string, inFile bool) (int64, error) {
+	n, err := r.number(text)
+	if err != nil {
+		return 0, typeError{err}
+	}
+	least, noMin := r.number(r.Min)
+	most, noMax := r.number(r.Max)
+	if off, err := r.number(r.Off); err == nil && n == off || n == 0 && !inFile {
+		return n, nil
+	}
+	if noMin == nil && n < least || noMax == nil && n > most {
+		return 0, fmt.Errorf("must be %s", r.Range())
+	}
+	return n, nil
+}
+
+func (r *Row) number(text string) (int64, error) {
+	switch r.Type {
+	case Size:
+		return units.ParseSize(text)
+	case Duration:
+		d, err := units.ParseDuration(text)
+		return int64(d), err
+	}
+	n, err := strconv.ParseFloat(text, 64) // also 1e6
+	if err != nil || n != math.Trunc(n) || math.Abs(n) > 1<<53 || groupedDigits.MatchString(text) {
+		return 0, fmt.Errorf("%q is not a whole number", text)
+	}
+	return int64(n), nil
+}
+
+// groupedDigits matches 1.000, which is a thousand to some readers and one to others.
+var groupedDigits = regexp.MustCompile(`\.\d{3}$`)
+
+func (d *reader) list(r *Row, v *value) (list []string, err error) {
+	items := v.items
+	switch {
+	case v.shape == scalar && !v.quoted && strings.Contains(v.text, ","):
+		return nil, errors.New("a list needs brackets: [first, second]; put quotes around a single value that contains a comma")
+	case v.shape != sequence:
+		items = []*value{v}
+	}
+	for i, item := range items {
+		if item.shape == scalar && item.text == "" {
+			return nil, fmt.Errorf("item %d of the list is empty", i+1)
+		}
+		text, err := d.scalar(r, item)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, text.(string))
+	}
+	return list, nil
+}
+
+// mapping reads headers, columns or renames. An error about one entry has that entry's position.
+func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error) {
+	if v.shape != mapping {
+		return nil, errNotMapping
+	}
+	entries, read := map[string]string{}, d.header
+	switch r.Type {
+	case Columns:
+		read = column
+	case Renames:
+		read = newNames()
+	}
+	var errs []error
+	seen := map[string]bool{}
+	for _, p := range v.pairs {
+		name := strings.ToLower(p.key) // the names of headers and columns ignore case
+		if seen[name] && p.merged {
+			continue
+		} else if seen[name] {
+			return nil, fmt.Errorf("%s is listed twice", p.key)
+		}
+		seen[name] = true
+		d.given[key+"."+p.key] = &given{position: p.position, value: p.value}
+		text, err := read(p.key, p.value)
+		if err != nil {
+			errs = append(errs, d.locate(key+"."+p.key, err))
+		}
+		entries[p.key] = text
+	}
+	return entries, errors.Join(errs...)
+}
+
+func (d *reader) header(name string, v *value) (string, error) {
+	switch {
+	case v.shape != scalar:
+		return "", errNotScalar
+	case webhook.IsSecretHeader(name):
+		return d.secret(v.text)
+	case isReference(v.text):
+		return d.resolve(v.text)
+	}
+	return d.expand(v.text)
+}
+
+// column returns the name of a column, or a constant in single quotes.
+func column(name string, v *value) (string, error) {
+	constant := v.get("value")
+	switch known := appfile.Columns(); {
+	case !slices.Contains(known, name):
+		return "", fmt.Errorf("unknown column; write outlog's name before the colon: %s", strings.Join(known, ", "))
+	case v.shape == scalar:
+		return v.text, nil
+	case len(v.pairs) == 1 && constant != nil && constant.shape == scalar:
+		return "'" + constant.text + "'", nil
+	}
+	return "", errors.New("expected the name of a column, or { value: TEXT } for a constant")
+}
+
+// notAPath matches what a shell or an ORM would expand, and outlog does not.
+var notAPath = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[A-Z]|%\w+%|\*|\?\w+=`)
+
+// path resolves a path. It refuses one that needs a shell, unless a file has exactly that name:
+// outlog would wait for such a file for ever.
+func (d *reader) path(text string, mustExist bool) (string, error) {
+	if path := d.relative(text); exists(path) {
+		return path, nil
+	}
+	text, err := d.expand(text)
+	path := d.relative(text)
+	switch {
+	case err != nil || exists(path):
+		return path, err
+	case d.service == Serve:
+	case notAPath.MatchString(text):
+		return "", errNotAPath
+	case strings.ContainsFunc(text, unicode.IsControl):
+		return "", errors.New("the path contains a control character; a backslash between double quotes is an escape, so use single quotes")
+	case mustExist:
+		return "", fmt.Errorf("there is no file %s", path)
+	}
+	return path, nil
+}
+
+// relative makes a path in the file relative to the file's directory.
+func (d *reader) relative(path string) string {
+	if !d.inFile || filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(filepath.Dir(d.File), path)
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// command returns a program and its arguments. Variables are expanded in the program's path
+// only: in an argument they belong to the command.
+func (d *reader) command(v *value) (words []string, err error) {
+	switch v.shape {
+	case mapping:
+		return nil, errors.New("expected a program and its arguments, as one string or as a list")
+	case scalar:
+		words, err = SplitWords(v.text)
+	}
+	for _, item := range v.items {
+		if item.shape != scalar {
+			return nil, errors.New(spaceAfterColon)
+		}
+		words = append(words, item.text)
+	}
+	if err == nil && (len(words) == 0 || words[0] == "") {
+		err = errors.New("the command is empty")
+	}
+	if err == nil {
+		words[0], err = d.expand(words[0])
+	}
+	return words, err
+}
+
+// SplitWords splits a command at white space. Single or double quotes keep words together. No
+// shell is involved, so pipes and redirections are refused.
+func SplitWords(command string) (words []string, err error) {
+	var word strings.Builder
+	var open rune // the quote that is open
+	inWord := false
+	for _, r := range strings.TrimSpace(command) + " " {
+		switch {
+		case open != 0 && r == open:
+			open = 0
+		case open != 0:
+			word.WriteRune(r)
+		case r == '\'' || r == '"':
+			open, inWord = r, true
+		case strings.ContainsRune("|&;<>`", r):
+			return nil, fmt.Errorf("the command runs without a shell, so %c has no effect; put quotes around it, or write sh -c '...'", r)
+		case r == '\\' && filepath.Separator != '\\':
+			return nil, errors.New("the command runs without a shell, so a backslash escapes nothing; use quotes, or write the command as a list")
+		case !strings.ContainsRune(" \t\r\n", r):
+			word.WriteRune(r)
+			inWord = true
+		case inWord:
+			words, inWord = append(words, word.String()), false
+			word.Reset()
+		}
+	}
+	if open != 0 {
+		return nil, fmt.Errorf("the quote %c is not closed", open)
+	}
+	return words, nil
+}

@@ -1,0 +1,134 @@
+package settings
+
+import (
+	"errors"
+	"strconv"
+
+	"outlog/consumer"
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/command"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/mqtt"
+	"outlog/internal/deliver/network"
+	"outlog/internal/deliver/pull"
+	"outlog/internal/deliver/webhook"
+)
+
+func webhookOf(t *deliver.Spec) *webhook.Webhook { return t.To.(*webhook.Webhook) }
+func mqttOf(t *deliver.Spec) *mqtt.MQTT          { return t.To.(*mqtt.MQTT) }
+
+// networkOf returns the connection settings of a kind that has a server.
+func networkOf(t *deliver.Spec) *network.Network {
+	return t.To.(interface{ Connection() *network.Network }).Connection()
+}
+
+// The kinds of target that connect to a server, and those to which outlog sends by itself.
+var (
+	connecting = []string{"webhook", "mqtt"}
+	pushed     = []string{"webhook", "command", "mqtt"}
+)
+
+// targetTable has a row for each key of a target. A row with New is a kind of target.
+var targetTable = []Row{
+	{Key: "webhook", Type: Recipient, New: func(string) kind.Target { return &webhook.Webhook{} }, Target: func(t *deliver.Spec) any { return &webhookOf(t).URL },
+		Help: "URL that events are posted to."},
+	{Key: "secrets", Kinds: []string{"webhook"}, Type: Secret, List: true, Otherwise: "generated; `outlog secret NAME` prints it", Target: func(t *deliver.Spec) any { return &webhookOf(t).Secrets },
+		Help: "Signing secret. List two secrets while you rotate them."},
+	{Key: "headers", Kinds: []string{"webhook"}, Type: Headers, Target: func(t *deliver.Spec) any { return &webhookOf(t).Headers },
+		Help: "HTTP headers to send. A header whose name suggests a secret, such as Authorization, must refer to a variable or a file."},
+	{Key: "batch", Kinds: []string{"webhook"}, Type: Int, Min: "1", Max: strconv.Itoa(deliver.MaxBatch), Otherwise: "one event per request, without an array", Target: func(t *deliver.Spec) any { return &t.Batch },
+		Help: "Highest number of events in one request, whose body is then a JSON array."},
+	{Key: "proxy", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhookOf(t).Proxy },
+		Help: "URL of an HTTP or SOCKS5 proxy. Variables such as HTTPS_PROXY are ignored."},
+	{Key: "token_url", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.TokenURL },
+		Help: "OAuth2 endpoint that issues access tokens for client credentials."},
+	{Key: "client_id", Kinds: []string{"webhook"}, Type: Referable, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.ClientID },
+		Help: "Client id for OAuth2."},
+	{Key: "client_secret", Kinds: []string{"webhook"}, Type: Secret, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.ClientSecret },
+		Help: "Client secret for OAuth2."},
+	{Key: "scopes", Kinds: []string{"webhook"}, List: true, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.Scopes },
+		Help: "OAuth2 scopes to request."},
+	{Key: "audience", Kinds: []string{"webhook"}, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.Audience },
+		Help: "OAuth2 audience, for providers that require one."},
+
+	{Key: "command", Type: Command, New: func(dir string) kind.Target { return &command.Command{Dir: dir} }, Target: func(t *deliver.Spec) any { return &t.To.(*command.Command).Args },
+		Help: "Program and arguments to run for each event, without a shell."},
+
+	{Key: "pull", Type: Bool, New: func(string) kind.Target { return &pull.Pull{} }, Target: func(*deliver.Spec) any { return nil },
+		Help: "Workers fetch the events with POST /pull/NAME."},
+	{Key: "token", Kinds: []string{"pull"}, Type: Secret, Target: func(t *deliver.Spec) any { return &t.Token },
+		Help: "Token that allows only this target's routes for workers."},
+
+	{Key: "mqtt", Type: Recipient, New: func(string) kind.Target { return &mqtt.MQTT{} }, Target: func(t *deliver.Spec) any { return &mqttOf(t).URL },
+		Help: "URL of an MQTT 5 broker that events are published to, such as mqtts://broker.example."},
+	{Key: "topic", Kinds: []string{"mqtt"}, Default: "outlog/{aggregate_type}/{type}", Target: func(t *deliver.Spec) any { return &mqttOf(t).Topic },
+		Help: "Topic to publish to. It may contain {type}, {aggregate_type}, {aggregate_id} and {event_id}."},
+	{Key: "username", Kinds: []string{"mqtt"}, Type: Referable, Target: func(t *deliver.Spec) any { return &mqttOf(t).Username },
+		Help: "User name at the broker."},
+	{Key: "password", Kinds: []string{"mqtt"}, Type: Secret, Target: func(t *deliver.Spec) any { return &mqttOf(t).Password },
+		Help: "Password at the broker."},
+	{Key: "client_id", Kinds: []string{"mqtt"}, Type: Referable, Otherwise: "assigned by the broker", Target: func(t *deliver.Spec) any { return &mqttOf(t).ClientID },
+		Help: "Client id at the broker."},
+
+	{Key: "allow", Kinds: connecting, List: true, Target: func(t *deliver.Spec) any { return &networkOf(t).Allow },
+		Help: "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8."},
+	{Key: "ca", Kinds: connecting, Type: File, Otherwise: "the system's", Target: func(t *deliver.Spec) any { return &networkOf(t).CA },
+		Help: "PEM file with the certificate authorities to trust."},
+	{Key: "cert", Kinds: connecting, Type: File, Target: func(t *deliver.Spec) any { return &networkOf(t).Cert },
+		Help: "PEM file with a client certificate."},
+	{Key: "key", Kinds: connecting, Type: File, Target: func(t *deliver.Spec) any { return &networkOf(t).Key },
+		Help: "PEM file with the private key of the client certificate."},
+
+	{Key: "types", Type: Literal, List: true, Otherwise: "all types", Target: func(t *deliver.Spec) any { return &t.Types },
+		Help: "Event types to deliver. In a type, * matches any text."},
+	{Key: "when", Type: Literal, Target: func(t *deliver.Spec) any { return expression(&t.When) },
+		Help: "A jq expression that selects the events to deliver."},
+	{Key: "body", Kinds: pushed, Type: Literal, Otherwise: "the event's document", Target: func(t *deliver.Spec) any { return expression(&t.Body) },
+		Help: "A jq expression that yields what is sent."},
+	{Key: "from", Otherwise: "now; for the first targets, the oldest event", Target: func(t *deliver.Spec) any { return parseStart(&t.Start) },
+		Help: "Where a new target starts: now, beginning, or after a position in the log."},
+	{Key: "concurrency", Kinds: pushed, Type: Int, Min: "1", Max: "1024", Default: "8", Target: func(t *deliver.Spec) any { return &t.Concurrency },
+		Help: "Number of deliveries in progress at the same time."},
+	{Key: "concurrency", Kinds: []string{"pull"}, Type: Int, Min: "1", Max: "1024", Default: "1024", Target: func(t *deliver.Spec) any { return &t.Concurrency },
+		Help: "Number of events that workers may hold at the same time."},
+	{Key: "rate", Otherwise: "no limit", Target: func(t *deliver.Spec) any {
+		return func(text string) (err error) { t.Rate, err = deliver.ParseRate(text); return err }
+	}, Help: "Highest rate of attempts, such as 10/s or 100/m."},
+	{Key: "timeout", Kinds: pushed, Type: Duration, Min: "1s", Max: "24h", Default: "30s", Target: func(t *deliver.Spec) any { return &t.Timeout },
+		Help: "Time limit for one attempt."},
+	{Key: "attempts", Type: Int, Min: "1", Max: "1000", Default: "25", Target: func(t *deliver.Spec) any { return &t.Attempts },
+		Help: "Number of attempts before a delivery is dead. With the default backoff, 25 attempts take about three days."},
+	{Key: "backoff", Otherwise: "10s..5h45m", Target: func(t *deliver.Spec) any {
+		return func(text string) (err error) {
+			t.BackoffMin, t.BackoffMax, err = deliver.ParseBackoff(text)
+			return err
+		}
+	}, Help: "Delay before a retry: a range such as 1s..10m, in which the delay doubles, or a fixed delay such as 200ms."},
+	{Key: "on_dead", Type: Choice, Values: []string{"block", "skip"}, Default: "block", Target: func(t *deliver.Spec) any {
+		return func(text string) error { t.Skip = text == "skip"; return nil }
+	}, Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered."},
+}
+
+func expression(field *string) func(string) error {
+	return func(text string) error {
+		*field = text
+		return deliver.CheckExpression(text)
+	}
+}
+
+func parseStart(start *consumer.Start) func(string) error {
+	return func(text string) error {
+		position, err := strconv.ParseInt(text, 10, 64)
+		switch {
+		case text == "now":
+			*start = consumer.Now
+		case text == "beginning":
+			*start = consumer.Beginning
+		case err == nil && position >= 0:
+			*start = consumer.At(position)
+		default:
+			return errors.New("must be beginning, now, or the position after which the target starts")
+		}
+		return nil
+	}
+}

@@ -1,0 +1,204 @@
+package settings
+
+import (
+	"errors"
+	"maps"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/command"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/parked"
+)
+
+const (
+	// deliverKey is the key below which the file lists targets.
+	deliverKey = "deliver"
+	// flagTarget is the name of the target that --webhook adds.
+	flagTarget = "webhook"
+)
+
+func targetKey(name, key string) string {
+	return strings.TrimSuffix(deliverKey+"."+name+"."+key, ".")
+}
+
+// targetKeys returns the keys of all kinds of targets.
+func targetKeys() (keys []string) {
+	for _, r := range targetTable {
+		if !slices.Contains(keys, r.Key) {
+			keys = append(keys, r.Key)
+		}
+	}
+	return keys
+}
+
+// targetRows returns the rows of one kind of target.
+func targetRows(kind string) (rows []*Row) {
+	for i := range targetTable {
+		if targetTable[i].appliesTo(kind) {
+			rows = append(rows, &targetTable[i])
+		}
+	}
+	return rows
+}
+
+// readTargets reads the entries below deliver, and the target of --webhook, in the order of
+// their names.
+func (c *Config) readTargets(entries []pair) error {
+	var errs []error
+	var names []string
+	for _, p := range entries {
+		c.given[targetKey(p.key, "")] = &given{position: p.position, value: p.value}
+		if err := c.indexTarget(p.key, p.value); err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		names = append(names, p.key)
+	}
+	if c.Webhook != "" {
+		c.given[targetKey(flagTarget, "webhook")] = c.given["--webhook"]
+		names = append(names, flagTarget)
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		t, err := c.readTarget(name)
+		if t.To != nil {
+			c.Targets = append(c.Targets, t)
+			c.warnOfTypes(t)
+			c.warnOfLiterals(t)
+		}
+		errs = append(errs, err)
+	}
+	for i := range c.Targets { // a command inherits the environment, so it may print any secret
+		c.Targets[i].Known, c.Targets[i].Redact = c.secrets, c.Redact
+	}
+	return errors.Join(errs...)
+}
+
+// indexTarget records the keys of a target, and refuses unknown ones.
+func (c *Config) indexTarget(name string, v *value) error {
+	if v.shape != mapping && !v.isEmpty() {
+		return c.notATarget(name)
+	}
+	var errs []error
+	for _, p := range v.pairs {
+		key := targetKey(name, p.key)
+		switch {
+		case !slices.Contains(targetKeys(), p.key):
+			errs = append(errs, c.unknownKey(key, p, targetKeys()))
+		case p.key == "types" && p.value.text == "" && len(p.value.items)+len(p.value.pairs) == 0:
+			c.given[key] = &given{position: p.position, value: p.value}
+			errs = append(errs, c.errorf(key, "the list is empty; list event types, or remove the key to deliver all"))
+		case !p.value.isEmpty() && (p.value.shape == scalar || len(p.value.items)+len(p.value.pairs) > 0):
+			c.given[key] = &given{position: p.position, value: p.value}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// kindsOf returns the rows of the kinds that a target selects. A valid target selects one.
+func (c *Config) kindsOf(name string) (kinds []*Row) {
+	for i := range targetTable {
+		r := &targetTable[i]
+		g := c.given[targetKey(name, r.Key)]
+		if r.New == nil || g == nil {
+			continue
+		}
+		if on, err := parseBool(g.value.text); r.Type != Bool || on || err != nil {
+			kinds = append(kinds, r)
+		}
+	}
+	return kinds
+}
+
+// readTarget converts the keys of a target. To is nil if its kind is not known.
+func (c *Config) readTarget(name string) (deliver.Spec, error) {
+	t := deliver.Spec{Name: name}
+	kinds := c.kindsOf(name)
+	if len(kinds) != 1 {
+		var all []string
+		for _, r := range targetTable {
+			if r.New != nil {
+				all = append(all, r.Key)
+			}
+		}
+		return t, c.errorf(targetKey(name, ""), "needs exactly one of the keys %s", either(all))
+	}
+	var errs []error
+	if !parked.IsConsumer(name) {
+		errs = append(errs, c.errorf(targetKey(name, ""), "a target's name has 1 to 64 printable characters, and is not relay"))
+	}
+	t.To = kinds[0].New(filepath.Dir(c.File))
+	d, rows := &reader{Config: c}, targetRows(kinds[0].Key)
+	for _, r := range rows {
+		errs = append(errs, d.read(r, targetKey(name, r.Key), r.Target(&t)))
+	}
+	for _, r := range targetTable {
+		key := targetKey(name, r.Key)
+		if r.New == nil && c.given[key] != nil && !slices.ContainsFunc(rows, func(own *Row) bool { return own.Key == r.Key }) {
+			errs = append(errs, c.errorf(key, "only a %s target has this key", either(r.Kinds)))
+		}
+	}
+	t.Known = slices.Clone(c.secrets)
+	t.Reread = func() (deliver.Spec, error) { // on a copy: other goroutines read c
+		again := &Config{origins: c.origins}
+		again.given, again.expanded, again.secrets = maps.Clone(c.given), maps.Clone(c.expanded), slices.Clone(c.secrets)
+		return again.readTarget(name)
+	}
+	if err := errors.Join(errs...); err != nil {
+		return t, err
+	}
+	for _, e := range kind.SettingErrors(t.To.Check()) {
+		errs = append(errs, c.errorf(targetKey(name, e.Key), "%s", e.Text))
+	}
+	return t, errors.Join(errs...)
+}
+
+// warnOfTypes warns of a pattern that was probably meant as a list, or as "every type".
+func (c *Config) warnOfTypes(t deliver.Spec) {
+	key := targetKey(t.Name, "types")
+	for _, pattern := range t.Types {
+		switch words := strings.FieldsFunc(pattern, func(r rune) bool { return strings.ContainsRune(" \t,;|", r) }); {
+		case len(words) > 1:
+			c.warnf(key, "%q matches only a type with exactly that name; for several types write [%s]", pattern, strings.Join(words, ", "))
+		case slices.Contains([]string{"all", "any", "everything", ">", "#", ".*"}, strings.ToLower(pattern)):
+			c.warnf(key, "%q does not match every type; remove the key to deliver all types", pattern)
+		}
+	}
+}
+
+var (
+	bracedVariable = regexp.MustCompile(`\$\{[A-Za-z_]\w*\}`)
+	// shellVariable matches a header such as "$KEY" or "Bearer $KEY".
+	shellVariable = regexp.MustCompile(`^(\w+ )?\$[A-Z_][A-Z0-9_]*$`)
+)
+
+// warnOfLiterals warns of text that looks like a variable or a reference, but is used as typed.
+func (c *Config) warnOfLiterals(t deliver.Spec) {
+	if bracedVariable.MatchString(t.Name) {
+		c.warnf(targetKey(t.Name, ""), "variables are not expanded in a target's name")
+	}
+	if slices.ContainsFunc(t.Types, bracedVariable.MatchString) {
+		c.warnf(targetKey(t.Name, "types"), "variables are not expanded in types; write the event types themselves")
+	}
+	if command, ok := t.To.(*command.Command); ok && len(command.Args) > 1 {
+		isScript := slices.ContainsFunc(command.Args, scriptOption.MatchString)
+		if !isScript && slices.ContainsFunc(command.Args[1:], bracedVariable.MatchString) {
+			c.warnf(targetKey(t.Name, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write sh -c '...'")
+		}
+	}
+	if g := c.given[targetKey(t.Name, "headers")]; g != nil {
+		for _, p := range g.value.pairs {
+			if !webhook.IsSecretHeader(p.key) && (shellVariable.MatchString(p.value.text) || prefixedReference.MatchString(p.value.text)) {
+				c.warnf(targetKey(t.Name, "headers."+p.key), "this value is sent as typed; write ${NAME} for a variable, or env:NAME or file:PATH as the whole value")
+			}
+		}
+	}
+}
+
+// scriptOption matches the option with which a shell or an interpreter takes a script.
+var scriptOption = regexp.MustCompile(`^-[a-z]{0,3}[ce]$`)

@@ -1,0 +1,31 @@
+package settings
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/mqtt"
+	"outlog/internal/deliver/network"
+	"outlog/internal/deliver/webhook"
+)
+
+// TestConnectionKeys: each key of a connection reaches its field, and its secrets are not shown.
+func TestConnectionKeys(t *testing.T) {
+	t.Setenv("ERP_HOST", "erp.example")
+	t.Setenv("ID", "shop")
+	t.Setenv("SECRET", "correct-horse")
+	c := mustLoad(t, `deliver:
+  erp: { webhook: "https://${ERP_HOST}", proxy: "http://me:hunter2@proxy.corp:3128", token_url: "https://id.example/token",
+    client_id: env:ID, client_secret: env:SECRET, scopes: [a, b], audience: erp, allow: 10.0.0.0/8 }
+  iot: { mqtt: "mqtt://broker.example", topic: "shop/{type}", username: me, password: env:SECRET, client_id: env:ID, allow: 10.0.0.0/8 }
+`)
+	network := network.Network{Allow: []string{"10.0.0.0/8"}}
+	require.Equal(t, &webhook.Webhook{URL: "https://erp.example", Proxy: "http://me:hunter2@proxy.corp:3128", Network: network,
+		OAuth2: webhook.OAuth2{TokenURL: "https://id.example/token", ClientID: "shop", ClientSecret: "correct-horse", Scopes: []string{"a", "b"}, Audience: "erp"}}, c.Targets[0].To)
+	require.Equal(t, &mqtt.MQTT{URL: "mqtt://broker.example", Topic: "shop/{type}", Username: "me", Password: "correct-horse", ClientID: "shop", Network: network}, c.Targets[1].To)
+	require.Equal(t, "webhook at https://${ERP_HOST}", c.Targets[0].Describe().Text)
+	for _, s := range c.Settings() {
+		require.NotRegexp(t, "hunter2|correct-horse", s.Value, s.Name)
+	}
+}

@@ -1,0 +1,53 @@
+package appfile
+
+import (
+	"errors"
+	"fmt"
+
+	"outlog/internal/source/intake"
+)
+
+var (
+	// ErrHoldsLog is returned for a file that has an outlog log in it: it needs no
+	// intake.
+	ErrHoldsLog = errors.New("the file holds an outlog log already")
+	// ErrTable is wrapped by every *TableError.
+	ErrTable = errors.New("the outbox table cannot be read")
+	// ErrUser is returned when this process does not run as the file's owner.
+	ErrUser = errors.New("the file belongs to another user")
+	// ErrOwned is returned while another process reads the file.
+	ErrOwned = errors.New("another outlog process reads the file")
+	// ErrNoDatabase is returned for a file that is not an SQLite database.
+	ErrNoDatabase = errors.New("the file is not an SQLite database")
+	// ErrNetworkFS is returned for a file on a network file system, where SQLite's
+	// locks do not hold between machines.
+	ErrNetworkFS = errors.New("the file is on a network file system")
+	// ErrMounted is returned for a file that is mounted without the files beside it, as a
+	// container engine can: commits in its -wal would not be seen.
+	ErrMounted = errors.New("the file is mounted alone, without its -wal")
+	// ErrInvalidOption is returned by New for an option out of its range.
+	ErrInvalidOption = errors.New("invalid option")
+)
+
+// TableError says what is wrong with the outbox table, and how to fix it.
+type TableError struct {
+	Path, Table string
+	Problem     string
+	Fix         string
+
+	resembles bool // it has most of the columns that an outbox table requires
+}
+
+func (e *TableError) Error() string {
+	return fmt.Sprintf("table %s in %s %s; %s", e.Table, e.Path, e.Problem, e.Fix)
+}
+
+func (e *TableError) Unwrap() error { return ErrTable }
+
+// absentError says that the file or its table is missing. It may have existed before.
+type absentError string
+
+func (e absentError) Error() string { return string(e) }
+func (e absentError) Unwrap() error { return intake.ErrAbsent }
+
+func absent(format string, args ...any) error { return absentError(fmt.Sprintf(format, args...)) }

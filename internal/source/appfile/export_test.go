@@ -1,0 +1,66 @@
+package appfile
+
+import (
+	"context"
+	"database/sql"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// RecordSyncs makes the returned function name the files that were synced, in order.
+func RecordSyncs(t *testing.T) func() []string {
+	var names []string
+	before := syncs
+	t.Cleanup(func() { syncs = before })
+	syncs.data = func(f *os.File) error { names = append(names, f.Name()); return before.data(f) }
+	syncs.dir = func(f *os.File) error { names = append(names, f.Name()); return before.dir(f) }
+	return func() []string { return names }
+}
+
+// NeverIdle makes every application count as active, however slowly the test runs.
+func NeverIdle(t *testing.T) {
+	before := appIdle
+	t.Cleanup(func() { appIdle = before })
+	appIdle = time.Hour
+}
+
+// RemovalPlan says how SQLite finds the rows that a removal deletes.
+func (f *File) RemovalPlan(ctx context.Context, rows []intake.Place) (plan []string, err error) {
+	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) error {
+		query, _, err := f.removal(ctx, tx, rows)
+		if err == nil {
+			plan, err = store.All(ctx, tx, func(rows *sql.Rows, detail *string) error { return rows.Scan(new(any), new(any), new(any), detail) }, `EXPLAIN QUERY PLAN `+query)
+		}
+		return err
+	})
+	return plan, err
+}
+
+// ErrReaders is the reason for a removal that did not try to lock the file.
+var ErrReaders = errReaders
+
+// RemoveAlone is one try to delete rows from a file with a rollback journal.
+func (f *File) RemoveAlone(ctx context.Context, rows []intake.Place) error {
+	return f.write(ctx, func() error {
+		remove, err := f.prepareRemoval(ctx)
+		if err == nil {
+			_, _, err = remove(ctx, rows)
+		}
+		return err
+	})
+}
+
+// Watches reports whether the process's watcher has a subscriber for the folder that is now at a path.
+func Watches(folder string) bool {
+	watcher.Lock()
+	defer watcher.Unlock()
+	path := platform.Resolve(filepath.Join(folder, "app.db"))
+	return slices.ContainsFunc(watcher.subscribers, func(n *notices) bool { return n.current(path) }) && slices.Contains(watcher.WatchList(), filepath.Dir(path))
+}

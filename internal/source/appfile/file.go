@@ -1,0 +1,222 @@
+package appfile
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"modernc.org/sqlite"
+
+	"outlog/internal/base/platform"
+)
+
+// File is an application's SQLite file. Its methods read the outbox table, and serve one
+// goroutine. Another goroutine may read other tables through a Reader.
+type File struct {
+	opts Options
+	follower
+
+	mu       sync.Mutex // guards the rest, which a Reader shares
+	handles  handles
+	db       *sql.DB // nil while no connection is open
+	conn     *sql.Conn
+	mode     string
+	opened   look      // the state of the files before the connection was opened
+	used     time.Time // when it was last used
+	table    *table
+	schema   int64 // PRAGMA schema_version when table was checked
+	isWAL    bool
+	appWrote time.Time // when the files were last changed by another program
+	ownWrite stamp     // what the last removal left behind
+}
+
+// New returns the source for a file. It does no I/O.
+func New(o Options) (*File, error) {
+	o, err := o.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	f := &File{opts: o, handles: handles{name: o.Path, path: o.Path, unclaimed: o.Trim}}
+	f.follower.file = f
+	return f, nil
+}
+
+// Name returns the file's path.
+func (f *File) Name() string { return f.opts.Path }
+
+// Sync makes the rows that were read durable. The application may not have synced its commit,
+// and an event must not be delivered if a power cut can still undo its order.
+func (f *File) Sync() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.handles.file == nil { // the file's other reader has released it
+		if err := f.locate(); err != nil {
+			return err
+		}
+	}
+	return f.handles.sync()
+}
+
+// locate opens the handles of the file that the path now leads to, unless they are open.
+func (f *File) locate() error {
+	info, err := os.Stat(f.opts.Path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		err := f.shut()
+		f.handles.release()
+		return errors.Join(absent("there is no file %s", f.opts.Path), err)
+	case err != nil:
+		return err
+	case info.IsDir():
+		return fmt.Errorf("%w: %s is a directory; a container engine makes one when the file to mount is missing: remove it, and mount the directory of the database", ErrNoDatabase, f.opts.Path)
+	case !info.Mode().IsRegular():
+		return fmt.Errorf("%w: %s", ErrNoDatabase, f.opts.Path)
+	case f.db != nil && f.handles.same(info):
+		return nil
+	}
+	if err := f.shut(); err != nil {
+		return err
+	}
+	path := platform.Resolve(f.opts.Path)
+	if on := platform.FileSystemOf(filepath.Dir(path)); on.Network && !f.opts.AllowNetworkFS {
+		return fmt.Errorf("%w (%s): %s; put it on a disk of this machine, or set allow_network_fs if no other machine opens it", ErrNetworkFS, on.Name, f.opts.Path)
+	}
+	if !f.handles.same(info) && platform.IsMount(path) {
+		return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too", ErrMounted, f.opts.Path)
+	}
+	if err := mayRead(path, info); err != nil {
+		return err
+	}
+	return f.handles.open(path, info)
+}
+
+// Modes of a connection.
+const (
+	// readOnly cannot damage the file, whatever locks the application uses: it neither plays
+	// back a journal nor moves the -wal into the file.
+	readOnly = "ro"
+	// atRest is readOnly for a file in WAL mode that no program has open. It creates no -wal and
+	// no -shm, which only a writing connection could remove again. It takes no locks.
+	atRest = "ro&immutable=1"
+	// apart is readOnly for a -wal whose writer may not see outlog's locks. It builds its index in
+	// memory, because rebuilding -shm under that writer would make it overwrite its own commits.
+	apart     = "ro&readonly_shm=1"
+	readWrite = "rw"
+)
+
+// sharesIndex reports whether a connection is open that learns of commits through -shm. A read
+// on any other connection to a file in WAL mode counts only if the files have not changed since it
+// was opened.
+func (f *File) sharesIndex() bool { return f.db != nil && f.isWAL && f.mode == readOnly }
+
+// restTime is how old the file's last change must be for a read that no lock protects. It exceeds
+// the resolution of file times, so that a further change gives another time.
+const restTime = 20 * time.Millisecond
+
+// readMode chooses the mode of a new connection for reading the located file.
+func (f *File) readMode() (string, error) {
+	h := &f.handles
+	for waited := false; h.isWAL(); waited = true {
+		h.readIndex()
+		s, indexed := h.stamp(), h.index != nil
+		switch rests := s.restsFor(restTime); {
+		case h.othersConnected():
+			return readOnly, nil
+		case rests && s.walSize == 0:
+			return atRest, nil
+		case !seesLocks, h.lockedWithin(sameBurst) && h.unproven() == nil:
+			return readOnly, nil
+		case indexed && s.walSize > 0:
+			return apart, nil
+		case rests: // there is no -shm to damage, and SQLite cannot read the -wal without creating one
+			return readOnly, nil
+		case waited:
+			return "", errChanged
+		}
+		time.Sleep(restTime)
+	}
+	return readOnly, nil
+}
+
+// readTimeout is how long a read waits for a lock.
+const readTimeout = time.Second
+
+// connect opens the connection to the located file, unless it is open.
+func (f *File) connect(ctx context.Context, mode string) (err error) {
+	if f.used = time.Now(); f.db != nil {
+		return nil
+	}
+	f.opened, f.mode = f.handles.look(), mode
+	_, _ = sqlite.OFDLocking(true) // as the log's own database; it is one setting of the process
+	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
+		(&url.URL{Path: uriPath(f.handles.path)}).EscapedPath(), mode, readTimeout.Milliseconds())
+	if f.db, err = sql.Open("sqlite", dsn); err != nil {
+		return err
+	}
+	f.db.SetMaxOpenConns(1)
+	f.handles.connected = mode != atRest
+	f.conn, err = f.db.Conn(ctx)
+	return err
+}
+
+func uriPath(path string) string {
+	if path = filepath.ToSlash(path); !strings.HasPrefix(path, "/") {
+		return "/" + path // C:/…
+	}
+	return path
+}
+
+// shut closes the connection.
+func (f *File) shut() (err error) {
+	if f.conn != nil {
+		err = f.conn.Close()
+	}
+	if f.db != nil {
+		err = errors.Join(err, f.db.Close())
+	}
+	f.conn, f.db, f.table = nil, nil, nil
+	f.handles.connected = false
+	f.handles.closeIndex() // not before: the system would drop the connection's locks
+	return err
+}
+
+// write runs do on a connection that may write. The caller has proof of shared locks.
+func (f *File) write(ctx context.Context, do func() error) error {
+	if err := errors.Join(f.shut(), f.handles.foreign()); err != nil {
+		return err
+	}
+	err := f.connect(ctx, readWrite)
+	if err == nil {
+		err = do()
+	}
+	err = errors.Join(err, f.shut())
+	f.handles.proof.stamp = f.handles.stamp()
+	return err
+}
+
+// detach closes the connection. While it was open, the application's last close could not move
+// the commits of the -wal into the file and remove it. So detach does that in its place, if it
+// has proof of shared locks and no other program is connected.
+func (f *File) detach() error {
+	h := &f.handles
+	held := f.conn != nil && f.isWAL && f.mode != atRest
+	if err := f.shut(); err != nil || !held {
+		return err
+	}
+	if info, err := os.Stat(h.path); err != nil || !h.same(info) || h.unproven() != nil || h.othersConnected() {
+		return nil
+	}
+	return unlessBusy(f.write(context.Background(), func() error {
+		// The close would do this too, but would lock the application out until the disk has answered.
+		_, err := f.conn.ExecContext(context.Background(), `PRAGMA schema_version; PRAGMA wal_checkpoint(PASSIVE)`)
+		return err
+	}))
+}

@@ -1,0 +1,63 @@
+package appfile_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+)
+
+// TestRowsBecomeEvents: what an application commits is in the log, in its order.
+func TestRowsBecomeEvents(t *testing.T) {
+	r := newRig(t)
+	r.run(r.intake(intake.Options{}))
+	var want []string
+	for i := range 20 {
+		want = append(want, fmt.Sprintf(`{"n":%d}`, i))
+		r.order(i%3, want[i])
+	}
+	r.eventually(func() bool { return len(r.payloads()) == 20 }, "all rows are taken")
+	require.Equal(t, want, r.payloads())
+}
+
+// TestRowsWithoutIdentity: rows whose event_id an ORM has filled with NULL, or with the text
+// of its default, are told apart by their content.
+func TestRowsWithoutIdentity(t *testing.T) {
+	r := newRig(t)
+	in := r.intake(intake.Options{})
+	r.run(in)
+	for i, id := range []any{nil, nil, "lower(hex(randomblob(16)))", "lower(hex(randomblob(16)))"} {
+		r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id) VALUES ('order', 5, 'OrderPlaced', ?, ?)`, fmt.Sprint(i), id)
+	}
+	r.eventually(func() bool { return len(r.payloads()) == 4 }, "all rows are taken")
+	r.eventually(func() bool { return in.Status().Removed == 3 }, "and removed but for the newest")
+}
+
+// TestRemovesOnlyWhatWasTaken: another row may have a number by the time of its removal.
+func TestRemovesOnlyWhatWasTaken(t *testing.T) {
+	r := newRig(t)
+	f := r.file(appfile.Options{})
+	for i := range 4 {
+		r.order(1, fmt.Sprint(i))
+	}
+	r.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
+	b, err := f.Read(t.Context(), 1)
+	require.NoError(t, err)
+	r.exec(`DELETE FROM outbox`)
+	r.exec(`DELETE FROM sqlite_sequence`)
+	for i := range 4 {
+		r.order(1, fmt.Sprint("new ", i))
+	}
+	r.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
+	places := make([]intake.Place, len(b.Rows))
+	for i := range places {
+		places[i] = b.Rows[i].Place()
+	}
+	n, done, err := f.Remove(t.Context(), places)
+	require.NoError(t, err)
+	require.Equal(t, []int{0, 4}, []int{n, done})
+	require.NoError(t, f.Close())
+}

@@ -1,0 +1,245 @@
+package appfile_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+)
+
+// application is another process with one connection to the rig's file.
+type application struct {
+	t     *testing.T
+	cmd   *exec.Cmd
+	in    io.Writer
+	lines *bufio.Scanner
+}
+
+// start connects an application with the options of an SQLite URI.
+func (r *rig) start(options string) *application {
+	python, err := exec.LookPath("python3")
+	if err != nil {
+		r.t.Skip("needs python3: ", err)
+	}
+	a := &application{t: r.t, cmd: exec.CommandContext(r.t.Context(), python, "-c", `
+import sqlite3, sys
+c = sqlite3.connect("file:" + sys.argv[1], uri=True, timeout=60, isolation_level=None)
+for line in sys.stdin:
+    print(c.execute(line).fetchall(), flush=True)
+`, r.path+"?"+options)}
+	a.in, err = a.cmd.StdinPipe()
+	require.NoError(r.t, err)
+	out, err := a.cmd.StdoutPipe()
+	require.NoError(r.t, err)
+	a.lines, a.cmd.Stderr = bufio.NewScanner(out), os.Stderr
+	require.NoError(r.t, a.cmd.Start())
+	r.t.Cleanup(a.kill)
+	return a
+}
+
+// exec runs statements, and returns the rows of the last as Python prints them.
+func (a *application) exec(statements ...string) string {
+	a.t.Helper()
+	for _, s := range statements {
+		_, err := fmt.Fprintln(a.in, s)
+		require.NoError(a.t, err)
+		require.True(a.t, a.lines.Scan(), s)
+	}
+	return a.lines.Text()
+}
+
+func (a *application) kill() {
+	_ = a.cmd.Process.Kill()
+	_ = a.cmd.Wait()
+}
+
+func insertOf(payload string) string {
+	return `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 1, 'T', ` + payload + `)`
+}
+
+// spill is a transaction that has written uncommitted pages to the file.
+var spill = []string{`PRAGMA cache_size = 1`, `BEGIN`, insertOf(`'"uncommitted"'`), insertOf(`hex(zeroblob(300000))`)}
+
+// TestOtherLocks: next to an application without the default locks, committed rows are read,
+// uncommitted ones never are, and the file is not written.
+func TestOtherLocks(t *testing.T) {
+	t.Parallel()
+	for _, options := range []string{"vfs=unix-dotfile", "nolock=1", "vfs=unix-none"} {
+		t.Run(options, func(t *testing.T) {
+			r := newRig(t, ddl, `PRAGMA journal_mode = delete`)
+			r.disconnect()
+			f := r.file(appfile.Options{})
+			defer f.Close()
+			_, err := f.Follow(t.Context(), 1)
+			require.NoError(t, err)
+			app := r.start(options)
+			app.exec(`BEGIN`, insertOf("1"), insertOf("2"))
+			f.Changed()
+			app.exec(`COMMIT`)
+			b, err := f.Follow(t.Context(), 1)
+			require.NoError(t, err)
+			require.Len(t, b.Rows, 2)
+			n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+			require.ErrorContains(t, err, "default locks")
+			require.Zero(t, n)
+
+			app.exec(spill...)
+			_, err = f.Follow(t.Context(), 1)
+			require.ErrorIs(t, err, intake.ErrBusy)
+			require.NoError(t, f.Close())
+			require.Equal(t, "[('ok',)]", app.exec(`COMMIT`, `PRAGMA integrity_check`), "its journal was left alone")
+			require.Equal(t, "[(4,)]", app.exec(`SELECT count(*) FROM outbox`))
+		})
+	}
+}
+
+// TestWALWithoutLocks: the -wal of an application that takes no locks is read, and never moved
+// into the file under it.
+func TestWALWithoutLocks(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.disconnect()
+	app := r.start("vfs=unix-none")
+	app.exec(`PRAGMA locking_mode = exclusive`)
+	f := r.file(appfile.Options{})
+	defer f.Close()
+	for i := range 3 {
+		app.exec(insertOf("1"))
+		b, err := f.Follow(t.Context(), 1)
+		require.NoError(t, err)
+		require.Len(t, b.Rows, i+1)
+	}
+	require.NoError(t, f.Close())
+	require.FileExists(t, r.path+"-wal")
+}
+
+// TestUnreadableFileIsReported: an exclusive lock and the journal of a crashed application are
+// reported with their cause, and reading resumes by itself.
+func TestUnreadableFileIsReported(t *testing.T) {
+	t.Parallel()
+	t.Run("exclusive", func(t *testing.T) {
+		t.Parallel()
+		r := newRig(t)
+		r.disconnect()
+		in := r.intake(intake.Options{})
+		require.NoError(t, in.Begin(t.Context()))
+		r.run(in)
+		app := r.start("")
+		app.exec(`PRAGMA locking_mode = exclusive`, insertOf("1"))
+		r.eventually(func() bool { return strings.Contains(in.Status().Reason, "locking_mode") }, "the lock is reported")
+		app.kill()
+		r.eventually(func() bool { return in.Status().Taken == 1 && in.Status().State == intake.Following }, "the row is imported")
+	})
+	t.Run("crashed", func(t *testing.T) {
+		t.Parallel()
+		r := newRig(t, ddl, `PRAGMA journal_mode = delete`, insertOf("1"))
+		r.disconnect()
+		app := r.start("")
+		app.exec(spill...)
+		app.kill()
+		in := r.intake(intake.Options{})
+		require.NoError(t, in.Check(t.Context()))
+		r.run(in)
+		r.eventually(func() bool { return strings.Contains(in.Status().Reason, "must open the file first") }, "the journal is reported")
+		require.FileExists(t, r.path+"-journal")
+		r.start("").exec(`SELECT count(*) FROM outbox`)
+		r.eventually(func() bool { return in.Status().State == intake.Following }, "reading resumes")
+		require.Equal(t, []string{"1"}, r.payloads())
+	})
+}
+
+// TestRemovalLeavesReadersAlone: rows stay while a program reads, without a lock that would fail
+// its next statement, and go once it has ended its transaction.
+func TestRemovalLeavesReadersAlone(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []string{"wal", "delete"} {
+		r := newRig(t, ddl, `PRAGMA journal_mode = `+mode, insertOf("1"))
+		r.disconnect()
+		f := r.file(appfile.Options{})
+		b, err := f.Follow(t.Context(), 1)
+		require.NoError(t, err)
+		app := r.start("")
+		app.exec(`BEGIN IMMEDIATE`, insertOf("2"))
+		f.Changed()
+		app.exec(`COMMIT`, `BEGIN`, `SELECT count(*) FROM outbox`)
+		rows := []intake.Place{b.Rows[0].Place()}
+		_, _, err = f.Remove(t.Context(), rows)
+		require.ErrorContains(t, err, "always reading", mode)
+		if mode == "delete" { // even a refused BEGIN EXCLUSIVE would lock writers out for a moment
+			require.ErrorIs(t, f.RemoveAlone(t.Context(), rows), appfile.ErrReaders)
+		}
+		app.exec(`COMMIT`)
+		n, _, err := f.Remove(t.Context(), rows)
+		require.NoError(t, err, mode)
+		require.Equal(t, 1, n, mode)
+		require.NoError(t, f.Close())
+	}
+}
+
+// TestTrimKeepsTheWALShort: deleting many rows next to an idle application does not grow its -wal
+// beyond SQLite's usual 4 MiB.
+func TestTrimKeepsTheWALShort(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, ddl, `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)
+		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'T', zeroblob(2500) FROM n`)
+	r.disconnect()
+	r.start("").exec(`SELECT count(*) FROM outbox`)
+	f := r.file(appfile.Options{Trim: true})
+	b, err := f.Read(t.Context(), 1)
+	require.NoError(t, err)
+	for i := range b.Rows { // each commit writes three or four pages
+		n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[i].Place()})
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+	}
+	require.NoError(t, f.Close())
+	info, err := os.Stat(r.path + "-wal")
+	require.NoError(t, err)
+	require.Less(t, info.Size(), int64(4500<<10))
+}
+
+// TestPathIsFollowed: the file is found again after its folder was replaced by a copy, and after a
+// symbolic link was switched; one watcher serves all files.
+func TestPathIsFollowed(t *testing.T) {
+	r := newRig(t)
+	root := t.TempDir()
+	release := func(name string) {
+		require.NoError(t, os.Mkdir(filepath.Join(root, name), 0o700))
+		r.exec(`VACUUM INTO ?`, filepath.Join(root, name, "app.db"))
+		r.disconnect()
+	}
+	link := func(name string) {
+		require.NoError(t, os.Symlink(name, filepath.Join(root, "next")))
+		require.NoError(t, os.Rename(filepath.Join(root, "next"), filepath.Join(root, "current")))
+	}
+	release("1")
+	link("1")
+	r.path = filepath.Join(root, "current", "app.db")
+	in := r.intake(intake.Options{})
+	require.NoError(t, in.Begin(t.Context()))
+	r.run(in)
+	for i, deploy := range []func(){
+		func() {},
+		func() {
+			release("copy")
+			require.NoError(t, os.Rename(filepath.Join(root, "1"), filepath.Join(root, "old")))
+			require.NoError(t, os.Rename(filepath.Join(root, "copy"), filepath.Join(root, "1")))
+		},
+		func() { release("2"); link("2") },
+	} {
+		deploy()
+		r.connect()
+		r.order(1, `{}`)
+		r.eventually(func() bool { return in.Status().Taken == int64(i+1) && appfile.Watches(filepath.Dir(r.path)) }, "the row is imported, and its folder watched")
+	}
+	require.Contains(t, in.Status().Notices[0].Text, "now leads to")
+}

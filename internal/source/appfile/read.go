@@ -1,0 +1,157 @@
+package appfile
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"maps"
+
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// Bounds of a read. They limit memory use, and how long the read keeps the
+// application's -wal from being reset.
+const (
+	maxRows  = 500
+	maxBytes = 8 << 20
+)
+
+// Read returns the rows with a number from the given one on.
+func (f *File) Read(ctx context.Context, from int64) (b intake.Batch, err error) {
+	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
+		b, err = f.read(ctx, tx, from)
+		return err
+	})
+	return b, err
+}
+
+// Follow is Read, and notes the state of the files for Changed and Wait.
+func (f *File) Follow(ctx context.Context, from int64) (b intake.Batch, err error) {
+	err = f.follow(ctx, f.judged(func(ctx context.Context, tx *sql.Tx) (err error) {
+		b, err = f.read(ctx, tx, from)
+		return err
+	}))
+	return b, err
+}
+
+// Find returns the row with each number, nil where there is none.
+func (f *File) Find(ctx context.Context, numbers []int64) (found []*intake.Row, err error) {
+	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
+		found, err = f.find(ctx, tx, numbers)
+		return err
+	})
+	return found, err
+}
+
+// inOutbox runs do in one read transaction, in which the outbox table is usable.
+func (f *File) inOutbox(ctx context.Context, do func(context.Context, *sql.Tx) error) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.snapshot(ctx, f.judged(do))
+}
+
+// judged returns a read that checks the outbox table, and then runs do.
+func (f *File) judged(do func(context.Context, *sql.Tx) error) reading {
+	return func(ctx context.Context, tx *sql.Tx, at moment) error {
+		if err := f.judgeAt(ctx, tx, at.schema); err != nil {
+			return err
+		}
+		return do(ctx, tx)
+	}
+}
+
+// judge takes the read lock, and checks the table again if the schema has changed.
+func (f *File) judge(ctx context.Context, q store.Querier) error {
+	version, err := f.lock(ctx, q)
+	if err != nil {
+		return err
+	}
+	return f.judgeAt(ctx, q, version)
+}
+
+func (f *File) judgeAt(ctx context.Context, q store.Querier, version int64) error {
+	if f.table != nil && version == f.schema {
+		return nil
+	}
+	t, err := judge(ctx, q, f.opts)
+	if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional && !unfit.resembles {
+		return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
+	} else if err == nil {
+		f.table, f.schema = t, version
+	}
+	return err
+}
+
+func (f *File) read(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
+	t := f.table
+	b := intake.Batch{File: f.handles.path, Layout: intake.Layout{Table: t.layout.Table, Columns: maps.Clone(t.layout.Columns)}, Shared: t.shared, Modified: f.handles.stamp().latest()}
+	err := q.QueryRowContext(ctx, `SELECT coalesce(max(`+t.id+`), 0) FROM `+t.name).Scan(&b.Last)
+	if err == nil && b.Last >= from {
+		b.Rows, err = t.rows(ctx, q, from, b.Last)
+	}
+	return b, err
+}
+
+func (f *File) find(ctx context.Context, q store.Querier, numbers []int64) (found []*intake.Row, err error) {
+	for size := 0; len(found) < len(numbers) && size < maxBytes; {
+		rows, err := f.table.rows(ctx, q, numbers[len(found)], numbers[len(found)])
+		if err != nil {
+			return nil, err
+		}
+		var r *intake.Row
+		if len(rows) > 0 {
+			r = &rows[0]
+			size += sizeOf(r)
+		}
+		found = append(found, r)
+	}
+	return found, nil
+}
+
+// rows returns the first rows with numbers in a closed range. A row whose values SQLite cannot
+// compute is returned as an invalid one, so that it does not hide the rows after it.
+func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) (list []intake.Row, err error) {
+	where := ` FROM ` + t.name + ` WHERE ` + t.id + ` BETWEEN ? AND ? ORDER BY ` + t.id
+	size := 0
+	scan := func() error {
+		rows, err := q.QueryContext(ctx, `SELECT `+t.columns+where, from, through)
+		if err != nil {
+			return err
+		}
+		defer rows.Close()
+		for size < maxBytes && len(list) < maxRows && rows.Next() {
+			r, err := scanRow(rows.Scan)
+			if err != nil {
+				return err
+			}
+			list, size, from = append(list, r), size+sizeOf(&r), r.Number+1
+		}
+		return rows.Err()
+	}
+	for {
+		cause := scan()
+		if code := store.Code(cause) & 0xff; code != sqlite3.SQLITE_ERROR && code != sqlite3.SQLITE_TOOBIG && code != sqlite3.SQLITE_NOMEM {
+			return list, cause
+		}
+		r := intake.Row{Invalid: "its values cannot be read: " + cause.Error()}
+		if err := q.QueryRowContext(ctx, `SELECT `+t.id+where+` LIMIT 1`, from, through).Scan(&r.Number); err != nil {
+			return nil, errors.Join(cause, err)
+		}
+		if list, from = append(list, r), r.Number+1; r.Number == through || len(list) >= maxRows {
+			return list, nil
+		}
+	}
+}
+
+// sizeOf is about how much memory a row takes.
+func sizeOf(r *intake.Row) int {
+	e := &r.Event
+	size := len(r.Key) + len(e.AggregateType) + len(e.AggregateID) + len(e.Type) + len(e.ContentType) + len(e.Payload)
+	for name, value := range e.Headers {
+		size += len(name) + len(value)
+	}
+	return size
+}

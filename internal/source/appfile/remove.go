@@ -1,0 +1,220 @@
+package appfile
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// removeRows is how many rows a transaction deletes: programs that want to read wait
+// for its end.
+const removeRows = 100
+
+// How often a call of Remove finds that a program is reading before it gives up, and its pause
+// each time.
+const (
+	removeTries = 25
+	removePause = time.Millisecond
+)
+
+// appIdle is how long the application must not have written to count as idle.
+var appIdle = 2 * time.Second
+
+// trimTimeout is how long a trim waits for other programs.
+const trimTimeout = 10 * time.Second
+
+// Why Remove leaves rows in the table.
+var (
+	errUnproven = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, and a write could damage a file with other locks or in a virtual machine")
+	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
+	errReaders  = errors.New("another program is always reading or writing the file, as Litestream or a transaction that stays open does")
+	errSystem   = errors.New("this operating system does not show when other programs read the file")
+)
+
+// Remove deletes rows from the table, in short transactions, as long as no other process
+// reads the file. Otherwise SQLite would refuse the write of a program whose transaction
+// began with a read before the deletion committed.
+func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done int, err error) {
+	if _, err := f.Find(ctx, nil); err != nil { // the file and its table are still there
+		return 0, 0, err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.changed() // collects proof
+	switch {
+	case f.opts.Trim:
+	case !CanRemove(f.isWAL):
+		return 0, 0, errSystem
+	default:
+		if err := f.shut(); err != nil {
+			return 0, 0, err
+		}
+		if err := f.handles.unproven(); err != nil {
+			return 0, 0, err
+		}
+	}
+	if s := f.handles.stamp(); s != f.ownWrite {
+		f.appWrote = s.latest()
+	}
+	err = f.write(context.WithoutCancel(ctx), func() error {
+		remove, err := f.prepareRemoval(ctx)
+		for tries := removeTries; err == nil && done < len(rows); {
+			var n, examined int
+			n, examined, err = remove(context.WithoutCancel(ctx), rows[done:min(done+removeRows, len(rows))])
+			if err == nil {
+				deleted, done, err = deleted+n, done+examined, ctx.Err()
+			} else if tries--; (isBusy(err) || errors.Is(err, errReaders)) && tries > 0 && !f.opts.Trim {
+				err = nil
+				time.Sleep(removePause) // most reads are short
+			}
+		}
+		return err
+	})
+	f.ownWrite = f.handles.proof.stamp
+	switch {
+	case isBusy(err):
+		err = errReaders
+	case store.Code(err) == sqlite3.SQLITE_CONSTRAINT_TRIGGER:
+		err = fmt.Errorf("a trigger of the table refuses to delete rows (%w); drop the trigger, or set remove_rows: false", err)
+	}
+	return deleted, done, err
+}
+
+// CanRemove reports whether this system shows when other programs read a file. Where it does
+// not, Remove leaves all rows alone, unless Options.Trim is set.
+func CanRemove(wal bool) bool {
+	if wal {
+		return removesWithWAL
+	}
+	return removesWithRollback
+}
+
+// remover deletes rows in one transaction. It returns how many, and how many of the list it
+// has examined.
+type remover func(ctx context.Context, rows []intake.Place) (deleted, examined int, err error)
+
+// prepareRemoval sets the connection up for deleting, and chooses how.
+func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
+	if err := f.judge(ctx, f.conn); err != nil {
+		return nil, err
+	}
+	f.handles.readIndex() // opens it
+	remove, timeout, synchronous, checkpoint := remover(f.removeAlone), time.Duration(0), "FULL", 0
+	if f.isWAL { // the deletion need not be synced: rows that come back are recognised
+		remove, synchronous = f.removeHoldingReaders, "NORMAL"
+	}
+	if f.opts.Trim {
+		remove, timeout = f.removeInTurn, trimTimeout
+	}
+	if f.opts.Trim || f.appIsIdle() { // otherwise the application's own commits keep the -wal short
+		checkpoint = 1000 // pages, as SQLite's default
+	}
+	_, err := f.conn.ExecContext(ctx, fmt.Sprintf(`PRAGMA busy_timeout = %d; PRAGMA synchronous = %s; PRAGMA wal_autocheckpoint = %d`, timeout.Milliseconds(), synchronous, checkpoint))
+	return remove, err
+}
+
+func (f *File) appIsIdle() bool { return time.Since(f.appWrote).Abs() > appIdle }
+
+// removeHoldingReaders deletes rows from a file with a write-ahead log. It takes the
+// locks of all readers: it gets them only if no other process reads, and until it gives
+// them back SQLite makes new readers wait, whatever their busy timeout is.
+func (f *File) removeHoldingReaders(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	tx, err := f.conn.BeginTx(ctx, nil)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer tx.Rollback()                              // does nothing after Commit
+	query, examined, err := f.removal(ctx, tx, rows) // this reads, so our own connection takes its lock
+	if err != nil || query == "" {
+		return 0, examined, err
+	}
+	if !f.handles.holdReaders() {
+		return 0, 0, errReaders
+	}
+	defer f.handles.admitReaders()
+	// An idle application is very unlikely to begin in the moment without the locks, and
+	// would otherwise keep its rows until its next commit.
+	if f.handles.losesReaders() && !f.appIsIdle() {
+		return 0, 0, errReaders
+	}
+	n, err := store.Affected(tx.ExecContext(ctx, query))
+	if err != nil {
+		return 0, 0, errors.Join(err, tx.Rollback())
+	}
+	return int(n), examined, tx.Commit()
+}
+
+// removeAlone deletes rows from a file with a rollback journal, if no program reads it.
+func (f *File) removeAlone(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	if f.handles.othersRead() {
+		return 0, 0, errReaders
+	}
+	return f.removeAfter(ctx, `BEGIN EXCLUSIVE`, rows)
+}
+
+// removeInTurn deletes rows as any other program would.
+func (f *File) removeInTurn(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	return f.removeAfter(ctx, `BEGIN IMMEDIATE`, rows)
+}
+
+func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Place) (deleted, examined int, err error) {
+	if _, err := f.conn.ExecContext(ctx, begin); err != nil {
+		return 0, 0, err
+	}
+	var n int64
+	query, examined, err := f.removal(ctx, f.conn, rows)
+	if err == nil && query != "" {
+		n, err = store.Affected(f.conn.ExecContext(ctx, query))
+	}
+	if err == nil {
+		_, err = f.conn.ExecContext(ctx, `COMMIT`)
+	}
+	if err != nil {
+		_, _ = f.conn.ExecContext(ctx, `ROLLBACK`) // fails if SQLite has rolled back already
+		return 0, 0, err
+	}
+	return int(n), examined, nil
+}
+
+// removal returns the statement that deletes the first rows of a list, "" if none is left. It
+// compares each row in the caller's transaction, because its number may by now belong to
+// another one.
+func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place) (query string, examined int, err error) {
+	if err := f.judge(ctx, q); err != nil {
+		return "", 0, err
+	}
+	last := rows[len(rows)-1].Number
+	found, err := f.table.rows(ctx, q, rows[0].Number, last)
+	if err != nil {
+		return "", 0, err
+	}
+	now, size := make(map[intake.Place]bool, len(found)), 0
+	for i := range found {
+		now[found[i].Place()], size = true, size+sizeOf(&found[i])
+	}
+	if len(found) >= maxRows || size >= maxBytes {
+		last = found[len(found)-1].Number
+	}
+	var numbers []string
+	for ; examined < len(rows) && rows[examined].Number <= last; examined++ {
+		if now[rows[examined]] {
+			numbers = append(numbers, strconv.FormatInt(rows[examined].Number, 10))
+		}
+	}
+	if len(numbers) == 0 {
+		return "", examined, nil
+	}
+	list := strings.Join(numbers, ",")
+	if err := f.table.unreferenced(ctx, q, list); err != nil {
+		return "", 0, err
+	}
+	return `DELETE FROM ` + f.table.name + ` WHERE ` + f.table.id + ` IN (` + list + `)`, examined, nil
+}

@@ -1,0 +1,110 @@
+package appfile_test
+
+import (
+	"bufio"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+)
+
+// TestRemovalKnowsItsRows: a row that has the number of one to be removed, but is another
+// one, stays; a row without an event_id is removed by its content.
+func TestRemovalKnowsItsRows(t *testing.T) {
+	for _, mode := range []string{"wal", "delete"} {
+		for _, trim := range []bool{false, true} {
+			r := newRig(t)
+			r.exec("PRAGMA journal_mode = " + mode)
+			r.order("1", "{}")
+			r.order("2", "{}")
+			r.exec(`UPDATE outbox SET event_id = NULL WHERE id = 1`)
+			r.order("3", "{}")
+			f := r.file(appfile.Options{Trim: trim})
+			b, err := f.Read(t.Context(), 1)
+			require.NoError(t, err)
+			places := []intake.Place{b.Rows[0].Place(), b.Rows[1].Place(), b.Rows[2].Place()}
+			r.witnessed(f, `UPDATE outbox SET event_id = 'another' WHERE id = 2`)
+			n, _, err := f.Remove(t.Context(), places)
+			require.NoError(t, err)
+			require.Equal(t, 2, n)
+			require.NoError(t, f.Close())
+			var left string
+			require.NoError(t, r.app.QueryRow(`SELECT group_concat(event_id) FROM outbox`).Scan(&left))
+			require.Equal(t, "another", left)
+		}
+	}
+}
+
+// TestRemovalReadsItsRowsOnly: other programs wait for a removal, so that does not read the
+// whole table.
+func TestRemovalReadsItsRowsOnly(t *testing.T) {
+	r := newRig(t)
+	r.order("1", "{}")
+	r.order("2", "{}")
+	r.exec(`UPDATE outbox SET event_id = NULL WHERE id = 2`)
+	f := r.file(appfile.Options{})
+	b, err := f.Read(t.Context(), 1)
+	require.NoError(t, err)
+	named, nameless := b.Rows[0].Place(), b.Rows[1].Place()
+	for _, rows := range [][]intake.Place{{named}, {nameless}, {named, nameless}} {
+		plan, err := f.RemovalPlan(t.Context(), rows)
+		require.NoError(t, err)
+		require.Contains(t, strings.Join(plan, "\n"), "SEARCH")
+		require.NotContains(t, strings.Join(plan, "\n"), "SCAN")
+	}
+	require.NoError(t, f.Close())
+}
+
+// TestRemovalWaitsForFrames: while a program is connected and all of its write-ahead log is
+// in the file, a removal would let it read a state that ends at once. So it waits for the
+// program's next commit.
+func TestRemovalWaitsForFrames(t *testing.T) {
+	r := newRig(t)
+	for _, id := range []string{"1", "2"} {
+		r.order(id, "{}")
+	}
+	r.disconnect()
+	path, err := exec.LookPath("python3")
+	if err != nil {
+		t.Skip("needs python3: ", err)
+	}
+	program := exec.CommandContext(t.Context(), path, "-c", `
+import sqlite3, sys
+c = sqlite3.connect(sys.argv[1], isolation_level=None, timeout=60)
+insert = "insert into outbox (aggregate_type, aggregate_id, type, payload) values ('order', '3', 'OrderPlaced', '{}')"
+c.execute(insert)
+c.execute("pragma wal_checkpoint").fetchone()
+print("all in the file", flush=True)
+sys.stdin.readline()
+c.execute(insert)
+print("committed", flush=True)
+sys.stdin.readline()
+`, r.path)
+	in, err := program.StdinPipe()
+	require.NoError(t, err)
+	out, err := program.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, program.Start())
+	said := bufio.NewScanner(out)
+	f := r.file(appfile.Options{})
+	remove := func() int {
+		require.True(t, said.Scan())
+		appfile.NeverIdle(t)
+		b, err := f.Read(t.Context(), 1)
+		require.NoError(t, err)
+		n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+		require.Equal(t, n == 0, err != nil, "it says why it has deleted nothing")
+		_, err = in.Write([]byte("\n"))
+		require.NoError(t, err)
+		return n
+	}
+	require.Zero(t, remove())
+	require.Equal(t, 1, remove())
+	require.NoError(t, program.Wait())
+	require.NoError(t, f.Close())
+	r.connect()
+}

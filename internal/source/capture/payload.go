@@ -1,0 +1,132 @@
+package capture
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"outlog/internal/source/captured"
+	"outlog/outbox"
+)
+
+// state is a row at one time. The zero value is a row that does not exist.
+type state struct {
+	captured.Layout
+	values []any
+}
+
+// key returns the packed key.
+func (s state) key() []byte { return packAll(s.values[:s.Keys]) }
+
+// event returns an event about a row. It leaves the unlisted columns out of before, which may be
+// from a time when they were listed.
+func (s Spec) event(kind, id string, before, after state, changed, unlisted []string) outbox.Event {
+	key := after
+	if kind == deleted {
+		key = before
+	}
+	key.values = key.values[:key.Keys]
+	b := key.appendJSON([]byte(`{"key":`), nil)
+	b = before.appendJSON(append(b, `,"before":`...), unlisted)
+	b = after.appendJSON(append(b, `,"after":`...), nil)
+	b = append(b, `,"changed":[`...)
+	for _, name := range changed {
+		b = append(append(b, quoted(name)...), ',')
+	}
+	b = append(bytes.TrimSuffix(b, []byte(",")), "]}"...)
+	return outbox.Event{AggregateType: s.Name(), AggregateID: id, Type: s.Name() + "." + kind, Payload: b}
+}
+
+// appendJSON appends an object, or null for a row that does not exist. It has the key, and each
+// other column that is not in without.
+func (s state) appendJSON(b []byte, without []string) []byte {
+	if s.values == nil {
+		return append(b, "null"...)
+	}
+	b = append(b, '{')
+	for i, value := range s.fitted() {
+		if i < s.Keys || !slices.Contains(without, s.Present()[i]) {
+			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
+		}
+	}
+	return append(bytes.TrimSuffix(b, []byte(",")), '}')
+}
+
+// maxRow limits a row's JSON, so that key, before and after fit into one event.
+const maxRow = outbox.MaxEventBytes/3 - 16<<10
+
+// fitted returns each value as JSON. If the row is too large, the largest values become digests.
+func (s state) fitted() [][]byte {
+	values, order, size := make([][]byte, len(s.values)), make([]int, len(s.values)), 0
+	for i, v := range s.values {
+		values[i], order[i] = jsonOf(v), i
+		size += len(s.Columns[i]) + len(values[i]) + len(`"":,`)
+	}
+	if size <= maxRow {
+		return values
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
+	for _, i := range order {
+		if short := jsonOf(omitted(s.values[i])); size > maxRow && len(short) < len(values[i]) {
+			size, values[i] = size-len(values[i])+len(short), short
+		}
+	}
+	return values
+}
+
+// omitted returns the digest of a text or a BLOB, and any other value as it is.
+func omitted(v any) any {
+	switch v := v.(type) {
+	case string:
+		return digestOf([]byte(v))
+	case []byte:
+		return digestOf(v)
+	}
+	return v
+}
+
+// jsonOf returns a value in a form that every JSON parser reads alike.
+func jsonOf(v any) []byte {
+	switch v := v.(type) {
+	case int64:
+		if v >= 1<<53 || v <= -1<<53 {
+			return quoted(strconv.FormatInt(v, 10))
+		}
+		return strconv.AppendInt(nil, v, 10)
+	case float64:
+		switch {
+		case math.IsInf(v, 1):
+			return quoted("Infinity")
+		case math.IsInf(v, -1):
+			return quoted("-Infinity")
+		}
+		text, _ := json.Marshal(v) // SQLite has no NaN
+		return text
+	case string:
+		if len(v) > maxValue || !utf8.ValidString(v) {
+			return jsonOf([]byte(v))
+		}
+		return quoted(v)
+	case []byte:
+		if len(v) > maxValue {
+			return jsonOf(digestOf(v))
+		}
+		return append(base64.StdEncoding.AppendEncode([]byte(`{"base64":"`), v), `"}`...)
+	case digest:
+		return fmt.Appendf(nil, `{"omitted":%d,"sha256":"%x"}`, v.size, v.sum)
+	}
+	return []byte("null")
+}
+
+func quoted(s string) []byte {
+	text, _ := jsontext.AppendQuote(nil, s) // it fails only for invalid UTF-8
+	return text
+}

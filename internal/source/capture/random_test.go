@@ -1,0 +1,188 @@
+package capture
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/source/captured"
+)
+
+var histories = flag.Int("histories", testkit.Sized(4, 16), "how many histories TestRandomHistories runs")
+
+// layouts are definitions of a table with the key id.
+var layouts = []string{
+	`(id INTEGER PRIMARY KEY, a, b)`,
+	`(id TEXT PRIMARY KEY, a, b)`,
+	`(b, id INT PRIMARY KEY, a) WITHOUT ROWID`,
+	`(a, b, extra, id TEXT, PRIMARY KEY (id DESC)) WITHOUT ROWID`,
+}
+
+// history is a table that changes between any two reads, and a ledger of its committed states.
+type history struct {
+	*rig
+	random  *rand.Rand
+	counter int
+	ledger  map[string][]string // each row's states in order; "" while it does not exist
+	told    map[string]string   // each row as the events describe it
+	at      map[string]int      // the earliest index in ledger that its last event may be about
+}
+
+// TestRandomHistories runs random statements and migrations between the reads of scans, fails
+// transactions and restarts. Each event must be a state from the ledger, in the ledger's order, and
+// must continue the previous event. Once the table rests, the events must give the table. Other
+// histories rename, drop and add the captured columns; see runUpgrades.
+func TestRandomHistories(t *testing.T) {
+	seed := testkit.Seed(t)
+	for n := range *histories {
+		t.Run(fmt.Sprint("history ", n), func(t *testing.T) {
+			t.Parallel()
+			h := &history{rig: newRig(t, `CREATE TABLE t `+layouts[n%len(layouts)]), random: rand.New(rand.NewPCG(seed, uint64(n))),
+				ledger: map[string][]string{}, told: map[string]string{}, at: map[string]int{}}
+			h.spec = Spec{Table: "t", Columns: []string{"a", "b"}, Existing: Send}
+			h.commit(h.insert(0, 250))
+			h.open()
+			for range 12 {
+				h.stir()
+				h.rest()
+			}
+		})
+		t.Run(fmt.Sprint("upgrades ", n), func(t *testing.T) {
+			t.Parallel()
+			runUpgrades(t, rand.New(rand.NewPCG(seed, uint64(n))))
+		})
+	}
+}
+
+// stir runs a few scans, with changes and failures during them.
+func (h *history) stir() {
+	h.afterRead = func() {
+		if h.random.IntN(6) == 0 {
+			h.commit(h.statement())
+		}
+	}
+	h.refuse = func() error {
+		if h.random.IntN(60) == 0 {
+			return errors.New("the process was killed")
+		}
+		return nil
+	}
+	for range 4 {
+		h.commit(h.statement())
+		if h.round().State == captured.Failing || h.random.IntN(8) == 0 {
+			h.open()
+		}
+		if h.random.IntN(20) == 0 {
+			require.NoError(h.t, captured.Resend(h.t.Context(), h.db, "t", ""))
+		}
+		h.checkEvents()
+	}
+}
+
+// rest lets the capture catch up, and compares the result with the table.
+func (h *history) rest() {
+	h.afterRead, h.refuse = nil, nil
+	h.table().retryAt = h.db.Now()
+	if h.round().State == captured.Held {
+		_, err := captured.Accept(h.t.Context(), h.db, "t", captured.All, "")
+		require.NoError(h.t, err)
+	}
+	s := h.round()
+	require.Equal(h.t, captured.Watching, s.State, s.Reason)
+	h.checkEvents()
+	require.Equal(h.t, h.rows(), h.told)
+	require.EqualValues(h.t, len(h.told), h.stored().Rows)
+	var loose int
+	require.NoError(h.t, h.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_chunks WHERE hash IS NULL) + (SELECT count(*) FROM capture_rows
+		WHERE chunk NOT IN (SELECT chunk FROM capture_chunks))`).Scan(&loose))
+	require.Zero(h.t, loose, "the next scan would have work to do")
+}
+
+func (h *history) insert(from, n int) string {
+	return fmt.Sprintf(`WITH RECURSIVE n (i) AS (SELECT %d UNION ALL SELECT i + 1 FROM n WHERE i < %d) REPLACE INTO t (id, a, b) SELECT i, %d, i %% 3 FROM n`, from, from+n-1, h.counter)
+}
+
+// statement returns a random transaction. Column a gets a new value each time, and b few values.
+func (h *history) statement() string {
+	h.counter++
+	id, number := h.random.IntN(300), `CAST(id AS INTEGER)`
+	rebuild := `CREATE TABLE new ` + layouts[h.random.IntN(len(layouts))] + `; INSERT INTO new (id, a, b) SELECT id, a, b FROM t ORDER BY ` + number + ` * 7919 % 101; DROP TABLE t; ALTER TABLE new RENAME TO t`
+	choices := []string{
+		fmt.Sprintf(`UPDATE t SET a = %d WHERE id = %d`, h.counter, id),
+		fmt.Sprintf(`UPDATE t SET b = 1 - b WHERE %s %% 10 = 0`, number),
+		fmt.Sprintf(`UPDATE t SET a = %d WHERE %s %% 7 = %d`, h.counter, number, id%7),
+		fmt.Sprintf(`UPDATE OR REPLACE t SET id = %d WHERE id = %d`, h.random.IntN(300), id),
+		fmt.Sprintf(`DELETE FROM t WHERE %s BETWEEN %d AND %d`, number, id, id+h.random.IntN(20)),
+		fmt.Sprintf(`REPLACE INTO t (id, a, b) SELECT id, a, b FROM t WHERE %s %% 11 = %d`, number, id%11),
+		h.insert(id, 1+h.random.IntN(40)),
+		h.insert(id, 1),
+	}
+	var hasRowid bool
+	require.NoError(h.t, h.app.QueryRow(`SELECT sql LIKE '%TEXT PRIMARY KEY%' FROM sqlite_schema WHERE name = 't'`).Scan(&hasRowid))
+	if hasRowid { // these rows move behind the scan
+		choices = append(choices, fmt.Sprintf(`UPDATE t SET rowid = -%d000 - %s WHERE %[2]s %% 5 = %d`, h.counter, number, id%5))
+	}
+	if h.random.IntN(10) == 0 {
+		choices = []string{`BEGIN;` + rebuild + `; COMMIT`, `VACUUM`, `DELETE FROM t`, h.insert(0, 250), h.insert(0, 250), fmt.Sprintf(`ALTER TABLE t ADD COLUMN c%d DEFAULT 1`, h.counter),
+			`BEGIN; UPDATE t SET a = 'rolled back'; ROLLBACK`}
+	}
+	return choices[h.random.IntN(len(choices))]
+}
+
+// rows reads the table with SQLite's own JSON.
+func (h *history) rows() map[string]string {
+	var text string
+	require.NoError(h.t, h.app.QueryRow(`SELECT json_group_object(CAST(id AS TEXT), json_array(id, a, b) || '') FROM t`).Scan(&text))
+	rows := map[string]string{}
+	require.NoError(h.t, json.Unmarshal([]byte(text), &rows))
+	return rows
+}
+
+func (h *history) commit(statement string) {
+	h.exec(statement)
+	now := h.rows()
+	for id := range now {
+		if h.ledger[id] == nil {
+			h.ledger[id] = []string{""}
+		}
+	}
+	for id, states := range h.ledger {
+		if states[len(states)-1] != now[id] {
+			h.ledger[id] = append(states, now[id])
+		}
+	}
+}
+
+func stateOf(row map[string]json.RawMessage) string {
+	if row == nil {
+		return ""
+	}
+	return "[" + strings.Join([]string{string(row["id"]), string(row["a"]), string(row["b"])}, ",") + "]"
+}
+
+func (h *history) checkEvents() {
+	for _, e := range h.events() {
+		before, after := stateOf(e.Before), stateOf(e.After)
+		if e.kind == snapshot && h.told[e.id] != "" {
+			require.Equal(h.t, h.told[e.id], after, "a snapshot repeats the last event of row %s", e.id)
+			continue
+		}
+		require.Equal(h.t, h.told[e.id], before, "%s %s does not continue the previous event", e.kind, e.id)
+		require.NotEqual(h.t, before, after)
+		require.Equal(h.t, e.kind == updated, before != "" && after != "" && len(e.Changed) > 0)
+		require.Equal(h.t, e.kind == deleted, after == "")
+		later := slices.Index(h.ledger[e.id][h.at[e.id]:], after)
+		require.GreaterOrEqual(h.t, later, 0, "%s %s is no committed state after that of its previous event: %s", e.kind, e.id, e.payload)
+		if h.at[e.id], h.told[e.id] = h.at[e.id]+later, after; after == "" {
+			delete(h.told, e.id)
+		}
+	}
+}

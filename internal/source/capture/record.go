@@ -1,0 +1,58 @@
+package capture
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"outlog/internal/source/captured"
+	"outlog/store"
+)
+
+// done is the value of Record.FirstScan after the first scan.
+const done = "done"
+
+// kindOfNew returns the event that a row without a copy makes, or Skip.
+func kindOfNew(r captured.Record) string {
+	if r.FirstScan == done {
+		return created
+	}
+	return r.FirstScan
+}
+
+// RecordFor returns the record with which one of the specs continues, or an empty one. A new table
+// replaces one that is no longer listed and whose events had the same name, because receivers have
+// the rows of that copy.
+func RecordFor(known []captured.Record, specs []Spec, s Spec) (found captured.Record) {
+	if own := captured.RecordOf(known, s.Table); own.ID != 0 {
+		return own
+	}
+	for _, r := range known {
+		if r.As == s.Name() && r.Since != nil && !slices.ContainsFunc(specs, func(other Spec) bool { return captured.SameName(other.Table, r.Name) }) {
+			found = r
+		}
+	}
+	return found
+}
+
+// Register stores which tables the configuration of this start has. The copies of the others stay.
+func Register(ctx context.Context, db *store.DB, specs []Spec) error {
+	known, err := captured.ReadRecords(ctx, db.Reader())
+	if err != nil || len(known)+len(specs) == 0 {
+		return err
+	}
+	err = db.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET listed = 0, state = 'starting', reason = ''`)
+		for i := 0; i < len(specs) && err == nil; i++ {
+			name := cmp.Or(RecordFor(known, specs, specs[i]).Name, specs[i].Table)
+			_, err = tx.ExecContext(ctx, `INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
+				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`, specs[i].Table, specs[i].Name(), name)
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("store the list of captured tables: %w", err)
+	}
+	return nil
+}

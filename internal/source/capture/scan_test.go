@@ -1,0 +1,404 @@
+package capture
+
+import (
+	"crypto/sha256"
+	"database/sql"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/captured"
+	"outlog/store"
+)
+
+func TestPayloads(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (name TEXT, id INTEGER PRIMARY KEY, email TEXT); INSERT INTO t VALUES ('root', 1, NULL)`)
+	r.spec.As, r.spec.Existing = "user", Send
+	r.open()
+	var got []string
+	for _, statement := range []string{"", `INSERT INTO t VALUES ('ada', 2, '')`, `UPDATE t SET email = 'ada@example.com' WHERE id = 2`, `UPDATE t SET name = name`, `DELETE FROM t WHERE id = 1`} {
+		for _, e := range r.scan(statement) {
+			got = append(got, e.kind+" "+e.id+" "+e.payload)
+		}
+	}
+	require.Equal(t, []string{
+		`snapshot 1 {"key":{"id":1},"before":null,"after":{"id":1,"name":"root","email":null},"changed":[]}`,
+		`created 2 {"key":{"id":2},"before":null,"after":{"id":2,"name":"ada","email":""},"changed":[]}`,
+		`updated 2 {"key":{"id":2},"before":{"id":2,"name":"ada","email":""},"after":{"id":2,"name":"ada","email":"ada@example.com"},"changed":["email"]}`,
+		`deleted 1 {"key":{"id":1},"before":{"id":1,"name":"root","email":null},"after":null,"changed":[]}`,
+	}, got)
+	require.EqualValues(t, 1, r.stored().Rows)
+}
+
+func TestValues(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, v, day DATETIME)`)
+	r.start()
+	large := strings.Repeat("a", maxValue+1)
+	for value, want := range map[string]string{
+		`9007199254740991`:                    `9007199254740991`,
+		`9007199254740992`:                    `"9007199254740992"`,
+		`-9223372036854775808`:                `"-9223372036854775808"`,
+		`0.1 + 0.2`:                           `0.30000000000000004`,
+		`1e999`:                               `"Infinity"`,
+		`-1e999`:                              `"-Infinity"`,
+		`x''`:                                 `{"base64":""}`,
+		`x'00ff'`:                             `{"base64":"AP8="}`,
+		`CAST(x'61ff' AS TEXT)`:               `{"base64":"Yf8="}`,
+		`'<a>' || char(0) || 'é"'`:            `"<a>\u0000é\""`,
+		`'{"a":1}'`:                           `"{\"a\":1}"`,
+		`'` + large[1:] + `'`:                 `"` + large[1:] + `"`,
+		`'` + large + `'`:                     fmt.Sprintf(`{"omitted":65537,"sha256":"%x"}`, sha256.Sum256([]byte(large))),
+		`zeroblob(` + fmt.Sprint(3<<20) + `)`: fmt.Sprintf(`{"omitted":%d,"sha256":"%x"}`, 3<<20, sha256.Sum256(make([]byte, 3<<20))),
+	} {
+		events := r.scan(`INSERT INTO t (v, day) VALUES (` + value + `, '2026-01-02 03:04:05')`)
+		require.Len(t, events, 1)
+		require.Equal(t, want, string(events[0].After["v"]))
+		require.Equal(t, `"2026-01-02 03:04:05"`, string(events[0].After["day"]))
+	}
+}
+
+// TestLargeRowFitsIntoAnEvent also checks that a value is not changed only because it is omitted now.
+func TestLargeRowFitsIntoAnEvent(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, a, b, c, d, e); INSERT INTO t VALUES (1, randomblob(65000), hex(randomblob(32500)), 0, 0, 0)`)
+	r.start()
+	escapes := `replace(hex(zeroblob(10000)), '0', char(1))` // six bytes each in JSON
+	events := r.scan(`UPDATE t SET c = hex(randomblob(30000)), d = hex(randomblob(30000)), e = ` + escapes)
+	require.Len(t, events, 1)
+	require.Equal(t, []string{"c", "d", "e"}, events[0].Changed)
+	require.Contains(t, string(events[0].Before["a"]), "base64")
+	require.Contains(t, string(events[0].After["a"]), "omitted")
+	require.Equal(t, []string{"a"}, r.scan(`UPDATE t SET a = randomblob(65000)`)[0].Changed)
+}
+
+func TestIDs(t *testing.T) {
+	long := strings.Repeat("é", 300)
+	for want, key := range map[string][]any{
+		"7": {int64(7)}, "7.5": {7.5}, "a/b%": {"a/b%"}, "00ff": {[]byte{0, 255}}, "%null": {nil}, "%empty": {""}, "a%0A%FF": {"a\n\xff"},
+		"7/a%2Fb%25": {int64(7), "a/b%"}, "/%null": {"", nil},
+	} {
+		require.Equal(t, want, idOf(packAll(key)))
+	}
+	first, second := idOf(packAll([]any{long + "1"})), idOf(packAll([]any{long + "2"}))
+	require.NotEqual(t, first, second)
+	require.True(t, len(first) <= maxID && isPrintable(first))
+}
+
+// TestKeys reads tables of each layout over several pages, and finds rows in them by an index.
+func TestKeys(t *testing.T) {
+	for name, c := range map[string]struct{ table, key string }{
+		"text":               {`(a TEXT PRIMARY KEY, b, v)`, `'k' || i, 0`},
+		"blob":               {`(a BLOB PRIMARY KEY, b, v) WITHOUT ROWID`, `iif(i = 1, x'', CAST(i AS BLOB)), 0`},
+		"composite":          {`(a, b, v, PRIMARY KEY (b, a)) WITHOUT ROWID`, `i % 7, i / 7`},
+		"descending":         {`(a, b, v, PRIMARY KEY (a DESC, b DESC)) WITHOUT ROWID`, `i % 7, i / 7`},
+		"other collation":    {`(a TEXT COLLATE NOCASE, b, v, PRIMARY KEY (a COLLATE BINARY, b)) WITHOUT ROWID`, `iif(i % 2, 'k', 'K'), i / 2`},
+		"partly NULL":        {`(a, b, v, PRIMARY KEY (a, b))`, `i, NULL`},
+		"negative rowid":     {`(a INTEGER PRIMARY KEY, b, v)`, `-i, 0`},
+		"column named rowid": {`(a TEXT PRIMARY KEY, b, v, _rowid_ DEFAULT 1, rowid DEFAULT 1)`, `i, 0`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, `CREATE TABLE t `+c.table, `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 90) INSERT INTO t (a, b, v) SELECT `+c.key+`, i FROM n`)
+			r.spec.Existing, r.limits.pageRows = Send, 1
+			require.Len(t, slices.Compact(slices.Sorted(slices.Values(r.start()))), 90)
+			events := r.scan(`UPDATE t SET v = 0 WHERE v = 50; DELETE FROM t WHERE v = 1`)
+			require.Equal(t, []string{updated, deleted}, []string{events[0].kind, events[1].kind})
+			require.Len(t, events, 2)
+			sh := r.table().shape
+			for query, arguments := range map[string]int{sh.next: sh.cursor[1] - sh.cursor[0], sh.find: sh.Keys} {
+				plan := testkit.QueryPlan(t, r.app, query, make([]any, arguments)...)
+				require.True(t, len(plan) == 1 && strings.HasPrefix(plan[0], "SEARCH"), "%s: %v", query, plan)
+			}
+		})
+	}
+}
+
+func TestKeyThatChangesItsCase(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY COLLATE NOCASE); INSERT INTO t VALUES ('ada')`)
+	r.start()
+	require.Equal(t, []string{"created Ada", "deleted ada"}, r.changes(`UPDATE t SET id = 'Ada'`))
+}
+
+// TestRowsWithOneID: the first keeps the id, and the other gets it afterwards.
+func TestRowsWithOneID(t *testing.T) {
+	for _, keys := range [][2]string{{"NULL", "NULL"}, {"1000", "'1000'"}} {
+		r := newRig(t, `CREATE TABLE t (id PRIMARY KEY, name); INSERT INTO t VALUES (`+keys[0]+`, 'first');`+fill(1, 50))
+		r.start()
+		require.Empty(t, r.scan(`INSERT INTO t VALUES (`+keys[1]+`, 'second')`))
+		require.EqualValues(t, 1, r.status().Skipped)
+		require.Equal(t, []string{"updated 7"}, r.changes(`UPDATE t SET name = '' WHERE id = 7`))
+		events := r.scan(`DELETE FROM t WHERE name = 'first'`)
+		require.Len(t, events, 1)
+		require.Equal(t, `"second"`, string(events[0].After["name"]))
+		require.Zero(t, r.status().Skipped)
+	}
+}
+
+func TestRowThatMovesIsNotDeleted(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 100))
+	r.start()
+	r.atRead(3, `UPDATE t SET rowid = -1, name = 'moved' WHERE id = '90'`)
+	require.Equal(t, []string{"updated 1", "updated 90"}, r.changes(`UPDATE t SET name = '' WHERE id = '1'`))
+	require.Empty(t, r.scan())
+	require.Equal(t, []string{"deleted 90"}, r.changes(`DELETE FROM t WHERE id = '90'`))
+}
+
+// TestRowSeenTwiceInAChunk: between two reads it moves ahead of the walk, and gets its old value back.
+func TestRowSeenTwiceInAChunk(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 1))
+	r.limits.pageRows, r.limits.chunkRows = 1, chunkBytes
+	r.start()
+	r.atRead(2, `UPDATE t SET rowid = 2, name = 'name 1'`)
+	events := r.scan(`UPDATE t SET name = 'other'`)
+	require.Len(t, events, 2)
+	require.Equal(t, `"name 1"`, string(events[1].After["name"]))
+}
+
+// TestRowThatMovesAndReturns during an unfinished scan gets into its chunk again.
+func TestRowThatMovesAndReturns(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 90))
+	r.start()
+	r.exec(`UPDATE t SET rowid = 0 WHERE id = '80'`)
+	r.limits.settle = time.Hour
+	r.open()
+	r.atRead(3, `CREATE TABLE other (a)`)
+	require.Equal(t, captured.Waiting, r.round().State)
+	r.table().limits.settle = 0
+	require.Empty(t, r.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
+	missing, _, err := r.table().copy.sizes(t.Context())
+	require.NoError(t, err)
+	require.Zero(t, missing)
+}
+
+func TestOnlyListedColumnsAreStored(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, Name, email, password); INSERT INTO t VALUES (1, 'ada', 'a@example.com', 'hunter2'), (2, 'bob', 'b@example.com', 'hunter2')`)
+	r.spec = Spec{Table: "T", Columns: []string{"name", "email"}, Existing: Send}
+	require.Len(t, r.start(), 2)
+	require.Empty(t, r.scan(`UPDATE t SET password = 'hunter3'`))
+	for _, file := range []string{r.db.Path(), r.db.Path() + "-wal"} {
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		require.NotContains(t, string(text), "hunter")
+	}
+
+	r.spec.Columns = []string{"name"}
+	r.open()
+	events := r.scan(`UPDATE t SET name = 'Ada' WHERE id = 1; DELETE FROM t WHERE id = 2`)
+	require.Len(t, events, 2)
+	require.NotContains(t, events[0].payload+events[1].payload, "example.com", "a column that is no longer listed is not in before")
+}
+
+func TestColumnsComeAndGo(t *testing.T) {
+	r := newRig(t, people(30))
+	r.start()
+	require.Empty(t, r.scan(`ALTER TABLE t ADD COLUMN token DEFAULT 'secret'`))
+	require.Equal(t, []string{"token"}, r.status().NewColumns)
+	require.Empty(t, r.start(), "all keeps its meaning after a restart")
+	require.Empty(t, r.scan(`UPDATE t SET token = 'other'`))
+
+	r.exec(`ALTER TABLE t RENAME COLUMN name TO title; UPDATE t SET title = '' WHERE id = 3`)
+	s := r.round()
+	require.True(t, s.State == captured.Failing)
+	require.Contains(t, s.Reason, "has no column name")
+	require.Equal(t, s.Reason, r.stored().Reason)
+	require.Equal(t, []string{"updated 3"}, r.changes(`ALTER TABLE t RENAME COLUMN title TO name`))
+
+	r.spec = Spec{Table: "t", Columns: []string{"token", "name"}}
+	require.Empty(t, r.start(), "a column that is added to the list makes no events")
+	events := r.scan(`UPDATE t SET token = 'new' WHERE id = 4`)
+	require.Equal(t, `"other"`, string(events[0].Before["token"]))
+
+	r.spec = Spec{Table: "t", All: true}
+	r.start()
+	require.Equal(t, []string{"token"}, r.status().NewColumns, "all still means the columns of the first scan")
+}
+
+// TestRenamesLoseNoChange renames the table, its key and a column, and changes rows before the
+// configuration is corrected.
+func TestRenamesLoseNoChange(t *testing.T) {
+	r := newRig(t, people(30))
+	r.spec = Spec{Table: "t", Columns: []string{"name"}, Existing: Skip}
+	r.start()
+	r.exec(`ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME COLUMN name TO title; ALTER TABLE u RENAME COLUMN id TO pk;
+		UPDATE u SET title = 'new' WHERE pk = 3; DELETE FROM u WHERE pk = 4`)
+	r.spec = Spec{Table: "u", As: "t", Columns: []string{"title"}, Existing: Skip}
+	r.open()
+	events := r.scan()
+	require.Len(t, events, 2)
+	require.Equal(t, `{"key":{"pk":3},"before":{"id":3,"name":"name 3"},"after":{"pk":3,"title":"new"},"changed":["title"]}`, events[0].payload)
+	require.Equal(t, `{"key":{"id":4},"before":{"id":4,"name":"name 4"},"after":null,"changed":[]}`, events[1].payload)
+
+	r.exec(`ALTER TABLE u ADD COLUMN other DEFAULT 1`)
+	r.spec.Columns = []string{"other"}
+	require.Empty(t, r.start(), "a column that the table still has was not renamed")
+}
+
+func TestRebuildToTextKeysKeepsTheAggregates(t *testing.T) {
+	r := newRig(t, people(150))
+	r.start()
+	events := r.scan(`BEGIN; CREATE TABLE new (id TEXT PRIMARY KEY, name); INSERT INTO new SELECT * FROM t; DROP TABLE t; ALTER TABLE new RENAME TO t; COMMIT`)
+	require.Len(t, events, 150)
+	for _, e := range events {
+		require.Equal(t, []string{updated, e.id, `"` + e.id + `"`}, []string{e.kind, string(e.Before["id"]), string(e.After["id"])})
+	}
+	require.Empty(t, r.scan(`VACUUM`))
+}
+
+// TestRebuildMakesNoEvents scans after each step of a migration without a transaction. The table is
+// too small for the guard.
+func TestRebuildMakesNoEvents(t *testing.T) {
+	r := newRig(t, people(50))
+	r.limits.settle = time.Hour
+	r.start()
+	for _, step := range []string{`CREATE TABLE saved AS SELECT * FROM t`, `DROP TABLE t`, `CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`, `INSERT INTO t SELECT * FROM saved WHERE id < 20`} {
+		r.exec(step)
+		require.Equal(t, captured.Waiting, r.round().State, step)
+	}
+	r.open()
+	require.Equal(t, captured.Waiting, r.round().State, "also after a restart")
+	r.table().limits.settle = 0
+	require.Empty(t, r.scan(`INSERT INTO t SELECT * FROM saved WHERE id >= 20`))
+
+	r.table().limits.settle = time.Hour
+	r.table().schema = schemaWatch{}
+	r.atRead(2, `DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`)
+	r.exec(`DELETE FROM saved`)
+	require.Equal(t, captured.Waiting, r.round().State, "a change during a scan ends it")
+	require.Empty(t, r.events())
+}
+
+func TestScratchTablesDoNotStopScans(t *testing.T) {
+	const settle = time.Minute
+	now := time.Now()
+	w := schemaWatch{known: true}
+	require.Positive(t, w.observe(1, false, now, settle))
+	w.restless = now.Add(-restlessLimit * settle)
+	require.Negative(t, w.observe(2, false, now, settle))
+	w.scanned(settle)
+	require.Negative(t, w.observe(3, false, now, settle))
+	require.Positive(t, w.observe(4, true, now, settle), "a change of the table itself always waits")
+
+	w = schemaWatch{known: true}
+	require.LessOrEqual(t, w.observe(1, true, now.Add(-settle), settle), time.Duration(0), "the change is as old as the last write")
+}
+
+func TestRefusedTables(t *testing.T) {
+	r := newRig(t, `CREATE TABLE plain (a); CREATE VIEW v AS SELECT 1; CREATE VIRTUAL TABLE search USING fts5(a);
+		CREATE TABLE computed (id INTEGER PRIMARY KEY, a, b AS (abs(a))); CREATE TABLE sorted (id TEXT PRIMARY KEY COLLATE nocase);
+		PRAGMA writable_schema = on; UPDATE sqlite_schema SET sql = replace(replace(sql, 'abs', 'own'), 'nocase', 'own')`)
+	file := r.reader()
+	defer file.Close()
+	for table, want := range map[string]string{"plain": "no primary key", "v": "is a view", "search": "is a virtual table", "computed": "only the application has", "sorted": "only the application has"} {
+		err := Usable(t.Context(), file, Spec{Table: table, All: true})
+		require.ErrorIs(t, err, appfile.ErrTable, table)
+		require.ErrorContains(t, err, want)
+	}
+	require.NoError(t, Usable(t.Context(), file, Spec{Table: "computed", Columns: []string{"a"}}))
+	require.NoError(t, Usable(t.Context(), file, Spec{Table: "missing", All: true}))
+	names, err := TableNames(t.Context(), file)
+	require.NoError(t, err)
+	require.Equal(t, []string{"computed", "plain", "search", "sorted"}, names)
+}
+
+func TestTableThatAppearsLater(t *testing.T) {
+	r := newRig(t, `CREATE TABLE other (a)`)
+	r.open()
+	s := r.round()
+	require.True(t, s.State == captured.Waiting && s.Absent)
+	require.Equal(t, []string{"created 1", "created 2"}, r.changes(people(2)))
+	require.Empty(t, r.status().Gap)
+}
+
+// TestOldFileThatAppearsLater: its rows existed before the start, as on a disk that is mounted late.
+func TestOldFileThatAppearsLater(t *testing.T) {
+	r := newRig(t, people(2))
+	require.NoError(t, r.app.Close())
+	original := r.path
+	require.NoError(t, os.Chtimes(original, time.Time{}, time.Now().Add(-time.Hour)))
+	r.path = filepath.Join(t.TempDir(), "app.db")
+	r.open()
+	require.True(t, r.round().Absent)
+	require.NoError(t, os.Rename(original, r.path))
+	require.Empty(t, r.scan())
+	require.EqualValues(t, 2, r.stored().Rows)
+}
+
+// TestInterruptedFirstScan: the rest of the rows are treated like the first ones.
+func TestInterruptedFirstScan(t *testing.T) {
+	for existing, want := range map[string]int{Skip: 0, Send: 100} {
+		r := newRig(t, people(100))
+		r.spec.Existing = existing
+		r.open()
+		left := 3
+		r.refuse = func() error {
+			if left--; left < 0 {
+				return errors.New("the disk is full")
+			}
+			return nil
+		}
+		require.Equal(t, captured.Failing, r.round().State)
+		r.refuse = nil
+		got := r.start()
+		require.Len(t, got, want)
+		require.False(t, slices.ContainsFunc(got, func(e string) bool { return !strings.HasPrefix(e, snapshot) }))
+	}
+}
+
+func TestGapsAreReported(t *testing.T) {
+	r := newRig(t, people(3))
+	r.start()
+	require.Equal(t, NewCopy, r.status().Gap)
+	r.start()
+	require.Empty(t, r.status().Gap)
+
+	backup := filepath.Join(t.TempDir(), "outlog.db")
+	require.NoError(t, r.db.Backup(t.Context(), backup))
+	require.Equal(t, []string{"deleted 1"}, r.changes(`DELETE FROM t WHERE id = 1`))
+	r.openLog(backup)
+	r.read = 0
+	require.Equal(t, []string{"deleted 1"}, r.start(), "the backup has the copy")
+	require.Equal(t, RestoredCopy, r.status().Gap)
+	require.Equal(t, 2, r.said.With("changes of a captured table are unknown"))
+}
+
+// TestCopyIsReadOnlyWhereItDiffers damages the copy of each row that has not changed.
+func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
+	r := newRig(t, people(500))
+	r.start()
+	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET data = x'74ff' WHERE chunk <> (SELECT chunk FROM capture_rows WHERE id = '250')`)
+		return err
+	}))
+	require.Equal(t, []string{"updated 250"}, r.changes(`UPDATE t SET name = '' WHERE id = 250`))
+	r.exec(`UPDATE t SET name = '' WHERE id = 1`)
+	require.Contains(t, r.round().Reason, "its copy is damaged")
+	for _, query := range []string{selectByID, selectCopied + `chunk = 0 AND id > ? ORDER BY id`, selectCopied + `id > ? ORDER BY id`} {
+		plan := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, 1, "[]"), "\n")
+		require.Contains(t, plan, " AND id", query)
+		require.NotContains(t, plan, "TEMP B-TREE", query)
+	}
+}
+
+// BenchmarkScan measures a scan that finds no change, in a table like that of `outlog bench`.
+func BenchmarkScan(b *testing.B) {
+	const n = 100_000
+	r := newRig(b, `CREATE TABLE t (id INTEGER PRIMARY KEY, name, email, state, total, note)`)
+	r.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < :n) INSERT INTO t SELECT i, 'name ' || i, i || '@example.com', 'new', i, hex(randomblob(25)) FROM n`, sql.Named("n", n))
+	r.limits = usualLimits
+	began := time.Now()
+	r.start()
+	first := time.Since(began)
+	for b.Loop() {
+		r.table().due = true
+		r.round()
+	}
+	b.ReportMetric(float64(n*b.N)/b.Elapsed().Seconds(), "rows/s")
+	b.ReportMetric(n/first.Seconds(), "first-rows/s")
+}

@@ -1,0 +1,115 @@
+package capture
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"outlog/internal/engine/health"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/captured"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// Status is the state of a captured table in the running service.
+type Status struct {
+	Table  string
+	As     string // the name of its events
+	State  captured.State
+	Since  time.Time // of the state
+	Reason string    // for Waiting, Held and Failing
+	Absent bool      // it waits because the file or the table is missing
+	Full   bool      // it fails because the log has no room, or cannot be written for another reason
+
+	Scans     int64 // complete ones since the start
+	ScannedAt time.Time
+	Took      time.Duration
+	// NewColumns were added after `columns: all` was fixed, and are not captured.
+	NewColumns []string
+	// Skipped rows have no id of their own, and make no events.
+	Skipped   int64
+	SkippedID string // one of the ids that they share
+
+	Gap   Gap // "" if there is none, or a snapshot has been sent since
+	GapAt time.Time
+}
+
+// Gap says why some changes of a table are unknown.
+type Gap string
+
+// The kinds of gaps.
+const (
+	NewCopy      Gap = "capture has only just begun, so earlier changes are unknown, and so are the changes in between if an earlier data directory was lost"
+	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes since it was saved are unknown; rows that differ from it are sent under new event ids"
+)
+
+// update changes the status. Only the goroutine that scans calls it.
+func (t *table) update(change func(*Status)) {
+	s := *t.status.Load()
+	change(&s)
+	t.status.Store(&s)
+}
+
+func (t *table) noteGap(gap Gap) {
+	t.update(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
+	t.logger.Warn("some changes of a captured table are unknown", "reason", gap, "advice", "`outlog capture resend "+health.Word(t.Table)+"` sends every row as it is now")
+}
+
+// report records how a scan has ended.
+func (t *table) report(err error) {
+	state, reason := captured.Watching, ""
+	_, settling := errors.AsType[settlingError](err)
+	unfit, isUnfit := errors.AsType[*appfile.TableError](err)
+	_, held := errors.AsType[heldError](err)
+	switch {
+	case settling, errors.Is(err, intake.ErrAbsent):
+		state, reason = captured.Waiting, err.Error()
+	case held:
+		state, reason = captured.Held, err.Error()
+	case isUnfit: // the table's name is shown next to the reason
+		state, reason = captured.Failing, "it "+unfit.Problem+"; "+unfit.Fix
+	case err != nil:
+		state, reason = captured.Failing, err.Error()
+	}
+	before, reason := *t.status.Load(), t.redact(reason)
+	t.update(func(s *Status) {
+		if s.State != state {
+			s.State, s.Since = state, time.Now()
+		}
+		s.Reason, s.Absent, s.Full = reason, errors.Is(err, intake.ErrAbsent), errors.Is(err, store.ErrUnavailable)
+	})
+	switch {
+	case state == before.State && (state != captured.Waiting || reason == before.Reason):
+	case state == captured.Watching:
+		t.logger.Info("a table is captured")
+	case settling:
+		t.logger.Info("a captured table waits", "reason", reason)
+	default:
+		t.logger.Warn("a table is not captured", "reason", reason)
+	}
+}
+
+// saveEvery limits how often the time of the last scan is stored.
+const saveEvery = time.Second
+
+// save stores the status for other processes. It returns when to call it again, zero if the
+// status is stored.
+func (t *table) save(ctx context.Context) (again time.Time) {
+	s := *t.status.Load()
+	if s.State == t.saved.State && s.Reason == t.saved.Reason {
+		if s.Scans == t.saved.Scans {
+			return time.Time{}
+		} else if time.Since(t.savedAt) < saveEvery {
+			return t.savedAt.Add(saveEvery)
+		}
+	}
+	t.savedAt = time.Now()
+	err := t.copy.set(ctx, `state = ?2, reason = ?3, scanned_at = iif(?4, ?5, scanned_at), scan_micros = iif(?4, ?6, scan_micros)`,
+		string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.Took.Microseconds())
+	if err != nil { // the node reports a log that cannot be written
+		return t.savedAt.Add(saveEvery)
+	}
+	t.saved = s
+	return time.Time{}
+}

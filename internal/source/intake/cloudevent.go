@@ -1,0 +1,250 @@
+package intake
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"mime"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"outlog/internal/admin/web"
+	"outlog/outbox"
+)
+
+// attributes are those of a CloudEvent as text, by name.
+type attributes map[string]string
+
+// read returns the events of a request in any of the three modes.
+func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
+	body, err := web.ReadBody(w, r, maxBody, "body")
+	if err != nil {
+		return nil, err
+	}
+	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
+		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Encoding", Reason: "is not supported; send the body without compression"}
+	}
+	media, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	if err != nil && r.Header.Get("Content-Type") != "" {
+		return nil, web.Refuse("Content-Type", "is not a media type")
+	}
+	switch media {
+	case "application/cloudevents+json":
+		e, err := structured(body)
+		return []Posted{e}, err
+	case "application/cloudevents-batch+json":
+		return batch(body)
+	}
+	if r.Header.Get("ce-specversion") == "" {
+		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type",
+			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source and ce-type"}
+	}
+	e, err := binary(r.Header, body)
+	return []Posted{e}, err
+}
+
+func batch(body []byte) ([]Posted, error) {
+	var list []json.RawMessage
+	if err := json.Unmarshal(body, &list); err != nil {
+		return nil, notJSON(body, err, "array of events")
+	}
+	if len(list) > maxEvents {
+		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", len(list), maxEvents))
+	}
+	events := make([]Posted, 0, len(list))
+	for i, one := range list {
+		e, err := structured(one)
+		if err != nil {
+			return nil, fmt.Errorf("event %d of %d: %w", i+1, len(list), err)
+		}
+		events = append(events, e)
+	}
+	return events, nil
+}
+
+// structured reads an event that is one JSON object.
+func structured(body []byte) (e Posted, err error) {
+	var members map[string]json.RawMessage
+	if err := json.Unmarshal(body, &members); err != nil || members == nil {
+		return e, notJSON(body, err, "object")
+	}
+	a := attributes{}
+	for name, value := range members {
+		switch name {
+		case "data", "data_base64":
+			continue
+		}
+		if a[name], err = attribute(value); err != nil {
+			return e, web.Refuse(name, err.Error())
+		}
+	}
+	data, err := dataOf(members, a["datacontenttype"])
+	if err != nil {
+		return e, err
+	}
+	if _, isBytes := members["data_base64"]; isBytes {
+		a.typeBytes(data)
+	}
+	return a.event(data)
+}
+
+// notJSON refuses a body that could not be decoded, with the place of a syntax error.
+func notJSON(body []byte, err error, want string) error {
+	syntax, ok := errors.AsType[*json.SyntaxError](err)
+	if !ok {
+		return web.Refuse("body", "must be a JSON "+want)
+	}
+	before := body[:max(min(int(syntax.Offset), len(body))-1, 0)]
+	line, column := bytes.Count(before, []byte("\n"))+1, utf8.RuneCount(before[bytes.LastIndexByte(before, '\n')+1:])+1
+	return web.Refuse("body", fmt.Sprintf("is not valid JSON at line %d, column %d: %v", line, column, syntax))
+}
+
+// typeBytes gives bytes that came without a content type one, unless they are a JSON object or
+// array. They would otherwise count as JSON.
+func (a attributes) typeBytes(data []byte) {
+	text := bytes.TrimSpace(data)
+	if a["datacontenttype"] == "" && len(data) > 0 && !(json.Valid(text) && utf8.Valid(text) && (text[0] == '{' || text[0] == '[')) {
+		a["datacontenttype"] = "application/octet-stream"
+	}
+}
+
+// attribute returns the text of a string, a number or a boolean.
+func attribute(value json.RawMessage) (string, error) {
+	var v any
+	if err := json.Unmarshal(value, &v); err != nil {
+		return "", err
+	}
+	switch v := v.(type) {
+	case nil:
+		return "", nil // as if it were not there
+	case string:
+		return v, nil
+	case bool, float64:
+		return string(value), nil
+	}
+	return "", fmt.Errorf("must be a string, a number or a boolean")
+}
+
+// dataOf returns the event's data: JSON as it was written, other text and bytes decoded.
+func dataOf(members map[string]json.RawMessage, contentType string) ([]byte, error) {
+	data, isData := members["data"]
+	encoded, isEncoded := members["data_base64"]
+	if isData && isEncoded {
+		return nil, web.Refuse("data_base64", "and data are both there; send one of them")
+	}
+	var text string
+	switch {
+	case isEncoded:
+		if err := json.Unmarshal(encoded, &text); err != nil {
+			return nil, web.Refuse("data_base64", "must be a string")
+		}
+		b, err := base64.StdEncoding.DecodeString(text)
+		if err != nil {
+			return nil, web.Refuse("data_base64", "is not base64")
+		}
+		return b, nil
+	case isData && !isJSON(contentType) && json.Unmarshal(data, &text) == nil:
+		return []byte(text), nil
+	}
+	return data, nil
+}
+
+func isJSON(contentType string) bool {
+	media, _, _ := mime.ParseMediaType(cmp.Or(contentType, "application/json"))
+	return strings.HasSuffix(media, "/json") || strings.HasSuffix(media, "+json")
+}
+
+// binary reads an event whose attributes are headers and whose data is the body.
+func binary(h http.Header, body []byte) (e Posted, err error) {
+	a := attributes{"datacontenttype": h.Get("Content-Type")}
+	for header, values := range h {
+		name, is := strings.CutPrefix(strings.ToLower(header), "ce-")
+		if !is {
+			continue
+		}
+		if len(values) > 1 {
+			return e, web.Refuse(header, "is there twice")
+		}
+		// Several of the official SDKs do not percent-encode, so a value such as 100% stays as it is.
+		a[name] = unquote(values[0])
+		if decoded, err := url.PathUnescape(a[name]); err == nil {
+			a[name] = decoded
+		}
+	}
+	a.typeBytes(body)
+	return a.event(body)
+}
+
+// quotedPair is a backslash and the character that it escapes.
+var quotedPair = regexp.MustCompile(`(?s)\\(.)`)
+
+// unquote returns the content of a header value that is a quoted string.
+func unquote(value string) string {
+	if len(value) < 2 || value[0] != '"' || value[len(value)-1] != '"' {
+		return value
+	}
+	return quotedPair.ReplaceAllString(value[1:len(value)-1], "$1")
+}
+
+// event makes an event of a CloudEvent's attributes and data.
+func (a attributes) event(data []byte) (e Posted, err error) {
+	if a["specversion"] != "1.0" {
+		return e, web.Refuse("specversion", "must be 1.0")
+	}
+	for _, name := range []string{"id", "source", "type"} {
+		if a[name] == "" {
+			return e, web.Refuse(name, "is missing")
+		}
+	}
+	if a["time"] != "" {
+		if e.CreatedAt, err = parseTime(a["time"]); err != nil {
+			return e, web.Refuse("time", "is not an RFC 3339 time")
+		}
+	}
+	if len(bytes.TrimSpace(data)) == 0 && isJSON(a["datacontenttype"]) {
+		data = []byte("null") // there is none
+	} else if data == nil {
+		data = []byte{}
+	}
+	e.Source, e.SourceID = a["source"], a["id"]
+	e.Event = outbox.Event{AggregateType: cmp.Or(a["aggregatetype"], lastPart(a["source"])), AggregateID: cmp.Or(a["subject"], a["partitionkey"], a["source"]),
+		Type: a["type"], ContentType: a["datacontenttype"], Payload: data, Headers: map[string]string{}}
+	for name, value := range a {
+		switch name {
+		case "specversion", "type", "subject", "time", "datacontenttype", "aggregatetype":
+		case "id", "source":
+			e.Headers["ce-"+name] = value
+		default:
+			if value != "" {
+				e.Headers[name] = value
+			}
+		}
+	}
+	return e, nil
+}
+
+// parseTime reads RFC 3339, which unlike Go allows lower case and leap seconds.
+func parseTime(text string) (time.Time, error) {
+	const seconds = len("2006-01-02T15:04:")
+	if len(text) > seconds && strings.HasPrefix(text[seconds:], "60") {
+		text = text[:seconds] + "59" + text[seconds+2:]
+	}
+	return time.Parse(time.RFC3339, strings.ToUpper(text))
+}
+
+// lastPart returns the part of a URI after its last slash: "order" for /shop/order.
+func lastPart(uri string) string {
+	path := uri
+	if u, err := url.Parse(uri); err == nil {
+		path = cmp.Or(u.Path, u.Opaque, u.Host)
+	}
+	path = strings.TrimRight(path, "/")
+	return cmp.Or(path[strings.LastIndexAny(path, "/:")+1:], uri)
+}

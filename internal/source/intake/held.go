@@ -1,0 +1,149 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// Held is a row that is not in the log.
+type Held struct {
+	EventID       string    `json:"event_id"`
+	Source        string    `json:"source"`
+	Number        int64     `json:"number"` // of the row in its source
+	AggregateType string    `json:"aggregate_type"`
+	AggregateID   string    `json:"aggregate_id"`
+	Type          string    `json:"type"`
+	State         string    `json:"state"` // dead, blocked, retrying or discarded
+	Reason        string    `json:"reason"`
+	HeldAt        time.Time `json:"held_at"`
+	Waiting       int64     `json:"waiting"` // later rows of its aggregate
+	Payload       string    `json:"-"`       // its first KiB; it may be private, so lists leave it out
+}
+
+// ListHeld returns the dead rows and those that are tried again, in the order in which
+// they were read, at most limit of them (0: all).
+func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
+	if limit <= 0 {
+		limit = -1
+	}
+	return readHeld(ctx, db, `state IN ('dead', 'retrying') ORDER BY id LIMIT ?`, limit)
+}
+
+// FindHeld returns the first held row with an event id, the application's own id, or an
+// aggregate id, alone or as TYPE/ID.
+func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool, err error) {
+	list, err := readHeld(ctx, db, `state <> 'discarded' AND (event_id = upper(?1) OR ?1 IN (nullif(key, ''), aggregate_id, aggregate_type || '/' || aggregate_id)) ORDER BY id LIMIT 1`, id)
+	if len(list) == 0 {
+		return h, false, err
+	}
+	return list[0], true, nil
+}
+
+func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held, error) {
+	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Held) error {
+		var at int64
+		var stored sql.RawBytes
+		err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type, &h.State, &h.Reason, &at, &stored, &h.Waiting)
+		h.HeldAt = time.UnixMicro(at).UTC()
+		var c rowCopy
+		if err == nil && json.Unmarshal(stored, &c) == nil { // a discarded row has no copy
+			h.Payload = validText(string(c.Event.Payload[:min(len(c.Event.Payload), previewBytes)]))
+		}
+		return err
+	}, `SELECT event_id, source, number, aggregate_type, aggregate_id, type, state, reason, held_at, row,
+			(SELECT count(*) FROM intake_held b WHERE b.aggregate_type = h.aggregate_type AND b.aggregate_id = h.aggregate_id AND b.state <> 'discarded'
+				AND b.state = 'blocked' AND b.source = h.source AND b.id > h.id)
+		FROM intake_held h WHERE `+where, arg)
+	if err != nil {
+		return nil, fmt.Errorf("list held rows: %w", err)
+	}
+	return list, nil
+}
+
+// HeldCount counts the rows of a source that hold up others.
+type HeldCount struct {
+	Dead  int64     // invalid rows
+	Since time.Time // when the oldest was read
+}
+
+// CountHeld returns a count for each source that has held rows, by its path.
+func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) {
+	counts := map[string]HeldCount{}
+	_, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, c *HeldCount) error {
+		var source string
+		var at int64
+		err := rows.Scan(&source, &c.Dead, &at)
+		counts[source] = HeldCount{c.Dead, time.UnixMicro(at).UTC()}
+		return err
+	}, `SELECT source, sum(state = 'dead'), min(held_at) FROM intake_held WHERE state IN ('dead', 'retrying') GROUP BY source`)
+	return counts, err
+}
+
+// Redrive asks the running intake to try an invalid row again ("" for all of them),
+// with the content that it then has in the source: the application may have
+// corrected it. It returns how many there were. Errors: ErrNotHeld, or the store's.
+func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
+	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) { return RedriveRows(ctx, db, ids, "") })
+}
+
+// Discard gives up an invalid row permanently ("" for all of them): it never becomes an
+// event, and the later rows of its aggregate are imported once the intake runs. It returns
+// how many there were. Errors: ErrNoReason, ErrNotHeld, or the store's.
+func Discard(ctx context.Context, db *store.DB, eventID, reason string) (int64, error) {
+	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) { return DiscardRows(ctx, db, ids, reason) })
+}
+
+// oneOrAll calls do with one id, or with those of all invalid rows if eventID is "".
+func oneOrAll(ctx context.Context, db *store.DB, eventID string, do func(ids []string) (int64, error)) (n int64, err error) {
+	ids := []string{strings.ToUpper(eventID)}
+	if eventID == "" {
+		ids, err = store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
+	}
+	if err == nil {
+		n, err = do(ids)
+	}
+	if err == nil && n == 0 && eventID != "" {
+		err = fmt.Errorf("%w: %s", ErrNotHeld, eventID)
+	}
+	return n, err
+}
+
+// RedriveRows is Redrive for a list of rows. It ignores ids that no invalid row has.
+func RedriveRows(ctx context.Context, db *store.DB, ids []string, reason string) (int64, error) {
+	return decide(ctx, db, ids, "redriven", reason, `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead'`)
+}
+
+// MaxReasonBytes bounds the reason of a discard.
+const MaxReasonBytes = 1000
+
+// DiscardRows is Discard for a list of rows. It ignores ids that no invalid row has.
+func DiscardRows(ctx context.Context, db *store.DB, ids []string, reason string) (int64, error) {
+	if reason = strings.TrimSpace(reason); reason == "" || len(reason) > MaxReasonBytes {
+		return 0, ErrNoReason
+	}
+	return decide(ctx, db, ids, "discarded", reason, `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`)
+}
+
+// decide runs an operator's action on some rows, and adds one entry to the history. The
+// statement gets the reason as ?2.
+func decide(ctx context.Context, db *store.DB, ids []string, outcome, reason, update string) (n int64, err error) {
+	list, err := json.Marshal(ids)
+	if err != nil || len(ids) == 0 {
+		return 0, err
+	}
+	err = db.Update(ctx, func(tx *store.Tx) error {
+		n, err = store.Affected(tx.ExecContext(ctx, update+` AND event_id IN (SELECT value FROM json_each(?1))`, string(list), reason))
+		if err == nil && n > 0 {
+			_, err = parked.Queue{Consumer: parked.InvalidRows}.NoteAction(ctx, tx, outcome, reason, n)
+		}
+		return err
+	})
+	return n, err
+}

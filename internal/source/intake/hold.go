@@ -1,0 +1,102 @@
+package intake
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"outlog/internal/base/retry"
+	"outlog/store"
+)
+
+// A held row is invalid, or waits for an invalid row of its aggregate in the same source. It
+// stays in the source. The log keeps a copy too, in case the application deletes it, but only
+// while there is room: copies must never keep other rows out of the log.
+
+// rowCopy is a held row as the log stores it.
+type rowCopy struct {
+	Row
+	Partial bool `json:",omitempty"` // the payload is cut off, and the headers are missing
+}
+
+// previewBytes is how much of an invalid row's payload operators can always see.
+const previewBytes = 1024
+
+// heldOverhead is about how many bytes a held row takes in the log without its copy.
+const heldOverhead = 300
+
+// heldSize counts the held rows of a source.
+type heldSize struct{ rows, bytes int64 }
+
+// roomFor reports whether a copy fits. Copies get half of Options.Room; the rest is for
+// the entries of rows without one.
+func (t *importing) roomFor(bytes int) bool {
+	return t.opts.Room == 0 || t.held.bytes+int64(bytes) <= t.opts.Room/2
+}
+
+// copyOf returns what is stored of a row: all of it if there is room.
+func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
+	if t.roomFor(len(r.Event.Payload)) {
+		if whole, err := json.Marshal(rowCopy{Row: *r}); err != nil || t.roomFor(len(whole)) {
+			return whole, err
+		}
+	}
+	c := rowCopy{Row: Row{Number: r.Number}, Partial: true}
+	if state != "blocked" {
+		c.Event.Payload = r.Event.Payload[:min(len(r.Event.Payload), previewBytes)]
+	}
+	return json.Marshal(c)
+}
+
+// hold keeps a row that is not in the log. It returns the id under which it did.
+func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) (string, error) {
+	if t.opts.Room > 0 && t.held.bytes > t.opts.Room {
+		return "", fmt.Errorf("%d rows are invalid or wait for one that is, and max_disk has no room for more; "+
+			"`outlog intake list` shows which rows to correct or discard", t.held.rows)
+	}
+	stored, err := t.copyOf(r, state)
+	if err != nil {
+		return "", err
+	}
+	short := func(s string) string { return validText(s[:min(len(s), maxKeyHeader)]) }
+	e := &r.Event
+	for _, id := range []string{id, t.record.idOfContent(r).String()} { // format 1 may hold another row under the first
+		n, err := store.Affected(t.tx.ExecContext(ctx, `INSERT INTO intake_held (event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (event_id) DO NOTHING`, id, t.record.path, r.Number, short(r.KeyText),
+			short(e.AggregateType), short(e.AggregateID), short(e.Type), stored, state, retry.Shorten(reason), t.tx.Now().UnixMicro()))
+		if err != nil || n == 1 {
+			t.held = heldSize{t.held.rows + 1, t.held.bytes + heldOverhead + int64(len(stored))}
+			return id, err
+		}
+	}
+	return t.record.idOfContent(r).String(), nil // the same row is held already
+}
+
+// relink updates the number of a held row that was found again. If the copies take more than
+// their room, because the limit was lowered, it drops this one.
+func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
+	var state string
+	var size int64
+	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT state, length(row) FROM intake_held WHERE event_id = ? AND source = ? AND state <> 'discarded'`,
+		eventID, t.record.path), &state, &size)
+	if err != nil || !found {
+		return err
+	}
+	t.held.bytes -= size
+	stored, err := t.copyOf(r, state)
+	t.held.bytes += int64(len(stored))
+	_, updateErr := t.tx.ExecContext(ctx, `UPDATE intake_held SET number = ?, row = ? WHERE event_id = ?`, r.Number, stored, eventID)
+	return errors.Join(err, updateErr)
+}
+
+// isBlocked reports whether an earlier row of a row's aggregate is held. A row that
+// names no aggregate waits for none.
+func (t *importing) isBlocked(ctx context.Context, r *Row) (is bool, err error) {
+	if r.Event.AggregateType == "" || r.Event.AggregateID == "" {
+		return false, nil
+	}
+	err = t.tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE aggregate_type = ? AND aggregate_id = ? AND state <> 'discarded' AND source = ?)`,
+		r.Event.AggregateType, r.Event.AggregateID, t.record.path).Scan(&is)
+	return is, err
+}

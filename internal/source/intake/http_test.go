@@ -1,0 +1,145 @@
+package intake_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/source/intake"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+type poster struct {
+	t   *testing.T
+	mux *http.ServeMux
+	log *outbox.Log
+}
+
+func newPoster(t *testing.T) *poster {
+	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Migrations: []store.Migrations{intake.Migrations}})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	log, err := outbox.Open(t.Context(), db)
+	require.NoError(t, err)
+	r := &poster{t: t, mux: http.NewServeMux(), log: log}
+	intake.PostHandler(r.mux, db, log, slog.New(slog.DiscardHandler))
+	return r
+}
+
+// post sends a body with headers, written "Name: value", and returns the answer.
+func (r *poster) post(body string, headers ...string) (status int, answer intake.PostAnswer, text string) {
+	request := httptest.NewRequest("POST", "/events", strings.NewReader(body))
+	for _, h := range headers {
+		name, value, _ := strings.Cut(h, ": ")
+		request.Header.Set(name, value)
+	}
+	w := httptest.NewRecorder()
+	r.mux.ServeHTTP(w, request)
+	if w.Code == http.StatusOK {
+		require.NoError(r.t, json.Unmarshal(w.Body.Bytes(), &answer))
+	}
+	return w.Code, answer, w.Body.String()
+}
+
+func (r *poster) events() []outbox.Record {
+	list, err := r.log.Read(r.t.Context(), 0, outbox.Page{Rows: 100})
+	require.NoError(r.t, err)
+	return list
+}
+
+const (
+	one   = "Content-Type: application/cloudevents+json"
+	many  = "Content-Type: application/cloudevents-batch+json"
+	event = `{"specversion":"1.0","id":"%s","source":"/shop/order","type":"OrderPlaced","subject":"42","time":"2026-01-02T03:04:05Z","traceparent":"00-1","data":%s}`
+)
+
+// TestOncePerID: an event that is posted again, in any mode, is stored once.
+func TestOncePerID(t *testing.T) {
+	r := newPoster(t)
+	status, first, _ := r.post(fmt.Sprintf(event, "a", `{"sku": "tea"}`), one)
+	require.Equal(t, http.StatusOK, status)
+	require.Equal(t, []intake.PostReceipt{{EventID: first.Events[0].EventID, Position: 1}}, first.Events)
+
+	_, again, _ := r.post("["+fmt.Sprintf(event, "b", `1`)+","+fmt.Sprintf(event, "a", `{"sku": "tea"}`)+","+fmt.Sprintf(event, "b", `1`)+"]", many)
+	require.Equal(t, []bool{false, true, true}, []bool{again.Events[0].Known, again.Events[1].Known, again.Events[2].Known})
+	require.Equal(t, first.Events[0].EventID, again.Events[1].EventID)
+
+	_, last, _ := r.post(`{}`, "ce-specversion: 1.0", "ce-id: a", "ce-source: /shop/order", "ce-type: OrderPlaced", "ce-subject: 42")
+	require.True(t, last.Events[0].Known)
+	require.Len(t, r.events(), 2)
+}
+
+// TestAttributes: what a CloudEvent says is in the event.
+func TestAttributes(t *testing.T) {
+	r := newPoster(t)
+	r.post(fmt.Sprintf(event, "a", `{"sku": "tea"}`), one)
+	r.post("two lines\n", "Content-Type: text/plain", "ce-specversion: 1.0", "ce-id: b", "ce-source: https://shop.example/", "ce-type: T", "ce-subject: K%C3%B6ln", "ce-aggregatetype: city")
+	r.post(`{"specversion":"1.0","id":"c","source":"urn:shop:order","type":"T","subject":"1","datacontenttype":"text/csv","data":"a,b"}`, one)
+	r.post(`{"specversion":"1.0","id":"d","source":"order","type":"T","subject":"1","datacontenttype":"image/png","data_base64":"AAE="}`, one)
+	r.post(`{"specversion":"1.0","id":"e","source":"order","type":"T","subject":"1"}`, one)
+	list := r.events()
+	require.Len(t, list, 5)
+	require.Equal(t, outbox.Aggregate{Type: "order", ID: "42"}, list[0].Aggregate())
+	require.Equal(t, `{"sku": "tea"}`, string(list[0].Payload), "as it was written")
+	h, err := list[0].Headers()
+	require.NoError(t, err)
+	require.Equal(t, map[string]string{"ce-id": "a", "ce-source": "/shop/order", "traceparent": "00-1", outbox.OccurredAt: "2026-01-02T03:04:05Z"}, h)
+	require.Equal(t, outbox.Aggregate{Type: "city", ID: "Köln"}, list[1].Aggregate())
+	require.Equal(t, []string{"text/plain", "two lines\n"}, []string{list[1].ContentType, string(list[1].Payload)})
+	require.Equal(t, "order", list[2].AggregateType)
+	require.Equal(t, "a,b", string(list[2].Payload))
+	require.Equal(t, []byte{0, 1}, list[3].Payload)
+	require.Equal(t, "null", string(list[4].Payload))
+}
+
+// TestEveryValidForm: what the specification allows is accepted, and bytes stay as they are.
+func TestEveryValidForm(t *testing.T) {
+	r := newPoster(t)
+	for i, more := range []string{`"data":{}`, `"partitionkey":"k","data_base64":"AAH/"`, `"subject":"1","datacontenttype":"text/plain"`, `"time":"2016-12-31t23:59:60z"`} {
+		status, _, text := r.post(fmt.Sprintf(`{"specversion":"1.0","id":"%d","source":"/meter","type":"Read",%s}`, i, more), one)
+		require.Equal(t, http.StatusOK, status, text)
+	}
+	status, _, text := r.post(" 42\n", `ce-specversion: "1.0"`, `ce-id: "q"`, "ce-source: /meter", `ce-type: "Read"`, `ce-subject: "a \"b\"%21"`)
+	require.Equal(t, http.StatusOK, status, text)
+	status, _, text = r.post("{}", "ce-specversion: 1.0", "ce-id: not encoded", "ce-source: /meter", "ce-type: Read", "ce-subject: 100%")
+	require.Equal(t, http.StatusOK, status, text)
+	var got [][]string
+	for _, e := range r.events() {
+		got = append(got, []string{e.AggregateID, e.Type, e.ContentType, string(e.Payload)})
+	}
+	require.Equal(t, [][]string{{"/meter", "Read", "application/json", "{}"}, {"k", "Read", "application/octet-stream", "\x00\x01\xff"}, {"1", "Read", "text/plain", ""},
+		{"/meter", "Read", "application/json", "null"}, {`a "b"!`, "Read", "application/octet-stream", " 42\n"}, {"100%", "Read", "application/json", "{}"}}, got)
+}
+
+// TestRefused: a request that is not right stores nothing, and is told why.
+func TestRefused(t *testing.T) {
+	r := newPoster(t)
+	for name, c := range map[string]struct {
+		body, contentType, says string
+		status                  int
+	}{
+		"one of a batch is wrong": {"[" + fmt.Sprintf(event, "a", "1") + `,{"specversion":"1.0","id":"b","source":"s"}]`, many, "event 2 of 2: type is missing", 400},
+		"a form":                  {"a=b", "Content-Type: application/x-www-form-urlencoded", "ce-specversion", 415},
+		"compressed":              {"x", "Content-Encoding: gzip", "without compression", 415},
+		"no JSON":                 {"{\n \"é\": NaN}", one, "at line 2, column 7", 400},
+		"no object":               {"42", one, "must be a JSON object", 400},
+		"another version":         {`{"specversion":"0.3"}`, one, "must be 1.0", 400},
+		"time":                    {strings.Replace(fmt.Sprintf(event, "a", "1"), "2026-01-02T", "", 1), one, "RFC 3339", 400},
+		"what the log refuses":    {strings.Replace(fmt.Sprintf(event, "a", "1"), "OrderPlaced", strings.Repeat("x", 200), 1), one, "limit is 128", 400},
+	} {
+		t.Run(name, func(t *testing.T) {
+			status, _, text := r.post(c.body, c.contentType)
+			require.Equal(t, c.status, status, text)
+			require.Contains(t, text, c.says)
+		})
+	}
+	require.Empty(t, r.events())
+}

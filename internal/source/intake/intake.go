@@ -1,0 +1,277 @@
+package intake
+
+import (
+	"cmp"
+	"context"
+	"embed"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+//go:embed migrations/*.sql
+var files embed.FS
+
+// Migrations makes the intake's tables in the log's database: for
+// node.Options.Migrations.
+var Migrations = store.Migrations{Table: "intake_migrations", FS: files, Dir: "migrations"}
+
+// Options configures an Intake. The zero value of each field is its default.
+type Options struct {
+	// From says where to begin in a source of which the log knows no row: Beginning
+	// or Now. Empty: at the beginning, unless there are more than 100 rows; then
+	// Check and Begin return a *FromError.
+	From string
+	// Remove says whether finished rows are deleted from the source. nil: they are,
+	// unless the source says that other programs may need them.
+	Remove *bool
+	// Files are the names of all sources of the log. Default: this one alone.
+	Files []string
+	// Room is how many bytes of the log the source's held rows may take. 0: any number.
+	Room int64
+	// Restored says that the log's database is a backup that has not been used yet.
+	Restored bool
+	// Optional says that the source need not exist, unless it has ever been read.
+	Optional bool
+	// Logger receives the intake's messages. nil: none.
+	Logger *slog.Logger
+}
+
+// Values of Options.From.
+const (
+	Beginning = "beginning"
+	Now       = "now"
+)
+
+// Intake imports the rows of one source into a log.
+type Intake struct {
+	db     *store.DB
+	log    *outbox.Log
+	source Source
+	opts   Options
+
+	// Owned by the goroutine in Begin or Run:
+	record        record
+	begun         bool  // record is settled, and the source has been read
+	required      bool  // the source has been read, by this run or an earlier one
+	legacy        bool  // the log has rows that format 1 imported
+	behind        bool  // the source has to be read, whether or not it changes
+	decided       bool  // an operator may have redriven or discarded a row
+	rereadThrough int64 // up to this number, rows that were imported before are expected
+	cursors       int64 // the sum of those of the targets that are far behind
+	held          heldSize
+	audit         pass
+	removal       removal
+	file, shared  string // as of the last read
+	modified      time.Time
+	busySince     time.Time
+	outage        retry.Outage
+	logged        map[Kind]time.Time
+
+	status atomic.Pointer[Status]
+}
+
+// New returns an intake that fills log, which is db's. It does no I/O. db must have
+// been opened with Migrations.
+func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Intake, error) {
+	if o.From != "" && o.From != Beginning && o.From != Now {
+		return nil, fmt.Errorf("%w: From = %q, must be %s or %s", ErrInvalidOption, o.From, Beginning, Now)
+	}
+	if o.Logger == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+	}
+	if len(o.Files) == 0 {
+		o.Files = []string{source.Name()}
+	}
+	o.Logger = o.Logger.With("source", source.Name())
+	in := &Intake{db: db, log: log, source: source, opts: o, logged: map[Kind]time.Time{}}
+	in.status.Store(&Status{Source: source.Name(), Optional: o.Optional, State: Starting, Since: time.Now()})
+	return in, nil
+}
+
+// Check reads the source once, without importing anything. Call it before Begin, to end a start
+// that cannot succeed. A source that is missing or busy is no error.
+//
+// Errors: *FromError, the source's own, or the store's.
+func (in *Intake) Check(ctx context.Context) error {
+	err := in.begin(ctx, false)
+	if errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy) {
+		err = nil
+	}
+	return errors.Join(err, in.source.Close())
+}
+
+// Close releases the source. Run does that itself when it ends.
+func (in *Intake) Close() error { return in.source.Close() }
+
+// How long Run waits after a failure.
+const (
+	busyEvery      = 20 * time.Millisecond
+	busyPatience   = 5 * time.Second // until a busy source is reported
+	retryEvery     = 250 * time.Millisecond
+	retryUnchanged = 10 * time.Second // while an absent or unreadable source does not change
+	retryUnused    = 2 * time.Second  // at least, until an optional source is checked again
+)
+
+// WhileBusy repeats a read for as long as its source is only briefly unreadable.
+func WhileBusy(ctx context.Context, read func() error) error {
+	err := read()
+	for end := time.Now().Add(busyPatience); errors.Is(err, ErrBusy) && time.Now().Before(end) && retry.Pause(ctx, busyEvery); {
+		err = read()
+	}
+	return err
+}
+
+// Run imports the source's rows until ctx ends, then returns nil. Trouble with the
+// source or the database does not end Run: Status reports it, and Run tries again.
+func (in *Intake) Run(ctx context.Context) error {
+	commits, stop := in.db.SubscribeAll()
+	defer stop()
+	for ctx.Err() == nil {
+		select {
+		case <-commits:
+			in.logChanged()
+		default:
+		}
+		began := time.Now()
+		idle, err := in.step(ctx)
+		switch reported := in.tell(ctx, err); {
+		case err == nil && idle != 0:
+			in.wait(ctx, idle)
+		case err == nil && in.behind && in.targetsCatchUp(ctx):
+			retry.Pause(ctx, 2*time.Since(began))
+		case err == nil:
+		case in.unused(err):
+			in.source.Rest(ctx, retryUnused)
+			if errors.Is(err, ErrAbsent) {
+				in.wait(ctx, -1)
+			}
+		case !reported:
+			in.wait(ctx, busyEvery)
+			retry.Pause(ctx, time.Millisecond)
+		case retry.Pause(ctx, retryEvery) && !store.IsUnavailable(err) && !errors.Is(err, ErrBusy):
+			in.wait(ctx, retryUnchanged)
+		}
+	}
+	return in.source.Close()
+}
+
+// Drain imports the rows that are in the source now, and releases it. Rows that are committed
+// meanwhile may be imported too, but do not keep it from ending. It waits a few seconds for a
+// busy source. Errors: those of the source or the store, and *FromError.
+func (in *Intake) Drain(ctx context.Context) (err error) {
+	defer func() { err = errors.Join(err, in.source.Close()) }()
+	through := int64(-1) // the source's last row at the first read
+	for ctx.Err() == nil {
+		_, err := in.step(ctx)
+		if reported := in.tell(ctx, err); in.unused(err) && errors.Is(err, ErrAbsent) {
+			return nil
+		} else if err != nil && reported {
+			return err
+		} else if err != nil {
+			retry.Pause(ctx, busyEvery)
+			continue
+		}
+		last := in.Status().Last
+		if through < 0 || last < through {
+			through = last
+		}
+		if in.record.cursor >= through && !in.decided && !in.audit.running {
+			return nil
+		}
+	}
+	return ctx.Err()
+}
+
+// unused reports whether a step has failed only because an optional source is missing or busy.
+func (in *Intake) unused(err error) bool {
+	return in.opts.Optional && !in.begun && !in.required && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
+}
+
+// farBehind is how many events a target must have waiting before the import slows down for it.
+const farBehind = 5000
+
+// targetsCatchUp reports whether a target is far behind and has moved since the last call. The
+// import then leaves it two thirds of the time: the rows are safe in the table, and importing
+// them sooner would only delay the deliveries.
+func (in *Intake) targetsCatchUp(ctx context.Context) bool {
+	before := in.cursors
+	err := in.db.Reader().QueryRowContext(ctx, `SELECT coalesce(sum(position), 0) FROM outlog_consumers WHERE position < (SELECT max(position) FROM outbox) - ?`, farBehind).Scan(&in.cursors)
+	return err == nil && in.cursors > before
+}
+
+// logChanged schedules the work that depends on targets and operators.
+func (in *Intake) logChanged() {
+	in.decided = in.decided || in.held.rows > 0
+	in.removal.wanted = in.removal.wanted || in.removal.sweep.waiting
+}
+
+// wait returns when the source has changed, or after limit unless that is negative.
+func (in *Intake) wait(ctx context.Context, limit time.Duration) {
+	if limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, limit)
+		defer cancel()
+	}
+	in.source.Wait(ctx)
+}
+
+// step does a bounded share of each kind of work. It returns how long there is nothing to do
+// unless the source changes, -1 for no limit.
+func (in *Intake) step(ctx context.Context) (idle time.Duration, err error) {
+	if !in.begun {
+		if err := in.begin(ctx, true); err != nil {
+			return 0, err
+		}
+	}
+	var stalled error // the other work may be what makes room in the log
+	if in.behind || in.source.Changed() {
+		if stalled = in.follow(ctx); stalled != nil {
+			in.behind = true
+			if errors.Is(stalled, ErrAbsent) || errors.Is(stalled, ErrBusy) || in.file == "" {
+				return 0, stalled
+			}
+		}
+	}
+	if !in.behind || stalled != nil || in.record.settling() {
+		err = in.auditNext(ctx)
+	}
+	if in.record.legacyThrough == 0 { // before that, the ledger does not show which rows are held
+		err = cmp.Or(err, in.releaseNext(ctx))
+	}
+	if err = cmp.Or(stalled, err); err == nil && !in.behind {
+		err = in.removeNext(ctx)
+	}
+	in.behind = in.behind || err != nil
+	return in.idle(), err
+}
+
+// idle returns the time until work is due that needs no change of the source, -1 for none.
+func (in *Intake) idle() time.Duration {
+	if in.behind || in.decided {
+		return 0
+	}
+	var waits []time.Duration
+	for _, p := range []*pass{&in.audit, &in.removal.pass} {
+		if wait, ok := p.pending(); ok {
+			waits = append(waits, max(wait, 0))
+		}
+	}
+	if in.held.rows > 0 {
+		waits = append(waits, retryEvery) // to see an operator's decision
+	}
+	if in.removal.sweep.waiting {
+		waits = append(waits, removeMin) // to see the targets' progress
+	}
+	if len(waits) == 0 {
+		return -1
+	}
+	return slices.Min(waits)
+}

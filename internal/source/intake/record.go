@@ -1,0 +1,194 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"outlog/internal/base/platform"
+	"outlog/store"
+)
+
+// record is a source's row in intake_sources; schema.sql explains each column.
+type record struct {
+	id                                                int64
+	path, relative, label, logFile, legacyKey         string
+	layout                                            Layout
+	keep, listed                                      bool
+	cursor, timedSince                                int64
+	awaitedAt, skipThrough, legacyThrough, legacyHead int64
+}
+
+// settling reports whether rows from before the first start or the upgrade may be missing
+// from the ledger. The first audit enters them.
+func (s *record) settling() bool { return s.skipThrough != 0 || s.legacyThrough != 0 }
+
+// skips reports whether --from now applies to a row that the ledger does not have.
+func (s *record) skips(number int64) bool {
+	return s.skipThrough != 0 && number <= max(s.skipThrough, 0)
+}
+
+// readRecords returns all sources of a log, the most recently used first.
+func readRecords(ctx context.Context, q store.Querier) ([]record, error) {
+	list, err := store.All(ctx, q, func(rows *sql.Rows, s *record) error {
+		var layout []byte
+		err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout, &s.keep, &s.cursor,
+			&s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead, &s.listed, &s.timedSince)
+		if err != nil || len(layout) == 0 {
+			return err
+		}
+		return json.Unmarshal(layout, &s.layout)
+	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since
+		FROM intake_sources ORDER BY updated_at DESC`)
+	if err != nil {
+		return nil, fmt.Errorf("read the list of application files: %w", err)
+	}
+	return list, nil
+}
+
+// save stores a record, and gives a new one its id.
+func (s *record) save(ctx context.Context, tx *store.Tx) error {
+	if s.id == 0 {
+		if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(id), 0) + 1 FROM intake_sources`).Scan(&s.id); err != nil {
+			return err
+		}
+	}
+	layout, err := json.Marshal(s.layout)
+	if err == nil {
+		_, err = tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, s.id)
+	}
+	if err == nil {
+		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, updated_at)
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
+			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, tx.Now().UnixMicro())
+	}
+	return err
+}
+
+// relayout stores a source's current layout. It blanks those parts of the ledger that were
+// computed from other columns, so that rows are recognised by the remaining parts.
+func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
+	from := s.layout
+	s.layout = to
+	changed := func(names ...string) bool {
+		return strings.EqualFold(from.Table, to.Table) && slices.ContainsFunc(names, func(n string) bool { return from.Columns[n] != to.Columns[n] })
+	}
+	key, content := changed("event_id", "created_at"), changed("aggregate_type", "aggregate_id", "type", "payload")
+	if key || content {
+		if _, err := tx.ExecContext(ctx, `UPDATE intake_rows SET mark = iif(?, NULL, mark), content = iif(?, NULL, content) WHERE source = ?`, key, content, s.id); err != nil {
+			return err
+		}
+	}
+	if from.Table != "" && from.Columns["created_at"] != to.Columns["created_at"] {
+		s.timedSince = tx.Now().UnixMilli()
+		if _, err := tx.ExecContext(ctx, `UPDATE intake_imported SET created_at = 0 WHERE scope = ? AND created_at IS NOT 0`, s.id); err != nil {
+			return err
+		}
+	}
+	return s.save(ctx, tx)
+}
+
+// wasRead reports whether the source's table has ever been read.
+func (s *record) wasRead() bool { return s.layout.Table != "" || s.cursor > 0 }
+
+func (l Layout) equal(other Layout) bool {
+	return l.Table == other.Table && maps.Equal(l.Columns, other.Columns)
+}
+
+// isAt reports whether the source was last seen at a path, or at the same place relative to the
+// data directory.
+func (s *record) isAt(db *store.DB, path string) bool {
+	return s.path == path || s.relative == relativeTo(db, path) || s.relative == "" && s.path == platform.Resolve(path)
+}
+
+// movedTo reports whether a file with the source's name is at path, and none where it was.
+func (s *record) movedTo(path string) bool {
+	_, err := os.Stat(s.path)
+	return filepath.Base(s.path) == filepath.Base(path) && os.IsNotExist(err)
+}
+
+// relativeTo returns a file's path as seen from the data directory.
+func relativeTo(db *store.DB, path string) string {
+	path = platform.Resolve(path)
+	if rel, err := filepath.Rel(filepath.Dir(platform.Resolve(platform.Absolute(db.Path()))), path); err == nil {
+		return rel
+	}
+	return path // on another drive
+}
+
+// labelOf returns a file's name, with as many of its folders as tell it from the other files.
+func labelOf(path string, all []string) string {
+	parts := strings.Split(filepath.ToSlash(path), "/")
+	for i := len(parts) - 1; i > 0; i-- {
+		label := strings.Join(parts[i:], "/")
+		if !slices.ContainsFunc(all, func(other string) bool { return other != path && strings.HasSuffix(filepath.ToSlash(other), "/"+label) }) {
+			return label
+		}
+	}
+	return filepath.ToSlash(path)
+}
+
+// Known is an application's file as a log remembers it.
+type Known struct {
+	// Path is where the file is, if it has kept its place relative to the data directory.
+	Path   string
+	Layout Layout
+	Keep   bool // its rows must never be deleted
+	// Foreign says that the data directory is a copy, and Path leads to the original's file.
+	Foreign bool
+
+	record record
+}
+
+// KnownSources returns the files whose rows a log has imported, by path.
+func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
+	records, err := readRecords(ctx, db.Reader())
+	for _, s := range records {
+		replaced := !s.listed && slices.ContainsFunc(records, func(other record) bool { return other.listed && other.relative == s.relative })
+		if s.layout.Table == "" || replaced { // the former was never read by this version
+			continue
+		}
+		k := Known{Path: s.relative, Layout: s.layout, Keep: s.keep, record: s}
+		if !filepath.IsAbs(k.Path) {
+			k.Path = filepath.Join(filepath.Dir(platform.Resolve(platform.Absolute(db.Path()))), k.Path)
+		}
+		k.Foreign = s.logFile != platform.FileID(db.Path()) && k.Path == platform.Resolve(s.path)
+		list = append(list, k)
+	}
+	slices.SortFunc(list, func(a, b Known) int { return strings.Compare(a.Path, b.Path) })
+	return list, err
+}
+
+// Unlist records that only these files are sources now, and returns those that were read until now
+// and no longer are. Call it when the intakes have begun.
+func Unlist(ctx context.Context, db *store.DB, files []string) (dropped []string, err error) {
+	all, err := readRecords(ctx, db.Reader())
+	for _, s := range all {
+		if err != nil || !s.listed || slices.Contains(files, s.path) {
+			continue
+		}
+		if s.wasRead() {
+			dropped = append(dropped, s.path)
+		}
+		err = db.Update(ctx, func(tx *store.Tx) error {
+			_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE id = ?`, s.id)
+			return err
+		})
+	}
+	return dropped, err
+}
+
+// WasRead reports whether a log has read the outbox table of a file, and still expects it.
+func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
+	if ok, err := Current(ctx, db); err != nil || !ok {
+		return false, err
+	}
+	all, err := readRecords(ctx, db.Reader())
+	return slices.ContainsFunc(all, func(s record) bool { return s.listed && s.wasRead() && s.isAt(db, path) }), err
+}

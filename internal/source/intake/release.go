@@ -1,0 +1,196 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+
+	"outlog/internal/base/retry"
+	"outlog/store"
+)
+
+// Held rows are released in steps that alternate with reads of new rows, so a long queue
+// behind one invalid row blocks no other aggregate.
+
+// Bounds of one step.
+const (
+	releaseRows  = 250
+	releaseBytes = 8 << 20
+)
+
+// heldRow is a held row that is to be tried.
+type heldRow struct {
+	id, number                 int64
+	eventID                    string
+	aggregateType, aggregateID string
+	size                       int64 // of its copy
+}
+
+// resumeHeld counts the source's held rows, and makes the first one of each aggregate due
+// unless it is invalid.
+func (in *Intake) resumeHeld(ctx context.Context) error {
+	if err := in.countHeld(ctx); err != nil || in.held.rows == 0 {
+		return err
+	}
+	return in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET state = 'retrying' WHERE state = 'blocked'
+			AND id IN (SELECT min(id) FROM intake_held WHERE source = ? AND state <> 'discarded' GROUP BY aggregate_id, aggregate_type)`, in.record.path)
+		return err
+	})
+}
+
+func (in *Intake) countHeld(ctx context.Context) error {
+	err := in.db.Reader().QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
+		heldOverhead, in.record.path).Scan(&in.held.rows, &in.held.bytes)
+	in.update(func(s *Status) { s.Held = in.held.rows })
+	return err
+}
+
+// releaseNext carries out what operators have decided about invalid rows.
+func (in *Intake) releaseNext(ctx context.Context) error {
+	if !in.decided {
+		return nil
+	}
+	if err := in.settleDiscarded(ctx); err != nil {
+		return err
+	}
+	due, err := in.dueRows(ctx)
+	if err == nil && len(due) > 0 {
+		err = in.release(ctx, due)
+	}
+	if err != nil {
+		return err
+	}
+	in.decided = len(due) > 0
+	return nil
+}
+
+// settleDiscarded drops the copies of newly discarded rows, and makes the rows after them due.
+func (in *Intake) settleDiscarded(ctx context.Context) error {
+	const unsettled = `state = 'discarded' AND length(row) > 0 AND source = ?`
+	var any bool
+	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, in.record.path).Scan(&any); err != nil || !any {
+		return err
+	}
+	err := in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+unsettled, in.record.path)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	in.removal.wanted = true
+	return in.resumeHeld(ctx)
+}
+
+// dueRows returns the rows to try in this step, in order: each due row, and then the rows
+// that wait for it.
+func (in *Intake) dueRows(ctx context.Context) (list []heldRow, err error) {
+	const columns = `SELECT id, number, event_id, aggregate_type, aggregate_id, length(row) FROM intake_held `
+	scan := func(rows *sql.Rows, h *heldRow) error {
+		return rows.Scan(&h.id, &h.number, &h.eventID, &h.aggregateType, &h.aggregateID, &h.size)
+	}
+	heads, err := store.All(ctx, in.db.Reader(), scan, columns+`WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ? ORDER BY id LIMIT ?`, in.record.path, releaseRows)
+	for _, h := range heads {
+		var waiting []heldRow
+		if err == nil && h.aggregateType != "" && h.aggregateID != "" {
+			waiting, err = store.All(ctx, in.db.Reader(), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
+				AND state = 'blocked' AND source = ? ORDER BY id LIMIT ?`, h.aggregateID, h.aggregateType, h.id, in.record.path, releaseRows/len(heads))
+		}
+		list = append(append(list, h), waiting...)
+	}
+	var size int64
+	for i := range list {
+		if size += list[i].size; size > releaseBytes {
+			return list[:i+1], err
+		}
+	}
+	return list, err
+}
+
+// release tries held rows in one transaction, with the content that they now have in the source.
+func (in *Intake) release(ctx context.Context, list []heldRow) error {
+	numbers := make([]int64, len(list))
+	for i := range list {
+		numbers[i] = list[i].number
+	}
+	current, err := in.source.Find(ctx, numbers)
+	if err != nil {
+		return err
+	}
+	return in.transact(ctx, auditing, func(t *importing) error {
+		type aggregate struct{ kind, id string }
+		stopped := map[aggregate]bool{} // by a row that is still invalid
+		for i, r := range current {
+			h := list[i]
+			a := aggregate{h.aggregateType, h.aggregateID}
+			if stopped[a] && a.kind != "" && a.id != "" {
+				continue
+			}
+			released, err := t.releaseRow(ctx, h, r)
+			if err != nil {
+				return fmt.Errorf("row %d: %w", h.number, err)
+			}
+			stopped[a] = !released
+		}
+		for a := range stopped {
+			if _, err := t.tx.ExecContext(ctx, `UPDATE intake_held SET state = 'retrying' WHERE state = 'blocked' AND id =
+				(SELECT id FROM intake_held WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? ORDER BY id LIMIT 1)`, a.id, a.kind, in.record.path); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// releaseRow appends the event of a held row, or marks the row as invalid. r is the row that has
+// its number now; if that is none or another one, the copy is used.
+func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released bool, err error) {
+	var stored []byte
+	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`, h.id), &stored)
+	if err != nil || !found {
+		return true, err
+	}
+	var c rowCopy
+	if err := json.Unmarshal(stored, &c); err != nil {
+		return false, err
+	}
+	entries, err := t.record.entries(ctx, t.tx, h.number, h.number)
+	if err != nil {
+		return false, err
+	}
+	id := h.eventID
+	inSource := r != nil && entries[h.number].eventID == id && entries[h.number].is(r, r.Place())
+	legacy, err := t.isLegacy(ctx, id)
+	var who identity
+	if err == nil && inSource {
+		who, err = t.identify(ctx, r, contentOf(&r.Event), "")
+	}
+	switch {
+	case err != nil:
+		return false, err
+	case who.scope != 0 && !legacy:
+		id = t.record.idOfContent(r).String() // the id that the corrected row would get in a new data directory
+	case !inSource && c.Partial:
+		r = &Row{Invalid: "the row was deleted from the table while it waited, and max_disk left no room for a copy"}
+	case !inSource:
+		r = &c.Row
+	}
+	id, reason, err := t.append(ctx, r, id)
+	if err != nil {
+		return false, err
+	}
+	if reason != "" {
+		_, err = t.tx.ExecContext(ctx, `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`, retry.Shorten(reason), h.id)
+		id = h.eventID
+	} else {
+		_, err = t.tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, h.id)
+		t.held = heldSize{t.held.rows - 1, t.held.bytes - heldOverhead - int64(len(stored))}
+	}
+	if err == nil && inSource {
+		t.known-- // link counts a row that needed no event
+		err = t.link(ctx, r, r.Place(), id)
+	}
+	return reason == "", err
+}

@@ -1,0 +1,132 @@
+package intake_test
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// TestRandomRemoval: whatever targets have finished and parked, exactly the finished beginning of
+// each aggregate is deleted.
+func TestRandomRemoval(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 1))
+	for range 6 {
+		r := newRig(t, store.Options{})
+		r.begin(intake.Options{Remove: new(false)})
+		const rows = 40
+		aggregates := make([]int, rows+1) // by position
+		for n := 1; n <= rows; n++ {
+			aggregates[n] = random.IntN(6)
+			r.insert(aggregates[n], fmt.Sprint(n))
+		}
+		r.follow()
+		require.Zero(t, r.trim(), "without a target nothing is finished")
+		crm, mail, upstream := 20+random.IntN(21), 20+random.IntN(21), 20+random.IntN(21)
+		r.finish("crm", int64(crm))
+		r.finish("mail", int64(mail))
+		r.update(`INSERT INTO outlog_relay (name, position, token) VALUES ('upstream', ?, 1)`, upstream)
+		var want []string
+		blocked := map[int]bool{}
+		for n := 1; n <= rows; n++ {
+			if random.IntN(12) == 0 {
+				blocked[aggregates[n]] = true
+				r.update(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+					SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, 0 FROM outbox WHERE position = ?`,
+					[]string{"crm", "mail", "relay:upstream"}[random.IntN(3)], []string{"dead", "retrying", "running"}[random.IntN(3)], n)
+			}
+			if blocked[aggregates[n]] || n > min(crm, mail, upstream) || n == rows {
+				want = append(want, fmt.Sprint(n))
+			}
+		}
+		r.trim()
+		require.Equal(t, want, r.rows())
+	}
+}
+
+// TestRemovalWaitsForTheDisk: no row is deleted unless the log has been synced.
+func TestRemovalWaitsForTheDisk(t *testing.T) {
+	var fail error
+	r := newRig(t, store.Options{Failpoint: func(point string) error {
+		if point == "store.sync" {
+			return fail
+		}
+		return nil
+	}})
+	r.exec(`PRAGMA journal_mode = wal`)
+	r.insert(1, `1`)
+	r.insert(1, `2`)
+	r.follow()
+	r.finish("crm", everything)
+	fail = errors.New("the disk has failed")
+	r.follow()
+	require.Equal(t, []string{`1`, `2`}, r.rows())
+	require.Contains(t, r.in.Status().Stuck.Reason, fail.Error())
+}
+
+// TestOnlyImportedRowsAreRemoved: an invalid row, the rows behind it, and a row that has taken the
+// number of a finished one all stay until they are delivered or discarded.
+func TestOnlyImportedRowsAreRemoved(t *testing.T) {
+	r := newRig(t, store.Options{})
+	r.begin(intake.Options{Remove: new(false)})
+	for _, row := range [][2]string{{"a", `1`}, {"a", `2`}, {"b", `{`}, {"b", `4`}, {"c", `5`}, {"c", `6`}} {
+		r.insert(row[0], row[1])
+	}
+	r.follow()
+	r.finish("crm", 4)
+	r.exec(`REPLACE INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (2, 'order', 'd', 'T', '7'), (0, 'order', 'd', 'T', '8')`)
+	require.EqualValues(t, 2, r.trim())
+	require.Equal(t, []string{`8`, `7`, `{`, `4`, `6`}, r.rows())
+	r.follow()
+	require.Equal(t, []string{`1`, `2`, `5`, `6`, `8`, `7`}, r.events())
+	require.Equal(t, []intake.Kind{intake.Late}, r.noticed())
+
+	_, err := intake.Discard(t.Context(), r.db, "", "a test")
+	require.NoError(t, err)
+	r.follow()
+	r.finish("crm", everything)
+	r.trim()
+	require.Equal(t, []string{`6`}, r.rows())
+}
+
+// TestWhoseRowsStay: rows stay in a table that other programs may use, unless Remove says otherwise.
+func TestWhoseRowsStay(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		column string
+		file   appfile.Options
+		remove *bool
+		left   int
+	}{
+		"the usual table":     {left: 1},
+		"a listed column":     {column: "headers", left: 1},
+		"a column of its own": {column: "sent_at", left: 3},
+		"table is set":        {file: appfile.Options{Table: "outbox"}, left: 3},
+		"columns is set":      {file: appfile.Options{Columns: map[string]string{"type": "type"}}, left: 3},
+		"removal is allowed":  {column: "sent_at", remove: new(true), left: 1},
+		"removal is refused":  {remove: new(false), left: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, store.Options{})
+			r.exec(`PRAGMA journal_mode = wal`)
+			if c.column != "" {
+				r.exec(`ALTER TABLE outbox ADD COLUMN ` + c.column)
+			}
+			r.finish("crm", everything)
+			r.reopen(c.file, intake.Options{Remove: c.remove})
+			for i := range 3 {
+				r.insert(i, `{}`)
+			}
+			r.follow()
+			require.Len(t, r.rows(), c.left)
+		})
+	}
+}
