@@ -13,9 +13,9 @@
 //  3. Only the file's owner reads it: the first reader of a file in WAL mode creates
 //     -shm and -wal, and the application could not write those of another user
 //     (TestFileOfAnotherUser).
-//  4. Polling the change counter takes no lock. It is polled after each notification from
-//     the operating system until it changes, because the notification comes before the
-//     commit is visible (TestEveryCommitIsRead).
+//  4. Checking for a commit takes no lock. The files are checked after each notification from the
+//     operating system, and polled while a writer holds its lock, because the notification comes
+//     before the commit is visible (pace.go; TestEveryCommitIsRead, TestPollsOnlyForAWriter).
 //  5. A read is short: at most 500 rows and 8 MiB, and its transaction ends before anything
 //     else is done (TestReadIsBounded).
 //  6. Rows are deleted only while no other process reads the file

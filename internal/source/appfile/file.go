@@ -125,7 +125,7 @@ const restTime = 20 * time.Millisecond
 func (f *File) readMode() (string, error) {
 	h := &f.handles
 	for waited := false; h.isWAL(); waited = true {
-		h.readIndex()
+		h.openIndex()
 		s, indexed := h.stamp(), h.index != nil
 		switch rests := s.restsFor(restTime); {
 		case h.othersConnected():

@@ -67,6 +67,7 @@ type handles struct {
 	index     *os.File
 	indexInfo fs.FileInfo
 	proof     proof
+	appending bool // at the last look, another connection held the lock for writing to the -wal
 }
 
 // open opens the file that info describes, and claims it for this process.
@@ -112,29 +113,27 @@ func (h *handles) look() (l look) {
 	if h.file != nil {
 		_, _ = h.file.ReadAt(l.counter[:], 24)
 	}
-	l.index = h.readIndex()
+	indexed := h.openIndex()
+	h.appending = h.walLocked() // before the index, so that a commit shows in at least one of them
+	if indexed {
+		_, _ = h.index.ReadAt(l.index[:], 0)
+	}
 	l.stamp = h.witness()
 	return l
 }
 
-// readIndex returns the header of -shm, zeros if there is none.
-func (h *handles) readIndex() (head [48]byte) {
+// openIndex opens the current -shm, and reports whether there is one.
+func (h *handles) openIndex() bool {
 	info, err := os.Stat(h.path + "-shm")
 	if h.index != nil && !h.connected && (err != nil || !os.SameFile(h.indexInfo, info)) {
 		h.closeIndex()
 	}
-	if err != nil {
-		return head
-	}
-	if h.index == nil {
-		if h.index, err = os.OpenFile(h.path+"-shm", os.O_RDWR, 0); err != nil {
-			h.index = nil
-			return head
+	if err == nil && h.index == nil {
+		if index, err := os.OpenFile(h.path+"-shm", os.O_RDWR, 0); err == nil {
+			h.index, h.indexInfo = index, info
 		}
-		h.indexInfo = info
 	}
-	_, _ = h.index.ReadAt(head[:], 0)
-	return head
+	return err == nil && h.index != nil
 }
 
 func (h *handles) closeIndex() {

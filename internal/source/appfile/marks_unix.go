@@ -35,8 +35,11 @@ func (h *handles) writeLocked() bool {
 	return isHeld(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) || isHeld(h.index, getLock, unix.F_RDLCK, writing, writingCount)
 }
 
+// walLocked reports whether another connection has a write transaction open in WAL mode.
+func (h *handles) walLocked() bool { return isHeld(h.index, getLock, unix.F_RDLCK, writing, 1) }
+
 // othersConnected reports whether another connection holds a lock that it keeps for as long as it
-// has a file in WAL mode open. It uses the -shm of the last readIndex.
+// has a file in WAL mode open. It uses the -shm of the last openIndex.
 func (h *handles) othersConnected() bool {
 	if h.connected { // F_GETLK ignores this process, whose connection holds the same lock
 		return isHeld(h.index, unix.F_GETLK, unix.F_WRLCK, connected, 1)

@@ -14,4 +14,6 @@ const seesLocks = false
 
 func (h *handles) writeLocked() bool { return false }
 
+func (h *handles) walLocked() bool { return false }
+
 func (h *handles) othersConnected() bool { return false }

@@ -25,6 +25,7 @@ type notices struct {
 	path    string
 	folder  fs.FileInfo   // that is watched
 	written chan struct{} // capacity 1
+	muted   bool          // written under the watcher's lock
 }
 
 // watch subscribes to the notifications for a file.
@@ -84,6 +85,32 @@ func (n *notices) receive(e fsnotify.Event) {
 	}
 }
 
+// channel receives after a write. n may be nil.
+func (n *notices) channel() <-chan struct{} {
+	if n == nil || n.muted {
+		return nil
+	}
+	return n.written
+}
+
+// mute stops or resumes the notifications. They continue while another subscriber needs the folder's.
+func (n *notices) mute(on bool) error {
+	watcher.Lock()
+	defer watcher.Unlock()
+	if n.muted = on; on {
+		unwatch(filepath.Dir(n.path))
+		return nil
+	}
+	return watcher.Add(filepath.Dir(n.path))
+}
+
+// unwatch stops watching a folder, unless a subscriber listens to it. The caller holds the lock.
+func unwatch(folder string) {
+	if !slices.ContainsFunc(watcher.subscribers, func(n *notices) bool { return !n.muted && filepath.Dir(n.path) == folder }) {
+		_ = watcher.Remove(folder) // fails if the folder is gone
+	}
+}
+
 // current reports whether the watched folder is still the one that holds path.
 func (n *notices) current(path string) bool {
 	folder, err := os.Stat(filepath.Dir(path))
@@ -101,8 +128,8 @@ func (n *notices) close() {
 	last := len(watcher.subscribers) == 0
 	if last {
 		watcher.Watcher = nil
-	} else if !slices.ContainsFunc(watcher.subscribers, func(other *notices) bool { return filepath.Dir(other.path) == filepath.Dir(n.path) }) {
-		_ = w.Remove(filepath.Dir(n.path)) // fails if the folder is gone
+	} else {
+		unwatch(filepath.Dir(n.path))
 	}
 	watcher.Unlock()
 	if last {

@@ -37,6 +37,9 @@ type proof struct {
 	writing bool          // the write lock was held at the last look
 }
 
+// within reports whether a lock was seen at most d before the latest change that a look has found.
+func (p *proof) within(d time.Duration) bool { return p.known && p.gap <= d }
+
 // witness notes the locks of other processes, and returns the state of the files.
 func (h *handles) witness() stamp {
 	p, now := &h.proof, time.Now()
@@ -62,7 +65,7 @@ func (h *handles) witness() stamp {
 // lockedWithin reports whether a lock was seen at most d before the latest change.
 func (h *handles) lockedWithin(d time.Duration) bool {
 	for range 2 { // a commit may fall between the two halves of a look
-		if h.look(); h.file != nil && h.proof.known && h.proof.gap <= d {
+		if h.look(); h.file != nil && h.proof.within(d) {
 			return true
 		}
 	}

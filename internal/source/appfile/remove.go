@@ -106,7 +106,7 @@ func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
 	if err := f.judge(ctx, f.conn); err != nil {
 		return nil, err
 	}
-	f.handles.readIndex() // opens it
+	f.handles.openIndex()
 	remove, timeout, synchronous, checkpoint := remover(f.removeAlone), time.Duration(0), "FULL", 0
 	if f.isWAL { // the deletion need not be synced: rows that come back are recognised
 		remove, synchronous = f.removeHoldingReaders, "NORMAL"

@@ -12,27 +12,15 @@ import (
 // quiet is how long the connection stays open without being used.
 const quiet = 100 * time.Millisecond
 
-// Polling intervals. The notification of a write comes before its commit is
-// visible, mostly by less than a millisecond, and by more if the disk is slow.
-const (
-	lookSoon  = time.Millisecond
-	soon      = 100 * time.Millisecond
-	lookLater = 10 * time.Millisecond
-	later     = 2 * time.Second
-	lookIdle  = 5 * time.Second
-	lookBlind = 20 * time.Millisecond // where the system gives no notices
-)
-
 // follower tells one reader of a file whether there was a commit since it last followed.
 type follower struct {
 	file    *File
-	notices *notices // nil before the first follow, and
-	blind   bool     // while the system gives none
+	notices *notices // nil before the first follow, and while the system gives none
+	pace    pace
 
 	// The state of the files before the last follow, and before the connection for it was
 	// opened. While they match either, there was no commit.
 	seen, before look
-	noticed      time.Time // when there was last a reason to expect a commit
 }
 
 // follow runs a read, and notes the state of the files for Changed and Wait.
@@ -41,13 +29,14 @@ func (w *follower) follow(ctx context.Context, do reading) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	w.subscribe()
+	last := w.seen
 	w.seen = f.handles.look() // for a read that fails early
 	w.before = w.seen
 	err := f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, at moment) error {
 		w.seen, w.before = at.look, f.opened
 		return do(ctx, tx, at)
 	})
-	w.noticed = f.used
+	w.pace.followed(time.Now(), f.sharesIndex() && w.seen.stamp != last.stamp && w.seen.index == last.index)
 	return err
 }
 
@@ -64,10 +53,10 @@ func (w *follower) subscribe() {
 	}
 	w.notices.close()
 	var err error
-	if w.notices, err = watch(path); err != nil && !w.blind {
+	if w.notices, err = watch(path); err != nil && !w.pace.blind {
 		f.opts.Logger.Info("the system does not report changes to the application's file; it is checked every 20 ms", "error", err)
 	}
-	w.blind = err != nil
+	w.pace.blind = err != nil
 }
 
 // Changed reports whether the files have changed since the last Follow.
@@ -78,77 +67,103 @@ func (w *follower) Changed() bool {
 }
 
 func (w *follower) changed() bool {
-	l := w.file.handles.look().commits()
-	return l != w.seen.commits() && l != w.before.commits()
+	h := &w.file.handles
+	l := h.look().commits()
+	for _, known := range []look{w.seen.commits(), w.before.commits()} {
+		if h.appending { // what an open transaction writes to the -wal is no commit until -shm says so
+			known.stamp = l.stamp
+		}
+		if l == known {
+			return false
+		}
+	}
+	return true
 }
 
 // Wait returns when the file has changed since the last Follow, or ctx ends. It closes the
 // connection once that has not been used for a while.
 func (w *follower) Wait(ctx context.Context) {
-	timer := time.NewTimer(0)
+	timer := time.NewTimer(lookIdle)
 	defer timer.Stop()
-	for {
-		var written <-chan struct{}
-		if w.notices != nil {
-			written = w.notices.written
+	defer w.mute(false)
+	for unannounced := false; ctx.Err() == nil; {
+		changed, state := w.poll()
+		if changed {
+			w.pace.missed = w.pace.missed || unannounced
+			return
 		}
+		pause, spilling := w.pace.next(time.Now(), state)
+		if w.mute(spilling) {
+			continue // a write may have come before the notifications resumed
+		}
+		timer.Reset(min(pause, w.closeUnused()))
 		select {
 		case <-ctx.Done():
-			return
-		case <-written:
-			w.noticed = time.Now()
+		case <-w.notices.channel():
+			w.pace.written(time.Now())
+			w.pace.missed, unannounced = false, false
 		case <-timer.C:
+			unannounced = pause == lookIdle
 		}
-		if w.Changed() {
-			return
-		}
-		timer.Reset(w.pause(w.closeUnused()))
 	}
+}
+
+// poll reports whether the files have changed, and what the locks say about a coming commit.
+func (w *follower) poll() (changed bool, state writer) {
+	h := &w.file.handles
+	w.file.mu.Lock()
+	defer w.file.mu.Unlock()
+	changed = w.changed()
+	return changed, writer{stamp: h.proof.stamp, appending: h.appending, locked: h.appending || h.proof.writing,
+		visible: reportsEveryWrite && h.proof.within(sameRequest)}
+}
+
+// mute stops or resumes the notifications, and reports whether that changed anything.
+func (w *follower) mute(on bool) bool {
+	if w.notices == nil || w.notices.muted == on {
+		return false
+	}
+	if err := w.notices.mute(on); err != nil { // subscribe tries again, and reports it
+		w.notices.close()
+		w.notices, w.pace.missed = nil, true
+	}
+	return true
 }
 
 // Rest returns after d, or when ctx ends. Like Wait, it closes the connection meanwhile.
 func (w *follower) Rest(ctx context.Context, d time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); {
-		pause := time.Until(end)
-		if w.closeUnused() {
-			pause = min(pause, quiet)
-		}
-		if !retry.Pause(ctx, pause) {
+		if !retry.Pause(ctx, min(w.closeUnused(), time.Until(end))) {
 			return
 		}
 	}
 }
 
-// closeUnused closes the connection if it has not been used for a while, and reports whether it
-// is still open.
-func (w *follower) closeUnused() (open bool) {
+// closeUnused closes the connection if it has not been used for a while. It returns when to call
+// it again.
+func (w *follower) closeUnused() time.Duration {
 	f := w.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Opening a file in WAL mode first, or closing it last, locks out an application that opens it
-	// at that moment. So such a connection also stays open while the application keeps writing.
-	if f.db != nil && time.Since(f.used) >= quiet && (!f.sharesIndex() || time.Since(f.handles.stamp().latest()).Abs() >= quiet) {
+	if f.db != nil {
+		unused := time.Since(f.used)
+		// Opening a file in WAL mode first, or closing it last, locks out an application that opens it
+		// at that moment. So such a connection also stays open while the application keeps writing.
+		if unused >= quiet && f.sharesIndex() {
+			unused = time.Since(f.handles.stamp().latest()).Abs()
+		}
+		if unused < quiet {
+			return quiet - unused
+		}
 		// This changes the files too, but into a state that Changed knows, unless
 		// another program has committed meanwhile.
 		if err := f.detach(); err != nil {
 			f.opts.Logger.Warn("the application's file was not closed cleanly", "error", err)
 		}
 	}
-	if f.db == nil {
-		w.subscribe()
-	}
-	return f.db != nil
-}
-
-// pause returns the time until the next poll.
-func (w *follower) pause(connected bool) time.Duration {
-	switch since := time.Since(w.noticed); {
-	case since < soon:
-		return lookSoon
-	case since < later || connected:
-		return lookLater
-	case w.blind:
-		return lookBlind
+	before := w.notices
+	if w.subscribe(); w.notices != before { // a write may have come before the subscription
+		return 0
 	}
 	return lookIdle
 }

@@ -1,0 +1,82 @@
+package appfile
+
+import (
+	"runtime"
+	"time"
+)
+
+// The notification of a write comes before its commit is visible: mostly by less than a
+// millisecond, and by more if the disk is slow. No notification marks the end of that gap, but the
+// writer holds its lock throughout. So a follower checks the files after each notification, and
+// polls only while a writer holds the lock. Where locks or notifications cannot be relied on, it
+// polls for two seconds after each write.
+
+// Polling intervals, and for how long after a write they apply.
+const (
+	lookSoon  = time.Millisecond
+	soon      = 100 * time.Millisecond
+	lookLater = 10 * time.Millisecond
+	later     = 2 * time.Second
+	lookIdle  = 5 * time.Second
+	lookBlind = 20 * time.Millisecond // where the system gives no notifications
+)
+
+// patience is the time since the last write, divided by the pause until the next poll. So polling
+// adds at most a tenth to the time that a slow commit has taken.
+const patience = 10
+
+// reportsEveryWrite says that a watched folder also reports the first writes to a new file.
+const reportsEveryWrite = runtime.GOOS == "linux"
+
+// writer is what a poll has found out about the program that writes.
+type writer struct {
+	stamp     stamp
+	locked    bool // it holds a write lock,
+	appending bool // which is that of the -wal
+	visible   bool // its lock was seen with the latest change
+}
+
+// pace decides when a follower polls next.
+type pace struct {
+	blind  bool // the system gives no notifications
+	missed bool // a change came without one, and none has come since
+	early  bool // the last read came after a write, but before any new commit in -shm
+
+	stamp stamp     // the files at the last poll
+	wrote time.Time // the last write or read
+	began time.Time // the first of the writes that have followed each other closely since the last read
+}
+
+// followed notes a read of the file.
+func (p *pace) followed(now time.Time, early bool) { p.wrote, p.began, p.early = now, now, early }
+
+// written notes a write to the files.
+func (p *pace) written(now time.Time) {
+	if now.Sub(p.wrote) >= soon {
+		p.began = now
+	}
+	p.wrote = now
+}
+
+// next returns the time until the next poll. spilling reports a transaction that keeps writing
+// without a commit: a notification for each of its pages would cost more than the polls.
+func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool) {
+	if w.appending && w.stamp != p.stamp {
+		p.written(now)
+	}
+	p.stamp = w.stamp
+	since, deaf, unsure := now.Sub(p.wrote), p.blind || p.missed, !w.visible || p.early
+	switch {
+	case w.appending && since < soon && p.wrote.Sub(p.began) >= soon:
+		return lookLater, true
+	case since < soon && (deaf || !w.visible): // these polls also catch the lock of a short request
+		return lookSoon, false
+	case since < later && deaf:
+		return lookLater, false
+	case p.blind:
+		return lookBlind, false
+	case w.locked || since < later && unsure:
+		return min(max(since/patience, lookSoon), lookIdle), false
+	}
+	return lookIdle, false
+}
