@@ -1,6 +1,7 @@
 package appfile_test
 
 import (
+	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -62,4 +63,38 @@ func TestReadIsSynced(t *testing.T) {
 			require.Equal(t, want, names)
 		})
 	}
+}
+
+// TestOnlyChangesAreSynced: in WAL mode the -wal is always synced, and the file and its folder
+// whenever they may have changed since their last sync.
+func TestOnlyChangesAreSynced(t *testing.T) {
+	r := newRig(t)
+	f := r.file(appfile.Options{})
+	defer f.Close()
+	folder, recorded := filepath.Dir(r.path), appfile.RecordSyncs(t)
+	synced := func() (names []string) {
+		r.order(1, `{}`)
+		before := len(recorded())
+		require.NoError(t, f.Sync())
+		for _, name := range recorded()[before:] {
+			names = append(names, filepath.Base(name))
+		}
+		return names
+	}
+	const rest = 30 * time.Millisecond // longer than a step of file times
+	all := []string{"app.db", "app.db-wal", filepath.Base(folder)}
+	time.Sleep(rest)
+	require.Equal(t, all, synced())
+	require.Equal(t, all[1:2], synced(), "only the -wal has changed")
+	r.exec(`PRAGMA wal_checkpoint(RESTART)`)
+	time.Sleep(rest)
+	require.Equal(t, all[:2], synced(), "a checkpoint has moved rows into the file")
+	r.disconnect()
+	r.connect()
+	require.Equal(t, all, synced(), "the -wal is a new file")
+
+	// On a file system that counts whole seconds, a write can leave the file's time as it is.
+	require.NoError(t, os.Chtimes(r.path, time.Time{}, time.Now().Round(time.Second)))
+	synced()
+	require.Contains(t, synced(), "app.db", "its time is too recent to prove anything")
 }

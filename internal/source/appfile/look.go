@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"time"
 )
 
@@ -67,7 +66,8 @@ type handles struct {
 	index     *os.File
 	indexInfo fs.FileInfo
 	proof     proof
-	appending bool // at the last look, another connection held the lock for writing to the -wal
+	synced    struct{ file, folder fs.FileInfo } // as they were before their last sync
+	appending bool                               // at the last look, another connection held the lock for writing to the -wal
 }
 
 // open opens the file that info describes, and claims it for this process.
@@ -150,34 +150,5 @@ func (h *handles) release() {
 		_ = h.file.Close()
 	}
 	h.file, h.fileInfo, h.proof = nil, nil, proof{}
-}
-
-// sync puts the file, its -wal or -journal, and their names on the disk.
-func (h *handles) sync() error {
-	if err := syncs.data(h.file); err != nil {
-		return err
-	}
-	for _, name := range []string{h.path + "-wal", h.path + "-journal"} {
-		if err := syncPath(name, syncs.data); err != nil {
-			return err
-		}
-	}
-	return syncPath(filepath.Dir(h.path), syncs.dir) // a deleted journal that came back would undo its commit
-}
-
-// syncs are the system calls, in a variable so that tests can replace them.
-var syncs = struct{ data, dir func(*os.File) error }{syncData, syncDir}
-
-// syncPath syncs a file if it is there.
-func syncPath(name string, sync func(*os.File) error) error {
-	f, err := os.Open(name)
-	if os.IsNotExist(err) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	err = sync(f)
-	_ = f.Close()
-	return err
+	h.synced.file, h.synced.folder = nil, nil
 }

@@ -1,0 +1,59 @@
+package appfile
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// sync puts the file, its -wal or -journal, and their names on the disk. A commit in WAL mode
+// mostly changes only the -wal, so there the file and the folder are synced only after a change.
+func (h *handles) sync() error {
+	if !h.isWAL() {
+		h.synced.file, h.synced.folder = nil, nil
+	}
+	if err := syncChanged(&h.synced.file, h.file.Stat, func() error { return syncs.data(h.file) }); err != nil {
+		return err
+	}
+	for _, name := range []string{h.path + "-wal", h.path + "-journal"} {
+		if err := syncPath(name, syncs.data); err != nil {
+			return err
+		}
+	}
+	// A new -wal could lose its name, and a deleted journal that came back would undo its commit.
+	folder := filepath.Dir(h.path)
+	return syncChanged(&h.synced.folder, func() (fs.FileInfo, error) { return os.Stat(folder) }, func() error { return syncPath(folder, syncs.dir) })
+}
+
+// syncChanged syncs a file or folder, unless it is still as synced describes it, and updates
+// synced. A very recent state is not remembered, because a further change might get the same time.
+func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync func() error) error {
+	before := *synced
+	now, err := stat()
+	if err == nil && before != nil && os.SameFile(before, now) && before.Size() == now.Size() && before.ModTime().Equal(now.ModTime()) {
+		return nil
+	}
+	rests := err == nil && stamp{modified: now.ModTime().UnixNano()}.restsFor(restTime) // before the sync, which takes time
+	*synced = nil
+	if err = sync(); err == nil && rests {
+		*synced = now
+	}
+	return err
+}
+
+// syncs are the system calls, in a variable so that tests can replace them.
+var syncs = struct{ data, dir func(*os.File) error }{syncData, syncDir}
+
+// syncPath syncs a file if it is there.
+func syncPath(name string, sync func(*os.File) error) error {
+	f, err := os.Open(name)
+	if os.IsNotExist(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	err = sync(f)
+	_ = f.Close()
+	return err
+}
