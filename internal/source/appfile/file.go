@@ -31,8 +31,10 @@ type File struct {
 	mode     string
 	opened   look      // the state of the files before the connection was opened
 	used     time.Time // when it was last used
-	table    *table
-	schema   int64 // PRAGMA schema_version when table was checked
+	table    *table    // as it was last checked, with
+	defined  string    // the definitions of the whole schema, and
+	schema   int64     // PRAGMA schema_version
+	checked  bool      // by the open connection
 	isWAL    bool
 	appWrote time.Time // when the files were last changed by another program
 	ownWrite stamp     // what the last removal left behind
@@ -86,11 +88,13 @@ func (f *File) locate() error {
 		return err
 	}
 	path := platform.Resolve(f.opts.Path)
-	if on := platform.FileSystemOf(filepath.Dir(path)); on.Network && !f.opts.AllowNetworkFS {
-		return fmt.Errorf("%w (%s): %s; put it on a disk of this machine, or set allow_network_fs if no other machine opens it", ErrNetworkFS, on.Name, f.opts.Path)
-	}
-	if !f.handles.same(info) && platform.IsMount(path) {
-		return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too", ErrMounted, f.opts.Path)
+	if !f.handles.same(info) { // an open file stays on its file system
+		if on := platform.FileSystemOf(filepath.Dir(path)); on.Network && !f.opts.AllowNetworkFS {
+			return fmt.Errorf("%w (%s): %s; put it on a disk of this machine, or set allow_network_fs if no other machine opens it", ErrNetworkFS, on.Name, f.opts.Path)
+		}
+		if platform.IsMount(path) {
+			return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too", ErrMounted, f.opts.Path)
+		}
 	}
 	if err := mayRead(path, info); err != nil {
 		return err
@@ -182,7 +186,7 @@ func (f *File) shut() (err error) {
 	if f.db != nil {
 		err = errors.Join(err, f.db.Close())
 	}
-	f.conn, f.db, f.table = nil, nil, nil
+	f.conn, f.db, f.checked = nil, nil, false
 	f.handles.connected = false
 	f.handles.closeIndex() // not before: the system would drop the connection's locks
 	return err

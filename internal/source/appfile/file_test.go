@@ -2,7 +2,9 @@ package appfile_test
 
 import (
 	"fmt"
+	"os"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -60,4 +62,25 @@ func TestRemovesOnlyWhatWasTaken(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int{0, 4}, []int{n, done})
 	require.NoError(t, f.Close())
+}
+
+// TestOtherSchemaAtTheSameVersion: the table is checked again if a file with another schema was
+// copied over the closed file, even if both have the same schema_version.
+func TestOtherSchemaAtTheSameVersion(t *testing.T) {
+	r, other := newRig(t), newRig(t, `CREATE TABLE outbox (id TEXT PRIMARY KEY)`)
+	r.disconnect()
+	other.disconnect()
+	f := r.file(appfile.Options{})
+	defer f.Close()
+	_, err := f.Follow(t.Context(), 1)
+	require.NoError(t, err)
+	f.Rest(t.Context(), 150*time.Millisecond)
+	content, err := os.ReadFile(other.path)
+	require.NoError(t, err)
+	own, err := os.ReadFile(r.path)
+	require.NoError(t, err)
+	require.Equal(t, own[40:44], content[40:44], "the versions")
+	require.NoError(t, os.WriteFile(r.path, content, 0o600))
+	_, err = f.Follow(t.Context(), 1)
+	require.ErrorIs(t, err, appfile.ErrTable)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"maps"
 
 	sqlite3 "modernc.org/sqlite/lib"
@@ -72,17 +73,27 @@ func (f *File) judge(ctx context.Context, q store.Querier) error {
 	return f.judgeAt(ctx, q, version)
 }
 
+// judgeAt is judge at a known version of the schema. A new connection compares the definitions
+// instead, because another file with the same version may have been copied over this one.
 func (f *File) judgeAt(ctx context.Context, q store.Querier, version int64) error {
-	if f.table != nil && version == f.schema {
+	if f.checked && version == f.schema {
 		return nil
 	}
-	t, err := judge(ctx, q, f.opts)
-	if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional && !unfit.resembles {
-		return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
-	} else if err == nil {
-		f.table, f.schema = t, version
+	var defined string // as a blob, it also differs with the file's encoding
+	if err := q.QueryRowContext(ctx, `SELECT CAST(coalesce(group_concat(sql, ';'), '') AS BLOB) FROM sqlite_schema`).Scan(&defined); err != nil {
+		return fmt.Errorf("read the schema: %w", err)
 	}
-	return err
+	if f.table == nil || defined != f.defined {
+		t, err := judge(ctx, q, f.opts)
+		if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional && !unfit.resembles {
+			return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
+		} else if err != nil {
+			return err
+		}
+		f.table, f.defined = t, defined
+	}
+	f.schema, f.checked = version, true
+	return nil
 }
 
 func (f *File) read(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
