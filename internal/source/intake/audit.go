@@ -20,17 +20,25 @@ const restFactor = 50
 // auditMin is the shortest pause between two audits.
 const auditMin = 2 * time.Second
 
+// rarely is the pause between passes while the source keeps changing. A pass has a fixed cost
+// that exceeds the cost of an event, so one pass should serve many events.
+const rarely = 10 * time.Second
+
 // pass is the schedule of work that goes through all rows, one step at a time.
 type pass struct {
 	wanted  bool // something has changed since the last pass began
 	running bool
 	next    int64         // the number at which the running pass continues
 	spent   time.Duration // by the running pass
-	due     time.Time
+	due     time.Time     // the earliest time for the next step
+	spacing time.Duration // doubles with each pass that soon follows another
+	spaced  time.Time     // when the next pass begins, unless it is hurried
 }
 
 // pending returns the time until the next step, and false if there is nothing to do.
-func (p *pass) pending() (time.Duration, bool) { return time.Until(p.due), p.wanted || p.running }
+func (p *pass) pending() (time.Duration, bool) {
+	return max(time.Until(p.due), time.Until(p.spaced)), p.wanted || p.running
+}
 
 // start reports whether a step is due, and begins a pass if none is running.
 func (p *pass) start() bool {
@@ -38,7 +46,10 @@ func (p *pass) start() bool {
 		return false
 	}
 	if !p.running {
-		*p = pass{running: true, next: beforeAll}
+		if time.Since(p.spaced) > rarely { // the source was quiet
+			p.spacing = 0
+		}
+		*p = pass{running: true, next: beforeAll, spacing: p.spacing}
 	}
 	return true
 }
@@ -56,6 +67,15 @@ func (p *pass) charge(began time.Time, rows int) {
 func (p *pass) end(least time.Duration) {
 	p.running, p.due = false, time.Now().Add(max(least, restFactor*p.spent))
 }
+
+// space delays the next pass: by least at first, then by twice as long each time, up to rarely.
+func (p *pass) space(least time.Duration) {
+	p.spacing = min(max(2*p.spacing, least), rarely)
+	p.spaced = time.Now().Add(p.spacing)
+}
+
+// hurry undoes space.
+func (p *pass) hurry() { p.spacing, p.spaced = 0, time.Time{} }
 
 // auditNext does one step of an audit, if one is due.
 func (in *Intake) auditNext(ctx context.Context) error {
@@ -138,6 +158,7 @@ func (in *Intake) endAudit(ctx context.Context, last int64) error {
 	}
 	if err == nil {
 		in.audit.end(auditMin)
+		in.audit.space(auditMin)
 	}
 	return err
 }

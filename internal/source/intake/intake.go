@@ -144,7 +144,7 @@ func (in *Intake) Run(ctx context.Context) error {
 		idle, err := in.step(ctx)
 		switch reported := in.tell(ctx, err); {
 		case err == nil && idle != 0:
-			in.wait(ctx, idle)
+			in.waitForWork(ctx, idle, commits)
 		case err == nil && in.behind && in.targetsCatchUp(ctx):
 			retry.Pause(ctx, 2*time.Since(began))
 		case err == nil:
@@ -213,6 +213,31 @@ func (in *Intake) logChanged() {
 	in.removal.wanted = in.removal.wanted || in.removal.sweep.waiting
 }
 
+// waitForWork is wait, and also returns soon after a commit to the log if logChanged would then
+// schedule work.
+func (in *Intake) waitForWork(ctx context.Context, limit time.Duration, commits <-chan struct{}) {
+	if in.held.rows == 0 && (in.removal.wanted || !in.removal.sweep.waiting) {
+		in.wait(ctx, limit)
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	committed := make(chan bool, 1)
+	go func() {
+		select {
+		case <-commits:
+			retry.Pause(ctx, retryEvery) // a busy log commits all the time
+			cancel()
+			committed <- true
+		case <-ctx.Done():
+			committed <- false
+		}
+	}()
+	in.wait(ctx, limit)
+	if cancel(); <-committed {
+		in.logChanged()
+	}
+}
+
 // wait returns when the source has changed, or after limit unless that is negative.
 func (in *Intake) wait(ctx context.Context, limit time.Duration) {
 	if limit > 0 {
@@ -224,7 +249,7 @@ func (in *Intake) wait(ctx context.Context, limit time.Duration) {
 }
 
 // step does a bounded share of each kind of work. It returns how long there is nothing to do
-// unless the source changes, -1 for no limit.
+// unless the source or the log changes, -1 for no limit.
 func (in *Intake) step(ctx context.Context) (idle time.Duration, err error) {
 	if !in.begun {
 		if err := in.begin(ctx, true); err != nil {
@@ -253,7 +278,7 @@ func (in *Intake) step(ctx context.Context) (idle time.Duration, err error) {
 	return in.idle(), err
 }
 
-// idle returns the time until work is due that needs no change of the source, -1 for none.
+// idle returns the time until work is due that needs no change of the source or the log, -1 for none.
 func (in *Intake) idle() time.Duration {
 	if in.behind || in.decided {
 		return 0
@@ -263,12 +288,6 @@ func (in *Intake) idle() time.Duration {
 		if wait, ok := p.pending(); ok {
 			waits = append(waits, max(wait, 0))
 		}
-	}
-	if in.held.rows > 0 {
-		waits = append(waits, retryEvery) // to see an operator's decision
-	}
-	if in.removal.sweep.waiting {
-		waits = append(waits, removeMin) // to see the targets' progress
 	}
 	if len(waits) == 0 {
 		return -1

@@ -16,12 +16,15 @@ import (
 // copy from which the event can be made again.
 
 // Each removal is a write to another program's file. So a pass starts once a second at most,
-// and less often while other programs are in the way.
+// and less often while it finds few rows, or while other programs are in the way.
 const (
 	removeMin   = time.Second
 	removeMax   = 10 * time.Second
 	removePause = 20 * time.Millisecond // between two steps of a pass
 )
+
+// worthAPass is how many imported or deleted rows are worth a pass each second.
+const worthAPass = 100
 
 // removeAtOnce is how many rows one step examines; new rows wait meanwhile.
 const removeAtOnce = 1000
@@ -165,6 +168,14 @@ type removal struct {
 	pass
 	sweep sweep
 	pause time.Duration // grows each time a pass is blocked; otherwise 0
+	rows  int64         // imported or deleted since the last pass began
+}
+
+// count notes imported or deleted rows, and hurries the next pass once they are many.
+func (r *removal) count(rows int64) {
+	if r.rows += rows; r.rows >= worthAPass {
+		r.hurry()
+	}
 }
 
 // removes reports whether the intake deletes finished rows.
@@ -191,7 +202,7 @@ func (in *Intake) removeNext(ctx context.Context) error {
 		return nil
 	}
 	if r.sweep.done {
-		r.sweep = newSweep()
+		r.sweep, r.rows = newSweep(), 0
 	}
 	began := time.Now()
 	rows, err := r.sweep.finished(ctx, in.db, &in.record)
@@ -224,11 +235,13 @@ func (in *Intake) removeNext(ctx context.Context) error {
 	case r.sweep.done:
 		r.pause, r.sweep.unfinished = 0, nil
 		r.end(removeMin)
-		return in.checkBacklog(ctx)
+		r.space(removeMin)
+		err = in.checkBacklog(ctx)
 	case len(rows) > 0:
 		r.due = time.Now().Add(removePause)
 	}
-	return nil
+	r.count(deleted)
+	return err
 }
 
 // checkBacklog updates whether events from before the upgrade to format 2 are unfinished.

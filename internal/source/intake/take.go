@@ -124,6 +124,7 @@ func (in *Intake) transact(ctx context.Context, how arrival, do func(*importing)
 		return fmt.Errorf("import rows: %w", err)
 	}
 	in.held, in.removal.wanted = t.held, true
+	in.removal.count(t.events + t.known)
 	for _, n := range t.notices {
 		in.notice(n.Kind, n.Text)
 	}

@@ -1,0 +1,105 @@
+package intake_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/appfile"
+	"outlog/internal/intake"
+	"outlog/store"
+)
+
+// countedSource is a file whose changes the test announces, so that it works in virtual time.
+type countedSource struct {
+	*appfile.File
+	written                 chan struct{} // capacity 1
+	audits, removals, waits int
+}
+
+func (s *countedSource) Follow(ctx context.Context, from int64) (intake.Batch, error) {
+	select {
+	case <-s.written:
+	default:
+	}
+	b, err := s.File.Read(ctx, from)
+	b.Modified = time.Now()
+	return b, err
+}
+
+func (s *countedSource) Read(ctx context.Context, from int64) (intake.Batch, error) {
+	s.audits++
+	return s.File.Read(ctx, from)
+}
+
+func (s *countedSource) Remove(ctx context.Context, rows []intake.Place) (deleted, done int, err error) {
+	s.removals++
+	return s.File.Remove(ctx, rows)
+}
+
+func (s *countedSource) Changed() bool { return len(s.written) > 0 }
+
+func (s *countedSource) Wait(ctx context.Context) {
+	s.waits++
+	select {
+	case <-s.written:
+		s.written <- struct{}{}
+	case <-ctx.Done():
+	}
+}
+
+// TestPassesAreRare: at one row a second, rows are deleted and audited every ten seconds. Many rows
+// are deleted within a second, and rows that wait for a target cause no work until it moves.
+func TestPassesAreRare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		r.finish("crm", everything)
+		file, err := appfile.New(appfile.Options{Path: r.path, Trim: true})
+		require.NoError(t, err)
+		source := &countedSource{File: file, written: make(chan struct{}, 1)}
+		in, err := intake.New(r.db, r.log, source, intake.Options{})
+		require.NoError(t, err)
+		ctx, stop := context.WithCancel(t.Context())
+		done := make(chan error)
+		go func() { done <- in.Run(ctx) }()
+		defer func() { stop(); require.NoError(t, <-done) }()
+		sleep := func(d time.Duration) { time.Sleep(d); synctest.Wait() }
+		commit := func(rows, seconds int) {
+			for range seconds {
+				synctest.Wait()
+				for range rows {
+					r.insert(1, `{}`)
+				}
+				source.written <- struct{}{}
+				sleep(time.Second)
+			}
+		}
+
+		commit(1, 20)
+		source.audits, source.removals = 0, 0
+		commit(1, 40)
+		require.Equal(t, []int{4, 4}, []int{source.audits, source.removals})
+		commit(100, 1)
+		require.Len(t, r.rows(), 1, "many rows do not wait")
+
+		commit(1, 20)
+		sleep(time.Minute)
+		source.removals = 0
+		commit(1, 3)
+		require.GreaterOrEqual(t, source.removals, 2, "after a quiet time the pauses are short again")
+
+		r.finish("crm", 0)
+		commit(1, 3)
+		sleep(time.Minute)
+		source.waits = 0
+		sleep(time.Minute)
+		require.Zero(t, source.waits, "nothing is polled")
+		require.Greater(t, len(r.rows()), 3)
+		r.finish("crm", everything)
+		sleep(time.Second)
+		require.Len(t, r.rows(), 1, "the target has moved")
+	})
+}
