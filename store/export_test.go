@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"database/sql"
+	"sync/atomic"
 	"time"
 
 	"modernc.org/sqlite"
@@ -77,6 +78,14 @@ func EmptyLog(ctx context.Context, db *DB, conn *sql.Conn) (done bool, err error
 // calls begins before each rest.
 func RestAtOnce(t interface{ Cleanup(func()) }, begins func()) {
 	before := rest
-	rest.after, rest.look, rest.begins = 0, time.Hour, begins
+	rest.after, rest.slow, rest.look, rest.begins = 0, 0, time.Hour, begins
 	t.Cleanup(func() { rest = before })
+}
+
+// CountRests counts the looks after which Run rests.
+func CountRests(t interface{ Cleanup(func()) }) *atomic.Int64 {
+	before, n := rest, new(atomic.Int64)
+	rest.begins = func() { n.Add(1) }
+	t.Cleanup(func() { rest = before })
+	return n
 }

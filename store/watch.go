@@ -9,7 +9,7 @@ import (
 
 // Run looks for commits of other connections every watchMin after it has seen one, and
 // less and less often, down to every watchMax, while there are none. A look takes 4 µs, but
-// to wake an idle processor for it a hundred times that: after idleCheckpoint without a
+// to wake an idle processor for it a hundred times that: after watchMax without a
 // commit Run asks the kernel to report the next write.
 const (
 	watchMin = 2 * time.Millisecond
@@ -18,11 +18,12 @@ const (
 )
 
 // rest says after how long without a commit Run rests, and how often it looks even then,
-// should the kernel report nothing. A variable for tests.
+// should the kernel report nothing. A write may still wait for the disk before it becomes a
+// commit, so the pauses grow gradually for the time slow. A variable for tests.
 var rest = struct {
-	after, look time.Duration
-	begins      func()
-}{idleCheckpoint, 5 * time.Second, func() {}}
+	after, slow, look time.Duration
+	begins            func()
+}{watchMax, idleCheckpoint, 5 * time.Second, func() {}}
 
 // Run watches for commits that did not go through Update — of other processes
 // and of other connections in this one — and wakes the subscribers. While writes fail it
@@ -79,7 +80,7 @@ func (db *DB) Run(ctx context.Context) error {
 		own := db.writer.commits.Load()
 		var v int64
 		if err := watch.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&v); err == nil && v != version {
-			if own == ownCommits {
+			if wait = watchMax; own == ownCommits {
 				wait = watchMin
 			}
 			version, ownCommits, wrote, emptied = v, own, time.Now(), false
@@ -95,12 +96,15 @@ func (db *DB) Run(ctx context.Context) error {
 			db.writer.dropCache()
 		}
 		pause := wait
-		if time.Since(wrote) >= rest.after && !failing {
+		if quiet := time.Since(wrote); quiet >= rest.after && !failing {
 			rest.begins()
-			if asked {
-				pause = rest.look
-			} else { // and look once more, for a write before the kernel was asked
+			switch {
+			case !asked: // and look once more, for a write before the kernel was asked
 				asked = written.ask()
+			case quiet < rest.slow:
+				pause = min(quiet, rest.slow-quiet)
+			default:
+				pause = rest.look
 			}
 		}
 		timer.Reset(pause)

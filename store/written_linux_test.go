@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -56,4 +57,28 @@ func TestRestingStoreMissesItsFile(t *testing.T) {
 			require.ErrorIs(t, db.Run(testkit.Limited(t)), store.ErrReplaced)
 		})
 	}
+}
+
+// TestStoreRestsBetweenCommits: Run stops polling soon after a commit, but gradually, so that it finds a
+// commit that had to wait for the disk. In virtual time the kernel reports nothing.
+func TestStoreRestsBetweenCommits(t *testing.T) {
+	rests := store.CountRests(t)
+	synctest.Test(t, func(t *testing.T) {
+		db := watched(t, store.Options{})
+		other, err := store.OpenOutsider(db.Path(), time.Second)
+		require.NoError(t, err)
+		defer other.Close()
+		time.Sleep(time.Second)
+		wake, stop := db.Subscribe()
+		defer stop()
+		_, err = other.Exec(`CREATE TABLE late (n)`)
+		require.NoError(t, err)
+		committed := time.Now()
+		<-wake
+		require.LessOrEqual(t, time.Since(committed), time.Second)
+
+		rests.Store(0)
+		time.Sleep(4 * time.Second)
+		require.InDelta(t, 5, rests.Load(), 2, "instead of 40 looks")
+	})
 }
