@@ -8,8 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/appfile"
-	"outlog/internal/intake"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
 	"outlog/store"
 )
 
