@@ -23,6 +23,8 @@ func FootprintOf(pid int) (f Footprint, ok bool) {
 	}
 	f = memory(status)
 	f.CPU = processorTime(stat)
+	io, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid)) // not every kernel counts
+	_, _ = fmt.Sscanf(string(io), "rchar: %d\nwchar: %d", new(int64), &f.Written)
 	return f, true
 }
 

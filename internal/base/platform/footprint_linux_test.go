@@ -16,8 +16,10 @@ func TestOwnFootprint(t *testing.T) {
 	for i := range block {
 		block[i] = 1
 	}
+	require.NoError(t, os.WriteFile(os.DevNull, block, 0))
 	after, ok := FootprintOf(os.Getpid())
 	require.True(t, ok)
+	require.InDelta(t, len(block), after.Written-before.Written, 1<<20)
 	require.Greater(t, after.RSS, before.RSS+32<<20, "%d touched bytes are resident", len(block))
 	require.GreaterOrEqual(t, after.Peak, after.RSS)
 	require.Positive(t, after.CPU)

@@ -16,7 +16,7 @@ type Options struct {
 	Size Size
 	// Service is what the scenarios idle and pending start.
 	Service Service
-	// Beside starts what the scenarios run, deliveries and capture measure: `outlog run` with the
+	// Beside starts what the scenarios run, deliveries, quiet and capture measure: `outlog run` with the
 	// outlog.yaml in a directory, from the beginning of its database. It returns when that is ready.
 	Beside func(ctx context.Context, dir string) (Process, error)
 	// Only are the scenarios to run. Empty: those of the size.
@@ -31,6 +31,7 @@ type Size struct {
 	load      time.Duration // of the pipeline, per round
 	latency   time.Duration // of the open loop
 	idle      time.Duration // that an idle service is watched
+	quiet     int           // events that are measured at one a second
 	pending   int           // events when the service starts
 	large     int           // events in a long log
 	captured  []int         // rows of each captured table
@@ -42,11 +43,11 @@ var (
 	// Smoke is what a build can afford: the ratios that show a clear drop.
 	Smoke = Size{rounds: 3, appends: 6000, log: 20_000, load: 2 * time.Second, scenarios: []string{"append", "relay", "consume", "pipeline"}}
 	// Quick takes minutes instead of half an hour.
-	Quick = Size{rounds: 3, appends: 20_000, log: 50_000, load: 5 * time.Second, latency: 10 * time.Second, idle: 10 * time.Second, pending: 100_000, large: 300_000,
+	Quick = Size{rounds: 3, appends: 20_000, log: 50_000, load: 5 * time.Second, latency: 10 * time.Second, idle: 10 * time.Second, quiet: 20, pending: 100_000, large: 300_000,
 		captured: []int{10_000, 100_000}, scenarios: Scenarios()}
 	// Full is what the documented figures come from.
 	Full = Size{rounds: 5, appends: 50_000, log: 100_000, load: 60 * time.Second,
-		latency: 30 * time.Second, idle: 60 * time.Second, pending: 1_000_000, large: 10_000_000,
+		latency: 30 * time.Second, idle: 60 * time.Second, quiet: 120, pending: 1_000_000, large: 10_000_000,
 		captured: []int{10_000, 100_000, 1_000_000}, scenarios: Scenarios()}
 )
 
@@ -82,6 +83,7 @@ func (b *Bench) all() []scenario {
 		{"effects", 2 * n, b.effects},
 		{"run", 1 + 2*n, b.beside},
 		{"deliveries", 6 * n, b.deliveries},
+		{"quiet", 1, b.quiet},
 		{"capture", len(b.size.captured), b.capture},
 		{"idle", 1, b.idle},
 		{"pending", 1, b.pending},

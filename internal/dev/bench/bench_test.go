@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -20,7 +21,7 @@ import (
 )
 
 // tiny does everything once and proves nothing about speed.
-var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, pending: 200, captured: []int{300}, large: 5000} // more than two windows of the relay
+var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, quiet: 3, pending: 200, captured: []int{300}, large: 5000} // more than two windows of the relay
 
 // inside is the shop as a service, in the process of the test.
 type inside struct {
@@ -104,6 +105,7 @@ func TestEveryScenarioMeasures(t *testing.T) {
 	require.True(t, keys["log of 5000, random ids: relay / on a log of 300"])
 	require.True(t, keys["latency at NORMAL: committed to both effects, p50"])
 	require.True(t, keys["capture of 300 rows: busy file: committed to webhook"])
+	require.Equal(t, runtime.GOOS == "linux", keys["quiet: written per event at one a second"])
 	require.Positive(t, report.Machine.SyncMS)
 }
 
