@@ -2,6 +2,7 @@ package intake_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,6 +19,7 @@ type countedSource struct {
 	*appfile.File
 	written                 chan struct{} // capacity 1
 	audits, removals, waits int
+	refuse                  bool // the next removal
 }
 
 func (s *countedSource) Follow(ctx context.Context, from int64) (intake.Batch, error) {
@@ -36,7 +38,10 @@ func (s *countedSource) Read(ctx context.Context, from int64) (intake.Batch, err
 }
 
 func (s *countedSource) Remove(ctx context.Context, rows []intake.Place) (deleted, done int, err error) {
-	s.removals++
+	if s.removals++; s.refuse {
+		s.refuse = false
+		return 0, 0, errors.New("no proof")
+	}
 	return s.File.Remove(ctx, rows)
 }
 
@@ -84,6 +89,14 @@ func TestPassesAreRare(t *testing.T) {
 		require.Equal(t, []int{4, 4}, []int{source.audits, source.removals})
 		commit(100, 1)
 		require.Len(t, r.rows(), 1, "many rows do not wait")
+
+		commit(1, 20)
+		for source.refuse = true; source.refuse; {
+			commit(1, 1)
+		}
+		source.removals = 0
+		commit(1, 4)
+		require.GreaterOrEqual(t, source.removals, 2, "after a refusal the pauses are short again")
 
 		commit(1, 20)
 		sleep(time.Minute)
