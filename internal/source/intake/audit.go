@@ -46,7 +46,7 @@ func (p *pass) start() bool {
 		return false
 	}
 	if !p.running {
-		if time.Since(p.spaced) > rarely { // the source was quiet
+		if time.Since(p.spaced) > rarely { // the source was quiet, or the last pass was blocked
 			p.spacing = 0
 		}
 		*p = pass{running: true, next: beforeAll, spacing: p.spacing}

@@ -232,7 +232,6 @@ func (in *Intake) removeNext(ctx context.Context) error {
 		r.pause = min(max(2*r.pause, removeMin), removeMax)
 		r.end(r.pause)
 		r.wanted = true
-		r.hurry() // a source that allows few removals must not wait for them as well
 	case r.sweep.done:
 		r.pause, r.sweep.unfinished = 0, nil
 		r.end(removeMin)
