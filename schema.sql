@@ -559,7 +559,8 @@ CREATE TABLE intake_sources (
     legacy_through INTEGER NOT NULL DEFAULT 0, -- the cursor of format 1; 0 once the rows up to it are in intake_rows
     legacy_head INTEGER NOT NULL DEFAULT 0, -- the last position that format 1 wrote, whose rows may be gone; 0 once those events are finished
     listed INTEGER NOT NULL DEFAULT 1, -- 0: a start has not listed the file, so another file may have taken its place
-    timed_since INTEGER NOT NULL DEFAULT 0 -- in ms since 1970: rows imported before then may have no usable intake_imported.created_at
+    timed_since INTEGER NOT NULL DEFAULT 0, -- in ms since 1970: rows imported before then may have no usable intake_imported.created_at
+    file TEXT NOT NULL DEFAULT '' -- identifies the application's file as of the last start that read it, also after a rename; '' if that is unknown
 ) STRICT, WITHOUT ROWID;
 
 -- Every row that was ever read, also if the row is deleted and its event pruned. A row with the

@@ -112,16 +112,42 @@ func (in *Intake) findRecord(ctx context.Context, all []record, readable bool) (
 	if here.id != 0 && here.awaitedAt == 0 || !readable {
 		return here, nil
 	}
-	for _, s := range slices.DeleteFunc(slices.Clone(all), in.claimed) {
-		rows, err := in.source.Find(ctx, []int64{s.cursor})
-		if err != nil {
-			return here, err
-		}
-		if same, err := s.atCursor(ctx, in.db.Reader(), rows[0]); err != nil || same {
-			return s, err
+	file := platform.FileID(in.source.Name())
+	for _, sameFile := range []bool{true, false} { // the file's own record wins over those with an equal row
+		for _, s := range all {
+			if in.claimed(s) || sameFile != (file != "" && s.file == file) {
+				continue
+			}
+			if same, err := in.recognises(ctx, s, sameFile); err != nil || same {
+				return s, err
+			}
 		}
 	}
 	return here, nil
+}
+
+// recognises reports whether the source has a record's last row, and that cannot be chance. Two
+// tenants' files often begin with equal rows, and taking one for the other would drop its events.
+func (in *Intake) recognises(ctx context.Context, s record, sameFile bool) (bool, error) {
+	rows, err := in.source.Find(ctx, []int64{s.cursor})
+	if err != nil {
+		return false, err
+	}
+	r := rows[0]
+	if same, err := s.atCursor(ctx, in.db.Reader(), r); err != nil || !same {
+		return false, err
+	}
+	if _, global := canonical(r.KeyText); global || sameFile {
+		return true, nil
+	}
+	if s.staysElsewhere(in.db, in.source.Name()) || !r.timed() && r.IDTime.IsZero() {
+		return false, nil
+	}
+	// Format 1 did not record which file a row came from.
+	var several bool
+	err = in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
+		OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`, s.id, s.legacyThrough).Scan(&several)
+	return several, err
 }
 
 // claimed reports whether a record belongs to one of the configured files by its place.
@@ -213,6 +239,7 @@ func (in *Intake) register(ctx context.Context, found record, logFile string, sk
 			return err
 		}
 		s.path, s.relative, s.logFile, s.listed = path, relativeTo(in.db, path), logFile, true
+		s.file = cmp.Or(platform.FileID(path), s.file)
 		s.keep = in.opts.Remove != nil && !*in.opts.Remove
 		// Two sources must not make the same ids.
 		for _, label := range []string{labelOf(path, in.opts.Files), filepath.ToSlash(path), fmt.Sprint(filepath.ToSlash(path), "#", tx.Now().UnixMicro())} {

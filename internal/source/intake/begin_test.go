@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/base/platform"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -138,4 +139,74 @@ func TestRowsThatNoTargetWasOffered(t *testing.T) {
 	r.update(`UPDATE outlog_relay SET position = 9`)
 	r.trim()
 	require.Equal(t, []string{"1", "9"}, r.rows(), "a stream is offered what is still in the log")
+}
+
+// TestRecognitionNeedsEvidence: a file that has another file's last row is taken for that file only
+// if the row cannot be equal by chance.
+func TestRecognitionNeedsEvidence(t *testing.T) {
+	t.Parallel()
+	const uuid = "0123456789abcdef0123456789abcdef"
+	for name, c := range map[string]struct {
+		key, at any
+		rows    int
+		old     string // what becomes of the old file
+		same    bool
+	}{
+		"unique key":            {uuid, nil, 1, "stays", true},
+		"the old file stays":    {1, aTime, 2, "stays", false},
+		"no time":               {1, nil, 2, "removed", false},
+		"only row":              {1, aTime, 1, "removed", false},
+		"only row, without key": {nil, aTime, 1, "removed", false},
+		"time and other rows":   {1, aTime, 2, "removed", true},
+		"time, without key":     {nil, aTime, 2, "removed", true},
+		"renamed":               {1, nil, 1, "renamed", true},
+		"listed again":          {1, nil, 1, "listed again", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, store.Options{})
+			fill := func() {
+				for i := range c.rows {
+					r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, created_at) VALUES ('order', '1', 'T', ?, ?, ?)`, i, c.key, c.at)
+				}
+			}
+			fill()
+			r.follow()
+			_, err := intake.Unlist(t.Context(), r.db, nil)
+			require.NoError(t, errors.Join(err, r.file.Close(), r.app.Close()))
+			old, kept := r.path, c.old == "renamed" || c.old == "listed again"
+			if kept && platform.FileID(old) == "" {
+				t.Skip("this file system does not identify files")
+			}
+			if c.old != "listed again" {
+				r.path = filepath.Join(t.TempDir(), "app.db")
+			}
+			if kept {
+				require.NoError(t, os.Rename(old, r.path))
+			}
+			if r.open(); !kept {
+				r.exec(fmt.Sprintf(table, "outbox", ""))
+				fill()
+			}
+			if c.old == "removed" {
+				require.NoError(t, os.Remove(old))
+			}
+			r.reopen(appfile.Options{}, intake.Options{})
+			r.follow()
+			files := map[bool]int{true: 1, false: 2}[c.same]
+			require.Len(t, r.events(), files*c.rows)
+			require.Len(t, column(t, r.db.Reader(), `SELECT name FROM intake_sources`), files)
+		})
+	}
+}
+
+// TestOtherTableIsNoRestore: the notice reports a change of the setting table as the cause.
+func TestOtherTableIsNoRestore(t *testing.T) {
+	r := newRig(t, store.Options{})
+	r.insert(1, `1`)
+	r.follow()
+	r.exec(fmt.Sprintf(table, "events", ""))
+	r.reopen(appfile.Options{Table: "events"}, intake.Options{})
+	r.follow()
+	require.Equal(t, []intake.Kind{intake.Reread}, r.noticed())
+	require.Contains(t, r.in.Status().Notices[0].Text, "table has changed from outbox to events")
 }

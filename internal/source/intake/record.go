@@ -18,11 +18,15 @@ import (
 // record is a source's row in intake_sources; schema.sql explains each column.
 type record struct {
 	id                                                int64
-	path, relative, label, logFile, legacyKey         string
+	path, relative, label, file, logFile, legacyKey   string
 	layout                                            Layout
 	keep, listed                                      bool
 	cursor, timedSince                                int64
 	awaitedAt, skipThrough, legacyThrough, legacyHead int64
+
+	// These are not stored: the table that was read before the present one, and its last cursor.
+	formerTable  string
+	formerCursor int64
 }
 
 // settling reports whether rows from before the first start or the upgrade may be missing
@@ -39,12 +43,12 @@ func readRecords(ctx context.Context, q store.Querier) ([]record, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, s *record) error {
 		var layout []byte
 		err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout, &s.keep, &s.cursor,
-			&s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead, &s.listed, &s.timedSince)
+			&s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead, &s.listed, &s.timedSince, &s.file)
 		if err != nil || len(layout) == 0 {
 			return err
 		}
 		return json.Unmarshal(layout, &s.layout)
-	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since
+	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file
 		FROM intake_sources ORDER BY updated_at DESC`)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of application files: %w", err)
@@ -64,9 +68,9 @@ func (s *record) save(ctx context.Context, tx *store.Tx) error {
 		_, err = tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, s.id)
 	}
 	if err == nil {
-		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, updated_at)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
-			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, tx.Now().UnixMicro())
+		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file, updated_at)
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
+			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, s.file, tx.Now().UnixMicro())
 	}
 	return err
 }
@@ -76,6 +80,9 @@ func (s *record) save(ctx context.Context, tx *store.Tx) error {
 func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 	from := s.layout
 	s.layout = to
+	if !strings.EqualFold(from.Table, to.Table) {
+		s.formerTable, s.formerCursor = from.Table, s.cursor
+	}
 	changed := func(names ...string) bool {
 		return strings.EqualFold(from.Table, to.Table) && slices.ContainsFunc(names, func(n string) bool { return from.Columns[n] != to.Columns[n] })
 	}
@@ -92,6 +99,15 @@ func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 		}
 	}
 	return s.save(ctx, tx)
+}
+
+// whyReread explains why the source is read from its beginning, given the cursor that was lost.
+func (s *record) whyReread(lost int64) string {
+	if s.formerTable != "" && s.formerCursor == lost {
+		return fmt.Sprintf("the setting table has changed from %[1]s to %[2]s, so %[2]s is read from its beginning, and rows in %[1]s are no longer read", s.formerTable, s.layout.Table)
+	}
+	return fmt.Sprintf("row %d, the last one imported, is gone or has changed, so the table is read from its beginning: "+
+		"it was emptied or rebuilt, or the file or the data directory was restored", lost)
 }
 
 // wasRead reports whether the source's table has ever been read.
@@ -111,6 +127,23 @@ func (s *record) isAt(db *store.DB, path string) bool {
 func (s *record) movedTo(path string) bool {
 	_, err := os.Stat(s.path)
 	return filepath.Base(s.path) == filepath.Base(path) && os.IsNotExist(err)
+}
+
+// place returns where the source is, if it has kept its place relative to the data directory.
+func (s *record) place(db *store.DB) string {
+	if filepath.IsAbs(s.relative) {
+		return s.relative
+	}
+	return filepath.Join(filepath.Dir(platform.Resolve(platform.Absolute(db.Path()))), s.relative)
+}
+
+// staysElsewhere reports whether the source's place is not path, and may still have a file.
+func (s *record) staysElsewhere(db *store.DB, path string) bool {
+	taken := func(place string) bool {
+		_, err := os.Stat(place)
+		return !os.IsNotExist(err)
+	}
+	return !s.isAt(db, path) && (taken(s.path) || s.relative != "" && taken(s.place(db)))
 }
 
 // relativeTo returns a file's path as seen from the data directory.
@@ -154,10 +187,7 @@ func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
 		if s.layout.Table == "" || replaced { // the former was never read by this version
 			continue
 		}
-		k := Known{Path: s.relative, Layout: s.layout, Keep: s.keep, record: s}
-		if !filepath.IsAbs(k.Path) {
-			k.Path = filepath.Join(filepath.Dir(platform.Resolve(platform.Absolute(db.Path()))), k.Path)
-		}
+		k := Known{Path: s.place(db), Layout: s.layout, Keep: s.keep, record: s}
 		k.Foreign = s.logFile != platform.FileID(db.Path()) && k.Path == platform.Resolve(s.path)
 		list = append(list, k)
 	}

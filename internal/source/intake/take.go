@@ -85,8 +85,7 @@ func (in *Intake) readAgain(ctx context.Context, last int64) error {
 		return err
 	}
 	in.behind, in.rereadThrough, in.audit = true, last, pass{wanted: true}
-	in.notice(Reread, fmt.Sprintf("row %d, the last one imported, is gone or has changed, so the table is read from its beginning: "+
-		"it was emptied or rebuilt, or the file or the data directory was restored", lost))
+	in.notice(Reread, in.record.whyReread(lost))
 	return nil
 }
 
