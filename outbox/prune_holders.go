@@ -12,7 +12,7 @@ import (
 // Holder is a consumer, a parked event, the relay or the stream that needs the events
 // after Position.
 type Holder struct {
-	Kind     string `json:"kind"` // consumer, parked, relay, stream
+	Kind     string `json:"kind"` // consumer, parked, relay, stream; unoffered while `outlog run` has no target
 	Name     string `json:"name"` // of the consumer, or of the relay: main, or upstream for the one to headquarters
 	Position int64  `json:"position"`
 }
@@ -24,6 +24,8 @@ func (h Holder) String() string {
 		return fmt.Sprintf("consumer %s has not read past position %d", h.Name, h.Position)
 	case h.Kind == "parked":
 		return fmt.Sprintf("the event at position %d is parked at %s", h.Position+1, h.Name)
+	case h.Kind == "unoffered":
+		return fmt.Sprintf("no target has had the events after position %d", h.Position)
 	case h.Kind == "stream":
 		return fmt.Sprintf("the events after position %d were published less than %v ago", h.Position, settled)
 	case h.Kind == "relay" && h.Name == "upstream":

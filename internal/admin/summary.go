@@ -44,6 +44,15 @@ func Summary(list []health.Reason) string {
 		strings.Join(slices.Compact(others), " "))
 }
 
+// Headline is Summary, but does not claim that events flow while `outlog run` has nowhere to send them.
+func (s Status) Headline(list []health.Reason) string {
+	summary := Summary(list)
+	if summary == Well && s.Run && len(s.Consumers) == 0 && !s.Relay.Exists() && s.Upstream == nil {
+		return "There is no target, so events are only kept."
+	}
+	return summary
+}
+
 // sentences joins the parts that are not empty, or returns Well if all are.
 func sentences(parts ...string) string {
 	if parts = slices.DeleteFunc(parts, func(s string) bool { return s == "" }); len(parts) == 0 {

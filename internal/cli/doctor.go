@@ -19,6 +19,7 @@ import (
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
+	"outlog/internal/source/intake"
 	"outlog/store"
 )
 
@@ -119,7 +120,18 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 	if err != nil {
 		return err
 	}
-	d.Forecast = growth.Forecast(s.Bytes.Database+s.Bytes.Stream, s.Head-s.PrunedThrough, s.Bytes.Free, c.config.Retention)
+	kept := c.config.Retention
+	if s.awaitsTarget() && (kept > 0 || c.config.RetentionBytes > 0) {
+		kept = 0
+		d.Findings = append(d.Findings, health.Reason{Component: "pruning", Symptom: health.Pruning, Severity: health.Warning,
+			Detail: s.HeldBy.String() + ", so retention keeps them", Advice: unofferedAdvice})
+	}
+	d.Forecast = growth.Forecast(s.Bytes.Database+s.Bytes.Stream, s.Head-s.PrunedThrough, s.Bytes.Free, kept)
+	rows, err := unofferedRows(ctx, db)
+	if err != nil {
+		return err
+	}
+	d.Findings = append(d.Findings, rows...)
 	unmatched, err := runner.SuspectFilters(ctx, db, c.config.Targets)
 	if err != nil {
 		return err
@@ -143,6 +155,23 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 		}
 	}
 	return nil
+}
+
+// unofferedRows reports the rows that stay in the application's tables because no target was offered their events.
+func unofferedRows(ctx context.Context, db *store.DB) (list []health.Reason, err error) {
+	if current, err := intake.Current(ctx, db); err != nil || !current {
+		return nil, err
+	}
+	files, err := intake.KnownSources(ctx, db)
+	for i := 0; i < len(files) && err == nil; i++ {
+		var n int64
+		if _, n, err = files[i].Remaining(ctx, db); n > 0 && !files[i].Keep {
+			list = append(list, health.Reason{Component: "source " + files[i].Path, Symptom: health.Kept, Severity: health.Warning,
+				Detail: health.Count(n, "row stays", "rows stay") + ", because no target was offered the events",
+				Advice: "a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"})
+		}
+	}
+	return list, err
 }
 
 // lookAtPages runs SQLite's quick check. Cost: it reads the whole file.

@@ -24,6 +24,8 @@ type pruneCmd struct {
 	DryRun    bool          `help:"Show what would be pruned and why the other events are kept, without changing anything."`
 	archiveFlags
 	NoArchive bool `help:"Delete the events without archiving them, even if the service has an archive."`
+
+	archives bool // a run that is not dry needs an archive
 }
 
 // archiveFlags say where events are kept before they are pruned.
@@ -53,11 +55,13 @@ func (c *pruneCmd) Validate() error {
 // Run prunes whether or not a node is running. On a full disk it deletes the
 // reserve that the service keeps, because SQLite needs space to delete events.
 func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) error {
+	serviceArchives := runner.Archived(c.folder()) || config != nil && config.Given("archive")
 	if c.NoArchive {
 		c.Archive = ""
-	} else if c.Archive == "" && !c.DryRun && (runner.Archived(c.folder()) || config != nil && config.Given("archive")) {
+	} else if c.Archive == "" && !c.DryRun && serviceArchives {
 		return errors.New("the service archives events before it deletes them, but this command cannot find the archive's directory; name it with --archive, or use --no-archive")
 	}
+	c.archives = !c.NoArchive && (c.Archive != "" || serviceArchives)
 	err := c.prune(ctx, out)
 	if !store.IsFull(err) {
 		return err
@@ -82,7 +86,7 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	o := retention.Options{Rule: retention.Rule{OlderThan: c.OlderThan, Through: c.Through, MaxBytes: int64(c.MaxBytes)}, DryRun: c.DryRun}
+	o := retention.Options{Rule: retention.Rule{OlderThan: c.OlderThan, Through: c.Through, MaxBytes: int64(c.MaxBytes)}, DryRun: c.DryRun, WouldArchive: c.DryRun && c.archives}
 	if !c.DryRun {
 		if o.Archive, err = c.open(log); err != nil {
 			return err
@@ -134,6 +138,8 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 	return t.Flush()
 }
 
+const unofferedAdvice = "add a target, which then gets them, or use an archive, which lets outlog prune them"
+
 // heldText says why events cannot be pruned, and what to do about it.
 func heldText(h outbox.Holder, dir string, app *service.Plugin) string {
 	text, name := printable(h.String()), shellWord(h.Name)
@@ -143,6 +149,8 @@ func heldText(h outbox.Holder, dir string, app *service.Plugin) string {
 		text += "; it belongs to " + app.Title + ", and continues when that runs"
 	case h.Kind == "consumer":
 		text += "; `outlog consumers remove " + name + "` if no program has it any more"
+	case h.Kind == retention.KindUnoffered:
+		text += "; " + unofferedAdvice
 	case h.Kind == "parked":
 		text += "; if it is dead, `outlog dead list --consumer " + name + "` shows it"
 	}

@@ -15,6 +15,7 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/retention"
 	"outlog/internal/service"
 	runner "outlog/internal/service/run"
 	"outlog/store"
@@ -122,6 +123,15 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return d, err
 	}
+	if d.Run && !runner.Archived(c.folder()) {
+		h, err := retention.Unoffered(ctx, db.Reader())
+		if err != nil {
+			return d, err
+		}
+		if h != nil && h.Position < d.PrunableThrough {
+			d.HeldBy, d.PrunableThrough = h, h.Position
+		}
+	}
 	if d.app, err = pluginOf(ctx, db); err != nil {
 		return d, err
 	}
@@ -153,6 +163,11 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 		d.Health[i].Advice = inDir(d.Health[i].Advice, d.Dir)
 	}
 	return d, err
+}
+
+// awaitsTarget reports whether events cannot be pruned because no target has had them.
+func (d *statusDocument) awaitsTarget() bool {
+	return d.HeldBy != nil && d.HeldBy.Kind == retention.KindUnoffered
 }
 
 // withoutVariables returns a copy for people, with ${NAME} in its paths. Programs get the real

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/admin"
 	"outlog/internal/engine/health"
 	"outlog/store"
 )
@@ -44,7 +43,7 @@ func (d *statusDocument) verdict() (status int, text string) {
 	case d.Running == nil:
 		return exitUnknown, "The node was not asked: " + d.RunningError
 	case len(d.Health) == 0:
-		return exitOK, admin.Well
+		return exitOK, d.Headline(nil)
 	}
 	var sentences []string
 	for _, r := range d.Health[:min(len(d.Health), reasonsInLine)] { // the worst come first

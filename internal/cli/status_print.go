@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/admin"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
@@ -57,13 +56,16 @@ func (d *statusDocument) printNode(t io.Writer) {
 		fmt.Fprintf(t, "\tnot asked: %s\n", printable(d.RunningError))
 		return
 	}
-	fmt.Fprintf(t, "health\t%s%s\n", printable(admin.Summary(d.Health)), alarmIf(health.LevelOf(d.Health) != health.OK))
+	fmt.Fprintf(t, "health\t%s%s\n", printable(d.Headline(d.Health)), alarmIf(health.LevelOf(d.Health) != health.OK))
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Running.Guarantee)
 }
 
 // printEvents describes the log of `outlog run`.
 func (d *statusDocument) printEvents(t io.Writer) {
 	fmt.Fprintf(t, "events\tup to position %d, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
+	if d.awaitsTarget() {
+		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, heldText(*d.HeldBy, d.Dir, d.app))
+	}
 	if d.Running != nil && d.Running.Stream.Name != "" {
 		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
 	}

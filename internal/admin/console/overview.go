@@ -37,7 +37,7 @@ const (
 var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
 
 // Summary says in a sentence what works and what does not.
-func (o overview) Summary() string { return admin.Summary(o.Node.Health) }
+func (o overview) Summary() string { return o.Headline(o.Node.Health) }
 
 // Mood returns the colour of the summary.
 func (o overview) Mood() string { return moodOf(health.LevelOf(o.Node.Health)) }

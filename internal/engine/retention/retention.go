@@ -44,6 +44,8 @@ type Options struct {
 	MinArchive int
 	// DryRun changes nothing.
 	DryRun bool
+	// WouldArchive makes a dry run without an Archive select the events of a run with one.
+	WouldArchive bool
 	// Progress, when set, is called with the number of events of each step.
 	Progress func(events int)
 	// Failpoint, when set, is called at the named points; an error ends the run
@@ -148,7 +150,14 @@ func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent)
 	if len(events) == 0 {
 		return nil, nil
 	}
-	held, err := outbox.Holders(ctx, r.db.Reader(), after, events[len(events)-1].Position, r.db.Now(), r.Needs)
+	last := events[len(events)-1].Position
+	held, err := outbox.Holders(ctx, r.db.Reader(), after, last, r.db.Now(), r.Needs)
+	if err == nil && r.Archive == nil && !r.WouldArchive {
+		var h *outbox.Holder
+		if h, err = Unoffered(ctx, r.db.Reader()); h != nil && h.Position < last && (len(held) == 0 || h.Position < held[0].Position) {
+			held = append([]outbox.Holder{*h}, held...)
+		}
+	}
 	if err != nil || len(held) == 0 {
 		return events, err
 	}

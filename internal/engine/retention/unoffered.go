@@ -1,0 +1,39 @@
+package retention
+
+import (
+	"context"
+	"fmt"
+
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// KindUnoffered is the kind of the holder that Unoffered returns.
+const KindUnoffered = "unoffered"
+
+// selectUnoffered finds the first position, from pruned_through on, whose next event no removed target
+// or stream has had. It has no result if the log has a reader, or reads no application's table.
+const selectUnoffered = `
+WITH had (after, through) AS (SELECT after, coalesce(through, (SELECT position FROM outlog_relay WHERE name = relay)) FROM intake_offered)
+SELECT edge FROM (SELECT pruned_through AS edge FROM outlog_meta UNION SELECT through FROM had, outlog_meta WHERE through > pruned_through)
+ WHERE NOT EXISTS (SELECT 1 FROM had WHERE after <= edge AND edge < through) AND EXISTS (SELECT 1 FROM outbox WHERE position > edge)
+   AND NOT EXISTS (SELECT 1 FROM outlog_consumers) AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE token > 0)
+   AND (EXISTS (SELECT 1 FROM intake_sources WHERE listed) OR EXISTS (SELECT 1 FROM capture_tables WHERE listed))
+ ORDER BY edge LIMIT 1`
+
+// Unoffered returns the holder of the events that wait for a log's first target, or nil. It applies
+// to a log that imports an application's rows and has no target, stream or headquarters.
+func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
+	h := outbox.Holder{Kind: KindUnoffered}
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'intake_offered'`), new(int))
+	if found {
+		found, err = store.Found(q.QueryRowContext(ctx, selectUnoffered), &h.Position)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("find the events that no target has had: %w", err)
+	}
+	if !found {
+		return nil, nil
+	}
+	return &h, nil
+}
