@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,7 +50,11 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 	reader := file.Reader()
 	var total time.Duration
 	for _, spec := range c.captured(path) {
-		r, took := checkTable(ctx, reader, spec, db, capture.RecordFor(known, c.Capture, spec))
+		record := capture.RecordFor(known, c.Capture, spec)
+		r, took := checkTable(ctx, reader, spec, db, record)
+		if record.Since == nil && r.Columns != nil {
+			r.Advice = append(r.Advice, c.formerTables(known)...)
+		}
 		list, total = append(list, r), total+took
 	}
 	idle, busy := capture.Delays(total)
@@ -60,6 +65,16 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 		}
 	}
 	return list, reader.Close()
+}
+
+// formerTables tells how a new table continues with each copy that has rows and is no longer used.
+func (c *Config) formerTables(known []captured.Record) (advice []string) {
+	for _, r := range known {
+		if r.Rows > 0 && !slices.ContainsFunc(c.Capture, func(s capture.Spec) bool { return capture.RecordFor(known, c.Capture, s).ID == r.ID }) {
+			advice = append(advice, fmt.Sprintf("if this is the table %s under a new name, add `as: %s` before the start; otherwise its changes since the last scan are not sent", r.Name, r.As))
+		}
+	}
+	return advice
 }
 
 func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record) (CaptureReport, time.Duration) {

@@ -213,3 +213,20 @@ func TestCaptureSettings(t *testing.T) {
 	_, err = Read(write(t, "dir: data\ncapture: { t: { columns: all } }\n"))
 	require.ErrorContains(t, err, "the application's file is missing")
 }
+
+// TestCheckHintsAtRenamedTable only while a new table could continue with another table's copy.
+func TestCheckHintsAtRenamedTable(t *testing.T) {
+	t.Parallel()
+	a := newUnchangedApp(t)
+	once(t, a.config(usersCaptured))
+	a.exec(`ALTER TABLE users RENAME TO people`)
+	for tables, want := range map[string]bool{
+		"people: { columns: [name] }":                             true,
+		"people: { columns: [name], as: users }":                  false,
+		"people: { columns: [name] }, users: { columns: [name] }": false,
+	} {
+		r, err := a.config("capture: { " + tables + " }\n").Check(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, want, strings.Contains(strings.Join(r.Capture[0].Advice, "\n"), "add `as: users`"), tables)
+	}
+}

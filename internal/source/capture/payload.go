@@ -26,17 +26,17 @@ type state struct {
 // key returns the packed key.
 func (s state) key() []byte { return packAll(s.values[:s.Keys]) }
 
-// event returns an event about a row. It leaves the unlisted columns out of before, which may be
-// from a time when they were listed.
-func (s Spec) event(kind, id string, before, after state, changed, unlisted []string) outbox.Event {
+// event returns an event about a row. Besides its key, before has only those of its columns that
+// are among the captured ones, because it may be from a time when others were listed.
+func (s Spec) event(kind, id string, before, after state, changed, columns []string) outbox.Event {
 	key := after
 	if kind == deleted {
 		key = before
 	}
 	key.values = key.values[:key.Keys]
 	b := key.appendJSON([]byte(`{"key":`), nil)
-	b = before.appendJSON(append(b, `,"before":`...), unlisted)
-	b = after.appendJSON(append(b, `,"after":`...), nil)
+	b = before.appendJSON(append(b, `,"before":`...), columns)
+	b = after.appendJSON(append(b, `,"after":`...), after.Present())
 	b = append(b, `,"changed":[`...)
 	for _, name := range changed {
 		b = append(append(b, quoted(name)...), ',')
@@ -46,14 +46,14 @@ func (s Spec) event(kind, id string, before, after state, changed, unlisted []st
 }
 
 // appendJSON appends an object, or null for a row that does not exist. It has the key, and each
-// other column that is not in without.
-func (s state) appendJSON(b []byte, without []string) []byte {
+// other column whose present name is among columns.
+func (s state) appendJSON(b []byte, columns []string) []byte {
 	if s.values == nil {
 		return append(b, "null"...)
 	}
 	b = append(b, '{')
 	for i, value := range s.fitted() {
-		if i < s.Keys || !slices.Contains(without, s.Present()[i]) {
+		if i < s.Keys || indexOf(columns, s.Present()[i]) >= 0 {
 			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
 		}
 	}

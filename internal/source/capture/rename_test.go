@@ -1,6 +1,8 @@
 package capture
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -72,6 +74,7 @@ func TestRenamedColumns(t *testing.T) {
 		"swap":                  {swap, "a b", renames{"a": "b", "b": "a"}, "1:ab 2:ab"},
 		"swap that edits hide":  {swap + `UPDATE t SET a = b, b = a`, "a b", renames{"a": "b", "b": "a"}, "1:ab 2:ab"},
 		"chain that edits hide": {alter("RENAME b TO x", "RENAME a TO b") + `UPDATE t SET b = x`, "b x", renames{"a": "b", "b": "x"}, "1:b 2:b"},
+		"old column stays":      {alter("ADD x") + `UPDATE t SET x = a; UPDATE t SET x = 1 WHERE id = 1`, "x b", renames{"a": "x"}, "1:x"},
 		"old name used again":   {edit + alter("RENAME a TO x", "ADD a"), "x b", renames{"a": "x"}, "1:x"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -111,4 +114,37 @@ func TestRenamedAfterAnInterruption(t *testing.T) {
 	require.Equal(t, captured.Failing, r.round().State)
 	require.NotEmpty(t, r.events())
 	require.Equal(t, "100:b", r.upgrade(`UPDATE t SET b = '' WHERE id = 100`, "b x y", renames{"name": "b", "b": "x"}))
+}
+
+// TestBeforeHasOnlyCapturedColumns: a column that has left the table is sent only if renamed says
+// that it is still captured.
+func TestBeforeHasOnlyCapturedColumns(t *testing.T) {
+	replace := alter("DROP b", "ADD x")
+	for name, c := range map[string]struct {
+		statements, columns string
+		renamed             renames
+		want                string
+	}{
+		"dropped":              {alter("DROP b"), "a", nil, "a id"},
+		"stated as dropped":    {replace, "a x", renames{"b": ""}, "a id"},
+		"nothing was renamed":  {replace, "a x", renames{}, "a id"},
+		"not stated":           {replace, "a x", nil, "a id"},
+		"renamed":              {alter("RENAME b TO x"), "a x", renames{"b": "x"}, "a b id"},
+		"renamed and unlisted": {alter("RENAME b TO x"), "a", renames{"b": "x"}, "a id"},
+		"other case":           {alter("RENAME b TO B"), "a b", nil, "a b id"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t, bits)
+			r.start()
+			r.exec(c.statements + `UPDATE t SET a = 5 WHERE id = 1; DELETE FROM t WHERE id = 2`)
+			r.spec = Spec{Table: "t", Columns: strings.Fields(c.columns), Renamed: c.renamed}
+			r.open()
+			events := r.scan()
+			require.GreaterOrEqual(t, len(events), 2)
+			for _, e := range events {
+				require.Equal(t, strings.Fields(c.want), slices.Sorted(maps.Keys(e.Before)), e.payload)
+			}
+		})
+	}
 }

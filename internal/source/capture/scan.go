@@ -173,7 +173,7 @@ func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) 
 		}
 		after := state{s.shape.Layout, unpack(r.values)}
 		if names := s.plan.pairings[old.layout].changed(before, after); len(names) > 0 {
-			b.events = append(b.events, s.event(updated, id, before, after, names, s.shape.others))
+			b.events = append(b.events, s.event(updated, id, before, after, names, s.shape.Columns))
 		}
 	case old.chunk == chunk:
 		return old, nil
@@ -213,7 +213,7 @@ func (s *scan) confirm(ctx context.Context, missing []*copiedRow) (err error) {
 	}
 	for i, old := range missing {
 		if found[i].values == nil || idOf(found[i].key()) != old.id {
-			b.events = append(b.events, s.event(deleted, old.id, states[i], state{}, nil, s.shape.others))
+			b.events = append(b.events, s.event(deleted, old.id, states[i], state{}, nil, s.shape.Columns))
 			b.edits = append(b.edits, edit{old, nil})
 		} else if _, err := s.observe(&b, old.id, old, found[i], noChunk); err != nil {
 			return err

@@ -11,8 +11,13 @@ import (
 var (
 	// secretName matches tables and columns that are secret themselves.
 	secretName = regexp.MustCompile(`passw|passphrase|passcode|secret|token|credential|cookie|session|two ?fa|apikey|privatekey|pwd|pass\b|keys?\b|` +
-		`\b(pw|pin|salt|rand|hash|hashes|hashed|digest|[th]?otp|2 fa|mfa|jwt|nonce|encrypted|recovery|creds|ssn|cvv|iban)s?\b|` +
+		`\b(pw|pin|salt|rand|hash|hashes|hashed|digest|[th]?otp|2 fa|mfa|jwt|nonce|encrypted|recovery|creds|ssn|cvv|cvc|iban|sk)s?\b|` +
+		`mnemonic|magic ?(link|url|code)|(credit|debit) ?card|(card|\bcc) ?(number|num|no|nr)s?\b|security ?(question|answer)|` +
 		`\b(access|auth|authorization|activation|backup|confirmation|invite|invitation|reset|security|verification) (code|stamp)s?\b`)
+	// foreignPassword matches the word for password in other languages. It is applied to a name in
+	// lower case, because words drops the letters outside ASCII.
+	foreignPassword = regexp.MustCompile(`kennwort|contrase|senha|mot.?de.?passe|wachtwoord|hasło|heslo|jelsz[oó]|l[oö]senord|passord|adgangskode|salasana|[sş]ifre|` +
+		`(^|[^a-z])(clave|haslo|mdp|parola?)([^a-z]|$)|пароль|密码|密碼|パスワード|비밀번호`)
 	// carrierName matches columns that often have a secret inside: configuration, connection
 	// strings, and documents without a fixed form.
 	carrierName = regexp.MustCompile(`config|setting|preference|header|webhook|connection|authori[sz]ation|authenticat|auth\b|\boauth|` +
@@ -40,7 +45,9 @@ func words(name string) string {
 }
 
 // LooksSecret reports whether the name of a column or a table says that it is secret.
-func LooksSecret(name string) bool { return secretName.MatchString(words(name)) }
+func LooksSecret(name string) bool {
+	return secretName.MatchString(words(name)) || foreignPassword.MatchString(strings.ToLower(name))
+}
 
 // secrets returns the captured columns that may hold secrets.
 func (s *shape) secrets(table string) (names []string) {

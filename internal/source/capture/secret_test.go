@@ -11,10 +11,12 @@ import (
 
 func TestLooksSecret(t *testing.T) {
 	for _, name := range []string{"password", "encrypted_password", "tokenKey", "api_key", "apiKey", "pw", "cookie", "twofactor_secret", "session_data", "PasswordHash", "otp_backup",
-		"twofactor", "two_factor", "user2FA", "APIKeys", "SMTPPass", "salts", "userPINs"} {
+		"twofactor", "two_factor", "user2FA", "APIKeys", "SMTPPass", "salts", "userPINs",
+		"card_number", "creditCard", "cc_num", "cardno", "cvc", "security_question", "securityAnswer1", "mnemonic", "magic_link", "sk", "stripe_sk",
+		"kennwort", "contrasena", "contraseña", "senha", "mot_de_passe", "wachtwoord", "hasło", "Пароль", "密码"} {
 		require.True(t, LooksSecret(name), name)
 	}
-	for _, name := range []string{"id", "email", "keyword", "shipping", "passenger", "hashtag", "author", "auth_user", "settings"} {
+	for _, name := range []string{"id", "email", "keyword", "shipping", "passenger", "hashtag", "author", "auth_user", "settings", "sku", "task", "card_id", "discard_note", "question", "answer", "link", "parole"} {
 		require.False(t, LooksSecret(name), name)
 	}
 }
