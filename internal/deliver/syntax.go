@@ -13,13 +13,41 @@ import (
 // Assignment returns the first assignment operator of an expression, such as = or |=. It returns
 // "" if there is none, or if the expression is invalid.
 func Assignment(text string) (operator string) {
+	return firstOperator(text, func(q *gojq.Query) bool { return q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt })
+}
+
+// ConstantOperand returns the first operator "and" or "or" that has a text or a number as an
+// operand. It returns "" if there is none, or if the expression is invalid.
+func ConstantOperand(text string) (operator string) {
+	return firstOperator(text, func(q *gojq.Query) bool {
+		return (q.Op == gojq.OpAnd || q.Op == gojq.OpOr) && (isLiteral(q.Left) || isLiteral(q.Right))
+	})
+}
+
+// IsConstant reports whether a whole expression is a text or a number.
+func IsConstant(text string) bool {
+	query, err := gojq.Parse(text)
+	return err == nil && isLiteral(query)
+}
+
+// isLiteral reports whether a query is a text or a number, with or without parentheses.
+func isLiteral(q *gojq.Query) bool {
+	t := q.Term
+	if t == nil || len(t.SuffixList) > 0 {
+		return false
+	}
+	return t.Type == gojq.TermTypeString || t.Type == gojq.TermTypeNumber || t.Type == gojq.TermTypeQuery && isLiteral(t.Query)
+}
+
+// firstOperator returns the operator of the first part of an expression that matches, or "".
+func firstOperator(text string, matches func(*gojq.Query) bool) (operator string) {
 	query, err := gojq.Parse(text)
 	if err != nil {
 		return ""
 	}
 	var visit func(node any)
 	visit = func(node any) {
-		if q, ok := node.(*gojq.Query); ok && operator == "" && q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt {
+		if q, ok := node.(*gojq.Query); ok && operator == "" && matches(q) {
 			operator = q.Op.String()
 		}
 		eachChild(node, visit)

@@ -3,6 +3,7 @@ package run
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
+	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/store"
 )
@@ -38,6 +40,8 @@ type TargetReport struct {
 	Position int64    `json:"position"`
 	Missed   int64    `json:"missed"` // events of its types that a new target leaves out
 	Begins   string   `json:"begins"` // the same in words
+	// LeftOut counts the waiting events of a known target that its new types no longer match.
+	LeftOut int64 `json:"left_out,omitempty"`
 	// When is what the target's when does with recent events, or nil if it has no when.
 	When *deliver.WhenTrial `json:"when,omitempty"`
 }
@@ -126,7 +130,11 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	switch {
 	case known:
 		r.Begins = fmt.Sprintf("continues after position %d", r.Position)
-		return r, nil
+		var err error
+		if r.LeftOut, err = countLeftOut(ctx, db, t); r.LeftOut > 0 {
+			r.Begins += "; its new types leave out " + health.Count(r.LeftOut, "waiting event", "waiting events") + ", which it will not get"
+		}
+		return r, err
 	case start == consumer.Beginning:
 		r.Begins = "begins with the oldest event"
 		return r, nil
@@ -146,4 +154,26 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	})
 	r.Begins = fmt.Sprintf("is new and begins with the next event; %d earlier events are skipped, and `from: beginning` would deliver them", r.Missed)
 	return r, cmp.Or(err, ctx.Err())
+}
+
+// countLeftOut counts the events that wait for a known target under its stored types, and that its
+// configured types do not match. Events after the cursor may be parked or delivered already.
+func countLeftOut(ctx context.Context, db *store.DB, t Target) (n int64, err error) {
+	takes := matcher(t.Types...)
+	counts, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, count *int64) error {
+		var eventType string
+		err := rows.Scan(&eventType, count)
+		if takes(eventType) {
+			*count = 0
+		}
+		return err
+	}, `SELECT w.type, w.n FROM outlog_consumers c, (SELECT type, count(*) AS n FROM (
+			SELECT position, type FROM outbox o WHERE position > (SELECT position FROM outlog_consumers WHERE name = ?1)
+				AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id)
+			UNION SELECT position, type FROM outbox WHERE position IN (SELECT position FROM outlog_parked WHERE consumer = ?1)) GROUP BY type) w
+		WHERE c.name = ?1 AND `+consumer.Takes("w.type", "c.types"), t.Name)
+	for _, count := range counts {
+		n += count
+	}
+	return n, err
 }

@@ -66,7 +66,7 @@ func Load(in settings.Input) (*Config, error) {
 			errs = append(errs, check.run())
 		}
 	}
-	c.warnOfAssignments()
+	c.warnOfSyntax()
 	return c, errors.Join(errs...)
 }
 

@@ -83,7 +83,7 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	}
 	for _, u := range unmatched {
 		if u.misspelled {
-			warn(u.warning, "correct the entry and reload; the target then receives new events of that type, but not the earlier ones")
+			warn(u.warning, "correct the entry and reload; the target then receives new events of that type, and `outlog consumers reset NAME --to POSITION` sends the earlier ones, along with all others after that position")
 		}
 	}
 	for _, doubt := range doubts {

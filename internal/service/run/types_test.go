@@ -2,10 +2,12 @@ package run
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/deliver/document"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/health"
 	"outlog/node"
@@ -32,4 +34,27 @@ func TestMisspelledTypeShows(t *testing.T) {
 	suspect := slices.DeleteFunc(s.node.Health(ctx), func(r node.Reason) bool { return r.Symptom != health.Suspect })
 	require.Len(t, suspect, 1)
 	require.Equal(t, `deliver.crm.types: "order_placed" matches no recent event; did you mean "OrderPlaced"?`, suspect[0].Detail)
+	require.Contains(t, suspect[0].Advice, "`outlog consumers reset")
+}
+
+// TestCheckCountsWhatNarrowerTypesLeaveOut, among parked events and those after the cursor.
+func TestCheckCountsWhatNarrowerTypesLeaveOut(t *testing.T) {
+	t.Parallel()
+	a, r := newApp(t), newReceiver(t)
+	config := func(types string) *Config {
+		return a.config("deliver:\n  crm: { webhook: " + r.url + ", types: " + types + " }\n  jobs: { pull: true, types: " + types + " }\n")
+	}
+	r.answer(func(e document.Event) int { return map[bool]int{true: 500, false: 200}[e.AggregateID == "fails"] })
+	a.emit("1", "OrderPaid", "1")
+	a.emit("fails", "OrderPaid", "2")
+	a.emit("fails", "OrderPaid", "3")
+	a.emit("fails", "OrderPlaced", "4")
+	a.emit("2", "Invoice", "5")
+	once(t, config(`"Order*"`))
+	for types, want := range map[string][]int64{"OrderPlaced": {2, 3}, "Invoice": {3, 4}, `"Order*"`: {0, 0}, `"*"`: {0, 0}} {
+		report, err := config(types).Check(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, want, []int64{report.Targets[0].LeftOut, report.Targets[1].LeftOut}, types)
+		require.Equal(t, want[0] > 0, strings.Contains(report.Targets[0].Begins, "waiting events"), report.Targets[0].Begins)
+	}
 }

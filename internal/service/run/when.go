@@ -21,11 +21,17 @@ import (
 
 // This file checks the effect of each target's when.
 
-// warnOfAssignments adds a warning for each filter that assigns where it probably meant to compare.
-func (c *Config) warnOfAssignments() {
+// warnOfSyntax adds a warning for each filter that has an assignment or a constant where it probably
+// meant to compare.
+func (c *Config) warnOfSyntax() {
 	warn := func(key, when string) {
 		if operator := deliver.Assignment(when); operator != "" {
 			c.Warnings = append(c.Warnings, c.Errorf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator).Error())
+		}
+		if deliver.IsConstant(when) {
+			c.Warnings = append(c.Warnings, c.Errorf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it").Error())
+		} else if operator := deliver.ConstantOperand(when); operator != "" {
+			c.Warnings = append(c.Warnings, c.Errorf(key, `an operand of %[1]s is a constant, which always counts as true; write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator).Error())
 		}
 	}
 	for _, t := range c.Targets {

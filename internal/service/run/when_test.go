@@ -34,6 +34,29 @@ func TestAssignmentIsAWarning(t *testing.T) {
 	require.Contains(t, c.Warnings[1], "notify_when: |= is an assignment")
 }
 
+func TestConstantIsAWarning(t *testing.T) {
+	a := newApp(t)
+	for when, want := range map[string]string{
+		`".payload.status == hunter2"`:         "it is a constant",
+		`(1)`:                                  "it is a constant",
+		`.payload.status == "a" or "hunter2"`:  "an operand of or is a constant",
+		`select(.position == 1 and (2)) | .id`: "an operand of and is a constant",
+		`"a" == .type or 1 < .position`:        "",
+		`"a" | length > 0`:                     "",
+		`(.payload.status // "a") and true`:    "",
+		`false`:                                "",
+	} {
+		c := a.config(fmt.Sprintf("deliver:\n  crm: { pull: true, when: %q }\n", when))
+		if want == "" {
+			require.Empty(t, c.Warnings, when)
+			continue
+		}
+		require.Len(t, c.Warnings, 1, when)
+		require.Contains(t, c.Warnings[0], "deliver.crm.when: "+want)
+		require.NotContains(t, c.Warnings[0], "hunter2")
+	}
+}
+
 // TestCheckTriesWhen on the waiting rows before the first start, and on the log after it.
 func TestCheckTriesWhen(t *testing.T) {
 	t.Parallel()
