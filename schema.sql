@@ -204,8 +204,9 @@ CREATE TABLE outlog_consumers (
     updated_at INTEGER NOT NULL, -- when this row last changed
     died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1)), -- 1: the process died while it ran; the next run finds out which events end the process
     nudged_at INTEGER NOT NULL DEFAULT 0, -- when an operator last asked for a retry; a change ends the consumer's back-off
-    ahead_through INTEGER NOT NULL DEFAULT 0, -- highest position that a probe has tried ahead of the cursor: events up to here may be applied or parked already
-    resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)) -- 1: all its handlers are external, so a delivered event may be sent again
+    ahead_through INTEGER NOT NULL DEFAULT 0, -- events after the cursor up to here may be applied, parked or discarded already
+    resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)), -- 1: all its handlers are external, so a delivered event may be sent again
+    checkpoint INTEGER NOT NULL DEFAULT 0 -- number of the dispatcher's last checkpoint: the records of its tail file up to this one are stored
 ) STRICT, WITHOUT ROWID;
 
 -- Which events a consumer has applied: written in the transaction of the effect,
@@ -294,7 +295,7 @@ CREATE INDEX outlog_attempts_corrected ON outlog_attempts (consumer, position) W
 -- What `outlog history` shows, among many failed attempts.
 CREATE INDEX outlog_attempts_history ON outlog_attempts (id) WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0;
 
--- The next three tables are statistics, written up to 250 ms after the results that they
+-- The next three tables are statistics, written up to 10 s after the results that they
 -- describe. No guarantee depends on them.
 
 -- Each consumer's latest 1,000 successful external calls, and its latest 1,000 failures
@@ -323,7 +324,8 @@ CREATE TABLE outlog_progress (
     last_status INTEGER NOT NULL, -- its HTTP or exit status, 0 if there was none
     last_duration_us INTEGER NOT NULL, -- how long it took
     last_answer TEXT NOT NULL, -- the receiver's response, or the error
-    next_probe_at INTEGER NOT NULL -- while the consumer backs off as a whole, when it tries again; otherwise 0
+    next_probe_at INTEGER NOT NULL, -- while the consumer backs off as a whole, when it tries again; otherwise 0
+    gap_us INTEGER NOT NULL DEFAULT 0 -- while a limit of the receiver slows the consumer down, the time between its calls; otherwise 0
 ) STRICT, WITHOUT ROWID;
 
 -- Successes and failures per minute, kept for 7 days.

@@ -27,11 +27,7 @@ type item struct {
 	missing  bool      // and none in the log any more
 	attempts int       // failed ones so far
 	failedAt time.Time // when it last failed, zero if it has not
-	reason   string
-	lane     lane // of an external effect
-	probe    bool // it may begin during a back-off
-	alone    bool // it is a suspect; see suspect.go
-	fresh    bool // it was not parked before it began
+	fresh    bool      // it was not parked before it began
 }
 
 // errChanged is returned when the consumer's row or the log is not what this instance
@@ -52,14 +48,11 @@ type progress struct {
 	state
 	rows    int       // events of the log that the cursor passed
 	applied []int64   // events applied: since when they were due, in microseconds
-	skipped bool      // an event was finished without being applied; see Response.Skipped
 	parked  int       // newly parked, for whatever reason
 	done    int       // events looked at, whatever became of them
 	failure *failure  // of the event that ended the batch, if one did
-	effects []item    // external effects to start now that their rows are committed
 	marked  []string  // ids of events to apply now that their marks are committed
 	again   bool      // a parked event was handled, and is parked again
-	full    bool      // an external effect did not begin for want of room
 	nextDue time.Time // of the earliest parked event, zero if there is none
 	began   time.Time // when the transaction did
 	probe   bool      // the batch was a probe
@@ -69,10 +62,7 @@ type progress struct {
 // plan is what a batch may do.
 type plan struct {
 	page       []outbox.Record // what the log holds after the cursor; shared with other readers
-	effects    int             // external effects that may be started
-	retries    int             // how many of them may be of parked events
 	probe      bool            // handle one event at most
-	ahead      int64           // position of an event after the cursor: park it, and handle it and nothing else
 	marked     string          // id of a parked event: handle this and nothing else
 	mark       bool            // mark Apply events instead of handling them
 	alone      bool            // the marked event runs alone
@@ -121,11 +111,9 @@ type run struct {
 	last     *failure // of the handler that ran last, which may have ended its goroutine
 	spans    []handled
 	progress progress
-	bytes    int  // payloads of progress.effects
-	crowded  bool // more may be due than was read, also for Apply routes
 
 	anyParked bool
-	applied   map[int64]bool            // positions of the page that have inbox rows already, or that a probe has tried
+	applied   map[int64]bool            // positions of the page that have inbox rows already, or were tried ahead of the cursor
 	waiting   map[int64]bool            // positions of the page whose aggregate is parked
 	line      map[outbox.Aggregate]bool // aggregates of which this batch has parked an event
 	aside     aside                     // fresh events that are set aside and have no parked rows yet
@@ -210,22 +198,10 @@ func (b *run) most() int {
 	return b.c.opts.BatchRows
 }
 
-// lacksSlot reports whether the batch may start no more external effects, given a limit on their
-// number.
-func (b *run) lacksSlot(limit int) bool {
-	return len(b.progress.effects) >= limit || b.bytes >= maxPageBytes
-}
-
-// start marks a parked event as running. It begins after the commit.
+// start marks a parked event as running. It is applied after the commit.
 func (b *run) start(it *item) error {
 	b.progress.done++
-	it.alone, it.probe = b.alone, b.probe
-	if it.route.external {
-		b.bytes += len(it.Payload)
-		b.progress.effects = append(b.progress.effects, *it)
-	} else {
-		b.progress.marked = append(b.progress.marked, it.EventID)
-	}
+	b.progress.marked = append(b.progress.marked, it.EventID)
 	if it.fresh { // it was parked as running
 		return nil
 	}
@@ -235,7 +211,7 @@ func (b *run) start(it *item) error {
 // handle calls an event's handler, and reports whether it has succeeded. A failure ends the
 // batch; the event that failed in the run before this one is parked.
 func (b *run) handle(it *item) (ok bool, err error) {
-	if f := b.failed; f != nil && f.event.EventID == it.EventID {
+	if f := b.failed; f != nil && f.Event.EventID == it.EventID {
 		return false, b.park(it, f)
 	}
 	b.progress.done++
@@ -249,16 +225,19 @@ func (b *run) handle(it *item) (ok bool, err error) {
 // park ends the batch with a failure, and parks the event unless the failure is an outage.
 func (b *run) park(it *item, f *failure) error {
 	p := &b.progress
-	p.failure, f.attempt = f, it.attempts+1
-	if !f.parks() {
+	p.failure, f.Attempt, f.FailedAt = f, it.attempts+1, it.failedAt
+	if f.IsOutage() {
 		return nil
 	}
-	b.c.pause.weigh(f, it.failedAt)
+	b.c.pace.Weigh(&f.Failure)
 	p.done++
 	b.anyParked = true
 	if !it.isParked {
 		p.parked++
 	}
 	p.again = it.isParked
-	return b.c.record(b.ctx, b.tx, it, f)
+	if err := b.c.opts.policy().Record(b.ctx, b.tx, b.c.queue, b.c.opts.Logger, &f.Failure); err != nil || !f.Counts() {
+		return err
+	}
+	return b.c.hook("consumer.after-park")
 }

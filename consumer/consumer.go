@@ -10,6 +10,7 @@ import (
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -26,29 +27,26 @@ type Consumer struct {
 	tracer *observe.Tracer // nil: no spans
 
 	// Of the goroutine in Run:
-	mark        bool         // the next batch marks its events instead of handling them; see suspect.go
-	marked      []string     // ids of the events that it has marked, handled one by one
-	full        bool         // the last batch lacked room for an external effect
-	logsTurn    bool         // the next batch leaves parked events alone
-	logsSlot    bool         // of an odd number of slots, the log gets the extra one
-	passed      int          // events that the last batch passed over without using a slot
-	heldUntil   time.Time    // catchUp has stopped for a back-off or the rate, which ends then
-	ticked      time.Time    // when tick last ran
-	rescheduled time.Time    // when reschedule last looked
-	waiting     []Delivery   // delivered, not yet acked, in stream order
-	nextDue     time.Time    // of the earliest parked event
-	unseen      retry.Outage // parked events cannot be looked at
-	unserved    retry.Outage // a reset cannot be done yet
+	mark        bool          // the next batch marks its events instead of handling them; see suspect.go
+	marked      []string      // ids of the events that it has marked, handled one by one
+	logsTurn    bool          // the next batch leaves parked events alone
+	pace        dispatch.Pace // of the Apply handlers
+	heldUntil   time.Time     // catchUp has stopped for a back-off, which ends then
+	ticked      time.Time     // when tick last ran
+	rescheduled time.Time     // when reschedule last looked
+	waiting     []Delivery    // delivered, not yet acked, in stream order
+	nextDue     time.Time     // of the earliest parked event
+	unseen      retry.Outage  // parked events cannot be looked at
+	unserved    retry.Outage  // a reset cannot be done yet
 
 	slowWarnings retry.Rarely
 	stray        atomic.Int64
 	busy         atomic.Pointer[busy]
-	pause        pauser
-	journal      journal
-	recovered    atomic.Pointer[time.Time] // an outage that began then has ended; see wakeRecovered
-	trouble      retry.Outage              // of the database
+	journal      *dispatch.Journal
+	effects      *effects     // nil without Do routes
+	trouble      retry.Outage // of the database
 	sourceDown   retry.Outage
-	nudged       chan struct{} // capacity 1: an effect has ended, or the source is down or back
+	nudged       chan struct{} // capacity 1: the dispatcher has stored something, or the source is down or back
 	latency      *observe.Histogram
 	handlers     *observe.Histogram
 
@@ -56,8 +54,8 @@ type Consumer struct {
 	moved  chan struct{} // closed and replaced when the cursor moves
 	status Status
 	// Only the goroutine in Run writes these, so it reads them without mu:
-	state   state
-	effects *effects // of the current Run
+	state      state
+	dispatcher *dispatch.Dispatcher // of the current Run; nil without Do routes
 }
 
 var (
@@ -83,9 +81,10 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 	o.Logger = o.Logger.With("consumer", o.Name)
 	c := &Consumer{db: db, log: log, source: source, opts: o, routes: routes, tracer: observe.NewTracer(o.TracerProvider, "outlog/consumer"), moved: make(chan struct{}), nudged: make(chan struct{}, 1),
 		latency: observe.Durations(), handlers: observe.Durations()}
-	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess, DueBy: o.DueBy}
-	c.pause.log, c.pause.round, c.pause.never = o.Logger, o.Concurrency, !o.DueBy.IsZero() && !routes.hasApply
-	c.journal.changed = make(chan struct{}, 1)
+	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess, DueBy: o.DueBy, Types: routes.applied()}
+	if c.journal = dispatch.NewJournal(db, c.queue, o.Logger); routes.hasDo {
+		c.effects = newEffects(c)
+	}
 	c.status.Name = o.Name
 	return c, nil
 }
@@ -102,10 +101,7 @@ func (c *Consumer) Name() string { return c.opts.Name }
 // Errors: ErrNewTypes, ErrPruned, ErrInvalidOption, ErrRemoved, ErrStuck.
 func (c *Consumer) Run(ctx context.Context) error {
 	ctx = observe.Detach(ctx) // the caller's span is no parent of the events' spans
-	c.mu.Lock()
-	c.effects = newEffects(ctx, c)
-	c.mu.Unlock()
-	defer c.effects.cut()
+	c.setDispatcher(nil)
 	for {
 		err := c.begin(ctx)
 		if err == nil {
@@ -132,11 +128,15 @@ func (c *Consumer) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	deliveries := make(chan []Delivery)
 	wg.Go(func() { c.fetch(fetchCtx, deliveries) })
-	wg.Go(func() { c.keepRecords(fetchCtx) })
+	wg.Go(func() { c.journal.Keep(fetchCtx) })
+	if c.effects != nil {
+		d := c.effects.dispatcher(fetchCtx, c.mark)
+		c.setDispatcher(d)
+		wg.Go(func() { d.Run(fetchCtx) })
+	}
 	err := c.loop(ctx, deliveries)
 	stopFetch()
 	wg.Wait()
-	c.effects.drain()
 	if err == nil {
 		endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.opts.DrainTimeout)
 		defer cancel()
@@ -146,13 +146,10 @@ func (c *Consumer) Run(ctx context.Context) error {
 	return err
 }
 
-// held reports whether an effect must not begin now, because the consumer was paused or reset or
-// began to back off since the effect was started. Safe from any goroutine.
-func (c *Consumer) held(e *effect) bool {
+func (c *Consumer) setDispatcher(d *dispatch.Dispatcher) {
 	c.mu.Lock()
-	s := c.state
-	c.mu.Unlock()
-	return s.paused || s.generation != e.generation || !e.probe && c.pause.on()
+	defer c.mu.Unlock()
+	c.dispatcher = d
 }
 
 // nudge makes the loop look at the log and the parked events.

@@ -4,9 +4,10 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"encoding/json"
 	"fmt"
 	"time"
+
+	"errors"
 
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
@@ -20,7 +21,7 @@ type state struct {
 	generation int64 // from 1, raised by every reset; 0: there is no row
 	paused     bool
 	nudgedAt   int64 // a change ends a back-off
-	ahead      int64 // events up to here may have been tried ahead of the cursor
+	ahead      int64 // events up to here may be finished or parked ahead of the cursor
 }
 
 // scanner is a *store.DB or a *store.Tx.
@@ -61,20 +62,18 @@ func (c *Consumer) reload(ctx context.Context) error {
 // begin reads the consumer's row, or makes it when the consumer runs for the first time, and
 // notes that it runs. Parked events that were running, or wait for a start, are due again.
 func (c *Consumer) begin(ctx context.Context) error {
-	patterns, err := json.Marshal(c.routes.patterns)
-	if err != nil {
-		return err
-	}
-	found, err := c.newTypes(ctx, string(patterns))
+	patterns := c.routes.stored()
+	found, err := c.newTypes(ctx, patterns)
 	if err != nil {
 		return err
 	}
 	if _, err := removeInbox(ctx, c.db, c.opts.Name); err != nil {
 		return err
 	}
-	if err := c.loadRecords(ctx); err != nil {
+	if err := c.journal.Load(ctx); err != nil {
 		return err
 	}
+	c.pace.ProvenAt = c.journal.ProvenAt()
 	var s state
 	err = c.db.Update(ctx, func(tx *store.Tx) (err error) {
 		if s, _, err = c.readState(ctx, tx); err != nil {
@@ -95,9 +94,11 @@ func (c *Consumer) begin(ctx context.Context) error {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, on_dead, running, created_at, updated_at, resendable)
-			VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5, ?6) ON CONFLICT (name) DO UPDATE SET types = ?3, on_dead = ?4, running = 1, died = 0, updated_at = ?5, resendable = ?6,
-				unordered_through = CASE WHEN on_dead = 'skip' AND ?4 = 'block' THEN position ELSE unordered_through END`,
-			c.opts.Name, s.position, string(patterns), c.opts.OnDead.String(), tx.Now().UnixMicro(), !c.routes.hasApply); err != nil {
+			VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5, ?6) ON CONFLICT (name) DO UPDATE SET running = 1, died = 0, updated_at = ?5, resendable = ?6`,
+			c.opts.Name, s.position, patterns, c.opts.OnDead.String(), tx.Now().UnixMicro(), !c.routes.hasApply); err != nil {
+			return err
+		}
+		if err := c.storeRoutes(ctx, tx, patterns, c.opts.OnDead); err != nil {
 			return err
 		}
 		return c.queue.Restart(ctx, tx, c.mark)
@@ -108,20 +109,23 @@ func (c *Consumer) begin(ctx context.Context) error {
 	c.setState(s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.status.ActiveSince = time.Now()
+	c.status.ActiveSince, c.status.Position = time.Now(), s.position
 	return nil
+}
+
+// storeRoutes writes the consumer's types and what a dead event does.
+func (c *Consumer) storeRoutes(ctx context.Context, tx *store.Tx, patterns string, onDead OnDead) error {
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET types = ?2, on_dead = ?3,
+		unordered_through = CASE WHEN on_dead = 'skip' AND ?3 = 'block' THEN max(position, ahead_through) ELSE unordered_through END
+		WHERE name = ?1 AND (types <> ?2 OR on_dead <> ?3)`, c.opts.Name, patterns, onDead.String())
+	return err
 }
 
 // end stores the last records, and notes that the consumer has stopped cleanly.
 func (c *Consumer) end(ctx context.Context) error {
-	records, dirty := c.journal.take()
-	return c.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, c.opts.Name)
-		if err != nil || !dirty {
-			return err
-		}
-		return c.storeRecords(ctx, tx, records)
-	})
+	failed := c.journal.End(ctx)
+	_, err := change(ctx, c.db, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, c.opts.Name)
+	return errors.Join(failed, err)
 }
 
 // Recover notes that no consumer of db runs. Call it when this process has become the owner

@@ -11,6 +11,7 @@ import (
 	jsonv2 "github.com/go-json-experiment/json"
 	jsonv1 "github.com/go-json-experiment/json/v1"
 
+	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -68,7 +69,7 @@ func (r Route) through(reg *outbox.Registry) Route {
 		up, err := reg.Upcast(e)
 		switch {
 		case errors.Is(err, outbox.ErrUnknownVersion):
-			return &verdict{err, kindUnknown, 0}
+			return &verdict{err, dispatch.Unknown, 0}
 		case err != nil:
 			return Permanent(err)
 		}

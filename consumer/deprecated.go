@@ -2,6 +2,7 @@ package consumer
 
 import (
 	"context"
+	"iter"
 	"time"
 
 	"outlog/internal/engine/parked"
@@ -19,4 +20,35 @@ func ReleaseNext(ctx context.Context, tx outbox.Execer, consumer string, a outbo
 		return "", err
 	}
 	return q.NextIn(ctx, tx, a, now)
+}
+
+// Follower is a later event of the same aggregate that a call has finished too.
+//
+// Deprecated: see Following.
+type Follower struct {
+	ID        string
+	Position  int64
+	CreatedAt time.Time
+	Skipped   bool // as in Response
+}
+
+// Following yields up to limit events that wait only for the event of a Do handler, in order, as
+// far as they are in memory. ctx is the handler's. The handler names those that it has finished in
+// Response.Followers; the others get calls of their own.
+//
+// Deprecated: it was meant for outlog's own targets, whose batches no longer need it.
+func Following(ctx context.Context, limit int) iter.Seq[Event[[]byte]] {
+	return func(yield func(Event[[]byte]) bool) {
+		call, ok := ctx.Value(callKey{}).(*doCall)
+		for i := 0; ok && i < limit; i++ {
+			if i == len(call.followers) {
+				var e Event[[]byte]
+				if e, ok = call.follower(); !ok {
+					return
+				}
+				call.followers = append(call.followers, e)
+			}
+			ok = yield(call.followers[i])
+		}
+	}
 }

@@ -317,34 +317,38 @@ func TestMixedRoutesKeepOrder(t *testing.T) {
 	require.Equal(t, []string{"Placed1", "Mailed2", "Placed3", "Mailed4", "Mailed5", "Placed6"}, got)
 }
 
-// TestEffectIsCalledAgainAfterACrash: the process dies between an effect and
-// its record. The next one calls it again, with the same id and attempt.
+// TestEffectIsCalledAgainAfterACrash: the process dies during an effect. The next one calls it
+// again, with the same id and attempt, but not the effect that had ended and was not stored.
 func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 	r := newRig(t, store.Options{})
-	r.append("a", "a")
-	p := &endpoint{answer: func(_ context.Context, e consumer.Event[string]) error {
+	r.append("a", "a", "a")
+	died := make(chan struct{})
+	var dies atomic.Bool
+	p := &endpoint{answer: func(ctx context.Context, e consumer.Event[string]) error {
 		if e.Attempt != 1 {
 			return errors.New("an attempt was counted")
 		}
-		return nil
+		if e.AggregateVersion == 2 && dies.CompareAndSwap(false, true) {
+			close(died)
+			<-ctx.Done()
+		}
+		return ctx.Err()
 	}}
 	o := doing(p)
-	died := make(chan struct{})
-	var once sync.Once
-	o.Failpoint = fault.At("consumer.after-effect", 0, func() error { once.Do(func() { close(died) }); return errors.New("dead") })
+	o.Failpoint = fault.At(fault.ConsumerAfterHandler, 0, func() error { return errors.New("dead") })
 	o.DrainTimeout = 10 * time.Millisecond
 	_, stop := r.run(down{}, o)
 	testkit.Receive(t, died)
-	r.eventually("running blocked", `SELECT group_concat(state, ' ') FROM (SELECT state FROM outlog_parked ORDER BY position)`)
 	stop()
-	require.Equal(t, []string{"a1"}, p.got)
+	require.Zero(t, r.count(`outlog_inbox`))
+	require.Equal(t, []string{"a1", "a2"}, p.got)
 	r.exec(`UPDATE outlog_consumers SET running = 1`) // the state that a killed process leaves
 	o.Failpoint = nil
 	_, stop = r.run(down{}, o)
-	r.eventually("2", `SELECT count(*) FROM outlog_inbox`)
+	r.eventually("3", `SELECT count(*) FROM outlog_inbox`)
 	stop()
-	require.Equal(t, []string{"a1", "a1", "a2"}, p.got)
-	require.Equal(t, p.ids[0], p.ids[1])
+	require.Equal(t, []string{"a1", "a2", "a2", "a3"}, p.got)
+	require.Equal(t, p.ids[1], p.ids[2])
 	require.Zero(t, p.clashes)
 }
 
@@ -387,20 +391,19 @@ func TestPausedConsumerBeginsNoEffect(t *testing.T) {
 	o.Concurrency = 1
 	c, _ := r.run(down{}, o)
 	testkit.Receive(t, entered)
-	r.eventually("4", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
 	r.exec(`UPDATE outlog_consumers SET paused = 1`)
 	require.Eventually(t, func() bool { return c.Status().Paused }, time.Minute, time.Millisecond)
 	send(t, leave, struct{}{})
-	r.eventually("3", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 0`)
+	r.eventually("1 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
 	require.Len(t, p.got, 1)
 	close(leave)
 	r.exec(`UPDATE outlog_consumers SET paused = 0`)
 	r.eventually("4", `SELECT count(*) FROM outlog_inbox`)
 }
 
-// TestPutBackReleasesTheRedriven: under OnDead Skip, a dead event is redriven and
-// waits for a later one of its aggregate, which an outage then keeps from beginning.
-func TestPutBackReleasesTheRedriven(t *testing.T) {
+// TestRedrivenGoesFirst: under OnDead Skip, a dead event is redriven while a later one
+// of its aggregate waits for a slot. It goes first.
+func TestRedrivenGoesFirst(t *testing.T) {
 	r := newRig(t, store.Options{})
 	var repaired atomic.Bool
 	entered, leave := make(chan struct{}), make(chan struct{})
@@ -423,12 +426,11 @@ func TestPutBackReleasesTheRedriven(t *testing.T) {
 	r.append("slow")
 	testkit.Receive(t, entered)
 	r.append("a")
-	r.eventually("running", `SELECT state FROM outlog_parked WHERE position = 3`)
 	_, err := admin.Redrive(t.Context(), r.db, admin.Selector{All: true}, "")
 	require.NoError(t, err)
-	r.eventually("blocked", `SELECT state FROM outlog_parked WHERE position = 1`)
 	close(leave)
 	r.eventually("3", `SELECT count(*) FROM outlog_inbox`)
+	require.Equal(t, []string{"a1", "a1", "a2"}, p.of("a"))
 }
 
 // TestLaterReleasesTheRedriven: under OnDead Skip, a dead event is redriven and waits for a
@@ -472,12 +474,11 @@ func TestStopBeginsNoEffect(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- c.Run(ctx) }()
 	testkit.Receive(t, entered)
-	r.eventually("3", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
 	cancel()
 	send(t, leave, struct{}{})
 	require.NoError(t, testkit.Receive(t, done))
 	require.Len(t, p.got, 1)
-	r.eventually("1 2", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked WHERE state = 'running' AND attempts = 0)`)
+	r.eventually("1 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
 	close(leave)
 }
 
@@ -498,7 +499,7 @@ func TestDrainCutsOffSlowEffects(t *testing.T) {
 		start := time.Now()
 		stop()
 		require.WithinDuration(t, start.Add(3*time.Second), time.Now(), time.Second)
-		r.eventually("running 0", `SELECT state || ' ' || attempts FROM outlog_parked`)
+		r.eventually("retrying 0", `SELECT state || ' ' || attempts FROM outlog_parked`)
 		r.eventually("0", `SELECT count(*) FROM outlog_attempts`)
 	})
 }
@@ -606,7 +607,7 @@ func TestResultNotStoredIsTwoLines(t *testing.T) {
 	o := doing(&endpoint{})
 	o.Logger = slog.New(slog.NewTextHandler(&out, nil))
 	o.Failpoint = func(point string) error {
-		if point == "consumer.after-effect" {
+		if point == fault.ConsumerAfterHandler {
 			if failures++; failures <= 3 {
 				return errors.New("disk full")
 			}
@@ -616,9 +617,9 @@ func TestResultNotStoredIsTwoLines(t *testing.T) {
 	c, stop := r.run(down{}, o)
 	require.NoError(t, r.wait(c, r.append("a")))
 	stop()
-	require.Equal(t, 4, failures)
-	require.Equal(t, 1, strings.Count(out.String(), "result of an external effect not stored"), out.String())
-	require.Equal(t, 1, strings.Count(out.String(), "result of an external effect stored"), out.String())
+	require.Greater(t, failures, 3)
+	require.Equal(t, 1, strings.Count(out.String(), "deliveries are blocked by the database"), out.String())
+	require.Equal(t, 1, strings.Count(out.String(), "deliveries are stored again"), out.String())
 }
 
 // TestNoRoomHoldsUpNoApply: parked events of an Apply route are tried again while

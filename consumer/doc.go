@@ -27,7 +27,7 @@
 //  6. Only a handler that failed counts as an attempt: no outage, no trouble of
 //     the database, no stop, no crash (TestOutageInTheMiddleOfABatch,
 //     TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays, TestStopCountsNoAttempt).
-//  7. A row in state running has a handler under way, or is made due within
+//  7. A row in state running belongs to this run, or is made due within
 //     Options.Poll (TestCommitThatReportsAnErrorLeavesNothingRunning).
 //  8. Only an event that ended the process three times while it ran alone is dead
 //     for that (TestInnocentLongEffect, TestEventThatEndsTheProcessIsIsolated).
@@ -35,8 +35,7 @@
 // TestModel plays random histories against a model of all of them, and TestScheduleModel
 // against the rules of scheduling.
 //
-// Start reading at batch.go. loop.go decides when a batch runs, dispatch.go which events it
+// Start reading at batch.go. loop.go decides when a batch runs, turn.go which events it
 // handles, and failure.go what becomes of a failed one, which package parked keeps.
-// effects.go runs what is outside the database, slots.go shares the turns, and pause.go
-// backs off when everything fails.
+// effects.go hands what is outside the database to package dispatch.
 package consumer

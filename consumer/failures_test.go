@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
 	"outlog/store"
 )
 
@@ -25,32 +26,33 @@ func TestVerdicts(t *testing.T) {
 	for name, tc := range map[string]struct {
 		err   error
 		n     int
-		kind  kind
+		kind  dispatch.Verdict
 		state string
 		least time.Duration
 		most  time.Duration
 	}{
-		"first":                {plain, 1, kindFailed, "retrying", 0, time.Second},
-		"second":               {plain, 2, kindFailed, "retrying", 0, 2 * time.Second},
-		"last":                 {plain, 3, kindFailed, "dead", 0, 0},
-		"permanent":            {fmt.Errorf("a: %w", Permanent(plain)), 1, kindPermanent, "dead", 0, 0},
-		"retry after":          {fmt.Errorf("a: %w", RetryAfter(time.Hour, plain)), 1, kindRetryAfter, "retrying", time.Hour, time.Hour},
-		"retry after, last":    {RetryAfter(time.Hour, plain), 3, kindRetryAfter, "dead", 0, 0},
-		"retry after, never":   {RetryAfter(1<<62, plain), 1, kindRetryAfter, "retrying", maxDelay, maxDelay},
-		"retry after, past":    {RetryAfter(-time.Hour, plain), 1, kindRetryAfter, "retrying", 0, 0},
-		"permanent and after":  {Permanent(RetryAfter(time.Hour, plain)), 1, kindPermanent, "dead", 0, 0},
-		"after and permanent":  {RetryAfter(time.Hour, Permanent(plain)), 1, kindPermanent, "dead", 0, 0},
-		"after, twice":         {RetryAfter(time.Hour, RetryAfter(time.Minute, plain)), 1, kindRetryAfter, "retrying", time.Hour, time.Hour},
-		"joined":               {errors.Join(Later(plain, time.Hour), Permanent(plain)), 1, kindPermanent, "dead", 0, 0},
-		"an error that panics": {(*evil)(nil), 1, kindFailed, "retrying", 0, time.Second},
+		"first":                {plain, 1, dispatch.Failed, "retrying", 0, time.Second},
+		"second":               {plain, 2, dispatch.Failed, "retrying", 0, 2 * time.Second},
+		"last":                 {plain, 3, dispatch.Failed, "dead", 0, 0},
+		"permanent":            {fmt.Errorf("a: %w", Permanent(plain)), 1, dispatch.Invalid, "dead", 0, 0},
+		"retry after":          {fmt.Errorf("a: %w", RetryAfter(time.Hour, plain)), 1, dispatch.Abandoned, "retrying", time.Hour, time.Hour},
+		"retry after, last":    {RetryAfter(time.Hour, plain), 3, dispatch.Abandoned, "dead", 0, 0},
+		"retry after, never":   {RetryAfter(1<<62, plain), 1, dispatch.Abandoned, "retrying", maxDelay, maxDelay},
+		"retry after, past":    {RetryAfter(-time.Hour, plain), 1, dispatch.Abandoned, "retrying", 0, 0},
+		"permanent and after":  {Permanent(RetryAfter(time.Hour, plain)), 1, dispatch.Invalid, "dead", 0, 0},
+		"after and permanent":  {RetryAfter(time.Hour, Permanent(plain)), 1, dispatch.Invalid, "dead", 0, 0},
+		"after, twice":         {RetryAfter(time.Hour, RetryAfter(time.Minute, plain)), 1, dispatch.Abandoned, "retrying", time.Hour, time.Hour},
+		"joined":               {errors.Join(Later(plain, time.Hour), Permanent(plain)), 1, dispatch.Invalid, "dead", 0, 0},
+		"an error that panics": {(*evil)(nil), 1, dispatch.Failed, "retrying", 0, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFailure(nil, tc.err, "")
-			require.Equal(t, tc.kind, f.kind)
-			require.True(t, f.counts())
-			require.NotEmpty(t, f.text)
+			require.Equal(t, tc.kind, f.Verdict)
+			require.True(t, f.Counts())
+			require.NotEmpty(t, f.Status)
 			for range 50 {
-				state, delay := o.judge(f, tc.n)
+				f.Attempt = tc.n
+				state, delay := o.policy().Judge(&f.Failure)
 				require.Equal(t, tc.state, state)
 				require.GreaterOrEqual(t, delay, tc.least)
 				require.LessOrEqual(t, delay, tc.most)
@@ -58,7 +60,7 @@ func TestVerdicts(t *testing.T) {
 		})
 	}
 	for name, err := range map[string]error{"outage": Outage(plain), "of the database": fmt.Errorf("x: %w", Permanent(store.ErrUnavailable))} {
-		require.False(t, newFailure(nil, err, "").counts(), name)
+		require.False(t, newFailure(nil, err, "").Counts(), name)
 	}
 }
 

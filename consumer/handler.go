@@ -10,6 +10,7 @@ import (
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -30,7 +31,7 @@ func (b *run) call(it *item) *failure {
 		if err := b.tx.Clean(); err != nil && (f == nil || store.IsUnavailable(err)) {
 			f = newFailure(it.Record, err, "")
 		} else if f != nil && f.locked { // by the handler itself, which holds the writer of this one
-			f.kind = kindFailed
+			f.Verdict = dispatch.Failed
 		}
 		b.last = f
 		if span != nil {
@@ -38,7 +39,7 @@ func (b *run) call(it *item) *failure {
 		}
 		d := time.Since(start)
 		if f != nil {
-			f.began, f.took = start, d
+			f.Began, f.Took = start, d
 		}
 		b.c.handlers.Observe(int64(d))
 		if d > slowHandler && b.c.slowWarnings.Allow() {
@@ -120,8 +121,10 @@ func (c *Consumer) apart(ctx context.Context, fn func() error) error {
 			case took >= c.patience():
 				c.opts.Logger.Error("a handler does not return and is left behind; its event is dead", "type", b.Type, "event", b.EventID)
 				c.busy.CompareAndSwap(b, nil)
-				return &failure{event: b.Record, kind: kindPermanent, left: true,
-					text: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.patience())}
+				f := failureOf(b.Record, dispatch.Result{Verdict: dispatch.Invalid,
+					Status: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.patience())})
+				f.left = true
+				return f
 			case took >= 2*lookEvery && platform.OwnerAsked(c.db.Path()):
 				c.opts.Logger.Warn("a handler is interrupted, because an operator's change waits for the database; its event runs again", "type", b.Type, "event", b.EventID)
 				c.busy.CompareAndSwap(b, nil)

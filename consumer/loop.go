@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
+	"outlog/store"
 )
 
 // loop waits for a reason to look at the log, and applies what there is. While the source
@@ -23,13 +25,12 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 	defer look.Stop()
 	timer := time.NewTimer(0) // of parked events and pauses
 	defer timer.Stop()
-	roomMade := c.opts.RoomMade
 	for {
 		in, wake, stirred := deliveries, appended, committed
 		if len(c.waiting) >= fetchMax {
 			in = nil
 		}
-		if !c.sourceDown.Lasts() {
+		if !c.sourceDown.Lasts() || !c.routes.hasApply {
 			wake = nil
 		}
 		if !idle {
@@ -40,19 +41,12 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 		case <-ctx.Done():
 			return nil
 		case ds := <-in:
-			if !c.receive(ds) {
+			if !c.receive(ctx, ds) {
 				continue
 			}
 		case <-wake:
-		case <-c.nudged: // after an effect there is room, and its next may be due
-			if c.effects.hasParkedRoom() {
-				_ = c.lookAtParked(ctx) // tick says what is wrong
-			}
-		case _, ok := <-roomMade:
-			if !ok {
-				roomMade = nil
-			}
-			_ = c.lookAtParked(ctx)
+		case <-c.nudged: // the event after an effect may be due
+			_ = c.lookAtParked(ctx) // tick says what is wrong
 		case <-timer.C:
 			_ = c.lookAtParked(ctx)
 		case <-stirred: // perhaps by another program, whose commit is noticed late
@@ -87,21 +81,21 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 const idlePace = time.Minute
 
 // isIdle reports whether only a commit can give the consumer anything to do: there is no
-// trouble, no effect under way, and no parked event, which a step of the clock may make due.
+// trouble, and no parked event, which a step of the clock may make due.
 func (c *Consumer) isIdle() bool {
-	return !c.unseen.Lasts() && !c.unserved.Lasts() && c.nextDue.IsZero() && !c.full && c.effects.count() == 0 && !c.pause.on()
+	return !c.unseen.Lasts() && !c.unserved.Lasts() && c.nextDue.IsZero() && !c.pace.Probing()
 }
 
-// untilDue returns how long it takes until a parked event is due, or until a back-off or the rate
+// untilDue returns how long it takes until a parked event is due, or until a back-off
 // allows the next call.
 func (c *Consumer) untilDue() time.Duration {
-	if d := max(c.pause.left(), c.effects.rate.left()); d > 0 {
+	if d := c.pace.Left(time.Now()); d > 0 {
 		return d
 	}
 	if !c.heldUntil.IsZero() {
 		return time.Until(c.heldUntil)
 	}
-	if c.nextDue.IsZero() || c.state.paused || !c.effects.hasParkedRoom() { // the end of an effect nudges
+	if c.nextDue.IsZero() || c.state.paused || !c.routes.hasApply {
 		return time.Hour
 	}
 	return c.nextDue.Sub(c.db.Now())
@@ -118,7 +112,7 @@ func (c *Consumer) tick(ctx context.Context) error {
 	if err := c.reload(ctx); errors.Is(err, ErrRemoved) {
 		return err
 	}
-	err := c.effects.orphans(ctx)
+	err := c.orphans(ctx)
 	if err == nil && time.Since(c.rescheduled) >= reschedulePolls*c.opts.Poll {
 		if err = c.queue.Reschedule(ctx, c.db); err == nil {
 			c.rescheduled = time.Now()
@@ -127,6 +121,27 @@ func (c *Consumer) tick(ctx context.Context) error {
 	c.unseen.Tell(ctx, c.opts.Logger, errors.Join(err, c.lookAtParked(ctx)),
 		"could not check parked events, trying again", "parked events are checked again")
 	return nil
+}
+
+// orphans makes the running rows of Apply events due that this run has not marked: the batch that
+// wrote them was committed although it reported an error.
+func (c *Consumer) orphans(ctx context.Context) error {
+	if !c.routes.hasApply {
+		return nil
+	}
+	running, err := c.queue.Running(ctx, c.db.Reader())
+	running = slices.DeleteFunc(running, func(i parked.Item) bool { return slices.Contains(c.marked, i.EventID) })
+	if err != nil || len(running) == 0 {
+		return err
+	}
+	return c.db.Update(ctx, func(tx *store.Tx) error {
+		for _, i := range running {
+			if err := c.queue.PutBack(ctx, tx, i.EventID); err != nil && !errors.Is(err, parked.ErrNotRunning) {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // reschedulePolls is after how many polls a consumer looks whether the clock was set back:
@@ -143,16 +158,13 @@ func (c *Consumer) lookAtParked(ctx context.Context) error {
 }
 
 // catchUp applies batch after batch until the cursor has reached the log's end and no parked
-// event is due; and acks what that finishes. When it has to stop before that (a pause, no
-// room for external effects), the end of the cause wakes the loop.
+// event is due; and acks what that finishes. When it has to stop before that (a pause or a
+// back-off), the end of the cause wakes the loop.
 func (c *Consumer) catchUp(ctx context.Context) error {
-	for ctx.Err() == nil {
-		left := c.pause.left()
+	for ctx.Err() == nil && c.routes.hasApply { // else the dispatcher does all the work
 		c.heldUntil = time.Time{}
-		if d := max(left, c.effects.rate.left()); d > 0 {
-			c.heldUntil = time.Now().Add(d)
-		}
-		if left > 0 {
+		if left := c.pace.Left(time.Now()); left > 0 {
+			c.heldUntil = time.Now().Add(left)
 			return nil
 		}
 		if time.Since(c.ticked) >= c.opts.Poll { // requests do not wait for the log's end
@@ -161,9 +173,6 @@ func (c *Consumer) catchUp(ctx context.Context) error {
 			}
 		}
 		if c.state.paused {
-			return nil
-		}
-		if (c.full || c.effects.queues()) && !c.routes.hasApply && !c.effects.hasRoom() {
 			return nil
 		}
 		again, err := c.step(ctx)
@@ -193,8 +202,10 @@ func (c *Consumer) catchUp(ctx context.Context) error {
 // step runs the next batch, then a suspect if nothing else is due, and reports whether
 // another step should follow at once.
 func (c *Consumer) step(ctx context.Context) (again bool, err error) {
-	if err := c.wakeRecovered(ctx); err != nil {
+	if woken, err := c.journal.WakeRecovered(ctx); err != nil {
 		return false, err
+	} else if woken {
+		_ = c.lookAtParked(ctx) // tick says what is wrong
 	}
 	if !trial.TryAcquire(1) { // a suspect runs alone
 		c.lookSoon()
@@ -208,41 +219,20 @@ func (c *Consumer) step(ctx context.Context) (again bool, err error) {
 	return again, err
 }
 
-// plan decides what the next batch may do. While the log has events, they get half of the free
-// slots and parked events the other half.
+// plan decides what the next batch may do. During a back-off, probes alternate between a parked
+// event and the log's next one.
 func (c *Consumer) plan(ctx context.Context) (p plan, err error) {
-	p = plan{mark: c.mark, skipParked: c.logsTurn}
-	p.effects, p.retries = c.effects.room()
-	if err := c.planProbe(ctx, &p); err != nil {
-		return p, err
+	p = plan{mark: c.mark, skipParked: c.logsTurn, probe: c.pace.Probing()}
+	if p.probe {
+		p.skipParked = c.pace.Newest()
 	}
 	if len(c.marked) > 0 {
 		p.marked = c.marked[0]
-	}
-	if p.marked != "" || p.ahead != 0 {
 		return p, nil
 	}
-	if p.page, err = c.nextPage(ctx, c.pageRows(p)); len(p.page) == 0 {
-		p.skipParked = false
-		return p, err
-	}
-	if !p.probe {
-		share := (p.effects + 1) / 2
-		if c.logsSlot {
-			share = p.effects / 2
-		}
-		p.retries = min(p.retries, share)
-	}
+	p.page, err = c.nextPage(ctx, c.opts.BatchRows)
+	p.skipParked = p.skipParked && len(p.page) > 0
 	return p, err
-}
-
-// pageRows returns how many events of the log a batch reads. If each may need a slot, it reads
-// as many as there are slots, and twice as many as the last batch passed over without one.
-func (c *Consumer) pageRows(p plan) int {
-	if c.routes.hasApply || c.mark {
-		return c.opts.BatchRows
-	}
-	return min(c.opts.BatchRows, max(p.effects, 1)+2*c.passed)
 }
 
 // next runs the next batch. done: all that is due has had its turn, but for suspects.
@@ -251,18 +241,13 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	if err != nil {
 		return false, false, err
 	}
-	single := p.marked != "" || p.ahead != 0
-	if !single && len(p.page) == 0 {
-		if !c.dueNow() {
-			c.exhausted()
-			return false, false, nil
-		}
-		if p.retries == 0 && c.full && !c.routes.hasApply { // the end of an effect nudges
-			return false, false, nil
-		}
+	single := p.marked != ""
+	if !single && len(p.page) == 0 && !c.dueNow() {
+		c.exhausted()
+		return false, false, nil
 	}
 	if n := len(p.page); n > c.opts.BatchRows/2 {
-		defer c.log.ReadAhead(ctx, p.page[n-1].Position, c.pageRows(p))()
+		defer c.log.ReadAhead(ctx, p.page[n-1].Position, c.opts.BatchRows)()
 	}
 	from := c.state.position
 	did, err := c.batch(ctx, p)
@@ -289,11 +274,11 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	switch {
 	case did.rows > 0 || single || len(c.marked) > 0:
 		return true, false, nil
-	case len(p.page) > 0: // parked events took the time; or there is no room, or an outage
+	case len(p.page) > 0: // parked events took the time; or there is an outage
 		return did.done > 0, false, nil
 	}
 	// Those that fail may be due again and again.
-	return false, (did.done == 0 || did.again) && !did.full, nil
+	return false, did.done == 0 || did.again, nil
 }
 
 // nextPage reads up to limit events after the cursor.
@@ -320,10 +305,9 @@ func (c *Consumer) exhausted() {
 		c.setState(c.state)
 	}
 	c.acknowledge(c.state.position, nil, true)
-	if c.nextDue.IsZero() && c.effects.count() == 0 {
-		if c.pause.idle() {
-			c.journal.rescheduled()
-		}
+	if c.nextDue.IsZero() {
+		c.pace.Idle(time.Now())
+		c.paced()
 	}
 	c.mark = false
 }

@@ -12,6 +12,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -84,7 +85,7 @@ type Options struct {
 	DueBy time.Time
 	// Room, when set, says how many more external effects may begin now, beside
 	// Concurrency: what the workers that wait for them can take, for example. It is
-	// called before each batch, must not block, and counts an effect from the call of
+	// called often, must not block, and counts an effect from the call of
 	// its handler on. nil: only Concurrency limits them.
 	Room func() int
 	// RoomMade makes the consumer ask Room again at once. Without it, it asks within
@@ -209,4 +210,8 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	o.Logger = platform.LoggerOption(o.Logger)
 	return o, nil
+}
+
+func (o *Options) policy() dispatch.Policy {
+	return dispatch.Policy{MaxAttempts: o.MaxAttempts, BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -97,8 +98,12 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 	if err := json.Unmarshal([]byte(argument), &q); err != nil {
 		return fmt.Errorf("reset request %d: %w", id, err)
 	}
-	if !c.effects.idle(ctx, resetDrains*c.opts.DrainTimeout) {
-		return ErrEffectsRunning
+	if c.dispatcher != nil {
+		resume, idle := c.dispatcher.Hold(ctx, resetDrains*c.opts.DrainTimeout)
+		defer resume()
+		if !idle {
+			return ErrEffectsRunning
+		}
 	}
 	return c.db.Update(ctx, func(tx *store.Tx) error {
 		s, _, err := c.readState(ctx, tx)
@@ -106,19 +111,18 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 			return err
 		}
 		target, err := resolve(ctx, tx, q.To)
-		switch {
-		case err != nil:
-		case target < s.position:
-			err = c.undo(ctx, tx, target, q)
-		case target > s.position:
-			err = recordSkip(ctx, tx, c.opts.Name, "", s.position, target)
+		if err == nil && (target < s.position || target < s.ahead && c.opts.Clear != nil) {
+			err, s.ahead = c.undo(ctx, tx, target, q), min(s.ahead, target)
+		}
+		if err == nil && (target > s.position || q.To == "now") {
+			err = c.skip(ctx, tx, s.position, target)
 		}
 		if err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET position = ?1, start_position = min(start_position, ?1), inbox_through = min(inbox_through, ?1),
-				unordered_through = min(unordered_through, ?1), generation = generation + 1, updated_at = ?2 WHERE name = ?3;
-			UPDATE outlog_requests SET argument = json_set(argument, '$.position', ?1) WHERE id = ?4`, target, tx.Now().UnixMicro(), c.opts.Name, id); err != nil {
+				unordered_through = min(unordered_through, ?1), ahead_through = ?5, generation = generation + 1, updated_at = ?2 WHERE name = ?3;
+			UPDATE outlog_requests SET argument = json_set(argument, '$.position', ?1) WHERE id = ?4`, target, tx.Now().UnixMicro(), c.opts.Name, id, s.ahead); err != nil {
 			return err
 		}
 		if err := closeRequest(ctx, tx, id, ""); err != nil {
@@ -126,6 +130,26 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 		}
 		return c.hook("consumer.after-clear")
 	})
+}
+
+// skip leaves out the events after the cursor up to target. Without Apply routes, that includes the
+// waiting and failing events before them, because a backlog may be parked.
+func (c *Consumer) skip(ctx context.Context, tx *store.Tx, cursor, target int64) error {
+	if !c.routes.hasApply {
+		q, err := parked.Of(ctx, tx, c.opts.Name)
+		if err != nil {
+			return err
+		}
+		_, first, err := q.Drop(ctx, tx, `o.position <= ?2`, target)
+		if err != nil {
+			return err
+		}
+		cursor = min(cursor, first-1)
+	}
+	if target <= cursor {
+		return nil
+	}
+	return recordSkip(ctx, tx, c.opts.Name, "", cursor, target)
 }
 
 // resolve turns a target into a position.

@@ -19,6 +19,8 @@ type Response struct {
 	// Options.Rate. Outcomes reports the event as skipped.
 	Skipped bool
 	// Followers are the first events of Following, if a successful call has finished them too.
+	//
+	// Deprecated: see Following.
 	Followers []Follower
 }
 
@@ -26,10 +28,7 @@ type Response struct {
 // the console and commands can show it. Pass the handler's context, before the handler
 // returns. The last report counts. With any other context Report does nothing.
 func Report(ctx context.Context, r Response) {
-	if call, ok := ctx.Value(callKey{}).(*effect); ok {
+	if call, ok := ctx.Value(callKey{}).(*doCall); ok {
 		call.response.Store(&r)
 	}
 }
-
-// callKey is the key of the effect in the context of its handler.
-type callKey struct{}

@@ -2,12 +2,12 @@ package consumer_test
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
@@ -69,40 +69,27 @@ func TestResultsShareATransaction(t *testing.T) {
 	})
 }
 
-// TestFewResultsWait: while no result can be stored, the handlers that a crash would repeat are
-// bounded: those that hold a slot, and as many again that have released theirs.
-func TestFewResultsWait(t *testing.T) {
+// TestUnstoredResultsAreBounded: while no result can be stored, sending stops after a few thousand,
+// and continues when that is possible again.
+func TestUnstoredResultsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const places = 4
+		const events = 6000
 		r := newRig(t, store.Options{})
-		r.many("order", 60)
+		r.append(slices.Repeat([]string{"a", "b", "c"}, events/3)...)
+		r.exec(`CREATE TRIGGER refuse BEFORE INSERT ON outlog_inbox BEGIN SELECT RAISE(ABORT, 'not now'); END`)
 		var calls atomic.Int64
-		answer, release := make(chan struct{}), make(chan struct{})
-		o := polling(doing(&endpoint{answer: func(context.Context, consumer.Event[string]) error { calls.Add(1); <-answer; return nil }}), time.Minute)
-		o.Concurrency = places
-		r.run(down{}, o)
-		synctest.Wait()
-		go func() { _ = r.db.Update(t.Context(), func(*store.Tx) error { <-release; return nil }) }()
-		synctest.Wait()
-		close(answer)
-		synctest.Wait()
-		assert.EqualValues(t, 2*places, calls.Load())
-		close(release)
-		r.eventually("60", `SELECT count(*) FROM outlog_inbox`)
-	})
-}
-
-// TestResultThatCannotBeStored: it keeps no other result from being stored, and is stored
-// when that is possible again.
-func TestResultThatCannotBeStored(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.many("order", 20)
-		r.exec(`CREATE TRIGGER refuse BEFORE INSERT ON outlog_inbox WHEN NEW.position = 7 BEGIN SELECT RAISE(ABORT, 'not this one'); END`)
-		together(t, r, 20)
-		r.eventually("19 7", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT group_concat(position) FROM outlog_parked WHERE state = 'running')`)
+		o := polling(anyOptions(nil, func(context.Context, consumer.Event[[]byte]) error {
+			time.Sleep(time.Microsecond)
+			calls.Add(1)
+			return nil
+		}), time.Minute)
+		c, _ := r.run(down{}, o)
+		time.Sleep(time.Minute)
+		require.InDelta(t, 4096, calls.Load(), 8)
+		require.Contains(t, c.Status().LastError, "not now")
 		r.exec(`DROP TRIGGER refuse`)
-		r.eventually("20 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
+		r.eventually("6000 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
+		require.EqualValues(t, events, calls.Load())
 	})
 }
 

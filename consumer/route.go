@@ -3,12 +3,14 @@ package consumer
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -31,10 +33,11 @@ type Event[T any] struct {
 
 // Route says what a consumer does with events of one type, or with DoAny of many.
 type Route struct {
-	eventType string         // of DoAny the types, joined with ", "
-	patterns  []string       // the types as they are stored; see routes
-	matches   *regexp.Regexp // of DoAny: the types as one expression; else nil
-	external  bool           // of Do and DoAny: the handler runs outside of any transaction
+	eventType string          // of DoAny the types, joined with ", "
+	patterns  []string        // the types as they are stored; see routes
+	matches   *regexp.Regexp  // of DoAny: the types as one expression; else nil
+	external  bool            // of Do and DoAny: the handler runs outside of any transaction
+	target    dispatch.Target // of Dispatched
 	// handle decodes an event and calls the handler. tx is nil for an external one.
 	handle func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error
 }
@@ -110,10 +113,10 @@ func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) er
 
 // routes are a consumer's routes.
 type routes struct {
-	one      map[string]*Route // by event type
-	any      []*Route          // of DoAny, for the types that one lacks
-	patterns []string          // of all, in order
-	hasApply bool
+	one             map[string]*Route // by event type
+	any             []*Route          // of DoAny, for the types that one lacks
+	patterns        []string          // of all, in order
+	hasApply, hasDo bool
 }
 
 // newRoutes checks routes, and leads those of registered types through their upcasters.
@@ -134,7 +137,7 @@ func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
 		default:
 			rs.one[r.eventType] = new(r.through(reg))
 		}
-		rs.hasApply = rs.hasApply || !r.external
+		rs.hasApply, rs.hasDo = rs.hasApply || !r.external, rs.hasDo || r.external
 	}
 	slices.Sort(rs.patterns)
 	return rs, nil
@@ -142,6 +145,28 @@ func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
 
 func invalidRoute(eventType string) error {
 	return invalid("Routes", fmt.Sprintf("%q", eventType), "made by Apply, Do or DoAny with a handler, one per type")
+}
+
+// stored returns the value of outlog_consumers.types.
+func (rs *routes) stored() string { return jsonList(rs.patterns) }
+
+// applied returns the types of the Apply routes as a JSON array if there are Do routes too, else "".
+func (rs *routes) applied() string {
+	if !rs.hasApply || !rs.hasDo {
+		return ""
+	}
+	var types []string
+	for eventType, r := range rs.one {
+		if !r.external {
+			types = append(types, eventType)
+		}
+	}
+	return jsonList(types)
+}
+
+func jsonList(texts []string) string {
+	list, _ := json.Marshal(texts) // strings always encode
+	return string(list)
 }
 
 // of returns the route for an event type, the zero Route if there is none.

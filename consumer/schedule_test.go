@@ -106,8 +106,9 @@ func TestFailuresStarveNoGoodEvent(t *testing.T) {
 		err    error
 		within time.Duration
 	}{
-		"refused":          {time.Millisecond, errRefused, 2 * time.Second},
-		"throttled":        {200 * time.Millisecond, consumer.Throttled(errRefused, time.Second), 21 * time.Second},
+		"refused": {time.Millisecond, errRefused, 2 * time.Second},
+		// The pace recovers gradually.
+		"throttled":        {200 * time.Millisecond, consumer.Throttled(errRefused, time.Second), 45 * time.Second},
 		"outage":           {time.Millisecond, consumer.Outage(errRefused), 31 * time.Second},
 		"postponed slowly": {2 * time.Second, consumer.Later(errRefused, 0), 10 * time.Second},
 	} {

@@ -73,7 +73,11 @@ const fetchMax = 1024
 
 // receive takes deliveries over, and reports whether one is of an event after the cursor.
 // Those of another log are strays.
-func (c *Consumer) receive(ds []Delivery) (ahead bool) {
+func (c *Consumer) receive(ctx context.Context, ds []Delivery) (ahead bool) {
+	if !c.routes.hasApply {
+		c.dismiss(ctx, ds)
+		return false
+	}
 	for _, d := range ds {
 		if d.LogID != c.log.ID() {
 			c.stray.Add(1)
@@ -86,6 +90,21 @@ func (c *Consumer) receive(ds []Delivery) (ahead bool) {
 		c.acknowledge(c.state.position, nil, false)
 	}
 	return ahead
+}
+
+// dismiss counts the strays among deliveries, and acks all: a dispatcher is woken by the commits
+// themselves.
+func (c *Consumer) dismiss(ctx context.Context, ds []Delivery) {
+	var rows []outbox.Record
+	for _, d := range ds {
+		if d.LogID == c.log.ID() && !isRow(rows, d.Record) {
+			rows, _ = c.log.Follow(ctx, max(d.Record.Position-1, 0), outbox.Page{Rows: len(ds), Bytes: maxPageBytes}) // the dispatcher reports an unreadable log
+		}
+		if d.LogID != c.log.ID() || !isRow(rows, d.Record) {
+			c.stray.Add(1)
+		}
+	}
+	_ = ds[len(ds)-1].Ack() // a lost ack is redelivered, and acked again
 }
 
 // acknowledge compares the finished rows, all there are after position from, with

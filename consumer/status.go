@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"outlog/internal/base/observe"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 )
 
@@ -38,9 +39,9 @@ type Status struct {
 	LastFailureAt    time.Time // when the last call failed; zero if it succeeded or returned Later
 	LastFailure      string    // the error of that call
 	SameFailureSince time.Time // since when every call has ended with the same first line
-	Down             bool      // that call returned Outage, or a full round of calls returned Throttled
+	Down             bool      // that call returned Outage, or so many returned Throttled that only probes are made
 	Running          int       // calls of handlers that are under way
-	Throttled        bool      // Options.Rate holds back events that are due
+	Throttled        bool      // Options.Rate, or the pace after Throttled, holds back events that are due
 
 	// Latency is from append until the effect was stored, and Handlers the time
 	// spent in handlers, in seconds, of the events of this process.
@@ -53,28 +54,31 @@ const holdsTooLong = time.Second
 // Status returns the consumer's state. Safe from any goroutine.
 func (c *Consumer) Status() Status {
 	c.mu.Lock()
-	s, x := c.status, c.effects
-	s.Position, s.Paused = c.state.position, c.state.paused
+	s, d := c.status, c.dispatcher
+	s.Paused = c.state.paused
 	c.mu.Unlock()
 	s.Strays = c.stray.Load()
 	s.Latency, s.Handlers = c.latency.Snapshot(), c.handlers.Snapshot()
-	s.PausedSince, s.PausedReason = c.pause.outage.Status()
 	s.TroubleSince, s.LastError = c.trouble.Status()
 	s.SourceSince, s.SourceError = c.sourceDown.Status()
 	s.SourceDown = !s.SourceSince.IsZero()
-	_, throttled := c.pause.nextProbe()
-	c.journal.describe(&s, throttled)
+	r := c.journal.Recent()
+	s.PausedSince, s.PausedReason, s.Down = r.Since, r.Reason, r.Down
+	s.LastSuccessAt, s.LastFailureAt, s.LastFailure, s.SameFailureSince = r.SucceededAt, r.FailedAt, r.Failure, r.SameSince
 	b, within := c.busy.Load(), holdsTooLong
 	if b != nil {
 		s.Running++
 	}
-	if x != nil {
-		oldest, called := x.oldest()
+	if d != nil {
+		oldest, calls := c.effects.oldest()
 		if b == nil {
 			b, within = oldest, c.opts.HandlerTimeout
 		}
-		s.Running += called
-		s.Throttled = x.rate.left() > -rateSlack && x.rate.interval > 0
+		s.Running += calls
+		s.Throttled, s.NoRoom = d.Limits().Rate, d.Limits().Room
+		if s.TroubleSince.IsZero() {
+			s.TroubleSince, s.LastError = d.Trouble()
+		}
 	}
 	if b != nil {
 		s.Handling, s.HandlingFor = b.String(), time.Since(b.since)
@@ -89,63 +93,72 @@ func (c *Consumer) committed(p progress) {
 	// A parked event that failed has ended its batch. It is the log's turn then, or events
 	// that fail faster than they can be tried would be all there is.
 	c.logsTurn = p.again
-	if n := len(p.effects); n > 0 || p.rows > 0 {
-		c.logsSlot = n > 0 && !p.effects[n-1].fresh
-	}
-	c.passed, c.full = max(0, p.rows-len(p.effects)), p.full
+	now := time.Now()
 	if p.probe && (p.done > 0 || p.failure != nil) {
-		c.pause.probed(p.retried)
+		c.pace.Probed(now, p.retried)
 	}
 	if len(p.applied) > 0 {
-		c.succeeded(len(p.applied), p.began, parked.Response{}, false)
+		at := c.db.Now()
+		c.journal.Succeeded(len(p.applied), parked.Response{At: at, Duration: now.Sub(p.began)}, c.pace.Succeed(dispatch.Now{At: now, Stored: at}, p.began))
 	}
-	if p.failure != nil {
-		c.failed(p.failure)
+	stored := dispatch.Progress{DueAt: p.applied, Parked: p.parked}
+	if f := p.failure; f != nil {
+		stored.Failed = []*dispatch.Failure{&f.Failure}
+		c.pace.Fail(now, &f.Failure)
+		c.journal.Failed(&f.Failure, c.db.Now())
+	}
+	c.paced()
+	c.learn(stored)
+	c.setState(p.state)
+}
+
+// paced reports the pace of the Apply handlers, for which only probes have a gap.
+func (c *Consumer) paced() {
+	var s dispatch.PaceState
+	if c.pace.Probing() {
+		s = c.pace.State()
+	}
+	c.journal.Paced(dispatch.Transactions, s)
+}
+
+// dispatched takes over what the dispatcher has stored. It runs on the dispatcher's goroutine.
+func (c *Consumer) dispatched(p dispatch.Progress) {
+	if c.routes.hasApply {
+		c.nudge()
+	} else {
+		c.mu.Lock()
+		c.moveTo(p.Cursor)
+		c.mu.Unlock()
 	}
 	c.learn(p)
-	c.setState(p.state)
-	for _, it := range p.effects {
-		c.effects.start(it, c.state)
-	}
 }
 
-// succeeded notes calls that began at a time and have just succeeded. After an outage it has the
-// events woken that waited for its end. Safe from any goroutine.
-func (c *Consumer) succeeded(calls int, began time.Time, last parked.Response, external bool) {
-	last.At, last.Duration = c.db.Now(), time.Since(began)
-	recovered := c.pause.success(began, last.At.Add(-last.Duration))
-	since := c.journal.succeeded(calls, last, external)
-	if !since.IsZero() && (recovered || last.At.Sub(since) >= longOutage) {
-		c.recovered.CompareAndSwap(nil, new(since))
-		c.nudge()
+// moveTo notes the cursor. The caller holds c.mu.
+func (c *Consumer) moveTo(position int64) {
+	if position != c.status.Position {
+		c.status.Position, c.status.MovedAt = position, time.Now()
 	}
-}
-
-// failed notes a call that has just failed, and was weighed. Safe from any goroutine.
-func (c *Consumer) failed(f *failure) {
-	c.pause.failure(f)
-	c.journal.failed(f, c.db.Now())
 }
 
 // learn counts results that are stored. Safe from any goroutine.
-func (c *Consumer) learn(p progress) {
+func (c *Consumer) learn(p dispatch.Progress) {
 	now := c.db.Now().UnixMicro()
-	for _, at := range p.applied {
+	for _, at := range p.DueAt {
 		c.latency.Observe((now - at) * int64(time.Microsecond))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := &c.status
-	s.Applied += int64(len(p.applied))
-	s.Parked += int64(p.parked)
-	switch f := p.failure; {
-	case f == nil:
-	case !f.parks():
-		s.Outages++
-	case f.counts():
-		s.Failed++
+	s.Applied += int64(len(p.DueAt))
+	s.Parked += int64(p.Parked)
+	for _, f := range p.Failed {
+		if f.IsOutage() {
+			s.Outages++
+		} else if f.Counts() {
+			s.Failed++
+		}
 	}
-	if len(p.applied) > 0 || p.skipped {
+	if len(p.DueAt)+p.Skipped > 0 {
 		s.MovedAt = time.Now()
 	}
 	c.signal()
@@ -172,19 +185,21 @@ func (c *Consumer) setState(s state) {
 		c.opts.Logger.Info("consumer resumed", "held_up_for", after)
 	}
 	restarted := s.generation != c.state.generation || c.state.paused && !s.paused
-	if (restarted || s.nudgedAt != c.state.nudgedAt) && c.pause.on() {
-		c.pause.release()
-		c.journal.rescheduled()
+	if restarted || s.nudgedAt != c.state.nudgedAt {
+		c.pace.Release()
+		c.paced()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if restarted {
 		c.status.ActiveSince = time.Now()
 	}
-	if s.position != c.state.position || s.paused != c.state.paused || c.status.MovedAt.IsZero() {
+	if c.routes.hasApply {
+		c.moveTo(s.position)
+	}
+	if s.paused != c.state.paused || c.status.MovedAt.IsZero() {
 		c.status.MovedAt = time.Now()
 	}
 	c.state = s
-	c.status.NoRoom = c.full && c.opts.Room != nil
 	c.signal()
 }

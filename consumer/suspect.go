@@ -3,16 +3,20 @@ package consumer
 import (
 	"context"
 	"math"
+	"sync"
+	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"outlog/internal/engine/parked"
 )
 
 // An event that was under way at three deaths of the process is a suspect (package
 // parked). It runs after all else that is due, and alone in the process for its first
 // parked.TrialTime, so that a death within that time counts against no other one.
 //
-// The parked row is what survives a death. An external effect has one while it is under
-// way. For Apply handlers, the first batch of a run marks the events that it would handle,
+// The parked row is what survives a death. After a death, each external effect has one while it is
+// under way. For Apply handlers, the first batch of a run marks the events that it would handle,
 // and the next ones handle them: they are what the last run can have died of.
 
 // trial keeps the suspects of all consumers of this process apart from other handlers. Each
@@ -22,35 +26,58 @@ var trial = semaphore.NewWeighted(everything)
 
 const everything = math.MaxInt64
 
-// runSuspect runs a suspect, if one is due. It waits until no other handler is in its first
+// runSuspect applies a suspect, if one is due. It waits until no other handler is in its first
 // parked.TrialTime, and meanwhile none begins.
 func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
-	if c.opts.OutOfProcess || !c.dueNow() || c.pause.left() > 0 {
+	if c.opts.OutOfProcess || !c.dueNow() || c.pace.Left(time.Now()) > 0 {
 		return false, nil
 	}
 	found, err := c.queue.Suspect(ctx, c.db.Reader(), c.db.Now())
 	if err != nil || len(found) == 0 {
 		return false, err
 	}
-	if c.effects.uncalled() > 0 {
-		c.lookSoon()
-		return false, nil
-	}
 	if trial.Acquire(ctx, everything) != nil {
 		return false, nil // the consumer stops
 	}
-	p, err := c.batch(ctx, plan{marked: found[0].EventID, mark: true, alone: true, probe: true, effects: 1, retries: 1})
+	defer trial.Release(everything)
+	p, err := c.batch(ctx, plan{marked: found[0].EventID, mark: true, alone: true, probe: true})
 	if err == nil {
 		err = c.hook("consumer.after-mark")
 	}
 	if err == nil && len(p.marked) > 0 {
 		p, err = c.batch(ctx, plan{marked: p.marked[0]})
 	}
-	if err != nil || len(p.effects) == 0 { // else the effect releases it
-		trial.Release(everything)
-	}
 	if err == nil {
 		c.committed(p)
 	}
 	return err == nil, err
+}
+
+// enterTrial returns when the call of a Do handler may begin, and false if the consumer stops first.
+// Others no longer mind the call after leave, or after parked.TrialTime.
+func (c *Consumer) enterTrial(stop context.Context, eventID string, suspect bool) (leave func(), ok bool) {
+	if c.opts.OutOfProcess {
+		return func() {}, true
+	}
+	part, lasting := int64(1), context.WithoutCancel(stop)
+	if suspect {
+		part = everything
+	}
+	if trial.Acquire(stop, part) != nil {
+		return nil, false
+	}
+	release := sync.OnceFunc(func() {
+		defer trial.Release(part)
+		if suspect {
+			if err := c.queue.SetAlone(lasting, c.db, eventID, false); err != nil {
+				c.opts.Logger.Warn("could not record that the event ran without a crash", "event", eventID, "error", err)
+			}
+		}
+	})
+	if suspect && (c.queue.SetAlone(lasting, c.db, eventID, true) != nil || c.hook("consumer.after-mark") != nil) {
+		release()
+		return nil, false
+	}
+	timer := time.AfterFunc(parked.TrialTime, release)
+	return func() { timer.Stop(); release() }, true
 }

@@ -154,11 +154,7 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 				}
 				require.Equal(t, killerStatus, cmd.ProcessState.ExitCode(), "%s", out)
 			}
-			want := 7 // the first death in an Apply handler cannot be attributed to its event
-			if strings.HasPrefix(kind, "do") {
-				want = 6
-			}
-			require.Equal(t, want, ends)
+			require.Equal(t, 7, ends, "the first death cannot be attributed to an event")
 			db, err = store.Open(t.Context(), store.Options{Path: path, Synchronous: "NORMAL"})
 			require.NoError(t, err)
 			defer db.Close()

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/observe"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
 )
 
 // Each call of a handler for an event that is part of a trace has a span there,
@@ -33,14 +34,16 @@ func (c *Consumer) span(ctx context.Context, op observe.Operation, it *item, at 
 type handled struct {
 	span    trace.Span
 	at      time.Time // when the handler returned
-	failure *failure
-	outcome string // of that
+	attempt int
+	failure string // its text
+	outcome string // of the failure, "" after a success
 }
 
 func (c *Consumer) handled(span trace.Span, it *item, f *failure) handled {
-	h := handled{span: span, at: time.Now(), failure: f}
+	h := handled{span: span, at: time.Now()}
 	if f != nil {
-		h.outcome, _ = c.opts.judge(f, it.attempts+1)
+		h.failure = f.Status
+		h.outcome, _ = c.opts.policy().Judge(&dispatch.Failure{Result: f.Result, Attempt: it.attempts + 1})
 	}
 	return h
 }
@@ -48,8 +51,8 @@ func (c *Consumer) handled(span trace.Span, it *item, f *failure) handled {
 // end ends the span. undone: the handler's transaction was not committed, so it is called again.
 func (h handled) end(undone bool) {
 	switch {
-	case h.failure != nil:
-		observe.FailSpan(h.span, retry.Shorten(h.failure.text))
+	case h.outcome != "":
+		observe.FailSpan(h.span, retry.Shorten(h.failure))
 		h.span.SetAttributes(observe.Outcome.String(h.outcome))
 	case undone:
 		h.span.SetAttributes(observe.RolledBack.Bool(true))

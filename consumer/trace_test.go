@@ -155,7 +155,7 @@ func TestDoSpans(t *testing.T) {
 		stop()
 		require.Equal(t, []string{"do Placed attempt=1"}, told(kept, "aa"))
 		require.Equal(t, []string{"do Placed attempt=1 outcome=retrying: not yet", "do Placed attempt=2"}, told(kept, "bb"))
-		require.Equal(t, []string{"do Placed attempt=1 outcome=running: context canceled"}, told(kept, "cc"))
+		require.Equal(t, []string{"do Placed attempt=1 outcome=retrying: context canceled"}, told(kept, "cc"))
 		spans := kept.GetSpans()
 		require.Len(t, spans, 4)
 		require.Equal(t, time.Second, spans[0].EndTime.Sub(spans[0].StartTime))

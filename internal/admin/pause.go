@@ -6,13 +6,14 @@ import (
 	"fmt"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
 // Pause stops a consumer at the end of the batch it is in, and remembers why, if a reason is
-// given; Resume lets it go on. A handler that does not return for seconds is interrupted. A
-// running consumer notices within consumer.Options.Poll, and always before its next batch.
+// given; Resume lets it go on. A handler that does not return for seconds is interrupted. No batch
+// and no external effect begins after Pause has returned.
 // If the consumer was already paused, changed is false and the old reason is kept.
 //
 // Errors: ErrNoReason for one that is too long, consumer.ErrUnknown, or the store's.
@@ -20,8 +21,12 @@ func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool
 	if len(reason) > MaxReasonBytes {
 		return false, ErrNoReason
 	}
-	return setPaused(ctx, db, name, false, `UPDATE outlog_consumers SET paused = 1, paused_at = ?1, paused_reason = ?3, updated_at = ?1
+	changed, err = setPaused(ctx, db, name, false, `UPDATE outlog_consumers SET paused = 1, paused_at = ?1, paused_reason = ?3, updated_at = ?1
 		WHERE name = ?2 AND paused = 0`, reason)
+	if changed {
+		retry.Pause(ctx, parked.PauseTakes)
+	}
+	return changed, err
 }
 
 // Resume is the opposite of Pause.

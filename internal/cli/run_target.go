@@ -15,6 +15,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 )
@@ -124,12 +125,12 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	}
 	err = c.write(out.Out, d, func(w io.Writer) error {
 		outcome := d.Status
-		if r.Verdict == kind.Delivered {
+		if r.Verdict == dispatch.Delivered {
 			outcome = strings.TrimSuffix("accepted, "+outcome, ", ")
 		}
 		text := fmt.Sprintf("%s: %s (%s)\n", d.Target, outcome, d.Took)
 		label := "sent"
-		if r.Verdict == kind.Outage { // the receiver has probably not seen it
+		if r.Verdict == dispatch.Outage { // the receiver has probably not seen it
 			label = "body"
 		}
 		for _, part := range [][2]string{{label, d.Sent}, {"response", d.Answer}} {
@@ -151,7 +152,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 }
 
 // send makes the attempt. Its error says why none could be made.
-func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r kind.Result, err error) {
+func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r deliver.Sending, err error) {
 	t, err := config.Target(c.Target)
 	switch {
 	case err != nil && c.Target == runner.NotifyTarget && config.Recorded("notify"), config.Recorded("deliver." + c.Target + ".webhook"):
@@ -177,7 +178,7 @@ func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r kind.R
 	return deliver.SendOnce(ctx, *t, config.Dir, e)
 }
 
-func sendTestNotification(ctx context.Context, config *runner.Config) (r kind.Result, err error) {
+func sendTestNotification(ctx context.Context, config *runner.Config) (r deliver.Sending, err error) {
 	if config.Notify == "" {
 		return r, errors.New("no recipient of notifications is set; set the key notify, or use --notify")
 	}
@@ -189,7 +190,7 @@ func sendTestNotification(ctx context.Context, config *runner.Config) (r kind.Re
 	if err := to.Test(ctx); err != nil {
 		r.Status, r.Answer, _ = strings.Cut(err.Error(), "\n")
 	} else {
-		r.Verdict = kind.Delivered
+		r.Verdict = dispatch.Delivered
 	}
 	r.Took = time.Since(began)
 	return r, nil

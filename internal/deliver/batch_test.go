@@ -17,9 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 // warehouse is a receiver of batches that keeps a ledger of what it has accepted.
@@ -161,6 +161,6 @@ func TestTestEventIsABatch(t *testing.T) {
 	require.NoError(t, err)
 	r, err := SendOnce(t.Context(), Spec{Name: "wms", To: &webhook.Webhook{URL: server.URL}, Batch: 10, Body: `"an \(.type)"`}, t.TempDir(), e)
 	require.NoError(t, err)
-	require.Equal(t, kind.Delivered, r.Verdict)
+	require.Equal(t, dispatch.Delivered, r.Verdict)
 	require.Equal(t, `["an OutlogTest"]`, string(r.Sent))
 }

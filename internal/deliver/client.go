@@ -10,19 +10,19 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"outlog/consumer"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
+	"outlog/internal/engine/dispatch"
+	"outlog/outbox"
 )
 
 // client applies the rules that hold for every kind to the attempts of a sender: the
 // when and body expressions, the timeout, the masking of secrets, and the limit on what is kept of a response.
 type client struct {
-	spec    Spec
-	link    *link
-	mask    mask.Mask
-	shape   shape
-	batcher *batcher // nil without Spec.Batch
+	spec  Spec
+	link  *link
+	mask  mask.Mask
+	shape shape
 }
 
 // link is an opened sender. Clients share it across reloads that do not change the kind's
@@ -61,26 +61,77 @@ func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 		known = slices.Concat(known, s.Secrets())
 	}
 	c.mask = mask.New(known)
-	if spec.Batch > 0 {
-		c.batcher = &batcher{client: c, slots: make(chan struct{}, c.spec.Concurrency)}
-	}
 	return c, nil
 }
 
-// send makes one attempt.
-func (c *client) send(ctx context.Context, e kind.Event) kind.Result {
-	e, instead := c.shape.apply(e)
-	if instead != nil {
-		return c.clean(*instead)
+// sendAll makes one attempt for the first events of a call. It stops before one that does not fit
+// into the request or cannot be sent, unless that is the first.
+func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.Result {
+	var list []kind.Event
+	var left map[int]bool
+	taken, size := 0, 0
+	for ; taken < min(len(events), max(c.spec.Batch, 1)); taken++ {
+		e, instead := c.prepare(events[taken].Record)
+		if events[taken].Payload = nil; instead != nil && instead.Verdict == dispatch.Skipped {
+			if left == nil {
+				left = map[int]bool{}
+			}
+			left[taken] = true
+			continue
+		}
+		if instead != nil && taken == 0 {
+			instead.Taken = 1
+			return c.clean(*instead)
+		}
+		// A failure is blamed on the call's first event, so that one must be in the request.
+		if size += len(e.Body); instead != nil || taken > 0 && (size > batchBytes || len(list) == 0) {
+			break
+		}
+		list = append(list, e)
 	}
-	if c.batcher != nil {
-		return c.batcher.send(ctx, e)
+	r := skipped
+	if len(list) > 0 {
+		r = c.attempt(ctx, c.request(list))
 	}
-	return c.attempt(ctx, e)
+	r.Taken, r.Left = taken, left
+	return r
 }
 
-// attempt sends an event to which when and body were applied.
-func (c *client) attempt(ctx context.Context, e kind.Event) kind.Result {
+// prepare returns what is sent for an event, or else the result of a delivery that sends nothing.
+func (c *client) prepare(r outbox.Record) (kind.Event, *dispatch.Result) {
+	e, err := NewEvent(r)
+	if err != nil {
+		return e, &dispatch.Result{Verdict: dispatch.Invalid, Status: "the event cannot be encoded", Answer: err.Error()}
+	}
+	return c.shape.apply(e)
+}
+
+// request returns what one attempt sends for prepared events.
+func (c *client) request(events []kind.Event) kind.Event {
+	if c.spec.Batch == 0 {
+		return events[0]
+	}
+	return batchOf(events)
+}
+
+// Sending is how the delivery of an event that is in no log has ended.
+type Sending struct {
+	dispatch.Result
+	Sent []byte // the body of the request
+}
+
+// send makes one attempt for an event that is in no log.
+func (c *client) send(ctx context.Context, e kind.Event) Sending {
+	e, instead := c.shape.apply(e)
+	if instead != nil {
+		return Sending{Result: c.clean(*instead)}
+	}
+	e = c.request([]kind.Event{e})
+	return Sending{c.attempt(ctx, e), e.Body}
+}
+
+// attempt sends a request.
+func (c *client) attempt(ctx context.Context, e kind.Event) dispatch.Result {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
 	began := time.Now()
@@ -90,8 +141,9 @@ func (c *client) attempt(ctx context.Context, e kind.Event) kind.Result {
 }
 
 // clean masks a result and then cuts it. In the other order, the cut could split a secret.
-func (c *client) clean(r kind.Result) kind.Result {
+func (c *client) clean(r dispatch.Result) dispatch.Result {
 	r.Status, r.Answer = c.mask.Apply(r.Status), excerpt(c.mask.Apply(r.Answer))
+	r.Group = excerpt(c.mask.Apply(r.Group))
 	return r
 }
 
@@ -123,25 +175,16 @@ func (l *link) close() {
 }
 
 // SendOnce opens a target, makes one attempt and closes it. dir is the data directory.
-func SendOnce(ctx context.Context, spec Spec, dir string, e kind.Event) (kind.Result, error) {
+func SendOnce(ctx context.Context, spec Spec, dir string, e kind.Event) (Sending, error) {
 	if spec.Describe().Pulled {
-		return kind.Result{}, errPulled(spec.Name)
+		return Sending{}, errPulled(spec.Name)
 	}
 	c, err := newClient(spec, kind.Env{Name: spec.Name, Dir: dir}, nil)
 	if err != nil {
-		return kind.Result{}, err
+		return Sending{}, err
 	}
 	defer c.link.close()
-	e, instead := c.shape.apply(e)
-	if instead != nil {
-		return c.clean(*instead), nil
-	}
-	if c.batcher != nil {
-		e, _ = batchOf([]part{{id: e.ID, body: element(e)}})
-	}
-	r := c.attempt(ctx, e)
-	r.Sent = e.Body
-	return r, nil
+	return c.send(ctx, e), nil
 }
 
 func errPulled(name string) error {
@@ -158,8 +201,8 @@ func Trial(eventType string, payload []byte) (kind.Event, error) {
 	if unconditional {
 		payload = []byte(`{"test":true}`)
 	}
-	e, err := NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
-		ContentType: "application/json", CreatedAt: time.Now().UTC(), Data: payload})
-	e.Unconditional, e.Alone = unconditional, true
+	e, err := NewEvent(outbox.Record{EventID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
+		ContentType: "application/json", CreatedAt: time.Now().UTC(), RawHeaders: "{}", Payload: payload})
+	e.Unconditional = unconditional
 	return e, err
 }

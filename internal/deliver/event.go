@@ -3,19 +3,24 @@ package deliver
 import (
 	"encoding/json"
 
-	"outlog/consumer"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/kind"
 	"outlog/outbox"
 )
 
-// NewEvent makes the document of an event: the one that `outlog events --json`
-// shows.
-func NewEvent(e consumer.Event[[]byte]) (kind.Event, error) {
-	r := outbox.Record{Position: e.Position, EventID: e.ID, AggregateType: e.AggregateType, AggregateID: e.AggregateID, AggregateVersion: e.AggregateVersion,
-		Type: e.Type, SchemaVersion: e.SchemaVersion, ContentType: e.ContentType, CreatedAt: e.CreatedAt, Payload: e.Data}
+// NewEvent makes the document of an event: the one that `outlog events --json` shows. It fails for
+// an event whose headers another program has damaged.
+func NewEvent(r outbox.Record) (kind.Event, error) {
+	headers, err := r.Headers()
+	if err == nil {
+		_, err = r.NotBefore()
+	}
+	if err != nil {
+		return kind.Event{}, err
+	}
+	r.RawHeaders = "{}"
 	shown := document.NewEvent(&r, true)
-	shown.Headers = e.Headers
+	shown.Headers = headers
 	body, err := json.Marshal(shown)
-	return kind.Event{ID: e.ID, Type: e.Type, AggregateType: e.AggregateType, AggregateID: e.AggregateID, Body: body}, err
+	return kind.Event{ID: r.EventID, Type: r.Type, AggregateType: r.AggregateType, AggregateID: r.AggregateID, Body: body}, err
 }

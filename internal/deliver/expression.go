@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"github.com/itchyny/gojq"
+	"golang.org/x/sync/semaphore"
 
 	"outlog/internal/deliver/kind"
+	"outlog/internal/engine/dispatch"
 )
 
 // expression is a compiled jq expression over the document of an event. It has no access to
@@ -174,24 +176,35 @@ func newShape(s Spec) (shape, error) {
 	return shape{when, body}, nil
 }
 
+var skipped = dispatch.Result{Verdict: dispatch.Skipped, Status: "skipped, because when does not accept it"}
+
+// decodedBytes bounds the documents that the expressions of all targets work on at once, unless that
+// is one. A decoded document takes up to 50 times its size.
+const decodedBytes = 1 << 20
+
+var decoding = semaphore.NewWeighted(decodedBytes)
+
 // apply returns the event to send, or else the result of a delivery that sends nothing. The
 // error of an expression may quote the payload, so it goes into Answer, which is never logged.
-func (s shape) apply(e kind.Event) (kind.Event, *kind.Result) {
+func (s shape) apply(e kind.Event) (kind.Event, *dispatch.Result) {
 	if s.when == nil && s.body == nil {
 		return e, nil
 	}
-	failed := func(key string, err error) (kind.Event, *kind.Result) {
-		return kind.Event{}, &kind.Result{Verdict: kind.Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
+	failed := func(key string, err error) (kind.Event, *dispatch.Result) {
+		return kind.Event{}, &dispatch.Result{Verdict: dispatch.Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
 	}
+	weight := min(int64(len(e.Body)), decodedBytes)
+	_ = decoding.Acquire(context.Background(), weight) // it fails only when its context ends
+	defer decoding.Release(weight)
 	input, err := decodeDocument(e.Body)
 	if err != nil {
-		return kind.Event{}, &kind.Result{Verdict: kind.Invalid, Status: "the event cannot be decoded for when and body", Answer: err.Error()}
+		return kind.Event{}, &dispatch.Result{Verdict: dispatch.Invalid, Status: "the event cannot be decoded for when and body", Answer: err.Error()}
 	}
 	if s.when != nil && !e.Unconditional {
 		if accepted, err := s.when.accepts(input); err != nil {
 			return failed("when", err)
 		} else if !accepted {
-			return kind.Event{}, &kind.Result{Verdict: kind.Skipped, Status: "skipped, because when does not accept it"}
+			return kind.Event{}, new(skipped)
 		}
 	}
 	if s.body != nil {

@@ -14,11 +14,12 @@ import (
 	"outlog/internal/deliver/pull"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 var order = kind.Event{ID: event.ID, Body: []byte(`{"type":"OrderPlaced","payload":{"id":12345678901234567891,"total":500.10,"name":"Müller <&>","lines":[1,200]}}`)}
 
-func shaped(t *testing.T, s Spec) (kind.Event, *kind.Result) {
+func shaped(t *testing.T, s Spec) (kind.Event, *dispatch.Result) {
 	s.To = script()
 	shape, err := newShape(s)
 	require.NoError(t, err)
@@ -39,7 +40,7 @@ func TestWhen(t *testing.T) {
 			require.Nil(t, r, when)
 			require.Equal(t, order, e)
 		} else {
-			require.Equal(t, kind.Skipped, r.Verdict, when)
+			require.Equal(t, dispatch.Skipped, r.Verdict, when)
 		}
 	}
 }
@@ -71,7 +72,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 		"halt error":       {Body: `.payload.name | halt_error`},
 	} {
 		_, r := shaped(t, s)
-		require.Equal(t, kind.Invalid, r.Verdict, want)
+		require.Equal(t, dispatch.Invalid, r.Verdict, want)
 		require.Contains(t, r.Answer, want)
 		require.Regexp(t, "^the (when|body) expression failed$", r.Status)
 	}

@@ -18,10 +18,10 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mqtt"
 	"outlog/internal/deliver/network"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 // mosquitto is a real broker on a loopback port.
@@ -113,15 +113,15 @@ func TestMQTT(t *testing.T) {
 
 	e.Body = make([]byte, 2000)
 	r := c.send(t.Context(), e)
-	require.Equal(t, []any{kind.Failed, "the message is larger than the broker's limit of 2000 bytes"}, []any{r.Verdict, r.Status})
+	require.Equal(t, []any{dispatch.Failed, "the message is larger than the broker's limit of 2000 bytes"}, []any{r.Verdict, r.Status})
 
 	r = open(t, Spec{To: m.target("denied/{type}")}).send(t.Context(), event)
-	require.Equal(t, []any{kind.Failed, "answered 0x87 Not authorized"}, []any{r.Verdict, r.Status})
+	require.Equal(t, []any{dispatch.Failed, "answered 0x87 Not authorized"}, []any{r.Verdict, r.Status})
 
 	stranger := m.target("shop/x")
 	stranger.Password = "wrong"
 	r = open(t, Spec{To: stranger}).send(t.Context(), event)
-	require.Equal(t, []any{kind.Outage, true}, []any{r.Verdict, r.Unauthorized}, r.Status)
+	require.Equal(t, []any{dispatch.Outage, true}, []any{r.Verdict, r.Unauthorized}, r.Status)
 }
 
 func TestMQTTOverTLS(t *testing.T) {
@@ -129,7 +129,7 @@ func TestMQTTOverTLS(t *testing.T) {
 	server, serverKey := testkit.SelfSigned(t, "broker")
 	cert, key := testkit.SelfSigned(t, "shop")
 	m := newMosquitto(t, fmt.Sprintf("certfile %s\nkeyfile %s\ncafile %s\nrequire_certificate true\n", server, serverKey, cert))
-	for want, n := range map[kind.Verdict][]network.Network{kind.Delivered: {{CA: server, Cert: cert, Key: key}}, kind.Outage: {{CA: server}, {Cert: cert, Key: key}}} {
+	for want, n := range map[dispatch.Verdict][]network.Network{dispatch.Delivered: {{CA: server, Cert: cert, Key: key}}, dispatch.Outage: {{CA: server}, {Cert: cert, Key: key}}} {
 		for _, network := range n {
 			to := m.target("shop/x")
 			to.URL, to.Network = "mqtts://"+m.address, network

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
 )
 
 // TestOAuth2: a token is shared until the receiver refuses it, and is never shown.
@@ -43,7 +43,7 @@ func TestOAuth2(t *testing.T) {
 	var delivered atomic.Int32
 	for range 8 {
 		senders.Go(func() {
-			if c.send(t.Context(), event).Verdict == kind.Delivered {
+			if c.send(t.Context(), event).Verdict == dispatch.Delivered {
 				delivered.Add(1)
 			}
 		})
@@ -52,13 +52,13 @@ func TestOAuth2(t *testing.T) {
 	require.Equal(t, []int32{8, 1}, []int32{delivered.Load(), issued.Load()})
 
 	valid.Store(3)
-	require.Equal(t, kind.Returned, c.send(t.Context(), event).Verdict, "a revoked token costs no attempt")
+	require.Equal(t, dispatch.Returned, c.send(t.Context(), event).Verdict, "a revoked token costs no attempt")
 	r := c.send(t.Context(), event)
-	require.Equal(t, []any{kind.Failed, "refused Bearer [secret]\n"}, []any{r.Verdict, r.Answer}, "a token that never worked does")
-	require.Equal(t, kind.Delivered, c.send(t.Context(), event).Verdict)
+	require.Equal(t, []any{dispatch.Failed, "refused Bearer [secret]\n"}, []any{r.Verdict, r.Answer}, "a token that never worked does")
+	require.Equal(t, dispatch.Delivered, c.send(t.Context(), event).Verdict)
 
 	r = with("/token", "battery-staple").send(t.Context(), event)
-	require.Equal(t, []any{kind.Outage, true}, []any{r.Verdict, r.Unauthorized})
+	require.Equal(t, []any{dispatch.Outage, true}, []any{r.Verdict, r.Unauthorized})
 	require.EqualError(t, r.Err(), "no OAuth2 token: token_url answered 401 Unauthorized\nwrong secret [secret]\n")
 	require.Contains(t, with("/moved", "correct-horse").send(t.Context(), event).Status, "answered 307")
 }

@@ -2,11 +2,10 @@ package deliver
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"reflect"
-	"strings"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,163 +14,128 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/health"
 	"outlog/store"
 )
 
-// outlet connects one named target to its consumer.
-//
-// A reload may replace the client, the consumer or both. Attempts therefore run outside the
-// consumer's handler, as flights. When the consumer is replaced, its handlers return their
-// events at once. The next consumer finds those events due, and its handlers wait for the
-// same flights instead of sending again.
+// outlet is one named target as its dispatcher sees it: its settings, and its sender. A reload swaps
+// both in place, and the calls in flight finish with the client that they began with.
 type outlet struct {
 	set *Set
 	env kind.Env
 	log *slog.Logger
 
-	skipped atomic.Int64 // events that when has skipped
+	settings atomic.Pointer[dispatch.Settings]
+	changed  chan struct{} // capacity 1
+	skipped  atomic.Int64  // events that when has skipped
+
+	consuming bool // the node has its consumer; guarded by set.changing
 
 	mu       sync.Mutex
 	client   *client
-	replaced chan struct{}      // closed when the current consumer is to stop
-	flights  map[string]*flight // by event id, until a handler has taken the result
-	removed  bool               // the target is no longer configured, and starts no attempt
-	// owed counts the flights of the previous consumer that need a handler although no
-	// worker asks for events.
-	owed     int
+	removed  bool // the target is no longer configured, and starts no call
+	calls    int
+	idle     *sync.Cond // of mu: calls has fallen to 0
 	rereadAt time.Time
 }
 
-// flight is one running attempt.
-type flight struct {
-	cancel context.CancelCauseFunc
-	done   chan struct{} // closed when result is set
-	result kind.Result
+func newOutlet(s *Set, env kind.Env) *outlet {
+	o := &outlet{set: s, env: env, log: s.log.With("target", env.Name), changed: make(chan struct{}, 1)}
+	o.idle = sync.NewCond(&o.mu)
+	return o
 }
 
-// unclaimedFor is how long a result is kept when no handler comes for it, for example
-// because the new configuration no longer takes the event's type.
-const unclaimedFor = time.Hour
+// Settings implements dispatch.Target.
+func (o *outlet) Settings() *dispatch.Settings { return o.settings.Load() }
 
-var handedOver = kind.Result{Verdict: kind.Returned, Status: "the configuration was reloaded"}
+// Changed implements dispatch.Target.
+func (o *outlet) Changed() <-chan struct{} { return o.changed }
 
-// options returns the options of a new consumer for c. Closing replaced makes its handlers return.
-func (o *outlet) options(c *client, replaced <-chan struct{}) consumer.Options {
-	options := c.spec.schedule()
-	options.Start, options.DueBy = c.spec.Start, o.set.DueBy
-	options.Clear = func(context.Context, *store.Tx, int64) error { return nil } // a replay sends again and undoes nothing
-	options.Routes = []consumer.Route{consumer.DoAny(c.spec.Types, func(ctx context.Context, e consumer.Event[[]byte]) error {
-		return o.handle(ctx, e, replaced)
-	})}
-	if p := c.link.puller(); p != nil {
-		options.RoomMade = p.RoomMade()
-		options.Room = func() int {
-			o.mu.Lock()
-			defer o.mu.Unlock()
-			return p.Room() + o.owed
-		}
+func (o *outlet) setSettings(s dispatch.Settings) {
+	o.settings.Store(&s)
+	select {
+	case o.changed <- struct{}{}:
+	default:
 	}
-	if c.batcher != nil {
-		options.Room = o.batchRoom
+}
+
+// options returns the options of a consumer that begins with c, and follows the settings of t.
+func (o *outlet) options(c *client, t dispatch.Target) consumer.Options {
+	s := c.spec
+	options := consumer.Options{Name: s.Name, Start: s.Start, Routes: []consumer.Route{consumer.Dispatched(t)}, DueBy: o.set.DueBy,
+		MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax, Concurrency: s.Concurrency, Rate: s.Rate,
+		NewTypes: consumer.FromNow, OutOfProcess: true,
+		HandlerTimeout: kind.LongestAttempt,                                          // each attempt has its own timeout
+		Clear:          func(context.Context, *store.Tx, int64) error { return nil }} // a replay sends again and undoes nothing
+	if s.Skip {
+		options.OnDead = consumer.Skip
 	}
 	return options
 }
 
-// batchRoom is consumer.Options.Room for a target with batches. A reload may have ended them.
-func (o *outlet) batchRoom() int {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.client == nil || o.client.batcher == nil {
-		return kind.MaxConcurrency
+// Send implements dispatch.Sender.
+func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.Result) {
+	c := o.enter()
+	if c == nil {
+		return dispatch.Result{Verdict: dispatch.Unsent}
 	}
-	return o.client.batcher.room()
-}
-
-// handle is the consumer's handler: it waits for the result of an attempt.
-func (o *outlet) handle(ctx context.Context, e consumer.Event[[]byte], replaced <-chan struct{}) error {
-	id := e.ID
-	f := o.flight(ctx, e, replaced)
-	if f == nil {
-		select {
-		case <-replaced:
-		case <-ctx.Done():
+	defer o.leave(c)
+	defer func() {
+		if p := recover(); p != nil {
+			r = c.clean(dispatch.Result{Status: "the sender panicked", Answer: fmt.Sprint(p), Stack: string(debug.Stack())})
 		}
-		return handedOver.Err()
-	}
-	select {
-	case <-f.done:
-	case <-replaced:
-	case <-ctx.Done():
-		f.cancel(context.Cause(ctx))
-		<-f.done
-	}
-	if !kind.IsClosed(f.done) {
-		go o.expire(id, f)
-		return handedOver.Err()
-	}
-	o.forget(id, f)
-	o.skipped.Add(skippedBy(f.result))
-	consumer.Report(ctx, responseOf(f.result))
-	if f.result.Verdict == kind.Gone {
-		_, err := admin.Pause(ctx, o.set.node.Store(), o.env.Name, health.GoneReason)
-		return errors.Join(f.result.Err(), err)
-	}
-	return f.result.Err()
-}
-
-// flight returns the running attempt for an event, and starts one if there is none. It
-// returns nil if no attempt may start.
-func (o *outlet) flight(ctx context.Context, e consumer.Event[[]byte], replaced <-chan struct{}) *flight {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.owed = max(o.owed-1, 0)
-	if f := o.flights[e.ID]; f != nil || o.removed || kind.IsClosed(replaced) {
-		return f
-	}
-	f := &flight{done: make(chan struct{})}
-	ctx, f.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
-	o.flights[e.ID] = f
-	o.client.link.sending.Add(1)
-	go o.fly(ctx, f, o.client, &e)
-	return f
-}
-
-// fly makes the attempt of a flight.
-func (o *outlet) fly(ctx context.Context, f *flight, c *client, e *consumer.Event[[]byte]) {
-	defer close(f.done)
-	defer c.link.sending.Done()
-	defer f.cancel(nil)
-	id, eventType, attempt := e.ID, e.Type, e.Attempt
-	document, err := NewEvent(*e)
-	if err != nil {
-		f.result = kind.Result{Verdict: kind.Invalid, Status: "the event cannot be encoded", Answer: err.Error()}
-		return
-	}
-	document.Alone = attempt > 1
-	r := c.send(ctx, document)
+	}()
+	r = c.sendAll(ctx, events)
 	if r.Unauthorized && o.reread(c) {
-		r.Verdict = kind.Returned // the new credentials get their own attempt
+		r.Verdict = dispatch.Returned // the new credentials get their own attempt
 	}
-	f.result = r
-	if r.Status != pull.NoWorker.Status && o.log.Enabled(ctx, slog.LevelDebug) {
-		o.log.Debug("delivery", "event", id, "type", eventType, "attempt", attempt, "result", r.Verdict.String(), "status", r.Status, "took", r.Took.Round(time.Microsecond))
+	if r.OK() {
+		o.skipped.Add(int64(len(r.Left)))
 	}
+	for i := 0; i < r.Taken && r.Status != pull.NoWorker.Status && o.log.Enabled(ctx, slog.LevelDebug); i++ {
+		e, verdict := &events[i], r.Verdict
+		if r.Left[i] {
+			verdict = dispatch.Skipped
+		}
+		o.log.Debug("delivery", "event", e.EventID, "type", e.Type, "attempt", e.Attempts+1, "result", verdict.String(), "status", r.Status, "took", r.Took.Round(time.Microsecond))
+	}
+	if r.Verdict == dispatch.Gone {
+		if _, err := admin.Pause(ctx, o.set.node.Store(), o.env.Name, health.GoneReason); err != nil {
+			r.Status += "; the target could not be paused: " + err.Error()
+		}
+	}
+	return r
 }
 
-// forget drops a flight whose result is no longer needed.
-func (o *outlet) forget(id string, f *flight) {
+// enter returns the client for a call, or nil if the target was removed. The caller must call leave.
+func (o *outlet) enter() *client {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.flights[id] == f {
-		delete(o.flights, id)
+	if o.removed {
+		return nil
+	}
+	o.calls++
+	o.client.link.sending.Add(1)
+	return o.client
+}
+
+func (o *outlet) leave(c *client) {
+	c.link.sending.Done()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.calls--; o.calls == 0 {
+		o.idle.Broadcast()
 	}
 }
 
-// expire drops a flight that was handed over, unless the next consumer claims it in time.
-func (o *outlet) expire(id string, f *flight) {
-	<-f.done
-	time.AfterFunc(unclaimedFor, func() { o.forget(id, f) })
+// awaitCalls returns when no call is in flight, or the target is configured again.
+func (o *outlet) awaitCalls() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for o.calls > 0 && o.removed {
+		o.idle.Wait()
+	}
 }
 
 // reread reads the target's secrets again after the receiver has refused those of c, at most
@@ -228,63 +192,54 @@ func (o *outlet) current() *client {
 	return o.client
 }
 
-// apply switches to a new client. It starts a consumer if the target has none, and replaces
-// the consumer if its options have changed.
+// apply switches to a new client, and starts the target's consumer if it has none. The caller must
+// hold set.changing.
 func (o *outlet) apply(c *client) error {
 	o.mu.Lock()
 	old := o.client
-	keep := old != nil && !o.removed && old.link.puller() == c.link.puller() &&
-		same(old.spec.Types, c.spec.Types) && same(old.spec.schedule(), c.spec.schedule())
-	consuming := old != nil && !kind.IsClosed(o.replaced)
-	if consuming && !keep {
-		close(o.replaced)
-	}
+	keep := old != nil && !o.removed && old.link.puller() == c.link.puller() && same(old.spec.schedule(), c.spec.schedule())
 	o.use(c)
+	o.idle.Broadcast()
 	o.mu.Unlock()
-	if keep {
+	if !keep {
+		s := c.spec.schedule()
+		if s.Sender = o; c.link.puller() != nil {
+			p := c.link.puller()
+			s.Room, s.RoomMade, s.Held, s.Bytes = p.Room, p.RoomMade(), p.Held, 0 // a leased event costs no memory
+		}
+		o.setSettings(s)
+	}
+	if o.consuming {
 		return nil
 	}
-	if consuming {
-		if err := o.stopConsumer(); err != nil {
-			return err
-		}
-	}
-	replaced := make(chan struct{})
-	o.mu.Lock()
-	o.replaced, o.owed = replaced, len(o.flights)
-	o.mu.Unlock()
-	return o.set.node.Handle(o.options(c, replaced))
+	err := o.set.node.Handle(o.options(c, o))
+	o.consuming = err == nil
+	return err
 }
 
-// stopConsumer stops a consumer whose handlers were told to return, so it takes only a moment.
+// stopConsumer stops the consumer of a removed target. The caller must hold set.changing.
 func (o *outlet) stopConsumer() error {
+	if o.current() != nil || !o.consuming { // a later Apply has brought the target back
+		return nil
+	}
+	o.consuming = false
 	if err := o.set.node.StopConsumer(context.Background(), o.env.Name); err != nil {
 		return fmt.Errorf("stop target %s: %w", o.env.Name, err)
 	}
 	return nil
 }
 
-// remove starts no more attempts, and returns the flights that are still running.
-func (o *outlet) remove() (running []*flight) {
+// remove starts no more calls, and reports whether some are in flight.
+func (o *outlet) remove() (busy bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.removed {
-		o.removed = true
+		s := *o.Settings()
+		s.Stopped, o.removed = true, true
+		o.setSettings(s)
 		o.set.dispose(o.client.link)
 	}
-	for _, f := range o.flights {
-		running = append(running, f)
-	}
-	return running
+	return o.calls > 0
 }
 
 func same[T any](a, b T) bool { return reflect.DeepEqual(a, b) }
-
-// responseOf returns what the consumer stores with the attempt.
-func responseOf(r kind.Result) consumer.Response {
-	response := consumer.Response{Status: r.Code, Text: r.Answer, Skipped: r.Verdict == kind.Skipped, Followers: r.Followers}
-	if r.GroupByAnswer {
-		response.Group = r.Status + ": " + strings.TrimSpace(r.Answer)
-	}
-	return response
-}

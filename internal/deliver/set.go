@@ -16,6 +16,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
+	"outlog/internal/engine/dispatch"
 	"outlog/node"
 )
 
@@ -134,7 +135,7 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 			asked, _ := admin.EndedLeases(context.Background(), s.node.Store().Reader(), spec.Name) // the next poll tries again
 			return asked
 		}
-		p.outlet = &outlet{set: s, env: env, log: s.log.With("target", spec.Name), flights: map[string]*flight{}}
+		p.outlet = newOutlet(s, env)
 	}
 	start, err := spec.Begins(ctx, s.node.Store())
 	if err != nil {
@@ -145,7 +146,7 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 	}
 	spec.Start = start
 	if p.after, err = newClient(spec, p.outlet.env, p.before); err == nil {
-		_, err = consumer.New(s.node.Store(), s.node.Log(), nil, p.outlet.options(p.after, nil))
+		_, err = consumer.New(s.node.Store(), s.node.Log(), nil, p.outlet.options(p.after, new(p.after.spec.schedule())))
 	}
 	if err != nil {
 		return p, fmt.Errorf("deliver.%s: %w", spec.Name, err)
@@ -156,24 +157,16 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 // retire stops the consumer of a removed target once its running attempts have ended, so
 // that their results are stored. The caller must hold changing.
 func (s *Set) retire(o *outlet) error {
-	running, replaced := o.remove(), o.replaced
-	stop := func() error {
-		if s.closed || kind.IsClosed(replaced) { // a later Apply has brought the target back
-			return nil
-		}
-		close(replaced)
+	if busy := o.remove(); !busy {
 		return o.stopConsumer()
 	}
-	if len(running) == 0 {
-		return stop()
-	}
 	s.background.Go(func() {
-		for _, f := range running {
-			<-f.done
-		}
+		o.awaitCalls()
 		s.changing.Lock()
 		defer s.changing.Unlock()
-		_ = stop() // it fails only if the consumer is already gone
+		if !s.closed {
+			_ = o.stopConsumer() // it fails only if the consumer is already gone
+		}
 	})
 	return nil
 }
@@ -192,15 +185,12 @@ func (s *Set) Release() {
 	}
 }
 
-// Close cancels the attempts that are still running and closes all senders. Call it after
-// the node has stopped.
+// Close closes all senders. Call it after the node has stopped.
 func (s *Set) Close() {
 	s.changing.Lock()
 	s.closed = true
 	for _, o := range s.all() {
-		for _, f := range o.remove() {
-			f.cancel(node.ErrClosed)
-		}
+		o.remove()
 	}
 	s.changing.Unlock()
 	s.background.Wait()
@@ -257,6 +247,14 @@ func (s *Set) clients() (list []*client) {
 // Has reports whether a target is configured.
 func (s *Set) Has(name string) bool { return s.client(name) != nil }
 
+// Skipped returns how many events a target's when has skipped in this process.
+func (s *Set) Skipped(name string) int64 {
+	if o := s.outlet(name); o != nil {
+		return o.skipped.Load()
+	}
+	return 0
+}
+
 // Names returns the names of the configured targets, sorted.
 func (s *Set) Names() (names []string) {
 	for _, c := range s.clients() {
@@ -305,29 +303,24 @@ func (s *Set) Token(name string) string {
 
 // SendTest sends a test event to a target with its current settings. The event is in no log,
 // and the result does not affect the target's health.
-func (s *Set) SendTest(ctx context.Context, name string) (kind.Result, error) {
+func (s *Set) SendTest(ctx context.Context, name string) (dispatch.Result, error) {
 	o := s.outlet(name)
 	if o == nil {
-		return kind.Result{}, errNoTarget(name)
+		return dispatch.Result{}, errNoTarget(name)
 	}
 	e, err := Trial(TrialType, nil)
 	if err != nil {
-		return kind.Result{}, err
+		return dispatch.Result{}, err
 	}
-	o.mu.Lock()
-	c, removed := o.client, o.removed
-	if !removed {
-		c.link.sending.Add(1)
-		defer c.link.sending.Done()
+	c := o.enter()
+	if c == nil {
+		return dispatch.Result{}, errNoTarget(name)
 	}
-	o.mu.Unlock()
-	switch {
-	case removed:
-		return kind.Result{}, errNoTarget(name)
-	case c.link.puller() != nil:
-		return kind.Result{}, errPulled(name)
+	defer o.leave(c)
+	if c.link.puller() != nil {
+		return dispatch.Result{}, errPulled(name)
 	}
-	return c.send(ctx, e), nil
+	return c.send(ctx, e).Result, nil
 }
 
 func errNoTarget(name string) error { return fmt.Errorf("there is no target named %q", name) }

@@ -22,6 +22,7 @@ import (
 	"outlog/internal/deliver/pull"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -106,7 +107,7 @@ type attempt struct {
 	Aggregate string `json:"aggregate_id"`
 	Payload   int
 	ctx       context.Context
-	result    chan kind.Result
+	result    chan dispatch.Result
 }
 
 func script() *scripted {
@@ -120,19 +121,19 @@ func (*scripted) Check() error                         { return nil }
 func (s *scripted) Open(kind.Env) (kind.Sender, error) { s.Senders.Add(1); return s, nil }
 func (s *scripted) Close()                             { s.Senders.Add(-1) }
 
-func (s *scripted) Send(ctx context.Context, e kind.Event) kind.Result {
-	a := attempt{label: s.Label, ctx: ctx, result: make(chan kind.Result, 1)}
+func (s *scripted) Send(ctx context.Context, e kind.Event) dispatch.Result {
+	a := attempt{label: s.Label, ctx: ctx, result: make(chan dispatch.Result, 1)}
 	_ = json.Unmarshal(e.Body, &a)
 	s.Attempts <- a
 	select {
 	case r := <-a.result:
 		return r
 	case <-ctx.Done():
-		return kind.Result{Status: context.Cause(ctx).Error()}
+		return dispatch.Result{Status: context.Cause(ctx).Error()}
 	}
 }
 
-var accepted = kind.Result{Verdict: kind.Delivered, Status: "accepted"}
+var accepted = dispatch.Result{Verdict: dispatch.Delivered, Status: "accepted"}
 
 // TestReloadLetsDeliveriesFinish: new events use the new settings at once, and a running
 // attempt is neither cut off nor repeated, whichever setting changes.
@@ -325,7 +326,7 @@ func TestOnDead(t *testing.T) {
 		r := start(t, Spec{Name: "crm", To: s, Attempts: 1, Skip: skip})
 		r.emit("1", 1)
 		r.emit("1", 2)
-		testkit.Receive(t, s.Attempts).result <- kind.Result{Status: "refused"}
+		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Status: "refused"}
 		if skip {
 			testkit.Receive(t, s.Attempts).result <- accepted
 		}
@@ -340,7 +341,7 @@ func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 	r := start(t, Spec{Name: "crm", To: s, Attempts: 11, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond, Rate: 20})
 	r.emit("1", 1)
 	for range 11 {
-		testkit.Receive(t, s.Attempts).result <- kind.Result{Status: "refused"}
+		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Status: "refused"}
 	}
 	require.Greater(t, time.Since(began), 450*time.Millisecond)
 	r.await("dead", `SELECT state FROM outlog_parked`)
@@ -355,7 +356,7 @@ func TestFailuresAreGroupedByAnswer(t *testing.T) {
 	for i, why := range []string{"card 17 expired", "card 18 expired", "database is down"} {
 		r.emit(strconv.Itoa(i), 123456789)
 		code := 1 + i/2
-		testkit.Receive(t, s.Attempts).result <- kind.Result{Code: code, Status: fmt.Sprint("exit status ", code), Answer: why}
+		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Code: code, Status: fmt.Sprint("exit status ", code), Answer: why}
 		got, _ := r.pull(t, "")
 		r.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"`+why+`"}`)
 	}

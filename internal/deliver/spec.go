@@ -13,6 +13,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -77,19 +78,13 @@ func (s Spec) withDefaults() Spec {
 	return s
 }
 
-// schedule returns the options of the target's consumer, without its handler. A change in
-// any of them requires a new consumer.
-func (s Spec) schedule() consumer.Options {
-	o := consumer.Options{Name: s.Name, MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax,
-		Concurrency: s.Concurrency, Rate: s.Rate, NewTypes: consumer.FromNow, OutOfProcess: true,
-		HandlerTimeout: kind.LongestAttempt} // each attempt has its own timeout, which outlives a reload
-	if s.Batch > 0 { // a call for each event of the requests in flight
-		o.Concurrency = min(s.Concurrency*s.Batch, kind.MaxConcurrency)
-	}
-	if s.Skip {
-		o.OnDead = consumer.Skip
-	}
-	return o
+// flyingBytes bounds the payloads that a target sends at once.
+const flyingBytes = 16 << 20
+
+// schedule returns the target's settings for its dispatcher, without the sender's.
+func (s Spec) schedule() dispatch.Settings {
+	return dispatch.Settings{Policy: dispatch.Policy{MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax},
+		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), Bytes: flyingBytes, Rate: s.Rate}
 }
 
 // Begins returns where the target begins in this log, or an error if that position is beyond the

@@ -12,6 +12,7 @@ import (
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 // cycle yields n events that repeat some, each written as its type, a space and its payload.
@@ -117,7 +118,7 @@ func TestDoubts(t *testing.T) {
 			delivery.Tried++
 			if _, r := (shape{when: plain}).apply(kind.Event{Body: body}); r == nil {
 				delivery.Passed++
-			} else if r.Verdict == kind.Invalid {
+			} else if r.Verdict == dispatch.Invalid {
 				delivery.Failed++
 			}
 		}

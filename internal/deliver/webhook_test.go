@@ -12,10 +12,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/consumer"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 )
 
@@ -55,9 +55,7 @@ func TestDocument(t *testing.T) {
 			Type: "OrderPlaced", SchemaVersion: 1, ContentType: "application/json", CreatedAt: time.Unix(1, 0).UTC(), Payload: []byte(payload), RawHeaders: `{"tenant":"a"}`}
 		shown, err := json.Marshal(document.NewEvent(r, true))
 		require.NoError(t, err)
-		e, err := NewEvent(consumer.Event[[]byte]{Position: r.Position, ID: r.EventID, AggregateType: r.AggregateType, AggregateID: r.AggregateID,
-			AggregateVersion: r.AggregateVersion, Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, CreatedAt: r.CreatedAt,
-			Headers: map[string]string{"tenant": "a"}, Attempt: 2, Data: r.Payload})
+		e, err := NewEvent(*r)
 		require.NoError(t, err)
 		require.Equal(t, kind.Event{ID: r.EventID, Type: r.Type, AggregateType: "order", AggregateID: "42", Body: shown}, e)
 	}
@@ -91,7 +89,7 @@ func TestWebhookAnswers(t *testing.T) {
 			require.Equal(t, c.kept, kept)
 		})
 	}
-	require.Equal(t, kind.Gone, serving(t, responding(410, "", "bye")).send(t.Context(), event).Verdict)
+	require.Equal(t, dispatch.Gone, serving(t, responding(410, "", "bye")).send(t.Context(), event).Verdict)
 }
 
 // TestRedirectIsNotFollowed: it could lead anywhere, with the event.

@@ -16,6 +16,7 @@ import (
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/engine/dispatch"
 )
 
 // Command runs a program for each event, without a shell. The document is its standard input.
@@ -104,7 +105,7 @@ func (*program) Close() {}
 
 // Send implements kind.Sender. When ctx ends, the program and its children are stopped, and the
 // attempt fails whatever the exit status: a script's trap may exit with 0.
-func (p *program) Send(ctx context.Context, e kind.Event) kind.Result {
+func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	var output ends
 	cmd := exec.Command(p.path, p.args...)
 	cmd.Dir, cmd.Env = p.dir, slices.Concat(p.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
@@ -117,16 +118,16 @@ func (p *program) Send(ctx context.Context, e kind.Event) kind.Result {
 	cmd.Stdin = bytes.NewReader(e.Body)
 	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &output, &output, outputTime
 	stopped, err := runProcess(ctx, cmd)
-	r := kind.Result{Answer: output.String()}
+	r := dispatch.Result{Answer: output.String()}
 	switch state := cmd.ProcessState; {
 	case state == nil:
-		r.Verdict, r.Status = kind.Outage, fmt.Sprint("cannot start: ", err)
+		r.Verdict, r.Status = dispatch.Outage, fmt.Sprint("cannot start: ", err)
 	case stopped:
 		r.Status = fmt.Sprint("stopped by outlog: ", context.Cause(ctx))
 	case state.Success():
-		r.Verdict, r.Status = kind.Delivered, state.String()
+		r.Verdict, r.Status = dispatch.Delivered, state.String()
 	case state.ExitCode() == exitLater:
-		r.Verdict, r.Code, r.Status = kind.Outage, exitLater, state.String()+": try later"
+		r.Verdict, r.Code, r.Status = dispatch.Outage, exitLater, state.String()+": try later"
 	default:
 		r.Code, r.Status = max(state.ExitCode(), 0), state.String()
 	}

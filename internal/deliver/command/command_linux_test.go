@@ -17,6 +17,7 @@ import (
 
 	"outlog/internal/deliver/kind"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
@@ -30,7 +31,7 @@ func shell(t *testing.T, script string, args ...string) kind.Sender {
 
 func TestMissingProgramIsAnOutage(t *testing.T) {
 	r := (&program{path: "/no/such/program"}).Send(t.Context(), event)
-	require.Equal(t, kind.Outage, r.Verdict)
+	require.Equal(t, dispatch.Outage, r.Verdict)
 	require.Contains(t, r.Status, "cannot start: ")
 }
 
@@ -116,13 +117,13 @@ func TestCommandGetsSIGTERMFirst(t *testing.T) {
 	fifo := filepath.Join(t.TempDir(), "ready")
 	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
 	ctx, cancel := context.WithCancel(t.Context())
-	c, sent := shell(t, `trap "echo cleaned up; exit 0" TERM; echo > "$0"; while :; do sleep 0.05; done`, fifo), make(chan kind.Result, 1)
+	c, sent := shell(t, `trap "echo cleaned up; exit 0" TERM; echo > "$0"; while :; do sleep 0.05; done`, fifo), make(chan dispatch.Result, 1)
 	go func() { sent <- c.Send(ctx, event) }()
 	_, err := os.ReadFile(fifo)
 	require.NoError(t, err)
 	cancel()
 	r := testkit.Receive(t, sent)
-	require.Equal(t, kind.Failed, r.Verdict)
+	require.Equal(t, dispatch.Failed, r.Verdict)
 	require.Contains(t, r.Answer, "cleaned up")
 }
 

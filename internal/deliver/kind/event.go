@@ -12,8 +12,6 @@ type Event struct {
 	IsText bool
 	// Unconditional is true for a test event, which is sent whatever the target's when says.
 	Unconditional bool
-	// Alone is true for a retry or a test event, which shares no batch with other events.
-	Alone bool
 }
 
 // ContentType returns the media type of Body.

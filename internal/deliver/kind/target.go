@@ -1,5 +1,5 @@
 // Package kind is the contract that each kind of target implements: Target, its Sender, and the
-// Event and Result of an attempt.
+// Event of an attempt.
 package kind
 
 import (
@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net/http"
 	"time"
+
+	"outlog/internal/engine/dispatch"
 )
 
 // Target is a destination for events. Each kind is a struct of plain settings, so that it
@@ -46,7 +48,7 @@ type Env struct {
 // Sender delivers events to an opened target.
 type Sender interface {
 	// Send makes one attempt, and gives up when ctx ends. Calls run concurrently.
-	Send(ctx context.Context, e Event) Result
+	Send(ctx context.Context, e Event) dispatch.Result
 	// Close releases connections and files. It is called after the last Send has returned.
 	Close()
 }
@@ -60,6 +62,9 @@ type Puller interface {
 	Room() int
 	// RoomMade signals that Room has grown.
 	RoomMade() <-chan struct{}
+	// Held returns the ids of the events that receivers got from an earlier process. Send then only
+	// waits for the answer.
+	Held() []string
 	// Release answers all waiting receivers and makes every Send return at once.
 	Release()
 }

@@ -23,6 +23,7 @@ import (
 
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/network"
+	"outlog/internal/engine/dispatch"
 )
 
 // MQTT publishes each event to a broker, with MQTT 5 and QoS 1. Earlier versions are not
@@ -167,7 +168,7 @@ func (s *session) drop() {
 func (p *publisher) Secrets() []string { return []string{p.settings.Password} }
 
 // Send implements kind.Sender.
-func (p *publisher) Send(ctx context.Context, e kind.Event) kind.Result {
+func (p *publisher) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	s, failure := p.session(ctx)
 	if s == nil {
 		return failure
@@ -176,10 +177,10 @@ func (p *publisher) Send(ctx context.Context, e kind.Event) kind.Result {
 		Properties: &paho.PublishProperties{ContentType: e.ContentType(), User: paho.UserProperties{{Key: "event_id", Value: e.ID}}}}
 	const overhead = 32 // of a packet's fixed header, lengths and ids
 	if size := int64(len(e.Body) + len(message.Topic) + len(e.ContentType()) + len(e.ID) + overhead); s.maxPacket > 0 && size > s.maxPacket {
-		return kind.Result{Code: packets.DisconnectPacketTooLarge, Status: fmt.Sprintf("the message is larger than the broker's limit of %d bytes", s.maxPacket)}
+		return dispatch.Result{Code: packets.DisconnectPacketTooLarge, Status: fmt.Sprintf("the message is larger than the broker's limit of %d bytes", s.maxPacket)}
 	}
 	if len(message.Topic) > 1<<16-1 {
-		return kind.Result{Verdict: kind.Invalid, Status: "the topic is longer than 65,535 bytes"}
+		return dispatch.Result{Verdict: dispatch.Invalid, Status: "the topic is longer than 65,535 bytes"}
 	}
 	defer context.AfterFunc(ctx, s.drop)() // a connection that times out is replaced
 	ack, err := s.client.Publish(ctx, message)
@@ -188,42 +189,46 @@ func (p *publisher) Send(ctx context.Context, e kind.Event) kind.Result {
 		return judgeAck(ack)
 	case ctx.Err() != nil:
 		s.drop()
-		return kind.Result{Status: fmt.Sprint("no acknowledgement: ", context.Cause(ctx))}
+		return dispatch.Result{Status: fmt.Sprint("no acknowledgement: ", context.Cause(ctx))}
 	case errors.Is(err, paho.ErrInvalidArguments):
-		return kind.Result{Verdict: kind.Outage, Status: "the broker does not support QoS 1"}
+		return dispatch.Result{Verdict: dispatch.Outage, Status: "the broker does not support QoS 1"}
 	}
 	s.drop()
 	return s.lost()
 }
 
 // judgeAck converts the broker's acknowledgement to a result.
-func judgeAck(ack *paho.PublishResponse) kind.Result {
-	r := kind.Result{Code: int(ack.ReasonCode), Status: "answered " + reasonText(ack.ReasonCode), Unauthorized: ack.ReasonCode == packets.PubackNotAuthorized}
+func judgeAck(ack *paho.PublishResponse) dispatch.Result {
+	r := dispatch.Result{Code: int(ack.ReasonCode), Status: "answered " + reasonText(ack.ReasonCode), Unauthorized: ack.ReasonCode == packets.PubackNotAuthorized}
 	if ack.Properties != nil {
 		r.Answer = ack.Properties.ReasonString
 	}
 	switch {
 	case ack.ReasonCode < 0x80:
-		r.Verdict = kind.Delivered
+		r.Verdict = dispatch.Delivered
 	case ack.ReasonCode == packets.PubackQuotaExceeded:
-		r.Verdict, r.After = kind.Throttled, kind.MinRetryAfter
+		r.Verdict, r.After = dispatch.Throttled, kind.MinRetryAfter
 	}
 	return r
 }
 
-// lost returns the result of a publish whose connection has ended. That is an outage, unless
-// the broker has disconnected because of a message.
-func (s *session) lost() kind.Result {
+// lost returns the result of a publish whose connection has ended. Any of the messages in
+// flight may be the cause, so the dispatcher sends each again alone.
+func (s *session) lost() dispatch.Result {
 	select {
 	case d := <-s.goodbye:
 		s.goodbye <- d // for the other publishes
-		r := kind.Result{Verdict: kind.Outage, Code: int(d.ReasonCode), Status: "the broker disconnected with " + reasonText(d.ReasonCode)}
+		r := dispatch.Result{Verdict: dispatch.Outage, Shared: true, Code: int(d.ReasonCode), Status: "the broker disconnected with " + reasonText(d.ReasonCode)}
 		if slices.Contains([]byte{0x81, 0x82, 0x87, 0x90, 0x95, 0x99}, d.ReasonCode) {
-			r.Verdict = kind.Failed
+			r.Verdict = dispatch.Failed
+		} else if d.ReasonCode == packets.DisconnectQuotaExceeded || d.ReasonCode == packets.DisconnectMessageRateTooHigh {
+			r.Verdict, r.Shared, r.After = dispatch.Throttled, false, kind.MinRetryAfter
+		} else if d.ReasonCode == packets.DisconnectServerShuttingDown || d.ReasonCode == packets.DisconnectSessionTakenOver {
+			r.Shared = false // no message has caused it
 		}
 		return r
 	case <-time.After(100 * time.Millisecond): // the library reports the reason after it has ended the publishes
-		return kind.Result{Verdict: kind.Outage, Status: "no connection: the connection to the broker was lost"}
+		return dispatch.Result{Verdict: dispatch.Outage, Shared: true, Status: "no connection: the connection to the broker was lost"}
 	}
 }
 
@@ -238,7 +243,7 @@ func reasonText(code byte) string {
 
 // session returns an open connection, or else why there is none. Concurrent callers share one
 // attempt to connect.
-func (p *publisher) session(ctx context.Context) (*session, kind.Result) {
+func (p *publisher) session(ctx context.Context) (*session, dispatch.Result) {
 	connected := p.connecting.DoChan("", func() (any, error) {
 		p.mu.Lock()
 		s := p.current
@@ -261,15 +266,15 @@ func (p *publisher) session(ctx context.Context) (*session, kind.Result) {
 	select {
 	case r := <-connected:
 		if err = r.Err; err == nil {
-			return r.Val.(*session), kind.Result{}
+			return r.Val.(*session), dispatch.Result{}
 		}
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
 	if code, ok := errors.AsType[connectRefusal](err); ok {
-		return nil, kind.Result{Verdict: kind.Outage, Code: int(code), Status: code.Error(), Unauthorized: code == packets.ConnackBadUsernameOrPassword || code == packets.ConnackNotAuthorized}
+		return nil, dispatch.Result{Verdict: dispatch.Outage, Code: int(code), Status: code.Error(), Unauthorized: code == packets.ConnackBadUsernameOrPassword || code == packets.ConnackNotAuthorized}
 	}
-	return nil, kind.Result{Verdict: kind.Outage, Status: "no connection: " + network.PlainError(err).Error()}
+	return nil, dispatch.Result{Verdict: dispatch.Outage, Status: "no connection: " + network.PlainError(err).Error()}
 }
 
 // connectRefusal is the reason code with which the broker refused a connection.

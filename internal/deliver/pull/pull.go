@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"maps"
 	"net/url"
 	"slices"
 	"sync"
@@ -13,6 +14,7 @@ import (
 
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/targetfile"
+	"outlog/internal/engine/dispatch"
 )
 
 // Pull hands events to workers that ask for them over HTTP; see pull_http.go. Each event is
@@ -45,11 +47,10 @@ func (p *Pull) Open(env kind.Env) (kind.Sender, error) {
 	defer q.mu.Unlock()
 	for _, e := range entries {
 		left := time.Until(e.Until)
-		l := &lease{eventID: e.EventID, receipt: e.Receipt, since: e.Since, lapsed: left <= 0, result: make(chan kind.Result, 1)}
+		l := &lease{eventID: e.EventID, receipt: e.Receipt, since: e.Since, lapsed: left <= 0, result: make(chan dispatch.Result, 1)}
 		q.begin(l, max(left, restartGrace))
 		q.earlier[l.eventID] = l
 	}
-	q.unclaimed = len(q.earlier)
 	if env.EndedLeases != nil {
 		go q.watchOperators(env.EndedLeases)
 	}
@@ -68,11 +69,10 @@ type queue struct {
 	mu     sync.Mutex
 	asking []*request        // in order of arrival
 	leases map[string]*lease // by receipt
-	// earlier holds the leases of the previous process by event id, until the consumer sends
-	// that event. unclaimed adds room for them, or their results would wait for the next worker.
-	earlier   map[string]*lease
-	unclaimed int
-	book      book
+	// earlier holds the leases of the previous process by event id, until the dispatcher sends
+	// that event.
+	earlier map[string]*lease
+	book    book
 }
 
 // request is a worker that waits for events.
@@ -100,7 +100,7 @@ type lease struct {
 	until   time.Time
 	lapsed  bool // its time ended while outlog was down, and its worker has not extended it since
 	timer   *time.Timer
-	result  chan kind.Result // capacity 1
+	result  chan dispatch.Result // capacity 1
 }
 
 const (
@@ -119,24 +119,31 @@ const (
 )
 
 // NoWorker is the result of a Send for which no worker is waiting.
-var NoWorker = kind.Result{Verdict: kind.Returned, Status: "no worker has asked for it"}
+var NoWorker = dispatch.Result{Verdict: dispatch.Returned, Status: "no worker has asked for it"}
 
 var (
-	stopping    = kind.Result{Verdict: kind.Returned, Status: "outlog is stopping"}
-	leaseOver   = kind.Result{Verdict: kind.Abandoned, Status: "the lease ended before the worker answered"}
-	leaseEnded  = kind.Result{Verdict: kind.Returned, Status: "an operator ended the lease"}
-	leaseLapsed = kind.Result{Verdict: kind.Returned, Status: "the lease ended while outlog was not running"}
+	stopping    = dispatch.Result{Verdict: dispatch.Returned, Status: "outlog is stopping"}
+	leaseOver   = dispatch.Result{Verdict: dispatch.Abandoned, Status: "the lease ended before the worker answered"}
+	leaseEnded  = dispatch.Result{Verdict: dispatch.Returned, Status: "an operator ended the lease"}
+	leaseLapsed = dispatch.Result{Verdict: dispatch.Returned, Status: "the lease ended while outlog was not running"}
 )
 
 // Room implements kind.Puller.
 func (q *queue) Room() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := q.unclaimed
+	n := 0
 	for _, r := range q.asking {
 		n += r.most - len(r.offers)
 	}
 	return n
+}
+
+// Held implements kind.Puller.
+func (q *queue) Held() []string {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Collect(maps.Keys(q.earlier))
 }
 
 // RoomMade implements kind.Puller.
@@ -144,7 +151,7 @@ func (q *queue) RoomMade() <-chan struct{} { return q.made }
 
 // Send implements kind.Sender. It gives the event to the worker that has waited longest, and
 // returns that worker's answer.
-func (q *queue) Send(ctx context.Context, e kind.Event) kind.Result {
+func (q *queue) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	l := q.hand(e)
 	if l == nil {
 		return NoWorker
@@ -153,7 +160,7 @@ func (q *queue) Send(ctx context.Context, e kind.Event) kind.Result {
 	case r := <-l.result:
 		return r
 	case <-ctx.Done():
-		q.settle(l.receipt, "", kind.Result{Status: fmt.Sprint("the worker did not answer: ", context.Cause(ctx))})
+		q.settle(l.receipt, "", dispatch.Result{Status: fmt.Sprint("the worker did not answer: ", context.Cause(ctx))})
 		return <-l.result
 	}
 }
@@ -174,7 +181,6 @@ func (l *lease) entry() entry {
 func (q *queue) hand(e kind.Event) *lease {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.unclaimed = max(q.unclaimed-1, 0)
 	if l := q.earlier[e.ID]; l != nil {
 		delete(q.earlier, e.ID)
 		return l
@@ -183,7 +189,7 @@ func (q *queue) hand(e kind.Event) *lease {
 		return nil
 	}
 	r := q.asking[0]
-	l := &lease{eventID: e.ID, receipt: rand.Text(), since: time.Now(), result: make(chan kind.Result, 1)}
+	l := &lease{eventID: e.ID, receipt: rand.Text(), since: time.Now(), result: make(chan dispatch.Result, 1)}
 	q.begin(l, r.lease)
 	q.book.write(l.entry(), q.leases)
 	r.offers, r.bytes = append(r.offers, offer{l.receipt, e.Body}), r.bytes+len(e.Body)
@@ -240,7 +246,7 @@ func (q *queue) endEarly(asked map[string]time.Time) {
 }
 
 // end ends an active lease. The caller must hold mu.
-func (q *queue) end(l *lease, r kind.Result) {
+func (q *queue) end(l *lease, r dispatch.Result) {
 	l.timer.Stop()
 	delete(q.leases, l.receipt)
 	l.result <- r
@@ -249,7 +255,7 @@ func (q *queue) end(l *lease, r kind.Result) {
 // settle ends a lease with a result. action is the worker's "ack" or "nack", or "" if outlog
 // ends the lease. It reports whether the lease was active, or had ended with the same action:
 // a worker repeats a request whose response it has missed.
-func (q *queue) settle(receipt, action string, r kind.Result) bool {
+func (q *queue) settle(receipt, action string, r dispatch.Result) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.leases[receipt]
@@ -330,7 +336,7 @@ func (q *queue) Release() {
 		return
 	}
 	close(q.released)
-	q.asking, q.earlier, q.unclaimed = nil, nil, 0
+	q.asking, q.earlier = nil, nil
 	for _, l := range q.leases {
 		q.end(l, stopping)
 	}

@@ -8,10 +8,12 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 	"time"
 
 	"outlog/internal/admin/web"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/engine/dispatch"
 )
 
 // Limits of the parameters of a request for events, and their defaults.
@@ -47,7 +49,7 @@ func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-var acknowledged = kind.Result{Verdict: kind.Delivered, Status: "the worker acknowledged it"}
+var acknowledged = dispatch.Result{Verdict: dispatch.Delivered, Status: "the worker acknowledged it"}
 
 // serveEvents answers a request for events.
 func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
@@ -119,11 +121,11 @@ type workerAnswer struct {
 }
 
 // refusal returns the result that a nack stands for.
-func (a *workerAnswer) refusal() kind.Result {
+func (a *workerAnswer) refusal() dispatch.Result {
 	if a.After != "" {
-		return kind.Result{Verdict: kind.Deferred, After: a.after, Status: "the worker postponed it", Answer: a.Error}
+		return dispatch.Result{Verdict: dispatch.Deferred, After: a.after, Status: "the worker postponed it", Answer: a.Error}
 	}
-	return kind.Result{Status: "the worker refused it", Answer: a.Error, GroupByAnswer: true}
+	return dispatch.Result{Status: "the worker refused it", Answer: a.Error, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
 }
 
 // serveAnswer applies an action to each receipt of a request. A receipt whose lease has ended

@@ -22,6 +22,7 @@ import (
 
 	"outlog/internal/admin/web"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/engine/dispatch"
 )
 
 var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
@@ -350,7 +351,7 @@ func TestLeaseOutlastsALongDowntime(t *testing.T) {
 		status, text := d.post(t, "/pull/reports/extend?lease=1m", receipts(receipt["busy"]))
 		require.Equal(t, 200, status, text)
 		began := time.Now()
-		require.Equal(t, kind.Returned, (<-gone.result).Verdict)
+		require.Equal(t, dispatch.Returned, (<-gone.result).Verdict)
 		require.Equal(t, time.Second, time.Since(began))
 		require.Equal(t, leaseOver, <-busy.result)
 		require.Equal(t, time.Minute, time.Since(began))

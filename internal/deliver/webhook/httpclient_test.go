@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/network"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 // secure starts an HTTPS server and returns a client that trusts it.
@@ -41,9 +42,9 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 	}))
 	srv.EnableHTTP2 = true
 	c := secure(t, srv)
-	require.Equal(t, kind.Delivered, c.Send(t.Context(), event).Verdict)
-	require.Equal(t, kind.Failed, c.Send(ctx, event).Verdict)
-	require.Equal(t, kind.Delivered, c.Send(t.Context(), event).Verdict)
+	require.Equal(t, dispatch.Delivered, c.Send(t.Context(), event).Verdict)
+	require.Equal(t, dispatch.Failed, c.Send(ctx, event).Verdict)
+	require.Equal(t, dispatch.Delivered, c.Send(t.Context(), event).Verdict)
 	first := <-peers
 	require.Contains(t, first, "HTTP/2")
 	require.Equal(t, first, <-peers)
@@ -93,7 +94,7 @@ func TestAttemptIsAtMostTwoRequests(t *testing.T) {
 	}
 	senders.Wait()
 	r := c.Send(t.Context(), kind.Event{ID: "fatal", Body: event.Body})
-	require.Equal(t, kind.Failed, r.Verdict, r.Status)
+	require.Equal(t, dispatch.Failed, r.Verdict, r.Status)
 	require.EqualValues(t, 2, fatal.Load())
 }
 
@@ -115,7 +116,7 @@ func TestServerThatDropsEveryConnectionIsAnOutage(t *testing.T) {
 		t.Helper()
 		c.client.hangUpWithin = time.Minute // a busy machine may be slow to hang up
 		r := c.Send(t.Context(), event)
-		require.Equal(t, kind.Outage, r.Verdict, r.Status)
+		require.Equal(t, dispatch.Outage, r.Verdict, r.Status)
 		require.Contains(t, r.Status, cause)
 	}
 	forwarder, err := net.Listen("tcp", "127.0.0.1:0")

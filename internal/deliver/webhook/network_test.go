@@ -14,9 +14,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/network"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 // TestClientCertificate is sent, and read again after the server has refused it.
@@ -36,10 +36,10 @@ func TestClientCertificate(t *testing.T) {
 
 	require.NoError(t, os.Rename(renewed, cert))
 	r := c.Send(t.Context(), event)
-	require.Equal(t, kind.Outage, r.Verdict, "the key does not fit yet")
+	require.Equal(t, dispatch.Outage, r.Verdict, "the key does not fit yet")
 	require.NoError(t, os.Rename(renewedKey, key))
 	r = c.Send(t.Context(), event)
-	require.Equal(t, []any{kind.Delivered, "renewed"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, []any{dispatch.Delivered, "renewed"}, []any{r.Verdict, r.Answer}, r.Status)
 }
 
 func TestConnectionSettingsAreChecked(t *testing.T) {
@@ -75,12 +75,12 @@ func TestProxy(t *testing.T) {
 		}
 	}))
 	defer proxy.Close()
-	through := func(address string) kind.Result {
+	through := func(address string) dispatch.Result {
 		return open(t, &Webhook{URL: address, Proxy: strings.Replace(proxy.URL, "//", "//me:pw@", 1)}).Send(t.Context(), event)
 	}
-	require.Equal(t, kind.Delivered, through("http://localhost:1/hook").Verdict)
+	require.Equal(t, dispatch.Delivered, through("http://localhost:1/hook").Verdict)
 	require.Equal(t, "POST http://localhost:1/hook Basic bWU6cHc=", testkit.Receive(t, seen))
-	require.Equal(t, kind.Outage, through("https://localhost:1/hook").Verdict)
+	require.Equal(t, dispatch.Outage, through("https://localhost:1/hook").Verdict)
 	require.Equal(t, "CONNECT localhost:1 Basic bWU6cHc=", testkit.Receive(t, seen))
 }
 
@@ -121,19 +121,19 @@ func TestProxyWithTLS(t *testing.T) {
 			}
 		}
 	})
-	through := func(address, ca string) kind.Result {
+	through := func(address, ca string) dispatch.Result {
 		return open(t, &Webhook{URL: address, Proxy: strings.Replace(proxy.URL, "//", "//me:pw@", 1), Network: network.Network{CA: ca}}).Send(t.Context(), event)
 	}
 	other, _ := testkit.SelfSigned(t, "other")
-	require.Equal(t, kind.Outage, through(receiver.URL+"/hook", other).Verdict)
+	require.Equal(t, dispatch.Outage, through(receiver.URL+"/hook", other).Verdict)
 	require.Empty(t, seen, "a proxy that is not trusted gets no password")
 
 	ca := testkit.PEMFile(t, "CERTIFICATE", proxy.Certificate().Raw) // all test servers have this certificate
 	r := through(receiver.URL+"/hook", ca)
-	require.Equal(t, []any{kind.Delivered, "received /hook"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, []any{dispatch.Delivered, "received /hook"}, []any{r.Verdict, r.Answer}, r.Status)
 	require.Equal(t, "CONNECT "+receiver.Listener.Addr().String()+" Basic bWU6cHc=", testkit.Receive(t, seen))
 	r = through("http://localhost:1/hook", ca)
-	require.Equal(t, kind.Delivered, r.Verdict, r.Status)
+	require.Equal(t, dispatch.Delivered, r.Verdict, r.Status)
 	require.Equal(t, "POST http://localhost:1/hook Basic bWU6cHc=", testkit.Receive(t, seen))
 }
 
@@ -180,13 +180,13 @@ func TestSOCKSProxy(t *testing.T) {
 			go serveSOCKS(conn, receiver, names)
 		}
 	}()
-	through := func(password string) kind.Result {
+	through := func(password string) dispatch.Result {
 		return open(t, &Webhook{URL: "http://localhost:1/hook", Proxy: "socks5://me:" + password + "@" + proxy.Addr().String()}).Send(t.Context(), event)
 	}
 	r := through("pw")
-	require.Equal(t, []any{kind.Delivered, "localhost:1/hook"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, []any{dispatch.Delivered, "localhost:1/hook"}, []any{r.Verdict, r.Answer}, r.Status)
 	require.Equal(t, "localhost", testkit.Receive(t, names))
 	r = through("hunter2")
-	require.Equal(t, kind.Outage, r.Verdict, r.Status)
+	require.Equal(t, dispatch.Outage, r.Verdict, r.Status)
 	require.NotContains(t, r.Err().Error(), "hunter2")
 }

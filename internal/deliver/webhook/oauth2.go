@@ -22,6 +22,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/deliver/network"
+	"outlog/internal/engine/dispatch"
 )
 
 // OAuth2 holds the client credentials with which a webhook gets its access tokens. The zero
@@ -77,7 +78,7 @@ func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 }
 
 // authorized calls send with the value of the Authorization header.
-func (t *tokens) authorized(ctx context.Context, send func(authorization string) kind.Result) kind.Result {
+func (t *tokens) authorized(ctx context.Context, send func(authorization string) dispatch.Result) dispatch.Result {
 	current, err := t.get(ctx)
 	if err != nil {
 		return tokenFailure(err)
@@ -86,13 +87,13 @@ func (t *tokens) authorized(ctx context.Context, send func(authorization string)
 	if r.Answer != "" {
 		r.Answer = mask.New([]string{current.AccessToken}).Apply(r.Answer)
 	}
-	if r.Verdict == kind.Delivered {
+	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
 	}
 	if r.Unauthorized {
 		t.drop(current)
 		if current.worked.Load() { // it was revoked or has expired early, which is not the event's fault
-			r.Verdict, r.Unauthorized = kind.Returned, false
+			r.Verdict, r.Unauthorized = dispatch.Returned, false
 		}
 	}
 	return r
@@ -183,8 +184,8 @@ func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
 }
 
 // tokenFailure describes a failed request for a token. It is an outage, because no event can be sent.
-func tokenFailure(err error) kind.Result {
-	r := kind.Result{Verdict: kind.Outage, Status: "no OAuth2 token: "}
+func tokenFailure(err error) dispatch.Result {
+	r := dispatch.Result{Verdict: dispatch.Outage, Status: "no OAuth2 token: "}
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		r.Code, r.Answer = refusal.Response.StatusCode, string(refusal.Body)
 		r.Status += strings.TrimSpace(fmt.Sprintf("token_url answered %d %s", r.Code, http.StatusText(r.Code)))

@@ -23,6 +23,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/deliver/network"
+	"outlog/internal/engine/dispatch"
 )
 
 // Webhook posts each event to a URL, signed as Standard Webhooks specifies.
@@ -182,15 +183,15 @@ func (h *hook) Close() {
 }
 
 // Send implements kind.Sender.
-func (h *hook) Send(ctx context.Context, e kind.Event) kind.Result {
+func (h *hook) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	if h.tokens == nil {
 		return h.post(ctx, e, "")
 	}
-	return h.tokens.authorized(ctx, func(authorization string) kind.Result { return h.post(ctx, e, authorization) })
+	return h.tokens.authorized(ctx, func(authorization string) dispatch.Result { return h.post(ctx, e, authorization) })
 }
 
 // post sends an event. authorization replaces the header of that name, unless it is empty.
-func (h *hook) post(ctx context.Context, e kind.Event, authorization string) kind.Result {
+func (h *hook) post(ctx context.Context, e kind.Event, authorization string) dispatch.Result {
 	resp, body, err := h.client.do(ctx, func() *http.Request {
 		r := h.request(ctx, e, time.Now())
 		if authorization != "" {
@@ -199,10 +200,10 @@ func (h *hook) post(ctx context.Context, e kind.Event, authorization string) kin
 		return r
 	})
 	if down, ok := errors.AsType[*unreachable](err); ok {
-		return kind.Result{Verdict: kind.Outage, Status: down.Error()}
+		return dispatch.Result{Verdict: dispatch.Outage, Status: down.Error()}
 	}
 	if err != nil {
-		return kind.Result{Status: "no answer: " + err.Error()}
+		return dispatch.Result{Status: "no answer: " + err.Error()}
 	}
 	return judge(resp, body, time.Now())
 }
@@ -226,21 +227,22 @@ func (h *hook) request(ctx context.Context, e kind.Event, now time.Time) *http.R
 }
 
 // judge converts a response to a result.
-func judge(resp *http.Response, body []byte, now time.Time) kind.Result {
+func judge(resp *http.Response, body []byte, now time.Time) dispatch.Result {
 	code := resp.StatusCode
-	r := kind.Result{Code: code, Answer: string(body), Status: strings.TrimSpace(fmt.Sprintf("answered %d %s", code, http.StatusText(code))), Unauthorized: code == http.StatusUnauthorized}
+	r := dispatch.Result{Code: code, Answer: string(body), Status: strings.TrimSpace(fmt.Sprintf("answered %d %s", code, http.StatusText(code))), Unauthorized: code == http.StatusUnauthorized}
 	switch {
 	case code/100 == 2:
-		r.Verdict = kind.Delivered
+		r.Verdict = dispatch.Delivered
 	case code/100 == 3:
 		r.Status += "; redirects are not followed, so the target needs the new URL"
 	case code == http.StatusGone:
-		r.Verdict = kind.Gone
+		r.Verdict = dispatch.Gone
 	case code == http.StatusTooManyRequests, code == http.StatusServiceUnavailable:
 		if after, ok := retryAfter(resp.Header, now); ok {
-			r.Verdict, r.After = kind.Throttled, after
+			r.Verdict, r.After = dispatch.Throttled, after
 		}
 	}
+	r.Busy = code == http.StatusTooManyRequests || code >= http.StatusBadGateway && code <= http.StatusGatewayTimeout
 	return r
 }
 

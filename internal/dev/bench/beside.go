@@ -15,13 +15,13 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 	"github.com/oklog/ulid/v2"
 
-	"outlog/consumer"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/source/appfile"
 	"outlog/node"
+	"outlog/outbox"
 )
 
 // eventsPerSecond is how many events the application beside `outlog run` commits when
@@ -246,8 +246,8 @@ func sameRequests(n int) side {
 		defer hook.Close()
 		return timed(func() (int, error) {
 			return n, each(webhooks, n, func(i int) error {
-				e, err := deliver.NewEvent(consumer.Event[[]byte]{ID: ulid.Make().String(), Position: int64(i), AggregateType: "order", AggregateID: fmt.Sprint(i % aggregates),
-					AggregateVersion: 1, Type: "OrderPlaced", SchemaVersion: 1, ContentType: "application/json", CreatedAt: time.Now(), Data: fmt.Appendf(nil, `{"seq":%d}`, i-1)})
+				e, err := deliver.NewEvent(outbox.Record{EventID: ulid.Make().String(), Position: int64(i), AggregateType: "order", AggregateID: fmt.Sprint(i % aggregates),
+					AggregateVersion: 1, Type: "OrderPlaced", SchemaVersion: 1, ContentType: "application/json", CreatedAt: time.Now(), RawHeaders: "{}", Payload: fmt.Appendf(nil, `{"seq":%d}`, i-1)})
 				if err != nil {
 					return err
 				}

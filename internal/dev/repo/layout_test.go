@@ -23,6 +23,7 @@ var layers = [][]string{
 	{"store"},
 	{"outbox"},
 	{"internal/engine/parked", "internal/deliver/document", "internal/deliver/mask"},
+	{"internal/engine/dispatch"},
 	{"relay", "consumer", "internal/source/intake"},
 	{"mirror", "event", "internal/deliver/kind", "internal/source/appfile", "internal/engine/health", "internal/engine/retention"},
 	{"broker", "internal/source/captured", "internal/deliver/network"},

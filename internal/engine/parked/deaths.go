@@ -48,19 +48,20 @@ func (q Queue) Restart(ctx context.Context, tx *store.Tx, died bool) error {
 		WHERE consumer = ? AND (state = 'running' OR state = 'delayed' AND next_attempt_at IS NULL)`, now, q.Consumer); err != nil {
 		return err
 	}
-	_, err := tx.ExecContext(ctx, q.form(releaseAll), now, q.Consumer)
-	return err
+	return q.ReleaseAll(ctx, tx)
 }
 
 // Suspect returns the first suspect that is due, none if there is none.
 func (q Queue) Suspect(ctx context.Context, rd store.Querier, now time.Time) ([]Item, error) {
-	return items(ctx, rd, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked
-		WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths >= ?3 ORDER BY next_attempt_at LIMIT 1)`,
-		q.Consumer, now.UnixMicro(), suspectAfter)
+	return items(ctx, rd, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked d
+		WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths >= ?3 AND `+ofTypes("d", "?4", "?5")+` ORDER BY next_attempt_at LIMIT 1)`,
+		q.Consumer, now.UnixMicro(), suspectAfter, q.Types, q.Except)
 }
 
-// NotAlone notes that a running suspect has outlived TrialTime.
-func (q Queue) NotAlone(ctx context.Context, tx *store.Tx, eventID string) error {
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET alone = 0 WHERE consumer = ? AND event_id = ?`, q.Consumer, eventID)
-	return err
+// SetAlone notes whether a running suspect is alone in the process.
+func (q Queue) SetAlone(ctx context.Context, db *store.DB, eventID string, alone bool) error {
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET alone = ? WHERE consumer = ? AND event_id = ? AND state = 'running'`, alone, q.Consumer, eventID)
+		return err
+	})
 }

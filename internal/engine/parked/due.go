@@ -3,6 +3,7 @@ package parked
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"time"
 
 	"outlog/outbox"
@@ -32,38 +33,54 @@ func items(ctx context.Context, rd store.Querier, where string, args ...any) ([]
 	}, selectItems+where, args...)
 }
 
-const (
+// ofTypes returns the condition that the parked event k is one of the queue's; see Queue.Types.
+func ofTypes(k, types, except string) string {
+	return fmt.Sprintf(`(%[2]s = '' OR (coalesce((SELECT e.type FROM outbox e WHERE e.position = %[1]s.position), '') IN (SELECT value FROM json_each(%[2]s))) <> %[3]s)`, k, types, except)
+}
+
+var (
 	// Without the +, SQLite would compile the statement again for each run, to use the limit's value.
 	whereDue = `k.consumer = ?1 AND k.event_id IN (
-		SELECT * FROM (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths < ?4 ORDER BY next_attempt_at LIMIT +?3) UNION ALL
-		SELECT * FROM (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2 ORDER BY next_attempt_at LIMIT +?3))
+		SELECT * FROM (SELECT event_id FROM outlog_parked d WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths < ?4 AND ` + ofTypes("d", "?5", "?6") + ` ORDER BY next_attempt_at LIMIT +?3) UNION ALL
+		SELECT * FROM (SELECT event_id FROM outlog_parked d WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2 AND ` + ofTypes("d", "?5", "?6") + ` ORDER BY next_attempt_at LIMIT +?3))
 		ORDER BY k.position LIMIT +?3`
-	selectNextDue = `SELECT min(at) FROM (
-		SELECT min(next_attempt_at) AS at FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' UNION ALL
-		SELECT min(next_attempt_at) FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed')`
-	fromTooFar = ` FROM outlog_parked INDEXED BY outlog_parked_due
-		WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at > ?2 AND next_attempt_at > ?2 + delay_us`
+	selectNextDue = `SELECT min(at) FROM (SELECT (` + firstDue(Retrying) + `) AS at UNION ALL SELECT (` + firstDue(Delayed) + `))`
 )
+
+func firstDue(state string) string {
+	return `SELECT next_attempt_at FROM outlog_parked d WHERE consumer = ?1 AND state = '` + state + `' AND next_attempt_at IS NOT NULL AND ` + ofTypes("d", "?2", "?3") + ` ORDER BY next_attempt_at LIMIT 1`
+}
+
+const fromTooFar = ` FROM outlog_parked INDEXED BY outlog_parked_due
+	WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at > ?2 AND next_attempt_at > ?2 + delay_us`
 
 // Due returns up to limit events that are due, those that have been due the longest,
 // in log order. Suspects are not among them.
 func (q Queue) Due(ctx context.Context, rd store.Querier, now time.Time, limit int) ([]Item, error) {
-	most := suspectAfter
+	return items(ctx, rd, whereDue, q.Consumer, q.clock(now).UnixMicro(), limit, q.mostDeaths(), q.Types, q.Except)
+}
+
+// mostDeaths returns the number of deaths from which an event is not due like any other.
+func (q Queue) mostDeaths() int {
 	if q.Trusted {
-		most = deadAfter
+		return deadAfter
 	}
-	return items(ctx, rd, whereDue, q.Consumer, q.clock(now).UnixMicro(), limit, most)
+	return suspectAfter
 }
 
-// NewestUntried returns the id of the newest due event that has never failed, or "". It searches
-// only the newest window events that are retrying.
-func (q Queue) NewestUntried(ctx context.Context, rd store.Querier, now time.Time, window int) (eventID string, err error) {
-	_, err = store.Found(rd.QueryRowContext(ctx, selectUntried, q.Consumer, now.UnixMicro(), window, suspectAfter), &eventID)
-	return eventID, err
+// NewestUntried returns the newest due event that has never failed, or nil. It searches only the
+// newest 4,096 events that are retrying. Only its position and id are set.
+func (q Queue) NewestUntried(ctx context.Context, rd store.Querier, now time.Time) (*outbox.Record, error) {
+	var r outbox.Record
+	found, err := store.Found(rd.QueryRowContext(ctx, selectUntried, q.Consumer, now.UnixMicro(), probeWindow, suspectAfter, q.Types, q.Except), &r.EventID, &r.Position)
+	if !found {
+		return nil, err
+	}
+	return &r, nil
 }
 
-const selectUntried = `SELECT event_id FROM (SELECT event_id, failed_at, next_attempt_at, deaths FROM outlog_parked INDEXED BY outlog_parked_waiting
-	WHERE consumer = ?1 AND state = 'retrying' ORDER BY position DESC LIMIT ?3) WHERE failed_at = 0 AND next_attempt_at <= ?2 AND deaths < ?4 LIMIT 1`
+var selectUntried = `SELECT event_id, position FROM (SELECT event_id, position, failed_at, next_attempt_at, deaths FROM outlog_parked INDEXED BY outlog_parked_waiting
+	WHERE consumer = ?1 AND state = 'retrying' ORDER BY position DESC LIMIT ?3) d WHERE failed_at = 0 AND next_attempt_at <= ?2 AND deaths < ?4 AND ` + ofTypes("d", "?5", "?6") + ` LIMIT 1`
 
 // Wake makes the events due now that first failed at or after since and wait out their own
 // back-off. Events whose delay a receiver or handler has named keep it.
@@ -83,14 +100,17 @@ func (q Queue) Get(ctx context.Context, rd store.Querier, eventID string) ([]Ite
 
 // NextDue returns when the earliest event is due, the zero time if none is, or none by DueBy.
 func (q Queue) NextDue(ctx context.Context, rd store.Querier) (time.Time, error) {
-	var at sql.NullInt64
-	if err := rd.QueryRowContext(ctx, selectNextDue, q.Consumer).Scan(&at); err != nil || !at.Valid {
-		return time.Time{}, err
+	var at any
+	err := rd.QueryRowContext(ctx, selectNextDue, q.Consumer, q.Types, q.Except).Scan(&at)
+	return q.dueTime(at), err
+}
+
+// dueTime converts the result of selectNextDue.
+func (q Queue) dueTime(micros any) time.Time {
+	if at, ok := micros.(int64); ok && q.clock(time.UnixMicro(at)).Equal(time.UnixMicro(at)) {
+		return time.UnixMicro(at)
 	}
-	if due := time.UnixMicro(at.Int64); q.clock(due).Equal(due) {
-		return due, nil
-	}
-	return time.Time{}, nil
+	return time.Time{}
 }
 
 // Following returns up to limit events of an aggregate that are blocked after position
@@ -99,12 +119,12 @@ func (q Queue) Following(ctx context.Context, rd store.Querier, a outbox.Aggrega
 	return items(ctx, rd, q.form(whereFollowing), q.Consumer, a.Type, a.ID, after, limit)
 }
 
-var whereFollowing = forms(`k.consumer = ?1 AND k.aggregate_type = ?2 AND k.aggregate_id = ?3 AND k.state = 'blocked' AND k.position > ?4
-	AND k.position < coalesce((SELECT min(position) FROM (
-		SELECT min(position) AS position FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state = 'retrying' AND position > ?4 UNION ALL
-		SELECT min(position) FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state = 'delayed' AND position > ?4 UNION ALL
-		SELECT min(position) FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state = 'dead' AND position > ?4 AND 'dead' IN (BLOCKING))), 9223372036854775807)
-	ORDER BY k.position LIMIT +?5`)
+const following = `k.consumer = ?1 AND k.aggregate_type = ?2 AND k.aggregate_id = ?3 AND k.state = 'blocked' AND k.position > ?4
+	AND k.position < coalesce((SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state IN (BLOCKING) AND position > ?4), 9223372036854775807)
+	ORDER BY k.position LIMIT +?5`
+
+var whereFollowing = forms(following)
 
 // Reschedule makes those due now that a clock scheduled which has since stepped back:
 // they are further away than their own delay. It reads the times of all events that

@@ -3,6 +3,7 @@ package parked
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"fmt"
 	"math"
 	"time"
@@ -19,6 +20,22 @@ func (q Queue) Clear(ctx context.Context, tx *store.Tx, after int64, why string)
 		return 0, err
 	}
 	return store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND position > ?`, q.Consumer, after))
+}
+
+// Drop removes the waiting and failing events k for which a condition on the event o of the log
+// holds, and returns how many there were and the lowest of their positions. The condition's
+// arguments begin at ?2.
+func (q Queue) Drop(ctx context.Context, tx *store.Tx, condition string, args ...any) (n, first int64, err error) {
+	first = math.MaxInt64
+	err = tx.Scan(ctx, `DELETE FROM outlog_parked AS k WHERE consumer = ?1 AND state IN ('retrying', 'delayed', 'blocked')
+		AND EXISTS (SELECT 1 FROM outbox o WHERE o.position = k.position AND `+condition+`) RETURNING position`, append([]any{q.Consumer}, args...), func(v []driver.Value) bool {
+		n, first = n+1, min(first, as[int64](v[0]))
+		return true
+	})
+	if err == nil && n > 0 {
+		err = q.ReleaseAll(ctx, tx)
+	}
+	return n, first, err
 }
 
 // Undiscard makes the events after a position that a person has discarded count as reset, so

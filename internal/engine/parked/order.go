@@ -22,12 +22,10 @@ func (q Queue) Done(ctx context.Context, tx *store.Tx, eventID string) (next str
 	return q.Next(ctx, tx, a)
 }
 
-// DoneBlocked removes a blocked event that was sent together with the running event of its
-// aggregate, and reports whether it was still blocked.
-func (q Queue) DoneBlocked(ctx context.Context, tx *store.Tx, r *outbox.Record) (bool, error) {
-	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND event_id = ?
-		AND +aggregate_type = ? AND +aggregate_id = ? AND +state = 'blocked'`, q.Consumer, r.EventID, r.AggregateType, r.AggregateID))
-	return n == 1, err
+// ReleaseAll makes every blocked event due that no other one blocks. It reads all blocked events.
+func (q Queue) ReleaseAll(ctx context.Context, tx *store.Tx) error {
+	_, err := tx.ExecContext(ctx, q.form(releaseAll), q.clock(tx.Now()).UnixMicro(), q.Consumer)
+	return err
 }
 
 // Next makes the first blocked event of an aggregate due now, unless another one
@@ -68,7 +66,8 @@ var (
 		OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state = 'running' AND position > ?5))`)
 	releaseAll = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?1, delay_us = 0
 		WHERE consumer = ?2 AND state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e WHERE e.consumer = ?2
-			AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id AND e.state IN ('blocked', BLOCKING) AND e.position < k.position)`)
+			AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id AND e.state IN ('blocked', BLOCKING) AND e.position < k.position)
+		AND NOT EXISTS (SELECT 1 FROM outlog_parked e WHERE e.consumer = ?2 AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id AND e.state = 'running')`)
 )
 
 // forms returns a statement without and with SkipDead.

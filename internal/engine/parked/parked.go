@@ -61,6 +61,10 @@ type Queue struct {
 	// DueBy, unless it is zero, stops the clock for due events: those that are released or put
 	// back are due by then, and those that fail later are not.
 	DueBy time.Time
+	// Types, unless it is empty, is a JSON array: only events of these types count as due, or with
+	// Except only the others. A consumer with both kinds of routes has a queue for each.
+	Types  string
+	Except bool
 }
 
 // clock returns the time by which events count as due.

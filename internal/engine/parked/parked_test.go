@@ -177,7 +177,7 @@ func TestDeathsOfAnEvent(t *testing.T) {
 				return err
 			}
 			if outlives {
-				if err := r.queue.NotAlone(ctx, tx, e[0].EventID); err != nil {
+				if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET alone = 0`); err != nil {
 					return err
 				}
 			}
@@ -214,15 +214,15 @@ func TestPlans(t *testing.T) {
 	r := newRig(t, false)
 	const due, line = "outlog_parked_due (consumer=? AND state=?", "outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=?"
 	for query, args := range map[string][]any{
-		selectItems + whereDue:          {"c", 1, 1, 3},
-		selectClaim:                     {"c", "order", "1"},
-		selectNextDue:                   {"c"},
+		selectItems + whereDue:          {"c", 1, 1, 3, "", false},
+		selectNextDue:                   {"c", "", false},
 		"SELECT 1" + fromTooFar:         {"c", 1},
 		releaseNext[0]:                  {1, "c", "order", "1"},
 		releaseNext[1]:                  {1, "c", "order", "1"},
 		blockAgain[0]:                   {"c", "id", "order", "1", 1},
 		blockAgain[1]:                   {"c", "id", "order", "1", 1},
 		selectItems + whereFollowing[0]: {"c", "order", "1", 1, 1},
+		selectLine[0]:                   {"c", "order", "1", 1, 1},
 	} {
 		steps := testkit.QueryPlan(t, r.db.Reader(), query, args...)
 		require.True(t, slices.ContainsFunc(steps, func(s string) bool { return strings.Contains(s, due) || strings.Contains(s, line) }), "%s\n%s", query, strings.Join(steps, "\n"))

@@ -132,7 +132,7 @@ func TestRecordsAreBounded(t *testing.T) {
 
 // TestUntriedIsSearchedFromTheNewest: the search reads the end of an index, and sorts nothing.
 func TestUntriedIsSearchedFromTheNewest(t *testing.T) {
-	plan := strings.Join(testkit.QueryPlan(t, newRig(t, false).db.Reader(), selectUntried, "c", 1, 10, 3), "\n")
+	plan := strings.Join(testkit.QueryPlan(t, newRig(t, false).db.Reader(), selectUntried, "c", 1, 10, 3, "", false), "\n")
 	require.Contains(t, plan, "outlog_parked_waiting (consumer=? AND state=?)")
 	require.NotContains(t, plan, "TEMP B-TREE")
 }

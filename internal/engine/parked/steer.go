@@ -163,10 +163,7 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n No
 	if err != nil {
 		return 0, err
 	}
-	// A probe can park an event ahead of the cursor. The inbox row keeps the consumer from sending it when it gets there.
-	_, err = tx.ExecContext(ctx, `INSERT OR IGNORE INTO outlog_inbox (consumer, event_id, position, applied_at)
-			SELECT consumer, event_id, position, ?3 FROM outlog_parked WHERE `+listed+` AND +position > (SELECT position FROM outlog_consumers WHERE name = ?1);
-		DELETE FROM outlog_parked WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro())
+	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE `+listed, q.Consumer, ids)
 	for i := 0; err == nil && i < len(lines); i++ {
 		_, err = q.Next(ctx, tx, lines[i])
 	}

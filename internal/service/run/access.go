@@ -11,7 +11,7 @@ import (
 	"outlog/internal/admin/console"
 	"outlog/internal/admin/web"
 	"outlog/internal/deliver"
-	"outlog/internal/deliver/kind"
+	"outlog/internal/engine/dispatch"
 )
 
 // scopedToken returns the function that finds the token of a request's route: a pull target's
@@ -70,7 +70,7 @@ func (c consoleTargets) SendTest(ctx context.Context, name string) (string, erro
 	if r.Answer != "" {
 		text += ": " + r.Answer
 	}
-	if r.Verdict != kind.Delivered {
+	if r.Verdict != dispatch.Delivered {
 		return "", errors.New(text)
 	}
 	return text, nil

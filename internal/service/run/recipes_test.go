@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver"
-	"outlog/internal/deliver/kind"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 // TestRecipes loads each example of the manual's page, and compares what a receiver gets with
@@ -37,7 +37,7 @@ func TestRecipes(t *testing.T) {
 		if c.Notify == "" {
 			r, err := deliver.SendOnce(t.Context(), c.Targets[0], c.Dir, e)
 			require.NoError(t, err)
-			require.Equal(t, kind.Delivered, r.Verdict, r.Err())
+			require.Equal(t, dispatch.Delivered, r.Verdict, r.Err())
 		} else {
 			to, err := Notifier(c.Config)
 			require.NoError(t, err)

@@ -1,11 +1,9 @@
 package consumer
 
 import (
-	"context"
 	"database/sql/driver"
-	"errors"
-	"time"
 
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -15,7 +13,7 @@ import (
 // applied already, an earlier one of its aggregate is parked, or its time has not come.
 
 // fresh applies one event of the log, or parks it if an earlier one of its aggregate is
-// parked, or starts its external effect. passed: the cursor may move over it.
+// parked, or parks it for the dispatcher. passed: the cursor may move over it.
 func (b *run) fresh(it *item) (passed bool, err error) {
 	if !it.route.exists() || b.applied[it.Position] {
 		return true, nil
@@ -23,13 +21,12 @@ func (b *run) fresh(it *item) (passed bool, err error) {
 	wait := it.Wait(b.now)
 	switch {
 	case b.waiting[it.Position] || b.line[it.Aggregate()]:
-		return true, b.setAside(it, parked.Wait{State: parked.Blocked, Reason: "waits for an earlier event of its aggregate"})
+		return true, b.setAside(it, parked.Wait{State: parked.Blocked, Reason: parked.WaitsInLine})
 	case wait > 0:
 		return true, b.setAside(it, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
-	case it.route.external && b.lacksSlot(b.effects):
-		b.progress.full = true
-		return false, nil
-	case it.route.external || b.mark:
+	case it.route.external:
+		return true, b.setAside(it, parked.Wait{State: parked.Retrying})
+	case b.mark:
 		if err := b.setAside(it, parked.Wait{State: parked.Running}); err != nil {
 			return false, err
 		}
@@ -40,7 +37,7 @@ func (b *run) fresh(it *item) (passed bool, err error) {
 		return false, err
 	}
 	if ok, err := b.handle(it); err != nil || !ok {
-		return err == nil && b.progress.failure.parks(), err
+		return err == nil && !b.progress.failure.IsOutage(), err
 	}
 	b.inbox = append(b.inbox, it.Position)
 	return true, nil
@@ -49,7 +46,7 @@ func (b *run) fresh(it *item) (passed bool, err error) {
 // setAside parks a fresh event without an attempt.
 func (b *run) setAside(it *item, w parked.Wait) error {
 	b.anyParked = true
-	if w.State != parked.Running {
+	if w.State == parked.Blocked || w.State == parked.Delayed {
 		b.progress.parked++
 	}
 	if b.line == nil {
@@ -83,11 +80,6 @@ func (b *run) writeAside() error {
 // handleParked handles the parked events that are due, and after each success the next
 // of its aggregate; or only the one that the plan names.
 func (b *run) handleParked() (err error) {
-	if b.ahead != 0 {
-		if b.marked, err = b.parkAhead(); err != nil {
-			return err
-		}
-	}
 	if b.marked != "" {
 		found, err := b.c.queue.Get(b.ctx, b.tx, b.marked)
 		if err == nil && len(found) > 0 {
@@ -98,12 +90,7 @@ func (b *run) handleParked() (err error) {
 	if !b.anyParked || b.skipParked {
 		return nil
 	}
-	limit := b.c.opts.BatchRows
-	if !b.c.routes.hasApply { // one more shows that slots are lacking
-		limit = min(limit, b.retries+1)
-	}
-	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, limit)
-	b.crowded = len(due) == limit && b.c.routes.hasApply
+	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
 	for err == nil && len(due) > 0 && !b.over() {
 		var next string
 		if next, err = b.due(b.c.item(&due[0])); err != nil {
@@ -122,37 +109,30 @@ func (b *run) handleParked() (err error) {
 
 // item returns a parked event as an item. Its payload is read when its turn comes.
 func (c *Consumer) item(p *parked.Item) *item {
-	return &item{Record: &p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts,
-		failedAt: p.FailedAt, reason: p.Reason, lane: fromParked}
+	return &item{Record: &p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts, failedAt: p.FailedAt}
 }
 
-// due applies a parked event whose time has come, or starts its external effect, and
-// returns the id of the event that this released.
+// due applies a parked event whose time has come, and returns the id of the event that this released.
 func (b *run) due(it *item) (next string, err error) {
-	effect := it.route.external
-	if effect && b.lacksSlot(b.retries) { // stays due
-		b.progress.full = true
-		if b.crowded { // but after those that were not read
-			err = b.c.queue.Postpone(b.ctx, b.tx, it.Record, parked.Wait{State: parked.Retrying, Reason: it.reason})
-		}
-		return "", err
+	if it.route.external { // it stays due, for the dispatcher
+		return "", nil
 	}
 	if blocked, err := b.c.queue.Block(b.ctx, b.tx, it.Record); err != nil || blocked {
 		return "", err
 	}
 	if it.missing {
-		return "", b.park(it, newFailure(it.Record, Permanent(errMissing), ""))
+		return "", b.park(it, failureOf(it.Record, dispatch.Missing))
 	}
-	if err := b.c.load(b.ctx, b.tx, it); err != nil {
+	if err := b.c.queue.Load(b.ctx, b.tx, it.Record); err != nil {
 		return "", err
 	}
 	if wait := it.Wait(b.now); wait > 0 { // released early, or the clock was set back
 		return "", b.c.queue.Postpone(b.ctx, b.tx, it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
 	}
-	if effect || b.mark {
+	if b.mark {
 		return "", b.start(it)
 	}
-	if b.failed == nil || b.failed.event.EventID != it.EventID { // else it is parked again, and has no inbox row
+	if b.failed == nil || b.failed.Event.EventID != it.EventID { // else it is parked again, and has no inbox row
 		n, err := store.Affected(b.tx.ExecContext(b.ctx, insertInbox, b.c.opts.Name, it.EventID, it.Position, b.now.UnixMicro()))
 		if err != nil {
 			return "", err
@@ -165,17 +145,6 @@ func (b *run) due(it *item) (next string, err error) {
 		return "", err
 	}
 	return b.c.queue.Done(b.ctx, b.tx, it.EventID)
-}
-
-// errMissing is why a parked event is dead that the log does not hold.
-var errMissing = errors.New("the event is not in the log any more")
-
-// load reads the rest of a parked event's row, with its corrected payload if it has one.
-func (c *Consumer) load(ctx context.Context, q store.Querier, it *item) error {
-	var at int64
-	err := q.QueryRowContext(ctx, `SELECT `+parked.Payload+`, headers, created_at FROM outbox o WHERE position = ?2`, c.opts.Name, it.Position).Scan(&it.Payload, &it.RawHeaders, &at)
-	it.CreatedAt = time.UnixMicro(at).UTC()
-	return err
 }
 
 const insertInbox = `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING`
@@ -225,6 +194,10 @@ const (
 	selectPage    = `SELECT count(*), EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?3 AND event_id BETWEEN ?4 AND ?5)` + fromPage
 	selectApplied = `SELECT position` + fromPage + ` AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?3 AND event_id = o.event_id) > 0`
 )
+
+// selectTriedAhead finds the events of a page that a dispatcher has parked or finished ahead of the
+// cursor, when the consumer had only Do routes.
+const selectTriedAhead = `SELECT position FROM outbox o WHERE position > ?2 AND position <= ?3 AND ` + parked.IsPassed
 
 // selectWaiting makes one search per event, however many events of its aggregate are parked,
 // and none for an aggregate's first event. Here and in selectApplied, "> 0" keeps SQLite from

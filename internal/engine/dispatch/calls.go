@@ -1,0 +1,349 @@
+package dispatch
+
+import (
+	"container/list"
+	"slices"
+	"time"
+)
+
+// calls is the part of a window that knows the calls in flight.
+type calls struct {
+	flying      list.List // of *call, oldest first
+	flyingBytes int
+	retries     int  // calls in flight that leave a slot free; see lineFor
+	voided      int  // calls in flight from before a reset
+	started     int  // calls so far
+	exclusive   bool // the call in flight must stay alone
+
+	nextAt    time.Time       // when the rate allows the next call
+	batch     int             // the size of a batch that has worked
+	resizedAt time.Time       // when that last changed
+	alone     map[string]bool // ids of events that were in flight when something shared failed
+}
+
+// call is one call of a Sender.
+type call struct {
+	sender  Sender
+	events  []Event
+	entries []*entry // of the events
+	lines   []*line  // of each entry
+	began   time.Time
+	place   *list.Element
+
+	number int  // among the window's calls, if no other was in flight at its start; otherwise 0
+	retry  bool // it counts towards calls.retries
+	slow   bool // its events have been given rows
+	held   bool // it only waits for a result; see Settings.Held
+	void   bool
+}
+
+const (
+	// rateSlack is how much lost time the rate makes up for, because timers fire late.
+	rateSlack = 20 * time.Millisecond
+	// slowCall is the time after which a call's events get rows, so that the cursor can move on.
+	slowCall = time.Second
+	// batchBytes bounds the payloads of a call, unless it has only one event.
+	batchBytes = 1 << 20
+	// batchGrows is the time without a failed batch after which the size grows by a quarter.
+	batchGrows = 30 * time.Second
+	// maxAlone bounds calls.alone.
+	maxAlone = 4096
+)
+
+func (w *window) eachCall(yield func(*call) bool) {
+	for at := w.flying.Front(); at != nil && yield(at.Value.(*call)); at = at.Next() {
+	}
+}
+
+// rateInterval returns the time that an attempt takes from the rate.
+func (w *window) rateInterval() time.Duration {
+	if w.Rate == 0 {
+		return 0
+	}
+	return time.Duration(float64(time.Second) / w.Rate)
+}
+
+// interval returns the time between two calls. Probes have their own.
+func (w *window) interval() time.Duration {
+	if w.pace.Probing() {
+		return w.rateInterval()
+	}
+	return max(w.rateInterval(), w.pace.gap)
+}
+
+// rateDue returns when the rate allows the next call.
+func (w *window) rateDue(now time.Time) time.Time {
+	if earliest := now.Add(-rateSlack); w.nextAt.Before(earliest) {
+		return earliest
+	}
+	return w.nextAt
+}
+
+// allowed returns how many intervals the rate allows to begin now, at most most.
+func (w *window) allowed(now time.Time, interval time.Duration, most int) int {
+	late := now.Sub(w.rateDue(now))
+	switch {
+	case interval == 0:
+		return most
+	case late < 0:
+		return 0
+	}
+	return min(most, 1+int(late/interval))
+}
+
+// free returns how many calls may begin now.
+func (w *window) free(now time.Time) int {
+	if w.halted || w.exclusive || w.voided > 0 || w.unstored >= maxUnstored || w.Bytes > 0 && w.flyingBytes >= w.Bytes {
+		return 0
+	}
+	return w.allowed(now, w.interval(), max(w.Concurrency-w.flying.Len(), 0))
+}
+
+// direct reports whether fresh lines are sent without getting rows first.
+func (w *window) direct() bool { return !w.rowFirst && w.Room == nil && !w.pace.Probing() }
+
+// lineFor returns the line whose turn it is, and its queue. Retries leave one of several slots free,
+// because each of them may run into its timeout again. Fresh lines leave one for rows that are due.
+func (w *window) lineFor(now Now, free int) (*line, int) {
+	for i := range queues {
+		queue := (w.turn + 1 + i) % queues
+		switch front := w.ready[queue].Front(); {
+		case front == nil:
+		case queue == retryLines && w.retries >= max(1, w.Concurrency-1) && !w.pace.Probing():
+		case queue == freshLines && (!w.direct() || free == 1 && w.turn == freshLines && w.claimed() == 0 && w.rowsDue(now)):
+		default:
+			return front.Value.(*line), queue
+		}
+	}
+	return nil, 0
+}
+
+// next returns a call that begins now, or nil.
+func (w *window) next(now Now) *call {
+	free := w.free(now.At)
+	if free == 0 {
+		return nil
+	}
+	l, queue := w.lineFor(now, free)
+	if l == nil {
+		return nil
+	}
+	alone := w.alone[l.entries[0].EventID]
+	if alone && w.flying.Len() > 0 {
+		return nil
+	}
+	c := &call{retry: queue == retryLines}
+	most, lines, size := w.batch, w.allowed(now.At, w.rateInterval(), w.batch), 0
+	if alone {
+		most = 1
+	}
+	for w.turn, w.exclusive = queue, alone; l != nil && lines > 0 && w.fill(c, l, &most, &size); lines-- {
+		l, _ = w.lineFor(now, w.Concurrency+1)
+	}
+	attempts := len(slices.Compact(slices.Clone(c.lines)))
+	w.nextAt = w.rateDue(now.At).Add(max(w.interval(), time.Duration(attempts)*w.rateInterval()))
+	return w.start(now, c)
+}
+
+// fill adds the events of a line to a call as far as they fit, and reports whether another line may
+// follow. most and size are the call's limit and its bytes.
+func (w *window) fill(c *call, l *line, most, size *int) bool {
+	for _, e := range l.entries {
+		limit := *most
+		if e.most > 0 {
+			limit = min(limit, e.most)
+		}
+		if len(c.entries) > 0 && (len(c.entries) >= limit || *size+e.size > batchBytes || w.alone[e.EventID]) {
+			return false
+		}
+		*most, *size = limit, *size+e.size
+		w.join(c, l)
+	}
+	return len(c.entries) < *most
+}
+
+// join adds the next event of a line to a call.
+func (w *window) join(c *call, l *line) {
+	e := l.entries[l.flying]
+	c.entries, c.lines, c.events = append(c.entries, e), append(c.lines, l), append(c.events, e.Event)
+	*w.waitingBytes(l) -= e.size
+	w.flyingBytes += e.size
+	l.flying++
+	w.settle(l)
+}
+
+// start notes that a call is in flight.
+func (w *window) start(now Now, c *call) *call {
+	if w.started++; w.flying.Len() == 0 {
+		c.number = w.started
+	}
+	if c.retry {
+		w.retries++
+	}
+	if len(c.entries) == 1 { // only a batch is sent again from memory
+		c.entries[0].Payload = nil
+	}
+	c.sender, c.began, c.place = w.Sender, now.At, w.flying.PushBack(c)
+	return c
+}
+
+// resume returns the call for a claimed event that the receiver holds already.
+func (w *window) resume(now Now, l *line) *call {
+	c := &call{held: true}
+	w.join(c, l)
+	return w.start(now, c)
+}
+
+// extend adds the next event of its line to a call with one line, and returns it.
+func (w *window) extend(c *call) (Event, bool) {
+	l := c.lines[0]
+	if c.void || l.flying == len(l.entries) {
+		return Event{}, false
+	}
+	w.join(c, l)
+	return c.events[len(c.events)-1], true
+}
+
+// outcome is what a call has led to.
+type outcome struct {
+	done      []done
+	sent      []*entry // those of done that were not skipped
+	failed    []*Failure
+	recovered bool // the call has ended a back-off
+}
+
+// finish takes the result of a call.
+func (w *window) finish(now Now, c *call, r Result) (o outcome) {
+	if c.void {
+		w.voided--
+		return o
+	}
+	w.land(c)
+	n := len(c.entries)
+	if r.Taken > 0 {
+		n = min(n, r.Taken)
+	}
+	probed := w.pace.Probing()
+	switch {
+	case r.Verdict == Unsent, r.Shared && c.number != w.started:
+		for i, e := range c.entries {
+			if r.Shared && len(w.alone) < maxAlone {
+				w.alone[e.EventID] = true
+			}
+			w.release(c.lines[i])
+		}
+	case r.OK():
+		o = w.succeed(now, c, r, n)
+	case n > 1 && r.blames() && !r.tooMany():
+		o.failed = []*Failure{w.halve(now, c, r, n)}
+	default:
+		o.failed = w.fail(now, c, r, n)
+	}
+	for _, l := range slices.Compact(c.lines) {
+		if l.stored && len(l.entries) > 0 && (w.halted || !w.direct()) {
+			w.release(l)
+		}
+		if w.settle(l); !r.OK() && l.queue != nil {
+			l.queue.MoveToFront(l.place)
+		}
+	}
+	for queue := storedLines; queue < queues && !probed && w.pace.Probing(); queue++ {
+		for w.ready[queue].Len() > 0 {
+			w.release(w.ready[queue].Front().Value.(*line))
+		}
+	}
+	return o
+}
+
+// land puts the events of a call back at the front of their lines.
+func (w *window) land(c *call) {
+	w.flying.Remove(c.place)
+	if w.exclusive = false; c.retry {
+		w.retries--
+	}
+	for i, e := range c.entries {
+		c.lines[i].flying--
+		w.flyingBytes -= e.size
+		*w.waitingBytes(c.lines[i]) += e.size
+	}
+}
+
+// succeed finishes the first n events of a call.
+func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
+	for i, e := range c.entries[:n] {
+		l := c.lines[i]
+		d := done{e.Position, e.EventID, e.DueAt(), r.Verdict == Skipped || r.Left[i], l.stored}
+		if o.done = append(o.done, d); !d.skipped {
+			o.sent = append(o.sent, e)
+		}
+		*w.waitingBytes(l) -= e.size
+		l.entries[0], l.entries, e.line, e.Payload = nil, l.entries[1:], nil, nil
+		if delete(w.alone, e.EventID); l.stored {
+			w.touch(l)
+			w.urgent = w.urgent || len(l.entries) == 0 // the aggregate's next row becomes due
+		}
+		w.changes.ahead = max(w.changes.ahead, e.Position)
+	}
+	w.changes.done, w.unstored = append(w.changes.done, o.done...), w.unstored+n
+	if len(o.sent) == 0 { // no call was made, so this proves nothing and uses up no rate
+		w.nextAt = w.nextAt.Add(-w.interval())
+		w.pace.ProbeAgain(now.At, c.began)
+		return o
+	}
+	probed := w.pace.Probing()
+	if o.recovered = w.pace.Succeed(now, c.began); probed && w.pace.gap > 0 {
+		w.nextAt = later(w.nextAt, c.began.Add(w.interval()))
+	}
+	if w.batch < w.Batch && now.At.Sub(w.resizedAt) >= batchGrows {
+		w.batch, w.resizedAt = min(w.batch+max(w.batch/4, 1), w.Batch), now.At
+	}
+	return o
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// halve has the first n events of a failed batch sent again in smaller ones. It returns the failure
+// for the journal, which counts for no event.
+func (w *window) halve(now Now, c *call, r Result, n int) *Failure {
+	for _, e := range c.entries[:n] {
+		e.most, e.batch = (n+1)/2, max(e.batch, w.batch)
+	}
+	w.batch, w.resizedAt = min(w.batch, (n+1)/2), now.At
+	f := failureOf(c, c.entries[0], r)
+	if w.pace.Weigh(f); r.Busy {
+		w.pace.refuse(now.At, f)
+	}
+	f.excused = true
+	return f
+}
+
+func failureOf(c *call, e *entry, r Result) *Failure {
+	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, Began: c.began, first: !e.claimed}
+}
+
+// fail parks the first event of each line among the first n events of a call.
+func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
+	for i, e := range c.entries[:n] {
+		l := c.lines[i]
+		if i > 0 && l == c.lines[i-1] {
+			continue
+		}
+		f := failureOf(c, e, r)
+		w.pace.Weigh(f)
+		f.excused = f.excused || n > 1 && f.blames()
+		w.pace.Fail(now.At, f)
+		if n == 1 && f.blames() { // this event was the trouble of its batches, and not their size
+			w.batch = min(max(w.batch, e.batch), w.Batch)
+		}
+		w.park(l)
+		w.cut(l)
+		failed, w.urgent = append(failed, f), true
+	}
+	w.changes.failed = append(w.changes.failed, failed...)
+	return failed
+}

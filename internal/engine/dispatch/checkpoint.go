@@ -1,0 +1,249 @@
+package dispatch
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// checkpoint is one transaction: it stores a window's changes, claims rows, and moves the cursor.
+type checkpoint struct {
+	changes
+	claims
+	number   int64         // of its record in the tail
+	from     parked.Cursor // the consumer's row before it
+	epoch    int           // of the window
+	policy   Policy
+	resuming []string // ids of events that the receiver holds
+
+	row     parked.Cursor // the consumer's row after it
+	claimed [][]Event     // the first rows of some aggregates; those of resuming come first
+	resumed int           // how many those are
+	oldest  bool          // it has claimed a row for being due the longest
+}
+
+// resumeAtOnce bounds the payloads that a checkpoint loads for the events of Settings.Held.
+const resumeAtOnce = 16
+
+// checkpoint stores the window's changes if that is due. One that fails is repeated unchanged.
+func (d *Dispatcher) checkpoint(ctx context.Context) error {
+	if d.pending == nil && d.row.Generation != 0 {
+		if err := d.take(ctx); err != nil {
+			return err
+		}
+	}
+	p := d.pending
+	if p == nil {
+		return d.wakeRecovered(ctx)
+	}
+	err := d.store(ctx, p)
+	if errors.Is(err, errChanged) {
+		d.pending = nil
+		return d.refresh(ctx)
+	}
+	if err != nil {
+		d.orphans = true // it may have committed anyway
+		return err
+	}
+	d.pending, d.held = nil, d.held[len(p.resuming):]
+	d.committed(p)
+	if err := d.o.Hook("consumer.after-commit"); err != nil {
+		return err
+	}
+	return d.wakeRecovered(ctx)
+}
+
+// wakeRecovered makes the events due that waited for the end of an outage.
+func (d *Dispatcher) wakeRecovered(ctx context.Context) error {
+	woken, err := d.o.Journal.WakeRecovered(ctx)
+	if woken {
+		err = d.refresh(ctx)
+	}
+	return err
+}
+
+// take sets d.pending if a checkpoint is due.
+func (d *Dispatcher) take(ctx context.Context) (err error) {
+	var due, newest bool
+	d.locked(func() {
+		now, room := d.now(), d.room()
+		wait, needed := d.w.untilCheckpoint(now, room)
+		due = needed && wait <= 0 || d.orphans && d.w.voided == 0
+		newest = d.w.pace.Probing() && d.w.pace.Newest() && d.w.wanted(now, room) > 0
+	})
+	if !due {
+		return nil
+	}
+	var inLog, inRows *outbox.Record
+	if newest && d.o.Follows {
+		inLog, err = d.o.Queue.NewestAhead(ctx, d.o.DB, d.row.Position, d.takes)
+	}
+	if newest && err == nil {
+		inRows, err = d.o.Queue.NewestUntried(ctx, d.o.DB.Reader(), d.o.DB.Now())
+	}
+	if err != nil {
+		return err
+	}
+	d.locked(func() {
+		now := d.now()
+		p := &checkpoint{claims: d.w.plan(now, d.room(), inLog, inRows), from: d.row, epoch: d.w.epoch, policy: d.w.Policy}
+		if !d.stopping {
+			p.resuming = d.held[:min(len(d.held), resumeAtOnce)]
+		}
+		p.changes = d.w.take(now.At)
+		d.w.urgent = len(p.resuming) > 0 && len(p.resuming) < len(d.held)
+		var err error
+		p.number, err = d.tail.checkpoint()
+		d.tailed(err)
+		d.pending = p
+	})
+	return nil
+}
+
+// store runs the transaction of a checkpoint.
+func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
+	q := d.o.Queue
+	err := d.o.DB.UpdateLazy(ctx, func(tx *store.Tx) error {
+		row, err := q.Cursor(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if row.Generation != p.from.Generation || row.CreatedAt != p.from.CreatedAt {
+			return errChanged
+		}
+		if row.Checkpoint != p.number {
+			err = d.storeChanges(ctx, tx, p)
+		}
+		if err == nil && d.orphans {
+			err = d.putBackOrphans(ctx, tx)
+		}
+		if p.claimed, p.resumed, p.oldest = nil, 0, false; err == nil {
+			err = d.claim(ctx, tx, p, row.Paused)
+		}
+		if err != nil {
+			return err
+		}
+		position := row.Position
+		if d.o.Follows && row.Late == p.from.Late && row.Position == p.from.Position {
+			position = max(position, p.cursor)
+		}
+		ahead := row.Ahead
+		if d.o.Follows {
+			ahead = max(ahead, p.ahead)
+		}
+		if err := q.Advance(ctx, tx, position, ahead, p.number); err != nil {
+			return err
+		}
+		if p.row, err = q.Cursor(ctx, tx); err != nil {
+			return err
+		}
+		return d.o.Hook("consumer.after-handler")
+	})
+	var last int64
+	for _, line := range p.claimed {
+		last = max(last, line[len(line)-1].Position)
+	}
+	if err == nil {
+		err = d.o.DB.Durable(last)
+	}
+	return err
+}
+
+// storeChanges writes what the window has decided.
+func (d *Dispatcher) storeChanges(ctx context.Context, tx *store.Tx, p *checkpoint) error {
+	q := d.o.Queue
+	var sent, skipped []int64
+	var rows []string
+	for _, e := range p.done {
+		if e.skipped {
+			skipped = append(skipped, e.position)
+		} else {
+			sent = append(sent, e.position)
+		}
+		if e.stored {
+			rows = append(rows, e.eventID)
+		}
+	}
+	err := q.ParkBehind(ctx, tx, p.blocked)
+	for i := 0; err == nil && i < len(p.delayed); i++ {
+		e := p.delayed[i]
+		err = q.Park(ctx, tx, &e.Record, parked.Wait{State: parked.Delayed, For: max(e.Wait(tx.Now()), 0), Reason: outbox.WaitsForTime})
+	}
+	if err == nil {
+		err = errors.Join(q.Finish(ctx, tx, sent, skipped, rows), q.Release(ctx, tx, p.released), q.Hold(ctx, tx, p.changes.held))
+	}
+	for i := 0; err == nil && i < len(p.failed); i++ {
+		if err = p.policy.Record(ctx, tx, q, d.o.Logger, p.failed[i]); err == nil && p.failed[i].Counts() {
+			err = d.o.Hook("consumer.after-park")
+		}
+	}
+	for i := 0; err == nil && i < len(p.changes.lines); i++ {
+		_, err = q.Next(ctx, tx, p.changes.lines[i])
+	}
+	return err
+}
+
+// putBackOrphans makes the running rows due that belong to no line.
+func (d *Dispatcher) putBackOrphans(ctx context.Context, tx *store.Tx) error {
+	running, err := d.o.Queue.Running(ctx, tx)
+	d.locked(func() {
+		running = slices.DeleteFunc(running, func(i parked.Item) bool {
+			l := d.w.lines[i.Aggregate()]
+			return d.w.voided > 0 || l != nil && (len(l.entries) > 0 || l.changed)
+		})
+	})
+	for i := 0; err == nil && i < len(running); i++ {
+		err = d.o.Queue.PutBack(ctx, tx, running[i].EventID)
+	}
+	return err
+}
+
+// committed passes a stored checkpoint to the window and to the consumer.
+func (d *Dispatcher) committed(p *checkpoint) {
+	moved := p.row.Position
+	d.locked(func() {
+		w, now := d.w, d.now()
+		w.committed(p.changes)
+		d.tail.stored, d.orphans = p.number, d.orphans && w.voided > 0
+		if p.probe && len(p.claimed) > p.resumed {
+			w.pace.Probed(now.At, p.oldest)
+		}
+		for i, events := range p.claimed {
+			switch l := w.claim(events); {
+			case i < p.resumed:
+				d.uncalled.Add(1)
+				go d.run(w.resume(now, l))
+			case w.epoch != p.epoch || w.pace.Probing() && !p.probe:
+				w.release(l)
+			}
+		}
+		if p.claims.lines > 0 && len(p.claimed) == 0 && !w.urgent && !p.row.DueAt.IsZero() && !p.row.DueAt.After(now.Stored) { // only suspects are due
+			d.retryAt = now.Stored.Add(10 * time.Millisecond)
+		}
+		d.setDue(p.row)
+	})
+	d.row.Position, d.row.Ahead, d.row.AnyParked, d.row.Checkpoint = moved, p.row.Ahead, p.row.AnyParked, p.number
+	if p.row.Paused != d.row.Paused || p.row.Late != d.row.Late || d.o.Follows && moved != p.cursor {
+		d.stale.Store(true)
+		d.nudge()
+	}
+	progress := Progress{Cursor: moved, Parked: p.waiting, Failed: p.failed}
+	for _, e := range p.done {
+		if e.skipped {
+			progress.Skipped++
+		} else {
+			progress.DueAt = append(progress.DueAt, e.dueAt.UnixMicro())
+		}
+	}
+	for _, f := range p.failed {
+		if f.first && !f.IsOutage() {
+			progress.Parked++
+		}
+	}
+	d.o.Stored(progress)
+}

@@ -1,0 +1,90 @@
+package dispatch
+
+import (
+	"context"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// claim marks the rows as running that a checkpoint has asked for, and loads their events.
+func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, paused bool) error {
+	q, bytes := d.o.Queue, p.bytes
+	take := func(items []parked.Item, err error) error {
+		for i := 0; err == nil && i < len(items) && bytes > 0; i++ {
+			var events []Event
+			if events, err = d.claimLine(ctx, tx, p, &items[i], &bytes); len(events) > 0 {
+				p.claimed = append(p.claimed, events)
+			}
+		}
+		return err
+	}
+	for _, id := range p.resuming {
+		bytes = maxBytes
+		if err := take(q.Get(ctx, tx, id)); err != nil {
+			return err
+		}
+	}
+	left := func() int { return p.claims.lines - (len(p.claimed) - p.resumed) }
+	if p.resumed, bytes = len(p.claimed), p.bytes; paused || left() <= 0 {
+		return nil
+	}
+	for i := 0; i < len(p.first) && left() > 0; i++ {
+		if err := take(q.Get(ctx, tx, p.first[i])); err != nil {
+			return err
+		}
+	}
+	if p.oldest = p.frontFirst || len(p.claimed) == p.resumed; left() > 0 {
+		if err := take(q.Due(ctx, tx, tx.Now(), left())); err != nil {
+			return err
+		}
+	}
+	if len(p.claimed) > 0 || !p.suspects || q.Trusted {
+		return nil
+	}
+	err := take(q.Suspect(ctx, tx, tx.Now()))
+	if len(p.claimed) > 0 {
+		p.claimed[0] = p.claimed[0][:1]
+		p.claimed[0][0].Suspect = true
+	}
+	return err
+}
+
+// claimLine returns a due event and those that wait only for it, or none if it is not its turn.
+func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint, it *parked.Item, bytes *int) (events []Event, err error) {
+	q, free := d.o.Queue, it.State == parked.Retrying || it.State == parked.Delayed
+	if d.locked(func() { free = free && d.w.yield(it.Aggregate()) }); !free {
+		return nil, nil
+	}
+	if blocked, err := q.Block(ctx, tx, &it.Record); err != nil || blocked {
+		return nil, err
+	}
+	switch {
+	case it.Missing:
+		return nil, p.policy.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
+	case d.o.Drops && !d.takes(it.Type):
+		_, err := q.Done(ctx, tx, it.EventID)
+		return nil, err
+	}
+	if err := q.Load(ctx, tx, &it.Record); err != nil {
+		return nil, err
+	}
+	if wait := it.Wait(tx.Now()); wait > 0 { // released early, or the clock was set back
+		return nil, q.Postpone(ctx, tx, &it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+	}
+	events, *bytes = []Event{{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt}}, *bytes-sizeOf(&it.Record)
+	if p.events > 1 && it.Attempts == 0 && *bytes > 0 { // an event that has failed will probably fail again
+		err = q.Line(ctx, tx, &it.Record, p.events-1, func(r *outbox.Record) bool {
+			if r.Wait(tx.Now()) > 0 || !d.takes(r.Type) {
+				return false
+			}
+			events, *bytes = append(events, Event{Record: *r}), *bytes-sizeOf(r)
+			return *bytes > 0
+		})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return events, q.Start(ctx, tx, it.EventID, false)
+}

@@ -1,0 +1,341 @@
+package dispatch
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Options connects a dispatcher to its consumer.
+type Options struct {
+	DB      *store.DB
+	Log     *outbox.Log
+	Queue   parked.Queue // of the events that the dispatcher sends
+	Target  Target
+	Journal *Journal
+	// Follows says that the dispatcher reads the log and moves the cursor. Otherwise it sends only
+	// the events that its consumer has parked.
+	Follows bool
+	// RowFirst says that each event gets a row before its call, so that a death of the process
+	// can be blamed on it.
+	RowFirst bool
+	// Drops says that a parked event is finished if its type is no longer wanted.
+	Drops bool
+	// Configure stores the types and SkipDead of settings before their first use. It returns whether
+	// they include an event type.
+	Configure func(context.Context, *Settings) (takes func(eventType string) bool, err error)
+	// Stored is called when a checkpoint has committed, or the consumer's row has changed.
+	Stored func(Progress)
+	// Hook is called at the points where tests inject faults.
+	Hook               func(point string) error
+	Poll, DrainTimeout time.Duration
+	Logger             *slog.Logger
+}
+
+// Progress is what a checkpoint has stored.
+type Progress struct {
+	Cursor  int64
+	DueAt   []int64 // of each delivered event, in microseconds
+	Skipped int
+	Parked  int // events that had no row, and wait now
+	Failed  []*Failure
+}
+
+// Dispatcher drives a window: one goroutine reads and stores, and each call has a goroutine of its
+// own, which never waits for a write.
+type Dispatcher struct {
+	o     Options
+	calls context.Context    // of the senders: it outlives a stop by the drain time
+	cut   context.CancelFunc // ends it
+	wake  chan struct{}      // capacity 1
+
+	// Of the goroutine in Run:
+	row        parked.Cursor // as last read
+	configured *Settings
+	takes      func(eventType string) bool
+	held       []string    // of Settings.Held, not claimed yet
+	pending    *checkpoint // taken, and not known to be stored
+	orphans    bool        // rows may say running that the window does not have
+	searched   int64       // up to here, the log has only events of the aggregates that crowd the window
+	retryAt    time.Time   // before then, by the store's clock, no due row can be claimed
+
+	stale    atomic.Bool  // the consumer's row is known to have changed
+	trouble  retry.Outage // of the database
+	checked  atomic.Int64 // when a call last read that the consumer is not paused, since began
+	began    time.Time
+	uncalled atomic.Int64 // calls that have started and not reached their sender
+	limits   atomic.Pointer[Limits]
+
+	mu       sync.Mutex
+	w        *window
+	tail     tail
+	paused   bool
+	stop     <-chan struct{} // of Run
+	stopping bool
+	holds    int           // callers of Hold
+	wakesAt  time.Time     // when Run looks again by itself; zero during its turn
+	idle     chan struct{} // closed when nothing is in flight or unstored, if a caller waits for that
+}
+
+// New returns a dispatcher. It does no I/O.
+func New(o Options) *Dispatcher {
+	d := &Dispatcher{o: o, wake: make(chan struct{}, 1), w: newWindow(o.Target.Settings()), tail: tail{path: tailPath(o.DB, o.Queue.Consumer)}, began: time.Now()}
+	d.w.rowFirst, d.w.halted, d.w.pace.Never = o.RowFirst || !o.Follows, true, !o.Queue.DueBy.IsZero()
+	d.w.pace.ProvenAt = o.Journal.ProvenAt()
+	d.checked.Store(math.MinInt64 / 2)
+	d.limits.Store(&Limits{})
+	return d
+}
+
+func (d *Dispatcher) now() Now { return Now{time.Now(), d.o.DB.Now()} }
+
+// nudge makes Run take another turn.
+func (d *Dispatcher) nudge() { signal(d.wake) }
+
+// idlePoll is how often a dispatcher without work looks by itself.
+const idlePoll = time.Minute
+
+// Run sends events until ctx ends. The calls in flight then have Options.DrainTimeout to end, and
+// their results are stored. Trouble of the database does not end Run; Trouble reports it.
+func (d *Dispatcher) Run(ctx context.Context) {
+	lasting := context.WithoutCancel(ctx)
+	d.calls, d.cut = context.WithCancel(lasting)
+	defer d.cut()
+	d.mu.Lock()
+	d.stop = ctx.Done()
+	d.mu.Unlock()
+	appended, unsubscribe := d.o.DB.Subscribe()
+	defer unsubscribe()
+	committed, unsubscribeAll := d.o.DB.SubscribeAll()
+	defer unsubscribeAll()
+	timer, poll := time.NewTimer(0), time.NewTimer(d.o.Poll)
+	stop, stale, more := ctx.Done(), true, true
+	var drained, roomMade = (<-chan time.Time)(nil), d.w.RoomMade
+	for {
+		before := d.configured
+		wait, busy, finished := d.turn(lasting, stale, more)
+		if finished {
+			d.end(true)
+			return
+		}
+		if stale, more = d.trouble.Lasts(), false; d.configured != before {
+			roomMade = d.configured.RoomMade
+		}
+		timer.Reset(wait)
+		select {
+		case <-stop:
+			stop, drained = nil, time.After(d.o.DrainTimeout)
+		case <-drained:
+			if drained = time.After(d.o.DrainTimeout); !d.cutOff() {
+				d.end(false)
+				return
+			}
+		case <-appended:
+			stale, more = true, true
+		case <-committed:
+			stale = true
+		case <-poll.C:
+			stale, more = true, true
+			if poll.Reset(d.o.Poll); !busy {
+				poll.Reset(idlePoll)
+			}
+			continue
+		case _, open := <-roomMade:
+			if !open {
+				roomMade = nil
+			}
+		case <-d.o.Target.Changed():
+		case <-d.wake:
+		case <-timer.C:
+		}
+		if !busy {
+			poll.Reset(d.o.Poll)
+		}
+	}
+}
+
+// turn does the work that is due. It returns the time until more is, whether any event is known to
+// be unfinished, and whether a stop is complete.
+func (d *Dispatcher) turn(ctx context.Context, stale, more bool) (wait time.Duration, busy, finished bool) {
+	d.locked(func() { d.w.more, d.w.searched, d.wakesAt = d.w.more || more, d.w.searched && !more, time.Time{} })
+	err := d.work(ctx, stale)
+	d.trouble.Tell(ctx, d.o.Logger, err, "deliveries are blocked by the database", "deliveries are stored again")
+	d.locked(func() {
+		now := d.now()
+		d.launch(d.startable(now))
+		if wait = d.w.tick(now, d.room()); err != nil {
+			wait = d.trouble.Delay(5*time.Millisecond, time.Second) + time.Millisecond
+		}
+		d.wakesAt, busy = now.At.Add(min(wait, time.Hour)), len(d.w.lines) > 0 || !d.w.dueAt.IsZero() && !d.w.halted
+		d.report(now)
+		idle := d.w.halted && d.w.flying.Len()+d.w.voided == 0 && d.pending == nil && !d.w.dirty()
+		if finished = idle && d.stopping; idle && d.idle != nil {
+			close(d.idle)
+			d.idle = nil
+		}
+	})
+	return wait, busy, finished
+}
+
+// work reads and stores. Nothing is read while a checkpoint is not stored, because the window relies
+// on the rows.
+func (d *Dispatcher) work(ctx context.Context, stale bool) error {
+	if stale {
+		d.stale.Store(true)
+	}
+	if d.pending == nil && d.stale.Swap(false) {
+		if err := d.refresh(ctx); err != nil {
+			return err
+		}
+	}
+	if err := d.checkpoint(ctx); err != nil || d.row.Generation == 0 {
+		return err
+	}
+	if err := d.configure(ctx); err != nil {
+		return err
+	}
+	return d.read(ctx)
+}
+
+// locked runs do under the lock, after the window has taken over the current settings.
+func (d *Dispatcher) locked(do func()) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.sync()
+	do()
+	d.sync()
+}
+
+// sync halts the window or lets it continue. The caller holds d.mu.
+func (d *Dispatcher) sync() {
+	select {
+	case <-d.stop:
+		d.stopping = true
+	default:
+	}
+	s := d.o.Target.Settings()
+	if s != d.w.Settings {
+		d.w.configure(s)
+		d.nudge()
+	}
+	d.w.halt(d.paused || d.stopping || d.holds > 0 || s.Stopped || s != d.configured)
+	d.w.more = d.w.more && d.o.Follows
+}
+
+// configure stores new settings, once the calls under the old ones have rows.
+func (d *Dispatcher) configure(ctx context.Context) error {
+	var s *Settings
+	d.locked(func() {
+		if !d.w.dirty() && !d.stopping {
+			s = d.w.Settings
+		}
+	})
+	if s == nil || s == d.configured {
+		return nil
+	}
+	takes, err := d.o.Configure(ctx, s)
+	if err != nil {
+		return err
+	}
+	if d.takes, d.o.Queue.SkipDead = takes, s.SkipDead; s.Held != nil {
+		d.held = s.Held()
+	}
+	d.locked(func() { d.configured, d.w.urgent = s, len(d.held) > 0 })
+	return d.refresh(ctx)
+}
+
+// room returns what Settings.Room leaves. The caller holds d.mu.
+func (d *Dispatcher) room() int {
+	if d.w.Room == nil {
+		return math.MaxInt
+	}
+	uncalled := int(d.uncalled.Load()) // first: a call that begins in between counts twice, and not never
+	return d.w.Room() - uncalled
+}
+
+// Hold stops new calls, and waits at most for limit until those in flight have ended and are stored.
+// It reports whether they have. The caller must call resume in either case.
+func (d *Dispatcher) Hold(ctx context.Context, limit time.Duration) (resume func(), ok bool) {
+	var idle chan struct{}
+	d.locked(func() {
+		if d.holds++; d.idle == nil {
+			d.idle = make(chan struct{})
+		}
+		idle = d.idle
+	})
+	d.nudge()
+	select {
+	case <-idle:
+		ok = true
+	case <-time.After(limit):
+	case <-ctx.Done():
+	}
+	return func() {
+		d.stale.Store(true)
+		d.locked(func() { d.holds-- })
+		d.nudge()
+	}, ok
+}
+
+// cutOff ends the calls in flight when the drain time is over, and reports whether it is worth
+// waiting once more.
+func (d *Dispatcher) cutOff() (again bool) {
+	var ids []string
+	d.locked(func() {
+		for c := range d.w.eachCall {
+			ids = append(ids, c.entries[0].Type+" "+c.entries[0].EventID)
+		}
+	})
+	again = d.calls.Err() == nil && len(ids) > 0
+	switch d.cut(); {
+	case again:
+		d.o.Logger.Warn("external effects did not end in time; they are cut off and called again at the next start", "events", ids)
+	case len(ids) > 0:
+		d.o.Logger.Error("a handler ignores its context and is left behind", "events", ids)
+	}
+	return again
+}
+
+// end closes the tail, and deletes it if all results are stored.
+func (d *Dispatcher) end(stored bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.w.void(0); stored && d.row.Generation != 0 {
+		_ = d.tail.remove() // its records are stored, so they do no harm
+	}
+	d.tail.close()
+}
+
+// Limits says what holds events back.
+type Limits struct {
+	Rate bool // Settings.Rate, or the pace after a limit of the receiver
+	Room bool // Settings.Room
+}
+
+// Limits returns what holds events back now. Safe from any goroutine.
+func (d *Dispatcher) Limits() Limits { return *d.limits.Load() }
+
+// Trouble returns since when and why the database fails, or the zero time. Safe from any goroutine.
+func (d *Dispatcher) Trouble() (time.Time, string) { return d.trouble.Status() }
+
+// report publishes the window's state. The caller holds d.mu.
+func (d *Dispatcher) report(now Now) {
+	w := d.w
+	l := Limits{Rate: w.interval() > 0 && w.nextAt.Sub(now.At) > -rateSlack, Room: w.Room != nil && w.backlog(now) && w.wanted(now, d.room()) == 0}
+	if l != d.Limits() {
+		d.limits.Store(new(l))
+	}
+	d.o.Journal.Paced(Effects, w.pace.State())
+}
+
+// errChanged is returned by a checkpoint of a consumer that was reset or removed.
+var errChanged = errors.New("the consumer's row was changed")

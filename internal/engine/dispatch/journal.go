@@ -1,0 +1,281 @@
+package dispatch
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// Records are stored soon after a quiet time or a failure. While successes keep coming, the time
+// between two writes doubles up to journalRarely.
+const (
+	journalSoon   = 250 * time.Millisecond
+	journalRarely = 10 * time.Second
+)
+
+// maxAnswerBytes bounds the response that is kept with a success.
+const maxAnswerBytes = 1 << 10
+
+// longOutage is how long every call must have failed for the next success to count as a
+// recovery, even if too few events failed for a back-off.
+const longOutage = 30 * time.Second
+
+// Side is the part of a consumer that has a Pace.
+type Side int
+
+// The sides of a consumer.
+const (
+	Effects Side = iota
+	Transactions
+)
+
+// Journal collects how a consumer's calls ended, for its status and its records (package parked).
+// It is safe for concurrent use.
+type Journal struct {
+	db      *store.DB
+	queue   parked.Queue
+	log     *slog.Logger
+	changed chan struct{} // capacity 1: there is something to store
+	news    chan struct{} // capacity 1: and it should not wait
+
+	mu        sync.Mutex
+	unstored  parked.Records // its Progress is always current
+	dirty     bool
+	failure   *Result   // of the last call; nil if it succeeded or postponed its event
+	sameSince time.Time // since when every call has failed with the same first line
+	paces     [2]PaceState
+	slowed    [2]time.Time // since when each side has been backing off
+	recovered time.Time    // an outage that began then has ended; see WakeRecovered
+}
+
+// NewJournal returns the journal of a queue's consumer. It does no I/O.
+func NewJournal(db *store.DB, q parked.Queue, log *slog.Logger) *Journal {
+	return &Journal{db: db, queue: q, log: log, changed: make(chan struct{}, 1), news: make(chan struct{}, 1)}
+}
+
+// Load continues the records of the consumer's last run.
+func (j *Journal) Load(ctx context.Context) error {
+	p, err := parked.ReadProgress(ctx, j.db.Reader(), j.queue.Consumer)
+	if err != nil {
+		return err
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.unstored.Progress = p; !p.NextProbeAt.IsZero() || p.Gap != 0 { // that back-off has ended with its run
+		j.touch(true)
+	}
+	return nil
+}
+
+// ProvenAt returns when the last successful call began.
+func (j *Journal) ProvenAt() time.Time {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.unstored.Progress.SucceededAt.Add(-j.unstored.Progress.Last.Duration)
+}
+
+// Succeeded notes calls that succeeded, of which last is the latest. It is kept among the responses
+// if it names an event. recovered says that it has ended a back-off.
+func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
+	last.Answer = strings.ToValidUTF8(strings.Clone(last.Answer[:min(len(last.Answer), maxAnswerBytes)]), "\uFFFD")
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	r := &j.unstored
+	since := r.Progress.FailingSince
+	if !since.IsZero() && j.recovered.IsZero() && (recovered || last.At.Sub(since) >= longOutage) {
+		j.recovered = since
+	}
+	r.Progress, j.failure = parked.Progress{SucceededAt: last.At, Last: last}, nil
+	j.minute(last.At).Delivered += int64(calls)
+	if last.EventID != "" {
+		r.Successes = keep(r.Successes, last)
+	}
+	j.touch(!since.IsZero())
+}
+
+// Failed notes a failure that a Pace has weighed.
+func (j *Journal) Failed(f *Failure, at time.Time) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if f.postpones() {
+		j.failure = nil
+		return
+	}
+	r, text := &j.unstored, retry.Shorten(f.Text())
+	if j.failure == nil || retry.FirstLine(j.failure.Status) != retry.FirstLine(text) {
+		j.sameSince = at
+	}
+	j.failure = &Result{Verdict: f.Verdict, Status: text}
+	r.Progress.Last = parked.Response{EventID: f.Event.EventID, Position: f.Event.Position, Attempt: f.Attempt, Failed: true,
+		Status: f.Code, Duration: f.Took, Answer: text, At: at}
+	if r.Progress.FailingSince.IsZero() {
+		r.Progress.FailingSince = at
+	}
+	j.minute(at).Failed++
+	if !f.Counts() {
+		r.Excused = keep(r.Excused, r.Progress.Last)
+	}
+	j.touch(true)
+}
+
+// Paced notes the state of a side's pace, and logs when it begins or ends to back off.
+func (j *Journal) Paced(side Side, s PaceState) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	before := j.paces[side]
+	if j.paces[side] = s; s != before {
+		j.touch(s.NextProbe != before.NextProbe || (s.Gap == 0) != (before.Gap == 0))
+	}
+	switch was, is := before.Gap > 0 || !before.Since.IsZero(), s.Gap > 0 || !s.Since.IsZero(); {
+	case is && !was:
+		j.slowed[side] = time.Now()
+		j.log.Warn("consumer is backing off", "reason", s.Reason)
+	case was && !is:
+		j.log.Info("consumer resumed", "paused_for", time.Since(j.slowed[side]).Round(time.Millisecond))
+	}
+}
+
+// pace returns the state of the side that backs off, if one does. The caller holds j.mu.
+func (j *Journal) pace() PaceState {
+	if j.paces[Transactions].Since.IsZero() {
+		return j.paces[Effects]
+	}
+	return j.paces[Transactions]
+}
+
+// WakeRecovered makes the events due that began to fail during an outage that has ended, and
+// reports whether one has.
+func (j *Journal) WakeRecovered(ctx context.Context) (bool, error) {
+	j.mu.Lock()
+	since := j.recovered
+	j.mu.Unlock()
+	if since.IsZero() {
+		return false, nil
+	}
+	if err := j.queue.Wake(ctx, j.db, since); err != nil {
+		return false, err
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.recovered = time.Time{}
+	return true, nil
+}
+
+// keep appends responses, and drops the oldest if there are more than are kept.
+func keep(all []parked.Response, more ...parked.Response) []parked.Response {
+	all = append(all, more...)
+	return all[max(0, len(all)-parked.KeptResponses):]
+}
+
+// minute returns the counts that a call at this time adds to. The caller holds j.mu.
+func (j *Journal) minute(at time.Time) *parked.Minute {
+	all, start := &j.unstored.Minutes, at.Truncate(time.Minute)
+	if n := len(*all); n == 0 || !(*all)[n-1].Start.Equal(start) {
+		*all = append(*all, parked.Minute{Start: start})
+	}
+	return &(*all)[len(*all)-1]
+}
+
+// touch has the records stored, and soon if they have news. The caller holds j.mu.
+func (j *Journal) touch(news bool) {
+	j.dirty = true
+	if signal(j.changed); news {
+		signal(j.news)
+	}
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Recent is what a journal says about the last calls.
+type Recent struct {
+	PaceState
+	SucceededAt, FailedAt time.Time
+	Failure               string    // of the last call, or ""
+	SameSince             time.Time // since when every call has failed with the same first line
+	Down                  bool      // that call met an outage, or the consumer only probes after a limit
+}
+
+// Recent returns what the journal knows about the last calls.
+func (j *Journal) Recent() Recent {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	r := Recent{PaceState: j.pace(), SucceededAt: j.unstored.Progress.SucceededAt}
+	if f := j.failure; f != nil {
+		r.FailedAt, r.Failure, r.SameSince = j.unstored.Progress.Last.At, f.Status, j.sameSince
+		r.Down = f.IsOutage() || r.Gap > 0 && !r.Since.IsZero()
+	}
+	return r
+}
+
+// Keep stores the journal until ctx ends. If that fails it tries again each second; the consumer
+// reports trouble of the database.
+func (j *Journal) Keep(ctx context.Context) {
+	var storedAt time.Time
+	for gap := journalSoon; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-j.changed:
+		}
+		if gap = min(2*gap, journalRarely); time.Since(storedAt) > journalRarely {
+			gap = journalSoon
+		}
+		select {
+		case <-ctx.Done():
+		case <-j.news:
+		case <-time.After(time.Until(storedAt.Add(gap - journalSoon))):
+		}
+		if !retry.Pause(ctx, journalSoon) {
+			return
+		}
+		if storedAt = time.Now(); j.flush(ctx) != nil {
+			retry.Pause(ctx, time.Second)
+		}
+	}
+}
+
+// End stores the last records of a run, whose back-off ends with it.
+func (j *Journal) End(ctx context.Context) error {
+	j.mu.Lock()
+	j.dirty, j.paces = j.dirty || j.paces != [2]PaceState{}, [2]PaceState{}
+	j.mu.Unlock()
+	return j.flush(ctx)
+}
+
+// flush stores what was collected. After an error it keeps that for the next call.
+func (j *Journal) flush(ctx context.Context) error {
+	j.mu.Lock()
+	r, dirty, pace := j.unstored, j.dirty, j.pace()
+	j.unstored, j.dirty = parked.Records{Progress: r.Progress}, false
+	select {
+	case <-j.news:
+	default:
+	}
+	j.mu.Unlock()
+	if !dirty {
+		return nil
+	}
+	if r.Progress.NextProbeAt, r.Progress.Gap = (time.Time{}), pace.Gap; !pace.NextProbe.IsZero() {
+		r.Progress.NextProbeAt = j.db.Now().Add(time.Until(pace.NextProbe))
+	}
+	err := j.db.UpdateLazy(ctx, func(tx *store.Tx) error { return j.queue.Store(ctx, tx, r) })
+	if err != nil {
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		u := &j.unstored
+		u.Successes, u.Excused, u.Minutes = keep(r.Successes, u.Successes...), keep(r.Excused, u.Excused...), append(r.Minutes, u.Minutes...)
+		j.touch(true)
+	}
+	return err
+}

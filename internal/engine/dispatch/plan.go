@@ -1,0 +1,205 @@
+package dispatch
+
+import (
+	"slices"
+	"time"
+
+	"outlog/outbox"
+)
+
+// This file is the part of a window that tells its driver what to do: read, store, claim or wait.
+
+// The time between checkpoints, unless one is urgent.
+const (
+	checkpointEvery = 100 * time.Millisecond
+	checkpointIdle  = 20 * time.Millisecond // when no event is left to send
+)
+
+const (
+	// claimAhead is how many lines per slot may be claimed before their turn, so that the slots stay busy.
+	claimAhead = 4
+	// claimFollowing is how many of an aggregate's rows are claimed at a time, and probeFollowing the same for a probe.
+	claimFollowing, probeFollowing = 256, 16
+)
+
+// claims says which rows a checkpoint marks as running.
+type claims struct {
+	lines      int      // at most so many
+	first      []string // ids of events to take before the others that are due
+	frontFirst bool     // first has the oldest event that has no row
+	probe      bool
+	events     int  // at most so many of each line
+	bytes      int  // and of all payloads
+	suspects   bool // a suspect may be taken if nothing else is due
+}
+
+// claimed returns how many stored lines are ready.
+func (w *window) claimed() int { return w.ready[storedLines].Len() + w.ready[retryLines].Len() }
+
+func (w *window) rowsDue(now Now) bool { return !w.dueAt.IsZero() && !w.dueAt.After(now.Stored) }
+
+// wanted returns how many lines a checkpoint may claim. room is what Settings.Room leaves.
+func (w *window) wanted(now Now, room int) int {
+	switch n := min(w.free(now.At), room) - w.claimed(); {
+	case w.halted || w.voided > 0 || w.pace.Left(now.At) > 0 || w.bytes[1] >= maxBytes:
+		return 0
+	case w.pace.Probing():
+		return max(min(n, 1-w.claimed()), 0)
+	case w.Room != nil || w.Rate > 0 || w.pace.gap > 0: // a row that says running for long could not be discarded
+		return max(n, 0)
+	}
+	if perRound := min(w.Concurrency*w.batch, enoughLines); w.claimed() < perRound {
+		return min(claimAhead*perRound, enoughLines+perRound) - w.claimed()
+	}
+	return 0
+}
+
+// waits reports whether an event waits for a claim.
+func (w *window) waits(now Now) bool {
+	return w.rowsDue(now) || !w.direct() && w.ready[freshLines].Len() > 0
+}
+
+// untilCheckpoint returns the time until a checkpoint is due, and false if none is needed.
+func (w *window) untilCheckpoint(now Now, room int) (time.Duration, bool) {
+	every := checkpointEvery
+	switch {
+	case w.urgent, w.halted && w.dirty(), w.unstored >= maxUnstored/2, w.waits(now) && w.wanted(now, room) > 0:
+		return 0, true
+	case len(w.lines) == 0:
+		every = checkpointIdle
+	}
+	return w.storedAt.Add(every).Sub(now.At), w.dirty()
+}
+
+// plan decides what the next checkpoint claims. Call it before take: fresh lines that need rows
+// before their calls get them now. They share the turns with the rows that are due. inLog and inRows are
+// the newest untried events without and with a row, for a probe that takes a new one. Both may be nil.
+func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
+	c := claims{lines: w.wanted(now, room), probe: w.pace.Probing(), events: 1, bytes: maxBytes - w.bytes[1]}
+	fresh := &w.ready[freshLines]
+	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.low() == w.read)
+	switch {
+	case w.direct():
+		c.events = max(claimFollowing, w.batch)
+		return c
+	case !w.rowFirst && w.Room == nil: // the aggregate continues at once if its probe succeeds
+		c.events = max(probeFollowing, w.batch)
+	}
+	if c.probe && c.lines > 0 && w.pace.Newest() {
+		var id string
+		if inLog != nil && (inRows == nil || inLog.Position > inRows.Position) {
+			id = w.parkNewest(inLog)
+		}
+		if id == "" && inRows != nil {
+			id = inRows.EventID
+		}
+		if id != "" {
+			c.first = []string{id}
+			return c
+		}
+	}
+	n := min(c.lines, fresh.Len())
+	switch {
+	case n == 0, !w.rowsDue(now):
+	case c.probe && w.dueAt.Before(fresh.Front().Value.(*line).entries[0].CreatedAt):
+		n = 0
+	case !c.probe && w.turn == freshLines:
+		n, w.turn = min(n, c.lines/2), storedLines
+	case !c.probe:
+		n, w.turn = min(n, (c.lines+1)/2), freshLines
+	}
+	for range n {
+		c.first, c.frontFirst = append(c.first, w.parkFront()), true
+	}
+	return c
+}
+
+// parkFront gives the first fresh line rows, and returns the id of its first event.
+func (w *window) parkFront() string {
+	l := w.ready[freshLines].Front().Value.(*line)
+	id := l.entries[0].EventID
+	w.park(l)
+	return id
+}
+
+// parkNewest gives rows to the line of an untried event for a probe, and returns the id of its first
+// event. e is the first unfinished event of its aggregate, as far as that is stored.
+func (w *window) parkNewest(e *outbox.Record) string {
+	switch l := w.lines[e.Aggregate()]; {
+	case l != nil && l.queue == &w.ready[freshLines]:
+		l.queue.MoveToFront(l.place)
+		return w.parkFront()
+	case l != nil || e.Position <= w.read:
+		return ""
+	}
+	w.park(w.lineOf(e.Aggregate()))
+	w.changes.blocked, w.changes.ahead = append(w.changes.blocked, e.Position), max(w.changes.ahead, e.Position)
+	return e.EventID
+}
+
+// readable returns how many positions and bytes of the log the window takes now.
+func (w *window) readable() (positions, bytes int) {
+	positions, bytes = maxSpan-int(w.read-w.low()), maxBytes-w.bytes[0]
+	if !w.more || w.halted || w.rewound || w.voided > 0 || positions < maxSpan/16 || bytes <= 0 || w.ready[freshLines].Len() >= max(enoughLines, 2*w.Concurrency*w.batch) {
+		return 0, 0
+	}
+	return positions, bytes
+}
+
+// crowded reports whether a few aggregates fill the window although a slot is free.
+func (w *window) crowded(now Now) bool {
+	positions, _ := w.readable()
+	return positions == 0 && w.more && !w.searched && !w.rewound && w.ready[freshLines].Len() == 0 && w.free(now.At) > 0 && w.low() < w.read
+}
+
+// evict gives rows to the line that holds the cursor, so that other aggregates get into the window.
+func (w *window) evict() {
+	if w.low() < w.read && len(w.fresh) > 0 {
+		w.park(w.fresh[0].line)
+	}
+}
+
+// tick does what is due by time alone, and returns how long there is nothing more to do.
+func (w *window) tick(now Now, room int) time.Duration {
+	wait := time.Duration(1 << 62)
+	soon := func(d time.Duration) {
+		if d > 0 {
+			wait = min(wait, d)
+		}
+	}
+	for c := range w.eachCall {
+		if left := c.began.Add(slowCall).Sub(now.At); !c.slow && left > 0 {
+			soon(left)
+			break
+		}
+		if !c.slow {
+			c.slow = true
+			for _, l := range slices.Compact(slices.Clone(c.lines)) {
+				w.park(l)
+			}
+		}
+	}
+	if w.dueAt.IsZero() && len(w.lines) == 0 && !w.more && !w.dirty() {
+		w.pace.Idle(now.At)
+	}
+	soon(w.pace.forget(now.At))
+	soon(w.pace.Left(now.At))
+	if !w.dueAt.IsZero() {
+		soon(w.dueAt.Sub(now.Stored))
+	}
+	if w.backlog(now) {
+		soon(w.nextAt.Sub(now.At))
+	}
+	if positions, _ := w.readable(); positions > 0 || w.crowded(now) {
+		return 0
+	}
+	if d, needed := w.untilCheckpoint(now, room); needed {
+		wait = min(wait, max(d, 0))
+	}
+	return wait
+}
+
+// backlog reports whether an event could be sent if the limits allowed it.
+func (w *window) backlog(now Now) bool {
+	return !w.halted && (w.ready[freshLines].Len()+w.claimed() > 0 || w.rowsDue(now))
+}

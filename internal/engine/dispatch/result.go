@@ -1,0 +1,101 @@
+package dispatch
+
+import (
+	"errors"
+	"net/http"
+	"time"
+)
+
+// Result is how one call of a Sender ended.
+type Result struct {
+	Verdict Verdict
+	// Status says what happened in outlog's own words, such as "answered 401 Unauthorized"
+	// or "exit status 3". Its first line is logged, so it never quotes the receiver or the payload.
+	Status string
+	// Code is the HTTP status or exit status, or 0 if there is none.
+	Code int
+	// Answer is the receiver's own text: a response body, a command's output or a worker's
+	// error. It is stored with the attempt, and never logged.
+	Answer string
+	// Group tells failures apart if Status does not.
+	Group string
+	// Stack is that of a handler's panic.
+	Stack string
+	// After is the delay that was asked for, with Abandoned, Throttled and Deferred.
+	After time.Duration
+	// Busy says that a Failed call may have met a limit of the receiver, such as 429 or 503.
+	Busy bool
+	// Shared says that something failed which all calls in flight use, such as a connection.
+	Shared bool
+	// Unauthorized says that the receiver refused the credentials.
+	Unauthorized bool
+	// Taken is how many of the call's events, from the first, the result is about. 0 means all.
+	Taken int
+	// Left says, by index, which events of a Delivered call were skipped instead of sent.
+	Left map[int]bool
+	// Took is the duration of the call. A Sender may leave it zero.
+	Took time.Duration
+}
+
+// Verdict says what follows a call.
+type Verdict int
+
+// Only Failed, Abandoned and Invalid count as attempts. If a handler's error has several of the
+// verdicts up to Trouble, the highest counts.
+const (
+	Failed    Verdict = iota // the event is retried after its back-off
+	Abandoned                // the event is retried after Result.After, whatever its back-off
+	Throttled                // the receiver is overloaded, and asks for a delay
+	Deferred                 // the receiver wants this event again after a delay
+	Invalid                  // no retry can help; the event is dead
+	Unknown                  // the event waits for a program that knows its schema version
+	Outage                   // the receiver is unreachable; the whole consumer backs off
+	Trouble                  // the database has failed under a handler
+	Gone                     // the receiver wants no more events; like Outage
+	Returned                 // no receiver has worked on the event; it is due at once
+	Unsent                   // the call was not made, or a stop cut it off; nothing is recorded
+	Delivered                // the receiver has accepted the event
+	Skipped                  // the event is not meant for the receiver; it is finished
+)
+
+var verdictNames = [...]string{"failed", "abandoned", "throttled", "deferred", "invalid", "unknown", "outage", "trouble", "gone", "returned", "unsent", "delivered", "skipped"}
+
+func (v Verdict) String() string { return verdictNames[v] }
+
+// OK reports whether the events are finished.
+func (r Result) OK() bool { return r.Verdict == Delivered || r.Verdict == Skipped }
+
+// Text returns Status, with Answer below it.
+func (r Result) Text() string {
+	if r.Answer == "" {
+		return r.Status
+	}
+	return r.Status + "\n" + r.Answer
+}
+
+// Err returns nil if the events are finished, and otherwise Text as an error.
+func (r Result) Err() error {
+	if r.OK() {
+		return nil
+	}
+	return errors.New(r.Text())
+}
+
+// IsOutage reports whether the call says nothing about its events, because something was down.
+func (r Result) IsOutage() bool {
+	return r.Verdict == Outage || r.Verdict == Trouble || r.Verdict == Gone
+}
+
+// postpones reports whether the events are to come again without having failed.
+func (r Result) postpones() bool { return r.Verdict == Deferred || r.Verdict == Returned }
+
+// limited reports whether the call may have met a limit of the receiver.
+func (r Result) limited() bool { return r.Verdict == Throttled || r.Verdict == Failed && r.Busy }
+
+// tooMany reports whether the receiver has said that it gets too many calls.
+func (r Result) tooMany() bool { return r.Busy && r.Code == http.StatusTooManyRequests }
+
+// blames reports whether an event of the call may be the cause of its failure.
+func (r Result) blames() bool {
+	return r.Verdict == Failed || r.Verdict == Abandoned || r.Verdict == Invalid
+}

@@ -1,0 +1,124 @@
+package dispatch
+
+import (
+	"context"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+)
+
+// This file runs on the goroutines of the calls.
+
+// startable returns the calls that begin now. The caller holds d.mu, and must run them.
+func (d *Dispatcher) startable(now Now) (calls []*call) {
+	for c := d.w.next(now); c != nil; c = d.w.next(now) {
+		calls = append(calls, c)
+	}
+	d.uncalled.Add(int64(len(calls)))
+	return calls
+}
+
+func (d *Dispatcher) launch(calls []*call) {
+	for _, c := range calls {
+		go d.run(c)
+	}
+}
+
+// run makes a call, and then the next one for as long as its result allows one.
+func (d *Dispatcher) run(c *call) {
+	for c != nil {
+		r := d.send(c)
+		var next []*call
+		d.locked(func() {
+			now := d.now()
+			d.finish(now, c, r)
+			next = d.startable(now)
+			at := now.At.Add(min(d.w.tick(now, d.room()), time.Hour))
+			if d.report(now); d.w.halted || at.Before(d.wakesAt) && !d.trouble.Lasts() {
+				d.nudge()
+			}
+		})
+		if c = nil; len(next) > 0 {
+			c = next[0]
+			d.launch(next[1:])
+		}
+	}
+}
+
+// send calls the sender, unless the consumer was paused.
+func (d *Dispatcher) send(c *call) Result {
+	allowed := c.held || d.mayCall()
+	if d.uncalled.Add(-1); !allowed {
+		return Result{Verdict: Unsent}
+	}
+	began := time.Now()
+	r := c.sender.Send(context.WithValue(d.calls, callKey{}, extender{d, c}), c.events)
+	if r.Took == 0 {
+		r.Took = time.Since(began)
+	}
+	for d.o.Hook("consumer.after-effect") != nil {
+		if !retry.Pause(d.calls, 10*time.Millisecond) {
+			return Result{Verdict: Unsent}
+		}
+	}
+	if !r.OK() && d.calls.Err() != nil {
+		r.Verdict = Unsent
+	}
+	return r
+}
+
+// mayCall reports whether the consumer was not paused a moment ago. A command that pauses waits
+// longer than that moment, so no call begins after it has returned.
+func (d *Dispatcher) mayCall() bool {
+	now := time.Since(d.began)
+	if now-time.Duration(d.checked.Load()) < parked.PauseTakes/2 {
+		return true
+	}
+	paused, err := d.o.Queue.Paused(d.calls, d.o.DB)
+	if err == nil && paused {
+		d.locked(func() { d.paused = true })
+		d.stale.Store(true)
+		return false
+	}
+	d.checked.Store(int64(now)) // a log that cannot be read is reported by Run, and stops the calls soon
+	return true
+}
+
+// finish passes a result to the window, the tail and the journal. The caller holds d.mu.
+func (d *Dispatcher) finish(now Now, c *call, r Result) {
+	o := d.w.finish(now, c, r)
+	d.tailed(d.tail.write(o.done))
+	for _, e := range o.sent {
+		d.o.Journal.Succeeded(1, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.Attempts + 1, Status: r.Code, Answer: r.Answer, Duration: r.Took, At: now.Stored}, o.recovered)
+	}
+	for _, f := range o.failed {
+		d.o.Journal.Failed(f, now.Stored)
+	}
+}
+
+// tailed makes every further event wait for its row if the tail could not be written. The caller
+// holds d.mu.
+func (d *Dispatcher) tailed(err error) {
+	if err != nil && !d.w.rowFirst {
+		d.o.Logger.Warn("recent results cannot be written to their file, so deliveries are slower until the next start", "error", err)
+		d.w.rowFirst = true
+		d.w.rewind(d.w.read)
+	}
+}
+
+type callKey struct{}
+
+type extender struct {
+	d *Dispatcher
+	c *call
+}
+
+// Extend adds the next event of its aggregate to the call that ctx belongs to, if the window has one.
+// The call's Result.Taken must then say how many of its events it has finished.
+func Extend(ctx context.Context) (e Event, ok bool) {
+	if x, isCall := ctx.Value(callKey{}).(extender); isCall {
+		x.d.locked(func() { e, ok = x.d.w.extend(x.c) })
+	}
+	return e, ok
+}

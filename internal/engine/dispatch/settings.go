@@ -1,0 +1,66 @@
+package dispatch
+
+import (
+	"context"
+	"time"
+
+	"outlog/outbox"
+)
+
+// Event is one event on its way to a Sender.
+type Event struct {
+	outbox.Record
+	Attempts int       // failed ones so far
+	FailedAt time.Time // when it last failed, by the store's clock; zero if it has not
+	Suspect  bool      // it was in flight at several deaths of the process
+}
+
+// Sender makes the calls of a consumer.
+type Sender interface {
+	// Send delivers events, those of each aggregate in order, and gives up when ctx ends. Calls run
+	// concurrently. Send may clear the payloads once it no longer needs them.
+	Send(ctx context.Context, events []Event) Result
+}
+
+// Target supplies the settings of a dispatcher, which reads them for each call.
+type Target interface {
+	// Settings returns the same pointer until the settings change. It must not block.
+	Settings() *Settings
+	// Changed signals new settings. It may return nil.
+	Changed() <-chan struct{}
+}
+
+// Settings say how a consumer's events are sent. They never change once a Target has returned them.
+type Settings struct {
+	Sender Sender
+	Policy
+	// Types lists the event types, in which * stands for any text. None means all.
+	Types []string
+	// SkipDead says that later events of an aggregate do not wait for a dead one.
+	SkipDead bool
+	// Concurrency limits the calls in flight, and Batch the events of one call.
+	Concurrency, Batch int
+	// Bytes limits the payloads in flight: no call starts while they have so many. 0 means no limit.
+	Bytes int
+	// Rate limits the attempts per second. The events of one aggregate in a call are one attempt. 0
+	// means no limit.
+	Rate float64
+	// Room returns how many more calls the receiver can take now, and RoomMade signals that this has
+	// grown. Both may be nil. With Room, each event has a row while it is in flight.
+	Room     func() int
+	RoomMade <-chan struct{}
+	// Held returns the ids of events that the receiver has had since an earlier run. Send only waits
+	// for their results, so they are passed to it whatever the limits are. It may be nil.
+	Held func() []string
+	// Stopped says that no call may start.
+	Stopped bool
+}
+
+// Settings makes fixed settings a Target.
+func (s *Settings) Settings() *Settings { return s }
+
+// Changed implements Target.
+func (*Settings) Changed() <-chan struct{} { return nil }
+
+// Now is a moment by both clocks. The store's clock may jump, so only stored times use it.
+type Now struct{ At, Stored time.Time }

@@ -1,0 +1,135 @@
+package dispatch
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"os"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// The tail is a file with the successes since the last checkpoint. Each is written before its
+// aggregate continues, so a kill cannot forget a success and then send its event after a later one.
+// It is not synced: after a power cut, the successes before the first lost one count.
+//
+// Records are numbered, and number n lies in slot n % tailSlots. Each checkpoint writes a record
+// without an event, and stores its number in outlog_consumers.checkpoint.
+
+const (
+	tailSlots = 1 << 15
+	// A record has its number, the event's position, 1 if the event was skipped, and a checksum that
+	// also covers the event's id.
+	recordSize = 8 + 8 + 4 + 4
+)
+
+var errTailFull = errors.New("too many results are not stored")
+
+type tail struct {
+	path           string
+	seed           uint32   // of the checksums; it differs after a reset or a removal of the consumer
+	file           *os.File // nil before the first success
+	number, stored int64    // of the last record, and of the last stored checkpoint
+}
+
+// tailPath returns where a consumer's tail is. A name may have any character, so it is hashed.
+func tailPath(db *store.DB, consumer string) string {
+	sum := sha256.Sum256([]byte(consumer))
+	return db.Path() + "-tail-" + hex.EncodeToString(sum[:6])
+}
+
+// begin makes the records continue the consumer's row.
+func (t *tail) begin(row parked.Cursor) {
+	t.seed = crc32.ChecksumIEEE(fmt.Append(nil, row.CreatedAt, " ", row.Generation))
+	t.number, t.stored = row.Checkpoint, row.Checkpoint
+}
+
+func (t *tail) record(b []byte, number int64, d done) []byte {
+	var skipped uint32
+	if d.skipped {
+		skipped = 1
+	}
+	b = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, uint64(number)), uint64(d.position))
+	b = binary.LittleEndian.AppendUint32(b, skipped)
+	sum := crc32.Update(t.seed, crc32.IEEETable, b[len(b)-(recordSize-4):])
+	return binary.LittleEndian.AppendUint32(b, crc32.Update(sum, crc32.IEEETable, []byte(d.eventID)))
+}
+
+// write adds records.
+func (t *tail) write(list []done) (err error) {
+	next := t.number + 1
+	if t.number += int64(len(list)); t.number-t.stored > tailSlots {
+		return errTailFull
+	}
+	if t.file == nil && len(list) > 0 {
+		if t.file, err = os.OpenFile(t.path, os.O_CREATE|os.O_WRONLY, 0o600); err != nil {
+			return err
+		}
+	}
+	for len(list) > 0 && err == nil {
+		slot := next % tailSlots
+		n := min(len(list), int(tailSlots-slot))
+		b := make([]byte, 0, n*recordSize)
+		for _, d := range list[:n] {
+			b, next = t.record(b, next, d), next+1
+		}
+		_, err = t.file.WriteAt(b, slot*recordSize)
+		list = list[n:]
+	}
+	return err
+}
+
+// checkpoint writes the record of a checkpoint, and returns its number.
+func (t *tail) checkpoint() (int64, error) {
+	err := t.write([]done{{}})
+	return t.number, err
+}
+
+// replay returns the successes that an earlier run has not stored, as changes.
+func (t *tail) replay(ctx context.Context, db *store.DB) (c changes, err error) {
+	content, err := os.ReadFile(t.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return c, nil
+	}
+	for number := t.stored + 1; err == nil && number <= t.stored+tailSlots; number++ {
+		at := int(number%tailSlots) * recordSize
+		if at+recordSize > len(content) {
+			break
+		}
+		b := content[at : at+recordSize]
+		d := done{position: int64(binary.LittleEndian.Uint64(b[8:])), skipped: b[16] == 1, stored: true}
+		var a outbox.Aggregate
+		_, err = store.Found(db.Reader().QueryRowContext(ctx, `SELECT event_id, aggregate_type, aggregate_id FROM outbox WHERE position = ?`, d.position), &d.eventID, &a.Type, &a.ID)
+		if string(t.record(nil, number, d)) != string(b) {
+			break
+		}
+		if t.number = number; d.eventID != "" {
+			c.done, c.lines, c.ahead = append(c.done, d), append(c.lines, a), max(c.ahead, d.position)
+		}
+	}
+	return c, err
+}
+
+// remove deletes the file, whose records must be stored or void. Its stale records could otherwise
+// continue the new ones, after a restore has set the numbers back.
+func (t *tail) remove() error {
+	t.close()
+	if err := os.Remove(t.path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+func (t *tail) close() {
+	if t.file != nil {
+		_ = t.file.Close() // it has nothing to flush
+		t.file = nil
+	}
+}

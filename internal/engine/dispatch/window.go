@@ -1,0 +1,343 @@
+package dispatch
+
+import (
+	"container/list"
+	"slices"
+	"time"
+
+	"outlog/outbox"
+)
+
+// The window is the core of a dispatcher: a state machine without database, clock or goroutines.
+// It holds the unfinished events that may be sent soon, in one line per aggregate.
+//
+//	log ──add──► fresh line ──next──► call ──finish──► done
+//	                │ park                      │ fails
+//	                ▼                           ▼
+//	              rows ──claim──► stored line ──next──► call
+//
+// A fresh line has no rows: the cursor stays before it. A stored line is the beginning of its
+// aggregate's rows, of which the first says running, so that no operator changes them. What has to
+// be stored collects in changes, and the window behaves as if it were stored already.
+//
+// This file has the lines, calls.go the calls, and plan.go what the driver is to do next.
+
+// Bounds of a window.
+const (
+	maxSpan     = 8192    // positions between the cursor and the last event that was read
+	maxBytes    = 8 << 20 // of events that wait, in fresh lines and in stored ones each
+	maxUnstored = 4096    // successes; no call starts while so many wait for a checkpoint
+	enoughLines = 512     // fresh ones that are ready; more are read only to fill calls
+)
+
+// entry is an event in a window.
+type entry struct {
+	Event
+	line    *line // nil once the event has left the window or has a row
+	size    int   // see sizeOf
+	most    int   // events in a call with it; 0 means any number
+	batch   int   // the window's batch size before a call with it failed
+	claimed bool  // it came from a row
+}
+
+// sizeOf is about how many bytes an event takes, in memory or as a document.
+func sizeOf(r *outbox.Record) int { return len(r.Payload) + len(r.RawHeaders) + 400 }
+
+// line is the events of one aggregate that are in a window.
+type line struct {
+	aggregate outbox.Aggregate
+	entries   []*entry
+	flying    int // how many of the first entries are in a call
+	stored    bool
+	changed   bool          // changes.lines has it
+	queue     *list.List    // in which it waits for a call, or nil
+	place     *list.Element // there
+}
+
+// Lines that are ready wait in three queues, which take turns so that none starves another.
+const (
+	freshLines = iota
+	storedLines
+	retryLines // stored ones whose first event has failed before
+	queues
+)
+
+// changes is what a checkpoint stores.
+type changes struct {
+	blocked  []int64  // positions of events that get rows
+	delayed  []*Event // events that get rows and wait for their time
+	done     []done   // in the order of their results
+	failed   []*Failure
+	released []string           // ids of running events that the window has let go
+	held     []string           // ids of the first events of stored lines
+	lines    []outbox.Aggregate // whose rows have changed
+	waiting  int                // how many events begin to wait without having been tried
+	cursor   int64
+	ahead    int64 // the highest position that has a result or a row
+}
+
+// done is a finished event.
+type done struct {
+	position int64
+	eventID  string
+	dueAt    time.Time
+	skipped  bool
+	stored   bool // it has a row
+}
+
+type window struct {
+	*Settings
+	pace     Pace
+	rowFirst bool // an event gets its row before each call
+	halted   bool // no call starts, and nothing is read
+
+	lines map[outbox.Aggregate]*line
+	ready [queues]list.List
+	turn  int      // the queue from which the last call came
+	fresh []*entry // in log order; those at the front may have left
+	bytes [2]int   // of the payloads that wait, in fresh and in stored lines
+
+	cursor   int64     // as last stored
+	read     int64     // events up to here have been added
+	more     bool      // the log may have events after that
+	rewound  bool      // the log is read again once the results so far are stored
+	searched bool      // the rest of the log has only aggregates that are in the window
+	epoch    int       // rises when a page that is being read becomes useless
+	dueAt    time.Time // of the earliest row, by the store's clock; zero if none will be due
+
+	calls
+	changes  changes
+	touched  []*line   // those of changes.lines
+	urgent   bool      // the changes should be stored at once
+	unstored int       // successes, also those of a checkpoint that is under way
+	storedAt time.Time // when the last checkpoint was taken
+}
+
+func newWindow(s *Settings) *window {
+	return &window{Settings: s, lines: map[outbox.Aggregate]*line{}, calls: calls{batch: s.Batch, alone: map[string]bool{}}}
+}
+
+// arrival is an event of the log that the consumer has to send.
+type arrival struct {
+	*outbox.Record
+	behind bool // its aggregate has rows that go first
+}
+
+// add takes the unfinished events of the log up to position through.
+func (w *window) add(now Now, events []arrival, through int64) {
+	for _, a := range events {
+		l := w.lineOf(a.Aggregate())
+		e := &entry{Event: Event{Record: *a.Record}, line: l, size: sizeOf(a.Record)}
+		switch delayed := a.Wait(now.Stored) > 0; {
+		case delayed && !a.behind && !l.stored && len(l.entries) == 0:
+			w.park(l)
+			w.changes.delayed, w.changes.waiting = append(w.changes.delayed, &e.Event), w.changes.waiting+1
+		case delayed || a.behind || l.stored:
+			w.park(l)
+			w.changes.blocked, w.changes.waiting = append(w.changes.blocked, a.Position), w.changes.waiting+1
+		default:
+			l.entries, w.fresh = append(l.entries, e), append(w.fresh, e)
+			w.bytes[0] += e.size
+			w.settle(l)
+			continue
+		}
+		w.changes.ahead = max(w.changes.ahead, a.Position)
+	}
+	w.read, w.searched = through, false
+}
+
+// claim takes the first rows of an aggregate, of which a checkpoint has marked the first as running.
+func (w *window) claim(events []Event) *line {
+	l := w.lineOf(events[0].Aggregate())
+	l.stored = true
+	for _, e := range events {
+		l.entries = append(l.entries, &entry{Event: e, size: sizeOf(&e.Record), claimed: true})
+		w.bytes[1] += sizeOf(&e.Record)
+	}
+	if events[0].Attempts > 0 {
+		l.entries[0].most = 1
+	}
+	w.settle(l)
+	return l
+}
+
+func (w *window) lineOf(a outbox.Aggregate) *line {
+	l := w.lines[a]
+	if l == nil {
+		l = &line{aggregate: a}
+		w.lines[a] = l
+	}
+	return l
+}
+
+// settle puts a line into its queue if it is ready, and forgets it if nothing is left of it.
+func (w *window) settle(l *line) {
+	var queue *list.List
+	switch {
+	case len(l.entries) == 0 && !l.changed:
+		delete(w.lines, l.aggregate)
+	case len(l.entries) == 0 || l.flying > 0:
+	case !l.stored:
+		queue = &w.ready[freshLines]
+	case l.entries[0].FailedAt.IsZero():
+		queue = &w.ready[storedLines]
+	default:
+		queue = &w.ready[retryLines]
+	}
+	if l.queue == queue {
+		return
+	}
+	if l.queue != nil {
+		l.queue.Remove(l.place)
+	}
+	if l.queue = queue; queue != nil {
+		l.place = queue.PushBack(l)
+	}
+}
+
+// touch notes that the rows of a line change.
+func (w *window) touch(l *line) {
+	if !l.changed {
+		l.changed, w.touched = true, append(w.touched, l)
+	}
+}
+
+// park gives the events of a fresh line rows, and keeps only those that are in flight.
+func (w *window) park(l *line) {
+	if w.touch(l); l.stored {
+		return
+	}
+	for _, e := range l.entries {
+		w.changes.blocked, w.changes.ahead = append(w.changes.blocked, e.Position), max(w.changes.ahead, e.Position)
+		e.line = nil
+	}
+	w.changes.waiting += max(len(l.entries)-max(l.flying, 1), 0)
+	w.cut(l)
+	l.stored, w.urgent = true, true
+}
+
+// cut forgets the events of a line that are not in flight.
+func (w *window) cut(l *line) {
+	for _, e := range l.entries[l.flying:] {
+		*w.waitingBytes(l) -= e.size
+		e.line, e.Payload = nil, nil
+	}
+	l.entries = slices.Delete(l.entries, l.flying, len(l.entries))
+	w.settle(l)
+}
+
+func (w *window) waitingBytes(l *line) *int {
+	if l.stored {
+		return &w.bytes[1]
+	}
+	return &w.bytes[0]
+}
+
+// release leaves a line to its rows, apart from the events that are in flight.
+func (w *window) release(l *line) {
+	if l.stored && l.flying == 0 && len(l.entries) > 0 {
+		w.changes.released = append(w.changes.released, l.entries[0].EventID)
+	}
+	w.park(l)
+	w.cut(l)
+	w.urgent = true
+}
+
+// yield reports whether an aggregate's rows may be claimed. If the window has events of it, as after
+// an operator has resent an earlier one, they get rows first.
+func (w *window) yield(a outbox.Aggregate) bool {
+	l := w.lines[a]
+	if l == nil || len(l.entries) == 0 && !l.changed {
+		return true
+	}
+	w.release(l)
+	return false
+}
+
+// low returns the position up to which every event is finished or has a row.
+func (w *window) low() int64 {
+	for len(w.fresh) > 0 && w.fresh[0].line == nil {
+		w.fresh[0], w.fresh = nil, w.fresh[1:]
+	}
+	if len(w.fresh) > 0 {
+		return w.fresh[0].Position - 1
+	}
+	return w.read
+}
+
+// rewind forgets all events that are not in flight, so that the log is read again after position
+// from, or after the last finished one if that is lower.
+func (w *window) rewind(from int64) {
+	w.read, w.more = min(from, w.low()), true
+	w.epoch++
+	for _, l := range w.lines {
+		if !l.stored {
+			w.cut(l)
+		}
+		if len(l.entries) > 0 {
+			w.release(l)
+		}
+	}
+	w.rewound = w.dirty()
+	w.urgent = w.urgent || w.rewound
+}
+
+// halt stops or resumes sending. A halted window holds only the events in flight.
+func (w *window) halt(halted bool) {
+	if w.halted != halted {
+		w.halted = halted
+		w.rewind(w.read)
+	}
+}
+
+// configure switches to other settings.
+func (w *window) configure(s *Settings) {
+	if s.Batch != w.Batch {
+		w.batch = s.Batch
+	}
+	w.Settings = s
+	w.rewind(w.read)
+}
+
+// void forgets everything, because the consumer was reset. The results of the calls in flight are
+// ignored, and no call starts until they have ended.
+func (w *window) void(cursor int64) {
+	w.voided += w.flying.Len()
+	for c := range w.eachCall {
+		c.void = true
+	}
+	w.flying.Init()
+	clear(w.lines)
+	for i := range w.ready {
+		w.ready[i].Init()
+	}
+	w.fresh, w.touched, w.changes, w.bytes, w.unstored, w.urgent, w.rewound = nil, nil, changes{}, [2]int{}, 0, false, false
+	w.cursor, w.read, w.more, w.retries, w.flyingBytes, w.exclusive = cursor, cursor, true, 0, 0, false
+	w.epoch++
+}
+
+// dirty reports whether there is something to store.
+func (w *window) dirty() bool { return len(w.touched)+len(w.changes.done) > 0 || w.low() > w.cursor }
+
+// take returns what has to be stored. The driver calls committed once it is.
+func (w *window) take(now time.Time) changes {
+	c := w.changes
+	c.cursor = w.low()
+	for _, l := range w.touched {
+		if c.lines, l.changed = append(c.lines, l.aggregate), false; len(l.entries) > 0 {
+			c.held = append(c.held, l.entries[0].EventID)
+		}
+	}
+	w.changes, w.touched, w.urgent, w.rewound, w.storedAt = changes{}, nil, false, false, now
+	return c
+}
+
+// committed notes that changes are stored.
+func (w *window) committed(c changes) {
+	w.cursor, w.unstored = c.cursor, w.unstored-len(c.done)
+	for _, a := range c.lines {
+		if l := w.lines[a]; l != nil {
+			w.settle(l)
+		}
+	}
+}

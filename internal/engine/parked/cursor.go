@@ -1,0 +1,222 @@
+package parked
+
+import (
+	"context"
+	"database/sql/driver"
+	"time"
+
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// This file has what a dispatcher reads and writes for many events at once. Its cursor stops before
+// the first event that is neither finished nor parked, so events after the cursor, up to
+// outlog_consumers.ahead_through, may have rows in the inbox or here.
+
+// Scanner is a *store.DB or a *store.Tx.
+type Scanner interface {
+	Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error
+}
+
+// as returns a value of the driver, or the zero value if it has another type.
+func as[T any](v driver.Value) T {
+	t, _ := v.(T)
+	return t
+}
+
+// Cursor is a consumer's row, with what follows from its parked events.
+type Cursor struct {
+	Position, Ahead int64
+	Generation      int64 // from 1, raised by every reset; 0 if there is no row
+	CreatedAt       int64
+	Checkpoint      int64
+	NudgedAt        int64 // a change ends a back-off
+	Late            int64 // changes when a mirror receives an event below others
+	Paused          bool
+	AnyParked       bool
+	DueAt           time.Time // as of NextDue
+}
+
+// Cursor reads the consumer's row.
+func (q Queue) Cursor(ctx context.Context, from Scanner) (c Cursor, err error) {
+	err = from.Scan(ctx, selectCursor, []any{q.Consumer, q.Types, q.Except}, func(v []driver.Value) bool {
+		c = Cursor{as[int64](v[0]), as[int64](v[1]), as[int64](v[2]), as[int64](v[3]), as[int64](v[4]), as[int64](v[5]), as[int64](v[6]),
+			v[7] != int64(0), v[8] != int64(0), q.dueTime(v[9])}
+		return true
+	})
+	return c, err
+}
+
+var selectCursor = `SELECT position, ahead_through, generation, created_at, checkpoint, nudged_at, (SELECT max(id) FROM outlog_late), paused,
+	EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1), (` + selectNextDue + `) FROM outlog_consumers WHERE name = ?1`
+
+// PauseTakes is the time after a pause has committed within which a call may still begin.
+const PauseTakes = 50 * time.Millisecond
+
+// Paused reports whether an operator has paused the consumer.
+func (q Queue) Paused(ctx context.Context, from Scanner) (paused bool, err error) {
+	err = from.Scan(ctx, `SELECT paused FROM outlog_consumers WHERE name = ?`, []any{q.Consumer}, func(v []driver.Value) bool {
+		paused = v[0] != int64(0)
+		return true
+	})
+	return paused, err
+}
+
+// Advance stores the cursor with the number of its checkpoint.
+func (q Queue) Advance(ctx context.Context, tx *store.Tx, position, ahead, checkpoint int64) error {
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET position = ?, ahead_through = ?, checkpoint = ?, updated_at = ? WHERE name = ?`,
+		position, ahead, checkpoint, tx.Now().UnixMicro(), q.Consumer)
+	return err
+}
+
+// Conditions on the event o of the log, for consumer ?1. "> 0" keeps SQLite from making a join of an EXISTS.
+const (
+	inInbox     = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+	isParked    = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+	isDiscarded = `EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded') > 0`
+)
+
+// IsPassed is the condition that consumer ?1 has finished or parked the event o of the log.
+const IsPassed = `(` + inInbox + ` OR ` + isParked + ` OR ` + isDiscarded + `)`
+
+// PageNote is what the tables say about an event after the cursor.
+type PageNote struct {
+	Passed  bool   // it is finished or parked already
+	Behind  bool   // its aggregate has parked events that go first
+	Payload []byte // a corrected one, or nil
+}
+
+// Notes returns the notes for the events at positions first to last, by position. Most have none.
+func (q Queue) Notes(ctx context.Context, db *store.DB, c Cursor, first, last int64) (map[int64]PageNote, error) {
+	notes := map[int64]PageNote{}
+	err := db.Scan(ctx, q.form(selectNotes), []any{q.Consumer, first, last, c.Ahead, c.AnyParked}, func(v []driver.Value) bool {
+		notes[as[int64](v[0])] = PageNote{Passed: v[1] == int64(1), Behind: v[1] == int64(2)}
+		return true
+	})
+	if err != nil {
+		return nil, err
+	}
+	corrected, err := q.Corrected(ctx, db.Reader(), first, last)
+	for position, payload := range corrected { // only after a reset
+		note := notes[position]
+		note.Payload = append([]byte{}, payload...)
+		notes[position] = note
+	}
+	return notes, err
+}
+
+var selectNotes = forms(`SELECT * FROM (SELECT position, CASE
+		WHEN ` + inInbox + ` OR position <= ?4 AND (` + isParked + ` OR ` + isDiscarded + `) THEN 1
+		WHEN ?5 AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+			WHERE consumer = ?1 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id AND state IN ('blocked', BLOCKING)) > 0 THEN 2 END AS note
+	FROM outbox o WHERE position BETWEEN ?2 AND ?3 LIMIT -1) WHERE note`)
+
+// WaitsInLine is why a blocked event waits.
+const WaitsInLine = "waits for an earlier event of its aggregate"
+
+// ParkBehind parks the events at some positions as blocked. The caller must call Next or Hold for
+// each of their aggregates.
+func (q Queue) ParkBehind(ctx context.Context, tx *store.Tx, positions []int64) error {
+	return forList(ctx, tx, positions, `INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, last_error, parked_at)
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'blocked', '`+WaitsInLine+`', ?3 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value
+		WHERE true ON CONFLICT DO NOTHING`, q.Consumer, tx.Now().UnixMicro())
+}
+
+// forList runs a statement for consumer ?1 with a list as the JSON array ?2, unless the list is empty.
+func forList[T string | int64](ctx context.Context, tx *store.Tx, list []T, statement, consumer string, more ...any) error {
+	if len(list) == 0 {
+		return nil
+	}
+	_, err := tx.ExecContext(ctx, statement, append([]any{consumer, jsonOf(list)}, more...)...)
+	return err
+}
+
+// Finish writes the inbox rows of the events at some positions, and deletes the parked rows of those
+// that had one. The caller must call Next or Hold for the aggregates of these.
+func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, parkedIDs []string) error {
+	const insert = `INSERT OR FAIL INTO outlog_inbox (consumer, event_id, position, applied_at)
+		SELECT ?1, event_id, position, ?3 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true ON CONFLICT DO NOTHING`
+	if err := forList(ctx, tx, sent, insert, q.Consumer, tx.Now().UnixMicro()); err != nil {
+		return err
+	}
+	if err := forList(ctx, tx, skipped, insert, q.Consumer, 0); err != nil {
+		return err
+	}
+	return forList(ctx, tx, parkedIDs, `DELETE FROM outlog_parked WHERE `+listed, q.Consumer)
+}
+
+// Hold marks blocked events as running, so that they and the events behind them stay as they are.
+func (q Queue) Hold(ctx context.Context, tx *store.Tx, eventIDs []string) error {
+	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'running', last_error = iif(failed_at = 0, '', last_error) WHERE `+listed+` AND +state = 'blocked'`, q.Consumer)
+}
+
+// Release makes running events due. The caller must call Next for their aggregates.
+func (q Queue) Release(ctx context.Context, tx *store.Tx, eventIDs []string) error {
+	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0, alone = 0 WHERE `+listed+` AND +state = 'running'`,
+		q.Consumer, q.clock(tx.Now()).UnixMicro())
+}
+
+// Running returns the events that are marked as running.
+func (q Queue) Running(ctx context.Context, rd store.Querier) ([]Item, error) {
+	return items(ctx, rd, `k.consumer = ?1 AND k.state = 'running' AND `+ofTypes("k", "?2", "?3"), q.Consumer, q.Types, q.Except)
+}
+
+// Load reads the rest of a parked event's row of the log, with its corrected payload if it has one.
+func (q Queue) Load(ctx context.Context, rd store.Querier, r *outbox.Record) error {
+	var at int64
+	err := rd.QueryRowContext(ctx, `SELECT `+Payload+`, headers, created_at FROM outbox o WHERE position = ?2`, q.Consumer, r.Position).Scan(&r.Payload, &r.RawHeaders, &at)
+	r.CreatedAt = time.UnixMicro(at).UTC()
+	return err
+}
+
+// Line yields the events of Following with their payloads. It stops
+// before one that has been tried, and when yield returns false.
+func (q Queue) Line(ctx context.Context, from Scanner, first *outbox.Record, limit int, yield func(*outbox.Record) bool) error {
+	return from.Scan(ctx, q.form(selectLine), []any{q.Consumer, first.AggregateType, first.AggregateID, first.Position, limit}, func(v []driver.Value) bool {
+		return v[10] == int64(1) && yield(&outbox.Record{AggregateType: first.AggregateType, AggregateID: first.AggregateID, Position: as[int64](v[0]), EventID: as[string](v[1]),
+			AggregateVersion: as[int64](v[2]), Previous: as[int64](v[3]), Type: as[string](v[4]), SchemaVersion: int(as[int64](v[5])), ContentType: as[string](v[6]),
+			RawHeaders: as[string](v[7]), CreatedAt: time.UnixMicro(as[int64](v[8])).UTC(), Payload: as[[]byte](v[9])})
+	})
+}
+
+var selectLine = forms(`SELECT o.position, o.event_id, o.aggregate_version, o.previous_position, o.type, o.schema_version, o.content_type, o.headers, o.created_at, ` + Payload + `,
+		o.position IS NOT NULL AND k.failed_at = 0 AND k.deaths = 0
+	FROM outlog_parked k INDEXED BY outlog_parked_aggregate LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id
+	WHERE ` + following)
+
+// probeWindow is how many of the newest events are searched for an untried one.
+const probeWindow = 4096
+
+// NewestAhead returns an event after the cursor that may be tried now, or nil. It is the first
+// unfinished event of the newest aggregate that has nothing parked. Only its position, id and
+// aggregate are set.
+func (q Queue) NewestAhead(ctx context.Context, from Scanner, cursor int64, takes func(eventType string) bool) (r *outbox.Record, err error) {
+	const finished = `(` + inInbox + ` OR ` + isDiscarded + `)`
+	err = from.Scan(ctx, `SELECT position, type, aggregate_type, aggregate_id FROM outbox o WHERE position > max(?2, (SELECT max(position) FROM outbox) - ?3)
+		AND NOT EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+			WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1)
+		AND NOT `+finished+` ORDER BY position DESC`, []any{q.Consumer, cursor, probeWindow}, func(v []driver.Value) bool {
+		if takes(as[string](v[1])) {
+			r = &outbox.Record{Position: as[int64](v[0]), AggregateType: as[string](v[2]), AggregateID: as[string](v[3])}
+		}
+		return r == nil
+	})
+	if err != nil || r == nil {
+		return nil, err
+	}
+	var previous int64
+	err = from.Scan(ctx, `WITH RECURSIVE line (position, previous, type, event_id, finished) AS (
+			SELECT position, previous_position, type, event_id, 0 FROM outbox WHERE position = ?3 UNION ALL
+			SELECT o.position, o.previous_position, o.type, o.event_id, `+finished+` FROM line JOIN outbox o ON o.position = line.previous
+			 WHERE line.previous > ?2 AND line.previous < line.position)
+		SELECT * FROM line`, []any{q.Consumer, cursor, r.Position}, func(v []driver.Value) bool {
+		if previous = as[int64](v[1]); takes(as[string](v[2])) && v[4] == int64(0) {
+			r.Position, r.EventID = as[int64](v[0]), as[string](v[3])
+		}
+		return true
+	})
+	if err != nil || previous > cursor { // a mirror may lack a predecessor
+		return nil, err
+	}
+	return r, nil
+}
