@@ -49,6 +49,18 @@ func some(b behaviour) behaviour {
 	}}
 }
 
+// failsOnce is a receiver that refuses every 150th event at first.
+func failsOnce() behaviour {
+	var refused sync.Map
+	return behaviour{respond: func(w http.ResponseWriter, _ *http.Request, a arrival) bool {
+		if _, again := refused.LoadOrStore(a.Payload.N, true); again || a.Payload.N%150 > 0 {
+			return true
+		}
+		w.WriteHeader(http.StatusInternalServerError)
+		return false
+	}}
+}
+
 // failures are the ways in which a receiver fails.
 var failures = []behaviour{
 	status(http.StatusInternalServerError, ""),
@@ -124,6 +136,13 @@ func (r *receiver) current() behaviour {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.behaviour
+}
+
+// requests returns how many requests have come.
+func (r *receiver) requests() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.arrivals)
 }
 
 // all returns every request so far.

@@ -1,0 +1,60 @@
+package dispatch
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// TestTailEndsAtTheFirstGap: a replay has the successes after the stored checkpoint, across the end
+// of the ring, up to a record that is damaged, is of another generation, or names another event.
+func TestTailEndsAtTheFirstGap(t *testing.T) {
+	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+	require.NoError(t, err)
+	defer db.Close()
+	log, err := outbox.Open(t.Context(), db)
+	require.NoError(t, err)
+	var all []done
+	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
+		for i := range 6 {
+			at, err := log.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(i), Type: "Placed", Data: i})
+			require.NoError(t, err)
+			all = append(all, done{position: at[0].Position, eventID: at[0].ID, skipped: i == 2, stored: true})
+		}
+		return nil
+	}))
+	row := parked.Cursor{Generation: 1, Checkpoint: tailSlots - 3}
+	written := tail{path: tailPath(db, "crm")}
+	written.begin(row)
+	require.NoError(t, written.write(all[:3]))
+	number, err := written.checkpoint()
+	require.NoError(t, err)
+	require.NoError(t, written.write(all[3:]))
+	require.NoError(t, written.write([]done{{position: 1, eventID: all[1].eventID}}))
+	defer written.close()
+	replay := func(row parked.Cursor) []done {
+		read := tail{path: written.path}
+		read.begin(row)
+		c, err := read.replay(t.Context(), db)
+		require.NoError(t, err)
+		return c.done
+	}
+	require.Equal(t, all, replay(row))
+	require.Equal(t, all[3:], replay(parked.Cursor{Generation: 1, Checkpoint: number}))
+	require.Empty(t, replay(parked.Cursor{Generation: 2, Checkpoint: number}))
+	_, err = written.file.WriteAt(make([]byte, recordSize), (number+2)%tailSlots*recordSize)
+	require.NoError(t, err)
+	require.Equal(t, all[:4], replay(row))
+
+	require.ErrorIs(t, written.write(make([]done, tailSlots)), errTailFull)
+	require.NoError(t, written.remove())
+	_, err = os.Stat(written.path)
+	require.ErrorIs(t, err, os.ErrNotExist)
+}
