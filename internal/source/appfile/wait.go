@@ -86,11 +86,15 @@ func (w *follower) Wait(ctx context.Context) {
 	timer := time.NewTimer(lookIdle)
 	defer timer.Stop()
 	defer w.mute(false)
-	for unannounced := false; ctx.Err() == nil; {
+	for notified, unannounced := false, false; ctx.Err() == nil; {
 		changed, state := w.poll()
 		if changed {
 			w.pace.missed = w.pace.missed || unannounced
 			return
+		}
+		if notified && state.appending && w.openEarly(ctx) {
+			notified = false
+			continue
 		}
 		pause, spilling := w.pace.next(time.Now(), state)
 		if w.mute(spilling) {
@@ -101,9 +105,9 @@ func (w *follower) Wait(ctx context.Context) {
 		case <-ctx.Done():
 		case <-w.notices.channel():
 			w.pace.written(time.Now())
-			w.pace.missed, unannounced = false, false
+			w.pace.missed, notified, unannounced = false, true, false
 		case <-timer.C:
-			unannounced = pause == lookIdle
+			notified, unannounced = false, pause == lookIdle
 		}
 	}
 }
@@ -116,6 +120,22 @@ func (w *follower) poll() (changed bool, state writer) {
 	changed = w.changed()
 	return changed, writer{stamp: h.proof.stamp, appending: h.appending, locked: h.appending || h.proof.writing,
 		visible: reportsEveryWrite && h.proof.within(sameRequest)}
+}
+
+// openEarly opens the connection and loads the schema, and reports false if it was open already.
+// That work is then done while the writer waits for the disk, instead of after its commit.
+func (w *follower) openEarly(ctx context.Context) bool {
+	f := w.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.db != nil {
+		return false
+	}
+	_ = f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, _ moment) error { // the next read reports any trouble
+		_, err := tx.ExecContext(ctx, `SELECT 1 FROM sqlite_schema LIMIT 0`)
+		return err
+	})
+	return true
 }
 
 // mute stops or resumes the notifications, and reports whether that changed anything.
