@@ -78,7 +78,8 @@ func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
 		(SELECT count(*) FROM outlog_parked WHERE consumer NOT IN ('relay', 'relay:upstream')),
 		(SELECT count(*) FROM outlog_consumers c JOIN outlog_skips s ON s.consumer = c.name
 			JOIN outbox o ON o.position > s.after_position AND o.position <= s.through_position AND (s.type IN ('', o.type) OR o.type GLOB s.type)
-			WHERE NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id))`).
+			WHERE NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id)
+			  AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id))`).
 		Scan(&consumers, &applied, &waiting, &skipped)
 	return fmt.Sprintf("%d consumers, %d applied, %d parked, %d left out", consumers, applied, waiting, skipped), err
 }

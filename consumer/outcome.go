@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -125,20 +126,20 @@ func (c *Consumer) isApplied(ctx context.Context, position int64) (bool, error) 
 	var cursor int64
 	var state, head, reason string
 	var attempts int
-	var applied bool // ahead of the cursor
+	var passed bool // finished or parked ahead of the cursor
 	err := c.db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT position FROM outlog_consumers WHERE name = ?1), -1),
 			coalesce(k.state, ''), coalesce(h.state, ''), coalesce(h.attempts, 0), coalesce(h.last_error, ''),
-			EXISTS (SELECT 1 FROM outlog_inbox, outlog_consumers WHERE name = ?1 AND ahead_through >= ?2 AND consumer = ?1 AND event_id = (SELECT event_id FROM outbox WHERE position = ?2))
+			EXISTS (SELECT 1 FROM outlog_consumers c, outbox o WHERE c.name = ?1 AND c.ahead_through >= ?2 AND o.position = ?2 AND `+parked.IsPassed+`)
 		FROM (SELECT 1) LEFT JOIN outlog_parked k ON k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outbox WHERE position = ?2)
 		LEFT JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = CASE WHEN k.state <> 'blocked' THEN k.event_id ELSE
 			(SELECT e.event_id FROM outlog_parked e WHERE e.consumer = ?1 AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
 				AND NOT (e.state = 'dead' AND (SELECT on_dead FROM outlog_consumers WHERE name = ?1) = 'skip') ORDER BY e.position LIMIT 1) END`,
-		c.opts.Name, position).Scan(&cursor, &state, &head, &attempts, &reason, &applied)
+		c.opts.Name, position).Scan(&cursor, &state, &head, &attempts, &reason, &passed)
 	switch {
 	case err != nil:
 		return false, err
 	case state == "":
-		return cursor >= position || applied, nil
+		return cursor >= position || passed, nil
 	case head == "running" || head == "retrying" && attempts == 0:
 		return false, nil // on its way
 	}

@@ -2,13 +2,13 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"strings"
 	"time"
 
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -108,38 +108,13 @@ func (n *Node) drained(ctx context.Context) (busy string, err error) {
 	return busy, err
 }
 
-// selectMoving returns the head of the log, and in words the work that the parts of the
-// node, named in ?1, have left up to it. Events parked by other consumers do not count: no
-// part of this node tries them again.
-const selectMoving = `
-WITH head (position) AS (SELECT coalesce(max(position), 0) FROM outbox),
-  cursors (name, position) AS (SELECT name, position FROM outlog_consumers
-    UNION ALL SELECT 'relay', position FROM outlog_relay WHERE name = 'main'
-    UNION ALL SELECT 'relay:upstream', position FROM outlog_relay WHERE name = 'upstream'),
-  parts (name) AS (SELECT value FROM json_each(?1))
-SELECT position, (SELECT coalesce(group_concat(what, '; '), '') FROM (
-  SELECT parts.name || coalesce(' is at position ' || cursors.position || ' of ' || head.position, ' has not begun') AS what
-    FROM parts JOIN head LEFT JOIN cursors USING (name) WHERE cursors.position IS NULL OR cursors.position < head.position
-  UNION ALL SELECT * FROM (
-    SELECT consumer || ': ' || event_id || ' is ' || state || ' after ' || attempts || ' attempts: ' || last_error FROM outlog_parked
-     WHERE consumer IN parts AND (state = 'running' OR state IN ('retrying', 'delayed') AND next_attempt_at <= ?2)
-     ORDER BY consumer, position LIMIT 5)
-  UNION ALL SELECT * FROM (
-    SELECT 'a ' || verb || ' of ' || consumer || ' is to be done' FROM outlog_requests
-     WHERE done_at = 0 AND consumer IN parts ORDER BY id LIMIT 5)))
-  FROM head`
-
 // moving returns the work that is left according to the tables, "" if there is none.
 func (n *Node) moving(ctx context.Context) (head int64, busy string, err error) {
 	due := int64(math.MaxInt64)
 	if deadline, ok := ctx.Deadline(); ok {
 		due = n.db.Now().Add(time.Until(deadline)).UnixMicro()
 	}
-	names, err := json.Marshal(n.movers())
-	if err == nil {
-		err = n.db.Reader().QueryRowContext(ctx, selectMoving, string(names), due).Scan(&head, &busy)
-	}
-	return head, busy, err
+	return delivery.Moving(ctx, n.db.Reader(), n.movers(), due)
 }
 
 // movers returns the names of the parts that have a cursor.

@@ -248,13 +248,13 @@ func TestStallNamesTheCause(t *testing.T) {
 		}
 		require.Empty(t, n.NotReady(t.Context()))
 		time.Sleep(2 * time.Second)
-		require.Equal(t, []string{"crm has answered 401 Unauthorized to every request since 00:00 UTC; 3 events are waiting"}, n.NotReady(t.Context()))
+		require.Equal(t, []string{"crm has answered 401 Unauthorized to every request since 00:00 UTC; 3 events are failing"}, n.NotReady(t.Context()))
 
 		stop()
 		n, _ = start(t, o, target)
 		time.Sleep(time.Second)
 		require.Len(t, n.NotReady(t.Context()), 1)
-		require.Regexp(t, `^crm has .*401 Unauthorized.*; 3 events are waiting$`, n.NotReady(t.Context())[0])
+		require.Regexp(t, `^crm has .*401 Unauthorized.*; 3 events are failing$`, n.NotReady(t.Context())[0])
 
 		l.change(func() { l.mode = "ok" })
 		time.Sleep(time.Hour)

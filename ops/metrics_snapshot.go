@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	queue "outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
@@ -93,9 +94,14 @@ func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 		}
 		return max(0, now.Sub(time.UnixMicro(at.Int64)).Seconds())
 	}
+	q, err := db.Reader().BeginTx(ctx, nil) // one snapshot, so that no event counts in two states
+	if err != nil {
+		return err
+	}
+	defer q.Rollback()
 	var at sql.NullInt64
 	var relays bool
-	err := db.Reader().QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)), pruned_through, r.position, r.token >= 0 OR r.name = 'mirror',
+	err = q.QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)), pruned_through, r.position, r.token >= 0 OR r.name = 'mirror',
 			(SELECT created_at FROM outbox WHERE position > r.position ORDER BY position LIMIT 1)
 		FROM outlog_meta, outlog_relay r WHERE r.name <> 'upstream' ORDER BY r.name = 'mirror' DESC LIMIT 1`).Scan(&s.log.head, &s.log.pruned, &s.log.relay, &relays, &at)
 	if err != nil {
@@ -104,7 +110,7 @@ func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 	if relays {
 		s.log.relayLag, s.log.relayLags = age(at), s.log.head-s.log.relay
 	}
-	stored, err := health.ReadCursors(ctx, db.Reader(), true)
+	stored, err := health.ReadCursors(ctx, q, true)
 	if err != nil {
 		return err
 	}
@@ -116,20 +122,22 @@ func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 		queues = append(queues, queue.Upstream)
 	}
 	for _, c := range stored.Consumers {
-		s.cursors = append(s.cursors, cursor{c, health.OldestPending(ctx, db.Reader(), c.Position, now).Seconds()})
+		if err := c.ReadLag(ctx, q, c.Name, c.Position, now, false); err != nil {
+			return err
+		}
+		s.cursors = append(s.cursors, cursor{c, health.OldestPending(ctx, q, c.Position, now).Seconds()})
 		if c.Parked+c.Dead > 0 {
 			queues = append(queues, c.Name)
 		}
 	}
 	for _, name := range queues {
-		for _, state := range health.States {
-			p := parked{consumer: name, state: state}
-			if err := db.Reader().QueryRowContext(ctx, `SELECT count(*), min(parked_at) FROM (SELECT parked_at `+health.InState+`)`,
-				name, state, health.CountLimit+1).Scan(&p.count, &at); err != nil {
+		for _, state := range delivery.ParkedStates {
+			n, since, err := delivery.ParkedSince(ctx, q, name, state)
+			if err != nil {
 				return err
 			}
-			if p.oldest = age(at); p.count > 0 {
-				s.parked = append(s.parked, p)
+			if n > 0 {
+				s.parked = append(s.parked, parked{name, state, float64(n), max(0, now.Sub(since).Seconds())})
 			}
 		}
 	}

@@ -139,6 +139,7 @@ var table = []metric{
 			add(flag(health.Of(s.health, c.Name).Level == health.Critical), c.Name)
 		}
 	}},
+	ofCursor("outlog_consumer_waiting_events", "Events that are not delivered yet and have not failed, as WAITING in outlog status. Above 10,000 it is an estimate.", func(_ *snapshot, c cursor) float64 { return float64(c.Waiting) }),
 	ofCursor("outlog_consumer_failing_events", "Events that have failed and will be retried. The count stops at 10,001.", func(_ *snapshot, c cursor) float64 { return float64(c.Failing) }),
 	ofCursor("outlog_consumer_last_success_time_seconds", "When it last delivered or applied an event, as Unix time; 0 if that is not known.", func(_ *snapshot, c cursor) float64 {
 		if c.LastSuccess == nil {
@@ -147,7 +148,7 @@ var table = []metric{
 		return float64(c.LastSuccess.UnixMilli()) / 1000
 	}),
 	ofCursor("outlog_consumer_position", "Events up to this position are delivered, parked or skipped.", func(_ *snapshot, c cursor) float64 { return float64(c.Position) }),
-	ofCursor("outlog_consumer_lag_events", "Positions between the cursor and the newest event, of any type. Parked events are not included.", func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.Position) }),
+	ofCursor("outlog_consumer_lag_events", "Positions between the cursor and the newest event, of any type. Finished and parked events are not included.", func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.Position - c.Passed) }),
 	ofCursor("outlog_consumer_lag_seconds", "Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.", func(_ *snapshot, c cursor) float64 { return c.lag }),
 	ofCursor("outlog_consumer_paused", "1 while it is paused, by a person or after a 410.", func(_ *snapshot, c cursor) float64 { return flag(c.Paused) }),
 	ofConsumer("gauge", "outlog_consumer_held", "1 while it backs off as a whole and only sends probes.", func(c consumer.Status) float64 { return flag(!c.PausedSince.IsZero()) }),
@@ -167,7 +168,7 @@ var table = []metric{
 	ofConsumerObserved("outlog_consumer_handler_seconds", "Duration of attempts.", func(c consumer.Status) observe.Snapshot { return c.Handlers }),
 	ofConsumer("gauge", "outlog_consumer_handling_seconds", "How long the oldest running attempt has been running; 0 if none is.", func(c consumer.Status) float64 { return c.HandlingFor.Seconds() }),
 
-	ofParked("outlog_parked_events", "Undelivered events behind the cursor, by state: retrying, blocked, delayed, running or dead. Each count stops at 10,001.", func(p parked) float64 { return p.count }),
+	ofParked("outlog_parked_events", "Undelivered events that are set aside, by state: retrying, blocked, delayed, running or dead. Each count stops at 10,001.", func(p parked) float64 { return p.count }),
 	ofParked("outlog_parked_oldest_seconds", "How long the oldest of those events has been parked.", func(p parked) float64 { return p.oldest }),
 
 	gauge("outlog_upstream_position", "Events up to this position are at headquarters, or parked; 0 if this node is not a site.", func(s *snapshot) float64 { return float64(s.node.Upstream.Position) }),

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/base/retry"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -28,7 +28,7 @@ func (n *Node) Appended(want ...outbox.Event) {
 func (n *Node) Applied(consumer string, want ...outbox.Event) {
 	n.t.Helper()
 	n.requireConsumer(consumer)
-	n.compare("applied by "+consumer, want, `FROM outbox o JOIN outlog_inbox i ON i.event_id = o.event_id AND i.consumer = ?`, consumer)
+	n.compare("applied by "+consumer, want, `FROM outbox o WHERE `+delivery.WasHandled, consumer)
 	if n.t.Failed() {
 		n.logParked(consumer)
 	}
@@ -41,7 +41,7 @@ func (n *Node) Dead(consumer string, want ...outbox.Event) {
 	if !parked.IsRelay(consumer) {
 		n.requireConsumer(consumer)
 	}
-	n.compare("dead at "+consumer, want, `FROM outbox o JOIN outlog_parked k ON k.event_id = o.event_id AND k.consumer = ? AND k.state = 'dead'`, consumer)
+	n.compare("dead at "+consumer, want, `FROM outbox o WHERE `+delivery.IsDead, consumer)
 	if n.t.Failed() {
 		n.logParked(consumer)
 	}
@@ -95,23 +95,20 @@ func (n *Node) events(from string, args ...any) ([]outbox.Record, error) {
 // logParked says which events are parked at a consumer, and why.
 func (n *Node) logParked(consumer string) {
 	n.t.Helper()
-	_, err := store.All(context.Background(), n.Store().Reader(), func(rows *sql.Rows, r *outbox.Record) error {
-		var state, reason string
-		var attempts int
-		var next sql.NullInt64
-		if err := rows.Scan(&r.AggregateType, &r.AggregateID, &r.AggregateVersion, &r.Type, &state, &attempts, &next, &reason); err != nil {
-			return err
+	ctx, q := context.Background(), n.Store().Reader()
+	list, err := delivery.Failures{Consumer: consumer, Condition: "true"}.List(ctx, q, 20)
+	for _, e := range list {
+		p, _ := delivery.ParkedAt(ctx, q, consumer, e.EventID)
+		if p == nil { // it has just been finished
+			continue
 		}
 		when := ""
-		if state == "retrying" {
-			when = fmt.Sprintf(", again in %v", time.UnixMicro(next.Int64).Sub(n.Store().Now()).Round(time.Millisecond))
+		if p.State == parked.Retrying && p.NextAttemptAt != nil {
+			when = fmt.Sprintf(", again in %v", p.NextAttemptAt.Sub(n.Store().Now()).Round(time.Millisecond))
 		}
 		n.t.Logf("outlogtest: parked at %s: %s v%d %s is %s after %d attempts%s: %s", consumer,
-			r.AggregateType+"/"+r.AggregateID, r.AggregateVersion, r.Type, state, attempts, when, retry.FirstLine(reason))
-		return nil
-	}, `SELECT k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0),
-		coalesce(o.type, '?'), k.state, k.attempts, k.next_attempt_at, k.last_error FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position
-		WHERE k.consumer = ? ORDER BY k.position LIMIT 20`, consumer)
+			e.AggregateType+"/"+e.AggregateID, e.AggregateVersion, e.Type, p.State, e.Attempts, when, e.Error)
+	}
 	if err != nil {
 		n.t.Logf("outlogtest: parked events of %s: %v", consumer, err)
 	}

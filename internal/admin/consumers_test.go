@@ -16,6 +16,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/outbox"
@@ -39,7 +40,7 @@ func TestConsumers(t *testing.T) {
 	require.GreaterOrEqual(t, list[0].LagSeconds, 0.0)
 	list[0].LagSeconds, list[0].Retried = 0, nil
 	want := health.Consumer{OnDead: "skip", Retrying: 1, Blocked: 1, Executing: 1, Skipped: []health.Range{{After: 5, Through: 6}, {After: 5, Through: 6, Type: "Paid"}}, ResetPending: true,
-		Name: "mail", Position: 4, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 1, Parked: 3, Dead: 1, Waiting: 4, Oldest: &health.Failed{EventID: r.id("a/1"), Position: 1,
+		Name: "mail", Position: 4, Generation: 1, Paused: true, Backlog: delivery.Backlog{LagEvents: 1, Parked: 3, Dead: 1, Due: 4, Waiting: 4, Oldest: &delivery.Failed{EventID: r.id("a/1"), Position: 1,
 			AggregateType: "order", AggregateID: "a", State: "dead", Attempts: 10, Error: "no such host 1", Since: time.UnixMicro(1).UTC()}}}
 	require.Equal(t, want, list[0], "the flag of a program that was killed does not make it run")
 
@@ -330,7 +331,7 @@ func TestRemove(t *testing.T) {
 
 	got, err := admin.Remove(t.Context(), r.op, "mail")
 	require.NoError(t, err)
-	require.Equal(t, admin.Removed{Consumer: "mail", Inbox: 2, Parked: 2}, got)
+	require.Equal(t, admin.Removed{Undelivered: 2, Removed: consumer.Removed{Consumer: "mail", Inbox: 2, Parked: 2}}, got)
 	require.Equal(t, "other 2 2", r.ask(`SELECT group_concat(name) || ' ' || (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked) FROM outlog_consumers`))
 	require.Equal(t, "failed 1, reset 1", r.history("mail", "a/1"))
 	require.Equal(t, "failed 1, reset 1", r.history("mail", "c/1"))
@@ -355,7 +356,7 @@ func TestRemoveInSteps(t *testing.T) {
 		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) SELECT 'mail', 'pruned ' || i, 0, 0 FROM n`, events)
 	got, err := admin.Remove(t.Context(), r.op, "mail")
 	require.NoError(t, err)
-	require.Equal(t, admin.Removed{Consumer: "mail", Inbox: events, Parked: 1}, got)
+	require.Equal(t, admin.Removed{Undelivered: 1, Removed: consumer.Removed{Consumer: "mail", Inbox: events, Parked: 1}}, got)
 	require.Equal(t, "0 0 0", r.ask(`SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked) || ' ' || (SELECT count(*) FROM outlog_consumers)`))
 }
 

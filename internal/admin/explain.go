@@ -14,6 +14,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/observe"
 	"outlog/internal/deliver/document"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
@@ -47,10 +48,11 @@ type Publication struct {
 // Fate is an event's state at a consumer.
 type Fate struct {
 	consumer.Outcome
-	Attempts int   `json:"attempts"`          // those on record, including the successful one
-	Position int64 `json:"position"`          // the consumer's cursor
-	Paused   bool  `json:"paused"`            // by a person
-	Failing  bool  `json:"failing,omitempty"` // it was tried without success, and is not dead
+	Is       string `json:"-"`                 // see delivery.Outcome
+	Attempts int    `json:"attempts"`          // those on record, including the successful one
+	Position int64  `json:"position"`          // the consumer's cursor
+	Paused   bool   `json:"paused"`            // by a person
+	Failing  bool   `json:"failing,omitempty"` // it was tried without success, and is not dead
 	// Filtered says that the state is skipped because the target's when did not accept the event.
 	Filtered bool `json:"filtered,omitempty"`
 	// LeasedUntil is when the lease of the worker that holds the event ends.
@@ -70,15 +72,7 @@ type Trouble struct {
 }
 
 // Link is another event.
-type Link struct {
-	EventID          string    `json:"event_id"`
-	Position         int64     `json:"position"`
-	Type             string    `json:"type"`
-	AggregateType    string    `json:"aggregate_type"`
-	AggregateID      string    `json:"aggregate_id"`
-	AggregateVersion int64     `json:"aggregate_version"`
-	CreatedAt        time.Time `json:"created_at"`
-}
+type Link = delivery.Link
 
 // MaxEvents is how many events of each aggregate Explain returns.
 const MaxEvents = 100
@@ -279,31 +273,24 @@ func upstream(ctx context.Context, q store.Querier, r *outbox.Record) (*Publicat
 
 // readParked sets Parked and Trouble for one of the relays.
 func (p *Publication) readParked(ctx context.Context, q store.Querier, relay string, r *outbox.Record) error {
-	var k consumer.Parked
-	var due sql.Null[int64]
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT state, attempts, last_error,
-		CASE WHEN state IN ('retrying', 'delayed') THEN next_attempt_at END FROM outlog_parked WHERE consumer = ? AND event_id = ?`, relay, r.EventID), &k.State, &k.Attempts, &k.LastError, &due)
-	if err != nil {
+	var err error
+	if p.Parked, err = delivery.ParkedAt(ctx, q, relay, r.EventID); err != nil {
 		return err
-	}
-	if k.NextAttemptAt = health.NullTime(due); found {
-		p.Parked = &k
 	}
 	p.Trouble, err = trouble(ctx, q, relay, r)
 	return err
 }
 
 func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, error) {
-	outcomes, err := consumer.Outcomes(ctx, q, r.EventID, r.Position, r.Type)
+	outcomes, err := delivery.Outcomes(ctx, q, r.EventID, r.Position, r.Type)
 	if err != nil {
 		return nil, err
 	}
 	list := make([]Fate, len(outcomes))
 	for i, o := range outcomes {
 		f := &list[i]
-		f.Outcome = o
-		if err := q.QueryRowContext(ctx, `SELECT position, paused, EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?2 AND applied_at = 0)
-			FROM outlog_consumers WHERE name = ?1`, o.Name, r.EventID).Scan(&f.Position, &f.Paused, &f.Filtered); err != nil {
+		f.Outcome, f.Is, f.Failing, f.Filtered = o.Outcome, o.Is, o.Is == delivery.Failing, o.Filtered
+		if err := q.QueryRowContext(ctx, `SELECT position, paused FROM outlog_consumers WHERE name = ?`, o.Name).Scan(&f.Position, &f.Paused); err != nil {
 			return nil, err
 		}
 		if f.Trouble, err = trouble(ctx, q, o.Name, r); err != nil {
@@ -327,14 +314,9 @@ func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, erro
 // maxResponses is how many of an event's responses are read for each consumer.
 const maxResponses = 20
 
-// readResponses sets Failing and Responses.
+// readResponses sets Responses.
 func (f *Fate) readResponses(ctx context.Context, q store.Querier, eventID string) error {
-	records, err := parked.HasRecords(ctx, q)
-	if err != nil || !records {
-		f.Failing = f.Parked != nil && f.Parked.Attempts > 0 && f.Parked.State != parked.Dead
-		return err
-	}
-	if f.Failing, err = IsFailing(ctx, q, f.Name, eventID); err != nil {
+	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
 		return err
 	}
 	responses, err := store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
@@ -361,20 +343,13 @@ func trouble(ctx context.Context, q store.Querier, consumer string, r *outbox.Re
 	if t.History, err = history(ctx, q, consumer, r.EventID); err != nil {
 		return t, err
 	}
-	if t.Waiting, _, err = blockedBy(ctx, q, consumer, r); err != nil {
+	if t.Waiting, _, err = delivery.BlockedBy(ctx, q, consumer, r, 0); err != nil {
 		return t, err
 	}
-	// A blocked event waits for the first parked event of its aggregate.
-	var first Link
-	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT event_id, position, last_error FROM outlog_parked
-		WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND position < ?4
-		  AND (SELECT state FROM outlog_parked WHERE consumer = ?1 AND event_id = ?5) = 'blocked' ORDER BY position LIMIT 1`,
-		consumer, r.AggregateType, r.AggregateID, r.Position, r.EventID), &first.EventID, &first.Position, &t.Why)
-	if err != nil || !waits {
+	if t.WaitsFor, t.Why, err = delivery.WaitsFor(ctx, q, consumer, r); err != nil || t.WaitsFor == nil {
 		return t, err
 	}
-	t.WaitsFor = &first
-	if known, err := outbox.GetFrom(ctx, q, first.EventID); err == nil {
+	if known, err := outbox.GetFrom(ctx, q, t.WaitsFor.EventID); err == nil {
 		*t.WaitsFor = link(&known)
 	}
 	return t, nil

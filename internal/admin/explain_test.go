@@ -71,7 +71,7 @@ func TestExplain(t *testing.T) {
 	require.Equal(t, &consumer.Parked{State: "retrying", Attempts: 10, LastError: "no such host 4", NextAttemptAt: at(0)}, x.Consumers[0].Parked)
 
 	x = r.explain("order/c")
-	require.Equal(t, admin.Fate{Outcome: consumer.Outcome{Name: "mail", State: "applied", AppliedAt: at(7000000)}, Attempts: 2, Position: 5, Paused: true,
+	require.Equal(t, admin.Fate{Outcome: consumer.Outcome{Name: "mail", State: "applied", AppliedAt: at(7000000)}, Is: "delivered", Attempts: 2, Position: 5, Paused: true,
 		Trouble: admin.Trouble{History: []admin.Attempt{{At: *at(4), Attempt: 1, Outcome: "failed", Error: "late"}}}}, x.Consumers[0])
 
 	list, more, err := admin.Explain(t.Context(), r.op, "d")

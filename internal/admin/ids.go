@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 
+	"outlog/internal/engine/delivery"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -30,10 +31,9 @@ func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) 
 	if err != nil || len(ids) > 0 || !idPrefix.MatchString(prefix) {
 		return ids, err
 	}
-	const begins = `event_id > ?1 AND event_id < ?1 || '~'`
-	ids, err = read(`SELECT DISTINCT event_id FROM outlog_consumers c CROSS JOIN outlog_parked k ON k.consumer = c.name WHERE `+begins+` LIMIT 2`, prefix)
+	ids, err = delivery.ParkedIDs(ctx, db.Reader(), prefix, 2)
 	if err == nil && len(ids) == 0 {
-		ids, err = read(`SELECT event_id FROM outbox WHERE `+begins+` LIMIT 2`, prefix)
+		ids, err = read(`SELECT event_id FROM outbox WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT 2`, prefix)
 	}
 	return ids, err
 }

@@ -2,13 +2,13 @@ package admin
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"outlog/internal/deliver/targetfile"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -61,15 +61,7 @@ func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n i
 // EndedLeases returns when an operator last asked to end a lease, for each running event of a
 // target that has such a request.
 func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
-	asked := map[string]time.Time{}
-	_, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error {
-		var at int64
-		err := rows.Scan(id, &at)
-		asked[*id] = instant(at)
-		return err
-	}, `SELECT k.event_id, h.at FROM outlog_parked k CROSS JOIN outlog_attempts h ON h.consumer = k.consumer AND h.event_id = k.event_id
-		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1 ORDER BY h.id`, target, endsLease)
-	return asked, err
+	return delivery.Recalled(ctx, q, target, endsLease)
 }
 
 // LeaseAdvice continues Describe with the command that ends a lease. It is "" without a lease.

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,6 +12,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
@@ -90,9 +90,10 @@ func (b bulk) run(ctx context.Context, db *store.DB, events []selected) (done in
 
 // stillRunning returns those of one consumer's events whose retry is running.
 func stillRunning(ctx context.Context, q store.Querier, events []selected) ([]selected, error) {
-	ids, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
-		`SELECT event_id FROM outlog_parked WHERE consumer = ? AND `+isRerunning, events[0].consumer)
-	return slices.DeleteFunc(slices.Clone(events), func(e selected) bool { return !slices.Contains(ids, e.eventID) }), err
+	running, err := delivery.Failures{Consumer: events[0].consumer, Condition: delivery.IsRerunning}.Keys(ctx, q)
+	return slices.DeleteFunc(slices.Clone(events), func(e selected) bool {
+		return !slices.ContainsFunc(running, func(k delivery.Key) bool { return k.EventID == e.eventID })
+	}), err
 }
 
 // idsOf returns the ids of the events that match.
@@ -199,9 +200,7 @@ func Correct(ctx context.Context, db *store.DB, eventID, consumer string, payloa
 // DeadAt returns the consumers at which an event is dead, or at which events with a
 // given error are. Pass one of the two and leave the other empty.
 func DeadAt(ctx context.Context, db *store.DB, eventID, fingerprint string) ([]string, error) {
-	return store.All(ctx, db.Reader(), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
-		`SELECT DISTINCT consumer FROM outlog_parked WHERE state = 'dead' AND (?1 = '' OR event_id = ?1) AND (?2 = '' OR fingerprint = ?2) ORDER BY consumer`,
-		eventID, fingerprint)
+	return delivery.Failures{EventID: eventID, Fingerprint: fingerprint, Condition: parked.IsDead}.Consumers(ctx, db.Reader())
 }
 
 // MaxReasonBytes bounds the reason of an action.

@@ -7,26 +7,37 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
-// Removed counts the rows that were deleted with a consumer.
-type Removed = consumer.Removed
+// Removed counts what was deleted with a consumer.
+type Removed struct {
+	consumer.Removed
+	Undelivered int64 `json:"undelivered"` // events that were waiting, failing or dead
+}
 
 // Remove deletes an unused consumer, so that it no longer blocks pruning; see
 // consumer.Remove.
 //
 // Errors: consumer.ErrUnknown, ErrInUse, or the store's.
-func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
-	if name == parked.Upstream {
+func Remove(ctx context.Context, db *store.DB, name string) (r Removed, err error) {
+	if r.Consumer = name; name == parked.Upstream {
 		return removeUpstream(ctx, db)
 	}
 	if err := unused(ctx, db, name); err != nil {
-		return Removed{Consumer: name}, fmt.Errorf("remove: %w", err)
+		return r, fmt.Errorf("remove: %w", err)
+	}
+	counts, err := delivery.CountUndelivered(ctx, db.Reader(), name)
+	if err != nil {
+		return r, fmt.Errorf("remove: %w", err)
+	}
+	for _, c := range counts {
+		r.Undelivered += c.Open + c.Dead
 	}
 	defer platform.AskOwner(db.Path())()
-	r, err := consumer.Remove(ctx, db, name)
+	r.Removed, err = consumer.Remove(ctx, db, name)
 	if errors.Is(err, consumer.ErrUnknown) {
 		err = fmt.Errorf("remove: %w", unknown(name))
 	}
@@ -50,6 +61,10 @@ func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 	var deleted int64
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		if r.Parked, err = (parked.Queue{Consumer: parked.Upstream}).Clear(ctx, tx, -1, "headquarters removed: "); err != nil {
+			return err
+		}
+		if err := tx.QueryRowContext(ctx, `SELECT count(*) + ? FROM outbox WHERE position > (SELECT position FROM outlog_relay WHERE name = 'upstream')`, r.Parked).
+			Scan(&r.Undelivered); err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_upstream_publications`); err != nil {

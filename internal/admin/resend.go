@@ -2,13 +2,12 @@ package admin
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"math"
 	"slices"
 	"time"
 
-	"outlog/consumer"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -90,18 +89,6 @@ type Replay struct {
 	Shown        *Shown    // limits the selection to what Preview has counted; nil: no limit
 }
 
-// wasDelivered is the condition that consumer c has delivered or applied event o. It is the
-// state "applied" of consumer.Outcomes, for events up to the cursor. It also holds for events
-// that when has skipped, so that a replay evaluates the current expression for them.
-var wasDelivered = `o.position > c.start_position AND o.position <= c.position AND ` + consumer.Takes("o.type", "c.types") + `
-	AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id)
-	AND NOT EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = c.name AND h.event_id = o.event_id AND h.outcome = 'discarded')
-	AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = c.name AND (s.type IN ('', o.type) OR o.type GLOB s.type)
-		AND o.position > s.after_position AND o.position <= s.through_position)`
-
-// wasSkipped is the condition that the when of target c has skipped event o.
-const wasSkipped = `EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id AND i.applied_at = 0)`
-
 // Preview returns the events that Run would send. It reads all events of the period.
 // Errors: ErrResend, consumer.ErrUnknown, or the store's.
 func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
@@ -117,19 +104,13 @@ func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
 	if err != nil {
 		return nil, err
 	}
-	type finished struct {
-		position int64
-		skipped  bool
-	}
-	events, err := store.All(ctx, q, func(rows *sql.Rows, e *finished) error { return rows.Scan(&e.position, &e.skipped) },
-		`SELECT o.position, `+wasSkipped+` FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ? AND o.position >= ? AND o.position < ?
-		AND o.created_at BETWEEN ? AND ? AND `+wasDelivered+` ORDER BY o.position`, r.Consumer, lowest, beyond, r.Since.UnixMicro(), until)
+	events, err := delivery.ListOffered(ctx, q, r.Consumer, lowest, beyond, r.Since.UnixMicro(), until)
 	found := &Shown{}
 	for _, e := range events {
-		if !r.Shown.hasEvent(e.position) {
+		if !r.Shown.hasEvent(e.Position) {
 			continue
 		}
-		if found.positions = append(found.positions, e.position); e.skipped {
+		if found.positions = append(found.positions, e.Position); e.Filtered {
 			found.Skipped++
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -17,14 +18,16 @@ type ResetResult struct {
 	From       int64  `json:"from"`       // the cursor before
 	To         int64  `json:"to"`         // and after
 	Generation int64  `json:"generation"` // of the consumer now
+	Skipped    int64  `json:"skipped"`    // events that were waiting or failing, and are left out now
 }
 
 // PendingReset is a reset that was asked for.
 type PendingReset struct {
-	ID   int64 // of the request
-	db   *store.DB
-	name string
-	from int64
+	ID      int64 // of the request
+	db      *store.DB
+	name    string
+	from    int64
+	leftOut int64 // events that it had skipped before
 }
 
 // RequestReset asks the program that handles a consumer to reset it. A running
@@ -33,8 +36,12 @@ type PendingReset struct {
 // Errors: consumer.ErrUnknown, or the store's.
 func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (*PendingReset, error) {
 	defer platform.AskOwner(db.Path())()
-	p := &PendingReset{db: db, name: name}
-	err := db.Update(ctx, func(tx *store.Tx) error {
+	leftOut, err := delivery.CountLeftOut(ctx, db.Reader(), name)
+	if err != nil {
+		return nil, fmt.Errorf("request reset: %w", err)
+	}
+	p := &PendingReset{db: db, name: name, leftOut: leftOut}
+	err = db.Update(ctx, func(tx *store.Tx) error {
 		known, err := store.Found(tx.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, name), &p.from)
 		if err == nil && !known {
 			err = unknown(name)
@@ -70,6 +77,10 @@ func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 	if err == nil {
 		err = p.db.Reader().QueryRowContext(late, `SELECT q.argument ->> 'position', c.generation FROM outlog_requests q JOIN outlog_consumers c ON c.name = q.consumer WHERE q.id = ?`, p.ID).
 			Scan(&r.To, &r.Generation)
+	}
+	if err == nil {
+		r.Skipped, err = delivery.CountLeftOut(late, p.db.Reader(), p.name)
+		r.Skipped = max(r.Skipped-p.leftOut, 0)
 	}
 	if err != nil {
 		return ResetResult{}, fmt.Errorf("reset %s: %w", p.name, err)

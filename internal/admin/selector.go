@@ -3,12 +3,12 @@ package admin
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"fmt"
 	"slices"
 	"strings"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
@@ -86,7 +86,7 @@ type selection struct {
 	rows   []string   // event ids of invalid rows
 }
 
-// condition returns the selected states as a condition on outlog_parked. Retrying includes a
+// condition returns the selected states as a condition on a parked row. Retrying includes a
 // postponed event only if it is named by its id. A log that an older service owns does not record
 // which events wait for a retry.
 func (s Selector) condition(ctx context.Context, q store.Querier) (string, error) {
@@ -102,12 +102,16 @@ func (s Selector) condition(ctx context.Context, q store.Querier) (string, error
 		any = append(any, parked.IsPostponed)
 	}
 	if s.States&Rerunning != 0 && records {
-		any = append(any, isRerunning)
+		any = append(any, delivery.IsRerunning)
 	}
 	return "(" + cmp.Or(strings.Join(any, " OR "), "0") + ")", err
 }
 
-const isRerunning = `state = 'running' AND failing_since > 0`
+// failures returns the events that the selector matches.
+func (s Selector) failures(ctx context.Context, q store.Querier) (delivery.Failures, error) {
+	condition, err := s.condition(ctx, q)
+	return delivery.Failures{EventID: s.EventID, Fingerprint: s.Fingerprint, Consumer: s.Consumer, Condition: condition}, err
+}
 
 // read returns what the selector matches now. An event that never failed and a consumer that
 // never ran are errors; an event in another state is not.
@@ -116,17 +120,19 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 		return found, err
 	}
 	q := db.Reader()
-	states, err := s.condition(ctx, q)
+	failures, err := s.failures(ctx, q)
 	if err != nil {
 		return found, err
 	}
-	events, err := store.All(ctx, q, func(rows *sql.Rows, e *selected) error {
-		return rows.Scan(&e.consumer, &e.eventID, &e.position, &e.dead)
-	}, `SELECT consumer, event_id, position, state = 'dead' FROM outlog_parked WHERE `+s.where()+` AND `+states+` ORDER BY consumer, position`, s.args()...)
+	events, err := failures.Keys(ctx, q)
 	if err != nil {
 		return found, err
 	}
-	found.events = slices.DeleteFunc(events, func(e selected) bool { return !s.Shown.hasEvent(e.position) })
+	for _, e := range events {
+		if s.Shown.hasEvent(e.Position) {
+			found.events = append(found.events, selected{e.Consumer, e.EventID, e.Position, e.Dead})
+		}
+	}
 	if s.States&Dead != 0 {
 		rows, err := s.invalidRows(ctx, db)
 		if err != nil {
@@ -141,20 +147,6 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 	}
 	return found, err
 }
-
-// where returns the selector, without its states, as a condition on outlog_parked for args.
-func (s Selector) where() string {
-	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
-	if s.Consumer != "" {
-		where = `consumer = ?3`
-	}
-	if s.EventID != "" {
-		return where + ` AND event_id = ?1 AND ?2 = ''`
-	}
-	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
-}
-
-func (s Selector) args() []any { return []any{s.EventID, s.Fingerprint, s.Consumer} }
 
 // invalidRows returns the selected rows that wait for an operator.
 func (s Selector) invalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
@@ -173,12 +165,7 @@ func (s Selector) checkKnown(ctx context.Context, db *store.DB) error {
 	if err := checkPlace(ctx, db.Reader(), s.Consumer); err != nil || s.EventID == "" {
 		return err
 	}
-	var known bool
-	err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) c
-			LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.event_id = ?1
-			LEFT JOIN outlog_attempts h ON h.consumer = c.name AND h.event_id = ?1
-			WHERE k.event_id IS NOT NULL OR h.event_id IS NOT NULL)`, s.EventID).Scan(&known)
-	if err != nil || known {
+	if places, err := delivery.Places(ctx, db.Reader(), s.EventID, ""); err != nil || len(places) > 0 {
 		return err
 	}
 	why, err := whyNotEvent(ctx, db, s)
@@ -223,13 +210,9 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 			p.Retrying++
 		}
 	}
-	states, err := s.condition(ctx, db.Reader())
-	if err != nil {
-		return p, err
+	failures, err := s.failures(ctx, db.Reader())
+	if err == nil {
+		p.Blocked, err = failures.CountBlocked(ctx, db.Reader())
 	}
-	err = db.Reader().QueryRowContext(ctx, `SELECT coalesce(sum((SELECT count(*) FROM outlog_parked b WHERE b.aggregate_id = m.aggregate_id
-			AND b.aggregate_type = m.aggregate_type AND b.consumer = ?3 AND b.state = 'blocked' AND b.position > m.first)), 0)
-		FROM (SELECT aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+` AND `+states+`
-			GROUP BY +aggregate_id, aggregate_type) m`, s.args()...).Scan(&p.Blocked)
 	return p, err
 }

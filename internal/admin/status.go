@@ -6,9 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/internal/source/captured"
 	"outlog/outbox"
 	"outlog/store"
@@ -66,14 +67,13 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	if s.Cursors, err = health.ReadCursors(ctx, q, owned); err != nil {
 		return s, err
 	}
-	const every = `?2 = ''`
 	if s.Relay.Exists() {
-		if err := readLag(ctx, q, &s.Relay.Backlog, s.Relay.Position, every, "", now); err != nil {
+		if err := s.Relay.ReadLag(ctx, q, parked.Relay, s.Relay.Position, now, true); err != nil {
 			return s, err
 		}
 	}
 	if s.Upstream != nil {
-		if err := readLag(ctx, q, &s.Upstream.Backlog, s.Upstream.Position, every, "", now); err != nil {
+		if err := s.Upstream.ReadLag(ctx, q, parked.Upstream, s.Upstream.Position, now, true); err != nil {
 			return s, err
 		}
 	}
@@ -87,6 +87,15 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	}
 	s.AppendRate, err = appendRate(ctx, q, now)
 	return s, err
+}
+
+// AddRecent sets Recent for each target of `outlog run`. ReadStatus leaves it out because of its cost.
+func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
+	for i := 0; s.Run && i < len(s.Consumers) && err == nil; i++ {
+		c := &s.Consumers[i]
+		c.Recent, err = delivery.ReadRecent(ctx, q, c.Name, c.Position)
+	}
+	return err
 }
 
 // appendRate measures the last minute, or the last 10,000 events if they span less.
@@ -103,48 +112,12 @@ func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, e
 	return float64(n) / span.Seconds(), err
 }
 
-// countedRows is how many events after a cursor are counted exactly. The rest is
-// extrapolated, so that the cost of a status does not grow with the lag.
-const countedRows = 10_000
-
-// pending returns how many events after a cursor meet a condition on their column type and
-// ?2.
-func pending(ctx context.Context, q store.Querier, cursor int64, condition string, arg any) (int64, error) {
-	var rows, n, last, head int64
-	err := q.QueryRowContext(ctx, `SELECT count(*), count(*) FILTER (WHERE `+condition+`), coalesce(max(position), 0), coalesce((SELECT max(position) FROM outbox), 0)
-		FROM (SELECT position, type FROM outbox WHERE position > ?1 ORDER BY position LIMIT ?3)`, cursor, arg, countedRows).Scan(&rows, &n, &last, &head)
-	switch {
-	case err != nil || rows < countedRows:
-		return n, err
-	case n == 0: // too little to extrapolate from
-		err := q.QueryRowContext(ctx, `SELECT count(*) FROM outbox WHERE position > ?1 AND (`+condition+`)`, cursor, arg).Scan(&n)
-		return n, err
-	}
-	return n + int64(float64(head-last)*float64(n)/float64(last-cursor)), nil
-}
-
 // readProgress reads how far the consumer lags, and the ranges that it skipped.
 func readProgress(ctx context.Context, q store.Querier, c *health.Consumer, now time.Time) (err error) {
-	takes := consumer.Takes("type", "(SELECT types FROM outlog_consumers WHERE name = ?2)")
-	if err := readLag(ctx, q, &c.Backlog, c.Position, takes, c.Name, now); err != nil {
+	if err := c.ReadLag(ctx, q, c.Name, c.Position, now, true); err != nil {
 		return err
 	}
 	c.Skipped, err = store.All(ctx, q, func(rows *sql.Rows, r *health.Range) error { return rows.Scan(&r.After, &r.Through, &r.Type) },
 		`SELECT after_position, through_position, type FROM outlog_skips WHERE consumer = ? ORDER BY after_position, type`, c.Name)
-	return err
-}
-
-// readLag reads how many events after a cursor meet a condition on their column type and ?2,
-// and the age of the first of them.
-func readLag(ctx context.Context, q store.Querier, b *health.Backlog, cursor int64, condition, arg string, now time.Time) (err error) {
-	if b.LagEvents, err = pending(ctx, q, cursor, condition, arg); err != nil {
-		return err
-	}
-	b.Waiting = b.LagEvents + b.Parked - b.Later
-	var at int64
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT created_at FROM outbox WHERE position > ?1 AND (`+condition+`) ORDER BY position LIMIT 1`, cursor, arg), &at)
-	if found {
-		b.LagSeconds = max(0, now.Sub(instant(at)).Seconds()) // the writer's clock may have been ahead
-	}
 	return err
 }

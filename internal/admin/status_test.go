@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/outbox"
 	"outlog/store"
@@ -57,8 +58,8 @@ func TestReadStatus(t *testing.T) {
 
 	s, err = admin.ReadStatus(ctx, db)
 	require.NoError(t, err)
-	failed := func(id string, position int64, state string, attempts int, since int64) *health.Failed {
-		return &health.Failed{EventID: id, Position: position, AggregateType: "thing", AggregateID: "1", State: state, Attempts: attempts, Since: time.Unix(since, 0).UTC()}
+	failed := func(id string, position int64, state string, attempts int, since int64) *delivery.Failed {
+		return &delivery.Failed{EventID: id, Position: position, AggregateType: "thing", AggregateID: "1", State: state, Attempts: attempts, Since: time.Unix(since, 0).UTC()}
 	}
 	later, relays := time.Unix(5, 0).UTC(), failed("a", 1, "retrying", 1, 2)
 	require.Equal(t, admin.Status{
@@ -68,11 +69,11 @@ func TestReadStatus(t *testing.T) {
 		HeldBy:     &outbox.Holder{Kind: "parked", Name: "all", Position: 0},
 		Cursors: health.Cursors{
 			Relay: health.Relay{Position: 3, StreamSeq: 3, Token: 7,
-				Backlog: health.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Waiting: 3, Failing: 1, Oldest: relays, Retried: relays}},
+				Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 2, Parked: 1, Due: 3, Waiting: 2, Failing: 1, Oldest: relays, Retried: relays}},
 			Consumers: []health.Consumer{
-				{Name: "all", Position: 5, Generation: 1, Backlog: health.Backlog{Parked: 2, Waiting: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
+				{Name: "all", Position: 5, Generation: 1, Backlog: delivery.Backlog{Parked: 2, Due: 2, Waiting: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
 					OnDead: "block", Executing: 1, Blocked: 1, Skipped: []health.Range{}},
-				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: health.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Waiting: 2, Later: 1, LaterFrom: &later},
+				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 3, Parked: 1, Due: 2, Waiting: 3, Later: 1, LaterFrom: &later},
 					OnDead: "block", Delayed: 1, Skipped: []health.Range{}},
 			},
 		},
@@ -89,7 +90,7 @@ func TestReadStatus(t *testing.T) {
 	require.Equal(t, 2./60, s.AppendRate)
 }
 
-// TestRecentCountsOnlyFinishedEvents: not those that are dead, given up or ahead of the cursor.
+// TestRecentCountsOnlyFinishedEvents: not those that are dead, given up or waiting.
 func TestRecentCountsOnlyFinishedEvents(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -98,7 +99,7 @@ func TestRecentCountsOnlyFinishedEvents(t *testing.T) {
 	r.append("waiting")
 	r.exec(`UPDATE outlog_inbox SET applied_at = 1 WHERE event_id IN (?, ?)`, r.id("sent/1"), r.id("discarded/1"))
 	r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, outcome, at) VALUES ('crm', ?, 5, 'discarded', 1)`, r.id("discarded/1"))
-	recent, err := admin.ReadRecent(t.Context(), r.op.Reader(), "crm")
+	recent, err := delivery.ReadRecent(t.Context(), r.op.Reader(), "crm", 5)
 	require.NoError(t, err)
-	require.Equal(t, &health.Recent{Delivered: 1, Skipped: 2}, recent)
+	require.Equal(t, &delivery.Recent{Delivered: 1, Skipped: 2}, recent)
 }

@@ -12,6 +12,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/store"
@@ -68,7 +69,7 @@ func printConsumers(w io.Writer, list []health.Consumer) error {
 }
 
 // oldestText is the age of the first event after a cursor.
-func oldestText(b health.Backlog) string {
+func oldestText(b delivery.Backlog) string {
 	if b.LagEvents == 0 {
 		return "-"
 	}
@@ -190,8 +191,8 @@ func (c *consumersResetCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	leftOut := ""
-	if r.To > r.From {
-		leftOut = fmt.Sprintf("; positions %d to %d are left out", r.From+1, r.To)
+	if r.To >= r.From {
+		leftOut = "; " + health.Count(r.Skipped, "undelivered event was", "undelivered events were") + " skipped"
 	}
 	if r.To < r.From {
 		leftOut = fmt.Sprintf("; it gets the events at positions %d to %d again", r.To+1, r.From)
@@ -297,5 +298,6 @@ func (c *consumersRemoveCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, r, "%s removed: %d inbox rows, %d parked events; a program that has it starts over, and repeats its effects\n", r.Consumer, r.Inbox, r.Parked)
+	return c.say(out.Out, r, "%s removed; %s given up. If it runs again, it starts over and repeats its effects\n",
+		r.Consumer, health.Count(r.Undelivered, "undelivered event was", "undelivered events were"))
 }

@@ -15,6 +15,7 @@ import (
 	"outlog/internal/admin/console"
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/outbox"
@@ -23,9 +24,9 @@ import (
 
 // TestDiagnose: each state of a directory has its symptom, a healthy one none.
 func TestDiagnose(t *testing.T) {
-	late := health.Backlog{LagEvents: 3, LagSeconds: 61}
-	event := &health.Failed{AggregateType: "order", AggregateID: "1"}
-	dead, retried := health.Backlog{Dead: 1, Oldest: event}, health.Backlog{Parked: 1, Oldest: event, Retried: event}
+	late := delivery.Backlog{LagEvents: 3, LagSeconds: 61}
+	event := &delivery.Failed{AggregateType: "order", AggregateID: "1"}
+	dead, retried := delivery.Backlog{Dead: 1, Oldest: event}, delivery.Backlog{Parked: 1, Oldest: event, Retried: event}
 	untried := health.ConsumerFacts{Live: &consumer.Status{}, Waits: health.Waits{Untried: time.Now().Add(-time.Minute)}}
 	stopped := func(s *statusDocument) { s.Owner, s.Running = nil, nil }
 	silent := func(s *statusDocument) { s.Running, s.RunningError = nil, "time-out" }
@@ -74,7 +75,7 @@ func TestDiagnose(t *testing.T) {
 }
 
 // failed returns the reasons for one stored consumer.
-func failed(name string, b health.Backlog) []health.Reason {
+func failed(name string, b delivery.Backlog) []health.Reason {
 	return (&statusDocument{Status: admin.Status{Cursors: health.Cursors{Consumers: []health.Consumer{{Name: name, Backlog: b}}}}}).reasons()
 }
 
@@ -105,8 +106,8 @@ func TestUntakenTypeIsNamed(t *testing.T) {
 // TestWorkIsNoFailure: effects under way, and events that wait for their time, are
 // parked and need no person.
 func TestWorkIsNoFailure(t *testing.T) {
-	require.Empty(t, failed("mail", health.Backlog{Parked: 27, Later: 20}))
-	require.NotEmpty(t, failed("mail", health.Backlog{Dead: 1, Oldest: &health.Failed{}}))
+	require.Empty(t, failed("mail", delivery.Backlog{Parked: 27, Later: 20}))
+	require.NotEmpty(t, failed("mail", delivery.Backlog{Dead: 1, Oldest: &delivery.Failed{}}))
 }
 
 // TestDiagnosePlaces: a directory that refuses writes is a problem, one that the

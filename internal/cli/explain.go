@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -152,6 +153,10 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 		}
 		if limit := c.WaitsForRate(rateOf(service, c.Name), time.Now()); limit != "" {
 			fate, p = "waiting for its turn: "+limit, nil
+		}
+		if c.Failing && !c.Paused && c.Parked.NextAttemptAt != nil && c.Parked.NextAttemptAt.Before(time.Now()) {
+			why := cmp.Or(c.WaitsForRate(rateOf(service, c.Name), time.Now()), "`outlog status` shows whether deliveries are stopped or stalled")
+			fate, p = "failing, and its retry is due; "+why, nil
 		}
 		if c.LeasedUntil != nil {
 			fate, p = "running: "+c.Describe()+inDir(c.LeaseAdvice(x.EventID), dir), nil

@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/fleet/headquarters"
 	"outlog/node"
 	"outlog/store"
@@ -47,7 +47,7 @@ func (c *sitesListCmd) Run(ctx context.Context, out output) error {
 		t := newList(w)
 		fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
 		for _, s := range sites {
-			oldest := oldestText(health.Backlog{LagEvents: s.LagEvents, LagSeconds: s.LagSeconds})
+			oldest := oldestText(delivery.Backlog{LagEvents: s.LagEvents, LagSeconds: s.LagSeconds})
 			fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", s.Name, lastSeen(&s), s.Events, s.LagEvents, oldest, s.State)
 		}
 		if err := t.Flush(); err != nil {

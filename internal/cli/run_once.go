@@ -33,7 +33,7 @@ func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err er
 		} else if t.Paused != "" {
 			note = "paused: " + t.Paused
 		}
-		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%s\n", t.Name, t.Finished, t.Failing, t.Dead, t.Waiting, t.Skipped, health.Printable(note))
+		fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n", t.Name, t.Finished, health.Number(t.Failing), health.Number(t.Dead), health.Number(t.Waiting), t.Skipped, health.Printable(note))
 	}
 	if err := table.Flush(); err != nil {
 		return false, err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/cli/terminal"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
 )
@@ -30,7 +31,7 @@ func (d *statusDocument) print(w io.Writer) error {
 	}
 	d.printDisk(t)
 	fmt.Fprintln(t)
-	return errors.Join(t.Flush(), d.printCaptured(w), progress(w), d.printFilters(w), d.printReasons(w))
+	return errors.Join(t.Flush(), d.printCaptured(w), progress(w), d.printPaces(w), d.printFilters(w), d.printReasons(w))
 }
 
 func (d *statusDocument) printCaptured(w io.Writer) error {
@@ -112,7 +113,7 @@ func (d *statusDocument) printDisk(t io.Writer) {
 type progressRow struct {
 	name, state string
 	position    int64
-	health.Backlog
+	delivery.Backlog
 	lastSuccess *time.Time
 	alarm       bool
 }
@@ -180,6 +181,18 @@ func (d *statusDocument) printTargets(w io.Writer) error {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s%s%s\n", r.name, r.state, health.Number(r.Waiting), health.Number(r.Failing), health.Number(r.Dead), last, d.trend(r), alarmIf(r.alarm))
 	}
 	return t.Flush()
+}
+
+// printPaces writes the pace of each target that a limit of its receiver slows down.
+func (d *statusDocument) printPaces(w io.Writer) error {
+	for _, c := range d.Consumers {
+		if pace := c.PaceText(); pace != "" {
+			if _, err := fmt.Fprintf(w, "\n%s: slowed to %s by a limit of its receiver\n", printable(c.Name), pace); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // printFilters writes what each when has passed and skipped.
@@ -264,8 +277,8 @@ func (d *statusDocument) trend(r progressRow) string {
 		was = before[i]
 	}
 	// The cursor also passes events that fail, so those that were parked meanwhile do not count.
-	done := r.position - was.position - (r.Parked + r.Dead - was.Parked - was.Dead)
-	return "\t" + trendText(d.at.Sub(d.before.at).Seconds(), done, r.Waiting, was.Waiting)
+	done := r.position + r.Passed - was.position - was.Passed - (r.Parked + r.Dead - was.Parked - was.Dead)
+	return "\t" + trendText(d.at.Sub(d.before.at).Seconds(), done, r.Due, was.Due)
 }
 
 func trendText(seconds float64, moved, lag, before int64) string {

@@ -62,8 +62,8 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	for _, f := range trimmed {
 		fmt.Fprintf(out.Out, "%s: %d rows removed\n", printable(f.File), f.Rows)
 		if f.unfinished > 0 {
-			fmt.Fprintf(out.Out, "%s: %s not finished yet; `outlog status` shows what waits, and a delivery may take a few seconds to count\n",
-				printable(f.File), health.Count(f.unfinished, "row is", "rows are"))
+			fmt.Fprintf(out.Out, "%s: %s, because a target has yet to finish the same or an earlier event; `outlog status` shows what waits, and a delivery may take a few seconds to count\n",
+				printable(f.File), health.Count(f.unfinished, "row stays", "rows stay"))
 		}
 		if f.unoffered > 0 {
 			fmt.Fprintf(out.Out, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",

@@ -16,6 +16,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/dispatch"
 	"outlog/node"
 )
@@ -196,18 +197,10 @@ func (s *Set) Close() {
 	s.background.Wait()
 }
 
-// selectBacklog asks whether the target ?1 has events that it has not read, that are due at
-// ?2, or that are on their way to or from a worker because more are running than the ?3 leased.
-const selectBacklog = `SELECT NOT paused AND (position < (SELECT coalesce(max(position), 0) FROM outbox)
-	OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2)
-	OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2)
-	OR (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') > ?3)
-	FROM outlog_consumers WHERE name = ?1`
-
 // backlog implements Env.Backlog.
-func (s *Set) backlog(ctx context.Context, name string, leased int) (due bool) {
+func (s *Set) backlog(ctx context.Context, name string, leased int) bool {
 	db := s.node.Store()
-	err := db.Reader().QueryRowContext(ctx, selectBacklog, name, db.Now().UnixMicro(), leased).Scan(&due)
+	due, err := delivery.AnyDue(ctx, db.Reader(), name, db.Now(), leased)
 	return due || errors.Is(err, sql.ErrNoRows) // a new target has not registered yet
 }
 

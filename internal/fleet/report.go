@@ -9,10 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
-	"outlog/internal/engine/parked"
-	"outlog/outbox"
-	"outlog/store"
 )
 
 // rivalsShown is how long a site reports two headquarters after both last responded. An idle
@@ -32,8 +30,8 @@ type reporter struct {
 // state of the parked events, has changed since the last call; the caller should then make the
 // relay send a request. Safe from any goroutine.
 func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed bool) {
-	b, err := readBacklog(ctx, u.db.Reader(), 0)
-	state := fmt.Sprint(b.held, b.failedID, err != nil, u.Rivals())
+	b, err := delivery.ReadUnsent(ctx, u.db.Reader(), 0)
+	state := fmt.Sprint(b.Held, b.FailedID, err != nil, u.Rivals())
 	var stopping, others []Problem
 	for _, r := range reasons {
 		if r.Component == Component { // headquarters knows how the link is doing
@@ -99,46 +97,21 @@ func (r *reporter) respondedTwice(first, second []byte) {
 // report fills in what a request says about the site's backlog and health. cursor is the last
 // position that headquarters has after the request.
 func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error {
-	b, err := readBacklog(ctx, u.db.Reader(), cursor)
+	b, err := delivery.ReadUnsent(ctx, u.db.Reader(), cursor)
 	if err != nil {
 		return err
 	}
-	q.Head, q.Held, q.Waits = b.head, b.held, 0
-	if b.oldest != 0 {
-		q.Waits = max(1, (u.db.Now().UnixMicro()-b.oldest)/1000)
+	q.Head, q.Held, q.Waits = b.Head, b.Held, 0
+	if b.Oldest != 0 {
+		q.Waits = max(1, (u.db.Now().UnixMicro()-b.Oldest)/1000)
 	}
-	q.Report = &Report{FailedID: b.failedID, Failure: b.failure, Rivals: u.Rivals()}
+	q.Report = &Report{FailedID: b.FailedID, Failure: b.Failure, Rivals: u.Rivals()}
 	if q.Waits > 0 || q.Do != Look {
-		q.Report.Unsent = strings.TrimSpace(b.nextID + " " + b.headID)
+		q.Report.Unsent = strings.TrimSpace(b.NextID + " " + b.HeadID)
 	}
 	u.reporter.mu.Lock()
 	q.Report.Problems = slices.Clone(u.reporter.problems)
 	u.reporter.mu.Unlock()
 	q.Report.shorten()
 	return nil
-}
-
-// backlog is what a site's log holds for headquarters.
-type backlog struct {
-	head, held        int64
-	oldest            int64 // when the oldest unsent event was appended, in µs; 0: there is none
-	nextID, headID    string
-	failedID, failure string
-}
-
-// readBacklog reads the backlog after a position. Events that wait for their not_before do not
-// count, nor those behind them unless another event has failed.
-func readBacklog(ctx context.Context, q store.Querier, cursor int64) (b backlog, err error) {
-	err = q.QueryRowContext(ctx, `WITH
-		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT (state = 'delayed' AND last_error = ?3)),
-		failed AS (SELECT event_id, position, last_error FROM waiting WHERE state <> 'blocked' OR attempts > 0 ORDER BY position LIMIT 1),
-		next AS (SELECT event_id, created_at FROM outbox WHERE position > ?1 ORDER BY position LIMIT 1),
-		head AS (SELECT event_id, position FROM outbox ORDER BY position DESC LIMIT 1)
-		SELECT coalesce(head.position, m.pruned_through), coalesce(next.event_id, ''), coalesce(head.event_id, ''),
-			coalesce(failed.event_id, ''), coalesce(failed.last_error, ''),
-			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,
-			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0)
-		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`,
-		cursor, parked.Upstream, outbox.WaitsForTime).Scan(&b.head, &b.nextID, &b.headID, &b.failedID, &b.failure, &b.held, &b.oldest)
-	return b, err
 }

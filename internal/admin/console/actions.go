@@ -15,6 +15,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/web"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/captured"
 	"outlog/outbox"
@@ -134,10 +135,10 @@ func (a action) check(ctx context.Context, db *store.DB) error {
 func (a action) selector() admin.Selector {
 	s := admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer, States: admin.Dead | admin.Retrying, Shown: a.shown}
 	switch {
-	case a.Event != "" || a.State == admin.StateFailing && a.shown != nil: // it may have died since it was shown
-	case a.State == admin.StateFailing:
+	case a.Event != "" || a.State == delivery.Failing && a.shown != nil: // it may have died since it was shown
+	case a.State == delivery.Failing:
 		s.States = admin.Retrying
-	case a.State == admin.StateDead || a.Do == "discard":
+	case a.State == delivery.Dead || a.Do == "discard":
 		s.States = admin.Dead
 	}
 	return s

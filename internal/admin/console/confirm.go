@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/admin/web"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -150,14 +151,16 @@ func (a *action) resetMeans(ctx context.Context, db *store.DB) (string, error) {
 			return "", web.Refuse("to", fmt.Sprintf("must be beginning, now or a position up to %d", head))
 		}
 	}
-	n, err := admin.ResetCount(ctx, db, a.Consumer, to)
+	skipped, n, err := delivery.CountReset(ctx, db.Reader(), a.Consumer, to)
 	if err != nil {
 		return "", err
 	}
 	external, err := admin.Resendable(ctx, db.Reader(), a.Consumer)
 	switch {
-	case n < 0:
-		return fmt.Sprintf("%s skips %s and will not get them.", a.Consumer, a.things(-n)), err
+	case skipped > 0 && n > 0:
+		return fmt.Sprintf("%s skips %s and will not get them. It gets %s again.", a.Consumer, a.things(skipped), a.things(n)), err
+	case skipped > 0:
+		return fmt.Sprintf("%s skips %s and will not get them.", a.Consumer, a.things(skipped)), err
 	case n == 0:
 		return "No event is skipped or repeated.", err
 	case external:

@@ -34,6 +34,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/web"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/captured"
@@ -169,7 +170,7 @@ func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, captured.ErrUnknown):
 		status = http.StatusNotFound
-	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, admin.ErrResend):
+	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, delivery.ErrState), errors.Is(err, admin.ErrResend):
 		status = http.StatusBadRequest
 	}
 	c.show(w, r, status, "failed", "That did not work", err.Error())

@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -11,11 +12,10 @@ import (
 	"slices"
 	"unicode/utf8"
 
-	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/web"
 	"outlog/internal/deliver/document"
-	"outlog/internal/engine/parked"
+	"outlog/internal/engine/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -24,11 +24,11 @@ import (
 type event struct {
 	admin.Explanation
 	Text       string // the payload, formatted
-	Deliveries []delivery
+	Deliveries []fate
 }
 
-// delivery is the event's state at one consumer.
-type delivery struct {
+// fate is the event's state at one consumer.
+type fate struct {
 	*admin.Fate
 	Label      string
 	Resendable bool
@@ -44,10 +44,7 @@ func (c *console) event(w http.ResponseWriter, r *http.Request) {
 	}
 	page := event{Explanation: x, Text: text(x.Body)}
 	for i := 0; err == nil && i < len(x.Consumers); i++ {
-		d := delivery{Fate: &x.Consumers[i], Label: stateOf(x.Consumers[i].Outcome)}
-		if d.Failing {
-			d.Label = admin.StateFailing
-		}
+		d := fate{Fate: &x.Consumers[i], Label: cmp.Or(x.Consumers[i].Is, notReceived)}
 		d.Limit = d.WaitsForRate(targetOf(ctx, d.Name).Rate, db.Now())
 		d.Resendable, err = admin.Resendable(ctx, db.Reader(), d.Name)
 		page.Deliveries = append(page.Deliveries, d)
@@ -82,19 +79,6 @@ func timelineOf(history []admin.Attempt) timeline {
 // notReceived is the state of an event that is not meant for a consumer.
 const notReceived = "not subscribed"
 
-// stateOf returns the state of a delivery as the pages call it.
-func stateOf(o consumer.Outcome) string {
-	switch p := o.Parked; {
-	case p == nil:
-		return map[string]string{"applied": admin.StateDelivered, "discarded": "given up", "skipped": "skipped", "pending": admin.StateWaiting, "passed_over": notReceived}[o.State]
-	case p.State == parked.Dead:
-		return admin.StateDead
-	case p.Attempts > 0:
-		return admin.StateFailing
-	}
-	return admin.StateWaiting
-}
-
 // listed is an event in a list, with its state at each consumer that receives it.
 type listed struct {
 	document.Event
@@ -104,22 +88,14 @@ type listed struct {
 func withStates(ctx context.Context, db *store.DB, events []document.Event) ([]listed, error) {
 	list := make([]listed, len(events))
 	for i, e := range events {
-		outcomes, err := consumer.Outcomes(ctx, db.Reader(), e.EventID, e.Position, e.Type)
+		outcomes, err := delivery.Outcomes(ctx, db.Reader(), e.EventID, e.Position, e.Type)
 		if err != nil {
 			return nil, err
 		}
 		list[i].Event = e
 		for _, o := range outcomes {
-			state := stateOf(o)
-			if state == admin.StateWaiting && o.Parked != nil { // failures of an outage count no attempt
-				if failing, err := admin.IsFailing(ctx, db.Reader(), o.Name, e.EventID); err != nil {
-					return nil, err
-				} else if failing {
-					state = admin.StateFailing
-				}
-			}
-			if state != notReceived {
-				list[i].States = append(list[i].States, struct{ Name, State string }{o.Name, state})
+			if o.Is != "" {
+				list[i].States = append(list[i].States, struct{ Name, State string }{o.Name, o.Is})
 			}
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -56,9 +57,6 @@ func (p reader) Label() string {
 	return "healthy"
 }
 
-// Untried returns how many events wait and have not failed.
-func (p reader) Untried() int64 { return max(p.Waiting-p.Failing, 0) + p.Later }
-
 // readers returns the consumers of a status, and the relays that exist.
 func readers(ctx context.Context, s admin.Status, reasons []health.Reason, stream bool) []reader {
 	var list []reader
@@ -99,8 +97,8 @@ type targetPage struct {
 	MoreErrors  int
 	Tabs        []tab
 	Periods     []period
-	List        admin.Deliveries
-	Deliveries  []admin.Delivery
+	List        delivery.Page
+	Deliveries  []delivery.Delivery
 	Next        int // the offset of the next page, 0 at the end
 }
 
@@ -149,11 +147,11 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 		return nil, err
 	}
 	if s.Run {
-		if p.Recent, err = admin.ReadRecent(ctx, db.Reader(), name); err != nil {
+		if p.Recent, err = delivery.ReadRecent(ctx, db.Reader(), name, p.Position); err != nil {
 			return nil, err
 		}
 	}
-	if p.NextAttempt, err = admin.NextAttempt(ctx, db, name); err != nil {
+	if p.NextAttempt, err = delivery.NextAttempt(ctx, db.Reader(), name); err != nil {
 		return nil, err
 	}
 	if probe := p.Progress.NextProbeAt; probe.After(db.Now()) {
@@ -163,8 +161,8 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 		return nil, err
 	}
 	offset, _ := strconv.Atoi(query.Get("skip"))
-	p.List = admin.Deliveries{Consumer: name, State: cmp.Or(query.Get("state"), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
-	p.Tabs = []tab{{admin.StateWaiting, health.Number(p.Untried())}, {admin.StateFailing, health.Number(p.Failing)}, {admin.StateDead, health.Number(p.Dead)}, {admin.StateDelivered, ""}}
+	p.List = delivery.Page{Consumer: name, State: cmp.Or(query.Get("state"), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
+	p.Tabs = []tab{{delivery.Waiting, health.Number(p.Waiting)}, {delivery.Failing, health.Number(p.Failing)}, {delivery.Dead, health.Number(p.Dead)}, {delivery.Delivered, ""}}
 	if p.IsRelay() {
 		p.Tabs = p.Tabs[1:3]
 	}
@@ -178,13 +176,13 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 func (p *targetPage) firstTab() string {
 	switch {
 	case p.Failing > 0:
-		return admin.StateFailing
+		return delivery.Failing
 	case p.Dead > 0 || p.IsRelay():
-		return admin.StateDead
-	case p.Mood() != "good" && p.Untried() > 0:
-		return admin.StateWaiting
+		return delivery.Dead
+	case p.Mood() != "good" && p.Waiting > 0:
+		return delivery.Waiting
 	}
-	return admin.StateDelivered
+	return delivery.Delivered
 }
 
 func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
@@ -195,7 +193,7 @@ func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
 		}
 		p.MoreErrors += max(len(groups)-errorGroups, 0)
 		for _, g := range groups[:min(len(groups), errorGroups)] {
-			p.Errors = append(p.Errors, errorGroup{g, []string{admin.StateFailing, admin.StateDead}[i]})
+			p.Errors = append(p.Errors, errorGroup{g, []string{delivery.Failing, delivery.Dead}[i]})
 		}
 	}
 	return nil

@@ -14,9 +14,9 @@ import (
 	"time"
 	"unicode"
 
-	"outlog/internal/admin"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 )
@@ -60,7 +60,7 @@ var solvedByButtons = []string{health.Still, health.Gone, health.Retried, health
 
 // moods has the colour of each state of a delivery, and of each outcome of an attempt.
 var moods = map[string]string{
-	admin.StateDelivered: "good", "published": "good", admin.StateFailing: "warn", "parked": "warn", "postponed": "warn", admin.StateDead: "bad", "failed": "bad",
+	delivery.Delivered: "good", "published": "good", delivery.Failing: "warn", "parked": "warn", "postponed": "warn", delivery.Dead: "bad", "failed": "bad",
 }
 
 // verbs has the pages' word for an entry of the history, where it differs from the stored one.

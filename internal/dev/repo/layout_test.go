@@ -6,8 +6,11 @@ import (
 	"go/parser"
 	"go/token"
 	"io"
+	"io/fs"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -24,7 +27,9 @@ var layers = [][]string{
 	{"outbox"},
 	{"internal/engine/parked", "internal/deliver/document", "internal/deliver/mask"},
 	{"internal/engine/dispatch"},
-	{"relay", "consumer", "internal/source/intake"},
+	{"relay", "consumer"},
+	{"internal/engine/delivery"},
+	{"internal/source/intake"},
 	{"mirror", "event", "internal/deliver/kind", "internal/source/appfile", "internal/engine/health", "internal/engine/retention"},
 	{"broker", "internal/source/captured", "internal/deliver/network"},
 	{"internal/deliver/webhook", "internal/deliver/command", "internal/deliver/pull", "internal/deliver/mqtt"},
@@ -156,4 +161,42 @@ func TestImports(t *testing.T) {
 			require.False(t, slices.ContainsFunc(p.Deps, isTracingSDK), "%q must know the API of OpenTelemetry only, also indirectly", from)
 		}
 	}
+}
+
+// deliveryTables matches the tables that hold the state of deliveries. The names of metrics
+// and indexes continue with an underscore, so they do not match.
+var deliveryTables = regexp.MustCompile(`\boutlog_(parked|inbox)\b`)
+
+// mayNameDeliveryTables has the folders and files that may name those tables, each with its reason.
+var mayNameDeliveryTables = map[string]string{
+	"internal/engine/parked/":   "it changes them",
+	"internal/engine/delivery/": "it reads them for all other packages",
+	"consumer/":                 "it writes an inbox row in the transaction of a handler, and has the released Outcomes and Checks",
+	"outbox/prune_holders.go":   "pruning checks its holders in the transaction that deletes, and outbox is below parked",
+	"examples/":                 "they stand for users' programs, which cannot import internal packages",
+	"internal/dev/":             "audits must be independent of the code that they check, and some programs are built against old releases",
+}
+
+// TestOneReaderOfDeliveryState: other code asks package delivery, because a query of its own
+// would have to repeat the rule for events after the cursor.
+func TestOneReaderOfDeliveryState(t *testing.T) {
+	used := map[string]bool{}
+	require.NoError(t, filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		if err != nil || !deliveryTables.Match(text) {
+			return err
+		}
+		for allowed := range mayNameDeliveryTables {
+			if strings.HasPrefix(filepath.ToSlash(path), allowed) {
+				used[allowed] = true
+				return nil
+			}
+		}
+		t.Errorf("%s names %s; ask internal/engine/delivery instead", path, deliveryTables.Find(text))
+		return nil
+	}))
+	require.Len(t, used, len(mayNameDeliveryTables), "an exception is no longer needed")
 }

@@ -1,14 +1,15 @@
 package health
 
-import "strconv"
+import (
+	"strconv"
 
-// CountLimit is the number of waiting events at which a health check stops counting.
-const CountLimit = 10_000
+	"outlog/internal/engine/delivery"
+)
 
-// Number formats a count that may have stopped just above CountLimit: "9,999", "10,000+".
+// Number formats a count that may have stopped just above delivery.CountLimit: "9,999", "10,000+".
 func Number(n int64) string {
-	if n > CountLimit {
-		return Grouped(CountLimit) + "+"
+	if n > delivery.CountLimit {
+		return Grouped(delivery.CountLimit) + "+"
 	}
 	return Grouped(n)
 }

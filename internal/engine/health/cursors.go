@@ -4,9 +4,11 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
 	"strings"
 	"time"
 
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -27,7 +29,7 @@ type Relay struct {
 	StreamSeq uint64 `json:"stream_seq"`
 	Token     int64  `json:"token"` // how often the database has changed owners
 	retired   bool   // nothing publishes the log any more
-	Backlog
+	delivery.Backlog
 }
 
 // Exists reports whether something brings log and stream together.
@@ -42,7 +44,7 @@ type Consumer struct {
 	// PausedSince is null while it is not paused, or if that is not known.
 	PausedSince  *time.Time `json:"paused_since"`
 	PausedReason string     `json:"paused_reason"`
-	Backlog
+	delivery.Backlog
 	StartPosition int64   `json:"start_position"` // events up to here are not its business
 	Running       bool    `json:"running"`        // in a live program
 	OnDead        string  `json:"on_dead"`        // block or skip
@@ -54,14 +56,25 @@ type Consumer struct {
 	ResetPending  bool    `json:"reset_pending"`  // a reset was asked for and is not done yet
 	// LastSuccess is when it last delivered or applied an event, null if that is not known.
 	LastSuccess *time.Time `json:"last_success,omitempty"`
+	// Pace is the requests per second to which a limit of its receiver slows it, 0 if none does.
+	Pace float64 `json:"pace_per_second,omitempty"`
 	// Recent is nil unless it is a target, and a command has counted its recent events.
-	Recent *Recent `json:"recent,omitempty"`
+	Recent *delivery.Recent `json:"recent,omitempty"`
 }
 
-// Recent counts the finished events among the 10,000 up to a target's cursor.
-type Recent struct {
-	Delivered int64 `json:"delivered"`
-	Skipped   int64 `json:"skipped"` // by its when
+// PaceText returns the pace in words, or "" if the consumer is not slowed.
+func (c Consumer) PaceText() string {
+	switch {
+	case c.Pace == 0:
+		return ""
+	case c.Pace > 0.96 && c.Pace < 1.05:
+		return "one request per second"
+	case c.Pace < 1:
+		return fmt.Sprintf("one request every %g s", math.Round(10/c.Pace)/10)
+	case c.Pace < 10:
+		return fmt.Sprintf("%.2g requests per second", c.Pace)
+	}
+	return Grouped(int64(math.Round(c.Pace))) + " requests per second"
 }
 
 // State returns "running", or the reasons why the consumer is not.
@@ -122,7 +135,7 @@ func readRelay(ctx context.Context, q store.Querier, condition, queue string, re
 	if err != nil || !found {
 		return nil, err
 	}
-	_, err = r.readParked(ctx, q, queue, records)
+	_, err = r.ReadParked(ctx, q, queue, records)
 	return &r, err
 }
 
@@ -138,7 +151,7 @@ func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([
 		FROM outlog_consumers ORDER BY name`)
 	for i := range list {
 		c := &list[i]
-		counts, err := c.readParked(ctx, q, c.Name, records)
+		counts, err := c.ReadParked(ctx, q, c.Name, records)
 		var p parked.Progress
 		if err == nil {
 			p, err = parked.ReadProgress(ctx, q, c.Name)
@@ -147,6 +160,9 @@ func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([
 			return nil, fmt.Errorf("consumer %s: %w", c.Name, err)
 		}
 		c.LastSuccess = known(p.SucceededAt)
+		if c.Running && p.Gap > 0 {
+			c.Pace = 1 / p.Gap.Seconds()
+		}
 		c.Retrying, c.Delayed, c.Blocked, c.Executing = counts[parked.Retrying], counts[parked.Delayed], counts[parked.Blocked], counts[parked.Running]
 	}
 	return list, err

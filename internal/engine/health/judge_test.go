@@ -10,6 +10,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/delivery"
 	"outlog/store"
 )
 
@@ -30,7 +31,7 @@ func named(n int, live consumer.Status, w Waits) (list []ConsumerFacts) {
 // TestJudge: each trouble is found, as what it is, and only at the part that
 // causes it.
 func TestJudge(t *testing.T) {
-	event := &Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
+	event := &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
 	stands := Stands{Still: time.Minute, Waits: time.Minute}
 	waits := Waits{Untried: ago(time.Minute)}
 	for name, c := range map[string]struct {
@@ -58,11 +59,11 @@ func TestJudge(t *testing.T) {
 		"a handler holds the writer": {Facts{Database: Database{Holder: "f", HeldSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, Waits{})},
 			[]string{"database true " + Holding, "consumer a true " + Hanging}},
 		"a consumer is stalled": {Facts{Consumers: named(1, consumer.Status{}, waits)}, []string{"consumer a true " + Still}},
-		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
-		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}}}},
+		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
+		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{}}}},
 			[]string{"consumer a false " + Retried}},
-		"refused by the broker":         {Facts{Relay: RelayFacts{Relay: Relay{Backlog: Backlog{Dead: 1, Oldest: event}}}}, []string{"relay false " + Dead}},
-		"effects under way, and later":  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Backlog: Backlog{Parked: 5, Later: 2}}, Live: &consumer.Status{}}}}, nil},
+		"refused by the broker":         {Facts{Relay: RelayFacts{Relay: Relay{Backlog: delivery.Backlog{Dead: 1, Oldest: event}}}}, []string{"relay false " + Dead}},
+		"effects under way, and later":  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Backlog: delivery.Backlog{Parked: 5, Later: 2}}, Live: &consumer.Status{}}}}, nil},
 		"pruning fails":                 {Facts{Pruning: Spell{ago(time.Minute), "no such directory"}}, []string{"pruning false " + Pruning}},
 		"appends are refused":           {Facts{Disk: Disk{Spent: "63 of 64 MiB are used"}}, []string{"disk true " + Filling}},
 		"appends will be refused":       {Facts{Disk: Disk{Narrow: "58 of 64 MiB are used"}}, []string{"disk false " + Filling}},

@@ -8,6 +8,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/delivery"
 )
 
 // The rule for targets and consumers.
@@ -154,16 +155,23 @@ func (c *ConsumerFacts) adviceFailing() string {
 	return advice
 }
 
-// waiting returns the end of a sentence that says how many events are waiting, or "" if none is.
+// waiting returns the end of a sentence that says how many events are waiting and failing, or "" if none is.
 func (c *ConsumerFacts) waiting() string {
-	switch n := c.Waits.Unread + c.Parked - c.Later; {
-	case n <= 0:
-		return ""
-	case n == 1:
-		return "; 1 event is waiting"
-	default:
-		return "; " + Number(n) + " events are waiting"
+	are := func(n int64, state string) string {
+		if n == 1 {
+			return "1 event is " + state
+		}
+		return Number(n) + " events are " + state
 	}
+	switch waiting := c.Waits.Unread + c.Waiting; {
+	case waiting > 0 && c.Failing > 0:
+		return "; " + are(waiting, delivery.Waiting) + " and " + Number(c.Failing) + " failing"
+	case waiting > 0:
+		return "; " + are(waiting, delivery.Waiting)
+	case c.Failing > 0:
+		return "; " + are(c.Failing, delivery.Failing)
+	}
+	return ""
 }
 
 // pause reports a paused consumer. A pause by a person is a warning. A pause that the receiver
@@ -178,7 +186,7 @@ func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
 		advice := "correct the URL or the receiver, then " + resume
 		if f := c.Retried; f != nil && f.Error == GoneReason {
 			advice += fmt.Sprintf("; if the receiver refuses only the event of %s, first give that up with `outlog dead discard %s --consumer %s --reason TEXT`",
-				f.aggregate(), Word(f.EventID), Word(c.Name))
+				aggregateOf(f), Word(f.EventID), Word(c.Name))
 		}
 		l.notReady(part, Gone, since, fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting()), advice)
 		return
@@ -192,7 +200,7 @@ func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
 
 // setAside reports the failing and the dead events of a consumer or relay, whose queue has the
 // given name. A stalled part gets no warning about failing events on top.
-func (l *reasons) setAside(part, queue string, b Backlog, now time.Time) {
+func (l *reasons) setAside(part, queue string, b delivery.Backlog, now time.Time) {
 	name := strings.TrimPrefix(part, consumerPrefix) + " has "
 	if !strings.HasPrefix(part, consumerPrefix) {
 		name = ""
@@ -202,7 +210,7 @@ func (l *reasons) setAside(part, queue string, b Backlog, now time.Time) {
 		if b.Failing <= 1 {
 			events = "1 failing event,"
 		}
-		l.add(part, Retried, Warning, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, f.aggregate(), Printable(f.Error)),
+		l.add(part, Retried, Warning, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, aggregateOf(f), Printable(f.Error)),
 			"`outlog explain "+Word(f.EventID)+"` shows the error and the next attempt")
 	}
 	if f := b.Oldest; b.Dead > 0 && f != nil {
@@ -210,7 +218,7 @@ func (l *reasons) setAside(part, queue string, b Backlog, now time.Time) {
 		if b.Dead == 1 {
 			events = "1 dead event,"
 		}
-		l.add(part, Dead, Problem, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, f.aggregate(), Printable(f.Error)),
+		l.add(part, Dead, Problem, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, aggregateOf(f), Printable(f.Error)),
 			fmt.Sprintf("`outlog explain %s` shows why; then use `outlog dead redrive --consumer %s`, or see `outlog dead discard --help`", Word(f.EventID), Word(queue)))
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/engine/delivery"
 )
 
 // TestStallRule has a row for each clause of the rule and for each cause that a message reports.
@@ -15,7 +16,7 @@ func TestStallRule(t *testing.T) {
 	minute := ago(time.Minute)
 	untried := func(c *ConsumerFacts) { c.Waits.Untried, c.Waits.Unread = minute, 312 }
 	failing := func(c *ConsumerFacts, since time.Time, recent int) {
-		c.Retried, c.Failing, c.Parked = &Failed{EventID: "E", AggregateType: "order", AggregateID: "7", Error: "answered 401", Since: since}, 2, 2
+		c.Retried, c.Failing, c.Parked = &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "7", Error: "answered 401", Since: since}, 2, 2
 		c.Live.LastFailureAt, c.Live.LastFailure, c.Live.SameFailureSince, c.Waits.Progress.FailingSince = now, "answered 401\nthe body", since, since
 		for range recent {
 			c.Waits.Recent = append(c.Waits.Recent, since)
@@ -24,7 +25,7 @@ func TestStallRule(t *testing.T) {
 	const (
 		silent   = "crm has received nothing since 03:03 UTC; 312 events are waiting"
 		warning  = "crm has 2 failing events, the oldest of order/7: answered 401"
-		answered = "crm has answered 401 to every request since 03:03 UTC; 2 events are waiting"
+		answered = "crm has answered 401 to every request since 03:03 UTC; 2 events are failing"
 	)
 	for name, c := range map[string]struct {
 		change func(*ConsumerFacts)
@@ -42,13 +43,13 @@ func TestStallRule(t *testing.T) {
 		"an attempt is running":        {func(c *ConsumerFacts) { untried(c); c.Live.Running = 1 }, OK, ""},
 		"paused":                       {func(c *ConsumerFacts) { untried(c); c.Paused = true }, OK, "crm was paused by a person"},
 		"gone": {func(c *ConsumerFacts) {
-			c.Paused, c.PausedReason, c.PausedSince, c.Parked = true, GoneReason, &minute, 1
+			c.Paused, c.PausedReason, c.PausedSince, c.Waiting = true, GoneReason, &minute, 1
 		}, Critical,
 			"crm answered 410 Gone at 03:03 UTC, so outlog has stopped sending to it; 1 event is waiting"},
 		"no worker": {func(c *ConsumerFacts) { untried(c); c.Live.NoRoom = true }, Critical,
 			"crm has had no worker asking for events since 03:03 UTC; 312 events are waiting"},
 		"no worker for a retry": {func(c *ConsumerFacts) { failing(c, minute, 1); c.Waits.Overdue, c.Live.NoRoom = minute, true }, Critical,
-			"crm has had no worker asking for events since 03:03 UTC; 2 events are waiting"},
+			"crm has had no worker asking for events since 03:03 UTC; 2 events are failing"},
 		"one aggregate fails":       {func(c *ConsumerFacts) { failing(c, minute, 1) }, OK, warning},
 		"for five minutes":          {func(c *ConsumerFacts) { failing(c, ago(failingLasts), 1) }, Degraded, warning},
 		"failures among successes":  {func(c *ConsumerFacts) { failing(c, minute, 0) }, OK, warning},
@@ -58,9 +59,9 @@ func TestStallRule(t *testing.T) {
 		"failing at a limited rate": {func(c *ConsumerFacts) { failing(c, minute, 2); c.Live.Throttled = true }, Critical, answered},
 		"failing before a restart":  {func(c *ConsumerFacts) { failing(c, minute, 2); c.Live.ActiveSince = now }, Critical, answered},
 		"different answers": {func(c *ConsumerFacts) { failing(c, ago(24*time.Hour), 2); c.Live.SameFailureSince = now }, Critical,
-			"crm has failed every attempt since 2026-01-01 03:04 UTC (answered 401); 2 events are waiting"},
+			"crm has failed every attempt since 2026-01-01 03:04 UTC (answered 401); 2 events are failing"},
 		"down, with one aggregate": {func(c *ConsumerFacts) { failing(c, minute, 1); c.Live.Down, c.Live.LastFailure = true, "no connection" }, Critical,
-			"crm has failed every attempt since 03:03 UTC (no connection); 2 events are waiting"},
+			"crm has failed every attempt since 03:03 UTC (no connection); 2 events are failing"},
 		"down for a moment": {func(c *ConsumerFacts) { failing(c, ago(6*time.Second), 2); c.Live.Down = true }, OK, warning},
 		"a handler hangs": {func(c *ConsumerFacts) {
 			untried(c)
@@ -84,7 +85,7 @@ func TestWarningLastsAcrossEvents(t *testing.T) {
 	var w Watch
 	check := func(after time.Duration) Level {
 		at := now.Add(after)
-		c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: Backlog{Failing: 1, Retried: &Failed{Since: at}}}}
+		c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: delivery.Backlog{Failing: 1, Retried: &delivery.Failed{Since: at}}}}
 		return LevelOf(w.Date(at, Judge(Facts{Now: at, Consumers: []ConsumerFacts{c}})))
 	}
 	require.Equal(t, []Level{OK, OK, Degraded}, []Level{check(0), check(failingLasts - 1), check(failingLasts)})

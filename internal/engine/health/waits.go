@@ -2,10 +2,9 @@ package health
 
 import (
 	"context"
-	"database/sql"
 	"time"
 
-	"outlog/consumer"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -21,7 +20,7 @@ type Waits struct {
 	// Recent has a time for each of the first two aggregates that began to fail after the last
 	// success: when its first failed attempt began.
 	Recent []time.Time
-	// Unread counts the consumer's events among the first CountLimit+1 after its cursor.
+	// Unread counts the waiting events that have no parked row; see delivery.FirstUnread.
 	Unread int64
 	// Progress has the stored result of the last attempt, which survives a restart.
 	Progress parked.Progress
@@ -57,66 +56,36 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 			return err
 		}
 	}
-	return w.readRecent(ctx, q, c.Name, success)
+	w.Recent, err = delivery.BeganToFail(ctx, q, c.Name, success)
+	return err
 }
 
-// readUnread looks at the events after the cursor.
+// readUnread looks at the unread events. It reads more than the first, because that one may be for later.
 func (w *Waits) readUnread(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) error {
-	unread := `FROM (SELECT position, type FROM outbox WHERE position > ?1 ORDER BY position LIMIT ?3)
-		WHERE ` + consumer.Takes("type", "(SELECT types FROM outlog_consumers WHERE name = ?2)")
-	if err := q.QueryRowContext(ctx, `SELECT count(*) `+unread, cursor, name, CountLimit+1).Scan(&w.Unread); err != nil || w.Unread == 0 {
-		return err
-	}
-	// More than the first event is read, because that one may be for later.
-	due, err := store.All(ctx, q, func(rows *sql.Rows, at *time.Time) (err error) {
-		var created int64
-		var headers string
-		err = rows.Scan(&created, &headers)
-		*at = dueAt(created, headers, now)
-		return err
-	}, `SELECT created_at, headers FROM outbox WHERE position IN (SELECT position `+unread+` LIMIT 20)`, cursor, name, CountLimit+1)
-	for _, at := range due {
-		w.Untried = earlierOf(w.Untried, at)
+	n, first, err := delivery.FirstUnread(ctx, q, name, cursor, 20)
+	w.Unread = n
+	for _, r := range first {
+		w.Untried = earlierOf(w.Untried, dueAt(r, now))
 	}
 	return err
 }
 
 // readDue looks at the parked events of one state that have been due the longest.
 func (w *Waits) readDue(ctx context.Context, q store.Querier, name, state string, now time.Time) error {
-	var untried, overdue sql.Null[int64]
-	err := q.QueryRowContext(ctx, `SELECT min(at) FILTER (WHERE failing_since = 0), min(at) FILTER (WHERE failing_since > 0)
-		FROM (SELECT next_attempt_at AS at, failing_since FROM outlog_parked INDEXED BY outlog_parked_due
-			WHERE consumer = ? AND state = ? AND next_attempt_at <= ? ORDER BY next_attempt_at LIMIT 1000)`,
-		name, state, now.Add(-Patience).UnixMicro()).Scan(&untried, &overdue)
-	if untried.Valid {
-		w.Untried = earlierOf(w.Untried, time.UnixMicro(untried.V))
+	untried, overdue, err := delivery.DueSince(ctx, q, name, state, now.Add(-Patience))
+	if !untried.IsZero() {
+		w.Untried = earlierOf(w.Untried, untried)
 	}
-	if overdue.Valid && state != parked.Running {
-		w.Overdue = earlierOf(w.Overdue, time.UnixMicro(overdue.V))
+	if !overdue.IsZero() && state != parked.Running {
+		w.Overdue = earlierOf(w.Overdue, overdue)
 	}
-	return err
-}
-
-// readRecent looks at the events that first failed after the last success. The duration of an
-// event's last attempt stands in for that of its first, which matters when attempts time out.
-func (w *Waits) readRecent(ctx context.Context, q store.Querier, name string, success time.Time) (err error) {
-	w.Recent, err = store.All(ctx, q, func(rows *sql.Rows, began *time.Time) error {
-		var at int64
-		err := rows.Scan(&at)
-		*began = time.UnixMicro(at)
-		return err
-	}, `SELECT min(failing_since - duration_us) AS at FROM (
-			SELECT failing_since, duration_us, aggregate_type, aggregate_id FROM outlog_parked INDEXED BY outlog_parked_failing
-			WHERE consumer = ? AND failing_since > 0 AND failing_since > ? ORDER BY failing_since LIMIT 100)
-		GROUP BY aggregate_type, aggregate_id ORDER BY at LIMIT 2`, name, max(success.UnixMicro(), 0))
 	return err
 }
 
 // dueAt returns when an event could first be sent. An event from the future was stored before
 // the clock was set back, so it counts as old.
-func dueAt(created int64, headers string, now time.Time) time.Time {
-	r := outbox.Record{RawHeaders: headers}
-	if r.CreatedAt = time.UnixMicro(created); r.CreatedAt.After(now.Add(clockSlack)) {
+func dueAt(r outbox.Record, now time.Time) time.Time {
+	if r.CreatedAt.After(now.Add(clockSlack)) {
 		r.CreatedAt = time.UnixMicro(0)
 	}
 	return r.DueAt()

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/engine/delivery"
 	"outlog/store"
 )
 
@@ -43,7 +44,7 @@ func (p planned) QueryRowContext(ctx context.Context, query string, args ...any)
 	return p.Querier.QueryRowContext(ctx, query, args...)
 }
 
-// TestCostIsBounded: with more waiting events than CountLimit, every count stops there, no query
+// TestCostIsBounded: with more waiting events than delivery.CountLimit, every count stops there, no query
 // scans or sorts a table of events, and the judgement is still right.
 func TestCostIsBounded(t *testing.T) {
 	ctx := t.Context()
@@ -56,7 +57,7 @@ func TestCostIsBounded(t *testing.T) {
 		}
 		_, err := tx.ExecContext(ctx, `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1 + 50)
 			INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, last_error, parked_at, failing_since)
-			SELECT 'crm', i, i, 'order', i, iif(i <= 2, 'dead', 'retrying'), ?2, 'answered 500', ?2, iif(i <= 2, 0, ?2 + i) FROM n`, CountLimit, ago(time.Hour).UnixMicro())
+			SELECT 'crm', i, i, 'order', i, iif(i <= 2, 'dead', 'retrying'), ?2, 'answered 500', ?2, iif(i <= 2, 0, ?2 + i) FROM n`, delivery.CountLimit, ago(time.Hour).UnixMicro())
 		return err
 	}))
 	q := planned{db.Reader(), t}
@@ -64,12 +65,19 @@ func TestCostIsBounded(t *testing.T) {
 	require.NoError(t, err)
 	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{}}
 	require.NoError(t, c.ReadWaits(ctx, q, now))
-	require.Equal(t, []int64{CountLimit + 1, CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
+	require.Equal(t, []int64{delivery.CountLimit + 1, delivery.CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
 	require.Equal(t, "3", c.Retried.EventID)
-	require.Contains(t, Sentences(Judge(Facts{Now: now, Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are waiting")
+	require.Contains(t, Sentences(Judge(Facts{Now: now, Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
 }
 
 func TestNumber(t *testing.T) {
 	require.Equal(t, []string{"0", "999", "1,000", "10,000", "10,000+"}, []string{Number(0), Number(999), Number(1000), Number(10_000), Number(10_001)})
 	require.Equal(t, "1,234,567 rows", Count(1_234_567, "row", "rows"))
+}
+
+func TestPaceText(t *testing.T) {
+	for pace, want := range map[float64]string{0: "", 0.1: "one request every 10 s", 0.4: "one request every 2.5 s", 1: "one request per second",
+		2.5: "2.5 requests per second", 1250: "1,250 requests per second"} {
+		require.Equal(t, want, Consumer{Pace: pace}.PaceText())
+	}
 }

@@ -3,7 +3,6 @@ package run
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
@@ -11,6 +10,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/store"
@@ -157,23 +157,14 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 }
 
 // countLeftOut counts the events that wait for a known target under its stored types, and that its
-// configured types do not match. Events after the cursor may be parked or delivered already.
+// configured types do not match.
 func countLeftOut(ctx context.Context, db *store.DB, t Target) (n int64, err error) {
 	takes := matcher(t.Types...)
-	counts, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, count *int64) error {
-		var eventType string
-		err := rows.Scan(&eventType, count)
-		if takes(eventType) {
-			*count = 0
+	counts, err := delivery.CountUndelivered(ctx, db.Reader(), t.Name)
+	for _, c := range counts {
+		if !takes(c.Type) {
+			n += c.Open
 		}
-		return err
-	}, `SELECT w.type, w.n FROM outlog_consumers c, (SELECT type, count(*) AS n FROM (
-			SELECT position, type FROM outbox o WHERE position > (SELECT position FROM outlog_consumers WHERE name = ?1)
-				AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id)
-			UNION SELECT position, type FROM outbox WHERE position IN (SELECT position FROM outlog_parked WHERE consumer = ?1)) GROUP BY type) w
-		WHERE c.name = ?1 AND `+consumer.Takes("w.type", "c.types"), t.Name)
-	for _, count := range counts {
-		n += count
 	}
 	return n, err
 }

@@ -1,13 +1,17 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/admin"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
@@ -31,8 +35,7 @@ type TargetSummary struct {
 	Paused   string // why it is paused, "" if it is not
 	Finished int64  // events that this run delivered
 	Skipped  int64  // events that when skipped in this run
-	// Failing, Dead and Waiting include earlier runs. An event waits if it has not failed, and
-	// is blocked by another, is not due, or the target is paused or pulled.
+	// Failing, Dead and Waiting are the counts of delivery.Backlog, so they include earlier runs.
 	Failing, Dead, Waiting int64
 	LastError              string // the first line of this run's last failure, if the last attempt failed
 }
@@ -133,18 +136,12 @@ func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
 // troubleLimit is how long Once waits for a log that cannot be written.
 const troubleLimit = 30 * time.Second
 
-// selectBusy asks whether target ?1 has work left up to position ?2 that was due by ?3.
-const selectBusy = `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'running')
-	OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0)
-	OR NOT paused AND (position < ?2 OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at <= ?3))
-	FROM outlog_consumers WHERE name = ?1`
-
 // isBusy reports whether a target has deliveries left to attempt in this run.
 func (r *Runner) isBusy(ctx context.Context, name string, head int64) (busy bool, err error) {
 	if since, cause := r.node.Store().Trouble(); cause != nil && time.Since(since) > troubleLimit {
 		return false, fmt.Errorf("the log cannot be written: %w", cause)
 	}
-	err = r.node.Store().Reader().QueryRowContext(ctx, selectBusy, name, head, r.targets.DueBy.UnixMicro()).Scan(&busy)
+	busy, err = delivery.IsBusy(ctx, r.node.Store().Reader(), name, head, r.targets.DueBy)
 	return busy || r.live(name).Running > 0, err // a result is counted just after it is stored
 }
 
@@ -173,18 +170,20 @@ func (r *Runner) summarize(ctx context.Context) (s Summary, err error) {
 	for _, in := range r.intakes {
 		s.Imported += in.Status().Taken
 	}
+	status, err := admin.ReadStatus(ctx, r.node.Store())
+	if err != nil {
+		return s, err
+	}
 	for _, spec := range r.config.Targets {
 		c := r.live(spec.Name)
 		t := TargetSummary{Name: spec.Name, Pulled: spec.Describe().Pulled, Finished: c.Applied, Skipped: r.targets.Skipped(spec.Name), LastError: retry.FirstLine(c.LastFailure)}
-		if err := r.node.Store().Reader().QueryRowContext(ctx, selectLeft, t.Name).Scan(&t.Paused, &t.Failing, &t.Dead, &t.Waiting); err != nil {
-			return s, err
+		if i := slices.IndexFunc(status.Consumers, func(c health.Consumer) bool { return c.Name == t.Name }); i >= 0 {
+			left := status.Consumers[i]
+			if t.Waiting, t.Failing, t.Dead = left.Waiting, left.Failing, left.Dead; left.Paused {
+				t.Paused = cmp.Or(left.PausedReason, "no reason given")
+			}
 		}
 		s.Targets = append(s.Targets, t)
 	}
 	return s, nil
 }
-
-var selectLeft = `SELECT iif(NOT paused, '', iif(paused_reason = '', 'no reason given', paused_reason)), failing, dead,
-		parked - failing - dead + (SELECT count(*) FROM outbox o WHERE o.position > c.position AND ` + consumer.Takes("o.type", "c.types") + `)
-	FROM outlog_consumers c, (SELECT count(*) AS parked, count(*) FILTER (WHERE failing_since > 0) AS failing, count(*) FILTER (WHERE state = 'dead') AS dead
-		FROM outlog_parked WHERE consumer = ?1) WHERE name = ?1`

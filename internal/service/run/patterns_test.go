@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 )
 
@@ -42,7 +43,7 @@ func TestPatternsCountLikeExactTypes(t *testing.T) {
 			require.Equal(t, "stalled", health.Of(health.Judge(health.Facts{Now: later, Consumers: []health.ConsumerFacts{facts}}), "jobs").State)
 
 			s.shows("target/jobs?state=waiting", "waiting <b>3</b>")
-			waiting, err := admin.Deliveries{Consumer: "jobs", State: admin.StateWaiting, Limit: 10}.List(ctx, db)
+			waiting, err := delivery.Page{Consumer: "jobs", State: delivery.Waiting, Limit: 10}.List(ctx, db)
 			require.NoError(t, err)
 			require.Len(t, waiting, 3, "the console's list")
 			require.EqualValues(t, 5, a.rows(), "the rows wait for the first event")

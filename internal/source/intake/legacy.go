@@ -10,6 +10,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/engine/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -99,6 +100,5 @@ func (t *importing) isLegacy(ctx context.Context, eventID string) (is bool, err 
 
 // legacyBacklog reports whether events are unfinished whose rows format 1 may have deleted.
 func (s *record) legacyBacklog(ctx context.Context, q store.Querier) (waits bool, err error) {
-	err = q.QueryRowContext(ctx, `SELECT coalesce((`+selectHorizon+`), ?1) < ?1 OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`, s.legacyHead).Scan(&waits)
-	return waits, err
+	return delivery.AnyUnfinished(ctx, q, s.legacyHead)
 }

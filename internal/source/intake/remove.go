@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/engine/delivery"
 	"outlog/store"
 )
 
@@ -32,18 +33,13 @@ const removeAtOnce = 1000
 // mostUnfinished bounds the memory of a pass, which ends after so many unfinished aggregates.
 const mostUnfinished = 200_000
 
-// selectHorizon gives the position up to which all readers of the log have finished or parked
-// every event, and NULL if the log has no reader.
-const selectHorizon = `SELECT min(position) FROM (SELECT position FROM outlog_consumers UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
-
 // selectCandidates lists rows with the state of their events, in one snapshot. An event that is
 // neither in the log nor held was pruned or discarded, so it is finished.
 const selectCandidates = `SELECT r.number, r.mark, r.content, coalesce(o.aggregate_type, ''), coalesce(o.aggregate_id, ''),
-		coalesce(o.position, 0) > coalesce((` + selectHorizon + `), -1),
+		coalesce(o.position, 0) > coalesce((` + delivery.Horizon + `), -1),
 		` + wasOffered + `,
 		CASE WHEN o.position IS NULL THEN EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state <> 'discarded')
-		ELSE EXISTS (SELECT 1 FROM outlog_parked p WHERE p.event_id = r.event_id
-			AND p.consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream'))) END
+		ELSE ` + delivery.IsParkedAnywhere + ` END
 	FROM intake_rows r LEFT JOIN outbox o ON o.event_id = r.event_id
 	WHERE r.source = ?1 AND r.number >= ?2 AND r.number < ?3 AND r.event_id <> '' ORDER BY r.number LIMIT ?4`
 
@@ -130,7 +126,7 @@ func Trim(ctx context.Context, db *store.DB, k Known, source Source) (n int64, e
 // those that were skipped. After Trim, they are either unfinished or were offered to no target.
 func (k Known) Remaining(ctx context.Context, db *store.DB) (unfinished, unoffered int64, err error) {
 	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE waits), count(*) FILTER (WHERE NOT waits)
-		FROM (SELECT `+wasOffered+` OR r.position > coalesce((`+selectHorizon+`), r.position) AS waits FROM intake_rows r WHERE source = ? AND number < ? AND event_id <> '')`,
+		FROM (SELECT `+wasOffered+` OR r.position > coalesce((`+delivery.Horizon+`), r.position) AS waits FROM intake_rows r WHERE source = ? AND number < ? AND event_id <> '')`,
 		k.record.id, k.record.cursor).Scan(&unfinished, &unoffered)
 	return unfinished, unoffered, err
 }

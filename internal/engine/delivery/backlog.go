@@ -1,0 +1,195 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// CountLimit is the number of events at which a count stops, so that its cost does not grow with a backlog.
+const CountLimit = 10_000
+
+// Backlog is the unread and the parked events of a consumer or relay. The counts of
+// parked events stop at CountLimit+1 for each state.
+type Backlog struct {
+	LagEvents  int64   `json:"lag_events"`  // unread, of the types it takes
+	LagSeconds float64 `json:"lag_seconds"` // age of the oldest of them, 0: there is none
+	Parked     int64   `json:"parked"`      // waiting for another attempt, for their time, or for an earlier event
+	Dead       int64   `json:"dead"`        // waiting for a person
+	// Due counts the waiting and failing events, without those of Later. ReadLag sets it.
+	Due int64 `json:"waiting,omitempty"`
+	// Waiting counts the events in the state Waiting. ReadLag adds the unread ones.
+	Waiting int64 `json:"untried,omitempty"`
+	// Failing counts the events that have failed and will be retried.
+	Failing int64 `json:"failing,omitempty"`
+	// Oldest is the first dead event in the log, else the first that failed and is
+	// tried again, else null. Fix that one first.
+	Oldest *Failed `json:"oldest"`
+	// Later is how many of the parked events only wait for their time, and LaterFrom
+	// the earliest of those times.
+	Later     int64      `json:"later,omitempty"`
+	LaterFrom *time.Time `json:"later_from,omitempty"`
+	// Retried is the event that has been failing the longest, nil if there is none.
+	Retried *Failed `json:"-"`
+	// Passed counts the events after the cursor that are finished or parked. ReadLag sets it.
+	Passed int64 `json:"-"`
+}
+
+// Failed is an event that failed and was not applied yet.
+type Failed struct {
+	EventID       string    `json:"event_id"`
+	Position      int64     `json:"position"`
+	AggregateType string    `json:"aggregate_type"`
+	AggregateID   string    `json:"aggregate_id"`
+	State         string    `json:"state"` // dead, retrying, running, delayed
+	Attempts      int       `json:"attempts"`
+	Error         string    `json:"error"` // the last one's first line
+	Since         time.Time `json:"since"` // when it died; of others, when they first failed
+}
+
+// ReadParked reads the parked events of a consumer or relay, and returns how many are in each
+// state. records says whether the log has the columns of parked.HasRecords. Every query has a
+// limit, so the cost does not grow with the number of events.
+func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer string, records bool) (counts map[string]int64, err error) {
+	counts = map[string]int64{}
+	for _, state := range ParkedStates {
+		var n int64
+		if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 `+inState+`)`, consumer, state, CountLimit+1).Scan(&n); err != nil {
+			return nil, err
+		}
+		if counts[state] = n; state != parked.Dead {
+			b.Parked += n
+		}
+	}
+	if counts[parked.Delayed] > 0 {
+		var later sql.Null[int64]
+		if err := q.QueryRowContext(ctx, `SELECT count(*), min(next_attempt_at) FROM (SELECT next_attempt_at, last_error `+inState+`) WHERE last_error = ?4`,
+			consumer, parked.Delayed, CountLimit+1, outbox.WaitsForTime).Scan(&b.Later, &later); err != nil {
+			return nil, err
+		}
+		b.LaterFrom = optional(later)
+	}
+	if b.Parked > 0 {
+		if err := b.readFailing(ctx, q, consumer, records); err != nil {
+			return nil, err
+		}
+	}
+	if b.Waiting = max(b.Parked-b.Failing, 0); b.Failing > CountLimit { // counts that have stopped cannot be subtracted
+		if err := b.countWaiting(ctx, q, consumer, records); err != nil {
+			return nil, err
+		}
+	}
+	b.Oldest = b.Retried
+	if b.Dead = counts[parked.Dead]; b.Dead > 0 {
+		b.Oldest, err = firstFailed(ctx, q, `failed_at FROM outlog_parked WHERE consumer = ?1 AND state = 'dead' ORDER BY position`, consumer)
+	}
+	return counts, err
+}
+
+// ParkedStates lists the states of parked events.
+var ParkedStates = []string{parked.Blocked, parked.Dead, parked.Delayed, parked.Retrying, parked.Running}
+
+// inState selects up to ?3 parked events of consumer ?1 in state ?2, those due first.
+const inState = `FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = ?2 ORDER BY next_attempt_at LIMIT ?3`
+
+// readFailing counts the events that have failed and will be retried, and reads the oldest.
+func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer string, records bool) (err error) {
+	since, from := "failing_since", ` FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1 AND `
+	if !records {
+		since, from = "parked_at", ` FROM outlog_parked WHERE consumer = ?1 AND `
+	}
+	from += isFailing(records)
+	if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1`+from+` LIMIT ?2)`, consumer, CountLimit+1).Scan(&b.Failing); err != nil || b.Failing == 0 {
+		return err
+	}
+	b.Retried, err = firstFailed(ctx, q, since+from+` ORDER BY `+since, consumer)
+	return err
+}
+
+// countWaiting counts the parked events that have not failed, among those of each state that are due first.
+func (b *Backlog) countWaiting(ctx context.Context, q store.Querier, consumer string, records bool) error {
+	b.Waiting = 0
+	for _, state := range ParkedStates {
+		var n int64
+		if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT state <> 'dead' AND NOT (`+isFailing(records)+`) AS waits `+inState+`) WHERE waits`,
+			consumer, state, CountLimit+1).Scan(&n); err != nil {
+			return err
+		}
+		b.Waiting += n
+	}
+	return nil
+}
+
+// firstFailed returns the first event of a query, or nil if there is none. rest is the query
+// from its last column on, which becomes Since.
+func firstFailed(ctx context.Context, q store.Querier, rest, consumer string) (*Failed, error) {
+	var f Failed
+	var at int64
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, `+rest+` LIMIT 1`, consumer),
+		&f.EventID, &f.Position, &f.AggregateType, &f.AggregateID, &f.State, &f.Attempts, &f.Error, &at)
+	if err != nil || !found {
+		return nil, err
+	}
+	f.Error, f.Since = retry.FirstLine(f.Error), time.UnixMicro(at).UTC()
+	return &f, nil
+}
+
+// ParkedSince counts a consumer's parked events in one of ParkedStates, up to CountLimit+1, and
+// returns when the oldest of those was parked.
+func ParkedSince(ctx context.Context, q store.Querier, consumer, state string) (n int64, since time.Time, err error) {
+	var at int64
+	err = q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at `+inState+`)`, consumer, state, CountLimit+1).Scan(&n, &at)
+	return n, instant(at), err
+}
+
+// NextAttempt returns when a consumer next retries a failed event, or the zero time if none
+// waits for that. It requires records.
+func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, error) {
+	var at sql.Null[int64]
+	err := q.QueryRowContext(ctx, `SELECT min(next_attempt_at) FROM (SELECT next_attempt_at, state FROM outlog_parked
+		WHERE consumer = ? AND failing_since > 0 LIMIT ?) WHERE state IN ('retrying', 'delayed')`, name, CountLimit).Scan(&at)
+	if err != nil || !at.Valid {
+		return time.Time{}, err
+	}
+	return instant(at.V), nil
+}
+
+// DueSince returns since when a waiting and a failing event in one of ParkedStates have been due,
+// of those that were due by a time. A result is zero if there is no such event. It requires records.
+func DueSince(ctx context.Context, q store.Querier, name, state string, by time.Time) (waiting, failing time.Time, err error) {
+	due := "next_attempt_at"
+	if state == parked.Running { // an event that was parked during its call has no such time
+		due = "coalesce(next_attempt_at, parked_at)"
+	}
+	var w, f sql.Null[int64]
+	err = q.QueryRowContext(ctx, `SELECT min(at) FILTER (WHERE failing_since = 0), min(at) FILTER (WHERE failing_since > 0)
+		FROM (SELECT `+due+` AS at, failing_since FROM outlog_parked INDEXED BY outlog_parked_due
+			WHERE consumer = ? AND state = ? AND `+due+` <= ? ORDER BY next_attempt_at LIMIT 1000)`, name, state, by.UnixMicro()).Scan(&w, &f)
+	if w.Valid {
+		waiting = time.UnixMicro(w.V)
+	}
+	if f.Valid {
+		failing = time.UnixMicro(f.V)
+	}
+	return waiting, failing, err
+}
+
+// BeganToFail returns when the first failed attempt began, for the first two aggregates that have
+// begun to fail after a time. The duration of an event's last attempt stands in for that of its
+// first, which matters when attempts time out. It requires records.
+func BeganToFail(ctx context.Context, q store.Querier, name string, after time.Time) ([]time.Time, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, began *time.Time) error {
+		var at int64
+		err := rows.Scan(&at)
+		*began = time.UnixMicro(at)
+		return err
+	}, `SELECT min(failing_since - duration_us) AS at FROM (
+			SELECT failing_since, duration_us, aggregate_type, aggregate_id FROM outlog_parked INDEXED BY outlog_parked_failing
+			WHERE consumer = ? AND failing_since > 0 AND failing_since > ? ORDER BY failing_since LIMIT 100)
+		GROUP BY aggregate_type, aggregate_id ORDER BY at LIMIT 2`, name, max(after.UnixMicro(), 0))
+}

@@ -1,0 +1,101 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/consumer"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Place is a consumer or relay at which an event is parked, or has a history.
+type Place struct {
+	Consumer    string
+	State       string // one of ParkedStates; "" if it is no longer parked
+	Attempts    int
+	Fingerprint string
+}
+
+// Places returns an event's places by name, or only that of a consumer unless consumer is "".
+func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]Place, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, p *Place) error {
+		return rows.Scan(&p.Consumer, &p.State, &p.Attempts, &p.Fingerprint)
+	}, `SELECT p.consumer, coalesce(k.state, ''), coalesce(k.attempts, 0), coalesce(k.fingerprint, '')
+		FROM (SELECT name AS consumer FROM outlog_consumers UNION VALUES ('relay'), ('relay:upstream')
+		      UNION SELECT consumer FROM outlog_attempts WHERE event_id = ?1) p
+		LEFT JOIN outlog_parked k ON k.consumer = p.consumer AND k.event_id = ?1
+		WHERE (?2 = '' OR p.consumer = ?2) AND (k.event_id IS NOT NULL
+		   OR EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = p.consumer AND h.event_id = ?1)) ORDER BY p.consumer`, eventID, consumer)
+}
+
+// ParkedAt returns how an event is parked at a consumer or relay, or nil if it is not.
+func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*consumer.Parked, error) {
+	var k consumer.Parked
+	var due sql.Null[int64]
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT state, attempts, last_error, CASE WHEN state IN ('retrying', 'delayed') THEN next_attempt_at END
+		FROM outlog_parked WHERE consumer = ? AND event_id = ?`, name, eventID), &k.State, &k.Attempts, &k.LastError, &due)
+	if !found {
+		return nil, err
+	}
+	k.NextAttemptAt = optional(due)
+	return &k, nil
+}
+
+// Blocked is an event that waits for an earlier one of its aggregate.
+type Blocked struct {
+	EventID          string `json:"event_id"`
+	Type             string `json:"type"`
+	AggregateVersion int64  `json:"aggregate_version"`
+	Position         int64  `json:"position"`
+}
+
+// BlockedBy returns how many events r blocks, and up to limit of them.
+func BlockedBy(ctx context.Context, q store.Querier, consumer string, r *outbox.Record, limit int) (n int64, list []Blocked, err error) {
+	const blocked = ` FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1
+		AND k.aggregate_type = ?2 AND k.aggregate_id = ?3 AND k.position > ?4 AND k.state = 'blocked'`
+	err = q.QueryRowContext(ctx, `SELECT count(*)`+blocked, consumer, r.AggregateType, r.AggregateID, r.Position).Scan(&n)
+	if err != nil {
+		return 0, nil, err
+	}
+	list, err = store.All(ctx, q, func(rows *sql.Rows, b *Blocked) error {
+		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
+	}, `SELECT k.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), k.position`+blocked+` ORDER BY k.position LIMIT ?5`,
+		consumer, r.AggregateType, r.AggregateID, r.Position, limit)
+	return n, list, err
+}
+
+// WaitsFor returns the id and position of the event for which r waits, and that event's last
+// error. It is the first parked event of the aggregate, or nil if r is not blocked.
+func WaitsFor(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (_ *Link, why string, err error) {
+	var first Link
+	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT event_id, position, last_error FROM outlog_parked
+		WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND position < ?4
+		  AND (SELECT state FROM outlog_parked WHERE consumer = ?1 AND event_id = ?5) = 'blocked' ORDER BY position LIMIT 1`,
+		consumer, r.AggregateType, r.AggregateID, r.Position, r.EventID), &first.EventID, &first.Position, &why)
+	if !waits {
+		return nil, "", err
+	}
+	return &first, why, nil
+}
+
+// ParkedIDs returns up to limit ids that begin with a prefix, of events that are parked at any consumer.
+func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) ([]string, error) {
+	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT event_id FROM outlog_consumers c CROSS JOIN outlog_parked k ON k.consumer = c.name
+		WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT ?2`, prefix, limit)
+}
+
+// Recalled returns when an operator last asked for a retry of each running event of a target,
+// with a reason that begins with the given text.
+func Recalled(ctx context.Context, q store.Querier, target, reason string) (map[string]time.Time, error) {
+	asked := map[string]time.Time{}
+	_, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error {
+		var at int64
+		err := rows.Scan(id, &at)
+		asked[*id] = instant(at)
+		return err
+	}, `SELECT k.event_id, h.at FROM outlog_parked k CROSS JOIN outlog_attempts h ON h.consumer = k.consumer AND h.event_id = k.event_id
+		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1 ORDER BY h.id`, target, reason)
+	return asked, err
+}

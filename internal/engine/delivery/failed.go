@@ -1,0 +1,125 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/store"
+)
+
+// Failures selects parked events. A field that is "" does not narrow the selection, and
+// Fingerprint must be "" if EventID is set.
+type Failures struct {
+	EventID, Fingerprint, Consumer string
+	// Condition selects their states: parked.IsDead, parked.AwaitsRetry, parked.IsPostponed,
+	// IsRerunning, or several of them in parentheses. It is required.
+	Condition string
+}
+
+// IsRerunning selects failing events whose retry is running. It requires records.
+const IsRerunning = `state = 'running' AND failing_since > 0`
+
+// where returns the selection as a condition on outlog_parked for args.
+func (s Failures) where() string {
+	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
+	if s.Consumer != "" {
+		where = `consumer = ?3`
+	}
+	where += ` AND ` + s.Condition
+	if s.EventID != "" {
+		return where + ` AND event_id = ?1 AND ?2 = ''`
+	}
+	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
+}
+
+func (s Failures) args() []any { return []any{s.EventID, s.Fingerprint, s.Consumer} }
+
+// Key identifies a parked event at a consumer.
+type Key struct {
+	Consumer, EventID string
+	Position          int64
+	Dead              bool
+}
+
+// Keys returns the selected events, by consumer and position.
+func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, k *Key) error { return rows.Scan(&k.Consumer, &k.EventID, &k.Position, &k.Dead) },
+		`SELECT consumer, event_id, position, state = 'dead' FROM outlog_parked WHERE `+s.where()+` ORDER BY consumer, position`, s.args()...)
+}
+
+// Consumers returns the names of the consumers that have selected events, in order.
+func (s Failures) Consumers(ctx context.Context, q store.Querier) ([]string, error) {
+	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT consumer FROM outlog_parked WHERE `+s.where()+` ORDER BY consumer`, s.args()...)
+}
+
+// DeadLetter is a delivery that is dead or waits for a retry, or an invalid row.
+type DeadLetter struct {
+	Consumer         string    `json:"consumer"` // "relay": it cannot be published; parked.InvalidRows: it is a row
+	EventID          string    `json:"event_id"`
+	Type             string    `json:"type"`
+	AggregateType    string    `json:"aggregate_type"`
+	AggregateID      string    `json:"aggregate_id"`
+	AggregateVersion int64     `json:"aggregate_version"`
+	Position         int64     `json:"position"` // 0 for a row
+	Attempts         int       `json:"attempts"`
+	Error            string    `json:"error"` // first line of the last error
+	Fingerprint      string    `json:"fingerprint"`
+	FailedAt         time.Time `json:"failed_at"`
+	Waiting          int64     `json:"waiting"`            // later events of its aggregate that it blocks
+	Retrying         bool      `json:"retrying,omitempty"` // it is not dead
+}
+
+const selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE b.consumer = k.consumer AND b.aggregate_type = k.aggregate_type
+	AND b.aggregate_id = k.aggregate_id AND b.position > k.position AND b.state = 'blocked')`
+
+// List returns up to limit of the selected events, by consumer and position.
+func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadLetter, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, d *DeadLetter) error {
+		var at int64
+		err := rows.Scan(&d.Consumer, &d.EventID, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &d.Position,
+			&d.Attempts, &d.Error, &d.Fingerprint, &at, &d.Waiting, &d.Retrying)
+		d.Error, d.FailedAt = retry.FirstLine(d.Error), instant(at)
+		return err
+	}, `SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0), k.position,
+			k.attempts, k.last_error, k.fingerprint, k.failed_at, `+selectWaiting+`, k.state <> 'dead'
+		FROM (SELECT * FROM outlog_parked WHERE `+s.where()+` ORDER BY consumer, position LIMIT ?4) k
+		LEFT JOIN outbox o ON o.position = k.position ORDER BY k.consumer, k.position`, append(s.args(), limit)...)
+}
+
+// DeadGroup holds the dead letters of one consumer whose errors differ only in
+// numbers and names.
+type DeadGroup struct {
+	Consumer      string    `json:"consumer"`
+	Fingerprint   string    `json:"fingerprint"`
+	Count         int64     `json:"count"`
+	First         time.Time `json:"first"` // when the earliest of them died
+	Last          time.Time `json:"last"`
+	SampleEventID string    `json:"sample_event_id"` // the last of them
+	SampleError   string    `json:"sample_error"`    // its first line
+	Answer        string    `json:"-"`               // its whole error
+}
+
+// Groups returns the selected events grouped by their error: by consumer, the largest first.
+func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, g *DeadGroup) error {
+		var first, last int64
+		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer)
+		g.First, g.Last, g.SampleError = instant(first), instant(last), retry.FirstLine(g.Answer)
+		return err
+	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error
+		FROM (SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last, max(failed_at || event_id) AS newest
+		        FROM outlog_parked WHERE `+s.where()+` GROUP BY consumer, fingerprint) g
+		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)
+		ORDER BY k.consumer, g.n DESC, k.fingerprint`, s.args()...)
+}
+
+// CountBlocked counts the events that wait for the selected ones. It requires a Consumer.
+func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT coalesce(sum((SELECT count(*) FROM outlog_parked b WHERE b.aggregate_id = m.aggregate_id
+			AND b.aggregate_type = m.aggregate_type AND b.consumer = ?3 AND b.state = 'blocked' AND b.position > m.first)), 0)
+		FROM (SELECT aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+`
+			GROUP BY +aggregate_id, aggregate_type) m`, s.args()...).Scan(&n)
+	return n, err
+}

@@ -1,0 +1,141 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// ErrState is returned for a state that cannot be listed.
+var ErrState = errors.New("unknown state")
+
+// Delivery is one event for one consumer.
+type Delivery struct {
+	Link
+	Parked   string // its state in outlog_parked, "" if it is not parked
+	Attempts int
+	Status   int // of the last response, 0 if there is none
+	Duration time.Duration
+	Answer   string     // the last response or error, or why it waits
+	At       *time.Time // of the last attempt
+	NextAt   *time.Time // of the next one, if it has a time
+}
+
+// Page selects a page of one consumer's deliveries, in a log with records.
+type Page struct {
+	Consumer      string
+	State         string
+	Fingerprint   string // of failing and dead ones; "": any error
+	Offset, Limit int
+}
+
+const (
+	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at`
+	parkedColumns = eventColumns + `, k.state, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0),
+		CASE WHEN k.state IN ('retrying', 'delayed') THEN k.next_attempt_at END`
+	fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND (?2 = '' OR k.fingerprint = ?2) AND `
+	onePage    = ` LIMIT ?3 OFFSET ?4`
+)
+
+// waitingIn selects enough parked events of a state that have not failed to fill a page.
+func waitingIn(state string) string {
+	return `SELECT * FROM (SELECT ` + parkedColumns + fromParked + `k.state = '` + state + `' AND k.failing_since = 0 ORDER BY k.position LIMIT ?3 + ?4) UNION ALL `
+}
+
+// deliveryQueries has the query of each state. None reads more than its page needs, apart from
+// events of other types.
+var deliveryQueries = map[string]string{
+	Dead:    `SELECT ` + parkedColumns + fromParked + `k.state = 'dead' ORDER BY k.position` + onePage,
+	Failing: `SELECT ` + parkedColumns + fromParked + `k.failing_since > 0 ORDER BY k.failing_since` + onePage,
+	Waiting: waitingIn(parked.Running) + waitingIn(parked.Retrying) + waitingIn(parked.Blocked) + waitingIn(parked.Delayed) +
+		`SELECT * FROM (SELECT ` + eventColumns + `, '', 0, 0, 0, '', NULL, NULL` + fromLog + isUnread + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
+	Delivered: `SELECT ` + eventColumns + `, '', r.attempt, r.status, r.duration_us, r.answer, r.at, NULL
+		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' ORDER BY r.seq DESC` + onePage,
+}
+
+// deliveredWithoutResponses is for consumers that apply events in the database, and for
+// deliveries of earlier versions.
+var deliveredWithoutResponses = `SELECT ` + eventColumns + `, '', 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), NULL` +
+	fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + isFiltered + ` ORDER BY o.position DESC` + onePage
+
+// List returns the page: delivered events newest first, all others oldest first.
+func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
+	query, ok := deliveryQueries[s.State]
+	if !ok {
+		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrState, s.State)
+	}
+	if s.State == Delivered {
+		if some, err := parked.ReadResponses(ctx, db.Reader(), s.Consumer, false, 1); err == nil && len(some) == 0 {
+			query = deliveredWithoutResponses
+		}
+	}
+	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, d *Delivery) error {
+		var created, micros int64
+		var at, next sql.Null[int64]
+		err := rows.Scan(&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &created, &d.Parked, &d.Attempts, &d.Status, &micros, &d.Answer, &at, &next)
+		d.CreatedAt, d.Duration, d.At, d.NextAt = instant(created), time.Duration(micros)*time.Microsecond, optional(at), optional(next)
+		return err
+	}, query, s.Consumer, s.Fingerprint, s.Limit, s.Offset)
+	if err != nil {
+		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+	}
+	return list, nil
+}
+
+// Scheduled reports whether the event waits for the time in its not_before header.
+func (d Delivery) Scheduled() bool {
+	return d.Parked == parked.Delayed && d.Answer == outbox.WaitsForTime
+}
+
+// Offered is an event that was delivered, or skipped by when.
+type Offered struct {
+	Position int64
+	Filtered bool // it was skipped
+}
+
+// ListOffered returns those of a consumer's events at the positions from first and below beyond
+// that were appended in a period, given in microseconds. It requires records.
+func ListOffered(ctx context.Context, q store.Querier, name string, first, beyond, since, until int64) ([]Offered, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Filtered) },
+		`SELECT o.position, `+isFiltered+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+` ORDER BY o.position`,
+		name, first, beyond, since, until)
+}
+
+// Undelivered counts a consumer's events of one type.
+type Undelivered struct {
+	Type string
+	Open int64 // waiting or failing
+	Dead int64
+}
+
+// CountUndelivered counts a consumer's waiting, failing and dead events exactly, by type. It reads all of them.
+func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, u *Undelivered) error { return rows.Scan(&u.Type, &u.Open, &u.Dead) },
+		`SELECT type, sum(NOT dead), sum(dead) FROM (SELECT o.type, 0 AS dead`+fromLog+isUnread+`
+			UNION ALL SELECT o.type, k.state = 'dead' FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1) GROUP BY type`, name)
+}
+
+// CountLeftOut counts the events in the log that a consumer has skipped without its when. It
+// reads all events of the skipped ranges.
+func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsPassed, name).Scan(&n)
+	return n, err
+}
+
+// CountReset returns how many events a reset to a position would skip, and how many it would
+// repeat. It requires records.
+func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*)`+fromLog+`o.position <= ?2 AND `+isUnread+`)
+			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable AND c.position < ?2
+				AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'),
+		(SELECT count(*)`+fromLog+`o.position > ?2 AND o.position <= max(c.position, c.ahead_through) AND `+takes+`
+			AND (o.position <= c.position OR `+parked.IsPassed+`))`, name, to).Scan(&skipped, &repeated)
+	return skipped, repeated, err
+}

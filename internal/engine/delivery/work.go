@@ -1,0 +1,106 @@
+package delivery
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Horizon gives the position up to which all readers of the log have finished or parked
+// every event, and NULL if the log has no reader.
+const Horizon = `SELECT min(position) FROM (SELECT position FROM outlog_consumers UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
+
+// IsParkedAnywhere is the condition that a consumer or relay has parked the event o of the log. An
+// event up to the Horizon for which it does not hold is finished everywhere.
+const IsParkedAnywhere = `EXISTS (SELECT 1 FROM outlog_parked p WHERE p.event_id = o.event_id
+	AND p.consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')))`
+
+// AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
+func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (is bool, err error) {
+	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), ?1) < ?1 OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`, through).Scan(&is)
+	return is, err
+}
+
+const selectBusy = `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'running')
+	OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0)
+	OR NOT paused AND (position < ?2 OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at <= ?3))
+	FROM outlog_consumers WHERE name = ?1`
+
+// IsBusy reports whether a consumer has work left, up to a position, that was due by a time.
+func IsBusy(ctx context.Context, q store.Querier, name string, through int64, by time.Time) (busy bool, err error) {
+	err = q.QueryRowContext(ctx, selectBusy, name, through, by.UnixMicro()).Scan(&busy)
+	return busy, err
+}
+
+var selectDue = `SELECT NOT paused AND (
+	EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2)
+	OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2)
+	OR (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') > ?3
+	OR EXISTS (SELECT 1 FROM outbox o WHERE ` + isUnread + ` AND NOT EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1 AND state <> 'dead')))
+	FROM outlog_consumers c WHERE name = ?1`
+
+// AnyDue reports whether a pull target has an event that a worker could get: one that is due, or
+// unread with no earlier event in its way. If more events are running than are leased, some are on
+// their way to or from a worker, which counts too. Errors: sql.ErrNoRows for an unknown target.
+func AnyDue(ctx context.Context, q store.Querier, name string, now time.Time, leased int) (due bool, err error) {
+	err = q.QueryRowContext(ctx, selectDue, name, now.UnixMicro(), leased).Scan(&due)
+	return due, err
+}
+
+const selectMoving = `
+WITH head (position) AS (SELECT coalesce(max(position), 0) FROM outbox),
+  cursors (name, position) AS (SELECT name, position FROM outlog_consumers
+    UNION ALL SELECT 'relay', position FROM outlog_relay WHERE name = 'main'
+    UNION ALL SELECT 'relay:upstream', position FROM outlog_relay WHERE name = 'upstream'),
+  parts (name) AS (SELECT value FROM json_each(?1))
+SELECT position, (SELECT coalesce(group_concat(what, '; '), '') FROM (
+  SELECT parts.name || coalesce(' is at position ' || cursors.position || ' of ' || head.position, ' has not begun') AS what
+    FROM parts JOIN head LEFT JOIN cursors USING (name) WHERE cursors.position IS NULL OR cursors.position < head.position
+  UNION ALL SELECT * FROM (
+    SELECT consumer || ': ' || event_id || ' is ' || state || ' after ' || attempts || ' attempts: ' || last_error FROM outlog_parked
+     WHERE consumer IN parts AND (state = 'running' OR state IN ('retrying', 'delayed') AND next_attempt_at <= ?2)
+     ORDER BY consumer, position LIMIT 5)
+  UNION ALL SELECT * FROM (
+    SELECT 'a ' || verb || ' of ' || consumer || ' is to be done' FROM outlog_requests
+     WHERE done_at = 0 AND consumer IN parts ORDER BY id LIMIT 5)))
+  FROM head`
+
+// Moving returns the head of the log, and in words the work that some consumers and relays have
+// left up to it, or "" if they have none. It includes the parked events that are due by a time, given in microseconds.
+func Moving(ctx context.Context, q store.Querier, names []string, due int64) (head int64, work string, err error) {
+	list, err := json.Marshal(names)
+	if err == nil {
+		err = q.QueryRowContext(ctx, selectMoving, string(list), due).Scan(&head, &work)
+	}
+	return head, work, err
+}
+
+// Unsent is what a site's log holds for headquarters.
+type Unsent struct {
+	Head, Held        int64
+	Oldest            int64 // when the oldest unsent event was appended, in µs; 0: there is none
+	NextID, HeadID    string
+	FailedID, Failure string
+}
+
+// ReadUnsent reads the backlog after a position. Events that wait for their not_before do not
+// count, nor those behind them unless another event has failed.
+func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, err error) {
+	err = q.QueryRowContext(ctx, `WITH
+		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT (state = 'delayed' AND last_error = ?3)),
+		failed AS (SELECT event_id, position, last_error FROM waiting WHERE state <> 'blocked' OR attempts > 0 ORDER BY position LIMIT 1),
+		next AS (SELECT event_id, created_at FROM outbox WHERE position > ?1 ORDER BY position LIMIT 1),
+		head AS (SELECT event_id, position FROM outbox ORDER BY position DESC LIMIT 1)
+		SELECT coalesce(head.position, m.pruned_through), coalesce(next.event_id, ''), coalesce(head.event_id, ''),
+			coalesce(failed.event_id, ''), coalesce(failed.last_error, ''),
+			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,
+			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0)
+		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`,
+		cursor, parked.Upstream, outbox.WaitsForTime).Scan(&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure, &b.Held, &b.Oldest)
+	return b, err
+}
