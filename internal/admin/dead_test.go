@@ -61,7 +61,7 @@ func TestListAndShow(t *testing.T) {
 	require.NoError(t, err)
 	require.JSONEq(t, `"a"`, string(p.Payload))
 	require.Equal(t, []admin.Place{{Consumer: "mail", State: "dead", Attempts: 10, Fingerprint: "f00", History: []admin.Attempt{}, Waiting: 2,
-		Blocked: []admin.Blocked{{r.id("a/2"), "Placed", 2, 2}, {r.id("a/3"), "Placed", 3, 4}}}}, p.Places)
+		Blocked: []admin.Blocked{{EventID: r.id("a/2"), Type: "Placed", AggregateVersion: 2, Position: 2}, {EventID: r.id("a/3"), Type: "Placed", AggregateVersion: 3, Position: 4}}}}, p.Places)
 	p, err = admin.ShowParked(t.Context(), r.op, r.id("b/1"), "relay")
 	require.NoError(t, err)
 	require.Len(t, p.Places, 1)
