@@ -194,6 +194,21 @@ func TestNarrowerTypesApplyToParkedEvents(t *testing.T) {
 	})
 }
 
+// TestNarrowerTypesApplyToResentEvents: the event was dead when the types changed.
+func TestNarrowerTypesApplyToResentEvents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		s := backlog(r)
+		r.exec(`UPDATE outlog_parked SET state = 'dead' WHERE position = 1`)
+		_, stop := r.run(nil, sending(s, 1, "Cancelled"))
+		time.Sleep(time.Second)
+		r.exec(`UPDATE outlog_parked SET state = 'retrying' WHERE position = 1`)
+		time.Sleep(time.Minute)
+		stop()
+		require.Equal(t, []int64{11}, s.accepted)
+	})
+}
+
 func TestResetToNowSkipsParkedEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})

@@ -143,6 +143,7 @@ func (m *world) begin(c *call) {
 	for _, e := range c.events {
 		require.Equal(m.t, m.first(e.AggregateID), e.Position, "it is not the first unfinished event of its aggregate")
 		require.NotEmpty(m.t, e.Payload)
+		require.True(m.t, !m.w.alone[e.EventID] || len(m.calls) == 0 && len(c.events) == 1, "a suspect of a shared failure has company")
 		require.False(m.t, slices.ContainsFunc(m.calls, func(other *call) bool {
 			return slices.ContainsFunc(other.events, func(o Event) bool { return o.AggregateID == e.AggregateID })
 		}), "two calls of one aggregate")

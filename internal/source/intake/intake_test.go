@@ -204,6 +204,29 @@ func TestStartCutOff(t *testing.T) {
 	require.Equal(t, []string{`"new"`}, r.events())
 }
 
+// TestFromNowEndsWithItsRows: the table is emptied and filled again while its old rows are being
+// skipped. The new rows have the same numbers, and are delivered.
+func TestFromNowEndsWithItsRows(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, store.Options{})
+	r.insert("1", `"old"`)
+	r.insert("1", `"old too"`)
+	cutOffStart := func() error {
+		in, err := intake.New(r.db, r.log, &cutOff{Source: r.file, left: 1}, intake.Options{From: intake.Now})
+		require.NoError(t, err)
+		_, err = in.Step(t.Context())
+		return err
+	}
+	require.ErrorContains(t, cutOffStart(), "cut off")
+	r.exec(`DELETE FROM outbox; DELETE FROM sqlite_sequence`)
+	r.insert("2", `"new"`)
+	r.insert("2", `"new too"`)
+	require.NoError(t, cutOffStart(), "no old row is left to skip, so no audit is due")
+	r.begin(intake.Options{From: intake.Now})
+	r.follow()
+	require.Equal(t, []string{`"new"`, `"new too"`}, r.events())
+}
+
 // TestFromNowSkipsAnyID: also ids of 0 and below, which the cursor never visits.
 func TestFromNowSkipsAnyID(t *testing.T) {
 	r := newRig(t, store.Options{})
