@@ -209,16 +209,19 @@ func TestNarrowerTypesApplyToResentEvents(t *testing.T) {
 	})
 }
 
+// TestResetToNowSkipsParkedEvents: the console sends the position of the head for "now".
 func TestResetToNowSkipsParkedEvents(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := backlog(r)
-		r.run(nil, sending(s, 1))
-		require.NoError(t, r.reset("now"))
-		r.append("a")
-		time.Sleep(time.Minute)
-		require.Equal(t, []int64{12}, s.accepted)
-	})
+	for _, now := range []string{"now", "11"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, store.Options{})
+			s := backlog(r)
+			r.run(nil, sending(s, 1))
+			require.NoError(t, r.reset(now))
+			r.append("a")
+			time.Sleep(time.Minute)
+			require.Equal(t, []int64{12}, s.accepted)
+		})
+	}
 }
 
 // TestNoCallAfterPause although the dispatcher's own goroutine has not seen the pause.

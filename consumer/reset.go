@@ -110,11 +110,15 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 		if err != nil {
 			return err
 		}
+		head, err := Now.cursor(ctx, tx)
+		if err != nil {
+			return err
+		}
 		target, err := resolve(ctx, tx, q.To)
 		if err == nil && (target < s.position || target < s.ahead && c.opts.Clear != nil) {
 			err, s.ahead = c.undo(ctx, tx, target, q), min(s.ahead, target)
 		}
-		if err == nil && (target > s.position || q.To == "now") {
+		if err == nil && (target > s.position || target == head) { // a backlog may be parked below a cursor at the head
 			err = c.skip(ctx, tx, s.position, target)
 		}
 		if err != nil {

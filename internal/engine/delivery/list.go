@@ -133,7 +133,8 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 // repeat. It requires records.
 func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*)`+fromLog+`o.position <= ?2 AND `+isUnread+`)
-			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable AND c.position < ?2
+			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable
+				AND (c.position < ?2 OR ?2 = (SELECT max(position) FROM outbox))
 				AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'),
 		(SELECT count(*)`+fromLog+`o.position > ?2 AND o.position <= max(c.position, c.ahead_through) AND `+takes+`
 			AND (o.position <= c.position OR `+parked.IsPassed+`))`, name, to).Scan(&skipped, &repeated)
