@@ -2,7 +2,6 @@
 
 ALTER TABLE intake_sources ADD COLUMN listed INTEGER NOT NULL DEFAULT 1;
 ALTER TABLE intake_sources ADD COLUMN timed_since INTEGER NOT NULL DEFAULT 0;
-ALTER TABLE intake_sources ADD COLUMN file TEXT NOT NULL DEFAULT '';
 UPDATE intake_sources SET timed_since = CAST(unixepoch('subsec') * 1000 AS INTEGER);
 
 ALTER TABLE intake_imported ADD COLUMN created_at INTEGER;
