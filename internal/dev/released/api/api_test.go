@@ -5,8 +5,10 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -41,6 +43,26 @@ func (s stored) Import(path string) (p *types.Package, err error) {
 	return s.packages[path], nil
 }
 
+var (
+	privateMethod = regexp.MustCompile(`(?m)^(\t|func \(.*?\) )[a-z]\w*\(.*`)
+	imported      = regexp.MustCompile(`(?m)^import (\w+) "(.*)"`)
+)
+
+// usable returns the packages of an archive that a program can use: the public ones, and those
+// that they lead to. An unexported method leads nowhere, because no program can call it.
+func (s stored) usable() []string {
+	paths := slices.DeleteFunc(slices.Sorted(maps.Keys(s.sources)), isInternal)
+	for i := 0; i < len(paths); i++ {
+		source := privateMethod.ReplaceAllString(string(s.sources[paths[i]]), "")
+		for _, m := range imported.FindAllStringSubmatch(source, -1) {
+			if isOurs(m[2]) && strings.Contains(source, m[1]+".") && !slices.Contains(paths, m[2]) {
+				paths = append(paths, m[2])
+			}
+		}
+	}
+	return paths
+}
+
 // changes compares a clone with an archive of declarations. Internal packages count too, as far
 // as the archive has them: programs use the fields and methods of their types.
 func changes(t *testing.T, archive []byte, today clone) (incompatible, compatible []string) {
@@ -50,18 +72,18 @@ func changes(t *testing.T, archive []byte, today clone) (incompatible, compatibl
 	for _, f := range files {
 		old.sources[f.Name] = f.Data
 	}
-	for _, f := range files {
-		before, err := old.Import(f.Name)
+	for _, path := range old.usable() {
+		before, err := old.Import(path)
 		require.NoError(t, err)
-		after, err := today.Import(f.Name)
+		after, err := today.Import(path)
 		if err != nil {
 			incompatible = append(incompatible, err.Error())
 			continue
 		}
 		for _, c := range apidiff.Changes(before, after).Changes {
-			if line := f.Name + ": " + c.Message; !c.Compatible {
+			if line := path + ": " + c.Message; !c.Compatible {
 				incompatible = append(incompatible, line)
-			} else if !isInternal(f.Name) {
+			} else if !isInternal(path) {
 				compatible = append(compatible, line)
 			}
 		}
@@ -76,9 +98,6 @@ var moved = strings.NewReplacer(
 	"outlog/internal/observe", "outlog/internal/base/observe",
 	"outlog/internal/health", "outlog/internal/engine/health",
 	"outlog/internal/web", "outlog/internal/admin/web",
-	// The new path begins with the old one, so these two include the character after the path.
-	`outlog/internal/deliver"`, `outlog/internal/deliver/kind"`,
-	"outlog/internal/deliver ", "outlog/internal/deliver/kind ",
 )
 
 // TestProgramsStillCompile compares today's packages with those of each released version.
@@ -108,6 +127,7 @@ func TestProgramsStillCompile(t *testing.T) {
 
 // TestChangesAreNoticed stores the API of a small module, and then changes each of its lines.
 func TestChangesAreNoticed(t *testing.T) {
+	const sealing = `import "outlog/internal/u"; type I interface{ Open(); seal(u.Private) }; type K int; func (K) seal(u.Private) {}`
 	cases := []struct{ path, before, after, want string }{
 		{"p", "type Line struct{ name string }", "type Line struct{ proxy func() }", "Line: old is comparable, new is not"},
 		{"p", "type Open interface{ A() }", "type Open interface{ A(); B() }", "Open.B: added"},
@@ -124,6 +144,8 @@ func TestChangesAreNoticed(t *testing.T) {
 		{"p", "func New() (h hidden) { return }; type hidden struct{ N int }", "func New() (h hidden) { return }; type hidden struct{}", "hidden.N: removed"},
 		{"p", "type Row = q.Row; func Gone() {}", "type Row = q.Row", "Gone: removed"},
 		{"internal/q", "type Row struct{ N int }; func Unreachable() {}", "type Row struct{ N string }", "Row.N: changed from int to string"},
+		{"s", sealing, sealing, ""},
+		{"internal/u", "type Private struct{ N int }", "type Private struct{}", ""},
 		{"r", "func F() {}", "", "package outlog/r: removed"},
 	}
 	module := func(changed bool) clone {
@@ -155,4 +177,5 @@ func TestChangesAreNoticed(t *testing.T) {
 		require.Contains(t, all, c.want)
 	}
 	require.NotContains(t, all, "Unreachable")
+	require.NotContains(t, all, "Private")
 }
