@@ -19,6 +19,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/fault"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -85,6 +86,9 @@ func TestLimitSlowsTheTarget(t *testing.T) {
 			progress, err := parked.ReadProgress(t.Context(), r.db.Reader(), "c")
 			require.NoError(t, err)
 			require.NotZero(t, progress.Gap)
+			status, err := health.ReadCursors(t.Context(), r.db.Reader(), true)
+			require.NoError(t, err)
+			require.InDelta(t, 1/progress.Gap.Seconds(), status.Consumers[0].Pace, 1e-9)
 
 			s.mu.Lock()
 			s.answer = func([]dispatch.Event) (time.Duration, dispatch.Result) { return time.Millisecond, delivered }

@@ -27,9 +27,9 @@ type delivery struct {
 func (b *Bench) deliveries(ctx context.Context) error {
 	n := max(b.size.log/5, 4)
 	for _, d := range []delivery{
-		{"many aggregates", n, n, aggregates, 0.40},
-		{"during an import", n, 10 * n, aggregates, 0.20},
-		{"one aggregate", n / 2, n / 2, 1, 0.25},
+		{"many aggregates", n, n, aggregates, 0.30},
+		{"during an import", n, 10 * n, aggregates, 0.22},
+		{"one aggregate", n / 2, n / 2, 1, 0.45},
 	} {
 		outlog := side{d.name, "events/s", func(ctx context.Context, dir string) (sample, error) { return b.deliver(ctx, dir, d) }}
 		bare := side{"bare client, " + d.name, "requests/s", func(ctx context.Context, _ string) (sample, error) { return d.bare(ctx) }}

@@ -153,7 +153,7 @@ func (h *history) attempt(e *entry) {
 // skipAll does what a reset to now does, and checks the two counts of skipped events.
 func (h *history) skipAll() {
 	ctx, q, head, open := h.t.Context(), h.db.Reader(), int64(len(h.ledger)), h.where(in(delivery.Waiting, delivery.Failing))
-	if h.cursor == head || len(open) == 0 {
+	if len(open) == 0 {
 		return
 	}
 	announced, repeated, err := delivery.CountReset(ctx, q, "crm", head)
