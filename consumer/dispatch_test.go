@@ -66,7 +66,7 @@ func sending(s *sender, batch int, types ...string) consumer.Options {
 // TestLimitSlowsTheTarget: a receiver's rate is used well, with few refusals and no dead event, and
 // the pace recovers gradually once the limit is gone.
 func TestLimitSlowsTheTarget(t *testing.T) {
-	for _, rate := range []float64{0.2, 20} {
+	for _, rate := range []float64{0.2, 0.5, 20} {
 		synctest.Test(t, func(t *testing.T) {
 			r, tokens, filled := newRig(t, store.Options{}), 5.0, time.Now()
 			s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) {
@@ -123,6 +123,32 @@ func TestFewRefusedEventsSlowNoOther(t *testing.T) {
 		}
 		require.Equal(t, 7, r.count(`outlog_parked WHERE state = 'dead'`))
 	})
+}
+
+// TestManyRefusedEventsAreNoLimit: they look like one at first, but their retries never succeed.
+func TestManyRefusedEventsAreNoLimit(t *testing.T) {
+	for _, refusal := range []dispatch.Result{{Busy: true, Code: 502}, {Verdict: dispatch.Throttled, Code: 429, After: time.Second}} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, store.Options{})
+			s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
+				if events[0].AggregateID[0] == 'b' {
+					return time.Millisecond, refusal
+				}
+				return time.Millisecond, delivered
+			}}
+			r.append(named("bad", 40)...)
+			r.run(nil, sending(s, 1))
+			time.Sleep(3 * time.Second)
+			for round, within := range []time.Duration{time.Minute, 5 * time.Second, 5 * time.Second, 5 * time.Second} {
+				r.append(named(fmt.Sprint("good", round), 100)...)
+				time.Sleep(within)
+				accepted, _ := s.counts()
+				require.Equal(t, 100*(round+1), accepted, "%+v", refusal)
+				r.append(named(fmt.Sprint("bad", round), 10)...)
+				time.Sleep(time.Second)
+			}
+		})
+	}
 }
 
 // TestBatchSizeIsRemembered: batches that time out shrink, without using up an attempt, and stay small.
@@ -198,19 +224,30 @@ func TestNarrowerTypesApplyToParkedEvents(t *testing.T) {
 	})
 }
 
-// TestNarrowerTypesApplyToResentEvents: the event was dead when the types changed.
-func TestNarrowerTypesApplyToResentEvents(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := backlog(r)
-		r.exec(`UPDATE outlog_parked SET state = 'dead' WHERE position = 1`)
-		_, stop := r.run(nil, sending(s, 1, "Cancelled"))
-		time.Sleep(time.Second)
-		r.exec(`UPDATE outlog_parked SET state = 'retrying' WHERE position = 1`)
-		time.Sleep(time.Minute)
-		stop()
-		require.Equal(t, []int64{11}, s.accepted)
-	})
+// TestNarrowerTypesAndALateEvent: it was not waiting when the types changed, as if it had been in
+// flight. It is left out, unless an operator has redriven it.
+func TestNarrowerTypesAndALateEvent(t *testing.T) {
+	for _, redriven := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, store.Options{})
+			s, want := backlog(r), []int64{11}
+			r.exec(`UPDATE outlog_parked SET state = 'dead' WHERE position = 1`)
+			_, stop := r.run(nil, sending(s, 1, "Cancelled"))
+			time.Sleep(time.Second)
+			if redriven {
+				stop()
+				_, err := admin.Redrive(t.Context(), r.db, admin.Selector{Consumer: "c"}, "")
+				require.NoError(t, err)
+				want = []int64{1, 11}
+				_, stop = r.run(nil, sending(s, 1, "Cancelled"))
+			} else {
+				r.exec(`UPDATE outlog_parked SET state = 'retrying' WHERE position = 1`)
+			}
+			time.Sleep(time.Minute)
+			stop()
+			require.Equal(t, want, s.accepted)
+		})
+	}
 }
 
 // TestResetToNowSkipsParkedEvents: the console sends the position of the head for "now".

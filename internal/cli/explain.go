@@ -158,6 +158,12 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 			why := cmp.Or(c.WaitsForRate(rateOf(service, c.Name), time.Now()), "`outlog status` shows whether deliveries are stopped or stalled")
 			fate, p = "failing, and its retry is due; "+why, nil
 		}
+		if c.Failing && p != nil && p.Attempts == 0 && p.NextAttemptAt != nil {
+			fate, p = fmt.Sprintf("failing, with no attempt counted; next one %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError)), nil
+		}
+		if c.State == "passed_over" {
+			c.Waiting = 0 // they wait for another event
+		}
 		if c.LeasedUntil != nil {
 			fate, p = "running: "+c.Describe()+inDir(c.LeaseAdvice(x.EventID), dir), nil
 		}

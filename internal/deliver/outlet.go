@@ -197,13 +197,13 @@ func (o *outlet) current() *client {
 func (o *outlet) apply(c *client) error {
 	o.mu.Lock()
 	old := o.client
-	keep := old != nil && !o.removed && old.link.puller() == c.link.puller() && same(old.spec.schedule(), c.spec.schedule())
+	keep := old != nil && !o.removed && old.link == c.link && same(old.spec.schedule(), c.spec.schedule())
 	o.use(c)
 	o.idle.Broadcast()
 	o.mu.Unlock()
 	if !keep {
 		s := c.spec.schedule()
-		if s.Sender = o; c.link.puller() != nil {
+		if s.Sender, s.Receiver = o, c.link; c.link.puller() != nil {
 			p := c.link.puller()
 			s.Room, s.RoomMade, s.Held, s.Bytes = p.Room, p.RoomMade(), p.Held, 0 // a leased event costs no memory
 		}

@@ -290,8 +290,8 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 		w.pace.ProbeAgain(now.At, c.began)
 		return o
 	}
-	probed := w.pace.Probing()
-	if o.recovered = w.pace.Succeed(now, c.began); probed && w.pace.gap > 0 {
+	probed, retried := w.pace.Probing(), slices.ContainsFunc(o.sent, func(e *entry) bool { return !e.FailedAt.IsZero() })
+	if o.recovered = w.pace.Succeed(now, c.began, retried); probed && w.pace.gap > 0 {
 		w.nextAt = later(w.nextAt, c.began.Add(w.interval()))
 	}
 	if w.batch < w.Batch && now.At.Sub(w.resizedAt) >= batchGrows {

@@ -60,12 +60,13 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if blocked, err := q.Block(ctx, tx, &it.Record); err != nil || blocked {
 		return nil, err
 	}
-	switch {
-	case it.Missing:
+	if it.Missing {
 		return nil, p.policy.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
-	case d.o.Drops && !d.takes(it.Type):
-		_, err := q.Done(ctx, tx, it.EventID)
-		return nil, err
+	}
+	if d.o.Drops && !d.takes(it.Type) {
+		if n, _, err := q.Drop(ctx, tx, `o.position = ?2 AND NOT `+parked.WasRedriven, it.Position); err != nil || n > 0 {
+			return nil, err
+		}
 	}
 	if err := q.Load(ctx, tx, &it.Record); err != nil {
 		return nil, err

@@ -28,7 +28,7 @@ type Options struct {
 	// RowFirst says that each event gets a row before its call, so that a death of the process
 	// can be blamed on it.
 	RowFirst bool
-	// Drops says that a parked event is finished if its type is no longer wanted.
+	// Drops says that a parked event is finished if its type is no longer wanted, unless it was redriven.
 	Drops bool
 	// Configure stores the types and SkipDead of settings before their first use. It returns whether
 	// they include an event type.

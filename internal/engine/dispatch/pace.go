@@ -19,6 +19,11 @@ import (
 // left to do. After a limit the gap between calls remains: each refusal makes it half as long again,
 // and it halves every 3 s while calls succeed.
 //
+// Many hopeless events look like a limit, so a limit is tested: right after an event's own refusal,
+// an untried event is sent, which a limit would refuse too. If that succeeds several times and no
+// retry does, the limit is refuted. Until a retry succeeds, refused retries then weigh nothing, and no
+// gap outlasts a success.
+//
 // During a storm or a limit, failures count no attempt. The exception is an event that fails again
 // although another call has succeeded since its last failure: that failure is the event's own.
 
@@ -27,6 +32,9 @@ const stormAfter = 20
 
 // A limit is assumed once the refusals in a row weigh limitAfter. An event's own refusal weighs 1.
 const limitAfter, refusalWeight = 24, 3
+
+// A limit is refuted after so many tests have succeeded. After one that fails, the next waits.
+const refutedAfter, testAgainAfter = 3, 15 * time.Second
 
 // The gap between calls after a limit.
 const (
@@ -69,6 +77,8 @@ type Pace struct {
 	inRow    int // their number, since there is a gap
 	slowedAt time.Time
 	paceAt   time.Time // when the gap last changed
+	testAt   time.Time // of the last test of the limit; zero if that has succeeded
+	doubts   int       // tests that have succeeded since a retry did
 }
 
 // PaceState is what people are told about a Pace.
@@ -160,6 +170,9 @@ func (p *Pace) Fail(now time.Time, f *Failure) {
 
 // refuse notes a call that may have met a limit, and reports whether the consumer assumes one.
 func (p *Pace) refuse(now time.Time, f *Failure) bool {
+	if p.doubts >= refutedAfter && !f.FailedAt.IsZero() {
+		return false
+	}
 	if p.gap == 0 {
 		if _, seen := p.refused[f.Event.Aggregate()]; !seen {
 			p.refused = with(p.refused, f.Event.Aggregate())
@@ -176,8 +189,12 @@ func (p *Pace) refuse(now time.Time, f *Failure) bool {
 			p.gap, p.slowedAt, p.paceAt = min(p.gap*3/2, longestGap), now, now
 		}
 	}
-	if p.inRow >= probeAfter {
+	test := f.own && now.Sub(p.testAt) >= testAgainAfter
+	if p.inRow >= probeAfter || test {
 		p.begin(now, "the receiver is overloaded: "+retry.FirstLine(f.Status), atLimit)
+	}
+	if test {
+		p.testAt, p.until, p.newest = now, now, true
 	}
 	return true
 }
@@ -230,15 +247,28 @@ func (p *Pace) recover(now, began time.Time) {
 }
 
 // Succeed notes a call that began at the given time and succeeded, and reports whether that ends a
-// back-off. A call that began before an outage or a limit did says nothing about it.
-func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
+// back-off. retried says that one of its events had failed before. A call that began before an outage
+// or a limit did says nothing about it.
+func (p *Pace) Succeed(now Now, began time.Time, retried bool) (recovered bool) {
 	if p.Probing() && p.cadence != inStorm && began.Before(p.began) {
 		return false
 	}
+	if retried {
+		p.doubts = 0
+	} else if since := began.Sub(p.testAt); since >= 0 && since < p.gap/4 {
+		p.doubts, p.testAt = p.doubts+1, time.Time{}
+	}
 	recovered = p.storm || p.Probing()
+	unsure := p.cadence == atLimit && !retried && p.inRow > 0 // the next probe takes a retry
 	clear(p.failed)
-	p.storm, p.cadence, p.ProvenAt = false, cadence{}, now.Stored.Add(began.Sub(now.At))
-	p.recover(now.At, began)
+	p.storm, p.ProvenAt = false, now.Stored.Add(began.Sub(now.At))
+	switch p.recover(now.At, began); {
+	case p.doubts >= refutedAfter:
+		p.Release()
+	case unsure:
+		return false
+	}
+	p.cadence = cadence{}
 	return recovered
 }
 

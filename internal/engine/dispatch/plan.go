@@ -101,7 +101,7 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 	n := min(c.lines, fresh.Len())
 	switch {
 	case n == 0, !w.rowsDue(now):
-	case c.probe && w.dueAt.Before(fresh.Front().Value.(*line).entries[0].CreatedAt):
+	case c.probe && (w.pace.gap > 0 || w.dueAt.Before(fresh.Front().Value.(*line).entries[0].CreatedAt)):
 		n = 0
 	case !c.probe && w.turn == freshLines:
 		n, w.turn = min(n, c.lines/2), storedLines

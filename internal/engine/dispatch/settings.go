@@ -33,6 +33,8 @@ type Target interface {
 // Settings say how a consumer's events are sent. They never change once a Target has returned them.
 type Settings struct {
 	Sender Sender
+	// Receiver is a comparable value that changes when the calls go to another place. It may be nil.
+	Receiver any
 	Policy
 	// Types lists the event types, in which * stands for any text. None means all.
 	Types []string

@@ -295,6 +295,13 @@ func (w *window) configure(s *Settings) {
 	if s.Batch != w.Batch {
 		w.batch = s.Batch
 	}
+	if s.Receiver != w.Receiver { // what was learned about the old one does not apply
+		w.batch = s.Batch
+		w.pace.Release()
+	}
+	if s.Rate != w.Rate || s.Receiver != w.Receiver {
+		w.nextAt = time.Time{}
+	}
 	w.Settings = s
 	w.rewind(w.read)
 }

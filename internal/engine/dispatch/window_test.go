@@ -316,3 +316,20 @@ func (m *world) unfinished() bool {
 	}
 	return m.w.dirty()
 }
+
+// TestNewSettingsEndOldWaits: a higher rate and another receiver apply at once.
+func TestNewSettingsEndOldWaits(t *testing.T) {
+	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
+	w := newWindow(&Settings{Concurrency: 8, Batch: 1, Rate: 1.0 / 3600})
+	w.add(now, []arrival{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
+	require.NotNil(t, w.next(now))
+	require.Zero(t, w.free(now.At))
+	w.configure(&Settings{Concurrency: 8, Batch: 1, Rate: 100})
+	require.NotZero(t, w.free(now.At))
+
+	w.pace.gap = longestGap
+	w.configure(&Settings{Concurrency: 4, Batch: 1})
+	require.Equal(t, longestGap, w.interval())
+	w.configure(&Settings{Concurrency: 4, Batch: 1, Receiver: "another"})
+	require.Zero(t, w.interval())
+}

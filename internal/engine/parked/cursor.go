@@ -79,6 +79,9 @@ const (
 // IsPassed is the condition that consumer ?1 has finished or parked the event o of the log.
 const IsPassed = `(` + inInbox + ` OR ` + isParked + ` OR ` + isDiscarded + `)`
 
+// WasRedriven is the condition that an operator has redriven the dead event o at consumer ?1.
+const WasRedriven = `(EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'redriven') > 0)`
+
 // PageNote is what the tables say about an event after the cursor.
 type PageNote struct {
 	Passed  bool   // it is finished or parked already
