@@ -185,7 +185,7 @@ func (c *consumersResetCmd) Run(ctx context.Context, out output) error {
 	r, err := c.reset(asUser(ctx))
 	bar.Finish()
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("%w; nothing was changed. Does the running program handle %s? A reset also waits for running deliveries and for the leases of workers. --no-wait leaves the request for the program", err, c.Name)
+		err = fmt.Errorf("%w; nothing was changed. Does the running program handle %s? --no-wait leaves the request for it. A reset also waits for running deliveries, and for the leases of workers", err, c.Name)
 	}
 	if err != nil {
 		return err
