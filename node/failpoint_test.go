@@ -294,7 +294,7 @@ func TestFailpointTableIsComplete(t *testing.T) {
 		}
 	}
 	used := map[string]bool{}
-	for _, dir := range []string{"../node", "../store", "../broker", "../relay", "../consumer"} {
+	for _, dir := range []string{"../node", "../store", "../broker", "../relay", "../consumer", "../internal/engine/dispatch"} {
 		files, err := filepath.Glob(filepath.Join(dir, "*.go"))
 		require.NoError(t, err)
 		for _, file := range files {
@@ -303,7 +303,7 @@ func TestFailpointTableIsComplete(t *testing.T) {
 			}
 			code, err := os.ReadFile(file)
 			require.NoError(t, err)
-			for _, m := range regexp.MustCompile(`\b(?:hook|Failpoint)\("([^"]+)"\)`).FindAllSubmatch(code, -1) {
+			for _, m := range regexp.MustCompile(`\b(?:[hH]ook|Failpoint)\("([^"]+)"\)`).FindAllSubmatch(code, -1) {
 				used[string(m[1])] = true
 			}
 		}

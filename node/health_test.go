@@ -65,7 +65,7 @@ func TestReadinessNamesAnOutage(t *testing.T) {
 		time.Sleep(29 * time.Second)
 		require.Empty(t, n.NotReady(t.Context()))
 		time.Sleep(2 * time.Second)
-		require.Equal(t, []string{"a has failed every attempt since 00:00 UTC (warehouse does not answer); 1 event is failing"}, n.NotReady(t.Context()))
+		require.Equal(t, []string{"a has failed every attempt since 00:00 UTC (warehouse does not answer); 1 event is waiting"}, n.NotReady(t.Context()))
 		down.Store(false)
 		require.NoError(t, n.Drain(t.Context()))
 		require.Empty(t, n.Health(t.Context()))
