@@ -11,9 +11,9 @@ import (
 	"outlog/store"
 )
 
-// Pause stops a consumer at the end of the batch it is in, and remembers why, if a reason is
-// given; Resume lets it go on. A handler that does not return for seconds is interrupted. No batch
-// and no external effect begins after Pause has returned.
+// Pause stops a consumer after its current batch, until Resume is called. It stores the reason if
+// there is one, and interrupts a handler that runs for several seconds. No batch or external effect
+// begins after Pause has returned.
 // If the consumer was already paused, changed is false and the old reason is kept.
 //
 // Errors: ErrNoReason for one that is too long, consumer.ErrUnknown, or the store's.
