@@ -55,6 +55,12 @@ func (s *sender) counts() (accepted, refused int) {
 	return len(s.accepted), s.refused
 }
 
+func (s *sender) positions() []int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.accepted)
+}
+
 // sending returns the options of a target with the default schedule.
 func sending(s *sender, batch int, types ...string) consumer.Options {
 	o := polling(options("c", nil), time.Second)
@@ -165,7 +171,8 @@ func TestBatchSizeIsRemembered(t *testing.T) {
 		r.run(nil, sending(s, 100))
 		time.Sleep(25 * time.Second)
 		require.Equal(t, 2000, r.count(`outlog_inbox`))
-		require.Equal(t, 2, s.refused)
+		_, refused := s.counts()
+		require.Equal(t, 2, refused)
 		require.Zero(t, r.count(`outlog_attempts`))
 	})
 }
@@ -218,7 +225,7 @@ func TestNarrowerTypesApplyToParkedEvents(t *testing.T) {
 			_, stop := r.run(nil, sending(s, 1, types))
 			time.Sleep(time.Second)
 			stop()
-			require.Equal(t, []int64{11}, s.accepted)
+			require.Equal(t, []int64{11}, s.positions())
 			require.Zero(t, r.count(`outlog_parked`))
 		}
 	})
@@ -245,7 +252,7 @@ func TestNarrowerTypesAndALateEvent(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 			stop()
-			require.Equal(t, want, s.accepted)
+			require.Equal(t, want, s.positions())
 		})
 	}
 }
@@ -260,7 +267,7 @@ func TestResetToNowSkipsParkedEvents(t *testing.T) {
 			require.NoError(t, r.reset(now))
 			r.append("a")
 			time.Sleep(time.Minute)
-			require.Equal(t, []int64{12}, s.accepted)
+			require.Equal(t, []int64{12}, s.positions())
 		})
 	}
 }
@@ -313,7 +320,7 @@ func TestBatchPassesNoDeadEvent(t *testing.T) {
 		r.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0, next_attempt_at = 0, state = iif(position = 4, 'dead', state)`)
 		r.run(nil, sending(s, 100))
 		time.Sleep(time.Minute)
-		require.Equal(t, []int64{1, 2, 3}, s.accepted)
+		require.Equal(t, []int64{1, 2, 3}, s.positions())
 	})
 }
 
