@@ -296,6 +296,9 @@ func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, erro
 		if f.Trouble, err = trouble(ctx, q, o.Name, r); err != nil {
 			return nil, err
 		}
+		if f.Parked == nil { // later events that are blocked wait for another one
+			f.Waiting = 0
+		}
 		if err := f.readResponses(ctx, q, r.EventID); err != nil {
 			return nil, err
 		}

@@ -14,6 +14,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	runner "outlog/internal/service/run"
@@ -147,27 +148,7 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 	for i := range x.Consumers {
 		c := x.Consumers[i]
 		c.History = c.Timeline()
-		fate, p := fateText(x, &c, run), c.Parked
-		if c.Paused && p != nil && p.NextAttemptAt != nil && p.LastError != outbox.WaitsForTime { // that time does not hold
-			fate, p = inDir(fmt.Sprintf("waiting, because %s is paused; `outlog consumers resume %s` continues", c.Name, shellWord(c.Name)), dir), nil
-		}
-		if limit := c.WaitsForRate(rateOf(service, c.Name), time.Now()); limit != "" {
-			fate, p = "waiting for its turn: "+limit, nil
-		}
-		if c.Failing && !c.Paused && c.Parked.NextAttemptAt != nil && c.Parked.NextAttemptAt.Before(time.Now()) {
-			why := cmp.Or(c.WaitsForRate(rateOf(service, c.Name), time.Now()), "`outlog status` shows whether deliveries are stopped or stalled")
-			fate, p = "failing, and its retry is due; "+why, nil
-		}
-		if c.Failing && p != nil && p.Attempts == 0 && p.NextAttemptAt != nil {
-			fate, p = fmt.Sprintf("failing, with no attempt counted; next one %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError)), nil
-		}
-		if c.State == "passed_over" {
-			c.Waiting = 0 // they wait for another event
-		}
-		if c.LeasedUntil != nil {
-			fate, p = "running: "+c.Describe()+inDir(c.LeaseAdvice(x.EventID), dir), nil
-		}
-		printFate(t, x.EventID, c.Name, fate, p, &c.Trouble, dir)
+		printFate(t, x.EventID, c.Name, inDir(fateText(x, &c, run, rateOf(service, c.Name)), dir), nil, &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)
 	return t.Flush()
@@ -183,27 +164,57 @@ func rateOf(service *runner.Config, name string) float64 {
 	return 0
 }
 
-func fateText(x *admin.Explanation, c *admin.Fate, run bool) string {
-	done := map[bool]string{true: "delivered", false: "applied"}[run]
-	switch {
-	case c.AppliedAt != nil && c.Attempts > 1:
-		return fmt.Sprintf("%s %s%s, at attempt %d", done, stamp(*c.AppliedAt), later(x, *c.AppliedAt), c.Attempts)
-	case c.AppliedAt != nil:
-		return fmt.Sprintf("%s %s%s", done, stamp(*c.AppliedAt), later(x, *c.AppliedAt))
-	case c.State == "applied":
-		return done
-	case c.Filtered && run:
-		return "not sent: " + c.Describe()
-	case c.State == "pending" && run:
-		return "waiting: " + c.Describe()
-	case c.State == "pending" && c.Paused:
-		return fmt.Sprintf("pending: a person has paused it at position %d", c.Position)
-	case c.State == "pending":
-		return fmt.Sprintf("pending: its cursor is at position %d", c.Position)
-	case c.State == "passed_over":
+// fateText says what has become of an event at a consumer, whose rate is 0 if it has none.
+func fateText(x *admin.Explanation, c *admin.Fate, run bool, rate float64) string {
+	switch c.Is {
+	case "":
 		return "passed over: it takes no events of this type, or began later"
+	case delivery.Delivered:
+		text := map[bool]string{true: "delivered", false: "applied"}[run]
+		if c.AppliedAt != nil {
+			text += " " + stamp(*c.AppliedAt) + later(x, *c.AppliedAt)
+		}
+		if c.AppliedAt != nil && c.Attempts > 1 {
+			text += fmt.Sprint(", at attempt ", c.Attempts)
+		}
+		return text
+	case delivery.Skipped:
+		if c.Filtered && run {
+			return "not sent: " + c.Describe()
+		} else if run {
+			return "skipped, because a reset passed it or the target's types left it out"
+		}
+	case delivery.Dead:
+		return parkedText(x.EventID, c.Name, c.Parked, &c.Trouble)
+	case delivery.Waiting, delivery.Failing:
+		return waitText(x.EventID, c, run, c.WaitsForRate(rate, time.Now()))
 	}
 	return c.State
+}
+
+// waitText says what a waiting or failing event waits for. limit describes a rate that holds it back.
+func waitText(id string, c *admin.Fate, run bool, limit string) string {
+	p := c.Parked
+	planned := p != nil && p.NextAttemptAt != nil
+	switch {
+	case c.LeasedUntil != nil:
+		return "running: " + c.Describe() + c.LeaseAdvice(id)
+	case planned && c.Paused && p.LastError != outbox.WaitsForTime:
+		return fmt.Sprintf("waiting, because %s is paused; `outlog consumers resume %s` continues", c.Name, shellWord(c.Name))
+	case planned && c.Failing && p.NextAttemptAt.Before(time.Now()):
+		return "failing, and its retry is due; " + cmp.Or(limit, "`outlog status` shows whether deliveries are stopped or stalled")
+	case limit != "":
+		return "waiting for its turn: " + limit
+	case planned && c.Failing && p.Attempts == 0:
+		return fmt.Sprintf("failing, with no attempt counted; next one %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError))
+	case p != nil:
+		return parkedText(id, c.Name, p, &c.Trouble)
+	case run:
+		return "waiting: " + c.Describe()
+	case c.Paused:
+		return fmt.Sprintf("pending: a person has paused it at position %d", c.Position)
+	}
+	return fmt.Sprintf("pending: its cursor is at position %d", c.Position)
 }
 
 // later formats the time since the commit, if the clocks allow.
