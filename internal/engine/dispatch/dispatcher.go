@@ -89,7 +89,7 @@ type Dispatcher struct {
 // New returns a dispatcher. It does no I/O.
 func New(o Options) *Dispatcher {
 	d := &Dispatcher{o: o, wake: make(chan struct{}, 1), w: newWindow(o.Target.Settings()), tail: tail{path: tailPath(o.DB, o.Queue.Consumer)}, began: time.Now()}
-	d.w.rowFirst, d.w.halted, d.w.pace.Never = o.RowFirst || !o.Follows, true, !o.Queue.DueBy.IsZero()
+	d.w.rowFirst, d.w.halted, d.w.pace.Once = o.RowFirst || !o.Follows, true, !o.Queue.DueBy.IsZero()
 	d.w.pace.ProvenAt = o.Journal.ProvenAt()
 	d.checked.Store(math.MinInt64 / 2)
 	d.limits.Store(&Limits{})

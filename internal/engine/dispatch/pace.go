@@ -59,7 +59,7 @@ const untriedGap = 250 * time.Millisecond
 
 // Pace decides when a consumer backs off or slows down. It reads no clock, and serves one goroutine.
 type Pace struct {
-	Never    bool      // there is no back-off; a storm still excuses failures
+	Once     bool      // each event gets one call, so only a limit leads to probes; a storm still excuses failures
 	ProvenAt time.Time // when the last successful call began, by the store's clock
 
 	cadence cadence // zero unless the consumer probes
@@ -132,7 +132,7 @@ func (p *Pace) Probed(now time.Time, oldest bool) {
 
 // begin starts probing, or changes its cadence.
 func (p *Pace) begin(now time.Time, reason string, c cadence) {
-	if p.cadence == c || p.Never {
+	if p.cadence == c || p.Once && c != atLimit {
 		return
 	}
 	if !p.Probing() {
@@ -180,7 +180,7 @@ func (p *Pace) refuse(now time.Time, f *Failure) bool {
 				p.weight += refusalWeight - 1
 			}
 		}
-		if p.Never || p.weight < limitAfter && !(p.Probing() && f.Verdict == Throttled) {
+		if p.weight < limitAfter && !(p.Probing() && f.Verdict == Throttled) {
 			return false
 		}
 		p.gap, p.inRow, p.slowedAt, p.paceAt = firstGap, probeAfter, now, now

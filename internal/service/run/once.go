@@ -136,10 +136,16 @@ func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
 // troubleLimit is how long Once waits for a log that cannot be written.
 const troubleLimit = 30 * time.Second
 
+// refusedLimit is how long Once waits for a receiver that refuses every request as too many.
+const refusedLimit = 5 * time.Second
+
 // isBusy reports whether a target has deliveries left to attempt in this run.
 func (r *Runner) isBusy(ctx context.Context, name string, head int64) (busy bool, err error) {
 	if since, cause := r.node.Store().Trouble(); cause != nil && time.Since(since) > troubleLimit {
 		return false, fmt.Errorf("the log cannot be written: %w", cause)
+	}
+	if c := r.live(name); !c.PausedSince.IsZero() && time.Since(c.PausedSince) > refusedLimit && time.Since(c.LastSuccessAt) > refusedLimit {
+		return c.Running > 0, nil
 	}
 	busy, err = delivery.IsBusy(ctx, r.node.Store().Reader(), name, head, r.targets.DueBy)
 	return busy || r.live(name).Running > 0, err // a result is counted just after it is stored

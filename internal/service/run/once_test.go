@@ -3,6 +3,7 @@ package run
 import (
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -83,4 +84,25 @@ func TestOnceReportsTrouble(t *testing.T) {
 	s = once(t, a.config(""))
 	require.Equal(t, Summary{Invalid: 1}, s)
 	require.False(t, s.OK())
+}
+
+// TestOnceStopsAtALimit: the refusals use up no attempts, and the next run sends the rest.
+func TestOnceStopsAtALimit(t *testing.T) {
+	t.Parallel()
+	a, crm := newApp(t), newReceiver(t)
+	var refused atomic.Int64
+	crm.answer(func(document.Event) int { refused.Add(1); return 429 })
+	for i := range 200 {
+		a.emit(fmt.Sprint(i), "Placed", `{}`)
+		if i == 0 {
+			once(t, a.config("")) // it decides where to begin
+		}
+	}
+	c := a.config(fmt.Sprintf("deliver:\n  crm: { webhook: %q, backoff: 1ms }\n", crm.url))
+	s := once(t, c)
+	require.False(t, s.OK())
+	require.Less(t, refused.Load(), int64(40))
+	require.EqualValues(t, 200, s.Targets[0].Waiting+s.Targets[0].Failing)
+	crm.answer(func(document.Event) int { return 200 })
+	require.Equal(t, TargetSummary{Name: "crm", Finished: 200}, once(t, c).Targets[0])
 }
