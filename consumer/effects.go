@@ -103,7 +103,7 @@ func (x *effects) configure(ctx context.Context, s *dispatch.Settings) (takes fu
 			err = c.storeRoutes(ctx, tx, routes.stored(), onDead)
 		}
 		if err == nil {
-			dropped, _, err = q.Drop(ctx, tx, `NOT `+Takes("o.type", "?2")+` AND NOT `+parked.WasRedriven, routes.stored())
+			dropped, err = q.DropUnwanted(ctx, tx, `NOT `+Takes("o.type", "?2"), routes.stored())
 		}
 		if err != nil {
 			return err

@@ -94,13 +94,11 @@ func isFailing(records bool) string {
 
 // Conditions on the event o of the log, for consumer ?1.
 const (
-	inInbox    = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
 	isFiltered = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
-	isGivenUp  = `EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded') > 0`
 	inSkip     = `(s.type IN ('', o.type) OR o.type GLOB s.type) AND o.position > s.after_position AND o.position <= s.through_position`
 
 	// WasHandled holds if a handler has succeeded for the event, as far as the inbox remembers.
-	WasHandled = inInbox + ` AND NOT ` + isGivenUp
+	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded
 	// IsDead holds if the event is dead.
 	IsDead = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
 )

@@ -30,7 +30,7 @@ func readerAt(ctx context.Context, q store.Querier, name string, cursor int64) (
 // afterCursor selects the events after a cursor, for the arguments of reader.first. Beyond
 // ahead_through, only a reset that keeps discards leaves rows, and those are in the inbox.
 var afterCursor = `(SELECT position, ?4 = '' OR ` + consumer.Takes("o.type", "?4") + ` AS taken,
-		CASE WHEN position <= ?3 THEN ` + parked.IsPassed + ` ELSE ?4 <> '' AND ` + inInbox + ` END AS passed
+		CASE WHEN position <= ?3 THEN ` + parked.IsPassed + ` ELSE ?4 <> '' AND ` + parked.InInbox + ` END AS passed
 	FROM outbox o WHERE position > ?2 ORDER BY position LIMIT ?5)`
 
 // first returns the arguments with which afterCursor selects n events, or all if n is -1.
@@ -114,7 +114,7 @@ func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64)
 		err = q.QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE i.applied_at <> 0), count(*) FILTER (WHERE i.applied_at = 0)
 			FROM (SELECT * FROM (SELECT event_id FROM outbox WHERE position <= ?2 ORDER BY position DESC LIMIT ?4)
 				UNION ALL SELECT * FROM (SELECT event_id FROM outbox WHERE position > ?2 AND position <= ?3 ORDER BY position LIMIT ?4)) o
-			CROSS JOIN outlog_inbox i ON i.consumer = ?1 AND i.event_id = o.event_id WHERE NOT `+isGivenUp, name, cursor, r.ahead, CountLimit).Scan(&n.Delivered, &n.Skipped)
+			CROSS JOIN outlog_inbox i ON i.consumer = ?1 AND i.event_id = o.event_id WHERE NOT `+parked.IsDiscarded, name, cursor, r.ahead, CountLimit).Scan(&n.Delivered, &n.Skipped)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("count the recent deliveries of %s: %w", name, err)

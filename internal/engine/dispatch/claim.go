@@ -64,7 +64,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 		return nil, p.policy.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
 	}
 	if d.o.Drops && !d.takes(it.Type) {
-		if n, _, err := q.Drop(ctx, tx, `o.position = ?2 AND NOT `+parked.WasRedriven, it.Position); err != nil || n > 0 {
+		if n, err := q.DropUnwanted(ctx, tx, `o.position = ?2`, it.Position); err != nil || n > 0 {
 			return nil, err
 		}
 	}

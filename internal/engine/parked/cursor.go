@@ -71,16 +71,13 @@ func (q Queue) Advance(ctx context.Context, tx *store.Tx, position, ahead, check
 
 // Conditions on the event o of the log, for consumer ?1. "> 0" keeps SQLite from making a join of an EXISTS.
 const (
-	inInbox     = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+	InInbox     = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
 	isParked    = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id) > 0`
-	isDiscarded = `EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded') > 0`
+	IsDiscarded = `EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded') > 0`
 )
 
 // IsPassed is the condition that consumer ?1 has finished or parked the event o of the log.
-const IsPassed = `(` + inInbox + ` OR ` + isParked + ` OR ` + isDiscarded + `)`
-
-// WasRedriven is the condition that an operator has redriven the dead event o at consumer ?1.
-const WasRedriven = `(EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'redriven') > 0)`
+const IsPassed = `(` + InInbox + ` OR ` + isParked + ` OR ` + IsDiscarded + `)`
 
 // PageNote is what the tables say about an event after the cursor.
 type PageNote struct {
@@ -109,7 +106,7 @@ func (q Queue) Notes(ctx context.Context, db *store.DB, c Cursor, first, last in
 }
 
 var selectNotes = forms(`SELECT * FROM (SELECT position, CASE
-		WHEN ` + inInbox + ` OR position <= ?4 AND (` + isParked + ` OR ` + isDiscarded + `) THEN 1
+		WHEN ` + InInbox + ` OR position <= ?4 AND (` + isParked + ` OR ` + IsDiscarded + `) THEN 1
 		WHEN ?5 AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 			WHERE consumer = ?1 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id AND state IN ('blocked', BLOCKING)) > 0 THEN 2 END AS note
 	FROM outbox o WHERE position BETWEEN ?2 AND ?3 LIMIT -1) WHERE note`)
@@ -194,7 +191,7 @@ const probeWindow = 4096
 // unfinished event of the newest aggregate that has nothing parked. Only its position, id and
 // aggregate are set.
 func (q Queue) NewestAhead(ctx context.Context, from Scanner, cursor int64, takes func(eventType string) bool) (r *outbox.Record, err error) {
-	const finished = `(` + inInbox + ` OR ` + isDiscarded + `)`
+	const finished = `(` + InInbox + ` OR ` + IsDiscarded + `)`
 	err = from.Scan(ctx, `SELECT position, type, aggregate_type, aggregate_id FROM outbox o WHERE position > max(?2, (SELECT max(position) FROM outbox) - ?3)
 		AND NOT EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 			WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1)

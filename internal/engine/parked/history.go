@@ -38,6 +38,13 @@ func (q Queue) Drop(ctx context.Context, tx *store.Tx, condition string, args ..
 	return n, first, err
 }
 
+// DropUnwanted is Drop for events of a type that the consumer no longer takes. It keeps those
+// that an operator has redriven, because that asks for them whatever their type.
+func (q Queue) DropUnwanted(ctx context.Context, tx *store.Tx, condition string, args ...any) (n int64, err error) {
+	n, _, err = q.Drop(ctx, tx, condition+` AND NOT EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'redriven')`, args...)
+	return n, err
+}
+
 // Undiscard makes the events after a position that a person has discarded count as reset, so
 // that the consumer handles them again.
 func (q Queue) Undiscard(ctx context.Context, tx *store.Tx, after int64, why string) error {
