@@ -114,6 +114,9 @@ func checkPayload(payload []byte, contentType string, headers int) error {
 		return refuse("Payload", "", "and headers have %d bytes, the limit is %d", n, MaxEventBytes)
 	}
 	if mediatype.IsJSON(contentType) && (!jsonv1.Valid(payload) || !utf8.Valid(payload)) { // Valid takes any bytes in a string
+		if err := json.Unmarshal(payload, new(json.RawMessage)); err != nil && strings.Contains(err.Error(), "exceeded max depth") {
+			return refuse("Payload", "", "is nested too deeply, the limit is 10,000 levels")
+		}
 		return refuse("Payload", string(payload), "is not valid JSON%s, which ContentType %q declares", placeOfError(payload), contentType)
 	}
 	return nil

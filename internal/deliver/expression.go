@@ -16,7 +16,7 @@ import (
 )
 
 // expression is a compiled jq expression over the document of an event. It has no access to
-// the environment, files or other inputs, because it is compiled without any option.
+// the environment, files or other inputs, because no option of the compiler gives it any.
 type expression struct {
 	code      *gojq.Code
 	timeLimit time.Duration
@@ -52,7 +52,7 @@ func compile(text string) (*expression, error) {
 	}
 	var code *gojq.Code
 	if err == nil {
-		code, err = gojq.Compile(query)
+		code, err = gojq.Compile(guarded(query), guardFunctions...)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("invalid jq expression: %w", err)
@@ -60,16 +60,19 @@ func compile(text string) (*expression, error) {
 	return &expression{code, maxExpressionTime}, nil
 }
 
-// budget is a context that ends after maxSteps. gojq calls Done once before each step.
+// budget is a context that ends after maxSteps, or when too much memory is used. gojq calls Done once before each step.
 type budget struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	steps  int
+	heap   heapWatch
 }
 
 func (b *budget) Done() <-chan struct{} {
 	if b.steps++; b.steps == maxSteps {
 		b.cancel(errSteps)
+	} else if b.steps%heapEvery == 0 && b.heap.exceeded() {
+		b.cancel(errMemory)
 	}
 	return b.Context.Done()
 }

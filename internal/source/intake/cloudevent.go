@@ -51,26 +51,53 @@ func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
 }
 
 func batch(body []byte) ([]Posted, error) {
+	if n := countParts(body); n > maxEvents {
+		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", n, maxEvents))
+	}
 	var list []json.RawMessage
 	if err := json.Unmarshal(body, &list); err != nil {
 		return nil, notJSON(body, err, "array of events")
 	}
-	if len(list) > maxEvents {
-		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", len(list), maxEvents))
-	}
-	events := make([]Posted, 0, len(list))
+	events, attributes := make([]Posted, 0, len(list)), 0
 	for i, one := range list {
 		e, err := structured(one)
 		if err != nil {
 			return nil, fmt.Errorf("event %d of %d: %w", i+1, len(list), err)
 		}
-		events = append(events, e)
+		if events, attributes = append(events, e), attributes+len(e.Headers); attributes > maxBatchAttributes {
+			return nil, web.Refuse("body", fmt.Sprintf("has more than %d attributes in all; send fewer events at a time", maxBatchAttributes))
+		}
 	}
 	return events, nil
 }
 
+// countParts returns the number of elements or members of a JSON array or object, without decoding
+// them: each takes far more memory decoded than written.
+func countParts(text []byte) (n int) {
+	depth, inString := 0, false
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case inString && c == '\\':
+			i++
+		case c == '"':
+			inString = !inString
+		case inString:
+		case c == '[' || c == '{':
+			depth++
+		case c == ']' || c == '}':
+			depth--
+		case c == ',' && depth == 1:
+			n++
+		}
+	}
+	return n + 1
+}
+
 // structured reads an event that is one JSON object.
 func structured(body []byte) (e Posted, err error) {
+	if n := countParts(body); n > maxAttributes && bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) {
+		return e, web.Refuse("body", fmt.Sprintf("has an event with %d attributes, the limit is %d", n, maxAttributes))
+	}
 	var members map[string]json.RawMessage
 	if err := json.Unmarshal(body, &members); err != nil || members == nil {
 		return e, notJSON(body, err, "object")
@@ -116,20 +143,15 @@ func (a attributes) typeBytes(data []byte) {
 }
 
 // attribute returns the text of a string, a number or a boolean.
-func attribute(value json.RawMessage) (string, error) {
-	var v any
-	if err := json.Unmarshal(value, &v); err != nil {
-		return "", err
+func attribute(value json.RawMessage) (text string, err error) {
+	switch value[0] {
+	case '"', 'n': // null counts as missing
+		err = json.Unmarshal(value, &text)
+		return text, err
+	case '[', '{':
+		return "", errors.New("must be a string, a number or a boolean")
 	}
-	switch v := v.(type) {
-	case nil:
-		return "", nil // as if it were not there
-	case string:
-		return v, nil
-	case bool, float64:
-		return string(value), nil
-	}
-	return "", fmt.Errorf("must be a string, a number or a boolean")
+	return string(value), nil
 }
 
 // dataOf returns the event's data: JSON as it was written, other text and bytes decoded.

@@ -3,8 +3,12 @@ package intake
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net/http"
+	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"outlog/internal/admin/web"
 	"outlog/outbox"
@@ -15,6 +19,12 @@ import (
 const (
 	maxBody   = 16 << 20
 	maxEvents = 1000
+	// maxAttributes is more than fit into an event's headers.
+	maxAttributes, maxBatchAttributes = 4096, 200_000
+	// bodiesAtOnce bounds the bytes of the requests that are read and stored at the same time. Others wait.
+	bodiesAtOnce = maxBody + maxBody/2
+	// waitForRoom is how long they wait.
+	waitForRoom = 10 * time.Second
 )
 
 // PostAnswer is the body of an answer with status 200: one receipt for each event, in the
@@ -25,8 +35,17 @@ type PostAnswer struct {
 
 // PostHandler answers POST /events on mux. db must have been opened with Migrations.
 func PostHandler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Logger) {
+	room := semaphore.NewWeighted(bodiesAtOnce)
 	mux.HandleFunc("POST /events", func(w http.ResponseWriter, r *http.Request) {
+		body := &admitted{ReadCloser: r.Body, ctx: r.Context(), room: room, size: r.ContentLength}
+		defer body.release()
+		r.Body = body
 		events, err := read(w, r)
+		if body.err != nil {
+			w.Header().Set("Retry-After", "1") // s
+			web.Problem(w, http.StatusServiceUnavailable, "", "too many large requests are in progress; send this one again", "")
+			return
+		}
 		if err == nil {
 			var receipts []PostReceipt
 			if receipts, err = Post(r.Context(), db, log, events); err == nil {
@@ -37,6 +56,39 @@ func PostHandler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog
 		fail(w, r, logger, err)
 	})
 }
+
+// smallBody is how much of a request is read without room of its own.
+const smallBody = 64 << 10
+
+// admitted is a request's body that takes room for all of it before more than smallBody is read.
+type admitted struct {
+	io.ReadCloser
+	ctx        context.Context
+	room       *semaphore.Weighted
+	size       int64 // -1 if it is not known
+	read, held int64
+	err        error // there was no room
+}
+
+func (b *admitted) Read(p []byte) (int, error) {
+	if b.read >= smallBody && b.held == 0 {
+		size := int64(maxBody)
+		if b.size > 0 {
+			size = min(b.size, size)
+		}
+		ctx, cancel := context.WithTimeout(b.ctx, waitForRoom)
+		defer cancel()
+		if b.err = b.room.Acquire(ctx, size); b.err != nil {
+			return 0, b.err
+		}
+		b.held = size
+	}
+	n, err := b.ReadCloser.Read(p)
+	b.read += int64(n)
+	return n, err
+}
+
+func (b *admitted) release() { b.room.Release(b.held) }
 
 // fail answers with the problem document for err.
 func fail(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err error) {

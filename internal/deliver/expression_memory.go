@@ -1,0 +1,129 @@
+package deliver
+
+import (
+	"errors"
+	"runtime"
+	"runtime/metrics"
+	"sync"
+
+	"github.com/itchyny/gojq"
+)
+
+// gojq has no limit on memory, and Go ends the process when it runs out. So an evaluation watches the heap
+// between its steps, and the steps that can allocate much at once are preceded by a check of their operands.
+
+const (
+	maxExpressionBytes = 48 << 20
+	// heapEvery is the number of steps between two looks at the heap. A value cannot double in fewer.
+	heapEvery = 4
+	// maxIndex is the highest position in an array that an expression may assign to.
+	maxIndex = 1_000_000
+)
+
+var errMemory = errors.New("the expression needs more than 48 MiB of memory")
+
+// heapWatch notices that the heap has grown by maxExpressionBytes during an evaluation.
+type heapWatch struct {
+	sample        [1]metrics.Sample
+	began, lookAt uint64
+}
+
+func (h *heapWatch) used() uint64 {
+	h.sample[0].Name = "/memory/classes/heap/objects:bytes"
+	metrics.Read(h.sample[:])
+	return h.sample[0].Value.Uint64()
+}
+
+// exceeded collects the garbage before it says so.
+func (h *heapWatch) exceeded() bool {
+	used := h.used()
+	if h.began == 0 {
+		h.began, h.lookAt = used, used+maxExpressionBytes
+	}
+	if used <= h.lookAt {
+		return false
+	}
+	runtime.GC()
+	used = h.used()
+	h.lookAt = max(h.lookAt, used+maxExpressionBytes/4)
+	return used > h.began+maxExpressionBytes
+}
+
+// guards replaces the built-in functions that expand a value whose parts are shared.
+const guards = `
+def _sum: add; def add: _fits | _sum; def add(f): [f] | add;
+def _flatten: flatten; def flatten: _fits | _flatten;
+def _flatten($depth): flatten($depth); def flatten($depth): _fits | _flatten($depth);
+def _join($s): join($s); def join($s): _repeats($s; length) | _fits | _join($s);
+def _tojson: tojson; def tojson: _fits | _tojson;
+def _tostring: tostring; def tostring: _fits | _tostring;
+def _csv: _tocsv; def _tocsv: _fits | _csv;
+def _tsv: _totsv; def _totsv: _fits | _tsv;
+def _html: _tohtml; def _tohtml: _fits | _html;
+def _uri: _touri; def _touri: _fits | _uri;
+def _sh: _tosh; def _tosh: _fits | _sh;
+def _base64: _tobase64; def _tobase64: _fits | _base64;
+def _put($path; $v): setpath($path; $v); def setpath($path; $v): _put($path | _indexes; $v);
+def _times(l; r): r as $r | l as $l | _repeats($l; $r) | _repeats($r; $l) | $l * $r;
+def _scale(path; r): r as $r | path |= _times(.; $r);
+.`
+
+var guardDefs = sync.OnceValue(func() []*gojq.FuncDef {
+	query, err := gojq.Parse(guards)
+	if err != nil {
+		panic(err)
+	}
+	return query.FuncDefs
+})
+
+// guardFunctions each return their input, or errTooLarge.
+var guardFunctions = []gojq.CompilerOption{
+	gojq.WithFunction("_fits", 0, 0, func(v any, _ []any) any { return unless(remaining(v, maxBodyBytes) < 0, v) }),
+	gojq.WithFunction("_repeats", 2, 2, func(v any, args []any) any {
+		text, _ := args[0].(string)
+		return unless(text != "" && isAbove(args[1], maxBodyBytes/len(text)), v)
+	}),
+	gojq.WithFunction("_indexes", 0, 0, func(v any, _ []any) any {
+		path, _ := v.([]any)
+		for _, index := range append(path[:len(path):len(path)], v) {
+			if isAbove(index, maxIndex) {
+				return errTooLarge
+			}
+		}
+		return v
+	}),
+}
+
+func unless(tooLarge bool, v any) any {
+	if tooLarge {
+		return errTooLarge
+	}
+	return v
+}
+
+// isAbove reports whether v is a number above a limit. In jq's order, texts follow all numbers.
+func isAbove(v any, limit int) bool { return gojq.Compare(v, limit) > 0 && gojq.Compare(v, "") < 0 }
+
+// guarded returns a query with the same results, unless they would need too much memory.
+func guarded(query *gojq.Query) *gojq.Query {
+	call := func(name string, args ...*gojq.Query) *gojq.Query {
+		return &gojq.Query{Term: &gojq.Term{Type: gojq.TermTypeFunc, Func: &gojq.Func{Name: name, Args: args}}}
+	}
+	var visit func(node any, assigned bool)
+	visit = func(node any, assigned bool) {
+		q, _ := node.(*gojq.Query)
+		eachChild(node, func(child any) {
+			visit(child, assigned || q != nil && q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt && child == any(q.Left))
+		})
+		if index, ok := node.(*gojq.Index); ok && assigned && index.Start != nil && !index.IsSlice {
+			index.Start = &gojq.Query{Left: index.Start, Op: gojq.OpPipe, Right: call("_indexes")}
+		}
+		if q != nil && (q.Op == gojq.OpMul || q.Op == gojq.OpUpdateMul) {
+			name := map[gojq.Operator]string{gojq.OpMul: "_times", gojq.OpUpdateMul: "_scale"}[q.Op]
+			*q = gojq.Query{FuncDefs: q.FuncDefs, Term: call(name, q.Left, q.Right).Term}
+		}
+	}
+	visit(query, false)
+	query.FuncDefs = append(guardDefs()[:len(guardDefs()):len(guardDefs())], query.FuncDefs...)
+	return query
+}
