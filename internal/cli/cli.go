@@ -19,6 +19,8 @@ const (
 	exitOK     = 0
 	exitFailed = 1
 	exitUsage  = 2
+	// exitSettings is for run --supervised. It is EX_CONFIG of sysexits.h.
+	exitSettings = 78
 
 	// Of status --check.
 	exitWarning  = 1
@@ -108,6 +110,12 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	case err != nil:
 		return usage(parser, err, len(args) == 0, out)
 	}
+	if name := command.Command(); name == "run" || name == "serve" {
+		q := &logQueue{out: out.Err}
+		defer q.flush()
+		out.Err = q
+		command.Bind(out)
+	}
 	noteOtherLogs(command, out.Err)
 	if err = applyServiceSettings(command); err == nil {
 		err = command.Run()
@@ -130,6 +138,9 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	default:
 		if line := errorLine(ctx, err); line != "" {
 			fmt.Fprintf(out.Err, "outlog: %s\n", inDir(line, dirOf(command)))
+		}
+		if errors.As(err, new(needsPerson)) {
+			return exitSettings
 		}
 		return exitFailed
 	}

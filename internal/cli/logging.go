@@ -22,7 +22,11 @@ func newLogger(w io.Writer, c *settings.Config, redact func(string) string) *slo
 		}
 		return a
 	}}
-	file, isFile := w.(*os.File)
+	out := w
+	if q, ok := w.(*logQueue); ok {
+		out = q.out
+	}
+	file, isFile := out.(*os.File)
 	if c.LogFormat == "text" || c.LogFormat == "auto" && isFile && isTerminal(file) {
 		return slog.New(slog.NewTextHandler(w, o))
 	}

@@ -10,17 +10,33 @@ import (
 
 	"outlog/internal/base/platform"
 	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/intake"
 )
 
 // runCmd runs a node alongside an application in any language.
 type runCmd struct {
-	Print bool `xor:"mode" help:"Print each new event with its payload on stdout, as one line of JSON."`
-	Once  bool `xor:"mode" help:"Import the committed rows, attempt each due delivery once, print a summary and exit. The exit status is 1 if events are failing, dead or invalid."`
+	Print      bool `xor:"mode" help:"Print each new event with its payload on stdout, as one line of JSON."`
+	Once       bool `xor:"mode" help:"Import the committed rows, attempt each due delivery once, print a summary and exit. The exit status is 1 if events are failing, dead or invalid."`
+	Supervised bool `help:"Exit with 78 instead of 1 if the settings are invalid or --from is needed, so that a service manager does not try again."`
 	runFlags
 }
 
+// needsPerson is an error that another start cannot fix.
+type needsPerson struct{ error }
+
+func (e needsPerson) Unwrap() error { return e.error }
+
 // Run delivers until the first signal, then stops gracefully. SIGHUP reloads the configuration.
 func (c *runCmd) Run(ctx context.Context, out output) error {
+	err := c.serve(ctx, out)
+	if c.Supervised && (len(settings.Errors(err)) > 0 || errors.As(err, new(*intake.FromError))) {
+		return needsPerson{err}
+	}
+	return err
+}
+
+func (c *runCmd) serve(ctx context.Context, out output) error {
 	reloads := make(chan os.Signal, 1)
 	signal.Notify(reloads, syscall.SIGHUP) // before the start, which the signal would otherwise kill
 	defer signal.Stop(reloads)

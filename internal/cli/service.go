@@ -52,6 +52,11 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(pro
 		return nil
 	}}
 	p.logger = newLogger(out.Err, c, func(text string) string { return c.Redact(p.latest.Load().Redact(text)) })
+	if q, ok := out.Err.(*logQueue); ok {
+		q.onDrop(func(lines int) {
+			p.logger.Warn("log lines were dropped, because stderr was not read", component, string(c.Service()), "lines", lines)
+		})
+	}
 	p.use(c)
 	var stopTracing func()
 	var err error
