@@ -21,13 +21,14 @@ bench: build
 	rm -rf bench.tmp && ./outlog bench --dir bench.tmp $(ARGS); rm -rf bench.tmp
 
 # Runs that are too long for CI: faults of every kind, many orders, random lives of an
-# application's file and of a whole deployment, and 300 sites.
+# application's file and of a whole deployment, a year in an hour, and 300 sites.
 soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
 	go test -timeout 60m -run TestLivesOfASource ./internal/source/intake -lives 150
 	go test -timeout 60m -run TestRandomHistories ./internal/source/capture -histories 200
-	go test -timeout 60m ./internal/dev/lives -lives 300
+	go test -timeout 90m ./internal/dev/lives -lives 300
+	go test -timeout 90m -v -run TestYear ./internal/dev/lives -year 1h
 	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer
 	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/fleet/headquarters -soak
 

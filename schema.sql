@@ -24,7 +24,7 @@
 CREATE TABLE outlog_meta (
     id INTEGER PRIMARY KEY CONSTRAINT outlog_meta_one_row CHECK (id = 1), -- 1
     log_id TEXT NOT NULL, -- names this log on a stream: 16 hexadecimal digits, made once
-    pruned_through INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_meta_pruned CHECK (pruned_through >= 0), -- prune horizon: events up to this position may be gone; never falls
+    pruned_through INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_meta_pruned CHECK (pruned_through >= 0), -- prune horizon: events up to this position are gone, except those that a consumer has parked and the later ones of their aggregates; never falls
     pruned_created_at INTEGER NOT NULL DEFAULT 0, -- newest time in the ids of pruned events that are not in outlog_pruned_ids. A supplied id that is not newer is refused: the log cannot tell whether it held that event. In a mirror the newest created_at of pruned events
     created_at INTEGER NOT NULL -- when the log was made
 ) STRICT;
@@ -39,6 +39,13 @@ CREATE TABLE outlog_pruned_ids (
     event_id TEXT NOT NULL PRIMARY KEY -- refused if it is supplied again
 ) STRICT, WITHOUT ROWID;
 
+-- How old the pruned events are, for forget. A row is added when the last one
+-- covers more than a 32nd of its events' age.
+CREATE TABLE outlog_pruned_times (
+    through INTEGER PRIMARY KEY, -- a position that pruning has passed
+    newest_at INTEGER NOT NULL -- no event up to there was appended later
+) STRICT;
+
 -- Events that a mirror received below others, in the order in which they came. A
 -- reader of the log that is past such a position finds the event through this table.
 CREATE TABLE outlog_late (
@@ -47,9 +54,9 @@ CREATE TABLE outlog_late (
     head INTEGER NOT NULL -- highest position that the mirror had received by then: a reader that stopped below it has not seen the event
 ) STRICT;
 
--- Each aggregate's last event. Kept for ever, also when its events are pruned:
--- otherwise its versions would start at 1 again. Only the triggers of outbox
--- write it.
+-- Each aggregate's last event. It stays when its events are pruned, or its versions
+-- would start at 1 again. Only the triggers of outbox write it, and only forget
+-- deletes from it.
 CREATE TABLE outlog_aggregates (
     aggregate_type TEXT NOT NULL, -- for example order
     aggregate_id TEXT NOT NULL, -- the application's id of the entity
@@ -286,7 +293,8 @@ CREATE TABLE outlog_attempts (
     duration_us INTEGER NOT NULL DEFAULT 0, -- how long a failed attempt took
     actor TEXT NOT NULL DEFAULT '', -- the user who acted, if known
     events INTEGER NOT NULL DEFAULT 0, -- how many events an action on many covered
-    part_of INTEGER NOT NULL DEFAULT 0 -- for one event of such an action, the id of the action's row; otherwise 0
+    part_of INTEGER NOT NULL DEFAULT 0, -- for one event of such an action, the id of the action's row; otherwise 0
+    incident TEXT NOT NULL DEFAULT '' -- for trouble and recovered, the incident that begins or ends, as JSON: its component, kind and level
 ) STRICT;
 -- The attempts of one event.
 CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
@@ -328,12 +336,13 @@ CREATE TABLE outlog_progress (
     gap_us INTEGER NOT NULL DEFAULT 0 -- while a limit of the receiver slows the consumer down, the time between its calls; otherwise 0
 ) STRICT, WITHOUT ROWID;
 
--- Successes and failures per minute, kept for 7 days.
+-- Successes, failures and delay per minute, kept for 7 days.
 CREATE TABLE outlog_minutes (
     consumer TEXT NOT NULL, -- the consumer
     minute INTEGER NOT NULL, -- minutes since 1970, UTC
     delivered INTEGER NOT NULL, -- events whose handler succeeded
     failed INTEGER NOT NULL, -- calls that failed, whether or not they counted as attempts
+    delay_s INTEGER NOT NULL DEFAULT 0, -- age of the oldest undelivered event in seconds, measured once in the minute; 0 below 10 s
     PRIMARY KEY (consumer, minute)
 ) STRICT, WITHOUT ROWID;
 
@@ -565,16 +574,23 @@ CREATE TABLE intake_sources (
     file TEXT NOT NULL DEFAULT '' -- identifies the application's file as of the last start that read it, also after a rename; '' if that is unknown
 ) STRICT, WITHOUT ROWID;
 
--- Every row that was ever read, also if the row is deleted and its event pruned. A row with the
--- same key, scope and content is the same event, however often and under whatever number it is read.
+-- Every row that was read, also if the row is deleted and its event pruned, until forget deletes
+-- it. A row with the same key, scope and content is the same event, however often and under
+-- whatever number it is read.
 CREATE TABLE intake_imported (
     key INTEGER NOT NULL, -- hash of the row's event_id, or of its number and time if it has none
     scope INTEGER NOT NULL, -- intake_sources.id, or 0 for a ULID or UUID, which is unique across files
     content INTEGER NOT NULL, -- hash of aggregate type, aggregate id, type and payload; also of the time, if an earlier row had the same integer key and content
     event_id BLOB CONSTRAINT intake_imported_event_id CHECK (length(event_id) = 16), -- the event's ULID as bytes; NULL if the row was skipped
     created_at INTEGER, -- of a row with an integer key, in ms since 1970; 0 if it is unknown, NULL if only the event's header occurred_at can tell
+    read_s INTEGER, -- when the row was last read, in seconds since 1970; NULL: see intake_undated
     PRIMARY KEY (key, scope, content)
 ) STRICT, WITHOUT ROWID;
+
+-- One row, which dates the records of earlier formats.
+CREATE TABLE intake_undated (
+    read_s INTEGER NOT NULL -- the rows without a read_s were read before this time
+) STRICT;
 
 -- The ledger: the imported rows that are still in their table. It says which rows may be
 -- deleted, and reveals rows that appear or change below the cursor.

@@ -26,7 +26,7 @@ import (
 func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
 	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE (consumer, event_id) IN (
 		SELECT c.name, o.event_id FROM outlog_consumers c CROSS JOIN outbox o
-		 WHERE c.inbox_through < ?2 AND o.position > max(?1, c.inbox_through) AND o.position <= ?2)`, after, through)
+		 WHERE o.position > ?1 AND o.position <= ?2)`, after, through)
 	if err != nil {
 		return fmt.Errorf("forget inbox rows: %w", err)
 	}

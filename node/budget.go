@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/retention"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -30,6 +32,10 @@ type budget struct {
 	log    *slog.Logger
 	state  atomic.Pointer[budgetState]
 	blind  retry.Outage // the loop's own
+
+	forgets       bool       // Options.Forget is set
+	mu            sync.Mutex // of a measurement
+	used, records int64      // as last measured
 }
 
 // budgetLook is the time between two measurements. The reserve must last that long.
@@ -48,6 +54,9 @@ const (
 type budgetState struct {
 	level budgetLevel
 	text  string
+	// records is the size of the records that only Options.Forget deletes, once they take a
+	// quarter of the limit; otherwise 0.
+	records int64
 }
 
 // reserve is the space that consumers and pruning have left when appends are refused.
@@ -85,12 +94,43 @@ func (b *budget) run(ctx context.Context) {
 
 // look measures the disk usage and updates the state.
 func (b *budget) look(ctx context.Context) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	used, free, err := b.measure(ctx)
-	if err == nil {
-		now := b.judge(used, free, b.last().level)
-		b.state.Store(&now)
+	if err != nil {
+		return err
 	}
-	return err
+	now := b.judge(used, free, b.last().level)
+	if b.records >= b.limit/4 {
+		now.records = b.records
+	}
+	b.state.Store(&now)
+	b.used = used
+	return nil
+}
+
+// measureRecords measures the records whenever the bytes used have changed by a 32nd of the limit.
+// That may take long, so it has a loop of its own.
+func (b *budget) measureRecords(ctx context.Context) {
+	var usedThen int64
+	for b != nil && !b.forgets && retry.Pause(ctx, 10*budgetLook) {
+		b.mu.Lock()
+		used := b.used
+		b.mu.Unlock()
+		if used < b.limit/4 || max(used-usedThen, usedThen-used) < b.limit/32 {
+			continue
+		}
+		if records, _, err := retention.MeasureRecords(ctx, b.db.Reader()); err == nil { // health reports a log that cannot be read
+			b.mu.Lock()
+			b.records, usedThen = records, used
+			b.mu.Unlock()
+		}
+	}
+}
+
+// isNarrow measures again, and reports whether appends are refused or soon will be.
+func (b *budget) isNarrow(ctx context.Context) bool {
+	return b != nil && b.look(ctx) == nil && b.last().level != budgetFine
 }
 
 // last returns the result of the last measurement.
@@ -140,7 +180,7 @@ func newBudget(ctx context.Context, db *store.DB, streamDir string, o Options) (
 	if o.MaxDisk == 0 {
 		return nil, nil
 	}
-	b := &budget{limit: o.MaxDisk, dir: filepath.Dir(db.Path()), stream: streamDir, db: db, log: o.logger("disk")}
+	b := &budget{limit: o.MaxDisk, dir: filepath.Dir(db.Path()), stream: streamDir, db: db, forgets: o.Forget != 0, log: o.logger("disk")}
 	if o.NoBroker || o.NATS.URL != "" {
 		b.stream = ""
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
+	"outlog/store"
 )
 
 // Reason is one health problem or warning, with its component, start, severity and advice.
@@ -32,17 +34,23 @@ func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(
 // outlog command, the status page, the metrics and the node's log show the same reasons. It
 // takes two seconds at most.
 func (n *Node) Health(ctx context.Context) []Reason {
+	_, list := n.check(ctx)
+	return list
+}
+
+// check returns the node's facts, and the reasons that follow from them.
+func (n *Node) check(ctx context.Context) (health.Facts, []Reason) {
 	ctx, cancel := context.WithTimeout(ctx, healthWithin)
 	defer cancel()
-	now := time.Now()
-	list := health.Judge(n.facts(ctx, now))
+	f := n.facts(ctx, time.Now())
 	n.mu.Lock()
 	others := n.reasons
 	n.mu.Unlock()
+	var list []Reason
 	for _, more := range others {
 		list = append(list, more(ctx)...)
 	}
-	list = n.watch.Date(now, health.Sort(list))
+	list = n.watch.Judge(f, list)
 	dir, _ := n.opts.Paths()
 	if n.opts.Dir != "" {
 		dir = n.opts.Dir
@@ -50,8 +58,13 @@ func (n *Node) Health(ctx context.Context) []Reason {
 	for i := range list {
 		list[i].Advice = health.InDir(list[i].Advice, dir)
 	}
-	return list
+	return f, list
 }
+
+// Watch returns the results of the node's regular health checks.
+//
+// For packages ops and internal/service of this module.
+func (n *Node) Watch() *health.Watch { return &n.watch }
 
 // AddReasons makes Health include what f returns, for parts of the program that
 // the node does not know. It is safe from any goroutine. f must return at once.
@@ -75,7 +88,24 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	// A handler in a transaction runs inside a callback of outlog, but is the program's code.
 	f.Database.OwnHolder = n.db.HolderIsOwn() && !slices.ContainsFunc(s.Consumers, func(c consumer.Status) bool { return c.Overdue })
 	f.Database.WAL, _ = n.db.WAL(ctx)
-	f.Database.Risks = n.db.Risks()
+	if found := n.damage.Load(); found != nil {
+		f.Database.Damaged = *found
+	}
+	for _, risk := range n.db.Risks() {
+		if store.IsDamaged(risk) {
+			f.Database.Damaged = risk
+		} else {
+			f.Database.Risks = append(f.Database.Risks, risk)
+		}
+	}
+	if h := n.pruner.Held(); h != nil {
+		f.Held.Since = h.Since
+		f.Held.Why, f.HeldAdvice = h.Explain()
+	}
+	if file, err := os.Stat(n.db.Path()); err == nil {
+		f.Disk.Log = file.Size()
+	}
+	f.Disk.Records = n.budget.last().records
 	f.Pruning.Since, f.Pruning.Why = n.pruner.Trouble()
 	switch s := n.budget.last(); s.level {
 	case budgetSpent:
@@ -164,6 +194,7 @@ func (n *Node) stored(ctx context.Context, now time.Time, live []consumer.Status
 	for i := range list {
 		// A consumer that has never been active is not running yet.
 		if c := &list[i]; err == nil && c.Live != nil && !c.Live.ActiveSince.IsZero() {
+			c.Limit = n.watch.Limit(c.Name)
 			err = c.ReadWaits(ctx, tx, now)
 		}
 	}

@@ -1,16 +1,18 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
+	"sync"
 	"time"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -24,57 +26,83 @@ const (
 )
 
 // watchHealth checks the node's health until ctx ends. It logs when a reason begins and when
-// it ends, and the changes that people made beside this process. The history gets the reasons
-// that stop events, the start and the stop: a start without a stop is a process that was
-// killed.
+// it ends, and the changes that people made beside this process. The history gets the incidents,
+// the start and the stop: a start without a stop is a process that was killed.
 func (n *Node) watchHealth(ctx context.Context) {
 	log := n.opts.logger("health")
 	seen := n.lastHappening(ctx)
-	n.note(ctx, time.Time{}, "started", fmt.Sprintf("pid %d", os.Getpid()))
-	defer n.note(context.WithoutCancel(ctx), time.Time{}, "stopped", fmt.Sprintf("pid %d", os.Getpid()))
+	open, err := health.ReadOpen(ctx, n.db.Reader())
+	if err != nil && ctx.Err() == nil {
+		log.Warn("could not read the open incidents", "error", err)
+	}
+	n.watch.Begin(time.Now(), open)
+	defer n.watch.End()
+	var integrity sync.WaitGroup
+	defer integrity.Wait()
+	suspected := n.suspectDamage(open)
+	integrity.Go(func() { n.checkIntegrity(ctx, suspected) })
+	n.note(ctx, "started")
+	defer n.note(context.WithoutCancel(ctx), "stopped")
+	var unstored []health.Change // a database in trouble gets them when it takes writes again
+	var minute time.Time
 	for look := 0; retry.Pause(ctx, healthEvery); look++ {
 		if err := platform.KeepReserve(n.db.Path()); err != nil {
 			log.Debug("no reserve for a full disk", "error", err)
 		}
-		list := n.Health(ctx)
+		f, list := n.check(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		if look%sampleEvery == 0 {
 			n.sample(ctx, len(health.Sentences(list)) > 0)
 		}
-		begun, ended := n.watch.Log(log, time.Now(), list)
-		n.noteAll(ctx, "trouble", begun)
-		n.noteAll(ctx, "recovered", ended)
+		n.watch.Log(log, f.Now, list)
+		unstored = append(unstored[max(0, len(unstored)-happenings):], n.watch.Update(f, list)...)
+		for len(unstored) > 0 {
+			if change := unstored[0]; !n.write(ctx, func(ctx context.Context, tx *store.Tx) error { return change.Note(ctx, tx) }) {
+				break
+			}
+			unstored = unstored[1:]
+		}
+		if now := f.Now.Truncate(time.Minute); !now.Equal(minute) && n.noteDelays(ctx, f.Consumers) {
+			minute = now
+		}
+		n.watch.Publish(time.Now(), list)
 		seen = n.logHappenings(ctx, log, seen)
 	}
 }
 
-// noteAll notes the reasons that stop events. A disk or a database in trouble takes no
-// notes: its trouble is noted when it has ended.
-func (n *Node) noteAll(ctx context.Context, what string, list []Reason) {
-	for _, r := range list {
-		stored := r.Component == "disk" || r.Component == "database"
-		if !r.NotReady || stored && what == "trouble" {
-			continue
-		}
-		text := r.Component + ": " + r.Detail // the console pairs trouble and recovery by the component
-		if stored {
-			n.note(ctx, *r.Since, "trouble", text)
-		}
-		n.note(ctx, time.Time{}, what, text)
+// shownDelay is the delay from which the charts show it. Storing less would write while all is well.
+const shownDelay = 10 * time.Second
+
+// noteDelays stores the consumers' delays for their charts, and reports whether there were any.
+func (n *Node) noteDelays(ctx context.Context, all []health.ConsumerFacts) bool {
+	late := slices.DeleteFunc(slices.Clone(all), func(c health.ConsumerFacts) bool { return c.Waits.Delay.Age < shownDelay })
+	if len(late) > 0 {
+		n.write(ctx, func(ctx context.Context, tx *store.Tx) (err error) {
+			for i := 0; i < len(late) && err == nil; i++ {
+				err = parked.Queue{Consumer: late[i].Name}.NoteDelay(ctx, tx, late[i].Waits.Delay.Age)
+			}
+			return err
+		})
 	}
+	return len(late) > 0
 }
 
-// note adds to the history, if the database takes writes. A zero time is now. It returns after
-// noteWithin even if its write shares a transaction with a callback that hangs.
-func (n *Node) note(ctx context.Context, at time.Time, what, detail string) {
+// note adds the start or the stop of this process to the history.
+func (n *Node) note(ctx context.Context, what string) {
+	n.write(ctx, func(ctx context.Context, tx *store.Tx) error {
+		return health.Note(ctx, tx, tx.Now(), what, fmt.Sprintf("pid %d", os.Getpid()))
+	})
+}
+
+// write runs a transaction, and reports whether it is known to have committed. It returns after
+// noteWithin even if it shares a transaction with a callback that hangs.
+func (n *Node) write(ctx context.Context, do func(context.Context, *store.Tx) error) bool {
 	ctx, cancel := context.WithTimeout(ctx, noteWithin)
 	defer cancel()
 	written := make(chan error, 1)
-	go func() {
-		written <- n.db.UpdateLazy(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, cmp.Or(at, tx.Now()), what, detail) })
-	}()
+	go func() { written <- n.db.UpdateLazy(ctx, func(tx *store.Tx) error { return do(ctx, tx) }) }()
 	var err error
 	select {
 	case err = <-written:
@@ -82,8 +110,9 @@ func (n *Node) note(ctx context.Context, at time.Time, what, detail string) {
 		err = context.DeadlineExceeded
 	}
 	if err != nil {
-		n.opts.logger("health").Debug("not in the history", "what", what, "detail", detail, "error", err)
+		n.opts.logger("health").Debug("not in the history", "error", err)
 	}
+	return err == nil
 }
 
 // lastHappening is the last entry of the history.

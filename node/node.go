@@ -51,6 +51,7 @@ type Node struct {
 	pruner  *retention.Loop
 	budget  *budget // nil without MaxDisk
 	watch   health.Watch
+	damage  atomic.Pointer[error] // what the daily check has found
 	history history
 	reasons []func(context.Context) []Reason // of AddReasons
 
@@ -168,7 +169,7 @@ func (n *Node) open(ctx context.Context, dbPath, streamDir string) (err error) {
 	n.log.Admit(n.budget.admit)
 	n.db.Register(relay.Checks...)
 	n.db.Register(consumer.Checks...)
-	if n.pruner, err = newPruner(n.db, n.log, o); err != nil || o.NoBroker {
+	if n.pruner, err = newPruner(n.db, n.log, n.budget, o); err != nil || o.NoBroker {
 		return err
 	}
 	b := broker.Options{Dir: streamDir, LogID: n.log.ID(), NATS: o.NATS, MaxAge: o.StreamMaxAge, MaxBytes: o.StreamMaxBytes, Logger: o.logger("broker"), Failpoint: o.Failpoint}
@@ -191,8 +192,8 @@ func (n *Node) newRelay() (*relay.Relay, error) {
 }
 
 // newPruner returns the loop that keeps the log as long as the options say.
-func newPruner(db *store.DB, log *outbox.Log, o Options) (*retention.Loop, error) {
-	l := retention.LoopOptions{InboxWindow: o.InboxWindow, HistoryAge: o.HistoryAge, Logger: o.logger("retention")}
+func newPruner(db *store.DB, log *outbox.Log, b *budget, o Options) (*retention.Loop, error) {
+	l := retention.LoopOptions{InboxWindow: o.InboxWindow, HistoryAge: o.HistoryAge, Forget: o.Forget, Narrow: b.isNarrow, Logger: o.logger("retention")}
 	l.Rule = retention.Rule{OlderThan: o.Retention, MaxBytes: o.RetentionBytes}
 	l.Needs, l.Failpoint = outbox.Needs{NoRelay: o.NoBroker || o.mirrors()}, o.Failpoint
 	if o.Archive != "" {

@@ -87,12 +87,17 @@ type Options struct {
 	// are the node's own.
 	Relay relay.Options
 	// Retention is how long an event stays in the log at least, from 1 min. 0: for ever.
-	// Events that are unread by a consumer, parked or unpublished stay longer.
+	// Events that are unread by a consumer, parked or unpublished stay longer, and so do the
+	// later events of a parked event's aggregate.
 	Retention time.Duration
 	// RetentionBytes is the size of the log (payloads, headers, and 256 bytes for
 	// each event) above which the oldest events go, whatever their age, from 1 MiB.
 	// 0: no limit. The same stays.
 	RetentionBytes int64
+	// Forget is the age after which an aggregate whose events are all pruned is forgotten, so that
+	// its next event has version 1 again. It is at least 1 min. Near MaxDisk, younger aggregates are
+	// forgotten too. Defaults to 0, which keeps versions for ever.
+	Forget time.Duration
 	// MaxDisk is how many bytes database, write-ahead log and stream may take, from
 	// 64 MiB. Above fifteen sixteenths of it, or when the file system has less than
 	// a sixteenth of it free, Append returns ErrDiskBudget. 0: no limit.

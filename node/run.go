@@ -78,6 +78,7 @@ func (n *Node) Run(ctx context.Context) error {
 	pruning := newStage(ctx, "pruning")
 	pruning.run(n.pruner.Run)
 	pruning.run(n.budget.run)
+	pruning.run(n.budget.measureRecords)
 	pruning.run(n.watchHealth)
 
 	<-ctx.Done()

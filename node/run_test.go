@@ -53,7 +53,7 @@ func TestNoteDoesNotWaitForItsGroup(t *testing.T) {
 		synctest.Wait()
 		time.AfterFunc(time.Millisecond, func() { hold(time.Hour) })
 		began := time.Now()
-		n.note(t.Context(), time.Time{}, "trouble", "a test")
+		n.note(t.Context(), "started")
 		require.Equal(t, noteWithin, time.Since(began))
 	})
 }

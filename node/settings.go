@@ -81,6 +81,8 @@ func (e *OptionsError) checkRetention(o Options) {
 	e.refuse(o.Retention >= time.Minute && o.Retention < o.StreamMaxAge, "Retention", o.Retention,
 		fmt.Sprintf("must be at least StreamMaxAge, %v: a stream that is built again from the log would lack what it had", o.StreamMaxAge))
 	e.refuse(o.RetentionBytes != 0 && o.RetentionBytes < 1<<20, "RetentionBytes", o.RetentionBytes, "must be from 1 MiB, or 0 for no limit")
+	e.refuse(o.Forget != 0 && o.Forget < time.Minute, "Forget", o.Forget, "must be from 1m, or 0 for never")
+	e.refuse(o.Forget != 0 && o.mirrors(), "Forget", o.Forget, "must be 0 in a mirror, which needs the versions to recognise repeated events")
 	e.refuse(o.InboxWindow != -1 && o.InboxWindow < 1000, "InboxWindow", o.InboxWindow, "must be from 1000, or -1 for all")
 	e.refuse(o.HistoryAge != -1 && o.HistoryAge < time.Hour, "HistoryAge", o.HistoryAge, "must be from 1h, or -1 for ever")
 	e.refuse(o.ArchiveFormat != string(retention.NDJSON) && o.ArchiveFormat != string(retention.Parquet), "ArchiveFormat", o.ArchiveFormat, "must be ndjson or parquet")

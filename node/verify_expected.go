@@ -90,7 +90,7 @@ func (p *published) read(ctx context.Context) (err error) {
 	run := p.runs[0]
 	p.runs = p.runs[1:]
 	p.page, err = store.All(ctx, p.db, func(rows *sql.Rows, e *publishedEvent) error { return rows.Scan(&e.position, &e.eventID) },
-		`SELECT position, event_id FROM outbox WHERE position BETWEEN ? AND ? ORDER BY position`, run.first, run.last)
+		`SELECT position, event_id FROM outbox WHERE position BETWEEN ? AND ? AND position > (SELECT pruned_through FROM outlog_meta) ORDER BY position`, run.first, run.last)
 	for i := range p.page {
 		p.page[i].seq = run.lastSeq - uint64(len(p.page)-1-i)
 	}

@@ -69,7 +69,8 @@ func TestOnlyTheHangingConsumerIsNamed(t *testing.T) {
 		require.NoError(t, err)
 		i := slices.IndexFunc(past, func(h health.Happening) bool { return h.What == "trouble" && strings.HasPrefix(h.Detail, "database: ") })
 		require.Positive(t, i)
-		require.Equal(t, "recovered", past[i+1].What)
-		require.Greater(t, past[i+1].At.Sub(past[i].At), 50*time.Second)
+		end := slices.IndexFunc(past, func(h health.Happening) bool { return h.What == "recovered" && *h.Incident == *past[i].Incident })
+		require.Greater(t, end, i)
+		require.Greater(t, past[end].At.Sub(past[i].At), 50*time.Second)
 	})
 }

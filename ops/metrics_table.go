@@ -141,6 +141,7 @@ var table = []metric{
 	}},
 	ofCursor("outlog_consumer_waiting_events", "Events that are not delivered yet and have not failed, as WAITING in outlog status. Above 10,000 it is an estimate.", func(_ *snapshot, c cursor) float64 { return float64(c.Waiting) }),
 	ofCursor("outlog_consumer_failing_events", "Events that have failed and will be retried. The count stops at 10,001.", func(_ *snapshot, c cursor) float64 { return float64(c.Failing) }),
+	ofCursor("outlog_consumer_delay_seconds", "Age of the oldest undelivered event, as DELAY in outlog status; 0 if there is none. Dead events and a wait for not_before do not count.", func(_ *snapshot, c cursor) float64 { return c.DelaySeconds }),
 	ofCursor("outlog_consumer_last_success_time_seconds", "When it last delivered or applied an event, as Unix time; 0 if that is not known.", func(_ *snapshot, c cursor) float64 {
 		if c.LastSuccess == nil {
 			return 0

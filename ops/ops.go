@@ -1,7 +1,7 @@
 // Package ops is the operator's side of a program that embeds a node: health,
 // metrics, the log, and what the outlog command asks a running node.
 //
-//	GET /healthz       200 while the process serves
+//	GET /healthz       200, or 503 when the process no longer makes progress
 //	GET /readyz        200 while events move as they should, else 503 and the reasons
 //	GET /metrics       for Prometheus
 //	GET /events        the log, as NDJSON or server-sent events
@@ -79,7 +79,7 @@ func Handler(n *node.Node) http.Handler {
 // credentials: any client that reaches the routes can read the log and have the stream
 // rebuilt. The outlog command finds the server when its address was given to n.Announce.
 func Routes(mux *http.ServeMux, n *node.Node) {
-	web.Health(mux, func(ctx context.Context) (reasons, warnings []string) {
+	web.Health(mux, func() bool { return n.Watch().Hung(time.Now()) != "" }, func(ctx context.Context) (reasons, warnings []string) {
 		for _, r := range n.Health(ctx) {
 			if r.NotReady {
 				reasons = append(reasons, r.String())

@@ -14,8 +14,8 @@
 //     (TestRollbackExposesNothing).
 //  2. Positions are never given out twice, also after everything was pruned
 //     (TestSequenceOutlivesPruning; triggers outbox_after_insert).
-//  3. Versions of an aggregate are contiguous from 1, also after pruning
-//     (trigger outbox_after_insert; check "contiguous versions").
+//  3. Versions of an aggregate are contiguous from 1, also after pruning, unless
+//     node.Options.Forget is set (trigger outbox_after_insert; check "contiguous versions").
 //  4. Rows are never changed, and removed only up to pruned_through
 //     (triggers outbox_no_update, outbox_no_delete).
 //  5. Append is idempotent per event id (TestAppendSameID).

@@ -33,14 +33,15 @@ func (f *Filter) match(r *Record) bool {
 // A mirror may receive an event below others. A Reader that is past its position
 // returns it next, once.
 type Reader struct {
-	log    *Log
-	filter Filter
-	after  int64
-	past   []int64 // positions of the aggregate's events that were not returned yet
-	head   int64   // of the log when they were found
-	begun  bool    // begin has run
-	resume bool    // the caller has followed the log up to after
-	late   int64   // rows of outlog_late up to here are done with
+	log     *Log
+	filter  Filter
+	after   int64
+	past    []int64 // positions of the aggregate's events that were not returned yet
+	head    int64   // of the log when they were found
+	horizon int64   // pruned_through when a reader from position 0 began; its aggregate may have events below that
+	begun   bool    // begin has run
+	resume  bool    // the caller has followed the log up to after
+	late    int64   // rows of outlog_late up to here are done with
 }
 
 // What Next reads at most, and returns at most.
@@ -78,7 +79,7 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 			return nil, false, fmt.Errorf("begin to read the log: %w", err)
 		}
 	}
-	where, from := ` WHERE position > ? ORDER BY position LIMIT ?`, any(r.after)
+	where, from := ` WHERE position > max(?, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT ?`, any(r.after)
 	if len(r.past) > 0 {
 		list, _ := json.Marshal(r.past[:min(len(r.past), readerRows)])
 		where, from = ` WHERE position IN (SELECT value FROM json_each(?)) ORDER BY position LIMIT ?`, string(list)
@@ -95,7 +96,9 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 	switch {
 	case err != nil:
 		return nil, false, fmt.Errorf("read log after %d: %w", r.after, err)
-	case r.after > 0 && r.after < pruned:
+	case r.after == 0:
+		r.horizon = pruned
+	case r.after < pruned && pruned > r.horizon:
 		return nil, false, fmt.Errorf("%w: %d; the log begins after position %d", ErrPruned, r.after, pruned)
 	}
 	if late > r.late && len(r.past) == 0 {
@@ -204,7 +207,7 @@ func (r *Reader) findSince(ctx context.Context) error {
 		var position, at int64
 		middle := low + (high-low)/2
 		found, err := store.Found(r.log.db.Reader().QueryRowContext(ctx,
-			`SELECT position, created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1`, middle), &position, &at)
+			`SELECT position, created_at FROM outbox WHERE position > max(?, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT 1`, middle), &position, &at)
 		switch {
 		case !found: // an error, or pruned meanwhile
 			return err

@@ -107,8 +107,8 @@ func TestLateEventIsInTheNextPage(t *testing.T) {
 	}
 }
 
-// TestLateEventBehindTheHorizon: it is held until the next pruning, which takes
-// it with the others.
+// TestLateEventBehindTheHorizon: it is held until pruning revisits the events
+// below the horizon.
 func TestLateEventBehindTheHorizon(t *testing.T) {
 	db, log := openMirror(t)
 	for i := range int64(4) {
@@ -122,6 +122,7 @@ func TestLateEventBehindTheHorizon(t *testing.T) {
 	require.NoError(t, pruneMirror(0, 2))
 	require.NoError(t, imports(t, db, log, 5, from(db, 2, "late", 1)))
 	require.Equal(t, 3, count(t, log))
+	require.NoError(t, pruneMirror(0, 1))
 	require.NoError(t, pruneMirror(3, 1))
 	require.Equal(t, 1, count(t, log))
 }

@@ -17,6 +17,9 @@ import (
 // Prune raises that number, in the transaction that deletes, after it has looked in the
 // same transaction for holders of the events. So a consumer that begins at a position, in
 // a transaction too, either holds the log there or gets ErrPruned.
+//
+// With Needs.PassParked, pruning passes the events that a consumer has parked, and the later ones of their aggregates.
+// They stay below pruned_through, where no cursor can be.
 
 // settled is how long a published event stays in the log. A power cut can take from the
 // stream what the broker (1 s) or, after a kill, the kernel (30 s) has not written yet;
@@ -29,6 +32,7 @@ type Extent struct {
 	EventID   string
 	CreatedAt time.Time
 	Bytes     int64 // of payload and headers
+	Kept      bool  // it is parked, or an earlier event of its aggregate is
 }
 
 // Extents reads the events after position after, in log order, at most limit.
@@ -37,11 +41,11 @@ type Extent struct {
 func (l *Log) Extents(ctx context.Context, after int64, limit int) ([]Extent, error) {
 	out, err := store.All(ctx, l.db.Reader(), func(rows *sql.Rows, e *Extent) error {
 		var at int64
-		err := rows.Scan(&e.Position, &e.EventID, &at, &e.Bytes)
+		err := rows.Scan(&e.Position, &e.EventID, &at, &e.Bytes, &e.Kept)
 		e.CreatedAt = time.UnixMicro(at).UTC()
 		return err
-	}, `SELECT position, event_id, created_at, octet_length(payload) + octet_length(headers)
-		FROM outbox WHERE position > ? ORDER BY position LIMIT ?`, after, limit)
+	}, `SELECT position, event_id, created_at, octet_length(payload) + octet_length(headers), `+isKept+`
+		FROM outbox o WHERE position > ? ORDER BY position LIMIT ?`, after, limit)
 	if err != nil {
 		return nil, fmt.Errorf("read log after %d: %w", after, err)
 	}
@@ -70,10 +74,14 @@ type Needs struct {
 	// NoRelay also prunes events that were never published: this log has no relay to a
 	// stream. Events that headquarters has not confirmed stay anyway.
 	NoRelay bool
+	// PassParked lets pruning pass the events that consumers have parked. They are kept, with the later
+	// events of their aggregates. Otherwise the first of them is a holder.
+	PassParked bool
 }
 
-// Prune deletes events, which must be the oldest of the log without a gap, in tx. The
-// caller deletes inbox rows of these events before, in the same transaction.
+// Prune deletes the given events in tx, except those that are marked as Kept. They must be the
+// first ones after the horizon without a gap, or all lie at or below it. The caller deletes
+// the inbox rows of the deleted events before, in the same transaction.
 //
 // Errors: *HeldError, ErrHorizonMoved, or the store's; nothing may be committed
 // after one.
@@ -83,11 +91,33 @@ func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs)
 	if len(events) == 0 {
 		return nil
 	}
+	if err := l.advanceHorizon(ctx, tx, events, n); err != nil {
+		return err
+	}
+	positions := []int64{}
+	for _, e := range events {
+		if !e.Kept {
+			positions = append(positions, e.Position)
+		}
+	}
+	list, _ := json.Marshal(positions)
+	if err := checkNotKept(ctx, tx, string(list)); err != nil {
+		return err
+	}
+	deleted, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outbox WHERE position IN (SELECT value FROM json_each(?))`, string(list)))
+	if err == nil && deleted != int64(len(positions)) {
+		err = ErrHorizonMoved
+	}
+	return err
+}
+
+// advanceHorizon moves pruned_through past events that have no holder, and remembers their ids.
+func (l *Log) advanceHorizon(ctx context.Context, tx *store.Tx, events []Extent, n Needs) error {
 	first, last := events[0].Position, events[len(events)-1].Position
 	var horizon, remembered, oldest, count int64
 	err := tx.QueryRowContext(ctx, `SELECT pruned_through, pruned_created_at, coalesce((SELECT min(position) FROM outbox WHERE position > pruned_through), 0),
 		(SELECT count(*) FROM outbox WHERE position BETWEEN ? AND ?) FROM outlog_meta`, first, last).Scan(&horizon, &remembered, &oldest, &count)
-	if err != nil {
+	if err != nil || last <= horizon {
 		return err
 	}
 	if oldest != first {
@@ -110,7 +140,6 @@ func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs)
 	}
 	for _, query := range []string{
 		`UPDATE outlog_meta SET pruned_through = ?1, pruned_created_at = ?2`,
-		`DELETE FROM outbox WHERE position <= ?1`, // also what a mirror has received below the horizon
 		`DELETE FROM outlog_late WHERE position <= ?1`,
 		`INSERT OR IGNORE INTO outlog_pruned_ids (event_id) SELECT value FROM json_each(?3)`,
 		`DELETE FROM outlog_pruned_ids WHERE event_id < ?4`, // the log remembers nothing of their time any more

@@ -42,7 +42,8 @@ const holders = `
 SELECT kind, name, position FROM (
 SELECT 'consumer' AS kind, name, position FROM outlog_consumers
 UNION ALL
-SELECT 'parked', consumer, min(position) - 1 FROM outlog_parked WHERE position <= ?2 GROUP BY consumer
+SELECT 'parked', consumer, min(position) - 1 FROM outlog_parked WHERE position <= ?2 AND consumer IN (VALUES ('relay'), ('relay:upstream')
+ UNION ALL SELECT name FROM outlog_consumers WHERE NOT ?6) GROUP BY consumer
 UNION ALL
 SELECT 'relay', name, position FROM outlog_relay WHERE token > 0 AND (?4 OR name = 'upstream')
 UNION ALL
@@ -54,15 +55,37 @@ SELECT 'stream', 'main', max(min(p.first_position) - 1, ?1) FROM outlog_publicat
 ) WHERE position < ?2 ORDER BY position, kind, name`
 
 // Holders returns what keeps the events after position after, up to through, from being
-// pruned at this time, in log order. Cost: it reads all parked rows, and the
+// pruned at this time, in log order. Cost: it reads the parked rows that count, and the
 // publications of these events.
 //
 // For packages internal/admin and internal/engine/retention of this module.
 func Holders(ctx context.Context, q store.Querier, after, through int64, now time.Time, n Needs) ([]Holder, error) {
 	out, err := store.All(ctx, q, func(rows *sql.Rows, h *Holder) error { return rows.Scan(&h.Kind, &h.Name, &h.Position) },
-		holders, after, through, now.Add(-settled).UnixMicro(), !n.NoRelay, now.UnixMicro())
+		holders, after, through, now.Add(-settled).UnixMicro(), !n.NoRelay, now.UnixMicro(), n.PassParked)
 	if err != nil {
 		return nil, fmt.Errorf("find what needs the log: %w", err)
 	}
 	return out, nil
+}
+
+// parkedBefore selects the rows of consumers that have parked the event o, or an earlier one of its
+// aggregate. It names consumers and states, so that each search of the index ends at once.
+const parkedBefore = `FROM outlog_parked k INDEXED BY outlog_parked_aggregate
+	WHERE k.aggregate_id = o.aggregate_id AND k.aggregate_type = o.aggregate_type AND k.consumer IN (SELECT name FROM outlog_consumers)
+	  AND k.state IN ('blocked', 'dead', 'delayed', 'retrying', 'running') AND k.position <= o.position`
+
+// isKept is the condition that the event o stays when pruning passes it. The first search is the only
+// one for most events.
+const isKept = `(CASE WHEN EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type)
+	THEN EXISTS (SELECT 1 ` + parkedBefore + `) ELSE 0 END)`
+
+// checkNotKept returns a *HeldError if an event at one of the positions, a JSON array, has to stay.
+func checkNotKept(ctx context.Context, q store.Querier, positions string) error {
+	h := Holder{Kind: "parked"}
+	kept, err := store.Found(q.QueryRowContext(ctx, `SELECT (SELECT consumer `+parkedBefore+`), o.position - 1
+		FROM json_each(?) j CROSS JOIN outbox o ON o.position = j.value WHERE `+isKept, positions), &h.Name, &h.Position)
+	if kept {
+		return &HeldError{h}
+	}
+	return err
 }

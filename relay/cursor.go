@@ -39,9 +39,10 @@ func (r *Relay) claim(ctx context.Context) error {
 	return err
 }
 
-// stored reads the stored cursor, also if another relay owns it.
+// stored reads the stored cursor, also if another relay owns it. It begins no lower than the prune
+// horizon, which has passed a relay that is new or was retired.
 func (r *Relay) stored(ctx context.Context, q store.Querier) (c Cursor, err error) {
-	err = q.QueryRowContext(ctx, r.rows.in(`SELECT position, event_id, stream_seq FROM outlog_relay WHERE name = 'main'`)).Scan(&c.Position, &c.EventID, &c.StreamSeq)
+	err = q.QueryRowContext(ctx, r.rows.in(`SELECT max(position, pruned_through), event_id, stream_seq FROM outlog_relay, outlog_meta WHERE name = 'main'`)).Scan(&c.Position, &c.EventID, &c.StreamSeq)
 	if err == nil {
 		err = r.findEvent(ctx, q, &c)
 	}

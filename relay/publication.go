@@ -94,7 +94,7 @@ func (r *Relay) cutAfterSeq(ctx context.Context, tx *store.Tx, c Cursor) error {
 		return rows.Scan(&e.EventID, &e.Position, &e.AggregateType, &e.AggregateID)
 	}, r.rows.in(`SELECT o.event_id, o.position, o.aggregate_type, o.aggregate_id
 		  FROM outlog_publications p JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
-		 WHERE p.first_stream_seq > ? AND o.position <= ?`), c.StreamSeq, c.Position)
+		 WHERE p.first_stream_seq > ? AND o.position <= ? AND `+notPassed), c.StreamSeq, c.Position)
 	for i := 0; i < len(lost) && err == nil; i++ {
 		err = r.parked.Park(ctx, tx, &lost[i], parked.Wait{State: parked.Retrying, Reason: "the stream has lost it"})
 	}

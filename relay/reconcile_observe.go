@@ -60,13 +60,17 @@ func (r *Relay) observeAhead(ctx context.Context, o *observed) (err error) {
 	return nil
 }
 
+// notPassed leaves out the events that stay below the prune horizon, because counting them would
+// skip the pruned ones between them.
+const notPassed = `position > (SELECT pruned_through FROM outlog_meta)`
+
 // unpublished reads position and id of the next n events after a cursor that belong on the
 // stream. It reads no payloads: after a crash there may be thousands of large ones.
 func (r *Relay) unpublished(ctx context.Context, c Cursor, n uint64) ([]entry, error) {
 	return store.All(ctx, r.db.Reader(), func(rows *sql.Rows, e *entry) error {
 		return rows.Scan(&e.Position, &e.EventID, &e.after)
-	}, r.rows.in(`SELECT position, event_id, coalesce((SELECT max(position) FROM outbox WHERE position < o.position), 0)
-		FROM outbox o WHERE position > ? AND `+notSetAside+` ORDER BY position LIMIT ?`), c.Position, n)
+	}, r.rows.in(`SELECT position, event_id, coalesce((SELECT max(position) FROM outbox WHERE position < o.position AND `+notPassed+`), 0)
+		FROM outbox o WHERE position > ? AND `+notPassed+` AND `+notSetAside+` ORDER BY position LIMIT ?`), c.Position, n)
 }
 
 // get reads a message without its payload; nil when the stream does not hold it.
@@ -99,14 +103,14 @@ func (r *Relay) cursorAt(ctx context.Context, seq uint64, m *Message) (c *Cursor
 	err = q.QueryRowContext(ctx, r.rows.in(`SELECT last_position, last_stream_seq FROM outlog_publications
 		WHERE first_stream_seq <= ?1 AND last_stream_seq >= ?1`), seq).Scan(&last, &lastSeq)
 	if err == nil {
-		err = q.QueryRowContext(ctx, `SELECT position, event_id FROM outbox WHERE position <= ?
+		err = q.QueryRowContext(ctx, `SELECT position, event_id FROM outbox WHERE position <= ? AND `+notPassed+`
 			ORDER BY position DESC LIMIT 1 OFFSET ?`, last, lastSeq-seq).Scan(&c.EventPosition, &c.EventID)
 	}
 	if errors.Is(err, sql.ErrNoRows) && m != nil { // it was pruned, but the event of the next sequence was not
 		c.EventPosition, c.EventID = m.Record.Position, m.Record.EventID
 		err = q.QueryRowContext(ctx, r.rows.in(`SELECT last_position FROM outlog_publications, outlog_meta
 			WHERE first_stream_seq <= ?1 + 1 AND last_stream_seq > ?1 AND pruned_through >= ?2
-			  AND last_stream_seq - (SELECT count(*) FROM outbox WHERE position BETWEEN first_position AND last_position) = ?1`),
+			  AND last_stream_seq - (SELECT count(*) FROM outbox WHERE position BETWEEN first_position AND last_position AND `+notPassed+`) = ?1`),
 			seq, c.EventPosition).Scan(&last)
 	}
 	if err == nil { // sequences rise with positions but for events that came late

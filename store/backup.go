@@ -27,7 +27,7 @@ func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
 // a restored copy from lost ones.
 func (db *DB) Backup(ctx context.Context, path string) error {
 	path = platform.Absolute(path)
-	plain := openPool(db.opts, rolePlain, 1, db.reads)
+	plain := openPool(db.opts, rolePlain, 1, db)
 	defer plain.Close()
 	if err := vacuumInto(ctx, plain, path, db.opts); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
@@ -20,6 +21,9 @@ const (
 	roleSQL                // OpenSQL: transactions of the caller
 )
 
+// damage holds the first error that has shown the file to be damaged.
+type damage = atomic.Pointer[error]
+
 // connector opens wrapped connections without registering a driver globally.
 type connector struct {
 	driver.Connector
@@ -28,6 +32,7 @@ type connector struct {
 	readings *readings // nil: reads are not tracked
 	writer   *writer   // of the same DB, for roleSQL
 	path     string    // of the database
+	damage   *damage   // nil: it is not noted
 }
 
 // Connect opens a connection, applies the settings and reads them back.
@@ -36,7 +41,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, own(err)
 	}
-	k := &conn{sqliteConn: dc.(sqliteConn), role: c.role, readings: c.readings, writer: c.writer, path: c.path, stmts: map[string]*cachedStmt{}}
+	k := &conn{sqliteConn: dc.(sqliteConn), role: c.role, readings: c.readings, writer: c.writer, path: c.path, damage: c.damage, stmts: map[string]*cachedStmt{}}
 	err = k.configure(ctx, c.pragma)
 	if err == nil && c.role == roleWriter {
 		err = dc.(sqlite.AuthorizerRegisterer).RegisterAuthorizer(k.authorize)
@@ -80,6 +85,7 @@ type conn struct {
 	writer   *writer // of the same DB, for roleSQL
 	path     string
 	readings *readings
+	damage   *damage
 
 	running    int   // calls into SQLite that have not returned
 	inTx       bool  // a transaction has begun
@@ -108,6 +114,9 @@ func (k *conn) control(query string) error {
 // note marks a statement's error as the database's, and keeps it for Tx.Err.
 func (k *conn) note(err error) error {
 	err = own(k.whyNotWritten(err))
+	if err != nil && k.damage != nil && IsDamaged(err) && Code(err) != sqlite3.SQLITE_CORRUPT_VTAB {
+		k.damage.CompareAndSwap(nil, new(err))
+	}
 	if k.role == roleSQL && Code(err)&0xff == sqlite3.SQLITE_BUSY {
 		return errors.Join(k.writer.nested(), err)
 	}

@@ -41,9 +41,12 @@ func severalNames(path string) error {
 	return nil
 }
 
-// Risks returns what may damage the open database where it is:
-// ErrNetworkFS and ErrSeveralNames.
+// Risks returns what may damage the open database where it is: ErrNetworkFS and
+// ErrSeveralNames. Once a statement has found the file damaged, it also returns that error.
 func (db *DB) Risks() (risks []error) {
+	if err := db.damage.Load(); err != nil {
+		risks = append(risks, *err)
+	}
 	if on := fileSystem(filepath.Dir(db.opts.Path)); on.Network {
 		risks = append(risks, fmt.Errorf("%w: %s is on %s; move it to a disk of this machine", ErrNetworkFS, db.opts.Path, on.Name))
 	}

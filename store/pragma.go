@@ -38,7 +38,8 @@ func (o Options) pragmas(r role) []pragma {
 		if !o.immutable { // a read-only file has no log and gets none
 			ps = append(ps, pragma{"journal_mode", "wal"})
 		}
-		ps = append(ps, pragma{"wal_autocheckpoint", pages})
+		// secure_delete overwrites deleted rows, so that pruned payloads cannot be read from the file.
+		ps = append(ps, pragma{"wal_autocheckpoint", pages}, pragma{"secure_delete", "1"})
 	}
 	ps = append(ps,
 		pragma{"synchronous", sync},

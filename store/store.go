@@ -22,6 +22,7 @@ import (
 
 // DB is an open database: one group-commit writer and a pool of readers.
 type DB struct {
+	damage   damage
 	opts     Options
 	files    []openedFile
 	landmark atomic.Int64 // see findLandmark
@@ -39,7 +40,7 @@ type DB struct {
 func newDB(o Options, readers int) *DB {
 	db := &DB{opts: o, signal: newSignal(), commits: newSignal(), reads: newReadings(), ids: newIDSource(o.Now),
 		durable: durable{syncing: make(chan struct{}, 1)}, checks: []Check{integrityCheck}}
-	db.reader = openPool(o, roleReader, readers, db.reads)
+	db.reader = openPool(o, roleReader, readers, db)
 	db.writer = &writer{db: db, drained: make(chan struct{}), counts: newCounts(), failures: failures{by: map[uintptr]failure{}}}
 	return db
 }
@@ -65,7 +66,7 @@ func Open(ctx context.Context, o Options) (*DB, error) {
 	program, _ := debug.ReadBuildInfo()
 	o.warnOfOtherSQLites(program)
 	db := newDB(o, o.Readers)
-	db.wpool = openPool(o, roleWriter, 1, nil)
+	db.wpool = openPool(o, roleWriter, 1, db)
 	if db.writer.conn, err = db.wpool.Conn(ctx); err == nil {
 		err = db.reader.PingContext(ctx)
 	}
@@ -174,8 +175,14 @@ func (o Options) checkFile() (existed bool, err error) {
 }
 
 // openPool returns a pool of connections with the settings of their role, after the first ones.
-func openPool(o Options, r role, size int, reads *readings, first ...pragma) *sql.DB {
-	p := sql.OpenDB(&connector{path: o.Path, Connector: mustConnector(o.dsn()), role: r, pragma: append(first, o.pragmas(r)...), readings: reads})
+func openPool(o Options, r role, size int, of *DB, first ...pragma) *sql.DB {
+	c := &connector{path: o.Path, Connector: mustConnector(o.dsn()), role: r, pragma: append(first, o.pragmas(r)...)}
+	if of != nil {
+		if c.damage = &of.damage; r != roleWriter {
+			c.readings = of.reads
+		}
+	}
+	p := sql.OpenDB(c)
 	p.SetMaxOpenConns(size)
 	p.SetMaxIdleConns(size)
 	return p

@@ -18,6 +18,10 @@ import (
 // idleCheckpoint is how long the database must be idle before Run empties the log.
 const idleCheckpoint = 5 * time.Second
 
+// busyCheckpoint is how often Run empties the log of a database that is never idle. Until
+// then the log may hold rows that were deleted.
+const busyCheckpoint = time.Hour
+
 // WAL is the state of the write-ahead log.
 type WAL struct {
 	Bytes int64 `json:"bytes"` // its size on disk, 0: there is none

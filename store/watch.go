@@ -50,6 +50,7 @@ func (db *DB) Run(ctx context.Context) error {
 	}
 	var version, ownCommits int64
 	looked, tried, wrote, emptied := time.Now(), time.Now(), time.Now(), false
+	emptyBy := time.Now().Add(busyCheckpoint)
 	written, asked := newWritten(db.opts.Path), false
 	defer written.close()
 	wait := watchMax
@@ -89,9 +90,10 @@ func (db *DB) Run(ctx context.Context) error {
 		} else {
 			wait = min(2*wait, watchMax)
 		}
-		if !emptied && time.Since(wrote) >= idleCheckpoint && !db.opts.ExternalCheckpoint {
+		if !emptied && (time.Since(wrote) >= idleCheckpoint || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
+			emptyBy = time.Now().Add(busyCheckpoint)
 			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {
-				wrote = time.Now() // another connection is in the way: try again after the same time
+				wrote, emptyBy = time.Now(), time.Now().Add(idleCheckpoint) // another connection is in the way: try again after the same time
 			}
 			db.writer.dropCache()
 		}

@@ -38,7 +38,8 @@ func TestConsumers(t *testing.T) {
 	list := r.consumers()
 	require.Len(t, list, 1)
 	require.GreaterOrEqual(t, list[0].LagSeconds, 0.0)
-	list[0].LagSeconds, list[0].Retried = 0, nil
+	require.GreaterOrEqual(t, list[0].DelaySeconds, list[0].LagSeconds)
+	list[0].LagSeconds, list[0].DelaySeconds, list[0].Retried = 0, 0, nil
 	want := health.Consumer{OnDead: "skip", Retrying: 1, Blocked: 1, Executing: 1, Skipped: []health.Range{{After: 5, Through: 6}, {After: 5, Through: 6, Type: "Paid"}}, ResetPending: true,
 		Name: "mail", Position: 4, Generation: 1, Paused: true, Backlog: delivery.Backlog{LagEvents: 1, Parked: 3, Dead: 1, Due: 4, Waiting: 4, Oldest: &delivery.Failed{EventID: r.id("a/1"), Position: 1,
 			AggregateType: "order", AggregateID: "a", State: "dead", Attempts: 10, Error: "no such host 1", Since: time.UnixMicro(1).UTC()}}}

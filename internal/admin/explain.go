@@ -34,6 +34,15 @@ type Explanation struct {
 	Effects []Link `json:"effects"`
 }
 
+// Began returns the time from which an event's delay counts: that of its row or of its sender, if it has
+// one that is not ahead of the log's. own is false otherwise.
+func (x Explanation) Began() (at time.Time, own bool) {
+	if at, err := time.Parse(time.RFC3339Nano, x.Headers[outbox.OccurredAt]); err == nil && !at.After(x.CreatedAt) {
+		return at, true
+	}
+	return x.CreatedAt, false
+}
+
 // Publication is an event's state at the relay: pending, published, parked, dead or skipped.
 // In a mirror, which has no relay, it is received; in any other log without one it is
 // unpublished.
@@ -222,8 +231,9 @@ func explain(ctx context.Context, q store.Querier, r *outbox.Record) (x Explanat
 }
 
 func publication(ctx context.Context, q store.Querier, r *outbox.Record) (p Publication, err error) {
-	var seq, at sql.Null[int64]
-	err = q.QueryRowContext(ctx, `SELECT state, stream_seq, published_at FROM outbox_status WHERE position = ?`, r.Position).
+	var seq, at sql.Null[int64] // below the prune horizon, the record of a publication may be gone
+	err = q.QueryRowContext(ctx, `SELECT iif(position <= pruned_through AND state = 'skipped', 'unpublished', state), iif(position <= pruned_through, NULL, stream_seq), published_at
+		FROM outbox_status, outlog_meta WHERE position = ?`, r.Position).
 		Scan(&p.State, &seq, &at)
 	if err != nil {
 		return p, err
@@ -246,8 +256,8 @@ func publication(ctx context.Context, q store.Querier, r *outbox.Record) (p Publ
 
 // upstream returns an event's state at the relay to headquarters, nil if there is no such relay.
 func upstream(ctx context.Context, q store.Querier, r *outbox.Record) (*Publication, error) {
-	var cursor int64
-	if site, err := store.Found(q.QueryRowContext(ctx, `SELECT position FROM outlog_relay WHERE name = 'upstream'`), &cursor); !site {
+	var cursor, pruned int64
+	if site, err := store.Found(q.QueryRowContext(ctx, `SELECT position, pruned_through FROM outlog_relay, outlog_meta WHERE name = 'upstream'`), &cursor, &pruned); !site {
 		return nil, err
 	}
 	var at sql.Null[int64]
@@ -265,6 +275,8 @@ func upstream(ctx context.Context, q store.Querier, r *outbox.Record) (*Publicat
 		p.State = "parked"
 	case at.Valid:
 		p.State, p.PublishedAt = "published", health.NullTime(at)
+	case r.Position <= pruned:
+		return nil, err // the record of its publication is gone
 	case r.Position <= cursor:
 		p.State = "skipped"
 	}

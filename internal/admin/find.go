@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"time"
 
@@ -29,7 +30,7 @@ func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record
 // Search looks for events, the newest first. Its zero value finds all.
 type Search struct {
 	Type         string    // of the event; * matches any text
-	Text         string    // exact text in the payload or the headers
+	Text         string    // in the aggregate, the payload or the headers, in any letter case and JSON escaping
 	Since, Until time.Time // when it was appended, by the writer's clock
 	Before       int64     // only at lower positions. 0: from the end
 }
@@ -60,23 +61,8 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 		before = min(before, s.Before)
 	}
 	for began := time.Now(); before > lowest && len(f.Events) < searchRows && time.Since(began) < searchWithin; {
-		from := max(lowest, before-searchChunk)
-		events, err := store.All(ctx, q, func(rows *sql.Rows, e *document.Event) error {
-			var at int64
-			err := rows.Scan(&e.Position, &e.EventID, &e.AggregateType, &e.AggregateID, &e.AggregateVersion, &e.Type, &at)
-			e.CreatedAt = time.UnixMicro(at).UTC()
-			return err
-		}, `SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at FROM outbox
-			WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type = ?3 OR type GLOB ?3)
-			  AND (?4 = '' OR instr(payload, CAST(?4 AS BLOB)) > 0 OR instr(headers, ?4) > 0)
-			ORDER BY position DESC LIMIT ?5`, from, before, s.Type, s.Text, searchRows-len(f.Events))
-		if err != nil {
+		if before, err = s.scan(ctx, db, max(lowest, before-searchChunk), before, began.Add(searchWithin), &f); err != nil {
 			return f, err
-		}
-		f.Events = append(f.Events, events...)
-		before = from
-		if len(f.Events) == searchRows {
-			before = f.Events[searchRows-1].Position
 		}
 	}
 	f.Through = before
@@ -86,9 +72,31 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 	return f, nil
 }
 
+// scan adds the events at the positions below before, down to from, and returns the lowest position
+// that it has searched. It stops early when f is full, or at a deadline.
+func (s Search) scan(ctx context.Context, db *store.DB, from, before int64, deadline time.Time, f *Found) (through int64, err error) {
+	through, wanted := from, fold([]byte(s.Text))
+	err = db.Scan(ctx, `SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at, iif(?4, payload, NULL), iif(?4, headers, NULL) FROM outbox
+		WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type = ?3 OR type GLOB ?3) ORDER BY position DESC`, []any{from, before, s.Type, s.Text != ""}, func(v []driver.Value) bool {
+		text := func(i int) string { t, _ := v[i].(string); return t }
+		number := func(i int) int64 { n, _ := v[i].(int64); return n }
+		payload, _ := v[7].([]byte)
+		if holds([]byte(text(2)+"/"+text(3)), wanted) || holds(payload, wanted) || holds([]byte(text(8)), wanted) {
+			f.Events = append(f.Events, document.Event{Position: number(0), EventID: text(1), AggregateType: text(2), AggregateID: text(3),
+				AggregateVersion: number(4), Type: text(5), CreatedAt: instant(number(6))})
+		}
+		if len(f.Events) < searchRows && (s.Text == "" || time.Now().Before(deadline)) {
+			return true
+		}
+		through = number(0)
+		return false
+	})
+	return through, err
+}
+
 // span returns the first position of the search's period, and the position after its last.
 func (s Search) span(ctx context.Context, q store.Querier) (lowest, beyond int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT pruned_through + 1, coalesce((SELECT max(position) FROM outbox), 0) + 1 FROM outlog_meta`).Scan(&lowest, &beyond)
+	err = q.QueryRowContext(ctx, `SELECT coalesce((SELECT min(position) FROM outbox), 1), coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&lowest, &beyond)
 	if err == nil && !s.Until.IsZero() {
 		beyond, err = firstAfter(ctx, q, s.Until.UnixMicro(), lowest, beyond)
 	}

@@ -3,8 +3,10 @@ package admin
 import (
 	"context"
 	"fmt"
+	"math"
 	"time"
 
+	"outlog/internal/engine/retention"
 	"outlog/store"
 )
 
@@ -25,10 +27,17 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	var pruned, head int64
 	var created int64 // when the log, or its oldest event, was made
 	err := db.Reader().QueryRowContext(ctx, `SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
-			coalesce((SELECT created_at FROM outbox ORDER BY position LIMIT 1), created_at) FROM outlog_meta`).Scan(&pruned, &head, &created)
+			coalesce((SELECT created_at FROM outbox WHERE position > pruned_through ORDER BY position LIMIT 1), created_at) FROM outlog_meta`).Scan(&pruned, &head, &created)
 	var first int64
 	if err == nil {
 		first, err = firstAfter(ctx, db.Reader(), now.Add(-growthSpan).UnixMicro()-1, pruned+1, head+1)
+	}
+	if err == nil && first == pruned+1 { // the week may have begun among the pruned events
+		var through int64
+		var at time.Time
+		if through, at, err = retention.PrunedSince(ctx, db.Reader(), now.Add(-growthSpan)); through > 0 {
+			first, created = through+1, at.UnixMicro()
+		}
 	}
 	if err != nil {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
@@ -36,33 +45,85 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	return Growth{Events: head + 1 - first, Span: min(growthSpan, max(time.Second, now.Sub(time.UnixMicro(created))))}, nil
 }
 
-// Forecast is when the disk is full if the log goes on growing as it did.
+// Forecast says when there is no more room if the log keeps growing as it did.
 type Forecast struct {
 	BytesPerHour int64 `json:"bytes_per_hour"`
-	// Full is the time that is left; 0: the disk does not fill in ten years, or there
-	// is too little data.
+	// Full is Estimate if the measured span is long enough to rely on it, and otherwise 0.
 	Full time.Duration `json:"full_ns"`
+	// Estimate is the time that is left. It is 0 if there is room for ten years, or too little data.
+	Estimate time.Duration `json:"estimate_ns,omitempty"`
+	// MaxDisk says that max_disk leaves less room than the disk does.
+	MaxDisk bool `json:"max_disk,omitempty"`
+}
+
+// Usage is what a log takes, and what limits it. A limit of 0 means none.
+type Usage struct {
+	Used, Events int64 // bytes of database and stream, and the events in them
+	Free         int64 // on the disk, -1 if that is not known
+	// Records is the part of Used that only forgetting frees. It describes so many events, pruned or not.
+	Records, Recorded       int64
+	Retention, Forget       time.Duration
+	RetentionBytes, MaxDisk int64
 }
 
 const (
 	leastGrowth = 100 // minimum number of events for a forecast
-	farsighted  = 7   // a forecast reaches at most seven times the measured span
+	farsighted  = 7   // a forecast is reliable for seven times the measured span
+	tenYears    = 10 * 365 * 24
 )
 
-// Forecast extrapolates. An event's size is estimated as the used bytes of database and stream
-// divided by the number of events. kept is how long events are kept, 0 for ever: a log that is
-// pruned stops growing.
-func (g Growth) Forecast(used, events, free int64, kept time.Duration) (f Forecast) {
-	if g.Events < leastGrowth || events < leastGrowth || free < 0 {
+// Forecast extrapolates. The events grow until retention levels them off, and their records until
+// forget does.
+func (g Growth) Forecast(u Usage) (f Forecast) {
+	if g.Events < leastGrowth || max(u.Events, u.Recorded) < leastGrowth || u.Free < 0 {
 		return f
 	}
-	perHour := float64(g.Events) / g.Span.Hours() * float64(used) / float64(events)
-	f.BytesPerHour = int64(perHour)
-	if kept > 0 && perHour*kept.Hours() < float64(used+free) {
+	room := float64(u.Free)
+	if left := float64(u.MaxDisk - u.MaxDisk/16 - u.Used); u.MaxDisk > 0 && left < room {
+		room, f.MaxDisk = max(left, 0), true
+	}
+	rate := float64(g.Events) / g.Span.Hours()
+	events := grows(rate, u.Used-u.Records, u.Events, u.Retention)
+	if u.RetentionBytes > 0 {
+		events.left = min(events.left, max(0, float64(u.RetentionBytes-u.Used+u.Records)))
+	}
+	records := grows(rate, u.Records, u.Recorded, 0)
+	if u.Forget > 0 && (u.Retention > 0 || u.RetentionBytes > 0) {
+		records = grows(rate, u.Records, u.Recorded, max(u.Forget, u.Retention))
+	}
+	f.BytesPerHour = int64(events.perHour + records.perHour)
+	if events.left == 0 && records.left > 0 {
+		f.BytesPerHour = int64(records.perHour)
+	}
+	// The sum of two parts that level off reaches the room when the slowest of these three does.
+	hours := max(room/(events.perHour+records.perHour), records.until(room-events.left), events.until(room-records.left))
+	if events.left+records.left <= room && room > 0 || !(hours < tenYears) {
 		return f
 	}
-	if left := float64(free) / perHour; perHour > 0 && left <= farsighted*g.Span.Hours() {
-		f.Full = max(1, time.Duration(left*float64(time.Hour)))
+	if f.Estimate = max(1, time.Duration(hours*float64(time.Hour))); hours <= farsighted*g.Span.Hours() {
+		f.Full = f.Estimate
 	}
 	return f
+}
+
+// growing is a part of the log that grows at a constant rate, by so many more bytes at most.
+type growing struct{ perHour, left float64 }
+
+func grows(eventsPerHour float64, bytes, events int64, kept time.Duration) growing {
+	if events < leastGrowth { // the empty tables would dominate
+		return growing{}
+	}
+	g := growing{eventsPerHour * float64(bytes) / float64(events), math.Inf(1)}
+	if kept > 0 {
+		g.left = max(0, g.perHour*kept.Hours()-float64(bytes))
+	}
+	return g
+}
+
+// until returns the hours in which the part alone grows by some bytes.
+func (g growing) until(bytes float64) float64 {
+	if bytes <= 0 {
+		return 0
+	}
+	return bytes / g.perHour
 }

@@ -52,6 +52,19 @@ func TestForecast(t *testing.T) {
 		"pruned after a day":  {admin.Growth{Events: 288_000, Span: day}, 500 * mb, 500_000, 2592 * mb, day, admin.Forecast{BytesPerHour: 12 * mb}},
 		"not in my life":      {admin.Growth{Events: 2400, Span: day}, 10 * mb, 10_000, 1 << 50, 0, admin.Forecast{BytesPerHour: mb / 10}},
 	} {
-		require.Equal(t, c.want, c.g.Forecast(c.used, c.events, c.free, c.kept), name)
+		require.Equal(t, c.want, withoutEstimate(c.g.Forecast(admin.Usage{Used: c.used, Events: c.events, Free: c.free, Retention: c.kept})), name)
 	}
+
+	// 1,000 events an hour, of 1,000 bytes each and 100 for their records; ten hours are kept.
+	g, u := admin.Growth{Events: 1000, Span: time.Hour}, admin.Usage{Used: 11e6, Events: 10_000, Free: 1e9, Records: 1e6, Recorded: 10_000, Retention: 10 * time.Hour}
+	require.Equal(t, admin.Forecast{BytesPerHour: 1e5, Estimate: 10_000 * time.Hour}, g.Forecast(u), "the records grow for ever")
+	u.MaxDisk, u.Retention = 64e6, 20*time.Hour
+	require.Equal(t, admin.Forecast{BytesPerHour: 11e5, Estimate: 390 * time.Hour, MaxDisk: true}, g.Forecast(u))
+	u.Forget = 100 * time.Hour
+	require.Zero(t, g.Forecast(u).Estimate)
+}
+
+func withoutEstimate(f admin.Forecast) admin.Forecast {
+	f.Estimate = 0
+	return f
 }

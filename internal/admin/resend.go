@@ -107,10 +107,10 @@ func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
 	events, err := delivery.ListOffered(ctx, q, r.Consumer, lowest, beyond, r.Since.UnixMicro(), until)
 	found := &Shown{}
 	for _, e := range events {
-		if !r.Shown.hasEvent(e.Position) {
+		if !r.Shown.hasEvent(r.Consumer, e.Position) {
 			continue
 		}
-		if found.positions = append(found.positions, e.Position); e.Filtered {
+		if found.add(r.Consumer, e.Position); e.Filtered {
 			found.Skipped++
 		}
 	}
@@ -124,5 +124,5 @@ func (r Replay) Run(ctx context.Context, db *store.DB, reason string) (int, erro
 	if err != nil {
 		return 0, err
 	}
-	return resend(ctx, db, r.Consumer, events.positions, reason)
+	return resend(ctx, db, r.Consumer, events.positions[r.Consumer], reason)
 }

@@ -25,7 +25,9 @@ type Selector struct {
 	All         bool
 	// States limits the selection. Zero: the action's default.
 	States States
-	// Shown limits the selection to what a preview for the same Consumer has counted. nil: no limit.
+	// Filter narrows the selection, and leaves invalid rows out. nil: no limit.
+	Filter *delivery.Filter
+	// Shown limits the selection to what a preview has counted. nil: no limit.
 	Shown *Shown
 }
 
@@ -42,17 +44,32 @@ const (
 
 // Shown is the set of deliveries or rows that a preview has counted.
 type Shown struct {
-	positions []int64  // sorted
-	rows      []string // sorted
+	positions map[string][]int64 // by consumer, sorted
+	rows      []string           // sorted
 	// Skipped is how many of the events of a replay were skipped by when, and not delivered.
 	Skipped int
 }
 
 // Len returns the size of the set.
-func (s *Shown) Len() int { return len(s.positions) + len(s.rows) }
+func (s *Shown) Len() int {
+	n := len(s.rows)
+	for _, positions := range s.positions {
+		n += len(positions)
+	}
+	return n
+}
 
-func (s *Shown) hasEvent(position int64) bool { return s == nil || inSorted(s.positions, position) }
-func (s *Shown) hasRow(id string) bool        { return s == nil || inSorted(s.rows, id) }
+func (s *Shown) add(consumer string, position int64) {
+	if s.positions == nil {
+		s.positions = map[string][]int64{}
+	}
+	s.positions[consumer] = append(s.positions[consumer], position)
+}
+
+func (s *Shown) hasEvent(consumer string, position int64) bool {
+	return s == nil || inSorted(s.positions[consumer], position)
+}
+func (s *Shown) hasRow(id string) bool { return s == nil || inSorted(s.rows, id) }
 
 func inSorted[T int64 | string](list []T, v T) bool {
 	_, found := slices.BinarySearch(list, v)
@@ -110,7 +127,7 @@ func (s Selector) condition(ctx context.Context, q store.Querier) (string, error
 // failures returns the events that the selector matches.
 func (s Selector) failures(ctx context.Context, q store.Querier) (delivery.Failures, error) {
 	condition, err := s.condition(ctx, q)
-	return delivery.Failures{EventID: s.EventID, Fingerprint: s.Fingerprint, Consumer: s.Consumer, Condition: condition}, err
+	return delivery.Failures{EventID: s.EventID, Fingerprint: s.Fingerprint, Consumer: s.Consumer, Condition: condition, Filter: *cmp.Or(s.Filter, &delivery.Filter{})}, err
 }
 
 // read returns what the selector matches now. An event that never failed and a consumer that
@@ -129,7 +146,7 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 		return found, err
 	}
 	for _, e := range events {
-		if s.Shown.hasEvent(e.Position) {
+		if s.Shown.hasEvent(e.Consumer, e.Position) {
 			found.events = append(found.events, selected{e.Consumer, e.EventID, e.Position, e.Dead})
 		}
 	}
@@ -150,7 +167,7 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 
 // invalidRows returns the selected rows that wait for an operator.
 func (s Selector) invalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
-	if s.Consumer != "" && s.Consumer != parked.InvalidRows {
+	if s.Filter != nil || s.Consumer != "" && s.Consumer != parked.InvalidRows {
 		return nil, nil
 	}
 	rows, err := InvalidRows(ctx, db)
@@ -189,7 +206,7 @@ const previewed = 5
 // Total returns how many deliveries and rows the action would change.
 func (p Preview) Total() int64 { return p.Dead + p.Retrying + p.Rows }
 
-// Preview counts what a selector with a Consumer and States matches. Its cost grows with the
+// Preview counts what a selector with States matches. Its cost grows with the
 // number of the matched events plus that of the blocked ones.
 func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err error) {
 	found, err := s.read(ctx, db)
@@ -203,7 +220,7 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 		}
 	}
 	for _, e := range found.events {
-		p.Shown.positions = append(p.Shown.positions, e.position)
+		p.Shown.add(e.consumer, e.position)
 		if e.dead {
 			p.Dead++
 		} else {

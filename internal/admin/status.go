@@ -10,6 +10,7 @@ import (
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/retention"
 	"outlog/internal/source/captured"
 	"outlog/outbox"
 	"outlog/store"
@@ -56,7 +57,11 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 		Scan(&s.LogID, &s.PrunedThrough, &s.Head, &s.Run); err != nil {
 		return s, err
 	}
-	held, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{})
+	passes, err := retention.PassesParked(ctx, q)
+	if err != nil {
+		return s, err
+	}
+	held, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{PassParked: passes})
 	if err != nil {
 		return s, err
 	}

@@ -14,11 +14,11 @@ const Well = "Events are flowing."
 // The status page begins with it, and notifications carry it. It has no numbers or times, so the
 // same trouble always has the same summary.
 func Summary(list []health.Reason) string {
-	var stalled, unread, uncaptured, failing, dead, others []string
+	var stalled, unread, uncaptured, failing, behind, dead, others []string
 	for _, r := range health.Urgent(list) {
 		kind, name, _ := strings.Cut(r.Component, " ")
 		switch {
-		case r.NotReady && r.Symptom != health.WAL && (kind == "database" || kind == "disk"):
+		case r.NotReady && r.Symptom != health.WAL && r.Symptom != health.Damaged && (kind == "database" || kind == "disk"):
 			return "New events cannot be stored. Stored events are safe."
 		case kind == "consumer" && r.NotReady:
 			stalled = append(stalled, name)
@@ -28,6 +28,8 @@ func Summary(list []health.Reason) string {
 			uncaptured = append(uncaptured, name)
 		case kind == "consumer" && r.Symptom == health.Retried:
 			failing = append(failing, name)
+		case kind == "consumer" && r.Symptom == health.Behind:
+			behind = append(behind, name)
 		case kind == "consumer" && r.Symptom == health.Dead:
 			dead = append(dead, name)
 		default:
@@ -40,13 +42,32 @@ func Summary(list []health.Reason) string {
 		about("Changes of ", uncaptured, " are not captured."),
 		about("Deliveries to ", stalled, " are stalled."),
 		about("Some deliveries to ", failing, " keep failing."),
+		about("Deliveries to ", behind, " are late."),
 		about("There are dead events for ", dead, "."),
 		strings.Join(slices.Compact(others), " "))
 }
 
-// Headline is Summary, but does not claim that events flow while `outlog run` has nowhere to send them.
+// Headline is Summary, but does not claim that events flow while a target is paused or has not recovered.
+func Headline(list []health.Reason) string {
+	if health.LevelOf(list) != health.OK {
+		return Summary(list)
+	}
+	var paused, unproven []string
+	for _, r := range list {
+		name, isTarget := r.Key().Consumer()
+		switch state := health.Of(list, name).State; {
+		case isTarget && state == "paused":
+			paused = append(paused, name)
+		case r.Symptom == health.Unproven:
+			unproven = append(unproven, name)
+		}
+	}
+	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."))
+}
+
+// Headline also does not claim that events flow while `outlog run` has nowhere to send them.
 func (s Status) Headline(list []health.Reason) string {
-	summary := Summary(list)
+	summary := Headline(list)
 	if summary == Well && s.Run && len(s.Consumers) == 0 && !s.Relay.Exists() && s.Upstream == nil {
 		return "There is no target, so events are only kept."
 	}

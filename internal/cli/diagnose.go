@@ -10,6 +10,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/engine/health"
+	runner "outlog/internal/service/run"
 	"outlog/store"
 )
 
@@ -55,11 +56,12 @@ func (d *statusDocument) storedFacts(now time.Time) health.Facts {
 
 // storedConsumers reads what health needs to judge the consumers of a node that runs and cannot
 // be asked. The database shows which attempts are running, but not what holds others back.
-func storedConsumers(ctx context.Context, db *store.DB, consumers []health.Consumer, started time.Time) ([]health.ConsumerFacts, error) {
+func storedConsumers(ctx context.Context, db *store.DB, consumers []health.Consumer, started time.Time, config *runner.Config) ([]health.ConsumerFacts, error) {
 	list := make([]health.ConsumerFacts, len(consumers))
 	for i, c := range consumers {
 		if list[i].Consumer = c; c.Running {
 			list[i].Live = &consumer.Status{ActiveSince: started, Running: int(c.Executing)}
+			list[i].Limit = config.Limit(c.Name)
 			if err := list[i].ReadWaits(ctx, db.Reader(), db.Now()); err != nil {
 				return nil, err
 			}
@@ -125,7 +127,7 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 	case f.Full > 0 && f.Full < fullSoon:
 		add(health.Filling, health.Problem, room, "`outlog prune --help` shows how to remove old events")
 	case f.Full > 0 && f.Full < fullLater:
-		add(health.Filling, health.Warning, room, "set a retention; see docs/operations.md")
+		add(health.Filling, health.Warning, room, "set retention and forget; see docs/operations.md")
 	}
 	if bad := (dataDir{d.Dir}).stream() + ".bad"; d.Bytes.Quarantine > 0 {
 		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`rm -r "+shellWord(bad)+"` after you have examined it")

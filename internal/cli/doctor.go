@@ -17,6 +17,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/retention"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/intake"
@@ -108,7 +109,7 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 		return err
 	}
 	defer db.Close()
-	s, err := (&statusCmd{dataDir: c.data(), tokenFlag: tokenFlag{c.config.Access.Token}}).read(ctx, db)
+	s, err := (&statusCmd{dataDir: c.data(), tokenFlag: tokenFlag{c.config.Access.Token}, config: &runner.Config{Config: c.config}}).read(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -120,13 +121,20 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 	if err != nil {
 		return err
 	}
-	kept := c.config.Retention
-	if s.awaitsTarget() && (kept > 0 || c.config.RetentionBytes > 0) {
-		kept = 0
-		d.Findings = append(d.Findings, health.Reason{Component: "pruning", Symptom: health.Pruning, Severity: health.Warning,
-			Detail: s.HeldBy.String() + ", so retention keeps them", Advice: unofferedAdvice})
+	u := admin.Usage{Used: s.Bytes.Database + s.Bytes.Stream, Events: s.Head - s.PrunedThrough, Free: s.Bytes.Free,
+		Retention: c.config.Retention, Forget: c.config.Forget, RetentionBytes: c.config.RetentionBytes, MaxDisk: c.config.MaxDisk}
+	if u.Records, u.Recorded, err = retention.MeasureRecords(ctx, db.Reader()); err != nil {
+		return err
 	}
-	d.Forecast = growth.Forecast(s.Bytes.Database+s.Bytes.Stream, s.Head-s.PrunedThrough, s.Bytes.Free, kept)
+	if u.Recorded == 0 || u.Forget == 0 {
+		u.Recorded = s.Head
+	}
+	if s.awaitsTarget() && (u.Retention > 0 || u.RetentionBytes > 0) {
+		u.Retention, u.RetentionBytes = 0, 0
+		d.Findings = append(d.Findings, health.Reason{Component: "pruning", Symptom: health.Pruning, Severity: health.Warning,
+			Detail: s.HeldBy.String() + ", so retention keeps them", Advice: retention.UnofferedAdvice})
+	}
+	d.Forecast = growth.Forecast(u)
 	rows, err := unofferedRows(ctx, db)
 	if err != nil {
 		return err
@@ -243,12 +251,17 @@ func (d *doctorDocument) print(w io.Writer) error {
 }
 
 func forecastText(f admin.Forecast) string {
+	rate, full := bytesText(f.BytesPerHour), "the disk is full"
+	if f.MaxDisk {
+		full = "max_disk is reached"
+	}
 	switch {
+	case f.Full > 0:
+		return fmt.Sprintf("at %s/h %s in %s", rate, full, ageText(f.Full))
+	case f.Estimate > 0:
+		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short time lasts", rate, full, ageText(f.Estimate))
 	case f.BytesPerHour == 0:
 		return "too few recent events to predict when it will be full"
-	case f.Full == 0:
-		return fmt.Sprintf("at %s/h the disk is not expected to fill", bytesText(f.BytesPerHour))
-	default:
-		return fmt.Sprintf("at %s/h the disk is full in %s", bytesText(f.BytesPerHour), ageText(f.Full))
 	}
+	return fmt.Sprintf("at %s/h the disk is not expected to fill", rate)
 }

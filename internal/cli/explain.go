@@ -126,7 +126,14 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 		fmt.Fprintf(t, "from\t%s, its position %s\n", printable(from.Site), printable(from.Position))
 	}
 	printLinks(t, "caused by", x.Causes)
-	fmt.Fprintf(t, "committed\t%s\n", stamp(x.CreatedAt))
+	switch began, own := x.Began(); {
+	case own:
+		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n", stamp(began), stamp(x.CreatedAt), later(x, x.CreatedAt))
+	case run:
+		fmt.Fprintf(t, "imported\t%s\n", stamp(x.CreatedAt))
+	default:
+		fmt.Fprintf(t, "committed\t%s\n", stamp(x.CreatedAt))
+	}
 	published := x.Relay.State
 	if at := x.Relay.PublishedAt; at != nil {
 		published = fmt.Sprintf("published %s%s, stream sequence %d", stamp(*at), later(x, *at), x.Relay.StreamSeq)
@@ -217,9 +224,10 @@ func waitText(id string, c *admin.Fate, run bool, limit string) string {
 	return fmt.Sprintf("pending: its cursor is at position %d", c.Position)
 }
 
-// later formats the time since the commit, if the clocks allow.
+// later formats the time since the event began, if the clocks allow.
 func later(x *admin.Explanation, at time.Time) string {
-	if d := at.Sub(x.CreatedAt); d >= 0 {
+	began, _ := x.Began()
+	if d := at.Sub(began); d >= 0 {
 		return fmt.Sprintf(", %s later", ageText(d))
 	}
 	return ""

@@ -129,6 +129,9 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 	for _, f := range r.Files {
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
+	if r.Kept > 0 {
+		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog dead list` shows the dead ones", r.Kept), dir))
+	}
 	for _, h := range r.Held {
 		fmt.Fprintf(t, "held\t%s\n", heldText(h, dir, app))
 	}
@@ -137,8 +140,6 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 	}
 	return t.Flush()
 }
-
-const unofferedAdvice = "add a target, which then gets them, or use an archive, which lets outlog prune them"
 
 // heldText says why events cannot be pruned, and what to do about it.
 func heldText(h outbox.Holder, dir string, app *service.Plugin) string {
@@ -150,7 +151,7 @@ func heldText(h outbox.Holder, dir string, app *service.Plugin) string {
 	case h.Kind == "consumer":
 		text += "; `outlog consumers remove " + name + "` if no program has it any more"
 	case h.Kind == retention.KindUnoffered:
-		text += "; " + unofferedAdvice
+		text += "; " + retention.UnofferedAdvice
 	case h.Kind == "parked":
 		text += "; if it is dead, `outlog dead list --consumer " + name + "` shows it"
 	}

@@ -25,9 +25,10 @@ type statusCmd struct {
 	dataDir
 	jsonFlag
 	tokenFlag
-	Watch    bool          `short:"w" help:"Refresh the status, with a trend, until interrupted."`
-	Interval time.Duration `default:"1s" placeholder:"DURATION" help:"How often --watch refreshes (${default})."`
-	Check    bool          `help:"For Nagios and similar monitors: print one line, and exit with 0 (OK), 1 (degraded), 2 (stalled, not running or not answering) or 3 (unknown)."`
+	Watch    bool           `short:"w" help:"Refresh the status, with a trend, until interrupted."`
+	Interval time.Duration  `default:"1s" placeholder:"DURATION" help:"How often --watch refreshes (${default})."`
+	config   *runner.Config // nil if the settings are not known
+	Check    bool           `help:"For Nagios and similar monitors: print one line, and exit with 0 (OK), 1 (degraded), 2 (stalled, not running or not answering) or 3 (unknown)."`
 }
 
 // Validate refuses invalid watch flags.
@@ -76,6 +77,7 @@ type sizes struct {
 
 // Run prints the status, once or repeatedly.
 func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) error {
+	c.config = config
 	db, err := c.openReader(ctx)
 	if err != nil {
 		if c.Check {
@@ -98,7 +100,6 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 			err = d.AddRecent(ctx, db.Reader())
 		}
 		if err == nil {
-			d.config = config
 			d.before, before = before, &d
 			err = c.write(w, d, func(w io.Writer) error { return d.withoutVariables(config).print(w) })
 		}
@@ -119,7 +120,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 }
 
 func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, err error) {
-	d.Dir, d.at = c.Dir, time.Now()
+	d.Dir, d.at, d.config = c.Dir, time.Now(), c.config
 	if d.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return d, err
 	}
@@ -144,7 +145,7 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 		d.ask(ctx, c.Token)
 	}
 	if held && d.Running == nil {
-		if d.stored, err = storedConsumers(ctx, db, d.Consumers, owner.StartedAt); err != nil {
+		if d.stored, err = storedConsumers(ctx, db, d.Consumers, owner.StartedAt, c.config); err != nil {
 			return d, err
 		}
 	}

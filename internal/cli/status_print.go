@@ -172,13 +172,16 @@ func (d *statusDocument) printTargets(w io.Writer) error {
 		return err
 	}
 	t := newList(w)
-	fmt.Fprintf(t, "TARGET\tSTATE\tWAITING\tFAILING\tDEAD\tLAST DELIVERY%s\n", d.trendHeading())
+	fmt.Fprintf(t, "TARGET\tSTATE\tWAITING\tFAILING\tDEAD\tDELAY\tLAST DELIVERY%s\n", d.trendHeading())
 	for _, r := range rows {
-		last := "-"
+		delay, last := "-", "-"
+		if r.DelaySeconds > 0 {
+			delay = ageText(time.Duration(r.DelaySeconds * float64(time.Second)))
+		}
 		if r.lastSuccess != nil {
 			last = ageText(max(0, d.at.Sub(*r.lastSuccess))) + " ago"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s%s%s\n", r.name, r.state, health.Number(r.Waiting), health.Number(r.Failing), health.Number(r.Dead), last, d.trend(r), alarmIf(r.alarm))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s%s\n", r.name, r.state, health.Number(r.Waiting), health.Number(r.Failing), health.Number(r.Dead), delay, last, d.trend(r), alarmIf(r.alarm))
 	}
 	return t.Flush()
 }

@@ -14,6 +14,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/health"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -31,6 +32,7 @@ type Spec struct {
 	Start       consumer.Start // where the target begins the first time; see Begins for the default
 	Rate        float64        // attempts per second; 0 means no limit
 	Batch       int            // most events in one request, which is then a JSON array; 0 sends plain events
+	MaxDelay    time.Duration  // age of an undelivered event beyond which the target is degraded
 	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
 	BackoffMin, BackoffMax time.Duration
 	// When and Body are jq expressions over the document. When selects the events to send,
@@ -76,6 +78,11 @@ func (s Spec) withDefaults() Spec {
 	s.BackoffMin = cmp.Or(s.BackoffMin, min(DefaultBackoffMin, cmp.Or(s.BackoffMax, DefaultBackoffMin)))
 	s.BackoffMax = cmp.Or(s.BackoffMax, DefaultBackoffMax)
 	return s
+}
+
+// Limit returns how late the target may be.
+func (s Spec) Limit() health.Limit {
+	return health.Limit{MaxDelay: cmp.Or(s.MaxDelay, health.DefaultMaxDelay), Patient: s.MaxDelay != 0 && s.To.Describe(s.Name).Pulled}
 }
 
 // flyingBytes bounds the payloads that a target sends at once.

@@ -1,9 +1,14 @@
 package service
 
 import (
+	"context"
 	"log/slog"
 	"net"
 	"os"
+	"strconv"
+	"time"
+
+	"outlog/internal/base/retry"
 )
 
 // States for a service manager; see sd_notify(3).
@@ -11,11 +16,10 @@ const (
 	stateReady     = "READY=1"
 	stateReloading = "RELOADING=1"
 	stateStopping  = "STOPPING=1"
+	stateAlive     = "WATCHDOG=1"
 )
 
-// notifyManager reports a state to the service manager, if one has asked for it. There is no
-// watchdog: a heartbeat would only show that the process runs, and a restart fixes neither a
-// full disk nor a receiver that is down.
+// notifyManager reports a state to the service manager, if one has asked for it.
 func notifyManager(log *slog.Logger, state string) {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
@@ -28,5 +32,21 @@ func notifyManager(log *slog.Logger, state string) {
 	}
 	if err != nil {
 		log.Warn("could not report the state to the service manager", "state", state, "error", err)
+	}
+}
+
+// feedWatchdog reports to the service manager that the process makes progress, for as long as hung
+// returns "" and ctx lasts. It returns at once unless the manager has a watchdog for this process.
+func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) string) {
+	micros, _ := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
+	if pid := os.Getenv("WATCHDOG_PID"); micros <= 0 || pid != "" && pid != strconv.Itoa(os.Getpid()) {
+		return
+	}
+	for retry.Pause(ctx, time.Duration(micros)*time.Microsecond/4) {
+		if why := hung(time.Now()); why != "" {
+			log.Error("outlog makes no progress, so the service manager will restart it", "reason", why)
+		} else {
+			notifyManager(log, stateAlive)
+		}
 	}
 }

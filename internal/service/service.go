@@ -100,6 +100,7 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 			httpErr = o.serve(serving, ln, n)
 			stopServing()
 		})
+		tasks.Go(func() { feedWatchdog(serving, o.Log, n.Watch().Hung) })
 		for _, task := range o.Tasks {
 			tasks.Go(func() { task(serving) })
 		}

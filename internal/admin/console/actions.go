@@ -25,22 +25,26 @@ import (
 // action is a change that an operator requests. A request without confirm shows what the action
 // would do. The buttons of harmless actions set confirm at once.
 type action struct {
-	Do       string // a key of buttons
-	Consumer string // or a captured table
-	Event    string // this event
-	Group    string // or all with this fingerprint; neither: all of the consumer
-	State    string // "dead" or "failing"; "": the action's default
-	To       string // reset: beginning, now or a position; accept: the number of deletions
-	Since    string // replay
-	Payload  string // correct
-	Reason   string
-	Back     string // "overview" or "list": the page to return to, if not that of the event
+	Do           string // a key of buttons
+	Consumer     string // or a captured table
+	Event        string // this event
+	Group        string // or all with this fingerprint; neither: all of the consumer
+	State        string // "dead" or "failing"; "": the action's default
+	To           string // reset: beginning, now or a position; accept: the number of deletions
+	Since, Until string // replay
+	// Filters is the query of the list of all deliveries, if the action comes from there. Without
+	// Consumer, it is then for all consumers.
+	Filters string
+	Payload string // correct
+	Reason  string
+	Back    string // "overview" or "list": the page to return to, if not that of the event
 
 	question
 	Ticket string // the key of shown
 	Wrong  string // why it failed, shown for another try
 	shown  *admin.Shown
-	kind   string // "target" or "consumer"
+	filter *delivery.Filter // of Filters
+	kind   string           // "target" or "consumer"
 }
 
 // buttons maps each action to the label of the button that confirms it.
@@ -55,7 +59,9 @@ func (a action) NeedsReason() bool { return a.Do == "discard" }
 
 // Page returns the address of the page that the action came from, ready for another parameter.
 func (a action) Page() string {
-	switch {
+	switch filters, _ := url.ParseQuery(a.Filters); {
+	case a.Filters != "":
+		return "deliveries?" + filters.Encode() + "&"
 	case a.Back == "overview" || a.isAboutTable():
 		return "?"
 	case a.Consumer == parked.InvalidRows:
@@ -86,7 +92,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
 	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
-	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: field("state"), To: field("to"), Since: field("since"),
+	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: field("state"), To: field("to"), Since: field("since"), Until: field("until"), Filters: field("filters"),
 		Payload: field("payload"), Reason: strings.TrimSpace(field("reason")), Back: field("back"), Ticket: field("shown"), kind: kindOf(r.Context())}
 	user := cmp.Or(web.Caller(r), "console")
 	ctx, db := parked.WithActor(r.Context(), user), c.node.Store()
@@ -117,15 +123,25 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// check refuses an unknown action or consumer.
-func (a action) check(ctx context.Context, db *store.DB) error {
+// check refuses an unknown action or consumer, and reads the filters.
+func (a *action) check(ctx context.Context, db *store.DB) error {
+	if a.Filters != "" && a.Event == "" {
+		fields, err := url.ParseQuery(a.Filters)
+		if err != nil {
+			return web.Refuse("filters", "is not a query")
+		}
+		filter, err := filterIn(fields, db.Now())
+		if a.filter = &filter; err != nil {
+			return err
+		}
+	}
 	switch {
 	case a.Button() == "":
 		return web.Refuse("do", "is not a known action")
 	case a.isAboutTable():
 		_, err := captured.Find(ctx, db.Reader(), a.Consumer)
 		return err
-	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows):
+	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows || a.Consumer == "" && a.filter != nil):
 		return nil
 	}
 	return admin.CheckKnown(ctx, db.Reader(), a.Consumer)
@@ -133,8 +149,10 @@ func (a action) check(ctx context.Context, db *store.DB) error {
 
 // selector returns the deliveries that redrive or discard are for.
 func (a action) selector() admin.Selector {
-	s := admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer, States: admin.Dead | admin.Retrying, Shown: a.shown}
+	s := admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer, States: admin.Dead | admin.Retrying, Shown: a.shown,
+		Filter: a.filter, All: a.filter != nil && a.Consumer == ""}
 	switch {
+	case a.filter != nil && a.State == "":
 	case a.Event != "" || a.State == delivery.Failing && a.shown != nil: // it may have died since it was shown
 	case a.State == delivery.Failing:
 		s.States = admin.Retrying
@@ -145,11 +163,11 @@ func (a action) selector() admin.Selector {
 }
 
 func (a action) replay(now time.Time) (admin.Replay, error) {
-	since, err := admin.ParseSince(a.Since, now)
-	if err != nil {
-		err = web.Refuse("Since:", err.Error())
+	since, until, err := periodIn(url.Values{"since": {a.Since}, "until": {a.Until}}, now)
+	if err == nil && since.IsZero() {
+		err = web.Refuse("since:", "is missing")
 	}
-	return admin.Replay{Consumer: a.Consumer, Since: since, Shown: a.shown}, err
+	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, err
 }
 
 // run carries out the action.
@@ -223,6 +241,9 @@ func (a action) changed(ctx context.Context, db *store.DB, n int, format string,
 func (a action) things(n int64) string {
 	if a.Consumer == parked.InvalidRows {
 		return count(n, "row", "rows")
+	}
+	if a.Consumer == "" {
+		return count(n, "delivery", "deliveries")
 	}
 	return count(n, "event", "events")
 }

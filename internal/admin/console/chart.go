@@ -42,6 +42,14 @@ type chart struct {
 	Width             float64 // of a bar
 	Top               int64   // the count at the upper edge
 	Delivered, Failed int64   // in the whole period
+	// Delays are the pieces of the line that shows the age of the oldest undelivered event.
+	Delays            []piece
+	Longest, TopDelay time.Duration // in the period, and at the upper edge
+}
+
+type piece struct {
+	X1, Y1, X2, Y2 float64
+	Label          string
 }
 
 // bar has the deliveries at the bottom, and the failed attempts on top of them.
@@ -71,9 +79,11 @@ func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
 	for _, m := range minutes {
 		s := &sums[min(max(int(m.Start.Sub(from)/p.bar), 0), p.bars-1)]
 		s.Delivered, s.Failed = s.Delivered+m.Delivered, s.Failed+m.Failed
+		s.Delay, c.Longest = max(s.Delay, m.Delay), max(c.Longest, m.Delay)
 		c.Delivered, c.Failed, highest = c.Delivered+m.Delivered, c.Failed+m.Failed, max(highest, s.Delivered+s.Failed)
 	}
 	c.Top = roundUp(highest)
+	c.drawDelays(sums, from, p)
 	height := func(n int64) float64 {
 		if n == 0 {
 			return 0
@@ -92,6 +102,25 @@ func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
 		}
 	}
 	return c
+}
+
+// drawDelays connects the bars' delays, except where both are 0.
+func (c *chart) drawDelays(sums []parked.Minute, from time.Time, p period) {
+	unit := time.Minute
+	if c.Longest > 2*24*time.Hour {
+		unit = 24 * time.Hour
+	} else if c.Longest > time.Hour {
+		unit = time.Hour
+	}
+	c.TopDelay = time.Duration(roundUp(int64((c.Longest+unit-1)/unit))) * unit
+	x := func(i int) float64 { return (float64(i) + .5) * 100 / float64(p.bars) }
+	y := func(i int) float64 { return 100 - 100*float64(sums[i].Delay)/float64(c.TopDelay) }
+	for i := 1; i < len(sums); i++ {
+		if sums[i].Delay > 0 || sums[i-1].Delay > 0 && i < len(sums)-1 { // the current bar may not be measured yet
+			c.Delays = append(c.Delays, piece{x(i - 1), y(i - 1), x(i), y(i),
+				fmt.Sprintf("%s UTC: a delay of %s", from.Add(time.Duration(i)*p.bar).Format("Jan 2 15:04"), span(sums[i].Delay))})
+		}
+	}
 }
 
 // roundUp returns a round, even number that is at least n.

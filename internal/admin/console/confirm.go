@@ -68,14 +68,19 @@ func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
 			return err
 		}
 		a.Since = utc(replay.Since) // a duration would mean a later time when it is confirmed
+		period := "since " + a.Since + " UTC"
+		if !replay.Until.IsZero() {
+			a.Until = utc(replay.Until)
+			period = "from " + a.Since + " to " + a.Until + " UTC"
+		}
 		a.Question = fmt.Sprintf("Send %s to %s again?", a.things(int64(a.shown.Len())), a.Consumer)
-		a.Means = "These are the events since " + a.Since + " UTC that were already delivered." + sameID
+		a.Means = "These are the events " + period + " that were already delivered." + sameID
 		if skipped := int64(a.shown.Skipped); skipped > 0 {
-			a.Means = fmt.Sprintf("Of these events since %s UTC, %s delivered and %s skipped. Only those that the target's when passes now are sent.%s",
-				a.Since, count(int64(a.shown.Len())-skipped, "was", "were"), count(skipped, "was", "were"), sameID)
+			a.Means = fmt.Sprintf("Of these events %s, %s delivered and %s skipped. Only those that the target's when passes now are sent.%s",
+				period, count(int64(a.shown.Len())-skipped, "was", "were"), count(skipped, "was", "were"), sameID)
 		}
 		if a.shown.Len() == 0 {
-			a.Question, a.Means = "Nothing to replay", "No event since "+a.Since+" UTC was delivered to "+a.Consumer+"."
+			a.Question, a.Means = "Nothing to replay", "No event "+period+" was delivered to "+a.Consumer+"."
 		}
 	case "pause":
 		a.Means = "Running attempts finish. New events are stored and wait until you resume " + a.Consumer + "."
@@ -108,6 +113,10 @@ func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
 		a.Question, a.Means = "Retry "+things+" now?", "Each row is read again from the application's table, so correct it there first."
 	case rows:
 		a.Question, a.Means = "Give up "+things+"?", "A row that you give up never becomes an event. Later rows of its aggregate continue. This cannot be undone."
+	case a.Consumer == "" && a.Do == "redrive":
+		a.Question, a.Means = "Retry "+things+" now?", "Each is sent to its "+a.kind+" again, in order."
+	case a.Consumer == "":
+		a.Question, a.Means = "Give up "+things+"?", "No further attempt is made for them."
 	case a.Do == "redrive":
 		a.Question, a.Means = "Retry "+things+" now?", a.Consumer+" will get "+things+" again, in order."
 	default:
@@ -139,7 +148,7 @@ func (a action) currentPayload(ctx context.Context, db *store.DB) (string, error
 // resetMeans describes a reset, and replaces "now" by the position that it has counted up to.
 func (a *action) resetMeans(ctx context.Context, db *store.DB) (string, error) {
 	var head, to int64
-	err := db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT max(position) FROM outbox), pruned_through), pruned_through FROM outlog_meta`).Scan(&head, &to)
+	err := db.Reader().QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)), pruned_through FROM outlog_meta`).Scan(&head, &to)
 	if err != nil {
 		return "", err
 	}

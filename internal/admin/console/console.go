@@ -3,6 +3,7 @@
 //
 //	/                  health, each target or consumer, captured tables, the latest events
 //	/find              events by id, aggregate, type, time and text
+//	/deliveries        the deliveries of all targets, with filters
 //	/event/{id}        one event, with each attempt to deliver it
 //	/target/{name}     one target with its errors and deliveries; also /consumer/{name}
 //	/rows              the application's rows that cannot become events
@@ -69,6 +70,7 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", c.overview)
 	mux.HandleFunc("GET /find", c.find)
+	mux.HandleFunc("GET /deliveries", c.deliveries)
 	mux.HandleFunc("GET /event/{id}", c.event)
 	mux.HandleFunc("GET /consumer/{name}", c.target)
 	mux.HandleFunc("GET /target/{name}", c.target)
@@ -107,7 +109,9 @@ type frame struct {
 }
 
 // Live reports whether the page refreshes itself.
-func (f frame) Live() bool { return f.Name != "confirm" && f.Name != "failed" && f.Name != "find" }
+func (f frame) Live() bool {
+	return f.Name != "confirm" && f.Name != "failed" && f.Name != "find" && f.Name != "deliveries"
+}
 
 // Link returns the address of the page of a target or consumer.
 func (f frame) Link(name string) string {

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"time"
 	"unicode/utf8"
 
 	"outlog/internal/admin"
@@ -27,6 +28,14 @@ type event struct {
 	Deliveries []fate
 }
 
+// Occurred returns the time of the event's row or sender, or nil if it has none.
+func (e event) Occurred() *time.Time {
+	if at, own := e.Began(); own {
+		return &at
+	}
+	return nil
+}
+
 // fate is the event's state at one consumer.
 type fate struct {
 	*admin.Fate
@@ -42,7 +51,7 @@ func (c *console) event(w http.ResponseWriter, r *http.Request) {
 		web.SeeOther(w, "../find?q="+url.QueryEscape(id))
 		return
 	}
-	page := event{Explanation: x, Text: text(x.Body)}
+	page := event{Explanation: x, Text: readable(x.Body)}
 	for i := 0; err == nil && i < len(x.Consumers); i++ {
 		d := fate{Fate: &x.Consumers[i], Label: cmp.Or(x.Consumers[i].Is, notReceived)}
 		d.Limit = d.WaitsForRate(targetOf(ctx, d.Name).Rate, db.Now())
@@ -100,6 +109,12 @@ func withStates(ctx context.Context, db *store.DB, events []document.Event) ([]l
 		}
 	}
 	return list, nil
+}
+
+// readable is text without the escapes that only hide letters.
+func readable(b document.Body) string {
+	b.Payload = admin.Unescaped(b.Payload, false)
+	return text(b)
 }
 
 // text formats a payload: JSON indented, text as it is, anything else as base64.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"html/template"
 	"net/http"
 	"net/url"
@@ -24,6 +25,7 @@ import (
 type finding struct {
 	Query  url.Values
 	Events []listed     // the newest first
+	Named  bool         // they are those that q names, not those that contain it
 	Row    *intake.Held // a row with the id that is not in the log
 	More   int          // later events of the named aggregates that are not listed
 	Next   template.URL // the query for the next page, "" at the end
@@ -32,14 +34,17 @@ type finding struct {
 
 func (f *finding) get(name string) string { return strings.TrimSpace(f.Query.Get(name)) }
 
+// Text returns what is searched for.
+func (f *finding) Text() string { return cmp.Or(f.get("q"), f.Query.Get("text")) }
+
 func (c *console) find(w http.ResponseWriter, r *http.Request) {
 	f, ctx, db := &finding{Query: r.URL.Query()}, r.Context(), c.node.Store()
 	search := f.search
-	if f.get("q") != "" {
+	if f.get("q") != "" && f.get("type")+f.get("since")+f.get("until") == "" {
 		search = f.named
 	}
 	events, err := search(ctx, db)
-	if err == nil && f.get("q") != "" && len(events) == 1 && f.Row == nil {
+	if err == nil && f.Named && len(events) == 1 && f.Row == nil {
 		web.SeeOther(w, "event/"+url.PathEscape(events[0].EventID))
 		return
 	}
@@ -59,7 +64,7 @@ func (c *console) find(w http.ResponseWriter, r *http.Request) {
 	c.show(w, r, status, "find", cmp.Or(f.get("q"), "Events")+" – outlog", f)
 }
 
-// named returns the events that q names. If there are none, it tries q as an event type.
+// named returns the events that q names. If there are none, it tries q as an event type, and then as text.
 func (f *finding) named(ctx context.Context, db *store.DB) (events []document.Event, err error) {
 	what := f.get("q")
 	if row, found, err := admin.FindRow(ctx, db, what); err != nil {
@@ -70,16 +75,19 @@ func (f *finding) named(ctx context.Context, db *store.DB) (events []document.Ev
 	found, more, err := admin.Named(ctx, db, what)
 	switch {
 	case !errors.Is(err, outbox.ErrNotFound):
+		f.Named = true
 	case f.Row != nil:
 		return nil, nil
 	default:
-		f.Query.Set("type", what)
+		f.Query = url.Values{"type": {what}}
 		if events, typeErr := f.search(ctx, db); len(events) > 0 || typeErr != nil {
-			f.Query.Del("q")
 			return events, typeErr
 		}
-		f.Query.Del("type")
-		f.Next = ""
+		f.Query, f.Next = url.Values{"q": {what}}, ""
+		if events, textErr := f.search(ctx, db); len(events) > 0 || f.Next != "" || textErr != nil {
+			return events, textErr
+		}
+		err = fmt.Errorf("%w, and no event contains it", err)
 	}
 	slices.SortFunc(found, func(a, b outbox.Record) int { return cmp.Compare(b.Position, a.Position) })
 	for i := range found {
@@ -91,25 +99,34 @@ func (f *finding) named(ctx context.Context, db *store.DB) (events []document.Ev
 
 // search returns the events that the form's fields select.
 func (f *finding) search(ctx context.Context, db *store.DB) (events []document.Event, err error) {
-	s := admin.Search{Type: f.get("type"), Text: f.Query.Get("text")}
+	s := admin.Search{Type: f.get("type"), Text: f.Text()}
 	s.Before, _ = strconv.ParseInt(f.get("before"), 10, 64)
-	for field, at := range map[string]*time.Time{"since": &s.Since, "until": &s.Until} {
-		if text := f.get(field); text != "" {
-			if *at, err = admin.ParseSince(text, db.Now()); err != nil {
-				return nil, web.Refuse(field+":", err.Error())
-			}
-		}
-	}
-	if !s.Until.IsZero() && s.Until.Nanosecond() == 0 { // the list shows whole seconds
-		s.Until = s.Until.Add(time.Second - time.Microsecond)
+	if s.Since, s.Until, err = periodIn(f.Query, db.Now()); err != nil {
+		return nil, err
 	}
 	found, err := s.Find(ctx, db)
 	if found.Next > 0 {
 		next := url.Values{"before": {strconv.FormatInt(found.Next, 10)}}
-		for _, field := range []string{"type", "text", "since", "until"} {
+		next.Set("text", f.Text())
+		for _, field := range []string{"type", "since", "until"} {
 			next.Set(field, f.Query.Get(field))
 		}
 		f.Next = template.URL(next.Encode())
 	}
 	return found.Events, err
+}
+
+// periodIn reads the fields since and until. A time is zero if its field is empty.
+func periodIn(fields url.Values, now time.Time) (since, until time.Time, err error) {
+	for field, at := range map[string]*time.Time{"since": &since, "until": &until} {
+		if text := strings.TrimSpace(fields.Get(field)); text != "" {
+			if *at, err = admin.ParseSince(text, now); err != nil {
+				return since, until, web.Refuse(field+":", err.Error())
+			}
+		}
+	}
+	if !until.IsZero() && until.Nanosecond() == 0 { // the lists show whole seconds
+		until = until.Add(time.Second - time.Microsecond)
+	}
+	return since, until, nil
 }

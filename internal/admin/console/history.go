@@ -1,8 +1,10 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -21,13 +23,14 @@ type past struct {
 	Actions  []health.Happening
 }
 
-// trouble is a time in which writes or events stood still. To is zero while it lasts, and
-// when the process ended before it was over.
+// trouble is an incident. To is zero while it lasts, and when a process of an earlier version ended before it was over.
 type trouble struct {
-	From, To time.Time
-	Why      string
-	Ongoing  bool
-	part     string
+	From, To     time.Time
+	Why          string
+	Ongoing      bool
+	Degraded     bool // it was not critical
+	Acknowledged bool // its target was paused meanwhile
+	part         string
 }
 
 func (c *console) history(w http.ResponseWriter, r *http.Request) {
@@ -46,30 +49,37 @@ func (c *console) readPast(ctx context.Context) (past, error) {
 
 // sortPast pairs the beginning and the end of each trouble.
 func sortPast(list []health.Happening) (p past) {
-	open := map[string]int{} // part → its trouble that is not over
+	open := map[health.Key]int{} // the index of each trouble that is not over
 	for _, h := range list {
 		part, _, _ := strings.Cut(h.Detail, ": ")
+		key := *cmp.Or(h.Incident, &health.Key{Component: part, Level: health.Critical})
 		switch h.What {
 		case "trouble":
-			open[part] = len(p.Troubles)
-			p.Troubles = append(p.Troubles, trouble{From: h.At, Why: h.Detail, part: part})
+			open[key] = len(p.Troubles)
+			p.Troubles = append(p.Troubles, trouble{From: h.At, Why: h.Detail, Degraded: key.Level == health.Degraded, part: key.Component})
+			continue
 		case "recovered":
-			if i, ok := open[part]; ok {
+			if i, ok := open[key]; ok {
 				p.Troubles[i].To = h.At
-				delete(open, part)
+				delete(open, key)
 			}
-		case "started", "stopped":
-			clear(open) // it ended with its process
-			fallthrough
-		default:
-			h.Detail = detail(h)
-			p.Actions = append(p.Actions, h)
+			continue
+		case "started", "stopped": // a trouble of an earlier version ended with its process
+			maps.DeleteFunc(open, func(k health.Key, _ int) bool { return k.Kind == "" })
+		case "paused":
+			for k, i := range open {
+				if k.Component == health.Component(h.Consumer) && h.Detail != health.GoneReason {
+					p.Troubles[i].Acknowledged = true
+				}
+			}
 		}
+		h.Detail = detail(h)
+		p.Actions = append(p.Actions, h)
 	}
 	for _, i := range open {
 		p.Troubles[i].Ongoing = true
 	}
-	slices.Reverse(p.Troubles)
+	slices.SortStableFunc(p.Troubles, func(a, b trouble) int { return b.From.Compare(a.From) })
 	slices.Reverse(p.Actions)
 	return p
 }

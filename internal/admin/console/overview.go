@@ -40,17 +40,35 @@ var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
 func (o overview) Summary() string { return o.Headline(o.Node.Health) }
 
 // Mood returns the colour of the summary.
-func (o overview) Mood() string { return moodOf(health.LevelOf(o.Node.Health)) }
+func (o overview) Mood() string {
+	level := health.LevelOf(o.Node.Health)
+	if admin.Headline(o.Node.Health) != admin.Well { // a paused target is not green
+		level = max(level, health.Degraded)
+	}
+	return moodOf(level)
+}
 
 func moodOf(l health.Level) string {
 	return map[health.Level]string{health.OK: "good", health.Degraded: "warn", health.Critical: "bad"}[l]
 }
 
-// Reasons returns those that are not about one target or consumer.
-func (o overview) Reasons() []node.Reason {
+// Reasons returns those that need attention and are not about one target or consumer.
+func (o overview) Reasons() []node.Reason { return health.Urgent(o.general()) }
+
+// Notices returns the other such reasons. They follow the targets, so that they hide no outage.
+func (o overview) Notices() []node.Reason {
+	return slices.DeleteFunc(o.general(), func(r node.Reason) bool { return r.Level() != health.OK })
+}
+
+func (o overview) general() []node.Reason {
 	return slices.DeleteFunc(slices.Clone(o.Node.Health), func(r node.Reason) bool {
 		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool { return r.Component == health.Component(c.Name) })
 	})
+}
+
+// Stalled reports whether a target is the worst problem. The targets then come first.
+func (o overview) Stalled() bool {
+	return len(o.Readers) > 0 && o.Readers[0].Verdict.Level > health.LevelOf(o.general())
 }
 
 func (c *console) overview(w http.ResponseWriter, r *http.Request) {

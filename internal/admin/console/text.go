@@ -24,6 +24,7 @@ import (
 // functions format values in the templates.
 var functions = template.FuncMap{
 	"age":            func(seconds float64) string { return span(time.Duration(seconds * float64(time.Second))) },
+	"span":           span,
 	"since":          func(now, t time.Time) string { return span(now.Sub(t)) },
 	"when":           when,
 	"utc":            utc,

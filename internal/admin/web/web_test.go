@@ -233,7 +233,7 @@ func TestRecover(t *testing.T) {
 func TestHealth(t *testing.T) {
 	var reasons []string
 	mux := http.NewServeMux()
-	Health(mux, func(context.Context) (_, _ []string) { return reasons, nil })
+	Health(mux, func() bool { return false }, func(context.Context) (_, _ []string) { return reasons, nil })
 
 	res, body := do(t, mux, "GET", "/readyz", "", nil)
 	require.Equal(t, 200, res.StatusCode)

@@ -21,6 +21,8 @@ type Backlog struct {
 	LagSeconds float64 `json:"lag_seconds"` // age of the oldest of them, 0: there is none
 	Parked     int64   `json:"parked"`      // waiting for another attempt, for their time, or for an earlier event
 	Dead       int64   `json:"dead"`        // waiting for a person
+	// DelaySeconds is the age of the oldest undelivered event; see Delay. ReadLag sets it.
+	DelaySeconds float64 `json:"delay_seconds,omitempty"`
 	// Due counts the waiting and failing events, without those of Later. ReadLag sets it.
 	Due int64 `json:"waiting,omitempty"`
 	// Waiting counts the events in the state Waiting. ReadLag adds the unread ones.

@@ -16,6 +16,7 @@ type Failures struct {
 	// Condition selects their states: parked.IsDead, parked.AwaitsRetry, parked.IsPostponed,
 	// IsRerunning, or several of them in parentheses. It is required.
 	Condition string
+	Filter    Filter // it requires records, unless it is zero
 }
 
 // IsRerunning selects failing events whose retry is running. It requires records.
@@ -28,13 +29,21 @@ func (s Failures) where() string {
 		where = `consumer = ?3`
 	}
 	where += ` AND ` + s.Condition
+	if s.Filter != (Filter{}) {
+		where += ` AND EXISTS (SELECT 1 FROM outbox o WHERE o.position = outlog_parked.position AND ` + matches("outlog_parked.status") + `)`
+	}
 	if s.EventID != "" {
 		return where + ` AND event_id = ?1 AND ?2 = ''`
 	}
 	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
 }
 
-func (s Failures) args() []any { return []any{s.EventID, s.Fingerprint, s.Consumer} }
+func (s Failures) args() []any { return s.limited(0) }
+
+// limited returns args with a limit as ?4.
+func (s Failures) limited(limit int) []any {
+	return append([]any{s.EventID, s.Fingerprint, s.Consumer, limit}, s.Filter.args()...)
+}
 
 // Key identifies a parked event at a consumer.
 type Key struct {
@@ -85,7 +94,7 @@ func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadL
 	}, `SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0), k.position,
 			k.attempts, k.last_error, k.fingerprint, k.failed_at, `+selectWaiting+`, k.state <> 'dead'
 		FROM (SELECT * FROM outlog_parked WHERE `+s.where()+` ORDER BY consumer, position LIMIT ?4) k
-		LEFT JOIN outbox o ON o.position = k.position ORDER BY k.consumer, k.position`, append(s.args(), limit)...)
+		LEFT JOIN outbox o ON o.position = k.position ORDER BY k.consumer, k.position`, s.limited(limit)...)
 }
 
 // DeadGroup holds the dead letters of one consumer whose errors differ only in
@@ -115,11 +124,11 @@ func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, err
 		ORDER BY k.consumer, g.n DESC, k.fingerprint`, s.args()...)
 }
 
-// CountBlocked counts the events that wait for the selected ones. It requires a Consumer.
+// CountBlocked counts the events that wait for the selected ones.
 func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce(sum((SELECT count(*) FROM outlog_parked b WHERE b.aggregate_id = m.aggregate_id
-			AND b.aggregate_type = m.aggregate_type AND b.consumer = ?3 AND b.state = 'blocked' AND b.position > m.first)), 0)
-		FROM (SELECT aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+`
-			GROUP BY +aggregate_id, aggregate_type) m`, s.args()...).Scan(&n)
+			AND b.aggregate_type = m.aggregate_type AND b.consumer = m.consumer AND b.state = 'blocked' AND b.position > m.first)), 0)
+		FROM (SELECT consumer, aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+`
+			GROUP BY +aggregate_id, aggregate_type, consumer) m`, s.args()...).Scan(&n)
 	return n, err
 }

@@ -1,10 +1,12 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"outlog/internal/engine/parked"
@@ -18,6 +20,8 @@ var ErrState = errors.New("unknown state")
 // Delivery is one event for one consumer.
 type Delivery struct {
 	Link
+	Consumer string
+	State    string
 	Parked   string // its state in outlog_parked, "" if it is not parked
 	Attempts int
 	Status   int // of the last response, 0 if there is none
@@ -25,23 +29,27 @@ type Delivery struct {
 	Answer   string     // the last response or error, or why it waits
 	At       *time.Time // of the last attempt
 	NextAt   *time.Time // of the next one, if it has a time
+
+	order int64 // within its state
 }
 
 // Page selects a page of one consumer's deliveries, in a log with records.
 type Page struct {
-	Consumer      string
-	State         string
-	Fingerprint   string // of failing and dead ones; "": any error
+	Consumer    string
+	State       string
+	Fingerprint string // of failing and dead ones; "": any error
+	Filter
 	Offset, Limit int
 }
 
 const (
 	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at`
 	parkedColumns = eventColumns + `, k.state, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0),
-		CASE WHEN k.state IN ('retrying', 'delayed') THEN k.next_attempt_at END`
-	fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND (?2 = '' OR k.fingerprint = ?2) AND `
-	onePage    = ` LIMIT ?3 OFFSET ?4`
+		CASE WHEN k.state IN ('retrying', 'delayed') THEN k.next_attempt_at END, iif(k.failing_since > 0, k.failing_since, o.position)`
+	onePage = ` LIMIT ?3 OFFSET ?4`
 )
+
+var fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND (?2 = '' OR k.fingerprint = ?2) AND ` + matches("k.status") + ` AND `
 
 // waitingIn selects enough parked events of a state that have not failed to fill a page.
 func waitingIn(state string) string {
@@ -54,15 +62,15 @@ var deliveryQueries = map[string]string{
 	Dead:    `SELECT ` + parkedColumns + fromParked + `k.state = 'dead' ORDER BY k.position` + onePage,
 	Failing: `SELECT ` + parkedColumns + fromParked + `k.failing_since > 0 ORDER BY k.failing_since` + onePage,
 	Waiting: waitingIn(parked.Running) + waitingIn(parked.Retrying) + waitingIn(parked.Blocked) + waitingIn(parked.Delayed) +
-		`SELECT * FROM (SELECT ` + eventColumns + `, '', 0, 0, 0, '', NULL, NULL` + fromLog + isUnread + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
-	Delivered: `SELECT ` + eventColumns + `, '', r.attempt, r.status, r.duration_us, r.answer, r.at, NULL
-		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' ORDER BY r.seq DESC` + onePage,
+		`SELECT * FROM (SELECT ` + eventColumns + `, '', 0, 0, 0, '', NULL, NULL, o.position` + fromLog + isUnread + ` AND ` + matches("0") + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
+	Delivered: `SELECT ` + eventColumns + `, '', r.attempt, r.status, r.duration_us, r.answer, r.at, NULL, -r.at
+		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + ` ORDER BY r.seq DESC` + onePage,
 }
 
 // deliveredWithoutResponses is for consumers that apply events in the database, and for
 // deliveries of earlier versions.
-var deliveredWithoutResponses = `SELECT ` + eventColumns + `, '', 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), NULL` +
-	fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + isFiltered + ` ORDER BY o.position DESC` + onePage
+var deliveredWithoutResponses = `SELECT ` + eventColumns + `, '', 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), NULL, -o.created_at` +
+	fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + isFiltered + ` AND ` + matches("0") + ` ORDER BY o.position DESC` + onePage
 
 // List returns the page: delivered events newest first, all others oldest first.
 func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
@@ -78,14 +86,34 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, d *Delivery) error {
 		var created, micros int64
 		var at, next sql.Null[int64]
-		err := rows.Scan(&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &created, &d.Parked, &d.Attempts, &d.Status, &micros, &d.Answer, &at, &next)
+		err := rows.Scan(&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &created, &d.Parked, &d.Attempts, &d.Status, &micros, &d.Answer, &at, &next, &d.order)
+		d.Consumer, d.State = s.Consumer, s.State
 		d.CreatedAt, d.Duration, d.At, d.NextAt = instant(created), time.Duration(micros)*time.Microsecond, optional(at), optional(next)
 		return err
-	}, query, s.Consumer, s.Fingerprint, s.Limit, s.Offset)
+	}, query, append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.args()...)...)
 	if err != nil {
 		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
 	}
 	return list, nil
+}
+
+// Across returns the page for several consumers and states instead of its own. The states follow
+// each other. It reads Offset more deliveries of each than it returns.
+func (s Page) Across(ctx context.Context, db *store.DB, consumers, states []string) (all []Delivery, err error) {
+	one := s
+	one.Offset, one.Limit = 0, s.Offset+s.Limit
+	for _, one.State = range states {
+		first := len(all)
+		for _, one.Consumer = range consumers {
+			list, err := one.List(ctx, db)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, list...)
+		}
+		slices.SortStableFunc(all[first:], func(a, b Delivery) int { return cmp.Compare(a.order, b.order) })
+	}
+	return all[min(s.Offset, len(all)):min(one.Limit, len(all))], nil
 }
 
 // Scheduled reports whether the event waits for the time in its not_before header.
@@ -134,7 +162,7 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*)`+fromLog+`o.position <= ?2 AND `+isUnread+`)
 			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable
-				AND (c.position < ?2 OR ?2 = (SELECT max(position) FROM outbox))
+				AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
 				AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'),
 		(SELECT count(*)`+fromLog+`o.position > ?2 AND o.position <= max(c.position, c.ahead_through) AND `+takes+`
 			AND (o.position <= c.position OR `+parked.IsPassed+`))`, name, to).Scan(&skipped, &repeated)

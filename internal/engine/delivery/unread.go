@@ -76,12 +76,17 @@ func (b *Backlog) ReadLag(ctx context.Context, q store.Querier, name string, cur
 	if t.oldest.Valid {
 		b.LagSeconds = max(0, now.Sub(instant(t.oldest.V)).Seconds()) // the writer's clock may have been ahead
 	}
+	if err != nil || b.Due == 0 && b.Parked == 0 {
+		return err
+	}
+	delay, err := ReadDelay(ctx, q, name, cursor, now)
+	b.DelaySeconds = delay.Age.Seconds()
 	return err
 }
 
 // FirstUnread counts a consumer's unread events as far as ReadLag does exactly, and returns the
 // time and the headers of the first few.
-func FirstUnread(ctx context.Context, q store.Querier, name string, cursor int64, few int) (n int64, first []outbox.Record, err error) {
+func FirstUnread(ctx context.Context, q store.Querier, name string, cursor int64) (n int64, first []outbox.Record, err error) {
 	r, err := readerAt(ctx, q, name, cursor)
 	if err != nil {
 		return 0, nil, err
@@ -90,13 +95,21 @@ func FirstUnread(ctx context.Context, q store.Querier, name string, cursor int64
 	if err != nil || t.unread == 0 {
 		return 0, nil, err
 	}
-	first, err = store.All(ctx, q, func(rows *sql.Rows, e *outbox.Record) error {
+	first, err = firstUnread(ctx, q, name, cursor)
+	return t.unread, first, err
+}
+
+func firstUnread(ctx context.Context, q store.Querier, name string, cursor int64) ([]outbox.Record, error) {
+	r, err := readerAt(ctx, q, name, cursor)
+	if err != nil {
+		return nil, err
+	}
+	return store.All(ctx, q, func(rows *sql.Rows, e *outbox.Record) error {
 		var at int64
 		err := rows.Scan(&at, &e.RawHeaders)
 		e.CreatedAt = instant(at)
 		return err
-	}, `SELECT created_at, headers FROM outbox WHERE position IN (SELECT position FROM `+afterCursor+` WHERE taken AND NOT passed LIMIT ?6)`, append(r.first(r.limit()), few)...)
-	return t.unread, first, err
+	}, `SELECT created_at, headers FROM outbox WHERE position IN (SELECT position FROM `+afterCursor+` WHERE taken AND NOT passed LIMIT ?6)`, append(r.first(r.limit()), fewest)...)
 }
 
 // Recent counts the finished events near a target's cursor.

@@ -94,8 +94,8 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, e
 	err = q.QueryRowContext(ctx, `WITH
 		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT (state = 'delayed' AND last_error = ?3)),
 		failed AS (SELECT event_id, position, last_error FROM waiting WHERE state <> 'blocked' OR attempts > 0 ORDER BY position LIMIT 1),
-		next AS (SELECT event_id, created_at FROM outbox WHERE position > ?1 ORDER BY position LIMIT 1),
-		head AS (SELECT event_id, position FROM outbox ORDER BY position DESC LIMIT 1)
+		next AS (SELECT event_id, created_at FROM outbox WHERE position > max(?1, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT 1),
+		head AS (SELECT event_id, position FROM outbox WHERE position > (SELECT pruned_through FROM outlog_meta) ORDER BY position DESC LIMIT 1)
 		SELECT coalesce(head.position, m.pruned_through), coalesce(next.event_id, ''), coalesce(head.event_id, ''),
 			coalesce(failed.event_id, ''), coalesce(failed.last_error, ''),
 			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,

@@ -18,9 +18,11 @@ type Facts struct {
 	// Relay describes the relay, or the mirror.
 	Relay RelayFacts
 	// Upstream is the relay to headquarters; with a zero Token there is none.
-	Upstream  RelayFacts
-	Consumers []ConsumerFacts
-	Pruning   Spell
+	Upstream   RelayFacts
+	Consumers  []ConsumerFacts
+	Pruning    Spell
+	Held       Spell // why expired events stay in the log
+	HeldAdvice string
 	// Deaths is how often the process ended without an orderly stop in the last hour.
 	Deaths int
 }
@@ -46,6 +48,7 @@ type Database struct {
 	HeldSince  time.Time
 	WAL        store.WAL
 	Risks      []error // dangers of its location
+	Damaged    error   // what a query or a check has found
 }
 
 // Disk is the room on the disk of the database.
@@ -53,6 +56,8 @@ type Disk struct {
 	Free, Total int64  // bytes; a zero Total: not known
 	Spent       string // why Options.MaxDisk refuses appends
 	Narrow      string // why it will soon
+	Log         int64  // the size of the database
+	Records     int64  // the size of the records that only forget deletes, if it is a large part of MaxDisk
 }
 
 // RelayFacts is the stored and the live state of a relay.
@@ -70,6 +75,14 @@ type ConsumerFacts struct {
 	Consumer
 	Live  *consumer.Status // nil if no running program has it
 	Waits Waits            // set by ReadWaits
+	Limit
+	Trend Trend // set by Watch.Follow
+}
+
+// Limit is how late a target may be. A consumer that is no target has the zero value.
+type Limit struct {
+	MaxDelay time.Duration // 0: no limit
+	Patient  bool          // MaxDelay replaces the rule for stalls
 }
 
 // Stands says that a relay has events to publish and makes no progress.

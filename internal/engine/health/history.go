@@ -3,7 +3,9 @@ package health
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 
 	"outlog/internal/engine/parked"
@@ -22,6 +24,8 @@ type Happening struct {
 	Detail   string    `json:"detail"`
 	User     string    `json:"user,omitempty"`   // the operator, if known
 	Events   int64     `json:"events,omitempty"` // how many events an action on several has changed
+	// Incident says what a trouble or a recovery is about. It is nil in entries of earlier formats.
+	Incident *Key `json:"incident,omitempty"`
 }
 
 // Note adds a happening to the history that no statement of the database adds by
@@ -53,17 +57,61 @@ func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]H
 	if records {
 		columns, whole = `iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events`, ` AND part_of = 0`
 	}
-	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Happening) error {
-		var at int64
-		err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events)
-		h.At = time.UnixMicro(at).UTC()
-		return err
-	}, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error, `+columns+` FROM outlog_attempts
-		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '')`+whole+` ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
+	// In a log without the column incident, that name stands for the '' of the outer query.
+	list, err := store.All(ctx, db.Reader(), scanHappening, `SELECT h.*, (SELECT incident FROM outlog_attempts WHERE id = h.id)
+		FROM (SELECT '' AS incident), (SELECT id, at, outcome, consumer, event_id, error, `+columns+` FROM outlog_attempts
+		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '')`+whole+` ORDER BY id DESC LIMIT ?) h ORDER BY id`, after, limit)
 	if err != nil {
 		return nil, fmt.Errorf("read history: %w", err)
 	}
 	return list, nil
+}
+
+func scanHappening(rows *sql.Rows, h *Happening) error {
+	var at int64
+	var incident string
+	if err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events, &incident); err != nil {
+		return err
+	}
+	if h.At = time.UnixMicro(at).UTC(); incident == "" {
+		return nil
+	}
+	return json.Unmarshal([]byte(incident), &h.Incident)
+}
+
+// Note adds the change to the history, unless an earlier try has done so.
+func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
+	at, what := c.Since, "trouble"
+	if !c.Ended.IsZero() {
+		at, what = c.Ended, "recovered"
+	}
+	key, err := json.Marshal(c.Key)
+	if err == nil {
+		name, _ := c.Consumer()
+		if name == c.Component {
+			name = ""
+		}
+		_, err = tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error, incident, consumer) SELECT ?1, ?2, ?3, ?4, ?5 WHERE NOT EXISTS (SELECT 1 FROM
+			(SELECT at, outcome FROM outlog_attempts WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND incident = ?4 ORDER BY id DESC LIMIT 1) WHERE at = ?1 AND outcome = ?2)`,
+			at.UnixMicro(), what, c.Component+": "+c.Detail, string(key), name)
+	}
+	return err
+}
+
+// ReadOpen returns the incidents that have begun and not ended. It requires the current format.
+func ReadOpen(ctx context.Context, q store.Querier) ([]Incident, error) {
+	const entries = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
+	return store.All(ctx, q, func(rows *sql.Rows, i *Incident) error {
+		var key string
+		var at int64
+		if err := rows.Scan(&key, &at, &i.Detail, &i.Notified); err != nil {
+			return err
+		}
+		err := json.Unmarshal([]byte(key), &i.Key)
+		i.Since, i.Detail = time.UnixMicro(at).UTC(), strings.TrimPrefix(i.Detail, i.Component+": ")
+		return err
+	}, `SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) `+entries+` AND outcome = 'notified')
+		FROM (SELECT max(id) AS last, incident, at, error, outcome `+entries+` AND incident <> '' GROUP BY incident) WHERE outcome = 'trouble'`)
 }
 
 // Deaths counts how often a process that owned the log ended without an orderly

@@ -19,6 +19,7 @@ const (
 	pinnedAfter  = time.Minute      // a read that pins the write-ahead log,
 	pinnedBytes  = 256 << 20        // once the log is this large
 	littleRoom   = 256 << 20        // free bytes on a disk that is much larger
+	noRoom       = 64 << 10         // free bytes with which the disk counts as full
 	manyDeaths   = 3                // in an hour
 )
 
@@ -27,6 +28,9 @@ func Judge(f Facts) []Reason {
 	l := reasons{}
 	l.database(f)
 	writes := len(l) == 0 // otherwise stalled parts only wait for the database
+	if err := f.Database.Damaged; err != nil {
+		l.notReady("database", Damaged, time.Time{}, "it is damaged: "+Printable(err.Error()), AdviceDamaged)
+	}
 	l.disk(f)
 	l.stream(f, writes)
 	if f.Upstream.Token > 0 {
@@ -38,6 +42,9 @@ func Judge(f Facts) []Reason {
 	}
 	if f.Pruning.lasts(f.Now, 0) {
 		l.add("pruning", Pruning, Problem, f.Pruning.Since, "old events cannot be deleted: "+f.Pruning.Why, "make sure that the archive and the database are writable; no event is lost")
+	}
+	if f.Held.lasts(f.Now, 0) {
+		l.add("pruning", Pruning, Warning, f.Held.Since, "retention cannot delete expired events, because "+Printable(f.Held.Why), f.HeldAdvice)
 	}
 	if f.Deaths >= manyDeaths {
 		l.add("node", Killed, Warning, time.Time{}, fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths), "`outlog history` shows when; check the service's log and `dmesg`")
@@ -68,7 +75,7 @@ func (l *reasons) database(f Facts) {
 	switch held := f.Now.Sub(d.HeldSince); {
 	case d.Holder == "":
 	case d.OwnHolder && held > ownHeldAfter:
-		l.notReady("database", NoWrites, d.HeldSince, fmt.Sprintf("a write has been running for %v, and all others wait for it", held.Round(time.Second)),
+		l.hang("database", NoWrites, d.HeldSince, fmt.Sprintf("a write has been running for %v, and all others wait for it", held.Round(time.Second)),
 			"check the load of this machine's processors and disk; restarting loses nothing that was committed")
 	case !d.OwnHolder && held > heldAfter:
 		l.notReady("database", Holding, d.HeldSince, fmt.Sprintf("the Update callback %s has blocked all writers for %v", d.Holder, held.Round(time.Second)),
@@ -81,16 +88,32 @@ func (l *reasons) database(f Facts) {
 }
 
 func (l *reasons) disk(f Facts) {
-	const advice = "`outlog prune --help` shows how to remove old events"
 	const raise = "; or raise max_disk (--max-disk) and restart"
-	switch d := f.Disk; {
+	d, advice := f.Disk, "`outlog prune --help` shows how to remove old events"
+	if d.Records > 0 {
+		advice = "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
+	} else if d.Total > 0 && d.Log < min(littleRoom, d.Total/20) && d.Spent == "" && d.Narrow == "" {
+		advice = fmt.Sprintf("free space outside the data directory: outlog's log takes only %d MiB", d.Log>>20+1)
+	}
+	for i := range *l {
+		if r := &(*l)[i]; r.Symptom == Full && d.Log > 0 && d.Log < min(littleRoom, d.Total/20) {
+			r.Advice = advice
+		}
+	}
+	switch {
 	case d.Spent != "":
 		l.notReady("disk", Filling, time.Time{}, "no new events are accepted: "+d.Spent, advice+raise)
 	case l.has("disk"):
+	case d.Total > 0 && d.Free < noRoom:
+		l.notReady("disk", Full, time.Time{}, fmt.Sprintf("%d KiB are free, so the next writes will fail", d.Free>>10), advice)
 	case d.Total > 0 && d.Free < min(littleRoom, d.Total/20):
 		l.add("disk", Filling, Problem, time.Time{}, fmt.Sprintf("%d MiB are free", d.Free>>20), advice)
 	case d.Narrow != "":
 		l.add("disk", Filling, Warning, time.Time{}, "new events will soon be refused: "+d.Narrow, advice+raise)
+		(*l)[len(*l)-1].Lasting = d.Records > 0
+	case d.Records > 0:
+		l.add("disk", Filling, Warning, time.Time{}, fmt.Sprintf("the records of rows and aggregates take %d MiB, and grow until max_disk stops the import", d.Records>>20), advice+raise)
+		(*l)[len(*l)-1].Lasting = true
 	}
 }
 
@@ -120,7 +143,7 @@ func (l *reasons) stream(f Facts, writes bool) {
 		l.notReady(relay, Unstreamed, since, fmt.Sprintf("blocked for %v: %s", f.Now.Sub(since).Round(time.Second), r.Outage.Why), advice)
 	}
 	if r.stand() && up && writes && !l.has(relay) {
-		l.notReady(relay, Unstreamed, f.Now.Add(-r.Still), r.text("published"), "restart the service; no event is lost by that")
+		l.hang(relay, Unstreamed, f.Now.Add(-r.Still), r.text("published"), "restart the service; no event is lost by that")
 	}
 	if r.Risk != "" {
 		l.add("stream", Lossy, Problem, time.Time{}, r.Risk, "other readers of the stream may miss events: correct its settings on the server, or delete it so that it is rebuilt from the log")

@@ -96,7 +96,7 @@ func TestWatchLogsTwoLines(t *testing.T) {
 	var log testkit.Lines
 	look := func(at time.Duration, f Facts) []Reason {
 		f.Now = now.Add(at)
-		list := w.Date(f.Now, Judge(f))
+		list := w.date(f.Now, Judge(f))
 		w.Log(log.Logger(), f.Now, list)
 		return list
 	}

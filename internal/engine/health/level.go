@@ -41,7 +41,8 @@ func Urgent(list []Reason) []Reason {
 // Verdict is the health of one target or consumer.
 type Verdict struct {
 	Level Level
-	// State is "stalled", "paused", "dead events", "failing" or "healthy": the first that applies.
+	// State is "stalled", "paused", "dead events", "failing", "behind", "not recovered" or
+	// "healthy": the first that applies.
 	State   string
 	Reasons []Reason // worst first
 }
@@ -68,6 +69,10 @@ func Of(list []Reason, name string) Verdict {
 		v.State = "dead events"
 	case has(Retried):
 		v.State = "failing"
+	case has(Behind):
+		v.State = "behind"
+	case has(Unproven):
+		v.State = "not recovered"
 	}
 	return v
 }

@@ -36,9 +36,11 @@ type Reason struct {
 	// NotReady says that writes fail, or that a whole target or source is stalled. GET /readyz
 	// then answers 503.
 	NotReady bool `json:"not_ready"`
-	// Lasting marks a warning about failing deliveries that has lasted five minutes. From then
-	// on it needs attention, like a problem.
+	// Lasting marks a warning that needs attention like a problem, because it has lasted or will
+	// last. Failing deliveries get it after five minutes.
 	Lasting bool `json:"lasting,omitempty"`
+
+	hung bool // outlog itself makes no progress
 }
 
 // String returns the reason as a sentence. The component comes first, unless the detail begins
@@ -67,6 +69,19 @@ type reasons []Reason
 // notReady adds a problem for which events or writes stand still.
 func (l *reasons) notReady(component, symptom string, since time.Time, detail, advice string) {
 	*l = append(*l, Reason{Component: component, Symptom: symptom, Severity: Problem, NotReady: true, Since: known(since), Detail: detail, Advice: advice})
+}
+
+// hang adds a problem that shows that outlog itself makes no progress.
+func (l *reasons) hang(component, symptom string, since time.Time, detail, advice string) {
+	l.notReady(component, symptom, since, detail, advice)
+	(*l)[len(*l)-1].hung = true
+}
+
+// Hung returns a reason for a part of outlog that has made no progress since a time.
+func Hung(component, symptom string, since time.Time, detail, advice string) Reason {
+	var l reasons
+	l.hang(component, symptom, since, detail, advice)
+	return l[0]
 }
 
 // add adds a reason with which events go on.

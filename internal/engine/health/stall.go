@@ -26,6 +26,8 @@ import (
 // single aggregate, or when another event was delivered after their first failure. That benefit
 // ends when the target is down (consumer.Status.Down). The warning needs attention once it has
 // lasted for failingLasts.
+//
+// A target that is not stalled can still be late: see behind.go.
 
 // failingLasts is how long deliveries may fail before their warning needs attention.
 const failingLasts = 5 * time.Minute
@@ -35,7 +37,7 @@ const failingLasts = 5 * time.Minute
 func (c *ConsumerFacts) stalledSince(now time.Time) time.Time {
 	live, w := c.Live, c.Waits
 	// After a resume the consumer is still paused until it has noticed.
-	if c.Paused || live.Paused || live.Running > 0 && !live.Overdue && c.lastFailure() == "" {
+	if c.Patient || c.Paused || live.Paused || live.Running > 0 && !live.Overdue && c.lastFailure() == "" {
 		return time.Time{}
 	}
 	var since time.Time
@@ -98,9 +100,11 @@ func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
 			"it resumes by itself when the database accepts writes again")
 	default:
 		l.stall(now, &c)
+		l.behind(&c)
 	}
 	if c.Paused {
 		l.pause(now, &c)
+		c.Retried = nil // nothing is attempted
 	}
 	l.setAside(part, c.Name, c.Backlog, now)
 }
@@ -129,7 +133,7 @@ func (l *reasons) stall(now time.Time, c *ConsumerFacts) {
 	case c.Retried != nil && len(c.Waits.Recent) > 0:
 		l.notReady(part, Still, since, fmt.Sprintf("%s has received nothing since %s (%s)%s", name, clock(since, now), Printable(c.Retried.Error), c.waiting()), c.adviceFailing())
 	default:
-		l.notReady(part, Still, since, fmt.Sprintf("%s has received nothing since %s%s", name, clock(since, now), c.waiting()), "restart the service; no event is lost by that")
+		l.hang(part, Still, since, fmt.Sprintf("%s has received nothing since %s%s", name, clock(since, now), c.waiting()), "restart the service; no event is lost by that")
 	}
 }
 
@@ -227,8 +231,9 @@ func (l *reasons) setAside(part, queue string, b delivery.Backlog, now time.Time
 func markLasting(now time.Time, list []Reason) {
 	for i := range list {
 		r := &list[i]
-		failing := r.Symptom == Retried || r.Symptom == Hanging
-		r.Lasting = failing && r.Severity == Warning && r.Since != nil && now.Sub(*r.Since) >= failingLasts
+		if r.Symptom == Retried || r.Symptom == Hanging {
+			r.Lasting = r.Severity == Warning && r.Since != nil && now.Sub(*r.Since) >= failingLasts
+		}
 	}
 }
 

@@ -86,9 +86,9 @@ func TestWarningLastsAcrossEvents(t *testing.T) {
 	check := func(after time.Duration) Level {
 		at := now.Add(after)
 		c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: delivery.Backlog{Failing: 1, Retried: &delivery.Failed{Since: at}}}}
-		return LevelOf(w.Date(at, Judge(Facts{Now: at, Consumers: []ConsumerFacts{c}})))
+		return LevelOf(w.date(at, Judge(Facts{Now: at, Consumers: []ConsumerFacts{c}})))
 	}
 	require.Equal(t, []Level{OK, OK, Degraded}, []Level{check(0), check(failingLasts - 1), check(failingLasts)})
-	w.Date(now.Add(6*time.Minute), nil)
+	w.date(now.Add(6*time.Minute), nil)
 	require.Equal(t, OK, check(7*time.Minute))
 }

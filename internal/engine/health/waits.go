@@ -22,6 +22,10 @@ type Waits struct {
 	Recent []time.Time
 	// Unread counts the waiting events that have no parked row; see delivery.FirstUnread.
 	Unread int64
+	// Delay describes the oldest undelivered event.
+	Delay delivery.Delay
+	// Due estimates the waiting and failing events, once the delay is half of MaxDelay.
+	Due int64
 	// Progress has the stored result of the last attempt, which survives a restart.
 	Progress parked.Progress
 }
@@ -30,12 +34,22 @@ type Waits struct {
 // covers what happens between the start of a health check and its reads.
 const clockSlack = 5 * time.Second
 
-// ReadWaits sets c.Waits, unless a success within Patience already rules out a stall. Every
-// query has a limit, so the cost does not grow with the number of waiting events.
+// ReadWaits sets c.Waits. It reads only the delay if a success within Patience rules out a stall and the
+// consumer is far from its MaxDelay. Every query has a limit, so the cost does not grow with the backlog.
 func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time.Time) (err error) {
+	if c.Waits.Delay, err = delivery.ReadDelay(ctx, q, c.Name, c.Position, now); err != nil {
+		return err
+	}
+	if c.nearLimit() {
+		backlog := c.Backlog
+		if err := backlog.ReadLag(ctx, q, c.Name, c.Position, now, false); err != nil {
+			return err
+		}
+		c.Waits.Due = backlog.Due
+	}
 	success := c.lastSuccess(now)
 	stopped := c.Paused && c.PausedReason == GoneReason
-	if !stopped && (c.Paused || now.Sub(success) < Patience) {
+	if !stopped && (c.Paused || now.Sub(success) < Patience && !c.nearLimit()) {
 		return nil
 	}
 	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
@@ -62,7 +76,7 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 
 // readUnread looks at the unread events. It reads more than the first, because that one may be for later.
 func (w *Waits) readUnread(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) error {
-	n, first, err := delivery.FirstUnread(ctx, q, name, cursor, 20)
+	n, first, err := delivery.FirstUnread(ctx, q, name, cursor)
 	w.Unread = n
 	for _, r := range first {
 		w.Untried = earlierOf(w.Untried, dueAt(r, now))

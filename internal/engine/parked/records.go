@@ -51,6 +51,7 @@ type Progress struct {
 type Minute struct {
 	Start             time.Time
 	Delivered, Failed int64
+	Delay             time.Duration // of the oldest undelivered event; only NoteDelay stores it
 }
 
 // Records is what a consumer has collected since it last stored its records.
@@ -83,8 +84,21 @@ func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
 			return err
 		}
 	}
-	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_minutes WHERE consumer = ? AND minute < ?`, q.Consumer, tx.Now().Add(-KeptMinutes).Unix()/60)
+	return q.trimMinutes(ctx, tx)
+}
+
+func (q Queue) trimMinutes(ctx context.Context, tx *store.Tx) error {
+	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_minutes WHERE consumer = ? AND minute < ?`, q.Consumer, tx.Now().Add(-KeptMinutes).Unix()/60)
 	return err
+}
+
+// NoteDelay stores the consumer's delay for the current minute.
+func (q Queue) NoteDelay(ctx context.Context, tx *store.Tx, delay time.Duration) error {
+	if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_minutes (consumer, minute, delivered, failed, delay_s) SELECT name, ?2, 0, 0, ?3 FROM outlog_consumers WHERE name = ?1
+		ON CONFLICT DO UPDATE SET delay_s = max(delay_s, ?3)`, q.Consumer, tx.Now().Unix()/60, int64(delay.Seconds())); err != nil {
+		return err
+	}
+	return q.trimMinutes(ctx, tx)
 }
 
 // storeResponses appends responses that are all successes or all failures.
@@ -147,10 +161,12 @@ func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed
 }
 
 // ReadMinutes returns a consumer's counts from the minute of from to the minute of to,
-// oldest first. Minutes without a call are left out.
+// oldest first. Minutes without a call or a delay are left out. It requires the current format.
 func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to time.Time) ([]Minute, error) {
-	return readRecords(ctx, q, func(rows *sql.Rows, m *Minute) error { return rows.Scan(instant{&m.Start}, &m.Delivered, &m.Failed) },
-		`SELECT minute * 60000000, delivered, failed FROM outlog_minutes WHERE consumer = ? AND minute BETWEEN ? AND ? ORDER BY minute`,
+	return readRecords(ctx, q, func(rows *sql.Rows, m *Minute) error {
+		return rows.Scan(instant{&m.Start}, &m.Delivered, &m.Failed, &m.Delay)
+	},
+		`SELECT minute * 60000000, delivered, failed, delay_s * 1000000000 FROM outlog_minutes WHERE consumer = ? AND minute BETWEEN ? AND ? ORDER BY minute`,
 		consumer, from.Unix()/60, to.Unix()/60)
 }
 

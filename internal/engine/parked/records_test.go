@@ -107,7 +107,7 @@ func TestRecordsAreBounded(t *testing.T) {
 	r.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('c', 0, 0, '[]', 0, 0)`)
 	now := r.db.Now().Truncate(time.Minute)
 	for round := range int64(3) {
-		records := Records{Excused: []Response{{Failed: true}}, Minutes: []Minute{{now.Add(-KeptMinutes - time.Hour), 1, 1}, {now, 400, 1}}}
+		records := Records{Excused: []Response{{Failed: true}}, Minutes: []Minute{{now.Add(-KeptMinutes - time.Hour), 1, 1, 0}, {now, 400, 1, 0}}}
 		for i := range int64(400) {
 			records.Successes = append(records.Successes, Response{Position: 400*round + i + 1})
 		}
@@ -119,7 +119,7 @@ func TestRecordsAreBounded(t *testing.T) {
 	require.Equal(t, []int64{1200, 201}, []int64{kept[0].Position, kept[len(kept)-1].Position})
 	minutes, err := ReadMinutes(t.Context(), r.db.Reader(), "c", time.Unix(0, 0), now)
 	require.NoError(t, err)
-	require.Equal(t, []Minute{{now, 1200, 3}}, minutes)
+	require.Equal(t, []Minute{{now, 1200, 3, 0}}, minutes)
 
 	r.do(func(ctx context.Context, tx *store.Tx) error {
 		_, err := r.queue.Remove(ctx, tx)

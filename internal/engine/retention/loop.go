@@ -1,9 +1,11 @@
 package retention
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"outlog/consumer"
@@ -13,7 +15,7 @@ import (
 )
 
 const (
-	// every is the pause between two rounds of a running node.
+	// every is the pause between two rounds of a running node, or a sixth of the retention if that is shorter.
 	every = time.Minute
 	// fileEvents are worth an archive file; fewer wait, but not longer than
 	// fileWithin.
@@ -30,32 +32,39 @@ type LoopOptions struct {
 	Options                   // a zero Rule: every event
 	InboxWindow int64         // positions below a consumer's cursor whose inbox rows stay; negative: all
 	HistoryAge  time.Duration // of failed attempts; negative: for ever
-	Logger      *slog.Logger
+	Forget      time.Duration // age of the records of pruned events; 0: for ever
+	// Narrow reports whether the disk budget is nearly used up. Younger records are then forgotten too.
+	Narrow func(context.Context) bool
+	Logger *slog.Logger
 }
 
-// Loop prunes a node's log and its consumers' inboxes as they grow.
+// Loop prunes a node's log, its records and its consumers' inboxes as they grow.
 type Loop struct {
-	db    *store.DB
-	log   *outbox.Log
-	opts  LoopOptions
-	sizer sizer
+	db     *store.DB
+	log    *outbox.Log
+	opts   LoopOptions
+	memory memory
 
 	clock   clock
 	filed   time.Time // when an archive file was last written, or the loop began
 	trouble retry.Outage
+	held    atomic.Pointer[Hold]
+
+	forgotten mark      // up to here
+	forgotAt  time.Time // by the log's clock
 }
 
 // NewLoop returns the loop of a node. It does no I/O.
 func NewLoop(db *store.DB, log *outbox.Log, o LoopOptions) *Loop {
-	return &Loop{db: db, log: log, opts: o, filed: time.Now()}
+	return &Loop{db: db, log: log, opts: o, filed: time.Now(), memory: memory{mostKept: 20 * chunkRows}}
 }
 
 // Run prunes every minute until ctx ends. It logs a failure and tries again. It writes
 // nothing when nothing has expired.
 func (l *Loop) Run(ctx context.Context) {
 	l.clock = clock{wall: l.db.Now(), steady: time.Now()}
-	for retry.Pause(ctx, every) {
-		err := errors.Join(l.events(ctx), l.inboxes(ctx), l.history(ctx))
+	for retry.Pause(ctx, min(every, cmp.Or(l.opts.OlderThan/6, every))) {
+		err := errors.Join(l.events(ctx), l.records(ctx), l.inboxes(ctx), l.history(ctx))
 		l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
 	}
 }
@@ -78,12 +87,92 @@ func (l *Loop) events(ctx context.Context) error {
 	if time.Since(l.filed) < fileWithin {
 		o.MinArchive = fileEvents
 	}
-	r, err := prune(ctx, l.db, l.log, o, &l.sizer)
+	r, err := prune(ctx, l.db, l.log, o, &l.memory)
+	l.noteHolder(r.Held)
 	if len(r.Files) > 0 {
 		l.filed = time.Now()
 	}
 	if r.Events > 0 {
 		l.opts.Logger.Info("events pruned", "events", r.Events, "bytes", r.Bytes, "through", r.Through, "archived", len(r.Files))
+	}
+	return err
+}
+
+// Hold is a holder that keeps expired events in the log, and has not moved since a time.
+type Hold struct {
+	outbox.Holder
+	Since time.Time
+}
+
+// Explain returns the cause as the end of a sentence, and what to do about it.
+func (h *Hold) Explain() (why, advice string) {
+	switch h.Kind {
+	case "consumer":
+		return h.Name + " has not received them", "resume it, or start its worker; `outlog consumers remove NAME` forgets one that is gone for good"
+	case "parked":
+		return h.String(), "`outlog dead list` shows it if it is dead; otherwise it waits for its not_before, or for the server"
+	case KindUnoffered:
+		return h.String(), UnofferedAdvice
+	}
+	return h.String(), "they are deleted when the relay has continued"
+}
+
+// Held returns what has kept expired events for a minute, or nil. Safe from any goroutine.
+func (l *Loop) Held() *Hold {
+	if h := l.held.Load(); h != nil && time.Since(h.Since) >= every {
+		return h
+	}
+	return nil
+}
+
+func (l *Loop) noteHolder(held []outbox.Holder) {
+	switch before := l.held.Load(); {
+	case len(held) == 0 || held[0].Kind == "stream": // that ends within a minute
+		l.held.Store(nil)
+	case before == nil || before.Holder != held[0]:
+		l.held.Store(&Hold{held[0], time.Now()})
+	}
+}
+
+// sweeps is how often the records are read within the time for which they are kept.
+const sweeps = 16
+
+// records forgets the old records. While the disk budget is narrow, it repeats that for a quarter of the age.
+func (l *Loop) records(ctx context.Context) error {
+	age, now := l.opts.Forget, l.db.Now()
+	if age == 0 || l.clock.distrusted() {
+		return nil
+	}
+	if now.Sub(l.forgotAt).Abs() >= age/sweeps {
+		if err := l.forget(ctx, now, age); err != nil {
+			return err
+		}
+	}
+	for age >= time.Second && l.opts.Narrow != nil && l.opts.Narrow(ctx) {
+		age /= 4
+		if err := l.forget(ctx, now, age); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// forget deletes the records that have an age, unless no further event has reached it. The records of
+// events that were kept until now wait for the next sweep.
+func (l *Loop) forget(ctx context.Context, now time.Time, age time.Duration) error {
+	m, err := markBefore(ctx, l.db.Reader(), now.Add(-age))
+	if err != nil || m.through == 0 || m.through <= l.forgotten.through && now.Sub(l.forgotAt) < 24*time.Hour {
+		return err
+	}
+	n, err := forget(ctx, l.db, m)
+	if err == nil {
+		l.forgotten, l.forgotAt = m, now
+	}
+	switch {
+	case n > 0 && age < l.opts.Forget:
+		l.opts.Logger.Warn("records forgotten early, because the disk budget is nearly used up", "records", n, "older_than", age.Round(time.Second))
+	case n > 0:
+		l.opts.Logger.Info("records forgotten", "records", n, "through", m.through)
 	}
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sort"
 	"time"
 
@@ -60,16 +61,26 @@ type Result struct {
 	Through int64           `json:"pruned_through"` // and after
 	Events  int64           `json:"events"`         // deleted
 	Bytes   int64           `json:"bytes"`          // of their payloads and headers
+	Kept    int64           `json:"kept,omitempty"` // expired events that stay, because they or earlier ones of their aggregates are parked
 	Held    []outbox.Holder `json:"held_by"`        // the holders of the next expired event, in log order
 	Files   []string        `json:"archived"`       // files written
+}
+
+// memory is what a Loop keeps from one run to the next.
+type memory struct {
+	sizer sizer
+	// revisit is the position after which the events that were kept are examined next. A run
+	// ends that work after it has seen mostKept of them stay, unless that is 0.
+	revisit  int64
+	mostKept int64
 }
 
 // run is one Prune.
 type run struct {
 	Options
-	db     *store.DB
-	log    *outbox.Log
-	sizer  *sizer
+	db  *store.DB
+	log *outbox.Log
+	*memory
 	rows   int // of the next chunk
 	result Result
 }
@@ -81,11 +92,11 @@ type run struct {
 // Errors: ErrNoRule, ErrNotStored, ErrConflict, ctx's, or the
 // store's. The Result is true in any case.
 func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Result, error) {
-	return prune(ctx, db, log, o, &sizer{})
+	return prune(ctx, db, log, o, &memory{})
 }
 
-func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, s *sizer) (Result, error) {
-	r := &run{Options: o, db: db, log: log, sizer: s, rows: 100,
+func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, m *memory) (Result, error) {
+	r := &run{Options: o, db: db, log: log, memory: m, rows: 100,
 		result: Result{DryRun: o.DryRun, Held: []outbox.Holder{}, Files: []string{}}}
 	if err := r.all(ctx); err != nil {
 		return r.result, fmt.Errorf("prune: %w", err)
@@ -97,23 +108,60 @@ func (r *run) all(ctx context.Context) error {
 	if err := r.check(); err != nil {
 		return err
 	}
-	err := r.look(ctx)
-	r.result.From = r.result.Through
+	var err error
+	if r.Needs.PassParked, err = PassesParked(ctx, r.db.Reader()); err == nil {
+		err = r.look(ctx)
+	}
+	if r.result.From = r.result.Through; err == nil {
+		err = r.revisitKept(ctx)
+	}
 	for err == nil {
 		var events []outbox.Extent
 		if events, err = r.gather(ctx); len(events) > 0 && r.Archive != nil && !r.DryRun {
 			events, err = r.archive(ctx, events)
 		}
 		if err != nil || len(events) == 0 {
-			return errors.Join(err, r.giveBack(ctx))
+			return errors.Join(err, r.shrink(ctx))
 		}
 		err = r.delete(ctx, events)
-		// Since gather, an event has got a holder or another process has pruned: gather again.
-		if _, held := errors.AsType[*outbox.HeldError](err); held || errors.Is(err, outbox.ErrHorizonMoved) {
+		if isOutdated(err) {
 			err = r.look(ctx)
 		}
 	}
 	return err
+}
+
+// PassesParked reports whether pruning passes parked events. It does not in a log of format 4 or older,
+// whose service expects no event below the horizon, and which has no table for marks.
+func PassesParked(ctx context.Context, q store.Querier) (bool, error) {
+	return hasTable(ctx, q, "outlog_pruned_times")
+}
+
+// isOutdated reports whether events have got a holder, or another process has pruned, since they were read.
+func isOutdated(err error) bool {
+	_, held := errors.AsType[*outbox.HeldError](err)
+	return held || errors.Is(err, outbox.ErrHorizonMoved)
+}
+
+// revisitKept deletes the events that earlier runs have kept, as far as they are finished by now.
+func (r *run) revisitKept(ctx context.Context) error {
+	for r.mostKept == 0 || r.result.Kept < r.mostKept {
+		page, err := r.log.Extents(ctx, r.revisit, chunkRows)
+		if page = before(page, r.result.From); err != nil || len(page) == 0 {
+			r.revisit = 0
+			return err
+		}
+		last := page[len(page)-1].Position
+		finished := slices.DeleteFunc(slices.Clone(page), func(e outbox.Extent) bool { return e.Kept })
+		if err := r.delete(ctx, finished); isOutdated(err) {
+			r.revisit = 0
+			return r.look(ctx)
+		} else if err != nil {
+			return err
+		}
+		r.revisit, r.result.Kept = last, r.result.Kept+int64(len(page)-len(finished))
+	}
+	return nil
 }
 
 // look reads where the log begins, and its size if the rule has one.
@@ -195,7 +243,7 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 	if r.DryRun {
 		return 0, nil
 	}
-	first, last := events[0].Position, events[len(events)-1].Position
+	last := events[len(events)-1].Position
 	err = r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		start := time.Now()
 		defer func() { took = time.Since(start) }()
@@ -203,7 +251,7 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 		if err := tx.QueryRowContext(ctx, `SELECT pruned_through <> ? FROM outlog_meta`, r.result.Through).Scan(&moved); err != nil || moved {
 			return cmp.Or(err, outbox.ErrHorizonMoved)
 		}
-		if err := consumer.Forget(ctx, tx, first-1, last); err != nil {
+		if err := r.dropCopies(ctx, tx, events); err != nil {
 			return err
 		}
 		if err := r.log.Prune(ctx, tx, events, r.Needs); err != nil {
@@ -212,19 +260,54 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 		if err := relay.Forget(ctx, tx, last); err != nil {
 			return err
 		}
+		if last > r.result.Through && r.Needs.PassParked {
+			if err := noteAge(ctx, tx, events); err != nil {
+				return err
+			}
+		}
 		_, err := tx.GiveBack(chunkPages)
 		return err
 	})
 	return took, err
 }
 
+// dropCopies deletes the inbox rows and the corrected payloads of the events that are not kept.
+func (r *run) dropCopies(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
+	revisited := events[0].Position <= r.result.Through // then kept events may lie between them
+	for i := 0; i < len(events); i++ {
+		if events[i].Kept {
+			continue
+		}
+		first := events[i].Position
+		for i+1 < len(events) && !events[i+1].Kept && (!revisited || events[i+1].Position == events[i].Position+1) {
+			i++
+		}
+		if err := consumer.Forget(ctx, tx, first-1, events[i].Position); err != nil {
+			return err
+		}
+		if _, err := tx.ExecContext(ctx, `UPDATE outlog_attempts INDEXED BY outlog_attempts_corrected SET payload = NULL
+			WHERE payload IS NOT NULL AND position BETWEEN ? AND ?`, first, events[i].Position); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (r *run) count(events []outbox.Extent) {
-	r.result.Through = events[len(events)-1].Position
-	r.result.Events += int64(len(events))
-	r.result.Bytes += bytesOf(events)
-	r.sizer.pruned(events)
+	if last := events[len(events)-1].Position; last > r.result.Through {
+		r.result.Through = last
+		r.sizer.pruned(events)
+	}
+	before := r.result.Events
+	for _, e := range events {
+		if e.Kept {
+			r.result.Kept++
+		} else {
+			r.result.Events, r.result.Bytes = r.result.Events+1, r.result.Bytes+e.Bytes
+		}
+	}
 	if r.Progress != nil {
-		r.Progress(len(events))
+		r.Progress(int(r.result.Events - before))
 	}
 }
 
@@ -234,14 +317,19 @@ func pause(ctx context.Context, took time.Duration) error {
 	return ctx.Err()
 }
 
-// giveBack shrinks the file by the pages that are free.
-func (r *run) giveBack(ctx context.Context) error {
+// shrink gives back the pages that the run has freed.
+func (r *run) shrink(ctx context.Context) error {
 	if r.result.Events == 0 || r.DryRun {
 		return nil
 	}
+	return giveBack(ctx, r.db)
+}
+
+// giveBack shrinks the file by the pages that are free.
+func giveBack(ctx context.Context, db *store.DB) error {
 	return repeat(ctx, func() (bool, error) {
 		var left int64
-		err := r.db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+		err := db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
 			left, err = tx.GiveBack(chunkPages)
 			return err
 		})

@@ -11,6 +11,9 @@ import (
 // KindUnoffered is the kind of the holder that Unoffered returns.
 const KindUnoffered = "unoffered"
 
+// UnofferedAdvice says how such events can be pruned.
+const UnofferedAdvice = "add a target, which then gets them, or use an archive, which lets outlog prune them"
+
 // selectUnoffered finds the first position, from pruned_through on, whose next event no removed target
 // or stream has had. It has no result if the log has a reader, or reads no application's table.
 const selectUnoffered = `
@@ -25,7 +28,7 @@ SELECT edge FROM (SELECT pruned_through AS edge FROM outlog_meta UNION SELECT th
 // to a log that imports an application's rows and has no target, stream or headquarters.
 func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
 	h := outbox.Holder{Kind: KindUnoffered}
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'intake_offered'`), new(int))
+	found, err := hasTable(ctx, q, "intake_offered")
 	if found {
 		found, err = store.Found(q.QueryRowContext(ctx, selectUnoffered), &h.Position)
 	}

@@ -49,6 +49,9 @@ type TargetReport struct {
 // Check inspects everything that a configuration refers to, and changes nothing.
 func (c *Config) Check(ctx context.Context) (Report, error) {
 	r := Report{OK: true, File: c.File, Dir: c.Dir, Warnings: c.Warnings}
+	if err := c.mayArchive(); err != nil {
+		return r, err
+	}
 	for _, path := range c.Databases {
 		s, ok := c.checkSource(ctx, path)
 		r.Sources, r.OK = append(r.Sources, s), r.OK && ok

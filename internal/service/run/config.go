@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"outlog/broker"
 	"outlog/internal/admin/web"
@@ -56,6 +57,7 @@ func Load(in settings.Input) (*Config, error) {
 		{[]string{"database", "capture"}, c.checkCapture},
 		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
 		{[]string{"notify"}, c.checkNotify},
+		{[]string{"heartbeat"}, c.checkHeartbeat},
 		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
 		{[]string{"archive"}, c.checkArchive},
 		{[]string{"nats"}, c.checkStream},
@@ -159,6 +161,22 @@ func (c *Config) checkDisk() error {
 func (c *Config) checkArchive() error {
 	if info, err := os.Stat(c.Archive); err == nil && !info.IsDir() {
 		return c.Errorf("archive", "%s is not a directory; name the directory for the archive's files", c.Archive)
+	}
+	return nil
+}
+
+// mayArchive returns an error if this user can neither write to the archive's directory nor create it.
+// A full disk is no reason to refuse a start.
+func (c *Config) mayArchive() error {
+	if c.Archive == "" {
+		return nil
+	}
+	dir := platform.Absolute(c.Archive)
+	for !isThere(dir) && dir != filepath.Dir(dir) {
+		dir = filepath.Dir(dir)
+	}
+	if err := platform.TryWrite(dir); errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
+		return c.Errorf("archive", "%s cannot be written by this user; name a directory that can, such as one next to the data directory", c.Redact(dir))
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"outlog/internal/deliver"
+	"outlog/internal/engine/health"
 )
 
 // Target is a named destination for events, with its settings.
@@ -21,6 +22,11 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	}
 	r.warnOfShortTokens(r.config)
 	r.node.AddReasons(r.reloadReasons)
+	r.node.Watch().SetLimits(func(name string) health.Limit {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return r.config.Limit(name)
+	})
 	return nil
 }
 
@@ -34,4 +40,14 @@ func (c *Config) Target(name string) (*Target, error) {
 		names[i] = c.Targets[i].Name
 	}
 	return nil, fmt.Errorf("%s has no target %q; it has %q", cmp.Or(c.File, "the service"), name, names)
+}
+
+// Limit returns how late a target may be, or the zero value if c is nil or has no such target.
+func (c *Config) Limit(name string) health.Limit {
+	if c != nil {
+		if t, err := c.Target(name); err == nil {
+			return t.Limit()
+		}
+	}
+	return health.Limit{}
 }

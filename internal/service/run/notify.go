@@ -1,80 +1,114 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"outlog/internal/admin"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/node"
 	"outlog/store"
 )
 
-// Notifications report each change of a node's health to a webhook or a command.
+// Notifications report a node's incidents to a webhook or a command.
 //
 // Invariants, each with its test:
 //
-//  1. Every reason that needs attention (health.Urgent) leads to a message (TestNotify).
+//  1. Every new incident leads to one alarm (TestNotify, TestRandomIncidents).
 //  2. An alarm is sent only while its trouble exists, and an all-clear only after an alarm.
-//     Trouble that comes and goes causes no flood (TestPace).
-//  3. A restart repeats nothing and forgets nothing, because the last message is in the
+//     Repeats and all-clears are rationed (TestPace).
+//  3. A restart repeats nothing and forgets nothing, because incidents and messages are in the
 //     log's history (TestNotify).
 //  4. A message that cannot be sent is a health reason itself (TestFailedNotificationShows).
 
 const (
-	lookEvery = 5 * time.Second
 	// failureShown is how long a failed notification remains a warning after it became obsolete.
 	failureShown = 24 * time.Hour
 	// notifyComponent is the component of the reason that reports a failed notification.
 	notifyComponent = "notify"
 )
 
-// Notify sends each change of n's health to the recipient until ctx ends.
-func Notify(ctx context.Context, n *node.Node, to *Recipient, log *slog.Logger) {
+// Notify sends n's incidents to the recipient until ctx ends. host is the console's public name, or "".
+func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, log *slog.Logger) {
 	var failed atomic.Pointer[sendFailure]
 	n.AddReasons(func(context.Context) []node.Reason { return failed.Load().reasons(to.name) })
-	p, stored := newPace(lastTold(ctx, n.Store()), time.Now()), true
-	for retry.Pause(ctx, lookEvery) {
-		list := slices.DeleteFunc(n.Health(ctx), func(r node.Reason) bool { return r.Component == notifyComponent })
-		if ctx.Err() != nil {
-			return
-		}
-		summary := admin.Summary(list)
-		if p.due(time.Now(), summary) {
-			err := to.post(ctx, report(summary, list, n.Store().Path()))
+	p := newPace(lastMessage(ctx, n.Store()) != admin.Well, time.Now())
+	unstored := "" // the summary of the last message, until the history has it
+	for c, ok := n.Watch().Next(ctx); ok; c, ok = n.Watch().Next(ctx) {
+		c.Reasons = slices.DeleteFunc(slices.Clone(c.Reasons), func(r node.Reason) bool { return r.Component == notifyComponent })
+		c.Incidents = slices.DeleteFunc(slices.Clone(c.Incidents), func(i health.Incident) bool { return i.Component == notifyComponent })
+		if what := p.due(c); p.allows(c.At, what) {
+			m := report(ctx, n.Store(), c, what, host)
+			err := to.post(ctx, m)
 			if ctx.Err() != nil && err != nil {
 				return
 			}
-			p.tried(time.Now(), summary, err == nil)
-			if err != nil {
-				log.Warn("notification not sent, trying again", "to", to.name, "summary", summary, "error", retry.FirstLine(err.Error()))
+			if p.tried(c, what, err == nil); err != nil {
+				log.Warn("notification not sent, trying again", "to", to.name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
 				failed.Store(&sendFailure{at: time.Now(), text: retry.FirstLine(err.Error()), pending: true})
 				continue
 			}
-			log.Info("notification sent", "to", to.name, "summary", summary)
+			log.Info("notification sent", "to", to.name, "summary", m.Summary)
 			failed.Store(nil)
-			stored = false
-		} else if f := failed.Load(); f != nil && summary == p.told {
+			if unstored = m.Summary; m.Well {
+				unstored = admin.Well
+			}
+		} else if f := failed.Load(); f != nil && what == nothing {
 			failed.Store(&sendFailure{at: f.at, text: f.text})
 		}
-		if !stored { // the database itself may have been the problem
-			stored = remember(ctx, n.Store(), p.told) == nil
+		if unstored != "" && remember(ctx, n.Store(), unstored) == nil { // the database itself may have been the problem
+			unstored = ""
 		}
 	}
 }
 
-// report returns the message for a node's reasons.
-func report(summary string, list []node.Reason, database string) message {
-	m := message{Text: summary, Summary: summary, Well: summary == admin.Well, Log: database, Health: list}
-	for _, r := range health.Urgent(list) {
+// report returns the message for a check.
+func report(ctx context.Context, db *store.DB, c health.Check, what news, host string) message {
+	summary := admin.Headline(c.Reasons)
+	m := message{Text: summary, Summary: summary, Well: what == allClear, Alarm: what >= repeat, Log: db.Path(), Health: c.Reasons}
+	if what == update {
+		m.Text = "An incident has ended, but others remain. " + summary
+	}
+	for _, r := range health.Urgent(c.Reasons) {
 		m.Text += "\n" + r.String() + ". What to do: " + r.Advice
+		name, isTarget := r.Key().Consumer()
+		if isTarget && r.Symptom != health.Dead {
+			m.Text += lastResponse(ctx, db, name)
+		}
+		if host == "" {
+			continue
+		}
+		link := "https://" + host + "/status"
+		if isTarget {
+			link += "/target/" + url.PathEscape(name)
+		}
+		if m.URL = cmp.Or(m.URL, link); !slices.Contains(strings.Split(m.Text, "\n"), link) {
+			m.Text += "\n" + link
+		}
 	}
 	return m
+}
+
+// quoted is how many characters of a response an alarm quotes.
+const quoted = 200
+
+// lastResponse returns a line with the body of a target's last response, if that was a failure and had one.
+func lastResponse(ctx context.Context, db *store.DB, name string) string {
+	p, err := parked.ReadProgress(ctx, db.Reader(), name)
+	_, body, _ := strings.Cut(p.Last.Answer, "\n")
+	if body = strings.Join(strings.Fields(body), " "); err != nil || !p.Last.Failed || body == "" {
+		return ""
+	}
+	return fmt.Sprintf("\nIts last response: %.*q", quoted, body)
 }
 
 // sendFailure is the latest attempt to send a notification, if that attempt failed.
@@ -105,8 +139,8 @@ const notified = "notified"
 // formerWell is admin.Well as earlier versions stored it.
 const formerWell = "Events move."
 
-// lastTold returns the summary of the last message, or admin.Well if there was none.
-func lastTold(ctx context.Context, db *store.DB) string {
+// lastMessage returns the summary of the last message, or admin.Well if there was none.
+func lastMessage(ctx context.Context, db *store.DB) string {
 	told := admin.Well
 	// After a read error a message is at worst sent twice.
 	_, _ = store.Found(db.Reader().QueryRowContext(ctx, `SELECT error FROM outlog_attempts WHERE outcome = 'notified' ORDER BY id DESC LIMIT 1`), &told)

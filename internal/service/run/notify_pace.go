@@ -1,78 +1,137 @@
 package run
 
 import (
+	"maps"
 	"time"
 
-	"outlog/internal/admin"
+	"outlog/internal/engine/health"
 )
 
 const (
-	troubleLasts = 10 * time.Second // before an alarm is sent
-	wellLasts    = time.Minute      // without trouble, before the all-clear is sent
-
-	// Up to burst messages go out without delay; after that, one per messageEvery.
+	// Up to burst rationed messages go out without delay; after that, one per messageEvery.
 	burst        = 10
 	messageEvery = time.Hour
-
+	// A degraded incident is a repeat if an alarm with its key was sent within repeatsFor.
+	repeatsFor = 24 * time.Hour
 	// A failed message is retried after firstRetry, doubling up to lastRetry.
 	firstRetry = 10 * time.Second
 	lastRetry  = 10 * time.Minute
 )
 
-// pace decides when a summary is sent.
+// news is what a message is sent for.
+type news int
+
+const (
+	nothing  news = iota
+	allClear      // no incident is left
+	update        // an incident has ended, and others remain
+	repeat        // trouble has come back
+	alarm         // an incident is new; only this is not rationed
+)
+
+// pace decides when a message is sent.
 type pace struct {
-	told     string    // summary of the last message that was sent
-	untold   time.Time // first check that found trouble other than told; zero if there is none
-	trouble  time.Time // last check that found any trouble
-	refilled time.Time // when a full burst of messages is allowed again
+	// standing has the incidents that the recipient knows of, and has not heard the end of.
+	standing map[health.Key]standing
+	alarmed  map[health.Key]time.Time // when each last had an alarm
+	refilled time.Time                // when a full burst of messages is allowed again
 	retryAt  time.Time
 	retryIn  time.Duration
 }
 
-// newPace resumes after a restart, when trouble may take a while to show again.
-func newPace(told string, now time.Time) *pace {
-	p := &pace{told: told}
-	if told != admin.Well {
-		p.trouble = now
+type standing struct {
+	since        time.Time // identifies the incident
+	seen         time.Time // the last check at which it was open
+	acknowledged bool      // at some time since its alarm
+}
+
+// newPace resumes after a start. unwell says that the last message was no all-clear.
+func newPace(unwell bool, now time.Time) *pace {
+	p := &pace{standing: map[health.Key]standing{}, alarmed: map[health.Key]time.Time{}}
+	if unwell {
+		p.standing[earlier] = standing{seen: now}
 	}
 	return p
 }
 
-// due reports whether the summary of the current check should be sent now. Only the current
-// summary is ever sent, so an alarm that is still unsent at recovery is dropped.
-func (p *pace) due(now time.Time, summary string) bool {
-	if summary == admin.Well {
-		if now.Sub(p.trouble) < wellLasts {
+// earlier stands for the incidents of an earlier process that ended before their all-clear was sent.
+var earlier = health.Key{}
+
+// due returns what should be sent after a check. A message describes the present, so an alarm that is
+// still unsent when its trouble ends is dropped.
+func (p *pace) due(c health.Check) news {
+	found := nothing
+	for _, i := range c.Incidents {
+		found = max(found, p.note(c.At, i))
+	}
+	for k, s := range p.standing {
+		switch {
+		case c.At.Sub(s.seen) < health.WellLasts:
+		case len(c.Incidents) > 0 && k != earlier:
+			found = max(found, update)
+		case len(c.Incidents) == 0 && health.LevelOf(c.Reasons) == health.OK && p.allEnded(c.At):
+			found = max(found, allClear)
+		}
+	}
+	return found
+}
+
+// allows reports whether neither the ration nor a failed attempt holds a message back.
+func (p *pace) allows(now time.Time, what news) bool {
+	return what != nothing && !now.Before(p.retryAt) && (what == alarm || !p.refilled.After(now.Add((burst-1)*messageEvery)))
+}
+
+// note follows an open incident, and returns what it calls for.
+func (p *pace) note(now time.Time, i health.Incident) news {
+	s, stands := p.standing[i.Key]
+	// Trouble that comes back within a minute is the same to the recipient, unless a delivery came between two stalls.
+	if same := stands && (s.since.Equal(i.Since) || i.Kind != health.Stall && now.Sub(s.seen) < health.WellLasts); same || i.Notified && !stands {
+		s = standing{i.Since, now, s.acknowledged || i.Acknowledged}
+		if p.standing[i.Key] = s; s.acknowledged && !i.Acknowledged && i.Present && i.Level == health.Critical {
+			return repeat
+		}
+		return nothing
+	}
+	switch at, before := p.alarmed[i.Key]; {
+	case !i.Present:
+		return nothing
+	case i.Level != health.Critical && before && now.Sub(at) < repeatsFor:
+		return repeat
+	}
+	return alarm
+}
+
+func (p *pace) allEnded(now time.Time) bool {
+	for _, s := range p.standing {
+		if now.Sub(s.seen) < health.WellLasts {
 			return false
 		}
-		p.untold = time.Time{}
-		return p.told != admin.Well && p.allowed(now)
 	}
-	p.trouble = now
-	switch {
-	case summary == p.told:
-		p.untold = time.Time{}
-		return false
-	case p.untold.IsZero():
-		p.untold = now
-	}
-	return now.Sub(p.untold) >= troubleLasts && p.allowed(now)
+	return true
 }
 
-// allowed reports whether neither the rate limit nor a failed attempt holds a message back.
-func (p *pace) allowed(now time.Time) bool {
-	return !now.Before(p.retryAt) && !p.refilled.After(now.Add((burst-1)*messageEvery))
-}
-
-// tried records an attempt to send a summary.
-func (p *pace) tried(now time.Time, summary string, sent bool) {
+// tried records an attempt to send a message after a check.
+func (p *pace) tried(c health.Check, what news, sent bool) {
 	if !sent {
 		p.retryIn = min(max(2*p.retryIn, firstRetry), lastRetry)
-		p.retryAt = now.Add(p.retryIn)
+		p.retryAt = c.At.Add(p.retryIn)
 		return
 	}
-	if p.refilled.Before(now) {
-		p.refilled = now
+	if p.retryIn = 0; what != alarm {
+		p.refilled = latest(p.refilled, c.At).Add(messageEvery)
 	}
-	p.told, p.untold, p.retryIn, p.refilled = summary, time.Time{}, 0, p.refilled.Add(messageEvery)
+	maps.DeleteFunc(p.standing, func(_ health.Key, s standing) bool { return c.At.Sub(s.seen) >= health.WellLasts })
+	maps.DeleteFunc(p.alarmed, func(_ health.Key, at time.Time) bool { return c.At.Sub(at) >= repeatsFor })
+	for _, i := range c.Incidents {
+		if i.Present {
+			p.standing[i.Key], p.alarmed[i.Key] = standing{i.Since, c.At, false}, c.At
+		}
+	}
+}
+
+func latest(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
 }

@@ -89,6 +89,8 @@ type message struct {
 	Text    string        `json:"text"` // the summary, then a line for each reason
 	Summary string        `json:"summary"`
 	Well    bool          `json:"well"`
+	Alarm   bool          `json:"alarm"`         // it reports new trouble
+	URL     string        `json:"url,omitempty"` // the console's page for the worst reason
 	At      time.Time     `json:"at"`
 	Host    string        `json:"host"`
 	Log     string        `json:"log"` // path of the database

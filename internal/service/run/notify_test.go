@@ -2,10 +2,12 @@ package run
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"log/slog"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -30,33 +32,121 @@ import (
 	"outlog/store"
 )
 
-// TestPace runs a day of health checks for each pattern of trouble. A message always reports the
-// current state, the first alarms come promptly, and there is never a flood.
-func TestPace(t *testing.T) {
-	const trouble = "Deliveries to mail are stalled."
-	for name, c := range map[string]struct {
-		state func(second int) string
-		first []int // seconds of the first messages
-		count int
-	}{
-		"once":            {func(s int) string { return pick(s >= 60 && s < 600, trouble) }, []int{70, 655}, 2},
-		"a blink":         {func(s int) string { return pick(s == 60 || s == 65, trouble) }, nil, 0},
-		"two blinks":      {func(s int) string { return pick(s == 60 || s == 600, trouble) }, nil, 0},
-		"every other one": {func(s int) string { return pick(s/5%2 == 1, trouble) }, []int{15}, 1},
-		"every 3 min":     {func(s int) string { return pick(s/180%2 == 1, trouble) }, []int{190, 415, 550, 775, 910}, burst + 23},
-		"two that swap":   {func(s int) string { return []string{trouble, "another"}[s/60%2] }, []int{10, 70}, burst + 23},
-		"never":           {func(int) string { return admin.Well }, nil, 0},
-	} {
-		p, now := newPace(admin.Well, time.Now()), time.Now()
-		var told []int
-		for s := 0; s < 24*60*60; s += 5 {
-			if at := now.Add(time.Duration(s) * time.Second); p.due(at, c.state(s)) {
-				p.tried(at, c.state(s), true)
-				told = append(told, s)
-			}
+// day runs a day of health checks through the incidents and the pace, and calls sent for each message.
+// state returns the reasons and the targets' progress at a second.
+func day(state func(second int, now time.Time) ([]node.Reason, map[string]health.Progress), sent func(second int, what news, c health.Check), changed func(health.Change)) {
+	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	incidents, p := health.NewIncidents(start, nil), newPace(false, start)
+	for s := 0; s < 24*60*60; s += 5 {
+		now := start.Add(time.Duration(s) * time.Second)
+		list, targets := state(s, now)
+		for _, change := range incidents.Update(now, list, targets) {
+			changed(change)
 		}
-		require.Len(t, told, c.count, name)
+		c := health.Check{At: now, Reasons: list, Incidents: incidents.Open()}
+		if what := p.due(c); p.allows(now, what) {
+			p.tried(c, what, true)
+			sent(s, what, c)
+		}
+	}
+}
+
+// TestPace runs a day of health checks for each pattern of trouble of a source. The first alarms come
+// promptly, each new critical incident has one, and all other messages are rationed.
+func TestPace(t *testing.T) {
+	for name, c := range map[string]struct {
+		broken        func(second int) bool
+		critical      bool
+		first         []int // seconds of the first messages
+		alarms, total int
+	}{
+		"once":                  {func(s int) bool { return s >= 60 && s < 600 }, true, []int{70, 655}, 1, 2},
+		"a blink":               {func(s int) bool { return s == 60 || s == 65 }, true, nil, 0, 0},
+		"two blinks":            {func(s int) bool { return s == 60 || s == 600 }, true, nil, 0, 0},
+		"every other one":       {func(s int) bool { return s/5%2 == 1 }, true, []int{15}, 1, 1},
+		"every 3 min":           {func(s int) bool { return s/180%2 == 1 }, true, []int{190, 415, 550, 775, 910}, 240, 240 + burst + 23},
+		"degraded, every 3 min": {func(s int) bool { return s/180%2 == 1 }, false, []int{190, 415, 550, 775, 910}, 1, 1 + burst + 23},
+		"never":                 {func(int) bool { return false }, true, nil, 0, 0},
+	} {
+		var told []int
+		alarms := 0
+		day(func(s int, now time.Time) (list []node.Reason, _ map[string]health.Progress) {
+			if c.broken(s) {
+				list = []node.Reason{{Component: "source app.db", Symptom: health.Unread, Severity: health.Problem, NotReady: c.critical, Since: &now}}
+			}
+			return list, nil
+		}, func(s int, what news, _ health.Check) {
+			if told = append(told, s); what == alarm {
+				alarms++
+			}
+		}, func(health.Change) {})
+		require.Len(t, told, c.total, name)
+		require.Equal(t, c.alarms, alarms, name)
 		require.Equal(t, c.first, told[:len(c.first)], name)
+	}
+}
+
+// TestRandomIncidents: a target has outages, during which it is paused, loses its reason for a while, or
+// has a dead event, and after which it needs time to catch up. Each outage is one incident with its true
+// beginning and one alarm, and nothing ends or clears it before a delivery.
+func TestRandomIncidents(t *testing.T) {
+	for round := range uint64(20) {
+		random := rand.New(rand.NewPCG(testkit.Seed(t), round))
+		crm, withDead := health.Component("crm"), round%2 == 0
+		var outages, begun []time.Time
+		var success, hidden, caughtUp, born time.Time
+		var down, paused bool
+		alarms, ended := 0, 0
+		day(func(s int, now time.Time) (list []node.Reason, _ map[string]health.Progress) {
+			born = cmp.Or(born, now)
+			began := now
+			if down {
+				began = outages[len(outages)-1]
+			}
+			switch n, stalled := random.IntN(400), now.Sub(began) > health.Patience; {
+			case !down && n < 4 && s > 60 && s < 80_000:
+				down, outages = true, append(outages, now)
+			case stalled && !paused && (n < 8 || s > 80_000):
+				down, caughtUp = false, now.Add(time.Duration(random.IntN(300))*time.Second)
+			case stalled && (n == 10 || paused && (n < 30 || s > 80_000)):
+				paused = !paused
+			case stalled && n == 11: // a restart, or a worker that takes an event and dies
+				hidden = now.Add(time.Duration(random.IntN(200)) * time.Second)
+			}
+			if !down {
+				success, hidden = now, time.Time{}
+			}
+			switch {
+			case paused || now.Before(hidden):
+			case down && now.Sub(began) >= health.Patience:
+				list = append(list, node.Reason{Component: crm, Symptom: health.Still, Severity: health.Problem, NotReady: true, Since: &began})
+			case !down && now.Before(caughtUp):
+				list = append(list, node.Reason{Component: crm, Symptom: health.Behind, Severity: health.Problem, Since: &now})
+			}
+			if withDead {
+				list = append(list, node.Reason{Component: crm, Symptom: health.Dead, Severity: health.Problem, Since: &born})
+			}
+			return list, map[string]health.Progress{crm: {Success: success, Acknowledged: paused}}
+		}, func(s int, what news, c health.Check) {
+			if what == alarm && health.LevelOf(c.Reasons) == health.Critical {
+				alarms++
+			}
+			require.False(t, what == allClear && (withDead || down && c.At.Sub(success) > health.Patience+5*time.Second), "an all-clear at second %d", s)
+		}, func(c health.Change) {
+			switch {
+			case c.Kind == health.Dead:
+				require.Zero(t, c.Ended)
+			case c.Ended.IsZero():
+				require.Equal(t, health.Stall, c.Kind)
+				begun = append(begun, c.Since)
+			default:
+				require.True(t, success.After(c.Since))
+				ended++
+			}
+		})
+		require.Greater(t, len(outages), 20)
+		require.Equal(t, outages, begun)
+		require.Equal(t, []int{len(outages), len(outages)}, []int{alarms, ended})
 	}
 }
 
@@ -86,7 +176,8 @@ func TestFailedNotificationShows(t *testing.T) {
 		defer parts.Wait()
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		parts.Go(func() { Notify(ctx, n, to, slog.New(slog.DiscardHandler)) })
+		parts.Go(func() { require.NoError(t, n.Run(ctx)) })
+		parts.Go(func() { Notify(ctx, n, to, "", slog.New(slog.DiscardHandler)) })
 		after := func(d time.Duration) string {
 			time.Sleep(d + time.Second)
 			for _, r := range n.Health(ctx) {
@@ -108,13 +199,6 @@ func TestFailedNotificationShows(t *testing.T) {
 		require.Empty(t, after(20*time.Second))
 		require.EqualValues(t, 1, sent.Load())
 	})
-}
-
-func pick(is bool, trouble string) string {
-	if is {
-		return trouble
-	}
-	return admin.Well
 }
 
 // TestNotify: a dead letter is reported once, also when the node starts again and when
@@ -146,7 +230,7 @@ func TestNotify(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
 			var parts sync.WaitGroup
 			parts.Go(func() { require.NoError(t, n.Run(ctx)) })
-			parts.Go(func() { Notify(ctx, n, to, slog.New(slog.DiscardHandler)) })
+			parts.Go(func() { Notify(ctx, n, to, "outlog.example", slog.New(slog.DiscardHandler)) })
 			work(n)
 			time.Sleep(5 * time.Minute)
 			stop()
@@ -162,6 +246,7 @@ func TestNotify(t *testing.T) {
 		run(func(*node.Node) {})
 		require.Len(t, got, 1)
 		require.Contains(t, got[0], "There are dead events for mail.\n")
+		require.Contains(t, got[0], "\nhttps://outlog.example/status/target/mail\n")
 		run(func(n *node.Node) {
 			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 				_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_parked WHERE 1`)

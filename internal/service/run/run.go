@@ -135,10 +135,7 @@ func (r *Runner) redacted(reasons func(context.Context) []node.Reason) func(cont
 }
 
 // Head returns the position of the newest event in the log.
-func (r *Runner) Head(ctx context.Context) (head int64, err error) {
-	err = r.node.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox`).Scan(&head)
-	return head, err
-}
+func (r *Runner) Head(ctx context.Context) (int64, error) { return r.node.Log().Head(ctx) }
 
 // Close closes the node. Run has ended, or was never called.
 func (r *Runner) Close() error {
@@ -169,14 +166,16 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	})
 }
 
-// Notifications returns the task that reports changes of a node's health, or no task if the
-// settings name no recipient.
-func Notifications(n *node.Node, c *settings.Config) ([]func(context.Context), error) {
+// Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.
+func Notifications(n *node.Node, c *settings.Config) (tasks []func(context.Context), err error) {
+	if c.Heartbeat != "" {
+		tasks = append(tasks, func(ctx context.Context) { beat(ctx, n, c.Heartbeat) })
+	}
 	if c.Notify == "" {
-		return nil, nil
+		return tasks, nil
 	}
 	to, err := Notifier(c)
-	return []func(context.Context){func(ctx context.Context) { Notify(ctx, n, to, n.Logger("notify")) }}, err
+	return append(tasks, func(ctx context.Context) { Notify(ctx, n, to, c.Access.PublicHost, n.Logger("notify")) }), err
 }
 
 // NotifyTarget is the name under which the signing secret of notifications is kept.

@@ -56,6 +56,9 @@ func (c *Config) mayStart(ctx context.Context) error {
 	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" {
 		return fmt.Errorf("the log in %s belongs to %s, who could not open the files that root would add; run outlog as that user", c.Dir, owner)
 	}
+	if err := c.mayArchive(); err != nil {
+		return err
+	}
 	first := !isThere(node.DatabasePath(c.Dir))
 	for _, path := range c.Databases {
 		err := folderExists(path)

@@ -31,6 +31,9 @@ func (r *Runner) sourceReasons(ctx context.Context) (list []node.Reason) {
 	for _, in := range r.intakes {
 		s := in.Status()
 		own := slices.Concat(unread(s), invalidRows(s, invalid[s.Source]), noticed(s), keptRows(s))
+		if _, trouble := r.node.Store().Trouble(); trouble == nil {
+			own = append(own, hungImport(in.BusySince())...)
+		}
 		for _, reason := range own {
 			reason.Component = "source " + s.Source
 			list = append(list, reason)
@@ -64,6 +67,15 @@ func unread(s intake.Status) []node.Reason {
 		return nil
 	}
 	return []node.Reason{reason}
+}
+
+// hungImport reports a step of the import that does not end.
+func hungImport(since *time.Time) []node.Reason {
+	if since == nil || time.Since(*since) < time.Minute {
+		return nil
+	}
+	return []node.Reason{health.Hung("", health.Unread, *since, "one step of the import has been running for "+health.Span(time.Since(*since)),
+		"check the disk that the file is on; restarting loses nothing")}
 }
 
 // invalidRows reports rows that cannot become events.

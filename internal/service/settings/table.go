@@ -15,6 +15,7 @@ type Config struct {
 	Notify    string
 	// NotifyWhen and NotifyBody are jq expressions over a notification.
 	NotifyWhen, NotifyBody string
+	Heartbeat              string
 
 	Databases  []string
 	Outbox     *bool // nil if it is not set
@@ -84,12 +85,16 @@ var table = []Row{
 		Help: "A jq expression that selects the notifications to send."},
 	{Key: "notify_body", Only: Run, Type: Literal, Field: func(c *Config) any { return &c.NotifyBody },
 		Help: "A jq expression that yields what is sent as a notification."},
+	{Key: "heartbeat", Flag: "heartbeat", Arg: "URL", Only: Run, Type: Recipient, Field: func(c *Config) any { return &c.Heartbeat },
+		Help: "URL to request once a minute while outlog is not critical, for a dead man's switch."},
 
 	// Disk space.
 	{Key: "retention", Flag: "retention", Arg: "DURATION", Type: Duration, Min: "1m", Off: "0s", Otherwise: "keep for ever", Field: func(c *Config) any { return &c.Retention },
 		Help: "Delete events that are older than this, unless they still have to be delivered."},
 	{Key: "retention_bytes", Flag: "retention-bytes", Arg: "SIZE", Type: Size, Min: "1MiB", Off: "0", Otherwise: "no limit", Field: func(c *Config) any { return &c.RetentionBytes },
 		Help: "Delete the oldest delivered events while the log is larger than this. An event counts with its payload, its headers and 256 bytes."},
+	{Key: "forget", Flag: "forget", Arg: "DURATION", Only: Run, Type: Duration, Min: "1m", Off: "0s", Otherwise: "keep for ever", Field: func(c *Config) any { return &c.Forget },
+		Help: "Delete the records of imported rows and of aggregates once all their events are pruned and this old."},
 	{Key: "max_disk", Flag: "max-disk", Arg: "SIZE", Type: Size, Min: "64MiB", Off: "0", Otherwise: "no limit", Field: func(c *Config) any { return &c.MaxDisk },
 		Help: "Stop accepting events before the log and the stream use more disk space than this."},
 	{Key: "archive", Flag: "archive", Arg: "DIR", Type: Path, Field: func(c *Config) any { return &c.Archive },

@@ -14,8 +14,8 @@ import (
 	"outlog/store"
 )
 
-// Table intake_imported has the identity of every row that was ever read. It outlives rows and
-// events, so a row that comes back with a backup is recognised.
+// Table intake_imported has the identity of every row that was read. It outlives rows and events,
+// so a row that comes back with a backup is recognised, unless package retention has forgotten it.
 
 // verdict is what earlier rows say about a row.
 type verdict struct {
@@ -78,8 +78,8 @@ func remember(ctx context.Context, tx *store.Tx, who identity, eventID string) e
 	if id, err := ulid.ParseStrict(eventID); err == nil {
 		stored = id[:]
 	}
-	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at) VALUES (?, ?, ?, ?, ?)`,
-		who.key, who.scope, who.content, stored, who.time)
+	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s) VALUES (?, ?, ?, ?, ?, ?)`,
+		who.key, who.scope, who.content, stored, who.time, tx.Now().Unix())
 	return err
 }
 

@@ -75,7 +75,8 @@ type Intake struct {
 	outage        retry.Outage
 	logged        map[Kind]time.Time
 
-	status atomic.Pointer[Status]
+	status    atomic.Pointer[Status]
+	stepBegan atomic.Pointer[time.Time] // nil between the steps of Run
 }
 
 // New returns an intake that fills log, which is db's. It does no I/O. db must have
@@ -141,7 +142,9 @@ func (in *Intake) Run(ctx context.Context) error {
 		default:
 		}
 		began := time.Now()
+		in.stepBegan.Store(&began)
 		idle, err := in.step(ctx)
+		in.stepBegan.Store(nil)
 		switch reported := in.tell(ctx, err); {
 		case err == nil && idle != 0:
 			in.waitForWork(ctx, idle, commits)

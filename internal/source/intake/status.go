@@ -75,6 +75,9 @@ const (
 // Status returns what the intake does. Safe from any goroutine.
 func (in *Intake) Status() Status { return *in.status.Load() }
 
+// BusySince returns when the running step of the import began, or nil if none runs. Safe from any goroutine.
+func (in *Intake) BusySince() *time.Time { return in.stepBegan.Load() }
+
 // update changes the status. Only the goroutine in Begin or Run calls it.
 func (in *Intake) update(change func(*Status)) {
 	s := in.Status()

@@ -284,7 +284,7 @@ CREATE TABLE outlog_attempts (
     actor TEXT NOT NULL DEFAULT '',
     events INTEGER NOT NULL DEFAULT 0,
     part_of INTEGER NOT NULL DEFAULT 0
-) STRICT;
+, incident TEXT NOT NULL DEFAULT '') STRICT;
 
 CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
 
@@ -322,12 +322,17 @@ CREATE TABLE outlog_minutes (
     consumer TEXT NOT NULL,
     minute INTEGER NOT NULL,
     delivered INTEGER NOT NULL,
-    failed INTEGER NOT NULL,
+    failed INTEGER NOT NULL, delay_s INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (consumer, minute)
 ) STRICT, WITHOUT ROWID;
+
+CREATE TABLE outlog_pruned_times (
+    through INTEGER PRIMARY KEY,
+    newest_at INTEGER NOT NULL
+) STRICT;
 
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1);
 -- +goose StatementEnd

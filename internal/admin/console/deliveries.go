@@ -1,0 +1,103 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"html/template"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/admin/web"
+	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/parked"
+)
+
+// deliveriesPage lists the deliveries of all targets.
+type deliveriesPage struct {
+	Query   url.Values
+	Targets []string
+	List    []delivery.Delivery
+	Next    template.URL // the query for the next page, "" at the end
+	Wrong   string       // why a filter is invalid
+}
+
+// filterFields are the fields of the page's form.
+var filterFields = []string{"state", "target", "type", "status", "since", "until"}
+
+// mostSkipped bounds how far the list can be paged.
+const mostSkipped = 10_000
+
+// Filters returns the page's filters as a query.
+func (p deliveriesPage) Filters() string {
+	q := url.Values{}
+	for _, field := range filterFields {
+		q.Set(field, strings.TrimSpace(p.Query.Get(field)))
+	}
+	return q.Encode()
+}
+
+// States returns the choices for the field state, apart from the default.
+func (deliveriesPage) States() []string {
+	return []string{delivery.Failing, delivery.Dead, delivery.Waiting, delivery.Delivered}
+}
+
+// Failed reports whether the list has failing or dead deliveries.
+func (p deliveriesPage) Failed() bool {
+	return len(p.List) > 0 && (p.List[0].State == delivery.Failing || p.List[0].State == delivery.Dead)
+}
+
+func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
+	ctx, db, p := r.Context(), c.node.Store(), deliveriesPage{Query: r.URL.Query()}
+	var err error
+	if p.Targets, err = consumer.Names(ctx, db.Reader()); err != nil {
+		c.fail(w, r, err)
+		return
+	}
+	names, states := append(slices.Clone(p.Targets), parked.Relay, parked.Upstream), []string{delivery.Dead, delivery.Failing}
+	if name := p.Query.Get("target"); slices.Contains(names, name) {
+		names = []string{name}
+	} else if name != "" {
+		c.fail(w, r, fmt.Errorf("%w: %s", consumer.ErrUnknown, name))
+		return
+	}
+	if state := p.Query.Get("state"); state != "" {
+		states = []string{state}
+	}
+	skip, _ := strconv.Atoi(p.Query.Get("skip"))
+	page := delivery.Page{Offset: min(max(skip, 0), mostSkipped), Limit: 2*deliveriesPerPage + 1}
+	if page.Filter, err = filterIn(p.Query, db.Now()); err != nil {
+		p.Wrong = err.Error()
+		c.show(w, r, http.StatusBadRequest, "deliveries", "Deliveries – outlog", p)
+		return
+	}
+	if p.List, err = page.Across(ctx, db, names, states); err != nil {
+		c.fail(w, r, err)
+		return
+	}
+	if len(p.List) == page.Limit {
+		if p.List = p.List[:page.Limit-1]; page.Offset < mostSkipped {
+			p.Next = template.URL(p.Filters() + "&skip=" + strconv.Itoa(page.Offset+len(p.List)))
+		}
+	}
+	c.show(w, r, http.StatusOK, "deliveries", "Deliveries – outlog", p)
+}
+
+// filterIn reads the fields type, status, since and until.
+func filterIn(fields url.Values, now time.Time) (f delivery.Filter, err error) {
+	f.Type = strings.TrimSpace(fields.Get("type"))
+	if status := strings.ToLower(strings.TrimSpace(fields.Get("status"))); status != "" {
+		var errLowest, errHighest error
+		f.LowestStatus, errLowest = strconv.Atoi(strings.ReplaceAll(status, "x", "0"))
+		f.HighestStatus, errHighest = strconv.Atoi(strings.ReplaceAll(status, "x", "9"))
+		if cmp.Or(errLowest, errHighest) != nil || f.LowestStatus <= 0 {
+			return f, web.Refuse("status:", "write a number such as 422, or a class such as 5xx")
+		}
+	}
+	f.Since, f.Until, err = periodIn(fields, now)
+	return f, err
+}

@@ -1,0 +1,61 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Delay describes a consumer's oldest undelivered event. Dead events do not count, nor events
+// whose not_before is still ahead, nor those that wait behind either.
+type Delay struct {
+	Age       time.Duration // since the event was appended, or since its not_before; 0 if there is none
+	Error     string        // the first line of its last error, if it is failing
+	Postponed bool          // a worker or handler has put it back for later
+}
+
+// fewest is how many events of each kind are read. The first in the log is the oldest, unless it had a not_before.
+const fewest = 20
+
+// selectOldest selects the first parked events that are not behind another, for consumer ?1. An event
+// that was sent again on request is as old as that request.
+var selectOldest = `SELECT max(o.created_at, coalesce((SELECT max(at) FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'resent'), 0)),
+		o.headers, iif(k.failing_since > 0, k.last_error, ''), k.cause = 'later'
+	FROM (SELECT * FROM (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'retrying' ORDER BY position LIMIT ?2)
+		UNION ALL SELECT * FROM (SELECT event_id FROM (SELECT event_id, position FROM outlog_parked INDEXED BY outlog_parked_due
+			WHERE consumer = ?1 AND state = 'running' LIMIT 5000) ORDER BY position LIMIT ?2)
+		UNION ALL SELECT * FROM (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = 'delayed' ORDER BY next_attempt_at LIMIT ?2)) first
+	CROSS JOIN outlog_parked k ON k.consumer = ?1 AND k.event_id = first.event_id CROSS JOIN outbox o ON o.position = k.position`
+
+// ReadDelay reads the delay of a consumer or relay. Its cost does not grow with the backlog.
+func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) (d Delay, err error) {
+	first, err := firstUnread(ctx, q, name, cursor)
+	for _, e := range first {
+		d.Age = max(d.Age, now.Sub(e.DueAt()))
+	}
+	if err != nil {
+		return d, err
+	}
+	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
+		return d, err
+	}
+	all, err := store.All(ctx, q, func(rows *sql.Rows, d *Delay) error {
+		var e outbox.Record
+		var at int64
+		err := rows.Scan(&at, &e.RawHeaders, &d.Error, &d.Postponed)
+		e.CreatedAt = instant(at)
+		d.Age, d.Error = now.Sub(e.DueAt()), retry.FirstLine(d.Error)
+		return err
+	}, selectOldest, name, fewest)
+	for _, other := range all {
+		if other.Age > d.Age {
+			d = other
+		}
+	}
+	return d, err
+}
