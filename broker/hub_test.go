@@ -16,6 +16,7 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"net/url"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -220,4 +221,28 @@ func TestLineThroughAProxy(t *testing.T) {
 	err := through("sesame")
 	require.ErrorContains(t, err, "407")
 	require.NotContains(t, err.Error(), "sesame")
+}
+
+// TestRejectionIsReadAfterABrokenPipe keeps writing to a server that has said why it closes.
+func TestRejectionIsReadAfterABrokenPipe(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("other systems may drop unread data when a connection is reset")
+	}
+	server, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer server.Close()
+	client, err := dialQuietly(t.Context(), server.Addr().String())
+	require.NoError(t, err)
+	defer client.Close()
+	conn, err := server.Accept()
+	require.NoError(t, err)
+	_, err = io.WriteString(conn, "-ERR\n")
+	require.NoError(t, errors.Join(err, conn.Close()))
+	for range 100 {
+		_, err = io.WriteString(client, "PING")
+		require.NoError(t, err)
+	}
+	text, err := bufio.NewReader(client).ReadString('\n')
+	require.NoError(t, err)
+	require.Equal(t, "-ERR\n", text)
 }

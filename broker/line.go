@@ -173,12 +173,16 @@ func (l *Line) open(ctx context.Context, address string) (_ *contact, reached bo
 	defer cancel()
 	keep := context.AfterFunc(limited, func() { c.end(context.Cause(limited)) })
 	begun := time.Now()
+	var dialErr error
 	c.conn, err = nats.Connect(address, append(l.options(c),
 		nats.SetCustomDialer(dialer(func(_, host string) (conn net.Conn, err error) {
 			conn, err = l.dial(c.over, host, isWebSocket(address))
-			reached = reached || err == nil
+			reached, dialErr = reached || err == nil, err
 			return conn, err
 		})))...)
+	if errors.Is(err, nats.ErrNoServers) && dialErr != nil { // the client library hides a refused connection
+		err = fmt.Errorf("%w: %w", err, dialErr)
+	}
 	if !keep() {
 		err, reached = context.Cause(limited), false
 	}

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"syscall"
 )
 
 func isWebSocket(address string) bool {
@@ -57,7 +58,20 @@ func dialQuietly(ctx context.Context, host string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return cutAt(ctx, conn), nil
+	return &lastWords{cutAt(ctx, conn)}, nil
+}
+
+// lastWords is a connection that leaves it to Read to report that the server has closed it. A
+// server closes it right after rejecting a login, while the client may still be writing. The
+// client would then report a broken pipe, and never read the reason.
+type lastWords struct{ net.Conn }
+
+func (c *lastWords) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
+		return len(p), nil
+	}
+	return n, err
 }
 
 // tunnel asks the HTTP proxy on conn to connect it to host. user may be nil.
