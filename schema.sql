@@ -183,7 +183,7 @@ CREATE TABLE outlog_relay (
     token INTEGER NOT NULL DEFAULT 0, -- fencing token: each new owner of the database raises it once, and writes of an older one are refused. 0: no relay has run; below 0: no relay runs any more
     file TEXT NOT NULL DEFAULT '', -- the file that this database was in when mark was written: a copy is a different file, so its marks are void
     mark TEXT NOT NULL DEFAULT '', -- for upstream the name of this log's line at headquarters; else random text that this run left on the stream of an external server, '*' to accept the stream whatever its mark
-    mark_before TEXT NOT NULL DEFAULT '' -- the stream's previous mark: it still has it if the process died in between
+    mark_before TEXT NOT NULL DEFAULT '' -- the stream's previous mark: it still has it if the process died in between. For upstream, JSON that says under which address headquarters last responded, and where the last log that it confirmed began
 ) STRICT, WITHOUT ROWID;
 
 INSERT INTO outlog_relay (name) VALUES ('main');
@@ -745,6 +745,12 @@ CREATE TABLE fleet_logs (
     dismissed INTEGER NOT NULL DEFAULT 0, -- how many missing events an operator has accepted
     renamed INTEGER NOT NULL DEFAULT 0, -- events that got a new id, because another event had theirs
     renamed_at INTEGER NOT NULL DEFAULT 0, -- when the last one did; 0 after an operator has dismissed the warning
+    backlog INTEGER NOT NULL DEFAULT -1, -- how many events the node last had to send; -1: it runs an older version, which gives only positions
+    backlog_ids TEXT NOT NULL DEFAULT '', -- their ids, separated by spaces; of a long backlog, those at both ends
+    returned INTEGER NOT NULL DEFAULT -1, -- how many of them other logs have brought; -1: not counted since the node's last request
+    pruned INTEGER NOT NULL DEFAULT -1, -- how many events the node had pruned that were not here when this log began; -1: only missing_after and missing_through are known
+    captures INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_captures CHECK (captures IN (0, 1)), -- 1: the node captures tables
+    gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore')), -- why an unknown number of events may be missing after its end; empty: none are, or an operator has accepted it
     CONSTRAINT fleet_logs_unique UNIQUE (site, name)
 ) STRICT;
 CREATE INDEX fleet_logs_name ON fleet_logs (name); -- the log that a question is about
@@ -762,8 +768,9 @@ CREATE TABLE fleet_known (
 CREATE TABLE fleet_hub (
     id INTEGER PRIMARY KEY CONSTRAINT fleet_hub_one_row CHECK (id = 1), -- there is at most one row
     private_key BLOB NOT NULL, -- for TLS, as PKCS #8; tokens pin its public half
-    url TEXT NOT NULL DEFAULT '', -- the address in the latest token, which is the default for the next
-    plain INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_hub_plain CHECK (plain IN (0, 1)) -- 1: the hub last listened without TLS, so tokens get no pin
+    url TEXT NOT NULL DEFAULT '', -- the address that was last given for a token, which is the default for a new site
+    plain INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_hub_plain CHECK (plain IN (0, 1)), -- 1: the hub last listened without TLS, so tokens get no pin
+    no_pin INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_hub_no_pin CHECK (no_pin IN (0, 1)) -- 1: tokens for url get no pin
 ) STRICT;
 
 -- The sites that may log in at that hub.
@@ -771,5 +778,36 @@ CREATE TABLE fleet_tokens (
     site TEXT NOT NULL PRIMARY KEY, -- its name
     hash BLOB CONSTRAINT fleet_tokens_hash CHECK (length(hash) = 32), -- SHA-256 of its secret; NULL: revoked
     changed_at INTEGER NOT NULL, -- when the token was made or revoked
-    revision INTEGER NOT NULL CONSTRAINT fleet_tokens_revision UNIQUE -- rises with each change to this table, so the running hub finds it
+    revision INTEGER NOT NULL CONSTRAINT fleet_tokens_revision UNIQUE, -- rises with each change to this table, so the running hub finds it
+    url TEXT NOT NULL DEFAULT '', -- the address in its latest token; empty: an older version made that
+    no_pin INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_tokens_no_pin CHECK (no_pin IN (0, 1)), -- 1: its tokens get no pin
+    next_hash BLOB CONSTRAINT fleet_tokens_next_hash CHECK (length(next_hash) = 32) -- of a token that replaces hash at its first login; NULL: there is none
 ) STRICT, WITHOUT ROWID;
+
+-- The tokens that were replaced or revoked. A login with one of them proves which site it is from.
+CREATE TABLE fleet_old_tokens (
+    site TEXT NOT NULL, -- as in fleet_tokens
+    hash BLOB NOT NULL, -- SHA-256 of the secret
+    rejected_at INTEGER NOT NULL DEFAULT 0, -- when it was last used; 0: not since the site's last valid login
+    address TEXT NOT NULL DEFAULT '', -- from where
+    PRIMARY KEY (site, hash)
+) STRICT, WITHOUT ROWID;
+
+-- All other rejected logins, for the latest 50 names.
+CREATE TABLE fleet_rejections (
+    name TEXT NOT NULL PRIMARY KEY, -- that the client gave, which proves nothing; empty: it gave none
+    address TEXT NOT NULL, -- of its last attempt
+    attempts INTEGER NOT NULL, -- how many were rejected
+    rejected_at INTEGER NOT NULL -- when the last one was
+) STRICT, WITHOUT ROWID;
+
+-- What headquarters knows about its own database.
+CREATE TABLE fleet_state (
+    id INTEGER PRIMARY KEY CONSTRAINT fleet_state_one_row CHECK (id = 1), -- 1
+    file TEXT NOT NULL DEFAULT '', -- the file in which it last ran; a copy is another file
+    opened_at INTEGER, -- when the hub first listened; NULL: never; 0: under an older version
+    restored_at INTEGER NOT NULL DEFAULT 0, -- when it last found that it runs on a backup; 0: never
+    confirmed INTEGER NOT NULL DEFAULT 1 CONSTRAINT fleet_state_confirmed CHECK (confirmed IN (0, 1)) -- 0: no operator has checked the tokens since then
+) STRICT;
+
+INSERT INTO fleet_state (id, opened_at) VALUES (1, (SELECT 0 FROM fleet_hub));

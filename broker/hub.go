@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"regexp"
 	"slices"
 	"strconv"
 	"sync"
@@ -39,6 +40,10 @@ type HubOptions struct {
 	// Hash returns the SHA-256 of a site's secret, or nil if the site may not log in. The hub
 	// calls it for each login and each request.
 	Hash func(ctx context.Context, site string) ([]byte, error)
+	// Login, if set, is called for each attempt to log in, before Hash. name is any text that the
+	// client gave, and hash is the SHA-256 of its secret. Both are empty for a client that
+	// refused the hub's key, and so never sent them.
+	Login func(ctx context.Context, name string, hash []byte, from string)
 	// Logger receives the server's messages, at level debug because strangers cause most of them.
 	Logger *slog.Logger
 }
@@ -101,7 +106,7 @@ func StartHub(o HubOptions) (*Hub, error) {
 	if h.server, err = server.NewServer(options); err != nil {
 		return nil, fmt.Errorf("start the hub: %w", err)
 	}
-	log := &hubLogger{serverLogger{log: h.log}}
+	log := &hubLogger{serverLogger{log: h.log}, h}
 	h.server.SetLoggerV2(log, false, false, false)
 	h.server.Start() // returns when it listens, or has failed
 	if fatal := log.fatal.Load(); fatal != nil || !h.server.ReadyForConnections(loginTimeout) {
@@ -192,19 +197,17 @@ func (h hubGate) Check(c server.ClientAuthentication) bool {
 	if c.Kind() != server.CLIENT {
 		return false
 	}
-	if user == hubOwner {
-		if subtle.ConstantTimeCompare([]byte(secret), []byte(h.secret)) != 1 {
-			return false
-		}
+	if user == hubOwner && subtle.ConstantTimeCompare([]byte(secret), []byte(h.secret)) == 1 {
 		c.RegisterUser(&server.User{Username: user})
 		return true
-	}
-	if !logIDForm.MatchString(user) { // a name such as * would be a permission for all sites
-		return false
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), loginTimeout)
 	defer cancel()
 	given := sha256.Sum256([]byte(secret))
+	h.attempted(ctx, user, given[:], fmt.Sprint(c.RemoteAddress()))
+	if !logIDForm.MatchString(user) { // a name such as * would be a permission for all sites
+		return false
+	}
 	hash, err := h.opts.Hash(ctx, user)
 	if err != nil || subtle.ConstantTimeCompare(hash, given[:]) != 1 {
 		h.log.Debug("a login at the hub was rejected", "site", user, "from", c.RemoteAddress(), "error", err)
@@ -216,6 +219,12 @@ func (h hubGate) Check(c server.ClientAuthentication) bool {
 	}})
 	h.disconnect(h.loggedIn(user, hash, c.GetID()))
 	return true
+}
+
+func (h *Hub) attempted(ctx context.Context, name string, hash []byte, address string) {
+	if host, _, _ := net.SplitHostPort(address); h.opts.Login != nil {
+		h.opts.Login(ctx, name, hash, host)
+	}
 }
 
 // loggedIn records a site's connection, and returns the connections that must end: those with
@@ -237,10 +246,22 @@ func (h *Hub) loggedIn(site string, hash []byte, id uint64) (end []uint64) {
 }
 
 // hubLogger writes all messages of the server at level debug, and keeps the first fatal one.
-type hubLogger struct{ serverLogger }
+type hubLogger struct {
+	serverLogger
+	hub *Hub
+}
 
-func (l *hubLogger) Warnf(format string, v ...any)  { l.Noticef(format, v...) }
-func (l *hubLogger) Errorf(format string, v ...any) { l.Noticef(format, v...) }
+// refusedKey matches the only trace that a site leaves whose token has the pin of another key.
+var refusedKey = regexp.MustCompile(`^websocket: *TLS handshake error from (\S+): remote error: tls: bad certificate`)
+
+func (l *hubLogger) Warnf(format string, v ...any) { l.Noticef(format, v...) }
+
+func (l *hubLogger) Errorf(format string, v ...any) {
+	if m := refusedKey.FindStringSubmatch(fmt.Sprintf(format, v...)); m != nil {
+		l.hub.attempted(context.Background(), "", nil, m[1])
+	}
+	l.Noticef(format, v...)
+}
 
 func (l *hubLogger) Fatalf(format string, v ...any) {
 	l.fatal.CompareAndSwap(nil, new(fmt.Sprintf(format, v...)))

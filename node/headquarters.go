@@ -23,7 +23,7 @@ func (o Options) migrations() []store.Migrations {
 }
 
 // openHeadquarters makes the part that imports the events of sites, and starts its hub.
-func (n *Node) openHeadquarters(ctx context.Context) (err error) {
+func (n *Node) openHeadquarters(ctx context.Context, isBackup bool) (err error) {
 	o, log := n.opts, n.opts.logger(fleet.Component)
 	if tokens, err := headquarters.HasTokens(ctx, n.db.Reader()); err != nil {
 		return err
@@ -41,8 +41,8 @@ func (n *Node) openHeadquarters(ctx context.Context) (err error) {
 	}
 	n.headquarters = headquarters.New(n.db, n.log, line, headquarters.Options{Subjects: o.CollectSubjects, KeepIDs: o.KeepIDs, Logger: log})
 	n.AddReasons(n.headquarters.Reasons)
-	if o.Hub == "" {
-		return nil
+	if err := n.headquarters.NoteStart(ctx, isBackup); err != nil || o.Hub == "" {
+		return err
 	}
 	address, err := headquarters.ParseHub(o.Hub)
 	if err == nil {

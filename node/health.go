@@ -123,8 +123,10 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	f.Relay.Relay, f.Consumers, f.Database.Unreadable = stored.Relay, consumers, err
 	if u := stored.Upstream; u != nil {
 		f.Upstream.Relay, f.Upstream.Gone = *u, n.up == nil
-		f.Upstream.Outage = health.Spell{Since: s.Upstream.OutageSince, Why: s.Upstream.LastError}
-		f.Upstream.NeedsPerson = n.line != nil && n.line.TokenRejected()
+		if n.up != nil && n.upstream.Connected(ctx) { // otherwise upstreamReasons reports the cause
+			f.Upstream.Outage = health.Spell{Since: s.Upstream.OutageSince, Why: s.Upstream.LastError}
+			f.Upstream.NeedsPerson = n.upstream.Line().TokenRejected()
+		}
 	}
 	f.Deaths, _ = health.Deaths(ctx, n.db, n.db.Now().Add(-time.Hour), true)
 	switch {

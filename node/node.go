@@ -43,7 +43,6 @@ type Node struct {
 	broker  *broker.Broker // nil with NoBroker
 	relay   *relay.Relay   // nil with NoBroker, and in a mirror
 	up      *relay.Relay   // to headquarters, nil without Site
-	line    *broker.Line   // its connection
 	source  *broker.Source // nil without relay or consumers; shared by all of them:
 	shared  *consumer.Shared
 	mirror  *mirror.Mirror // nil but in a mirror
@@ -58,6 +57,7 @@ type Node struct {
 	relayOptions relay.Options
 
 	upstream     *fleet.Upstream            // the publisher of up
+	token        siteToken                  // with which upstream logs in
 	headquarters *headquarters.Headquarters // nil without Hub and Collect
 	hubAddress   string
 
@@ -97,6 +97,7 @@ var (
 // Errors: ErrOwned when another process is the owner, ErrInvalidOption,
 // store.ErrNewer, store.ErrForeign, outbox.ErrMirror, or the operating system's.
 func Open(ctx context.Context, o Options) (*Node, error) {
+	hubURL := o.Upstream.URL // before the token supplies it
 	o, err := o.withDefaults()
 	if err != nil {
 		return nil, err
@@ -111,11 +112,12 @@ func Open(ctx context.Context, o Options) (*Node, error) {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 	}
-	n := &Node{opts: o, begun: make(chan struct{})}
+	n := &Node{opts: o, begun: make(chan struct{}), token: siteToken{text: o.Join, url: hubURL}}
 	n.running, n.returned = context.WithCancel(context.Background())
 	if n.lock, err = acquire(ctx, dbPath, o.Standby); err != nil {
 		return nil, err
 	}
+	isBackup := o.collects() && platform.IsBackup(dbPath) // opening it ends that
 	if err = o.hook("node.after-lock"); err == nil {
 		err = n.open(ctx, dbPath, streamDir)
 	}
@@ -123,7 +125,7 @@ func Open(ctx context.Context, o Options) (*Node, error) {
 		err = n.openUpstream(ctx)
 	}
 	if err == nil {
-		err = n.openHeadquarters(ctx) // last, because nothing below closes its hub
+		err = n.openHeadquarters(ctx, isBackup) // last, because nothing below closes its hub
 	}
 	if err != nil {
 		if n.db != nil {

@@ -28,25 +28,94 @@ func (n *Node) openUpstream(ctx context.Context) (err error) {
 	if err := relay.RegisterUpstream(ctx, n.db); err != nil {
 		return err
 	}
-	if n.line, err = n.opts.upstreamLine(); err != nil {
+	n.upstream = fleet.NewUpstream(n.db, n.log.ID(), n.opts.Site)
+	if err := n.connectUpstream(n.opts); err != nil {
 		return err
 	}
-	n.upstream = fleet.NewUpstream(n.db, n.log.ID(), n.opts.Site, n.line)
-	n.AddReasons(func(context.Context) []Reason {
-		list := fleet.Expiry(n.line, time.Now())
-		if names := n.upstream.Rivals(); names != nil {
-			list = append(list, fleet.Rivalry(n.opts.Site, names))
-		}
-		return list
-	})
+	n.AddReasons(n.upstreamReasons)
 	n.up, err = relay.New(n.db, n.log, n.upstream, n.opts.upstreamRelay())
 	return err
+}
+
+// connectUpstream makes the following requests use the address and the login of o.
+func (n *Node) connectUpstream(o Options) error {
+	line, err := o.upstreamLine()
+	if err == nil {
+		n.upstream.Use(line, fleet.PeerOf(o.Site, o.Upstream.URL))
+	}
+	return err
+}
+
+func (n *Node) upstreamReasons(ctx context.Context) []Reason {
+	list := fleet.Expiry(n.upstream.Line(), time.Now())
+	if names := n.upstream.Rivals(); names != nil {
+		list = append(list, fleet.Rivalry(n.opts.Site, names))
+	}
+	if !n.upstream.Connected(ctx) {
+		list = append(list, fleet.NotConnected(cmp.Or(n.up.Status().LastError, "the first request has no response so far")))
+	}
+	return list
+}
+
+// siteToken is the token of Options.Join, or a later one.
+type siteToken struct {
+	url string // Options.Upstream.URL as it was given; it overrides that of each token
+
+	mu   sync.Mutex
+	text string
+	read func() (string, error) // of RenewToken
+}
+
+// RenewToken makes a site log in with token, in place of Options.Join. While the hub rejects it,
+// the node calls read every few seconds for a newer one. It does nothing in a node without
+// Options.Join.
+//
+// Errors: ErrInvalidOption for a token that is damaged, or is for another site.
+//
+// For package internal/service/run of this module.
+func (n *Node) RenewToken(token string, read func() (string, error)) error {
+	n.token.mu.Lock()
+	defer n.token.mu.Unlock()
+	n.token.read = read
+	return n.useToken(token)
+}
+
+// readToken looks for a newer token. It reports no error, because the file may be half written
+// and the node's health already reports the rejection.
+func (n *Node) readToken() {
+	n.token.mu.Lock()
+	defer n.token.mu.Unlock()
+	if n.token.read == nil {
+		return
+	}
+	if token, err := n.token.read(); err == nil {
+		_ = n.useToken(token)
+	}
+}
+
+// useToken connects with a token at once, if it is a new one. The caller holds n.token.mu.
+func (n *Node) useToken(token string) error {
+	o := n.opts
+	if o.Join == "" || token == n.token.text {
+		return nil
+	}
+	if t, err := fleet.ParseToken(token); err != nil || t.Site != o.Site {
+		return fmt.Errorf("%w: Join: not a complete token for %s", ErrInvalidOption, o.Site)
+	}
+	o.Join, o.Upstream.URL = token, n.token.url
+	if err := n.connectUpstream(o.withJoin()); err != nil {
+		return err
+	}
+	n.token.text = token
+	o.logger("upstream").Info("the site uses a new token")
+	n.up.Recheck()
+	return nil
 }
 
 // runUpstream sends the log to headquarters until ctx ends. It also makes the relay send a
 // request when the node's health changes, so that headquarters does not wait for the next one.
 func (n *Node) runUpstream(ctx context.Context) error {
-	defer n.line.Close()
+	defer n.upstream.Close()
 	var reporting sync.WaitGroup
 	defer reporting.Wait()
 	running, stop := context.WithCancel(ctx)
@@ -54,6 +123,9 @@ func (n *Node) runUpstream(ctx context.Context) error {
 	n.upstream.Notice(ctx, n.Health(ctx))
 	reporting.Go(func() {
 		for retry.Pause(running, reportPolls*cmp.Or(n.opts.Relay.Poll, time.Second)) {
+			if n.upstream.Line().TokenRejected() {
+				n.readToken()
+			}
 			if list := n.Health(running); running.Err() == nil && n.upstream.Notice(running, list) {
 				n.up.Recheck()
 			}

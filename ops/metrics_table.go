@@ -176,7 +176,7 @@ var table = []metric{
 	gauge("outlog_upstream_outage", "1 while headquarters does not respond.", func(s *snapshot) float64 { return flag(!s.node.Upstream.OutageSince.IsZero()) }),
 	ofSite("gauge", "outlog_site_unseen_seconds", "At headquarters: time since the last request of the site. An idle site sends one every minute.", func(s *snapshot, x *headquarters.Site) float64 { return max(0, s.now.Sub(x.LastSeen).Seconds()) }),
 	ofSite("counter", "outlog_site_events_total", "Events imported from the site.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.Events) }),
-	ofSite("gauge", "outlog_site_lag_events", "Positions of the site's log that were not at headquarters at its last request.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.LagEvents) }),
+	ofSite("gauge", "outlog_site_lag_events", "Events of the site's log that were not at headquarters at its last request.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.LagEvents) }),
 	ofSite("gauge", "outlog_site_lag_seconds", "Age of the oldest of those events at that time; 0 if there was none.", func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
 
 	stored("outlog_database_bytes", "Size of the database pages that are in use.", func(s *snapshot) float64 { return float64(s.space.PageBytes * (s.space.Pages - s.space.Free)) }),

@@ -139,7 +139,7 @@ func (r *Relay) Run(ctx context.Context) error {
 		case ctx.Err() != nil:
 			continue // whatever failed, failed because of the stop
 		case err != nil:
-			retry.Pause(ctx, r.trouble(err))
+			r.backOff(ctx, r.trouble(err))
 			continue
 		}
 		if !r.unanswered(ctx, n) {
@@ -161,6 +161,20 @@ func (r *Relay) Run(ctx context.Context) error {
 		}
 	}
 	return r.drain(ctx)
+}
+
+// backOff waits before the next try. Recheck ends the wait of a site, which may last minutes.
+func (r *Relay) backOff(ctx context.Context, d time.Duration) {
+	if !r.opts.Upstream {
+		retry.Pause(ctx, d)
+		return
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	case <-r.recheck:
+		r.certain = false
+	}
 }
 
 // recheckPolls is after how many polls an idle relay looks whether the stream

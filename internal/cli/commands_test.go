@@ -104,6 +104,7 @@ var samples = map[string]sample{
 	"sites add":        {needs: settled, forms: []string{"shop-050 --url wss://hq.example:8443"}, wrong: []string{""}},
 	"sites revoke":     {needs: settled, forms: []string{"shop-042"}, unknown: []string{"shop-043"}, wrong: []string{""}},
 	"sites dismiss":    {needs: settled, forms: []string{"shop-042"}, unknown: []string{"shop-043"}, wrong: []string{""}},
+	"sites confirm":    {needs: settled, forms: []string{""}, wrong: []string{"shop-042"}},
 	"sites split":      {needs: settled, forms: []string{"shop-042 A --as shop-050"}, unknown: []string{"shop-042 B --as shop-050", "shop-043 A --as shop-050"}, wrong: []string{"", "shop-042 A"}},
 	"sites export":     {needs: settled, forms: []string{"shop-042"}, unknown: []string{"shop-043"}, wrong: []string{""}},
 	"sites import":     {needs: settled, forms: []string{"shop-042.site"}, wrong: []string{"", "no-such-file"}},

@@ -21,7 +21,8 @@ type sitesCmd struct {
 	Show    sitesShowCmd    `cmd:"" help:"Show a site's problems, its logs, and how far headquarters is in each."`
 	Add     sitesAddCmd     `cmd:"" help:"Print a token with which a site joins headquarters' own hub."`
 	Revoke  sitesRevokeCmd  `cmd:"" help:"Revoke a site's token, and disconnect the site."`
-	Dismiss sitesDismissCmd `cmd:"" help:"Clear the warnings about a site's lost events and duplicate ids."`
+	Dismiss sitesDismissCmd `cmd:"" help:"Clear the warnings about a site's lost events, duplicate ids and rejected tokens."`
+	Confirm sitesConfirmCmd `cmd:"" help:"Confirm that the tokens are up to date after a restore, and empty the list of rejected logins."`
 	Split   sitesSplitCmd   `cmd:"" help:"Give one log of a site, such as that of a copied directory, a site name of its own."`
 	Export  sitesExportCmd  `cmd:"" help:"Stop importing from sites, and print what import at another headquarters needs."`
 	Import  sitesImportCmd  `cmd:"" help:"Continue with sites where another headquarters stopped."`
@@ -30,6 +31,7 @@ type sitesCmd struct {
 // sitesDocument is what sites --json prints.
 type sitesDocument struct {
 	Sites []headquarters.Site `json:"sites"`
+	headquarters.Access
 }
 
 type sitesListCmd struct {
@@ -39,11 +41,12 @@ type sitesListCmd struct {
 
 // Run lists all sites.
 func (c *sitesListCmd) Run(ctx context.Context, out output) error {
-	sites, err := c.sites(ctx, "", c.notes(out).Err)
+	d, err := c.sites(ctx, "", c.notes(out).Err)
 	if err != nil {
 		return err
 	}
-	return c.write(out.Out, sitesDocument{sites}, func(w io.Writer) error {
+	return c.write(out.Out, d, func(w io.Writer) error {
+		sites := d.Sites
 		t := newList(w)
 		fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
 		for _, s := range sites {
@@ -60,7 +63,7 @@ func (c *sitesListCmd) Run(ctx context.Context, out output) error {
 				gap = ""
 			}
 		}
-		return nil
+		return printAccess(w, d.Access)
 	})
 }
 
@@ -79,14 +82,14 @@ type sitesShowCmd struct {
 
 // Run shows one site.
 func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
-	sites, err := c.sites(ctx, c.Name, c.notes(out).Err)
+	d, err := c.sites(ctx, c.Name, c.notes(out).Err)
 	if err != nil {
 		return err
 	}
-	if len(sites) == 0 {
+	if len(d.Sites) == 0 {
 		return fmt.Errorf("no such site: %s; `outlog sites list` shows them", c.Name)
 	}
-	s := &sites[0]
+	s := &d.Sites[0]
 	return c.write(out.Out, s, func(w io.Writer) error {
 		fmt.Fprintf(w, "%s is %s, last seen %s, %d events imported\n", s.Name, s.State, lastSeen(s), s.Events)
 		if !s.HeldSince.IsZero() {
@@ -94,6 +97,9 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 		}
 		if s.Token != "" {
 			fmt.Fprintf(w, "its token is %s\n", s.Token)
+		}
+		if s.URL != "" {
+			fmt.Fprintf(w, "its address is %s\n", printable(s.URL))
 		}
 		for _, note := range s.Notes() {
 			fmt.Fprintln(w, printable(note))
@@ -117,7 +123,7 @@ func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
 		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; headquarters imports all of them\n")
 	}
 	if l.MissingThrough > 0 {
-		fmt.Fprintf(t, "  pruned\tthe events from position %d to %d were pruned at the site before headquarters had them\n", l.MissingAfter+1, l.MissingThrough)
+		fmt.Fprintf(t, "  pruned\tevents up to position %d were pruned at the site before headquarters had them\n", l.MissingThrough)
 	}
 	if l.MissingEvents > 0 {
 		fmt.Fprintf(t, "  missing\tup to %d events, which no running node has\n", l.MissingEvents)
@@ -275,16 +281,20 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 
 // sites reads the sites of a headquarters' log. It warns if headquarters is not running, because
 // the states would then blame the sites for their silence.
-func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) ([]headquarters.Site, error) {
+func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (sitesDocument, error) {
 	d = d.orHeadquartersHere(ctx)
 	db, err := d.openReader(ctx)
 	if err != nil {
-		return nil, err
+		return sitesDocument{}, err
 	}
 	defer db.Close()
+	access, err := headquarters.ReadAccess(ctx, db.Reader())
+	if err != nil {
+		return sitesDocument{}, err
+	}
 	sites, err := headquarters.Sites(ctx, db.Reader(), name, db.Now())
 	if _, running, unknown := platform.OwnerOf(platform.Resolve(d.database())); len(sites) > 0 && unknown == nil && !running {
 		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
 	}
-	return append([]headquarters.Site{}, sites...), err
+	return sitesDocument{append([]headquarters.Site{}, sites...), access}, err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"outlog/internal/fleet/headquarters"
 )
@@ -12,9 +13,10 @@ type sitesAddCmd struct {
 	dataDir
 	jsonFlag
 	Name    string `arg:"" help:"Name of the site: 1 to 64 letters, digits, '-' and '_'."`
-	URL     string `name:"url" placeholder:"URL" help:"Address at which the site reaches the hub, such as wss://hq.example:8443. Default: as in the last token."`
+	URL     string `name:"url" placeholder:"URL" help:"Address at which the site reaches the hub, such as wss://hq.example:8443. Default: the address and pin setting of the site's last token, or for a new site those that were last given."`
 	NoPin   bool   `name:"no-pin" help:"Trust the system's certificate authorities instead of the hub's key, for a proxy that ends TLS."`
-	Replace bool   `help:"Replace the site's token; the old one stops working at once."`
+	Replace bool   `help:"Replace the site's token; the old one stops working at once." xor:"old"`
+	Overlap bool   `help:"Replace the site's token without an outage; the old one works until the new one is first used." xor:"old"`
 }
 
 // tokenDocument is what sites add --json prints.
@@ -32,16 +34,17 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	t, err := headquarters.Add(ctx, db, headquarters.Invitation{Site: c.Name, URL: c.URL, NoPin: c.NoPin, Replace: c.Replace})
+	t, err := headquarters.Add(ctx, db, headquarters.Invitation{Site: c.Name, URL: c.URL, NoPin: c.NoPin, Replace: c.Replace, Overlap: c.Overlap})
 	switch {
 	case errors.Is(err, headquarters.ErrHasToken):
 		return fmt.Errorf("%w, which stays valid but cannot be shown again; if you redirected this command into the token's file, the shell has emptied it: "+
-			"copy the file back from the site, or repeat the command with --replace and restart the site with the new token", err)
+			"copy the file back from the site, or repeat the command with --replace or --overlap and give the site the new token", err)
 	case errors.Is(err, headquarters.ErrNoURL):
 		return fmt.Errorf("%w; add --url wss://HOST:PORT", err)
 	case err != nil:
 		return err
 	}
+	fmt.Fprintf(c.notes(out).Err, "outlog: the token of %s is for %s\n", t.Site, printable(t.Way()))
 	return c.say(out.Out, tokenDocument{t.Site, t.URL, t.Pin != "", t.Reveal()}, "%s\n", t.Reveal())
 }
 
@@ -66,4 +69,39 @@ func (c *sitesRevokeCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	return c.say(out.Out, map[string]string{"site": c.Name, "token": headquarters.Revoked}, "revoked the token of %s; the events that it has sent stay\n", c.Name)
+}
+
+type sitesConfirmCmd struct {
+	dataDir
+	jsonFlag
+}
+
+// Run ends the warning about the tokens of a restored headquarters.
+func (c *sitesConfirmCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openHeadquarters(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	if err := headquarters.Confirm(ctx, db); err != nil {
+		return err
+	}
+	return c.say(out.Out, map[string]bool{"confirmed": true}, "confirmed that the tokens are up to date, and emptied the list of rejected logins\n")
+}
+
+// printAccess prints what follows the list of sites.
+func printAccess(w io.Writer, a headquarters.Access) error {
+	if !a.RestoredAt.IsZero() {
+		fmt.Fprintf(w, "\n%s\ncorrect them, and then run `outlog sites confirm`; the restore was noticed at %s\n", headquarters.RestoredNote, second(a.RestoredAt))
+	}
+	if len(a.Rejections) == 0 {
+		return nil
+	}
+	fmt.Fprintln(w)
+	t := newList(w)
+	fmt.Fprint(t, "REJECTED LOGIN\tFROM\tATTEMPTS\tLAST\n")
+	for _, r := range a.Rejections {
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\n", r.Who(), r.Address, r.Attempts, second(r.LastAt))
+	}
+	return t.Flush()
 }

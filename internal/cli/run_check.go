@@ -41,6 +41,9 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return redact(config.Config, err)
 	}
+	if report.NotConnected != "" {
+		report.NotConnected = cmp.Or(whyNotConnected(ctx, config), report.NotConnected)
+	}
 	var text strings.Builder
 	if err := c.write(&text, report, func(w io.Writer) error { return printReport(w, report) }); err != nil {
 		return err
@@ -84,7 +87,9 @@ func printReport(w io.Writer, r runner.Report) error {
 			fmt.Fprintf(t, "\t\t%s\n", trialText(*target.When))
 		}
 	}
-	if len(r.Targets) == 0 {
+	if r.NotConnected != "" {
+		fmt.Fprintf(t, "to\theadquarters\t%s%s\n", fleet.NotConnectedYet, printable(r.NotConnected))
+	} else if len(r.Targets) == 0 {
 		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
 	}
 	for _, name := range r.TakenOut {

@@ -62,6 +62,8 @@ type statusDocument struct {
 	before *statusDocument // that --watch showed last
 	config *runner.Config  // nil if the settings are not known
 	app    *service.Plugin // that the directory belongs to, or nil
+
+	unconnected []health.Reason // of a site that cannot be asked, and has never reached headquarters
 }
 
 // sizes are the bytes on disk.
@@ -159,6 +161,7 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.WAL.Oldest = nil; d.Running != nil { // not what this command reads
 		d.WAL.Oldest = d.Running.OldestReading
 	}
+	err = errors.Join(err, d.noteUnconnected(ctx, db))
 	d.Health = d.reasons()
 	for i := range d.Health {
 		d.Health[i].Advice = inDir(d.Health[i].Advice, d.Dir)

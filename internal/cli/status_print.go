@@ -125,6 +125,8 @@ func (d *statusDocument) rows() (list []progressRow) {
 		switch {
 		case d.Owner == nil:
 			row.state = "stopped"
+		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Component == component && r.Symptom == health.Unconnected }):
+			row.state, row.alarm = "not connected yet", true
 		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Component == component && r.Symptom == health.Apart }):
 			row.state = "offline"
 		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Symptom == health.Unstreamed && component == "relay" }):

@@ -27,6 +27,15 @@ func Expiry(line *broker.Line, now time.Time) []health.Reason {
 		Advice: "replace the .creds file; the next connection reads it, without a restart"}}
 }
 
+// NotConnectedYet precedes the cause in the detail of NotConnected.
+const NotConnectedYet = "not connected yet: "
+
+// NotConnected returns the reason for a site to which headquarters has never responded.
+func NotConnected(cause string) health.Reason {
+	return health.Reason{Component: Component, Symptom: health.Unconnected, Severity: health.Problem, Detail: NotConnectedYet + cause,
+		Advice: "check the address, the token or credentials, and that headquarters is running; events wait in the log meanwhile"}
+}
+
 // Rivalry returns the reason for a site that gets responses from the two headquarters of names.
 func Rivalry(site string, names []string) health.Reason {
 	return health.Reason{Component: Component, Symptom: health.Rivals, Severity: health.Problem,

@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
+	"outlog/store"
 )
 
 // rivalsShown is how long a site reports two headquarters after both last responded. An idle
@@ -97,7 +98,19 @@ func (r *reporter) respondedTwice(first, second []byte) {
 // report fills in what a request says about the site's backlog and health. cursor is the last
 // position that headquarters has after the request.
 func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error {
-	b, err := delivery.ReadUnsent(ctx, u.db.Reader(), cursor)
+	tx, err := u.db.Reader().BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	if len(q.Items) > 0 { // parked events lie before the cursor
+		s, err := readStored(ctx, tx)
+		if err != nil {
+			return err
+		}
+		cursor = max(cursor, s.position)
+	}
+	b, err := delivery.ReadUnsent(ctx, tx, cursor)
 	if err != nil {
 		return err
 	}
@@ -105,8 +118,15 @@ func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error 
 	if b.Oldest != 0 {
 		q.Waits = max(1, (u.db.Now().UnixMicro()-b.Oldest)/1000)
 	}
-	q.Report = &Report{FailedID: b.FailedID, Failure: b.Failure, Rivals: u.Rivals()}
-	if q.Waits > 0 || q.Do != Look {
+	q.Report = &Report{FailedID: b.FailedID, Failure: b.Failure, Captures: u.captures, Rivals: u.Rivals()}
+	named := maxNamed * u.size.limit() / largestRequest
+	if q.Probe { // a site that is cut off pays for each try
+		named = 0
+	}
+	if q.Report.Backlog, err = u.backlog(ctx, tx, cursor, b.Head, named); err != nil {
+		return err
+	}
+	if q.Report.Backlog.Events > 0 || q.Do != Look {
 		q.Report.Unsent = strings.TrimSpace(b.NextID + " " + b.HeadID)
 	}
 	u.reporter.mu.Lock()
@@ -114,4 +134,25 @@ func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error 
 	u.reporter.mu.Unlock()
 	q.Report.shorten()
 	return nil
+}
+
+// span is a range of positions, from after to through.
+type span struct{ after, through int64 }
+
+// backlog counts the events that are parked or lie after cursor, and names up to n at each end.
+// It remembers which positions have no gap, so a long backlog is read once and not per request.
+func (u *Upstream) backlog(ctx context.Context, q store.Querier, cursor, head int64, n int) (*Backlog, error) {
+	if cursor < u.gapless.after || cursor > u.gapless.through {
+		u.gapless = span{cursor, cursor}
+	}
+	var later int64
+	if err := q.QueryRowContext(ctx, `SELECT count(*) FROM outbox WHERE position > ?`, u.gapless.through).Scan(&later); err != nil {
+		return nil, err
+	}
+	ids, parked, err := delivery.NameUnsent(ctx, q, cursor, n)
+	b := &Backlog{Events: parked + u.gapless.through - cursor + later, IDs: ids}
+	if u.gapless.through+later == head {
+		u.gapless.through = head
+	}
+	return b, err
 }

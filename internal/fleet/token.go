@@ -36,6 +36,14 @@ func (t Token) Reveal() string {
 // String describes the token without its secret.
 func (t Token) String() string { return "token of " + t.Site + " for " + t.URL }
 
+// Way describes where the site connects, and how it verifies the server there.
+func (t Token) Way() string {
+	if t.Pin == "" {
+		return t.URL + ", without a pin"
+	}
+	return t.URL + ", pinned to the hub's key"
+}
+
 // revealed matches what Reveal returns, also if it is cut short. Its JSON always begins with {".
 var revealed = regexp.MustCompile(regexp.QuoteMeta(tokenPrefix) + `eyJ[\w-]*`)
 

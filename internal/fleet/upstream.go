@@ -7,8 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
+	"sync/atomic"
 
 	"outlog/broker"
+	"outlog/internal/source/captured"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -18,18 +21,29 @@ import (
 // message. Recreate begins a new one there and deletes nothing.
 type Upstream struct {
 	db      *store.DB
-	line    *broker.Line
 	subject string
 	logID   string
 	host    string
 
-	reporter reporter
+	way       atomic.Pointer[way]
+	connected atomic.Pointer[string] // the peer under which headquarters has responded since the start
+	reporter  reporter
 
-	name   string // of the log at headquarters, "" before the first request
-	looked Answer // the response to the last Look
-	pieces bool   // headquarters accepts a payload in pieces
-	size   size
-	upload Upload // the last one, with the offset of its next piece
+	used      *way   // by the last request
+	responded bool   // headquarters has responded to it
+	name      string // of the log at headquarters, "" before the first request
+	looked    Answer // the response to the last Look
+	pieces    bool   // headquarters accepts a payload in pieces
+	captures  bool   // the site captures tables
+	gapless   span   // of unsent events
+	size      size
+	upload    Upload // the last one, with the offset of its next piece
+}
+
+// way is a connection to headquarters, and its PeerOf.
+type way struct {
+	line *broker.Line
+	peer string
 }
 
 var _ relay.Publisher = (*Upstream)(nil)
@@ -37,46 +51,85 @@ var _ relay.Publisher = (*Upstream)(nil)
 // Subject begins the subject that a site publishes to; its name follows.
 const Subject = "up"
 
-// NewUpstream returns headquarters for the log of db, as this site. It does no I/O.
-func NewUpstream(db *store.DB, logID, site string, line *broker.Line) *Upstream {
+// NewUpstream returns headquarters for the log of db, as this site. It does no I/O. Call Use next.
+func NewUpstream(db *store.DB, logID, site string) *Upstream {
 	host, _ := os.Hostname()
-	u := &Upstream{db: db, line: line, subject: Subject + "." + site, logID: logID, host: cmp.Or(host, "?") + ":" + db.Path()}
+	return &Upstream{db: db, subject: Subject + "." + site, logID: logID, host: cmp.Or(host, "?") + ":" + db.Path()}
+}
+
+// Use makes the following requests go over line, whose PeerOf is peer. Safe from any goroutine.
+func (u *Upstream) Use(line *broker.Line, peer string) {
 	line.OnSecondResponse(u.reporter.respondedTwice)
-	return u
+	u.way.Store(&way{line, peer})
 }
 
-// stored is the relay's cursor as the database has it.
-type stored struct {
-	name             string
-	position, pruned int64
-	seq              uint64
-	last             Last
+// Line returns the line of the last Use. Safe from any goroutine.
+func (u *Upstream) Line() *broker.Line { return u.way.Load().line }
+
+// Close ends the connection. No request may be under way.
+func (u *Upstream) Close() {
+	if u.used != nil {
+		u.used.line.Close()
+	}
 }
 
-func (u *Upstream) stored(ctx context.Context) (s stored, err error) {
-	err = u.db.Reader().QueryRowContext(ctx, `SELECT r.mark, r.position, m.pruned_through, r.stream_seq, r.event_id,
-			coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
-		FROM outlog_relay r, outlog_meta m WHERE r.name = 'upstream'`).Scan(&s.name, &s.position, &s.pruned, &s.seq, &s.last.ID, &s.last.CreatedAt)
-	return s, err
+// Connected reports whether headquarters has ever responded to this site at its present
+// address. Safe from any goroutine.
+func (u *Upstream) Connected(ctx context.Context) bool {
+	peer := u.way.Load().peer
+	if last := u.connected.Load(); last != nil && *last == peer {
+		return true
+	}
+	has, err := HasConnected(ctx, u.db.Reader(), peer)
+	return has || err != nil // the node itself reports an unreadable log
 }
 
 // Tail is relay.Publisher.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
-	s, err := u.stored(ctx)
+	s, err := readStored(ctx, u.db.Reader())
 	if err != nil {
 		return relay.Tail{}, err
 	}
 	u.name = cmp.Or(u.name, s.name)
-	a, err := u.ask(ctx, Question{Do: Look, Seq: s.seq, Last: s.last}, s.position)
+	leave, err := u.look(ctx, s)
 	if err != nil {
 		return relay.Tail{}, err
 	}
-	u.looked = a
+	a := u.looked
+	if leave {
+		return relay.Tail{Kept: a.Kept}, nil
+	}
 	t := relay.Tail{Exists: a.Exists, FirstSeq: a.FirstSeq, LastSeq: a.LastSeq, Kept: a.Kept}
 	if a.EventID != "" {
 		t.FirstSeq, t.Msgs = a.LastSeq, 1
 	}
 	return t, nil
+}
+
+// look asks where the log ends at headquarters. leave says that the site must begin another one.
+func (u *Upstream) look(ctx context.Context, s stored) (leave bool, err error) {
+	q := Question{Do: Look, Seq: s.seq, Last: s.last, Probe: !u.responded}
+	if q.Probe {
+		tables, err := captured.List(ctx, u.db.Reader())
+		if err != nil {
+			return false, err
+		}
+		u.captures = slices.ContainsFunc(tables, func(t captured.Table) bool { return t.Listed })
+	}
+	if u.looked, err = u.ask(ctx, q, s.position); err != nil {
+		return false, err
+	}
+	leave, err = u.mustBegin(ctx, s)
+	if a := u.looked; leave || err != nil || !a.Exists || a.LastSeq != s.seq {
+		u.responded = !q.Probe // the backlog that headquarters knows of is checked once both ends agree
+	} else if a.Reported != nil && q.Probe {
+		return u.look(ctx, s)
+	}
+	if err == nil && s.contact.Peer != u.used.peer {
+		s.contact.Peer = u.used.peer
+		err = u.remember(ctx, u.name, s.contact)
+	}
+	return leave, err
 }
 
 // Get is relay.Publisher. It returns the message that the last Tail ended with.
@@ -134,7 +187,7 @@ func (u *Upstream) take(ctx context.Context, seq uint64, msgs []relay.Message) (
 // Recreate is relay.Publisher. The name is stored first, so a crash leaves at most an empty
 // log at headquarters, which users do not see.
 func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
-	s, err := u.stored(ctx)
+	s, err := readStored(ctx, u.db.Reader())
 	if err != nil {
 		return err
 	}
@@ -142,17 +195,18 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	if u.looked.Kept {
 		q.Prev, q.Last = s.position, s.last
 	}
-	name := rand.Text()[:10]
-	err = u.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ? WHERE name = 'upstream'`, name)
+	if q.From, err = u.from(ctx, s, q.Prev); err != nil {
 		return err
-	})
-	if err != nil {
+	}
+	name := rand.Text()[:10]
+	if err := u.remember(ctx, name, s.contact); err != nil {
 		return fmt.Errorf("store the log's name at headquarters: %w", err)
 	}
 	u.name = name
-	_, err = u.ask(ctx, q, q.Prev)
-	return err
+	if _, err = u.ask(ctx, q, q.Prev); err != nil {
+		return err
+	}
+	return u.remember(ctx, name, contact{Peer: u.used.peer, Name: name, First: firstSeq, After: q.Prev})
 }
 
 // ask sends a request and returns the response. cursor is the last position that headquarters
@@ -176,7 +230,12 @@ func (u *Upstream) encode(ctx context.Context, q *Question, cursor int64) ([]byt
 
 // send sends data, which is q encoded.
 func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer, err error) {
-	reply, err := u.line.Ask(ctx, u.subject, data)
+	if way := u.way.Load(); way != u.used {
+		u.Close()
+		u.used = way
+	}
+	u.responded = false
+	reply, err := u.used.line.Ask(ctx, u.subject, data)
 	if err != nil {
 		if ctx.Err() == nil && (errors.Is(err, broker.ErrTooLarge) || errors.Is(err, broker.ErrNoResponse)) {
 			u.size.failed(len(data))
@@ -188,9 +247,11 @@ func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer
 	if a, err = q.answer(reply); err != nil {
 		return a, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
-	u.pieces = a.By != ""
+	u.pieces, u.responded = a.By != "", !q.Probe
+	u.connected.Store(&u.used.peer)
 	if a.Error != "" && a.Error != Conflict && a.Error != Refused {
 		return a, fmt.Errorf("headquarters: %s", cmp.Or(a.Reason, a.Error))
 	}
+	u.responded = true
 	return a, nil
 }

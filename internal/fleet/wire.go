@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/klauspost/compress/zstd"
+	"github.com/oklog/ulid/v2"
 )
 
 // A request is a sequence of parts, each preceded by its length, compressed as a whole: the
@@ -42,6 +43,12 @@ type Question struct {
 	Prev int64 `json:"prev,omitempty"`
 	// Last is, for Look and Begin, the last event that headquarters has confirmed to the node.
 	Last Last `json:"last,omitzero"`
+	// Probe marks a Look after a start, or after a request without a response. Its Backlog has no
+	// ids, and headquarters may respond with Answer.Reported.
+	Probe bool `json:"probe,omitempty"`
+	// From is, for Begin, the log in which the node has sent so far. It is nil for a node's first
+	// log, and in the requests of older sites.
+	From *From `json:"from,omitempty"`
 	// Upload is, for Part and TakeParts, the payload that is sent in pieces.
 	Upload Upload `json:"upload,omitzero"`
 	// Report is nil in the requests of older sites, which also lack Last, Seq in Look, and
@@ -56,6 +63,21 @@ type Last struct {
 	CreatedAt int64  `json:"at,omitempty"` // µs; 0 if the event was pruned
 }
 
+// From describes the log that a node leaves, so that headquarters can count what it lacks of it.
+type From struct {
+	Name string `json:"name"`
+	Seq  uint64 `json:"seq"` // of the last event that headquarters has confirmed
+	// Resent is how many of the confirmed events that headquarters may lack will come again.
+	Resent uint64 `json:"resent,omitempty"`
+	// First and After are Seq and Prev of the log's Begin. First is 0 if an older version began it.
+	First uint64 `json:"first,omitempty"`
+	After int64  `json:"after,omitempty"`
+}
+
+// Lost returns how many confirmed events will not come again to a headquarters at which the log
+// ends with this number.
+func (f *From) Lost(end uint64) int64 { return max(0, int64(f.Seq)-int64(end)-int64(f.Resent)) }
+
 // Upload describes a payload that is sent in pieces.
 type Upload struct {
 	Sum    []byte `json:"sum"` // SHA-256 of the whole payload
@@ -65,15 +87,27 @@ type Upload struct {
 
 // Report is a site's summary of its own health.
 type Report struct {
-	// Unsent has the ids of the oldest and the newest event that headquarters may lack, separated
-	// by a space. If the site loses its log, they show whether its events have arrived another way.
+	// Unsent has the ids of the first event after the cursor and of the log's last event, separated
+	// by a space.
 	Unsent string `json:"unsent,omitempty"`
+	// Backlog is nil in the reports of older sites, which also lack Captures.
+	Backlog *Backlog `json:"backlog,omitempty"`
+	// Captures says that the site captures tables, so it loses changes together with its log.
+	Captures bool `json:"captures,omitempty"`
 	// FailedID is the oldest event that the site could not send, and Failure is the reason.
 	FailedID string    `json:"failed_id,omitempty"`
 	Failure  string    `json:"failure,omitempty"`
 	Problems []Problem `json:"problems,omitempty"`
 	// Rivals names two headquarters that have recently responded to the same request.
 	Rivals []string `json:"rivals,omitempty"`
+}
+
+// Backlog is what a site still has to send after a request, including its parked events. If the
+// site loses its log, headquarters counts which of these events arrive another way.
+type Backlog struct {
+	Events int64 `json:"events"`
+	// IDs are separated by spaces. Of a long backlog they are those at both ends.
+	IDs string `json:"ids,omitempty"`
 }
 
 // Problem is one of the reasons in a site's health.
@@ -113,6 +147,16 @@ type Answer struct {
 	By   string `json:"by,omitempty"`
 	Kept bool   `json:"kept,omitempty"` // Look: the log ends elsewhere, but headquarters has Question.Last
 	Have int    `json:"have,omitempty"` // Part: how many bytes of the payload headquarters has
+	// Reported is set in the response to a Probe if the node has or had a backlog. Headquarters
+	// has not stored the report then: the node first checks that it still has that event, and
+	// then asks again.
+	Reported *Reported `json:"reported,omitempty"`
+}
+
+// Reported is the last event of the backlog that headquarters knows of, and zero if there is none.
+type Reported struct {
+	ID       string `json:"id,omitempty"`
+	Position int64  `json:"position,omitempty"`
 }
 
 // The errors in a response.
@@ -128,6 +172,7 @@ const (
 	MaxBytes = 4 << 20 // unpacked, and of an Upload
 	maxItems = 10_000
 
+	maxNamed    = 128 // ids at each end of a Backlog, and of its parked events
 	maxProblems = 5
 	maxText     = 400 // bytes of each text in a Report
 )
@@ -217,6 +262,9 @@ func (q *Question) answer(data []byte) (Answer, error) {
 func (r *Report) shorten() {
 	cut := func(s *string) { *s = strings.ToValidUTF8((*s)[:min(len(*s), maxText)], "") }
 	r.Problems, r.Rivals = r.Problems[:min(len(r.Problems), maxProblems)], r.Rivals[:min(len(r.Rivals), 2)]
+	if b := r.Backlog; b != nil {
+		b.IDs = strings.ToValidUTF8(b.IDs[:min(len(b.IDs), 3*maxNamed*(ulid.EncodedSize+1))], "")
+	}
 	cut(&r.Unsent)
 	cut(&r.FailedID)
 	cut(&r.Failure)

@@ -13,10 +13,13 @@ import (
 
 // sitesPage is the list of sites, with the outcome of an action if there was one.
 type sitesPage struct {
+	headquarters.Access
 	Sites []headquarters.Site
 	Hub   bool   // headquarters runs a hub, so sites can be added
 	URL   string // for the next token
+	NoPin bool   // the same
 	Site  string // the action was about
+	Way   string // of Token
 	Token string // that was just made; it is shown only this once
 	Done  string
 	Wrong string
@@ -28,8 +31,9 @@ type siteAction struct{ Do, Site, Button, Means string }
 // siteActions are the actions that cannot be undone, and so need a confirmation.
 var siteActions = map[string]siteAction{
 	"revoke":  {Button: "Revoke token", Means: "The site is disconnected and cannot log in again. Its new events wait there until it gets a new token. The events that it has sent stay."},
-	"replace": {Button: "Make a new token", Means: "The site's current token stops working at once. Its events wait there until it is restarted with the new token."},
-	"dismiss": {Button: "Dismiss warnings", Means: "Headquarters stops warning about the events that this site has lost so far, and about its duplicate ids. The events stay missing."},
+	"replace": {Button: "Make a new token", Means: "The site's current token stops working at once, unless you keep it below. Its events wait there until it has the new token."},
+	"dismiss": {Button: "Dismiss warnings", Means: "Headquarters stops warning about the events that this site has lost so far, about its duplicate ids, and about its rejected tokens. The events stay missing."},
+	"confirm": {Button: "Confirm tokens", Means: "Headquarters stops warning that its tokens are as old as its backup, and empties the list of rejected logins."},
 }
 
 // sites shows the sites of a headquarters, with their logs.
@@ -39,7 +43,10 @@ func (c *console) sites(w http.ResponseWriter, r *http.Request) {
 
 func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, p sitesPage) {
 	db := c.node.Store()
-	last, err := headquarters.HubURL(r.Context(), db.Reader())
+	last, err := headquarters.NextInvitation(r.Context(), db.Reader())
+	if err == nil {
+		p.Access, err = headquarters.ReadAccess(r.Context(), db.Reader())
+	}
 	if err == nil {
 		p.Sites, err = headquarters.Sites(r.Context(), db.Reader(), "", db.Now())
 	}
@@ -48,7 +55,7 @@ func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, 
 		return
 	}
 	if p.Hub = c.node.HubAddress() != ""; p.URL == "" {
-		p.URL = last
+		p.URL, p.NoPin = last.URL, last.NoPin
 	}
 	c.show(w, r, status, "sites", "Sites – outlog", p)
 }
@@ -61,7 +68,7 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
 	do, ctx, db := r.PostFormValue("do"), r.Context(), c.node.Store()
-	p := sitesPage{Site: strings.TrimSpace(r.PostFormValue("site")), URL: strings.TrimSpace(r.PostFormValue("url"))}
+	p := sitesPage{Site: strings.TrimSpace(r.PostFormValue("site")), URL: strings.TrimSpace(r.PostFormValue("url")), NoPin: r.PostFormValue("no_pin") != ""}
 	if a, ok := siteActions[do]; ok && r.PostFormValue("confirm") == "" {
 		a.Do, a.Site = do, p.Site
 		c.show(w, r, http.StatusOK, "confirm-site", a.Button+"? – outlog", a)
@@ -71,9 +78,10 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 	switch do {
 	case "add", "replace":
 		var t fleet.Token
-		t, err = headquarters.Add(ctx, db, headquarters.Invitation{Site: p.Site, URL: p.URL, NoPin: r.PostFormValue("no_pin") != "", Replace: do == "replace"})
+		t, err = headquarters.Add(ctx, db, headquarters.Invitation{Site: p.Site, URL: p.URL, NoPin: p.NoPin, Replace: do == "replace",
+			Overlap: do == "replace" && r.PostFormValue("overlap") != ""})
 		if err == nil {
-			p.Token = t.Reveal()
+			p.Token, p.Way = t.Reveal(), t.Way()
 		}
 	case "revoke":
 		p.Done, err = "The token of "+p.Site+" is revoked.", headquarters.Revoke(ctx, db, p.Site)
@@ -81,8 +89,10 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 		var events int64
 		events, err = headquarters.Dismiss(ctx, db, p.Site)
 		p.Done = fmt.Sprintf("The warnings about %s are dismissed. Missing events: %d.", p.Site, events)
+	case "confirm":
+		p.Done, err = "The tokens are confirmed.", headquarters.Confirm(ctx, db)
 	default:
-		c.fail(w, r, web.Refuse("do", "is none of add, replace, revoke and dismiss"))
+		c.fail(w, r, web.Refuse("do", "is none of add, replace, revoke, dismiss and confirm"))
 		return
 	}
 	c.log.Info("an operator changed a site", "action", do, "site", p.Site, "who", web.Caller(r), "from", r.RemoteAddr, "error", err)

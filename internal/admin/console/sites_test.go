@@ -52,6 +52,15 @@ func TestAddAndRevokeASite(t *testing.T) {
 	second, err := fleet.ParseToken(tokenIn(press(http.StatusOK, "do=replace&site=shop-1&confirm=yes")))
 	require.NoError(t, err)
 	require.Equal(t, first.URL, second.URL)
+	require.Contains(t, press(http.StatusOK, "do=replace&site=shop-1&confirm=yes&overlap=yes"), "the old one still works")
+
+	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `UPDATE fleet_state SET restored_at = 1, confirmed = 0; INSERT INTO fleet_rejections VALUES (?, '192.0.2.1', 1, 1)`, hostile)
+		return err
+	}))
+	require.Regexp(t, "(?s)Confirm tokens.*Rejected logins.*192.0.2.1", list())
+	require.NotContains(t, list(), hostile)
+	require.NotRegexp(t, "Confirm tokens|Rejected logins", press(http.StatusOK, "do=confirm&confirm=yes"))
 
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at, lost, problems)

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -303,8 +304,28 @@ func TestReleasedSiteLogsIn(t *testing.T) {
 			require.NoError(t, json.Unmarshal(response.Data, &members))
 			require.NotContains(t, members, "error", site)
 		}
-		_, err := logIn("revoked")
+		// The hub closes a rejected connection at once. If the client library is still writing its
+		// login then, it reports that instead of the reason, and a released site tries again.
+		var err error
+		h.Until("the client reads the hub's response", func() bool {
+			_, err = logIn("revoked")
+			_, broken := errors.AsType[*net.OpError](err)
+			return !broken
+		})
 		require.ErrorIs(t, err, nats.ErrAuthorization)
+	})
+}
+
+// TestTokensChangeBeforeTheRestart: the commands work on a released headquarters that today's
+// version has not started yet.
+func TestTokensChangeBeforeTheRestart(t *testing.T) {
+	eachVersionWith(t, "hub", func(t *testing.T, version string) {
+		in := today(t, unpack(t, version, "hub"))
+		for _, command := range []string{"add new", "add invited --replace", "revoke shop-1", "dismiss shop-1"} {
+			in.Do("sites " + command + " --dir hq")
+		}
+		NewHub(in).StartHeadquarters()
+		require.Regexp(t, `(?s)\nnew .* invited\n.*\nshop-1 [^\n]* revoked`, in.Do("sites --dir hq"))
 	})
 }
 

@@ -163,7 +163,7 @@ func (l *reasons) upstream(f Facts) {
 		l.add(part, Apart, Problem, time.Time{}, "this node is no longer a site, and events stay in the log for headquarters",
 			"start it with --site and --upstream again; or stop it, and `outlog consumers remove "+parked.Upstream+"` forgets headquarters")
 	case u.NeedsPerson && !since.IsZero():
-		l.add(part, Apart, Problem, since, u.Outage.Why, "events wait in the log; restart the site with the new token to send them")
+		l.add(part, Apart, Problem, since, u.Outage.Why, "events wait in the log; put the new token into the site's token file, or restart the site with it")
 	case u.Outage.lasts(f.Now, apartAfter):
 		l.add(part, Apart, Warning, since, fmt.Sprintf("not reached for %v: %s", f.Now.Sub(since).Round(time.Second), u.Outage.Why),
 			"events wait in the log, and follow by themselves once the cause ends")

@@ -53,6 +53,11 @@ const (
 	Modes      = "Other users can read the directory"
 	ReadOnly   = "The directory cannot be written"
 	Memory     = "The directory is in memory"
+
+	Unconnected = "The site is not connected yet"
+	Quiet       = "A site has been silent for too long"
+	Rejected    = "The hub rejects logins"
+	Restored    = "Headquarters was restored from a backup"
 )
 
 // GoneReason is the stored reason of a pause that a receiver caused by answering 410. It tells

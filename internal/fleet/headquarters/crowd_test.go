@@ -117,7 +117,9 @@ func crowd(t *testing.T, hub broker.NATS, sites, backlog int) (logs [][]outbox.R
 		line, err := broker.NewLine(broker.NATS{URL: hub.URL, Name: name}, name, silent)
 		require.NoError(t, err)
 		t.Cleanup(line.Close)
-		r, err := relay.New(db, log, fleet.NewUpstream(db, log.ID(), name, line),
+		upstream := fleet.NewUpstream(db, log.ID(), name)
+		upstream.Use(line, "hub")
+		r, err := relay.New(db, log, upstream,
 			relay.Options{Stream: "headquarters", Upstream: true, BackoffMax: sized(time.Second, 10*time.Second), DrainTimeout: 100 * time.Millisecond, Logger: silent})
 		require.NoError(t, err)
 		logs, relays = append(logs, records), append(relays, r)

@@ -23,7 +23,8 @@
 //  5. An event gets its site's name from the subject, which the site's token or credentials
 //     guard (TestHubFiles, broker.TestHubConfinesASite).
 //  6. Nothing that a site sends makes headquarters unready (TestOneSiteIsNoOutage).
-//  7. Sites that catch up leave consumers their share of the writer (TestConsumersKeepUp).
+//  7. Only a secret that a site once had changes its state at the hub (TestRandomFleetLives).
+//  8. Sites that catch up leave consumers their share of the writer (TestConsumersKeepUp).
 //
 // Start reading at take.go, and at upstream.go of package fleet.
 package headquarters

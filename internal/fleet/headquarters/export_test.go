@@ -14,6 +14,9 @@ import (
 	"outlog/internal/fleet"
 )
 
+// Hurry makes headquarters store at once what it would store within a second. Call it before Run.
+func (h *Headquarters) Hurry() { h.tendEvery = 50 * time.Millisecond }
+
 // Simulate sends events of a site without a node: batches questions with size events each.
 // It returns how many bytes the questions had. size 0: one question as an idle site asks it.
 func Simulate(ctx context.Context, line *broker.Line, site string, batches, size int) (bytes int, err error) {

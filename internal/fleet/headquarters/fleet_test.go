@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/retention"
 	"outlog/internal/fleet/headquarters"
 	"outlog/node"
@@ -133,6 +134,34 @@ func TestRestoredHeadquarters(t *testing.T) {
 	requireUnion(t, h, first.events(), second.events())
 	require.Len(t, h.site("shop-1").Logs, 1)
 	require.False(t, h.site("shop-1").Logs[0].Parted)
+}
+
+// TestOldEventHidesNoLoss restores headquarters to just before an event that the site has kept,
+// while it has pruned the next two.
+func TestOldEventHidesNoLoss(t *testing.T) {
+	t.Parallel()
+	at := newHub(t, server.Options{}).nats()
+	h, s := collect(t, t.TempDir(), at, headquarters.Options{}), open(t, "shop", at, node.Options{Dir: t.TempDir(), NoBroker: true})
+	sell := func(n int) {
+		for range n {
+			s.sell(1)
+			require.NoError(t, s.node.Drain(testkit.Limited(t)))
+		}
+	}
+	sell(2)
+	backup := t.TempDir()
+	require.NoError(t, h.db.Backup(t.Context(), node.DatabasePath(backup)))
+	sell(4)
+	h.stop()
+	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_meta SET pruned_through = 5; DELETE FROM outbox WHERE position IN (1, 2, 4, 5)`)
+		return err
+	}))
+	h = collect(t, backup, at, headquarters.Options{})
+	eventually(t, "each event is imported or counted", func() bool {
+		site := h.site("shop")
+		return site.State == headquarters.Incomplete && site.LagEvents == 0 && site.Events+site.MissingEvents == 6
+	})
 }
 
 // TestClocks has shops whose clocks are wrong.

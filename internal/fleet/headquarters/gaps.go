@@ -2,24 +2,213 @@ package headquarters
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"outlog/internal/fleet"
 	"outlog/store"
 )
 
-// Headquarters knows that it lacks events of a site in three cases:
+// Events get lost only where one log of a site ends and another begins. A node that lacks events
+// which it has reported, or which headquarters needs again, therefore always begins another log.
+// Headquarters then records three things:
 //
-//   - The node pruned them before it sent them again to a headquarters that was restored.
-//   - The node reported them, and then continued on an older backup that lacks them.
-//   - The node reported them, and then another log took its place: its directory was lost or
-//     its box replaced.
-//
-// In the last two cases the events may still come, because `outlog run` imports the rows that
-// are left in the application's table. So each report names the oldest and the newest unsent
-// event, and the gap is closed when both have arrived from any log of the site. Until then all
-// events between them count as missing.
+//   - How many events the node has pruned that headquarters no longer has (countPruned).
+//   - How many events of the old log's backlog arrive after all, because `outlog run` imports the
+//     rows that are left in the application's table (backlog). The others are missing.
+//   - Whether more events may be missing, whose number is unknown (noteGap).
+
+// The kinds of Log.Gap.
+const (
+	// CaptureGap says that the log's node captured tables, and was replaced or restored.
+	CaptureGap = "capture"
+	// RestoreGap says that the log's node was gone before a restored headquarters heard from it.
+	RestoreGap = "restore"
+)
+
+// backlog is what a log's node last had to send.
+type backlog struct {
+	log     int64 // its number
+	events  int64
+	ids     []string // of some or all of them
+	counted bool     // false for an older node, whose events are a difference of positions
+	// brought is how many new events later logs have brought, up to the last of ids among them.
+	brought int64
+}
+
+// backlogEvents is backlog.events for a row of fleet_logs.
+const backlogEvents = `CASE WHEN backlog >= 0 THEN backlog WHEN waits_since = 0 THEN held ELSE max(held, head - through) END`
+
+// backlogIDs is backlog.ids for a row of fleet_logs.
+const backlogIDs = `iif(backlog >= 0, backlog_ids, unsent || ' ' || iif(held > 0, refused_id, ''))`
+
+func sortedIDs(text string) []string {
+	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
+}
+
+// arrived counts the ids that some log of the site has brought.
+func (b *backlog) arrived(ctx context.Context, q store.Querier, site string) (n int64, err error) {
+	for _, id := range b.ids {
+		has, err := hasArrived(ctx, q, site, id)
+		if err != nil {
+			return 0, err
+		}
+		if has {
+			n++
+		}
+	}
+	return n, nil
+}
+
+// returned counts the events that have arrived. Those with an id are looked up. The others lie
+// between them, so they are among the events that were brought before the last id.
+func (b *backlog) returned(arrived int64) int64 {
+	absent := int64(len(b.ids)) - arrived
+	return max(0, min(max(arrived, b.brought), b.events-absent))
+}
+
+// store records how many events have arrived.
+func (b *backlog) store(ctx context.Context, tx *store.Tx, site string) error {
+	arrived, err := b.arrived(ctx, tx, site)
+	if err == nil {
+		_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = max(returned, ?) WHERE number = ?`, b.returned(arrived), b.log)
+	}
+	return err
+}
+
+// awaited returns the backlogs of the site's other logs that have not arrived in full. Their
+// brought does not include the events of l yet.
+func (l *siteLog) awaited(ctx context.Context, tx *store.Tx) ([]backlog, error) {
+	return store.All(ctx, tx, func(rows *sql.Rows, b *backlog) error {
+		var ids string
+		err := rows.Scan(&b.log, &b.events, &ids, &b.brought)
+		b.ids = sortedIDs(ids)
+		return err
+	}, `SELECT number, `+backlogEvents+` AS events, `+backlogIDs+` AS ids,
+			(SELECT coalesce(sum(taken), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
+		FROM fleet_logs l WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`, l.site, l.number)
+}
+
+// countReturned updates the backlogs to which some of the events of a request belong. taken has
+// l.taken after each event that was stored.
+func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []fleet.Event, taken []int64) error {
+	awaited, err := l.awaited(ctx, tx)
+	for i := 0; err == nil && i < len(awaited); i++ {
+		b := &awaited[i]
+		for last := len(taken) - 1; last >= 0; last-- {
+			if _, named := slices.BinarySearch(b.ids, events[last].ID); named {
+				b.brought += taken[last]
+				err = b.store(ctx, tx, l.site)
+				break
+			}
+		}
+	}
+	return err
+}
+
+// former is the log that the node of a Begin leaves, as headquarters has it.
+type former struct {
+	number  int64 // 0 if headquarters does not have it
+	lastSeq uint64
+}
+
+// takeOver records what is missing between the site's earlier logs and the new log l.
+func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question) error {
+	var f former
+	if q.From != nil { // it is another site's if the node is a copy with a token of its own
+		_, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, last_seq FROM fleet_logs WHERE name = ? AND log_id = ?`, q.From.Name, l.logID), &f.number, &f.lastSeq)
+		if err != nil {
+			return err
+		}
+	}
+	if err := l.countPruned(ctx, tx, q, f); err != nil {
+		return err
+	}
+	if f.number != 0 && q.From.Seq > f.lastSeq { // the node is ahead, so it still has that backlog, or it is among the pruned events
+		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEvents+` WHERE number = ? AND site = ?`, f.number, l.site)
+		return err
+	}
+	awaited, err := l.awaited(ctx, tx)
+	for i := 0; err == nil && i < len(awaited); i++ {
+		awaited[i].brought = 0
+		err = awaited[i].store(ctx, tx, l.site)
+	}
+	if err != nil {
+		return err
+	}
+	return l.noteGap(ctx, tx, q, f)
+}
+
+// countPruned records that l brings no event up to position q.Prev, and how many of those
+// headquarters lacks.
+func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Question, f former) error {
+	continues, err := kept(ctx, tx, q)
+	if err != nil {
+		return err
+	}
+	var has int64    // the highest position of this directory
+	var counted bool // by a Begin whose response was lost
+	err = tx.QueryRowContext(ctx, `SELECT coalesce(max(through), 0), coalesce(max(missing_through = ?3 AND pruned > 0), 0) FROM fleet_logs
+		WHERE site = ?1 AND log_id = ?2`, l.site, l.logID, q.Prev).Scan(&has, &counted)
+	if err != nil {
+		return err
+	}
+	var pruned int64
+	switch from := q.From; {
+	case continues || counted:
+	case f.number != 0:
+		pruned = from.Lost(f.lastSeq)
+	case from != nil && from.First > 0: // that log began after headquarters' backup
+		has = min(has, from.After)
+		pruned = from.Lost(from.First - 1)
+		if from.First > 1 {
+			pruned += min(from.After, q.Prev) - min(has, q.Prev)
+		}
+	default: // an older node gives only positions
+		pruned = max(0, q.Prev-has)
+	}
+	var after, through int64
+	if pruned > 0 {
+		after, through = max(0, min(has, q.Prev-pruned)), q.Prev
+	}
+	if q.Prev > 0 && (!continues || l.before == q.Last.ID) {
+		l.before = "" // this log has it, or it may be among the pruned ones
+	}
+	l.through = q.Prev
+	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET through = ?, before_event_id = ?, pruned = ?, missing_after = ?, missing_through = ? WHERE number = ?`,
+		q.Prev, l.before, pruned, after, through, l.number)
+	return err
+}
+
+// noteGap marks the log that the site used before l, if its node may have had events that it
+// never reported. The node's next request removes the mark, because l is then a copy.
+func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f former) error {
+	var before int64
+	var sameDirectory, captures, unheard bool
+	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), seen_at < (SELECT restored_at FROM fleet_state)
+		FROM fleet_logs WHERE site = ?1 AND number <> ?2 AND NOT (log_id = ?3 AND last_seq < first_seq) ORDER BY seen_at DESC, number DESC LIMIT 1`,
+		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures), &before, &sameDirectory, &captures, &unheard)
+	forgotten := q.Seq > 1 && f.number == 0 // the node has sent in a log that headquarters does not have
+	var gap string
+	switch {
+	case !found, sameDirectory && !counts(q): // an older node does not say whether it is ahead
+		return err
+	case unheard || forgotten:
+		gap = RestoreGap
+	case captures:
+		gap = CaptureGap
+	default:
+		return nil
+	}
+	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET gap = ? WHERE number = ?`, gap, before)
+	return err
+}
+
+// counts reports whether a request is from a version that counts its events.
+func counts(q *fleet.Question) bool { return q.Report != nil && q.Report.Backlog != nil }
 
 // findGaps sets MissingEvents in each of the site's logs. It then drops the logs that a failed
 // start has left, which have neither events nor a gap nor a running node.
@@ -28,7 +217,7 @@ func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) err
 	for i := range s.Logs {
 		l, last := &s.Logs[i], &s.Logs[len(s.Logs)-1]
 		if l.firstSeq > 1 { // else they were pruned before the node became a site
-			l.MissingEvents = l.MissingThrough - l.MissingAfter
+			l.MissingEvents = l.pruned
 		}
 		if l.lost > 0 {
 			arrived, err := hasArrived(ctx, q, s.Name, l.lostIDs)
@@ -40,16 +229,16 @@ func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) err
 			}
 		}
 		abandoned := l != last && !together(l, last, now)
-		if abandoned && l.LagEvents > 0 {
-			arrived, err := s.backlogArrived(ctx, q, l)
+		if !abandoned {
+			l.Gap = ""
+		} else if l.backlog.events > 0 {
+			returned, err := s.returned(ctx, q, l)
 			if err != nil {
 				return err
 			}
-			if !arrived {
-				l.MissingEvents += l.LagEvents
-			}
+			l.MissingEvents += max(0, l.backlog.events-returned)
 		}
-		if !abandoned || !l.empty || l.MissingEvents > 0 {
+		if !abandoned || !l.empty || l.MissingEvents > 0 || l.Gap != "" {
 			shown = append(shown, *l)
 		}
 	}
@@ -57,26 +246,30 @@ func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) err
 	return nil
 }
 
-// backlogArrived reports whether the events that a log's node had not sent came from another log.
-func (s *Site) backlogArrived(ctx context.Context, q store.Querier, l *Log) (bool, error) {
-	if l.RefusedID != "" {
-		if arrived, err := hasArrived(ctx, q, s.Name, l.RefusedID); !arrived {
-			return false, err
-		}
+// returned counts the events of a log's backlog that other logs have brought.
+func (s *Site) returned(ctx context.Context, q store.Querier, l *Log) (int64, error) {
+	b := l.backlog
+	if l.returned >= 0 {
+		return l.returned, nil
 	}
-	if l.unsent != "" {
-		return hasArrived(ctx, q, s.Name, l.unsent)
+	// The node outlived the start of the next log, or an older headquarters saw that start.
+	b.ids = sortedIDs(l.backlogIDs)
+	arrived, err := b.arrived(ctx, q, s.Name)
+	// The oldest nodes name no event, so only a copy of the same log can be compared, by position.
+	passed := l.unsent != "" || slices.ContainsFunc(s.Logs, func(o Log) bool { return o.LogID == l.LogID && o.Position >= l.head })
+	if !b.counted && passed && arrived == int64(len(b.ids)) {
+		b.brought = b.events
 	}
-	// An older site names no event, so only a copy of the same log can be compared, by position.
-	return slices.ContainsFunc(s.Logs, func(o Log) bool { return o.LogID == l.LogID && o.Position >= l.head }), nil
+	return b.returned(arrived), err
 }
 
-// Dismiss accepts the loss of the events that a site is known to miss, and returns their number.
-// It also clears the warning about renamed events. A later loss is reported again.
+// Dismiss accepts the loss of the events that a site misses or may miss, and returns the number of
+// those that were counted. It also clears the warnings about renamed events and rejected tokens;
+// a later login with such a token counts as a stranger's. A later loss is reported again.
 //
 // Errors: ErrUnknown, ErrOld.
 func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err error) {
-	err = change(ctx, db, func(tx *store.Tx) error {
+	err = change(ctx, db, func(tx *store.Tx, version int) error {
 		sites, err := Sites(ctx, tx, site, tx.Now())
 		if err != nil {
 			return err
@@ -90,7 +283,10 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err 
 				return err
 			}
 		}
-		return nil
+		if version != migrated {
+			return nil
+		}
+		return execAll(ctx, tx, []any{site}, `UPDATE fleet_logs SET gap = '' WHERE site = ?`, `DELETE FROM fleet_old_tokens WHERE site = ? AND rejected_at > 0`)
 	})
 	return events, err
 }

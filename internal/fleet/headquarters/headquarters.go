@@ -5,9 +5,11 @@ import (
 	"context"
 	"embed"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -51,6 +53,9 @@ type Headquarters struct {
 	uploads uploads
 	doubts  doubts
 
+	rejections rejections
+	tendEvery  time.Duration
+
 	full retry.Outage // events cannot be stored
 
 	mu    sync.Mutex
@@ -60,6 +65,7 @@ type Headquarters struct {
 
 // link is one way by which sites reach headquarters: external servers, or its own hub.
 type link struct {
+	name     string // for messages
 	line     *broker.Line
 	subjects []string
 	down     retry.Outage
@@ -82,9 +88,9 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 	host, _ := os.Hostname()
 	o.Name = cmp.Or(o.Name, fmt.Sprintf("%s (pid %d)", cmp.Or(host, "?"), os.Getpid()))
 	o.Logger = platform.LoggerOption(o.Logger)
-	h := &Headquarters{db: db, log: log, opts: o, turns: newTurns(db), seen: map[int64]sighting{}}
+	h := &Headquarters{db: db, log: log, opts: o, turns: newTurns(db), tendEvery: tendEvery, seen: map[int64]sighting{}}
 	if line != nil {
-		h.links = []*link{{line: line, subjects: o.Subjects}}
+		h.links = []*link{{name: "the external NATS servers", line: line, subjects: o.Subjects}}
 	}
 	return h
 }
@@ -97,6 +103,9 @@ const room = 1 << 20
 // tendEvery is how often headquarters stores when it saw sites, and disconnects revoked ones.
 const tendEvery = time.Second
 
+// clockRounds is after how many of those rounds it checks for times in the future.
+const clockRounds = 5
+
 // Run imports events until ctx ends. An unreachable server is not an error: Outage reports it.
 func (h *Headquarters) Run(ctx context.Context) {
 	var parts sync.WaitGroup
@@ -104,8 +113,15 @@ func (h *Headquarters) Run(ctx context.Context) {
 	for _, l := range h.links {
 		parts.Go(func() { h.serve(ctx, l) })
 	}
-	for revision := int64(0); retry.Pause(ctx, tendEvery); {
+	for round, revision := 0, int64(0); retry.Pause(ctx, h.tendEvery); round++ {
 		h.storeSightings(ctx)
+		err := h.storeRejections(ctx)
+		if round%clockRounds == 0 {
+			err = errors.Join(err, h.forgetFuture(ctx))
+		}
+		if err != nil { // the node itself reports a log that cannot be written
+			h.opts.Logger.Debug("could not update the state of the sites", "error", err)
+		}
 		h.uploads.expire(time.Now())
 		revision = h.expel(ctx, revision)
 	}
@@ -116,14 +132,15 @@ func (h *Headquarters) Run(ctx context.Context) {
 // serve responds to the requests on a link until ctx ends, and connects again when needed.
 func (h *Headquarters) serve(ctx context.Context, l *link) {
 	defer l.line.Close()
+	tell := func(err error) {
+		l.down.Tell(ctx, h.opts.Logger, err, "sites cannot reach headquarters this way", "sites reach headquarters again", "way", l.name)
+	}
 	for ctx.Err() == nil {
-		err := h.listen(ctx, l, func() {
-			l.down.Tell(ctx, h.opts.Logger, nil, "no site can reach headquarters", "sites reach headquarters again")
-		})
+		err := h.listen(ctx, l, func() { tell(nil) })
 		if err == nil {
 			return
 		}
-		l.down.Tell(ctx, h.opts.Logger, err, "no site can reach headquarters", "sites reach headquarters again")
+		tell(err)
 		retry.Pause(ctx, l.down.Delay(50*time.Millisecond, 10*time.Second))
 	}
 }
@@ -149,11 +166,12 @@ func (h *Headquarters) listen(ctx context.Context, l *link, steady func()) error
 	}})
 }
 
-// Outage returns why headquarters imports no events, nil if it does. Only its own connection and
-// its own database count: nothing that a site sends is an outage. Safe from any goroutine.
+// Outage returns why headquarters imports no events, nil if it does. Only its own database counts,
+// and its connections if all of them are down: nothing that a site sends is an outage. Safe from
+// any goroutine.
 func (h *Headquarters) Outage() *Outage {
-	for _, l := range h.links {
-		if since, err := l.down.Last(); err != nil {
+	if len(h.links) > 0 && !slices.ContainsFunc(h.links, func(l *link) bool { return !l.down.Lasts() }) {
+		if since, err := h.links[0].down.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}
 	}

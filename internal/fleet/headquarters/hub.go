@@ -40,7 +40,7 @@ func ParseHub(text string) (a HubAddress, err error) {
 // StartHub starts a hub for sites with tokens, and returns the address on which it listens.
 // Call it before Run, and call Close when Run has returned.
 func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address string, err error) {
-	o := broker.HubOptions{Host: a.Host, Port: a.Port, Subject: fleet.Subject, Hash: h.hashOf, Logger: h.opts.Logger}
+	o := broker.HubOptions{Host: a.Host, Port: a.Port, Subject: fleet.Subject, Hash: h.hashOf, Login: h.login, Logger: h.opts.Logger}
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		hub, err := readHub(ctx, tx)
 		if err != nil {
@@ -49,8 +49,8 @@ func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address stri
 		if !a.Plain {
 			o.Key = hub.key
 		}
-		_, err = tx.ExecContext(ctx, `UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`, a.Plain)
-		return err
+		return execAll(ctx, tx, []any{a.Plain, tx.Now().UnixMicro()},
+			`UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`, `UPDATE fleet_state SET opened_at = ?2 WHERE opened_at IS NULL`)
 	})
 	if err != nil {
 		return "", err
@@ -58,7 +58,7 @@ func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address stri
 	if h.hub, err = broker.StartHub(o); err != nil {
 		return "", err
 	}
-	h.links = append(h.links, &link{line: h.hub.Line(), subjects: allSites})
+	h.links = append(h.links, &link{name: "the hub", line: h.hub.Line(), subjects: allSites})
 	h.opts.Logger.Info("the hub listens for sites", "address", h.hub.Address(), "tls", !a.Plain)
 	if ip, _ := netip.ParseAddr(a.Host); a.Plain && !ip.IsLoopback() && a.Host != "localhost" {
 		h.opts.Logger.Warn("the hub has no TLS and is reachable from the network; let only the reverse proxy connect to it", "address", h.hub.Address())

@@ -95,14 +95,15 @@ func (l *siteLog) isRepeat(ctx context.Context, tx *store.Tx, e *fleet.Event, id
 }
 
 // kept reports whether headquarters has the last event that it confirmed to the node of q. It
-// then has all events that the node sent before that one too.
-func kept(ctx context.Context, r store.Querier, site string, q *fleet.Question) (has bool, err error) {
+// then has all events that the node sent before that one too, though under another site's name if
+// the node is a copy.
+func kept(ctx context.Context, r store.Querier, q *fleet.Question) (has bool, err error) {
 	id, invalid := ulid.ParseStrict(q.Last.ID)
 	if invalid != nil {
 		return false, nil
 	}
 	err = r.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_known k JOIN fleet_logs l ON l.number = k.log
-		WHERE k.event_id = ?1 AND l.log_id = ?2 AND ?3 IN (l.site, l.via) AND (k.content = 0 OR k.appended_at = ?4))`, id[:], q.LogID, site, q.Last.CreatedAt).Scan(&has)
+		WHERE k.event_id = ?1 AND l.log_id = ?2 AND (k.content = 0 OR k.appended_at = ?3))`, id[:], q.LogID, q.Last.CreatedAt).Scan(&has)
 	return has, err
 }
 

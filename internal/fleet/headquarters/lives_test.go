@@ -1,9 +1,13 @@
 package headquarters_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"reflect"
+	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -23,6 +27,7 @@ import (
 	"outlog/internal/fleet/headquarters"
 	"outlog/node"
 	"outlog/outbox"
+	"outlog/relay"
 	"outlog/store"
 )
 
@@ -33,10 +38,19 @@ type life struct {
 	h      *collector
 	at     broker.NATS // where headquarters collects
 	full   atomic.Bool // headquarters' disk is
+	now    func() time.Time
+	ahead  *atomic.Int64 // of headquarters' clock
 	stores []*business
+	till   *till
 	sales  int
-	booked []string // the site and payload of each event that headquarters must have
+	booked []string // the site and sale of each event that headquarters must have
+
+	restored  bool     // and no operator has confirmed the tokens
+	strangers []string // the names of rejected logins that belong to no site
 }
+
+// eagerRelay sends a request every 600 ms when it is idle.
+var eagerRelay = relay.Options{Poll: 10 * time.Millisecond, BackoffMax: 50 * time.Millisecond, RetryMin: 10 * time.Millisecond, RetryMax: 50 * time.Millisecond}
 
 // business is one site and what the ledger says about it.
 type business struct {
@@ -46,6 +60,9 @@ type business struct {
 	broken     atomic.Pointer[node.Reason]
 
 	imported, missing int64
+	uncounted         bool   // more events may be missing
+	apart             string // its state while it is stopped or locked out, otherwise ""
+	rejected          bool   // a node uses one of its old tokens
 }
 
 // TestRandomFleetLives runs each fault once, in random order and at a random site, over both kinds
@@ -55,6 +72,7 @@ func TestRandomFleetLives(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			l := &life{t: t, random: rand.New(rand.NewPCG(testkit.Seed(t), uint64(len(kind)))), at: ownHub}
+			l.now, l.ahead = clock()
 			if kind == "external" {
 				l.at = newHub(t, server.Options{MaxPayload: 64 << 10}).nats()
 			}
@@ -67,11 +85,21 @@ func TestRandomFleetLives(t *testing.T) {
 				l.start(b, t.TempDir())
 				l.stores = append(l.stores, b)
 			}
+			l.openTill()
 			steps := []func(*business){l.replaceBox, l.loseBacklog, l.loseAndImportAgain, l.restoreOlderBackup, l.cloneImage, l.sendLargeEvent,
-				l.breakSource, l.refuseEvent, l.restoreHeadquarters}
+				l.breakSource, l.refuseEvent, l.restoreHeadquarters, l.loseLongBacklog, l.pruneAfterBackupGap, l.copyPrunedSite,
+				l.replaceBoxAfterBackup, l.wrongClock, l.loseTill, l.restoreTill}
+			// Without -soak, each of them runs over only one kind of hub.
+			rand.New(rand.NewPCG(testkit.Seed(t), 0)).Shuffle(len(steps), reflect.Swapper(steps))
+			if kind == "external" {
+				steps = steps[:sized(10, len(steps))]
+			} else {
+				steps = steps[sized(10, 0):]
+				steps = append(steps, l.replaceToken, l.overlapTokens, l.revokeToken, l.tryStrangers, l.reviveToken)
+			}
 			for _, i := range l.random.Perm(len(steps)) {
 				b := l.stores[l.random.IntN(len(l.stores))]
-				t.Logf("step %d at %s", i, b.name)
+				t.Logf("%s at %s", runtime.FuncForPC(reflect.ValueOf(steps[i]).Pointer()).Name(), b.name)
 				l.deliver(b, 1+l.random.IntN(3))
 				l.agree()
 				steps[i](b)
@@ -82,7 +110,8 @@ func TestRandomFleetLives(t *testing.T) {
 }
 
 func (l *life) startHeadquarters(dir string) {
-	l.h = collect(l.t, dir, l.at, headquarters.Options{}, func(h *collector) {
+	l.h = collectAt(l.t, l.now, dir, l.at, headquarters.Options{}, func(h *collector) {
+		h.hq.Hurry()
 		h.log.Admit(func(context.Context) error {
 			if l.full.Load() {
 				return fmt.Errorf("%w: no room", store.ErrUnavailable)
@@ -97,7 +126,7 @@ func (l *life) startHeadquarters(dir string) {
 
 func (l *life) start(b *business, dir string, prepare ...func(*shop)) {
 	b.dir = dir
-	b.shop = open(l.t, b.name, broker.NATS{URL: l.at.URL}, node.Options{Dir: dir, Join: b.token, NoBroker: true}, append(prepare, func(s *shop) {
+	b.shop = open(l.t, b.name, broker.NATS{URL: l.at.URL}, node.Options{Dir: dir, Join: b.token, NoBroker: true, Relay: eagerRelay}, append(prepare, func(s *shop) {
 		s.node.AddReasons(func(context.Context) []node.Reason {
 			if r := b.broken.Load(); r != nil {
 				return []node.Reason{*r}
@@ -131,9 +160,16 @@ func receive(s *shop, events []outbox.Event) {
 
 func (l *life) book(b *business, events []outbox.Event) []outbox.Event {
 	for _, e := range events {
-		l.booked, b.imported = append(l.booked, b.name+" "+string(e.Payload)), b.imported+1
+		l.booked, b.imported = append(l.booked, b.name+" "+saleOf(e.Payload)), b.imported+1
 	}
 	return events
+}
+
+var saleForm = regexp.MustCompile(`"sale": ?\d+`)
+
+// saleOf returns the number of the sale in a payload, or else the whole payload.
+func saleOf(payload []byte) string {
+	return cmp.Or(saleForm.FindString(string(payload)), string(payload))
 }
 
 func (l *life) deliver(b *business, n int) []outbox.Event { return l.book(b, l.sell(b, n)) }
@@ -142,21 +178,40 @@ func (l *life) deliver(b *business, n int) []outbox.Event { return l.book(b, l.s
 func (l *life) agree() {
 	l.t.Helper()
 	require.EventuallyWithT(l.t, func(c *assert.CollectT) {
-		lost := false
-		for _, b := range l.stores {
+		rejected := false
+		for _, b := range append([]*business{l.till.business}, l.stores...) {
 			want, s := headquarters.Current, l.h.site(b.name)
-			if b.missing > 0 {
-				want, lost = headquarters.Incomplete, true
+			if b.missing > 0 || b.uncounted {
+				want = headquarters.Incomplete
 			}
-			assert.Equal(c, []any{want, b.imported, b.missing, int64(0)}, []any{s.State, s.Events, s.MissingEvents, s.LagEvents}, "%+v", s)
-			assert.NoError(c, drained(b.shop))
+			if b.apart != "" && (b.apart != headquarters.Silent || want == headquarters.Current) {
+				want = b.apart
+			}
+			uncounted := slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Gap != "" })
+			assert.Equal(c, []any{want, b.imported, b.missing, b.uncounted, b.rejected, int64(0)},
+				[]any{s.State, s.Events, s.MissingEvents, uncounted, !s.RejectedAt.IsZero(), s.LagEvents}, "%+v", s)
+			if b.apart == "" && b.node != nil {
+				assert.NoError(c, drained(b.shop))
+			}
+			rejected = rejected || b.rejected
 		}
-		assert.Equal(c, lost, strings.Contains(l.h.reasons(), "lost there"))
-	}, patience, 20*time.Millisecond)
+		lost := l.till.missing > 0 || slices.ContainsFunc(l.stores, func(b *business) bool { return b.missing > 0 && b.apart != headquarters.Revoked })
+		access, err := headquarters.ReadAccess(l.t.Context(), l.h.db.Reader())
+		assert.NoError(c, err)
+		var names []string
+		for _, r := range access.Rejections {
+			names = append(names, r.Name)
+		}
+		assert.ElementsMatch(c, l.strangers, names)
+		reasons := l.h.reasons()
+		warns := func(text string) bool { return strings.Contains(reasons, text) }
+		assert.Equal(c, []bool{lost, rejected, l.restored && l.at.Listen != "", len(l.strangers) > 0},
+			[]bool{warns("lost there"), warns("replaced or revoked"), warns("tokens are as old"), warns("may be locked out")}, reasons)
+	}, patience, 50*time.Millisecond)
 	var has []string
 	for _, r := range l.h.events() {
 		site, _, _ := strings.Cut(r.AggregateID, "/")
-		has = append(has, site+" "+string(r.Payload))
+		has = append(has, site+" "+saleOf(r.Payload))
 	}
 	require.ElementsMatch(l.t, l.booked, has)
 }
@@ -189,17 +244,33 @@ func (l *life) replaceBox(b *business) {
 	eventually(l.t, "the ids are reported", func() bool { return strings.Contains(l.h.reasons(), "under a new id") })
 }
 
-// loseBacklog loses the directory, and the application's table has only the newest unsent row.
+// loseBacklog loses the directory, and the application's table has only one of the unsent rows.
 func (l *life) loseBacklog(b *business) {
 	l.fresh(b)
 	rows := l.backlog(b, 5)
-	b.missing += 5
-	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, rows[4:])) })
+	b.missing += 4
+	back := l.random.IntN(5)
+	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, rows[back:back+1])) })
+	l.dismiss(b)
+}
+
+// loseLongBacklog loses more events than a report names. The table lacks some rows in the middle.
+func (l *life) loseLongBacklog(b *business) {
+	l.fresh(b)
+	rows, gone := l.backlog(b, 300), l.random.IntN(3)
+	b.missing += int64(gone)
+	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, slices.Delete(rows, 150, 150+gone))) })
+	l.deliver(b, 3) // new sales do not make up for them
+}
+
+// dismiss checks the site list, and accepts what a site has lost.
+func (l *life) dismiss(b *business) {
+	l.t.Helper()
 	l.agree()
 	dismissed, err := headquarters.Dismiss(l.t.Context(), l.h.db, b.name)
 	require.NoError(l.t, err)
 	require.Equal(l.t, b.missing, dismissed)
-	b.missing = 0
+	b.missing, b.uncounted, b.rejected = 0, false, false
 }
 
 // fresh makes a site's next ids ones that no box has used.
@@ -222,7 +293,9 @@ func (l *life) restoreOlderBackup(b *business) {
 	backup := copyDir(l.t, b.dir)
 	l.start(b, b.dir)
 	b.missing += int64(len(l.backlog(b, 2)))
-	l.start(b, backup)
+	var more []outbox.Event // so the log may be as long as it was
+	l.start(b, backup, func(s *shop) { b.shop = s; more = l.sell(b, l.random.IntN(4)) })
+	l.book(b, more)
 }
 
 // cloneImage opens another shop from this one's disk image. Both then make the same sale.
@@ -280,22 +353,121 @@ func (l *life) refuseEvent(b *business) {
 	})
 }
 
-// restoreHeadquarters goes back to a backup. One site has pruned some of what that lacks.
-func (l *life) restoreHeadquarters(b *business) {
+// backUpHeadquarters returns a copy of headquarters' directory.
+func (l *life) backUpHeadquarters() string {
 	l.h.stop()
-	backup := copyDir(l.t, l.h.dir)
-	l.startHeadquarters(l.h.dir)
-	b.missing += int64(len(l.sell(b, 3)))
-	eventually(l.t, "the site prunes them", func() bool {
+	defer l.startHeadquarters(l.h.dir)
+	return copyDir(l.t, l.h.dir)
+}
+
+// restore runs headquarters on a backup.
+func (l *life) restore(backup string) {
+	l.h.stop()
+	l.restored = true
+	l.startHeadquarters(backup)
+}
+
+// confirm checks the site list, and ends the warnings about the hub.
+func (l *life) confirm() {
+	l.t.Helper()
+	l.agree()
+	require.NoError(l.t, headquarters.Confirm(l.t.Context(), l.h.db))
+	l.restored, l.strangers = false, nil
+}
+
+// prune waits until headquarters has a site's events, and removes them there.
+func (l *life) prune(b *business) {
+	eventually(l.t, "the site prunes its events", func() bool {
 		_, err := retention.Prune(l.t.Context(), b.node.Store(), b.node.Log(), retention.Options{Rule: retention.Rule{Through: 1 << 40}, Needs: outbox.Needs{NoRelay: true}})
 		return err == nil && len(b.events()) == 0
 	})
+}
+
+// restoreHeadquarters goes back to a backup. One site has pruned some of what that lacks.
+func (l *life) restoreHeadquarters(b *business) {
+	backup := l.backUpHeadquarters()
+	b.missing += int64(len(l.sell(b, 3)))
+	l.prune(b)
+	l.deliver(b, l.random.IntN(3))
 	for _, other := range l.stores {
 		if other != b {
 			l.deliver(other, 2)
-			require.NoError(l.t, other.node.Drain(testkit.Limited(l.t)))
 		}
+		require.NoError(l.t, other.node.Drain(testkit.Limited(l.t)))
 	}
+	l.restore(backup)
+	l.confirm()
+}
+
+// pruneAfterBackupGap is restoreHeadquarters for a site whose positions have jumped, because it
+// runs on a backup of its own.
+func (l *life) pruneAfterBackupGap(b *business) {
+	dir := l.t.TempDir()
+	require.NoError(l.t, b.node.Store().Backup(l.t.Context(), node.DatabasePath(dir)))
+	b.stop()
+	l.start(b, dir)
+	l.restoreHeadquarters(b)
+}
+
+// copyPrunedSite gives a copy of a site that prunes a name of its own.
+func (l *life) copyPrunedSite(b *business) {
+	l.prune(b)
+	l.fresh(b)
+	l.deliver(b, l.random.IntN(2))
+	l.agree()
+	b.stop()
+	twin := &business{shop: &shop{name: b.name + "-copy"}}
+	if b.token != "" {
+		twin.token = l.h.invite(twin.name, l.h.hub)
+	}
+	l.start(twin, copyDir(l.t, b.dir))
+	l.start(b, b.dir)
+	l.stores = append(l.stores, twin)
+	twin.number = b.number + 500
+	l.deliver(twin, 1)
+}
+
+// replaceBoxAfterBackup restores a headquarters that lacks the last sales of a box that is gone.
+func (l *life) replaceBoxAfterBackup(b *business) {
+	backup := l.backUpHeadquarters()
+	l.sell(b, 5)
+	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
+	b.stop()
+	l.fresh(b)
+	b.uncounted = true
+	if l.random.IntN(2) == 0 {
+		l.start(b, l.t.TempDir())
+		l.deliver(b, 2)
+		require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
+		l.restore(backup)
+	} else {
+		l.restore(backup)
+		l.start(b, l.t.TempDir())
+	}
+	l.confirm()
+	l.dismiss(b)
+}
+
+// wrongClock lets a site die while headquarters' clock is three years ahead.
+func (l *life) wrongClock(b *business) {
+	const years, limit = 3 * 365 * 24 * time.Hour, 4 * time.Minute
+	l.ahead.Add(int64(years))
+	l.deliver(b, 1)
+	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
+	b.stop()
 	l.h.stop()
-	l.startHeadquarters(backup)
+	l.ahead.Add(int64(-years))
+	l.startHeadquarters(l.h.dir)
+	require.NotEqual(l.t, headquarters.Current, l.h.site(b.name).State)
+	eventually(l.t, "the time is corrected", func() bool { return l.h.site(b.name).LastSeen.Before(l.now()) })
+	l.ahead.Add(int64(limit))
+	b.apart = headquarters.Silent
+	l.agree()
+	eventually(l.t, "only this site raises the alarm", func() bool {
+		alarms := headquarters.Silence(l.t.Context(), l.h.db, limit)
+		return health.LevelOf(alarms) == health.Degraded && strings.Contains(alarms[0].Detail, "site "+b.name+" has sent nothing")
+	})
+	b.apart = ""
+	l.start(b, b.dir)
+	eventually(l.t, "the alarm ends", func() bool { return headquarters.Silence(l.t.Context(), l.h.db, limit) == nil })
 }

@@ -3,6 +3,7 @@ package headquarters
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"outlog/internal/engine/health"
 )
@@ -10,6 +11,12 @@ import (
 // Notes returns what an operator should know about a site beyond its state, one sentence each.
 // The command and the console both show them. Parts of them come from the site, unescaped.
 func (s *Site) Notes() (notes []string) {
+	if !s.RejectedAt.IsZero() {
+		notes = append(notes, s.rejectedNote()+", last at "+s.RejectedAt.Format(time.RFC3339))
+	}
+	if s.Overlap {
+		notes = append(notes, "its new token has not been used yet, so the old one still works")
+	}
 	for i := range s.Logs {
 		l := &s.Logs[i]
 		if l.RefusedID != "" && l.MissingEvents == 0 && (s.copied || i == len(s.Logs)-1) {
@@ -17,6 +24,9 @@ func (s *Site) Notes() (notes []string) {
 		}
 		if l.MissingEvents > l.dismissed {
 			notes = append(notes, fmt.Sprintf("up to %s of log %s never reached headquarters", health.Count(l.MissingEvents-l.dismissed, "event", "events"), l.Name))
+		}
+		if l.Gap != "" {
+			notes = append(notes, l.gapNote())
 		}
 		if l.renamedAt.Unix() > 0 {
 			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id", health.Count(l.Renamed, "event", "events"), l.Name))
@@ -34,7 +44,19 @@ func (s *Site) Notes() (notes []string) {
 	return notes
 }
 
+func (s *Site) rejectedNote() string {
+	return "a node at " + s.RejectedFrom + " was rejected, because its token was replaced or revoked"
+}
+
+func (l *Log) gapNote() string {
+	if l.Gap == CaptureGap {
+		return "changes of captured tables may be missing, because log " + l.Name + " was lost or restored"
+	}
+	return "events may be missing, because headquarters was restored and log " + l.Name + " no longer runs to send them again"
+}
+
 // Dismissible reports whether Dismiss would clear a warning about the site.
 func (s *Site) Dismissible() bool {
-	return s.MissingEvents > 0 || slices.ContainsFunc(s.Logs, func(l Log) bool { return l.renamedAt.Unix() > 0 })
+	return s.MissingEvents > 0 || s.uncounted() != nil || !s.RejectedAt.IsZero() ||
+		slices.ContainsFunc(s.Logs, func(l Log) bool { return l.renamedAt.Unix() > 0 })
 }

@@ -53,9 +53,6 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 var placeColumns = []string{"site", "name", "log_id", "host", "first_seq", "last_seq", "event_id", "position", "through", "taken", "known",
 	"missing_after", "missing_through", "before_event_id", "parted", "refused_id", "refused", "held", "head", "waits_since", "began_at", "seen_at", "via"}
 
-// newerColumns go along too. Each has the value that stands in for it in an older version's file.
-var newerColumns = [][2]string{{"unsent", "''"}, {"problems", "''"}, {"lost", "0"}, {"lost_ids", "''"}, {"dismissed", "0"}, {"renamed", "0"}, {"renamed_at", "0"}}
-
 // A file of Export has a line for each log, lines of event ids, and an end.
 type line struct {
 	Log json.RawMessage `json:"log,omitempty"` // a row of fleet_logs
@@ -107,10 +104,12 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 		fields = append(fields, "'"+c+"', l."+c)
 	}
 	contents := "0, 0"
-	if v == migrated {
+	if v >= withTokens {
 		contents = "k.content, k.appended_at"
-		for _, c := range newerColumns {
-			fields = append(fields, "'"+c[0]+"', l."+c[0])
+	}
+	for _, c := range laterColumns {
+		if v >= c.version {
+			fields = append(fields, "'"+c.name+"', l."+c.name)
 		}
 	}
 	rows, err := db.Reader().QueryContext(ctx, `SELECT l.number, json_object(`+strings.Join(fields, ", ")+`)`+chosen+` ORDER BY l.number`, string(names))
@@ -183,7 +182,7 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 		if err := in.Decode(&l); err != nil {
 			return 0, fmt.Errorf("%w: %w", ErrFile, err)
 		}
-		err := change(ctx, db, func(tx *store.Tx) error {
+		err := change(ctx, db, func(tx *store.Tx, version int) error {
 			switch {
 			case l.End:
 				for _, n := range numbers {
@@ -193,7 +192,7 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 				}
 				return nil
 			case l.Log != nil:
-				number, err := importLog(ctx, tx, string(l.Log))
+				number, err := importLog(ctx, tx, version, string(l.Log))
 				numbers = append(numbers, number)
 				return err
 			case l.Of < 1 || l.Of > len(numbers):
@@ -223,14 +222,16 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 
 // importLog stores a row of fleet_logs from which nothing is taken yet, and returns its
 // number.
-func importLog(ctx context.Context, tx *store.Tx, log string) (number int64, err error) {
+func importLog(ctx context.Context, tx *store.Tx, version int, log string) (number int64, err error) {
 	columns := slices.Clone(placeColumns)
 	var values, updates []string
 	for _, c := range columns {
 		values = append(values, "?1 ->> '"+c+"'")
 	}
-	for _, c := range newerColumns {
-		columns, values = append(columns, c[0]), append(values, "coalesce(?1 ->> '"+c[0]+"', "+c[1]+")")
+	for _, c := range laterColumns {
+		if version >= c.version {
+			columns, values = append(columns, c.name), append(values, "coalesce(?1 ->> '"+c.name+"', "+c.otherwise+")")
+		}
 	}
 	for _, c := range columns {
 		updates = append(updates, c+" = excluded."+c)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"outlog/internal/engine/health"
@@ -16,11 +17,18 @@ const renamedShown = 7 * 24 * time.Hour
 
 // Reasons returns headquarters' problems and warnings, with one reason for all sites that have
 // the same trouble. Only an Outage makes headquarters unready. A silent site is no reason,
-// because shops close at night; metrics show it.
+// because shops close at night; see Silence.
 func (h *Headquarters) Reasons(ctx context.Context) (list []health.Reason) {
 	if o := h.Outage(); o != nil && time.Since(o.Since) > health.Patience {
 		list = append(list, health.Reason{Component: fleet.Component, Symptom: health.Apart, Severity: health.Problem, Since: &o.Since, NotReady: true,
 			Detail: o.Err.Error(), Advice: "events wait in the sites' logs, and are sent once the cause ends"})
+	}
+	for _, l := range h.links {
+		if since, err := l.down.Last(); err != nil && time.Since(since) > health.Patience && len(list) == 0 {
+			list = append(list, health.Reason{Component: "collect", Symptom: health.Apart, Severity: health.Problem, Since: &since,
+				Detail: "sites cannot reach headquarters through " + l.name + ": " + err.Error(),
+				Advice: "the events of those sites wait in their logs, and other sites keep sending; remove the setting if no site uses it any more"})
+		}
 	}
 	for _, l := range h.links {
 		list = append(list, fleet.Expiry(l.line, time.Now())...)
@@ -38,7 +46,7 @@ func (h *Headquarters) Reasons(ctx context.Context) (list []health.Reason) {
 	for _, w := range siteWarnings {
 		var with []*Site
 		for i := range sites {
-			if s := &sites[i]; s.Expected() && w.applies(s, now) {
+			if s := &sites[i]; (s.Expected() || w.symptom == health.Rejected) && w.applies(s, now) {
 				with = append(with, s)
 			}
 		}
@@ -47,7 +55,50 @@ func (h *Headquarters) Reasons(ctx context.Context) (list []health.Reason) {
 				Detail: "site " + with[0].Name + andMore(len(with)) + ": " + w.detail(with[0]), Advice: fmt.Sprintf(w.advice, with[0].Name)})
 		}
 	}
+	access, _ := ReadAccess(ctx, h.db.Reader())
+	return append(list, access.reasons(now)...)
+}
+
+// lockedOutShown is how long after a restore or a first start any rejected login is a warning.
+const lockedOutShown = 24 * time.Hour
+
+func (a *Access) reasons(now time.Time) (list []health.Reason) {
+	if !a.RestoredAt.IsZero() {
+		list = append(list, health.Reason{Component: "hub", Symptom: health.Restored, Severity: health.Warning, Since: &a.RestoredAt, Detail: RestoredNote,
+			Advice: "revoke and replace those tokens again, add the sites that `outlog sites` lacks, and then run `outlog sites confirm`"})
+	}
+	recent := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool { return r.LastAt.Before(a.renewedAt) })
+	if len(recent) > 0 && now.Sub(a.renewedAt) < lockedOutShown {
+		list = append(list, health.Reason{Component: "hub", Symptom: health.Rejected, Severity: health.Warning,
+			Detail: fmt.Sprintf("the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out", recent[0].Who(), andMore(len(recent))),
+			Advice: "`outlog sites` lists the logins; give each real site a new token with `outlog sites add NAME --replace`"})
+	}
 	return list
+}
+
+// RestoredNote says what Access.RestoredAt means.
+const RestoredNote = "headquarters runs on a backup or a copy, so its tokens are as old as that: those that were revoked or replaced since then work again, and newer ones do not"
+
+// Who returns the name of the client in quotes, with its special characters escaped.
+func (r Rejection) Who() string {
+	if r.Name == "" {
+		return "a client with no name or another hub's token"
+	}
+	return strconv.Quote(r.Name)
+}
+
+// Silence returns a problem if a site has sent no request for longer than limit.
+func Silence(ctx context.Context, db *store.DB, limit time.Duration) []health.Reason {
+	now := db.Now()
+	sites, _ := Sites(ctx, db.Reader(), "", now) // the node itself reports an unreadable log
+	sites = slices.DeleteFunc(sites, func(s Site) bool { return !s.Expected() || now.Sub(s.LastSeen) <= limit })
+	if len(sites) == 0 {
+		return nil
+	}
+	s := slices.MinFunc(sites, func(a, b Site) int { return a.LastSeen.Compare(b.LastSeen) })
+	return []health.Reason{{Component: fleet.Component, Symptom: health.Quiet, Severity: health.Problem, Since: new(s.LastSeen.Add(limit)),
+		Detail: fmt.Sprintf("site %s%s has sent nothing since %s", s.Name, andMore(len(sites)), s.LastSeen.Format(time.RFC3339)),
+		Advice: "check its power and its link; if it has closed for good, run `outlog sites revoke " + s.Name + "`, or `outlog sites export " + s.Name + "` for a site of external servers"}}
 }
 
 func andMore(sites int) string {
@@ -64,7 +115,10 @@ var siteWarnings = []struct {
 	detail  func(s *Site) string
 	advice  string // with the site's name
 }{
-	{health.Apart, func(s *Site, _ time.Time) bool { return s.State == Held },
+	{health.Rejected, func(s *Site, _ time.Time) bool { return !s.RejectedAt.IsZero() },
+		func(s *Site) string { return s.rejectedNote() },
+		"install the site's new token, or make one with `outlog sites add %s --replace`; if that node should stay out, run `outlog sites dismiss %[1]s`"},
+	{health.Apart, func(s *Site, _ time.Time) bool { return s.held },
 		func(*Site) string { return "an event is refused, or cannot be sent" },
 		"`outlog sites show %s` shows the event and the reason"},
 	{health.Apart, func(s *Site, _ time.Time) bool { return s.MissingEvents > 0 },
@@ -72,6 +126,9 @@ var siteWarnings = []struct {
 			return "up to " + health.Count(s.MissingEvents, "event was", "events were") + " lost there before reaching headquarters"
 		},
 		"`outlog sites show %s` shows which; restore them at the site, or accept the loss with `outlog sites dismiss %[1]s`"},
+	{health.Apart, func(s *Site, _ time.Time) bool { return s.uncounted() != nil },
+		func(s *Site) string { return health.Printable(s.uncounted().gapNote()) },
+		"compare the site's data with headquarters' copy of it, and then run `outlog sites dismiss %s`"},
 	{health.Apart, func(s *Site, _ time.Time) bool { return s.stopped() != "" },
 		func(s *Site) string { return health.Printable(s.stopped()) },
 		"`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"},
@@ -104,5 +161,5 @@ func WithoutHub(ctx context.Context, q store.Querier) []health.Reason {
 // HasTokens reports whether a log has the table of the sites' tokens.
 func HasTokens(ctx context.Context, q store.Querier) (bool, error) {
 	v, err := version(ctx, q)
-	return v == migrated, err
+	return v >= withTokens, err
 }

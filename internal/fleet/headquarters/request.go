@@ -101,12 +101,20 @@ func (h *Headquarters) look(ctx context.Context, site string, q *fleet.Question)
 		if a, err = unknown(ctx, r, site, a); err != nil || a.Error != "" {
 			return a, err
 		}
-	case q.Report == nil || q.Seq == l.lastSeq && q.Last.ID == l.eventID:
-		return l.answer(), h.see(ctx, &l, q)
-	default: // the node may be a copy, whose report says nothing about this log; it asks again once it agrees
-		a = l.answer()
+	case q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID):
+		// The node may be a copy, whose report says nothing about this log; it asks again once it agrees.
+		if a = l.answer(); q.Seq > l.lastSeq && !l.moved {
+			_ = h.noteBehind(ctx, &l) // the node itself reports a log that cannot be written
+		}
+	default:
+		if a = l.answer(); q.Probe && counts(q) {
+			a.Reported = h.reported(&l, q)
+		}
+		if a.Reported == nil {
+			return a, h.see(ctx, &l, q)
+		}
 	}
-	a.Kept, err = kept(ctx, r, site, q)
+	a.Kept, err = kept(ctx, r, q)
 	return a, err
 }
 
@@ -143,6 +151,9 @@ func check(q *fleet.Question, site string) error {
 		return errors.New("a name is too long")
 	case q.Seq >= 1<<62 || q.Waits < 0 || q.Waits > 1<<50 || min(q.Prev, q.Held, q.Head) < 0 || max(q.Prev, q.Held, q.Head) >= 1<<62:
 		return errors.New("a number is out of range")
+	case counts(q) && (q.Report.Backlog.Events < 0 || q.Report.Backlog.Events >= 1<<50),
+		q.From != nil && (max(q.From.Seq, q.From.Resent, q.From.First) >= 1<<50 || q.From.After < 0):
+		return errors.New("a count is out of range")
 	case inPieces && (len(q.Items) != 1 || len(q.Upload.Sum) != sha256.Size || q.Upload.Size <= 0 || q.Upload.Offset < 0):
 		return errors.New("it does not describe one payload in pieces")
 	}

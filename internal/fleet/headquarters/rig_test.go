@@ -92,7 +92,12 @@ type collector struct {
 
 // collect starts a headquarters on the servers of n.URL, or with its own hub on n.Listen.
 func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
-	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), Migrations: []store.Migrations{headquarters.Migrations}})
+	return collectAt(t, time.Now, dir, n, o, prepare...)
+}
+
+// collectAt is collect with a clock.
+func collectAt(t *testing.T, now func() time.Time, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
+	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), Now: now, Migrations: []store.Migrations{headquarters.Migrations}})
 	require.NoError(t, err)
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
@@ -103,6 +108,7 @@ func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options, pr
 		require.NoError(t, err)
 	}
 	h := &collector{t: t, dir: dir, db: db, log: log, hq: headquarters.New(db, log, line, o)}
+	require.NoError(t, h.hq.NoteStart(t.Context(), false))
 	for _, f := range prepare {
 		f(h)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"strings"
 	"time"
 
 	"outlog/internal/fleet"
@@ -15,7 +16,10 @@ type sighting struct {
 	seq                        uint64 // where the log ended then; a sighting is outdated once the log has moved
 	at, held, head, waitsSince int64
 	unsent, problems           string
-	lost                       int64
+	backlog                    int64 // -1 for an older site
+	backlogIDs                 string
+	captures                   bool
+	lost                       int64 // only of an older site, which keeps its log when it is restored
 	lostIDs                    string
 	// The event that the site cannot send. An older site does not name it, and headquarters
 	// then keeps the last one that it refused itself.
@@ -25,7 +29,7 @@ type sighting struct {
 
 // sight returns what a request says about the log l.
 func sight(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, now time.Time) (s sighting, err error) {
-	s = sighting{seq: l.lastSeq, at: now.UnixMicro(), held: q.Held, head: q.Head, lost: l.lost, lostIDs: l.lostIDs}
+	s = sighting{seq: l.lastSeq, at: now.UnixMicro(), held: q.Held, head: q.Head, backlog: -1, lost: l.lost, lostIDs: l.lostIDs}
 	if q.Waits > 0 {
 		s.waitsSince = now.Add(-time.Duration(q.Waits) * time.Millisecond).UnixMicro()
 	}
@@ -35,7 +39,9 @@ func sight(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, 
 	problems, _ := json.Marshal(append([]fleet.Problem{}, q.Report.Problems...)) // strings cannot fail
 	s.unsent, s.problems = q.Report.Unsent, string(problems)
 	s.namesFailure, s.failedID, s.failure = true, q.Report.FailedID, q.Report.Failure
-	if vanished := l.head - max(q.Head, l.through); vanished > 0 && l.unsent != "" { // the node runs on an older backup
+	if counts(q) {
+		s.backlog, s.backlogIDs, s.captures = q.Report.Backlog.Events, q.Report.Backlog.IDs, q.Report.Captures
+	} else if vanished := l.head - max(q.Head, l.through); vanished > 0 && l.unsent != "" { // the node runs on an older backup
 		var arrived bool
 		if arrived, err = hasArrived(ctx, r, l.site, l.lostIDs); arrived {
 			s.lost = 0
@@ -47,9 +53,29 @@ func sight(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, 
 
 func (s *sighting) store(ctx context.Context, tx *store.Tx, log int64) error {
 	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?, lost = ?, lost_ids = ?,
-			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused) WHERE number = ?12 AND last_seq = ?13`,
-		s.at, s.held, s.head, s.waitsSince, s.unsent, s.problems, s.lost, s.lostIDs, s.namesFailure, s.failedID, s.failure, log, int64(s.seq))
+			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused),
+			backlog = ?14, backlog_ids = ?15, captures = ?16, returned = -1, gap = '' WHERE number = ?12 AND last_seq = ?13`,
+		s.at, s.held, s.head, s.waitsSince, s.unsent, s.problems, s.lost, s.lostIDs, s.namesFailure, s.failedID, s.failure, log, int64(s.seq),
+		s.backlog, s.backlogIDs, s.captures)
 	return err
+}
+
+// reported returns Answer.Reported for a probe of the log l.
+func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
+	h.mu.Lock()
+	s, ok := h.seen[l.number]
+	h.mu.Unlock()
+	waiting, unsent, head := l.waiting, l.unsent, l.head
+	if ok && s.seq == l.lastSeq {
+		waiting, unsent, head = s.backlog > 0 || s.waitsSince > 0, s.unsent, s.head
+	}
+	switch {
+	case waiting && unsent != "":
+		return &fleet.Reported{ID: unsent[strings.LastIndexByte(unsent, ' ')+1:], Position: head}
+	case q.Report.Backlog.Events > 0:
+		return &fleet.Reported{}
+	}
+	return nil
 }
 
 // see remembers a request that stores nothing itself.

@@ -19,12 +19,13 @@ import (
 const (
 	Moved      = "moved"      // it was exported for another headquarters
 	Revoked    = "revoked"    // its token was revoked
+	Rejected   = "rejected"   // a node tries to log in with a token that the site had before
 	Invited    = "invited"    // it has a token, and has never connected
 	Held       = "held"       // one of its events is refused or cannot be sent; the others continue
 	Copied     = "copied"     // two nodes run under its name
-	Incomplete = "incomplete" // it has lost events that headquarters does not have
+	Incomplete = "incomplete" // it has lost events that headquarters does not have, or may have
 	Unhealthy  = "unhealthy"  // it reports a problem that keeps events from reaching its log
-	Silent     = "silent"     // it has not been heard from for SilentAfter
+	Silent     = "silent"     // it has not been heard from for SilentAfter, or not since a restore
 	Behind     = "behind"     // events are on their way
 	Current    = "current"    // none of the above, as of its last request
 )
@@ -37,7 +38,7 @@ type Site struct {
 	Name       string    `json:"site"`
 	LastSeen   time.Time `json:"last_seen,omitzero"` // zero if it has never connected
 	Events     int64     `json:"events"`             // imported from it
-	LagEvents  int64     `json:"lag_events"`         // positions of its log that were not here when it was last seen
+	LagEvents  int64     `json:"lag_events"`         // events of its log that were not here when it was last seen
 	LagSeconds float64   `json:"lag_seconds"`        // age of the oldest event that was not here then, 0: there was none
 	State      string    `json:"state"`
 	HeldSince  time.Time `json:"held_since,omitzero"` // in state Held: since when the oldest such event has waited
@@ -48,7 +49,16 @@ type Site struct {
 	Problems []fleet.Problem `json:"problems,omitempty"`
 	// Token is "valid" or "revoked" for a site of headquarters' own hub.
 	Token string `json:"token,omitempty"`
+	// URL is the address in its latest token, if that is known.
+	URL string `json:"url,omitempty"`
+	// Overlap says that it has a second token, which ends the first when it is used.
+	Overlap bool `json:"overlap,omitempty"`
+	// RejectedAt is when a node last tried a replaced or revoked token of the site, and
+	// RejectedFrom is its address. Both are zero after a valid login, or after an hour.
+	RejectedAt   time.Time `json:"rejected_at,omitzero"`
+	RejectedFrom string    `json:"rejected_from,omitempty"`
 
+	held        bool
 	copied      bool
 	swappedWith string // the site whose data directory now runs under this name, and the reverse
 	revokedAt   time.Time
@@ -64,7 +74,7 @@ type Log struct {
 	LastSeen  time.Time `json:"last_seen"`
 	Events    int64     `json:"events"`     // that it brought first
 	Position  int64     `json:"position"`   // how far headquarters is in it
-	LagEvents int64     `json:"lag_events"` // positions after that, or refused events and those they block
+	LagEvents int64     `json:"lag_events"` // events after that, and refused events with those they block
 	// Parted: it and the log before it each have events that the other one lacks.
 	Parted bool `json:"parted"`
 	// The site's events after MissingAfter, up to MissingThrough, were pruned there before
@@ -76,20 +86,32 @@ type Log struct {
 	// MissingEvents is how many of its events headquarters lacks and no node is going to send:
 	// see gaps.go.
 	MissingEvents int64 `json:"missing_events,omitempty"`
+	// Gap is CaptureGap or RestoreGap if an unknown number of its events may be missing too.
+	Gap string `json:"gap,omitempty"`
 	// Renamed is how many of its events got a new id, because another event had theirs.
 	Renamed int64 `json:"renamed,omitempty"`
 	// Reports is false for a node of an older version, which does not report its health.
 	Reports bool `json:"reports_health"`
 
 	number, firstSeq, head, lost, dismissed int64
-	unsent, lostIDs                         string
+	pruned, returned                        int64
+	backlog                                 backlog // without its ids
+	unsent, lostIDs, backlogIDs             string
 	waits, renamedAt                        time.Time
 	problems                                []fleet.Problem
 	moved, empty                            bool
 }
 
 // Expected reports whether headquarters waits for requests from the site.
-func (s *Site) Expected() bool { return s.State != Moved && s.State != Revoked && s.State != Invited }
+func (s *Site) Expected() bool { return s.State != Moved && s.State != Revoked && len(s.Logs) > 0 }
+
+// uncounted returns the first log after which an unknown number of events may be missing, or nil.
+func (s *Site) uncounted() *Log {
+	if i := slices.IndexFunc(s.Logs, func(l Log) bool { return l.Gap != "" }); i >= 0 {
+		return &s.Logs[i]
+	}
+	return nil
+}
 
 // stopped returns the first problem that keeps events from the site's log, "" if there is none.
 func (s *Site) stopped() string {
@@ -100,24 +122,59 @@ func (s *Site) stopped() string {
 }
 
 // The versions of headquarters' tables. A command may meet those of an older program.
-const absent, unmigrated, migrated = 0, 1, 2
+const absent, withLogs, withTokens, migrated = 0, 1, 2, 3
+
+// laterColumns are the columns that fleet_logs has gained since withLogs. Each has the value that
+// stands in for it in older tables, and in an older version's file of Export.
+var laterColumns = []struct {
+	version         int
+	name, otherwise string
+}{
+	{withTokens, "unsent", "''"}, {withTokens, "problems", "''"}, {withTokens, "lost", "0"}, {withTokens, "lost_ids", "''"},
+	{withTokens, "dismissed", "0"}, {withTokens, "renamed", "0"}, {withTokens, "renamed_at", "0"},
+	{migrated, "backlog", "-1"}, {migrated, "backlog_ids", "''"}, {migrated, "returned", "-1"}, {migrated, "pruned", "-1"},
+	{migrated, "captures", "0"}, {migrated, "gap", "''"},
+}
+
+// logsOf returns fleet_logs of a version as a table with today's columns.
+func logsOf(version int) string {
+	columns := "*"
+	for _, c := range laterColumns {
+		if version < c.version {
+			columns += ", " + c.otherwise + " AS " + c.name
+		}
+	}
+	return "(SELECT " + columns + " FROM fleet_logs)"
+}
 
 func version(ctx context.Context, q store.Querier) (v int, err error) {
-	err = q.QueryRowContext(ctx, `SELECT count(*) FROM sqlite_schema WHERE name IN ('fleet_logs', 'fleet_tokens')`).Scan(&v)
+	err = q.QueryRowContext(ctx, `SELECT count(*) FROM sqlite_schema WHERE name IN ('fleet_logs', 'fleet_tokens', 'fleet_state')`).Scan(&v)
 	return v, err
 }
 
 // ErrOld is returned for a change that needs newer tables than the database has.
 var ErrOld = errors.New("an older version of outlog has written this headquarters; start `outlog run` of this version there first")
 
-// change runs a write that needs the current tables.
-func change(ctx context.Context, db *store.DB, fn func(*store.Tx) error) error {
+// change runs a write that needs at least the tables of withTokens. Commands must work between
+// the upgrade of the program and the restart of headquarters, so fn gets the version.
+func change(ctx context.Context, db *store.DB, fn func(tx *store.Tx, version int) error) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
-		if v, err := version(ctx, tx); err != nil || v != migrated {
+		v, err := version(ctx, tx)
+		if err != nil || v < withTokens {
 			return cmp.Or(err, ErrOld)
 		}
-		return fn(tx)
+		return fn(tx, v)
 	})
+}
+
+// execAll runs several statements with the same arguments.
+func execAll(ctx context.Context, tx *store.Tx, args []any, queries ...string) error {
+	for _, query := range queries {
+		if _, err := tx.ExecContext(ctx, query, args...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Collects reports whether a log is headquarters'.
@@ -133,12 +190,16 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 	if err != nil || v == absent {
 		return nil, err
 	}
-	if sites, err = readLogs(ctx, q, name, v); err == nil && v == migrated {
-		sites, err = addTokens(ctx, q, name, sites)
+	if sites, err = readLogs(ctx, q, name, v); err == nil && v >= withTokens {
+		sites, err = addTokens(ctx, q, name, v, sites, now)
+	}
+	var restored int64
+	if err == nil && v == migrated {
+		err = q.QueryRowContext(ctx, `SELECT restored_at FROM fleet_state`).Scan(&restored)
 	}
 	for i := 0; err == nil && i < len(sites); i++ {
 		if err = sites[i].findGaps(ctx, q, now); err == nil {
-			sites[i].judge(now)
+			sites[i].judge(now, micros(restored))
 			err = sites[i].findSwap(ctx, q, now)
 		}
 	}
@@ -152,17 +213,14 @@ func micros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 
 // readLogs returns the sites that have logs, by name, with only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
-	newer := `unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at`
-	if version == unmigrated {
-		newer = `'', '', 0, '', 0, 0, 0`
-	}
 	_, err = store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
 		var l Log
 		var site, problems string
 		var began, seen, waits, renamed int64
 		err := rows.Scan(&site, &l.number, &l.Name, &l.LogID, &l.Host, &began, &seen, &l.Events, &l.Position, &l.LagEvents, &l.Parted,
 			&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused, &waits, &l.moved, &l.firstSeq, &l.empty, &l.head,
-			&l.unsent, &problems, &l.lost, &l.lostIDs, &l.dismissed, &l.Renamed, &renamed)
+			&l.unsent, &problems, &l.lost, &l.lostIDs, &l.dismissed, &l.Renamed, &renamed,
+			&l.pruned, &l.returned, &l.backlog.events, &l.backlog.counted, &l.backlogIDs, &l.Gap)
 		l.BeganAt, l.LastSeen, l.renamedAt, l.Reports = micros(began), micros(seen), micros(renamed), problems != ""
 		if waits != 0 && l.LagEvents > 0 {
 			l.waits = micros(waits)
@@ -175,36 +233,45 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 		}
 		sites[len(sites)-1].Logs = append(sites[len(sites)-1].Logs, l)
 		return err
-	}, `SELECT site, number, name, log_id, host, began_at, seen_at, taken, through, CASE waits_since WHEN 0 THEN held ELSE max(held, head - through) END,
+	}, `SELECT site, number, name, log_id, host, began_at, seen_at, taken, through, iif(waits_since = 0, held, max(held, `+backlogEvents+`)),
 			parted, missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''), waits_since, moved,
-			first_seq, last_seq < first_seq, head, `+newer+`
-		FROM fleet_logs WHERE ?1 IN ('', site) ORDER BY site, seen_at, number`, name)
+			first_seq, last_seq < first_seq, head, unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at,
+			iif(pruned < 0, missing_through - missing_after, pruned), returned, `+backlogEvents+`, backlog >= 0, iif(returned < 0, `+backlogIDs+`, ''), gap
+		FROM `+logsOf(version)+` WHERE ?1 IN ('', site) ORDER BY site, seen_at, number`, name)
 	return sites, err
 }
 
 // addTokens adds the state of each site's token, and the sites that have only a token.
-func addTokens(ctx context.Context, q store.Querier, name string, sites []Site) ([]Site, error) {
-	byName, withLogs := func(s Site, name string) int { return strings.Compare(s.Name, name) }, len(sites)
+func addTokens(ctx context.Context, q store.Querier, name string, version int, sites []Site, now time.Time) ([]Site, error) {
+	byName, known := func(s Site, name string) int { return strings.Compare(s.Name, name) }, len(sites)
+	later := `'', 0, 0, '' FROM fleet_tokens t`
+	if version == migrated {
+		later = `url, next_hash IS NOT NULL, coalesce(max(o.rejected_at), 0), coalesce(o.address, '') FROM fleet_tokens t LEFT JOIN fleet_old_tokens o USING (site)`
+	}
 	_, err := store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
-		var site string
-		var valid bool
-		var changed int64
-		err := rows.Scan(&site, &valid, &changed)
-		i, found := slices.BinarySearchFunc(sites[:withLogs], site, byName)
+		var site, url, from string
+		var valid, overlap bool
+		var changed, rejected int64
+		err := rows.Scan(&site, &valid, &changed, &url, &overlap, &rejected, &from)
+		i, found := slices.BinarySearchFunc(sites[:known], site, byName)
 		if !found {
 			i, sites = len(sites), append(sites, Site{Name: site, Logs: []Log{}})
 		}
-		if sites[i].Token = "valid"; !valid {
-			sites[i].Token, sites[i].revokedAt = Revoked, micros(changed)
+		s := &sites[i]
+		if s.Token, s.URL, s.Overlap = "valid", url, overlap; !valid {
+			s.Token, s.revokedAt = Revoked, micros(changed)
+		}
+		if rejected > 0 && now.Sub(micros(rejected)) < rejectedShown {
+			s.RejectedAt, s.RejectedFrom = micros(rejected), from
 		}
 		return err
-	}, `SELECT site, hash IS NOT NULL, changed_at FROM fleet_tokens WHERE ?1 IN ('', site)`, name)
+	}, `SELECT site, t.hash IS NOT NULL, changed_at, `+later+` WHERE ?1 IN ('', site) GROUP BY site`, name)
 	slices.SortFunc(sites, func(a, b Site) int { return byName(a, b.Name) })
 	return sites, err
 }
 
-// judge fills in what the logs say together.
-func (s *Site) judge(now time.Time) {
+// judge fills in what the logs say together. restored is when headquarters last was.
+func (s *Site) judge(now, restored time.Time) {
 	last := &Log{}
 	for i := range s.Logs {
 		last = &s.Logs[i]
@@ -215,23 +282,26 @@ func (s *Site) judge(now time.Time) {
 	if !last.waits.IsZero() {
 		s.LagSeconds = max(0, now.Sub(last.waits).Seconds())
 	}
+	s.held = last.RefusedID != ""
 	s.copied = len(s.Logs) > 1 && together(last, &s.Logs[len(s.Logs)-2], now)
 	switch {
 	case last.moved:
 		s.State = Moved
 	case s.Token == Revoked && last.LastSeen.Before(s.revokedAt.Add(time.Minute)): // else it now comes over external servers
 		s.State = Revoked
+	case !s.RejectedAt.IsZero():
+		s.State = Rejected
 	case len(s.Logs) == 0:
 		s.State = Invited
-	case last.RefusedID != "":
+	case s.held:
 		s.State, s.HeldSince = Held, last.waits
 	case s.copied:
 		s.State = Copied
-	case s.MissingEvents > 0:
+	case s.MissingEvents > 0 || s.uncounted() != nil:
 		s.State = Incomplete
 	case s.stopped() != "":
 		s.State = Unhealthy
-	case now.Sub(last.LastSeen) > SilentAfter:
+	case now.Sub(last.LastSeen) > SilentAfter, last.LastSeen.After(now.Add(clockSlack)), last.LastSeen.Before(restored):
 		s.State = Silent
 	case s.LagEvents > 0:
 		s.State = Behind

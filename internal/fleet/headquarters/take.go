@@ -35,6 +35,7 @@ type siteLog struct {
 	next               int64 // number of a later log of the same origin, 0 if there is none
 	moved              bool  // to another headquarters
 	head, lost         int64
+	waiting            bool // its node had a backlog
 	unsent, lostIDs    string
 	renamed, renamedAt int64
 }
@@ -45,10 +46,10 @@ func find(ctx context.Context, q store.Querier, site, name string) (l siteLog, f
 	l.name = name
 	found, err = store.Found(q.QueryRowContext(ctx, `SELECT number, site, log_id, first_seq, last_seq, event_id, position, through, taken, known, before_event_id, parted,
 			coalesce((SELECT max(number) FROM fleet_logs n WHERE n.site = l.site AND n.log_id = l.log_id AND n.number > l.number), 0), moved,
-			head, unsent, lost, lost_ids, renamed, renamed_at
+			head, unsent, lost, lost_ids, renamed, renamed_at, `+backlogEvents+` > 0
 		FROM fleet_logs l WHERE name = ?1 AND (site = ?2 OR via = ?2)`, name, site),
 		&l.number, &l.site, &l.logID, &l.firstSeq, &l.lastSeq, &l.eventID, &l.position, &l.through, &l.taken, &l.known, &l.before, &l.parted, &l.next, &l.moved,
-		&l.head, &l.unsent, &l.lost, &l.lostIDs, &l.renamed, &l.renamedAt)
+		&l.head, &l.unsent, &l.lost, &l.lostIDs, &l.renamed, &l.renamedAt, &l.waiting)
 	return l, found, err
 }
 
@@ -71,6 +72,7 @@ func (l *siteLog) answer() fleet.Answer {
 
 // begin adds a log of a site. It also removes old logs that a crash of the node left unused.
 func (h *Headquarters) begin(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
+	h.storeSightings(ctx) // the last report of the log before
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		l, found, err := find(ctx, tx, site, q.Name)
 		if a = l.answer(); err != nil || found { // the request came twice
@@ -80,7 +82,7 @@ func (h *Headquarters) begin(ctx context.Context, site string, q *fleet.Question
 			return err
 		}
 		_, err = tx.ExecContext(ctx, `DELETE FROM fleet_logs WHERE site = ? AND log_id = ? AND last_seq < first_seq
-			AND missing_through = 0 AND lost = 0 AND unsent = '' AND seen_at < ?`, site, q.LogID, tx.Now().Add(-SilentAfter).UnixMicro())
+			AND missing_through = 0 AND pruned <= 0 AND lost = 0 AND unsent = '' AND gap = '' AND seen_at < ?`, site, q.LogID, tx.Now().Add(-SilentAfter).UnixMicro())
 		if err != nil {
 			return err
 		}
@@ -93,39 +95,13 @@ func (h *Headquarters) begin(ctx context.Context, site string, q *fleet.Question
 		if l, _, err = find(ctx, tx, site, q.Name); err != nil {
 			return err
 		}
-		if err := l.beginAfter(ctx, tx, q); err != nil {
+		if err := l.takeOver(ctx, tx, q); err != nil {
 			return err
 		}
 		a = l.answer()
 		return h.storeSighting(ctx, tx, &l, q, "", "")
 	})
 	return a, err
-}
-
-// beginAfter records that a new log brings no event up to position q.Prev. Either headquarters
-// has those from an earlier log, or the node has pruned them.
-func (l *siteLog) beginAfter(ctx context.Context, tx *store.Tx, q *fleet.Question) error {
-	if q.Prev == 0 {
-		return nil
-	}
-	continues, err := kept(ctx, tx, l.site, q)
-	if err != nil {
-		return err
-	}
-	has := q.Prev
-	if !continues {
-		err := tx.QueryRowContext(ctx, `SELECT coalesce(max(through), 0) FROM fleet_logs WHERE site = ? AND log_id = ?`, l.site, l.logID).Scan(&has)
-		if err != nil {
-			return err
-		}
-	}
-	if !continues || l.before == q.Last.ID {
-		l.before = "" // this log has it, or it may be among the pruned ones
-	}
-	l.through = q.Prev
-	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET through = ?1, before_event_id = ?2, missing_after = iif(?3 < ?1, ?3, 0), missing_through = iif(?3 < ?1, ?1, 0)
-		WHERE number = ?4`, q.Prev, l.before, has, l.number)
-	return err
 }
 
 // take puts events into the log and advances the cursor of their site's log past them, in
@@ -146,12 +122,13 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 			a = l.answer()
 			a.Error = fleet.Conflict
 			return nil
-		case l.eventID == "" && l.through == 0 && q.Report == nil: // an older site says only now where its log begins
-			if err := l.beginAfter(ctx, tx, q); err != nil {
+		case l.eventID == "" && l.through == 0 && q.Prev > 0 && q.Report == nil: // an older site says only now where its log begins
+			if err := l.countPruned(ctx, tx, q, former{}); err != nil {
 				return err
 			}
 		}
-		taken, stored, reason, refusedID := l.taken, 0, "", ""
+		taken, reason, refusedID := l.taken, "", ""
+		var stored []int64 // l.taken after each event
 		for i := range q.Items {
 			if reason, err = h.takeEvent(ctx, tx, &l, &q.Items[i]); err != nil {
 				return fmt.Errorf("event %s at position %d of site %s: %w", q.Items[i].ID, q.Items[i].Position, site, err)
@@ -160,7 +137,10 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 				refusedID = q.Items[i].ID
 				break
 			}
-			stored++
+			stored = append(stored, l.taken)
+		}
+		if err := l.countReturned(ctx, tx, q.Items, stored); err != nil {
+			return err
 		}
 		if l.taken > taken && l.next > 0 { // both logs continue
 			if _, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET parted = 1 WHERE number = ? AND parted = 0`, l.next); err != nil {
@@ -174,7 +154,7 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 			return err
 		}
 		a = l.answer()
-		if a.Stored = stored; reason != "" {
+		if a.Stored = len(stored); reason != "" {
 			a.Error, a.Reason = fleet.Refused, reason
 		}
 		return h.storeSighting(ctx, tx, &l, q, refusedID, reason)

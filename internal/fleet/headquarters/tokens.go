@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"outlog/broker"
@@ -15,7 +16,7 @@ import (
 )
 
 var (
-	// ErrHasToken is returned by Add for a site whose token is valid; the caller may set Replace.
+	// ErrHasToken is returned by Add for a site whose token is valid; the caller may set Replace or Overlap.
 	ErrHasToken = errors.New("this site already has a token")
 	// ErrNoToken is returned by Revoke for a site that never had a token.
 	ErrNoToken = errors.New("no such site with a token")
@@ -26,13 +27,16 @@ var (
 // Invitation describes the token that Add makes.
 type Invitation struct {
 	Site string
-	// URL is where the site reaches the hub. Empty: as in the latest token.
+	// URL is where the site reaches the hub. Empty: the address and the NoPin of the site's latest
+	// token, or for a new site those of the latest token that was given an address.
 	URL string
 	// NoPin leaves out the pin, for a proxy that ends TLS with a certificate of its own. A hub
 	// that listens without TLS implies it.
 	NoPin bool
-	// Replace ends the site's current token.
+	// Replace ends the site's current token at once.
 	Replace bool
+	// Overlap ends the site's current token when the new one is first used.
+	Overlap bool
 }
 
 // Add makes a token with which a site logs in at headquarters' own hub, at once. Only a hash of
@@ -43,35 +47,8 @@ func Add(ctx context.Context, db *store.DB, in Invitation) (t fleet.Token, err e
 	if !fleet.SiteForm.MatchString(in.Site) {
 		return t, fmt.Errorf("%w: %q", fleet.ErrSite, in.Site)
 	}
-	err = change(ctx, db, func(tx *store.Tx) error {
-		hub, err := readHub(ctx, tx)
-		if err != nil {
-			return err
-		}
-		t = fleet.Token{Site: in.Site, URL: cmp.Or(in.URL, hub.url), Secret: rand.Text()}
-		if t.URL == "" {
-			return ErrNoURL
-		}
-		if err := fleet.CheckURL(t.URL); err != nil {
-			return err
-		}
-		if !in.NoPin && !hub.plain && strings.HasPrefix(strings.ToLower(t.URL), "wss:") {
-			if t.Pin, err = broker.Pin(hub.key); err != nil {
-				return err
-			}
-		}
-		var valid bool
-		if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT hash IS NOT NULL FROM fleet_tokens WHERE site = ?`, in.Site), &valid); err != nil {
-			return err
-		}
-		if valid && !in.Replace {
-			return fmt.Errorf("%s: %w", in.Site, ErrHasToken)
-		}
-		if _, err := tx.ExecContext(ctx, `UPDATE fleet_hub SET url = ?`, t.URL); err != nil {
-			return err
-		}
-		hash := sha256.Sum256([]byte(t.Secret))
-		_, err = tx.ExecContext(ctx, `REPLACE INTO fleet_tokens (site, hash, changed_at, revision) VALUES (?, ?, ?, `+nextRevision+`)`, in.Site, hash[:], tx.Now().UnixMicro())
+	err = change(ctx, db, func(tx *store.Tx, version int) (err error) {
+		t, err = add(ctx, tx, version, in)
 		return err
 	})
 	if err != nil {
@@ -80,14 +57,78 @@ func Add(ctx context.Context, db *store.DB, in Invitation) (t fleet.Token, err e
 	return t, nil
 }
 
+func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet.Token, err error) {
+	hub, err := readHub(ctx, tx)
+	if err != nil {
+		return t, err
+	}
+	t = fleet.Token{Site: in.Site, URL: cmp.Or(in.URL, hub.url), Secret: rand.Text()}
+	if in.URL == "" && version == migrated {
+		var noPin bool
+		err := tx.QueryRowContext(ctx, `SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin) FROM fleet_hub h
+			LEFT JOIN fleet_tokens t ON t.site = ? AND t.url <> ''`, in.Site).Scan(&t.URL, &noPin)
+		if in.NoPin = in.NoPin || noPin; err != nil {
+			return t, err
+		}
+	}
+	if t.URL == "" {
+		return t, ErrNoURL
+	}
+	if err := fleet.CheckURL(t.URL); err != nil {
+		return t, err
+	}
+	if !in.NoPin && !hub.plain && strings.HasPrefix(strings.ToLower(t.URL), "wss:") {
+		if t.Pin, err = broker.Pin(hub.key); err != nil {
+			return t, err
+		}
+	}
+	return t, storeToken(ctx, tx, version, in, t)
+}
+
+func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t fleet.Token) error {
+	var current []byte
+	if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, in.Site), &current); err != nil {
+		return err
+	}
+	sum := sha256.Sum256([]byte(t.Secret))
+	hash := sum[:]
+	switch {
+	case current == nil:
+	case in.Overlap && version != migrated:
+		return ErrOld
+	case in.Overlap:
+		hash = current
+	case !in.Replace:
+		return fmt.Errorf("%s: %w", in.Site, ErrHasToken)
+	}
+	queries := []string{
+		`REPLACE INTO fleet_tokens (site, hash, changed_at, revision) VALUES (?1, ?2, ?3, ` + nextRevision + `)`,
+		`UPDATE fleet_hub SET url = ?4 WHERE ?5`}
+	if version == migrated {
+		queries = slices.Concat([]string{retire}, queries, []string{
+			`UPDATE fleet_tokens SET url = ?4, no_pin = ?6, next_hash = nullif(?7, hash) WHERE site = ?1`,
+			`UPDATE fleet_hub SET no_pin = ?6 WHERE ?5`})
+	}
+	return execAll(ctx, tx, []any{in.Site, hash, tx.Now().UnixMicro(), t.URL, in.URL != "", in.NoPin, sum[:]}, queries...)
+}
+
+// retire records the tokens of the site ?1 as old ones, except for the one whose hash is ?2.
+const retire = `INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT ?1, hash
+	FROM (SELECT hash FROM fleet_tokens WHERE site = ?1 UNION SELECT next_hash FROM fleet_tokens WHERE site = ?1) WHERE hash IS NOT NULL AND hash IS NOT ?2`
+
 const nextRevision = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_tokens)`
 
-// Revoke ends a site's token. The hub accepts no request of the site after Revoke has returned,
+// Revoke ends a site's tokens. The hub accepts no request of the site after Revoke has returned,
 // and closes its connections within a second. The events that the site has sent stay.
 //
 // Errors: ErrNoToken, ErrOld.
 func Revoke(ctx context.Context, db *store.DB, site string) error {
-	return change(ctx, db, func(tx *store.Tx) error {
+	return change(ctx, db, func(tx *store.Tx, version int) error {
+		if version == migrated {
+			if err := execAll(ctx, tx, []any{site, nil}, retire, `UPDATE fleet_tokens SET next_hash = NULL WHERE site = ?1`); err != nil {
+				return err
+			}
+		}
 		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE fleet_tokens SET hash = NULL, changed_at = ?, revision = `+nextRevision+` WHERE site = ?`, tx.Now().UnixMicro(), site))
 		if err == nil && n == 0 {
 			err = fmt.Errorf("%s: %w", site, ErrNoToken)
@@ -96,11 +137,12 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 	})
 }
 
-// HubURL returns the address in the latest token, "" before the first.
-func HubURL(ctx context.Context, q store.Querier) (url string, err error) {
+// NextInvitation returns the URL and the NoPin that a new site gets by default. The URL is empty
+// before the first token.
+func NextInvitation(ctx context.Context, q store.Querier) (in Invitation, err error) {
 	if v, err := version(ctx, q); err != nil || v != migrated {
-		return "", err
+		return in, err
 	}
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT url FROM fleet_hub`), &url)
-	return url, err
+	_, err = store.Found(q.QueryRowContext(ctx, `SELECT url, no_pin FROM fleet_hub`), &in.URL, &in.NoPin)
+	return in, err
 }

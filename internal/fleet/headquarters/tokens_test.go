@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -89,6 +90,120 @@ func TestTokenOfALostHeadquarters(t *testing.T) {
 	t.Parallel()
 	lost, h := collect(t, t.TempDir(), ownHub, headquarters.Options{}), collect(t, t.TempDir(), ownHub, headquarters.Options{})
 	requireRejected(t, join(t, "shop", lost.invite("shop", h.hub), t.TempDir()), "has lost its database")
+	eventually(t, "the new headquarters warns", func() bool { return strings.Contains(h.reasons(), "another hub's token was rejected") })
+}
+
+// TestStrangers fills the list of rejected logins, which is a warning only on the first day.
+func TestStrangers(t *testing.T) {
+	t.Parallel()
+	now, ahead := clock()
+	h := collectAt(t, now, t.TempDir(), ownHub, headquarters.Options{})
+	token := h.invite("shop", h.hub)
+	listed := func(name string) (list []headquarters.Rejection) {
+		eventually(t, "the login is listed", func() bool {
+			h.logIn(name, "guess")
+			a, err := headquarters.ReadAccess(t.Context(), h.db.Reader())
+			list = a.Rejections
+			return err == nil && slices.ContainsFunc(list, func(r headquarters.Rejection) bool { return r.Name == fleet.HideTokens(name) })
+		})
+		return list
+	}
+	listed(token)
+	require.Contains(t, h.reasons(), `"[a join token]" was rejected`)
+	ahead.Store(int64(25 * time.Hour))
+	for i := range 60 {
+		require.False(t, h.logIn(fmt.Sprint("name-", i), "guess"))
+	}
+	require.Len(t, listed("shop"), 50)
+	require.Empty(t, h.reasons())
+	require.Equal(t, headquarters.Invited, h.site("shop").State)
+}
+
+// TestEachSiteKeepsItsAddress makes tokens without a URL, for old and new sites.
+func TestEachSiteKeepsItsAddress(t *testing.T) {
+	t.Parallel()
+	h := collect(t, t.TempDir(), ownHub, headquarters.Options{})
+	const direct, proxy = "wss://hq.example:8443, pinned to the hub's key", "wss://proxy.example, without a pin"
+	for _, step := range []struct {
+		in   headquarters.Invitation
+		want string
+	}{
+		{headquarters.Invitation{Site: "a", URL: "wss://hq.example:8443"}, direct},
+		{headquarters.Invitation{Site: "b", URL: "wss://proxy.example", NoPin: true}, proxy},
+		{headquarters.Invitation{Site: "a", Replace: true}, direct},
+		{headquarters.Invitation{Site: "c"}, proxy},
+		{headquarters.Invitation{Site: "c", URL: "wss://hq.example:8443", Overlap: true}, direct},
+		{headquarters.Invitation{Site: "b", Overlap: true}, proxy},
+	} {
+		token, err := headquarters.Add(t.Context(), h.db, step.in)
+		require.NoError(t, err)
+		require.Equal(t, step.want, token.Way(), "%+v", step.in)
+	}
+}
+
+// TestRestoreInPlace writes older contents into headquarters' own file.
+func TestRestoreInPlace(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"backup", "snapshot"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			h, saved := collect(t, t.TempDir(), ownHub, headquarters.Options{}), node.DatabasePath(t.TempDir())
+			at, file := broker.NATS{Listen: h.hub}, node.DatabasePath(h.dir)
+			s := join(t, "shop", h.invite("shop", h.hub), t.TempDir())
+			s.sell(1)
+			h.waitFor(1)
+			require.NoError(t, h.db.Backup(t.Context(), saved))
+			if h.stop(); kind == "snapshot" {
+				saved = file
+			}
+			old, err := os.ReadFile(saved)
+			require.NoError(t, err)
+			h = collect(t, h.dir, at, headquarters.Options{})
+			if kind == "snapshot" { // only a site that is ahead shows it
+				s.sell(1)
+				require.NoError(t, s.node.Drain(testkit.Limited(t)))
+			}
+			require.Empty(t, h.reasons())
+			h.stop()
+
+			require.NoError(t, os.WriteFile(file, old, 0o600))
+			hq, err := node.Open(t.Context(), node.Options{Dir: h.dir, Hub: at.Listen, NoBroker: true, Logger: logger(t)})
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, hq.Close()) })
+			background(t, hq.Run)
+			eventually(t, "headquarters warns", func() bool {
+				return slices.ContainsFunc(hq.Health(t.Context()), func(r health.Reason) bool { return r.Symptom == health.Restored })
+			})
+		})
+	}
+}
+
+// TestNotConnectedYet starts a site while headquarters is down: new, known, and at another address.
+func TestNotConnectedYet(t *testing.T) {
+	t.Parallel()
+	h, dir := collect(t, t.TempDir(), ownHub, headquarters.Options{}), t.TempDir()
+	token, elsewhere := h.invite("shop", h.hub), "wss://"+h.hub+"/moved/"
+	why := func(s *shop) string {
+		for _, r := range s.node.Health(t.Context()) {
+			if r.Symptom == health.Unconnected && r.Level() == health.Degraded {
+				return r.Detail
+			}
+		}
+		return ""
+	}
+	h.stop()
+	s := join(t, "shop", token, dir)
+	require.Contains(t, why(s), "not connected yet")
+	eventually(t, "it gives the cause", func() bool { return strings.Contains(why(s), "hub "+h.hub) })
+	h = collect(t, h.dir, broker.NATS{Listen: h.hub}, headquarters.Options{})
+	h.waitUntil("shop", headquarters.Current)
+	require.Empty(t, why(s))
+	h.stop()
+	s.stop()
+	s = join(t, "shop", token, dir)
+	require.Empty(t, why(s))
+	s.stop()
+	require.NotEmpty(t, why(open(t, "shop", broker.NATS{URL: elsewhere}, node.Options{Dir: dir, Join: token, NoBroker: true})))
 }
 
 // TestSwappedTokens gives two sites each other's token, and then their own again.

@@ -27,6 +27,8 @@ type Report struct {
 	Capture []CaptureReport `json:"capture,omitempty"`
 	// TakenOut lists the targets that have a cursor in the log but are no longer in the file.
 	TakenOut []string `json:"taken_out"`
+	// NotConnected says why headquarters has never responded to this site, and is empty if it has.
+	NotConnected string `json:"not_connected,omitempty"`
 	// Warnings are about settings that are valid, but probably not what was meant.
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -69,6 +71,9 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		if places, err = readPlaces(ctx, db); err != nil {
 			return r, err
 		}
+	}
+	if r.NotConnected, err = c.notConnected(ctx, db); err != nil {
+		return r, err
 	}
 	trials, warnings, err := checkFilters(ctx, db, c.Targets, c.waitingRows(ctx))
 	if err != nil {

@@ -226,7 +226,13 @@ func (c *Config) checkJoin() error {
 
 func (c *Config) checkHeadquarters() error {
 	if !c.Collects && c.Hub == "" {
+		if c.SilentAfter > 0 {
+			return c.Errorf("silent_after", "only a headquarters has sites; remove this setting, or add hub or collect")
+		}
 		return nil
+	}
+	if c.SilentAfter > 0 && c.SilentAfter < headquarters.SilentAfter {
+		c.Warnings = append(c.Warnings, c.Errorf("silent_after", "an idle site sends a request only once a minute, so less than 3min causes false alarms").Error())
 	}
 	if _, err := headquarters.ParseHub(c.Hub); c.Hub != "" && err != nil {
 		return c.Errorf("hub", "%v", err)

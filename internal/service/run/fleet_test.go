@@ -15,7 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/engine/health"
+	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/service/settings"
 	"outlog/store"
 )
 
@@ -69,4 +71,15 @@ func TestSiteAndHeadquarters(t *testing.T) {
 		require.NoError(t, errors.Join(err, r.Body.Close()))
 		require.Contains(t, string(text), want)
 	}
+}
+
+// TestAuthorityOfAJoinedSite: --nats-ca verifies the hub, and starts no stream.
+func TestAuthorityOfAJoinedSite(t *testing.T) {
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	require.NoError(t, os.WriteFile(ca, nil, 0o600))
+	token := fleet.Token{Site: "shop", URL: "wss://hq.example", Secret: "secret"}
+	c, err := Load(settings.Input{Flags: map[string][]string{"dir": {t.TempDir()}, "join": {token.Reveal()}, "nats-ca": {ca}}})
+	require.NoError(t, err)
+	require.Equal(t, ca, c.Upstream.CA)
+	require.False(t, c.Streams())
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Reload reads the configuration again while the node runs, and adds, changes and removes
-// targets; see deliver.Set.Apply. If the new configuration cannot be used, nothing changes,
+// targets; see deliver.Set.Apply. It also reads a site's token again. If the new configuration cannot be used, nothing changes,
 // and the node's health reports the error until a reload succeeds.
 func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) error {
 	c, err := read()
@@ -36,6 +36,9 @@ func (r *Runner) reload(ctx context.Context, c *Config) error {
 	}
 	changes, err := r.targets.Apply(ctx, c.Targets)
 	if err != nil {
+		return err
+	}
+	if err := r.node.RenewToken(c.Join, c.ReadJoin); err != nil { // Load has checked the token
 		return err
 	}
 	r.warnOfShortTokens(c)

@@ -77,7 +77,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	options.NoBroker, options.Logger, options.TracerProvider = !c.Streams(), o.Logger, o.TracerProvider
 	options.Migrations = []store.Migrations{intake.Migrations}
 	ownDir := !isThere(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
-	restored := c.isBackup()
+	restored := platform.IsBackup(node.DatabasePath(c.Dir))
 	n, err := service.Open(ctx, options, log)
 	if err != nil {
 		return nil, err
@@ -112,6 +112,9 @@ func (r *Runner) open(ctx context.Context) error {
 	r.node.AddReasons(r.captureReasons)
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.filterReasons)
+	if err := r.openFleet(); err != nil {
+		return err
+	}
 	if err := r.openTargets(ctx); err != nil {
 		return err
 	}

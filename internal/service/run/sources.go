@@ -81,10 +81,6 @@ func (c *Config) mayStart(ctx context.Context) error {
 	return nil
 }
 
-// isBackup reports whether the log was made by `outlog backup` and has not been opened since:
-// every other log has a write-ahead log.
-func (c *Config) isBackup() bool { return journal(node.DatabasePath(c.Dir)) == rollback }
-
 // outboxFiles returns the absolute paths of the files whose outbox table is read.
 func (c *Config) outboxFiles() (files []string) {
 	for _, path := range c.Databases {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
 	"strings"
 
 	"outlog/internal/base/platform"
@@ -65,17 +64,17 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.State = err.Error()
 		return s, false
 	}
-	mode := journal(path)
+	mode := platform.Journal(path)
 	switch {
 	case unused, errors.Is(err, appfile.ErrOwned) && c.outboxOptional(path):
 	case c.RemoveRows != nil && !*c.RemoveRows:
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because remove_rows is false")
 	case c.RemoveRows == nil && batch.Shared != "":
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because "+batch.Shared+"; `remove_rows: true` lets outlog delete them")
-	case !appfile.CanRemove(mode != rollback):
+	case !appfile.CanRemove(mode != platform.RollbackJournal):
 		s.Advice = append(s.Advice, "on this system, delivered rows stay in the table until you run `outlog trim`")
 	}
-	if mode == rollback {
+	if mode == platform.RollbackJournal {
 		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd '.timeout 5000' "+health.Word(path)+" 'PRAGMA journal_mode=wal'` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
@@ -96,21 +95,4 @@ func (c *Config) outboxWasRead(ctx context.Context, path string) bool {
 func withoutAdvice(err error) string {
 	text, _, _ := strings.Cut(err.Error(), "; ")
 	return text
-}
-
-// Values of the file format's version in the header of an SQLite file.
-const (
-	rollback = 1
-	versions = 18 // offset of the writer's
-)
-
-func journal(path string) byte {
-	f, err := os.Open(path)
-	if err != nil {
-		return 0
-	}
-	defer f.Close()
-	var version [1]byte
-	_, _ = f.ReadAt(version[:], versions)
-	return version[0]
 }

@@ -226,7 +226,9 @@ func (c *Config) shareCredentials() {
 		}
 		g := c.given[key]
 		for _, section := range []string{"upstream", "collect"} {
-			if c.Given(section + ".url") {
+			// A token supplies the hub's URL, and is the login there.
+			joins := section == "upstream" && c.Given("join") && !c.Given("nats.url") && field != "creds" && field != "token"
+			if joins || c.Given(section+".url") {
 				c.given[section+"."+field] = g
 				if !c.Given("nats.url") {
 					delete(c.given, key)

@@ -156,7 +156,8 @@ func (c *Config) parsed(r *Row) any {
 func (c *Config) RequireRestart(next *Config) error {
 	var errs []error
 	for _, r := range Rows(c.service) {
-		if r.Key != "" && !reflect.DeepEqual(r.Field(c), r.Field(next)) {
+		renewed := r.Key == "join" && c.service == Run && c.Join != "" && next.Join != ""
+		if r.Key != "" && !renewed && !reflect.DeepEqual(r.Field(c), r.Field(next)) {
 			errs = append(errs, next.Errorf(r.Key, "changing this requires a restart"))
 		}
 	}

@@ -1,6 +1,8 @@
 package settings
 
 import (
+	"time"
+
 	"outlog/internal/admin/web"
 	"outlog/internal/deliver"
 	"outlog/internal/source/capture"
@@ -30,6 +32,7 @@ type Config struct {
 	Collects       bool // true with --collect, or with any key below collect
 	CollectSubject string
 	CollectIDs     string
+	SilentAfter    time.Duration // 0: silence is no problem
 
 	LogFormat, LogLevel string
 
@@ -160,6 +163,8 @@ var table = []Row{
 	// Headquarters of a fleet.
 	{Key: "hub", Flag: "hub", Arg: "ADDR", Only: Run, Field: func(c *Config) any { return &c.Hub },
 		Help: "Run as headquarters, with a hub for sites on this address, such as :8443. With ws://127.0.0.1:8080 the hub has no TLS, for a proxy that ends it."},
+	{Key: "silent_after", Flag: "silent-after", Arg: "DURATION", Only: Run, Type: Duration, Min: "1s", Otherwise: "never", Field: func(c *Config) any { return &c.SilentAfter },
+		Help: "At headquarters, report a problem when a site has sent nothing for this long, such as 2d. An idle site sends a request every minute."},
 	{Flag: "collect", Only: Run, Type: Bool, Field: func(c *Config) any { return &c.Collects },
 		Help: "Run as headquarters: collect the events of all sites through --hub, or from the servers at --nats-url."},
 	{Key: "collect.url", Only: Run, Type: Servers, Field: func(c *Config) any { return &c.Collect.URL },

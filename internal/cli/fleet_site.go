@@ -1,0 +1,44 @@
+package cli
+
+import (
+	"context"
+	"strings"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	"outlog/internal/fleet"
+	runner "outlog/internal/service/run"
+	"outlog/node"
+	"outlog/store"
+)
+
+// whyNotConnected asks a running site why it has not reached headquarters. It returns "" if no
+// site is running, or it does not say.
+func whyNotConnected(ctx context.Context, config *runner.Config) string {
+	owner, running, err := platform.OwnerOf(node.DatabasePath(config.Dir))
+	if err != nil || !running {
+		return ""
+	}
+	d := statusDocument{Owner: &owner}
+	if d.ask(ctx, config.Access.Token); d.Running == nil {
+		return ""
+	}
+	for _, r := range d.Running.Health {
+		if r.Symptom == health.Unconnected {
+			return strings.TrimPrefix(r.Detail, fleet.NotConnectedYet)
+		}
+	}
+	return ""
+}
+
+// noteUnconnected sets d.unconnected for a site that cannot be asked.
+func (d *statusDocument) noteUnconnected(ctx context.Context, db *store.DB) error {
+	if d.Running != nil || d.Upstream == nil {
+		return nil
+	}
+	has, err := fleet.HasConnected(ctx, db.Reader(), "")
+	if !has {
+		d.unconnected = []health.Reason{fleet.NotConnected("the site's log has the cause")}
+	}
+	return err
+}

@@ -1,0 +1,169 @@
+package headquarters
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+	"sync"
+	"time"
+
+	"outlog/internal/fleet"
+	"outlog/store"
+)
+
+const (
+	// rejectedShown is how long a login with an old token marks its site. A site that is locked
+	// out tries again within 12 minutes.
+	rejectedShown = time.Hour
+	// rejectedStored limits how often such logins are written, since the token may be stolen.
+	rejectedStored = 10 * time.Second
+	// maxRejections limits the list of other rejected logins, which any stranger can fill.
+	maxRejections = 50
+	maxName       = 64 // bytes of a name in that list
+)
+
+// Rejection describes the rejected logins that gave one name and no token of that site.
+type Rejection struct {
+	// Name is what the client gave, and proves nothing. It is empty if the client gave none, or
+	// refused the hub's key as a site does whose token is from another headquarters.
+	Name     string    `json:"name"`
+	Address  string    `json:"address"` // of the last attempt
+	Attempts int64     `json:"attempts"`
+	LastAt   time.Time `json:"last_at"`
+}
+
+// rejections holds the Rejections that are not stored yet. The zero value is empty.
+type rejections struct {
+	mu     sync.Mutex
+	byName map[string]Rejection
+}
+
+func (r *rejections) add(name, address string, now time.Time) {
+	name = fleet.HideTokens(name)
+	name = strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxName)], "?"))
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byName == nil {
+		r.byName = map[string]Rejection{}
+	}
+	if before, ok := r.byName[name]; ok || len(r.byName) < maxRejections {
+		r.byName[name] = Rejection{name, address, before.Attempts + 1, now}
+	}
+}
+
+func (r *rejections) forget(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.byName, name)
+}
+
+func (r *rejections) take() map[string]Rejection {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := r.byName
+	r.byName = nil
+	return all
+}
+
+// login is broker.HubOptions.Login. It activates a site's next token, and records what the hub is
+// about to reject. Only a secret that the site once had changes its state.
+func (h *Headquarters) login(ctx context.Context, name string, hash []byte, from string) {
+	var valid, next, listed bool
+	var rejectedAt sql.NullInt64 // of an old token
+	_, err := store.Found(h.db.Reader().QueryRowContext(ctx, `SELECT coalesce(hash = ?2, 0), coalesce(next_hash = ?2, 0),
+			EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1) OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0),
+			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2)
+		FROM fleet_tokens WHERE site = ?1`, name, hash), &valid, &next, &listed, &rejectedAt)
+	switch now := h.db.Now(); {
+	case err != nil:
+	case valid || next:
+		if h.rejections.forget(name); next || listed {
+			err = h.db.Update(ctx, func(tx *store.Tx) error { return loggedIn(ctx, tx, name, hash) })
+		}
+	case !rejectedAt.Valid:
+		h.rejections.add(name, from, now)
+	case now.Sub(micros(rejectedAt.Int64)).Abs() > rejectedStored:
+		err = h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+			_, err := tx.ExecContext(ctx, `UPDATE fleet_old_tokens SET rejected_at = ?, address = ? WHERE site = ? AND hash = ?`, now.UnixMicro(), from, name, hash)
+			return err
+		})
+	}
+	if err != nil {
+		h.opts.Logger.Debug("could not record a login", "error", err)
+	}
+}
+
+// loggedIn ends a site's overlap if hash is its next token, and forgets its rejected logins.
+func loggedIn(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
+	return execAll(ctx, tx, []any{site, hash},
+		`INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT site, hash FROM fleet_tokens WHERE site = ?1 AND next_hash = ?2`,
+		`UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = `+nextRevision+` WHERE site = ?1 AND next_hash = ?2`,
+		`UPDATE fleet_old_tokens SET rejected_at = 0 WHERE site = ?1`,
+		`DELETE FROM fleet_rejections WHERE name = ?1`)
+}
+
+// storeRejections stores the Rejections since the last call, in one transaction without a sync.
+func (h *Headquarters) storeRejections(ctx context.Context) error {
+	all := h.rejections.take()
+	if len(all) == 0 {
+		return nil
+	}
+	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		for _, r := range all {
+			_, err := tx.ExecContext(ctx, `INSERT INTO fleet_rejections (name, address, attempts, rejected_at) VALUES (?1, ?2, ?3, ?4)
+				ON CONFLICT DO UPDATE SET address = ?2, attempts = attempts + ?3, rejected_at = ?4`, r.Name, r.Address, r.Attempts, r.LastAt.UnixMicro())
+			if err != nil {
+				return err
+			}
+		}
+		_, err := tx.ExecContext(ctx, `DELETE FROM fleet_rejections WHERE name IN (SELECT name FROM fleet_rejections ORDER BY rejected_at DESC LIMIT -1 OFFSET ?)`, maxRejections)
+		return err
+	})
+}
+
+// Access is what an operator should know about the hub beyond its sites.
+type Access struct {
+	// Rejections are the rejected logins that belong to no site, the latest first.
+	Rejections []Rejection `json:"rejected_logins,omitempty"`
+	// RestoredAt is when headquarters found that it runs on a backup, whose tokens may be
+	// outdated. It is zero once an operator has called Confirm.
+	RestoredAt time.Time `json:"restored_at,omitzero"`
+
+	// renewedAt is the last restore or first start, after which real sites may be locked out.
+	renewedAt time.Time
+}
+
+// ReadAccess returns the zero value for a log without a hub.
+func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
+	if v, err := version(ctx, q); err != nil || v != migrated {
+		return a, err
+	}
+	var opened, restored int64
+	var confirmed bool
+	if found, err := store.Found(q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`), &opened, &restored, &confirmed); !found {
+		return a, err
+	}
+	if a.renewedAt = micros(max(opened, restored)); !confirmed {
+		a.RestoredAt = micros(restored)
+	}
+	a.Rejections, err = store.All(ctx, q, func(rows *sql.Rows, r *Rejection) error {
+		var at int64
+		err := rows.Scan(&r.Name, &r.Address, &r.Attempts, &at)
+		r.LastAt = micros(at)
+		return err
+	}, `SELECT name, address, attempts, rejected_at FROM fleet_rejections ORDER BY rejected_at DESC, name`)
+	return a, err
+}
+
+// Confirm records that an operator has checked the tokens since the last restore, and empties the
+// list of Rejections.
+//
+// Errors: ErrOld.
+func Confirm(ctx context.Context, db *store.DB) error {
+	return change(ctx, db, func(tx *store.Tx, version int) error {
+		if version != migrated {
+			return ErrOld
+		}
+		return execAll(ctx, tx, nil, `UPDATE fleet_state SET confirmed = 1`, `DELETE FROM fleet_rejections`)
+	})
+}

@@ -1,0 +1,38 @@
+package run
+
+import (
+	"cmp"
+	"context"
+
+	"outlog/internal/fleet"
+	"outlog/internal/fleet/headquarters"
+	"outlog/node"
+	"outlog/store"
+)
+
+// openFleet lets a site read its token again, and a headquarters report silent sites.
+func (r *Runner) openFleet() error {
+	if limit := r.config.SilentAfter; limit > 0 {
+		r.node.AddReasons(func(ctx context.Context) []node.Reason { return headquarters.Silence(ctx, r.node.Store(), limit) })
+	}
+	return r.node.RenewToken(r.config.Join, r.config.ReadJoin)
+}
+
+// notConnected returns Report.NotConnected as far as the log knows it. db is nil before the
+// first start.
+func (c *Config) notConnected(ctx context.Context, db *store.DB) (string, error) {
+	if c.Site == "" && c.Join == "" {
+		return "", nil
+	}
+	if db == nil {
+		return "the site has not been started", nil
+	}
+	var peer string // any, if the token is hidden from this command
+	if t, err := fleet.ParseToken(c.Join); err == nil || c.Join == "" {
+		peer = fleet.PeerOf(c.Site, cmp.Or(c.Upstream.URL, t.URL))
+	}
+	if has, err := fleet.HasConnected(ctx, db.Reader(), peer); has || err != nil {
+		return "", err
+	}
+	return "no response has arrived with these settings", nil
+}
