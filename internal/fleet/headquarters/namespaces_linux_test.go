@@ -61,11 +61,12 @@ func (m *machine) run(format string, args ...any) string {
 }
 
 // start runs a program until the test ends.
-func (m *machine) start(format string, args ...any) {
+func (m *machine) start(format string, args ...any) *os.Process {
 	cmd := m.command(format, args...)
 	cmd.Stderr = m.t.Output()
 	require.NoError(m.t, cmd.Start())
 	m.t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	return cmd.Process
 }
 
 func (m *machine) write(name, text string) {
@@ -78,6 +79,7 @@ type remote struct {
 	site, hq string // hq is the data directory of its headquarters
 	centre   *machine
 	app      *sql.DB
+	process  *os.Process // of the site
 }
 
 // newRemote links a new machine to centre as 10.77.n.2, and makes its token.
@@ -99,7 +101,7 @@ func newRemote(t *testing.T, centre *machine, n int, site, hq, url string) *remo
 }
 
 func (r *remote) join(environment string) {
-	r.start("env %s outlog run --db app.db --join file:token", environment)
+	r.process = r.start("env %s outlog run --db app.db --join file:token", environment)
 }
 
 // sell commits a row with this many characters of base64 in its payload.
@@ -181,6 +183,22 @@ func TestInNamespaces(t *testing.T) {
 		r.centre.start("tinyproxy -d -c proxy.conf")
 		r.join("HTTPS_PROXY=http://shop:sesame@10.77.4.1:3128")
 		r.listed(headquarters.Current, 1)
+	})
+	scenario("renewed", 6, "hq", "wss://10.77.6.1:8444", func(t *testing.T, r *remote) {
+		r.join("")
+		eventually(t, "the site says that its port is wrong", func() bool {
+			time.Sleep(time.Second)
+			out, _ := r.command("outlog doctor --dir app.db.outlog").CombinedOutput()
+			return strings.Contains(string(out), "not connected yet") && strings.Contains(string(out), "connection refused")
+		})
+		r.write("token", r.centre.run("outlog sites add renewed --dir hq --overlap --url wss://10.77.6.1:8443"))
+		require.NoError(t, r.process.Signal(syscall.SIGHUP))
+		r.listed(headquarters.Current, 1)
+		token := r.centre.run("outlog sites add renewed --dir hq --replace")
+		r.sell(100)
+		r.listed(headquarters.Rejected, 1)
+		r.write("token", token)
+		r.listed(headquarters.Current, 2)
 	})
 	scenario("revoked", 5, "hq", "wss://10.77.5.1:8443", func(t *testing.T, r *remote) {
 		r.join("")
