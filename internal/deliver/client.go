@@ -87,6 +87,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 		if size += len(e.Body); instead != nil || taken > 0 && (size > batchBytes || len(list) == 0) {
 			break
 		}
+		e.Attempts = events[taken].Attempts
 		list = append(list, e)
 	}
 	r := skipped

@@ -396,3 +396,29 @@ func TestSecretIsReadAgainAfter401(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []any{401, "unknown [secret]\n"}, []any{test.Code, test.Answer})
 }
+
+// TestWorkerSeesItsAttemptAndGivesUp: a postponed event keeps its number, and dead ends the retries.
+func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
+	t.Parallel()
+	r := start(t, Spec{Name: "reports", To: &pull.Pull{}, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond})
+	r.emit("1", 1)
+	var attempts []int
+	for _, answer := range []string{`"error":"no"`, `"after":"1ms"`, `"dead":true`} {
+		var leased struct {
+			Events []struct {
+				Receipt string
+				Attempt int
+			}
+		}
+		_, text := r.post(t, "/pull/reports", "")
+		require.NoError(t, json.Unmarshal([]byte(text), &leased))
+		require.Len(t, leased.Events, 1)
+		attempts = append(attempts, leased.Events[0].Attempt)
+		receipts := `{"receipts":["` + leased.Events[0].Receipt + `"],`
+		status, _ := r.post(t, "/pull/reports/nack", receipts+`"dead":true,"after":"1s"}`)
+		require.Equal(t, http.StatusBadRequest, status)
+		r.post(t, "/pull/reports/nack", receipts+answer+`}`)
+	}
+	require.Equal(t, []int{1, 2, 2}, attempts)
+	r.await("dead 2", `SELECT state || ' ' || attempts FROM outlog_parked`)
+}

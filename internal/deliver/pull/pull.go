@@ -89,6 +89,7 @@ type request struct {
 // event costs no memory here once the response is written.
 type offer struct {
 	receipt  string
+	attempt  int // from 1
 	document []byte
 }
 
@@ -192,7 +193,7 @@ func (q *queue) hand(e kind.Event) *lease {
 	l := &lease{eventID: e.ID, receipt: rand.Text(), since: time.Now(), result: make(chan dispatch.Result, 1)}
 	q.begin(l, r.lease)
 	q.book.write(l.entry(), q.leases)
-	r.offers, r.bytes = append(r.offers, offer{l.receipt, e.Body}), r.bytes+len(e.Body)
+	r.offers, r.bytes = append(r.offers, offer{l.receipt, e.Attempts + 1, e.Body}), r.bytes+len(e.Body)
 	if len(r.offers) == 1 {
 		close(r.begun)
 	}

@@ -30,7 +30,7 @@ const (
 // ServeHTTP implements kind.Puller:
 //
 //   - POST /pull/NAME?max=1&wait=30s&lease=60s answers {"events":[…]}, each event
-//     with its receipt, as soon as there is one, or none after wait;
+//     with its receipt and the number of its attempt, as soon as there is one, or none after wait;
 //   - POST /pull/NAME/ack, /nack and /extend take {"receipts":[…]}.
 func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var err error
@@ -92,7 +92,7 @@ func writeOffers(w http.ResponseWriter, offers []offer) error {
 		if i > 0 {
 			_ = out.WriteByte(',')
 		}
-		_, _ = out.WriteString(`{"receipt":"` + o.receipt + `",`)
+		_, _ = out.WriteString(`{"receipt":"` + o.receipt + `","attempt":` + strconv.Itoa(o.attempt) + `,`)
 		_, _ = out.Write(o.document[1:]) // a document is an object with members
 	}
 	_, _ = out.WriteString("]}\n")
@@ -116,6 +116,7 @@ type workerAnswer struct {
 	Receipts []string `json:"receipts"`
 	Error    string   `json:"error"` // of nack: kept with the attempt
 	After    string   `json:"after"` // of nack: gives the event back without counting an attempt
+	Dead     bool     `json:"dead"`  // of nack: the event is not retried
 
 	after, lease time.Duration
 }
@@ -125,7 +126,11 @@ func (a *workerAnswer) refusal() dispatch.Result {
 	if a.After != "" {
 		return dispatch.Result{Verdict: dispatch.Deferred, After: a.after, Status: "the worker postponed it", Answer: a.Error}
 	}
-	return dispatch.Result{Status: "the worker refused it", Answer: a.Error, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
+	r := dispatch.Result{Status: "the worker refused it", Answer: a.Error, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
+	if a.Dead {
+		r.Verdict = dispatch.Invalid
+	}
+	return r
 }
 
 // serveAnswer applies an action to each receipt of a request. A receipt whose lease has ended
@@ -163,6 +168,9 @@ func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err err
 	}
 	if a.lease, err = duration(r.URL.Query(), "lease", defaultLease, time.Second, maxLease); err != nil {
 		return a, err
+	}
+	if a.After != "" && a.Dead {
+		return a, web.Refuse("dead", "a dead event is not retried; remove either dead or after")
 	}
 	if a.After != "" {
 		a.after, err = duration(url.Values{"after": {a.After}}, "after", 0, 0, maxLease)
