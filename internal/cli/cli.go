@@ -65,6 +65,8 @@ type commands struct {
 	Man        manCmd        `cmd:"" group:"Other:" help:"Write the manual pages into a directory."`
 	Completion completionCmd `cmd:"" group:"Other:" help:"Print a shell script for tab completion."`
 	Version    versionCmd    `cmd:"" group:"Other:" help:"Show the version of this program and of its components."`
+
+	TestRequests testRequestsCmd `cmd:"" hidden:"" help:"Print the requests that a target makes for the rows of a test's database. The clients' test helpers run this."`
 }
 
 // output is where a command writes: documents to Out, messages to Err.

@@ -141,7 +141,7 @@ func (s sample) lines(command string, args []string) (lines []string) {
 func TestSamplesAreAllCommands(t *testing.T) {
 	parser := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {})
 	var have, want []string
-	for _, leaf := range parser.Model.Leaves(false) {
+	for _, leaf := range parser.Model.Leaves(true) {
 		want = append(want, commandOf(leaf))
 	}
 	for name := range samples {
@@ -154,7 +154,7 @@ func TestSamplesAreAllCommands(t *testing.T) {
 // shows.
 func TestExamples(t *testing.T) {
 	atWork(t, nil)
-	leaves := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false)
+	leaves := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true)
 	require.Len(t, examples, len(leaves))
 	for _, leaf := range leaves {
 		command := commandOf(leaf)
@@ -433,7 +433,7 @@ func TestCommandsNamingNothing(t *testing.T) {
 // TestCommandsSpeakJSON: with --json each document is a line, and there is nothing
 // else on stdout, nor on stderr.
 func TestCommandsSpeakJSON(t *testing.T) {
-	for _, leaf := range newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false) {
+	for _, leaf := range newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true) {
 		command := commandOf(leaf)
 		s := samples[command]
 		if !slices.ContainsFunc(leaf.Flags, func(f *kong.Flag) bool { return f.Name == "json" }) {

@@ -1,0 +1,141 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+)
+
+// testRequestsCmd serves the test helpers in clients/. It makes one pass like `run --once`, sends a
+// target's requests to a receiver in this process, and prints them. The helper passes them on to
+// the application's view, so no outlog process outlives a call of the helper.
+type testRequestsCmd struct {
+	Target string   `arg:"" optional:"" help:"Name of a target in the file. Without it, every event is sent."`
+	File   string   `default:"outlog.yaml" placeholder:"FILE" help:"Configuration file of the project."`
+	DB     []string `name:"db" required:"" sep:"none" placeholder:"FILE" help:"SQLite file of the test."`
+	Log    string   `required:"" placeholder:"DIR" help:"Temporary data directory, which remembers what was sent."`
+}
+
+// testSecretVariable may hold a signing secret that replaces those of the target.
+const testSecretVariable = "OUTLOG_TEST_SECRET"
+
+// testRequestsDocument is the output of test-requests.
+type testRequestsDocument struct {
+	Requests []testRequest `json:"requests"`
+	// Undelivered says which events cannot be sent and why. It is "" if there are none.
+	Undelivered string `json:"undelivered"`
+}
+
+type testRequest struct {
+	Path    string            `json:"path"` // with the query
+	Headers map[string]string `json:"headers"`
+	Body    []byte            `json:"body"`
+
+	position int64 // of its event; 0 for a batch
+}
+
+// Run prints the requests for the rows that no earlier run with the same directory has seen.
+func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	received := new(recorder)
+	server := &http.Server{Handler: received}
+	go func() { _ = server.Serve(listener) }() // it ends with Close
+	defer server.Close()
+
+	config, captures, err := settings.LoadTest(settings.Test{File: c.File, Target: c.Target, Origin: "http://" + listener.Addr().String(), Secret: os.Getenv(testSecretVariable)})
+	if err != nil {
+		return err
+	}
+	config.Databases, config.Dir, config.RemoveRows = c.DB, c.Log, new(false)
+	config.Synchronous = "NORMAL" // the log is temporary
+	r, err := runner.Open(ctx, &runner.Config{Config: config}, runner.Options{From: intake.Beginning, Once: true, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return err
+	}
+	d, err := received.record(ctx, r)
+	if err = errors.Join(err, r.Close()); err != nil {
+		return err
+	}
+	if len(d.Requests) == 0 && d.Undelivered == "" {
+		if captures {
+			return fmt.Errorf("nothing was sent, but %s has captured tables, which a test helper does not read; test with a file without capture", c.File)
+		}
+		if err := c.requireCommitted(ctx); err != nil {
+			return err
+		}
+	}
+	return writeJSON(out.Out, d)
+}
+
+// requireCommitted fails if the test may have written rows that another process cannot see yet.
+func (c *testRequestsCmd) requireCommitted(ctx context.Context) error {
+	for _, path := range c.DB {
+		if open, err := appfile.HasOpenWrite(ctx, path); err != nil {
+			return err
+		} else if open {
+			return fmt.Errorf("a transaction on %s is still open, and outlog cannot see its rows; commit it first, and do not wrap the test in a transaction", path)
+		}
+	}
+	return nil
+}
+
+// recorder is a receiver that accepts and keeps every request.
+type recorder struct {
+	mu       sync.Mutex
+	requests []testRequest
+}
+
+// record makes one pass, and returns its requests. outlog keeps the order only within an aggregate,
+// so they are sorted by commit, which lets a test compare them with a list.
+func (rec *recorder) record(ctx context.Context, r *runner.Runner) (d testRequestsDocument, err error) {
+	summary, err := r.Once(ctx)
+	if err = errors.Join(err, summary.Unread); err != nil {
+		return d, err
+	}
+	rec.mu.Lock()
+	d.Requests = append([]testRequest{}, rec.requests...)
+	rec.mu.Unlock()
+	for i, request := range d.Requests {
+		if d.Requests[i].position, err = r.Position(ctx, request.Headers["webhook-id"]); err != nil {
+			return d, err
+		}
+	}
+	slices.SortStableFunc(d.Requests, func(a, b testRequest) int { return cmp.Compare(a.position, b.position) })
+	if !summary.OK() {
+		d.Undelivered, err = r.Undelivered(ctx, summary)
+	}
+	return d, err
+}
+
+func (rec *recorder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		w.WriteHeader(http.StatusBadRequest)
+		return
+	}
+	r.Header.Del("Content-Length") // the helper's HTTP client sets its own
+	headers := map[string]string{}
+	for name := range r.Header {
+		headers[strings.ToLower(name)] = r.Header.Get(name)
+	}
+	rec.mu.Lock()
+	defer rec.mu.Unlock()
+	rec.requests = append(rec.requests, testRequest{Path: r.RequestURI, Headers: headers, Body: body})
+}

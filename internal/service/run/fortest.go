@@ -1,0 +1,40 @@
+package run
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"outlog/internal/admin"
+)
+
+// This file has what the clients' test helpers need to know after Once.
+
+// Position returns the position of an event in the log, or 0 if there is no event with this id.
+func (r *Runner) Position(ctx context.Context, eventID string) (position int64, err error) {
+	err = r.node.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox WHERE event_id = ?`, eventID).Scan(&position)
+	return position, err
+}
+
+// Undelivered explains a Summary that is not OK: it counts the invalid rows and the failed
+// deliveries, and gives the reasons of the first ten.
+func (r *Runner) Undelivered(ctx context.Context, s Summary) (string, error) {
+	count := s.Invalid
+	for _, t := range s.Targets {
+		count += t.Failing + t.Dead
+	}
+	list, err := admin.ListFailed(ctx, r.node.Store(), "", admin.Dead|admin.Retrying, 10)
+	if err != nil {
+		return "", err
+	}
+	var text strings.Builder
+	fmt.Fprintf(&text, "%d of the committed events did not arrive:", count)
+	for _, d := range list {
+		// A delivery's history has its whole error. An invalid row has no history.
+		if p, err := admin.ShowParked(ctx, r.node.Store(), d.EventID, d.Consumer); err == nil && len(p.Places) > 0 && len(p.Places[0].History) > 0 {
+			d.Error = p.Places[0].History[0].Error
+		}
+		fmt.Fprintf(&text, "\n%s of %s %s: %s", d.Type, d.AggregateType, d.AggregateID, d.Error)
+	}
+	return text.String(), nil
+}

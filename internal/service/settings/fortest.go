@@ -1,0 +1,108 @@
+package settings
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A test takes only these keys from a project's file: those that say how rows become events, and
+// those that say what a target's requests contain. Any other key, including one that is added
+// later, starts nothing in a test, and its variables and files need not exist.
+var (
+	testKeys       = []string{"table", "columns"}
+	testTargetKeys = []string{"types", "when", "body", "batch", "headers", "secrets"}
+)
+
+// Test selects one target of a project for the test helpers of the clients.
+type Test struct {
+	// File and Target name the target. If Target is "", no file is read, and every event is sent.
+	File, Target string
+	// Origin replaces the scheme, host and port of a webhook. A target of another kind becomes a
+	// webhook at this URL.
+	Origin string
+	// Secret replaces the target's secrets, unless it is "".
+	Secret string
+}
+
+// LoadTest returns the default settings of run with the one target of a test. It reads no flags
+// and no OUTLOG_ variables. captures is true if the file has captured tables, which are left out.
+func LoadTest(t Test) (c *Config, captures bool, err error) {
+	c = &Config{origins: origins{service: Run, given: map[string]*given{}, expanded: map[string]string{}}}
+	root, target := &value{shape: mapping}, &value{shape: mapping}
+	if t.Target != "" {
+		c.File = t.File
+		if root, target, err = findTarget(t.File, t.Target); err != nil {
+			return nil, false, err
+		}
+	}
+	name, kept := cmp.Or(t.Target, "test"), only(target, testTargetKeys)
+	path, err := c.webhookPath(name, target.get("webhook"))
+	if err != nil {
+		return nil, false, err
+	}
+	kept.pairs = append(kept.pairs, pair{position: target.position, key: "webhook", value: &value{text: t.Origin + path}},
+		pair{key: "concurrency", value: &value{text: "1"}}) // batches then do not depend on timing
+	if t.Secret != "" {
+		kept.pairs = slices.DeleteFunc(kept.pairs, func(p pair) bool { return p.key == "secrets" })
+		c.given[targetKey(name, "secrets")] = &given{by: "the test's secret", value: &value{text: t.Secret, quoted: true}}
+	}
+	errs := c.index("", only(root, testKeys))
+	for _, r := range Rows(Run) {
+		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
+	}
+	errs = append(errs, c.readTargets([]pair{{key: name, value: kept}}))
+	return c, root.get(captureKey) != nil, errors.Join(errs...)
+}
+
+// findTarget parses a file, and returns it with the keys of one of its targets.
+func findTarget(file, name string) (root, target *value, err error) {
+	text, err := readSmall(file)
+	if err != nil {
+		return nil, nil, err
+	}
+	if root, err = parse(file, text); err != nil {
+		return nil, nil, err
+	}
+	targets := cmp.Or(root.get(deliverKey), &value{})
+	if target = targets.get(name); target == nil {
+		var names []string
+		for _, p := range targets.pairs {
+			names = append(names, p.key)
+		}
+		return nil, nil, fmt.Errorf("%s has no target %q below deliver; its targets: %s", file, name, cmp.Or(strings.Join(names, ", "), "none"))
+	}
+	// A misspelled key would otherwise be left out, and the test would pass without its filter.
+	return root, target, (&Config{origins: origins{File: file, service: Run, given: map[string]*given{}}}).indexTarget(name, target)
+}
+
+// only returns a mapping without the keys that are not listed.
+func only(v *value, keys []string) *value {
+	return &value{shape: mapping, pairs: slices.DeleteFunc(slices.Clone(v.pairs), func(p pair) bool { return !slices.Contains(keys, p.key) })}
+}
+
+// urlOrigin matches a URL up to its path. Package url would escape the placeholders in the rest.
+var urlOrigin = regexp.MustCompile(`^\w+://[^/?#]*`)
+
+// webhookPath returns the path and query of a target's URL as the file would spell them. A
+// variable in the host is read only if it may also hold the path.
+func (c *Config) webhookPath(name string, url *value) (string, error) {
+	if url == nil {
+		return "", nil
+	}
+	text := url.text
+	if !urlOrigin.MatchString(text) {
+		resolved, err := (&reader{Config: c, inFile: true}).recipient(text)
+		if err == nil && !urlOrigin.MatchString(resolved) {
+			err = errors.New("expected a URL such as https://crm.example/hook")
+		}
+		if err != nil {
+			return "", &Error{File: c.File, Line: url.line, Column: url.column, Key: targetKey(name, "webhook"), Text: err.Error()}
+		}
+		text = strings.ReplaceAll(resolved, "${", "$${")
+	}
+	return urlOrigin.ReplaceAllString(text, ""), nil
+}
