@@ -2,7 +2,20 @@
 
 from .database import emit, once
 from .event import Event
-from .webhook import VerificationError, verify, verify_body
-from .worker import OutlogError, work
+from .webhook import VerificationError, verify, verify_body, verify_signature
+from .worker import OutlogError, PermanentError, RetryAfter, work, work_async
 
-__all__ = ["Event", "OutlogError", "VerificationError", "emit", "once", "verify", "verify_body", "work"]
+__all__ = [
+    "Event",
+    "OutlogError",
+    "PermanentError",
+    "RetryAfter",
+    "VerificationError",
+    "emit",
+    "once",
+    "verify",
+    "verify_body",
+    "verify_signature",
+    "work",
+    "work_async",
+]

@@ -1,9 +1,14 @@
 """Writes inside the caller's SQLite transaction."""
 
 import json
+import logging
 import re
 import sqlite3
-from typing import Any
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from typing import Any, Protocol
 from uuid import UUID
 
 from .event import Event
@@ -13,31 +18,64 @@ from .event import Event
 _MAX_NAME_BYTES = 128
 _MAX_ID_BYTES = 512
 _MAX_PAYLOAD_BYTES = 767 << 10  # an event has 768 KiB, including the headers that outlog adds
+_MAX_HEADER_BYTES = 16 << 10
+_MAX_DELAY = timedelta(days=366)
 _CONTROL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f]")
 
+_watchers: list[set[str]] = []
+"""Each running test helper has a set here, to which emit adds the file that it has written to."""
+_DJANGO_MEMORY = "Django's database in memory"
 
-def emit(connection: Any, aggregate_type: str, aggregate_id: str | int | UUID | bytes, type: str, payload: Any) -> None:
+
+class Connection(Protocol):
+    """A sqlite3.Connection, Django's connection, or a synchronous SQLAlchemy Session or Connection."""
+
+    def commit(self) -> None: ...
+
+
+def emit(
+    connection: Connection,
+    aggregate_type: str,
+    aggregate_id: str | int | UUID | bytes,
+    type: str,
+    payload: Any,
+    *,
+    headers: Mapping[str, str] | None = None,
+    delay: float | timedelta | None = None,
+    default: Callable[[Any], Any] | None = None,
+) -> None:
     """Insert an event into the table outbox, in the connection's current transaction.
 
-    connection is a sqlite3.Connection, Django's connection, or an SQLAlchemy Session or
-    Connection. payload is any value that json.dumps accepts.
+    payload is any value that json.dumps accepts. A Decimal, datetime, date, time or UUID in it
+    becomes a string, and default converts other types, as in json.dumps. headers and delay (in
+    seconds) require the column headers.
 
     Raises ValueError or TypeError if outlog could not deliver the event, and RuntimeError if
     the row would be committed on its own, outside a transaction.
     """
-    text = json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    if (size := len(text.encode())) > _MAX_PAYLOAD_BYTES:
+    row = {
+        "aggregate_type": _name("aggregate_type", aggregate_type, _MAX_NAME_BYTES),
+        "aggregate_id": _name("aggregate_id", _id_text(aggregate_id), _MAX_ID_BYTES),
+        "type": _name("type", type, _MAX_NAME_BYTES),
+        "payload": _payload_text(payload, default),
+    }
+    size = len(row["payload"].encode())
+    if headers or delay is not None:
+        row["headers"] = _headers_text(headers or {}, delay)
+        size += len(row["headers"])
+    if size > _MAX_PAYLOAD_BYTES:
         raise ValueError(f"the payload has {size} bytes, but the limit is {_MAX_PAYLOAD_BYTES}; store the data in a table and send its key")
-    row = (
-        _name("aggregate_type", aggregate_type, _MAX_NAME_BYTES),
-        _name("aggregate_id", _id_text(aggregate_id), _MAX_ID_BYTES),
-        _name("type", type, _MAX_NAME_BYTES),
-        text,
-    )
-    _execute(connection, "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES (?, ?, ?, ?)", row)
+    try:
+        _execute(connection, f"INSERT INTO outbox ({', '.join(row)}) VALUES ({', '.join('?' * len(row))})", tuple(row.values()))
+    except Exception as error:  # each library has its own exception type
+        if "no column named headers" in str(error):
+            raise ValueError("headers and delay require a column; add `headers TEXT` to the table outbox") from error
+        raise
+    for files in _watchers:
+        files.add(_file_of(connection))
 
 
-def once(connection: Any, event: Event, handler: str = "") -> bool:
+def once(connection: Connection, event: Event, handler: str = "") -> bool:
     """Record the event in the connection's current transaction, and return False if it was recorded before.
 
     Apply the event in the same transaction if the result is True. Handlers that share a database
@@ -61,6 +99,47 @@ def once(connection: Any, event: Event, handler: str = "") -> bool:
     return _execute(connection, insert, (handler, event.event_id)) == 1
 
 
+def _payload_text(payload: Any, default: Callable[[Any], Any] | None) -> str:
+    def encode(value: Any) -> Any:
+        if isinstance(value, Decimal) and not value.is_finite():
+            raise ValueError(f"the payload contains {value}, which is not a finite number")
+        if isinstance(value, Decimal | UUID):  # most receivers would round a Decimal that is a JSON number
+            return str(value)
+        if isinstance(value, date | time):
+            return value.isoformat()
+        if default is None:
+            raise TypeError(f"the payload contains a value of type {value.__class__.__name__}; convert it, or pass a function as default")
+        return default(value)
+
+    if isinstance(payload, str) and payload.startswith(("{", "[")):
+        with suppress(ValueError):
+            json.loads(payload)
+            logging.getLogger("outlog").warning("the payload is JSON text, so receivers get a string; pass the value without json.dumps")
+    return json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=encode)
+
+
+def _headers_text(headers: Mapping[str, str], delay: float | timedelta | None) -> str:
+    for name, value in headers.items():
+        if not isinstance(name, str) or not isinstance(value, str):
+            raise TypeError(f"the header {name!r} is not text; pass a str as its name and as its value")
+        if _name("header name", name, _MAX_NAME_BYTES) == "not_before":
+            raise ValueError("the header not_before is reserved; pass delay instead")
+    values = dict(headers)
+    if delay is not None:
+        if not (seconds := _seconds(delay)) <= _MAX_DELAY.total_seconds():
+            raise ValueError(f"invalid delay {delay}; the limit is {_MAX_DELAY.days} days")
+        values["not_before"] = (datetime.now(timezone.utc) + timedelta(seconds=max(seconds, 0))).isoformat()
+    # outlog measures the headers with these characters escaped.
+    text = re.sub("[<>&]", lambda m: f"\\u{ord(m[0]):04x}", json.dumps(values, separators=(",", ":")))
+    if len(text) > _MAX_HEADER_BYTES:
+        raise ValueError(f"the headers have {len(text)} bytes, but the limit is {_MAX_HEADER_BYTES}; move the data into the payload")
+    return text
+
+
+def _seconds(duration: float | timedelta) -> float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
 def _id_text(value: object) -> str:
     """Return an id as text. Bytes are written in hexadecimal, as outlog writes a BLOB."""
     if value is None:
@@ -79,6 +158,20 @@ def _name(field: str, value: str, limit: int) -> str:
     return value
 
 
+def _file_of(connection: Any) -> str:
+    """Return the path of a connection's database, or "" if that is in memory."""
+    is_django = hasattr(connection, "in_atomic_block")
+    if is_django:  # its own cursors would count in assertNumQueries
+        connection = connection.connection
+    elif not isinstance(connection, sqlite3.Connection):
+        connection = (connection.connection() if hasattr(connection, "get_bind") else connection).connection
+    with closing(connection.cursor()) as cursor:
+        cursor.execute("SELECT file FROM pragma_database_list WHERE name = 'main'")
+        [row] = cursor.fetchall()
+    file = row["file"] if isinstance(row, dict) else row[0]  # the application may have set a row_factory
+    return str(file or (_DJANGO_MEMORY if is_django else ""))
+
+
 def _execute(connection: Any, statement: str, values: tuple[str, ...]) -> int:
     """Run a statement in the connection's transaction, and return the number of changed rows."""
     if isinstance(connection, sqlite3.Connection):
@@ -89,11 +182,13 @@ def _execute(connection: Any, statement: str, values: tuple[str, ...]) -> int:
         with connection.cursor() as cursor:
             cursor.execute(statement.replace("?", "%s"), values)
             return int(cursor.rowcount)
-    if hasattr(connection, "get_bind") and not hasattr(connection, "run_sync"):  # an SQLAlchemy Session
+    if hasattr(connection, "run_sync"):
+        raise TypeError(f"unsupported connection {connection.__class__.__name__}; write `await session.run_sync(outlog.emit, ...)`")
+    if hasattr(connection, "get_bind"):  # an SQLAlchemy Session
         connection = connection.connection()
-    if hasattr(connection, "exec_driver_sql") and not hasattr(connection, "run_sync"):
-        driver = connection.connection.dbapi_connection
-        _require_transaction(not (isinstance(driver, sqlite3.Connection) and _autocommits(driver)), "turn AUTOCOMMIT off")
+    if hasattr(connection, "exec_driver_sql"):
+        driver = connection.connection.driver_connection  # of sqlite3 or aiosqlite
+        _require_transaction(not (hasattr(driver, "in_transaction") and _autocommits(driver)), "turn AUTOCOMMIT off")
         return int(connection.exec_driver_sql(statement, values).rowcount)
     raise TypeError(
         f"unsupported connection {connection.__class__.__name__}; pass a sqlite3.Connection, django.db.connection, "
@@ -101,7 +196,7 @@ def _execute(connection: Any, statement: str, values: tuple[str, ...]) -> int:
     )
 
 
-def _autocommits(connection: sqlite3.Connection) -> bool:
+def _autocommits(connection: Any) -> bool:
     """Report whether the next INSERT would be committed at once."""
     begins_by_itself = connection.isolation_level is not None and getattr(connection, "autocommit", None) is not True
     return not connection.in_transaction and not begins_by_itself

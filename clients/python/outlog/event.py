@@ -1,7 +1,7 @@
 """The event that outlog delivers."""
 
 import base64
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 
@@ -22,6 +22,8 @@ class Event:
     headers: dict[str, str]
     payload: Any
     """The decoded JSON, or bytes if the payload is not JSON."""
+    attempt: int = field(default=0, compare=False)
+    """The number of this attempt for a worker, from 1. A webhook does not carry it, so it is 0 there."""
 
     @classmethod
     def from_document(cls, document: dict[str, Any]) -> "Event":
@@ -38,4 +40,5 @@ class Event:
             created_at=document["created_at"],
             headers=document.get("headers", {}),
             payload=document["payload"] if "payload" in document else base64.b64decode(document.get("payload_base64", "")),
+            attempt=document.get("attempt", 0),
         )

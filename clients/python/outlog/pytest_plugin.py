@@ -1,7 +1,6 @@
 """The pytest fixtures. pytest finds them when the wheel is installed."""
 
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ def outbox_database(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def outbox(tmp_path_factory: pytest.TempPathFactory, outbox_database: Path) -> Iterator[Outbox]:
-    """A running outlog for one test."""
-    with closing(Outbox(tmp_path_factory.mktemp("outlog"), outbox_database)) as running:
-        yield running
+def outbox(tmp_path_factory: pytest.TempPathFactory, outbox_database: Path | str) -> Iterator[Outbox]:
+    """Delivers the events of one test with a real outlog."""
+    with Outbox(tmp_path_factory.mktemp("outlog"), outbox_database) as helper:
+        yield helper

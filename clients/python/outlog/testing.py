@@ -1,18 +1,70 @@
-"""A real outlog process for tests. The pytest fixture `outbox` provides one."""
+"""Helpers for tests: a real outlog for the test's database, and signed requests for a view.
 
+The pytest fixture `outbox` provides an Outbox.
+"""
+
+import base64
+import http.client
 import json
 import os
+import secrets
 import shutil
 import sqlite3
 import subprocess
+import sys
+import tempfile
 import time
-from collections import Counter
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import closing
+from dataclasses import asdict, dataclass, replace
+from datetime import datetime, timezone
 from importlib import metadata
 from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
+from .database import _DJANGO_MEMORY, _payload_text, _watchers
 from .event import Event
-from .worker import Handler, Queue
+from .webhook import _events, _key, _signature
+from .worker import Handler, PermanentError, RetryAfter, _Loop
+
+_open: list["Outbox"] = []  # the helpers that are not closed yet
+_CANNOT_SEE = "outlog cannot see the application's rows: "
+_USE_ONE_FILE = "point the application at outbox.database, or name its file in the fixture outbox_database"
+
+
+@dataclass(frozen=True)
+class Request:
+    """A signed webhook request. verify accepts it as it is."""
+
+    body: bytes
+    headers: dict[str, str]
+    path: str = "/"
+    """The path and the query."""
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+
+def make_event(type: str, payload: Any, **fields: Any) -> Event:
+    """Return an event for a unit test, with a new event_id. fields sets any of its other fields."""
+    event_id = "0" + "".join(secrets.choice("0123456789ABCDEFGHJKMNPQRSTVWXYZ") for _ in range(25))
+    now = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    event = Event(event_id, type, "test", "1", 1, 1, 1, "application/json", now, {}, json.loads(_payload_text(payload, None)), attempt=1)
+    return replace(event, **fields)
+
+
+def sign(body: Event | list[Event] | bytes, secret: str) -> Request:
+    """Return the request that outlog would send for an event, a batch, or the bytes of a target's `body`."""
+
+    def document(event: Event) -> dict[str, Any]:
+        return {name: value for name, value in asdict(event).items() if name != "attempt"}
+
+    message_id, timestamp = body.event_id if isinstance(body, Event) else secrets.token_hex(), str(int(time.time()))
+    data = body if isinstance(body, bytes) else json.dumps(body, default=document).encode()
+    signature = _signature(_key(secret), message_id, timestamp, data).decode()
+    return Request(data, {"content-type": "application/json", "webhook-id": message_id, "webhook-timestamp": timestamp, "webhook-signature": signature})
 
 
 def binary() -> str:
@@ -27,73 +79,210 @@ def binary() -> str:
     return path
 
 
+class _Run(NamedTuple):
+    """The arguments of a call. Calls with equal arguments continue each other, and others begin with the first event."""
+
+    method: str
+    target: str
+    config: str
+    secret: str = ""
+
+
 class Outbox:
-    """Runs outlog on a database, with one pull target whose retries are immediate."""
+    """Delivers the events of a test's database with a real outlog, which runs only during a call.
 
-    def __init__(self, directory: Path, database: Path | None = None) -> None:
-        """Start outlog with its files in directory. The table outbox is created if the database lacks it."""
-        self.database = (database or directory / "app.db").absolute()
-        """The SQLite file that the code under test should use."""
-        self._config = directory / "outlog.yaml"
-        self._delivered = 0
-        with closing(sqlite3.connect(self.database, timeout=30)) as db:
+    It also reads the table outbox of Django's test database, if that is in memory.
+    """
+
+    def __init__(self, directory: Path | str | None = None, database: Path | str | None = None) -> None:
+        """Keep outlog's files in directory, or in a temporary one. The table outbox is created if the database lacks it."""
+        if str(database).startswith((":memory:", "file:")) or database == "":
+            if not str(database).startswith("file:memorydb_") or _django_memory() is None:
+                raise ValueError(f"outlog is another process, so it cannot read the database {str(database)!r}; pass the path of a file")
+            database = None
+        self._temporary = None if directory else tempfile.TemporaryDirectory(prefix="outlog-test-")
+        self._directory = Path(self._temporary.name if self._temporary else str(directory)).absolute()
+        self._database = Path(database or self._directory / "app.db").absolute()
+        with closing(sqlite3.connect(self._database, timeout=30)) as db:
             db.execute("PRAGMA journal_mode = wal")
-            if not db.execute("SELECT 1 FROM sqlite_master WHERE name = 'outbox'").fetchone():
-                db.executescript(subprocess.check_output([binary(), "init", self.database], text=True))
-        settings = {
-            "database": str(self.database),
-            "dir": "data",
-            "remove_rows": False,  # deliver counts them
-            "deliver": {"test": {"pull": True, "backoff": "1ms", "attempts": 1000}},
-        }
-        self._config.write_text(json.dumps(settings, ensure_ascii=False), encoding="utf-8")  # JSON is valid YAML
-        arguments = ["run", "--file", str(self._config), "--http", "127.0.0.1:0", "--from", "beginning", "--log-level", "error"]
-        self._process = subprocess.Popen([binary(), *arguments], stdout=subprocess.PIPE, env=_environment())
-        assert self._process.stdout
-        ready = self._process.stdout.readline()
-        if not ready:
-            self.close()
-            raise RuntimeError("outlog did not start; its standard error has the reason")
-        self._queue = Queue("http://" + json.loads(ready)["http"], "test", None, lease=60)
+            if not _outbox_table(db):
+                db.executescript(subprocess.check_output([binary(), "init"], text=True, env=_environment()))
+        self._known = False  # whether the application can know the database's path
+        self._rows = 0
+        self._targets: dict[_Run, tuple[str, deque[Any]]] = {}  # the data directory and what waits for a handler
+        self._written: set[str] = set()
+        self._loop = _Loop()
+        _watchers.append(self._written)
+        _open.append(self)
 
-    def deliver(self, handler: Handler = lambda _: None, *, attempts: int = 3, timeout: float = 30) -> list[Event]:
+    @property
+    def database(self) -> Path:
+        """The SQLite file that the code under test should use."""
+        self._known = True
+        return self._database
+
+    def deliver(
+        self,
+        handler: Handler = lambda _: None,
+        *,
+        target: str = "",
+        config: Path | str = "outlog.yaml",
+        attempts: int = 3,
+        timeout: float = 30,
+    ) -> list[Event]:
         """Pass each committed event that is not delivered yet to handler, and return these events.
 
-        Events that handler itself emits are included. If handler raises an exception, the event is
-        retried at once; after attempts failures of one event, the exception is raised here.
-        timeout limits the wait for each event, without the time that handler takes.
+        With target, only the events that this target of config selects are passed. Events that
+        handler itself emits are included. If handler raises an exception, the event is retried at
+        once; after attempts calls for one event, or after a PermanentError, the exception is raised here.
         """
-        events: list[Event] = []
-        failures: Counter[str] = Counter()
-        deadline = time.monotonic() + timeout
-        while missing := self._rows() - self._delivered:
-            if missing < 0:
-                raise RuntimeError("rows were deleted from the table outbox; use a new Outbox after clearing the database")
-            if time.monotonic() > deadline:
-                command = [binary(), "status", "--dir", str(self._config.with_name("data"))]
-                status = subprocess.run(command, capture_output=True, text=True, env=_environment()).stdout
-                raise TimeoutError(f"{missing} of the committed events did not arrive within {timeout} s:\n{status}")
-            if not (leased := self._queue.lease(wait=1)):
-                continue
-            receipt, event = leased
-            if failure := self._queue.handle(receipt, event, handler):
-                failures[event.event_id] += 1
-                if failures[event.event_id] >= attempts:
-                    raise failure
-            else:
-                events.append(event)
-                self._delivered += 1
-            deadline = time.monotonic() + timeout
-        return events
+
+        def handle(event: Event) -> Event:
+            event = replace(event, attempt=1)
+            for _ in range(attempts - 1):
+                try:
+                    self._loop.finish(handler(event))
+                    return event
+                except PermanentError:
+                    raise
+                except Exception as error:
+                    event = replace(event, attempt=event.attempt + (not isinstance(error, RetryAfter)))
+            self._loop.finish(handler(event))
+            return event
+
+        def split(request: Request) -> list[Event]:
+            try:
+                return _events(request.body)
+            except (KeyError, TypeError, ValueError) as error:
+                raise ValueError(f"the target {target} has a `body`, so it sends no events; test it with send") from error
+
+        return [handle(event) for event in self._drain(_Run("deliver", target, str(config)), timeout, split)]
+
+    def send(
+        self, target: str, view: Any = None, *, config: Path | str = "outlog.yaml", secret: str = "", timeout: float = 30
+    ) -> list[Request]:
+        """Post the requests that a target of config makes for the new events to a view, and return them.
+
+        view is the test client of Django, Flask or FastAPI, or a server's address such as
+        http://127.0.0.1:8000. If it is None, the requests are only returned. secret replaces the
+        target's secrets. A status other than 2xx raises AssertionError, and the next call repeats the request.
+        """
+        sent = []
+        for request in self._drain(_Run("send", target, str(config), secret), timeout, lambda request: [request]):
+            status, text = (200, b"") if view is None else self._post(view, request, timeout)
+            if not 200 <= status < 300:
+                hint = "; if the target has no `secrets`, pass the view's secret as secret" if status == 401 and not secret else ""
+                raise AssertionError(f"POST {request.path} was answered with {status}{hint}\n{text[:1000].decode(errors='replace')}")
+            sent.append(request)
+        return sent
 
     def close(self) -> None:
-        """End the outlog process."""
-        self._process.kill()
-        self._process.communicate()
+        """Remove the temporary directory, if the helper has made one."""
+        if self in _open:
+            del _watchers[_open.index(self)]
+            _open.remove(self)
+        self._loop.close()
+        if self._temporary:
+            self._temporary.cleanup()
 
-    def _rows(self) -> int:
-        with closing(sqlite3.connect(self.database, timeout=30)) as db:
-            return int(db.execute("SELECT count(*) FROM outbox").fetchone()[0])
+    def __enter__(self) -> "Outbox":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _drain(self, key: _Run, timeout: float, split: Callable[[Request], list[Any]]) -> Iterator[Any]:
+        """Yield the items of a target's requests until there are no new ones. An item stays waiting if the caller raises."""
+        if key not in self._targets:
+            self._targets[key] = tempfile.mkdtemp(prefix="log-", dir=self._directory), deque()
+        log, waiting = self._targets[key]
+        written, found = self._written.copy(), False
+        self._written.clear()
+        self._known |= bool(written)
+        while True:
+            databases = [self._database, *self._copy_django_rows()]
+            flags = [f"--file={key.config}", f"--log={log}", *(f"--db={path}" for path in databases)]
+            environment = _environment() | {"OUTLOG_TEST_SECRET": key.secret}
+            # The start of a process can take long on a busy machine, so it does not count against the timeout.
+            run = subprocess.run([binary(), "test-requests", *flags, "--", key.target], capture_output=True, env=environment, timeout=timeout + 30)
+            if run.returncode != 0:
+                raise RuntimeError(run.stderr.decode(errors="replace").strip())
+            result = json.loads(run.stdout)
+            for r in result["requests"]:
+                waiting.extend(split(Request(base64.b64decode(r["body"]), r["headers"], r["path"])))
+            self._check_rows()
+            if not waiting:
+                break
+            found = True
+            while waiting:
+                yield waiting[0]
+                waiting.popleft()
+        if result["undelivered"]:
+            raise TimeoutError(result["undelivered"])
+        if not found:
+            self._check_sight(written, reads_django=len(databases) > 1)
+
+    def _check_rows(self) -> None:
+        """Raise if rows have vanished, because some of them may have gone before outlog read them."""
+        with closing(sqlite3.connect(self._database, timeout=30)) as db:
+            rows = db.execute("SELECT count(*) FROM outbox").fetchone()[0]
+            others = db.execute("SELECT 1 FROM sqlite_master WHERE tbl_name NOT IN ('outbox', 'sqlite_sequence')").fetchone()
+        if rows < self._rows:
+            raise RuntimeError("rows were deleted from the table outbox; use a new Outbox after clearing the database")
+        self._rows, self._known = rows, self._known or bool(rows or others)
+
+    def _check_sight(self, written: set[str], reads_django: bool) -> None:
+        """Raise if there are no events because the application uses another database."""
+        for file in written - ({_DJANGO_MEMORY} if reads_django else set()):
+            if not any(os.path.exists(file) and os.path.samefile(file, helper._database) for helper in _open):
+                raise RuntimeError(f"{_CANNOT_SEE}emit wrote to {file or 'a database in memory'}, not to {self._database}; {_USE_ONE_FILE}")
+        if not (self._known or reads_django):
+            raise RuntimeError(f"{_CANNOT_SEE}the application has never used {self._database}; {_USE_ONE_FILE}")
+
+    def _copy_django_rows(self) -> list[Path]:
+        """Copy the table outbox of Django's test database to a file, with the rows of the test's open transaction."""
+        source = _django_memory()
+        if source is None or not (table := _outbox_table(source)):
+            return []
+        copy = self._directory / "django.db"
+        with closing(sqlite3.connect(copy)) as db, db:
+            db.execute("DELETE FROM outbox" if _outbox_table(db) else table)
+            names = [column[1] for column in db.execute("PRAGMA table_info(outbox)")]
+            # The + keeps Django's converters from changing a value by its column's type.
+            rows = source.execute("SELECT " + ", ".join(f'+"{name}"' for name in names) + " FROM outbox")
+            db.executemany(f"INSERT INTO outbox VALUES ({', '.join('?' * len(names))})", rows)
+        return [copy]
+
+    def _post(self, view: Any, request: Request, timeout: float) -> tuple[int, bytes]:
+        if isinstance(view, str):
+            url = urlsplit(view)
+            if url.scheme != "http" or url.path.strip("/"):
+                raise ValueError("invalid address of the view; write it like http://127.0.0.1:8000, because the path comes from the target")
+            with closing(http.client.HTTPConnection(url.netloc, timeout=timeout)) as connection:
+                connection.request("POST", request.path, request.body, request.headers)
+                answer = connection.getresponse()
+                return answer.status, answer.read()
+        if hasattr(view, "build_request"):  # httpx. Like outlog, it must not follow redirects.
+            call = view.post(request.path, content=request.body, headers=request.headers, follow_redirects=False)
+        else:  # Django or Flask
+            headers = {name: value for name, value in request.headers.items() if name != "content-type"}
+            call = view.post(request.path, data=request.body, content_type=request.headers["content-type"], headers=headers)
+        response = self._loop.finish(call)
+        return response.status_code, response.get_data() if hasattr(response, "get_data") else getattr(response, "content", b"")
+
+
+def _outbox_table(db: sqlite3.Connection) -> str | None:
+    """Return the statement that created the table outbox, or None if there is no such table."""
+    row = db.execute("SELECT sql FROM sqlite_master WHERE name = 'outbox'").fetchone()
+    return str(row[0]) if row else None
+
+
+def _django_memory() -> sqlite3.Connection | None:
+    """Return this thread's connection to Django's default database, if that is open and in memory."""
+    conf, db = sys.modules.get("django.conf"), sys.modules.get("django.db")
+    if conf and db and conf.settings.configured and db.connection.vendor == "sqlite" and db.connection.connection:
+        return db.connection.connection if db.connection.is_in_memory_db() else None
+    return None
 
 
 def _environment() -> dict[str, str]:

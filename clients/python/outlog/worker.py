@@ -1,5 +1,6 @@
 """A worker for a pull target."""
 
+import asyncio
 import http.client
 import inspect
 import json
@@ -7,21 +8,39 @@ import logging
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
+from contextlib import closing, contextmanager, suppress
+from datetime import timedelta
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from .database import _seconds
 from .event import Event
 
 Handler = Callable[[Event], object]
 
 _log = logging.getLogger("outlog")
 _RETRY_SECONDS = 0.5  # between requests while outlog is unreachable
+_LINGER_SECONDS = 5  # how long other threads may keep a process alive after a signal has stopped its worker
 
 
 class OutlogError(Exception):
     """outlog refused a request, for example because of a wrong target name or token."""
+
+
+class RetryAfter(Exception):
+    """Raise this in a handler to get the event again after a delay of up to a day. It uses up no attempt."""
+
+    def __init__(self, delay: float | timedelta, reason: str = "") -> None:
+        super().__init__(delay, reason)
+        self.seconds = _seconds(delay)
+        if not 0 <= self.seconds <= 24 * 3600:
+            raise ValueError(f"invalid delay {delay}; it must be from 0 to 86400 seconds")
+
+
+class PermanentError(Exception):
+    """Raise this in a handler if no retry can help. The delivery is dead at once."""
 
 
 class Unavailable(Exception):
@@ -40,14 +59,15 @@ def work(
     """Call handler for each event of a pull target, one event at a time, until it is told to stop.
 
     An event is acknowledged when handler returns. If handler raises an exception, outlog counts a
-    failed attempt and retries later. The event's lease (in seconds) is renewed while handler runs,
-    and the worker waits for outlog if that restarts.
+    failed attempt and retries later; see also RetryAfter and PermanentError. The event's lease (in
+    seconds) is renewed while handler runs, and the worker waits for outlog if that restarts. An
+    async handler runs in an event loop of the worker's own.
 
     Setting stop ends the worker after the current event. Without stop, SIGINT and SIGTERM do
-    that, and a second signal has its usual effect. Raises OutlogError.
+    that, and the program's own signal handlers still run. Raises OutlogError.
     """
     queue = Queue(url, target, token, lease)
-    with _stop_signal(stop) as stopping:
+    with _stop_signal(stop) as stopping, closing(_Loop()) as loop:
         reachable = True
         while not stopping.is_set():
             try:
@@ -61,8 +81,67 @@ def work(
                 time.sleep(_RETRY_SECONDS)
                 continue
             reachable = True
-            if leased and (failure := queue.handle(*leased, handler)):
+            if not leased:
+                continue
+            failure = queue.handle(*leased, lambda event: loop.finish(handler(event)))
+            if failure is not None and not isinstance(failure, RetryAfter):
                 _log.error("the handler failed for event %s", leased[1].event_id, exc_info=failure)
+
+
+async def work_async(
+    target: str, handler: Handler, *, url: str = "http://127.0.0.1:7117", token: str | None = None, lease: float = 60
+) -> None:
+    """Do the same as work, with an async handler that runs in the caller's event loop.
+
+    Cancelling the task ends the worker after the current event. Signals are left alone.
+    """
+    loop, stop = asyncio.get_running_loop(), threading.Event()
+    ended: Future[None] = Future()
+
+    def call(event: Event) -> None:
+        if inspect.isawaitable(result := handler(event)):
+            asyncio.run_coroutine_threadsafe(_awaited(result), loop).result()
+
+    def run() -> None:
+        try:
+            work(target, call, url=url, token=token, lease=lease, stop=stop)
+            ended.set_result(None)
+        except BaseException as error:
+            ended.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()  # asyncio's own pool has too few threads to keep one for ever
+    waiter = asyncio.wrap_future(ended)
+    try:
+        await asyncio.shield(waiter)
+    finally:
+        stop.set()
+        await asyncio.shield(waiter)
+
+
+async def _awaited(result: Awaitable[Any]) -> Any:
+    return await result
+
+
+class _Loop:
+    """Runs coroutines from synchronous code. They share one event loop, because connection pools belong to a loop."""
+
+    def __init__(self) -> None:
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def finish(self, result: Any) -> Any:
+        """Return the result of a call, and await it first if the function was async."""
+        if not inspect.isawaitable(result):
+            return result
+        with suppress(RuntimeError):  # there is usually no running loop
+            asyncio.get_running_loop()
+            raise TypeError("an async function cannot be awaited here, because this thread runs an event loop; use asyncio.to_thread")
+        self._loop = self._loop or asyncio.new_event_loop()
+        return self._loop.run_until_complete(_awaited(result))
+
+    def close(self) -> None:
+        if self._loop:
+            self._loop.close()
+            self._loop = None
 
 
 class Queue:
@@ -83,18 +162,15 @@ class Queue:
         events = self._post(f"?max=1&wait={wait}s&lease={self._lease}s", {}, timeout=wait + 30)["events"]
         return (events[0]["receipt"], Event.from_document(events[0])) if events else None
 
-    def handle(self, receipt: str, event: Event, handler: Handler) -> Exception | None:
+    def handle(self, receipt: str, event: Event, handler: Handler) -> BaseException | None:
         """Run the handler, report the outcome to outlog, and return the handler's exception."""
         done = threading.Event()
         renewal = threading.Thread(target=self._renew, args=(receipt, done), daemon=True)
         renewal.start()
         failure = None
         try:
-            result = handler(event)
-            if inspect.iscoroutine(result):  # it has not run, so it must not be acknowledged
-                result.close()
-                raise TypeError("the handler is async; wrap it in a function that calls asyncio.run")
-        except Exception as error:
+            handler(event)
+        except (Exception, asyncio.CancelledError) as error:
             failure = error
         except BaseException as error:  # such as SystemExit or pytest.fail; the event need not wait for its lease
             with suppress(Unavailable, OutlogError):
@@ -103,10 +179,14 @@ class Queue:
         finally:
             done.set()
             renewal.join()
-        if failure is None:
-            self._settle("/ack", {"receipts": [receipt]}, event)
-        else:
-            self._settle("/nack", {"receipts": [receipt], "error": repr(failure)[:1000]}, event)
+        body: dict[str, Any] = {"receipts": [receipt]}
+        if failure is not None:
+            body["error"] = repr(failure)[:1000]
+        if isinstance(failure, RetryAfter):
+            body["after"] = f"{failure.seconds:f}s"
+        elif isinstance(failure, PermanentError):
+            body["dead"] = True
+        self._settle("/ack" if failure is None else "/nack", body, event)
         return failure
 
     def _renew(self, receipt: str, done: threading.Event) -> None:
@@ -159,16 +239,36 @@ def _stop_signal(stop: threading.Event | None) -> Iterator[threading.Event]:
         yield stop or threading.Event()
         return
     stopping = threading.Event()
+    fatal: list[int] = []  # the signals that would have ended the process
     previous = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    previous = {number: handler for number, handler in previous.items() if handler not in (signal.SIG_IGN, None)}
 
-    def finish(*_: object) -> None:
-        stopping.set()
+    def restore() -> None:
         for number, handler in previous.items():
-            signal.signal(number, handler)
+            if signal.getsignal(number) is on_signal:
+                signal.signal(number, handler)
+
+    def on_signal(number: int, frame: Any) -> None:
+        stopping.set()
+        restore()  # a second signal has its usual effect
+        own = previous[signal.Signals(number)]
+        if own is signal.SIG_DFL:
+            fatal.append(number)
+        elif callable(own) and own is not signal.default_int_handler:
+            own(number, frame)
 
     for number in previous:
-        signal.signal(number, finish)
+        signal.signal(number, on_signal)
     try:
         yield stopping
     finally:
-        finish()
+        restore()
+        if fatal:
+            threading.Thread(target=_raise_if_lingering, args=fatal[:1], daemon=True).start()
+
+
+def _raise_if_lingering(number: int) -> None:
+    """Let a signal end the process if another thread, such as a server's, outlives the main program."""
+    threading.main_thread().join()
+    time.sleep(_LINGER_SECONDS)
+    signal.raise_signal(number)

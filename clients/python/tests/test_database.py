@@ -1,8 +1,11 @@
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import django.conf
 import django.db
@@ -75,7 +78,7 @@ def test_a_write_outside_a_transaction_is_refused(outbox: Outbox) -> None:
         with closing(connection), pytest.raises(RuntimeError, match="there is no transaction"):
             outlog.emit(connection, "order", 1, "OrderPlaced", {})
     with pytest.raises(TypeError, match="unsupported connection Engine"):
-        outlog.emit(engine, "order", 1, "OrderPlaced", {})
+        outlog.emit(engine, "order", 1, "OrderPlaced", {})  # type: ignore[arg-type]
     assert outbox.deliver() == []
 
 
@@ -124,3 +127,37 @@ def test_an_id_of_bytes_is_the_aggregate_of_the_same_blob(outbox: Outbox) -> Non
             with pytest.raises(TypeError, match="aggregate_id is of type"):
                 outlog.emit(db, "order", value, "OrderPlaced", {})
     assert [(e.aggregate_id, e.aggregate_version) for e in outbox.deliver()] == [("ab01", 1), ("ab01", 2)]
+
+
+def test_emit_encodes_the_values_of_models(outbox: Outbox, caplog: pytest.LogCaptureFixture) -> None:
+    payload = [Decimal("12.50"), datetime(2026, 3, 4, 5, 6, 7, tzinfo=timezone.utc), date(2026, 3, 4), UUID(int=1), {3}]
+    with with_sqlite3(outbox.database) as db:
+        with pytest.raises(TypeError, match="of type set"):
+            outlog.emit(db, "order", 1, "OrderPlaced", payload)
+        with pytest.raises(ValueError, match="NaN"):
+            outlog.emit(db, "order", 1, "OrderPlaced", Decimal("NaN"))
+        outlog.emit(db, "order", 1, "OrderPlaced", payload, default=list)
+        outlog.emit(db, "order", 1, "OrderPlaced", '{"qty": 2}')
+    encoded = ["12.50", "2026-03-04T05:06:07+00:00", "2026-03-04", "00000000-0000-0000-0000-000000000001", [3]]
+    assert [e.payload for e in outbox.deliver()] == [encoded, '{"qty": 2}']
+    assert "without json.dumps" in caplog.text
+
+
+@pytest.mark.parametrize("transaction", [with_sqlite3, with_django, with_session])
+def test_emit_writes_headers_and_a_delay(outbox: Outbox, transaction: Transaction) -> None:
+    with pytest.raises(ValueError, match="add `headers TEXT`"), transaction(outbox.database) as connection:
+        outlog.emit(connection, "order", 1, "OrderPlaced", {}, delay=1)
+    with with_sqlite3(outbox.database) as db:
+        db.execute("ALTER TABLE outbox ADD COLUMN headers TEXT")
+    largest = {"a": "<" * 2729 + "xx"}
+    invalid: list[Any] = [{"headers": h} for h in ({"a": largest["a"] + "x"}, {"a": 1}, {"": "a"}, {"not_before": "soon"})]
+    invalid += [{"delay": timedelta(days=367)}, {"delay": float("nan")}]
+    with transaction(outbox.database) as connection:
+        for options in invalid:
+            with pytest.raises((TypeError, ValueError)):
+                outlog.emit(connection, "order", 1, "Invalid", {}, **options)
+        outlog.emit(connection, "order", 1, "Now", {}, headers=largest)
+        outlog.emit(connection, "order", 2, "Overdue", {}, delay=-1)
+        outlog.emit(connection, "order", 3, "Later", {}, delay=timedelta(days=366))
+    now, overdue = outbox.deliver()
+    assert (now.headers["a"], overdue.type) == (largest["a"], "Overdue")

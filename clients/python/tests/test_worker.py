@@ -1,11 +1,14 @@
+import asyncio
+import json
 import signal
 import sqlite3
+import subprocess
 import sys
 import threading
 import time
 
 import pytest
-from conftest import Service
+from conftest import LIMIT, Service
 
 import outlog
 from outlog.testing import Outbox
@@ -76,13 +79,70 @@ def test_a_wrong_name_or_token_is_an_error(service: Service, monkeypatch: pytest
         outlog.work("jobs", print, url=service.url, token=token + "\n")
 
 
-def test_an_async_handler_is_not_acknowledged(outbox: Outbox) -> None:
-    async def handler(_: outlog.Event) -> None: ...
+def test_an_async_handler_postpones_and_gives_up(service: Service) -> None:
+    service.start(JOBS)
+    service.emit("hopeless")
+    stop, attempts, times, loops = threading.Event(), [], [], set()
+    errors = [KeyError(), outlog.RetryAfter(0.3), outlog.PermanentError("no such card")]
 
-    with sqlite3.connect(outbox.database) as db:
-        outlog.emit(db, "order", 1, "OrderPlaced", {})
-    with pytest.raises(TypeError, match="async"):
-        outbox.deliver(handler)
+    async def handler(event: outlog.Event) -> None:
+        await asyncio.sleep(0)
+        attempts.append(event.attempt)
+        times.append(time.monotonic())
+        loops.add(asyncio.get_running_loop())
+        if len(errors) == 1:
+            stop.set()
+        raise errors.pop(0)
+
+    outlog.work("jobs", handler, url=service.url, stop=stop)
+    assert (attempts, len(loops)) == ([1, 2, 2], 1)
+    assert times[2] - times[1] >= 0.3
+    deadline = time.monotonic() + LIMIT
+    while "OrderPlaced" not in service.command("dead", "list", "--json"):
+        assert time.monotonic() < deadline
+
+
+def test_work_async_finishes_its_event_when_it_is_cancelled(service: Service) -> None:
+    service.start(JOBS)
+    service.emit("first", "second")
+    calls: list[tuple[str, asyncio.AbstractEventLoop]] = []
+
+    async def main() -> None:
+        async def handler(event: outlog.Event) -> None:
+            worker.cancel()
+            await asyncio.sleep(0.05)
+            calls.append((event.payload, asyncio.get_running_loop()))
+
+        worker = asyncio.create_task(outlog.work_async("jobs", handler, url=service.url))
+        with pytest.raises(asyncio.CancelledError):
+            await worker
+        assert calls == [("first", asyncio.get_running_loop())]
+        with pytest.raises(outlog.OutlogError, match="404"):
+            await outlog.work_async("jbos", handler, url=service.url)
+
+    asyncio.run(main())
+    leased = Queue(service.url, "jobs", None, 60).lease(wait=50)
+    assert leased and leased[1].payload == "second"
+
+
+@pytest.mark.parametrize(
+    ("program", "status", "printed"),
+    [
+        ("", 0, ["handled", "returned"]),
+        ("signal.signal(signal.SIGTERM, lambda *_: print('own'))", 0, ["own", "handled", "returned"]),
+        ("threading.Thread(target=threading.Event().wait).start()", -signal.SIGTERM, ["handled", "returned"]),
+    ],
+)
+def test_a_signal_still_belongs_to_the_program(service: Service, program: str, status: int, printed: list[str]) -> None:
+    service.start(JOBS)
+    service.emit("first")
+    script = f"""import outlog, signal, threading
+outlog.worker._LINGER_SECONDS = 0
+{program}
+outlog.work("jobs", lambda _: (signal.raise_signal(signal.SIGTERM), print("handled")), url={json.dumps(service.url)})
+print("returned")"""
+    run = subprocess.run([sys.executable, "-u", "-c", script], capture_output=True, text=True, timeout=LIMIT)
+    assert (run.returncode, run.stdout.split()) == (status, printed), run.stderr
 
 
 def test_a_handler_that_exits_gives_its_event_back(outbox: Outbox) -> None:
