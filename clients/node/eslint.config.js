@@ -7,7 +7,7 @@ export default typescript.config(
   // .ci/run copies the repository's other scripts here. They run in Node or in a browser, whose globals are not listed.
   { files: ['others/**'], rules: { 'no-undef': 'off' } },
   {
-    files: ['**/*.ts'],
+    files: ['**/*.ts', '**/*.cts'],
     extends: [typescript.configs.recommendedTypeChecked],
     languageOptions: { parserOptions: { projectService: true } },
     rules: {

@@ -2,7 +2,7 @@
 // The outlog command of the npm package: it runs the binary, and passes on signals and the exit status.
 import { spawn } from 'node:child_process'
 import { constants } from 'node:os'
-import { packagedBinary, platformPackage } from './binary.js'
+import { packagedBinary, platformPackage } from './binary.cjs'
 
 const binary = packagedBinary()
 if (binary === undefined) {

@@ -1,75 +1,128 @@
 // Writes inside the caller's SQLite transaction.
+import { randomUUID } from 'node:crypto'
+import { channel } from 'node:diagnostics_channel'
+import { types } from 'node:util'
+import { chain, driverOf, type AsyncConnection, type Connection, type Driver, type Result } from './driver.js'
 import type { Event } from './event.js'
 
-/** The part of a better-sqlite3 Database that this package uses. */
-interface Database {
-  inTransaction: boolean
-  prepare(sql: string): { run(...values: string[]): { changes: number } }
+/** Both options require the column headers in the table outbox. */
+export interface EmitOptions {
+  /** Headers of the event, such as traceparent. */
+  headers?: Record<string, string>
+  /** The event is not delivered for this many seconds. */
+  delay?: number
 }
 
-/** A Drizzle database or transaction on better-sqlite3. */
-interface Drizzle {
-  insert: unknown
-  transaction: unknown
-}
-
-export type Connection = Database | Drizzle
+type EmitArguments = [aggregateType: string, aggregateId: string | number | bigint, type: string, payload: unknown, options?: EmitOptions]
 
 // outlog sets a row aside if it exceeds these limits, so emit refuses it while the caller can
 // still roll back.
 const maxNameBytes = 128
 const maxIdBytes = 512
 const maxPayloadBytes = 767 * 1024 // an event has 768 KiB, including the headers that outlog adds
+const maxHeaderBytes = 16 * 1024
+const maxDelayDays = 366
+
+/** Tells the test helper which file emit has written to. Unlike a variable, it is shared by the ES module and the CommonJS copy of this package. */
+export const written = channel('outlog:written')
 
 /**
  * Inserts an event into the table outbox, in the connection's current transaction. Throws if
- * there is no transaction, or if outlog could not deliver the event.
+ * there is no transaction, or if outlog could not deliver the event. With an asynchronous library,
+ * await the result.
  */
-export function emit(connection: Connection, aggregateType: string, aggregateId: string | number | bigint, type: string, payload: unknown): void {
-  if (!['string', 'number', 'bigint'].includes(typeof aggregateId)) {
-    throw new TypeError(`aggregateId is of type ${typeof aggregateId}; pass a string or a number`)
+export function emit(connection: AsyncConnection, ...event: EmitArguments): Promise<void>
+export function emit(connection: Connection, ...event: EmitArguments): void
+export function emit(connection: Connection | AsyncConnection, ...[aggregateType, aggregateId, type, payload, options]: EmitArguments): Result<void> {
+  const row: Record<string, string> = {
+    aggregate_type: name('aggregateType', aggregateType, maxNameBytes),
+    aggregate_id: name('aggregateId', idText(aggregateId), maxIdBytes),
+    type: name('type', type, maxNameBytes),
+    payload: payloadText(payload),
+    ...headersColumn(options ?? {}),
   }
-  if (typeof aggregateId === 'number' && !Number.isSafeInteger(aggregateId)) {
-    throw new RangeError(`aggregateId ${aggregateId} is not an exact integer; pass a string or a bigint`)
+  const size = Buffer.byteLength(row.payload + (row.headers ?? ''))
+  if (size > maxPayloadBytes) {
+    throw new RangeError(`the payload has ${size} bytes, but the limit is ${maxPayloadBytes}; store the data in a table and send its key`)
   }
-  const text = JSON.stringify(payload, refuseLoss) as string | undefined
-  if (text === undefined) throw new TypeError('the payload cannot be written as JSON; pass {} if the event has no data')
-  if (Buffer.byteLength(text) > maxPayloadBytes) {
-    throw new RangeError(`the payload has ${Buffer.byteLength(text)} bytes, but the limit is ${maxPayloadBytes}; store the data in a table and send its key`)
-  }
-  transaction(connection)
-    .prepare('INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES (?, ?, ?, ?)')
-    .run(name('aggregateType', aggregateType, maxNameBytes), name('aggregateId', String(aggregateId), maxIdBytes), name('type', type, maxNameBytes), text)
+  const db = driverOf(connection)
+  if (db.makesIds) row.event_id = randomUUID()
+  const columns = Object.keys(row)
+  return chain(
+    () => db.run(`INSERT INTO outbox (${columns.join(', ')}) VALUES (${columns.map(() => '?').join(', ')})`, Object.values(row)),
+    () => (written.hasSubscribers ? publishFile(db) : undefined),
+    (cause) => {
+      if (!String(cause).includes('no column named headers')) throw cause
+      throw new TypeError('headers and delay require a column; add `headers TEXT` to the table outbox', { cause })
+    },
+  )
 }
 
 /**
  * Records the event in the connection's current transaction, and returns false if it was recorded
  * before. Apply the event in the same transaction if the result is true. Handlers that share a
  * database and get the same events must each pass their own name. The first call creates the
- * table outlog_seen.
+ * table outlog_seen. With an asynchronous library, await the result.
  */
-export function once(connection: Connection, event: Pick<Event, 'event_id'>, handler = ''): boolean {
+export function once(connection: AsyncConnection, event: Pick<Event, 'event_id'>, handler?: string): Promise<boolean>
+export function once(connection: Connection, event: Pick<Event, 'event_id'>, handler?: string): boolean
+export function once(connection: Connection | AsyncConnection, event: Pick<Event, 'event_id'>, handler = ''): Result<boolean> {
   if (typeof event.event_id !== 'string') throw new TypeError('the event has no event_id; pass one event, not the list that verify returns')
-  const db = transaction(connection)
-  const insert = () => db.prepare('INSERT OR IGNORE INTO outlog_seen (handler, event_id) VALUES (?, ?)').run(handler, event.event_id).changes === 1
+  const db = driverOf(connection)
+  const insert = () => db.run('INSERT OR IGNORE INTO outlog_seen (handler, event_id) VALUES (?, ?)', [handler, event.event_id])
+  const create = () => db.run(`CREATE TABLE IF NOT EXISTS outlog_seen (handler TEXT NOT NULL, event_id TEXT NOT NULL,
+    seen_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP, PRIMARY KEY (handler, event_id)) WITHOUT ROWID`, [])
+  const isNew = (changes: number) => changes === 1
   // The INSERT comes first, because SQLite does not wait for the write lock in a transaction
   // that has already read something.
-  try {
-    return insert()
-  } catch (error) {
+  return chain(insert, isNew, (error) => {
     if (!String(error).includes('no such table: outlog_seen')) throw error
-  }
-  db.prepare(`CREATE TABLE IF NOT EXISTS outlog_seen (handler TEXT NOT NULL, event_id TEXT NOT NULL,
-    seen_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP, PRIMARY KEY (handler, event_id)) WITHOUT ROWID`).run()
-  return insert()
+    return chain(create, () => chain(insert, isNew))
+  })
 }
 
-/** Throws for a value that JSON.stringify would silently turn into {} or null. */
-function refuseLoss(_key: string, value: unknown): unknown {
-  if (value instanceof Promise) throw new TypeError('the payload contains a Promise; await it before the transaction')
-  if (value instanceof Map || value instanceof Set) throw new TypeError('the payload contains a Map or a Set; convert it to an object or an array')
+function publishFile(db: Driver): Result<void> {
+  return chain(() => db.select("SELECT file FROM pragma_database_list WHERE name = 'main'"), ([row]) => written.publish((row as { file: string }).file))
+}
+
+function idText(id: string | number | bigint): string {
+  if (!['string', 'number', 'bigint'].includes(typeof id)) throw new TypeError(`aggregateId is of type ${typeof id}; pass a string or a number`)
+  if (typeof id === 'number' && !Number.isSafeInteger(id)) throw new RangeError(`aggregateId ${id} is not an exact integer; pass a string or a bigint`)
+  return String(id)
+}
+
+export function payloadText(payload: unknown): string {
+  const text = JSON.stringify(payload, encode) as string | undefined
+  if (text === undefined) throw new TypeError('the payload cannot be written as JSON; pass {} if the event has no data')
+  return text
+}
+
+/** Writes a bigint as a string, and throws for a value that JSON.stringify would silently turn into {} or null. */
+function encode(this: Record<string, unknown>, key: string, value: unknown): unknown {
+  // instanceof would miss the values of another realm, such as Jest's.
+  if (types.isPromise(value)) throw new TypeError('the payload contains a Promise; await it first')
+  if (types.isMap(value) || types.isSet(value)) throw new TypeError('the payload contains a Map or a Set; convert it to an object or an array')
   if (typeof value === 'number' && !Number.isFinite(value)) throw new RangeError(`the payload contains ${value}, which JSON cannot represent`)
-  return value
+  if (value === null && types.isDate(this[key])) throw new RangeError('the payload contains an invalid Date')
+  return typeof value === 'bigint' ? String(value) : value
+}
+
+function headersColumn({ headers = {}, delay }: EmitOptions): { headers?: string } {
+  if (Symbol.iterator in headers) throw new TypeError('headers must be a plain object; convert it with Object.fromEntries')
+  for (const [key, value] of Object.entries(headers)) {
+    if (typeof value !== 'string') throw new TypeError(`the header ${JSON.stringify(key)} is not text; pass a string as its value`)
+    if (name('header name', key, maxNameBytes) === 'not_before') throw new RangeError('the header not_before is reserved; pass delay instead')
+  }
+  if (delay !== undefined) {
+    if (typeof delay !== 'number' || !(delay <= maxDelayDays * 86400)) throw new RangeError(`invalid delay ${delay}; pass seconds, for up to ${maxDelayDays} days`)
+    headers = { ...headers, not_before: new Date(Date.now() + Math.max(delay, 0) * 1000).toISOString() }
+  }
+  // outlog measures the headers with these characters escaped.
+  const text = JSON.stringify(headers).replace(/[<>&\u2028\u2029]/g, (c) => '\\u' + c.charCodeAt(0).toString(16).padStart(4, '0'))
+  if (Buffer.byteLength(text) > maxHeaderBytes) {
+    throw new RangeError(`the headers have ${Buffer.byteLength(text)} bytes, but the limit is ${maxHeaderBytes}; move the data into the payload`)
+  }
+  return text === '{}' ? {} : { headers: text }
 }
 
 function name(field: string, value: string, limit: number): string {
@@ -77,14 +130,4 @@ function name(field: string, value: string, limit: number): string {
     throw new RangeError(`invalid ${field} ${JSON.stringify(value.slice(0, 40))}; it must have 1 to ${limit} bytes and no control characters`)
   }
   return value
-}
-
-/** Returns the database behind a connection, which must have an open transaction. */
-function transaction(connection: Connection): Database {
-  const db = ((connection as { session?: { client?: unknown } }).session?.client ?? connection) as Partial<Database>
-  if (typeof db.prepare !== 'function' || typeof db.inTransaction !== 'boolean') {
-    throw new TypeError('unsupported connection; pass a better-sqlite3 database, or a Drizzle transaction on one')
-  }
-  if (!db.inTransaction) throw new Error('there is no transaction, so the row would be committed without your data; use db.transaction()')
-  return db as Database
 }

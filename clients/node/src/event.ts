@@ -14,4 +14,6 @@ export interface Event<Payload = unknown> {
   /** The decoded JSON. If the payload is not JSON, this is absent and payload_base64 holds it. */
   payload: Payload
   payload_base64?: string
+  /** The number of this attempt for a worker, from 1. A webhook does not carry it. */
+  attempt?: number
 }

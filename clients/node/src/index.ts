@@ -1,5 +1,6 @@
 // A client for outlog, the transactional outbox. It has no dependencies.
-export { emit, once, type Connection } from './database.js'
+export { emit, once, type EmitOptions } from './database.js'
+export type { AsyncConnection, Connection } from './driver.js'
 export type { Event } from './event.js'
-export { VerificationError, verify, verifyBody } from './webhook.js'
-export { OutlogError, work, type Handler, type WorkOptions } from './worker.js'
+export { VerificationError, verify, verifyBody, verifySignature } from './webhook.js'
+export { OutlogError, PermanentError, RetryAfter, work, type Handler, type WorkOptions } from './worker.js'

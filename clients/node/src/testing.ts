@@ -1,92 +1,231 @@
-// A real outlog process for tests.
-import { execFileSync, spawn, spawnSync } from 'node:child_process'
+// Helpers for tests: a real outlog for the test's database, and signed requests for a route.
+import { execFile } from 'node:child_process'
+import { randomInt, randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, realpathSync, rmSync } from 'node:fs'
+import { createServer, type RequestListener } from 'node:http'
+import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
-import { createInterface } from 'node:readline'
-import { packagedBinary } from './binary.js'
+import { join, resolve } from 'node:path'
+import { packagedBinary } from './binary.cjs'
+import { payloadText, written } from './database.js'
 import type { Event } from './event.js'
-import { Queue, type Handler } from './worker.js'
+import { eventsOf, keyOf, signatureOf } from './webhook.js'
+import { outcomeOf, type Handler } from './worker.js'
 
-/** The part of a better-sqlite3 Database that the helper uses. */
+/** The part of a database of better-sqlite3 or node:sqlite that the helper uses. */
 interface Database {
   exec(sql: string): unknown
   prepare(sql: string): { get(): unknown }
   close(): unknown
 }
 
+/** The context of a test in node:test or in Vitest. */
+type TestContext = { after(cleanup: () => unknown): void } | { onTestFinished(cleanup: () => void): void }
+
+/** A signed webhook request. verify accepts it as it is. */
+export interface SignedRequest {
+  /** The path and the query. */
+  path: string
+  headers: Record<string, string>
+  body: string
+}
+
+interface RunOptions {
+  /** The project's configuration. The default is outlog.yaml in the working directory. */
+  config?: string
+  /** How many seconds outlog or the route may take. The default is 30. */
+  timeout?: number
+}
+
 export interface Outbox<DB> {
-  /** The path of the temporary SQLite file, for the code under test. */
+  /** The path of the SQLite file, for the code under test. */
   database: string
-  /** An open connection to that file. */
+  /** The connection that open has returned. */
   db: DB
   /**
    * Passes each committed event that is not delivered yet to handler, and returns these events.
-   * Events that handler itself emits are included. If handler throws, the event is retried at once;
-   * after attempts (3) failures of one event, deliver rejects with the error. timeout (30) is how many
-   * seconds it waits for each event, without the time that handler takes.
+   * With target, only the events that this target selects are passed. Events that handler itself
+   * emits are included. If handler throws, the event is retried at once; after attempts (3) calls
+   * for one event, or after a PermanentError, deliver rejects with the error.
    */
-  deliver<Payload = unknown>(handler?: Handler<Payload>, options?: { attempts?: number; timeout?: number }): Promise<Event<Payload>[]>
+  deliver<Payload = unknown>(handler?: Handler<Payload>, options?: RunOptions & { target?: string; attempts?: number }): Promise<Event<Payload>[]>
+  /**
+   * Posts the requests that a target makes for the new events to app, and returns them. app is a
+   * listener of node:http, such as an Express application, or a server's address such as
+   * http://127.0.0.1:3000. Without app, the requests are only returned. secret replaces the target's
+   * secrets. It rejects after a status other than 2xx, and the next call repeats that request.
+   */
+  send(target: string, app?: RequestListener | string, options?: RunOptions & { secret?: string }): Promise<SignedRequest[]>
+  /** Closes db, and removes the temporary files. A test's context does this by itself. */
+  close(): void
 }
 
+/** Returns an event for a unit test, with a new event_id. fields sets any of its other fields. */
+export function makeEvent<Payload>(type: string, payload: Payload, fields: Partial<Event<Payload>> = {}): Event<Payload> {
+  const event_id = '0' + Array.from({ length: 25 }, () => '0123456789ABCDEFGHJKMNPQRSTVWXYZ'[randomInt(32)]).join('')
+  const usual = { aggregate_type: 'test', aggregate_id: '1', aggregate_version: 1, position: 1, schema_version: 1, content_type: 'application/json', attempt: 1 }
+  return { event_id, type, ...usual, created_at: new Date().toISOString(), headers: {}, payload: JSON.parse(payloadText(payload)) as Payload, ...fields }
+}
+
+/** Returns the request that outlog would send for an event, a batch, or the text of a target's `body`. */
+export function sign(content: Event | Event[] | string, secret: string): SignedRequest {
+  const document = (event: Event) => ({ ...event, attempt: undefined })
+  const body = typeof content === 'string' ? content : JSON.stringify(Array.isArray(content) ? content.map(document) : document(content))
+  const id = (content as Partial<Event>).event_id ?? randomUUID()
+  const timestamp = String(Math.floor(Date.now() / 1000))
+  const signature = signatureOf(keyOf(secret), id, timestamp, body)
+  return { path: '/', body, headers: { 'content-type': 'application/json', 'webhook-id': id, 'webhook-timestamp': timestamp, 'webhook-signature': signature } }
+}
+
+const databases: string[] = [] // of the helpers that are not closed yet
+
 /**
- * Starts outlog on a temporary database, with one pull target whose retries are immediate. Both are
- * removed when the test t ends. open connects to the file, and may run your migrations; the table
- * outbox is created if it is still missing.
+ * Returns a helper that delivers the events of a test's database with a real outlog, which runs only
+ * during a call.
+ *
+ * database is the path of the application's test database, which must have the table outbox. It may
+ * also be a function that opens a temporary file, and may run your migrations; the table is then
+ * created if it is still missing. With the test's context t, the helper is closed when the test ends.
  */
-export async function startOutbox<DB extends Database>(t: { after(cleanup: () => unknown): void }, open: (path: string) => DB): Promise<Outbox<DB>> {
-  const binary = packagedBinary() ?? 'outlog'
-  // outlog's own variables could point the test at a real installation.
-  const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('OUTLOG_')))
-  const cwd = mkdtempSync(join(tmpdir(), 'outlog-test-'))
-  const cleanups: (() => unknown)[] = [() => rmSync(cwd, { recursive: true })]
-  t.after(async () => {
-    for (const cleanup of cleanups) await cleanup()
-  })
-
-  const database = join(cwd, 'app.db')
-  const db = open(database)
-  cleanups.unshift(() => db.close())
-  db.exec('PRAGMA journal_mode = wal')
-  if (!db.prepare("SELECT 1 FROM sqlite_master WHERE name = 'outbox'").get()) {
-    db.exec(execFileSync(binary, ['init', 'app.db'], { cwd, env, encoding: 'utf8' }))
+export function startOutbox<DB extends Database>(t: TestContext, open: (path: string) => DB): Promise<Outbox<DB>>
+export function startOutbox<DB extends Database>(open: (path: string) => DB): Promise<Outbox<DB>>
+export function startOutbox(t: TestContext, database: string): Promise<Outbox<undefined>>
+export function startOutbox(database: string): Promise<Outbox<undefined>>
+export async function startOutbox(...args: unknown[]): Promise<Outbox<Database | undefined>> {
+  const source = args.pop() as string | ((path: string) => Database)
+  const t = args.pop() as TestContext | undefined
+  if (typeof source !== 'function' && (typeof source !== 'string' || !existsSync(source))) {
+    throw new TypeError(`outlog is another process, so it needs the path of an existing database file; there is no file ${JSON.stringify(source)}`)
   }
-  // The rows stay, because deliver counts them. JSON is valid YAML.
-  const settings = { database: 'app.db', remove_rows: false, deliver: { test: { pull: true, backoff: '1ms', attempts: 1000 } } }
-  writeFileSync(join(cwd, 'outlog.yaml'), JSON.stringify(settings))
-  const child = spawn(binary, ['run', '--http', '127.0.0.1:0', '--from', 'beginning', '--log-level', 'error'], { cwd, env, stdio: ['ignore', 'pipe', 'inherit'] })
-  const exited = once(child, 'exit')
-  cleanups.unshift(() => child.kill('SIGKILL') && exited)
-  const [ready] = (await Promise.race([once(createInterface(child.stdout), 'line'), exited])) as unknown[]
-  if (typeof ready !== 'string') throw new Error('outlog did not start; its standard error has the reason')
-  const queue = new Queue('test', { url: 'http://' + (JSON.parse(ready) as { http: string }).http })
+  const helper = new Helper(source)
+  try {
+    if (t && 'after' in t) t.after(helper.close)
+    else t?.onTestFinished(helper.close)
+    await helper.open(source)
+  } catch (error) {
+    helper.close()
+    throw error
+  }
+  return helper
+}
 
-  let delivered = 0
-  const missing = () => Number((db.prepare('SELECT count(*) AS n FROM outbox').get() as { n: number | bigint }).n) - delivered
-  async function deliver<Payload>(handler: Handler<Payload> = () => {}, { attempts = 3, timeout = 30 } = {}) {
-    const events: Event<Payload>[] = []
-    const failures = new Map<string, number>()
-    for (let deadline = performance.now() + timeout * 1000; missing() !== 0; ) {
-      if (missing() < 0) throw new Error('rows were deleted from the table outbox; start a new outbox after clearing the database')
-      if (performance.now() > deadline) {
-        const status = spawnSync(binary, ['status'], { cwd, env, encoding: 'utf8' }).stdout
-        throw new Error(`${missing()} of the committed events did not arrive within ${timeout} s:\n${status}`)
+/** Its methods are bound, so that a test can destructure them. */
+class Helper implements Outbox<Database | undefined> {
+  readonly #directory = mkdtempSync(join(tmpdir(), 'outlog-test-'))
+  /** The data directory and what waits for a handler, by the arguments of a call. Calls with other arguments begin with the first event. */
+  readonly #runs = new Map<string, { log: string; waiting: unknown[] }>()
+  readonly #written = new Set<string>()
+  readonly #watch = (file: unknown) => this.#written.add(file as string)
+  #rows = 0
+  #closed = false
+  readonly database: string
+  db: Database | undefined
+
+  constructor(source: unknown) {
+    this.database = typeof source === 'string' ? resolve(source) : join(this.#directory, 'app.db')
+    databases.push(this.database)
+    written.subscribe(this.#watch)
+  }
+
+  async open(source: string | ((path: string) => Database)): Promise<void> {
+    if (typeof source === 'string') return
+    const db = (this.db = source(this.database))
+    db.exec('PRAGMA journal_mode = wal')
+    if (!db.prepare("SELECT 1 FROM sqlite_master WHERE name = 'outbox'").get()) db.exec(await outlog(['init']))
+    if (!existsSync(this.database)) throw new TypeError("outlog cannot see the application's rows: open must connect to the path that it is given")
+  }
+
+  deliver: Outbox<unknown>['deliver'] = <Payload>(handler: Handler<Payload> = () => {}, { target = '', attempts = 3, ...options } = {}) =>
+    this.#drain(['deliver', target], options, (request) => eventsOf<Payload>(request.body, `the target ${target} has a \`body\`, so it sends no events; test it with send`), async (event) => {
+      for (let calls = 1, attempt = 1; ; calls++) {
+        try {
+          await handler({ ...event, attempt })
+          return
+        } catch (error) {
+          const { dead, after } = outcomeOf(error)
+          if (dead || calls >= attempts) throw error
+          if (!after) attempt++
+        }
       }
-      const leased = await queue.lease<Payload>(1)
-      if (!leased) continue
-      const failure = await queue.handle(leased, handler)
-      if (failure) {
-        const count = (failures.get(leased.event.event_id) ?? 0) + 1
-        failures.set(leased.event.event_id, count)
-        if (count >= attempts) throw failure.error
-      } else {
-        events.push(leased.event)
-        delivered++
-      }
-      deadline = performance.now() + timeout * 1000
+    })
+
+  send: Outbox<unknown>['send'] = async (target, app, { secret = '', ...options } = {}) => {
+    if (typeof app === 'function') {
+      const server = createServer(app).listen(0, '127.0.0.1')
+      await once(server, 'listening')
+      const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+      return this.send(target, url, { secret, ...options }).finally(() => server.close().closeAllConnections())
     }
-    return events
+    if (app !== undefined && (typeof app !== 'string' || !/^http:\/\/[^/]+\/?$/.test(app))) {
+      throw new TypeError('pass a listener of node:http, or an address like http://127.0.0.1:3000; the path comes from the target')
+    }
+    return this.#drain(['send', target, secret], options, (request) => [request], async ({ path, headers, body }) => {
+      if (app === undefined) return
+      const signal = AbortSignal.timeout(Math.ceil((options.timeout ?? 30) * 1000))
+      const response = await fetch(app.replace(/\/$/, '') + path, { method: 'POST', headers, body, redirect: 'manual', signal })
+      const text = await response.text()
+      const hint = response.status === 401 && !secret ? "; if the target has no `secrets`, pass the route's secret as secret" : ''
+      if (!response.ok) throw new Error(`POST ${path} was answered with ${response.status}${hint}\n${text.slice(0, 1000)}`)
+    })
   }
-  return { database, db, deliver }
+
+  close = (): void => {
+    if (this.#closed) return
+    this.#closed = true
+    written.unsubscribe(this.#watch)
+    databases.splice(databases.indexOf(this.database), 1)
+    this.db?.close()
+    rmSync(this.#directory, { recursive: true, force: true, maxRetries: 3 })
+  }
+
+  /** Handles the items of a target's requests until there are no new ones. An item stays waiting if handle throws. */
+  async #drain<T>(
+    [method, target, secret]: [string, string, string?],
+    { config = 'outlog.yaml', timeout = 30 }: RunOptions,
+    split: (request: SignedRequest) => T[],
+    handle: (item: T) => Promise<void>,
+  ): Promise<T[]> {
+    const key = JSON.stringify([method, target, secret, config])
+    const run = this.#runs.get(key) ?? { log: join(this.#directory, `log-${this.#runs.size}`), waiting: [] }
+    this.#runs.set(key, run)
+    const [waiting, done, files] = [run.waiting as T[], [] as T[], [...this.#written]]
+    this.#written.clear()
+    for (;;) {
+      const output = await outlog(['test-requests', `--file=${config}`, `--log=${run.log}`, `--db=${this.database}`, '--', target], timeout, secret)
+      const { requests, undelivered } = JSON.parse(output) as { requests: SignedRequest[]; undelivered: string }
+      for (const request of requests) waiting.push(...split({ ...request, body: Buffer.from(request.body, 'base64').toString() }))
+      this.#checkRows()
+      if (waiting.length === 0 && undelivered) throw new Error(undelivered)
+      if (waiting.length === 0) break
+      for (; waiting.length > 0; done.push(waiting.shift()!)) await handle(waiting[0]!)
+    }
+    const unseen = files.find((file) => !databases.some((database) => isSameFile(file, database)))
+    if (done.length === 0 && unseen !== undefined) {
+      throw new Error(`outlog cannot see the application's rows: emit wrote to ${unseen || 'a database in memory'}, not to ${this.database}; pass the application's file to startOutbox`)
+    }
+    return done
+  }
+
+  /** Throws if rows have vanished, because some of them may have gone before outlog read them. */
+  #checkRows(): void {
+    const rows = Number((this.db?.prepare('SELECT count(*) AS n FROM outbox').get() as { n: number | bigint } | undefined)?.n ?? 0)
+    if (rows < this.#rows) throw new Error('rows were deleted from the table outbox; start a new outbox after clearing the database')
+    this.#rows = rows
+  }
+}
+
+function isSameFile(a: string, b: string): boolean {
+  return existsSync(a) && existsSync(b) && realpathSync.native(a) === realpathSync.native(b)
+}
+
+/** Runs a command of outlog, and returns its output. */
+function outlog(args: string[], timeout = 30, secret = ''): Promise<string> {
+  // outlog's own variables could point the test at a real installation.
+  const env = { ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('OUTLOG_'))), OUTLOG_TEST_SECRET: secret }
+  // The start of a process can take long on a busy machine, so it does not count against the timeout.
+  const options = { env, timeout: Math.ceil((timeout + 30) * 1000), maxBuffer: Infinity }
+  return new Promise((resolve, reject) => {
+    execFile(packagedBinary() ?? 'outlog', args, options, (error, stdout, stderr) => (error ? reject(new Error(stderr.trim() || error.message)) : resolve(stdout)))
+  })
 }

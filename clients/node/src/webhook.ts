@@ -11,27 +11,44 @@ export class VerificationError extends Error {
   override name = 'VerificationError'
 }
 
+type RequestHeaders = Headers | IncomingHttpHeaders
+
+/** A request of node:http or of the Fetch API, a framework's wrapper of one, or a request whose raw body has been read. */
+type AnyRequest = IncomingMessage | Request | { raw: IncomingMessage | Request } | { body: Uint8Array | string; headers: RequestHeaders }
+
 /**
- * Reads a request of node:http or of the Fetch API, checks its signature, and returns its events.
- * The result is a list, because a request may carry a batch. secret is the output of
- * `outlog secret TARGET`. Rejects with VerificationError.
+ * Reads a request, checks its signature, and returns its events. The result is a list, because a
+ * request may carry a batch. secret is the output of `outlog secret TARGET`. Rejects with
+ * VerificationError.
  */
-export async function verify<Payload = unknown>(request: IncomingMessage | Request, secret: string): Promise<Event<Payload>[]> {
-  const isFetch = 'bodyUsed' in request
-  if (isFetch ? request.bodyUsed : request.readableEnded) {
+export async function verify<Payload = unknown>(request: AnyRequest, secret: string): Promise<Event<Payload>[]> {
+  const { body, raw = request } = request as { body?: unknown; raw?: AnyRequest } // Fastify and Hono have raw
+  const message = raw as IncomingMessage | Request
+  if (typeof body === 'string' || ArrayBuffer.isView(body)) return verifyBody(body as Uint8Array | string, message.headers, secret)
+  const isFetch = 'bodyUsed' in message
+  if (isFetch ? message.bodyUsed : message.readableEnded) {
     throw new TypeError('the body has already been read, probably by a JSON parser; verify the request first, or pass the raw body to verifyBody')
+  }
+  if (!isFetch && !(Symbol.asyncIterator in message)) {
+    throw new TypeError('unsupported request; pass one of node:http or of the Fetch API, or pass the raw body and the headers to verifyBody')
   }
   const parts: Uint8Array[] = []
   let size = 0
-  for await (const part of (isFetch ? (request.body ?? []) : request) as AsyncIterable<Uint8Array>) {
+  for await (const part of (isFetch ? (message.body ?? []) : message) as AsyncIterable<Uint8Array>) {
     if ((size += part.length) > maxBodyBytes) throw new VerificationError('the body is too large to come from outlog')
     parts.push(part)
   }
-  return verifyBody(Buffer.concat(parts), request.headers, secret)
+  return verifyBody(Buffer.concat(parts), message.headers, secret)
 }
 
 /** Does the same as verify, for the raw body and the headers of a request in any framework. */
-export function verifyBody<Payload = unknown>(body: Uint8Array | string, headers: Headers | IncomingHttpHeaders, secret: string): Event<Payload>[] {
+export function verifyBody<Payload = unknown>(body: Uint8Array | string, headers: RequestHeaders, secret: string): Event<Payload>[] {
+  verifySignature(body, headers, secret)
+  return eventsOf(body, 'the signature is valid, but the body is not an event; for a target with `body`, use verifySignature')
+}
+
+/** Checks only the signature and the age of a request, whatever its body is. Throws VerificationError. */
+export function verifySignature(body: Uint8Array | string, headers: RequestHeaders, secret: string): void {
   const key = keyOf(secret)
   if (typeof body !== 'string' && !ArrayBuffer.isView(body)) throw new TypeError('the body is not raw; pass its bytes or its text, before any JSON parser')
   // Some platforms keep the sender's spelling in a plain object, such as Webhook-Id.
@@ -39,7 +56,7 @@ export function verifyBody<Payload = unknown>(body: Uint8Array | string, headers
   const header = (name: string) => String((typeof headers.get === 'function' ? headers.get(name) : field(name)) ?? '')
   const timestamp = header('webhook-timestamp')
   if (!/^\d{1,15}$/.test(timestamp)) throw new VerificationError('the header webhook-timestamp is missing or invalid')
-  const expected = Buffer.from('v1,' + createHmac('sha256', key).update(`${header('webhook-id')}.${timestamp}.`).update(body).digest('base64'))
+  const expected = Buffer.from(signatureOf(key, header('webhook-id'), timestamp, body))
   const signatures = header('webhook-signature').split(' ').map((text) => Buffer.from(text))
   if (!signatures.some((signature) => signature.length === expected.length && timingSafeEqual(signature, expected))) {
     throw new VerificationError('no signature matches; check the secret, and that the body is unchanged')
@@ -47,14 +64,24 @@ export function verifyBody<Payload = unknown>(body: Uint8Array | string, headers
   if (Math.abs(Date.now() / 1000 - Number(timestamp)) > toleranceSeconds) {
     throw new VerificationError('the request is more than five minutes old or ahead; check both clocks')
   }
-  const events = [JSON.parse(Buffer.from(body).toString()) as unknown].flat() as (Partial<Event<Payload>> | null)[]
-  if (!events.every((event) => typeof event?.event_id === 'string')) {
-    throw new TypeError('the signature is valid, but the body is not an event; remove `body` from the target')
-  }
-  return events as Event<Payload>[]
 }
 
-function keyOf(secret: string | undefined): Buffer {
+/** Returns the events of a body, and throws a TypeError with the given message if it holds anything else. */
+export function eventsOf<Payload>(body: Uint8Array | string, otherwise: string): Event<Payload>[] {
+  try {
+    const events = [JSON.parse(Buffer.from(body).toString()) as unknown].flat() as (Partial<Event<Payload>> | null)[]
+    if (events.every((event) => typeof event?.event_id === 'string')) return events as Event<Payload>[]
+  } catch {
+    // A target's body may be plain text.
+  }
+  throw new TypeError(otherwise)
+}
+
+export function signatureOf(key: Buffer, id: string, timestamp: string, body: Uint8Array | string): string {
+  return 'v1,' + createHmac('sha256', key).update(`${id}.${timestamp}.`).update(body).digest('base64')
+}
+
+export function keyOf(secret: string | undefined): Buffer {
   const text = (secret ?? '').trim().replace(/^whsec_/, '')
   const key = Buffer.from(text, 'base64')
   // With an empty key, any sender could sign.

@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
 import type { Event } from './event.js'
+import { untilSignal } from './signals.js'
 
 export type Handler<Payload = unknown> = (event: Event<Payload>) => unknown
 
@@ -12,13 +13,41 @@ export interface WorkOptions {
   token?: string
   /** The length of a lease in seconds. The default is 60. */
   lease?: number
-  /** Stops the worker after the current event. Without it, SIGINT and SIGTERM do that. */
+  /** Stops the worker after the current event. Without it, SIGINT and SIGTERM do that, and then have their usual effect. */
   signal?: AbortSignal
 }
+
+type Outcome = { after?: string; dead?: boolean }
+
+// Unlike instanceof, this symbol also works between the ES module and the CommonJS copy of the package.
+const outcome = Symbol.for('outlog.outcome')
 
 /** outlog refused a request, for example because of a wrong target name or token. */
 export class OutlogError extends Error {
   override name = 'OutlogError'
+}
+
+/** Throw this in a handler to get the event again after some seconds, up to a day. It uses up no attempt. */
+export class RetryAfter extends Error {
+  override name = 'RetryAfter'
+  readonly [outcome]: Outcome
+
+  constructor(readonly seconds: number, reason = '') {
+    super(reason)
+    if (!(seconds >= 0 && seconds <= 86400)) throw new RangeError(`invalid delay ${seconds}; it must be from 0 to 86400 seconds`)
+    this[outcome] = { after: `${Math.ceil(seconds * 1000)}ms` }
+  }
+}
+
+/** Throw this in a handler if no retry can help. The delivery is dead at once. */
+export class PermanentError extends Error {
+  override name = 'PermanentError'
+  readonly [outcome]: Outcome = { dead: true }
+}
+
+/** Returns what a thrown value adds to a nack. */
+export function outcomeOf(error: unknown): Outcome {
+  return (error as Partial<PermanentError> | undefined)?.[outcome] ?? {}
 }
 
 /** outlog is unreachable or restarting. The request can be repeated. */
@@ -30,36 +59,27 @@ const retryMilliseconds = 500 // between requests while outlog is unreachable
  * Calls handler for each event of a pull target, one event at a time, until it is told to stop.
  *
  * An event is acknowledged when handler returns or resolves. If it throws, outlog counts a failed
- * attempt and retries later. The event's lease is renewed while handler runs, unless handler blocks
- * the event loop. The worker waits for outlog if that restarts. Rejects with OutlogError.
+ * attempt and retries later; see also RetryAfter and PermanentError. The event's lease is renewed while
+ * handler runs, unless handler blocks the event loop. The worker waits for outlog if that restarts. Rejects with OutlogError.
  */
 export async function work<Payload = unknown>(target: string, handler: Handler<Payload>, options: WorkOptions = {}): Promise<void> {
+  const { signal } = options
+  if (!signal) return untilSignal((signal) => work(target, handler, { ...options, signal }))
   const queue = new Queue(target, options)
-  const signals = options.signal ? [] : ['SIGINT', 'SIGTERM']
-  let stopping = false
-  const stop = () => {
-    stopping = true
-    for (const name of signals) process.off(name, stop) // a second signal has its usual effect
-  }
-  for (const name of signals) process.on(name, stop)
-  try {
-    for (let reachable = true; !stopping && !options.signal?.aborted; ) {
-      try {
-        // A short wait lets the worker stop without abandoning a request, which might be
-        // leasing an event at that moment.
-        const leased = await queue.lease<Payload>(1)
-        reachable = true
-        const failure = leased && (await queue.handle(leased, handler))
-        if (failure) console.error(`outlog: the handler failed for event ${leased.event.event_id}:`, failure.error)
-      } catch (error) {
-        if (!(error instanceof Unavailable)) throw error
-        if (reachable) console.warn(`outlog is unreachable; retrying: ${error.message}`)
-        reachable = false
-        await sleep(retryMilliseconds)
-      }
+  for (let reachable = true; !signal.aborted; ) {
+    try {
+      // A short wait lets the worker stop without abandoning a request, which might be
+      // leasing an event at that moment.
+      const leased = await queue.lease<Payload>(1)
+      reachable = true
+      const failure = leased && (await queue.handle(leased, handler))
+      if (failure && !outcomeOf(failure.error).after) console.error(`outlog: the handler failed for event ${leased.event.event_id}:`, failure.error)
+    } catch (error) {
+      if (!(error instanceof Unavailable)) throw error
+      if (reachable) console.warn(`outlog is unreachable; retrying: ${error.message}`)
+      reachable = false
+      await sleep(retryMilliseconds)
     }
-  } finally {
-    stop()
   }
 }
 
@@ -74,7 +94,7 @@ interface Leased<Payload> {
 }
 
 /** The HTTP interface of one pull target. */
-export class Queue {
+class Queue {
   readonly #url: string
   readonly #headers: Record<string, string> = { 'Content-Type': 'application/json' }
   readonly #lease: number
@@ -111,7 +131,9 @@ export class Queue {
     done.abort()
     await renewal
     const receipts = [receipt]
-    const settled = failure ? this.#settle('/nack', { receipts, error: describe(failure.error).slice(0, 1000) }) : this.#settle('/ack', { receipts })
+    const settled = failure
+      ? this.#settle('/nack', { receipts, error: describe(failure.error).slice(0, 1000), ...outcomeOf(failure.error) })
+      : this.#settle('/ack', { receipts })
     if (!(await settled)) console.warn(`outlog: the lease of event ${event.event_id} has expired, so the event will be delivered again`)
     return failure
   }

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import Database from 'better-sqlite3'
 import { drizzle } from 'drizzle-orm/better-sqlite3'
-import { emit, once, type Connection } from 'outlog'
+import { emit, once, type Connection, type EmitOptions } from 'outlog'
 import { startOutbox } from 'outlog/testing'
 
 const open = (path: string) => new Database(path)
@@ -73,4 +73,21 @@ test('the timeout of deliver leaves out the handler', async (t) => {
   let hours = 0 // each call of the handler takes one
   t.mock.method(performance, 'now', () => clock() + hours * 3_600_000)
   assert.equal((await outbox.deliver(() => hours++)).length, 2)
+})
+
+test('emit encodes dates and bigints, and writes headers and a delay', async (t) => {
+  const outbox = await startOutbox(t, open)
+  const add = outbox.db.transaction((id: number, payload: unknown, options?: EmitOptions) => emit(outbox.db, 'order', id, 'OrderPlaced', payload, options))
+  assert.throws(() => add(1, {}, { delay: 1 }), /add `headers TEXT`/)
+  outbox.db.exec('ALTER TABLE outbox ADD COLUMN headers TEXT')
+  const largest = { a: '<'.repeat(2729) + 'xx' }
+  for (const headers of [{ a: largest.a + 'x' }, { a: 1 }, { '': 'a' }, { not_before: 'soon' }, new Headers({ a: 'b' })]) {
+    assert.throws(() => add(1, {}, { headers } as never), /RangeError|TypeError/)
+  }
+  for (const delay of [367 * 86400, NaN, new Date()]) assert.throws(() => add(1, {}, { delay } as never), /invalid delay/)
+  assert.throws(() => add(1, { at: new Date(NaN) }), /invalid Date/)
+  add(1, [new Date(0), 2n ** 63n], { headers: largest })
+  add(2, 'overdue', { delay: -1 })
+  add(3, 'later', { delay: 366 * 86400 })
+  assert.deepEqual((await outbox.deliver()).map((e) => [e.payload, e.headers?.a]), [[['1970-01-01T00:00:00.000Z', '9223372036854775808'], largest.a], ['overdue', undefined]])
 })

@@ -1,7 +1,9 @@
 import assert from 'node:assert/strict'
+import { spawnSync } from 'node:child_process'
+import { createRequire } from 'node:module'
 import { test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { OutlogError, work } from 'outlog'
+import { OutlogError, RetryAfter, work } from 'outlog'
 import { Service } from './service.js'
 
 const jobs = 'deliver: { jobs: { pull: true, backoff: 1ms } }\n'
@@ -57,3 +59,43 @@ test('a wrong name or token is an error', async (t) => {
   await assert.rejects(work('jbos', () => {}, { url, token }), /404/)
   await assert.rejects(work('jobs', () => {}, { url, token: token + '\n' }), /invalid token/)
 })
+
+test('a handler sees its attempt, postpones, and gives up', async (t) => {
+  const service = await new Service(t, jobs).start()
+  service.emit('hopeless')
+  const { PermanentError } = createRequire(import.meta.url)('outlog') as typeof import('outlog') // from the CommonJS copy
+  const errors = [new Error('failed'), new RetryAfter(0.3), new PermanentError('no such card')]
+  const stop = new AbortController()
+  const calls: { attempt?: number; at: number }[] = []
+  await work('jobs', ({ attempt }) => {
+    if (calls.push({ attempt, at: performance.now() }) === 3) stop.abort()
+    throw errors.shift()!
+  }, { url: service.url, signal: stop.signal })
+  assert.deepEqual(calls.map((call) => call.attempt), [1, 2, 2])
+  assert.ok(calls[2]!.at - calls[1]!.at >= 300)
+  for (const deadline = Date.now() + 120_000; !service.command('dead', 'list', '--json').includes('OrderPlaced'); ) assert.ok(Date.now() < deadline)
+})
+
+const server = "const server = (await import('node:http')).createServer().listen(0, '127.0.0.1');"
+for (const [owner, program, end] of [
+  ['a script', '', 0],
+  ['a server', server, 'SIGTERM'],
+  ['a timer', 'setInterval(() => {}, 1000)', 'SIGTERM'],
+  ['a server with its own listener', server + "process.once('SIGTERM', () => setTimeout(() => server.close(), 2500))", 0],
+] as const) {
+  test(`after SIGTERM, ${owner} with two workers finishes its event and ends`, async (t) => {
+    const service = await new Service(t, jobs).start()
+    service.emit('first')
+    const script = `import { work } from 'outlog'
+      ${program}
+      async function handler() {
+        process.kill(process.pid, 'SIGTERM')
+        await new Promise((resolve) => setTimeout(resolve, 1700))
+        console.log('handled')
+      }
+      await Promise.all([1, 2].map(() => work('jobs', handler, { url: '${service.url}' })))
+      console.log('returned')`
+    const run = spawnSync(process.execPath, ['--input-type=module', '-e', script], { encoding: 'utf8', timeout: 120_000, killSignal: 'SIGKILL' })
+    assert.deepEqual([run.signal ?? run.status, run.stdout], [end, 'handled\nreturned\n'], run.stderr)
+  })
+}

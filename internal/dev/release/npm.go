@@ -51,12 +51,13 @@ func (b *binary) writeClientPackage(work, out string) error {
 	delete(manifest, "scripts")
 	delete(manifest, "devDependencies")
 	var p packed
-	p.addAll("package/dist/", filepath.Join(dir, "dist"), "*")
+	p.addAll("package/dist/", filepath.Join(dir, "dist"), "*.*", "cjs/*")
 	p.addAll("package/", b.root, "LICENSE")
 	return b.writeNPM(out, p, manifest)
 }
 
 // writeNPM adds the manifest to a package, and writes it under the name that `npm pack` would use.
+// The keys are written in alphabetical order, so exports must not depend on the order of its conditions.
 func (b *binary) writeNPM(out string, p packed, manifest map[string]any) error {
 	manifest["version"] = b.version
 	text, err := json.MarshalIndent(manifest, "", "  ")

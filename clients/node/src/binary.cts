@@ -1,3 +1,4 @@
+// This file is CommonJS in both builds, because import.meta exists in only one of them.
 import { createRequire } from 'node:module'
 
 /** The package that holds the binary for this machine. */
@@ -11,7 +12,7 @@ export const platformPackage = `outlog-${process.platform}-${process.arch}`
  */
 export function packagedBinary(): string | undefined {
   try {
-    return createRequire(import.meta.url).resolve(`${platformPackage}/outlog${process.platform === 'win32' ? '.exe' : ''}`)
+    return createRequire(__filename).resolve(`${platformPackage}/outlog${process.platform === 'win32' ? '.exe' : ''}`)
   } catch {
     return undefined
   }
