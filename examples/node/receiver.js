@@ -15,7 +15,7 @@ const apply = db.transaction((event) => {
 
 createServer(async (request, response) => {
   try {
-    for (const event of await verify(request, process.env.WEBHOOK_SECRET)) apply(event)
+    for (const event of await verify(request, process.env.WEBHOOK_SECRET)) apply.immediate(event)
     response.writeHead(204).end()
   } catch (error) {
     console.error(error)

@@ -8,9 +8,10 @@ DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.sqlite3",
         "NAME": "app.db",
-        "OPTIONS": {
+        "OPTIONS": {  # Django 5.1 or later
             "timeout": 5,
-            "init_command": "PRAGMA journal_mode = wal",  # Django 5.1 or later
+            "transaction_mode": "IMMEDIATE",  # otherwise a transaction that reads first fails if another connection writes
+            "init_command": "PRAGMA journal_mode = wal",
         },
     }
 }
