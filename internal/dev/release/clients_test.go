@@ -78,7 +78,7 @@ func followPython(t *testing.T, release string) {
 	const activate = ". venv/bin/activate; "
 	p.sh(activate + p.find(`(?m)^(pip install .*)$`))
 	require.Contains(t, p.sh(activate+"outlog version"), "v1.98.7")
-	p.save("test_orders.py", "def test_")
+	p.save("test_orders.py", "def test_order_is_shipped")
 	require.Contains(t, p.sh("venv/bin/python -m pytest"), "1 passed", "the fixture finds the binary without PATH")
 }
 
@@ -104,6 +104,6 @@ func followNode(t *testing.T, release string) {
 	require.NoError(t, run.Wait(), "the signal reaches the binary, which stops cleanly")
 
 	require.NoError(t, os.Symlink(filepath.Join(modules, "better-sqlite3"), filepath.Join(p.dir, "node_modules", "better-sqlite3")))
-	p.save("orders.test.js", "startOutbox(t")
+	p.save("orders.test.js", "an order is shipped after a failure")
 	require.Contains(t, p.sh("node --test orders.test.js"), "pass 1")
 }

@@ -137,6 +137,7 @@ func TestNamedTestsExist(t *testing.T) {
 	schema, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)
 	texts["schema.sql"] = string(schema)
+	texts["docs/python.md"] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts["docs/python.md"]) // classes of Django and FastAPI
 	for name, text := range texts {
 		for _, m := range regexp.MustCompile(`(?:\b([a-z]+)\.)?\b((?:Test|Fuzz|Benchmark)[A-Z]\w+)`).FindAllStringSubmatch(text, -1) {
 			pkg, test := m[1], m[2]

@@ -1,0 +1,6 @@
+// Is type-checked as CommonJS in the Express project of docs/node.md.
+import Database from 'better-sqlite3'
+import { once } from 'outlog'
+import { makeEvent } from 'outlog/testing'
+
+export const first: boolean = once(new Database('app.db'), makeEvent('OrderPlaced', {}))
