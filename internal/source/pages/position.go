@@ -1,0 +1,139 @@
+package pages
+
+import (
+	"database/sql/driver"
+	"encoding/binary"
+	"math"
+	"math/bits"
+	"strings"
+	"unicode/utf16"
+)
+
+// Position is a row's place in the order of its table. Positions compare as bytes, so another
+// database can sort by them. They are stored, so a change of their form rewrites every copy.
+type Position string
+
+// Start is before every row, and End is after every row.
+const (
+	Start Position = ""
+	End   Position = "\xff"
+)
+
+// Bound is one end of a Span.
+type Bound struct {
+	At  Position
+	Key []any // the rowid or primary key that has this position; nil for Start and End
+
+	sum uint64 // of the row with that key, if an interior page holds it
+}
+
+// Span is the rows after one bound, up to and including another.
+type Span struct{ After, Through Bound }
+
+// Order is how a table is sorted. The zero value is by rowid.
+type Order struct {
+	Collations []string // of each column of the primary key
+	Encoding   string   // the result of PRAGMA encoding
+}
+
+// Append appends the position of the row that has a key.
+func (o Order) Append(b []byte, key []driver.Value) []byte {
+	if o.Collations == nil {
+		rowid, _ := key[0].(int64)
+		return appendRowid(b, rowid)
+	}
+	for i, v := range key {
+		switch v := v.(type) {
+		case int64:
+			rounded := float64(v)
+			if b = appendNumber(b, rounded); math.Abs(rounded) < 1<<53 {
+				b = be.AppendUint16(b, 1<<15)
+			} else { // in halves, because the float may be 2^63
+				b = be.AppendUint16(b, uint16(1<<15+v-int64(rounded/2)-int64(rounded/2)))
+			}
+		case float64:
+			b = be.AppendUint16(appendNumber(b, v), 1<<15)
+		case string:
+			b = appendEscaped(append(b, 2), o.collated(v, o.Collations[i]))
+		case []byte:
+			b = appendEscaped(append(b, 3), v)
+		default:
+			b = append(b, 0)
+		}
+	}
+	return b
+}
+
+// appendRowid appends a length and the significant bytes.
+func appendRowid(b []byte, rowid int64) []byte {
+	n := max(1, (bits.Len64(uint64(rowid))+7)/8)
+	if rowid < 0 {
+		b = append(b, 0x7f)
+	} else {
+		b = append(b, 0x80+byte(n))
+	}
+	for n--; n >= 0; n-- {
+		b = append(b, byte(rowid>>(8*n)))
+	}
+	return b
+}
+
+func appendNumber(b []byte, v float64) []byte {
+	if v < 0 {
+		return be.AppendUint64(append(b, 1), ^math.Float64bits(v))
+	}
+	return be.AppendUint64(append(b, 1), math.Float64bits(v)|1<<63)
+}
+
+// appendEscaped appends bytes with an end mark that sorts before any further byte.
+func appendEscaped(b, v []byte) []byte {
+	for _, c := range v {
+		if b = append(b, c); c == 0 {
+			b = append(b, 0xff)
+		}
+	}
+	return append(b, 0, 0)
+}
+
+// collated returns the bytes that SQLite compares for a text.
+func (o Order) collated(text, collation string) (b []byte) {
+	switch wide := o.wide(); {
+	case strings.EqualFold(collation, "RTRIM"):
+		return []byte(strings.TrimRight(text, " "))
+	case strings.EqualFold(collation, "NOCASE"):
+		b = []byte(text)
+		for i, c := range b {
+			if 'A' <= c && c <= 'Z' {
+				b[i] += 'a' - 'A'
+			}
+		}
+		return b
+	case wide != nil:
+		b, _ = binary.Append(nil, wide, utf16.Encode([]rune(text))) // numbers cannot fail
+		return b
+	}
+	return []byte(text)
+}
+
+// wide returns the byte order of UTF-16, or nil for UTF-8.
+func (o Order) wide() binary.ByteOrder {
+	switch o.Encoding {
+	case "UTF-16le":
+		return binary.LittleEndian
+	case "UTF-16be":
+		return be
+	}
+	return nil
+}
+
+// Bound returns the bound at the row that has a key.
+func (o Order) Bound(key []driver.Value) Bound {
+	b := Bound{At: Position(o.Append(make([]byte, 0, 16), key)), Key: make([]any, len(key))}
+	for i, v := range key {
+		if blob, ok := v.([]byte); ok {
+			v = append([]byte{}, blob...) // the driver would bind a nil slice as NULL
+		}
+		b.Key[i] = v
+	}
+	return b
+}
