@@ -136,7 +136,7 @@ func (f *File) readMode() (string, error) {
 			return readOnly, nil
 		case rests && s.walSize == 0:
 			return atRest, nil
-		case !seesLocks, h.lockedWithin(sameBurst) && h.unproven() == nil:
+		case !seesLocks, !h.readOnly && h.lockedWithin(sameBurst) && h.unproven() == nil:
 			return readOnly, nil
 		case indexed && s.walSize > 0:
 			return apart, nil
@@ -211,7 +211,7 @@ func (f *File) write(ctx context.Context, do func() error) error {
 // has proof of shared locks and no other program is connected.
 func (f *File) detach() error {
 	h := &f.handles
-	held := f.conn != nil && f.isWAL && f.mode != atRest
+	held := f.conn != nil && f.isWAL && f.mode != atRest && !h.readOnly
 	if err := f.shut(); err != nil || !held {
 		return err
 	}

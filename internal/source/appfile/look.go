@@ -60,6 +60,7 @@ type handles struct {
 	path      string // after symbolic links; SQLite's other files are next to this one
 	unclaimed bool   // another process may have the claim
 	connected bool   // a connection that takes locks is open
+	readOnly  bool   // the file is on a read-only mount
 
 	file      *os.File // claimed for this process, unless unclaimed
 	fileInfo  fs.FileInfo
@@ -76,7 +77,8 @@ func (h *handles) open(path string, info fs.FileInfo) error {
 		return nil
 	}
 	h.release()
-	open := openClaimed
+	h.readOnly = onReadOnlyMount(path)
+	open := func(path string) (*os.File, error) { return openClaimed(path, h.access()) }
 	if h.unclaimed {
 		open = openMarked
 	}
@@ -90,6 +92,14 @@ func (h *handles) open(path string, info fs.FileInfo) error {
 	}
 	h.file = file
 	return nil
+}
+
+// access returns the flag with which the file and its -shm are opened.
+func (h *handles) access() int {
+	if h.readOnly {
+		return os.O_RDONLY
+	}
+	return os.O_RDWR
 }
 
 // same reports whether info describes the open file.
@@ -129,7 +139,7 @@ func (h *handles) openIndex() bool {
 		h.closeIndex()
 	}
 	if err == nil && h.index == nil {
-		if index, err := os.OpenFile(h.path+"-shm", os.O_RDWR, 0); err == nil {
+		if index, err := os.OpenFile(h.path+"-shm", h.access(), 0); err == nil {
 			h.index, h.indexInfo = index, info
 		}
 	}

@@ -110,6 +110,7 @@ const (
 	errJournal unsafeError = "it has an unfinished transaction that no process has locked. Either the application has crashed and must open the file first, " +
 		"or it is writing without SQLite's default locks"
 	errChanged unsafeError = "it changes during each read, and not under SQLite's default locks; outlog reads when the application pauses"
+	errNoIndex unsafeError = "it is on a read-only mount, where SQLite cannot create the -shm that its -wal needs; start the application, or mount the folder writable"
 	errLocked  unsafeError = "another program keeps it locked, in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"
 )
 

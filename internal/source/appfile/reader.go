@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"io"
+	"io/fs"
 	"time"
 
 	"outlog/store"
@@ -30,8 +31,39 @@ type Snapshot struct {
 	Schema   int64     // PRAGMA schema_version
 	Modified time.Time // when the file was last written
 	WAL      bool      // the file has a write-ahead log
+	Locked   bool      // another program has been seen with one of SQLite's locks on this file
 
-	conn *sql.Conn
+	file       *File
+	statements map[string]driver.Stmt // that Scan has prepared
+}
+
+// Files describes the file for a reader of its write-ahead log.
+type Files struct {
+	Path  string // after symbolic links
+	Info  fs.FileInfo
+	Index []byte // the first 96 bytes of -shm; nil unless they decide which commits a read sees
+}
+
+// Files returns the present state, which may be later than that of the transaction.
+func (s Snapshot) Files() (f Files, err error) {
+	h := &s.file.handles
+	// On a read-only mount, SQLite ignores a -shm that no other program has open.
+	if s.file.sharesIndex() && h.openIndex() && (!h.readOnly || h.othersConnected()) {
+		f.Index = make([]byte, 96)
+		n, _ := h.index.ReadAt(f.Index, 0)
+		f.Index = f.Index[:n]
+	}
+	f.Path = h.path
+	f.Info, err = h.file.Stat()
+	return f, err
+}
+
+// ReadAt reads the file's bytes without a lock. It uses the descriptor that outlives connections,
+// because closing another one would drop their locks.
+func (r *Reader) ReadAt(b []byte, offset int64) (int, error) {
+	r.file.mu.Lock()
+	defer r.file.mu.Unlock()
+	return r.file.handles.file.ReadAt(b, offset) // an error if the file is not open
 }
 
 // Read runs do in one read transaction, which must be short. do may run several times, and its
@@ -50,19 +82,35 @@ func (r *Reader) Follow(ctx context.Context, do func(context.Context, Snapshot) 
 
 func (r *Reader) reading(do func(context.Context, Snapshot) error) reading {
 	return func(ctx context.Context, tx *sql.Tx, at moment) error {
-		return do(ctx, Snapshot{Querier: tx, Schema: at.schema, Modified: r.file.handles.stamp().latest(), WAL: r.file.isWAL, conn: r.file.conn})
+		f := r.file
+		s := Snapshot{Querier: tx, Schema: at.schema, Modified: f.handles.stamp().latest(), WAL: f.isWAL, Locked: !f.handles.proof.lockAt.IsZero(),
+			file: f, statements: map[string]driver.Stmt{}}
+		err := do(ctx, s)
+		return errors.Join(err, f.conn.Raw(func(any) (err error) {
+			for _, statement := range s.statements {
+				err = errors.Join(err, statement.Close())
+			}
+			return err
+		}))
 	}
 }
 
 // Scan runs a query, and calls row with the driver's values of each row until row returns false.
-// It avoids the cost of database/sql, which converts each value.
+// It avoids the cost of database/sql, which converts each value, and prepares a query only once.
 func (s Snapshot) Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error {
 	named := make([]driver.NamedValue, len(args))
 	for i, arg := range args {
 		named[i] = driver.NamedValue{Ordinal: i + 1, Value: arg}
 	}
-	return s.conn.Raw(func(conn any) error {
-		rows, err := conn.(driver.QueryerContext).QueryContext(ctx, query, named)
+	return s.file.conn.Raw(func(conn any) error {
+		if s.statements[query] == nil {
+			statement, err := conn.(driver.Conn).Prepare(query)
+			if err != nil {
+				return err
+			}
+			s.statements[query] = statement
+		}
+		rows, err := s.statements[query].(driver.StmtQueryContext).QueryContext(ctx, named)
 		if err != nil {
 			return err
 		}

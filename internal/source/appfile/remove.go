@@ -36,6 +36,7 @@ var (
 	errUnproven = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, and a write could damage a file with other locks or in a virtual machine")
 	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
 	errReaders  = errors.New("another program is always reading or writing the file, as Litestream or a transaction that stays open does")
+	errReadOnly = errors.New("the file is on a read-only mount; mount its folder writable, or set remove_rows: false")
 	errSystem   = errors.New("this operating system does not show when other programs read the file")
 )
 
@@ -50,6 +51,8 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	defer f.mu.Unlock()
 	f.changed() // collects proof
 	switch {
+	case f.handles.readOnly:
+		return 0, 0, errReadOnly
 	case f.opts.Trim:
 	case !CanRemove(f.isWAL):
 		return 0, 0, errSystem

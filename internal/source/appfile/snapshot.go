@@ -119,6 +119,8 @@ func (f *File) explain(err error) error {
 		unsafe = errJournal
 	case isBusy(err):
 		unsafe = errLocked
+	case f.handles.readOnly && (code&0xff == sqlite3.SQLITE_CANTOPEN || code&0xff == sqlite3.SQLITE_READONLY):
+		unsafe = errNoIndex
 	case code&0xff == sqlite3.SQLITE_NOTADB:
 		return fmt.Errorf("%w, or an encrypted one: %s", ErrNoDatabase, f.opts.Path)
 	case errors.Is(err, intake.ErrAbsent), errors.Is(err, ErrTable), errors.Is(err, ErrHoldsLog):

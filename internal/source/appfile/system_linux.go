@@ -15,14 +15,17 @@ import (
 const claimedByte = 0x7fffffff_00000000
 
 // openClaimed opens the file and locks out other outlog processes.
-func openClaimed(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+func openClaimed(path string, access int) (*os.File, error) {
+	f, err := os.OpenFile(path, access, 0)
 	if err != nil {
 		return nil, err
 	}
 	l := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: claimedByte, Len: 1}
+	if access == os.O_RDONLY { // such a descriptor can only share the lock, so it must look for others
+		l.Type = unix.F_RDLCK
+	}
 	err = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &l)
-	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
+	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) || isHeld(f, getLock, unix.F_WRLCK, claimedByte, 1) {
 		_ = f.Close()
 		return nil, fmt.Errorf("%w: %s; stop the other one", ErrOwned, path)
 	}

@@ -9,7 +9,7 @@ import (
 
 // openClaimed opens the file. Only Linux has locks that SQLite's would not break, so two
 // readers with different data directories are not told apart here.
-func openClaimed(path string) (*os.File, error) { return os.OpenFile(path, os.O_RDWR, 0) }
+func openClaimed(path string, access int) (*os.File, error) { return os.OpenFile(path, access, 0) }
 
 func openMarked(path string) (*os.File, error) { return os.Open(path) }
 

@@ -3,19 +3,23 @@
 package appfile
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"os/user"
 	"strconv"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 // mayRead returns ErrUser unless the -shm and -wal files that a reader may create will
-// belong to the file's owner: under root, SQLite hands them to that owner.
+// belong to the file's owner: under root, SQLite hands them to that owner. On a read-only
+// mount it cannot create any.
 func mayRead(path string, info fs.FileInfo) error {
 	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok || int(st.Uid) == os.Geteuid() || os.Geteuid() == 0 && mayChown(int(st.Uid), int(st.Gid)) {
+	if !ok || int(st.Uid) == os.Geteuid() || os.Geteuid() == 0 && mayChown(int(st.Uid), int(st.Gid)) || onReadOnlyMount(path) {
 		return nil
 	}
 	owner := strconv.Itoa(int(st.Uid))
@@ -24,6 +28,9 @@ func mayRead(path string, info fs.FileInfo) error {
 	}
 	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files that outlog would leave beside it; run outlog as %s", ErrUser, path, owner, owner)
 }
+
+// onReadOnlyMount reports whether no user can write a file through this path.
+func onReadOnlyMount(path string) bool { return errors.Is(unix.Access(path, unix.W_OK), unix.EROFS) }
 
 // mayChown reports whether root has its usual right, which a container may lack.
 func mayChown(uid, gid int) bool {
