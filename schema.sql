@@ -683,28 +683,22 @@ CREATE TABLE capture_tables (
     reason TEXT NOT NULL DEFAULT '', -- why it is waiting, held or failing
     held INTEGER NOT NULL DEFAULT 0, -- deletions that wait for an operator
     accepted INTEGER NOT NULL DEFAULT 0, -- deletions that an operator has allowed; 0 after the scan that makes them
-    resend_after TEXT -- a snapshot is being sent, and continues after this capture_rows.id; NULL for none
+    resend_after TEXT, -- a snapshot is being sent, and continues after this capture_rows.id; NULL for none
+    rows_before INTEGER NOT NULL DEFAULT 0, -- while rows are missing: row_count after the last scan that was not held
+    app_file TEXT NOT NULL DEFAULT '' -- identifies the application's file at that scan; it differs once the file is replaced
 ) STRICT;
 
 -- The copy: each row as its last event described it. It changes in that event's transaction.
 CREATE TABLE capture_rows (
     source INTEGER NOT NULL, -- capture_tables.id
-    chunk INTEGER NOT NULL, -- in which the row was last seen; 0 if it has left that chunk, and must be looked up by its key
-    id TEXT NOT NULL, -- the primary key as text: the aggregate id
+    position BLOB NOT NULL, -- where the row was last seen, in the table's order; see internal/source/pages/position.go. Empty if it is missing there, and must be looked up by its key
+    id TEXT NOT NULL, -- the key as text: the aggregate id
     layout INTEGER NOT NULL, -- which of capture_tables.layouts names the values, from 0
     data BLOB NOT NULL, -- the values with their types; see internal/source/capture/value.go
-    PRIMARY KEY (source, chunk, id)
+    PRIMARY KEY (source, position, id)
 ) STRICT, WITHOUT ROWID;
 
 CREATE UNIQUE INDEX capture_rows_id ON capture_rows (source, id);
-
--- Runs of about 64 neighbouring rows. A scan reads the copy only where a hash differs.
-CREATE TABLE capture_chunks (
-    source INTEGER NOT NULL, -- capture_tables.id
-    chunk INTEGER NOT NULL, -- a hash of the key of its first row
-    hash BLOB, -- first half of the SHA-256 of its layout and rows; NULL if the copy may differ from them
-    PRIMARY KEY (source, chunk)
-) STRICT, WITHOUT ROWID;
 
 ------------------------------------------------------------------------------
 -- Headquarters (package headquarters), in the log of `outlog run --collect`

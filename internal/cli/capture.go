@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/admin/console"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
@@ -19,7 +20,7 @@ import (
 // captureCmd is about the tables that `outlog run` compares with a copy.
 type captureCmd struct {
 	List   captureListCmd   `cmd:"" default:"withargs" help:"List the captured tables, each with its rows, its last scan and why it waits."`
-	Accept captureAcceptCmd `cmd:"" help:"Allow a scan that waits because most rows of a table are gone."`
+	Accept captureAcceptCmd `cmd:"" help:"Send the deletions that wait because most rows of a table are gone."`
 	Resend captureResendCmd `cmd:"" help:"Send a snapshot event for every row of a table."`
 	Remove captureRemoveCmd `cmd:"" help:"Delete the copy of a table that is no longer captured."`
 }
@@ -27,6 +28,7 @@ type captureCmd struct {
 type captureListCmd struct {
 	dataDir
 	jsonFlag
+	tokenFlag
 }
 
 func (c *captureListCmd) Run(ctx context.Context, out output) error {
@@ -39,9 +41,13 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	_, running, err := platform.OwnerOf(db.Path())
+	owner, running, err := platform.OwnerOf(db.Path())
 	if err != nil {
 		return err
+	}
+	if running && owner.Address != "" {
+		live, _ := console.Peer{Address: owner.Address, Token: c.Token}.Status(ctx) // without a response, the stored states have to do
+		captured.Correct(tables, live.Health)
 	}
 	return c.write(out.Out, map[string]any{"tables": append([]captured.Table{}, tables...), "running": running}, func(w io.Writer) error {
 		if len(tables) == 0 {
@@ -127,7 +133,7 @@ type captureResendCmd struct {
 func (c *captureResendCmd) Run(ctx context.Context, out output) error {
 	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
 		text := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", t.Name, t.As, whenSent(running))
-		if running && t.Reason != "" {
+		if running && t.Reason != "" && t.State != captured.Watching {
 			text += ", but the table is " + string(t.State) + " now: " + t.Reason
 		}
 		return text, t.Rows, captured.Resend(ctx, db, t.Name, c.Reason)

@@ -32,7 +32,7 @@ func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "# This list is a guess from names, and needs your review: it may still include secrets.\n"+
-		"# Keep only the tables and columns that you need: each row is read at every scan, and\n"+
+		"# Keep only the tables and columns that you need: each row is copied, and\n"+
 		"# each column is sent to every target.\n"+
 		"database: %s\ncapture:\n", yamlText(strings.ReplaceAll(path, "${", "$${")))
 	for _, t := range tables {
@@ -64,7 +64,15 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 	default:
 		off = ""
 	}
-	fmt.Fprintf(b, "  %s%s: # %s\n  %[1]s  columns:\n", off, name, note)
+	fmt.Fprintf(b, "  %s%s: # %s\n", off, name, note)
+	if t.Chosen {
+		var key []string
+		for _, column := range t.Key {
+			key = append(key, yamlText(column))
+		}
+		fmt.Fprintf(b, "  %s  key: [%s] # one of several unique indexes\n", off, strings.Join(key, ", "))
+	}
+	fmt.Fprintf(b, "  %s  columns:\n", off)
 	for _, column := range t.Key {
 		fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))
 	}

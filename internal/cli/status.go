@@ -18,6 +18,7 @@ import (
 	"outlog/internal/engine/retention"
 	"outlog/internal/service"
 	runner "outlog/internal/service/run"
+	"outlog/internal/source/captured"
 	"outlog/store"
 )
 
@@ -163,6 +164,7 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	}
 	err = errors.Join(err, d.noteUnconnected(ctx, db))
 	d.Health = d.reasons()
+	captured.Correct(d.Capture, d.Health)
 	for i := range d.Health {
 		d.Health[i].Advice = inDir(d.Health[i].Advice, d.Dir)
 	}

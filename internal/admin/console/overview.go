@@ -10,6 +10,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
+	"outlog/internal/source/captured"
 	"outlog/node"
 	"outlog/store"
 )
@@ -86,6 +87,7 @@ func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	if o.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return o, err
 	}
+	captured.Correct(o.Capture, o.Node.Health)
 	o.Readers = readers(ctx, o.Status, o.Node.Health, o.Node.Stream.Name != "")
 	rank := map[string]int{"bad": 0, "warn": 1, "good": 2}
 	slices.SortStableFunc(o.Readers, func(a, b reader) int { return rank[a.Mood()] - rank[b.Mood()] })

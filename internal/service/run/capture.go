@@ -129,7 +129,7 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 func (r *Runner) captureReasons(ctx context.Context) (list []node.Reason) {
 	add := func(table string, reasons []node.Reason) {
 		for _, reason := range reasons {
-			reason.Component = "table " + health.Printable(table)
+			reason.Component = captured.Component(table)
 			list = append(list, reason)
 		}
 	}
@@ -151,7 +151,7 @@ func (r *Runner) captureReasons(ctx context.Context) (list []node.Reason) {
 	return list
 }
 
-// uncaptured reports a table from which no events come.
+// uncaptured reports a table from which no events come, or no deletions.
 func uncaptured(s capture.Status) []node.Reason {
 	reason := node.Reason{Symptom: health.Uncaptured, Severity: health.Problem, NotReady: true, Since: &s.Since, Detail: s.Reason,
 		Advice: "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"}
@@ -159,7 +159,7 @@ func uncaptured(s capture.Status) []node.Reason {
 	switch {
 	case s.State == captured.Held:
 		reason.Symptom = health.Emptied
-		reason.Advice = "if that was intended, `outlog capture accept " + health.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back"
+		reason.Advice = "if that was intended, `outlog capture accept " + health.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
 	case s.State == captured.Waiting && s.Absent:
 		reason.Advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + health.Printable(s.As) + "`, and restart"
 		if brief {
@@ -178,6 +178,10 @@ func uncaptured(s capture.Status) []node.Reason {
 // partlyCaptured reports changes of a table that make no events.
 func partlyCaptured(s capture.Status) []node.Reason {
 	var details, advice []string
+	severity := health.Warning
+	if len(s.Dropped) > 0 {
+		details, advice, severity = []string{"these listed columns have left the table: " + health.Printable(strings.Join(s.Dropped, ", "))}, []string{s.DroppedAdvice}, health.Problem
+	}
 	if len(s.NewColumns) > 0 {
 		details = append(details, "these columns were added after its first scan, and are not captured: "+health.Printable(strings.Join(s.NewColumns, ", ")))
 		advice = append(advice, "replace `columns: all` by a list, with or without the new columns, and restart")
@@ -189,7 +193,7 @@ func partlyCaptured(s capture.Status) []node.Reason {
 	if len(details) == 0 {
 		return nil
 	}
-	return []node.Reason{{Symptom: health.Partly, Severity: health.Warning, Detail: strings.Join(details, "; "), Advice: strings.Join(advice, "; ")}}
+	return []node.Reason{{Symptom: health.Partly, Severity: severity, Detail: strings.Join(details, "; "), Advice: strings.Join(advice, "; ")}}
 }
 
 // gaps reports, in one reason, the tables that recently had a kind of gap.
@@ -198,7 +202,7 @@ func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
 	if len(all) == 0 {
 		return nil
 	}
-	component, table := "table "+health.Printable(all[0].Table), health.Word(all[0].Table)
+	component, table := captured.Component(all[0].Table), health.Word(all[0].Table)
 	if len(all) > 1 {
 		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
 	}

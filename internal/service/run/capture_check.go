@@ -25,13 +25,21 @@ type CaptureReport struct {
 	State       string   `json:"state"`
 	Rows        int64    `json:"rows"`
 	Columns     []string `json:"columns"`
+	Key         []string `json:"key,omitempty"`
 	ScanSeconds float64  `json:"scan_seconds"`
-	// The expected time from a commit to its event. All tables of a file share it.
+	// Method is how a scan finds the rows that have changed.
+	Method capture.Method `json:"method,omitempty"`
+	// The expected time from a commit to its event.
 	IdleDelaySeconds float64 `json:"idle_delay_seconds"`
 	BusyDelaySeconds float64 `json:"busy_delay_seconds"`
-	// Updates is how many rows the next scan updates. It is only set if the captured columns have changed.
-	Updates *int64   `json:"updates,omitempty"`
-	Advice  []string `json:"advice,omitempty"`
+	// The events of the next scan. They are only set if the columns, the key or the set of rows may
+	// have changed since the last one.
+	Creations *int64   `json:"creations,omitempty"`
+	Updates   *int64   `json:"updates,omitempty"`
+	Deletions *int64   `json:"deletions,omitempty"`
+	Advice    []string `json:"advice,omitempty"`
+
+	cost time.Duration // of the scan after a small commit
 }
 
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
@@ -51,15 +59,15 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 	var total time.Duration
 	for _, spec := range c.captured(path) {
 		record := capture.RecordFor(known, c.Capture, spec)
-		r, took := checkTable(ctx, reader, spec, db, record)
+		r := checkTable(ctx, reader, spec, db, record)
 		if record.Since == nil && r.Columns != nil {
 			r.Advice = append(r.Advice, c.formerTables(known)...)
 		}
-		list, total = append(list, r), total+took
+		list, total = append(list, r), total+r.cost
 	}
-	idle, busy := capture.Delays(total)
 	for i := range list {
 		if r := &list[i]; r.Columns != nil {
+			idle, busy := capture.Delays(r.cost, total, len(list))
 			r.IdleDelaySeconds, r.BusyDelaySeconds = idle.Seconds(), busy.Seconds()
 			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", roughly(idle), roughly(busy))
 		}
@@ -77,7 +85,7 @@ func (c *Config) formerTables(known []captured.Record) (advice []string) {
 	return advice
 }
 
-func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record) (CaptureReport, time.Duration) {
+func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record) CaptureReport {
 	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
 	m, err := capture.Measure(ctx, reader, spec, db, known)
 	switch {
@@ -87,38 +95,63 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		if near := settings.Nearest(spec.Table, names); near != "" {
 			r.Advice = []string{"did you mean " + near + "?"}
 		}
-		return r, 0
+		return r
 	case err != nil:
 		r.State, r.OK = err.Error(), false
-		return r, 0
+		return r
 	}
-	r.Rows, r.Columns, r.ScanSeconds = m.Rows, m.Columns, m.Took.Seconds()
+	r.Rows, r.Columns, r.Key, r.ScanSeconds, r.Method, r.cost = m.Rows, m.Columns, m.Key, m.Took.Seconds(), m.Method, m.Cost
 	r.State = fmt.Sprintf("%s scanned in %s", health.Count(m.Rows, "row", "rows"), roughly(m.Took))
 	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
 	if known.Since != nil {
 		first = ""
 	}
-	r.Advice = []string{fmt.Sprintf("events %s.* have the columns %s%s", spec.Name(), strings.Join(m.Columns, ", "), first)}
+	r.Advice = []string{fmt.Sprintf("events %s.* have the columns %s, and the key is %s%s", spec.Name(), strings.Join(m.Columns, ", "), strings.Join(m.Key, ", "), first), methodAdvice(m)}
+	if m.Dropped != nil {
+		r.Advice = append(r.Advice, "these listed columns have left the table, and the others are still captured: "+strings.Join(m.Dropped, ", ")+"; "+spec.DroppedAdvice())
+	}
 	if len(m.Secret) > 0 {
 		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(m.Secret, ", "))
 	}
 	if spec.All && len(m.Others) > 0 {
 		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Others, ", "))
 	}
-	if m.Migrated {
-		r.Updates = &m.Updates
+	if m.Migrated || m.Creations+m.Deletions > 0 {
+		r.Creations, r.Updates, r.Deletions = &m.Creations, &m.Updates, &m.Deletions
+		r.Advice = append(r.Advice, eventsAdvice(spec, m, known.Rows))
 	}
 	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
-	return r, m.Took
+	return r
+}
+
+// methodAdvice says how the changes of a table are found.
+func methodAdvice(m capture.Measurement) string {
+	switch m.Method {
+	case capture.ByLog:
+		return "after a commit, outlog reads only the pages that the write-ahead log has gained; if the application closes the file after each request, it hashes all pages of the table instead"
+	case capture.BySweep:
+		return "the file has no write-ahead log, so after a commit outlog hashes all pages of the table, and reads only those that differ"
+	}
+	return "after a commit, outlog reads every row of the table, because " + m.Why
+}
+
+// eventsAdvice says how many events the next scan makes. copied is the number of rows in the copy.
+func eventsAdvice(spec capture.Spec, m capture.Measurement, copied int64) string {
+	text := fmt.Sprintf("the next scan sends %s, %s and %s", health.Count(m.Updates, "update", "updates"),
+		health.Count(m.Creations, "creation", "creations"), health.Count(m.Deletions, "deletion", "deletions"))
+	if m.Migrated {
+		text = "the captured columns or the key have changed, and " + text
+	}
+	if spec.Deletions == capture.Hold && m.Deletions >= captured.ManyDeletions && 2*m.Deletions > copied {
+		text += "; the deletions wait for `outlog capture accept " + health.Word(spec.Table) + "`"
+	}
+	return text
 }
 
 // renameAdvice says what follows from a change of the captured columns.
 func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
 	for _, entry := range m.Ignored {
 		advice = append(advice, "renamed: { "+entry+" } is ignored, because the old column was not captured or the table lacks the new one; correct or remove it")
-	}
-	if m.Migrated {
-		advice = append(advice, "the captured columns have changed, and the next scan sends "+health.Count(m.Updates, "update", "updates"))
 	}
 	if m.Lost != nil {
 		doubt := fmt.Sprintf("the table has lost %s and gained %s, so a row gets an update unless it is unchanged under every possible rename; ", strings.Join(m.Lost, ", "), strings.Join(m.Gained, ", "))

@@ -122,9 +122,15 @@ func TestKnownTableDoesNotPreventAStart(t *testing.T) {
 	a.exec(`ALTER TABLE users DROP COLUMN name; PRAGMA wal_checkpoint(TRUNCATE)`)
 	require.NoError(t, os.Chtimes(filepath.Join(a.dir, "app.db"), time.Time{}, time.Now().Add(-time.Minute))) // the migration is over
 	s := launch(t, c)
-	reason := s.has(health.Uncaptured)
+	reason := s.has(health.Partly)
+	require.Equal(t, health.Degraded, reason.Level())
+	require.Contains(t, reason.Detail, "have left the table: name")
+	s.stop()
+
+	s = launch(t, a.config("capture: { users: { columns: id, where: name > 0 } }\n"))
+	reason = s.has(health.Uncaptured)
 	require.True(t, reason.NotReady)
-	require.Contains(t, reason.Detail, "has no column name")
+	require.Contains(t, reason.Detail, "no such column: name")
 	s.stop()
 
 	require.Contains(t, launch(t, a.config("capture: { later: { columns: type } }\n")).has(health.Copy).Advice, "`outlog capture remove users")
@@ -150,6 +156,41 @@ func TestCheckAnnouncesUpdates(t *testing.T) {
 		require.Equal(t, &want.updates, report.Capture[0].Updates, renamed)
 		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), want.advice)
 	}
+}
+
+// TestDefinedRow follows key, where and lookup from the file to the receiver, check and the metrics.
+func TestDefinedRow(t *testing.T) {
+	t.Parallel()
+	a, crm := newUnchangedApp(t), newReceiver(t)
+	a.exec(`UPDATE users SET name = name || id; CREATE UNIQUE INDEX names ON users (name)`)
+	config := func(settings string) *Config {
+		return a.config("capture: { users: { columns: id, " + settings + " } }\ndeliver: { crm: { webhook: " + crm.url + " } }\n")
+	}
+	s := launch(t, config(`key: name, where: "id > 10", lookup: { next: "SELECT name FROM users WHERE id = :id + 1" }`))
+	a.exec(`DELETE FROM users WHERE id IN (1, 11)`)
+	require.Equal(t, []string{`{"key":{"name":"user11"},"before":{"name":"user11","id":11},"after":null,"changed":[],"lookup":{"next":"user12"}}`}, crm.next(t, 1))
+	metrics := s.page("../metrics", nil)
+	require.Contains(t, metrics, `outlog_capture_rows{table="users"} 139`)
+	require.Contains(t, metrics, `outlog_capture_state{state="watching",table="users"} 1`)
+	s.stop()
+
+	for settings, want := range map[string]string{
+		`key: name, where: "id < 100"`: "sends 0 updates, 9 creations and 51 deletions",
+		`where: "id > 10"`:             "139 creations and 139 deletions; the deletions wait for `outlog capture accept users`",
+	} {
+		report, err := config(settings).Check(t.Context())
+		require.NoError(t, err)
+		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), want)
+	}
+}
+
+// TestFullLogShowsAsFailing, although that state cannot be stored.
+func TestFullLogShowsAsFailing(t *testing.T) {
+	tables := []captured.Table{{Name: "users", State: captured.Watching}, {Name: "tasks", State: captured.Watching}}
+	reasons := uncaptured(capture.Status{State: captured.Failing, Full: true, Reason: captured.Unstored + ": the disk is full"})
+	reasons[0].Component = captured.Component("users")
+	captured.Correct(tables, reasons)
+	require.Equal(t, []captured.State{captured.Failing, captured.Watching}, []captured.State{tables[0].State, tables[1].State})
 }
 
 func TestStoredReasonHidesVariables(t *testing.T) {
@@ -180,8 +221,8 @@ func TestCaptureSettings(t *testing.T) {
 	c, err := Read(write(t, "database: [a.db, b.db]\ncapture:\n  users: { columns: [all], as: user, database: ./b.db, renamed: { a: all, b: ~ } }\n  tasks: { columns: all, existing: send, database: a.db, renamed: {} }\n"))
 	require.NoError(t, err)
 	require.Equal(t, []capture.Spec{
-		{Table: "users", Columns: []string{"all"}, Renamed: map[string]string{"a": "all", "b": ""}, As: "user", Existing: capture.Skip, Database: c.Databases[1]},
-		{Table: "tasks", All: true, Renamed: map[string]string{}, Existing: capture.Send, Database: c.Databases[0]},
+		{Table: "users", Columns: []string{"all"}, Renamed: map[string]string{"a": "all", "b": ""}, As: "user", Existing: capture.Skip, Deletions: capture.Hold, Database: c.Databases[1]},
+		{Table: "tasks", All: true, Renamed: map[string]string{}, Existing: capture.Send, Deletions: capture.Hold, Database: c.Databases[0]},
 	}, c.Capture)
 
 	for text, want := range map[string]string{
@@ -196,6 +237,8 @@ func TestCaptureSettings(t *testing.T) {
 		"{ t: { columns: a, renamed: { b: a, c: A } } }":  "renamed.c: A is the new name of b too",
 		"{ t: { columns: a, renamed: { b: a, B: c } } }":  "B is listed twice",
 		"{ t: { columns: a, as: t.* } }":                  "cannot name events",
+		"{ t: { columns: a, deletions: skip } }":          "must be hold, send or ignore",
+		"{ t: { columns: a, lookup: { b: [c] } } }":       "capture.t.lookup.b: expected a SELECT statement",
 		"{ t: { columns: a, existing: yes } }":            "must be skip or send",
 		"{ t: { columns: a }, T: { columns: a, as: u } }": "listed twice",
 		"{ t: { columns: a }, u: { columns: a, as: t } }": "named t too",

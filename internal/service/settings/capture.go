@@ -15,7 +15,15 @@ const captureKey = "capture"
 // captureTable has a row for each setting of a captured table.
 var captureTable = []Row{
 	{Key: "columns", Type: Literal, List: true, Otherwise: "required", Table: func(s *capture.Spec) any { return &s.Columns },
-		Help: "Columns to capture in addition to the primary key, or all for those that the table has at its first scan."},
+		Help: "Columns to capture in addition to the key, or all for those that the table has at its first scan."},
+	{Key: "key", Type: Literal, List: true, Otherwise: "the primary key, or else the only unique index", Table: func(s *capture.Spec) any { return &s.Key },
+		Help: "Columns that identify a row. The table needs a unique index on them."},
+	{Key: "where", Type: Literal, Otherwise: "every row", Table: func(s *capture.Spec) any { return &s.Where },
+		Help: "SQL condition on the row's own columns. A row that enters it is created, and one that leaves it is deleted."},
+	{Key: "lookup", Type: Queries, Table: func(s *capture.Spec) any { return &s.Lookup },
+		Help: "SELECT statements, by name, whose results each event gets under lookup. A parameter such as :owner_id is the value of a captured column."},
+	{Key: "deletions", Type: Choice, Values: []string{capture.Hold, capture.Send, capture.Ignore}, Default: capture.Hold, Table: func(s *capture.Spec) any { return &s.Deletions },
+		Help: "With hold, the deletion of most rows waits for an operator. With send it never waits, and with ignore deleted rows make no events."},
 	{Key: "renamed", Type: Renames, Table: func(s *capture.Spec) any { return &s.Renamed },
 		Help: "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed."},
 	{Key: "as", Type: Literal, Otherwise: "the table's name", Table: func(s *capture.Spec) any { return &s.As },
@@ -88,6 +96,14 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 		return spec, d.errorf(CaptureKey(name, ""), "%v", err)
 	}
 	return spec, nil
+}
+
+// query reads an entry of a mapping of SQL statements.
+func query(_ string, v *value) (string, error) {
+	if v.shape != scalar || v.isEmpty() {
+		return "", errors.New("expected a SELECT statement in quotes")
+	}
+	return v.text, nil
 }
 
 // newNames returns the function that reads each entry of one mapping of renamed columns.

@@ -49,7 +49,7 @@ func (d *reader) read(r *Row, key string, field any) error {
 	var parsed any
 	var err error
 	switch {
-	case r.Type == Headers || r.Type == Columns || r.Type == Renames:
+	case r.Type == Headers || r.Type == Columns || r.Type == Renames || r.Type == Queries:
 		if parsed, err = d.mapping(r, key, g.value); Errors(err) != nil {
 			return err
 		}
@@ -229,7 +229,7 @@ func (d *reader) list(r *Row, v *value) (list []string, err error) {
 	return list, nil
 }
 
-// mapping reads headers, columns or renames. An error about one entry has that entry's position.
+// mapping reads headers, columns, renames or queries. An error about one entry has that entry's position.
 func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error) {
 	if v.shape != mapping {
 		return nil, errNotMapping
@@ -240,6 +240,8 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 		read = column
 	case Renames:
 		read = newNames()
+	case Queries:
+		read = query
 	}
 	var errs []error
 	seen := map[string]bool{}

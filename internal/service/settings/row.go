@@ -42,6 +42,7 @@ const (
 	Headers               // map[string]string
 	Columns               // map[string]string
 	Renames               // map[string]string
+	Queries               // map[string]string
 	Tables                // []capture.Spec
 )
 

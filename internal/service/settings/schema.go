@@ -85,7 +85,7 @@ func (r *Row) schema() object {
 		forms = []object{{"type": "number"}, pattern(`^[-+]?[\d.]`), variable}
 	case Command:
 		forms = []object{text, {"type": "array", "minItems": 1, "items": object{"type": []string{"string", "number", "boolean", "null"}}}}
-	case Headers, Renames:
+	case Headers, Renames, Queries:
 		forms = []object{{"type": "object", "additionalProperties": object{"type": []string{"string", "number", "boolean", "null"}}}}
 	case Columns:
 		constant := object{"type": "object", "required": []string{"value"}, "additionalProperties": false, "properties": object{"value": text}}

@@ -1,17 +1,21 @@
 package capture
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
+	"outlog/internal/source/pages"
 )
 
 // Options configures a Capture.
@@ -31,8 +35,12 @@ type Capture struct {
 	logger *slog.Logger
 	tables []*table
 
-	followed bool // the file's Changed refers to the last round
-	advised  bool // the warning about the journal was logged
+	wal        pages.Log
+	index      []byte    // of -shm, when wal last read
+	followedAt time.Time // when the tables last learned of the file's changes; zero if that has failed
+	unreadable error     // why it has failed
+	earnedAt   time.Time
+	advised    bool // the warning about the journal was logged
 }
 
 // New returns the capture of some tables of a file. Register must have been called with them.
@@ -41,29 +49,24 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 	if err != nil {
 		return nil, err
 	}
-	c := &Capture{log: log, file: file, logger: cmp.Or(o.Logger, slog.New(slog.DiscardHandler))}
+	c := &Capture{log: log, file: file, logger: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), tables: make([]*table, len(specs)), earnedAt: time.Now()}
 	if o.Redact == nil {
 		o.Redact = func(text string) string { return text }
 	}
-	for _, spec := range specs {
+	for i, spec := range specs {
 		r := captured.RecordOf(records, spec.Table)
-		t := &table{source: newSource(file, spec, r.AllColumns), logger: c.logger.With("table", spec.Table), restored: o.Restored, redact: o.Redact,
-			copy: tableCopy{log: log, db: log.Store(), source: r.ID}}
+		t := &table{source: newSource(file, spec, r), peers: c.tables, logger: c.logger.With("table", spec.Table), restored: o.Restored, redact: o.Redact,
+			copy: tableCopy{log: log, db: log.Store(), source: r.ID}, credit: maxCredit}
+		if err := t.copy.count(ctx); err != nil {
+			return nil, err
+		}
+		t.beforePages = c.keepUp
 		t.schema = schemaWatch{known: r.Schema.Valid, version: r.Schema.Int64}
 		t.saved = Status{Table: spec.Table, As: spec.Name(), State: captured.Starting, Since: time.Now()}
 		t.status.Store(new(t.saved))
-		c.tables = append(c.tables, t)
+		c.tables[i] = t
 	}
 	return c, nil
-}
-
-// newSource returns the reader of a table. all are the columns that Spec.All stands for, or nil.
-func newSource(file *appfile.Reader, spec Spec, all []string) source {
-	s := source{Spec: spec, file: file, limits: usualLimits, wanted: spec.Columns}
-	if spec.All {
-		s.wanted = all
-	}
-	return s
 }
 
 // Status returns the state of each table. It is safe from any goroutine.
@@ -83,18 +86,14 @@ const beginLimit = 30 * time.Second
 // Begin makes the first scan of each new table, so that every later change becomes an event. It
 // leaves a scan that takes too long to Run, and trouble to Status.
 func (c *Capture) Begin(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, beginLimit)
-	defer cancel()
-	c.round(ctx, func(_ *table, r captured.Record) bool { return r.FirstScan != done })
+	end := time.Now().Add(beginLimit)
+	c.round(ctx, func(_ *table, r captured.Record) bool { return r.FirstScan != done && time.Now().Before(end) })
 	c.save(ctx)
 }
 
 const (
-	// restFactor is the pause after a round, as a multiple of its cost. Scanning
-	// therefore uses at most a tenth of a processor.
-	restFactor = 9
-	// gather is the time from a write to the scan. A write is reported before its commit is
-	// visible, and a scan that comes too early costs its rest too.
+	// gather is the time from a write to the scan, and the least time between two scans. A write is
+	// reported before its commit is visible, and commits that are scanned together cost less.
 	gather = 20 * time.Millisecond
 	// requestDelay limits how often commits to the log make Run check for an operator's request.
 	requestDelay = 250 * time.Millisecond
@@ -104,15 +103,25 @@ const (
 func (c *Capture) Run(ctx context.Context) error {
 	commits, stop := c.log.Store().SubscribeAll()
 	defer stop()
+	affordable := func(t *table, _ captured.Record) bool { return t.scan != nil || t.credit >= 0 }
 	for ctx.Err() == nil {
-		cost := c.round(ctx, everyTable)
+		now := time.Now()
+		earn(c.tables, now.Sub(c.earnedAt))
+		c.earnedAt = now
+		richest := slices.MaxFunc(c.tables, func(a, b *table) int { return cmp.Compare(a.credit, b.credit) })
+		if richest.credit >= 0 && (now.Sub(c.followedAt) >= gather || c.recounts()) {
+			c.follow(ctx)
+		}
+		if c.turn(ctx, affordable) {
+			continue
+		}
 		next := c.save(ctx)
-		c.file.Rest(ctx, restFactor*cost)
-		if !c.file.Changed() {
-			c.wait(ctx, commits, next)
+		if rest := richest.debtTime(); rest > 0 {
+			c.file.Rest(ctx, max(rest, gather))
+		} else if c.unreadable == nil && c.file.Changed() {
+			retry.Pause(ctx, gather-time.Since(c.followedAt))
+		} else if c.wait(ctx, commits, next); !errors.Is(c.unreadable, intake.ErrAbsent) { // a new file is read at once; see arrival
 			retry.Pause(ctx, gather)
-		} else if rested := restFactor * cost; rested < gather {
-			retry.Pause(ctx, gather-rested)
 		}
 	}
 	return c.Close()
@@ -137,58 +146,137 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 	return complete, c.Close()
 }
 
-// round scans those of the chosen tables that need it, and returns what the scans have cost.
-func (c *Capture) round(ctx context.Context, chosen func(*table, captured.Record) bool) (cost time.Duration) {
+// round scans each of the chosen tables once if it needs it, whatever that costs.
+func (c *Capture) round(ctx context.Context, chosen func(*table, captured.Record) bool) {
+	c.follow(ctx)
+	for more := c.turn(ctx, chosen); more && ctx.Err() == nil; {
+		if c.recounts() {
+			c.follow(ctx)
+		}
+		more = c.turn(ctx, func(t *table, r captured.Record) bool { return (t.scan != nil || t.recounting) && chosen(t, r) })
+	}
+}
+
+// recounts reports whether a table is about to repeat a scan, which needs the latest changes.
+func (c *Capture) recounts() bool {
+	return slices.ContainsFunc(c.tables, func(t *table) bool { return t.recounting && t.scan == nil })
+}
+
+// follow tells the tables which pages have changed, if the file has.
+func (c *Capture) follow(ctx context.Context) {
+	m := startMeter()
+	if !c.followedAt.IsZero() && !c.file.Changed() {
+		return
+	}
+	var seen sight
+	c.unreadable = intake.WhileBusy(ctx, func() error {
+		return c.file.Follow(ctx, func(ctx context.Context, at appfile.Snapshot) error {
+			c.adviseOnJournal(at)
+			files, err := at.Files()
+			if err != nil {
+				return err
+			}
+			seen = sight{at.Schema, files.Info, platform.FileID(c.file.Name())}
+			for _, t := range c.tables {
+				if t.known.Columns == nil {
+					t.arrival.watch(ctx, at, t.Table, seen)
+				}
+			}
+			return c.readLog(files)
+		})
+	})
+	if c.followedAt = (time.Time{}); c.unreadable == nil {
+		c.followedAt = time.Now()
+	}
+	cost := m.cost(0) / time.Duration(len(c.tables))
+	for _, t := range c.tables {
+		t.due, t.seen, t.credit = true, seen, t.credit-cost
+	}
+}
+
+// readLog passes the changes in the write-ahead log to the next scan of each table.
+func (c *Capture) readLog(files appfile.Files) error {
+	changes, err := c.wal.Read(files.Path, files.Info, files.Index)
+	if c.index = files.Index; err != nil {
+		return err
+	}
+	for _, t := range c.tables {
+		t.due = true
+		t.changes.Add(changes)
+	}
+	return nil
+}
+
+// keepUp reads the write-ahead log up to a transaction of a scan. If that transaction saw commits
+// beyond the last known frame, a restore could undo them without a trace.
+func (c *Capture) keepUp(at appfile.Snapshot) error {
+	files, err := at.Files()
+	if err != nil || bytes.Equal(files.Index, c.index) {
+		return err
+	}
+	return c.readLog(files)
+}
+
+// turn gives a turn to each of the chosen tables that has work. It reports whether any has more.
+func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record) bool) (more bool) {
 	m := startMeter()
 	records, unreadable := captured.ReadRecords(ctx, c.log.Store().Reader())
-	if !c.followed || c.file.Changed() {
-		c.followed = true
-		for _, t := range c.tables {
-			t.due = true
-		}
-		unreadable = cmp.Or(unreadable, intake.WhileBusy(ctx, func() error { return c.file.Follow(ctx, c.adviseOnJournal) }))
-	}
-	cost = m.cost(0)
 	for _, t := range c.tables {
-		r := captured.RecordOf(records, t.Table)
-		requested := r.Accepted > 0 && t.status.Load().State == captured.Held || r.Resending && t.status.Load().State == captured.Watching
-		if !chosen(t, r) || !t.due && !requested && (t.retryAt.IsZero() || time.Now().Before(t.retryAt)) {
+		r, state := captured.RecordOf(records, t.Table), t.status.Load().State
+		requested := r.Accepted > 0 && state == captured.Held || r.Resending && state == captured.Watching
+		if !chosen(t, r) || t.scan == nil && !t.due && !t.recounting && !requested && (t.retryAt.IsZero() || time.Now().Before(t.retryAt)) {
 			continue
 		}
-		m, err := startMeter(), unreadable
-		if t.copy.importing = 0; err == nil {
-			err = t.scan(ctx, r)
+		var unfinished bool
+		var err error
+		if t.importing = 0; t.scan == nil {
+			err = cmp.Or(unreadable, c.unreadable)
 		}
-		if r.FirstScan == done || err != nil { // the first scan happens only once
-			cost += m.cost(t.copy.importing)
+		learning := t.learning
+		if err != nil {
+			t.due = false
+		} else {
+			unfinished, err = t.work(ctx, r)
 		}
-		for more := r.Resending; more && err == nil; {
-			more, err = t.resend(ctx)
+		// Reading a whole table happens once for each start and definition, and must not delay its later changes.
+		if _, held := errors.AsType[heldError](err); !learning && !t.learning || err != nil && !held {
+			t.credit -= m.cost(t.importing)
 		}
-		if ctx.Err() != nil {
-			t.due = true
-			break
+		if !unfinished {
+			t.recounting = errors.Is(err, errRecount)
 		}
-		t.retryAfter(err)
-		t.report(err)
-		t.save(ctx) // the next table may take long
+		switch {
+		case ctx.Err() != nil:
+			t.due, t.failed = true, true
+			return false
+		case unfinished, t.recounting:
+			more = true
+		default:
+			t.retryAfter(err)
+			t.report(err)
+			t.save(ctx)
+		}
+		m = startMeter()
 	}
-	return cost
+	return more
 }
 
 // adviseOnJournal warns once of a file whose readers can block the application.
-func (c *Capture) adviseOnJournal(_ context.Context, at appfile.Snapshot) error {
+func (c *Capture) adviseOnJournal(at appfile.Snapshot) {
 	if !at.WAL && !c.advised && at.Schema > 0 {
 		c.advised = true
 		c.logger.Warn("the application's file has no write-ahead log, so a write without a busy timeout can fail during a scan", "advice", "`outlog check` shows how to switch to WAL")
 	}
-	return nil
 }
 
 // save stores each table's status. It returns when work is next due without a commit, or zero.
 func (c *Capture) save(ctx context.Context) (next time.Time) {
 	for _, t := range c.tables {
-		for _, at := range []time.Time{t.save(ctx), t.retryAt} {
+		scanAt := t.retryAt
+		if paid := time.Now().Add(t.debtTime()); t.due || t.credit < 0 && scanAt.Before(paid) {
+			scanAt = paid
+		}
+		for _, at := range []time.Time{t.save(ctx), scanAt} {
 			if !at.IsZero() && (next.IsZero() || at.Before(next)) {
 				next = at
 			}

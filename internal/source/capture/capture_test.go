@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -64,11 +65,12 @@ func TestNoScanWithoutACommit(t *testing.T) {
 	require.Equal(t, before, after)
 }
 
-// TestRestAfterAScan makes the two reads of each scan expensive, on a file that is always busy.
+// TestRestAfterAScan makes the read of each scan expensive, on a file that is always busy.
 func TestRestAfterAScan(t *testing.T) {
 	const cost = 40 * time.Millisecond
 	r := newRig(t, people(1))
 	r.start()
+	r.table().credit, r.capture.earnedAt = 0, time.Now()
 	reads := make(chan time.Time, 100)
 	r.afterRead = func() {
 		reads <- time.Now()
@@ -79,10 +81,47 @@ func TestRestAfterAScan(t *testing.T) {
 		r.exec(`UPDATE t SET name = random()`)
 	}
 	r.exec(`UPDATE t SET name = ''`)
+	began := time.Now()
 	defer r.run()()
-	testkit.Receive(t, reads)
-	last := testkit.Receive(t, reads)
-	require.Greater(t, testkit.Receive(t, reads).Sub(last), 9*2*cost)
+	for range 2 {
+		testkit.Receive(t, reads)
+	}
+	require.Greater(t, testkit.Receive(t, reads).Sub(began), share*2*cost)
+}
+
+func TestTablesShareTheBudget(t *testing.T) {
+	large, larger, small := &table{credit: -time.Second}, &table{credit: -2 * time.Second}, &table{credit: maxCredit - 10*time.Millisecond}
+	earn([]*table{large, small, larger}, share*210*time.Millisecond)
+	require.Equal(t, []time.Duration{maxCredit, -900 * time.Millisecond, -1900 * time.Millisecond}, []time.Duration{small.credit, large.credit, larger.credit})
+	require.Equal(t, 9*time.Second, large.debtTime())
+	require.Zero(t, small.debtTime())
+}
+
+// TestLargeTableDoesNotDelayASmallOne, neither during its scan nor with its debt.
+func TestLargeTableDoesNotDelayASmallOne(t *testing.T) {
+	r := newRig(t, people(2000), `CREATE TABLE small (id INTEGER PRIMARY KEY)`)
+	r.others = []Spec{{Table: "small", All: true}}
+	r.start()
+	r.open()
+	var arrived atomic.Bool
+	r.table().limits.afterRead = func() {
+		if !arrived.Load() {
+			time.Sleep(200 * time.Millisecond) // its scan has dozens of reads
+		}
+	}
+	stop := r.run()
+	r.exec(`INSERT INTO small VALUES (1)`)
+	r.eventually(func() bool { return len(r.events()) == 1 })
+	require.Equal(t, captured.Starting, r.status().State)
+	arrived.Store(true)
+	r.eventually(func() bool { return r.status().State == captured.Watching })
+	stop()
+
+	r.table().credit = -time.Hour
+	defer r.run()()
+	r.exec(`UPDATE t SET name = '' WHERE id = 1; INSERT INTO small VALUES (2)`)
+	r.eventually(func() bool { return len(r.events()) == 1 })
+	require.EqualValues(t, 1, r.status().Scans)
 }
 
 func TestResendContinuesAfterAFailure(t *testing.T) {
@@ -114,7 +153,7 @@ func TestRemovedTable(t *testing.T) {
 	r.stop()
 	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
 	var left int
-	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_chunks) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
+	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
 	require.Zero(t, left)
 	require.ErrorIs(t, captured.Remove(t.Context(), r.db, "t"), captured.ErrUnknown)
 	r.exec(`DELETE FROM t WHERE id = 2`)

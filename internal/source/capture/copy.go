@@ -1,16 +1,15 @@
 package capture
 
 import (
+	"bytes"
 	"context"
-	"database/sql"
 	"database/sql/driver"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"reflect"
-	"time"
 
 	"outlog/internal/source/captured"
+	"outlog/internal/source/pages"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -24,20 +23,37 @@ type Log interface {
 
 // tableCopy is the copy of one table in the log's database. Only the goroutine that scans writes it.
 type tableCopy struct {
-	log       Log
-	db        *store.DB
-	source    int64
-	layouts   []captured.Layout
-	synced    int64         // the number of reads when the application's file was last synced
-	importing time.Duration // spent on rows that have changed, which does not count as scanning
+	log     Log
+	db      *store.DB
+	source  int64
+	layouts []captured.Layout
+	synced  int64 // the number of reads when the application's file was last synced
+
+	rows, missing int64 // how many it has, and how many of those are nowhere
+	// How many rows it had after the last scan that was not held, and the file that this scan read.
+	before int64
+	fileID string
 }
 
 // copiedRow is a row of capture_rows.
 type copiedRow struct {
-	id     string
-	chunk  int64
-	layout int64
-	data   []byte
+	id       string
+	position pages.Position
+	layout   int64
+	data     []byte
+}
+
+// nowhere is the position of a missing row: one that has left its place, and is not yet deleted.
+const nowhere = pages.Start
+
+func (r *copiedRow) equal(other *copiedRow) bool {
+	return r.position == other.position && r.layout == other.layout && bytes.Equal(r.data, other.data)
+}
+
+// count reads the numbers that the copy keeps in memory.
+func (c *tableCopy) count(ctx context.Context) error {
+	return c.db.Reader().QueryRowContext(ctx, `SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
+		FROM capture_tables, (SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'') WHERE id = ?1`, c.source).Scan(&c.rows, &c.missing, &c.before, &c.fileID)
 }
 
 // stateOf unpacks a row of the copy.
@@ -49,19 +65,6 @@ func (c *tableCopy) stateOf(r *copiedRow) (state, error) {
 	return state{c.layouts[r.layout], values}, nil
 }
 
-// use stores the layouts of a plan, if they differ from the stored ones. After a rename every chunk
-// must be compared, because the same values under the same names may be a change.
-func (c *tableCopy) use(ctx context.Context, stored []captured.Layout, p plan) error {
-	if c.layouts = p.layouts; reflect.DeepEqual(stored, p.layouts) {
-		return nil
-	}
-	return c.update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET layouts = ?2 WHERE id = ?1;
-			UPDATE capture_chunks SET hash = NULL WHERE source = ?1 AND ?3`, c.source, jsonList(p.layouts), p.renames)
-		return err
-	})
-}
-
 // set changes the table's record. The arguments begin at ?2.
 func (c *tableCopy) set(ctx context.Context, assignments string, args ...any) error {
 	return c.update(ctx, func(tx *store.Tx) error {
@@ -70,7 +73,19 @@ func (c *tableCopy) set(ctx context.Context, assignments string, args ...any) er
 	})
 }
 
-const selectCopied = `SELECT id, chunk, layout, data FROM capture_rows WHERE source = ? AND `
+const (
+	selectCopied = `SELECT id, position, layout, data FROM capture_rows WHERE source = ? AND `
+	// selectSpan has the data only of rows with the layout ?4.
+	selectSpan = `SELECT id, position, iif(layout = ?4, data, NULL) FROM capture_rows WHERE source = ?1 AND position > ?2 AND position <= ?3 ORDER BY position`
+	// fromIDs joins the rows of table ?1 whose ids are in the list ?2.
+	fromIDs = ` FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
+)
+
+func copiedRowOf(v []driver.Value) *copiedRow {
+	position, _ := v[1].([]byte)
+	data, _ := v[3].([]byte)
+	return &copiedRow{v[0].(string), pages.Position(position), v[2].(int64), data}
+}
 
 // A list of copied rows has at most so many, and ends after so many bytes.
 const (
@@ -78,61 +93,66 @@ const (
 	listBytes = 1 << 20
 )
 
-// list returns the first rows that a query selects.
-func list(ctx context.Context, q store.Querier, query string, args ...any) (found []*copiedRow, err error) {
-	rows, err := q.QueryContext(ctx, query, args...)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	for size := 0; size < listBytes && len(found) < listRows && rows.Next(); {
-		r := new(copiedRow)
-		if err := rows.Scan(&r.id, &r.chunk, &r.layout, &r.data); err != nil {
-			return nil, err
-		}
+// list returns the first rows after an id that a query selects.
+func (c *tableCopy) list(ctx context.Context, query, after string) (found []*copiedRow, err error) {
+	size := 0
+	err = c.db.Scan(ctx, query, []any{c.source, after}, func(v []driver.Value) bool {
+		r := copiedRowOf(v)
 		found, size = append(found, r), size+len(r.data)
-	}
-	return found, rows.Err()
-}
-
-// missing returns the next rows that are in no chunk.
-func (c *tableCopy) missing(ctx context.Context, after string) ([]*copiedRow, error) {
-	return list(ctx, c.db.Reader(), selectCopied+`chunk = 0 AND id > ? ORDER BY id`, c.source, after)
-}
-
-// inChunk returns the ids of a chunk's rows: by their data if they have the layout, and the others.
-func (c *tableCopy) inChunk(ctx context.Context, chunk, layout int64) (same map[string]string, others []string, err error) {
-	same = map[string]string{}
-	err = c.db.Scan(ctx, `SELECT id, iif(layout = ?, data, NULL) FROM capture_rows WHERE source = ? AND chunk = ?`, []any{layout, c.source, chunk}, func(v []driver.Value) bool {
-		if data, ok := v[1].([]byte); ok {
-			same[string(data)] = v[0].(string)
-		} else {
-			others = append(others, v[0].(string))
-		}
-		return true
+		return size < listBytes && len(found) < listRows
 	})
-	return same, others, err
+	return found, err
+}
+
+const selectMissing = selectCopied + `position = x'' AND id > ? ORDER BY id`
+
+// missingAfter returns the next missing rows.
+func (c *tableCopy) missingAfter(ctx context.Context, id string) ([]*copiedRow, error) {
+	return c.list(ctx, selectMissing, id)
+}
+
+// differences compares a part with the same spans of the copy. It returns the part's rows that the
+// copy does not have as they are, and the ids and positions of the copy's other rows. It stops
+// early if those exceed the part's rows by more than spare, and then reports that it is not whole.
+func (c *tableCopy) differences(ctx context.Context, p *part, layout int64, spare int) (differing []row, left []*copiedRow, whole bool, err error) {
+	next, most := 0, p.len()+spare
+	for i := 0; i < len(p.spans) && err == nil && len(left) <= most; i++ {
+		err = c.db.Scan(ctx, selectSpan, []any{c.source, []byte(p.spans[i].after), []byte(p.spans[i].through), layout}, func(v []driver.Value) bool {
+			position, _ := v[1].([]byte)
+			data, _ := v[2].([]byte)
+			for ; next < p.len() && bytes.Compare(p.at(next).position, position) < 0; next++ {
+				differing = append(differing, p.at(next))
+			}
+			if next < p.len() && bytes.Equal(p.at(next).position, position) && bytes.Equal(p.at(next).values, data) {
+				next++
+			} else {
+				left = append(left, &copiedRow{id: v[0].(string), position: pages.Position(position)})
+			}
+			return len(left) <= most
+		})
+	}
+	for ; next < p.len(); next++ {
+		differing = append(differing, p.at(next))
+	}
+	return differing, left, len(left) <= most, err
 }
 
 // load returns the rows with the given ids.
 func (c *tableCopy) load(ctx context.Context, ids []string) (map[string]*copiedRow, error) {
+	return c.loadWith(ctx, "position", ids)
+}
+
+// loadWith is load with an expression for the position. A log that an older version has left has none.
+func (c *tableCopy) loadWith(ctx context.Context, position string, ids []string) (map[string]*copiedRow, error) {
 	found := map[string]*copiedRow{}
 	if len(ids) == 0 {
 		return found, nil
 	}
-	return found, c.db.Scan(ctx, selectByID, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
-		found[v[0].(string)] = &copiedRow{v[0].(string), v[1].(int64), v[2].(int64), v[3].([]byte)}
+	return found, c.db.Scan(ctx, `SELECT r.id, `+position+`, layout, data`+fromIDs, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
+		r := copiedRowOf(v)
+		found[r.id] = r
 		return true
 	})
-}
-
-// selectByID selects the rows of table ?1 whose ids are in the list ?2.
-const selectByID = `SELECT r.id, chunk, layout, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
-
-// count returns how many of the ids the copy has.
-func (c *tableCopy) count(ctx context.Context, ids []string) (n int64, err error) {
-	err = c.db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM (`+selectByID+`)`, c.source, jsonList(ids)).Scan(&n)
-	return n, err
 }
 
 func jsonList[T string | captured.Layout](items []T) string {
@@ -140,89 +160,58 @@ func jsonList[T string | captured.Layout](items []T) string {
 	return string(text)
 }
 
-// sizes returns how many rows are in no chunk, and how many the copy has.
-func (c *tableCopy) sizes(ctx context.Context) (missing, all int64, err error) {
-	err = c.db.Reader().QueryRowContext(ctx, `SELECT (SELECT count(*) FROM capture_rows WHERE source = ?1 AND chunk = 0), row_count FROM capture_tables WHERE id = ?1`, c.source).Scan(&missing, &all)
-	return missing, all, err
+// edit replaces a row of the copy. old is nil for a new row, and now for a deleted one. If now is
+// nowhere, the row keeps its values.
+type edit struct {
+	old, now *copiedRow
+	change   *change // nil if the edit makes no event
 }
 
-// hashes returns the hash of each chunk. It is zero if the chunk must be compared.
-func (c *tableCopy) hashes(ctx context.Context) (map[int64]chunkHash, error) {
-	all := map[int64]chunkHash{}
-	err := c.db.Scan(ctx, `SELECT chunk, hash FROM capture_chunks WHERE source = ?`, []any{c.source}, func(v []driver.Value) bool {
-		var h chunkHash
-		stored, _ := v[1].([]byte)
-		copy(h[:], stored)
-		all[v[0].(int64)] = h
-		return true
+// store writes edits and their events in one transaction.
+func (c *tableCopy) store(ctx context.Context, edits []edit, events []outbox.Event) error {
+	rows, missing := c.rows, c.missing
+	count := func(r *copiedRow, n int64) {
+		if r != nil {
+			if rows += n; r.position == nowhere {
+				missing += n
+			}
+		}
+	}
+	for _, e := range edits {
+		count(e.old, -1)
+		count(e.now, 1)
+	}
+	err := c.update(ctx, func(tx *store.Tx) error {
+		_, err := c.log.Append(ctx, tx, events...)
+		exec := func(query string, args ...any) {
+			if err == nil {
+				_, err = tx.ExecContext(ctx, query, append([]any{c.source}, args...)...)
+			}
+		}
+		const old = ` WHERE source = ?1 AND position = ?2 AND id = ?3`
+		for _, e := range edits {
+			switch {
+			case e.old == nil:
+				exec(`INSERT INTO capture_rows (source, position, id, layout, data) VALUES (?, ?, ?, ?, ?)`, []byte(e.now.position), e.now.id, e.now.layout, e.now.data)
+			case e.now == nil:
+				exec(`DELETE FROM capture_rows`+old, []byte(e.old.position), e.old.id)
+			case e.now.position == nowhere:
+				exec(`UPDATE capture_rows SET position = x''`+old, []byte(e.old.position), e.old.id)
+			case e.now.position == e.old.position: // this leaves the index alone
+				exec(`UPDATE capture_rows SET layout = ?4, data = ?5`+old, []byte(e.old.position), e.old.id, e.now.layout, e.now.data)
+			default:
+				exec(`UPDATE capture_rows SET position = ?4, layout = ?5, data = ?6`+old, []byte(e.old.position), e.old.id, []byte(e.now.position), e.now.layout, e.now.data)
+			}
+		}
+		if rows != c.rows || missing != c.missing {
+			exec(`UPDATE capture_tables SET row_count = ?2, rows_before = ?3 WHERE id = ?1`, rows, c.before)
+		}
+		return err
 	})
-	return all, err
-}
-
-// batch is what one transaction stores.
-type batch struct {
-	began  time.Time
-	events []outbox.Event
-	edits  []edit
-	// The chunk that was compared, its new hash, and the ids of the rows that have left it.
-	chunk int64
-	hash  []byte
-	left  []string
-}
-
-// edit replaces a row of the copy. old is nil for a new row, and now for a deleted one.
-type edit struct{ old, now *copiedRow }
-
-// store writes a batch. A chunk's hash always describes the rows that the copy has in that chunk.
-func (c *tableCopy) store(ctx context.Context, tx *store.Tx, b batch) error {
-	_, err := c.log.Append(ctx, tx, b.events...)
-	exec := func(query string, args ...any) {
-		if err == nil {
-			_, err = tx.ExecContext(ctx, query, append([]any{c.source}, args...)...)
-		}
-	}
-	growth, spoiled := 0, map[int64]bool{noChunk: true, b.chunk: true}
-	for _, e := range b.edits {
-		switch {
-		case e.old == nil:
-			growth++
-			exec(`INSERT INTO capture_rows (source, chunk, id, layout, data) VALUES (?, ?, ?, ?, ?)`, e.now.chunk, e.now.id, e.now.layout, e.now.data)
-		case e.now == nil:
-			growth--
-			exec(`DELETE FROM capture_rows WHERE source = ? AND chunk = ? AND id = ?`, e.old.chunk, e.old.id)
-		default:
-			exec(`UPDATE capture_rows SET chunk = ?4, layout = ?5, data = ?6 WHERE source = ?1 AND chunk = ?2 AND id = ?3`, e.old.chunk, e.old.id, e.now.chunk, e.now.layout, e.now.data)
-		}
-		if e.old != nil && !spoiled[e.old.chunk] {
-			spoiled[e.old.chunk] = true
-			exec(`UPDATE capture_chunks SET hash = NULL WHERE source = ? AND chunk = ?`, e.old.chunk)
-		}
-	}
-	for _, id := range b.left { // no edit is about these
-		exec(`UPDATE capture_rows SET chunk = 0 WHERE source = ? AND chunk = ? AND id = ?`, b.chunk, id)
-	}
-	if b.chunk != noChunk {
-		exec(`REPLACE INTO capture_chunks (source, chunk, hash) VALUES (?, ?, ?)`, b.chunk, sql.Null[[]byte]{V: b.hash, Valid: b.hash != nil})
-	}
-	if growth != 0 {
-		exec(`UPDATE capture_tables SET row_count = row_count + ?2 WHERE id = ?1`, growth)
+	if err == nil {
+		c.rows, c.missing = rows, missing
 	}
 	return err
-}
-
-// dissolve forgets chunks that the table no longer has, and leaves their rows in no chunk.
-func (c *tableCopy) dissolve(ctx context.Context, chunks []int64) error {
-	for _, chunk := range chunks {
-		err := c.update(ctx, func(tx *store.Tx) error {
-			_, moved := tx.ExecContext(ctx, `UPDATE capture_rows SET chunk = 0 WHERE source = ? AND chunk = ?`, c.source, chunk)
-			_, err := tx.ExecContext(ctx, `DELETE FROM capture_chunks WHERE source = ? AND chunk = ?`, c.source, chunk)
-			return errors.Join(moved, err)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // syncAfter calls sync, unless nothing was read since the last call.
@@ -241,7 +230,7 @@ func (c *tableCopy) syncAfter(reads int64, sync func() error) error {
 // together, and the next scan finds the same differences.
 func (c *tableCopy) update(ctx context.Context, do func(*store.Tx) error) error {
 	if err := c.db.UpdateLazy(ctx, do); err != nil {
-		return fmt.Errorf("its changes cannot be stored: %w", err)
+		return fmt.Errorf("%s: %w", captured.Unstored, err)
 	}
 	return nil
 }

@@ -5,77 +5,91 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
+	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 )
 
-// guard stops a scan that would delete more than half of the rows. An application may be
-// refilling the table, or may have started on an empty file by mistake. The zero value passes.
-type guard struct {
-	rows     int64 // of the copy when the scan began
-	gone     int64 // rows of the copy that the walk has not met so far
-	accepted int64 // deletions that an operator has allowed
+// heldError says that a table's deletions wait for an operator.
+type heldError struct {
+	gone, rows int64
+	emptied    bool // they wait only because the file as a whole has lost most rows
 }
-
-// guard returns the guard for a walk, given the number of rows in the copy.
-func (s *scan) guard(copied int64) *guard {
-	return &guard{rows: s.record.Rows, gone: copied, accepted: s.record.Accepted}
-}
-
-// passed reports whether so many rows were met that the rest of the walk cannot matter. A consent
-// also covers a few more rows, or it would always be out of date on a busy table.
-func (g *guard) passed() bool {
-	return g.gone-g.accepted < captured.ManyDeletions || 2*g.gone <= g.rows
-}
-
-// count notes the rows of a chunk that the copy has. same says that it has all of them.
-func (g *guard) count(ctx context.Context, copy *tableCopy, c *chunk, same bool) (err error) {
-	n := int64(c.len())
-	if !same && !g.passed() {
-		n, err = copy.count(ctx, c.ids())
-	}
-	g.gone -= n
-	return err
-}
-
-// verdict returns a heldError at the end of a walk that has not passed.
-func (g *guard) verdict() error {
-	if g.passed() {
-		return nil
-	}
-	return heldError{g.gone, g.rows}
-}
-
-// heldError says that a scan waits for an operator.
-type heldError struct{ gone, rows int64 }
 
 func (e heldError) Error() string {
-	return fmt.Sprintf("%s of its %s rows are gone, and their deletion has not been accepted", health.Grouped(e.gone), health.Grouped(e.rows))
+	text := fmt.Sprintf("%s of its %s rows are gone", health.Grouped(e.gone), health.Grouped(max(e.gone, e.rows)))
+	if e.emptied {
+		text += " along with most rows of the file"
+	}
+	return text + ", and their deletion has not been accepted"
 }
 
-// errPassed ends a walk that was only for the guard.
-var errPassed = errors.New("the guard has passed")
+// errRecount ends a scan whose count of missing rows may be too low.
+var errRecount = errors.New("the table must be scanned again before its rows are deleted")
 
-// guardAgain repeats the count before many rows are deleted from a file that has changed. A table
-// that was emptied during the walk has passed the guard with rows that are gone by now.
-func (s *scan) guardAgain(ctx context.Context) error {
-	missing, copied, err := s.copy.sizes(ctx)
-	if err != nil || missing < captured.ManyDeletions || !s.file.Changed() {
-		return err
+// guard returns a heldError if the missing rows must not be deleted yet. The application may be
+// refilling the table, or may have started on an empty file by mistake.
+func (s *scan) guard(ctx context.Context) error {
+	if s.record.FirstScan != done {
+		s.copy.before = s.copy.rows
 	}
-	hashes, err := s.copy.hashes(ctx)
-	if err != nil {
-		return err
+	gone, rows := s.copy.missing, s.copy.before
+	if gone == 0 || s.Deletions == Send {
+		return nil
 	}
-	g := s.guard(copied)
-	err = s.walk(ctx, s.shape, func(c *chunk) error {
-		if err := g.count(ctx, s.copy, c, hashes[c.name] == c.hash); err != nil || !g.passed() {
+	fileID := platform.FileID(s.file.Name())
+	replaced := s.record.FirstScan == done && (s.copy.fileID != "" && fileID != s.copy.fileID || s.schema.version < s.record.Schema.Int64)
+	held, holds := heldError{gone: gone, rows: rows}, s.Deletions != Ignore
+	switch {
+	case 2*gone <= rows:
+	case s.record.Accepted > 0: // a consent also covers a few more rows, or it would always be out of date on a busy table
+		if gone-s.record.Accepted >= captured.ManyDeletions {
+			return held
+		}
+	case holds && gone >= captured.ManyDeletions:
+		return held
+	case holds || replaced:
+		lost, all, err := s.lostOfFile(ctx, gone, rows)
+		if err != nil {
 			return err
 		}
-		return errPassed
-	})
-	if err != nil && !errors.Is(err, errPassed) {
-		return err
+		if held.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions); held.emptied || holds && s.record.Deletions > 0 {
+			return held
+		}
 	}
-	return g.verdict()
+	// A table that was emptied during the scan has lost further rows in the parts that were read first.
+	if !s.recounting && (gone >= captured.ManyDeletions || fileID != s.fileID) && (s.due || s.file.Changed()) {
+		return errRecount
+	}
+	return nil
+}
+
+// sampleRows is how many rows of each table count when a file is judged as a whole.
+const sampleRows = 1000
+
+// lostOfFile estimates how many rows the file's guarded tables have lost, and how many they had. It
+// counts in the file, because waiting for the scan of a large table would delay a small one.
+func (s *scan) lostOfFile(ctx context.Context, gone, rows int64) (lost, all int64, err error) {
+	err = s.read(ctx, s.shape, func(ctx context.Context, at appfile.Snapshot) error {
+		all = min(max(rows, gone), sampleRows)
+		lost = all * gone / max(rows, gone)
+		for _, other := range s.peers {
+			had := min(other.copy.before, sampleRows)
+			if other == s.table || had == 0 || other.Deletions == Send || other.Deletions == Ignore {
+				continue
+			}
+			var has int64
+			d, err := definitionOf(ctx, at, other.Table)
+			if err == nil && d.root != 0 {
+				err = at.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 FROM `+quote(other.Table)+` NOT INDEXED LIMIT ?)`, had).Scan(&has)
+			}
+			if err != nil {
+				return err
+			}
+			lost, all = lost+had-has, all+had
+		}
+		return nil
+	})
+	return lost, all, err
 }

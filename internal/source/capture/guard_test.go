@@ -2,10 +2,12 @@ package capture
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/source/captured"
 )
 
@@ -30,8 +32,12 @@ func TestMassDeletionIsHeld(t *testing.T) {
 
 	r.exec(`DELETE FROM t; INSERT INTO t VALUES (1, 'admin');` + fill(1000, 1400))
 	require.Contains(t, r.round().Reason, "299 of its 300 rows are gone")
-	require.Empty(t, r.events(), "new and changed rows wait too")
-	require.Empty(t, r.scan(`DELETE FROM t;`+fill(1, 300)), "a table that is refilled needs no consent")
+	require.Len(t, r.events(), 402, "new and changed rows do not wait")
+	r.open()
+	require.Contains(t, r.round().Reason, "299 of its 300 rows are gone", "the new rows do not count after a restart either")
+	require.Empty(t, r.scan(fill(2, 300)), "a table that is refilled needs no consent")
+	require.Len(t, r.scan(`DELETE FROM t WHERE id > 1100`), 300)
+	require.Len(t, r.scan(`DELETE FROM t WHERE id >= 1000`), 101)
 	require.Zero(t, r.stored().Deletions)
 
 	r.exec(`DELETE FROM t WHERE id > 100`)
@@ -80,18 +86,71 @@ func TestConsentOutlastsAnInterruption(t *testing.T) {
 	require.Len(t, r.start(), 1000)
 }
 
-// TestTableEmptiedDuringAScan: by then the walk has seen enough rows to pass the guard.
+// TestTableEmptiedDuringAScan: the scan has read the first rows by then, and misses fewer than half.
 func TestTableEmptiedDuringAScan(t *testing.T) {
-	r := newRig(t, people(1000))
+	r := newRig(t, people(3000))
 	r.start()
-	r.atRead(35, `DELETE FROM t`)
-	r.exec(`CREATE TABLE other (a)`)
-	require.Equal(t, captured.Held, r.round().State)
-	require.Empty(t, r.events())
-	require.Empty(t, r.scan(fill(1, 1000)))
+	r.open()
+	r.atRead(50, `DELETE FROM t WHERE id % 20 < 11`) // too few to merge pages, which the scan would notice
+	require.Contains(t, r.round().Reason, "1,650 of its 3,000 rows are gone")
+	require.False(t, slices.ContainsFunc(r.events(), func(e event) bool { return e.kind == deleted }))
 }
 
-// TestManyChangesPassTheGuard changes more rows than can wait in memory.
+func TestDeletionsSetting(t *testing.T) {
+	for mode, want := range map[string]int{Send: 300, Ignore: 0} {
+		r := newRig(t, people(300))
+		r.spec.Deletions = mode
+		r.start()
+		require.Len(t, r.scan(`DELETE FROM t`), want)
+		require.Zero(t, r.stored().Rows)
+		require.Equal(t, []string{"created 1"}, r.changes(fill(1, 1)))
+	}
+}
+
+// TestEmptiedFileIsHeld as a whole, but a small table that is emptied in a healthy file is not.
+func TestEmptiedFileIsHeld(t *testing.T) {
+	const schema = `CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT); CREATE TABLE other (id INTEGER PRIMARY KEY, name TEXT);`
+	for name, c := range map[string]struct {
+		others, mode string
+		replace      bool
+		held         bool
+	}{
+		"replaced":                     {"5", Hold, true, true},
+		"replaced, deletions ignored":  {"5", Ignore, true, true},
+		"replaced, deletions sent":     {"5", Send, true, false},
+		"overwritten, with many rows":  {"300", Hold, false, true},
+		"overwritten, with a few rows": {"5", Hold, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t, schema)
+			if c.replace && platform.FileID(r.path) == "" {
+				t.Skip("this file system does not identify its files")
+			}
+			empty := r.backUp()
+			r.exec(fill(1, 40) + `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ` + c.others + `) INSERT INTO other SELECT i, '' FROM n`)
+			full := r.backUp()
+			r.spec.Deletions, r.others = c.mode, []Spec{{Table: "other", All: true}}
+			r.start()
+			r.restore(empty, c.replace)
+			for range 2 {
+				require.Equal(t, c.held, r.round().State == captured.Held)
+				r.open()
+			}
+			if c.held {
+				r.restore(full, true)
+				require.Empty(t, r.scan())
+			}
+		})
+	}
+	r := newRig(t, schema, fill(1, 300), `INSERT INTO other SELECT * FROM t; DELETE FROM t WHERE id > 40`)
+	r.others = []Spec{{Table: "other", All: true}}
+	r.start()
+	r.restore(r.backUp(), true)
+	require.Len(t, r.scan(`DELETE FROM t`), 40)
+}
+
+// TestManyChangesPassTheGuard changes every row.
 func TestManyChangesPassTheGuard(t *testing.T) {
 	r := newRig(t, people(600))
 	r.start()

@@ -11,6 +11,7 @@ import (
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
+	"outlog/internal/source/pages"
 	"outlog/store"
 )
 
@@ -19,8 +20,8 @@ import (
 // Usable returns an *appfile.TableError if a table cannot be captured as specified. A table that
 // is missing, or a file that cannot be read, is no such error.
 func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
-	s := newSource(file, spec, nil)
-	if err := s.read(ctx, nil); errors.Is(err, appfile.ErrTable) {
+	s := newSource(file, spec, captured.Record{})
+	if err := s.read(ctx, nil, nil); errors.Is(err, appfile.ErrTable) {
 		return err
 	}
 	return nil
@@ -29,41 +30,97 @@ func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
 // Measurement is the result of a scan that stores nothing.
 type Measurement struct {
 	Rows    int64
-	Took    time.Duration
-	Columns []string // that are captured
-	Others  []string // that are not
-	Secret  []string // captured columns that may hold secrets
+	Took    time.Duration // to read the whole table
+	Columns []string      // that are captured,
+	Key     []string      // and those of them that identify a row
+	Dropped []string      // that are listed, but have left the table
+	Others  []string      // that are not captured
+	Secret  []string      // captured columns that may hold secrets
 
-	// Migrated says that rows of the copy have other columns than the table. Only then are Updates,
-	// Lost and Gained set.
+	Method Method
+	Why    string        // the method is ByRows
+	Cost   time.Duration // of the scan after a small commit
+
+	// Migrated says that rows of the copy have other columns than the table. Only then are Lost and
+	// Gained set.
 	Migrated bool
-	Updates  int64 // rows for which the next scan makes an update
+	// The events of the next scan. They are counted only if the columns, the key or the set of rows
+	// may have changed, because that takes longer than the scan.
+	Creations, Updates, Deletions int64
 	// Each of the Gained columns may be any of the Lost ones under another name.
 	Lost, Gained []string
 	// Ignored lists the entries of Spec.Renamed that name an unknown column.
 	Ignored []string
 }
 
+// Method is how a scan finds the rows that have changed.
+type Method string
+
+// The methods.
+const (
+	ByLog   Method = "wal"   // it reads the pages that the write-ahead log has gained
+	BySweep Method = "sweep" // it hashes the table's pages, and reads those that differ
+	ByRows  Method = "rows"  // it reads every row
+)
+
 // Measure reads a table as a scan does. r is its record in db, or an empty one.
 func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, r captured.Record) (m Measurement, err error) {
-	s := newSource(file, spec, r.AllColumns)
-	if err := s.read(ctx, nil); err != nil {
+	s := newSource(file, spec, r)
+	var logged bool
+	err = s.read(ctx, nil, func(_ context.Context, at appfile.Snapshot) error { logged = at.WAL; return nil })
+	if err != nil {
 		return m, err
 	}
-	p := s.shape.plan(r.Layouts, spec.Renamed)
-	m.Columns, m.Others, m.Secret, m.Ignored = s.shape.Columns, s.shape.others, s.shape.secrets(spec.Table), p.ignored
+	sh := s.shape
+	p, w := sh.plan(r.Layouts, spec.Renamed), newWalk(sh)
+	m = Measurement{Columns: sh.live, Key: sh.Columns[:sh.Keys], Dropped: sh.dropped, Others: sh.others, Secret: sh.secrets(spec.Table), Ignored: p.ignored}
+	var sample *change
 	meter := startMeter()
-	err = s.walk(ctx, s.shape, func(c *chunk) error {
-		m.Rows += int64(c.len())
+	err = w.all(ctx, &s, func(p *part) error {
+		if m.Rows += int64(p.len()); sample == nil && p.len() > 0 {
+			first := p.at(0)
+			first.values = slices.Clone(first.values)
+			sample = &change{id: idOf(first.key()), after: sh.stateOf(first, state{})}
+		}
 		return nil
 	})
-	if m.Took = meter.cost(0); err != nil || len(p.layouts) == 1 {
+	if m.Took = meter.cost(0); err == nil && sample != nil {
+		_, err = s.events(ctx, sh, []*change{sample}) // tries the lookups
+	}
+	if err != nil {
 		return m, err
 	}
-	return m, m.foresee(ctx, &s, &tableCopy{db: db, source: r.ID, layouts: p.layouts}, p)
+	m.rate(w, file, logged)
+	if len(p.layouts) == 1 && (r.FirstScan != done || spec.Where == "" && m.Rows == r.Rows) {
+		return m, nil
+	}
+	err = m.foresee(ctx, &s, &tableCopy{db: db, source: r.ID, layouts: p.layouts, rows: r.Rows}, p)
+	if kindOfNew(r) != created {
+		m.Creations = 0
+	}
+	return m, err
 }
 
-// foresee counts the updates of the next scan, if the copy has rows with other columns.
+// leastCost is about what a scan of one page costs.
+const leastCost = time.Millisecond
+
+// rate sets the method and its cost, after a walk of the whole table.
+func (m *Measurement) rate(w *walk, file *appfile.Reader, logged bool) {
+	switch {
+	case w.tree == nil:
+		m.Method, m.Why, m.Cost = ByRows, w.why, 2*m.Took // the copy is read too
+	case logged:
+		m.Method, m.Cost = ByLog, leastCost
+	default:
+		meter := startMeter()
+		for w.suspect(pages.Changes{Gap: true}); w.tree.Sweeping(); {
+			w.tree.Sweep(file)
+		}
+		m.Method, m.Cost = BySweep, leastCost+meter.cost(0)
+	}
+}
+
+// foresee counts the events of the next scan.
 func (m *Measurement) foresee(ctx context.Context, s *source, copy *tableCopy, p plan) error {
 	for i, pairing := range p.pairings {
 		if s.shape.is(p.layouts[i]) {
@@ -77,29 +134,30 @@ func (m *Measurement) foresee(ctx context.Context, s *source, copy *tableCopy, p
 			m.Lost, m.Gained = pairing.lost, pairing.gained
 		}
 	}
-	if !m.Migrated {
-		return nil
-	}
-	return s.walk(ctx, s.shape, func(c *chunk) error {
-		ids := c.ids()
-		copied, err := copy.load(ctx, ids)
+	gone, sh := copy.rows, s.shape
+	err := newWalk(sh).all(ctx, s, func(part *part) error {
+		ids := make([]string, part.len())
+		for i := range ids {
+			ids[i] = idOf(part.at(i).key())
+		}
+		copied, err := copy.loadWith(ctx, "NULL", ids)
 		for i := 0; i < len(ids) && err == nil; i++ {
-			// A running service may have stored the row with a layout that is newer than the plan.
-			if old := copied[ids[i]]; old != nil && old.layout < int64(len(p.layouts)) {
+			old := copied[ids[i]]
+			if old == nil {
+				m.Creations++
+			} else if gone--; old.layout < int64(len(p.layouts)) { // a running service may have stored a newer layout
 				var before state
-				if before, err = copy.stateOf(old); err == nil && p.pairings[old.layout].changed(before, state{s.shape.Layout, unpack(c.at(i).values)}) != nil {
+				if before, err = copy.stateOf(old); err == nil && p.pairings[old.layout].changed(before, sh.stateOf(part.at(i), before)) != nil {
 					m.Updates++
 				}
 			}
 		}
 		return err
 	})
-}
-
-// Delays returns how long after a commit its event is in the log, given the time that a scan of all
-// tables of the file takes: when the file was idle before, and at most when it is busy.
-func Delays(scan time.Duration) (idle, busy time.Duration) {
-	return gather + scan, max(gather, restFactor*scan) + 2*scan
+	if s.Deletions != Ignore {
+		m.Deletions = max(0, gone)
+	}
+	return err
 }
 
 // Candidate is a table of an application's file.
@@ -107,6 +165,7 @@ type Candidate struct {
 	Name    string
 	Rows    int64
 	Key     []string
+	Chosen  bool     // Key is one of several unique indexes, so the settings must name it
 	Columns []string // without those of the key
 	Secret  []string // the columns that may hold secrets, with those of the key
 	Problem string   // why it cannot be captured, "" if it can
@@ -116,10 +175,22 @@ type Candidate struct {
 func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, err error) {
 	names, err := TableNames(ctx, file)
 	for i := 0; i < len(names) && err == nil; i++ {
-		c, s := Candidate{Name: names[i]}, newSource(file, Spec{Table: names[i], All: true}, nil)
-		err = s.read(ctx, func(ctx context.Context, at appfile.Snapshot) error {
-			return at.QueryRowContext(ctx, `SELECT count(*) FROM `+quote(c.Name)).Scan(&c.Rows)
+		c, s := Candidate{Name: names[i]}, newSource(file, Spec{Table: names[i], All: true}, captured.Record{})
+		err = intake.WhileBusy(ctx, func() error {
+			return file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) error {
+				keys, _ := uniqueKeys(ctx, at, c.Name) // the next read reports an error
+				if c.Chosen = len(keys) > 1 && !keys[0].primary; c.Chosen {
+					s.Key = keys[0].columns
+				}
+				return nil
+			})
 		})
+		if err == nil {
+			err = s.read(ctx, nil, func(ctx context.Context, at appfile.Snapshot) error {
+				// An index may need a collation that only the application has.
+				return at.QueryRowContext(ctx, `SELECT count(*) FROM `+quote(c.Name)+` NOT INDEXED`).Scan(&c.Rows)
+			})
+		}
 		if unfit, ok := errors.AsType[*appfile.TableError](err); ok {
 			c.Problem, err = unfit.Problem, nil
 		} else if err == nil {

@@ -26,23 +26,56 @@ type state struct {
 // key returns the packed key.
 func (s state) key() []byte { return packAll(s.values[:s.Keys]) }
 
-// event returns an event about a row. Besides its key, before has only those of its columns that
-// are among the captured ones, because it may be from a time when others were listed.
-func (s Spec) event(kind, id string, before, after state, changed, columns []string) outbox.Event {
-	key := after
-	if kind == deleted {
-		key = before
+func (s state) packed() []byte { return packAll(s.values) }
+
+// value returns the value of the column that has a name now.
+func (s state) value(name string) any {
+	if i := indexOf(s.Present(), name); i >= 0 {
+		return s.values[i]
 	}
+	return unknown{}
+}
+
+// stateOf returns a row of the table. Each dropped column keeps its value from before.
+func (s *shape) stateOf(r row, before state) state {
+	now := state{s.Layout, unpack(r.values)}
+	for _, name := range s.dropped {
+		now.values[indexOf(s.Columns, name)] = before.value(name)
+	}
+	return now
+}
+
+// change is what an event says.
+type change struct {
+	kind, id      string
+	before, after state
+	changed       []string
+}
+
+// row returns the state that the event is about.
+func (c *change) row() state {
+	if c.kind == deleted {
+		return c.before
+	}
+	return c.after
+}
+
+// event returns the event of a change. Besides the key, its rows have only the columns that are
+// captured now, because they may be from a time when others were. lookup is JSON, or nil.
+func (s Spec) event(c *change, columns []string, lookup []byte) outbox.Event {
+	key := c.row()
 	key.values = key.values[:key.Keys]
 	b := key.appendJSON([]byte(`{"key":`), nil)
-	b = before.appendJSON(append(b, `,"before":`...), columns)
-	b = after.appendJSON(append(b, `,"after":`...), after.Present())
+	b = c.before.appendJSON(append(b, `,"before":`...), columns)
+	b = c.after.appendJSON(append(b, `,"after":`...), columns)
 	b = append(b, `,"changed":[`...)
-	for _, name := range changed {
+	for _, name := range c.changed {
 		b = append(append(b, quoted(name)...), ',')
 	}
-	b = append(bytes.TrimSuffix(b, []byte(",")), "]}"...)
-	return outbox.Event{AggregateType: s.Name(), AggregateID: id, Type: s.Name() + "." + kind, Payload: b}
+	if b = append(bytes.TrimSuffix(b, []byte(",")), ']'); lookup != nil {
+		b = append(append(b, `,"lookup":`...), lookup...)
+	}
+	return outbox.Event{AggregateType: s.Name(), AggregateID: c.id, Type: s.Name() + "." + c.kind, Payload: append(b, '}')}
 }
 
 // appendJSON appends an object, or null for a row that does not exist. It has the key, and each
@@ -53,7 +86,7 @@ func (s state) appendJSON(b []byte, columns []string) []byte {
 	}
 	b = append(b, '{')
 	for i, value := range s.fitted() {
-		if i < s.Keys || indexOf(columns, s.Present()[i]) >= 0 {
+		if _, absent := s.values[i].(unknown); i < s.Keys || !absent && indexOf(columns, s.Present()[i]) >= 0 {
 			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
 		}
 	}

@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -16,7 +17,7 @@ import (
 	"outlog/internal/source/captured"
 )
 
-var histories = flag.Int("histories", testkit.Sized(4, 16), "how many histories TestRandomHistories runs")
+var histories = flag.Int("histories", testkit.Sized(6, 12), "how many histories TestRandomHistories runs")
 
 // layouts are definitions of a table with the key id.
 var layouts = []string{
@@ -24,6 +25,8 @@ var layouts = []string{
 	`(id TEXT PRIMARY KEY, a, b)`,
 	`(b, id INT PRIMARY KEY, a) WITHOUT ROWID`,
 	`(a, b, extra, id TEXT, PRIMARY KEY (id DESC)) WITHOUT ROWID`,
+	`(a, id INT NOT NULL UNIQUE, b)`,
+	`(a, id TEXT COLLATE NOCASE PRIMARY KEY, b) WITHOUT ROWID`,
 }
 
 // history is a table that changes between any two reads, and a ledger of its committed states.
@@ -31,6 +34,7 @@ type history struct {
 	*rig
 	random  *rand.Rand
 	counter int
+	saved   backup
 	ledger  map[string][]string // each row's states in order; "" while it does not exist
 	told    map[string]string   // each row as the events describe it
 	at      map[string]int      // the earliest index in ledger that its last event may be about
@@ -38,21 +42,27 @@ type history struct {
 
 // TestRandomHistories runs random statements and migrations between the reads of scans, fails
 // transactions and restarts. Each event must be a state from the ledger, in the ledger's order, and
-// must continue the previous event. Once the table rests, the events must give the table. Other
+// must continue the previous event. Once the table rests, the events must give what a full scan
+// gives. The files vary too, and are checkpointed, replaced and restored; see disturb. Other
 // histories rename, drop and add the captured columns; see runUpgrades.
 func TestRandomHistories(t *testing.T) {
 	seed := testkit.Seed(t)
 	for n := range *histories {
 		t.Run(fmt.Sprint("history ", n), func(t *testing.T) {
 			t.Parallel()
-			h := &history{rig: newRig(t, `CREATE TABLE t `+layouts[n%len(layouts)]), random: rand.New(rand.NewPCG(seed, uint64(n))),
+			random := rand.New(rand.NewPCG(seed, uint64(n)))
+			h := &history{rig: newRigOf(t, randomFormat(random, n), `CREATE TABLE other (a); CREATE TABLE t `+layouts[n%len(layouts)]), random: random,
 				ledger: map[string][]string{}, told: map[string]string{}, at: map[string]int{}}
-			h.spec = Spec{Table: "t", Columns: []string{"a", "b"}, Existing: Send}
+			h.spec = Spec{Table: "t", Columns: []string{"a", "b"}, Existing: Send, Where: []string{"", "", "b IS NOT 2"}[random.IntN(3)]}
 			h.commit(h.insert(0, 250))
 			h.open()
-			for range 12 {
+			for _, kind := range random.Perm(disturbances) {
 				h.stir()
 				h.rest()
+				for _, kind := range []int{kind, random.IntN(disturbances)} {
+					h.disturb(kind)
+					h.rest()
+				}
 			}
 		})
 		t.Run(fmt.Sprint("upgrades ", n), func(t *testing.T) {
@@ -98,12 +108,16 @@ func (h *history) rest() {
 	s := h.round()
 	require.Equal(h.t, captured.Watching, s.State, s.Reason)
 	h.checkEvents()
-	require.Equal(h.t, h.rows(), h.told)
+	rows := h.rows()
+	for id := range h.ledger {
+		require.Equal(h.t, rows[id], h.told[id], "the last event of row %s does not match the table", id)
+	}
 	require.EqualValues(h.t, len(h.told), h.stored().Rows)
-	var loose int
-	require.NoError(h.t, h.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_chunks WHERE hash IS NULL) + (SELECT count(*) FROM capture_rows
-		WHERE chunk NOT IN (SELECT chunk FROM capture_chunks))`).Scan(&loose))
-	require.Zero(h.t, loose, "the next scan would have work to do")
+	var missing int
+	require.NoError(h.t, h.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows WHERE position = x''`).Scan(&missing))
+	require.Zero(h.t, missing, "the next scan would have work to do")
+	w := h.table().walk
+	require.Equal(h.t, w.shape.unordered, w.why, "the pages were not understood")
 }
 
 func (h *history) insert(from, n int) string {
@@ -114,7 +128,6 @@ func (h *history) insert(from, n int) string {
 func (h *history) statement() string {
 	h.counter++
 	id, number := h.random.IntN(300), `CAST(id AS INTEGER)`
-	rebuild := `CREATE TABLE new ` + layouts[h.random.IntN(len(layouts))] + `; INSERT INTO new (id, a, b) SELECT id, a, b FROM t ORDER BY ` + number + ` * 7919 % 101; DROP TABLE t; ALTER TABLE new RENAME TO t`
 	choices := []string{
 		fmt.Sprintf(`UPDATE t SET a = %d WHERE id = %d`, h.counter, id),
 		fmt.Sprintf(`UPDATE t SET b = 1 - b WHERE %s %% 10 = 0`, number),
@@ -124,6 +137,9 @@ func (h *history) statement() string {
 		fmt.Sprintf(`REPLACE INTO t (id, a, b) SELECT id, a, b FROM t WHERE %s %% 11 = %d`, number, id%11),
 		h.insert(id, 1+h.random.IntN(40)),
 		h.insert(id, 1),
+		fmt.Sprintf(`UPDATE t SET b = hex(zeroblob(%d)) WHERE %s %% 23 = %d`, 300<<h.random.IntN(4), number, id%23),
+		h.overwrite(),
+		`INSERT INTO other VALUES (zeroblob(3000)); DELETE FROM other WHERE rowid % 3 = 0; PRAGMA incremental_vacuum(20)`,
 	}
 	var hasRowid bool
 	require.NoError(h.t, h.app.QueryRow(`SELECT sql LIKE '%TEXT PRIMARY KEY%' FROM sqlite_schema WHERE name = 't'`).Scan(&hasRowid))
@@ -131,16 +147,25 @@ func (h *history) statement() string {
 		choices = append(choices, fmt.Sprintf(`UPDATE t SET rowid = -%d000 - %s WHERE %[2]s %% 5 = %d`, h.counter, number, id%5))
 	}
 	if h.random.IntN(10) == 0 {
-		choices = []string{`BEGIN;` + rebuild + `; COMMIT`, `VACUUM`, `DELETE FROM t`, h.insert(0, 250), h.insert(0, 250), fmt.Sprintf(`ALTER TABLE t ADD COLUMN c%d DEFAULT 1`, h.counter),
+		choices = []string{h.rebuild(layouts[h.random.IntN(len(layouts))]), `VACUUM`, `DELETE FROM t`, h.insert(0, 250), h.insert(0, 250), fmt.Sprintf(`ALTER TABLE t ADD COLUMN c%d DEFAULT 1`, h.counter),
 			`BEGIN; UPDATE t SET a = 'rolled back'; ROLLBACK`}
 	}
 	return choices[h.random.IntN(len(choices))]
 }
 
+func (h *history) rebuild(layout string) string {
+	return `BEGIN; CREATE TABLE new ` + layout + `; INSERT INTO new (id, a, b) SELECT id, a, b FROM t ORDER BY CAST(id AS INTEGER) * 7919 % 101; DROP TABLE t; ALTER TABLE new RENAME TO t; COMMIT`
+}
+
+// overwrite changes only the last byte of some long values, which SQLite does in their overflow pages.
+func (h *history) overwrite() string {
+	return fmt.Sprintf(`UPDATE t SET b = substr(b, 1, length(b) - 1) || %d WHERE length(b) > 100 AND CAST(id AS INTEGER) %% 2 = %d`, h.random.IntN(2), h.random.IntN(2))
+}
+
 // rows reads the table with SQLite's own JSON.
 func (h *history) rows() map[string]string {
 	var text string
-	require.NoError(h.t, h.app.QueryRow(`SELECT json_group_object(CAST(id AS TEXT), json_array(id, a, b) || '') FROM t`).Scan(&text))
+	require.NoError(h.t, h.app.QueryRow(`SELECT json_group_object(CAST(id AS TEXT), json_array(id, a, b) || '') FROM t WHERE `+cmp.Or(h.spec.Where, "true")).Scan(&text))
 	rows := map[string]string{}
 	require.NoError(h.t, json.Unmarshal([]byte(text), &rows))
 	return rows

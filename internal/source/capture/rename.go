@@ -18,7 +18,7 @@ func indexOf(columns []string, name string) int {
 
 // has reports whether the table has a column, captured or not.
 func (s *shape) has(name string) bool {
-	return indexOf(s.Columns, name) >= 0 || indexOf(s.others, name) >= 0
+	return indexOf(s.live, name) >= 0 || indexOf(s.others, name) >= 0
 }
 
 // is reports whether rows with a layout have the table's present columns.
@@ -39,7 +39,7 @@ func (s *shape) pair(l captured.Layout) pairing {
 	var lost []int
 	for i, name := range names {
 		switch at := indexOf(s.Columns, name); {
-		case at >= 0:
+		case at >= 0 && s.has(name):
 			p.earlier[at] = append(p.earlier[at], i)
 		case name == "" || s.has(name):
 		case i < l.Keys && l.Keys == s.Keys && indexOf(names, s.Columns[i]) < 0: // the row was found by this key
@@ -49,6 +49,9 @@ func (s *shape) pair(l captured.Layout) pairing {
 		}
 	}
 	for at, name := range s.Columns {
+		if !s.has(name) { // it was dropped, and keeps its values
+			continue
+		}
 		if p.earlier[at] == nil {
 			p.earlier[at], p.gained = slices.Clone(lost), append(p.gained, name)
 		}
@@ -61,10 +64,14 @@ func (s *shape) pair(l captured.Layout) pairing {
 }
 
 // changed returns the columns that differ, as JSON, from any column that they are paired with.
+// An unknown value differs from every other.
 func (p pairing) changed(before, after state) (names []string) {
 	for at, name := range after.Columns {
 		value := jsonOf(after.values[at])
-		if slices.ContainsFunc(p.earlier[at], func(i int) bool { return !bytes.Equal(jsonOf(before.values[i]), value) }) {
+		if slices.ContainsFunc(p.earlier[at], func(i int) bool {
+			_, absent := before.values[i].(unknown)
+			return absent || !bytes.Equal(jsonOf(before.values[i]), value)
+		}) {
 			names = append(names, name)
 		}
 	}
@@ -76,7 +83,6 @@ type plan struct {
 	layouts  []captured.Layout // oldest first
 	current  int64             // the number of the table's own layout
 	pairings []pairing         // of each layout
-	renames  bool              // a layout's present names have changed
 	ignored  []string          // entries of Spec.Renamed that name an unknown column
 }
 
@@ -116,7 +122,7 @@ func (p *plan) apply(s *shape, renamed, spent map[string]string) map[string]stri
 	if isEmpty(renamed) && !isEmpty(spent) || len(fresh) > 0 {
 		dropped := p.dropped(s, renamed, fresh)
 		for i := range p.layouts {
-			p.rename(s, &p.layouts[i], fresh, dropped)
+			s.rename(&p.layouts[i], fresh, dropped)
 		}
 	}
 	if len(applied) == 0 && len(renamed) > 0 {
@@ -151,7 +157,7 @@ func (s *shape) follows(l captured.Layout, entries map[string]string) bool {
 }
 
 // rename gives a layout's columns their present names.
-func (p *plan) rename(s *shape, l *captured.Layout, entries map[string]string, dropped []string) {
+func (s *shape) rename(l *captured.Layout, entries map[string]string, dropped []string) {
 	names := slices.Clone(l.Present())
 	for i, old := range names {
 		if name, ok := entryOf(entries, old); ok {
@@ -161,7 +167,7 @@ func (p *plan) rename(s *shape, l *captured.Layout, entries map[string]string, d
 		}
 	}
 	if !s.follows(*l, entries) && !slices.Equal(names, l.Present()) {
-		l.Now, p.renames = names, true
+		l.Now = names
 	}
 }
 

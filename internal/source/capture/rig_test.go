@@ -3,9 +3,11 @@ package capture
 import (
 	"context"
 	"database/sql"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -25,10 +27,12 @@ import (
 type rig struct {
 	t       testing.TB
 	path    string
+	journal string
 	app     *sql.DB
 	db      *store.DB
 	log     *outbox.Log
 	spec    Spec
+	others  []Spec // further captured tables
 	limits  limits
 	capture *Capture
 	said    testkit.Lines
@@ -39,19 +43,48 @@ type rig struct {
 }
 
 // newRig makes a file in WAL mode. Its table t is captured with all columns, in small pages and
-// chunks, and without waiting after a migration.
+// parts, and without waiting after a migration.
 func newRig(t testing.TB, statements ...string) *rig {
-	r := &rig{t: t, path: filepath.Join(t.TempDir(), "app.db"), spec: Spec{Table: "t", All: true, Existing: Skip}}
-	r.limits = limits{pageRows: 20, chunkRows: 8, keptBytes: 2000, afterRead: func() {
+	return newRigOf(t, format{pageSize: 512, encoding: "UTF-8", journal: "wal"}, statements...)
+}
+
+// format is how a file stores its tables.
+type format struct {
+	pageSize, reserved, autoVacuum int
+	encoding, journal              string
+}
+
+// create writes an empty file.
+func (f format) create(t testing.TB, path string) {
+	db, err := sql.Open("sqlite", path)
+	require.NoError(t, err)
+	_, err = db.Exec(fmt.Sprintf(`PRAGMA synchronous = off; PRAGMA page_size = %d; PRAGMA encoding = '%s'; PRAGMA auto_vacuum = %d; CREATE TABLE x (x); DROP TABLE x; VACUUM`, f.pageSize, f.encoding, f.autoVacuum))
+	require.NoError(t, errors.Join(err, db.Close()))
+	data, err := os.ReadFile(path)
+	require.NoError(t, err)
+	data[20] = byte(f.reserved) // the file has one empty page, so its header can still be changed
+	binary.BigEndian.PutUint16(data[105:], uint16(f.pageSize-f.reserved))
+	require.NoError(t, os.WriteFile(path, data, 0o600))
+}
+
+// connect starts the application.
+func (r *rig) connect() {
+	var err error
+	r.app, err = sql.Open("sqlite", "file:"+r.path+"?_pragma=busy_timeout(60000)&_pragma=synchronous(off)&_pragma=journal_mode("+r.journal+")")
+	require.NoError(r.t, err)
+	r.app.SetMaxOpenConns(1)
+}
+
+func newRigOf(t testing.TB, f format, statements ...string) *rig {
+	r := &rig{t: t, path: filepath.Join(t.TempDir(), "app.db"), journal: f.journal, spec: Spec{Table: "t", All: true, Existing: Skip}}
+	r.limits = limits{partRows: 20, lookupTime: testkit.Limit, afterRead: func() {
 		if r.afterRead != nil {
 			r.afterRead()
 		}
 	}}
 	r.openLog(filepath.Join(t.TempDir(), "outlog.db"))
-	var err error
-	r.app, err = sql.Open("sqlite", "file:"+r.path+"?_pragma=busy_timeout(60000)&_pragma=journal_mode(wal)&_pragma=synchronous(off)")
-	require.NoError(t, err)
-	r.app.SetMaxOpenConns(1)
+	f.create(t, r.path)
+	r.connect()
 	t.Cleanup(func() {
 		r.stop()
 		require.NoError(t, r.app.Close())
@@ -110,11 +143,14 @@ func (r *rig) stop() {
 // open is a start of the service, without a scan.
 func (r *rig) open() {
 	r.stop()
-	require.NoError(r.t, Register(r.t.Context(), r.db, []Spec{r.spec}))
+	specs := append([]Spec{r.spec}, r.others...)
+	require.NoError(r.t, Register(r.t.Context(), r.db, specs))
 	var err error
-	r.capture, err = New(r.t.Context(), r, r.reader(), []Spec{r.spec}, Options{Logger: r.said.Logger()})
+	r.capture, err = New(r.t.Context(), r, r.reader(), specs, Options{Logger: r.said.Logger()})
 	require.NoError(r.t, err)
-	r.table().limits = r.limits
+	for _, t := range r.capture.tables {
+		t.limits = r.limits
+	}
 }
 
 // start starts the service, and returns the events of its first scan.
@@ -157,9 +193,9 @@ func (r *rig) stored() captured.Table {
 
 // event is a captured event as a receiver reads it.
 type event struct {
-	id, kind, payload  string
-	Key, Before, After map[string]json.RawMessage
-	Changed            []string
+	id, kind, payload          string
+	Key, Before, After, Lookup map[string]json.RawMessage
+	Changed                    []string
 }
 
 // events returns those that are new since the last call.

@@ -1,106 +1,68 @@
 package capture
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"maps"
 	"slices"
 	"time"
 
 	"outlog/internal/source/captured"
+	"outlog/internal/source/pages"
 	"outlog/store"
 )
 
-// scan is one comparison of a table with its copy.
+// scan is one comparison of a table with its copy. It proceeds in short steps, so that the tables
+// of a file can take turns:
+//
+//	compare the suspected parts ─► guard ─► delete the missing rows ─► send a requested snapshot
 type scan struct {
-	*source
-	copy      *tableCopy
-	shape     *shape
-	plan      plan
-	record    captured.Record // as it was when the scan began
-	skipped   int64           // rows whose id belongs to another row,
-	skippedID string          // and one such id
+	*table
+	shape  *shape
+	plan   plan
+	record captured.Record // as it was when the scan began
+	fileID string          // of the application's file at that time
+	took   time.Duration
+
+	part      part
+	guarded   bool   // the deletions have passed the guard
+	confirmed string // the id of the last missing row that was looked up
+	deleted   bool   // all of them were
 }
 
-// run makes an event of each difference, and brings the copy up to date.
-func (s *scan) run(ctx context.Context) error {
-	unseen, err := s.compare(ctx, s.guard(s.record.Rows))
-	if errors.Is(err, errAgain) {
-		unseen, err = s.compare(ctx, &guard{})
-	}
-	if err == nil {
-		err = s.copy.dissolve(ctx, unseen)
-	}
-	if err == nil {
-		err = s.guardAgain(ctx)
-	}
-	if err == nil {
+// step does the next piece of work, and reports whether more follows.
+func (s *scan) step(ctx context.Context) (more bool, err error) {
+	switch {
+	case s.walk.pending():
+		if err = s.walk.next(ctx, &s.source, &s.part); err == nil && len(s.part.spans) > 0 {
+			err = s.compare(ctx, &s.part)
+		}
+	case !s.guarded:
+		s.guarded, err = true, s.guard(ctx)
+	case !s.deleted:
 		err = s.deleteMissing(ctx)
+	case s.record.Resending:
+		return s.resend(ctx)
+	default:
+		return false, nil
 	}
-	return err
+	return true, err
 }
 
-// errAgain ends a walk that has passed the guard, but could not keep all differences until then.
-var errAgain = errors.New("the walk must begin again")
-
-// compare walks the table, and stores the chunks that differ from the copy, but none before the
-// guard has passed. It returns the names of the copy's chunks that the table no longer has.
-func (s *scan) compare(ctx context.Context, g *guard) (unseen []int64, err error) {
-	hashes, err := s.copy.hashes(ctx)
-	if err != nil {
-		return nil, err
-	}
-	var kept []*chunk // not counted yet: the equal chunks mostly suffice to pass the guard
-	size, dropped := 0, false
-	release := func() (err error) {
-		for i := 0; i < len(kept) && err == nil; i++ {
-			err = g.count(ctx, s.copy, kept[i], false)
+// compare stores the differences between a part and the copy in one transaction. Rows of the copy
+// that have left the part are only marked as missing, because they may have moved.
+func (s *scan) compare(ctx context.Context, p *part) (err error) {
+	differing, left, whole, err := s.copy.differences(ctx, p, s.plan.current, s.limits.partRows)
+	defer func() {
+		if err != nil || !whole {
+			s.walk.repeat(p)
 		}
-		if dropped = dropped || !g.passed(); dropped && g.passed() && err == nil {
-			return errAgain
-		}
-		for i := 0; i < len(kept) && err == nil && !dropped; i++ {
-			err = s.storeChunk(ctx, kept[i])
-		}
-		kept, size = nil, 0
+	}()
+	if err != nil || len(differing)+len(left) == 0 {
 		return err
 	}
-	err = s.walk(ctx, s.shape, func(c *chunk) error {
-		if hashes[c.name] == c.hash {
-			g.gone -= int64(c.len())
-		} else {
-			kept, size = append(kept, c.clone()), size+len(c.buffer)
-		}
-		if delete(hashes, c.name); g.passed() || size > s.limits.keptBytes {
-			return release()
-		}
-		return nil
-	})
-	if err == nil {
-		err = cmp.Or(release(), g.verdict())
+	began, ids := time.Now(), make([]string, len(differing))
+	for i, r := range differing {
+		ids[i] = idOf(r.key())
 	}
-	return slices.Collect(maps.Keys(hashes)), err
-}
-
-// storeChunk stores the differences between a chunk and the copy in one transaction. Rows of the
-// copy that have left the chunk are only marked, because they may have moved.
-func (s *scan) storeChunk(ctx context.Context, c *chunk) error {
-	had, left, err := s.copy.inChunk(ctx, c.name, s.plan.current)
-	if err != nil {
-		return err
-	}
-	var differing []row
-	var ids []string
-	for i := range c.len() {
-		r := c.at(i)
-		if id, same := had[string(r.values)]; same && !slices.Contains(ids, id) { // a row that moves may be seen twice
-			delete(had, string(r.values))
-		} else {
-			differing, ids = append(differing, r), append(ids, idOf(r.key()))
-		}
-	}
-	b := batch{began: time.Now(), chunk: c.name, hash: c.hash[:]}
 	copied, err := s.copy.load(ctx, ids)
 	if err != nil {
 		return err
@@ -109,19 +71,38 @@ func (s *scan) storeChunk(ctx context.Context, c *chunk) error {
 	if err != nil {
 		return err
 	}
+	var edits []edit
+	var skips int64
 	seen := map[string]bool{}
 	for i, id := range ids {
 		if rivals[i] {
-			s.skipped, s.skippedID = s.skipped+1, id
-			b.hash = nil // compare it again at each scan: the row gets the id once the other is gone
-		} else if copied[id], err = s.observe(&b, id, copied[id], differing[i], c.name); err != nil {
+			skips, s.skipped.id = skips+1, id
+			continue
+		}
+		e, err := s.observe(id, copied[id], differing[i])
+		if err != nil {
 			return err
-		} else {
-			seen[id] = true
+		}
+		if seen[id], copied[id] = true, e.now; e.old == nil || !e.old.equal(e.now) {
+			edits = append(edits, e)
 		}
 	}
-	b.left = slices.DeleteFunc(slices.AppendSeq(left, maps.Values(had)), func(id string) bool { return seen[id] })
-	return s.commit(ctx, b)
+	for _, old := range left {
+		if !seen[old.id] {
+			edits = append(edits, edit{old: old, now: &copiedRow{id: old.id}})
+		}
+	}
+	stored, err := s.commit(ctx, edits, began)
+	for _, e := range edits[:stored] {
+		// The page that this row has left could get its old bytes back before it is read again.
+		if e.old != nil && e.old.position != nowhere && !p.has(e.old.position) {
+			s.walk.forget(e.old.position, e.old.position)
+		}
+	}
+	if whole = whole && stored == len(edits); whole && skips > 0 {
+		s.skipped.rows, s.skipped.spans = s.skipped.rows+skips, append(s.skipped.spans, p.spans...)
+	}
+	return err
 }
 
 // rivals returns the rows whose id belongs to another row of the table. Keys such as 1 and '1'
@@ -152,54 +133,44 @@ func (s *scan) rivals(ctx context.Context, list []row, ids []string, copied map[
 	}
 	rivals := map[int]bool{}
 	for n, i := range doubtful {
-		rivals[i] = slices.Equal(owners[n].key(), keys[n]) && !slices.Equal(owners[n].values, list[i].values)
+		rivals[i] = slices.Equal(owners[n].key(), keys[n]) && !slices.Equal(owners[n].position, list[i].position)
 	}
 	return rivals, nil
 }
 
-// observe adds to a batch what follows from a row's present state, and returns its new copy.
-// old is nil for a row that the copy does not have.
-func (s *scan) observe(b *batch, id string, old *copiedRow, r row, chunk int64) (*copiedRow, error) {
-	now := &copiedRow{id, chunk, s.plan.current, r.values}
-	switch {
-	case old == nil:
-		if kind := kindOfNew(s.record); kind != Skip {
-			b.events = append(b.events, s.event(kind, id, state{}, state{s.shape.Layout, unpack(r.values)}, nil, nil))
+// observe returns what follows from a row's present state. old is nil for a row that the copy does
+// not have.
+func (s *scan) observe(id string, old *copiedRow, r row) (e edit, err error) {
+	e = edit{old: old, now: &copiedRow{id, pages.Position(r.position), s.plan.current, r.values}}
+	c := &change{kind: kindOfNew(s.record), id: id}
+	if old != nil {
+		if c.before, err = s.copy.stateOf(old); err != nil {
+			return e, err
 		}
-	case old.layout != now.layout || !slices.Equal(old.data, now.data):
-		before, err := s.copy.stateOf(old)
-		if err != nil {
-			return nil, err
-		}
-		after := state{s.shape.Layout, unpack(r.values)}
-		if names := s.plan.pairings[old.layout].changed(before, after); len(names) > 0 {
-			b.events = append(b.events, s.event(updated, id, before, after, names, s.shape.Columns))
-		}
-	case old.chunk == chunk:
-		return old, nil
 	}
-	b.edits = append(b.edits, edit{old, now})
-	return now, nil
+	if c.after = s.shape.stateOf(r, c.before); s.shape.dropped != nil {
+		e.now.data = c.after.packed()
+	}
+	if old != nil {
+		c.kind, c.changed = updated, s.plan.pairings[old.layout].changed(c.before, c.after)
+	}
+	if c.kind != Skip && (old == nil || c.changed != nil) {
+		e.change = c
+	}
+	return e, nil
 }
 
-// deleteMissing looks up each row of the copy that is in no chunk, and deletes it unless it has
-// only moved behind the walk.
+// deleteMissing looks up the next missing rows by their keys, and deletes those that are gone. A row
+// that is found has moved to a page that has changed since, so the next scan reads it.
 func (s *scan) deleteMissing(ctx context.Context) error {
-	for after := ""; ; {
-		missing, err := s.copy.missing(ctx, after)
-		if err != nil || len(missing) == 0 {
-			return err
-		}
-		if err := s.confirm(ctx, missing); err != nil {
-			return err
-		}
-		after = missing[len(missing)-1].id
+	if s.deleted = s.copy.missing == 0; s.deleted {
+		return nil
 	}
-}
-
-// confirm stores what a look-up says about rows of the copy.
-func (s *scan) confirm(ctx context.Context, missing []*copiedRow) (err error) {
-	b := batch{began: time.Now()}
+	began := time.Now()
+	missing, err := s.copy.missingAfter(ctx, s.confirmed)
+	if s.deleted = len(missing) == 0; err != nil || s.deleted {
+		return err
+	}
 	states, keys := make([]state, len(missing)), make([][]byte, len(missing))
 	for i, old := range missing {
 		if states[i], err = s.copy.stateOf(old); err != nil {
@@ -211,28 +182,88 @@ func (s *scan) confirm(ctx context.Context, missing []*copiedRow) (err error) {
 	if err != nil {
 		return err
 	}
+	var edits []edit
 	for i, old := range missing {
-		if found[i].values == nil || idOf(found[i].key()) != old.id {
-			b.events = append(b.events, s.event(deleted, old.id, states[i], state{}, nil, s.shape.Columns))
-			b.edits = append(b.edits, edit{old, nil})
-		} else if _, err := s.observe(&b, old.id, old, found[i], noChunk); err != nil {
-			return err
+		if found[i].values != nil && idOf(found[i].key()) == old.id {
+			continue
 		}
+		e := edit{old: old}
+		if s.Deletions != Ignore {
+			e.change = &change{kind: deleted, id: old.id, before: states[i]}
+		}
+		edits = append(edits, e)
 	}
-	return s.commit(ctx, b)
+	stored, err := s.commit(ctx, edits, began)
+	if s.confirmed = missing[len(missing)-1].id; err == nil && stored < len(edits) {
+		s.confirmed = edits[stored-1].old.id
+	}
+	return err
 }
 
-// commit stores a batch, after everything that was read is on the disk: an event must not
-// outlive the commit that made it.
-func (s *scan) commit(ctx context.Context, b batch) error {
-	if b.chunk == noChunk && len(b.edits) == 0 {
-		return nil
+// commit stores the first edits with their events, and returns how many: all, unless lookups take
+// long. It first syncs the application's file, because an event must not outlive the commit that made it.
+func (s *scan) commit(ctx context.Context, edits []edit, began time.Time) (stored int, err error) {
+	if len(edits) == 0 {
+		return 0, nil
 	}
-	if len(b.edits) > 0 {
-		defer func() { s.copy.importing += time.Since(b.began) }()
+	var changes []*change
+	for _, e := range edits {
+		if e.change != nil {
+			changes = append(changes, e.change)
+		}
+	}
+	events, err := s.events(ctx, s.shape, changes)
+	if err != nil {
+		return 0, err
+	}
+	if len(events) < len(changes) {
+		edits = edits[:slices.IndexFunc(edits, func(e edit) bool { return e.change == changes[len(events)] })]
 	}
 	if err := s.copy.syncAfter(s.reads, s.file.Sync); err != nil {
-		return err
+		return 0, err
 	}
-	return s.copy.update(ctx, func(tx *store.Tx) error { return s.copy.store(ctx, tx, b) })
+	if err := s.copy.store(ctx, edits, events); err != nil {
+		return 0, err
+	}
+	s.importing += time.Since(began)
+	return len(edits), nil
+}
+
+// resend sends the next part of a snapshot from the copy, and reports whether more follows. Its
+// cursor commits with its events, so it continues after a crash.
+func (s *scan) resend(ctx context.Context) (more bool, err error) {
+	began := time.Now()
+	var after string
+	if err := s.copy.db.Reader().QueryRowContext(ctx, `SELECT resend_after FROM capture_tables WHERE id = ?`, s.copy.source).Scan(&after); err != nil {
+		return false, err
+	}
+	rows, err := s.copy.list(ctx, selectCopied+`id > ? ORDER BY id`, after)
+	changes := make([]*change, len(rows))
+	for i := 0; i < len(rows) && err == nil; i++ {
+		changes[i] = &change{kind: snapshot, id: rows[i].id}
+		changes[i].after, err = s.copy.stateOf(rows[i])
+	}
+	if err != nil {
+		return false, err
+	}
+	events, err := s.events(ctx, s.shape, changes)
+	if err != nil {
+		return false, err
+	}
+	var cursor any
+	if more = len(events) > 0; more {
+		cursor = rows[len(events)-1].id
+	}
+	err = s.copy.update(ctx, func(tx *store.Tx) error {
+		_, err := s.copy.log.Append(ctx, tx, events...)
+		if err == nil { // an operator may have asked for another snapshot meanwhile
+			_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = ? WHERE id = ? AND resend_after = ?`, cursor, s.copy.source, after)
+		}
+		return err
+	})
+	if err == nil && !more {
+		s.update(func(status *Status) { status.Gap = "" })
+	}
+	s.importing += time.Since(began)
+	return more, err
 }

@@ -17,6 +17,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
+	"outlog/internal/source/pages"
 	"outlog/store"
 )
 
@@ -102,17 +103,22 @@ func TestKeys(t *testing.T) {
 		"other collation":    {`(a TEXT COLLATE NOCASE, b, v, PRIMARY KEY (a COLLATE BINARY, b)) WITHOUT ROWID`, `iif(i % 2, 'k', 'K'), i / 2`},
 		"partly NULL":        {`(a, b, v, PRIMARY KEY (a, b))`, `i, NULL`},
 		"negative rowid":     {`(a INTEGER PRIMARY KEY, b, v)`, `-i, 0`},
+		"hidden rowid":       {`(a TEXT PRIMARY KEY, b, v, _rowid_ DEFAULT 1, rowid DEFAULT 1, oid DEFAULT 1)`, `i, 0`},
+		"mixed types":        {`(a PRIMARY KEY, b, v) WITHOUT ROWID`, `CASE i % 5 WHEN 0 THEN -i WHEN 1 THEN i / 7.0 WHEN 2 THEN (1 << 62) + i WHEN 3 THEN char(i * 700, 0) ELSE CAST(i AS BLOB) END, 0`},
+		"without case":       {`(a TEXT PRIMARY KEY COLLATE NOCASE, b, v) WITHOUT ROWID`, `substr('aB_', 1 + i % 3, 1) || i, 0`},
+		"long":               {`(a TEXT PRIMARY KEY COLLATE RTRIM, b, v) WITHOUT ROWID`, `hex(zeroblob(150)) || i || iif(i % 2, ' ', ''), 0`},
 		"column named rowid": {`(a TEXT PRIMARY KEY, b, v, _rowid_ DEFAULT 1, rowid DEFAULT 1)`, `i, 0`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, `CREATE TABLE t `+c.table, `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 90) INSERT INTO t (a, b, v) SELECT `+c.key+`, i FROM n`)
-			r.spec.Existing, r.limits.pageRows = Send, 1
+			r.spec.Existing, r.limits.partRows = Send, 1
 			require.Len(t, slices.Compact(slices.Sorted(slices.Values(r.start()))), 90)
 			events := r.scan(`UPDATE t SET v = 0 WHERE v = 50; DELETE FROM t WHERE v = 1`)
 			require.Equal(t, []string{updated, deleted}, []string{events[0].kind, events[1].kind})
 			require.Len(t, events, 2)
-			sh := r.table().shape
-			for query, arguments := range map[string]int{sh.next: sh.cursor[1] - sh.cursor[0], sh.find: sh.Keys} {
+			sh, bound := r.table().shape, pages.Bound{Key: []any{}}
+			require.Equal(t, name == "descending" || name == "hidden rowid", r.table().walk.tree == nil, r.table().walk.why)
+			for query, arguments := range map[string]int{sh.selectSpan(pages.Span{After: bound, Through: bound}): 2 * len(sh.orderAt), sh.find: sh.Keys} {
 				plan := testkit.QueryPlan(t, r.app, query, make([]any, arguments)...)
 				require.True(t, len(plan) == 1 && strings.HasPrefix(plan[0], "SEARCH"), "%s: %v", query, plan)
 			}
@@ -142,26 +148,17 @@ func TestRowsWithOneID(t *testing.T) {
 }
 
 func TestRowThatMovesIsNotDeleted(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 100))
+	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 100), `DELETE FROM t WHERE rowid < 5`)
 	r.start()
-	r.atRead(3, `UPDATE t SET rowid = -1, name = 'moved' WHERE id = '90'`)
-	require.Equal(t, []string{"updated 1", "updated 90"}, r.changes(`UPDATE t SET name = '' WHERE id = '1'`))
+	r.open()
+	r.atRead(2, `UPDATE t SET rowid = 1, name = 'moved' WHERE id = '90'`)
 	require.Empty(t, r.scan())
+	require.EqualValues(t, 1, r.table().copy.missing)
+	require.Equal(t, []string{"updated 90"}, r.changes())
 	require.Equal(t, []string{"deleted 90"}, r.changes(`DELETE FROM t WHERE id = '90'`))
 }
 
-// TestRowSeenTwiceInAChunk: between two reads it moves ahead of the walk, and gets its old value back.
-func TestRowSeenTwiceInAChunk(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 1))
-	r.limits.pageRows, r.limits.chunkRows = 1, chunkBytes
-	r.start()
-	r.atRead(2, `UPDATE t SET rowid = 2, name = 'name 1'`)
-	events := r.scan(`UPDATE t SET name = 'other'`)
-	require.Len(t, events, 2)
-	require.Equal(t, `"name 1"`, string(events[1].After["name"]))
-}
-
-// TestRowThatMovesAndReturns during an unfinished scan gets into its chunk again.
+// TestRowThatMovesAndReturns during an unfinished scan gets its position again.
 func TestRowThatMovesAndReturns(t *testing.T) {
 	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 90))
 	r.start()
@@ -172,9 +169,7 @@ func TestRowThatMovesAndReturns(t *testing.T) {
 	require.Equal(t, captured.Waiting, r.round().State)
 	r.table().limits.settle = 0
 	require.Empty(t, r.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
-	missing, _, err := r.table().copy.sizes(t.Context())
-	require.NoError(t, err)
-	require.Zero(t, missing)
+	require.Zero(t, r.table().copy.missing)
 }
 
 func TestOnlyListedColumnsAreStored(t *testing.T) {
@@ -205,8 +200,8 @@ func TestColumnsComeAndGo(t *testing.T) {
 
 	r.exec(`ALTER TABLE t RENAME COLUMN name TO title; UPDATE t SET title = '' WHERE id = 3`)
 	s := r.round()
-	require.True(t, s.State == captured.Failing)
-	require.Contains(t, s.Reason, "has no column name")
+	require.Equal(t, []string{"name"}, s.Dropped)
+	require.Contains(t, s.Reason, "have left the table: name")
 	require.Equal(t, s.Reason, r.stored().Reason)
 	require.Equal(t, []string{"updated 3"}, r.changes(`ALTER TABLE t RENAME COLUMN title TO name`))
 
@@ -270,6 +265,7 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 	r.table().schema = schemaWatch{}
 	r.atRead(2, `DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`)
 	r.exec(`DELETE FROM saved`)
+	r.table().walk = nil
 	require.Equal(t, captured.Waiting, r.round().State, "a change during a scan ends it")
 	require.Empty(t, r.events())
 }
@@ -332,8 +328,8 @@ func TestOldFileThatAppearsLater(t *testing.T) {
 
 // TestInterruptedFirstScan: the rest of the rows are treated like the first ones.
 func TestInterruptedFirstScan(t *testing.T) {
-	for existing, want := range map[string]int{Skip: 0, Send: 100} {
-		r := newRig(t, people(100))
+	for existing, want := range map[string]int{Skip: 0, Send: 300} {
+		r := newRig(t, people(300))
 		r.spec.Existing = existing
 		r.open()
 		left := 3
@@ -373,32 +369,37 @@ func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
 	r := newRig(t, people(500))
 	r.start()
 	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET data = x'74ff' WHERE chunk <> (SELECT chunk FROM capture_rows WHERE id = '250')`)
+		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET data = x'74ff' WHERE abs(id - 250) > 50`)
 		return err
 	}))
 	require.Equal(t, []string{"updated 250"}, r.changes(`UPDATE t SET name = '' WHERE id = 250`))
 	r.exec(`UPDATE t SET name = '' WHERE id = 1`)
 	require.Contains(t, r.round().Reason, "its copy is damaged")
-	for _, query := range []string{selectByID, selectCopied + `chunk = 0 AND id > ? ORDER BY id`, selectCopied + `id > ? ORDER BY id`} {
-		plan := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, 1, "[]"), "\n")
-		require.Contains(t, plan, " AND id", query)
+	for query, index := range map[string]string{`SELECT data` + fromIDs: " AND id", selectMissing: "position=? AND id", selectCopied + `id > ? ORDER BY id`: " AND id", selectSpan: " AND position"} {
+		plan := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, []any{1, "[]", 0, 0}[:2+2*strings.Count(query, "?4")]...), "\n")
+		require.Contains(t, plan, index, query)
 		require.NotContains(t, plan, "TEMP B-TREE", query)
 	}
 }
 
-// BenchmarkScan measures a scan that finds no change, in a table like that of `outlog bench`.
+// BenchmarkScan measures the scan of a start, and that of a commit of one row, in a table like that
+// of `outlog bench`.
 func BenchmarkScan(b *testing.B) {
 	const n = 100_000
-	r := newRig(b, `CREATE TABLE t (id INTEGER PRIMARY KEY, name, email, state, total, note)`)
-	r.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < :n) INSERT INTO t SELECT i, 'name ' || i, i || '@example.com', 'new', i, hex(randomblob(25)) FROM n`, sql.Named("n", n))
-	r.limits = usualLimits
-	began := time.Now()
-	r.start()
-	first := time.Since(began)
-	for b.Loop() {
-		r.table().due = true
-		r.round()
+	for _, suffix := range []string{"", " WITHOUT ROWID"} {
+		r := newRigOf(b, format{pageSize: 4096, encoding: "UTF-8", journal: "wal"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, name, email, state, total, note)`+suffix)
+		r.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < :n) INSERT INTO t SELECT i, 'name ' || i, i || '@example.com', 'new', i, hex(randomblob(25)) FROM n`, sql.Named("n", n))
+		r.limits = usualLimits
+		r.start()
+		b.Run("start"+suffix, func(b *testing.B) {
+			for b.Loop() {
+				r.start()
+			}
+		})
+		b.Run("commit"+suffix, func(b *testing.B) {
+			for b.Loop() {
+				r.scan(`UPDATE t SET total = total + 1 WHERE id = 1 + abs((SELECT random()) % 100000)`)
+			}
+		})
 	}
-	b.ReportMetric(float64(n*b.N)/b.Elapsed().Seconds(), "rows/s")
-	b.ReportMetric(n/first.Seconds(), "first-rows/s")
 }

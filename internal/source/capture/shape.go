@@ -3,6 +3,7 @@ package capture
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
+	"outlog/internal/source/pages"
 	"outlog/store"
 )
 
@@ -20,22 +22,40 @@ import (
 type definition struct {
 	kind, sql string // both "" if there is no such table
 	root      int64
+	indexes   string // the statements of its unique indexes
 }
 
-func definitionOf(ctx context.Context, q store.Querier, table string) (d definition, err error) {
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT type, coalesce(sql, ''), coalesce(rootpage, 0) FROM sqlite_schema
-		WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE`, table), &d.kind, &d.sql, &d.root)
+func definitionOf(ctx context.Context, at appfile.Snapshot, table string) (d definition, err error) {
+	err = at.Scan(ctx, `SELECT type || '', coalesce(sql, '') || '', CAST(coalesce(rootpage, 0) AS INTEGER) FROM sqlite_schema
+		WHERE tbl_name = ? COLLATE NOCASE AND (type IN ('table', 'view') OR sql LIKE 'CREATE UNIQUE INDEX%') ORDER BY name`, []any{table}, func(v []driver.Value) bool {
+		if kind, _ := v[0].(string); kind == "index" {
+			d.indexes += v[1].(string)
+		} else {
+			d.kind, d.sql, d.root = kind, v[1].(string), v[2].(int64)
+		}
+		return true
+	})
 	return d, err
 }
 
 // shape is how a table is read.
 type shape struct {
 	captured.Layout
-	others []string // the columns that are not captured
+	dropped []string // listed columns that have left the table; the copy keeps their values
+	live    []string // the other captured columns
+	others  []string // the columns that are not captured
+	lookups []lookup
 
-	first, next string // select a page; next takes the cursor
-	cursor      [2]int // the range of the selected values that is the cursor
-	find        string // selects the row with a key
+	root      uint32
+	order     pages.Order
+	unordered string // why the pages are not in that order, or ""
+
+	// The parts of selectSpan. A result has the Columns, then any other values of its position, and
+	// if filtered, a last one that is NULL unless the row is captured.
+	selectAll, after, through, orderBy string
+	orderAt                            []int // where the values of the position are
+	filtered                           bool
+	find                               string // selects the captured row with a key
 }
 
 // absentError says that the table is missing.
@@ -44,129 +64,147 @@ type absentError struct{ path, table string }
 func (e absentError) Error() string { return fmt.Sprintf("%s has no table %s", e.path, e.table) }
 func (e absentError) Unwrap() error { return intake.ErrAbsent }
 
-// describe works out how to read a table. wanted lists the columns, and nil means all. The error
-// is an absentError or an *appfile.TableError if the table is the cause.
-func describe(ctx context.Context, q store.Querier, path string, spec Spec, d definition, wanted []string) (*shape, error) {
-	unfit := func(problem, fix string) error {
-		return &appfile.TableError{Path: path, Table: spec.Table, Problem: problem, Fix: fix}
-	}
-	switch {
+func (s *source) unfit(problem, fix string) error {
+	return &appfile.TableError{Path: s.file.Name(), Table: s.Table, Problem: problem, Fix: fix}
+}
+
+// describe works out how to read the table. The error is an absentError or an *appfile.TableError
+// if the table is the cause.
+func (s *source) describe(ctx context.Context, q store.Querier) (*shape, error) {
+	switch d := s.definition; {
 	case d.kind == "":
-		return nil, absentError{path, spec.Table}
+		return nil, absentError{s.file.Name(), s.Table}
 	case d.kind == "view":
-		return nil, unfit("is a view, which has no key", "capture the tables that it selects from")
+		return nil, s.unfit("is a view, which has no key", "capture the table that it selects from, with the keys where and lookup")
 	case d.root == 0:
-		return nil, unfit("is a virtual table, which only the application can read", "capture the table that it is filled from")
+		return nil, s.unfit("is a virtual table, which only the application can read", "capture the table that it is filled from")
 	}
-	all, err := store.All(ctx, q, scanText, `SELECT name FROM pragma_table_xinfo(?)`, spec.Table)
+	all, err := store.All(ctx, q, scanText, `SELECT name FROM pragma_table_xinfo(?)`, s.Table)
 	if err != nil {
 		return nil, err
 	}
-	key, err := keyOf(ctx, q, spec.Table)
+	keys, err := uniqueKeys(ctx, q, s.Table)
 	if err != nil {
 		return nil, err
 	}
-	if len(key.columns) == 0 {
-		return nil, unfit("has no primary key, so its rows cannot be told apart", "remove it from capture")
+	key, err := s.chooseKey(keys, all)
+	if err != nil {
+		return nil, err
 	}
-	s := &shape{Layout: captured.Layout{Columns: slices.Clone(key.columns), Keys: len(key.columns)}}
-	if wanted == nil {
-		wanted = all
-	} else if spec.All {
-		wanted = followRenames(wanted, all, spec.Renamed)
+	sh, err := s.chooseColumns(key.columns, all)
+	if err != nil {
+		return nil, err
 	}
-	for _, name := range wanted {
-		i := indexOf(all, name)
-		if i < 0 {
-			hidden := map[bool]string{true: ", and some that look secret"}[slices.ContainsFunc(all, LooksSecret)]
-			return nil, unfit("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, state any rename with the key renamed, and restart")
-		}
-		if !slices.Contains(s.Columns, all[i]) {
-			s.Columns = append(s.Columns, all[i])
-		}
+	where, err := s.condition(ctx, all)
+	if err != nil {
+		return nil, err
 	}
-	if !utf8.ValidString(strings.Join(s.Columns, ",")) {
-		return nil, unfit("has a column whose name is not UTF-8", "leave that column out")
+	sh.root = uint32(s.definition.root)
+	if err := q.QueryRowContext(ctx, `PRAGMA encoding`).Scan(&sh.order.Encoding); err != nil {
+		return nil, err
 	}
-	s.others = slices.DeleteFunc(slices.Clone(all), func(name string) bool { return slices.Contains(s.Columns, name) })
-	s.writeQueries(spec.Table, key, rowidOf(all))
+	sh.writeQueries(s.Table, key, sh.chooseOrder(keys[0], all), where)
 	// A generated column or a key may need a function or a collation that only the application has.
-	for query, arguments := range map[string]int{s.first: 0, s.find: s.Keys} {
-		rows, err := q.QueryContext(ctx, `EXPLAIN `+query, make([]any, arguments)...)
-		if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
-			return nil, unfit("needs a function or a collation that only the application has", "remove the generated column from the list, or else the table from capture")
+	for query, arguments := range map[string]int{sh.selectAll + sh.orderBy: 0, sh.find: sh.Keys} {
+		if _, err := columnsOf(ctx, q, `EXPLAIN `+query, arguments); store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+			return nil, s.unfit("needs a function or a collation that only the application has", "remove the generated column from the list, or else the table from capture")
 		} else if err != nil {
 			return nil, err
 		}
-		if err := rows.Close(); err != nil {
-			return nil, err
-		}
 	}
-	return s, nil
+	if sh.lookups, err = s.prepareLookups(ctx, q, sh); err != nil {
+		return nil, err
+	}
+	return sh, nil
+}
+
+// columnsOf runs a query with NULL for each argument, and returns the names of its columns.
+func columnsOf(ctx context.Context, q store.Querier, query string, arguments int) ([]string, error) {
+	rows, err := q.QueryContext(ctx, query, make([]any, arguments)...)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	return rows.Columns()
 }
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
 
-// primaryKey is the key of a table.
-type primaryKey struct {
-	columns, collations []string
-	clustered           bool // the table is stored in the order of the key: it is the rowid, or there is none
-}
-
-func keyOf(ctx context.Context, q store.Querier, table string) (k primaryKey, err error) {
-	type part struct {
-		name, collation string
-		isKey, isRowid  bool
+// chooseColumns returns a shape with the captured columns. A listed column that the table lacks is
+// a mistake, unless the copy has it.
+func (s *source) chooseColumns(key, all []string) (*shape, error) {
+	sh, wanted := &shape{Layout: captured.Layout{Columns: slices.Clone(key), Keys: len(key)}, live: slices.Clone(key)}, s.wanted
+	if wanted == nil {
+		wanted = all
+	} else if s.All {
+		wanted = followRenames(wanted, all, s.Renamed)
 	}
-	parts, err := store.All(ctx, q, func(r *sql.Rows, p *part) error { return r.Scan(&p.name, &p.collation, &p.isKey, &p.isRowid) },
-		`SELECT coalesce(x.name, ''), x.coll, x.key, x.cid = -1 FROM pragma_index_list(?) l, pragma_index_xinfo(l.name) x WHERE l.origin = 'pk' ORDER BY x.seqno`, table)
-	if err != nil {
-		return k, err
-	}
-	k.clustered = !slices.ContainsFunc(parts, func(p part) bool { return p.isRowid })
-	for _, p := range parts {
-		if p.isKey {
-			k.columns, k.collations = append(k.columns, p.name), append(k.collations, p.collation)
+	for _, name := range wanted {
+		switch i, copied := indexOf(all, name), indexOf(s.known.Columns, name); {
+		case indexOf(sh.Columns, name) >= 0:
+		case i >= 0:
+			sh.Columns, sh.live = append(sh.Columns, all[i]), append(sh.live, all[i])
+		case copied >= 0:
+			sh.Columns, sh.dropped = append(sh.Columns, s.known.Columns[copied]), append(sh.dropped, s.known.Columns[copied])
+		default:
+			hidden := map[bool]string{true: ", and some that look secret"}[slices.ContainsFunc(all, LooksSecret)]
+			return nil, s.unfit("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, state any rename with the key renamed, and restart")
 		}
 	}
-	if len(parts) == 0 { // an INTEGER PRIMARY KEY has no index
-		k.columns, err = store.All(ctx, q, scanText, `SELECT name FROM pragma_table_xinfo(?) WHERE pk > 0`, table)
-		k.collations = []string{"BINARY"}
+	if !utf8.ValidString(strings.Join(sh.Columns, ",")) {
+		return nil, s.unfit("has a column whose name is not UTF-8", "leave that column out")
 	}
-	return k, err
+	sh.others = slices.DeleteFunc(slices.Clone(all), func(name string) bool { return slices.Contains(sh.Columns, name) })
+	return sh, nil
 }
 
-// rowidOf returns a name of the rowid that no column hides, or "".
-func rowidOf(columns []string) string {
+// chooseOrder returns the columns that give a row its position: the rowid, or else the table's
+// first key. It notes if the pages have another order.
+func (s *shape) chooseOrder(first uniqueKey, all []string) uniqueKey {
+	if first.isRowid {
+		return first
+	}
 	for _, name := range []string{"_rowid_", "rowid", "oid"} {
-		if indexOf(columns, name) < 0 {
-			return name
+		if !first.clustered && indexOf(all, name) < 0 {
+			return uniqueKey{columns: []string{name}, collations: []string{"BINARY"}}
 		}
 	}
-	return ""
+	if s.order.Collations = first.collations; !first.clustered {
+		s.unordered = "its columns hide every name of the rowid"
+	} else if first.descending {
+		s.unordered = "it has no rowid, and its primary key is descending"
+	}
+	return first
 }
 
-// writeQueries builds the statements. Pages follow the order in which the table is stored.
-func (s *shape) writeQueries(table string, key primaryKey, rowid string) {
-	var selected, order, position, marks, match []string
-	for i, name := range s.Columns {
-		selected = append(selected, "+"+quote(name)) // without a declared type, the driver converts no dates
-		if i < s.Keys {
-			collate := " COLLATE " + quote(key.collations[i])
-			order, position, marks = append(order, quote(name)+collate), append(position, quote(name)), append(marks, "?"+collate)
-			match = append(match, quote(name)+" IS ?"+collate)
+// writeQueries builds the statements. where is a condition in parentheses, or "".
+func (s *shape) writeQueries(table string, key, order uniqueKey, where string) {
+	var selected, match, sorted, position, marks []string
+	for _, name := range s.Columns {
+		if slices.Contains(s.dropped, name) {
+			selected = append(selected, "NULL")
+		} else {
+			selected = append(selected, "+"+quote(name)) // without a declared type, the driver converts no dates
 		}
 	}
-	from := ` FROM ` + quote(table)
-	s.find = `SELECT ` + strings.Join(selected, ", ") + from + ` WHERE ` + strings.Join(match, " AND ") + ` LIMIT 1`
-	s.cursor = [2]int{0, s.Keys}
-	if !key.clustered && rowid != "" {
-		s.cursor = [2]int{len(selected), len(selected) + 1}
-		selected, order, position, marks = append(selected, rowid), []string{rowid}, []string{rowid}, []string{"?"}
+	for i, name := range key.columns {
+		match = append(match, quote(name)+" IS ? COLLATE "+quote(key.collations[i]))
 	}
-	head, tail := `SELECT `+strings.Join(selected, ", ")+from, ` ORDER BY `+strings.Join(order, ", ")
-	s.first = head + tail
-	s.next = head + ` WHERE (` + strings.Join(position, ", ") + `) > (` + strings.Join(marks, ", ") + `)` + tail
+	for i, name := range order.columns {
+		if !slices.Contains(selected, "+"+quote(name)) {
+			selected = append(selected, "+"+quote(name))
+		}
+		collate := " COLLATE " + quote(order.collations[i])
+		s.orderAt = append(s.orderAt, slices.Index(selected, "+"+quote(name)))
+		sorted, position, marks = append(sorted, quote(name)+collate), append(position, quote(name)), append(marks, "?"+collate)
+	}
+	if s.filtered = where != ""; s.filtered {
+		selected, match = append(selected, `CASE WHEN `+where+` THEN 1 END`), append(match, where)
+	}
+	row, bound := `(`+strings.Join(position, ", ")+`)`, `(`+strings.Join(marks, ", ")+`)`
+	s.selectAll, s.orderBy = `SELECT `+strings.Join(selected, ", ")+` FROM `+quote(table), ` ORDER BY `+strings.Join(sorted, ", ")
+	s.after, s.through = row+` > `+bound, row+` <= `+bound
+	s.find = s.selectAll + ` WHERE ` + strings.Join(match, " AND ") + ` LIMIT 1`
 }
 
 // quote uses backticks: between double quotes, a column that is gone would be read as a string.

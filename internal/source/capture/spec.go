@@ -11,10 +11,18 @@ import (
 // Spec describes a captured table.
 type Spec struct {
 	Table string
-	// Columns are captured in addition to the primary key. With All, they are those that the
+	// Columns are captured in addition to the key. With All, they are those that the
 	// table has at its first scan.
 	Columns []string
 	All     bool
+	// Key names the columns that identify a row. nil: the primary key, or else the only unique index.
+	Key []string
+	// Where is an SQL condition on a row's own columns. Empty: every row is captured.
+	Where string
+	// Lookup has a SELECT statement for each name in an event's lookup.
+	Lookup map[string]string
+	// Deletions says what becomes of deleted rows: Hold, Send or Ignore. Empty: Hold.
+	Deletions string
 	// Renamed has the new name of each column that a migration has renamed, or "" for a dropped one.
 	// If it is nil, any lost column may have been renamed; if it is empty, none was.
 	Renamed map[string]string
@@ -26,10 +34,12 @@ type Spec struct {
 	Database string
 }
 
-// Values of Spec.Existing.
+// Values of Spec.Existing and Spec.Deletions.
 const (
-	Skip = "skip"
-	Send = "send"
+	Skip   = "skip"
+	Send   = "send"
+	Hold   = "hold"
+	Ignore = "ignore"
 )
 
 // The last parts of the event types.

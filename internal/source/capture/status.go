@@ -3,6 +3,8 @@ package capture
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
 	"outlog/internal/engine/health"
@@ -18,7 +20,7 @@ type Status struct {
 	As     string // the name of its events
 	State  captured.State
 	Since  time.Time // of the state
-	Reason string    // for Waiting, Held and Failing
+	Reason string    // for Waiting, Held and Failing, and for dropped columns
 	Absent bool      // it waits because the file or the table is missing
 	Full   bool      // it fails because the log has no room, or cannot be written for another reason
 
@@ -27,6 +29,9 @@ type Status struct {
 	Took      time.Duration
 	// NewColumns were added after `columns: all` was fixed, and are not captured.
 	NewColumns []string
+	// Dropped columns are listed, but have left the table.
+	Dropped       []string
+	DroppedAdvice string
 	// Skipped rows have no id of their own, and make no events.
 	Skipped   int64
 	SkippedID string // one of the ids that they share
@@ -56,6 +61,29 @@ func (t *table) noteGap(gap Gap) {
 	t.logger.Warn("some changes of a captured table are unknown", "reason", gap, "advice", "`outlog capture resend "+health.Word(t.Table)+"` sends every row as it is now")
 }
 
+// noteScan records a complete scan.
+func (s *scan) noteScan() {
+	if dropped := s.shape.dropped; dropped != nil && !slices.Equal(dropped, s.status.Load().Dropped) {
+		s.logger.Warn("listed columns have left a captured table; its other columns are still captured", "columns", dropped, "advice", s.DroppedAdvice())
+	}
+	s.update(func(status *Status) {
+		status.ScannedAt, status.Took, status.Scans = time.Now(), s.took, status.Scans+1
+		status.Skipped, status.SkippedID = s.skipped.rows, s.skipped.id
+		status.Dropped, status.DroppedAdvice = s.shape.dropped, s.DroppedAdvice()
+		if status.NewColumns = nil; s.All {
+			status.NewColumns = s.shape.others
+		}
+	})
+}
+
+// DroppedAdvice says how to correct the settings after listed columns have left a table.
+func (s Spec) DroppedAdvice() string {
+	if s.All {
+		return "add `renamed: { OLD: NEW }` for a renamed column, or `renamed: { OLD: null }` for a dropped one, and restart"
+	}
+	return "correct `columns`, add `renamed: { OLD: NEW }` for a renamed column, and restart"
+}
+
 // report records how a scan has ended.
 func (t *table) report(err error) {
 	state, reason := captured.Watching, ""
@@ -71,6 +99,8 @@ func (t *table) report(err error) {
 		state, reason = captured.Failing, "it "+unfit.Problem+"; "+unfit.Fix
 	case err != nil:
 		state, reason = captured.Failing, err.Error()
+	case t.shape.dropped != nil:
+		reason = "these listed columns have left the table: " + strings.Join(t.shape.dropped, ", ")
 	}
 	before, reason := *t.status.Load(), t.redact(reason)
 	t.update(func(s *Status) {
@@ -85,6 +115,8 @@ func (t *table) report(err error) {
 		t.logger.Info("a table is captured")
 	case settling:
 		t.logger.Info("a captured table waits", "reason", reason)
+	case held:
+		t.logger.Warn("the deletions of a captured table are held", "reason", reason)
 	default:
 		t.logger.Warn("a table is not captured", "reason", reason)
 	}

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"log/slog"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,7 +14,7 @@ import (
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
-	"outlog/outbox"
+	"outlog/internal/source/pages"
 	"outlog/store"
 )
 
@@ -21,18 +22,39 @@ import (
 type table struct {
 	source
 	copy   tableCopy
+	peers  []*table // all captured tables of its file
 	logger *slog.Logger
 	redact func(string) string
 
-	due      bool      // the file has changed since the last scan began
-	retryAt  time.Time // when to scan again without a change; zero: never
-	missedAt time.Time // when this process first found the table missing
-	restored bool      // the log is a backup, and the first scan has not said so yet
-	warned   bool      // of entries of Renamed that are ignored
+	// What is known of the file since the last scan began.
+	due     bool // it has changed,
+	changes pages.Changes
+	seen    sight // and was last like this
+	arrival arrival
+
+	walk    *walk
+	scan    *scan // nil between scans
+	skipped skipped
+
+	credit     time.Duration // see budget.go
+	importing  time.Duration // of this turn, spent on rows that have changed
+	learning   bool          // no scan of this walk has read the whole table yet
+	recounting bool          // the last scan ended with errRecount
+	failed     bool          // the last scan ended with another error than being held
+	retryAt    time.Time     // when to scan again without a change; zero: never
+	restored   bool          // the log is a backup, and the first scan has not said so yet
+	warned     bool          // of entries of Renamed that are ignored
 
 	status  atomic.Pointer[Status]
 	saved   Status // what capture_tables has of the status
 	savedAt time.Time
+}
+
+// skipped is the rows that the last scan has left out, because other rows have their ids.
+type skipped struct {
+	rows  int64
+	id    string // one of those
+	spans []span // that have them
 }
 
 // How long to wait after a failed scan, unless the file changes.
@@ -41,52 +63,99 @@ const (
 	retryLater = 10 * time.Second
 )
 
-// scan compares the table with its copy once.
-func (t *table) scan(ctx context.Context, r captured.Record) error {
+// turnTime is when a table lets the others of its file continue.
+const turnTime = 10 * time.Millisecond
+
+// work begins or continues a scan, for one turn. It reports whether the scan has more to do.
+func (t *table) work(ctx context.Context, r captured.Record) (more bool, err error) {
 	began := time.Now()
-	if err := t.read(ctx, nil); err != nil {
-		return err
+	if t.scan == nil {
+		if t.scan, err = t.begin(ctx, r); err != nil {
+			return false, err
+		}
 	}
-	s := &scan{source: &t.source, copy: &t.copy, shape: t.shape, plan: t.shape.plan(r.Layouts, t.Renamed)}
-	var err error
-	if s.record, err = t.begin(ctx, r); err != nil {
-		return err
+	s := t.scan
+	for more = true; more && err == nil; {
+		if more, err = s.step(ctx); time.Since(began) >= turnTime {
+			break
+		}
 	}
-	if err := t.copy.use(ctx, r.Layouts, s.plan); err != nil {
-		return err
+	if s.took += time.Since(began); more && err == nil {
+		return true, nil
+	}
+	t.scan = nil
+	return false, s.end(ctx, err)
+}
+
+// begin returns a new scan of the pages that have changed since the last one began.
+func (t *table) begin(ctx context.Context, r captured.Record) (s *scan, err error) {
+	t.due = false
+	// A commit that the write-ahead log shows, and that leaves the schema alone, needs no read here.
+	if t.walk == nil || t.failed || t.changes.Gap || t.seen.schema != t.schema.version {
+		if err := t.read(ctx, nil, nil); err != nil {
+			return nil, err
+		}
+	}
+	if t.failed { // a write may have failed after its commit
+		if err := t.copy.count(ctx); err != nil {
+			return nil, err
+		}
+	}
+	s = &scan{table: t, shape: t.shape, plan: t.shape.plan(r.Layouts, t.Renamed), fileID: t.seen.fileID}
+	if s.record, err = t.prepare(ctx, r); err != nil {
+		return nil, err
+	}
+	if !reflect.DeepEqual(r.Layouts, s.plan.layouts) {
+		t.walk = nil // after a rename, the same values under the same names may be a change
+		if err := t.copy.set(ctx, `layouts = ?2`, jsonList(s.plan.layouts)); err != nil {
+			return nil, err
+		}
+	}
+	if t.copy.layouts, t.known = s.plan.layouts, t.shape.Layout; t.walk == nil || t.walk.shape != t.shape {
+		t.walk, t.learning = newWalk(t.shape), true
 	}
 	if s.plan.ignored != nil && !t.warned {
 		t.warned = true
 		t.logger.Warn("entries of renamed are ignored, because the old column was not captured or the table lacks the new one", "entries", s.plan.ignored)
 	}
-	err = s.run(ctx)
-	if _, settling := errors.AsType[settlingError](err); !settling {
-		t.schema.scanned(t.limits.settle)
+	t.walk.suspect(t.changes)
+	for _, s := range t.skipped.spans { // such a row gets its id once the other row is gone
+		t.walk.forget(s.first(), s.through)
 	}
-	if err == nil && (r.FirstScan != done || r.Accepted+r.Deletions > 0 || r.Schema.Int64 != t.schema.version) {
-		err = t.copy.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2`, t.schema.version)
-	}
-	if held, ok := errors.AsType[heldError](err); ok && (held.gone != r.Deletions || r.Accepted > 0) {
-		// An operator may have accepted during the scan.
-		if err := t.copy.set(ctx, `held = ?2, accepted = iif(accepted = ?3, 0, accepted)`, held.gone, r.Accepted); err != nil {
-			return err
-		}
-	}
-	if err != nil {
-		return err
-	}
-	t.update(func(status *Status) {
-		status.ScannedAt, status.Took, status.Scans = time.Now(), time.Since(began), status.Scans+1
-		status.Skipped, status.SkippedID = s.skipped, s.skippedID
-		if status.NewColumns = nil; t.All {
-			status.NewColumns = s.shape.others
-		}
-	})
-	return nil
+	t.changes, t.skipped = pages.Changes{}, skipped{}
+	return s, nil
 }
 
-// begin stores what only the first scan decides, and says which changes are unknown.
-func (t *table) begin(ctx context.Context, r captured.Record) (captured.Record, error) {
+// end stores the result of a scan that has ended with err, and returns the error that remains.
+func (s *scan) end(ctx context.Context, err error) error {
+	r := s.record
+	if _, settling := errors.AsType[settlingError](err); !settling {
+		s.schema.scanned(s.limits.settle)
+	}
+	held, isHeld := errors.AsType[heldError](err)
+	if s.learning = s.learning && s.walk.pending(); err != nil && !isHeld {
+		return err
+	}
+	var unstored error
+	switch {
+	case isHeld && (held.gone != r.Deletions || r.Accepted > 0):
+		// An operator may have accepted during the scan.
+		unstored = s.copy.set(ctx, `first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted)`, held.gone, r.Accepted)
+	case !isHeld && (r.FirstScan != done || r.Accepted+r.Deletions > 0 || r.Schema.Int64 != s.schema.version || s.copy.fileID != s.fileID):
+		unstored = s.copy.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2, app_file = ?3`, s.schema.version, s.fileID)
+	}
+	if unstored != nil {
+		return unstored
+	}
+	if !isHeld {
+		s.copy.before, s.copy.fileID = s.copy.rows, s.fileID
+	}
+	s.noteScan()
+	return err
+}
+
+// prepare stores what only the first scan decides, and says which changes are unknown.
+func (t *table) prepare(ctx context.Context, r captured.Record) (captured.Record, error) {
 	logFile := platform.FileID(t.copy.db.Path())
 	renamed := len(t.Renamed) > 0 && !slices.Equal(r.AllColumns, t.shape.Columns)
 	pins, first := t.All && (r.AllColumns == nil || renamed), r.FirstScan == ""
@@ -120,13 +189,12 @@ func (t *table) begin(ctx context.Context, r captured.Record) (captured.Record, 
 	return r, nil
 }
 
-// firstScan decides what the rows of the first scan become. A table that the application made
-// while outlog was waiting for it has only new rows.
+// firstScan decides what the rows of the first scan become.
 func (t *table) firstScan() string {
 	switch {
 	case t.Existing == Send:
 		return snapshot
-	case !t.missedAt.IsZero() && t.modified.After(t.missedAt.Add(-time.Second)): // file times are coarse
+	case t.arrival.isNew(t.seen):
 		return created
 	}
 	return Skip
@@ -136,16 +204,13 @@ func (t *table) firstScan() string {
 func (t *table) retryAfter(err error) {
 	settling, isSettling := errors.AsType[settlingError](err)
 	_, isHeld := errors.AsType[heldError](err)
-	t.due, t.retryAt = false, time.Time{}
+	t.failed, t.retryAt = err != nil && !isHeld, time.Time{}
 	switch {
-	case err == nil, isHeld:
+	case !t.failed:
 	case isSettling:
 		t.retryAt = time.Now().Add(settling.wait)
 	case errors.Is(err, intake.ErrAbsent):
-		if t.missedAt.IsZero() {
-			t.missedAt = time.Now()
-		}
-		if !t.schema.known { // there is no file; the application will begin with its migrations
+		if t.arrival.miss(); !t.schema.known { // there is no file; the application will begin with its migrations
 			t.schema = schemaWatch{known: true, version: -1}
 		}
 	case errors.Is(err, appfile.ErrTable):
@@ -154,32 +219,4 @@ func (t *table) retryAfter(err error) {
 	default:
 		t.retryAt = time.Now().Add(retryLater)
 	}
-}
-
-// resend sends the next part of a snapshot from the copy, and reports whether more follows. Its
-// cursor commits with its events, so it continues after a crash.
-func (t *table) resend(ctx context.Context) (more bool, err error) {
-	err = t.copy.update(ctx, func(tx *store.Tx) error {
-		rows, err := list(ctx, tx, selectCopied+`id > (SELECT resend_after FROM capture_tables WHERE id = ?1) ORDER BY id`, t.copy.source)
-		var events []outbox.Event
-		var cursor sql.NullString
-		for i := 0; i < len(rows) && err == nil; i++ {
-			var row state
-			if row, err = t.copy.stateOf(rows[i]); err == nil {
-				events = append(events, t.event(snapshot, rows[i].id, state{}, row, nil, nil))
-			}
-			cursor = sql.NullString{String: rows[i].id, Valid: true}
-		}
-		if more = cursor.Valid; err == nil {
-			_, err = t.copy.log.Append(ctx, tx, events...)
-		}
-		if err == nil {
-			_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = ? WHERE id = ?`, cursor, t.copy.source)
-		}
-		return err
-	})
-	if err == nil && !more {
-		t.update(func(s *Status) { s.Gap = "" })
-	}
-	return more, err
 }

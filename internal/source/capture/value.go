@@ -7,7 +7,7 @@ import (
 	"math"
 )
 
-// This file packs SQLite's values into bytes, which a scan hashes without converting them.
+// This file packs SQLite's values into bytes, which a scan compares without converting them.
 // The copy is stored in this form, so it must not change.
 
 // maxValue is the size above which a text or a BLOB is replaced by its digest.
@@ -21,6 +21,9 @@ type digest struct {
 
 func digestOf(b []byte) digest { return digest{len(b), sha256.Sum256(b)} }
 
+// unknown is the value of a dropped column in a row that is newer than the migration.
+type unknown struct{}
+
 // The first byte of a packed value.
 const (
 	isNull    = 'n'
@@ -29,9 +32,10 @@ const (
 	isText    = 't' // a length and the bytes follow
 	isBlob    = 'b' // the same
 	isDigest  = 'd' // a length and a SHA-256 follow
+	isUnknown = 'u'
 )
 
-// pack appends one of the driver's values. Unless whole is set, a large one becomes a digest.
+// pack appends a value. Unless whole is set, a large one becomes a digest.
 func pack(b []byte, v any, whole bool) []byte {
 	switch v := v.(type) {
 	case int64:
@@ -42,14 +46,17 @@ func pack(b []byte, v any, whole bool) []byte {
 		return packBytes(b, isText, v, whole)
 	case []byte:
 		return packBytes(b, isBlob, v, whole)
+	case digest:
+		return append(binary.AppendUvarint(append(b, isDigest), uint64(v.size)), v.sum[:]...)
+	case unknown:
+		return append(b, isUnknown)
 	}
 	return append(b, isNull)
 }
 
 func packBytes[T string | []byte](b []byte, kind byte, v T, whole bool) []byte {
 	if len(v) > maxValue && !whole {
-		d := digestOf([]byte(v))
-		return append(binary.AppendUvarint(append(b, isDigest), uint64(d.size)), d.sum[:]...)
+		return pack(b, digestOf([]byte(v)), whole)
 	}
 	return append(binary.AppendUvarint(append(b, kind), uint64(len(v))), v...)
 }
@@ -72,6 +79,8 @@ func unpackOne(kind byte, b []byte) (v any, n int) {
 	switch {
 	case kind == isNull:
 		return nil, 0
+	case kind == isUnknown:
+		return unknown{}, 0
 	case kind == isReal && len(b) >= 8:
 		return math.Float64frombits(binary.BigEndian.Uint64(b)), 8
 	case head <= 0:
@@ -88,7 +97,7 @@ func unpackOne(kind byte, b []byte) (v any, n int) {
 	return nil, -1
 }
 
-// packAll packs a key, whose values are never replaced by digests.
+// packAll packs values without replacing any by a digest, as a key needs.
 func packAll[T any](values []T) (b []byte) {
 	for _, v := range values {
 		b = pack(b, v, true)
@@ -96,10 +105,10 @@ func packAll[T any](values []T) (b []byte) {
 	return b
 }
 
-// row holds the packed values of the captured columns. Those of the key come first.
+// row holds a position, and the packed values of the captured columns. Those of the key come first.
 type row struct {
-	values []byte
-	keyLen int
+	position, values []byte
+	keyLen           int
 }
 
 func (r row) key() []byte { return r.values[:r.keyLen] }
@@ -110,32 +119,30 @@ type rows struct {
 	ends   []rowEnd
 }
 
-type rowEnd struct{ keyLen, end int }
+// rowEnd is where the parts of a row end in the buffer.
+type rowEnd struct{ position, key, values int }
 
 func (l *rows) len() int { return len(l.ends) }
 
 func (l *rows) at(i int) row {
-	start := 0
+	start, end := 0, l.ends[i]
 	if i > 0 {
-		start = l.ends[i-1].end
+		start = l.ends[i-1].values
 	}
-	return row{l.buffer[start:l.ends[i].end], l.ends[i].keyLen}
-}
-
-func (l *rows) add(r row) {
-	l.buffer = append(l.buffer, r.values...)
-	l.ends = append(l.ends, rowEnd{r.keyLen, len(l.buffer)})
+	return row{l.buffer[start:end.position], l.buffer[end.position:end.values], end.key - end.position}
 }
 
 // pack adds a row of the driver's values, of which the first keys are the key.
-func (l *rows) pack(values []driver.Value, keys int) {
-	start, keyLen := len(l.buffer), 0
+func (l *rows) pack(position []byte, values []driver.Value, keys int) {
+	l.buffer = append(l.buffer, position...)
+	end := rowEnd{position: len(l.buffer)}
 	for i, v := range values {
 		if l.buffer = pack(l.buffer, v, i < keys); i < keys {
-			keyLen = len(l.buffer) - start
+			end.key = len(l.buffer)
 		}
 	}
-	l.ends = append(l.ends, rowEnd{keyLen, len(l.buffer)})
+	end.values = len(l.buffer)
+	l.ends = append(l.ends, end)
 }
 
 func (l *rows) reset() { l.buffer, l.ends = l.buffer[:0], l.ends[:0] }

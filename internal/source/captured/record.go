@@ -25,7 +25,7 @@ const (
 	Starting State = "starting" // the first scan of this start has not ended
 	Watching State = "watching" // the last scan was complete
 	Waiting  State = "waiting"  // the table is missing, or may be in a migration
-	Held     State = "held"     // most rows are gone, and an operator must accept that
+	Held     State = "held"     // most rows are gone, and their deletions wait for an operator
 	Failing  State = "failing"  // the table cannot be read, or its changes cannot be stored
 )
 
@@ -36,7 +36,7 @@ type Table struct {
 	// Listed is false for a table that the configuration no longer had at the last start.
 	Listed bool   `json:"listed"`
 	State  State  `json:"state"`            // as the service last reported it
-	Reason string `json:"reason,omitempty"` // for Waiting, Held and Failing
+	Reason string `json:"reason,omitempty"` // for Waiting, Held and Failing, and for dropped columns
 	Rows   int64  `json:"rows"`             // in the copy
 	// Since is when the first scan began. Earlier changes are unknown.
 	Since       *time.Time `json:"since"`
@@ -72,6 +72,25 @@ func (t Table) Note() string {
 	}
 	return t.Reason
 }
+
+// Correct brings stored states up to date with the running service's health. A service that cannot
+// write its log cannot store that a table is failing either.
+func Correct(tables []Table, reasons []health.Reason) {
+	for i := range tables {
+		t := &tables[i]
+		for _, r := range reasons {
+			if r.Symptom == health.Uncaptured && r.Component == Component(t.Name) && strings.Contains(r.Detail, Unstored) {
+				t.State, t.Reason = Failing, r.Detail
+			}
+		}
+	}
+}
+
+// Unstored begins the reason of a table that fails because the log cannot be written.
+const Unstored = "its changes cannot be stored"
+
+// Component returns what the reasons of health call a table.
+func Component(table string) string { return "table " + health.Printable(table) }
 
 // Record is a table's row in capture_tables; schema.sql explains each column.
 type Record struct {

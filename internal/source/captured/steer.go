@@ -77,12 +77,11 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
 		err := act(ctx, db, table, func(tx *store.Tx, r Record) error {
-			n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_rows WHERE source = ?1 AND (chunk, id) IN (SELECT chunk, id FROM capture_rows WHERE source = ?1 LIMIT 5000)`, r.ID))
+			n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_rows WHERE source = ?1 AND id IN (SELECT id FROM capture_rows WHERE source = ?1 LIMIT 5000)`, r.ID))
 			if more = n > 0; err == nil && more {
-				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1;
-					UPDATE capture_chunks SET hash = NULL WHERE source = ?1 AND hash IS NOT NULL`, r.ID, n)
+				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1`, r.ID, n)
 			} else if err == nil {
-				_, err = tx.ExecContext(ctx, `DELETE FROM capture_chunks WHERE source = ?1; DELETE FROM capture_tables WHERE id = ?1`, r.ID)
+				_, err = tx.ExecContext(ctx, `DELETE FROM capture_tables WHERE id = ?`, r.ID)
 				err = errors.Join(err, note(ctx, tx, r, "removed", "deleted the copy", ""))
 			}
 			return err

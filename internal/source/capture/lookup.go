@@ -1,0 +1,149 @@
+package capture
+
+import (
+	"bytes"
+	"context"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/source/appfile"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// lookup is an entry of Spec.Lookup, ready to run.
+type lookup struct {
+	name, query string
+	parameters  []string // the column for each argument
+	columns     []string // of its result
+}
+
+// prepareLookups checks each entry of Spec.Lookup. The statement becomes a subquery, so it can only
+// be a single SELECT.
+func (s *source) prepareLookups(ctx context.Context, q store.Querier, sh *shape) (list []lookup, err error) {
+	for _, name := range slices.Sorted(maps.Keys(s.Lookup)) {
+		l := lookup{name: name}
+		refuse := func(problem string) error {
+			return s.unfit("cannot use the lookup "+name+": "+problem, "write one SELECT, with :NAME for a captured column, and restart")
+		}
+		tokens, err := tokensOf(s.Lookup[name])
+		if err != nil {
+			return nil, refuse(err.Error())
+		}
+		for i, t := range tokens {
+			if !strings.ContainsAny(t[:1], ":@$?") {
+				continue
+			} else if indexOf(sh.Columns, t[1:]) < 0 {
+				return nil, refuse(t + " is not a captured column")
+			}
+			tokens[i], l.parameters = "?", append(l.parameters, t[1:])
+		}
+		from := ` FROM (` + strings.Join(tokens, "") + `)`
+		if l.columns, err = columnsOf(ctx, q, `SELECT *`+from+` LIMIT 0`, len(l.parameters)); store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+			return nil, refuse(sqliteSays(err))
+		} else if err != nil {
+			return nil, err
+		}
+		var selected []string
+		for _, column := range l.columns {
+			selected = append(selected, "+"+quote(column))
+		}
+		l.query = `SELECT ` + strings.Join(selected, ", ") + from + ` LIMIT 1`
+		list = append(list, l)
+	}
+	return list, nil
+}
+
+const (
+	// lookupsTime is when a transaction begins no further event's lookups. Without WAL it blocks the
+	// application's writes.
+	lookupsTime = 50 * time.Millisecond
+	// maxLookups limits the values of one event's lookups. Those beyond it become digests.
+	maxLookups = 32 << 10
+)
+
+// events makes the event of each change. If lookups take long, it makes only the first ones, but at
+// least one.
+func (s *source) events(ctx context.Context, sh *shape, changes []*change) (events []outbox.Event, err error) {
+	if sh.lookups == nil || len(changes) == 0 {
+		for _, c := range changes {
+			events = append(events, s.event(c, sh.live, nil))
+		}
+		return events, nil
+	}
+	err = s.read(ctx, sh, func(ctx context.Context, at appfile.Snapshot) error {
+		events = nil
+		for began := time.Now(); len(events) < len(changes) && (events == nil || time.Since(began) < lookupsTime); {
+			c := changes[len(events)]
+			results, err := s.lookUp(ctx, at, sh, c)
+			if err != nil {
+				return err
+			}
+			events = append(events, s.event(c, sh.live, results))
+		}
+		return nil
+	})
+	return events, err
+}
+
+// lookUp returns the JSON object with the results for a change. A result is a value, an object if
+// it has several columns, or null if it has no row.
+func (s *source) lookUp(ctx context.Context, at appfile.Snapshot, sh *shape, c *change) ([]byte, error) {
+	b, row := []byte{'{'}, c.row()
+	for _, l := range sh.lookups {
+		values, err := l.run(ctx, at, row, sh.live, s.limits.lookupTime)
+		if err != nil {
+			return nil, fmt.Errorf("the lookup %s fails for row %s: %w", l.name, c.id, err)
+		}
+		if b = append(append(b, quoted(l.name)...), ':'); values == nil {
+			b = append(b, "null"...)
+		} else if len(values) == 1 {
+			b = appendFitting(b, values[0])
+		} else {
+			for i, v := range values {
+				b = append(b, "{,"[min(i, 1)])
+				b = appendFitting(append(append(b, quoted(l.columns[i])...), ':'), v)
+			}
+			b = append(b, '}')
+		}
+		b = append(b, ',')
+	}
+	return append(bytes.TrimSuffix(b, []byte(",")), '}'), nil
+}
+
+func appendFitting(b []byte, v any) []byte {
+	if text := jsonOf(v); len(b)+len(text) <= maxLookups {
+		return append(b, text...)
+	}
+	return append(b, jsonOf(omitted(v))...)
+}
+
+// run returns the first row of the result, or nil. A value that the event lacks is bound as NULL.
+func (l lookup) run(ctx context.Context, at appfile.Snapshot, row state, live []string, limit time.Duration) (values []driver.Value, err error) {
+	arguments := make([]any, len(l.parameters))
+	for i, name := range l.parameters {
+		switch v := row.value(name).(type) {
+		case int64, float64, string, []byte:
+			if indexOf(live, name) >= 0 {
+				arguments[i] = v
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	err = at.Scan(ctx, l.query, arguments, func(v []driver.Value) bool {
+		values = slices.Clone(v)
+		return false
+	})
+	if errors.Is(err, context.DeadlineExceeded) || err != nil && ctx.Err() != nil {
+		return nil, fmt.Errorf("it takes more than %v; make it use an index, or remove it", limit)
+	}
+	return values, err
+}

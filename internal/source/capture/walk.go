@@ -1,0 +1,253 @@
+package capture
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/pages"
+	"outlog/store"
+)
+
+// walk reads the parts of a table that may have changed, a short transaction at a time. It serves
+// one shape, and at first suspects the whole table.
+type walk struct {
+	shape *shape
+	tree  *pages.Tree // nil if every page is a suspect,
+	why   string      // for this reason
+
+	// Without a tree: the rows after cursor are still to be read, and the last part began at previous.
+	cursor, previous pages.Bound
+}
+
+// part is what one transaction has read: some spans of the table, and all captured rows in them.
+type part struct {
+	rows
+	spans []span
+}
+
+// span is the positions after one, up to and including another.
+type span struct{ after, through pages.Position }
+
+// first returns the lowest position in the span.
+func (s span) first() pages.Position { return s.after + "\x00" }
+
+func (p *part) has(at pages.Position) bool {
+	return slices.ContainsFunc(p.spans, func(s span) bool { return s.after < at && at <= s.through })
+}
+
+func (p *part) addSpan(s pages.Span) {
+	if last := len(p.spans) - 1; last >= 0 && p.spans[last].through == s.After.At {
+		p.spans[last].through = s.Through.At
+	} else {
+		p.spans = append(p.spans, span{s.After.At, s.Through.At})
+	}
+}
+
+func newWalk(sh *shape) *walk {
+	w := &walk{shape: sh, why: sh.unordered}
+	if w.why == "" {
+		w.tree = pages.New(sh.root, sh.order)
+	}
+	return w
+}
+
+// suspect begins a scan.
+func (w *walk) suspect(c pages.Changes) {
+	if w.cursor = (pages.Bound{}); w.tree != nil {
+		w.tree.Suspect(c)
+	}
+}
+
+// pending reports whether next has work left.
+func (w *walk) pending() bool {
+	if w.tree != nil {
+		return w.tree.Pending()
+	}
+	return w.cursor.At != pages.End
+}
+
+// forget has some positions read again, even if their pages stay as they are. Without a tree, the
+// next scan reads them anyway.
+func (w *walk) forget(first, last pages.Position) {
+	if w.tree != nil {
+		w.tree.Forget(first, last)
+	}
+}
+
+// repeat has the last part read again, because it was not stored in full.
+func (w *walk) repeat(p *part) {
+	w.cursor = w.previous
+	for _, s := range p.spans {
+		w.forget(s.first(), s.through)
+	}
+}
+
+// next reads the next part, which may be empty. A row that moves during a scan may be in two parts,
+// or in none.
+func (w *walk) next(ctx context.Context, s *source, into *part) error {
+	into.reset()
+	if into.spans = into.spans[:0]; w.tree != nil && w.tree.Sweeping() {
+		w.tree.Sweep(s.file)
+		return ctx.Err()
+	}
+	var next walk // only a transaction that succeeds changes w
+	err := s.read(ctx, w.shape, func(ctx context.Context, at appfile.Snapshot) (err error) {
+		into.reset()
+		next, into.spans = *w, into.spans[:0]
+		tx := transaction{ctx, at, w.shape, into}
+		if w.tree == nil {
+			next.previous = w.cursor
+			next.cursor, err = tx.following(w.cursor, s.limits.partRows)
+			return err
+		}
+		if err := s.beforePages(at); err != nil {
+			return err
+		}
+		next.tree, err = w.tree.Next(tx, s.limits.partRows)
+		if unclear := errors.Is(err, pages.ErrUnclear); unclear || errors.Is(err, pages.ErrCostly) {
+			into.reset()
+			if next, into.spans, err = (walk{shape: w.shape, why: err.Error()}), nil, nil; unclear {
+				err = checkIntegrity(ctx, at, s.Table)
+			}
+		}
+		return err
+	})
+	if err == nil {
+		*w = next
+	}
+	return err
+}
+
+// all calls visit with each part of a whole table.
+func (w *walk) all(ctx context.Context, s *source, visit func(*part) error) (err error) {
+	for p := new(part); err == nil && w.pending(); {
+		if err = w.next(ctx, s, p); err == nil {
+			err = visit(p)
+		}
+	}
+	return err
+}
+
+// checkIntegrity returns an error if SQLite finds a table damaged. Its rows must then not be
+// compared, because those that SQL cannot reach would count as deleted.
+func checkIntegrity(ctx context.Context, q store.Querier, table string) error {
+	var verdict string
+	err := q.QueryRowContext(ctx, `SELECT * FROM pragma_quick_check(?)`, table).Scan(&verdict)
+	if verdict == "ok" || store.Code(err)&0xff == sqlite3.SQLITE_ERROR { // the check needs the application's own collation
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return fmt.Errorf("table %s is damaged; run PRAGMA integrity_check on the file, and restore a backup of it", table)
+}
+
+// transaction reads pages and rows for one part.
+type transaction struct {
+	ctx   context.Context
+	at    appfile.Snapshot
+	shape *shape
+	into  *part
+}
+
+// Page is part of pages.Transaction.
+func (tx transaction) Page(number uint32) (data []byte, err error) {
+	err = tx.at.Scan(tx.ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, []any{int64(number)}, func(v []driver.Value) bool {
+		data, _ = v[0].([]byte)
+		return false
+	})
+	if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+		err = fmt.Errorf("%w: %v", pages.ErrUnclear, err)
+	}
+	return data, err
+}
+
+// Rows is part of pages.Transaction.
+func (tx transaction) Rows(s pages.Span) (count, size int, err error) {
+	last, inOrder := []byte(s.After.At), true
+	err = tx.scan(s, func(position []byte, _ []driver.Value, bytes int) bool {
+		inOrder = string(last) < string(position) && string(position) <= string(s.Through.At)
+		last, count, size = append(last[:0], position...), count+1, size+bytes
+		return inOrder
+	})
+	if tx.into.addSpan(s); err == nil && !inOrder {
+		err = fmt.Errorf("%w: its rows are not in the order of their keys", pages.ErrUnclear)
+	}
+	return count, size, err
+}
+
+// partBytes limits a part of large rows.
+const partBytes = 2 << 20
+
+// following reads up to limit rows after a bound, and returns where it has stopped.
+func (tx transaction) following(after pages.Bound, limit int) (pages.Bound, error) {
+	s, size := pages.Span{After: after, Through: pages.Bound{At: pages.End}}, 0
+	err := tx.scan(s, func(_ []byte, key []driver.Value, bytes int) bool {
+		if limit, size = limit-1, size+bytes; limit > 0 && size < partBytes {
+			return true
+		}
+		s.Through = tx.shape.order.Bound(key)
+		return false
+	})
+	if tx.into.addSpan(s); err == nil && s.Through.At == after.At {
+		err = errors.New("a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
+	}
+	return s.Through, err
+}
+
+// scan adds the captured rows of a span to the part. It calls more with each row of the table, until
+// that returns false.
+func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver.Value, bytes int) bool) error {
+	sh := tx.shape
+	var key []driver.Value
+	var position []byte
+	return tx.at.Scan(tx.ctx, sh.selectSpan(s), slices.Concat(s.After.Key, s.Through.Key), func(values []driver.Value) bool {
+		key = sh.orderOf(key[:0], values)
+		if position = sh.order.Append(position[:0], key); !sh.filtered || values[len(values)-1] != nil {
+			tx.into.pack(position, values[:len(sh.Columns)], sh.Keys)
+		}
+		return more(position, key, sizeOf(values))
+	})
+}
+
+// orderOf appends the values of a selected row that give it its position.
+func (s *shape) orderOf(key, values []driver.Value) []driver.Value {
+	for _, at := range s.orderAt {
+		key = append(key, values[at])
+	}
+	return key
+}
+
+// selectSpan returns the query for the rows of a span. Its arguments are the keys of both bounds.
+func (s *shape) selectSpan(span pages.Span) string {
+	var conditions []string
+	if span.After.Key != nil {
+		conditions = append(conditions, s.after)
+	}
+	if span.Through.Key != nil {
+		conditions = append(conditions, s.through)
+	}
+	if conditions == nil {
+		return s.selectAll + s.orderBy
+	}
+	return s.selectAll + ` WHERE ` + strings.Join(conditions, " AND ") + s.orderBy
+}
+
+// sizeOf returns the bytes of the texts and BLOBs among some values.
+func sizeOf(values []driver.Value) (size int) {
+	for _, v := range values {
+		switch v := v.(type) {
+		case string:
+			size += len(v)
+		case []byte:
+			size += len(v)
+		}
+	}
+	return size
+}

@@ -1,0 +1,97 @@
+package capture
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/source/captured"
+	"outlog/internal/source/pages"
+)
+
+// TestOnlyChangedPagesAreRead counts the transactions of a scan, of which a whole table needs 100.
+func TestOnlyChangedPagesAreRead(t *testing.T) {
+	for journal, method := range map[string]Method{"wal": ByLog, "delete": BySweep} {
+		for _, suffix := range []string{"", "WITHOUT ROWID"} {
+			r := newRigOf(t, format{pageSize: 512, encoding: "UTF-16le", journal: journal}, `CREATE TABLE other (a); CREATE TABLE t (id INT PRIMARY KEY, name) `+suffix+`;`+fill(1, 3000))
+			r.start()
+			for statement, events := range map[string]int{`UPDATE t SET name = '' WHERE id = 1234`: 1, `DELETE FROM t WHERE id = 7`: 1, fill(5000, 5000): 1, `INSERT INTO other VALUES (1)`: 0} {
+				before := r.table().reads
+				require.Len(t, r.scan(statement), events)
+				require.LessOrEqual(t, r.table().reads-before, int64(1+7*events), statement)
+			}
+			if journal == "wal" {
+				r.exec(`INSERT INTO other VALUES (1)`)
+				r.capture.follow(t.Context())
+				require.False(t, r.table().changes.Gap, "the write-ahead log suffices")
+			}
+			require.Equal(t, method, r.measure().Method)
+		}
+	}
+}
+
+// TestVacuumLeavesTheCopyAlone, although it renumbers and refills every page.
+func TestVacuumLeavesTheCopyAlone(t *testing.T) {
+	for _, table := range []string{`(id INTEGER PRIMARY KEY, name)`, `(id TEXT PRIMARY KEY, name)`, `(id TEXT PRIMARY KEY, name) WITHOUT ROWID`} {
+		r := newRig(t, `CREATE TABLE t `+table+`;`+fill(1, 600)+`DELETE FROM t WHERE id % 3 = 0`)
+		r.start()
+		r.refuse = func() error { return fmt.Errorf("the copy of %s was written", table) }
+		require.Empty(t, r.scan(`VACUUM`))
+	}
+}
+
+// TestLargeValuesThatAreNotCaptured make every page a suspect, unless they are captured.
+func TestLargeValuesThatAreNotCaptured(t *testing.T) {
+	for column, method := range map[string]Method{"name": ByRows, "photo": ByLog} {
+		r := newRigOf(t, format{pageSize: 4096, encoding: "UTF-8", journal: "wal"}, people(60), alter("ADD photo"), `UPDATE t SET photo = zeroblob(100000)`)
+		r.spec = Spec{Table: "t", Columns: []string{column}, Existing: Send}
+		require.Len(t, r.start(), 60)
+		require.Equal(t, []string{"updated 50", "deleted 3"}, r.changes(`UPDATE t SET name = '', photo = zeroblob(100001) WHERE id = 50; DELETE FROM t WHERE id = 3`))
+		m := r.measure()
+		require.Equal(t, method, m.Method)
+		require.Equal(t, method == ByRows, m.Why == pages.ErrCostly.Error())
+		require.EqualValues(t, 59, m.Rows)
+	}
+}
+
+// TestPagesThatCannotBeRead, because a table of the application hides sqlite_dbpage.
+func TestPagesThatCannotBeRead(t *testing.T) {
+	r := newRig(t, people(100), `PRAGMA writable_schema = on; CREATE TABLE sqlite_dbpage (a); PRAGMA writable_schema = off`)
+	r.start()
+	require.Contains(t, r.table().walk.why, pages.ErrUnclear.Error())
+	require.Equal(t, []string{"updated 50", "deleted 3"}, r.changes(`UPDATE t SET name = '' WHERE id = 50; DELETE FROM t WHERE id = 3`))
+}
+
+// TestDamagedFile overwrites one byte of a page's header or cell pointers, or clears a page. No row
+// has changed, so there must be an error or no event. Damage to a value is a change like any other.
+func TestDamagedFile(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	for _, suffix := range []string{"", " WITHOUT ROWID"} {
+		r := newRigOf(t, format{pageSize: 512, encoding: "UTF-8", journal: "delete"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, name)`+suffix+`;`+fill(1, 300))
+		data, failures := r.backUp()[""].data, 0
+		for n := range testkit.Sized(40, 400) {
+			r.start()
+			damaged, page, offset, value := slices.Clone(data), 1+random.IntN(len(data)/512-1), random.IntN(25), byte(random.IntN(1<<random.IntN(9)))
+			if n%8 == 0 { // one cell fewer, which SQLite reads without an error
+				offset, value = 4, data[512*page+4]-1
+			}
+			if offset == 24 {
+				clear(damaged[512*page:][:512])
+			} else {
+				damaged[512*page+offset] = value
+			}
+			r.restore(backup{"": {data: damaged}}, true)
+			if r.round().State == captured.Failing {
+				failures++
+			}
+			require.Empty(t, r.events(), "page %d has %d at %d", page+1, value, offset)
+			r.restore(backup{"": {data: data}}, true)
+			require.Empty(t, r.scan())
+		}
+		require.Greater(t, failures, 10)
+	}
+}
