@@ -13,6 +13,7 @@ import (
 	"outlog/internal/engine/health"
 	queue "outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/source/captured"
 	"outlog/node"
 	"outlog/store"
 )
@@ -33,6 +34,7 @@ type snapshot struct {
 	cursors  []cursor
 	parked   []parked
 	sites    []headquarters.Site // empty except at headquarters
+	tables   []captured.Table
 	now      time.Time
 
 	histogram func(h observe.Snapshot, labels ...string)
@@ -80,6 +82,10 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 	if s.now = db.Now(); err == nil {
 		s.sites, err = headquarters.Sites(ctx, db.Reader(), "", s.now)
 		s.sites = slices.DeleteFunc(s.sites, func(x headquarters.Site) bool { return !x.Expected() })
+	}
+	if err == nil {
+		s.tables, err = captured.List(ctx, db.Reader())
+		captured.Correct(s.tables, s.health)
 	}
 	s.readable = err == nil
 	return s

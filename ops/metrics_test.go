@@ -86,7 +86,7 @@ func TestScrape(t *testing.T) {
 	}
 	require.Regexp(t, `\noutlog_update_holding_seconds [0-9.e-]*[1-9]`, got)
 	for _, m := range table {
-		if m.name != "outlog_update_slow_total" && !strings.HasPrefix(m.name, "outlog_site_") { // no callback was slow, and this is no headquarters
+		if m.name != "outlog_update_slow_total" && !strings.HasPrefix(m.name, "outlog_site_") && !strings.HasPrefix(m.name, "outlog_capture_") { // no callback was slow, this is no headquarters, and it captures nothing
 			require.Contains(t, got, "# TYPE "+m.name+" "+m.kind+"\n")
 		}
 	}
