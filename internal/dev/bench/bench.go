@@ -84,7 +84,7 @@ func (b *Bench) all() []scenario {
 		{"run", 1 + 2*n, b.beside},
 		{"deliveries", 6 * n, b.deliveries},
 		{"quiet", 1, b.quiet},
-		{"capture", len(b.size.captured), b.capture},
+		{"capture", 2 * len(b.size.captured), b.capture},
 		{"idle", 1, b.idle},
 		{"pending", 1, b.pending},
 		{"large", 2, b.large},

@@ -22,27 +22,28 @@ import (
 const (
 	// commitEvery is the time between two commits to a busy file.
 	commitEvery = 50 * time.Millisecond
-	// delayPerRow is the aim for the delay from commit to webhook: 0.3 s at 10,000 rows.
-	delayPerRow = 30 * time.Microsecond
-	// busyRows is the largest table that is also measured on a busy file. A larger table needs
-	// minutes for a few scans.
-	busyRows = 100_000
+	// The aims for the median delay from commit to webhook on a busy file, in milliseconds.
+	aimWithWAL, aimWithoutWAL = 100, 1000
 	// captureLimit ends the measurement of a table whose events do not arrive.
 	captureLimit = 20 * time.Minute
 )
 
-// capture measures `outlog run` while it compares a table with its copy, for each size of table.
+// capture measures `outlog run` while it compares a table with its copy, for each size of table,
+// with and without a write-ahead log.
 func (b *Bench) capture(ctx context.Context) error {
 	for _, rows := range b.size.captured {
-		_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (sample, error) {
-			ctx, cancel := context.WithTimeout(ctx, captureLimit)
-			defer cancel()
-			figures, err := b.captureTable(ctx, dir, rows)
-			b.found(fmt.Sprintf("capture of %d rows", rows), figures...)
-			return sample{}, err
-		}})
-		if err != nil {
-			return fmt.Errorf("%d rows: %w", rows, err)
+		for _, wal := range []bool{true, false} {
+			name := fmt.Sprintf("capture of %d rows%s", rows, map[bool]string{false: " without WAL"}[wal])
+			_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (sample, error) {
+				ctx, cancel := context.WithTimeout(ctx, captureLimit)
+				defer cancel()
+				figures, err := b.captureTable(ctx, dir, rows, wal)
+				b.found(name, figures...)
+				return sample{}, err
+			}})
+			if err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
 		}
 	}
 	return nil
@@ -79,7 +80,7 @@ func (c *captured) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // captureTable fills a table, starts outlog, and measures it.
-func (b *Bench) captureTable(ctx context.Context, dir string, rows int) (figures []Figure, err error) {
+func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool) (figures []Figure, err error) {
 	c := &captured{unused: rand.New(rand.NewPCG(1, 1)).Perm(rows), arrived: make(chan change, b.size.latency/commitEvery)}
 	t, err := newTarget(c)
 	if err != nil {
@@ -95,6 +96,11 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int) (figures
 		return nil, err
 	}
 	defer app.db.Close()
+	if !wal { // such an application needs a busy timeout
+		if _, err := app.db.ExecContext(ctx, `PRAGMA journal_mode = delete; PRAGMA busy_timeout = 5000`); err != nil {
+			return nil, err
+		}
+	}
 	begin := time.Now()
 	p, err := b.opts.Beside(ctx, dir)
 	if err != nil {
@@ -114,26 +120,21 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int) (figures
 		return nil, err
 	}
 	memory := watchMemory(c.pid)
-	figures, err = b.captureCommits(ctx, c, rows)
+	figures, err = b.captureCommits(ctx, c, map[bool]float64{true: aimWithWAL, false: aimWithoutWAL}[wal])
 	if own, peak := memory(); own > 0 {
-		figures = append(figures, one("most resident without files, after the first scan", "MiB", float64(own)/mib),
+		figures = append(figures, one("most resident without files, after the first scan", "MiB", float64(own)/mib).atMost(64),
 			one("most resident, with the first scan", "MiB", float64(peak)/mib))
 	}
-	return append(figures, one("start to end of the first scan", "ms", ms(first)), one("size of the copy / the table", ratio, size),
-		one("committed without a busy timeout", "transactions", float64(c.transactions-c.failed)),
-		one("failed without a busy timeout", "failures", float64(c.failed)).atMost(0)), err
+	figures = append(figures, one("start to end of the first scan", "ms", ms(first)), one("size of the copy / the table", ratio, size))
+	if wal {
+		figures = append(figures, one("committed without a busy timeout", "transactions", float64(c.transactions-c.failed)),
+			one("failed without a busy timeout", "failures", float64(c.failed)).atMost(0))
+	}
+	return figures, err
 }
 
 // captureCommits measures single commits to an idle file, and then steady commits.
-func (b *Bench) captureCommits(ctx context.Context, c *captured, rows int) ([]Figure, error) {
-	const idleName = "idle file: committed to webhook"
-	if rows > busyRows {
-		idle, err := c.delays(ctx, 1)
-		if err != nil {
-			return nil, err
-		}
-		return []Figure{figure(idleName, "ms", idle)}, nil
-	}
+func (b *Bench) captureCommits(ctx context.Context, c *captured, aim float64) ([]Figure, error) {
 	var idle []float64
 	for range b.size.rounds {
 		delay, err := c.delays(ctx, 1)
@@ -141,15 +142,14 @@ func (b *Bench) captureCommits(ctx context.Context, c *captured, rows int) ([]Fi
 			return nil, err
 		}
 		idle = append(idle, delay...)
-		retry.Pause(ctx, time.Duration(10*delay[0])*time.Millisecond) // outlog rests nine times as long as it has scanned
+		retry.Pause(ctx, time.Duration(10*delay[0])*time.Millisecond) // outlog earns back what the scan has cost
 	}
 	busy, err := c.delays(ctx, int(b.size.latency/commitEvery))
 	if err != nil {
 		return nil, err
 	}
-	aim := ms(time.Duration(rows) * delayPerRow)
-	figures := []Figure{figure(idleName, "ms", idle), figure("busy file: committed to webhook", "ms", busy).atMost(aim),
-		one("busy file: committed to webhook, longest", "ms", slices.Max(busy)).atMost(aim)}
+	figures := []Figure{figure("idle file: committed to webhook", "ms", idle), figure("busy file: committed to webhook", "ms", busy).atMost(aim),
+		one("busy file: committed to webhook, longest", "ms", slices.Max(busy))}
 	share, err := c.share(ctx, b.size.latency)
 	if share > 0 {
 		figures = append(figures, one("busy file: processor, without deliveries", "%", share).atMost(10))
@@ -224,12 +224,12 @@ func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) 
 	return 0, ctx.Err()
 }
 
-// sizeOfCopy returns the bytes of the copy, with its index and hashes, divided by those of the table.
+// sizeOfCopy returns the bytes of the copy, with its index, divided by those of the table.
 func (c *captured) sizeOfCopy(ctx context.Context) (float64, error) {
-	const query = `SELECT sum(pgsize) FROM dbstat WHERE name IN (SELECT name FROM sqlite_schema WHERE tbl_name IN (?, ?))`
+	const query = `SELECT sum(pgsize) FROM dbstat WHERE name IN (SELECT name FROM sqlite_schema WHERE tbl_name = ?)`
 	var copied, table float64
-	err := errors.Join(c.log.QueryRowContext(ctx, query, "capture_rows", "capture_chunks").Scan(&copied),
-		c.app.QueryRowContext(ctx, query, "orders", nil).Scan(&table))
+	err := errors.Join(c.log.QueryRowContext(ctx, query, "capture_rows").Scan(&copied),
+		c.app.QueryRowContext(ctx, query, "orders").Scan(&table))
 	return copied / table, err
 }
 
