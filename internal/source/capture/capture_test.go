@@ -69,8 +69,10 @@ func TestNoScanWithoutACommit(t *testing.T) {
 func TestRestAfterAScan(t *testing.T) {
 	const cost = 40 * time.Millisecond
 	r := newRig(t, people(1))
+	r.spec = Spec{Table: "t", Columns: []string{"id"}} // storing a change would not count
 	r.start()
-	r.table().credit, r.capture.earnedAt = 0, time.Now()
+	began := time.Now()
+	r.table().credit, r.capture.earnedAt = 0, began
 	reads := make(chan time.Time, 100)
 	r.afterRead = func() {
 		reads <- time.Now()
@@ -81,7 +83,6 @@ func TestRestAfterAScan(t *testing.T) {
 		r.exec(`UPDATE t SET name = random()`)
 	}
 	r.exec(`UPDATE t SET name = ''`)
-	began := time.Now()
 	defer r.run()()
 	for range 2 {
 		testkit.Receive(t, reads)
