@@ -81,7 +81,7 @@ var recordTables = []records{
 }
 
 // forget deletes the records up to a mark, and returns how many.
-func forget(ctx context.Context, db *store.DB, m mark) (n int64, err error) {
+func forget(ctx context.Context, db *store.DB, m mark, p *pace) (n int64, err error) {
 	for _, t := range recordTables {
 		has, err := hasTable(ctx, db.Reader(), t.table)
 		s := sweep{records: t, db: db, mark: m}
@@ -89,7 +89,7 @@ func forget(ctx context.Context, db *store.DB, m mark) (n int64, err error) {
 			s.rows, err = readLedger(ctx, db)
 		}
 		if has && err == nil {
-			err = repeat(ctx, func() (bool, error) { return s.next(ctx) })
+			err = p.repeat(ctx, func() (bool, error) { return s.next(ctx) })
 		}
 		if n += s.deleted; err != nil {
 			return n, fmt.Errorf("forget old records in %s: %w", t.table, err)
@@ -102,7 +102,7 @@ func forget(ctx context.Context, db *store.DB, m mark) (n int64, err error) {
 	if err != nil {
 		return n, err
 	}
-	return n, giveBack(ctx, db)
+	return n, giveBack(ctx, db, p)
 }
 
 // sweep goes through one table in the order of its key.

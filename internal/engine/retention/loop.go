@@ -63,8 +63,10 @@ func NewLoop(db *store.DB, log *outbox.Log, o LoopOptions) *Loop {
 // nothing when nothing has expired.
 func (l *Loop) Run(ctx context.Context) {
 	l.clock = clock{wall: l.db.Now(), steady: time.Now()}
-	for retry.Pause(ctx, min(every, cmp.Or(l.opts.OlderThan/6, every))) {
+	for between := min(every, cmp.Or(l.opts.OlderThan/6, every)); retry.Pause(ctx, between); {
+		began := time.Now()
 		err := errors.Join(l.events(ctx), l.records(ctx), l.inboxes(ctx), l.history(ctx))
+		l.memory.noteRound(time.Since(began), between)
 		l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
 	}
 }
@@ -164,7 +166,7 @@ func (l *Loop) forget(ctx context.Context, now time.Time, age time.Duration) err
 	if err != nil || m.through == 0 || m.through <= l.forgotten.through && now.Sub(l.forgotAt) < 24*time.Hour {
 		return err
 	}
-	n, err := forget(ctx, l.db, m)
+	n, err := forget(ctx, l.db, m, &l.memory.pace)
 	if err == nil {
 		l.forgotten, l.forgotAt = m, now
 	}
@@ -185,7 +187,7 @@ func (l *Loop) inboxes(ctx context.Context) error {
 	names, err := consumer.Names(ctx, l.db.Reader())
 	for _, name := range names {
 		if err == nil {
-			err = repeat(ctx, func() (bool, error) { return consumer.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
+			err = l.memory.repeat(ctx, func() (bool, error) { return consumer.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
 		}
 	}
 	return err
@@ -195,21 +197,7 @@ func (l *Loop) history(ctx context.Context) error {
 	if l.opts.HistoryAge < 0 || l.clock.distrusted() {
 		return nil
 	}
-	return repeat(ctx, func() (bool, error) { return consumer.TrimAttempts(ctx, l.db, l.opts.HistoryAge, chunkRows) })
-}
-
-// repeat calls fn until there is no more to do, and leaves the database to
-// others in between.
-func repeat(ctx context.Context, fn func() (more bool, err error)) error {
-	for {
-		start := time.Now()
-		if more, err := fn(); err != nil || !more {
-			return err
-		}
-		if err := pause(ctx, time.Since(start)); err != nil {
-			return err
-		}
-	}
+	return l.memory.repeat(ctx, func() (bool, error) { return consumer.TrimAttempts(ctx, l.db, l.opts.HistoryAge, chunkRows) })
 }
 
 // clock notices that the time was set, by comparing it with a clock that cannot

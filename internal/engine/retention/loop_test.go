@@ -171,3 +171,16 @@ func TestHeldUpIsTwoLines(t *testing.T) {
 		require.Empty(t, reason)
 	})
 }
+
+// TestRunEndsOnABusyLog: events that expire during a run wait for the next, so that the loop's other work gets its turn.
+func TestRunEndsOnABusyLog(t *testing.T) {
+	r := newRig(t)
+	r.append(10, 2*day)
+	r.append(10, 0)
+	r.consumer("c", 20)
+	o := older(day)
+	o.Progress = func(int) { r.now.Add((2 * day).Microseconds()) }
+	result, err := retention.Prune(t.Context(), r.db, r.log, o)
+	require.NoError(t, err)
+	require.EqualValues(t, 10, result.Events)
+}

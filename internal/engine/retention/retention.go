@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -22,8 +21,6 @@ const (
 	chunkRows    = 1000
 	chunkRowsMin = 20
 	chunkTime    = 2 * time.Millisecond
-	// rest is how much longer than a transaction the pause after it is.
-	rest = 19
 	// chunkPages is how many free pages a transaction gives back.
 	chunkPages = 200
 
@@ -68,6 +65,7 @@ type Result struct {
 
 // memory is what a Loop keeps from one run to the next.
 type memory struct {
+	pace
 	sizer sizer
 	// revisit is the position after which the events that were kept are examined next. A run
 	// ends that work after it has seen mostKept of them stay, unless that is 0.
@@ -81,7 +79,8 @@ type run struct {
 	db  *store.DB
 	log *outbox.Log
 	*memory
-	rows   int // of the next chunk
+	began  time.Time // ages count up to here, so that a run ends on a busy log
+	rows   int       // of the next chunk
 	result Result
 }
 
@@ -96,7 +95,7 @@ func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Resul
 }
 
 func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, m *memory) (Result, error) {
-	r := &run{Options: o, db: db, log: log, memory: m, rows: 100,
+	r := &run{Options: o, db: db, log: log, memory: m, began: db.Now(), rows: 100,
 		result: Result{DryRun: o.DryRun, Held: []outbox.Holder{}, Files: []string{}}}
 	if err := r.all(ctx); err != nil {
 		return r.result, fmt.Errorf("prune: %w", err)
@@ -178,7 +177,7 @@ func (r *run) gather(ctx context.Context) (events []outbox.Extent, err error) {
 	for after := r.result.Through; ; after = events[len(events)-1].Position {
 		page, err := r.log.Extents(ctx, after, chunkRows)
 		if err == nil {
-			page, err = r.expired(ctx, r.log, page, r.sizer.bytes-sizeOf(events), r.db.Now())
+			page, err = r.expired(ctx, r.log, page, r.sizer.bytes-sizeOf(events), r.began)
 		}
 		if err == nil {
 			page, err = r.unneeded(ctx, after, page)
@@ -231,7 +230,7 @@ func (r *run) delete(ctx context.Context, events []outbox.Extent) error {
 		if took > 0 { // find out how many events can be deleted without holding up others for long
 			r.rows = min(max(int(int64(len(chunk))*int64(chunkTime)/int64(took)), r.rows/2, chunkRowsMin), 2*r.rows, chunkRows)
 		}
-		if err := pause(ctx, took); err != nil {
+		if err := r.pause(ctx, took); err != nil {
 			return err
 		}
 	}
@@ -311,23 +310,17 @@ func (r *run) count(events []outbox.Extent) {
 	}
 }
 
-// pause leaves the database to others for most of the time, after a transaction that took so long.
-func pause(ctx context.Context, took time.Duration) error {
-	retry.Pause(ctx, min(rest*took, time.Second))
-	return ctx.Err()
-}
-
 // shrink gives back the pages that the run has freed.
 func (r *run) shrink(ctx context.Context) error {
 	if r.result.Events == 0 || r.DryRun {
 		return nil
 	}
-	return giveBack(ctx, r.db)
+	return giveBack(ctx, r.db, &r.pace)
 }
 
 // giveBack shrinks the file by the pages that are free.
-func giveBack(ctx context.Context, db *store.DB) error {
-	return repeat(ctx, func() (bool, error) {
+func giveBack(ctx context.Context, db *store.DB, p *pace) error {
+	return p.repeat(ctx, func() (bool, error) {
 		var left int64
 		err := db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
 			left, err = tx.GiveBack(chunkPages)

@@ -1,0 +1,51 @@
+package retention
+
+import (
+	"context"
+	"time"
+
+	"outlog/internal/base/retry"
+)
+
+// The pause after a transaction is so many times as long as the transaction.
+const (
+	usualRest   = 19
+	hurriedRest = 1
+)
+
+// pace leaves the database to other writers for most of the time. If that is too slow for the log's
+// growth, it leaves them half of the time.
+type pace struct {
+	long int // rounds in a row that have outlasted the pause between rounds
+}
+
+// noteRound records how long a round took. One long round may be a backlog. Two show that pruning is
+// barely as fast as the log grows, or slower.
+func (p *pace) noteRound(took, between time.Duration) {
+	if p.long++; took <= between {
+		p.long = 0
+	}
+}
+
+// pause waits after a transaction that took so long.
+func (p *pace) pause(ctx context.Context, took time.Duration) error {
+	rest := usualRest * took
+	if p.long >= 2 {
+		rest = hurriedRest * took
+	}
+	retry.Pause(ctx, min(rest, time.Second))
+	return ctx.Err()
+}
+
+// repeat calls fn until there is no more to do, and pauses in between.
+func (p *pace) repeat(ctx context.Context, fn func() (more bool, err error)) error {
+	for {
+		start := time.Now()
+		if more, err := fn(); err != nil || !more {
+			return err
+		}
+		if err := p.pause(ctx, time.Since(start)); err != nil {
+			return err
+		}
+	}
+}
