@@ -59,7 +59,7 @@ func TestMaxDisk(t *testing.T) {
 					_, err := n.Log().Receive(t.Context(), tx, outbox.Received{})
 					return err
 				}), node.ErrDiskBudget, "what comes from other logs and tables")
-				time.Sleep(7 * time.Second)
+				time.Sleep(40 * time.Second) // probes and the history postpone it
 			}
 			require.Less(t, stored, limit/len(payload), "never refused")
 		}

@@ -118,7 +118,10 @@ func (l *receiverLedger) expect(now time.Time) (must, may bool, failing time.Tim
 		}
 	}
 	lastFailed := l.last == "down" || l.last == "refuse" || l.last == "retry-after"
-	if l.paused || l.running > 0 && !lastFailed {
+	if l.paused { // nothing is attempted, so nothing is reported as failing
+		return false, false, time.Time{}
+	}
+	if l.running > 0 && !lastFailed {
 		return false, false, failing
 	}
 	return must || surely > 1, may || possibly > 1, failing

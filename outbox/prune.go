@@ -79,7 +79,7 @@ type Needs struct {
 	PassParked bool
 }
 
-// Prune deletes the given events in tx, except those that are marked as Kept. They must be the
+// Prune deletes the given events in tx, except with PassParked those that are marked as Kept. They must be the
 // first ones after the horizon without a gap, or all lie at or below it. The caller deletes
 // the inbox rows of the deleted events before, in the same transaction.
 //
@@ -96,7 +96,7 @@ func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs)
 	}
 	positions := []int64{}
 	for _, e := range events {
-		if !e.Kept {
+		if !e.Kept || !n.PassParked {
 			positions = append(positions, e.Position)
 		}
 	}

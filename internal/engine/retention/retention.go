@@ -82,6 +82,8 @@ type run struct {
 	began  time.Time // ages count up to here, so that a run ends on a busy log
 	rows   int       // of the next chunk
 	result Result
+	// The range of the positions that were deleted.
+	lowest, highest int64
 }
 
 // Prune removes the events that the rule lets go and that have no holder, the oldest
@@ -184,6 +186,9 @@ func (r *run) gather(ctx context.Context) (events []outbox.Extent, err error) {
 		}
 		if err != nil {
 			return nil, err
+		}
+		for i := range page { // such an event has finished since it was read, or it would have a holder
+			page[i].Kept = page[i].Kept && r.Needs.PassParked
 		}
 		events = append(events, page...)
 		if len(page) < chunkRows || r.Archive == nil || len(events) >= fileRows || bytesOf(events) >= fileBytes {
@@ -303,6 +308,7 @@ func (r *run) count(events []outbox.Extent) {
 			r.result.Kept++
 		} else {
 			r.result.Events, r.result.Bytes = r.result.Events+1, r.result.Bytes+e.Bytes
+			r.lowest, r.highest = min(cmp.Or(r.lowest, e.Position), e.Position), max(r.highest, e.Position)
 		}
 	}
 	if r.Progress != nil {
@@ -310,10 +316,13 @@ func (r *run) count(events []outbox.Extent) {
 	}
 }
 
-// shrink gives back the pages that the run has freed.
+// shrink erases what is left of the run's events, and gives back the pages that it has freed.
 func (r *run) shrink(ctx context.Context) error {
 	if r.result.Events == 0 || r.DryRun {
 		return nil
+	}
+	if err := r.db.UpdateLazy(ctx, func(tx *store.Tx) error { return erase(ctx, tx, r.lowest, r.highest) }); err != nil {
+		return err
 	}
 	return giveBack(ctx, r.db, &r.pace)
 }
