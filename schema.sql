@@ -294,7 +294,8 @@ CREATE TABLE outlog_attempts (
     actor TEXT NOT NULL DEFAULT '', -- the user who acted, if known
     events INTEGER NOT NULL DEFAULT 0, -- how many events an action on many covered
     part_of INTEGER NOT NULL DEFAULT 0, -- for one event of such an action, the id of the action's row; otherwise 0
-    incident TEXT NOT NULL DEFAULT '' -- for trouble and recovered, the incident that begins or ends, as JSON: its component, kind and level
+    incident TEXT NOT NULL DEFAULT '', -- for trouble and recovered, the incident that begins or ends, as JSON: its component, kind and level
+    request TEXT NOT NULL DEFAULT '' -- of a failed attempt: its method and URL, with secrets masked
 ) STRICT;
 -- The attempts of one event.
 CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
@@ -319,6 +320,7 @@ CREATE TABLE outlog_responses (
     duration_us INTEGER NOT NULL, -- how long the call took
     answer TEXT NOT NULL, -- the receiver's response, or the error
     at INTEGER NOT NULL, -- when the call ended
+    request TEXT NOT NULL DEFAULT '', -- its method and URL, with secrets masked
     PRIMARY KEY (consumer, failed, seq)
 ) STRICT, WITHOUT ROWID;
 

@@ -125,10 +125,11 @@ const MaxBlocked = 100
 // Attempt is one entry of an event's history at a place.
 type Attempt struct {
 	At           time.Time `json:"at"`
-	Attempt      int       `json:"attempt"`          // from 1; for outcomes other than failed, the number of attempts so far
-	Outcome      string    `json:"outcome"`          // failed, redriven, retried, resent, discarded, reset; in Fate.Responses delivered, postponed
-	Error        string    `json:"error,omitempty"`  // or the response, or the operator's reason
-	Status       int       `json:"status,omitempty"` // HTTP or exit status
+	Attempt      int       `json:"attempt"`           // from 1; for outcomes other than failed, the number of attempts so far
+	Outcome      string    `json:"outcome"`           // failed, redriven, retried, resent, discarded, reset; in Fate.Responses delivered, postponed
+	Error        string    `json:"error,omitempty"`   // or the response, or the operator's reason
+	Request      string    `json:"request,omitempty"` // method and URL, with secrets masked
+	Status       int       `json:"status,omitempty"`  // HTTP or exit status
 	Milliseconds float64   `json:"duration_ms,omitempty"`
 	User         string    `json:"user,omitempty"` // the operator
 	Stack        string    `json:"stack,omitempty"`
@@ -183,18 +184,18 @@ func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer str
 
 // selectHistory also reads a database that an older version made, whose outlog_attempts has
 // fewer columns: then those names stand for the values of the outer query.
-const selectHistory = `SELECT at, attempt, outcome, error, stack, corrected, corrected IS NOT NULL, code, took / 1000.0, who FROM (
+const selectHistory = `SELECT at, attempt, outcome, error, stack, corrected, corrected IS NOT NULL, code, took / 1000.0, who, sent FROM (
 	SELECT a.id, at, attempt, outcome, error, stack, (SELECT payload FROM outlog_attempts WHERE id = a.id) AS corrected,
 	       (SELECT status FROM outlog_attempts WHERE id = a.id) AS code, (SELECT duration_us FROM outlog_attempts WHERE id = a.id) AS took,
-	       (SELECT actor FROM outlog_attempts WHERE id = a.id) AS who
-	  FROM (SELECT NULL AS payload, 0 AS status, 0 AS duration_us, '' AS actor) CROSS JOIN outlog_attempts a WHERE consumer = ? AND event_id = ?) ORDER BY id`
+	       (SELECT actor FROM outlog_attempts WHERE id = a.id) AS who, (SELECT request FROM outlog_attempts WHERE id = a.id) AS sent
+	  FROM (SELECT NULL AS payload, 0 AS status, 0 AS duration_us, '' AS actor, '' AS request) CROSS JOIN outlog_attempts a WHERE consumer = ? AND event_id = ?) ORDER BY id`
 
 func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]Attempt, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
 		var at int64
 		var corrected bool
 		var payload []byte
-		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected, &a.Status, &a.Milliseconds, &a.User)
+		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected, &a.Status, &a.Milliseconds, &a.User, &a.Request)
 		if a.At = instant(at); corrected {
 			body := document.NewBody(payload)
 			a.Corrected = &body

@@ -200,8 +200,11 @@ func payloadText(b *document.Body) string {
 	return printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64)))) // the second is not JSON: often that is why the event is dead
 }
 
-// printCorrection prints the payload that a redrive gave to a consumer.
-func printCorrection(t io.Writer, a *admin.Attempt) {
+// printDetails prints where an attempt went, and the payload that a redrive gave to a consumer.
+func printDetails(t io.Writer, a *admin.Attempt) {
+	if a.Request != "" {
+		fmt.Fprintf(t, "\t    %s\n", printable(a.Request))
+	}
 	if a.Corrected != nil {
 		fmt.Fprintf(t, "\t  with the corrected payload %s\n", payloadText(a.Corrected))
 	}
@@ -234,7 +237,7 @@ func printPlace(t io.Writer, p admin.Place) {
 	fmt.Fprintf(t, "\nconsumer\t%s: %s\n", printable(p.Consumer), cmp.Or(p.State, "not parked any more"))
 	for _, a := range p.History {
 		fmt.Fprintf(t, "%s\t%s\n", stamp(a.At), attemptText(&a))
-		printCorrection(t, &a)
+		printDetails(t, &a)
 		for line := range strings.Lines(a.Stack) {
 			fmt.Fprintf(t, "\t    %s\n", printable(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    ")))
 		}

@@ -241,7 +241,7 @@ func printFate(t io.Writer, id, name, fate string, parked *consumer.Parked, trou
 	fmt.Fprintf(t, "%s\t%s\n", printable(name), printable(fate))
 	for _, a := range trouble.History {
 		fmt.Fprintf(t, "\t  %s %s\n", stamp(a.At), attemptText(&a))
-		printCorrection(t, &a)
+		printDetails(t, &a)
 	}
 	if trouble.Waiting > 0 {
 		fmt.Fprintf(t, "\t  later events of its aggregate wait for it: %d\n", trouble.Waiting)

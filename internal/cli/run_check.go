@@ -8,7 +8,7 @@ import (
 	"io"
 	"strings"
 
-	"outlog/internal/deliver"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	runner "outlog/internal/service/run"
@@ -109,7 +109,7 @@ func printReport(w io.Writer, r runner.Report) error {
 }
 
 // trialText says what a target's when does with recent events.
-func trialText(t deliver.WhenTrial) string {
+func trialText(t jq.WhenTrial) string {
 	if t.Tried == 0 {
 		return "`when` was not tried on any event; `outlog send-test NAME --payload JSON` tries it on one"
 	}

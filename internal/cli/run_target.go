@@ -96,13 +96,14 @@ type sendTestCmd struct {
 
 // sendTestDocument is the output of send-test.
 type sendTestDocument struct {
-	Target string `json:"target"`
-	OK     bool   `json:"ok"`
-	Took   string `json:"took"`
-	Error  string `json:"error,omitempty"` // the status and the answer, if the attempt failed
-	Sent   string `json:"sent,omitempty"`  // the body
-	Status string `json:"status,omitempty"`
-	Answer string `json:"answer,omitempty"`
+	Target  string `json:"target"`
+	OK      bool   `json:"ok"`
+	Took    string `json:"took"`
+	Error   string `json:"error,omitempty"`   // the status and the answer, if the attempt failed
+	Request string `json:"request,omitempty"` // method and URL, with secrets masked
+	Sent    string `json:"sent,omitempty"`    // the body
+	Status  string `json:"status,omitempty"`
+	Answer  string `json:"answer,omitempty"`
 }
 
 // Run sends one event as a running node would, and shows the request and the response.
@@ -119,7 +120,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Took.Round(time.Millisecond).String(), Sent: string(r.Sent), Status: r.Status, Answer: r.Answer}
+	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Took.Round(time.Millisecond).String(), Request: r.Request, Sent: string(r.Sent), Status: r.Status, Answer: r.Answer}
 	if err := r.Err(); err != nil {
 		d.OK, d.Error = false, err.Error()
 	}
@@ -133,7 +134,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 		if r.Verdict == dispatch.Outage { // the receiver has probably not seen it
 			label = "body"
 		}
-		for _, part := range [][2]string{{label, d.Sent}, {"response", d.Answer}} {
+		for _, part := range [][2]string{{"request", d.Request}, {label, d.Sent}, {"response", d.Answer}} {
 			if part[1] != "" {
 				text += part[0] + ": " + strings.TrimRight(part[1], "\n") + "\n"
 			}

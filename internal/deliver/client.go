@@ -2,6 +2,8 @@ package deliver
 
 import (
 	"context"
+	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -92,7 +94,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 	}
 	r := skipped
 	if len(list) > 0 {
-		r = c.attempt(ctx, c.request(list))
+		r = c.attempt(ctx, list).Result
 	}
 	r.Taken, r.Left = taken, left
 	return r
@@ -107,15 +109,7 @@ func (c *client) prepare(r outbox.Record) (kind.Event, *dispatch.Result) {
 	return c.shape.apply(e)
 }
 
-// request returns what one attempt sends for prepared events.
-func (c *client) request(events []kind.Event) kind.Event {
-	if c.spec.Batch == 0 {
-		return events[0]
-	}
-	return batchOf(events)
-}
-
-// Sending is how the delivery of an event that is in no log has ended.
+// Sending is how an attempt has ended, and what it has sent.
 type Sending struct {
 	dispatch.Result
 	Sent []byte // the body of the request
@@ -127,24 +121,30 @@ func (c *client) send(ctx context.Context, e kind.Event) Sending {
 	if instead != nil {
 		return Sending{Result: c.clean(*instead)}
 	}
-	e = c.request([]kind.Event{e})
-	return Sending{c.attempt(ctx, e), e.Body}
+	return c.attempt(ctx, []kind.Event{e})
 }
 
-// attempt sends a request.
-func (c *client) attempt(ctx context.Context, e kind.Event) dispatch.Result {
+// attempt sends one request for prepared events.
+func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
+	e := events[0]
+	if c.spec.Batch > 0 {
+		var instead *dispatch.Result
+		if e, instead = c.shape.wrap(events); instead != nil {
+			return Sending{Result: c.clean(*instead)}
+		}
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
 	began := time.Now()
 	r := c.link.Send(ctx, e)
 	r.Took = time.Since(began)
-	return c.clean(r)
+	return Sending{c.clean(r), e.Body}
 }
 
 // clean masks a result and then cuts it. In the other order, the cut could split a secret.
 func (c *client) clean(r dispatch.Result) dispatch.Result {
 	r.Status, r.Answer = c.mask.Apply(r.Status), excerpt(c.mask.Apply(r.Answer))
-	r.Group = excerpt(c.mask.Apply(r.Group))
+	r.Group, r.Request = excerpt(c.mask.Apply(r.Group)), strings.Replace(excerpt(c.mask.Apply(r.Request)), "\n[…]\n", "[…]", 1)
 	return r
 }
 
@@ -160,6 +160,13 @@ func excerpt(text string) string {
 func (l *link) puller() kind.Puller {
 	p, _ := l.Sender.(kind.Puller)
 	return p
+}
+
+// dropCredentials makes the sender forget those that it has cached.
+func (l *link) dropCredentials() {
+	if c, ok := l.Sender.(kind.Caching); ok {
+		c.DropCredentials()
+	}
 }
 
 // release answers the waiting workers, if the target has any.
@@ -202,8 +209,10 @@ func Trial(eventType string, payload []byte) (kind.Event, error) {
 	if unconditional {
 		payload = []byte(`{"test":true}`)
 	}
-	e, err := NewEvent(outbox.Record{EventID: ulid.Make().String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
-		ContentType: "application/json", CreatedAt: time.Now().UTC(), RawHeaders: "{}", Payload: payload})
+	id, now := ulid.Make(), time.Now().UTC().Truncate(time.Microsecond)
+	headers, _ := json.Marshal(map[string]string{outbox.OccurredAt: now.Format(time.RFC3339Nano), outbox.SourceEventID: hex.EncodeToString(id[:]), outbox.SourceRow: "0"}) // strings always encode
+	e, err := NewEvent(outbox.Record{EventID: id.String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
+		ContentType: "application/json", CreatedAt: now, RawHeaders: string(headers), Payload: payload})
 	e.Unconditional = unconditional
 	return e, err
 }

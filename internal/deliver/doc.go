@@ -16,6 +16,8 @@
 //     first line of an error, which is logged (TestWebhookAnswers).
 //  5. Known secrets are masked before a response leaves this package
 //     (TestNoPartOfASecretIsKept).
-//  6. A reload neither cuts off nor repeats an attempt (TestRandomReloads), and a
+//  6. An event changes nothing in a URL, a header or a topic but its own placeholders
+//     (TestPlaceholdersKeepTheirPlace).
+//  7. A reload neither cuts off nor repeats an attempt (TestRandomReloads), and a
 //     refused one changes nothing (TestRefusedReloadChangesNothing).
 package deliver

@@ -4,7 +4,10 @@ import (
 	"bufio"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"os/user"
@@ -176,4 +179,73 @@ func TestMQTTBrokerIsKilled(t *testing.T) {
 	r.await("outage", `SELECT cause FROM outlog_parked`)
 	m.start()
 	r.finished() // the same sender has reconnected
+}
+
+// TestMQTTOverWebSocket, directly and through a proxy. A retained message reaches a later subscriber.
+func TestMQTTOverWebSocket(t *testing.T) {
+	t.Parallel()
+	cert, key := testkit.SelfSigned(t, "broker")
+	address := freeAddress(t)
+	m := newMosquitto(t, fmt.Sprintf("listener %s 127.0.0.1\nsocket_domain ipv4\nprotocol websockets\ncertfile %s\nkeyfile %s\n", address[strings.Index(address, ":")+1:], cert, key))
+	tunnels := make(chan string, 10)
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		tunnels <- r.Method + " " + r.Host
+		client, _, errClient := http.NewResponseController(w).Hijack()
+		broker, errBroker := net.Dial("tcp", address)
+		if errClient != nil || errBroker != nil {
+			return
+		}
+		_, _ = io.WriteString(client, "HTTP/1.1 200 OK\r\n\r\n")
+		go func() { _, _ = io.Copy(broker, client); _ = broker.Close() }()
+		_, _ = io.Copy(client, broker)
+		_ = client.Close()
+	}))
+	defer proxy.Close()
+	for name, through := range map[string]string{"direct": "", "proxy": proxy.URL} {
+		to := m.target("shop/" + name + "/{payload.sku}")
+		to.URL, to.CA, to.Proxy, to.Retain = "wss://"+address+"/mqtt", cert, through, true
+		c := open(t, Spec{To: to})
+		for range 2 {
+			r := c.send(t.Context(), withPayload(`{"sku":"a/1","pad":"`+strings.Repeat("x", 100_000)+`"}`))
+			require.NoError(t, r.Err())
+			require.Equal(t, "PUBLISH shop/"+name+"/a%2F1", r.Request)
+			c.link.dropCredentials()
+		}
+	}
+	require.Len(t, tunnels, 2, "the second message had a new connection")
+	require.Equal(t, "CONNECT "+address, <-tunnels)
+	got := m.subscribe()
+	require.ElementsMatch(t, []string{"shop/direct/a%2F1", "shop/proxy/a%2F1"}, []string{testkit.Receive(t, got).Topic, testkit.Receive(t, got).Topic})
+}
+
+// TestMQTTRefusalsAreExplained with what the broker has said.
+func TestMQTTRefusalsAreExplained(t *testing.T) {
+	for reply, want := range map[string]string{
+		"\x20\x02\x00\x01":                                      "it speaks only MQTT 3",
+		"\x20\x0a\x00\x87\x07\x1f\x00\x04nope":                  "0x87 Not authorized\nnope",
+		"\x20\x05\x00\x00\x02\x25\x00":                          "does not support retained messages",
+		"\x20\x03\x00\x00\x00|\xe0\x09\x98\x07\x1f\x00\x04nope": "0x98 Administrative action\nnope",
+	} {
+		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		defer ln.Close()
+		go func() {
+			if conn, err := ln.Accept(); err == nil {
+				defer conn.Close()
+				for packet := range strings.SplitSeq(reply, "|") {
+					_, _ = packets.ReadPacket(conn)
+					_, _ = io.WriteString(conn, packet)
+				}
+				_, _ = io.Copy(io.Discard, conn)
+			}
+		}()
+		require.ErrorContains(t, open(t, Spec{To: &mqtt.MQTT{URL: "mqtt://" + ln.Addr().String(), Topic: "a", Retain: true}}).send(t.Context(), event).Err(), want)
+	}
+}
+
+func freeAddress(t *testing.T) string {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	require.NoError(t, ln.Close())
+	return ln.Addr().String()
 }

@@ -7,10 +7,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 )
 
@@ -61,4 +64,32 @@ func TestOAuth2(t *testing.T) {
 	require.Equal(t, []any{dispatch.Outage, true}, []any{r.Verdict, r.Unauthorized})
 	require.EqualError(t, r.Err(), "no OAuth2 token: token_url answered 401 Unauthorized\nwrong secret [secret]\n")
 	require.Contains(t, with("/moved", "correct-horse").send(t.Context(), event).Status, "answered 307")
+}
+
+// TestReloadAndResumeDropTheToken, although the receiver's status does not blame it.
+func TestReloadAndResumeDropTheToken(t *testing.T) {
+	var issued atomic.Int32
+	used := make(chan string, 10)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if w.Header().Set("Content-Type", "application/json"); r.URL.Path == "/token" {
+			fmt.Fprintf(w, `{"access_token":"%d"}`, issued.Add(1))
+		} else {
+			used <- r.Header.Get("Authorization")
+		}
+	}))
+	defer srv.Close()
+	spec := Spec{Name: "erp", To: &webhook.Webhook{URL: srv.URL, OAuth2: webhook.OAuth2{TokenURL: srv.URL + "/token", ClientID: "shop", ClientSecret: "s"}}}
+	r := start(t, spec)
+	next := func() string {
+		r.emit("1", 1)
+		defer r.finished()
+		return testkit.Receive(t, used)
+	}
+	require.Equal(t, []string{"Bearer 1", "Bearer 1"}, []string{next(), next()})
+	r.apply(spec)
+	require.Equal(t, []string{"Bearer 2", "Bearer 2"}, []string{next(), next()})
+	_, _, err := admin.Wake(t.Context(), r.node.Store(), "erp", "")
+	require.NoError(t, err)
+	require.Eventually(t, r.outlet("erp").stale.Load, testkit.Limit, time.Millisecond)
+	require.Equal(t, []string{"Bearer 3", "Bearer 3"}, []string{next(), next()})
 }

@@ -28,7 +28,10 @@ type outlet struct {
 
 	settings atomic.Pointer[dispatch.Settings]
 	changed  chan struct{} // capacity 1
+	stale    atomic.Bool   // an operator has resumed the target since its last call
 	skipped  atomic.Int64  // events that when has skipped
+
+	refreshing sync.Mutex // keeps calls from starting with stale credentials
 
 	consuming bool // the node has its consumer; guarded by set.changing
 
@@ -76,6 +79,13 @@ func (o *outlet) options(c *client, t dispatch.Target) consumer.Options {
 
 // Send implements dispatch.Sender.
 func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.Result) {
+	o.refreshing.Lock()
+	if o.stale.Swap(false) {
+		if c := o.current(); c != nil && !o.reread(c) {
+			c.link.dropCredentials()
+		}
+	}
+	o.refreshing.Unlock()
 	c := o.enter()
 	if c == nil {
 		return dispatch.Result{Verdict: dispatch.Unsent}
@@ -107,6 +117,9 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 	}
 	return r
 }
+
+// resumed is dispatch.Settings.Resumed.
+func (o *outlet) resumed() { o.stale.Store(true) }
 
 // enter returns the client for a call, or nil if the target was removed. The caller must call leave.
 func (o *outlet) enter() *client {
@@ -198,12 +211,15 @@ func (o *outlet) apply(c *client) error {
 	o.mu.Lock()
 	old := o.client
 	keep := old != nil && !o.removed && old.link == c.link && same(old.spec.schedule(), c.spec.schedule())
+	if old != nil && old.link == c.link {
+		c.link.dropCredentials()
+	}
 	o.use(c)
 	o.idle.Broadcast()
 	o.mu.Unlock()
 	if !keep {
 		s := c.spec.schedule()
-		if s.Sender, s.Receiver = o, c.link; c.link.puller() != nil {
+		if s.Sender, s.Receiver, s.Resumed = o, c.link, o.resumed; c.link.puller() != nil {
 			p := c.link.puller()
 			s.Room, s.RoomMade, s.Held, s.Bytes = p.Room, p.RoomMade(), p.Held, 0 // a leased event costs no memory
 		}

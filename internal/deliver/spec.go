@@ -13,6 +13,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
+	"outlog/internal/deliver/network"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/health"
 	"outlog/internal/source/intake"
@@ -38,6 +39,8 @@ type Spec struct {
 	// When and Body are jq expressions over the document. When selects the events to send,
 	// and Body replaces the document.
 	When, Body string
+	// BatchBody is a jq expression over the array of a batch, which it replaces.
+	BatchBody string
 	// Token lets a worker use this pull target and nothing else.
 	Token string
 	// Known lists secret values. They are masked wherever a receiver quotes them.
@@ -66,6 +69,17 @@ func (s Spec) Describe() kind.Description {
 	}
 	d.Host, d.Text = m.Apply(d.Host), m.Apply(d.Text)
 	return d
+}
+
+// RenewalAdvice says what to do about a warning of Expiring.
+const RenewalAdvice = "replace the file, which needs no reload"
+
+// Expiring returns a warning for each of the target's certificate files that has expired, or will soon.
+func (s Spec) Expiring(now time.Time) []*kind.SettingError {
+	if to, ok := s.To.(interface{ Connection() *network.Network }); ok {
+		return to.Connection().Expiring(now)
+	}
+	return nil
 }
 
 // withDefaults fills in the zero fields.

@@ -10,6 +10,8 @@ type Event struct {
 	Body                       []byte // the document without a newline, or the result of the target's body expression
 	// IsText is true if Body is a string that the body expression has yielded.
 	IsText bool
+	// Fields has the values of the target's placeholders in the payload, by their names.
+	Fields map[string]string
 	// Attempts is how many attempts of the event have failed so far.
 	Attempts int
 	// Unconditional is true for a test event, which is sent whatever the target's when says.

@@ -75,6 +75,27 @@ type Confidential interface {
 	Secrets() []string
 }
 
+// Templated is a Target whose requests depend on more of an event than its body.
+type Templated interface {
+	// Placeholders returns the names of those that it uses. varying describes a setting that depends on
+	// the event, and is "" if none does.
+	Placeholders() (names []string, varying string)
+}
+
+// Unfilled returns the result for an event that lacks a usable value for a placeholder.
+func Unfilled(err error) dispatch.Result {
+	return dispatch.Result{Verdict: dispatch.Invalid, Status: "a placeholder cannot be filled in: " + err.Error()}
+}
+
+// Caching is a Sender that keeps credentials between attempts, such as tokens or connections.
+type Caching interface {
+	// DropCredentials makes later attempts get new ones. It does not block, and running attempts continue.
+	DropCredentials()
+}
+
+// RefusalsInRow is after how many refusals of its credentials a sender drops them by itself.
+const RefusalsInRow = 3
+
 // SettingError reports a wrong setting of a target. Its text contains no secret.
 type SettingError struct {
 	Key  string // the key below the target in outlog.yaml, such as "allow" or "headers.Host"

@@ -14,8 +14,8 @@ import (
 // SigningPrefix marks a signing secret; the rest of it is base64.
 const SigningPrefix = "whsec_"
 
-// masked replaces a secret in a text.
-const masked = "[secret]"
+// Masked replaces a secret in a text.
+const Masked = "[secret]"
 
 // Shorter texts are not masked, because they would match ordinary words and numbers.
 const (
@@ -101,7 +101,7 @@ func (m Mask) Apply(text string) string {
 	end := 0
 	for _, span := range spans {
 		if span[0] >= end {
-			out.WriteString(text[end:span[0]] + masked)
+			out.WriteString(text[end:span[0]] + Masked)
 		}
 		end = max(end, span[1])
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/placeholder"
 )
 
 func TestMQTTSettingsAreChecked(t *testing.T) {
@@ -20,5 +21,5 @@ func TestMQTTSettingsAreChecked(t *testing.T) {
 	} {
 		require.ErrorContains(t, m.Check(), want)
 	}
-	require.Equal(t, "%24SYS%25", topicFor("{type}", kind.Event{Type: "$SYS%"}))
+	require.Equal(t, "%24SYS%25", placeholder.Parse("{type}").Fill(kind.Event{Type: "$SYS%"}, placeholder.Topic))
 }

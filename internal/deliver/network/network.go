@@ -3,15 +3,20 @@
 package network
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/url"
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"outlog/internal/deliver/kind"
@@ -56,10 +61,53 @@ func (n *Network) Guard(host string, plain bool) Guard {
 	return newGuard(host, plain, allow)
 }
 
-// TLSConfig reads the certificate files. Senders call it whenever they reconnect after a
-// failure, so a renewed certificate needs no reload.
+// FilesVersion returns a text that changes when a certificate file does.
+func (n *Network) FilesVersion() (version string) {
+	for _, path := range []string{n.CA, n.Cert, n.Key} {
+		if path == "" {
+			continue
+		}
+		if info, err := os.Stat(path); err == nil {
+			version += fmt.Sprint(info.ModTime().UnixNano(), info.Size(), ";")
+		}
+	}
+	return version
+}
+
+// expiryShown is how long before its end a certificate gets a warning.
+const expiryShown = 14 * 24 * time.Hour
+
+// Expiring returns a warning for each file that has expired, or will within two weeks. A client
+// certificate expires with the first of its chain, and a list of authorities with its last.
+func (n *Network) Expiring(now time.Time) (list []*kind.SettingError) {
+	for _, file := range [][2]string{{"ca", n.CA}, {"cert", n.Cert}} {
+		var ends []time.Time
+		text, _ := readPEM(file[0], file[1]) // Check reports the errors
+		for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+			if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+				ends = append(ends, c.NotAfter)
+			}
+		}
+		if len(ends) == 0 {
+			continue
+		}
+		end, verb := slices.MinFunc(ends, time.Time.Compare), "expires"
+		if file[0] == "ca" {
+			end = slices.MaxFunc(ends, time.Time.Compare)
+		}
+		if end.Before(now) {
+			verb = "expired"
+		}
+		if end.Sub(now) < expiryShown {
+			list = append(list, &kind.SettingError{Key: file[0], Text: fmt.Sprintf("the certificate in %s %s at %s", file[1], verb, end.UTC().Format(time.RFC3339))})
+		}
+	}
+	return list
+}
+
+// TLSConfig reads the certificate files.
 func (n *Network) TLSConfig() (*tls.Config, error) {
-	config := &tls.Config{}
+	config := &tls.Config{Renegotiation: tls.RenegotiateFreelyAsClient} // a TLS 1.2 server may ask for the certificate only on some paths
 	if n.CA != "" {
 		config.RootCAs = x509.NewCertPool()
 		if err := AddAuthorities(config.RootCAs, n.CA); err != nil {
@@ -69,21 +117,29 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 	switch {
 	case n.Cert == "" && n.Key == "":
 		return config, nil
-	case n.Key == "":
-		return nil, kind.Wrong("cert", "a client certificate needs its private key; add key")
 	case n.Cert == "":
 		return nil, kind.Wrong("key", "a private key needs its client certificate; add cert")
 	}
 	cert, errCert := readPEM("cert", n.Cert)
-	key, errKey := readPEM("key", n.Key)
+	key, errKey := readPEM("key", cmp.Or(n.Key, n.Cert))
 	if err := errors.Join(errCert, errKey); err != nil {
 		return nil, err
 	}
 	pair, err := tls.X509KeyPair(cert, key)
-	if err != nil {
+	switch {
+	case err == nil:
+	case bytes.Contains(key, []byte("ENCRYPTED")):
+		return nil, kind.Wrong("key", "the private key has a passphrase; write it without one with `openssl pkey -in OLD -out NEW`, and let only outlog's user read that file")
+	case !bytes.Contains(cert, []byte("-----BEGIN")):
+		return nil, kind.Wrong("cert", "the file is not in PEM format; convert it with `openssl pkcs12 -in FILE.p12 -nodes -out cert.pem`, or `openssl x509 -in FILE.der -out cert.pem`")
+	case n.Key == "" && !bytes.Contains(key, []byte("PRIVATE KEY")):
+		return nil, kind.Wrong("cert", "a client certificate needs its private key; add key")
+	default:
 		return nil, kind.Wrong("cert", "%v", err)
 	}
+	// Without the function, Go sends no certificate whose issuer is not among those that the server names.
 	config.Certificates = []tls.Certificate{pair}
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return config, nil
 }
 
@@ -118,8 +174,14 @@ func HasValidPort(u *url.URL) bool {
 }
 
 // PlainError removes the local port from a network error, so that equal failures have equal texts.
-// It also says what "EOF" means.
+// It also says what "EOF" means, and what to do where other programs can connect and outlog cannot.
 func PlainError(err error) error {
+	if dns, ok := errors.AsType[*net.DNSError](err); ok && strings.HasSuffix(strings.ToLower(strings.TrimSuffix(dns.Name, ".")), ".local") {
+		return fmt.Errorf("lookup %s: not found, and outlog cannot use mDNS; write the address instead, or add the name to the hosts file", dns.Name)
+	}
+	if name, ok := errors.AsType[x509.HostnameError](err); ok && len(name.Certificate.DNSNames)+len(name.Certificate.IPAddresses) == 0 {
+		return fmt.Errorf("the server's certificate has no subjectAltName, and outlog does not read its Common Name; have it issued with one for %s, or use a command target with curl", name.Host)
+	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("the server closed the connection (%w)", err)
 	}

@@ -11,7 +11,7 @@ import (
 	"net/http/httptrace"
 	"net/url"
 	"os"
-	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -21,19 +21,21 @@ import (
 	"outlog/internal/deliver/network"
 )
 
-// httpClient makes requests to one server. It follows no redirect, and uses no proxy from
-// the environment, because both would connect out of the guard's sight.
+// httpClient makes requests to one server. It follows no redirect, because that would connect out of the
+// guard's sight.
 //
-// It keeps its connections in a pool, and replaces the whole pool when a request gets no
-// response or several fail in a row. The next request then resolves the name again, which
-// finds the new server after a failover.
+// It keeps its connections in a pool, and replaces the whole pool when a request gets no response, several
+// fail in a row, or a certificate file changes. The next request then resolves the name again, which finds
+// the new server after a failover.
 type httpClient struct {
-	url    *url.URL
-	proxy  *url.URL // nil for direct connections
-	dialer *net.Dialer
-	tls    func() (*tls.Config, error)
+	network.Route
+	url          *url.URL
+	tls          func() (*tls.Config, error)
+	filesVersion func() string
+	maxBody      int64 // how much of a response is read
 	// hangUpWithin is how long a new connection must stay open to show that a server is behind it.
 	hangUpWithin time.Duration
+	onlyHTTP1    atomic.Bool // the server has demanded it
 
 	mu   sync.Mutex
 	pool *pool // nil until the next request
@@ -43,8 +45,10 @@ type httpClient struct {
 type pool struct {
 	*http.Transport
 	created  time.Time
-	users    int // running requests
-	failures int // responses other than 2xx in a row
+	version  string      // of the certificate files
+	unasked  atomic.Bool // see response
+	users    int         // running requests
+	failures int         // responses other than 2xx in a row
 }
 
 const (
@@ -60,8 +64,7 @@ type unreachable struct{ error }
 func (u *unreachable) Error() string { return "no connection: " + u.error.Error() }
 
 // newHTTPClient checks the URL of the setting key, and returns a client for it. Its errors
-// do not quote a URL, which may be secret. The address rules judge the proxy if there is
-// one, because only the proxy resolves the server's name.
+// do not quote a URL, which may be secret.
 func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, error) {
 	u, err := url.Parse(address)
 	switch {
@@ -74,46 +77,42 @@ func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, 
 	case u.User != nil:
 		return nil, kind.Wrong(key, "user and password are not allowed in the URL; remove them, and write headers: {Authorization: env:NAME}")
 	}
-	c := &httpClient{url: u, tls: n.TLSConfig, hangUpWithin: 500 * time.Millisecond}
-	peer := u
-	if proxy != "" {
-		key = "proxy"
-		if peer, err = url.Parse(proxy); err != nil || !slices.Contains([]string{"http", "https", "socks5"}, peer.Scheme) || peer.Hostname() == "" || !network.HasValidPort(peer) {
-			return nil, kind.Wrong(key, "not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
-		}
-		// After a bare / ? or # in the password, a part of the credentials is read as the host.
-		if peer.Path != "" && peer.Path != "/" || peer.RawQuery != "" || peer.Fragment != "" {
-			return nil, kind.Wrong(key, "a proxy URL ends after the port; percent-encode special characters in the password, such as %%2F for /")
-		}
-		c.proxy = peer
+	route, err := n.Route(key, u.Hostname(), u.Scheme != "https", proxy)
+	if err != nil {
+		return nil, err
 	}
-	g := n.Guard(peer.Hostname(), peer.Scheme != "https")
-	if err := g.Precheck(); err != nil {
-		return nil, kind.Wrong(key, "%v", err)
-	}
-	c.dialer = g.Dialer()
-	return c, nil
+	return &httpClient{Route: route, url: u, tls: n.TLSConfig, filesVersion: n.FilesVersion, maxBody: kind.ReadBytes, hangUpWithin: 500 * time.Millisecond}, nil
 }
 
-// do sends a request, and returns the response with the beginning of its body.
+// response is a response with the beginning of its body.
+type response struct {
+	*http.Response
+	body []byte
+	// broken is the error that has cut the body off. The status counts all the same.
+	broken error
+	// unasked says that there is a client certificate, for which the server has not asked in a TLS 1.3 handshake.
+	unasked bool
+}
+
+// do sends a request.
 //
-// It calls build a second time only if a connection from the pool turns out to be closed,
-// which happens whenever a server drops an idle one. The second request uses a new pool.
-func (c *httpClient) do(ctx context.Context, build func() *http.Request) (*http.Response, []byte, error) {
-	resp, body, reused, err := c.once(ctx, build())
-	if err != nil && reused && ctx.Err() == nil {
-		resp, body, _, err = c.once(ctx, build())
+// It calls build a second time only if a connection from the pool turns out to be closed, which happens
+// whenever a server drops an idle one, or if the server demands HTTP/1.1. The second request uses a new pool.
+func (c *httpClient) do(ctx context.Context, build func() *http.Request) (response, error) {
+	resp, repeat, err := c.once(ctx, build())
+	if err != nil && repeat && ctx.Err() == nil {
+		resp, _, err = c.once(ctx, build())
 	}
-	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil && c.proxy == nil {
+	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil && c.Proxy == nil {
 		if cause := c.hangsUp(ctx); cause != nil {
 			err = &unreachable{cause}
 		}
 	}
-	return resp, body, err
+	return resp, err
 }
 
 // once sends exactly one request. The request has no GetBody, so the transport cannot repeat it.
-func (c *httpClient) once(ctx context.Context, r *http.Request) (resp *http.Response, body []byte, reused bool, err error) {
+func (c *httpClient) once(ctx context.Context, r *http.Request) (resp response, repeat bool, err error) {
 	var connected, old atomic.Bool
 	trace := &httptrace.ClientTrace{
 		GetConn: func(string) { connected.Store(false); old.Store(false) },
@@ -121,40 +120,71 @@ func (c *httpClient) once(ctx context.Context, r *http.Request) (resp *http.Resp
 	}
 	p, err := c.acquire()
 	if err != nil {
-		return nil, nil, false, &unreachable{err}
+		return resp, false, &unreachable{err}
 	}
-	resp, err = p.RoundTrip(r.WithContext(httptrace.WithClientTrace(ctx, trace)))
+	resp.Response, err = p.RoundTrip(r.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	if err != nil {
+		// HTTP/2 has no renegotiation, with which a server asks for a certificate after it has seen the path.
+		demanded := strings.Contains(err.Error(), "HTTP_1_1_REQUIRED")
+		if demanded {
+			c.onlyHTTP1.Store(true)
+		}
 		c.release(p, true, false)
 		if err = network.PlainError(cmp.Or(context.Cause(ctx), err)); !connected.Load() {
 			err = &unreachable{err}
 		}
-		return nil, nil, old.Load(), err
+		return resp, old.Load() || demanded, err
 	}
-	body, err = io.ReadAll(io.LimitReader(resp.Body, kind.ReadBytes)) // the status counts even if the body is cut off
+	resp.body, resp.broken = io.ReadAll(io.LimitReader(resp.Body, c.maxBody))
 	_ = resp.Body.Close()
-	c.release(p, err != nil, resp.StatusCode/100 == 2)
-	return resp, body, false, nil
+	resp.unasked = p.unasked.Load() && resp.TLS != nil && resp.TLS.Version >= tls.VersionTLS13
+	c.release(p, resp.broken != nil, resp.StatusCode/100 == 2)
+	return resp, false, nil
 }
 
 // acquire returns the current pool. The caller must release it.
 func (c *httpClient) acquire() (*pool, error) {
+	version := c.filesVersion()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pool == nil {
-		config, err := c.tls()
-		if err != nil {
+	if c.pool == nil || c.pool.version != version {
+		if config, err := c.tls(); err == nil {
+			c.retire()
+			c.pool = c.newPool(config, version)
+		} else if c.pool == nil { // otherwise a renewal may have written only some of the files so far
 			return nil, err
-		}
-		c.pool = &pool{created: time.Now(), Transport: &http.Transport{
-			Proxy: http.ProxyURL(c.proxy), DialContext: c.dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: network.ConnectTimeout, ForceAttemptHTTP2: true, DisableCompression: true,
-			MaxIdleConnsPerHost: kind.MaxConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: kind.ReadBytes}}
-		if c.proxy != nil && c.proxy.Scheme == "https" { // the transport would offer HTTP/2 to the proxy, and then send CONNECT in HTTP/1.1
-			c.pool.DialTLSContext = (&tls.Dialer{NetDialer: c.dialer, Config: config.Clone()}).DialContext
 		}
 	}
 	c.pool.users++
 	return c.pool, nil
+}
+
+func (c *httpClient) newPool(config *tls.Config, version string) *pool {
+	p := &pool{created: time.Now(), version: version}
+	if certificate := config.GetClientCertificate; certificate != nil {
+		p.unasked.Store(true)
+		config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			p.unasked.Store(false)
+			return certificate(request)
+		}
+	}
+	p.Transport = c.Transport(config, !c.onlyHTTP1.Load())
+	return p
+}
+
+// retire gives the next request a new pool. The caller holds mu.
+func (c *httpClient) retire() {
+	if c.pool != nil && c.pool.users == 0 { // otherwise its last request closes it
+		go c.pool.CloseIdleConnections()
+	}
+	c.pool = nil
+}
+
+// reconnect makes later requests use new connections.
+func (c *httpClient) reconnect() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.retire()
 }
 
 // release records how a request ended. It closes a replaced pool after its last request.
@@ -191,7 +221,7 @@ func (c *httpClient) close() {
 // That is an outage. A connection that sends nothing tells the two apart.
 func (c *httpClient) hangsUp(ctx context.Context) error {
 	port := map[string]string{"http": "80", "https": "443"}[c.url.Scheme]
-	conn, err := c.dialer.DialContext(ctx, "tcp", net.JoinHostPort(c.url.Hostname(), cmp.Or(c.url.Port(), port)))
+	conn, err := c.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(c.url.Hostname(), cmp.Or(c.url.Port(), port)))
 	if errors.Is(err, syscall.ECONNRESET) {
 		return errHangsUp
 	}

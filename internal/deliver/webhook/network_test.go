@@ -11,6 +11,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -189,4 +190,41 @@ func TestSOCKSProxy(t *testing.T) {
 	r = through("hunter2")
 	require.Equal(t, dispatch.Outage, r.Verdict, r.Status)
 	require.NotContains(t, r.Err().Error(), "hunter2")
+}
+
+// TestRenewedCertificateIsUsedAtOnce, and is sent although the server names another issuer.
+func TestRenewedCertificateIsUsedAtOnce(t *testing.T) {
+	cert, key := testkit.SelfSigned(t, "old")
+	renewed, renewedKey := testkit.SelfSigned(t, "renewed")
+	other, _ := testkit.SelfSigned(t, "other")
+	named := x509.NewCertPool()
+	require.NoError(t, network.AddAuthorities(named, other))
+	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, r.TLS.PeerCertificates[0].Subject.CommonName)
+	}))
+	srv.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert, ClientCAs: named}
+	srv.StartTLS()
+	defer srv.Close()
+	c := open(t, &Webhook{URL: srv.URL, Network: network.Network{CA: testkit.PEMFile(t, "CERTIFICATE", srv.Certificate().Raw), Cert: cert, Key: key}})
+	require.Equal(t, "old", c.Send(t.Context(), event).Answer)
+	require.NoError(t, os.Rename(renewed, cert))
+	require.Equal(t, "old", c.Send(t.Context(), event).Answer, "the key does not fit yet")
+	require.NoError(t, os.Rename(renewedKey, key))
+	require.NoError(t, os.Chtimes(key, time.Time{}, time.Unix(1, 0))) // file times are coarse
+	require.Equal(t, "renewed", c.Send(t.Context(), event).Answer)
+}
+
+func TestExpiringCertificates(t *testing.T) {
+	cert, key := testkit.SelfSigned(t, "for an hour")
+	n := network.Network{CA: cert, Cert: cert, Key: key}
+	require.Empty(t, n.Expiring(time.Now().Add(-14*24*time.Hour)))
+	require.Regexp(t, `^ca: the certificate in .* expires at`, n.Expiring(time.Now().Add(-13 * 24 * time.Hour))[0].Error())
+	require.Regexp(t, `^cert: the certificate in .* expired at`, n.Expiring(time.Now().Add(2 * time.Hour))[1].Error())
+}
+
+func TestNameThatNeedsMDNS(t *testing.T) {
+	for name, want := range map[string]bool{"homeassistant.local": true, "HUB.LOCAL.": true, "crm.example": false} {
+		err := network.PlainError(&net.OpError{Op: "dial", Err: &net.DNSError{Name: name, Err: "no such host"}})
+		require.Equal(t, want, strings.Contains(err.Error(), "mDNS"), name)
+	}
 }

@@ -6,14 +6,13 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"net/url"
 	"reflect"
-	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/oauth2"
 	"golang.org/x/oauth2/clientcredentials"
@@ -40,14 +39,42 @@ type tokens struct {
 	client   *httpClient
 	fetching singleflight.Group
 	verbatim atomic.Bool // the provider has accepted credentials that were not form-encoded
+	ownType  atomic.Bool // the receiver has accepted the token's type as the scheme, after it refused Bearer
 
-	mu      sync.Mutex
-	current *token
+	mu       sync.Mutex
+	current  *token
+	refusals int    // 403 in a row, for current
+	early    budget // for tokens that replace a refused one
+	failure  error  // of the last request, if the provider has answered it
+	failures budget // for requests after one
 }
 
 type token struct {
 	*oauth2.Token
 	worked atomic.Bool // the receiver has accepted it
+}
+
+// budget allows a few things at once, and then one for each cost that passes. Only time refills it.
+type budget struct{ paidAt time.Time }
+
+const budgetBurst = 8
+
+// What a token request costs. Providers limit them, some to 1,000 a month. A token without a stated
+// lifetime can only be replaced after a refusal, so that must be cheaper.
+const (
+	earlyCost   = time.Hour
+	undatedCost = 5 * time.Minute
+	failureCost = time.Minute
+)
+
+// spend reports whether the budget allows one more thing.
+func (b *budget) spend(cost time.Duration, now time.Time) bool {
+	debt := max(0, b.paidAt.Sub(now)) + cost
+	if debt > budgetBurst*cost {
+		return false
+	}
+	b.paidAt = now.Add(debt)
+	return true
 }
 
 // open checks the settings, and returns nil if there are none. The token endpoint is reached
@@ -83,42 +110,79 @@ func (t *tokens) authorized(ctx context.Context, send func(authorization string)
 	if err != nil {
 		return tokenFailure(err)
 	}
-	r := send(current.Type() + " " + current.AccessToken)
+	schemes, own := map[bool]string{false: "Bearer", true: current.Type()}, t.ownType.Load()
+	r := send(schemes[own] + " " + current.AccessToken)
+	if r.Unauthorized && !current.worked.Load() && schemes[!own] != schemes[own] {
+		if other := send(schemes[!own] + " " + current.AccessToken); !other.Unauthorized {
+			r = other
+			t.ownType.Store(own != r.OK())
+		}
+	}
 	if r.Answer != "" {
 		r.Answer = mask.New([]string{current.AccessToken}).Apply(r.Answer)
 	}
 	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
 	}
-	if r.Unauthorized {
-		t.drop(current)
-		if current.worked.Load() { // it was revoked or has expired early, which is not the event's fault
-			r.Verdict, r.Unauthorized = dispatch.Returned, false
-		}
+	switch replaced, rationed := t.note(current, r, time.Now()); {
+	case rationed:
+		r.Status += "; new OAuth2 tokens were refused too, so they are now requested rarely; check audience and scopes, and reload"
+	case replaced && current.worked.Load(): // it was revoked or has expired early, which is not the event's fault
+		r.Verdict, r.Unauthorized = dispatch.Returned, false
 	}
 	return r
+}
+
+// note drops a token after one 401 or a run of 403, unless the budget is used up. A single 403 may be about its event.
+func (t *tokens) note(used *token, r dispatch.Result, now time.Time) (replaced, rationed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.current != used {
+		return r.Unauthorized, false
+	}
+	if t.refusals++; !r.Unauthorized {
+		t.refusals = 0
+	}
+	if !r.Unauthorized || r.Code == http.StatusForbidden && t.refusals < kind.RefusalsInRow {
+		return false, false
+	}
+	cost := earlyCost
+	if used.Expiry.IsZero() && used.worked.Load() {
+		cost = undatedCost
+	}
+	if replaced = t.early.spend(cost, now); replaced {
+		t.current = nil
+	}
+	return replaced, !replaced
+}
+
+// reset forgets the token and the last failure, at an operator's request. That takes nothing from the
+// budgets, and refills neither.
+func (t *tokens) reset() {
+	t.client.reconnect()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.current, t.failure = nil, nil
 }
 
 // get returns a valid token. Concurrent callers share one request for it.
 func (t *tokens) get(ctx context.Context) (*token, error) {
 	fetched := t.fetching.DoChan("", func() (any, error) {
-		t.mu.Lock()
-		current := t.current
-		t.mu.Unlock()
-		if current != nil && current.Valid() {
-			return current, nil
+		if current, err := t.cached(); current != nil || err != nil {
+			return current, err
 		}
 		noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 		ctx, cancel := context.WithTimeoutCause(context.Background(), kind.DefaultTimeout, kind.ErrTimeout)
 		defer cancel()
 		fresh, err := t.config.Token(context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Transport: t, CheckRedirect: noRedirect}))
-		if err != nil {
-			return nil, err
-		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.current = &token{Token: fresh}
-		return t.current, nil
+		if t.current, t.refusals, t.failure = nil, 0, nil; err == nil {
+			t.current = &token{Token: fresh}
+		} else if _, unanswered := errors.AsType[*url.Error](err); !unanswered {
+			t.failure = err
+		}
+		return t.current, err
 	})
 	select {
 	case r := <-fetched:
@@ -129,13 +193,17 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 	}
 }
 
-// drop forgets a token, unless a newer one has replaced it.
-func (t *tokens) drop(refused *token) {
+// cached returns the valid token, or the last failure if the provider must not be asked again yet, or neither.
+func (t *tokens) cached() (*token, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.current == refused {
-		t.current = nil
+	if t.current != nil && t.current.Valid() {
+		return t.current, nil
 	}
+	if t.failure != nil && !t.failures.spend(failureCost, time.Now()) {
+		return nil, t.failure
+	}
+	return nil, nil
 }
 
 // RoundTrip sends the library's request for a token through the guarded client.
@@ -172,15 +240,15 @@ func refusesClient(status int) bool {
 
 // post sends one request for a token, whose body is form.
 func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
-	resp, body, err := t.client.do(r.Context(), func() *http.Request {
+	resp, err := t.client.do(r.Context(), func() *http.Request {
 		again := r.Clone(r.Context())
 		again.Body, again.GetBody = io.NopCloser(bytes.NewReader(form)), nil
 		return again
 	})
 	if err == nil {
-		resp.Body = io.NopCloser(bytes.NewReader(body))
+		resp.Body = io.NopCloser(bytes.NewReader(resp.body))
 	}
-	return resp, err
+	return resp.Response, err
 }
 
 // tokenFailure describes a failed request for a token. It is an outage, because no event can be sent.
@@ -188,7 +256,7 @@ func tokenFailure(err error) dispatch.Result {
 	r := dispatch.Result{Verdict: dispatch.Outage, Status: "no OAuth2 token: "}
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		r.Code, r.Answer = refusal.Response.StatusCode, string(refusal.Body)
-		r.Status += strings.TrimSpace(fmt.Sprintf("token_url answered %d %s", r.Code, http.StatusText(r.Code)))
+		r.Status += "token_url " + statusText(r.Code)
 		r.Unauthorized = refusesClient(r.Code)
 	} else if request, ok := errors.AsType[*url.Error](err); ok {
 		r.Status += request.Err.Error() // without the URL

@@ -2,13 +2,19 @@ package webhook
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"sync/atomic"
 	"testing"
+	"time"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/oauth2"
 )
 
 func TestOAuth2SettingsAreChecked(t *testing.T) {
@@ -47,5 +53,94 @@ func TestOAuth2SecretWithSpecialCharacters(t *testing.T) {
 		refused.Store(0)
 		require.NoError(t, c.Send(t.Context(), event).Err(), name)
 		require.Zero(t, refused.Load(), "%s: the form that worked is remembered", name)
+	}
+}
+
+// provider issues numbered tokens with further JSON members, and has a receiver that answers as told.
+func provider(t *testing.T, members string, answer func(authorization string) int) (h *hook, issued *atomic.Int32) {
+	issued = new(atomic.Int32)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/token" {
+			w.WriteHeader(answer(r.Header.Get("Authorization")))
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprintf(w, `{"access_token":"token-%d"%s}`, issued.Add(1), members)
+	}))
+	t.Cleanup(srv.Close)
+	return open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL + "/token", ClientID: "shop", ClientSecret: "s"}}), issued
+}
+
+// TestTokensHaveABudget: whatever mix of successes and refusals a receiver gives, few tokens are issued.
+func TestTokensHaveABudget(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	for _, statuses := range [][]int{{401}, {403}, {200, 401}, {200, 401, 403, 500}} {
+		var status atomic.Int32
+		h, issued := provider(t, `,"expires_in":86400`, func(string) int { return int(status.Load()) })
+		returned := 0
+		for range 200 {
+			status.Store(int32(statuses[random.IntN(len(statuses))]))
+			if h.Send(t.Context(), event).Verdict == dispatch.Returned {
+				returned++
+			}
+		}
+		require.EqualValues(t, 1+budgetBurst, issued.Load(), statuses)
+		require.LessOrEqual(t, returned, budgetBurst)
+		h.DropCredentials()
+		status.Store(401)
+		require.Contains(t, h.Send(t.Context(), event).Status, "now requested rarely")
+		require.EqualValues(t, 2+budgetBurst, issued.Load(), "an operator gets one more")
+	}
+}
+
+func TestMonthOfRefusals(t *testing.T) {
+	for cost, token := range map[time.Duration]*token{earlyCost: {Token: &oauth2.Token{Expiry: time.Now()}}, undatedCost: {Token: &oauth2.Token{}}} {
+		token.worked.Store(true)
+		var all tokens
+		issued, start := 0, time.Now()
+		for at := time.Duration(0); at < 31*24*time.Hour; at += 10 * time.Second {
+			all.current = token
+			if replaced, _ := all.note(token, dispatch.Result{Code: 401, Unauthorized: true}, start.Add(at)); replaced {
+				issued++
+			}
+		}
+		require.InDelta(t, int(31*24*time.Hour/cost), issued, budgetBurst)
+	}
+}
+
+func TestRefusedTokenRequestsHaveABudget(t *testing.T) {
+	var requests atomic.Int32
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { requests.Add(1); w.WriteHeader(http.StatusUnauthorized) }))
+	defer srv.Close()
+	h := open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL, ClientID: "shop", ClientSecret: "s"}})
+	for range 100 {
+		require.Contains(t, h.Send(t.Context(), event).Status, "token_url answered 401")
+	}
+	require.EqualValues(t, 2*(1+budgetBurst), requests.Load(), "each tries two forms of the credentials")
+}
+
+func TestRunOf403ReplacesTheToken(t *testing.T) {
+	var valid atomic.Value
+	valid.Store("Bearer token-1")
+	h, _ := provider(t, "", func(got string) int { return map[bool]int{true: 200, false: 403}[got == valid.Load()] })
+	require.NoError(t, h.Send(t.Context(), event).Err())
+	valid.Store("Bearer token-2")
+	for _, want := range []dispatch.Verdict{dispatch.Failed, dispatch.Failed, dispatch.Returned, dispatch.Delivered} {
+		require.Equal(t, want, h.Send(t.Context(), event).Verdict)
+	}
+}
+
+// TestSchemeIsBearer, unless the receiver wants the type that the provider names.
+func TestSchemeIsBearer(t *testing.T) {
+	for scheme, want := range map[string]int32{"Bearer": 3, "BearerToken": 4} {
+		var requests atomic.Int32
+		h, _ := provider(t, `,"token_type":"BearerToken"`, func(got string) int {
+			requests.Add(1)
+			return map[bool]int{true: 200, false: 401}[got == scheme+" token-1"]
+		})
+		for range 3 {
+			require.NoError(t, h.Send(t.Context(), event).Err())
+		}
+		require.Equal(t, want, requests.Load())
 	}
 }

@@ -22,7 +22,7 @@ func Ping(ctx context.Context, key, address string) error {
 		return err
 	}
 	defer c.close()
-	resp, _, err := c.do(ctx, func() *http.Request {
+	resp, err := c.do(ctx, func() *http.Request {
 		return &http.Request{Method: http.MethodGet, URL: c.url, Header: http.Header{"User-Agent": {"outlog"}}}
 	})
 	if err == nil && resp.StatusCode/100 != 2 {

@@ -1,4 +1,4 @@
-// Package webhook is the kind of target that posts signed events to a URL.
+// Package webhook is the kind of target that sends signed events to a URL.
 package webhook
 
 import (
@@ -6,10 +6,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
-	"math"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -20,19 +18,25 @@ import (
 	"unicode"
 
 	"outlog/internal/base/observe"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/deliver/network"
+	"outlog/internal/deliver/placeholder"
 	"outlog/internal/engine/dispatch"
 )
 
-// Webhook posts each event to a URL, signed as Standard Webhooks specifies.
+// Webhook sends each event to a URL, signed as Standard Webhooks specifies.
 type Webhook struct {
-	URL string // http or https
+	URL string // http or https; its path and query may have placeholders
+	// Methods maps patterns of event types to methods. An event that matches none is sent with POST.
+	Methods map[string]string
+	// Success is a jq expression over a response, which says whether the event is delivered.
+	Success string
 	// Secrets sign each request, all of them. Without any, outlog generates one and keeps it
 	// in the data directory.
 	Secrets []string
-	// Headers are sent with each request.
+	// Headers are sent with each request. Their values may have placeholders.
 	Headers map[string]string
 	// Proxy is the URL of an HTTP or SOCKS5 proxy. Proxies from the environment are never used.
 	Proxy  string
@@ -82,23 +86,49 @@ type Signer interface {
 	SigningSecret(env kind.Env) (Secret, error)
 }
 
+// Placeholders implements kind.Templated.
+func (w *Webhook) Placeholders() (names []string, varying string) {
+	if len(w.Methods) > 1 || len(w.Methods) == 1 && w.Methods[AnyType] == "" {
+		varying = "the types from method"
+	}
+	if names = placeholder.Parse(w.URL).Names; names != nil {
+		varying = "the placeholders from the URL"
+	}
+	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
+		if found := placeholder.Parse(w.Headers[name]).Names; found != nil {
+			names, varying = append(names, found...), "the placeholders from the header "+name
+		}
+	}
+	return names, varying
+}
+
 // hook is the sender of a Webhook.
 type hook struct {
-	keys   []Secret
-	header http.Header
-	client *httpClient
-	tokens *tokens // nil without OAuth2
+	address address
+	methods methods
+	headers map[string]placeholder.Template // by canonical name
+	success *jq.Expression                  // nil if the status decides
+	keys    []Secret
+	client  *httpClient
+	tokens  *tokens // nil without OAuth2
 }
 
 // parse checks the settings and converts them.
 func (w *Webhook) parse() (*hook, error) {
 	h := &hook{}
-	var errClient, errHeaders, errTokens error
+	var plainURL string
+	var errClient, errMethods, errHeaders, errSuccess, errTokens error
+	if h.address, plainURL, errClient = parseAddress(w.URL); errClient == nil {
+		h.client, errClient = newHTTPClient("webhook", plainURL, w.Proxy, w.Network)
+	}
+	h.methods, errMethods = parseMethods(w.Methods)
+	h.headers, errHeaders = parseHeaders(w.Headers)
 	h.tokens, errTokens = w.OAuth2.open(w.Proxy, w.Network)
-	h.client, errClient = newHTTPClient("webhook", w.URL, w.Proxy, w.Network)
-	h.header, errHeaders = parseHeaders(w.Headers)
-	errs := []error{w.Network.Check(), errClient, errHeaders, errTokens}
-	if h.tokens != nil && h.header["Authorization"] != nil {
+	if h.success, errSuccess = parseSuccess(w.Success); h.success != nil && errClient == nil {
+		h.client.maxBody = maxSuccessBody + 1
+	}
+	errs := []error{w.Network.Check(), errClient, errMethods, errHeaders, errSuccess, errTokens}
+	if _, given := h.headers["Authorization"]; given && h.tokens != nil {
 		errs = append(errs, kind.Wrong("headers.Authorization", "OAuth2 sets this header; remove it, or remove token_url"))
 	}
 	if errClient == nil && h.client.url.Scheme == "http" && w.Proxy == "" && h.tokens == nil {
@@ -124,8 +154,8 @@ var (
 )
 
 // parseHeaders returns the configured headers, and a default User-Agent.
-func parseHeaders(given map[string]string) (http.Header, error) {
-	header := http.Header{}
+func parseHeaders(given map[string]string) (map[string]placeholder.Template, error) {
+	header := map[string]placeholder.Template{}
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(given)) {
 		key, value := http.CanonicalHeaderKey(name), given[name]
@@ -134,15 +164,15 @@ func parseHeaders(given map[string]string) (http.Header, error) {
 			errs = append(errs, kind.Wrong("headers."+name, "not a header that can be sent; a name has letters, digits and hyphens, and a value is one line"))
 		case slices.Contains(reservedHeaders, key):
 			errs = append(errs, kind.Wrong("headers."+name, "outlog sets this header itself; remove it"))
-		case header[key] != nil:
+		case header[key].Texts != nil:
 			errs = append(errs, kind.Wrong("headers."+name, "this header is listed twice; remove one"))
 		case key == "Host" && !hostHeader.MatchString(value):
 			errs = append(errs, kind.Wrong("headers."+name, "not a host name; write the name alone, such as crm.example"))
 		}
-		header[key] = []string{value}
+		header[key] = placeholder.Parse(value)
 	}
-	if header["User-Agent"] == nil {
-		header.Set("User-Agent", "outlog")
+	if header["User-Agent"].Texts == nil {
+		header["User-Agent"] = placeholder.Parse("outlog")
 	}
 	return header, errors.Join(errs...)
 }
@@ -155,20 +185,16 @@ func IsSecretHeader(name string) bool {
 
 // Secrets implements kind.Confidential.
 func (h *hook) Secrets() []string {
-	list := mask.URLTokens(h.client.url, mask.ShortestToken)
+	list := append(mask.URLTokens(h.client.url, mask.ShortestToken), h.client.Password())
 	if h.tokens != nil {
 		list = append(list, h.tokens.config.ClientSecret)
-	}
-	if proxy := h.client.proxy; proxy != nil {
-		password, _ := proxy.User.Password()
-		list = append(list, password)
 	}
 	for _, key := range h.keys {
 		list = append(list, key.Reveal())
 	}
-	for name := range h.header {
-		if IsSecretHeader(name) {
-			list = append(list, h.header.Get(name))
+	for name, value := range h.headers {
+		if IsSecretHeader(name) && value.Names == nil { // in the others, only variables are secret
+			list = append(list, value.Texts[0])
 		}
 	}
 	return list
@@ -182,41 +208,68 @@ func (h *hook) Close() {
 	}
 }
 
-// Send implements kind.Sender.
-func (h *hook) Send(ctx context.Context, e kind.Event) dispatch.Result {
-	if h.tokens == nil {
-		return h.post(ctx, e, "")
+// DropCredentials implements kind.Caching.
+func (h *hook) DropCredentials() {
+	h.client.reconnect()
+	if h.tokens != nil {
+		h.tokens.reset()
 	}
-	return h.tokens.authorized(ctx, func(authorization string) dispatch.Result { return h.post(ctx, e, authorization) })
 }
 
-// post sends an event. authorization replaces the header of that name, unless it is empty.
-func (h *hook) post(ctx context.Context, e kind.Event, authorization string) dispatch.Result {
-	resp, body, err := h.client.do(ctx, func() *http.Request {
-		r := h.request(ctx, e, time.Now())
-		if authorization != "" {
-			r.Header.Set("Authorization", authorization)
-		}
+// Send implements kind.Sender.
+func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
+	u, shown, err := h.address.fill(e)
+	if err != nil {
+		return kind.Unfilled(err)
+	}
+	method := h.methods.of(e.Type)
+	if method == http.MethodDelete && string(e.Body) == "null" {
+		e.Body = nil
+	}
+	send := func(authorization string) dispatch.Result {
+		r := h.exchange(ctx, method, func() *http.Request { return h.request(ctx, method, u, e, authorization) })
+		r.Request = method + " " + shown
 		return r
-	})
+	}
+	if h.tokens == nil {
+		return send("")
+	}
+	return h.tokens.authorized(ctx, send)
+}
+
+// exchange sends a request, and returns what its response means.
+func (h *hook) exchange(ctx context.Context, method string, build func() *http.Request) dispatch.Result {
+	resp, err := h.client.do(ctx, build)
 	if down, ok := errors.AsType[*unreachable](err); ok {
 		return dispatch.Result{Verdict: dispatch.Outage, Status: down.Error()}
 	}
 	if err != nil {
 		return dispatch.Result{Status: "no answer: " + err.Error()}
 	}
-	return judge(resp, body, time.Now())
+	r := resultOf(resp, time.Now())
+	if h.success != nil {
+		applySuccess(h.success, &r, method, resp)
+	}
+	return r
 }
 
-// request returns the signed request for an event.
-func (h *hook) request(ctx context.Context, e kind.Event, now time.Time) *http.Request {
-	r := &http.Request{Method: http.MethodPost, URL: h.client.url, Host: cmp.Or(h.header.Get("Host"), h.client.url.Host), Header: h.header.Clone(), Body: http.NoBody}
-	if len(e.Body) > 0 {
-		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(e.Body)), int64(len(e.Body))
+// request returns the signed request for an event. authorization replaces the header of that name, unless
+// it is empty.
+func (h *hook) request(ctx context.Context, method string, u *url.URL, e kind.Event, authorization string) *http.Request {
+	r := &http.Request{Method: method, URL: u, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(e.Body)), ContentLength: int64(len(e.Body))}
+	if len(e.Body) == 0 {
+		r.Body = http.NoBody
 	}
-	if r.Header["Content-Type"] == nil {
+	if len(e.Body) > 0 || method != http.MethodDelete {
 		r.Header.Set("Content-Type", e.ContentType())
 	}
+	for name, value := range h.headers {
+		r.Header[name] = []string{value.Fill(e, placeholder.Header)}
+	}
+	if r.Host = cmp.Or(r.Header.Get("Host"), u.Host); authorization != "" {
+		r.Header.Set("Authorization", authorization)
+	}
+	now := time.Now()
 	r.Header.Set("Webhook-Id", e.ID)
 	r.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
 	r.Header.Set("Webhook-Signature", sign(h.keys, e.ID, now, e.Body))
@@ -224,47 +277,4 @@ func (h *hook) request(ctx context.Context, e kind.Event, now time.Time) *http.R
 		r.Header.Set(observe.TraceHeader, parent)
 	}
 	return r
-}
-
-// judge converts a response to a result.
-func judge(resp *http.Response, body []byte, now time.Time) dispatch.Result {
-	code := resp.StatusCode
-	r := dispatch.Result{Code: code, Answer: string(body), Status: strings.TrimSpace(fmt.Sprintf("answered %d %s", code, http.StatusText(code))), Unauthorized: code == http.StatusUnauthorized}
-	switch {
-	case code/100 == 2:
-		r.Verdict = dispatch.Delivered
-	case code/100 == 3:
-		r.Status += "; redirects are not followed, so the target needs the new URL"
-	case code == http.StatusGone:
-		r.Verdict = dispatch.Gone
-	case code == http.StatusTooManyRequests, code == http.StatusServiceUnavailable:
-		if after, ok := retryAfter(resp.Header, now); ok {
-			r.Verdict, r.After = dispatch.Throttled, after
-		}
-	}
-	r.Busy = code == http.StatusTooManyRequests || code >= http.StatusBadGateway && code <= http.StatusGatewayTimeout
-	return r
-}
-
-// maxRetryAfter limits the delay that Retry-After can ask for.
-const maxRetryAfter = 24 * time.Hour
-
-var decimal = regexp.MustCompile(`^\d+(\.\d+)?$`)
-
-// retryAfter reads the Retry-After header, which holds seconds or a date. A date is compared
-// with the response's own Date, because the two clocks may differ.
-func retryAfter(header http.Header, now time.Time) (time.Duration, bool) {
-	value := strings.TrimSpace(header.Get("Retry-After"))
-	var seconds float64
-	if decimal.MatchString(value) {
-		seconds, _ = strconv.ParseFloat(value, 64) // a number that is too large becomes infinity
-	} else if at, err := http.ParseTime(value); err == nil {
-		if date, err := http.ParseTime(header.Get("Date")); err == nil {
-			now = date
-		}
-		seconds = at.Sub(now).Seconds()
-	} else {
-		return 0, false
-	}
-	return time.Duration(math.Ceil(min(max(seconds, kind.MinRetryAfter.Seconds()), maxRetryAfter.Seconds()))) * time.Second, true
 }

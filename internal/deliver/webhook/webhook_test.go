@@ -140,7 +140,7 @@ func TestGuardJudgesWhenConnecting(t *testing.T) {
 
 	// The same server under a public name, which its owner has pointed at this machine.
 	c.client.close()
-	c.client.pool, c.client.dialer = nil, (&network.Network{}).Guard("crm.example", false).Dialer()
+	c.client.pool, c.client.Dialer = nil, (&network.Network{}).Guard("crm.example", false).Dialer()
 	require.ErrorContains(t, c.Send(t.Context(), event).Err(), "a public name may not resolve to this machine or a private network")
 	require.False(t, reached.Load())
 }

@@ -113,7 +113,7 @@ func (j *Journal) Failed(f *Failure, at time.Time) {
 	}
 	j.failure = &Result{Verdict: f.Verdict, Status: text}
 	r.Progress.Last = parked.Response{EventID: f.Event.EventID, Position: f.Event.Position, Attempt: f.Attempt, Failed: true,
-		Status: f.Code, Duration: f.Took, Answer: text, At: at}
+		Status: f.Code, Duration: f.Took, Request: f.Request, Answer: text, At: at}
 	if r.Progress.FailingSince.IsZero() {
 		r.Progress.FailingSince = at
 	}

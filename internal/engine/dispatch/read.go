@@ -37,6 +37,9 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 		}
 		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || before.Paused && !row.Paused {
 			w.pace.Release()
+			if resumed := d.o.Target.Settings().Resumed; resumed != nil && before.Generation != 0 {
+				resumed()
+			}
 		}
 		d.paused = row.Paused || row.Generation == 0
 		d.setDue(row)

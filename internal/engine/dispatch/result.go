@@ -17,6 +17,9 @@ type Result struct {
 	// Answer is the receiver's own text: a response body, a command's output or a worker's
 	// error. It is stored with the attempt, and never logged.
 	Answer string
+	// Request says where the call went, such as a method and a URL. It is stored with the attempt, and
+	// never logged.
+	Request string
 	// Group tells failures apart if Status does not.
 	Group string
 	// Stack is that of a handler's panic.

@@ -90,7 +90,7 @@ func (d *Dispatcher) finish(now Now, c *call, r Result) {
 	o := d.w.finish(now, c, r)
 	d.tailed(d.tail.write(o.done))
 	for _, e := range o.sent {
-		d.o.Journal.Succeeded(1, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.Attempts + 1, Status: r.Code, Answer: r.Answer, Duration: r.Took, At: now.Stored}, o.recovered)
+		d.o.Journal.Succeeded(1, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.Attempts + 1, Status: r.Code, Request: r.Request, Answer: r.Answer, Duration: r.Took, At: now.Stored}, o.recovered)
 	}
 	for _, f := range o.failed {
 		d.o.Journal.Failed(f, now.Stored)

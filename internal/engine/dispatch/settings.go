@@ -54,6 +54,9 @@ type Settings struct {
 	// Held returns the ids of events that the receiver has had since an earlier run. Send only waits
 	// for their results, so they are passed to it whatever the limits are. It may be nil.
 	Held func() []string
+	// Resumed is called when an operator has resumed the consumer, before its next call. It must not
+	// block, and may be nil.
+	Resumed func()
 	// Stopped says that no call may start.
 	Stopped bool
 }

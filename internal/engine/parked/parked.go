@@ -162,6 +162,7 @@ type Failure struct {
 	Error    string
 	Stack    string // of a panic
 	Status   int    // HTTP or exit status, 0 if there is none
+	Request  string // where the call went
 	Group    string // replaces Error in the fingerprint, if it is not empty
 	Duration time.Duration
 }
@@ -184,9 +185,9 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failu
 		return err
 	}
 	if !f.Excused {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, status, duration_us)
-			VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, f.Attempt, text, retry.Shorten(f.Stack),
-			now.UnixMicro(), f.Status, f.Duration.Microseconds()); err != nil {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, status, duration_us, request)
+			VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, f.Attempt, text, retry.Shorten(f.Stack),
+			now.UnixMicro(), f.Status, f.Duration.Microseconds(), f.Request); err != nil {
 			return err
 		}
 	}

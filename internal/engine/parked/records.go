@@ -34,6 +34,7 @@ type Response struct {
 	Failed   bool
 	Status   int // HTTP or exit status, 0 if there is none
 	Duration time.Duration
+	Request  string // where the call went; it is stored, but only package admin reads it
 	Answer   string // the receiver's response, or the error
 	At       time.Time
 }
@@ -113,8 +114,8 @@ func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response)
 	}
 	for _, r := range all {
 		seq++
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt, status, duration_us, answer, at)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, failed, seq, r.EventID, r.Position, r.Attempt, r.Status, r.Duration.Microseconds(), r.Answer, micros(r.At)); err != nil {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt, status, duration_us, answer, at, request)
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, failed, seq, r.EventID, r.Position, r.Attempt, r.Status, r.Duration.Microseconds(), r.Answer, micros(r.At), r.Request); err != nil {
 			return err
 		}
 	}

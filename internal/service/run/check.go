@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"outlog/consumer"
-	"outlog/internal/deliver"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
 	"outlog/node"
@@ -45,7 +45,7 @@ type TargetReport struct {
 	// LeftOut counts the waiting events of a known target that its new types no longer match.
 	LeftOut int64 `json:"left_out,omitempty"`
 	// When is what the target's when does with recent events, or nil if it has no when.
-	When *deliver.WhenTrial `json:"when,omitempty"`
+	When *jq.WhenTrial `json:"when,omitempty"`
 }
 
 // Check inspects everything that a configuration refers to, and changes nothing.

@@ -142,13 +142,7 @@ func (c *Config) checkNotify() error {
 	if _, err := parseRecipient(c.Notify, webhook.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil && !c.Recorded("notify") {
 		return c.Errorf("notify", "%s", strings.TrimPrefix(err.Error(), "notify: "))
 	}
-	var errs []error
-	for _, x := range [][2]string{{"notify_when", c.NotifyWhen}, {"notify_body", c.NotifyBody}} {
-		if err := deliver.CheckExpression(x[1]); err != nil {
-			errs = append(errs, c.Errorf(x[0], "%v", err))
-		}
-	}
-	return errors.Join(errs...)
+	return nil
 }
 
 func (c *Config) checkDisk() error {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
-	"outlog/internal/deliver"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/store"
@@ -25,7 +25,7 @@ func SuspectFilters(ctx context.Context, db *store.DB, targets []Target) (warnin
 
 // checkFilters is SuspectFilters, and also returns the trial of each when. If the log has no event
 // for a target, its when is tried on the other samples. db is nil before the first start.
-func checkFilters(ctx context.Context, db *store.DB, targets []Target, samples ...sample) (trials map[string]*deliver.WhenTrial, warnings []string, err error) {
+func checkFilters(ctx context.Context, db *store.DB, targets []Target, samples ...sample) (trials map[string]*jq.WhenTrial, warnings []string, err error) {
 	if db != nil {
 		unmatched, err := findUnmatched(ctx, db, targets)
 		if err != nil {

@@ -71,18 +71,23 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, log *
 	}
 }
 
+// inert keeps ids and responses from becoming mentions or links in a chat. It changes them visibly,
+// because people copy from alarms.
+var inert = strings.NewReplacer("<", "‹", ">", "›", "@", "(at)", "](", "] (", "://", "[:]//", "www.", "www[.]")
+
 // report returns the message for a check.
 func report(ctx context.Context, db *store.DB, c health.Check, what news, host string) message {
 	summary := admin.Headline(c.Reasons)
+	summary = inert.Replace(summary)
 	m := message{Text: summary, Summary: summary, Well: what == allClear, Alarm: what >= repeat, Log: db.Path(), Health: c.Reasons}
 	if what == update {
 		m.Text = "An incident has ended, but others remain. " + summary
 	}
 	for _, r := range health.Urgent(c.Reasons) {
-		m.Text += "\n" + r.String() + ". What to do: " + r.Advice
+		m.Text += "\n" + inert.Replace(r.String()+". What to do: "+r.Advice)
 		name, isTarget := r.Key().Consumer()
 		if isTarget && r.Symptom != health.Dead {
-			m.Text += lastResponse(ctx, db, name)
+			m.Text += inert.Replace(lastResponse(ctx, db, name))
 		}
 		if host == "" {
 			continue

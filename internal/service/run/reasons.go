@@ -2,11 +2,40 @@ package run
 
 import (
 	"context"
+	"slices"
+	"sync"
+	"time"
 
 	"outlog/consumer"
+	"outlog/internal/deliver"
 	"outlog/internal/engine/health"
 	"outlog/node"
 )
+
+// certificateReasons returns the function that reports certificates which expire. It reads them once a minute.
+func (r *Runner) certificateReasons() func(context.Context) []node.Reason {
+	var mu sync.Mutex
+	var list []node.Reason
+	var readAt time.Time
+	return func(context.Context) []node.Reason {
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(readAt) < time.Minute {
+			return slices.Clone(list)
+		}
+		r.mu.Lock()
+		targets := r.config.Targets
+		r.mu.Unlock()
+		list, readAt = nil, time.Now()
+		for _, t := range targets {
+			for _, e := range t.Expiring(readAt) {
+				list = append(list, node.Reason{Component: "credentials", Symptom: health.Suspect, Severity: health.Warning,
+					Detail: health.Printable("deliver." + t.Name + "." + e.Error()), Advice: deliver.RenewalAdvice})
+			}
+		}
+		return slices.Clone(list)
+	}
+}
 
 // reasons reports leftovers of removed targets.
 func (r *Runner) reasons(ctx context.Context) (list []node.Reason) {

@@ -1,59 +1,273 @@
 package run
 
 import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"regexp"
+	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
+	"unicode/utf16"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/consumer"
 	"outlog/internal/deliver"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/mqtt"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/health"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
 )
 
-// TestRecipes loads each example of the manual's page, and compares what a receiver gets with
-// the format that the service documents.
-func TestRecipes(t *testing.T) {
+// examples returns the configuration of each example on a page of the manual. All its URLs lead to address.
+func examples(t *testing.T, page, address string) (list []*Config) {
+	for _, service := range []string{"SLACK", "DISCORD", "TEAMS", "NTFY", "API"} {
+		t.Setenv(service+"_URL", address)
+	}
+	t.Setenv("MQTT_URL", "mqtt://127.0.0.1")
+	t.Setenv("MQTT_PASSWORD", "correct-horse")
+	text, err := os.ReadFile("../../../docs/" + page)
+	require.NoError(t, err)
+	for _, block := range regexp.MustCompile("(?s)\n```yaml\n(.*?\n)```\n").FindAllSubmatch(text, -1) {
+		c := newApp(t).config(string(block[1]))
+		require.Empty(t, c.Warnings)
+		list = append(list, c)
+	}
+	return list
+}
+
+// markup would notify people or make a link in some chat.
+const markup = "<!channel> @everyone ``` [pay here](https://other.example) <https://other.example|pay> www.other.example "
+
+func TestExamplesOfExpressions(t *testing.T) {
 	got := make(chan string, 1)
 	mock := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		got <- r.Header.Get("Content-Type") + r.Header.Get("Title") + " " + string(body)
+		got <- string(body)
 	}))
 	defer mock.Close()
-	for _, service := range []string{"SLACK", "DISCORD", "TEAMS", "NTFY"} {
-		t.Setenv(service+"_URL", mock.URL)
-	}
-	page, err := os.ReadFile("../../../docs/expressions.md")
+	list := examples(t, "expressions.md", mock.URL)
+	require.Len(t, list, 2)
+	e, err := deliver.Trial("OrderPlaced", []byte(`{"total":"700"}`))
 	require.NoError(t, err)
-	e, err := deliver.Trial("OrderPlaced", []byte(`{"total":700,"customer":"<!channel> & \"Co\""}`))
+	_, err = deliver.SendOnce(t.Context(), list[0].Targets[0], list[0].Dir, e)
 	require.NoError(t, err)
-	var sent []string
-	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllSubmatch(page, -1) {
-		c := newApp(t).config(string(block[1]))
-		if c.Notify == "" {
-			r, err := deliver.SendOnce(t.Context(), c.Targets[0], c.Dir, e)
-			require.NoError(t, err)
-			require.Equal(t, dispatch.Delivered, r.Verdict, r.Err())
-		} else {
-			to, err := Notifier(c.Config)
-			require.NoError(t, err)
-			require.NoError(t, to.post(t.Context(), message{Text: "all clear", Well: true}))
-			require.NoError(t, to.post(t.Context(), message{Text: "alarm"}))
+	require.Equal(t, `{"text":"New order: 700 EUR"}`, testkit.Receive(t, got))
+
+	to, err := Notifier(list[1].Config)
+	require.NoError(t, err)
+	require.NoError(t, to.post(t.Context(), message{Text: "all clear", Well: true}))
+	require.NoError(t, to.post(t.Context(), message{Text: "alarm"}))
+	require.Contains(t, testkit.Receive(t, got), `{"allowed_mentions":{"parse":[]},"content":"alarm\n`)
+}
+
+func TestAlarmsKeepTextAsText(t *testing.T) {
+	db, err := store.Open(t.Context(), store.Options{Path: t.TempDir() + "/log.db"})
+	require.NoError(t, err)
+	defer db.Close()
+	reason := node.Reason{Component: health.Component(markup), Symptom: health.Still, Severity: health.Problem, NotReady: true, Detail: markup, Advice: markup}
+	m := report(t.Context(), db, health.Check{Reasons: []node.Reason{reason}}, repeat, "")
+	require.Contains(t, m.Text, "pay here")
+	require.NotRegexp(t, `<|@|\]\(|://|www\.`, m.Text+m.Summary)
+}
+
+// limitedService is a mock of a service that loses the messages above its limits. Its clock runs faster than the test's.
+type limitedService struct {
+	kind.Target
+	limits map[time.Duration]int // messages in any period of this length
+	speed  float64
+	check  func(body []byte) error
+
+	mu      sync.Mutex
+	arrived []time.Time
+	faults  []error
+	done    chan struct{}
+}
+
+const backlog = 500
+
+// slack is a little more than a call may be early, after the dispatcher has been idle.
+const slack = 21 * time.Millisecond
+
+func (s *limitedService) Placeholders() ([]string, string) {
+	return s.Target.(kind.Templated).Placeholders()
+}
+func (s *limitedService) Open(kind.Env) (kind.Sender, error) { return s, nil }
+func (s *limitedService) Close()                             {}
+
+func (s *limitedService) Send(_ context.Context, e kind.Event) dispatch.Result {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for period, most := range s.limits {
+		if n := len(s.arrived); n >= most && (time.Since(s.arrived[n-most])+slack).Seconds()*s.speed < period.Seconds() {
+			s.faults = append(s.faults, fmt.Errorf("more than %d messages in %v", most, period))
 		}
-		sent = append(sent, testkit.Receive(t, got))
 	}
-	host, _ := os.Hostname()
-	require.Equal(t, []string{
-		`application/json {"text":"Order test: 700 EUR"}`,
-		`application/json {"text":"Order test from &lt;!channel&gt; &amp; \"Co\""}`,
-		`application/json {"allowed_mentions":{"parse":[]},"content":"Order test from <!channel> & \"Co\""}`,
-		`application/json {"attachments":[{"content":{"body":[{"text":"Order test from <!channel> & \"Co\"","type":"TextBlock","wrap":true}],"type":"AdaptiveCard","version":"1.2"},` +
-			`"contentType":"application/vnd.microsoft.card.adaptive"}],"type":"message"}`,
-		`text/plain; charset=utf-8New order Order test from <!channel> & "Co"`,
-		`application/json {"content":"alarm\n` + host + `"}`,
-	}, sent)
+	if err := s.check(e.Body); err != nil {
+		s.faults = append(s.faults, fmt.Errorf("%w: %.300s", err, e.Body))
+	}
+	if s.arrived = append(s.arrived, time.Now()); len(s.arrived) == backlog {
+		close(s.done)
+	}
+	return dispatch.Result{Verdict: dispatch.Delivered}
+}
+
+// format returns a check that decodes a body, and asks valid.
+func format[T any](valid func(m T, body []byte) bool) func([]byte) error {
+	return func(body []byte) error {
+		var m T
+		if err := json.Unmarshal(body, &m); err != nil || !valid(m, body) {
+			return fmt.Errorf("the service refuses this message, or shows markup (%v)", err)
+		}
+		return nil
+	}
+}
+
+type textElement struct{ Type, Text string }
+
+// services has the published limits and formats, by the name of the recipe's target.
+func services() map[string]*limitedService {
+	return map[string]*limitedService{
+		"slack": {limits: map[time.Duration]int{time.Second: 1}, check: format(func(m struct {
+			Text   string
+			Blocks []struct{ Text textElement }
+		}, _ []byte) bool {
+			shown := m.Blocks[0].Text
+			return !strings.ContainsAny(m.Text, "<>") && shown.Type == "plain_text" && strings.Contains(shown.Text, markup) && len([]rune(shown.Text)) <= 3000
+		})},
+		"discord": {limits: map[time.Duration]int{time.Minute: 30, 2 * time.Second: 5}, check: format(func(m struct {
+			Content string
+			Allowed struct{ Parse []string } `json:"allowed_mentions"`
+		}, _ []byte) bool {
+			inBlock := regexp.MustCompile("^```\n[^`]*pay here[^`]*\n```$").MatchString(m.Content)
+			return inBlock && len(utf16.Encode([]rune(m.Content))) <= 2000 && m.Allowed.Parse != nil && len(m.Allowed.Parse) == 0
+		})},
+		"teams": {limits: map[time.Duration]int{5 * time.Minute: 25}, check: format(func(m struct {
+			Attachments []struct {
+				Content struct {
+					Body []struct{ Inlines []textElement }
+				}
+			}
+		}, body []byte) bool {
+			run := m.Attachments[0].Content.Body[0].Inlines[0]
+			return run.Type == "TextRun" && strings.Contains(run.Text, markup) && len(body) <= 28_000
+		})},
+		"ntfy": {limits: map[time.Duration]int{24 * time.Hour: 250, 5 * time.Minute: 60}, check: func(body []byte) error {
+			if len(body) > 4096 || regexp.MustCompile(`://|www\.`).Match(body) || !strings.Contains(string(body), "pay here") {
+				return fmt.Errorf("this is an attachment, or has a link")
+			}
+			return nil
+		}},
+		// A subscriber that handles 100 messages a second, and an API that takes 10.
+		"cloud": {limits: map[time.Duration]int{time.Second: 100}, check: format(func(m struct{ Type string }, _ []byte) bool { return m.Type != "" })},
+		"home":  {limits: map[time.Duration]int{time.Second: 100}, check: format(func(stock int, _ []byte) bool { return stock == 7 })},
+		"users": {limits: map[time.Duration]int{time.Second: 10}, check: format(func(m struct{ Name string }, _ []byte) bool { return m.Name == "a" })},
+	}
+}
+
+// TestRecipesSurviveABacklog runs each recipe with the real dispatcher, under a fake clock.
+func TestRecipesSurviveABacklog(t *testing.T) {
+	all := services()
+	list := examples(t, "recipes.md", "http://127.0.0.1")
+	require.Len(t, list, len(all))
+	for _, c := range list {
+		spec := c.Targets[0]
+		if m, ok := spec.To.(*mqtt.MQTT); ok {
+			require.Equal(t, spec.Name == "home", m.Retain)
+		}
+		synctest.Test(t, func(t *testing.T) {
+			const rate = 1
+			s := all[spec.Name]
+			s.Target, s.speed, s.done = spec.To, rate/spec.Rate, make(chan struct{})
+			spec.To, spec.Rate, spec.Start = s, rate, consumer.Beginning
+			eventType := map[string]string{"users": "users.updated"}[spec.Name]
+			if eventType == "" {
+				eventType = "StockChanged"
+			}
+			n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Synchronous: "NORMAL", Logger: new(testkit.Lines).Logger()})
+			require.NoError(t, err)
+			defer n.Close()
+			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) (err error) {
+				for i := 0; i < backlog && err == nil; i++ {
+					long := strings.Repeat("😀", i/(backlog-1)*10_000)
+					_, err = n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(i % 400), Type: eventType,
+						Data: map[string]any{"customer": markup + long, "sku": "A-17", "stock": 7, "after": map[string]string{"name": "a"}}})
+				}
+				return err
+			}))
+			set := deliver.NewSet(n, t.TempDir())
+			defer set.Close()
+			_, err = set.Apply(t.Context(), []deliver.Spec{spec})
+			require.NoError(t, err)
+			ctx, stop := context.WithCancel(t.Context())
+			ended := make(chan error)
+			go func() { ended <- n.Run(ctx) }()
+			select {
+			case <-s.done:
+			case <-time.After(2 * backlog / rate * time.Second):
+			}
+			stop()
+			require.NoError(t, <-ended)
+			require.Len(t, s.arrived, backlog, spec.Name)
+			require.Empty(t, s.faults[:min(3, len(s.faults))], spec.Name)
+		})
+	}
+}
+
+// TestRecipeFollowsATable: the API ends with the table's rows, although it has lost one of them before.
+func TestRecipeFollowsATable(t *testing.T) {
+	var mu sync.Mutex
+	users := map[string]string{}
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		body, _ := io.ReadAll(r.Body)
+		switch _, has := users[r.URL.Path]; {
+		case r.Method == http.MethodPut && len(r.Header.Get("Idempotency-Key")) == 26:
+			users[r.URL.Path] = string(body)
+		case r.Method == http.MethodDelete && has && len(body) == 0:
+			delete(users, r.URL.Path)
+		default:
+			w.WriteHeader(http.StatusNotFound)
+		}
+	}))
+	defer api.Close()
+	var c *Config
+	for _, example := range examples(t, "recipes.md", api.URL) {
+		if example.Capture != nil {
+			c = example
+		}
+	}
+	db, err := sql.Open("sqlite", c.Databases[0])
+	require.NoError(t, err)
+	defer db.Close()
+	for _, change := range []string{
+		`CREATE TABLE users (id INTEGER PRIMARY KEY, name, team); INSERT INTO users VALUES (1, 'a', 'x'), (2, 'b', 'x'), (3, 'c', 'y'), (4, 'd', 'y'), (5, 'e', 'y')`,
+		`UPDATE users SET team = 'z' WHERE id = 1; DELETE FROM users WHERE id IN (2, 3)`,
+	} {
+		_, err = db.Exec(change)
+		require.NoError(t, err)
+		r, err := Open(t.Context(), c, Options{Once: true, Logger: new(testkit.Lines).Logger()})
+		require.NoError(t, err)
+		summary, err := r.Once(t.Context())
+		require.NoError(t, errors.Join(err, r.Close()))
+		require.True(t, summary.OK(), "%+v", summary)
+		mu.Lock()
+		delete(users, "/v1/users/3")
+		mu.Unlock()
+	}
+	require.Equal(t, map[string]string{"/v1/users/1": `{"id":1,"name":"a","team":"z"}`, "/v1/users/4": `{"id":4,"name":"d","team":"y"}`, "/v1/users/5": `{"id":5,"name":"e","team":"y"}`}, users)
 }

@@ -112,6 +112,7 @@ func (r *Runner) open(ctx context.Context) error {
 	r.node.AddReasons(r.captureReasons)
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.filterReasons)
+	r.node.AddReasons(r.redacted(r.certificateReasons()))
 	if err := r.openFleet(); err != nil {
 		return err
 	}

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"outlog/internal/base/mediatype"
-	"outlog/internal/deliver"
 	"outlog/internal/deliver/document"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
@@ -25,12 +25,12 @@ import (
 // meant to compare.
 func (c *Config) warnOfSyntax() {
 	warn := func(key, when string) {
-		if operator := deliver.Assignment(when); operator != "" {
+		if operator := jq.Assignment(when); operator != "" {
 			c.Warnings = append(c.Warnings, c.Errorf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator).Error())
 		}
-		if deliver.IsConstant(when) {
+		if jq.IsConstant(when) {
 			c.Warnings = append(c.Warnings, c.Errorf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it").Error())
-		} else if operator := deliver.ConstantOperand(when); operator != "" {
+		} else if operator := jq.ConstantOperand(when); operator != "" {
 			c.Warnings = append(c.Warnings, c.Errorf(key, `an operand of %[1]s is a constant, which always counts as true; write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator).Error())
 		}
 	}
@@ -48,14 +48,14 @@ type sample func(takes func(string) bool) iter.Seq[document.Event]
 
 // tryWhens tries each target's when on the first of the samples that has events for it. It returns
 // the trials by the target's name, and their warnings.
-func tryWhens(targets []Target, samples ...sample) (trials map[string]*deliver.WhenTrial, warnings []string, err error) {
-	trials = map[string]*deliver.WhenTrial{}
+func tryWhens(targets []Target, samples ...sample) (trials map[string]*jq.WhenTrial, warnings []string, err error) {
+	trials = map[string]*jq.WhenTrial{}
 	filtered := slices.DeleteFunc(slices.Clone(targets), func(t Target) bool { return t.When == "" })
 	for _, t := range filtered {
-		var trial deliver.WhenTrial
+		var trial jq.WhenTrial
 		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
 		for i := 0; i < len(samples) && trial.Tried == 0; i++ {
-			if trial, err = deliver.TryWhen(t.When, samples[i](matcher(t.Types...)), deadline); err != nil {
+			if trial, err = jq.TryWhen(t.When, samples[i](matcher(t.Types...)), deadline); err != nil {
 				return nil, nil, fmt.Errorf("deliver.%s.when: %w", t.Name, err)
 			}
 		}

@@ -15,6 +15,8 @@ import (
 	"unicode"
 
 	"outlog/internal/base/units"
+	"outlog/internal/deliver/jq"
+	"outlog/internal/deliver/placeholder"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
@@ -49,7 +51,11 @@ func (d *reader) read(r *Row, key string, field any) error {
 	var parsed any
 	var err error
 	switch {
-	case r.Type == Headers || r.Type == Columns || r.Type == Renames || r.Type == Queries:
+	case r.Type == Methods && g.value.shape == scalar:
+		var method string
+		method, err = d.expand(g.value.text)
+		parsed = map[string]string{webhook.AnyType: method}
+	case r.Type == Methods || r.Type == Headers || r.Type == Columns || r.Type == Renames || r.Type == Queries:
 		if parsed, err = d.mapping(r, key, g.value); Errors(err) != nil {
 			return err
 		}
@@ -121,10 +127,16 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 	if v.shape == mapping && len(v.pairs) == 1 && isReference(v.pairs[0].key+":") {
 		return nil, errors.New(spaceAfterColon)
 	}
+	if v.shape != scalar && r.Type == Expression {
+		return nil, errors.New("YAML reads this as a mapping or a list; put single quotes around the expression")
+	}
 	if v.shape != scalar {
-		return nil, errNotScalar
+		return nil, notScalar(v)
 	}
 	switch r.Type {
+	case Expression:
+		_, err := jq.Compile(v.text)
+		return v.text, err
 	case Literal:
 		return v.text, nil
 	case Path, File:
@@ -160,6 +172,14 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 		return r.quantity(text, d.inFile)
 	}
 	return text, nil
+}
+
+// notScalar returns the error for a mapping or a list in place of a text.
+func notScalar(v *value) error {
+	if len(v.pairs) == 1 && placeholder.Parse("{"+v.pairs[0].key+"}").Names != nil {
+		return errors.New("YAML reads a placeholder as a mapping; put quotes around the value")
+	}
+	return errNotScalar
 }
 
 func parseBool(text string) (bool, error) {
@@ -242,11 +262,16 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 		read = newNames()
 	case Queries:
 		read = query
+	case Methods:
+		read = d.method
 	}
 	var errs []error
 	seen := map[string]bool{}
 	for _, p := range v.pairs {
 		name := strings.ToLower(p.key) // the names of headers and columns ignore case
+		if r.Type == Methods {
+			name = p.key
+		}
 		if seen[name] && p.merged {
 			continue
 		} else if seen[name] {
@@ -263,11 +288,18 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 	return entries, errors.Join(errs...)
 }
 
+func (d *reader) method(_ string, v *value) (string, error) {
+	if v.shape != scalar {
+		return "", errNotScalar
+	}
+	return d.expand(v.text)
+}
+
 func (d *reader) header(name string, v *value) (string, error) {
 	switch {
 	case v.shape != scalar:
-		return "", errNotScalar
-	case webhook.IsSecretHeader(name):
+		return "", notScalar(v)
+	case webhook.IsSecretHeader(name) && placeholder.Parse(v.text).Names == nil: // such as Idempotency-Key
 		return d.secret(v.text)
 	case isReference(v.text):
 		return d.resolve(v.text)

@@ -20,30 +20,32 @@ const (
 )
 
 // Type says how the text of a setting is read. In the file, ${NAME} is expanded in every
-// type except Literal, and except in the arguments of a command.
+// type except Literal and Expression, and except in the arguments of a command.
 type Type int
 
 // The types, each with the Go type of its field.
 const (
-	Text      Type = iota // string
-	Literal               // string
-	Path                  // string; in the file, relative to the file's directory
-	File                  // string; a Path that must exist
-	Servers               // string; URLs of NATS servers, separated by commas
-	Recipient             // string; a URL (or for notify a command), env:NAME or file:PATH
-	Referable             // string; any text, env:NAME or file:PATH
-	Secret                // string; in the file only env:NAME, file:PATH or ${NAME}
-	Choice                // string; one of Values
-	Bool                  // bool, or *bool where "not set" matters
-	Int                   // int or int64
-	Size                  // int64
-	Duration              // time.Duration
-	Command               // []string; a list, or one string that is split into words
-	Headers               // map[string]string
-	Columns               // map[string]string
-	Renames               // map[string]string
-	Queries               // map[string]string
-	Tables                // []capture.Spec
+	Text       Type = iota // string
+	Literal                // string
+	Expression             // string; a jq expression
+	Path                   // string; in the file, relative to the file's directory
+	File                   // string; a Path that must exist
+	Servers                // string; URLs of NATS servers, separated by commas
+	Recipient              // string; a URL (or for notify a command), env:NAME or file:PATH
+	Referable              // string; any text, env:NAME or file:PATH
+	Secret                 // string; in the file only env:NAME, file:PATH or ${NAME}
+	Choice                 // string; one of Values
+	Bool                   // bool, or *bool where "not set" matters
+	Int                    // int or int64
+	Size                   // int64
+	Duration               // time.Duration
+	Command                // []string; a list, or one string that is split into words
+	Headers                // map[string]string
+	Methods                // map[string]string; a single value is the entry "*"
+	Columns                // map[string]string
+	Renames                // map[string]string
+	Queries                // map[string]string
+	Tables                 // []capture.Spec
 )
 
 // Row describes one setting.

@@ -87,6 +87,8 @@ func (r *Row) schema() object {
 		forms = []object{text, {"type": "array", "minItems": 1, "items": object{"type": []string{"string", "number", "boolean", "null"}}}}
 	case Headers, Renames, Queries:
 		forms = []object{{"type": "object", "additionalProperties": object{"type": []string{"string", "number", "boolean", "null"}}}}
+	case Methods:
+		forms = []object{text, {"type": "object", "additionalProperties": text}}
 	case Columns:
 		constant := object{"type": "object", "required": []string{"value"}, "additionalProperties": false, "properties": object{"value": text}}
 		forms = []object{{"type": "object", "additionalProperties": object{"anyOf": []object{text, constant}}}}

@@ -15,7 +15,7 @@ import (
 type unavailableError struct{ error }
 
 var (
-	placeholder  = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
+	expansion    = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
 	variableName = regexp.MustCompile(`^\$\{([A-Za-z_]\w*)\}$`)
 	// prefixedReference matches "Bearer env:TOKEN".
 	prefixedReference = regexp.MustCompile(`^(\w+ )(env|file):(\S+)$`)
@@ -27,7 +27,7 @@ func (d *reader) expand(text string) (_ string, err error) {
 	if !d.inFile {
 		return text, nil
 	}
-	return placeholder.ReplaceAllStringFunc(text, func(found string) string {
+	return expansion.ReplaceAllStringFunc(text, func(found string) string {
 		if found == "$${" {
 			return "${"
 		}
@@ -174,7 +174,7 @@ func shorten(url string) (short string, ok bool) {
 	}
 	short = m[1] + m[3]
 	if m[4] != "" && m[4] != "/" {
-		short += "/..." + strings.Join(placeholder.FindAllString(m[4], -1), "...")
+		short += "/..." + strings.Join(expansion.FindAllString(m[4], -1), "...")
 	}
 	return short, true
 }

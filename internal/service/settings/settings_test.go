@@ -61,6 +61,8 @@ func sample(t *testing.T, r *Row) string {
 		return "yes"
 	case r.Type == Int || r.Type == Size || r.Type == Duration:
 		return cmp.Or(r.Max, r.Min, map[Type]string{Duration: "7m"}[r.Type], "7")
+	case r.Type == Expression:
+		return ".sample"
 	case r.Type == File:
 		return os.Args[0]
 	case r.Type == Recipient:

@@ -22,6 +22,13 @@ func networkOf(t *deliver.Spec) *network.Network {
 	return t.To.(interface{ Connection() *network.Network }).Connection()
 }
 
+func proxyOf(t *deliver.Spec) any {
+	if m, ok := t.To.(*mqtt.MQTT); ok {
+		return &m.Proxy
+	}
+	return &webhookOf(t).Proxy
+}
+
 // The kinds of target that connect to a server, and those to which outlog sends by itself.
 var (
 	connecting = []string{"webhook", "mqtt"}
@@ -31,15 +38,19 @@ var (
 // targetTable has a row for each key of a target. A row with New is a kind of target.
 var targetTable = []Row{
 	{Key: "webhook", Type: Recipient, New: func(string) kind.Target { return &webhook.Webhook{} }, Target: func(t *deliver.Spec) any { return &webhookOf(t).URL },
-		Help: "URL that events are posted to."},
+		Help: "URL that events are sent to. Its path and query may have placeholders, such as {aggregate_id} or {payload.team}."},
+	{Key: "method", Kinds: []string{"webhook"}, Type: Methods, Otherwise: "POST", Target: func(t *deliver.Spec) any { return &webhookOf(t).Methods },
+		Help: "POST, PUT, PATCH or DELETE, or a mapping from event types to those. In a type, * matches any text, and the most specific entry wins."},
+	{Key: "success", Kinds: []string{"webhook"}, Type: Expression, Otherwise: "any 2xx", Target: func(t *deliver.Spec) any { return &webhookOf(t).Success },
+		Help: "A jq expression over a response's method, status, headers and body, which says whether the event is delivered."},
 	{Key: "secrets", Kinds: []string{"webhook"}, Type: Secret, List: true, Otherwise: "generated; `outlog secret NAME` prints it", Target: func(t *deliver.Spec) any { return &webhookOf(t).Secrets },
 		Help: "Signing secret. List two secrets while you rotate them."},
 	{Key: "headers", Kinds: []string{"webhook"}, Type: Headers, Target: func(t *deliver.Spec) any { return &webhookOf(t).Headers },
-		Help: "HTTP headers to send. A header whose name suggests a secret, such as Authorization, must refer to a variable or a file."},
+		Help: "HTTP headers to send. Their values may have placeholders. A header whose name suggests a secret, such as Authorization, must have one, or refer to a variable or a file."},
 	{Key: "batch", Kinds: []string{"webhook"}, Type: Int, Min: "1", Max: strconv.Itoa(deliver.MaxBatch), Otherwise: "one event per request, without an array", Target: func(t *deliver.Spec) any { return &t.Batch },
 		Help: "Highest number of events in one request, whose body is then a JSON array."},
-	{Key: "proxy", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhookOf(t).Proxy },
-		Help: "URL of an HTTP or SOCKS5 proxy. Variables such as HTTPS_PROXY are ignored."},
+	{Key: "batch_body", Kinds: []string{"webhook"}, Type: Expression, Otherwise: "the array", Target: func(t *deliver.Spec) any { return &t.BatchBody },
+		Help: "A jq expression over the array of a batch, which yields what is sent."},
 	{Key: "token_url", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.TokenURL },
 		Help: "OAuth2 endpoint that issues access tokens for client credentials."},
 	{Key: "client_id", Kinds: []string{"webhook"}, Type: Referable, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.ClientID },
@@ -60,9 +71,11 @@ var targetTable = []Row{
 		Help: "Token that allows only this target's routes for workers."},
 
 	{Key: "mqtt", Type: Recipient, New: func(string) kind.Target { return &mqtt.MQTT{} }, Target: func(t *deliver.Spec) any { return &mqttOf(t).URL },
-		Help: "URL of an MQTT 5 broker that events are published to, such as mqtts://broker.example."},
+		Help: "URL of an MQTT 5 broker that events are published to, such as mqtts://broker.example or wss://broker.example/mqtt."},
 	{Key: "topic", Kinds: []string{"mqtt"}, Default: "outlog/{aggregate_type}/{type}", Target: func(t *deliver.Spec) any { return &mqttOf(t).Topic },
-		Help: "Topic to publish to. It may contain {type}, {aggregate_type}, {aggregate_id} and {event_id}."},
+		Help: "Topic to publish to. It may have placeholders, such as {aggregate_id} or {payload.sku}."},
+	{Key: "retain", Kinds: []string{"mqtt"}, Type: Bool, Target: func(t *deliver.Spec) any { return &mqttOf(t).Retain },
+		Help: "The broker keeps the last message of each topic for later subscribers."},
 	{Key: "username", Kinds: []string{"mqtt"}, Type: Referable, Target: func(t *deliver.Spec) any { return &mqttOf(t).Username },
 		Help: "User name at the broker."},
 	{Key: "password", Kinds: []string{"mqtt"}, Type: Secret, Target: func(t *deliver.Spec) any { return &mqttOf(t).Password },
@@ -70,20 +83,22 @@ var targetTable = []Row{
 	{Key: "client_id", Kinds: []string{"mqtt"}, Type: Referable, Otherwise: "assigned by the broker", Target: func(t *deliver.Spec) any { return &mqttOf(t).ClientID },
 		Help: "Client id at the broker."},
 
+	{Key: "proxy", Kinds: connecting, Type: Recipient, Target: proxyOf,
+		Help: "URL of an HTTP or SOCKS5 proxy; for MQTT only with wss. Variables such as HTTPS_PROXY are ignored."},
 	{Key: "allow", Kinds: connecting, List: true, Target: func(t *deliver.Spec) any { return &networkOf(t).Allow },
 		Help: "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8."},
 	{Key: "ca", Kinds: connecting, Type: File, Otherwise: "the system's", Target: func(t *deliver.Spec) any { return &networkOf(t).CA },
 		Help: "PEM file with the certificate authorities to trust."},
 	{Key: "cert", Kinds: connecting, Type: File, Target: func(t *deliver.Spec) any { return &networkOf(t).Cert },
 		Help: "PEM file with a client certificate."},
-	{Key: "key", Kinds: connecting, Type: File, Target: func(t *deliver.Spec) any { return &networkOf(t).Key },
+	{Key: "key", Kinds: connecting, Type: File, Otherwise: "the file of cert", Target: func(t *deliver.Spec) any { return &networkOf(t).Key },
 		Help: "PEM file with the private key of the client certificate."},
 
 	{Key: "types", Type: Literal, List: true, Otherwise: "all types", Target: func(t *deliver.Spec) any { return &t.Types },
 		Help: "Event types to deliver. In a type, * matches any text."},
-	{Key: "when", Type: Literal, Target: func(t *deliver.Spec) any { return expression(&t.When) },
+	{Key: "when", Type: Expression, Target: func(t *deliver.Spec) any { return &t.When },
 		Help: "A jq expression that selects the events to deliver."},
-	{Key: "body", Kinds: pushed, Type: Literal, Otherwise: "the event's document", Target: func(t *deliver.Spec) any { return expression(&t.Body) },
+	{Key: "body", Kinds: pushed, Type: Expression, Otherwise: "the event's document", Target: func(t *deliver.Spec) any { return &t.Body },
 		Help: "A jq expression that yields what is sent."},
 	{Key: "from", Otherwise: "now; for the first targets, the oldest event", Target: func(t *deliver.Spec) any { return parseStart(&t.Start) },
 		Help: "Where a new target starts: now, beginning, or after a position in the log."},
@@ -109,13 +124,6 @@ var targetTable = []Row{
 	{Key: "on_dead", Type: Choice, Values: []string{"block", "skip"}, Default: "block", Target: func(t *deliver.Spec) any {
 		return func(text string) error { t.Skip = text == "skip"; return nil }
 	}, Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered."},
-}
-
-func expression(field *string) func(string) error {
-	return func(text string) error {
-		*field = text
-		return deliver.CheckExpression(text)
-	}
 }
 
 func parseStart(start *consumer.Start) func(string) error {

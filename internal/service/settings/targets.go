@@ -7,10 +7,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/placeholder"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/parked"
 )
@@ -70,6 +72,7 @@ func (c *Config) readTargets(entries []pair) error {
 			c.Targets = append(c.Targets, t)
 			c.warnOfTypes(t)
 			c.warnOfLiterals(t)
+			c.warnOfRequests(t)
 		}
 		errs = append(errs, err)
 	}
@@ -152,7 +155,7 @@ func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	if err := errors.Join(errs...); err != nil {
 		return t, err
 	}
-	for _, e := range kind.SettingErrors(t.To.Check()) {
+	for _, e := range kind.SettingErrors(t.Check()) {
 		errs = append(errs, c.errorf(targetKey(name, e.Key), "%s", e.Text))
 	}
 	return t, errors.Join(errs...)
@@ -168,6 +171,26 @@ func (c *Config) warnOfTypes(t deliver.Spec) {
 		case slices.Contains([]string{"all", "any", "everything", ">", "#", ".*"}, strings.ToLower(pattern)):
 			c.warnf(key, "%q does not match every type; remove the key to deliver all types", pattern)
 		}
+	}
+}
+
+// warnOfRequests warns of braces that were probably meant as a placeholder, and of certificates that expire.
+func (c *Config) warnOfRequests(t deliver.Spec) {
+	if hook, ok := t.To.(*webhook.Webhook); ok {
+		texts := map[string]string{"webhook": hook.URL}
+		for name, value := range hook.Headers {
+			if !webhook.IsSecretHeader(name) {
+				texts["headers."+name] = value
+			}
+		}
+		for _, key := range slices.Sorted(maps.Keys(texts)) {
+			if name := placeholder.Unknown(bracedVariable.ReplaceAllString(texts[key], "")); name != "" {
+				c.warnf(targetKey(t.Name, key), "%s is sent as typed; the placeholders are %s", name, placeholder.Valid)
+			}
+		}
+	}
+	for _, e := range t.Expiring(time.Now()) {
+		c.warnf(targetKey(t.Name, e.Key), "%s; %s", e.Text, deliver.RenewalAdvice)
 	}
 }
 

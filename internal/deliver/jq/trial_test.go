@@ -1,4 +1,4 @@
-package deliver
+package jq
 
 import (
 	"encoding/json"
@@ -10,9 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/document"
-	"outlog/internal/deliver/kind"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/dispatch"
 )
 
 // cycle yields n events that repeat some, each written as its type, a space and its payload.
@@ -109,17 +107,19 @@ func TestDoubts(t *testing.T) {
 			require.Contains(t, trial.Doubts[0], want, when)
 			require.NotContains(t, trial.Doubts[0], "hunter2", when)
 		}
-		plain, err := compile(when)
+		plain, err := Compile(when)
 		require.NoError(t, err)
 		delivery := WhenTrial{Doubts: trial.Doubts}
 		for e := range cycle(90, shopEvents...) {
 			body, err := json.Marshal(e)
 			require.NoError(t, err)
 			delivery.Tried++
-			if _, r := (shape{when: plain}).apply(kind.Event{Body: body}); r == nil {
-				delivery.Passed++
-			} else if r.Verdict == dispatch.Invalid {
+			input, err := decode(body)
+			require.NoError(t, err)
+			if passed, err := plain.Accepts(input); err != nil {
 				delivery.Failed++
+			} else if passed {
+				delivery.Passed++
 			}
 		}
 		require.Equal(t, delivery, trial, when)

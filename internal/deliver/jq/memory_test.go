@@ -1,12 +1,10 @@
-package deliver
+package jq
 
 import (
 	"testing"
 
 	"github.com/itchyny/gojq"
 	"github.com/stretchr/testify/require"
-
-	"outlog/internal/engine/dispatch"
 )
 
 // TestExpressionsCannotUseUpMemory: each of these would take gigabytes.
@@ -18,9 +16,8 @@ func TestExpressionsCannotUseUpMemory(t *testing.T) {
 		many + `add`, many + `tojson`, many + `"\(.)"`, many + `@csv`, many + `@base64`, many + `join("")`, many + `map(. + "y")`,
 		`[range(20000)] as $a | [range(20000) | $a] | flatten`,
 	} {
-		_, r := shaped(t, Spec{When: when})
-		require.Equal(t, dispatch.Invalid, r.Verdict, when)
-		require.Regexp(t, `8 MiB`, r.Answer, when)
+		_, err := evaluate(t, "("+when+") | length", order)
+		require.ErrorContains(t, err, "8 MiB", when)
 	}
 }
 
@@ -35,13 +32,13 @@ func TestGuardsChangeNoResult(t *testing.T) {
 		require.NoError(t, err)
 		plain, err := gojq.Compile(query)
 		require.NoError(t, err)
-		x, err := compile(text)
+		x, err := Compile(text)
 		require.NoError(t, err)
 		var results [2][]any
 		for i, code := range []*gojq.Code{plain, x.code} {
-			input, err := decodeDocument(order.Body)
+			input, err := decode(order)
 			require.NoError(t, err)
-			err = (&expression{code, maxExpressionTime}).each(input, func(v any) bool { results[i] = append(results[i], v); return true })
+			err = (&Expression{code, maxExpressionTime}).each(input, func(v any) bool { results[i] = append(results[i], v); return true })
 			results[i] = append(results[i], err)
 		}
 		require.Equal(t, results[0], results[1], text)

@@ -1,4 +1,6 @@
-package deliver
+// Package jq evaluates the jq expressions that users write, within limits of steps, time and memory. It also
+// finds likely mistakes in them.
+package jq
 
 import (
 	"bytes"
@@ -10,14 +12,11 @@ import (
 
 	"github.com/itchyny/gojq"
 	"golang.org/x/sync/semaphore"
-
-	"outlog/internal/deliver/kind"
-	"outlog/internal/engine/dispatch"
 )
 
-// expression is a compiled jq expression over the document of an event. It has no access to
+// Expression is a compiled jq expression. It has no access to
 // the environment, files or other inputs, because no option of the compiler gives it any.
-type expression struct {
+type Expression struct {
 	code      *gojq.Code
 	timeLimit time.Duration
 }
@@ -35,14 +34,8 @@ var (
 	errTooLarge = errors.New("the result is larger than 8 MiB")
 )
 
-// CheckExpression returns an error if text is not a jq expression that outlog can evaluate.
-func CheckExpression(text string) error {
-	_, err := compile(text)
-	return err
-}
-
-// compile returns nil for an empty text.
-func compile(text string) (*expression, error) {
+// Compile returns nil for an empty text.
+func Compile(text string) (*Expression, error) {
 	if text == "" {
 		return nil, nil
 	}
@@ -52,12 +45,12 @@ func compile(text string) (*expression, error) {
 	}
 	var code *gojq.Code
 	if err == nil {
-		code, err = gojq.Compile(guarded(query), guardFunctions...)
+		code, err = gojq.Compile(withDates(guarded(query)), guardFunctions...)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("invalid jq expression: %w", err)
 	}
-	return &expression{code, maxExpressionTime}, nil
+	return &Expression{code, maxExpressionTime}, nil
 }
 
 // budget is a context that ends after maxSteps, or when too much memory is used. gojq calls Done once before each step.
@@ -78,7 +71,7 @@ func (b *budget) Done() <-chan struct{} {
 }
 
 // each calls more with each result, until it returns false.
-func (x *expression) each(input any, more func(any) bool) error {
+func (x *Expression) each(input any, more func(any) bool) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
 	defer time.AfterFunc(x.timeLimit, func() { cancel(fmt.Errorf("the expression takes longer than %s", x.timeLimit)) }).Stop()
@@ -97,8 +90,8 @@ func (x *expression) each(input any, more func(any) bool) error {
 	}
 }
 
-// accepts reports whether any result is neither false nor null.
-func (x *expression) accepts(input any) (accepted bool, err error) {
+// Accepts reports whether any result is neither false nor null.
+func (x *Expression) Accepts(input any) (accepted bool, err error) {
 	err = x.each(input, func(v any) bool {
 		accepted = v != nil && v != false
 		return !accepted
@@ -106,8 +99,8 @@ func (x *expression) accepts(input any) (accepted bool, err error) {
 	return accepted, err
 }
 
-// body returns the only result: a string as it is, and any other value as JSON.
-func (x *expression) body(input any) (body []byte, isText bool, err error) {
+// Body returns the only result: a string as it is, and any other value as JSON.
+func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 	var results []any
 	err = x.each(input, func(v any) bool {
 		results = append(results, v)
@@ -153,67 +146,29 @@ func remaining(v any, limit int) int {
 	return limit
 }
 
-// decodeDocument returns the input of an expression.
-func decodeDocument(text []byte) (input any, err error) {
+// decode returns the input of an expression.
+func decode(text []byte) (input any, err error) {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber() // large integers stay exact
 	err = decoder.Decode(&input)
 	return input, err
 }
 
-// shape holds a target's when and body. Either may be nil.
-type shape struct{ when, body *expression }
-
-func newShape(s Spec) (shape, error) {
-	when, err := compile(s.When)
-	if err != nil {
-		return shape{}, kind.Wrong("when", "%v", err)
-	}
-	body, err := compile(s.Body)
-	if err != nil {
-		return shape{}, kind.Wrong("body", "%v", err)
-	}
-	if body != nil && s.To.Describe(s.Name).Pulled {
-		return shape{}, kind.Wrong("body", "workers always get the document; remove this key")
-	}
-	return shape{when, body}, nil
-}
-
-var skipped = dispatch.Result{Verdict: dispatch.Skipped, Status: "skipped, because when does not accept it"}
-
-// decodedBytes bounds the documents that the expressions of all targets work on at once, unless that
-// is one. A decoded document takes up to 50 times its size.
+// decodedBytes bounds the documents that all expressions work on at once, unless that is one. A decoded
+// document takes up to 50 times its size.
 const decodedBytes = 1 << 20
 
 var decoding = semaphore.NewWeighted(decodedBytes)
 
-// apply returns the event to send, or else the result of a delivery that sends nothing. The
-// error of an expression may quote the payload, so it goes into Answer, which is never logged.
-func (s shape) apply(e kind.Event) (kind.Event, *dispatch.Result) {
-	if s.when == nil && s.body == nil {
-		return e, nil
-	}
-	failed := func(key string, err error) (kind.Event, *dispatch.Result) {
-		return kind.Event{}, &dispatch.Result{Verdict: dispatch.Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
-	}
-	weight := min(int64(len(e.Body)), decodedBytes)
+// Decoded calls use with a JSON text as the input of expressions. use must not keep it, and must not call
+// Decoded. The error is that of invalid JSON.
+func Decoded(text []byte, use func(input any)) error {
+	weight := min(int64(len(text)), decodedBytes)
 	_ = decoding.Acquire(context.Background(), weight) // it fails only when its context ends
 	defer decoding.Release(weight)
-	input, err := decodeDocument(e.Body)
-	if err != nil {
-		return kind.Event{}, &dispatch.Result{Verdict: dispatch.Invalid, Status: "the event cannot be decoded for when and body", Answer: err.Error()}
+	input, err := decode(text)
+	if err == nil {
+		use(input)
 	}
-	if s.when != nil && !e.Unconditional {
-		if accepted, err := s.when.accepts(input); err != nil {
-			return failed("when", err)
-		} else if !accepted {
-			return kind.Event{}, new(skipped)
-		}
-	}
-	if s.body != nil {
-		if e.Body, e.IsText, err = s.body.body(input); err != nil {
-			return failed("body", err)
-		}
-	}
-	return e, nil
+	return err
 }

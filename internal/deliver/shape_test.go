@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
-	"time"
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"github.com/stretchr/testify/require"
@@ -23,9 +22,6 @@ func shaped(t *testing.T, s Spec) (kind.Event, *dispatch.Result) {
 	s.To = script()
 	shape, err := newShape(s)
 	require.NoError(t, err)
-	if shape.when != nil {
-		shape.when.timeLimit = time.Hour // on a busy machine too, the steps end a loop
-	}
 	return shape.apply(order)
 }
 
@@ -78,18 +74,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 	}
 }
 
-func TestExpressionHasATimeLimit(t *testing.T) {
-	x, err := compile(`until(false; "x" * 1000000 | length)`)
-	require.NoError(t, err)
-	x.timeLimit = time.Millisecond
-	_, err = x.accepts(nil)
-	require.EqualError(t, err, "the expression takes longer than 1ms")
-}
-
-func TestExpressionsAreChecked(t *testing.T) {
-	for text, want := range map[string]string{`.type === 1`: "at byte 9", `nope(1)`: "nope/1", `$x`: "$x", `input`: "input", `import "a" as a; .`: "module", `include "a"; .`: "module"} {
-		require.ErrorContains(t, CheckExpression(text), want)
-	}
+func TestWorkersGetTheDocument(t *testing.T) {
 	_, err := newShape(Spec{To: &pull.Pull{}, Body: "."})
 	require.ErrorContains(t, err, "body: workers always get the document")
 }

@@ -1,10 +1,10 @@
-package deliver
+package jq
 
 import (
 	"errors"
 	"runtime"
 	"runtime/metrics"
-	"sync"
+	"slices"
 
 	"github.com/itchyny/gojq"
 )
@@ -68,13 +68,7 @@ def _times(l; r): r as $r | l as $l | _repeats($l; $r) | _repeats($r; $l) | $l *
 def _scale(path; r): r as $r | path |= _times(.; $r);
 .`
 
-var guardDefs = sync.OnceValue(func() []*gojq.FuncDef {
-	query, err := gojq.Parse(guards)
-	if err != nil {
-		panic(err)
-	}
-	return query.FuncDefs
-})
+var guardDefs = definitions(guards)
 
 // guardFunctions each return their input, or errTooLarge.
 var guardFunctions = []gojq.CompilerOption{
@@ -124,6 +118,6 @@ func guarded(query *gojq.Query) *gojq.Query {
 		}
 	}
 	visit(query, false)
-	query.FuncDefs = append(guardDefs()[:len(guardDefs()):len(guardDefs())], query.FuncDefs...)
+	query.FuncDefs = slices.Concat(guardDefs(), query.FuncDefs)
 	return query
 }

@@ -284,7 +284,7 @@ CREATE TABLE outlog_attempts (
     actor TEXT NOT NULL DEFAULT '',
     events INTEGER NOT NULL DEFAULT 0,
     part_of INTEGER NOT NULL DEFAULT 0
-, incident TEXT NOT NULL DEFAULT '') STRICT;
+, incident TEXT NOT NULL DEFAULT '', request TEXT NOT NULL DEFAULT '') STRICT;
 
 CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
 
@@ -302,7 +302,7 @@ CREATE TABLE outlog_responses (
     status INTEGER NOT NULL,
     duration_us INTEGER NOT NULL,
     answer TEXT NOT NULL,
-    at INTEGER NOT NULL,
+    at INTEGER NOT NULL, request TEXT NOT NULL DEFAULT '',
     PRIMARY KEY (consumer, failed, seq)
 ) STRICT, WITHOUT ROWID;
 
@@ -334,5 +334,5 @@ CREATE TABLE outlog_pruned_times (
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1);
 -- +goose StatementEnd

@@ -1,4 +1,4 @@
-package deliver
+package jq
 
 import (
 	"cmp"
@@ -45,7 +45,7 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 	}
 	t := &trial{deadline: deadline}
 	t.instrument(query, false)
-	if t.code, err = gojq.Compile(query, t.functions...); err != nil {
+	if t.code, err = gojq.Compile(withDates(query), t.functions...); err != nil {
 		return WhenTrial{}, err
 	}
 	size := 0
@@ -53,7 +53,7 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 		text, err := json.Marshal(e)
 		var document any
 		if err == nil {
-			document, err = decodeDocument(text)
+			document, err = decode(text)
 		}
 		if size += len(text); err == nil && !t.try(document) || t.Tried == maxTrialEvents || size >= maxTrialBytes {
 			break
@@ -208,7 +208,7 @@ func isNumeral(v any) bool {
 }
 
 func (t *trial) accepts(document any) (bool, error) {
-	return (&expression{t.code, time.Until(t.deadline)}).accepts(document)
+	return (&Expression{t.code, time.Until(t.deadline)}).Accepts(document)
 }
 
 // try counts one event. It reports false, and counts nothing, if the deadline has passed.

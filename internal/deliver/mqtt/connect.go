@@ -1,0 +1,137 @@
+package mqtt
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"sync/atomic"
+
+	"github.com/coder/websocket"
+	"github.com/eclipse/paho.golang/packets"
+	"github.com/eclipse/paho.golang/paho"
+
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/network"
+)
+
+// connectRefusal is how the broker refused a connection.
+type connectRefusal struct {
+	code   byte
+	reason string // its own text
+}
+
+func (c connectRefusal) Error() string {
+	if c.code == unacceptableVersion {
+		return "the broker refused the connection with 0x01 Unacceptable protocol version; it speaks only MQTT 3, and outlog needs MQTT 5"
+	}
+	return "the broker refused the connection with " + reasonText(c.code)
+}
+
+// unacceptableVersion is the code with which a broker of MQTT 3 answers MQTT 5.
+const unacceptableVersion = 1
+
+func (p *publisher) connect() (*session, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*network.ConnectTimeout)
+	defer cancel()
+	raw, err := p.dial(ctx)
+	if err != nil {
+		return nil, err
+	}
+	conn := &greeted{Conn: raw}
+	m, s := p.settings, &session{conn: conn, goodbye: make(chan *paho.Disconnect, 1)}
+	s.client = paho.NewClient(paho.ClientConfig{Conn: packets.NewThreadSafeConn(conn), PacketTimeout: kind.LongestAttempt, AuthHandler: noAuth{},
+		OnServerDisconnect: func(d *paho.Disconnect) { s.goodbye <- d }})
+	ack, err := s.client.Connect(ctx, &paho.Connect{ClientID: m.ClientID, CleanStart: true, KeepAlive: 30,
+		Username: m.Username, UsernameFlag: m.Username != "", Password: []byte(m.Password), PasswordFlag: m.Password != "",
+		Properties: &paho.ConnectProperties{ReceiveMaximum: new(uint16(1)), RequestProblemInfo: true}})
+	switch {
+	case ack != nil && ack.ReasonCode >= 0x80:
+		return nil, connectRefusal{ack.ReasonCode, cmp.Or(ack.Properties, &paho.ConnackProperties{}).ReasonString}
+	case conn.first.Load() == 0x20_02_00_00|unacceptableVersion: // a CONNACK of MQTT 3, which the library cannot parse
+		s.drop()
+		return nil, connectRefusal{code: unacceptableVersion}
+	case err != nil:
+		return nil, fmt.Errorf("%w; %s", network.PlainError(err), p.adviceAfterHangUp())
+	case ack.Properties != nil && ack.Properties.MaximumPacketSize != nil:
+		s.maxPacket = int64(*ack.Properties.MaximumPacketSize)
+	}
+	return s, nil
+}
+
+// dial reads the certificate files, and opens a connection. Its errors quote no URL.
+func (p *publisher) dial(ctx context.Context) (conn net.Conn, err error) {
+	config, err := p.settings.TLSConfig()
+	switch {
+	case err != nil:
+	case p.webSocket:
+		return p.dialWebSocket(ctx, config)
+	case p.plain:
+		conn, err = p.route.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(p.url.Hostname(), cmp.Or(p.url.Port(), "1883")))
+	default:
+		conn, err = (&tls.Dialer{NetDialer: p.route.Dialer, Config: config}).DialContext(ctx, "tcp", net.JoinHostPort(p.url.Hostname(), cmp.Or(p.url.Port(), "8883")))
+	}
+	return conn, network.PlainError(err)
+}
+
+func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.Conn, error) {
+	transport := p.route.Transport(config, false)
+	defer transport.CloseIdleConnections()
+	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	socket, resp, err := websocket.Dial(ctx, p.url.String(), &websocket.DialOptions{HTTPClient: client, Subprotocols: []string{"mqtt"}, HTTPHeader: http.Header{"User-Agent": {"outlog"}}})
+	if request, ok := errors.AsType[*url.Error](err); ok {
+		return nil, network.PlainError(request.Err)
+	} else if err != nil && resp != nil {
+		return nil, fmt.Errorf("the server answered %d %s instead of opening a WebSocket for MQTT; check the URL's path, which is often /mqtt", resp.StatusCode, http.StatusText(resp.StatusCode))
+	} else if err != nil {
+		return nil, err
+	}
+	return webSocket{websocket.NetConn(context.Background(), socket, websocket.MessageBinary), socket}, nil
+}
+
+// webSocket closes without the handshake, which would wait for a broker that may be gone.
+type webSocket struct {
+	net.Conn
+	socket *websocket.Conn
+}
+
+func (w webSocket) Close() error {
+	err := w.socket.CloseNow()
+	_ = w.Conn.Close() // it stops the timers of the deadlines
+	return err
+}
+
+// greeted is a connection that remembers the first four bytes that it has read.
+type greeted struct {
+	net.Conn
+	count int // of those bytes; only the reader uses it
+	first atomic.Uint32
+}
+
+func (g *greeted) Read(b []byte) (int, error) {
+	n, err := g.Conn.Read(b)
+	for i := 0; i < n && g.count < 4; i++ {
+		g.count++
+		g.first.Store(g.first.Load()<<8 | uint32(b[i]))
+	}
+	return n, err
+}
+
+// adviceAfterHangUp lists the reasons for which a broker closes a connection without a reason code.
+func (p *publisher) adviceAfterHangUp() string {
+	if p.plain {
+		return "check whether this port needs mqtts://, and that the broker supports MQTT 5"
+	}
+	return "check whether the broker needs a client certificate (cert and key), and that it supports MQTT 5"
+}
+
+// noAuth ignores enhanced authentication. Without a handler, the library panics if a broker
+// names a method.
+type noAuth struct{}
+
+func (noAuth) Authenticate(*paho.Auth) *paho.Auth { return &paho.Auth{} }
+func (noAuth) Authenticated()                     {}

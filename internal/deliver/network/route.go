@@ -1,0 +1,62 @@
+package network
+
+import (
+	"crypto/tls"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"outlog/internal/deliver/kind"
+)
+
+// Route is the way to an HTTP server. It uses no proxy from the environment, because that would
+// connect out of the guard's sight.
+type Route struct {
+	Proxy  *url.URL // nil for direct connections
+	Dialer *net.Dialer
+}
+
+// Route returns the way to the host of the setting key. plain says that its URL has no TLS. The address
+// rules judge the proxy if there is one, because only the proxy resolves the server's name. Errors quote no
+// URL, which may be secret.
+func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, err error) {
+	if proxy != "" {
+		p, err := url.Parse(proxy)
+		if key = "proxy"; err != nil || !slices.Contains([]string{"http", "https", "socks5"}, p.Scheme) || p.Hostname() == "" || !HasValidPort(p) {
+			return r, kind.Wrong(key, "not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
+		}
+		// After a bare / ? or # in the password, a part of the credentials is read as the host.
+		if p.Path != "" && p.Path != "/" || p.RawQuery != "" || p.Fragment != "" {
+			return r, kind.Wrong(key, "a proxy URL ends after the port; percent-encode special characters in the password, such as %%2F for /")
+		}
+		r.Proxy, host, plain = p, p.Hostname(), p.Scheme != "https"
+	}
+	g := n.Guard(host, plain)
+	if err := g.Precheck(); err != nil {
+		return r, kind.Wrong(key, "%v", err)
+	}
+	r.Dialer = g.Dialer()
+	return r, nil
+}
+
+// Transport returns an empty pool of connections. It uses HTTP/2 only if asked to.
+func (r Route) Transport(config *tls.Config, http2 bool) *http.Transport {
+	t := &http.Transport{Proxy: http.ProxyURL(r.Proxy), DialContext: r.Dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: ConnectTimeout, ForceAttemptHTTP2: http2,
+		DisableCompression: true, MaxIdleConnsPerHost: kind.MaxConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: kind.ReadBytes}
+	if r.Proxy != nil && r.Proxy.Scheme == "https" { // the transport would offer HTTP/2 to the proxy, and then send CONNECT in HTTP/1.1
+		forProxy := config.Clone()
+		forProxy.GetClientCertificate = nil // the certificate is the receiver's, unless the proxy names its issuer
+		t.DialTLSContext = (&tls.Dialer{NetDialer: r.Dialer, Config: forProxy}).DialContext
+	}
+	return t
+}
+
+// Password returns that of the proxy, or "".
+func (r Route) Password() (password string) {
+	if r.Proxy != nil {
+		password, _ = r.Proxy.User.Password()
+	}
+	return password
+}

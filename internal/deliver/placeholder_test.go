@@ -1,0 +1,188 @@
+package deliver
+
+import (
+	"encoding/json"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"unicode"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/placeholder"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
+)
+
+// recording returns the URL of a server, and the requests that it gets with their bodies in Pattern.
+func recording(t *testing.T) (string, <-chan *http.Request) {
+	got := make(chan *http.Request, 1)
+	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		r.Pattern = string(body)
+		got <- r
+	}))
+	t.Cleanup(srv.Close)
+	return srv.URL, got
+}
+
+func withPayload(payload string) kind.Event {
+	return kind.Event{ID: event.ID, Type: "user.updated", AggregateType: "user", AggregateID: "42", Body: []byte(`{"payload":` + payload + `}`)}
+}
+
+func unescaped(t *testing.T, text string) string {
+	plain, err := url.PathUnescape(text)
+	require.NoError(t, err)
+	return plain
+}
+
+// TestPlaceholdersKeepTheirPlace sends arbitrary text through each placeholder in each place. The receiver
+// finds that text there, and everything else as it was configured.
+func TestPlaceholdersKeepTheirPlace(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	pieces := []string{"", ".", "..", "/", `\`, "?", "#", "&", "=", "%", "%2F", "%2e", "+", " ", "\r\n", "X-Added: 1", "\x00", "\t", ";", ",", `"`, "$SYS", "@", ":", "{type}", "é", "\u2028", "😀", "a"}
+	origin, got := recording(t)
+	for _, name := range []string{"type", "aggregate_type", "aggregate_id", "event_id", "payload.a.b"} {
+		p := "{" + name + "}"
+		c := open(t, Spec{Body: ".payload.a", To: &webhook.Webhook{URL: origin + "/v1/{x y}/" + p + "/end?first=1&q=" + p + "&last={2}", Headers: map[string]string{"X-Value": p, "X-Json": `{"a":1}`}}})
+		sent := 0
+		for range 400 {
+			var value string
+			for range 1 + random.IntN(4) {
+				value += pieces[random.IntN(len(pieces))]
+			}
+			quoted, _ := json.Marshal(value)
+			e := withPayload(`{"a":{"b":` + string(quoted) + `}}`)
+			if e.Type, e.AggregateType, e.AggregateID = value, value, value; name == "event_id" {
+				value = e.ID
+			}
+			e.Fields = map[string]string{name: value}
+			topic := placeholder.Parse("shop/"+p+"/end").Fill(e, placeholder.Topic)
+			levels := strings.Split(topic, "/")
+			require.Len(t, levels, 3)
+			require.Equal(t, value, unescaped(t, levels[1]))
+			require.False(t, strings.ContainsAny(topic, "+#$") || strings.ContainsFunc(topic, unicode.IsControl), topic)
+
+			e.Fields = nil
+			r := c.send(t.Context(), e)
+			if r.Verdict == dispatch.Invalid {
+				require.True(t, strings.Trim(value, `/\`) == "" || strings.Contains(value, "."), "%q is refused: %s", value, r.Status)
+				continue
+			}
+			require.NoError(t, r.Err(), "%q", value)
+			request := testkit.Receive(t, got)
+			sent++
+			target, _, _ := strings.Cut(request.RequestURI, "?")
+			segments := strings.Split(target, "/")
+			require.Len(t, segments, 5, "%q", value)
+			require.Equal(t, []string{"v1", "{x y}", value, "end"}, []string{segments[1], unescaped(t, segments[2]), unescaped(t, segments[3]), segments[4]})
+			resolved := path.Clean(strings.ReplaceAll(request.URL.Path, `\`, "/")) // as a server does that decodes first
+			require.Regexp(t, `(?s)^/v1/\{x y\}/.+/end$`, resolved)
+			require.Equal(t, strings.Count(value, "."), strings.Count(resolved, "."), "%q", value)
+			require.Equal(t, url.Values{"first": {"1"}, "q": {value}, "last": {"{2}"}}, request.URL.Query())
+			require.Equal(t, []string{value, `{"a":1}`, ""}, []string{unescaped(t, request.Header.Get("X-Value")), request.Header.Get("X-Json"), request.Header.Get("X-Added")})
+			require.False(t, strings.ContainsAny(request.Header.Get("X-Value"), `",;`))
+		}
+		require.Greater(t, sent, 300)
+	}
+}
+
+func TestValuesOfPlaceholders(t *testing.T) {
+	origin, got := recording(t)
+	c := open(t, Spec{When: `.payload != {skip: true}`, To: &webhook.Webhook{URL: origin + "/{payload.v}?also={payload.list.1}"}})
+	for v, want := range map[string]string{`12345678901234567891`: "/12345678901234567891?also=", `1.50`: "/1.50?also=", `false`: "/false?also="} {
+		require.NoError(t, c.send(t.Context(), withPayload(`{"v":`+v+`,"list":[1,""]}`)).Err())
+		require.Equal(t, want, testkit.Receive(t, got).RequestURI)
+	}
+	for payload, want := range map[string]string{
+		`{}`: "the event has no payload.v", `5`: "the event has no payload.v", `{"v":1,"list":[1]}`: "the event has no payload.list.1",
+		`{"v":null}`: "payload.v is null", `{"v":[1]}`: "payload.v is an object or a list", `{"v":"` + strings.Repeat("x", 9000) + `"}`: "longer than 8 KiB",
+		`{"v":"","list":[1,2]}`: "payload.v is empty", `{"v":"..","list":[1,2]}`: "would change the path",
+	} {
+		r := c.send(t.Context(), withPayload(payload))
+		require.Equal(t, dispatch.Invalid, r.Verdict)
+		require.Contains(t, r.Status, want)
+	}
+	require.Equal(t, dispatch.Skipped, c.send(t.Context(), withPayload(`{"skip":true}`)).Verdict, "an event that is not sent needs no value")
+	require.Empty(t, got)
+}
+
+func TestRequestSettingsAreChecked(t *testing.T) {
+	const origin = "https://api.example"
+	for want, s := range map[string]Spec{
+		"only in the path and the query":     {To: &webhook.Webhook{URL: "https://{payload.team}.example/"}},
+		"not a URL":                          {To: &webhook.Webhook{URL: origin + ":{payload.port}/"}},
+		"must be a parameter's value":        {To: &webhook.Webhook{URL: origin + "/?{type}=1"}},
+		"not a host name":                    {To: &webhook.Webhook{URL: origin, Headers: map[string]string{"Host": "{type}"}}},
+		"the placeholders from the URL":      {Batch: 2, To: &webhook.Webhook{URL: origin + "/{type}"}},
+		"placeholders from the header X-Id":  {Batch: 2, To: &webhook.Webhook{URL: origin, Headers: map[string]string{"X-Id": "{event_id}"}}},
+		"the types from method":              {Batch: 2, To: &webhook.Webhook{URL: origin, Methods: map[string]string{"a*": "PUT"}}},
+		"is not POST, PUT, PATCH or DELETE":  {To: &webhook.Webhook{URL: origin, Methods: map[string]string{"*": "GET"}}},
+		"it has no effect without batch":     {BatchBody: ".", To: &webhook.Webhook{URL: origin}},
+		"is an assignment":                   {To: &webhook.Webhook{URL: origin, Success: ".status = 200"}},
+		"a number or a text always counts a": {To: &webhook.Webhook{URL: origin, Success: ".status == 200 or 409"}},
+	} {
+		require.ErrorContains(t, s.Check(), want)
+	}
+	require.NoError(t, Spec{Batch: 2, To: &webhook.Webhook{URL: origin, Methods: map[string]string{"*": "put"}}}.Check())
+}
+
+func TestMostSpecificMethodWins(t *testing.T) {
+	origin, got := recording(t)
+	c := open(t, Spec{Body: ".payload", To: &webhook.Webhook{URL: origin, Methods: map[string]string{"user.deleted": "DELETE", "user.deleted*": "POST", "user.*": "put", "*.changed": "PATCH"}}})
+	for eventType, want := range map[string]string{"user.deleted": "DELETE ", "user.created": "PUT null", "user.changed": "PATCH null", "userXcreated": "POST null"} {
+		e := withPayload("null")
+		e.Type = eventType
+		require.NoError(t, c.send(t.Context(), e).Err())
+		r := testkit.Receive(t, got)
+		require.Equal(t, want, r.Method+" "+r.Pattern)
+	}
+}
+
+// TestAttemptsKeepTheirRequest, whether they fail or succeed, and without its secrets.
+func TestAttemptsKeepTheirRequest(t *testing.T) {
+	statuses := make(chan int, 2)
+	statuses <- 500
+	statuses <- 200
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-statuses) }))
+	defer srv.Close()
+	r := start(t, Spec{Name: "crm", BackoffMin: 1e6, Known: []string{"hunter2"}, To: &webhook.Webhook{Methods: map[string]string{"*": "PUT"},
+		URL: srv.URL + "/hunter2/0123456789abcdef%2f/{aggregate_id}?api_key=abc&n={payload.n}&v=2"}})
+	r.emit("a b", map[string]int{"n": 7})
+	want := "PUT " + srv.URL + "/[secret]/[secret]/a%20b?api_key=[secret]&n=7&v=2"
+	r.await(want, `SELECT request FROM outlog_attempts WHERE outcome = 'failed'`)
+	r.await(want, `SELECT request FROM outlog_responses`)
+	require.NotContains(t, r.logged.String(), "n=7")
+}
+
+// TestBatchBody: an event for which the expression fails is the only one that is dead.
+func TestBatchBody(t *testing.T) {
+	got := make(chan string, 100)
+	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		for line := range strings.Lines(string(body)) {
+			got <- line
+		}
+	}))
+	defer srv.Close()
+	r := start(t)
+	for i, payload := range []any{1, 2, 3, "four", 5, 6, 7} {
+		r.emit(string(rune('a'+i)), payload)
+	}
+	r.apply(Spec{Name: "bulk", Batch: 10, Concurrency: 1, Body: "{n: .payload}", BatchBody: `map("\(.n + 10)\n") | add`, To: &webhook.Webhook{URL: srv.URL}})
+	var lines []string
+	for range 6 {
+		lines = append(lines, testkit.Receive(t, got))
+	}
+	require.Equal(t, []string{"11\n", "12\n", "13\n", "15\n", "16\n", "17\n"}, slices.Sorted(slices.Values(lines)))
+	r.await("d dead", `SELECT group_concat(aggregate_id || ' ' || state) FROM outlog_parked`)
+	r.await("1", `SELECT last_error LIKE 'the batch_body expression failed%' FROM outlog_parked`)
+}

@@ -1,0 +1,110 @@
+package deliver
+
+import (
+	"slices"
+
+	"outlog/internal/deliver/jq"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/placeholder"
+	"outlog/internal/engine/dispatch"
+)
+
+// shape holds what a target reads from each event's document. Any expression may be nil.
+type shape struct {
+	when, body, batchBody *jq.Expression
+	fields                []string // the placeholders in the payload
+}
+
+// Check returns one *kind.SettingError for each wrong setting of a target, joined. It makes no connection.
+func (s Spec) Check() error {
+	if err := s.To.Check(); err != nil {
+		return err
+	}
+	_, err := newShape(s)
+	return err
+}
+
+func newShape(spec Spec) (s shape, err error) {
+	if s.when, err = jq.Compile(spec.When); err != nil {
+		return s, kind.Wrong("when", "%v", err)
+	}
+	if s.body, err = jq.Compile(spec.Body); err != nil {
+		return s, kind.Wrong("body", "%v", err)
+	}
+	if s.batchBody, err = jq.Compile(spec.BatchBody); err != nil {
+		return s, kind.Wrong("batch_body", "%v", err)
+	}
+	var varying string
+	if to, ok := spec.To.(kind.Templated); ok {
+		s.fields, varying = to.Placeholders()
+		s.fields = slices.DeleteFunc(s.fields, func(name string) bool { return !placeholder.InPayload(name) })
+	}
+	switch {
+	case s.body != nil && spec.To.Describe(spec.Name).Pulled:
+		return s, kind.Wrong("body", "workers always get the document; remove this key")
+	case s.batchBody != nil && spec.Batch == 0:
+		return s, kind.Wrong("batch_body", "it has no effect without batch; add batch, or use body")
+	case varying != "" && spec.Batch > 0:
+		return s, kind.Wrong("batch", "a request with several events cannot follow each of them; remove batch, or remove %s", varying)
+	}
+	return s, nil
+}
+
+var skipped = dispatch.Result{Verdict: dispatch.Skipped, Status: "skipped, because when does not accept it"}
+
+// failed returns the result for an expression that has failed. Its error may quote the payload, so it goes
+// into Answer, which is never logged.
+func failed(key string, err error) *dispatch.Result {
+	return &dispatch.Result{Verdict: dispatch.Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
+}
+
+// apply returns the event to send, or else the result of a delivery that sends nothing.
+func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
+	if s.when == nil && s.body == nil && len(s.fields) == 0 {
+		return e, nil
+	}
+	if err := jq.Decoded(e.Body, func(document any) { instead = s.evaluate(&e, document) }); err != nil {
+		instead = &dispatch.Result{Verdict: dispatch.Invalid, Status: "the event cannot be decoded", Answer: err.Error()}
+	}
+	if instead != nil {
+		return kind.Event{}, instead
+	}
+	return e, nil
+}
+
+func (s shape) evaluate(e *kind.Event, document any) (instead *dispatch.Result) {
+	if s.when != nil && !e.Unconditional {
+		if accepted, err := s.when.Accepts(document); err != nil {
+			return failed("when", err)
+		} else if !accepted {
+			return new(skipped)
+		}
+	}
+	var err error
+	if len(s.fields) > 0 {
+		if e.Fields, err = placeholder.Read(document, s.fields); err != nil {
+			return new(kind.Unfilled(err))
+		}
+	}
+	if s.body != nil {
+		if e.Body, e.IsText, err = s.body.Body(document); err != nil {
+			return failed("body", err)
+		}
+	}
+	return nil
+}
+
+// wrap returns the request for a batch, or else the result of an attempt that sends nothing.
+func (s shape) wrap(events []kind.Event) (request kind.Event, instead *dispatch.Result) {
+	if request = batchOf(events); s.batchBody == nil {
+		return request, nil
+	}
+	var err error
+	if invalid := jq.Decoded(request.Body, func(array any) { request.Body, request.IsText, err = s.batchBody.Body(array) }); invalid != nil {
+		err = invalid
+	}
+	if err != nil {
+		return kind.Event{}, failed("batch_body", err)
+	}
+	return request, nil
+}

@@ -1,0 +1,53 @@
+package webhook
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/engine/dispatch"
+)
+
+func TestSuccess(t *testing.T) {
+	large := `{"pad":"` + strings.Repeat("x", 900<<10) + `","ok":true}`
+	for _, c := range []struct {
+		success string
+		status  int
+		body    string
+		want    dispatch.Verdict
+	}{
+		{`.status < 300 or .status == 409`, 409, "", dispatch.Delivered},
+		{`.status < 300 or .status == 409`, 410, "", dispatch.Gone},
+		{`.status < 300 or .status == 409`, 429, "", dispatch.Throttled},
+		{`.status == 410 and .method == "POST"`, 410, "", dispatch.Delivered},
+		{`.headers["retry-after"] == "3"`, 429, "", dispatch.Delivered},
+		{`.body.ok`, 200, `{"ok":false}`, dispatch.Failed},
+		{`.body.ok`, 200, large, dispatch.Delivered},
+		{`.body.error == null`, 200, large + strings.Repeat(" ", 200<<10), dispatch.Failed},
+		{`.body.error == null`, 200, "<h1>Fatal error</h1>", dispatch.Failed},
+		{`.body.error == null`, 204, "", dispatch.Delivered},
+		{`.body.error == null`, 429, "<h1>Slow down</h1>", dispatch.Throttled},
+		{`.body == "ok"`, 200, "ok", dispatch.Delivered},
+		{`empty`, 200, "", dispatch.Failed},
+	} {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Retry-After", "3")
+			w.WriteHeader(c.status)
+			_, _ = io.WriteString(w, c.body)
+		}))
+		r := open(t, &Webhook{URL: srv.URL, Success: c.success}).Send(t.Context(), event)
+		require.Equal(t, c.want, r.Verdict, "%s for %d: %s", c.success, c.status, r.Status)
+		srv.Close()
+	}
+}
+
+// TestSuccessNeedsTheWholeBody, because the error may be in the part that is missing.
+func TestSuccessNeedsTheWholeBody(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Content-Length", "10") }))
+	defer srv.Close()
+	require.Equal(t, dispatch.Failed, open(t, &Webhook{URL: srv.URL, Success: ".body.error == null"}).Send(t.Context(), event).Verdict)
+}
