@@ -101,6 +101,11 @@ func (c *Consumer) begin(ctx context.Context) error {
 		if err := c.storeRoutes(ctx, tx, patterns, c.opts.OnDead); err != nil {
 			return err
 		}
+		if start == Beginning {
+			if err := c.takeKept(ctx, tx, false); err != nil {
+				return err
+			}
+		}
 		return c.queue.Restart(ctx, tx, c.mark)
 	})
 	if err != nil {

@@ -118,7 +118,10 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 		if err == nil && (target < s.position || target < s.ahead && c.opts.Clear != nil) {
 			err, s.ahead = c.undo(ctx, tx, target, q), min(s.ahead, target)
 		}
-		if err == nil && (target > s.position || target == head) { // a backlog may be parked below a cursor at the head
+		if err == nil && q.To == "beginning" && c.opts.Clear != nil {
+			err = c.takeKept(ctx, tx, q.KeepDiscarded)
+		}
+		if err == nil && q.To != "beginning" && (target > s.position || target == head) { // a backlog may be parked below a cursor at the head
 			err = c.skip(ctx, tx, s.position, target)
 		}
 		if err != nil {

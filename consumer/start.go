@@ -2,7 +2,9 @@ package consumer
 
 import (
 	"context"
+	"database/sql"
 
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -20,5 +22,25 @@ func (s Start) Check(ctx context.Context, q store.Querier, name string) error {
 		s = Start{kind: startKept, position: position}
 	}
 	_, err = s.cursor(ctx, q)
+	return err
+}
+
+// takeKept parks the events that pruning has kept below the log's horizon, for a consumer without Apply
+// routes that goes to the beginning. No cursor can be there, and they may never have been delivered anywhere.
+func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded bool) error {
+	if c.routes.hasApply { // its state would lack the pruned events before them
+		return nil
+	}
+	positions, err := store.All(ctx, tx, func(rows *sql.Rows, p *int64) error { return rows.Scan(p) },
+		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta) WHERE c.name = ?1 AND `+Takes("o.type", "c.types")+`
+		AND NOT (?2 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded'))`, c.opts.Name, keepDiscarded)
+	if err != nil || len(positions) == 0 {
+		return err
+	}
+	const reason = "retention had kept it, and the consumer began with the oldest event"
+	action, err := c.queue.NoteAction(ctx, tx, "resent", reason, int64(len(positions)))
+	if err == nil {
+		_, err = c.queue.Resend(ctx, tx, parked.Note{Reason: reason, PartOf: action}, positions...)
+	}
 	return err
 }

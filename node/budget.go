@@ -38,6 +38,9 @@ type budget struct {
 	used, records int64      // as last measured
 }
 
+// narrowLook is the age at which an append near the limit measures again, since a backlog may be imported at once.
+const narrowLook = 20 * time.Millisecond
+
 // budgetLook is the time between two measurements. The reserve must last that long.
 const budgetLook = time.Second
 
@@ -54,6 +57,7 @@ const (
 type budgetState struct {
 	level budgetLevel
 	text  string
+	at    time.Time // of the measurement
 	// records is the size of the records that only Options.Forget deletes, once they take a
 	// quarter of the limit; otherwise 0.
 	records int64
@@ -104,6 +108,7 @@ func (b *budget) look(ctx context.Context) error {
 	if b.records >= b.limit/4 {
 		now.records = b.records
 	}
+	now.at = time.Now()
 	b.state.Store(&now)
 	b.used = used
 	return nil
@@ -168,6 +173,9 @@ func (b *budget) measure(ctx context.Context) (used, free int64, err error) {
 
 // admit refuses an append when only the reserve is left, unless a consumer's handler makes it.
 func (b *budget) admit(ctx context.Context) error {
+	if s := b.last(); s.level == budgetNarrow && time.Since(s.at) >= narrowLook {
+		_ = b.look(ctx) // run reports a failure
+	}
 	if s := b.last(); s.level == budgetSpent && !outbox.InHandler(ctx) {
 		return fmt.Errorf("%w: %s", ErrDiskBudget, s.text)
 	}

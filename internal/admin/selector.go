@@ -195,9 +195,15 @@ func (s Selector) checkKnown(ctx context.Context, db *store.DB) error {
 // Preview is what an action would change.
 type Preview struct {
 	Dead, Retrying, Rows int64
-	Blocked              int64  // later events of their aggregates, or later rows, that wait for them
-	First                []Link // the first few of the events
-	Shown                *Shown // makes the action change no others
+	Blocked              int64       // later events of their aggregates, or later rows, that wait for them
+	First                []Previewed // the first few of the events
+	Shown                *Shown      // makes the action change no others
+}
+
+// Previewed is an event at a consumer.
+type Previewed struct {
+	Link
+	Consumer string
 }
 
 // previewed is how many events a Preview names.
@@ -216,7 +222,7 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 	p.Rows, p.Shown = int64(len(found.rows)), &Shown{rows: slices.Sorted(slices.Values(found.rows))}
 	for _, e := range found.events[:min(len(found.events), previewed)] {
 		if r, err := outbox.GetFrom(ctx, db.Reader(), e.eventID); err == nil { // one that is damaged is still counted
-			p.First = append(p.First, link(&r))
+			p.First = append(p.First, Previewed{link(&r), e.consumer})
 		}
 	}
 	for _, e := range found.events {

@@ -256,6 +256,8 @@ func forecastText(f admin.Forecast) string {
 		full = "max_disk is reached"
 	}
 	switch {
+	case f.Estimate > 0 && f.Estimate < time.Second:
+		return full
 	case f.Full > 0:
 		return fmt.Sprintf("at %s/h %s in %s", rate, full, ageText(f.Full))
 	case f.Estimate > 0:

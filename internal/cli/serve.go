@@ -63,7 +63,7 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 			return err
 		}
 	}
-	tasks, err := runner.Notifications(n, c)
+	tasks, err := runner.Notifications(n, c, false)
 	if err != nil {
 		return err
 	}

@@ -84,7 +84,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	db, err := c.openReader(ctx)
 	if err != nil {
 		if c.Check {
-			return pluginResult(out.Out, exitUnknown, errorLine(ctx, err))
+			return pluginError(ctx, out.Out, err)
 		}
 		return err
 	}

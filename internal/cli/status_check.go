@@ -21,7 +21,7 @@ const reasonsInLine = 3
 func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error {
 	d, err := c.read(ctx, db)
 	if err != nil {
-		return pluginResult(w, exitUnknown, errorLine(ctx, err))
+		return pluginError(ctx, w, err)
 	}
 	status, text := d.verdict()
 	if c.JSON {
@@ -53,6 +53,14 @@ func (d *statusDocument) verdict() (status int, text string) {
 		sentences = append(sentences, fmt.Sprintf("outlog status shows %d more.", more))
 	}
 	return int(health.LevelOf(d.Health)), strings.Join(sentences, " ")
+}
+
+// pluginError reports a log that cannot be read. Damage is the service's own trouble.
+func pluginError(ctx context.Context, w io.Writer, err error) error {
+	if store.IsDamaged(err) {
+		return pluginResult(w, exitCritical, errorLine(ctx, err))
+	}
+	return pluginResult(w, exitUnknown, errorLine(ctx, err))
 }
 
 // pluginResult prints the line, and returns the exit status as an error unless it is exitOK.

@@ -17,12 +17,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/admin"
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -421,4 +423,36 @@ func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
 	}
 	require.Equal(t, []int{1, 2, 2}, attempts)
 	r.await("dead 2", `SELECT state || ' ' || attempts FROM outlog_parked`)
+}
+
+// TestBeginningIncludesKeptEvents: a target that replaces a failing one gets the events that pruning has
+// passed, in order. A reset to the beginning sends them again, and drops none that still fail.
+func TestBeginningIncludesKeptEvents(t *testing.T) {
+	t.Parallel()
+	old, replacement := script(), script()
+	specs := []Spec{{Name: "old", To: old, BackoffMin: time.Hour}}
+	r := start(t, specs...)
+	r.emit("1", 1)
+	testkit.Receive(t, old.Attempts).result <- dispatch.Result{Status: "refused"}
+	r.emit("1", 2)
+	r.await("2 2", `SELECT (SELECT count(*) FROM outlog_parked) || ' ' || position FROM outlog_consumers`)
+	pruned, err := retention.Prune(t.Context(), r.node.Store(), r.node.Log(), retention.Options{Rule: retention.Rule{Through: 2}, Needs: outbox.Needs{NoRelay: true}})
+	require.NoError(t, err)
+	require.Equal(t, []int64{2, 2}, []int64{pruned.Through, pruned.Kept})
+
+	r.apply(append(specs, Spec{Name: "crm", To: replacement}, Spec{Name: "other", To: script(), Types: []string{"Other"}})...)
+	for range 2 {
+		for _, want := range []int{1, 2} {
+			a := testkit.Receive(t, replacement.Attempts)
+			require.Equal(t, want, a.Payload)
+			a.result <- accepted
+		}
+		r.await("old,old", `SELECT group_concat(consumer) FROM outlog_parked`)
+		_, err := consumer.Checks[0].Run(t.Context(), r.node.Store().Reader())
+		require.NoError(t, err)
+		for _, name := range []string{"old", "crm"} {
+			_, err := admin.Reset(t.Context(), r.node.Store(), name, consumer.ResetRequest{To: "beginning"})
+			require.NoError(t, err)
+		}
+	}
 }

@@ -16,10 +16,10 @@ import (
 // question is what a confirmation page asks.
 type question struct {
 	Question string
-	Means    string       // what will happen
-	First    []admin.Link // the first of the events
-	Others   int64        // how many more there are
-	Nothing  bool         // there is nothing to confirm
+	Means    string            // what will happen
+	First    []admin.Previewed // the first of the events
+	Others   int64             // how many more there are
+	Nothing  bool              // there is nothing to confirm
 }
 
 // shownOverhead is the size that a remembered confirmation has apart from its events.

@@ -13,6 +13,7 @@ import (
 // when a worker takes an event and dies.
 //
 //   - An incident opens when its trouble has lasted for troubleLasts.
+//   - A source opens none while the log takes no events, because that is one outage.
 //   - A stall ends only after a delivery. It includes the time that the target then needs to catch up.
 //   - Failing or late deliveries do not end while their target is stalled, paused or postponed.
 //   - Any other incident ends with its reason, but not while the database is in trouble or just after a
@@ -112,10 +113,11 @@ func (t *Incidents) Open() (list []Incident) {
 
 // Update takes the dated reasons of a check, and the progress of each running target by its component.
 func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Progress) (changes []Change) {
-	found, blind := map[Key]Reason{}, false
+	found, blind, refuses := map[Key]Reason{}, false, false
 	for _, r := range slices.Backward(Urgent(list)) {
 		found[r.Key()] = r
 		blind = blind || r.NotReady && slices.Contains([]string{NoWrites, Full, Busy, Holding, Replaced, ReadOnly}, r.Symptom)
+		refuses = refuses || blind || r.NotReady && r.Symptom == Filling
 	}
 	for _, before := range t.Open() {
 		i := t.open[before.Key]
@@ -136,7 +138,7 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 	maps.DeleteFunc(t.pending, func(_ Key, s sighting) bool { return now.Sub(s.last) >= WellLasts })
 	for _, r := range Urgent(list) {
 		k := r.Key()
-		if t.open[k] != nil || k.Kind == late && t.stalls(k.Component, found) {
+		if t.open[k] != nil || k.Kind == late && t.stalls(k.Component, found) || refuses && isSource(k.Component) {
 			continue
 		}
 		first := cmp.Or(t.pending[k].first, *r.Since)
@@ -147,6 +149,11 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 		}
 	}
 	return changes
+}
+
+// isSource reports whether a component brings events into the log.
+func isSource(component string) bool {
+	return strings.HasPrefix(component, "source") || strings.HasPrefix(component, "table ")
 }
 
 // stallEnds reports whether a stalled target has delivered an event, and has caught up or stalled again.

@@ -149,6 +149,9 @@ func (c *Config) checkDisk() error {
 	if c.MaxDisk != 0 && c.RetentionBytes > c.MaxDisk {
 		return c.Errorf("retention_bytes", "must not be larger than max_disk, or events would be refused before any is deleted")
 	}
+	if c.MaxDisk != 0 && c.Retention == 0 && c.RetentionBytes > c.MaxDisk/2 {
+		c.Warnings = append(c.Warnings, c.Errorf("retention_bytes", "events can take twice their size on the disk, so max_disk may stop the import before any is deleted; set this to a third of max_disk").Error())
+	}
 	return nil
 }
 

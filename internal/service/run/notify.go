@@ -38,10 +38,11 @@ const (
 )
 
 // Notify sends n's incidents to the recipient until ctx ends. host is the console's public name, or "".
-func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, log *slog.Logger) {
+// restored says that the log is a backup, which knows nothing of the alarm that has led to its restore.
+func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, restored bool, log *slog.Logger) {
 	var failed atomic.Pointer[sendFailure]
 	n.AddReasons(func(context.Context) []node.Reason { return failed.Load().reasons(to.name) })
-	p := newPace(lastMessage(ctx, n.Store()) != admin.Well, time.Now())
+	p := newPace(restored || lastMessage(ctx, n.Store()) != admin.Well, time.Now())
 	unstored := "" // the summary of the last message, until the history has it
 	for c, ok := n.Watch().Next(ctx); ok; c, ok = n.Watch().Next(ctx) {
 		c.Reasons = slices.DeleteFunc(slices.Clone(c.Reasons), func(r node.Reason) bool { return r.Component == notifyComponent })

@@ -42,7 +42,7 @@ type pace struct {
 type standing struct {
 	since        time.Time // identifies the incident
 	seen         time.Time // the last check at which it was open
-	acknowledged bool      // at some time since its alarm
+	acknowledged time.Time // the last check at which it was, since its alarm
 }
 
 // newPace resumes after a start. unwell says that the last message was no all-clear.
@@ -84,10 +84,19 @@ func (p *pace) allows(now time.Time, what news) bool {
 // note follows an open incident, and returns what it calls for.
 func (p *pace) note(now time.Time, i health.Incident) news {
 	s, stands := p.standing[i.Key]
-	// Trouble that comes back within a minute is the same to the recipient, unless a delivery came between two stalls.
-	if same := stands && (s.since.Equal(i.Since) || i.Kind != health.Stall && now.Sub(s.seen) < health.WellLasts); same || i.Notified && !stands {
-		s = standing{i.Since, now, s.acknowledged || i.Acknowledged}
-		if p.standing[i.Key] = s; s.acknowledged && !i.Acknowledged && i.Present && i.Level == health.Critical {
+	// Trouble that comes back within a minute is the same to the recipient, unless a delivery came between two
+	// stalls, or it is critical and lasts.
+	lasts := i.Level == health.Critical && now.Sub(i.Since) >= health.WellLasts
+	back := i.Kind != health.Stall && now.Sub(s.seen) < health.WellLasts && !lasts
+	if stands && (s.since.Equal(i.Since) || back) || i.Notified && !stands {
+		if s.seen = now; !stands {
+			s.since = i.Since
+		}
+		if i.Acknowledged {
+			s.acknowledged = now
+		}
+		// After a resume, the target needs time to show whether it works again.
+		if p.standing[i.Key] = s; !s.acknowledged.IsZero() && now.Sub(s.acknowledged) >= health.WellLasts && i.Present && i.Level == health.Critical {
 			return repeat
 		}
 		return nothing
@@ -124,7 +133,7 @@ func (p *pace) tried(c health.Check, what news, sent bool) {
 	maps.DeleteFunc(p.alarmed, func(_ health.Key, at time.Time) bool { return c.At.Sub(at) >= repeatsFor })
 	for _, i := range c.Incidents {
 		if i.Present {
-			p.standing[i.Key], p.alarmed[i.Key] = standing{i.Since, c.At, false}, c.At
+			p.standing[i.Key], p.alarmed[i.Key] = standing{since: i.Since, seen: c.At}, c.At
 		}
 	}
 }

@@ -66,6 +66,7 @@ func TestPace(t *testing.T) {
 		"every other one":       {func(s int) bool { return s/5%2 == 1 }, true, []int{15}, 1, 1},
 		"every 3 min":           {func(s int) bool { return s/180%2 == 1 }, true, []int{190, 415, 550, 775, 910}, 240, 240 + burst + 23},
 		"degraded, every 3 min": {func(s int) bool { return s/180%2 == 1 }, false, []int{190, 415, 550, 775, 910}, 1, 1 + burst + 23},
+		"back for long":         {func(s int) bool { return s >= 60 && s < 90 || s >= 130 && s < 600 }, true, []int{70, 190, 655}, 2, 3},
 		"never":                 {func(int) bool { return false }, true, nil, 0, 0},
 	} {
 		var told []int
@@ -177,7 +178,7 @@ func TestFailedNotificationShows(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		parts.Go(func() { require.NoError(t, n.Run(ctx)) })
-		parts.Go(func() { Notify(ctx, n, to, "", slog.New(slog.DiscardHandler)) })
+		parts.Go(func() { Notify(ctx, n, to, "", false, slog.New(slog.DiscardHandler)) })
 		after := func(d time.Duration) string {
 			time.Sleep(d + time.Second)
 			for _, r := range n.Health(ctx) {
@@ -230,7 +231,7 @@ func TestNotify(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
 			var parts sync.WaitGroup
 			parts.Go(func() { require.NoError(t, n.Run(ctx)) })
-			parts.Go(func() { Notify(ctx, n, to, "outlog.example", slog.New(slog.DiscardHandler)) })
+			parts.Go(func() { Notify(ctx, n, to, "outlog.example", false, slog.New(slog.DiscardHandler)) })
 			work(n)
 			time.Sleep(5 * time.Minute)
 			stop()

@@ -151,7 +151,7 @@ func (r *Runner) Close() error {
 // HTTP server once events are imported; an error from ready ends Run.
 func (r *Runner) Run(ctx context.Context, ready func(address string) error) error {
 	c := r.config
-	tasks, err := Notifications(r.node, c.Config)
+	tasks, err := Notifications(r.node, c.Config, r.restored)
 	if err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 }
 
 // Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.
-func Notifications(n *node.Node, c *settings.Config) (tasks []func(context.Context), err error) {
+func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []func(context.Context), err error) {
 	if c.Heartbeat != "" {
 		tasks = append(tasks, func(ctx context.Context) { beat(ctx, n, c.Heartbeat) })
 	}
@@ -179,7 +179,7 @@ func Notifications(n *node.Node, c *settings.Config) (tasks []func(context.Conte
 		return tasks, nil
 	}
 	to, err := Notifier(c)
-	return append(tasks, func(ctx context.Context) { Notify(ctx, n, to, c.Access.PublicHost, n.Logger("notify")) }), err
+	return append(tasks, func(ctx context.Context) { Notify(ctx, n, to, c.Access.PublicHost, restored, n.Logger("notify")) }), err
 }
 
 // NotifyTarget is the name under which the signing secret of notifications is kept.

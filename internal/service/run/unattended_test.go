@@ -64,7 +64,7 @@ func (b *box) start() {
 			defer b.mu.Unlock()
 			b.sent = append(b.sent, text)
 			return nil
-		}}, "", slog.New(slog.DiscardHandler))
+		}}, "", false, slog.New(slog.DiscardHandler))
 	})
 	b.Node, b.stop = n, func() {
 		cancel()
