@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -142,4 +143,21 @@ func TestRefused(t *testing.T) {
 		})
 	}
 	require.Empty(t, r.events())
+}
+
+// TestPartsAreCountedBeforeTheyAreDecoded: a decoded part takes far more memory than its text.
+func TestPartsAreCountedBeforeTheyAreDecoded(t *testing.T) {
+	r := newPoster(t)
+	for contentType, body := range map[string]string{
+		"application/cloudevents-batch+json": "[" + strings.Repeat("0,", 2<<20) + "0]",
+		"application/cloudevents+json":       "{" + strings.Repeat(`"a":0,`, 1<<19) + `"a":0}`,
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		status, _, text := r.post(body, "Content-Type: "+contentType)
+		runtime.ReadMemStats(&after)
+		require.Equal(t, 4, status/100, text)
+		require.Contains(t, text, "the limit is")
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(12*len(body)))
+	}
 }
