@@ -111,6 +111,7 @@ func (c *Config) findDir() error {
 		if c.Redact(c.Dir) == c.Dir { // Redact would not recognize a part of a variable's value
 			c.Dir = near(c.Dir)
 		}
+		c.warnOfLinks()
 	case c.File == "":
 		errs = append(errs, c.Errorf("database", "name the application's SQLite file, or use --dir for a log without one"))
 	default:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -32,6 +33,24 @@ func dataDirOf(databases []string) (string, error) {
 		return logs[0], nil
 	}
 	return logs[0], fmt.Errorf("both %s and %s hold a log; set dir to the one to use", near(logs[0]), near(logs[1]))
+}
+
+// warnOfLinks warns if switching a symbolic link would change the default data directory. A link to
+// a folder is rarely switched, so it is reported only when a new log is about to begin behind it.
+func (c *Config) warnOfLinks() {
+	dir, isNew := realPath(c.Dir), !isThere(node.DatabasePath(c.Dir))
+	for _, path := range c.Databases {
+		if dir != realPath(realPath(path)+appfile.DirSuffix) {
+			continue
+		}
+		// Links in the root folder, such as /var on macOS, belong to the system.
+		for p := path; p != filepath.Dir(p) && filepath.Dir(p) != filepath.VolumeName(p)+string(filepath.Separator); p = filepath.Dir(p) {
+			if _, err := os.Readlink(p); err == nil && (isNew || p == path && dir != realPath(path+appfile.DirSuffix)) {
+				c.Warnings = append(c.Warnings, c.Errorf("database", "the data directory depends on the target of a symbolic link, so switching that link begins an empty log at the next start; set dir to the directory to keep").Error())
+				return
+			}
+		}
+	}
 }
 
 // source returns the reader of an application's file.

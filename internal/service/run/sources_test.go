@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -129,4 +130,32 @@ func TestOrderOfDatabases(t *testing.T) {
 	makeLog(files[0])
 	_, err = dataDirOf(files)
 	require.ErrorContains(t, err, "set dir")
+}
+
+// TestDataDirBehindALink is kept when the link is switched, or else there is a warning.
+func TestDataDirBehindALink(t *testing.T) {
+	for _, c := range []struct {
+		target, logs, want string
+		warns              bool
+	}{
+		{"v1.db", "", "app.db", false},
+		{"v1.db", "v1.db", "v1.db", true},
+		{"big/v1.db", "app.db", "app.db", false},
+		{"big/v1.db", "app.db big/v1.db", "big/v1.db", true},
+		{"big/v1.db", "", "big/v1.db", true},
+	} {
+		root := realPath(t.TempDir())
+		if err := os.Symlink(c.target, filepath.Join(root, "app.db")); err != nil {
+			t.Skip(err)
+		}
+		for file := range strings.FieldsSeq(c.logs) {
+			dir := filepath.Join(root, file+".outlog")
+			require.NoError(t, os.MkdirAll(dir, 0o700))
+			require.NoError(t, os.WriteFile(node.DatabasePath(dir), nil, 0o600))
+		}
+		config, err := Read(write(t, "database: "+filepath.Join(root, "app.db")+"\n"))
+		require.NoError(t, err)
+		require.Equal(t, filepath.Join(root, c.want+".outlog"), config.Dir, "%+v", c)
+		require.Equal(t, c.warns, len(config.Warnings) > 0, "%+v", c)
+	}
 }

@@ -2,9 +2,12 @@ package appfile
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -67,8 +70,22 @@ func constant(value string) (text string, ok bool) {
 	return value[1 : len(value)-1], true
 }
 
-// Dir returns the default data directory for an application's file.
-func Dir(path string) string { return platform.Resolve(path) + DirSuffix }
+// Dir returns the default data directory for an application's file. If the path is a symbolic link,
+// that is an existing directory next to its target, or else one next to the link. A new one is named
+// after the link only if both are in one folder, because a deploy may replace the link's folder.
+func Dir(path string) string {
+	target, link := platform.Resolve(path), filepath.Join(platform.Resolve(filepath.Dir(path)), filepath.Base(path))
+	folder := func(file string) string { return platform.Resolve(platform.Absolute(filepath.Dir(file))) }
+	if _, err := os.Readlink(path); err != nil {
+		return target + DirSuffix
+	}
+	_, atTarget := os.Lstat(target + DirSuffix)
+	_, atLink := os.Lstat(link + DirSuffix)
+	if errors.Is(atTarget, fs.ErrNotExist) && (atLink == nil || folder(link) == folder(target)) {
+		return link + DirSuffix
+	}
+	return target + DirSuffix
+}
 
 // DirSuffix ends the name of such a directory.
 const DirSuffix = ".outlog"
