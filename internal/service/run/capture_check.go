@@ -32,8 +32,8 @@ type CaptureReport struct {
 	// The expected time from a commit to its event.
 	IdleDelaySeconds float64 `json:"idle_delay_seconds"`
 	BusyDelaySeconds float64 `json:"busy_delay_seconds"`
-	// The events of the next scan. They are only set if the columns, the key or the set of rows may
-	// have changed since the last one.
+	// The events of the next scan. They are only set if it finds a difference, or if the columns or
+	// the key have changed.
 	Creations *int64   `json:"creations,omitempty"`
 	Updates   *int64   `json:"updates,omitempty"`
 	Deletions *int64   `json:"deletions,omitempty"`
@@ -57,10 +57,13 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 	}
 	reader := file.Reader()
 	var total time.Duration
+	var tables []capture.Peer
 	for _, spec := range c.captured(path) {
-		record := capture.RecordFor(known, c.Capture, spec)
-		r := checkTable(ctx, reader, spec, db, record)
-		if record.Since == nil && r.Columns != nil {
+		tables = append(tables, capture.Peer{Spec: spec, Record: capture.RecordFor(known, c.Capture, spec)})
+	}
+	for i, t := range tables {
+		r := checkTable(ctx, reader, t.Spec, db, t.Record, slices.Concat(tables[:i], tables[i+1:]))
+		if t.Record.Since == nil && r.Columns != nil {
 			r.Advice = append(r.Advice, c.formerTables(known)...)
 		}
 		list, total = append(list, r), total+r.cost
@@ -85,9 +88,9 @@ func (c *Config) formerTables(known []captured.Record) (advice []string) {
 	return advice
 }
 
-func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record) CaptureReport {
+func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record, peers []capture.Peer) CaptureReport {
 	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
-	m, err := capture.Measure(ctx, reader, spec, db, known)
+	m, err := capture.Measure(ctx, reader, spec, db, known, peers...)
 	switch {
 	case errors.Is(err, intake.ErrAbsent):
 		r.State = err.Error() + "; outlog waits for it"
@@ -116,9 +119,9 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 	if spec.All && len(m.Others) > 0 {
 		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Others, ", "))
 	}
-	if m.Migrated || m.Creations+m.Deletions > 0 {
+	if m.Migrated || m.Creations+m.Updates+m.Deletions+m.Forgotten > 0 {
 		r.Creations, r.Updates, r.Deletions = &m.Creations, &m.Updates, &m.Deletions
-		r.Advice = append(r.Advice, eventsAdvice(spec, m, known.Rows))
+		r.Advice = append(r.Advice, eventsAdvice(spec, m))
 	}
 	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
 	return r
@@ -135,14 +138,18 @@ func methodAdvice(m capture.Measurement) string {
 	return "after a commit, outlog reads every row of the table, because " + m.Why
 }
 
-// eventsAdvice says how many events the next scan makes. copied is the number of rows in the copy.
-func eventsAdvice(spec capture.Spec, m capture.Measurement, copied int64) string {
-	text := fmt.Sprintf("the next scan sends %s, %s and %s", health.Count(m.Updates, "update", "updates"),
+// eventsAdvice says how many events the next scan makes.
+func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
+	verb := map[bool]string{false: "sends", true: "finds"}[m.Held]
+	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, health.Count(m.Updates, "update", "updates"),
 		health.Count(m.Creations, "creation", "creations"), health.Count(m.Deletions, "deletion", "deletions"))
 	if m.Migrated {
 		text = "the captured columns or the key have changed, and " + text
 	}
-	if spec.Deletions == capture.Hold && m.Deletions >= captured.ManyDeletions && 2*m.Deletions > copied {
+	if m.Forgotten > 0 {
+		text += "; " + health.Count(m.Forgotten, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
+	}
+	if m.Held {
 		text += "; the deletions wait for `outlog capture accept " + health.Word(spec.Table) + "`"
 	}
 	return text

@@ -175,12 +175,39 @@ func TestDefinedRow(t *testing.T) {
 	s.stop()
 
 	for settings, want := range map[string]string{
-		`key: name, where: "id < 100"`: "sends 0 updates, 9 creations and 51 deletions",
-		`where: "id > 10"`:             "139 creations and 139 deletions; the deletions wait for `outlog capture accept users`",
+		`where: "id > 140", deletions: ignore`: "129 rows leave the copy without a deletion",
+		`key: name, where: "id < 100"`:         "sends 0 updates, 9 creations and 51 deletions",
+		`key: id, where: "id > 10"`:            "139 creations and 139 deletions; the deletions wait for `outlog capture accept users`",
 	} {
 		report, err := config(settings).Check(t.Context())
 		require.NoError(t, err)
 		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), want)
+	}
+}
+
+// TestCheckForeseesTheScan, also if only the file as a whole is held.
+func TestCheckForeseesTheScan(t *testing.T) {
+	t.Parallel()
+	a := newUnchangedApp(t)
+	a.exec(`DELETE FROM users WHERE id > 60; CREATE TABLE others (id PRIMARY KEY); INSERT INTO others SELECT id FROM users`)
+	c := a.config("capture: { users: { columns: name }, others: { columns: all } }\n")
+	once(t, c)
+	for _, step := range [][2]string{
+		{`UPDATE users SET name = '' WHERE id < 8`, "sends 7 updates, 0 creations and 0 deletions"},
+		{`DELETE FROM users WHERE id > 1; DELETE FROM others`, "59 deletions; the deletions wait for"},
+	} {
+		a.exec(step[0])
+		report, err := c.Check(t.Context())
+		require.NoError(t, err)
+		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), step[1])
+	}
+	require.False(t, once(t, c).OK())
+}
+
+func TestEmptyWhereIsRefused(t *testing.T) {
+	for _, where := range []string{``, `""`, `" "`} {
+		_, err := Read(write(t, "database: app.db\ncapture: { t: { columns: all, where: "+where+" } }\n"))
+		require.ErrorContains(t, err, "where is empty")
 	}
 }
 

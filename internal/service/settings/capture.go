@@ -16,7 +16,7 @@ const captureKey = "capture"
 var captureTable = []Row{
 	{Key: "columns", Type: Literal, List: true, Otherwise: "required", Table: func(s *capture.Spec) any { return &s.Columns },
 		Help: "Columns to capture in addition to the key, or all for those that the table has at its first scan."},
-	{Key: "key", Type: Literal, List: true, Otherwise: "the primary key, or else the only unique index", Table: func(s *capture.Spec) any { return &s.Key },
+	{Key: "key", Type: Literal, List: true, Otherwise: "the key used so far; at first the primary key, or else the only unique index", Table: func(s *capture.Spec) any { return &s.Key },
 		Help: "Columns that identify a row. The table needs a unique index on them."},
 	{Key: "where", Type: Literal, Otherwise: "every row", Table: func(s *capture.Spec) any { return &s.Where },
 		Help: "SQL condition on the row's own columns. A row that enters it is created, and one that leaves it is deleted."},
@@ -75,6 +75,8 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 	for _, p := range v.pairs {
 		if key := CaptureKey(name, p.key); !slices.Contains(captureKeys(), p.key) {
 			errs = append(errs, d.unknownKey(key, p, captureKeys()))
+		} else if p.key == "where" && p.value.shape == scalar && (p.value.isEmpty() || strings.TrimSpace(p.value.text) == "") {
+			errs = append(errs, d.errorf(CaptureKey(name, ""), "where is empty; write a condition, or remove it to capture every row"))
 		} else if !p.value.isEmpty() {
 			d.given[key] = &given{position: p.position, value: p.value}
 		}

@@ -48,8 +48,8 @@ func (a *arrival) watch(ctx context.Context, at appfile.Snapshot, table string, 
 	d, err := definitionOf(ctx, at, table)
 	isNew := at.Schema > 0
 	if err == nil && d.root != 0 {
-		var rows int
-		err = at.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 FROM `+quote(table)+` NOT INDEXED LIMIT ?)`, manyRows).Scan(&rows)
+		var rows int64
+		rows, err = countUpTo(ctx, at, table, manyRows)
 		isNew = rows == 0 || rows < manyRows && at.Locked && at.Modified.After(a.missedAt.Add(-time.Second)) // file times are coarse
 	}
 	if err != nil { // the table's own scan reports it, and the other tables must continue

@@ -55,8 +55,8 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 	}
 	for i, spec := range specs {
 		r := captured.RecordOf(records, spec.Table)
-		t := &table{source: newSource(file, spec, r), peers: c.tables, logger: c.logger.With("table", spec.Table), restored: o.Restored, redact: o.Redact,
-			copy: tableCopy{log: log, db: log.Store(), source: r.ID}, credit: maxCredit}
+		t := newTable(file, spec, log.Store(), r)
+		t.copy.log, t.peers, t.logger, t.restored, t.redact = log, c.tables, c.logger.With("table", spec.Table), o.Restored, o.Redact
 		if err := t.copy.count(ctx); err != nil {
 			return nil, err
 		}

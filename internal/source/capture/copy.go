@@ -33,6 +33,7 @@ type tableCopy struct {
 	// How many rows it had after the last scan that was not held, and the file that this scan read.
 	before int64
 	fileID string
+	size   int64 // of that file; 0 before the first such scan of this start
 }
 
 // copiedRow is a row of capture_rows.
@@ -109,6 +110,19 @@ const selectMissing = selectCopied + `position = x'' AND id > ? ORDER BY id`
 // missingAfter returns the next missing rows.
 func (c *tableCopy) missingAfter(ctx context.Context, id string) ([]*copiedRow, error) {
 	return c.list(ctx, selectMissing, id)
+}
+
+// someKeys returns the keys of the first rows that have the newest layout.
+func (c *tableCopy) someKeys(ctx context.Context) (keys [][]any, err error) {
+	newest := len(c.layouts) - 1
+	err = c.db.Scan(ctx, `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`, []any{c.source, int64(newest), int64(listRows)}, func(v []driver.Value) bool {
+		data, _ := v[0].([]byte)
+		if values, n := unpack(data), c.layouts[newest].Keys; len(values) >= n {
+			keys = append(keys, unpack(packAll(values[:n]))) // the other values must not stay in memory
+		}
+		return true
+	})
+	return keys, err
 }
 
 // differences compares a part with the same spans of the copy. It returns the part's rows that the

@@ -42,6 +42,8 @@ func TestKeySurvivesRenumbering(t *testing.T) {
 	require.Equal(t, `{"key":{"url":"b"},"before":{"url":"b","title":"B"},"after":null,"changed":[]}`, events[0].payload)
 
 	r.spec.Key = nil
+	require.Empty(t, r.reconfigure(), "the copy keeps its key")
+	r.spec.Key = []string{"id"}
 	require.Equal(t, []string{"created 1", "created 2", "created 3", "deleted a", "deleted c", "deleted d"}, r.reconfigure())
 }
 
@@ -221,4 +223,77 @@ func TestFileThatAppearsLater(t *testing.T) {
 		require.Len(t, r.scan(), want, name)
 		require.EqualValues(t, 3, r.stored().Rows)
 	}
+}
+
+// rebuild replaces the table t by one with other columns.
+func rebuild(columns, selected string) string {
+	return `BEGIN; CREATE TABLE new (` + columns + `); INSERT INTO new SELECT ` + selected + ` FROM t; DROP TABLE t; ALTER TABLE new RENAME TO t; COMMIT;`
+}
+
+// TestMigrationNeverChoosesAKey: the key stays or is renamed, or else the table fails.
+func TestMigrationNeverChoosesAKey(t *testing.T) {
+	const primary, unique = "id INTEGER PRIMARY KEY, token, v", "id UNIQUE, token, v"
+	for name, c := range map[string]struct{ columns, migration, key string }{
+		"other primary key":      {primary, rebuild("token PRIMARY KEY, v", "token, v"), ""},
+		"other rowid":            {primary, rebuild("token INTEGER PRIMARY KEY, v", "token, v"), ""},
+		"other key without rows": {primary, `DELETE FROM t;` + rebuild("token PRIMARY KEY, v", "token, v"), ""},
+		"other index":            {unique, rebuild("id, token UNIQUE, v", "*"), ""},
+		"primary key is added":   {unique, rebuild("id UNIQUE, token PRIMARY KEY, v", "*"), "id"},
+		"renamed":                {unique, alter("RENAME id TO pk"), "pk"},
+		"renamed, rows deleted":  {unique, alter("RENAME id TO pk") + `DELETE FROM t WHERE pk > 1`, "pk"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t, `CREATE TABLE t (`+c.columns+`); INSERT INTO t VALUES (1, 3, 0), (2, 7001, 0), (3, 7002, 0)`)
+			r.spec = Spec{Table: "t", Columns: []string{"v"}, Existing: Skip}
+			r.start()
+			if r.exec(c.migration); c.key == "" {
+				require.Contains(t, r.round().Reason, "no longer has a unique index on its key id; set key to [token]")
+				require.Empty(t, r.events())
+				return
+			}
+			require.NotContains(t, strings.Join(r.changes(), " "), "ated")
+			require.Empty(t, r.start())
+			require.Equal(t, []string{"deleted 1"}, r.changes(`DELETE FROM t WHERE `+c.key+` = 1`))
+		})
+	}
+}
+
+func TestDeletionAfterARenamedKey(t *testing.T) {
+	r := newRig(t, bookmarks)
+	r.spec = Spec{Table: "t", Columns: []string{"title"}, Key: []string{"url"}, Existing: Skip}
+	r.start()
+	r.exec(alter("RENAME url TO slug") + `DELETE FROM t WHERE id = 2`)
+	r.spec.Key, r.spec.Lookup = []string{"slug"}, map[string]string{"x": "SELECT :slug"}
+	r.open()
+	events := r.scan()
+	require.Len(t, events, 1)
+	require.Equal(t, `{"key":{"slug":"b"},"before":{"url":"b","title":"B"},"after":null,"changed":[],"lookup":{"x":"b"}}`, events[0].payload)
+	r.spec.Renamed = renames{"url": "slug"}
+	require.Empty(t, r.measure().Ignored)
+}
+
+func TestNewKeyWithTheSameIDs(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, n UNIQUE, v); INSERT INTO t VALUES (1, 2, 0), (2, 1, 0)`)
+	r.spec = Spec{Table: "t", Columns: []string{"v"}, Existing: Skip}
+	r.start()
+	r.spec.Key = []string{"n"}
+	require.Equal(t, []string{"updated 2", "updated 1"}, r.reconfigure())
+	require.Empty(t, r.reconfigure())
+}
+
+func TestValuesThatBreakAStatement(t *testing.T) {
+	r := newRig(t, people(60), `UPDATE t SET name = iif(id = 42, 'no JSON', '{}')`)
+	r.spec.Lookup = map[string]string{"a": `SELECT coalesce(:name ->> 'a', 'none')`}
+	r.start()
+	events := r.scan(`DELETE FROM t WHERE id = 42`)
+	require.Len(t, events, 1)
+	require.Equal(t, "null", string(events[0].Lookup["a"]))
+	r.exec(`UPDATE t SET name = '' WHERE id = 47`)
+	require.Contains(t, r.round().Reason, "the lookup a fails for row 47", "a row that exists can be corrected")
+
+	r.spec.Lookup, r.spec.Where = nil, `name ->> 'a' IS NULL`
+	r.open()
+	require.Contains(t, r.round().Reason, "where, which fails for row 47: malformed JSON")
+	require.Empty(t, r.scan(`UPDATE t SET name = '{}'`))
 }

@@ -13,8 +13,10 @@ import (
 
 // heldError says that a table's deletions wait for an operator.
 type heldError struct {
-	gone, rows int64
-	emptied    bool // they wait only because the file as a whole has lost most rows
+	gone, rows  int64
+	added       int64 // rows that the copy has gained meanwhile
+	emptied     bool  // they wait only because the file as a whole has lost most rows
+	overwritten bool  // this scan has found that an empty file may have been copied over it
 }
 
 func (e heldError) Error() string {
@@ -22,47 +24,105 @@ func (e heldError) Error() string {
 	if e.emptied {
 		text += " along with most rows of the file"
 	}
-	return text + ", and their deletion has not been accepted"
+	if text += ", and their deletion has not been accepted"; e.added > 0 {
+		text += "; its copy also has " + health.Count(e.added, "row with a new id", "rows with new ids")
+	}
+	return text
 }
+
+// overwrittenFile is stored instead of the id of an overwritten file, which then counts as replaced
+// until a scan is not held.
+const overwrittenFile = "overwritten"
 
 // errRecount ends a scan whose count of missing rows may be too low.
 var errRecount = errors.New("the table must be scanned again before its rows are deleted")
 
-// guard returns a heldError if the missing rows must not be deleted yet. The application may be
-// refilling the table, or may have started on an empty file by mistake.
+// guard returns a heldError or errRecount if the missing rows must not be deleted yet.
 func (s *scan) guard(ctx context.Context) error {
 	if s.record.FirstScan != done {
 		s.copy.before = s.copy.rows
 	}
-	gone, rows := s.copy.missing, s.copy.before
+	gone, fileID := s.copy.missing, platform.FileID(s.file.Name())
 	if gone == 0 || s.Deletions == Send {
 		return nil
 	}
-	fileID := platform.FileID(s.file.Name())
-	replaced := s.record.FirstScan == done && (s.copy.fileID != "" && fileID != s.copy.fileID || s.schema.version < s.record.Schema.Int64)
-	held, holds := heldError{gone: gone, rows: rows}, s.Deletions != Ignore
-	switch {
-	case 2*gone <= rows:
-	case s.record.Accepted > 0: // a consent also covers a few more rows, or it would always be out of date on a busy table
-		if gone-s.record.Accepted >= captured.ManyDeletions {
-			return held
-		}
-	case holds && gone >= captured.ManyDeletions:
-		return held
-	case holds || replaced:
-		lost, all, err := s.lostOfFile(ctx, gone, rows)
-		if err != nil {
-			return err
-		}
-		if held.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions); held.emptied || holds && s.record.Deletions > 0 {
-			return held
-		}
+	if err := s.hold(ctx, gone, fileID); err != nil {
+		return err
 	}
 	// A table that was emptied during the scan has lost further rows in the parts that were read first.
 	if !s.recounting && (gone >= captured.ManyDeletions || fileID != s.fileID) && (s.due || s.file.Changed()) {
 		return errRecount
 	}
 	return nil
+}
+
+// hold returns a heldError if some deletions need an operator's consent. The application may be
+// refilling the table, or may have started on an empty file by mistake. Measure uses this rule too.
+func (s *scan) hold(ctx context.Context, gone int64, fileID string) (err error) {
+	rows, holds := s.copy.before, s.Deletions != Ignore
+	held := heldError{gone: gone, rows: rows, added: s.copy.rows - rows}
+	switch {
+	case 2*gone <= rows || s.Deletions == Send:
+		return nil
+	case s.record.Accepted > 0: // a consent also covers a few more rows, or it would always be out of date on a busy table
+		if gone-s.record.Accepted >= captured.ManyDeletions {
+			return held
+		}
+		return nil
+	case holds && gone >= captured.ManyDeletions:
+		return held
+	}
+	replaced := s.record.FirstScan == done && (s.copy.fileID != "" && fileID != s.copy.fileID || s.schema.version < s.record.Schema.Int64)
+	if !replaced && s.record.FirstScan == done && s.record.Deletions == 0 && gone >= rows {
+		if held.overwritten, err = s.mayBeOverwritten(ctx); err != nil {
+			return err
+		}
+	}
+	if replaced = replaced || held.overwritten; !holds && !replaced {
+		return nil
+	}
+	lost, all, err := s.lostOfFile(ctx, gone, rows)
+	if err != nil {
+		return err
+	}
+	if held.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions); held.emptied || holds && s.record.Deletions > 0 {
+		return held
+	}
+	return nil
+}
+
+// mayBeOverwritten reports whether an empty file may have been copied over the application's, which
+// keeps its id. Every captured table that had rows must be empty. That is common for one table while
+// outlog runs, so it then takes several tables, or a file that has shrunk without any vacuum.
+func (s *scan) mayBeOverwritten(ctx context.Context) (may bool, err error) {
+	sameSchema := s.schema.version == s.record.Schema.Int64
+	if s.scanned && s.logged && !s.changes.Gap && sameSchema {
+		return false, nil
+	}
+	err = s.read(ctx, s.shape, func(ctx context.Context, at appfile.Snapshot) error {
+		may = false
+		var emptied, autoVacuum int
+		for _, t := range s.peers {
+			if t != s.table && t.copy.before == 0 {
+				continue
+			} else if has, err := t.rowsUpTo(ctx, at, 1); has > 0 || err != nil {
+				return err
+			}
+			emptied++
+		}
+		err := at.QueryRowContext(ctx, `PRAGMA auto_vacuum`).Scan(&autoVacuum)
+		may = !s.scanned || emptied > 1 || s.size < s.copy.size && sameSchema && autoVacuum == 0
+		return err
+	})
+	return may, err
+}
+
+// rowsUpTo counts the rows in the file up to a limit. A missing table has none.
+func (t *table) rowsUpTo(ctx context.Context, at appfile.Snapshot, limit int64) (int64, error) {
+	if d, err := definitionOf(ctx, at, t.Table); err != nil || d.root == 0 {
+		return 0, err
+	}
+	return countUpTo(ctx, at, t.Table, limit)
 }
 
 // sampleRows is how many rows of each table count when a file is judged as a whole.
@@ -79,11 +139,7 @@ func (s *scan) lostOfFile(ctx context.Context, gone, rows int64) (lost, all int6
 			if other == s.table || had == 0 || other.Deletions == Send || other.Deletions == Ignore {
 				continue
 			}
-			var has int64
-			d, err := definitionOf(ctx, at, other.Table)
-			if err == nil && d.root != 0 {
-				err = at.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 FROM `+quote(other.Table)+` NOT INDEXED LIMIT ?)`, had).Scan(&has)
-			}
+			has, err := other.rowsUpTo(ctx, at, had)
 			if err != nil {
 				return err
 			}

@@ -31,7 +31,7 @@ func TestMassDeletionIsHeld(t *testing.T) {
 	require.ErrorIs(t, err, captured.ErrNotHeld, "consent cannot be given in advance")
 
 	r.exec(`DELETE FROM t; INSERT INTO t VALUES (1, 'admin');` + fill(1000, 1400))
-	require.Contains(t, r.round().Reason, "299 of its 300 rows are gone")
+	require.Regexp(t, "299 of its 300 rows are gone.* also has 401 rows with new ids", r.round().Reason)
 	require.Len(t, r.events(), 402, "new and changed rows do not wait")
 	r.open()
 	require.Contains(t, r.round().Reason, "299 of its 300 rows are gone", "the new rows do not count after a restart either")
@@ -115,11 +115,12 @@ func TestEmptiedFileIsHeld(t *testing.T) {
 		replace      bool
 		held         bool
 	}{
-		"replaced":                     {"5", Hold, true, true},
-		"replaced, deletions ignored":  {"5", Ignore, true, true},
-		"replaced, deletions sent":     {"5", Send, true, false},
-		"overwritten, with many rows":  {"300", Hold, false, true},
-		"overwritten, with a few rows": {"5", Hold, false, false},
+		"replaced":                       {"5", Hold, true, true},
+		"replaced, deletions ignored":    {"5", Ignore, true, true},
+		"replaced, deletions sent":       {"5", Send, true, false},
+		"overwritten, with many rows":    {"300", Hold, false, true},
+		"overwritten, with a few rows":   {"5", Hold, false, true},
+		"overwritten, deletions ignored": {"5", Ignore, false, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -159,4 +160,34 @@ func TestManyChangesPassTheGuard(t *testing.T) {
 	for i, e := range got {
 		require.Equal(t, fmt.Sprint("updated ", i+1), e)
 	}
+}
+
+// TestOverwrittenFileWithOneTable stays held while the application writes to it.
+func TestOverwrittenFileWithOneTable(t *testing.T) {
+	for _, stopped := range []bool{false, true} {
+		r := newRigOf(t, format{pageSize: 512, encoding: "UTF-8", journal: "delete"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, name)`)
+		empty := r.backUp()
+		r.exec(fill(1, 90))
+		full := r.backUp()
+		r.spec.Deletions = Ignore
+		r.start()
+		if r.restore(empty, false); stopped {
+			require.True(t, r.measure().Held)
+			r.open()
+		}
+		require.Equal(t, captured.Held, r.round().State)
+		r.exec(fill(1, 1))
+		r.open()
+		require.Equal(t, captured.Held, r.round().State)
+		r.restore(full, false)
+		require.Empty(t, r.scan())
+		require.Empty(t, r.scan(`DELETE FROM t`), "the application may empty the table")
+	}
+}
+
+func TestTablesEmptiedThroughTheLogAreNotHeld(t *testing.T) {
+	r := newRig(t, people(5), `CREATE TABLE other (id PRIMARY KEY); INSERT INTO other VALUES (1)`)
+	r.others = []Spec{{Table: "other", All: true, Existing: Skip}}
+	r.start()
+	require.Len(t, r.scan(`DELETE FROM t; DELETE FROM other`), 6)
 }

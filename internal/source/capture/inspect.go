@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"regexp"
@@ -8,6 +9,9 @@ import (
 	"strings"
 	"time"
 
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/base/platform"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
@@ -44,9 +48,10 @@ type Measurement struct {
 	// Migrated says that rows of the copy have other columns than the table. Only then are Lost and
 	// Gained set.
 	Migrated bool
-	// The events of the next scan. They are counted only if the columns, the key or the set of rows
-	// may have changed, because that takes longer than the scan.
-	Creations, Updates, Deletions int64
+	// The events of the next scan, and the rows that leave the copy without any, because of Ignore.
+	Creations, Updates, Deletions, Forgotten int64
+	// Held says that the deleted or forgotten rows wait for an operator.
+	Held bool
 	// Each of the Gained columns may be any of the Lost ones under another name.
 	Lost, Gained []string
 	// Ignored lists the entries of Spec.Renamed that name an unknown column.
@@ -63,9 +68,15 @@ const (
 	ByRows  Method = "rows"  // it reads every row
 )
 
-// Measure reads a table as a scan does. r is its record in db, or an empty one.
-func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, r captured.Record) (m Measurement, err error) {
-	s := newSource(file, spec, r)
+// Peer is another captured table of the same file.
+type Peer struct {
+	Spec   Spec
+	Record captured.Record
+}
+
+// Measure reads a table as the first scan of a start does. r is its record in db, or an empty one.
+func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, r captured.Record, peers ...Peer) (m Measurement, err error) {
+	s := newTable(file, spec, db, r)
 	var logged bool
 	err = s.read(ctx, nil, func(_ context.Context, at appfile.Snapshot) error { logged = at.WAL; return nil })
 	if err != nil {
@@ -76,7 +87,7 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 	m = Measurement{Columns: sh.live, Key: sh.Columns[:sh.Keys], Dropped: sh.dropped, Others: sh.others, Secret: sh.secrets(spec.Table), Ignored: p.ignored}
 	var sample *change
 	meter := startMeter()
-	err = w.all(ctx, &s, func(p *part) error {
+	err = w.all(ctx, &s.source, func(p *part) error {
 		if m.Rows += int64(p.len()); sample == nil && p.len() > 0 {
 			first := p.at(0)
 			first.values = slices.Clone(first.values)
@@ -91,10 +102,24 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 		return m, err
 	}
 	m.rate(w, file, logged)
-	if len(p.layouts) == 1 && (r.FirstScan != done || spec.Where == "" && m.Rows == r.Rows) {
+	if len(p.layouts) == 1 && r.FirstScan != done {
 		return m, nil
 	}
-	err = m.foresee(ctx, &s, &tableCopy{db: db, source: r.ID, layouts: p.layouts, rows: r.Rows}, p)
+	for i, peer := range append([]Peer{{spec, r}}, peers...) {
+		t := s
+		if i > 0 {
+			t = newTable(file, peer.Spec, db, peer.Record)
+		}
+		// A log that an older version has left knows only the number of rows.
+		if t.copy.rows, t.copy.before = peer.Record.Rows, peer.Record.Rows; peer.Record.FirstScan == done {
+			if err := t.copy.count(ctx); err != nil && store.Code(err)&0xff != sqlite3.SQLITE_ERROR {
+				return m, err
+			}
+		}
+		s.peers = append(s.peers, t)
+	}
+	s.copy.layouts = p.layouts
+	err = m.foresee(ctx, &scan{table: s, shape: sh, plan: p, record: r})
 	if kindOfNew(r) != created {
 		m.Creations = 0
 	}
@@ -121,7 +146,8 @@ func (m *Measurement) rate(w *walk, file *appfile.Reader, logged bool) {
 }
 
 // foresee counts the events of the next scan.
-func (m *Measurement) foresee(ctx context.Context, s *source, copy *tableCopy, p plan) error {
+func (m *Measurement) foresee(ctx context.Context, s *scan) error {
+	copy, p := &s.copy, s.plan
 	for i, pairing := range p.pairings {
 		if s.shape.is(p.layouts[i]) {
 			continue
@@ -135,27 +161,47 @@ func (m *Measurement) foresee(ctx context.Context, s *source, copy *tableCopy, p
 		}
 	}
 	gone, sh := copy.rows, s.shape
-	err := newWalk(sh).all(ctx, s, func(part *part) error {
-		ids := make([]string, part.len())
+	err := newWalk(sh).all(ctx, &s.source, func(part *part) error {
+		list, ids := make([]row, part.len()), make([]string, part.len())
 		for i := range ids {
-			ids[i] = idOf(part.at(i).key())
+			list[i], ids[i] = part.at(i), idOf(part.at(i).key())
 		}
 		copied, err := copy.loadWith(ctx, "NULL", ids)
+		if err != nil {
+			return err
+		}
+		for i, id := range ids {
+			if old := copied[id]; old != nil && old.layout >= int64(len(p.layouts)) { // a running service has just stored it
+				old.layout, old.data = p.current, list[i].values
+			}
+		}
+		rivals, err := s.rivals(ctx, list, ids, copied)
 		for i := 0; i < len(ids) && err == nil; i++ {
-			old := copied[ids[i]]
-			if old == nil {
+			switch old := copied[ids[i]]; {
+			case rivals[i]:
+			case old == nil:
 				m.Creations++
-			} else if gone--; old.layout < int64(len(p.layouts)) { // a running service may have stored a newer layout
-				var before state
-				if before, err = copy.stateOf(old); err == nil && p.pairings[old.layout].changed(before, sh.stateOf(part.at(i), before)) != nil {
+			case old.layout == p.current && bytes.Equal(old.data, list[i].values):
+				gone--
+			default:
+				var e edit
+				if e, err = s.observe(ids[i], old, list[i]); e.change != nil {
 					m.Updates++
 				}
+				gone--
 			}
 		}
 		return err
 	})
-	if s.Deletions != Ignore {
-		m.Deletions = max(0, gone)
+	if err != nil || gone <= 0 {
+		return err
+	}
+	if m.Deletions = gone; s.Deletions == Ignore {
+		m.Deletions, m.Forgotten = 0, gone
+	}
+	err = s.hold(ctx, gone, platform.FileID(s.file.Name()))
+	if _, m.Held = errors.AsType[heldError](err); m.Held {
+		return nil
 	}
 	return err
 }

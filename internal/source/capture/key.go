@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/source/captured"
 	"outlog/store"
 )
 
@@ -69,39 +70,63 @@ func (k uniqueKey) is(columns []string) bool {
 	return len(k.columns) == len(columns) && k.within(columns)
 }
 
-// chooseKey returns the key that identifies a row. all are the table's columns.
-func (s *source) chooseKey(keys []uniqueKey, all []string) (k uniqueKey, err error) {
+// match returns the condition that selects the row with a key, with an argument for each column.
+func (k uniqueKey) match() string {
+	var terms []string
+	for i, name := range k.columns {
+		terms = append(terms, quote(name)+" IS ? COLLATE "+quote(k.collations[i]))
+	}
+	return strings.Join(terms, " AND ")
+}
+
+// chooseKey returns the key that identifies a row, and the new names of the copy's key columns if
+// a migration has only renamed those. all are the table's columns. Without Spec.Key, a copy keeps
+// its key, because another one could be a secret column that the settings do not list.
+func (s *source) chooseKey(ctx context.Context, q store.Querier, keys []uniqueKey, all []string) (k uniqueKey, renames map[string]string, err error) {
 	var choices []string
 	for _, k := range keys {
 		choices = append(choices, "["+strings.Join(k.columns, ", ")+"]")
 	}
-	fix := "set key to " + strings.Join(choices, " or ")
+	fix := "set key to " + strings.Join(choices, " or ") + ", and restart"
 	if len(keys) == 0 {
 		fix = "add a unique index, or remove it from capture"
 	}
-	wanted := s.Key
+	old := s.known.Present()[:s.known.Keys]
 	switch {
-	case wanted != nil:
-	case len(keys) == 0:
-		return k, s.unfit("has no primary key and no unique index, so its rows cannot be told apart", fix)
-	case keys[0].primary:
-		return keys[0], nil
-	default:
-		// A migration that adds a second index must not stop the table, or reorder its key.
-		if wanted = s.known.Present()[:s.known.Keys]; slices.ContainsFunc(keys, func(k uniqueKey) bool { return k.is(wanted) }) {
-			break
-		} else if len(keys) > 1 {
-			return k, s.unfit("has no primary key, and several unique indexes", fix)
+	case s.Key != nil:
+		var problem string
+		if k, problem = keyOn(s.Key, keys, all); problem != "" {
+			return k, nil, s.unfit(problem, fix)
 		}
-		return keys[0], nil
+		renames, err = s.renamesTo(ctx, q, k, all)
+		return k, renames, err
+	case len(keys) == 0:
+		return k, nil, s.unfit("has no primary key and no unique index, so its rows cannot be told apart", fix)
+	case slices.Equal(keys[0].columns, old), len(old) == 0 && (keys[0].primary || len(keys) == 1):
+		return keys[0], nil, nil
+	case len(old) == 0:
+		return k, nil, s.unfit("has no primary key, and several unique indexes", fix)
 	}
+	if k, problem := keyOn(old, keys, all); problem == "" {
+		return k, nil, nil
+	}
+	for _, k := range keys {
+		if renames, err = s.renamesTo(ctx, q, k, all); renames != nil || err != nil {
+			return k, renames, err
+		}
+	}
+	return k, nil, s.unfit("no longer has a unique index on its key "+strings.Join(s.known.Columns[:s.known.Keys], ", "), fix)
+}
+
+// keyOn returns the key with some columns, or why they cannot be one.
+func keyOn(wanted []string, keys []uniqueKey, all []string) (k uniqueKey, problem string) {
 	at := slices.IndexFunc(keys, func(k uniqueKey) bool { return k.within(wanted) })
 	for _, name := range wanted {
 		i, collation := indexOf(all, name), "BINARY"
 		if i < 0 {
-			return k, s.unfit("has no column "+name+", which key needs", fix)
+			return k, "has no column " + name + ", which key needs"
 		} else if at < 0 {
-			return k, s.unfit("has no unique index on "+strings.Join(wanted, ", "), fix)
+			return k, "has no unique index on " + strings.Join(wanted, ", ")
 		} else if own := indexOf(keys[at].columns, name); own >= 0 {
 			collation = keys[at].collations[own]
 		}
@@ -109,5 +134,47 @@ func (s *source) chooseKey(keys []uniqueKey, all []string) (k uniqueKey, err err
 			k.columns, k.collations = append(k.columns, all[i]), append(k.collations, collation)
 		}
 	}
-	return k, nil
+	return k, ""
+}
+
+// renamesTo returns nil unless k is the copy's key under other names. Its result has the renames
+// that Spec.Renamed does not state.
+func (s *source) renamesTo(ctx context.Context, q store.Querier, k uniqueKey, all []string) (map[string]string, error) {
+	if len(k.columns) != s.known.Keys {
+		return nil, nil
+	}
+	renames := map[string]string{}
+	for i, old := range s.known.Present()[:s.known.Keys] {
+		switch stated, _ := entryOf(s.Renamed, old); {
+		case captured.SameName(old, k.columns[i]), captured.SameName(stated, k.columns[i]):
+		case old == "" || indexOf(all, old) >= 0:
+			return nil, nil
+		default:
+			renames[old] = k.columns[i]
+		}
+	}
+	if len(renames) > 0 {
+		if same, err := s.hasCopiedKeys(ctx, q, k); !same {
+			return nil, err
+		}
+	}
+	return renames, nil
+}
+
+// hasCopiedKeys reports whether k finds most of a sample of the copy's rows, as far as the table has
+// that many. If there is nothing to compare, only a rowid passes, which SQLite assigns itself.
+func (s *source) hasCopiedKeys(ctx context.Context, q store.Querier, k uniqueKey) (bool, error) {
+	sample, err := s.copiedKeys(ctx)
+	if err != nil {
+		return false, err
+	}
+	rows, err := countUpTo(ctx, q, s.Table, int64(len(sample)))
+	var found int64
+	for i := 0; i < len(sample) && err == nil; i++ {
+		var has bool
+		if has, err = store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM `+quote(s.Table)+` WHERE `+k.match(), sample[i]...), new(int)); has {
+			found++
+		}
+	}
+	return err == nil && (2*found > rows || rows == 0 && k.isRowid), err
 }

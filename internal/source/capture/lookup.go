@@ -99,6 +99,11 @@ func (s *source) lookUp(ctx context.Context, at appfile.Snapshot, sh *shape, c *
 	b, row := []byte{'{'}, c.row()
 	for _, l := range sh.lookups {
 		values, err := l.run(ctx, at, row, sh.live, s.limits.lookupTime)
+		// A deleted row cannot be corrected, so its result is null if the statement works without its values.
+		if code := store.Code(err) & 0xff; c.kind == deleted && (code == sqlite3.SQLITE_ERROR || code == sqlite3.SQLITE_TOOBIG || code == sqlite3.SQLITE_MISMATCH) {
+			values = nil
+			_, err = l.run(ctx, at, state{}, nil, s.limits.lookupTime)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("the lookup %s fails for row %s: %w", l.name, c.id, err)
 		}

@@ -64,7 +64,10 @@ func (c *change) row() state {
 // captured now, because they may be from a time when others were. lookup is JSON, or nil.
 func (s Spec) event(c *change, columns []string, lookup []byte) outbox.Event {
 	key := c.row()
-	key.values = key.values[:key.Keys]
+	key.values, key.Columns = key.values[:key.Keys], slices.Clone(key.Columns[:key.Keys])
+	for i, name := range key.Columns { // a deleted row may be from before a rename
+		key.Columns[i] = cmp.Or(c.row().Present()[i], name)
+	}
 	b := key.appendJSON([]byte(`{"key":`), nil)
 	b = c.before.appendJSON(append(b, `,"before":`...), columns)
 	b = c.after.appendJSON(append(b, `,"after":`...), columns)

@@ -31,6 +31,10 @@ type pairing struct {
 	lost, gained []string
 }
 
+// newInKey stands in pairing.earlier for a column that has joined the key. It counts as changed,
+// because a row whose id stays the same would otherwise never show its new key.
+const newInKey = -1
+
 // pair relates a layout to the table. A column that only one side has is paired with none, so that
 // adding or removing a column makes no events. But if columns were lost and others gained, each
 // gained column is paired with each lost one, because values cannot prove a rename.
@@ -41,9 +45,7 @@ func (s *shape) pair(l captured.Layout) pairing {
 		switch at := indexOf(s.Columns, name); {
 		case at >= 0 && s.has(name):
 			p.earlier[at] = append(p.earlier[at], i)
-		case name == "" || s.has(name):
-		case i < l.Keys && l.Keys == s.Keys && indexOf(names, s.Columns[i]) < 0: // the row was found by this key
-			p.earlier[i] = append(p.earlier[i], i)
+		case name == "" || s.has(name) || i < l.Keys:
 		default:
 			lost, p.lost = append(lost, i), append(p.lost, name)
 		}
@@ -52,7 +54,9 @@ func (s *shape) pair(l captured.Layout) pairing {
 		if !s.has(name) { // it was dropped, and keeps its values
 			continue
 		}
-		if p.earlier[at] == nil {
+		if at < s.Keys && indexOf(names[:l.Keys], name) < 0 {
+			p.earlier[at] = []int{newInKey}
+		} else if p.earlier[at] == nil {
 			p.earlier[at], p.gained = slices.Clone(lost), append(p.gained, name)
 		}
 		// After a swap, the row's last event has another column's value under this name.
@@ -69,6 +73,9 @@ func (p pairing) changed(before, after state) (names []string) {
 	for at, name := range after.Columns {
 		value := jsonOf(after.values[at])
 		if slices.ContainsFunc(p.earlier[at], func(i int) bool {
+			if i == newInKey {
+				return true
+			}
 			_, absent := before.values[i].(unknown)
 			return absent || !bytes.Equal(jsonOf(before.values[i]), value)
 		}) {
@@ -93,6 +100,9 @@ func (s *shape) plan(stored []captured.Layout, renamed map[string]string) plan {
 	if len(stored) > 0 {
 		applied = p.apply(s, renamed, stored[0].Applied)
 	}
+	for i := range p.layouts {
+		s.rename(&p.layouts[i], s.keyRenames, nil)
+	}
 	if len(stored) == 0 || !s.is(p.layouts[len(stored)-1]) {
 		p.layouts = append(p.layouts, s.Layout)
 	}
@@ -109,7 +119,9 @@ func (p *plan) apply(s *shape, renamed, spent map[string]string) map[string]stri
 	fresh, applied := map[string]string{}, maps.Clone(renamed)
 	for _, old := range slices.Sorted(maps.Keys(renamed)) {
 		name := renamed[old]
-		known := slices.ContainsFunc(p.layouts, func(l captured.Layout) bool { return indexOf(l.Present(), old) >= 0 })
+		known := slices.ContainsFunc(p.layouts, func(l captured.Layout) bool {
+			return indexOf(l.Present(), old) >= 0 || indexOf(l.Columns[:l.Keys], old) >= 0 // a key's rename may be noted already
+		})
 		switch earlier, ok := entryOf(spent, old); {
 		case ok && captured.SameName(earlier, name):
 		case known && (name == "" || s.has(name)):

@@ -20,6 +20,8 @@ type scan struct {
 	plan   plan
 	record captured.Record // as it was when the scan began
 	fileID string          // of the application's file at that time
+	size   int64           // of that file
+	logged bool            // the write-ahead log has shown every commit since the last scan
 	took   time.Duration
 
 	part      part

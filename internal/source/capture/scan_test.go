@@ -228,7 +228,7 @@ func TestRenamesLoseNoChange(t *testing.T) {
 	events := r.scan()
 	require.Len(t, events, 2)
 	require.Equal(t, `{"key":{"pk":3},"before":{"id":3},"after":{"pk":3,"title":"new"},"changed":["title"]}`, events[0].payload)
-	require.Equal(t, `{"key":{"id":4},"before":{"id":4},"after":null,"changed":[]}`, events[1].payload)
+	require.Equal(t, `{"key":{"pk":4},"before":{"id":4},"after":null,"changed":[]}`, events[1].payload)
 
 	r.exec(`ALTER TABLE u ADD COLUMN other DEFAULT 1`)
 	r.spec.Columns = []string{"other"}

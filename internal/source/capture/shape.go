@@ -45,6 +45,8 @@ type shape struct {
 	live    []string // the other captured columns
 	others  []string // the columns that are not captured
 	lookups []lookup
+	// keyRenames has the new name of each column of the copy's key that a migration has renamed.
+	keyRenames map[string]string
 
 	root      uint32
 	order     pages.Order
@@ -53,8 +55,8 @@ type shape struct {
 	// The parts of selectSpan. A result has the Columns, then any other values of its position, and
 	// if filtered, a last one that is NULL unless the row is captured.
 	selectAll, after, through, orderBy string
-	orderAt                            []int // where the values of the position are
-	filtered                           bool
+	orderAt                            []int  // where the values of the position are
+	unfiltered                         string // selectAll without that last value; "" if there is none
 	find                               string // selects the captured row with a key
 }
 
@@ -87,7 +89,7 @@ func (s *source) describe(ctx context.Context, q store.Querier) (*shape, error) 
 	if err != nil {
 		return nil, err
 	}
-	key, err := s.chooseKey(keys, all)
+	key, renames, err := s.chooseKey(ctx, q, keys, all)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +101,7 @@ func (s *source) describe(ctx context.Context, q store.Querier) (*shape, error) 
 	if err != nil {
 		return nil, err
 	}
-	sh.root = uint32(s.definition.root)
+	sh.root, sh.keyRenames = uint32(s.definition.root), renames
 	if err := q.QueryRowContext(ctx, `PRAGMA encoding`).Scan(&sh.order.Encoding); err != nil {
 		return nil, err
 	}
@@ -126,6 +128,13 @@ func columnsOf(ctx context.Context, q store.Querier, query string, arguments int
 	}
 	defer rows.Close()
 	return rows.Columns()
+}
+
+// countUpTo counts a table's rows up to a limit. It uses no index, because that may need a collation
+// that only the application has.
+func countUpTo(ctx context.Context, q store.Querier, table string, limit int64) (rows int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 FROM `+quote(table)+` NOT INDEXED LIMIT ?)`, limit).Scan(&rows)
+	return rows, err
 }
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
@@ -179,16 +188,13 @@ func (s *shape) chooseOrder(first uniqueKey, all []string) uniqueKey {
 
 // writeQueries builds the statements. where is a condition in parentheses, or "".
 func (s *shape) writeQueries(table string, key, order uniqueKey, where string) {
-	var selected, match, sorted, position, marks []string
+	var selected, sorted, position, marks []string
 	for _, name := range s.Columns {
 		if slices.Contains(s.dropped, name) {
 			selected = append(selected, "NULL")
 		} else {
 			selected = append(selected, "+"+quote(name)) // without a declared type, the driver converts no dates
 		}
-	}
-	for i, name := range key.columns {
-		match = append(match, quote(name)+" IS ? COLLATE "+quote(key.collations[i]))
 	}
 	for i, name := range order.columns {
 		if !slices.Contains(selected, "+"+quote(name)) {
@@ -198,13 +204,15 @@ func (s *shape) writeQueries(table string, key, order uniqueKey, where string) {
 		s.orderAt = append(s.orderAt, slices.Index(selected, "+"+quote(name)))
 		sorted, position, marks = append(sorted, quote(name)+collate), append(position, quote(name)), append(marks, "?"+collate)
 	}
-	if s.filtered = where != ""; s.filtered {
-		selected, match = append(selected, `CASE WHEN `+where+` THEN 1 END`), append(match, where)
+	match := key.match()
+	if where != "" {
+		s.unfiltered = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quote(table)
+		selected, match = append(selected, `CASE WHEN `+where+` THEN 1 END`), match+` AND `+where
 	}
 	row, bound := `(`+strings.Join(position, ", ")+`)`, `(`+strings.Join(marks, ", ")+`)`
 	s.selectAll, s.orderBy = `SELECT `+strings.Join(selected, ", ")+` FROM `+quote(table), ` ORDER BY `+strings.Join(sorted, ", ")
 	s.after, s.through = row+` > `+bound, row+` <= `+bound
-	s.find = s.selectAll + ` WHERE ` + strings.Join(match, " AND ") + ` LIMIT 1`
+	s.find = s.selectAll + ` WHERE ` + match + ` LIMIT 1`
 }
 
 // quote uses backticks: between double quotes, a column that is gone would be read as a string.

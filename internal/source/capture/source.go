@@ -21,6 +21,8 @@ type source struct {
 	schema schemaWatch
 	// beforePages runs first in each transaction that reads pages.
 	beforePages func(appfile.Snapshot) error
+	// copiedKeys returns some keys of the copy. It is called only if known is not empty.
+	copiedKeys func(context.Context) ([][]any, error)
 
 	shape      *shape // nil until it is known for definition
 	definition definition

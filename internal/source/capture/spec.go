@@ -15,7 +15,8 @@ type Spec struct {
 	// table has at its first scan.
 	Columns []string
 	All     bool
-	// Key names the columns that identify a row. nil: the primary key, or else the only unique index.
+	// Key names the columns that identify a row. nil: the copy's key, or without a copy the primary
+	// key, or else the only unique index.
 	Key []string
 	// Where is an SQL condition on a row's own columns. Empty: every row is captured.
 	Where string

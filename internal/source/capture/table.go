@@ -38,6 +38,7 @@ type table struct {
 
 	credit     time.Duration // see budget.go
 	importing  time.Duration // of this turn, spent on rows that have changed
+	scanned    bool          // a scan of this start has been complete
 	learning   bool          // no scan of this walk has read the whole table yet
 	recounting bool          // the last scan ended with errRecount
 	failed     bool          // the last scan ended with another error than being held
@@ -48,6 +49,13 @@ type table struct {
 	status  atomic.Pointer[Status]
 	saved   Status // what capture_tables has of the status
 	savedAt time.Time
+}
+
+// newTable returns a table that can be read and compared with its copy. r is its record in db.
+func newTable(file *appfile.Reader, spec Spec, db *store.DB, r captured.Record) *table {
+	t := &table{source: newSource(file, spec, r), copy: tableCopy{db: db, source: r.ID, layouts: r.Layouts}, credit: maxCredit}
+	t.copiedKeys = t.copy.someKeys
+	return t
 }
 
 // skipped is the rows that the last scan has left out, because other rows have their ids.
@@ -101,7 +109,7 @@ func (t *table) begin(ctx context.Context, r captured.Record) (s *scan, err erro
 			return nil, err
 		}
 	}
-	s = &scan{table: t, shape: t.shape, plan: t.shape.plan(r.Layouts, t.Renamed), fileID: t.seen.fileID}
+	s = &scan{table: t, shape: t.shape, plan: t.shape.plan(r.Layouts, t.Renamed), fileID: t.seen.fileID, size: t.seen.info.Size(), logged: !t.changes.Gap && !t.failed}
 	if s.record, err = t.prepare(ctx, r); err != nil {
 		return nil, err
 	}
@@ -138,17 +146,20 @@ func (s *scan) end(ctx context.Context, err error) error {
 	}
 	var unstored error
 	switch {
-	case isHeld && (held.gone != r.Deletions || r.Accepted > 0):
+	case isHeld && (held.gone != r.Deletions || r.Accepted > 0 || held.overwritten):
+		if held.overwritten {
+			s.copy.fileID = overwrittenFile
+		}
 		// An operator may have accepted during the scan.
-		unstored = s.copy.set(ctx, `first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted)`, held.gone, r.Accepted)
+		unstored = s.copy.set(ctx, `first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`, held.gone, r.Accepted, s.copy.fileID)
 	case !isHeld && (r.FirstScan != done || r.Accepted+r.Deletions > 0 || r.Schema.Int64 != s.schema.version || s.copy.fileID != s.fileID):
 		unstored = s.copy.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2, app_file = ?3`, s.schema.version, s.fileID)
 	}
 	if unstored != nil {
 		return unstored
 	}
-	if !isHeld {
-		s.copy.before, s.copy.fileID = s.copy.rows, s.fileID
+	if s.scanned = true; !isHeld {
+		s.copy.before, s.copy.fileID, s.copy.size = s.copy.rows, s.fileID, s.size
 	}
 	s.noteScan()
 	return err

@@ -101,7 +101,7 @@ func (w *walk) next(ctx context.Context, s *source, into *part) error {
 	err := s.read(ctx, w.shape, func(ctx context.Context, at appfile.Snapshot) (err error) {
 		into.reset()
 		next, into.spans = *w, into.spans[:0]
-		tx := transaction{ctx, at, w.shape, into}
+		tx := transaction{ctx, at, s, w.shape, into}
 		if w.tree == nil {
 			next.previous = w.cursor
 			next.cursor, err = tx.following(w.cursor, s.limits.partRows)
@@ -150,10 +150,11 @@ func checkIntegrity(ctx context.Context, q store.Querier, table string) error {
 
 // transaction reads pages and rows for one part.
 type transaction struct {
-	ctx   context.Context
-	at    appfile.Snapshot
-	shape *shape
-	into  *part
+	ctx    context.Context
+	at     appfile.Snapshot
+	source *source
+	shape  *shape
+	into   *part
 }
 
 // Page is part of pages.Transaction.
@@ -207,13 +208,35 @@ func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver
 	sh := tx.shape
 	var key []driver.Value
 	var position []byte
-	return tx.at.Scan(tx.ctx, sh.selectSpan(s), slices.Concat(s.After.Key, s.Through.Key), func(values []driver.Value) bool {
-		key = sh.orderOf(key[:0], values)
-		if position = sh.order.Append(position[:0], key); !sh.filtered || values[len(values)-1] != nil {
+	var passed int64
+	err := tx.at.Scan(tx.ctx, sh.selectSpan(s), slices.Concat(s.After.Key, s.Through.Key), func(values []driver.Value) bool {
+		key, passed = sh.orderOf(key[:0], values), passed+1
+		if position = sh.order.Append(position[:0], key); sh.unfiltered == "" || values[len(values)-1] != nil {
 			tx.into.pack(position, values[:len(sh.Columns)], sh.Keys)
 		}
 		return more(position, key, sizeOf(values))
 	})
+	if sh.unfiltered != "" && store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+		return tx.blameWhere(s, passed, err)
+	}
+	return err
+}
+
+// blameWhere explains why a span could be read only up to some number of rows, if the next row can
+// be read without Spec.Where.
+func (tx transaction) blameWhere(s pages.Span, passed int64, cause error) error {
+	sh, explained := tx.shape, cause
+	query := sh.unfiltered + strings.TrimPrefix(sh.selectSpan(s), sh.selectAll) + ` LIMIT 1 OFFSET ?`
+	err := tx.at.Scan(tx.ctx, query, slices.Concat(s.After.Key, s.Through.Key, []any{passed}), func(values []driver.Value) bool {
+		var one rows
+		one.pack(nil, values[:sh.Keys], sh.Keys)
+		explained = tx.source.unfit("cannot be filtered by where, which fails for row "+idOf(one.at(0).key())+": "+sqliteSays(cause), "correct that row, or make where accept its values and restart")
+		return false
+	})
+	if err != nil {
+		return cause
+	}
+	return explained
 }
 
 // orderOf appends the values of a selected row that give it its position.
