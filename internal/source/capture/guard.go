@@ -91,6 +91,9 @@ func (s *scan) hold(ctx context.Context, gone int64, fileID string) (err error) 
 	return nil
 }
 
+// fewRows is the number below which an application often deletes all its rows.
+const fewRows = 10
+
 // mayBeOverwritten reports whether an empty file may have been copied over the application's, which
 // keeps its id. Every captured table that had rows must be empty. That is common for one table while
 // outlog runs, so it then takes several tables, or a file that has shrunk without any vacuum.
@@ -102,16 +105,17 @@ func (s *scan) mayBeOverwritten(ctx context.Context) (may bool, err error) {
 	err = s.read(ctx, s.shape, func(ctx context.Context, at appfile.Snapshot) error {
 		may = false
 		var emptied, autoVacuum int
+		var had int64
 		for _, t := range s.peers {
 			if t != s.table && t.copy.before == 0 {
 				continue
 			} else if has, err := t.rowsUpTo(ctx, at, 1); has > 0 || err != nil {
 				return err
 			}
-			emptied++
+			emptied, had = emptied+1, had+t.copy.before
 		}
 		err := at.QueryRowContext(ctx, `PRAGMA auto_vacuum`).Scan(&autoVacuum)
-		may = !s.scanned || emptied > 1 || s.size < s.copy.size && sameSchema && autoVacuum == 0
+		may = had >= fewRows && (!s.scanned || emptied > 1 || s.size < s.copy.size && sameSchema && autoVacuum == 0)
 		return err
 	})
 	return may, err

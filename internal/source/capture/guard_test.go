@@ -191,3 +191,12 @@ func TestTablesEmptiedThroughTheLogAreNotHeld(t *testing.T) {
 	r.start()
 	require.Len(t, r.scan(`DELETE FROM t; DELETE FROM other`), 6)
 }
+
+// TestLastRowsAreDeleted while outlog is stopped, which looks like an overwritten file.
+func TestLastRowsAreDeleted(t *testing.T) {
+	r := newRig(t, people(fewRows-1))
+	r.start()
+	r.stop()
+	r.exec(`DELETE FROM t`)
+	require.Len(t, r.start(), fewRows-1)
+}
