@@ -138,6 +138,9 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	began := time.Now()
 	r := c.link.Send(ctx, e)
 	r.Took = time.Since(began)
+	if r.Verdict == dispatch.Invalid {
+		e.Body = nil // nothing was sent
+	}
 	return Sending{c.clean(r), e.Body}
 }
 
@@ -213,6 +216,6 @@ func Trial(eventType string, payload []byte) (kind.Event, error) {
 	headers, _ := json.Marshal(map[string]string{outbox.OccurredAt: now.Format(time.RFC3339Nano), outbox.SourceEventID: hex.EncodeToString(id[:]), outbox.SourceRow: "0"}) // strings always encode
 	e, err := NewEvent(outbox.Record{EventID: id.String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
 		ContentType: "application/json", CreatedAt: now, RawHeaders: string(headers), Payload: payload})
-	e.Unconditional = unconditional
+	e.Test, e.Unconditional = true, unconditional
 	return e, err
 }

@@ -75,7 +75,7 @@ func TestWebhookAnswers(t *testing.T) {
 		{name: "nothing to say", status: 204},
 		{name: "broken", status: 500, body: "card 4711 unknown\nat line 3", first: "answered 500 Internal Server Error", kept: "card 4711 unknown\nat line 3"},
 		{name: "much to say", status: 400, body: long, first: "answered 400 Bad Request", kept: long[:1024] + "\n[…]\n" + long[:1024]},
-		{name: "elsewhere", status: 302, header: "Location: /elsewhere", first: "answered 302 Found; redirects are not followed, so the target needs the new URL"},
+		{name: "elsewhere", status: 302, header: "Location: /elsewhere", first: "answered 302 Found; redirects are not followed, so the target needs the new URL", kept: "Location: /elsewhere"},
 		{name: "busy", status: 429, header: "Retry-After: 7", first: "answered 429 Too Many Requests"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -14,6 +14,8 @@ type Event struct {
 	Fields map[string]string
 	// Attempts is how many attempts of the event have failed so far.
 	Attempts int
+	// Test is true for an event that is in no log, and must leave no state at a broker.
+	Test bool
 	// Unconditional is true for a test event, which is sent whatever the target's when says.
 	Unconditional bool
 }

@@ -4,11 +4,14 @@ package mask
 import (
 	"cmp"
 	"encoding/base64"
-	"encoding/json"
-	"html"
+	"fmt"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf16"
+	"unicode/utf8"
 )
 
 // SigningPrefix marks a signing secret; the rest of it is base64.
@@ -25,20 +28,42 @@ const (
 )
 
 // Mask holds the spellings of known secrets.
-type Mask []string
+type Mask []*regexp.Regexp
 
 // New returns a mask for secret values. Receivers often quote only a part of a value,
 // such as the token after "Bearer" or the path of a URL, and escape it for JSON, HTML or a URL.
 func New(secrets []string) (m Mask) {
+	var parts []string
 	for _, secret := range secrets {
-		for _, part := range partsOf(secret) {
-			quoted, _ := json.Marshal(part) // a string always encodes
-			inJSON := string(quoted[1 : len(quoted)-1])
-			m = append(m, part, inJSON, strings.ReplaceAll(part, "/", `\/`), strings.ReplaceAll(inJSON, "/", `\/`), html.EscapeString(part), url.QueryEscape(part), url.PathEscape(part))
-		}
+		parts = append(parts, partsOf(secret)...)
 	}
-	slices.Sort(m)
-	return slices.Compact(m)
+	slices.Sort(parts)
+	for _, part := range slices.Compact(parts) {
+		m = append(m, spellings(part))
+	}
+	return m
+}
+
+// spellings matches a text in which any character but a letter or digit may be escaped. Encoders differ
+// in which ones they escape.
+func spellings(text string) *regexp.Regexp {
+	var pattern strings.Builder
+	for _, r := range text {
+		if r < utf8.RuneSelf && (unicode.IsLetter(r) || unicode.IsDigit(r)) {
+			pattern.WriteRune(r)
+			continue
+		}
+		var percent, inJSON string
+		for _, b := range []byte(string(r)) {
+			percent += fmt.Sprintf("%%%02x", b)
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			inJSON += fmt.Sprintf(`\\u%04x`, unit)
+		}
+		other := map[rune]string{' ': `|\+`, '\n': `|\\n`, '\r': `|\\r`, '\t': `|\\t`}[r]
+		fmt.Fprintf(&pattern, `(?:&#?\w+;|(?i:%s|%s)|\\?%s%s)`, percent, inJSON, regexp.QuoteMeta(string(r)), other)
+	}
+	return regexp.MustCompile(pattern.String())
 }
 
 // partsOf returns a secret and those parts of it that are secret by themselves.
@@ -85,12 +110,12 @@ func (m Mask) Apply(text string) string {
 	var spans [][2]int
 	for _, secret := range m {
 		for from := 0; ; from++ {
-			i := strings.Index(text[from:], secret)
-			if i < 0 {
+			found := secret.FindStringIndex(text[from:])
+			if found == nil {
 				break
 			}
-			from += i
-			spans = append(spans, [2]int{from, from + len(secret)})
+			spans = append(spans, [2]int{from + found[0], from + found[1]})
+			from += found[0]
 		}
 	}
 	if spans == nil {

@@ -29,3 +29,13 @@ func TestMask(t *testing.T) {
 		require.Equal(t, want, m.Apply(text))
 	}
 }
+
+func TestEachEncoderIsKnown(t *testing.T) {
+	m := New([]string{"AbCd/EfGh+IjKl0123==", `Passwört"'&😀-2026`})
+	for _, echoed := range []string{
+		`AbCd/EfGh%2BIjKl0123%3D%3D`, `AbCd%2fEfGh%2bIjKl0123==`, `AbCd\/EfGh\u002BIjKl0123==`,
+		`Passw\u00f6rt\"'\u0026\ud83d\ude00-2026`, `Passw&ouml;rt&quot;&#x27;&amp;😀-2026`,
+	} {
+		require.Equal(t, "a [secret] b", m.Apply("a "+echoed+" b"))
+	}
+}

@@ -86,7 +86,11 @@ func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.
 	if request, ok := errors.AsType[*url.Error](err); ok {
 		return nil, network.PlainError(request.Err)
 	} else if err != nil && resp != nil {
-		return nil, fmt.Errorf("the server answered %d %s instead of opening a WebSocket for MQTT; check the URL's path, which is often /mqtt", resp.StatusCode, http.StatusText(resp.StatusCode))
+		err = fmt.Errorf("the server answered %d %s instead of opening a WebSocket for MQTT", resp.StatusCode, http.StatusText(resp.StatusCode))
+		if resp.StatusCode < http.StatusBadRequest || resp.StatusCode == http.StatusNotFound {
+			err = fmt.Errorf("%w; check the URL's path, which is often /mqtt", err)
+		}
+		return nil, err
 	} else if err != nil {
 		return nil, err
 	}

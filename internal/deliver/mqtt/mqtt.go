@@ -29,7 +29,7 @@ import (
 // supported, because their brokers acknowledge even a message that they deny.
 type MQTT struct {
 	URL string // mqtt, mqtts, ws or wss
-	// Proxy is the URL of an HTTP or SOCKS5 proxy, for ws and wss.
+	// Proxy is the URL of an HTTP or SOCKS5 proxy, for wss.
 	Proxy string
 	// Retain makes the broker keep the last message of each topic for later subscribers.
 	Retain bool
@@ -92,8 +92,8 @@ func (m *MQTT) parse() (*publisher, error) {
 		return nil, kind.Wrong("mqtt", "remove the credentials from the URL; use username and password")
 	case !p.webSocket && (strings.Trim(u.Path, "/") != "" || u.RawQuery != ""):
 		return nil, kind.Wrong("mqtt", "remove the path from the URL; use topic")
-	case !p.webSocket && m.Proxy != "":
-		return nil, kind.Wrong("proxy", "only a WebSocket connection can use a proxy; write the broker's wss:// URL")
+	case u.Scheme != "wss" && m.Proxy != "":
+		return nil, kind.Wrong("proxy", "only a WebSocket with TLS can use a proxy; write the broker's wss:// URL")
 	case m.Proxy == "" && m.Guard(u.Hostname(), p.plain).Precheck() != nil:
 		return nil, kind.Wrong("mqtt", "plain mqtt is allowed only to this machine and private networks; use mqtts or wss, or, if the name belongs to a private network, list that network in allow")
 	}
@@ -157,7 +157,7 @@ func (s *session) end() {
 
 // Secrets implements kind.Confidential.
 func (p *publisher) Secrets() []string {
-	return append(mask.URLTokens(p.url, mask.ShortestToken), p.settings.Password, p.route.Password())
+	return slices.Concat(mask.URLTokens(p.url, mask.ShortestToken), []string{p.settings.Password}, p.route.Secrets())
 }
 
 // DropCredentials implements kind.Caching. A broker checks them only when a connection begins.
@@ -179,7 +179,7 @@ func (p *publisher) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	if s != nil {
 		s.publishing.Add(1)
 		defer s.publishing.Add(-1)
-		if r = s.publish(ctx, topic, p.settings.Retain, e); !r.Unauthorized {
+		if r = s.publish(ctx, topic, p.settings.Retain && !e.Test, e); !r.Unauthorized {
 			s.refusals.Store(0)
 		} else if s.refusals.Add(1) >= kind.RefusalsInRow {
 			s.stale.Store(true)

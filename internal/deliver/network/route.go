@@ -1,7 +1,10 @@
 package network
 
 import (
+	"context"
 	"crypto/tls"
+	"encoding/base64"
+	"fmt"
 	"net"
 	"net/http"
 	"net/url"
@@ -45,6 +48,12 @@ func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, er
 func (r Route) Transport(config *tls.Config, http2 bool) *http.Transport {
 	t := &http.Transport{Proxy: http.ProxyURL(r.Proxy), DialContext: r.Dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: ConnectTimeout, ForceAttemptHTTP2: http2,
 		DisableCompression: true, MaxIdleConnsPerHost: kind.MaxConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: kind.ReadBytes}
+	t.OnProxyConnectResponse = func(_ context.Context, _ *url.URL, _ *http.Request, resp *http.Response) error {
+		if resp.StatusCode == http.StatusOK {
+			return nil
+		}
+		return fmt.Errorf("the proxy answered %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
+	}
 	if r.Proxy != nil && r.Proxy.Scheme == "https" { // the transport would offer HTTP/2 to the proxy, and then send CONNECT in HTTP/1.1
 		forProxy := config.Clone()
 		forProxy.GetClientCertificate = nil // the certificate is the receiver's, unless the proxy names its issuer
@@ -53,10 +62,11 @@ func (r Route) Transport(config *tls.Config, http2 bool) *http.Transport {
 	return t
 }
 
-// Password returns that of the proxy, or "".
-func (r Route) Password() (password string) {
-	if r.Proxy != nil {
-		password, _ = r.Proxy.User.Password()
+// Secrets returns the proxy's password, also as it is sent.
+func (r Route) Secrets() []string {
+	if r.Proxy == nil || r.Proxy.User == nil {
+		return nil
 	}
-	return password
+	password, _ := r.Proxy.User.Password()
+	return []string{password, base64.StdEncoding.EncodeToString([]byte(r.Proxy.User.Username() + ":" + password))}
 }

@@ -130,7 +130,8 @@ func (c *httpClient) once(ctx context.Context, r *http.Request) (resp response, 
 			c.onlyHTTP1.Store(true)
 		}
 		c.release(p, true, false)
-		if err = network.PlainError(cmp.Or(context.Cause(ctx), err)); !connected.Load() {
+		alerted := alertOf(err) != nil // the handshake may come after the request
+		if err = network.PlainError(cmp.Or(context.Cause(ctx), err)); !connected.Load() || alerted {
 			err = &unreachable{err}
 		}
 		return resp, old.Load() || demanded, err
@@ -247,10 +248,15 @@ func (c *httpClient) hangsUp(ctx context.Context) error {
 	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
 	}
-	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" { // a TLS alert
+	return cmp.Or(alertOf(err), errHangsUp)
+}
+
+// alertOf returns the TLS alert that the server has sent, or nil.
+func alertOf(err error) error {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
 		return op.Err
 	}
-	return errHangsUp
+	return nil
 }
 
 var errHangsUp = errors.New("the server closes every connection before it reads a request")

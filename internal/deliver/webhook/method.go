@@ -36,10 +36,14 @@ func parseMethods(given map[string]string) (rules methods, err error) {
 		if !slices.Contains([]string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}, method) {
 			errs = append(errs, kind.Wrong("method", "%q is not POST, PUT, PATCH or DELETE", given[pattern]))
 		}
-		types := `(?s)^` + strings.ReplaceAll(regexp.QuoteMeta(strings.ToValidUTF8(pattern, "\uFFFD")), `\*`, `.*`) + `$`
-		rules = append(rules, methodRule{regexp.MustCompile(types), method})
+		rules = append(rules, methodRule{typesOf(pattern), method})
 	}
 	return rules, errors.Join(errs...)
+}
+
+// typesOf returns the event types that a pattern stands for.
+func typesOf(pattern string) *regexp.Regexp {
+	return regexp.MustCompile(`(?s)^` + strings.ReplaceAll(regexp.QuoteMeta(strings.ToValidUTF8(pattern, "\uFFFD")), `\*`, `.*`) + `$`)
 }
 
 // of returns the method for an event type.

@@ -2,6 +2,7 @@ package webhook
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -10,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"reflect"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -43,7 +45,7 @@ type tokens struct {
 
 	mu       sync.Mutex
 	current  *token
-	refusals int    // 403 in a row, for current
+	refusals int    // in a row, for current
 	early    budget // for tokens that replace a refused one
 	failure  error  // of the last request, if the provider has answered it
 	failures budget // for requests after one
@@ -51,7 +53,14 @@ type tokens struct {
 
 type token struct {
 	*oauth2.Token
+	issued time.Time
+	mask   mask.Mask
 	worked atomic.Bool // the receiver has accepted it
+}
+
+// lasts reports whether more of the token's life is left than 10 s, or than half.
+func (t *token) lasts() bool {
+	return t.Expiry.IsZero() || time.Until(t.Expiry) > min(10*time.Second, t.Expiry.Sub(t.issued)/2)
 }
 
 // budget allows a few things at once, and then one for each cost that passes. Only time refills it.
@@ -67,10 +76,10 @@ const (
 	failureCost = time.Minute
 )
 
-// spend reports whether the budget allows one more thing.
-func (b *budget) spend(cost time.Duration, now time.Time) bool {
+// spend reports whether the budget allows one more thing, within a burst.
+func (b *budget) spend(cost time.Duration, burst int, now time.Time) bool {
 	debt := max(0, b.paidAt.Sub(now)) + cost
-	if debt > budgetBurst*cost {
+	if debt > time.Duration(burst)*cost {
 		return false
 	}
 	b.paidAt = now.Add(debt)
@@ -119,21 +128,22 @@ func (t *tokens) authorized(ctx context.Context, send func(authorization string)
 		}
 	}
 	if r.Answer != "" {
-		r.Answer = mask.New([]string{current.AccessToken}).Apply(r.Answer)
+		r.Answer = current.mask.Apply(r.Answer)
 	}
 	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
 	}
 	switch replaced, rationed := t.note(current, r, time.Now()); {
 	case rationed:
-		r.Status += "; new OAuth2 tokens were refused too, so they are now requested rarely; check audience and scopes, and reload"
+		r.Status += "; many OAuth2 tokens were refused, so they are now requested rarely; a reload gets a new one, and if that is refused too, check audience and scopes"
 	case replaced && current.worked.Load(): // it was revoked or has expired early, which is not the event's fault
 		r.Verdict, r.Unauthorized = dispatch.Returned, false
 	}
 	return r
 }
 
-// note drops a token after one 401 or a run of 403, unless the budget is used up. A single 403 may be about its event.
+// note drops a token after one 401 or a run of 403, unless the budget is used up. A single refusal may be
+// about its event, so those leave half of the budget to runs.
 func (t *tokens) note(used *token, r dispatch.Result, now time.Time) (replaced, rationed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -150,10 +160,14 @@ func (t *tokens) note(used *token, r dispatch.Result, now time.Time) (replaced, 
 	if used.Expiry.IsZero() && used.worked.Load() {
 		cost = undatedCost
 	}
-	if replaced = t.early.spend(cost, now); replaced {
+	isRun, burst := t.refusals >= kind.RefusalsInRow, budgetBurst
+	if !isRun {
+		burst /= 2
+	}
+	if replaced = t.early.spend(cost, burst, now); replaced {
 		t.current = nil
 	}
-	return replaced, !replaced
+	return replaced, isRun && !replaced
 }
 
 // reset forgets the token and the last failure, at an operator's request. That takes nothing from the
@@ -178,7 +192,7 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if t.current, t.refusals, t.failure = nil, 0, nil; err == nil {
-			t.current = &token{Token: fresh}
+			t.current = &token{Token: fresh, issued: time.Now(), mask: mask.New([]string{fresh.AccessToken})}
 		} else if _, unanswered := errors.AsType[*url.Error](err); !unanswered {
 			t.failure = err
 		}
@@ -197,10 +211,10 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 func (t *tokens) cached() (*token, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.current != nil && t.current.Valid() {
+	if t.current != nil && t.current.lasts() {
 		return t.current, nil
 	}
-	if t.failure != nil && !t.failures.spend(failureCost, time.Now()) {
+	if t.failure != nil && !t.failures.spend(failureCost, budgetBurst, time.Now()) {
 		return nil, t.failure
 	}
 	return nil, nil
@@ -246,9 +260,18 @@ func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
 		return again
 	})
 	if err == nil {
-		resp.Body = io.NopCloser(bytes.NewReader(resp.body))
+		resp.Body = io.NopCloser(bytes.NewReader(withWholeLifetime(resp.body)))
 	}
 	return resp.Response, err
+}
+
+var oddLifetime = regexp.MustCompile(`"expires_in"\s*:\s*(?:""|"?(\d+)\.\d+"?)`)
+
+// withWholeLifetime corrects an expires_in that is empty or has a fraction, which the library refuses.
+func withWholeLifetime(body []byte) []byte {
+	return oddLifetime.ReplaceAllFunc(body, func(found []byte) []byte {
+		return []byte(`"expires_in":` + cmp.Or(string(oddLifetime.FindSubmatch(found)[1]), "0"))
+	})
 }
 
 // tokenFailure describes a failed request for a token. It is an outage, because no event can be sent.

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"outlog/internal/deliver/kind"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 
@@ -45,12 +46,13 @@ func TestOAuth2SecretWithSpecialCharacters(t *testing.T) {
 				w.WriteHeader(http.StatusUnauthorized)
 			}
 			w.Header().Set("Content-Type", "application/json")
-			fmt.Fprint(w, `{"access_token":"short-lived","expires_in":1}`) // too short to be used twice
+			fmt.Fprint(w, `{"access_token":"a"}`)
 		}))
 		t.Cleanup(srv.Close)
 		c := open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL + "/token", ClientID: "shop", ClientSecret: secret}})
 		require.NoError(t, c.Send(t.Context(), event).Err(), name)
 		refused.Store(0)
+		c.DropCredentials()
 		require.NoError(t, c.Send(t.Context(), event).Err(), name)
 		require.Zero(t, refused.Load(), "%s: the form that worked is remembered", name)
 	}
@@ -88,6 +90,9 @@ func TestTokensHaveABudget(t *testing.T) {
 		require.LessOrEqual(t, returned, budgetBurst)
 		h.DropCredentials()
 		status.Store(401)
+		for range kind.RefusalsInRow - 1 {
+			h.Send(t.Context(), event)
+		}
 		require.Contains(t, h.Send(t.Context(), event).Status, "now requested rarely")
 		require.EqualValues(t, 2+budgetBurst, issued.Load(), "an operator gets one more")
 	}
@@ -142,5 +147,33 @@ func TestSchemeIsBearer(t *testing.T) {
 			require.NoError(t, h.Send(t.Context(), event).Err())
 		}
 		require.Equal(t, want, requests.Load())
+	}
+}
+
+// TestSingleRefusalsLeaveTokensForARevocation: the receiver answers 401 to every other event.
+func TestSingleRefusalsLeaveTokensForARevocation(t *testing.T) {
+	var requests atomic.Int32
+	var revoked atomic.Value
+	h, issued := provider(t, `,"expires_in":86400`, func(got string) int {
+		n := requests.Add(1)
+		return map[bool]int{true: 401, false: 200}[n <= 40 && n%2 == 1 || got == revoked.Load()]
+	})
+	for range 40 {
+		h.Send(t.Context(), event)
+	}
+	revoked.Store(fmt.Sprint("Bearer token-", issued.Load()))
+	for range kind.RefusalsInRow {
+		require.Error(t, h.Send(t.Context(), event).Err())
+	}
+	require.NoError(t, h.Send(t.Context(), event).Err())
+}
+
+func TestOddLifetimes(t *testing.T) {
+	for _, lifetime := range []string{`3600.0`, `"3599.5"`, `""`, `"1799"`, `10`} {
+		h, issued := provider(t, `,"expires_in": `+lifetime, func(string) int { return 200 })
+		for range 3 {
+			require.NoError(t, h.Send(t.Context(), event).Err(), lifetime)
+		}
+		require.EqualValues(t, 1, issued.Load(), lifetime)
 	}
 }

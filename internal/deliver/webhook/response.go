@@ -28,6 +28,9 @@ func resultOf(resp response, now time.Time) dispatch.Result {
 		r.Verdict = dispatch.Delivered
 	case code/100 == 3:
 		r.Status += "; redirects are not followed, so the target needs the new URL"
+		if to := resp.Header.Get("Location"); to != "" {
+			r.Answer = strings.TrimSpace("Location: " + to + "\n" + r.Answer)
+		}
 	case code == http.StatusGone:
 		r.Verdict = dispatch.Gone
 	case code == http.StatusTooManyRequests, code == http.StatusServiceUnavailable:
@@ -52,8 +55,17 @@ func parseSuccess(text string) (*jq.Expression, error) {
 		return nil, kind.Wrong("success", "%s is an assignment, which always counts as true; to compare, write ==", jq.Assignment(text))
 	case jq.IsConstant(text) || jq.ConstantOperand(text) != "":
 		return nil, kind.Wrong("success", "a number or a text always counts as true; write whole comparisons, as in .status == 200 or .status == 409")
+	case x != nil && strings.TrimSpace(text) != "true" && acceptsFailure(x, nil) && acceptsFailure(x, "<h1>Error</h1>") && acceptsFailure(x, map[string]any{"error": "failed"}):
+		return nil, kind.Wrong("success", "it accepts a 500 with any body; its input has only .method, .status (a number), .headers and .body")
 	}
 	return x, nil
+}
+
+// acceptsFailure reports whether an expression accepts a 500 with a body. In jq, null is below every number,
+// so a misspelled key is enough for that.
+func acceptsFailure(x *jq.Expression, body any) bool {
+	accepted, _ := x.Accepts(map[string]any{"method": http.MethodPost, "status": http.StatusInternalServerError, "headers": map[string]any{}, "body": body})
+	return accepted
 }
 
 // applySuccess lets the success expression correct the result of a response. An expression that

@@ -51,3 +51,15 @@ func TestSuccessNeedsTheWholeBody(t *testing.T) {
 	defer srv.Close()
 	require.Equal(t, dispatch.Failed, open(t, &Webhook{URL: srv.URL, Success: ".body.error == null"}).Send(t.Context(), event).Verdict)
 }
+
+func TestExpressionsThatAcceptAFailure(t *testing.T) {
+	for _, success := range []string{`.status_code < 300`, `.status != "500"`} {
+		require.ErrorContains(t, (&Webhook{URL: "https://api.example", Success: success}).Check(), "accepts a 500 with any body")
+	}
+	for success, warns := range map[string]bool{`.body.code < 400`: true, `.body.error == null`: true, `true`: true, `.body.ok`: false, `.status < 300 and .body.error == null`: false} {
+		w := &Webhook{URL: "https://api.example", Success: success, Methods: map[string]string{"users.deleted": "DELETE", "*": "PUT"}}
+		require.NoError(t, w.Check(), success)
+		require.Equal(t, warns, len(w.Doubts([]string{"users.*"})) > 0, success)
+		require.Contains(t, w.Doubts([]string{"user.*"})[0].Text, `leave out "users.deleted"`)
+	}
+}

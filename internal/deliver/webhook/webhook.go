@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"net/http"
@@ -185,7 +186,7 @@ func IsSecretHeader(name string) bool {
 
 // Secrets implements kind.Confidential.
 func (h *hook) Secrets() []string {
-	list := append(mask.URLTokens(h.client.url, mask.ShortestToken), h.client.Password())
+	list := append(mask.URLTokens(h.client.url, mask.ShortestToken), h.client.Secrets()...)
 	if h.tokens != nil {
 		list = append(list, h.tokens.config.ClientSecret)
 	}
@@ -277,4 +278,31 @@ func (h *hook) request(ctx context.Context, method string, u *url.URL, e kind.Ev
 		r.Header.Set(observe.TraceHeader, parent)
 	}
 	return r
+}
+
+// Doubts returns warnings about settings that are valid, but probably not what was meant. types are the target's.
+func (w *Webhook) Doubts(types []string) (list []*kind.SettingError) {
+	warn := func(key, format string, args ...any) {
+		list = append(list, &kind.SettingError{Key: key, Text: fmt.Sprintf(format, args...)})
+	}
+	warnOfBraces := func(key, text string) {
+		if name := placeholder.Unknown(text); name != "" && !strings.Contains(text, "$"+name) {
+			warn(key, "%s is sent as typed; the placeholders are %s", name, placeholder.Valid)
+		}
+	}
+	warnOfBraces("webhook", w.URL)
+	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
+		if !IsSecretHeader(name) {
+			warnOfBraces("headers."+name, w.Headers[name])
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(w.Methods)) {
+		if len(types) > 0 && !strings.Contains(name, "*") && !slices.ContainsFunc(types, func(pattern string) bool { return typesOf(pattern).MatchString(name) }) {
+			warn("method", "the target's types leave out %q, so that entry has no effect; check its spelling", name)
+		}
+	}
+	if x, _ := parseSuccess(w.Success); x != nil && acceptsFailure(x, nil) {
+		warn("success", "it accepts an empty 500, so events are lost when the receiver fails; begin it with `.status < 300 and`")
+	}
+	return list
 }

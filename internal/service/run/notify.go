@@ -74,7 +74,7 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, resto
 
 // inert keeps ids and responses from becoming mentions or links in a chat. It changes them visibly,
 // because people copy from alarms.
-var inert = strings.NewReplacer("<", "‹", ">", "›", "@", "(at)", "](", "] (", "://", "[:]//", "www.", "www[.]")
+var inert = strings.NewReplacer("<", "‹", ">", "›", "@", "(at)", "](", "] (", "://", "[:]//", "ww.", "ww[.]", "wW.", "wW[.]", "Ww.", "Ww[.]", "WW.", "WW[.]")
 
 // report returns the message for a check.
 func report(ctx context.Context, db *store.DB, c health.Check, what news, host string) message {

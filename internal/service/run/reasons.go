@@ -8,12 +8,14 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/deliver"
+	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/health"
 	"outlog/node"
 )
 
-// certificateReasons returns the function that reports certificates which expire. It reads them once a minute.
-func (r *Runner) certificateReasons() func(context.Context) []node.Reason {
+// fileReasons returns the function that reports the targets' files that are gone, broken or about to expire. It
+// reads them once a minute.
+func (r *Runner) fileReasons() func(context.Context) []node.Reason {
 	var mu sync.Mutex
 	var list []node.Reason
 	var readAt time.Time
@@ -28,10 +30,14 @@ func (r *Runner) certificateReasons() func(context.Context) []node.Reason {
 		r.mu.Unlock()
 		list, readAt = nil, time.Now()
 		for _, t := range targets {
-			for _, e := range t.Expiring(readAt) {
-				list = append(list, node.Reason{Component: "credentials", Symptom: health.Suspect, Severity: health.Warning,
-					Detail: health.Printable("deliver." + t.Name + "." + e.Error()), Advice: deliver.RenewalAdvice})
+			warn := func(errs []*kind.SettingError, advice string) {
+				for _, e := range errs {
+					list = append(list, node.Reason{Component: health.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
+						Detail: health.Printable(e.Text), Advice: advice})
+				}
 			}
+			warn(kind.SettingErrors(t.To.Check()), "put the file back; outlog may still work with what it has read, but its next start fails")
+			warn(t.Expiring(readAt), deliver.RenewalAdvice)
 		}
 		return slices.Clone(list)
 	}

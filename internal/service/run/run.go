@@ -112,7 +112,7 @@ func (r *Runner) open(ctx context.Context) error {
 	r.node.AddReasons(r.captureReasons)
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.filterReasons)
-	r.node.AddReasons(r.redacted(r.certificateReasons()))
+	r.node.AddReasons(r.redacted(r.fileReasons()))
 	if err := r.openFleet(); err != nil {
 		return err
 	}

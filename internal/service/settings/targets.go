@@ -12,7 +12,6 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/kind"
-	"outlog/internal/deliver/placeholder"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/parked"
 )
@@ -174,19 +173,11 @@ func (c *Config) warnOfTypes(t deliver.Spec) {
 	}
 }
 
-// warnOfRequests warns of braces that were probably meant as a placeholder, and of certificates that expire.
+// warnOfRequests warns of a webhook's likely mistakes, and of certificates that expire.
 func (c *Config) warnOfRequests(t deliver.Spec) {
 	if hook, ok := t.To.(*webhook.Webhook); ok {
-		texts := map[string]string{"webhook": hook.URL}
-		for name, value := range hook.Headers {
-			if !webhook.IsSecretHeader(name) {
-				texts["headers."+name] = value
-			}
-		}
-		for _, key := range slices.Sorted(maps.Keys(texts)) {
-			if name := placeholder.Unknown(bracedVariable.ReplaceAllString(texts[key], "")); name != "" {
-				c.warnf(targetKey(t.Name, key), "%s is sent as typed; the placeholders are %s", name, placeholder.Valid)
-			}
+		for _, e := range hook.Doubts(t.Types) {
+			c.warnf(targetKey(t.Name, e.Key), "%s", e.Text)
 		}
 	}
 	for _, e := range t.Expiring(time.Now()) {
