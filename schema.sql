@@ -746,7 +746,8 @@ CREATE TABLE fleet_logs (
     returned INTEGER NOT NULL DEFAULT -1, -- how many of them other logs have brought; -1: not counted since the node's last request
     pruned INTEGER NOT NULL DEFAULT -1, -- how many events the node had pruned that were not here when this log began; -1: only missing_after and missing_through are known
     captures INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_captures CHECK (captures IN (0, 1)), -- 1: the node captures tables
-    gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore')), -- why an unknown number of events may be missing after its end; empty: none are, or an operator has accepted it
+    gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore', 'backlog', 'earlier')), -- why an unknown number of events may be missing after its end, or for 'earlier' before its beginning; empty: none are, or an operator has accepted it
+    quiet_from INTEGER NOT NULL DEFAULT 0, -- seen_at plus the time for which headquarters has been down since; 0: it has not been
     CONSTRAINT fleet_logs_unique UNIQUE (site, name)
 ) STRICT;
 CREATE INDEX fleet_logs_name ON fleet_logs (name); -- the log that a question is about
@@ -802,6 +803,7 @@ CREATE TABLE fleet_state (
     id INTEGER PRIMARY KEY CONSTRAINT fleet_state_one_row CHECK (id = 1), -- 1
     file TEXT NOT NULL DEFAULT '', -- the file in which it last ran; a copy is another file
     opened_at INTEGER, -- when the hub first listened; NULL: never; 0: under an older version
+    alive_at INTEGER NOT NULL DEFAULT 0, -- when it last ran, to within a minute; 0: unknown
     restored_at INTEGER NOT NULL DEFAULT 0, -- when it last found that it runs on a backup; 0: never
     confirmed INTEGER NOT NULL DEFAULT 1 CONSTRAINT fleet_state_confirmed CHECK (confirmed IN (0, 1)) -- 0: no operator has checked the tokens since then
 ) STRICT;

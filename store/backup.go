@@ -35,8 +35,22 @@ func (db *DB) Backup(ctx context.Context, path string) error {
 	copied := sql.OpenDB(mustConnector(Options{Path: path}.dsn()))
 	_, err := copied.ExecContext(ctx, `UPDATE sqlite_sequence SET seq = seq + ? WHERE name = 'outbox' AND seq > 0
 		AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, restoredGap) // a mirror has the positions of its original
+	if err == nil {
+		err = markSiteBackup(ctx, copied)
+	}
 	if err = errors.Join(err, copied.Close()); err != nil {
 		err = errors.Join(fmt.Errorf("leave a gap after the copied log: %w", err), os.Remove(path))
+	}
+	return err
+}
+
+// markSiteBackup lets a site notice the restore even if the backup is written into the original's
+// file. A log that is no site's may be too old to have the column.
+func markSiteBackup(ctx context.Context, copied *sql.DB) error {
+	var isSite bool
+	err := copied.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'upstream')`).Scan(&isSite)
+	if err == nil && isSite {
+		_, err = copied.ExecContext(ctx, `UPDATE outlog_relay SET file = 'backup' WHERE name = 'upstream'`)
 	}
 	return err
 }

@@ -29,6 +29,7 @@ func PeerOf(site, url string) string {
 // stored is the relay's cursor as the database has it.
 type stored struct {
 	name             string
+	file             string // platform.FileID when both ends last agreed, "" if it is unknown
 	position, pruned int64
 	seq              uint64
 	last             Last
@@ -37,20 +38,23 @@ type stored struct {
 
 func readStored(ctx context.Context, q store.Querier) (s stored, err error) {
 	var text []byte
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT r.mark, r.mark_before, r.position, m.pruned_through, r.stream_seq, r.event_id,
+	_, err = store.Found(q.QueryRowContext(ctx, `SELECT r.mark, r.file, r.mark_before, r.position, m.pruned_through, r.stream_seq, r.event_id,
 			coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
-		FROM outlog_relay r, outlog_meta m WHERE r.name = 'upstream'`), &s.name, &text, &s.position, &s.pruned, &s.seq, &s.last.ID, &s.last.CreatedAt)
+		FROM outlog_relay r, outlog_meta m WHERE r.name = 'upstream'`), &s.name, &s.file, &text, &s.position, &s.pruned, &s.seq, &s.last.ID, &s.last.CreatedAt)
 	if json.Unmarshal(text, &s.contact) != nil {
 		s.contact = contact{Name: s.name}
 	}
 	return s, err
 }
 
-// remember stores the name under which the site sends, and its contact.
-func (u *Upstream) remember(ctx context.Context, name string, c contact) error {
+// isCopy returns Question.Copy.
+func (u *Upstream) isCopy(s stored) bool { return s.file != "" && s.file != u.file }
+
+// remember stores the name under which the site sends, its file and its contact.
+func (u *Upstream) remember(ctx context.Context, name, file string, c contact) error {
 	text, _ := json.Marshal(c) // none of its values can fail
 	return u.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ?, mark_before = ? WHERE name = 'upstream'`, name, string(text))
+		_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`, name, file, string(text))
 		return err
 	})
 }
@@ -84,9 +88,11 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 
 // mustBegin reports whether the site must leave the log that the last Look has described, so
 // that headquarters counts what is lost. That is so if the site lacks the newest event that it
-// has reported, or has pruned events that headquarters no longer has.
+// has reported, or has pruned events that headquarters no longer has, or if both ends were restored.
 func (u *Upstream) mustBegin(ctx context.Context, s stored) (must bool, err error) {
 	switch a := u.looked; {
+	case a.Unheard:
+		must = true
 	case a.Reported != nil && a.Reported.Position > s.position:
 		err = u.db.Reader().QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM outbox WHERE position = ? AND event_id = ?)`,
 			a.Reported.Position, a.Reported.ID).Scan(&must)

@@ -55,8 +55,9 @@ func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed
 // Component is the component of the reasons about the link between a site and headquarters.
 const Component = "headquarters"
 
-// readers are the kinds of components that only read a site's log, or tidy it.
-var readers = []string{"consumer", "target", "broker", "stream", "relay", "pruning", "notify", "settings", "credentials"}
+// readers are the kinds of components that only read a site's log or tidy it, and the
+// sites of a node that is a headquarters too.
+var readers = []string{"consumer", "target", "broker", "stream", "relay", "pruning", "notify", "settings", "credentials", "site"}
 
 // stopsEvents reports whether a reason may keep events from a site's log. A problem of an
 // unknown component does, so that a site is never called current by mistake.

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"outlog/broker"
+	"outlog/internal/base/platform"
 	"outlog/internal/source/captured"
 	"outlog/outbox"
 	"outlog/relay"
@@ -24,6 +25,7 @@ type Upstream struct {
 	subject string
 	logID   string
 	host    string
+	file    string // platform.FileID of db
 
 	way       atomic.Pointer[way]
 	connected atomic.Pointer[string] // the peer under which headquarters has responded since the start
@@ -51,10 +53,10 @@ var _ relay.Publisher = (*Upstream)(nil)
 // Subject begins the subject that a site publishes to; its name follows.
 const Subject = "up"
 
-// NewUpstream returns headquarters for the log of db, as this site. It does no I/O. Call Use next.
+// NewUpstream returns headquarters for the log of db, as this site. It does not connect. Call Use next.
 func NewUpstream(db *store.DB, logID, site string) *Upstream {
 	host, _ := os.Hostname()
-	return &Upstream{db: db, subject: Subject + "." + site, logID: logID, host: cmp.Or(host, "?") + ":" + db.Path()}
+	return &Upstream{db: db, subject: Subject + "." + site, logID: logID, host: cmp.Or(host, "?") + ":" + db.Path(), file: platform.FileID(db.Path())}
 }
 
 // Use makes the following requests go over line, whose PeerOf is peer. Safe from any goroutine.
@@ -108,7 +110,7 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 
 // look asks where the log ends at headquarters. leave says that the site must begin another one.
 func (u *Upstream) look(ctx context.Context, s stored) (leave bool, err error) {
-	q := Question{Do: Look, Seq: s.seq, Last: s.last, Probe: !u.responded}
+	q := Question{Do: Look, Seq: s.seq, Last: s.last, Probe: !u.responded, Copy: u.isCopy(s)}
 	if q.Probe {
 		tables, err := captured.List(ctx, u.db.Reader())
 		if err != nil {
@@ -120,14 +122,16 @@ func (u *Upstream) look(ctx context.Context, s stored) (leave bool, err error) {
 		return false, err
 	}
 	leave, err = u.mustBegin(ctx, s)
+	file := u.file
 	if a := u.looked; leave || err != nil || !a.Exists || a.LastSeq != s.seq {
+		file = s.file
 		u.responded = !q.Probe // the backlog that headquarters knows of is checked once both ends agree
 	} else if a.Reported != nil && q.Probe {
 		return u.look(ctx, s)
 	}
-	if err == nil && s.contact.Peer != u.used.peer {
+	if err == nil && (s.contact.Peer != u.used.peer || s.file != file) {
 		s.contact.Peer = u.used.peer
-		err = u.remember(ctx, u.name, s.contact)
+		err = u.remember(ctx, u.name, file, s.contact)
 	}
 	return leave, err
 }
@@ -191,7 +195,7 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	if err != nil {
 		return err
 	}
-	q := Question{Do: Begin, Seq: firstSeq, Prev: s.pruned}
+	q := Question{Do: Begin, Seq: firstSeq, Prev: s.pruned, Copy: u.isCopy(s)}
 	if u.looked.Kept {
 		q.Prev, q.Last = s.position, s.last
 	}
@@ -199,14 +203,14 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 		return err
 	}
 	name := rand.Text()[:10]
-	if err := u.remember(ctx, name, s.contact); err != nil {
+	if err := u.remember(ctx, name, s.file, s.contact); err != nil {
 		return fmt.Errorf("store the log's name at headquarters: %w", err)
 	}
 	u.name = name
 	if _, err = u.ask(ctx, q, q.Prev); err != nil {
 		return err
 	}
-	return u.remember(ctx, name, contact{Peer: u.used.peer, Name: name, First: firstSeq, After: q.Prev})
+	return u.remember(ctx, name, u.file, contact{Peer: u.used.peer, Name: name, First: firstSeq, After: q.Prev})
 }
 
 // ask sends a request and returns the response. cursor is the last position that headquarters

@@ -46,6 +46,9 @@ type Question struct {
 	// Probe marks a Look after a start, or after a request without a response. Its Backlog has no
 	// ids, and headquarters may respond with Answer.Reported.
 	Probe bool `json:"probe,omitempty"`
+	// Copy says, for Look and Begin, that the node runs on a backup or a copy of its directory, and
+	// has not agreed with headquarters on a log since.
+	Copy bool `json:"copy,omitempty"`
 	// From is, for Begin, the log in which the node has sent so far. It is nil for a node's first
 	// log, and in the requests of older sites.
 	From *From `json:"from,omitempty"`
@@ -147,6 +150,9 @@ type Answer struct {
 	By   string `json:"by,omitempty"`
 	Kept bool   `json:"kept,omitempty"` // Look: the log ends elsewhere, but headquarters has Question.Last
 	Have int    `json:"have,omitempty"` // Part: how many bytes of the payload headquarters has
+	// Unheard is set in the response to a Look with Copy if headquarters has not heard from that log
+	// since its own restore. Both ends may then lack the same events, so the node begins another log.
+	Unheard bool `json:"unheard,omitempty"`
 	// Reported is set in the response to a Probe if the node has or had a backlog. Headquarters
 	// has not stored the report then: the node first checks that it still has that event, and
 	// then asks again.

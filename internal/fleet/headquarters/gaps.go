@@ -27,7 +27,16 @@ const (
 	CaptureGap = "capture"
 	// RestoreGap says that the log's node was gone before a restored headquarters heard from it.
 	RestoreGap = "restore"
+	// BacklogGap says that the log's node was gone with more unsent events than it had named. Other
+	// events may have been counted in their place.
+	BacklogGap = "backlog"
+	// EarlierGap says that events may be missing before the log's beginning, and not after its end
+	// as with the others. Only Dismiss ends it.
+	EarlierGap = "earlier"
 )
+
+// unheard is true for a row of fleet_logs whose node has sent nothing since headquarters' restore.
+const unheard = `seen_at < (SELECT restored_at FROM fleet_state)`
 
 // backlog is what a log's node last had to send.
 type backlog struct {
@@ -64,7 +73,8 @@ func (b *backlog) arrived(ctx context.Context, q store.Querier, site string) (n 
 }
 
 // returned counts the events that have arrived. Those with an id are looked up. The others lie
-// between them, so they are among the events that were brought before the last id.
+// between them, so they are among the events that were brought before the last id. New events may
+// be among those too; see BacklogGap.
 func (b *backlog) returned(arrived int64) int64 {
 	absent := int64(len(b.ids)) - arrived
 	return max(0, min(max(arrived, b.brought), b.events-absent))
@@ -127,7 +137,7 @@ func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question)
 	if err := l.countPruned(ctx, tx, q, f); err != nil {
 		return err
 	}
-	if f.number != 0 && q.From.Seq > f.lastSeq { // the node is ahead, so it still has that backlog, or it is among the pruned events
+	if f.number != 0 && q.From.Seq > f.lastSeq && !q.Copy { // the node is ahead, so it still has that backlog, or it is among the pruned events
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEvents+` WHERE number = ? AND site = ?`, f.number, l.site)
 		return err
 	}
@@ -143,7 +153,7 @@ func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question)
 }
 
 // countPruned records that l brings no event up to position q.Prev, and how many of those
-// headquarters lacks.
+// headquarters lacks. A difference of positions is no count, because a backup leaves a gap in them.
 func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Question, f former) error {
 	continues, err := kept(ctx, tx, q)
 	if err != nil {
@@ -151,12 +161,14 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 	}
 	var has int64    // the highest position of this directory
 	var counted bool // by a Begin whose response was lost
-	err = tx.QueryRowContext(ctx, `SELECT coalesce(max(through), 0), coalesce(max(missing_through = ?3 AND pruned > 0), 0) FROM fleet_logs
-		WHERE site = ?1 AND log_id = ?2`, l.site, l.logID, q.Prev).Scan(&has, &counted)
+	var logs int     // of this directory, with l
+	err = tx.QueryRowContext(ctx, `SELECT coalesce(max(through), 0), coalesce(max(missing_through = ?3 AND pruned > 0), 0), count(*) FROM fleet_logs
+		WHERE site = ?1 AND log_id = ?2`, l.site, l.logID, q.Prev).Scan(&has, &counted, &logs)
 	if err != nil {
 		return err
 	}
 	var pruned int64
+	var gap string
 	switch from := q.From; {
 	case continues || counted:
 	case f.number != 0:
@@ -164,46 +176,56 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 	case from != nil && from.First > 0: // that log began after headquarters' backup
 		has = min(has, from.After)
 		pruned = from.Lost(from.First - 1)
-		if from.First > 1 {
-			pruned += min(from.After, q.Prev) - min(has, q.Prev)
+		if from.First > 1 && min(from.After, q.Prev) > has {
+			gap = EarlierGap
 		}
-	default: // an older node gives only positions
+	case counts(q) && (q.Seq > 1 || logs > 1): // it has been a site before, and does not know what it sent then
+		if q.Prev > has {
+			gap = EarlierGap
+		}
+	default: // a node that becomes a site, or an older one, which gives only positions
 		pruned = max(0, q.Prev-has)
 	}
 	var after, through int64
-	if pruned > 0 {
+	if pruned > 0 || gap != "" {
 		after, through = max(0, min(has, q.Prev-pruned)), q.Prev
 	}
 	if q.Prev > 0 && (!continues || l.before == q.Last.ID) {
 		l.before = "" // this log has it, or it may be among the pruned ones
 	}
 	l.through = q.Prev
-	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET through = ?, before_event_id = ?, pruned = ?, missing_after = ?, missing_through = ? WHERE number = ?`,
-		q.Prev, l.before, pruned, after, through, l.number)
+	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET through = ?, before_event_id = ?, pruned = ?, missing_after = ?, missing_through = ?, gap = ? WHERE number = ?`,
+		q.Prev, l.before, pruned, after, through, gap, l.number)
 	return err
 }
 
 // noteGap marks the log that the site used before l, if its node may have had events that it
-// never reported. The node's next request removes the mark, because l is then a copy.
+// never reported. The node's next request removes the mark, because l is then a copy. If
+// headquarters has no such log although the node had one, it marks l itself.
 func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f former) error {
-	var before int64
-	var sameDirectory, captures, unheard bool
-	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), seen_at < (SELECT restored_at FROM fleet_state)
+	var before, unsent int64
+	var ids string
+	var sameDirectory, captures, isUnheard bool
+	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unheard+`, `+backlogEvents+`, `+backlogIDs+`
 		FROM fleet_logs WHERE site = ?1 AND number <> ?2 AND NOT (log_id = ?3 AND last_seq < first_seq) ORDER BY seen_at DESC, number DESC LIMIT 1`,
-		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures), &before, &sameDirectory, &captures, &unheard)
+		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures), &before, &sameDirectory, &captures, &isUnheard, &unsent, &ids)
 	forgotten := q.Seq > 1 && f.number == 0 // the node has sent in a log that headquarters does not have
 	var gap string
 	switch {
+	case err == nil && !found && f.number == 0 && (q.Copy || q.From != nil && q.From.First > 1):
+		before, gap = l.number, EarlierGap
 	case !found, sameDirectory && !counts(q): // an older node does not say whether it is ahead
 		return err
-	case unheard || forgotten:
+	case isUnheard || forgotten:
 		gap = RestoreGap
 	case captures:
 		gap = CaptureGap
+	case unsent > int64(len(sortedIDs(ids))):
+		gap = BacklogGap
 	default:
 		return nil
 	}
-	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET gap = ? WHERE number = ?`, gap, before)
+	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET gap = ? WHERE number = ? AND gap <> ?`, gap, before, EarlierGap)
 	return err
 }
 
@@ -216,7 +238,8 @@ func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) err
 	var shown []Log
 	for i := range s.Logs {
 		l, last := &s.Logs[i], &s.Logs[len(s.Logs)-1]
-		if l.firstSeq > 1 { // else they were pruned before the node became a site
+		rejoined := slices.ContainsFunc(s.Logs, func(o Log) bool { return o.LogID == l.LogID && o.number < l.number })
+		if l.firstSeq > 1 || rejoined { // else they were pruned before the node first became a site
 			l.MissingEvents = l.pruned
 		}
 		if l.lost > 0 {
@@ -229,9 +252,10 @@ func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) err
 			}
 		}
 		abandoned := l != last && !together(l, last, now)
-		if !abandoned {
+		if !abandoned && l.Gap != EarlierGap {
 			l.Gap = ""
-		} else if l.backlog.events > 0 {
+		}
+		if abandoned && l.backlog.events > 0 {
 			returned, err := s.returned(ctx, q, l)
 			if err != nil {
 				return err

@@ -2,6 +2,7 @@ package headquarters
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +12,7 @@ import (
 
 	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
+	"outlog/store"
 )
 
 // TestBacklogOfAnOlderSite names only its first and its last event. The others are counted.
@@ -33,6 +35,76 @@ func TestBacklogOfAnOlderSite(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, missing, sites[0].MissingEvents, back)
 	}
+}
+
+// begun returns a headquarters at which the sites shop-0, shop-1 and so on have each begun a log with q.
+func begun(t *testing.T, sites int, q fleet.Question) (h *Headquarters, exec func(query string, args ...any)) {
+	ask, h := asked(t)
+	q.Do, q.Report = fleet.Begin, &fleet.Report{Backlog: &fleet.Backlog{}}
+	for i := range sites {
+		require.Empty(t, ask(t, fmt.Sprint("shop-", i), encoded(t, q)).Error)
+	}
+	return h, func(query string, args ...any) {
+		require.NoError(t, h.db.Update(t.Context(), func(tx *store.Tx) error { return execAll(t.Context(), tx, args, query) }))
+	}
+}
+
+// TestFirstLogAtHeadquarters covers the sites of which headquarters has no earlier log.
+func TestFirstLogAtHeadquarters(t *testing.T) {
+	for name, c := range map[string]struct {
+		q    fleet.Question
+		lost bool
+	}{
+		"pruned before it became a site": {fleet.Question{Seq: 1, Prev: 9}, false},
+		"sends everything again":         {fleet.Question{Seq: 99, From: &fleet.From{Name: "old", Seq: 5, Resent: 5, First: 1}}, false},
+		"runs on a backup":               {fleet.Question{Seq: 99, Copy: true, From: &fleet.From{Name: "old", Seq: 5, Resent: 5, First: 1}}, true},
+		"pruned across a backup's gap":   {fleet.Question{Seq: 99, Prev: 500_010, From: &fleet.From{Name: "old", Seq: 49, First: 50, After: 500_010}}, true},
+	} {
+		h, _ := begun(t, 1, c.q)
+		sites, err := Sites(t.Context(), h.db.Reader(), "", h.db.Now())
+		require.NoError(t, err)
+		require.Equal(t, c.lost, sites[0].State == Incomplete, name)
+		require.Zero(t, sites[0].MissingEvents, name)
+		require.Equal(t, c.lost, health.LevelOf(h.Reasons(t.Context())) == health.Degraded, name)
+	}
+}
+
+// TestSilence: each silent site is an incident, and only headquarters' running time counts.
+func TestSilence(t *testing.T) {
+	h, exec := begun(t, maxPerSite+3, fleet.Question{Seq: 1})
+	ago := func(d time.Duration) int64 { return h.db.Now().Add(-d).UnixMicro() }
+	exec(`UPDATE fleet_logs SET seen_at = ?`, ago(10*time.Hour))
+	exec(`UPDATE fleet_state SET alive_at = ?`, ago(7*time.Hour))
+	for range 2 { // a restart does not reset the silence
+		require.NoError(t, h.NoteStart(t.Context(), false))
+		require.Empty(t, Silence(t.Context(), h.db, 3*time.Hour))
+		list, keys := Silence(t.Context(), h.db, 2*time.Hour), map[health.Key]bool{}
+		for _, r := range list {
+			keys[r.Key()] = true
+		}
+		require.Len(t, keys, maxPerSite+1)
+		require.Equal(t, "3 more sites are silent", list[maxPerSite].Detail)
+	}
+}
+
+// TestUnusedToken: a site is not current while it cannot log in.
+func TestUnusedToken(t *testing.T) {
+	h, exec := begun(t, 1, fleet.Question{Seq: 1})
+	add := func(in Invitation) *Site {
+		in.Site, in.URL = "shop-0", "wss://hq.example"
+		_, err := Add(t.Context(), h.db, in)
+		require.NoError(t, err)
+		sites, err := Sites(t.Context(), h.db.Reader(), "", h.db.Now())
+		require.NoError(t, err)
+		return &sites[0]
+	}
+	add(Invitation{})
+	exec(`UPDATE fleet_tokens SET changed_at = 1; UPDATE fleet_logs SET seen_at = seen_at - 1000`)
+	require.Equal(t, Current, add(Invitation{Overlap: true}).State)
+	require.Equal(t, Silent, add(Invitation{Replace: true}).State)
+	s := add(Invitation{Overlap: true})
+	require.Equal(t, Silent, s.State)
+	require.Equal(t, []string{"its new token has not been used yet, and the old one no longer works"}, s.Notes())
 }
 
 // TestOneWayDown: headquarters is ready until all ways to it are down.

@@ -106,6 +106,9 @@ const tendEvery = time.Second
 // clockRounds is after how many of those rounds it checks for times in the future.
 const clockRounds = 5
 
+// aliveRounds is after how many it records that it is running.
+const aliveRounds = 60
+
 // Run imports events until ctx ends. An unreachable server is not an error: Outage reports it.
 func (h *Headquarters) Run(ctx context.Context) {
 	var parts sync.WaitGroup
@@ -119,6 +122,9 @@ func (h *Headquarters) Run(ctx context.Context) {
 		if round%clockRounds == 0 {
 			err = errors.Join(err, h.forgetFuture(ctx))
 		}
+		if round%aliveRounds == aliveRounds-1 {
+			err = errors.Join(err, h.noteAlive(ctx))
+		}
 		if err != nil { // the node itself reports a log that cannot be written
 			h.opts.Logger.Debug("could not update the state of the sites", "error", err)
 		}
@@ -127,6 +133,7 @@ func (h *Headquarters) Run(ctx context.Context) {
 	}
 	parts.Wait()
 	h.storeSightings(context.WithoutCancel(ctx))
+	_ = h.noteAlive(context.WithoutCancel(ctx)) // a failure adds at most a minute to the downtime
 }
 
 // serve responds to the requests on a link until ctx ends, and connects again when needed.

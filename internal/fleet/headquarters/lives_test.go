@@ -88,7 +88,7 @@ func TestRandomFleetLives(t *testing.T) {
 			l.openTill()
 			steps := []func(*business){l.replaceBox, l.loseBacklog, l.loseAndImportAgain, l.restoreOlderBackup, l.cloneImage, l.sendLargeEvent,
 				l.breakSource, l.refuseEvent, l.restoreHeadquarters, l.loseLongBacklog, l.pruneAfterBackupGap, l.copyPrunedSite,
-				l.replaceBoxAfterBackup, l.wrongClock, l.loseTill, l.restoreTill}
+				l.replaceBoxAfterBackup, l.wrongClock, l.loseTill, l.restoreTill, l.restoreBoth, l.rejoin, l.restoreTwice}
 			// Without -soak, each of them runs over only one kind of hub.
 			rand.New(rand.NewPCG(testkit.Seed(t), 0)).Shuffle(len(steps), reflect.Swapper(steps))
 			if kind == "external" {
@@ -136,13 +136,19 @@ func (l *life) start(b *business, dir string, prepare ...func(*shop)) {
 	})...)
 }
 
-// sell appends n different sales, whose ids are their numbers at the site.
-func (l *life) sell(b *business, n int) (events []outbox.Event) {
+// newSales returns n different sales, whose ids are their numbers at the site.
+func (l *life) newSales(b *business, n int) (events []outbox.Event) {
 	for range n {
 		l.sales++
 		b.number++
 		events = append(events, outbox.Event{ID: ulid.MustNew(b.number, nil).String(), AggregateType: "order", AggregateID: "1", Type: "Sold", Payload: fmt.Appendf(nil, `{"sale":%d}`, l.sales)})
 	}
+	return events
+}
+
+// sell appends n new sales.
+func (l *life) sell(b *business, n int) []outbox.Event {
+	events := l.newSales(b, n)
 	receive(b.shop, events)
 	return events
 }
@@ -206,7 +212,7 @@ func (l *life) agree() {
 		reasons := l.h.reasons()
 		warns := func(text string) bool { return strings.Contains(reasons, text) }
 		assert.Equal(c, []bool{lost, rejected, l.restored && l.at.Listen != "", len(l.strangers) > 0},
-			[]bool{warns("lost there"), warns("replaced or revoked"), warns("tokens are as old"), warns("may be locked out")}, reasons)
+			[]bool{warns("lacks up to"), warns("replaced or revoked"), warns("tokens are as old"), warns("may be locked out")}, reasons)
 	}, patience, 50*time.Millisecond)
 	var has []string
 	for _, r := range l.h.events() {
@@ -258,9 +264,15 @@ func (l *life) loseBacklog(b *business) {
 func (l *life) loseLongBacklog(b *business) {
 	l.fresh(b)
 	rows, gone := l.backlog(b, 300), l.random.IntN(3)
-	b.missing += int64(gone)
-	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, slices.Delete(rows, 150, 150+gone))) })
-	l.deliver(b, 3) // new sales do not make up for them
+	b.missing, b.uncounted = b.missing+int64(gone), true
+	rows = slices.Delete(rows, 150, 150+gone)
+	if gone == 2 { // new sales in their place hide the number, but not the loss
+		rows = slices.Insert(rows, 150, l.newSales(b, 2)...)
+		b.missing -= 2
+	}
+	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, rows)) })
+	l.deliver(b, 3) // later sales do not make up for them
+	l.dismiss(b)
 }
 
 // dismiss checks the site list, and accepts what a site has lost.
@@ -409,6 +421,63 @@ func (l *life) pruneAfterBackupGap(b *business) {
 	l.restoreHeadquarters(b)
 }
 
+// restoreBoth takes headquarters and a site back to backups that lack the same sales. The site's
+// backup is as old as headquarters', or later.
+func (l *life) restoreBoth(b *business) {
+	backup := l.backUpHeadquarters()
+	l.deliver(b, l.random.IntN(2))
+	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
+	b.stop()
+	own := copyDir(l.t, b.dir)
+	l.start(b, b.dir)
+	l.sell(b, 3)
+	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
+	b.stop()
+	l.restore(backup)
+	l.start(b, own)
+	b.uncounted = true
+	l.confirm()
+	l.dismiss(b)
+}
+
+// restoreTwice restores one backup of headquarters twice. The site has pruned what that lacks, at
+// positions after the gap of a backup of its own.
+func (l *life) restoreTwice(b *business) {
+	backup, dir := l.backUpHeadquarters(), l.t.TempDir()
+	require.NoError(l.t, b.node.Store().Backup(l.t.Context(), node.DatabasePath(dir)))
+	b.stop()
+	l.start(b, dir)
+	l.sell(b, 3)
+	l.prune(b)
+	b.missing += 3
+	l.restore(copyDir(l.t, backup))
+	l.agree()
+	b.missing, b.uncounted = b.missing-3, true
+	l.restore(backup)
+	l.confirm()
+	l.dismiss(b)
+}
+
+// rejoin lets a site leave the fleet, prune sales that it has not sent, and join again.
+func (l *life) rejoin(b *business) {
+	b.stop()
+	db, err := store.Open(l.t.Context(), store.Options{Path: node.DatabasePath(b.dir), NoMigrate: true})
+	require.NoError(l.t, err)
+	_, err = admin.Remove(l.t.Context(), db, "relay:upstream")
+	require.NoError(l.t, err)
+	require.NoError(l.t, db.Close())
+	alone, err := node.Open(l.t.Context(), node.Options{Dir: b.dir, NoBroker: true})
+	require.NoError(l.t, err)
+	b.node = alone
+	l.sell(b, 2)
+	l.prune(b)
+	require.NoError(l.t, alone.Close())
+	l.start(b, b.dir)
+	l.deliver(b, 1)
+	b.uncounted = true
+	l.dismiss(b)
+}
+
 // copyPrunedSite gives a copy of a site that prunes a name of its own.
 func (l *life) copyPrunedSite(b *business) {
 	l.prune(b)
@@ -465,7 +534,7 @@ func (l *life) wrongClock(b *business) {
 	l.agree()
 	eventually(l.t, "only this site raises the alarm", func() bool {
 		alarms := headquarters.Silence(l.t.Context(), l.h.db, limit)
-		return health.LevelOf(alarms) == health.Degraded && strings.Contains(alarms[0].Detail, "site "+b.name+" has sent nothing")
+		return health.LevelOf(alarms) == health.Degraded && len(alarms) == 1 && strings.HasPrefix(alarms[0].Detail, b.name+" has sent nothing")
 	})
 	b.apart = ""
 	l.start(b, b.dir)

@@ -34,6 +34,7 @@ func (l *life) replaceToken(b *business) {
 	file.Store(b.token)
 	require.NoError(l.t, b.node.RenewToken(b.token, func() (string, error) { return file.Load().(string), nil }))
 	b.token = l.h.invite(b.name, l.h.hub)
+	require.NotEqual(l.t, headquarters.Current, l.h.site(b.name).State)
 	waiting := l.sell(b, 2)
 	b.apart, b.rejected = headquarters.Rejected, true
 	l.agree()

@@ -10,23 +10,36 @@ import (
 
 // Notes returns what an operator should know about a site beyond its state, one sentence each.
 // The command and the console both show them. Parts of them come from the site, unescaped.
-func (s *Site) Notes() (notes []string) {
+func (s *Site) Notes() []string { return append(s.Losses(), s.Remarks()...) }
+
+// Losses returns the Notes about events that are missing, or may be.
+func (s *Site) Losses() (notes []string) {
+	for i := range s.Logs {
+		l := &s.Logs[i]
+		if l.MissingEvents > l.dismissed {
+			notes = append(notes, fmt.Sprintf("headquarters lacks up to %s of log %s", health.Count(l.MissingEvents-l.dismissed, "event", "events"), l.Name))
+		}
+		if l.Gap != "" {
+			notes = append(notes, l.gapNote())
+		}
+	}
+	return notes
+}
+
+// Remarks returns the other Notes.
+func (s *Site) Remarks() (notes []string) {
 	if !s.RejectedAt.IsZero() {
 		notes = append(notes, s.rejectedNote()+", last at "+s.RejectedAt.Format(time.RFC3339))
 	}
-	if s.Overlap {
+	if s.tokenUnused() {
+		notes = append(notes, "its new token has not been used yet, and the old one no longer works")
+	} else if s.Overlap {
 		notes = append(notes, "its new token has not been used yet, so the old one still works")
 	}
 	for i := range s.Logs {
 		l := &s.Logs[i]
 		if l.RefusedID != "" && l.MissingEvents == 0 && (s.copied || i == len(s.Logs)-1) {
 			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s", l.RefusedID, l.Refused))
-		}
-		if l.MissingEvents > l.dismissed {
-			notes = append(notes, fmt.Sprintf("up to %s of log %s never reached headquarters", health.Count(l.MissingEvents-l.dismissed, "event", "events"), l.Name))
-		}
-		if l.Gap != "" {
-			notes = append(notes, l.gapNote())
 		}
 		if l.renamedAt.Unix() > 0 {
 			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id", health.Count(l.Renamed, "event", "events"), l.Name))
@@ -49,7 +62,12 @@ func (s *Site) rejectedNote() string {
 }
 
 func (l *Log) gapNote() string {
-	if l.Gap == CaptureGap {
+	switch l.Gap {
+	case BacklogGap:
+		return "events may be missing, because log " + l.Name + " was lost or restored with too many unsent events to check each one"
+	case EarlierGap:
+		return "events from before log " + l.Name + " may be missing, because the site has pruned them or runs on a backup"
+	case CaptureGap:
 		return "changes of captured tables may be missing, because log " + l.Name + " was lost or restored"
 	}
 	return "events may be missing, because headquarters was restored and log " + l.Name + " no longer runs to send them again"

@@ -9,11 +9,11 @@ import (
 	"outlog/store"
 )
 
-// This file notices when headquarters' own past cannot be trusted: its database is a backup, or
-// its clock was wrong.
+// This file notices when headquarters' own past cannot be trusted: its database is a backup, it
+// was down, or its clock was wrong.
 
 // NoteStart records a restore if the database is a backup that has not been used yet, or is
-// another file than at the last start. Call it before Run and StartHub.
+// another file than at the last start. It also records the downtime. Call it before Run and StartHub.
 func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 	var last string
 	file := platform.FileID(h.db.Path())
@@ -28,7 +28,39 @@ func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 	if err != nil {
 		return fmt.Errorf("check whether headquarters was restored: %w", err)
 	}
+	if err := h.excuseDowntime(ctx); err != nil { // the node itself reports a log that cannot be written
+		h.opts.Logger.Debug("could not record the downtime", "error", err)
+	}
 	return nil
+}
+
+// longestRetry is the longest delay between a site's tries while headquarters is down.
+const longestRetry = 2 * time.Minute
+
+// excuseDowntime takes the time since headquarters last ran out of each log's silence. It adds the
+// time that a site may need for its next try, which grows with the downtime.
+func (h *Headquarters) excuseDowntime(ctx context.Context) error {
+	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		const down = `(?1 - max(seen_at, (SELECT alive_at FROM fleet_state)))`
+		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), longestRetry.Microseconds()},
+			`UPDATE fleet_logs SET quiet_from = min(?1 + ?2, max(quiet_from, seen_at) + `+down+` + min(?2, `+down+`)) WHERE `+down+` > 0`, alive)
+	})
+}
+
+const alive = `UPDATE fleet_state SET alive_at = ?1 WHERE EXISTS (SELECT 1 FROM fleet_logs)`
+
+// noteAlive records that headquarters is running.
+func (h *Headquarters) noteAlive(ctx context.Context) error {
+	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error { return execAll(ctx, tx, []any{tx.Now().UnixMicro()}, alive) })
+}
+
+// quietSince returns from when the silence of a site that has a log counts.
+func (s *Site) quietSince(now time.Time) time.Time {
+	from := s.Logs[len(s.Logs)-1].quietFrom
+	if from.Before(s.LastSeen) || from.After(now.Add(longestRetry+clockSlack)) { // the clock was wrong
+		return s.LastSeen
+	}
+	return from
 }
 
 // noteBehind records a restore, because the node of l has sent events that headquarters once

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"outlog/internal/engine/health"
@@ -16,8 +17,8 @@ import (
 const renamedShown = 7 * 24 * time.Hour
 
 // Reasons returns headquarters' problems and warnings, with one reason for all sites that have
-// the same trouble. Only an Outage makes headquarters unready. A silent site is no reason,
-// because shops close at night; see Silence.
+// the same trouble, except for losses. Only an Outage makes headquarters unready. A silent site is
+// no reason, because shops close at night; see Silence.
 func (h *Headquarters) Reasons(ctx context.Context) (list []health.Reason) {
 	if o := h.Outage(); o != nil && time.Since(o.Since) > health.Patience {
 		list = append(list, health.Reason{Component: fleet.Component, Symptom: health.Apart, Severity: health.Problem, Since: &o.Since, NotReady: true,
@@ -43,6 +44,7 @@ func (h *Headquarters) Reasons(ctx context.Context) (list []health.Reason) {
 	}
 	now := h.db.Now()
 	sites, _ := Sites(ctx, h.db.Reader(), "", now) // the node itself reports an unreadable log
+	list = append(list, losses(sites)...)
 	for _, w := range siteWarnings {
 		var with []*Site
 		for i := range sites {
@@ -87,18 +89,52 @@ func (r Rejection) Who() string {
 	return strconv.Quote(r.Name)
 }
 
-// Silence returns a problem if a site has sent no request for longer than limit.
+// Silence returns a problem for each site that has sent no request for longer than limit, not
+// counting the time for which headquarters was down.
 func Silence(ctx context.Context, db *store.DB, limit time.Duration) []health.Reason {
 	now := db.Now()
 	sites, _ := Sites(ctx, db.Reader(), "", now) // the node itself reports an unreadable log
-	sites = slices.DeleteFunc(sites, func(s Site) bool { return !s.Expected() || now.Sub(s.LastSeen) <= limit })
-	if len(sites) == 0 {
-		return nil
+	sites = slices.DeleteFunc(sites, func(s Site) bool { return !s.Expected() || now.Sub(s.quietSince(now)) <= limit })
+	slices.SortStableFunc(sites, func(a, b Site) int { return a.LastSeen.Compare(b.LastSeen) })
+	return perSite(sites, "silent", func(s *Site) health.Reason {
+		return health.Reason{Symptom: health.Quiet, Severity: health.Problem, Since: new(s.quietSince(now).Add(limit)),
+			Detail: s.Name + " has sent nothing since " + s.LastSeen.Format(time.RFC3339),
+			Advice: "check its power and its link; if it has closed for good, run `outlog sites revoke " + s.Name + "`, or `outlog sites export " + s.Name + "` for a site of external servers"}
+	})
+}
+
+// losses returns a reason for each site whose events are missing, or may be. It needs attention,
+// because only a person ends it.
+func losses(sites []Site) []health.Reason {
+	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return !s.Expected() || len(s.Losses()) == 0 })
+	return perSite(sites, "incomplete", func(s *Site) health.Reason {
+		var parts []string
+		if s.MissingEvents > 0 {
+			parts = append(parts, "headquarters lacks up to "+health.Count(s.MissingEvents, "event", "events")+" of "+s.Name)
+		}
+		if l := s.uncounted(); l != nil {
+			parts = append(parts, health.Printable(l.gapNote()))
+		}
+		return health.Reason{Symptom: health.Apart, Severity: health.Warning, Lasting: true, Detail: strings.Join(parts, "; "),
+			Advice: "compare the site's data with headquarters' copy of it, restore what you can at the site, and accept the rest with `outlog sites dismiss " + s.Name + "`"}
+	})
+}
+
+// maxPerSite is how many sites with the same trouble get a reason of their own.
+const maxPerSite = 10
+
+// perSite returns a reason for each of the first sites, and one for the rest. Each has its own
+// component, so that it is an incident of its own and is notified.
+func perSite(sites []Site, state string, reason func(*Site) health.Reason) (list []health.Reason) {
+	for i := range sites[:min(len(sites), maxPerSite+1)] {
+		r := reason(&sites[i])
+		r.Component = "site " + sites[i].Name
+		if i == maxPerSite {
+			r.Component, r.Detail, r.Advice = fleet.Component, health.Count(int64(len(sites)-i), "more site is", "more sites are")+" "+state, "`outlog sites` lists them"
+		}
+		list = append(list, r)
 	}
-	s := slices.MinFunc(sites, func(a, b Site) int { return a.LastSeen.Compare(b.LastSeen) })
-	return []health.Reason{{Component: fleet.Component, Symptom: health.Quiet, Severity: health.Problem, Since: new(s.LastSeen.Add(limit)),
-		Detail: fmt.Sprintf("site %s%s has sent nothing since %s", s.Name, andMore(len(sites)), s.LastSeen.Format(time.RFC3339)),
-		Advice: "check its power and its link; if it has closed for good, run `outlog sites revoke " + s.Name + "`, or `outlog sites export " + s.Name + "` for a site of external servers"}}
+	return list
 }
 
 func andMore(sites int) string {
@@ -121,14 +157,6 @@ var siteWarnings = []struct {
 	{health.Apart, func(s *Site, _ time.Time) bool { return s.held },
 		func(*Site) string { return "an event is refused, or cannot be sent" },
 		"`outlog sites show %s` shows the event and the reason"},
-	{health.Apart, func(s *Site, _ time.Time) bool { return s.MissingEvents > 0 },
-		func(s *Site) string {
-			return "up to " + health.Count(s.MissingEvents, "event was", "events were") + " lost there before reaching headquarters"
-		},
-		"`outlog sites show %s` shows which; restore them at the site, or accept the loss with `outlog sites dismiss %[1]s`"},
-	{health.Apart, func(s *Site, _ time.Time) bool { return s.uncounted() != nil },
-		func(s *Site) string { return health.Printable(s.uncounted().gapNote()) },
-		"compare the site's data with headquarters' copy of it, and then run `outlog sites dismiss %s`"},
 	{health.Apart, func(s *Site, _ time.Time) bool { return s.stopped() != "" },
 		func(s *Site) string { return health.Printable(s.stopped()) },
 		"`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"},

@@ -101,11 +101,13 @@ func (h *Headquarters) look(ctx context.Context, site string, q *fleet.Question)
 		if a, err = unknown(ctx, r, site, a); err != nil || a.Error != "" {
 			return a, err
 		}
-	case q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID):
+	case q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID), q.Copy && l.unheard:
 		// The node may be a copy, whose report says nothing about this log; it asks again once it agrees.
 		if a = l.answer(); q.Seq > l.lastSeq && !l.moved {
 			_ = h.noteBehind(ctx, &l) // the node itself reports a log that cannot be written
+			l.unheard = true
 		}
+		a.Unheard = q.Copy && l.unheard
 	default:
 		if a = l.answer(); q.Probe && counts(q) {
 			a.Reported = h.reported(&l, q)

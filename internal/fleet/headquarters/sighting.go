@@ -54,9 +54,9 @@ func sight(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, 
 func (s *sighting) store(ctx context.Context, tx *store.Tx, log int64) error {
 	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?, lost = ?, lost_ids = ?,
 			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused),
-			backlog = ?14, backlog_ids = ?15, captures = ?16, returned = -1, gap = '' WHERE number = ?12 AND last_seq = ?13`,
+			backlog = ?14, backlog_ids = ?15, captures = ?16, returned = -1, gap = iif(gap = ?17, gap, ''), quiet_from = 0 WHERE number = ?12 AND last_seq = ?13`,
 		s.at, s.held, s.head, s.waitsSince, s.unsent, s.problems, s.lost, s.lostIDs, s.namesFailure, s.failedID, s.failure, log, int64(s.seq),
-		s.backlog, s.backlogIDs, s.captures)
+		s.backlog, s.backlogIDs, s.captures, EarlierGap)
 	return err
 }
 

@@ -25,7 +25,7 @@ const (
 	Copied     = "copied"     // two nodes run under its name
 	Incomplete = "incomplete" // it has lost events that headquarters does not have, or may have
 	Unhealthy  = "unhealthy"  // it reports a problem that keeps events from reaching its log
-	Silent     = "silent"     // it has not been heard from for SilentAfter, or not since a restore
+	Silent     = "silent"     // it has not been heard from for SilentAfter, or not since a restore or the end of its token
 	Behind     = "behind"     // events are on their way
 	Current    = "current"    // none of the above, as of its last request
 )
@@ -51,6 +51,8 @@ type Site struct {
 	Token string `json:"token,omitempty"`
 	// URL is the address in its latest token, if that is known.
 	URL string `json:"url,omitempty"`
+	// NoPin says that its tokens have no pin.
+	NoPin bool `json:"-"`
 	// Overlap says that it has a second token, which ends the first when it is used.
 	Overlap bool `json:"overlap,omitempty"`
 	// RejectedAt is when a node last tried a replaced or revoked token of the site, and
@@ -60,8 +62,8 @@ type Site struct {
 
 	held        bool
 	copied      bool
-	swappedWith string // the site whose data directory now runs under this name, and the reverse
-	revokedAt   time.Time
+	swappedWith string    // the site whose data directory now runs under this name, and the reverse
+	tokenAt     time.Time // when its token was made, replaced at once, or revoked
 }
 
 // Log is one log of a site: a second one appears when a site's directory was copied, restored
@@ -86,7 +88,7 @@ type Log struct {
 	// MissingEvents is how many of its events headquarters lacks and no node is going to send:
 	// see gaps.go.
 	MissingEvents int64 `json:"missing_events,omitempty"`
-	// Gap is CaptureGap or RestoreGap if an unknown number of its events may be missing too.
+	// Gap is one of the kinds in gaps.go if an unknown number of its events may be missing too.
 	Gap string `json:"gap,omitempty"`
 	// Renamed is how many of its events got a new id, because another event had theirs.
 	Renamed int64 `json:"renamed,omitempty"`
@@ -97,7 +99,7 @@ type Log struct {
 	pruned, returned                        int64
 	backlog                                 backlog // without its ids
 	unsent, lostIDs, backlogIDs             string
-	waits, renamedAt                        time.Time
+	waits, renamedAt, quietFrom             time.Time
 	problems                                []fleet.Problem
 	moved, empty                            bool
 }
@@ -105,7 +107,12 @@ type Log struct {
 // Expected reports whether headquarters waits for requests from the site.
 func (s *Site) Expected() bool { return s.State != Moved && s.State != Revoked && len(s.Logs) > 0 }
 
-// uncounted returns the first log after which an unknown number of events may be missing, or nil.
+// tokenUnused reports whether the site has sent nothing since its token was replaced.
+func (s *Site) tokenUnused() bool {
+	return s.Token == "valid" && len(s.Logs) > 0 && s.LastSeen.Before(s.tokenAt)
+}
+
+// uncounted returns the first log that has a Gap, or nil.
 func (s *Site) uncounted() *Log {
 	if i := slices.IndexFunc(s.Logs, func(l Log) bool { return l.Gap != "" }); i >= 0 {
 		return &s.Logs[i]
@@ -133,7 +140,7 @@ var laterColumns = []struct {
 	{withTokens, "unsent", "''"}, {withTokens, "problems", "''"}, {withTokens, "lost", "0"}, {withTokens, "lost_ids", "''"},
 	{withTokens, "dismissed", "0"}, {withTokens, "renamed", "0"}, {withTokens, "renamed_at", "0"},
 	{migrated, "backlog", "-1"}, {migrated, "backlog_ids", "''"}, {migrated, "returned", "-1"}, {migrated, "pruned", "-1"},
-	{migrated, "captures", "0"}, {migrated, "gap", "''"},
+	{migrated, "captures", "0"}, {migrated, "gap", "''"}, {migrated, "quiet_from", "0"},
 }
 
 // logsOf returns fleet_logs of a version as a table with today's columns.
@@ -216,11 +223,12 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 	_, err = store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
 		var l Log
 		var site, problems string
-		var began, seen, waits, renamed int64
+		var began, seen, waits, renamed, quiet int64
 		err := rows.Scan(&site, &l.number, &l.Name, &l.LogID, &l.Host, &began, &seen, &l.Events, &l.Position, &l.LagEvents, &l.Parted,
 			&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused, &waits, &l.moved, &l.firstSeq, &l.empty, &l.head,
 			&l.unsent, &problems, &l.lost, &l.lostIDs, &l.dismissed, &l.Renamed, &renamed,
-			&l.pruned, &l.returned, &l.backlog.events, &l.backlog.counted, &l.backlogIDs, &l.Gap)
+			&l.pruned, &l.returned, &l.backlog.events, &l.backlog.counted, &l.backlogIDs, &l.Gap, &quiet)
+		l.quietFrom = micros(quiet)
 		l.BeganAt, l.LastSeen, l.renamedAt, l.Reports = micros(began), micros(seen), micros(renamed), problems != ""
 		if waits != 0 && l.LagEvents > 0 {
 			l.waits = micros(waits)
@@ -236,7 +244,7 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 	}, `SELECT site, number, name, log_id, host, began_at, seen_at, taken, through, iif(waits_since = 0, held, max(held, `+backlogEvents+`)),
 			parted, missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''), waits_since, moved,
 			first_seq, last_seq < first_seq, head, unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at,
-			iif(pruned < 0, missing_through - missing_after, pruned), returned, `+backlogEvents+`, backlog >= 0, iif(returned < 0, `+backlogIDs+`, ''), gap
+			iif(pruned < 0, missing_through - missing_after, pruned), returned, `+backlogEvents+`, backlog >= 0, iif(returned < 0, `+backlogIDs+`, ''), gap, quiet_from
 		FROM `+logsOf(version)+` WHERE ?1 IN ('', site) ORDER BY site, seen_at, number`, name)
 	return sites, err
 }
@@ -244,22 +252,23 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 // addTokens adds the state of each site's token, and the sites that have only a token.
 func addTokens(ctx context.Context, q store.Querier, name string, version int, sites []Site, now time.Time) ([]Site, error) {
 	byName, known := func(s Site, name string) int { return strings.Compare(s.Name, name) }, len(sites)
-	later := `'', 0, 0, '' FROM fleet_tokens t`
+	later := `'', 0, 0, 0, '' FROM fleet_tokens t`
 	if version == migrated {
-		later = `url, next_hash IS NOT NULL, coalesce(max(o.rejected_at), 0), coalesce(o.address, '') FROM fleet_tokens t LEFT JOIN fleet_old_tokens o USING (site)`
+		later = `url, no_pin, next_hash IS NOT NULL, coalesce(max(o.rejected_at), 0), coalesce(o.address, '') FROM fleet_tokens t LEFT JOIN fleet_old_tokens o USING (site)`
 	}
 	_, err := store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
 		var site, url, from string
-		var valid, overlap bool
+		var valid, noPin, overlap bool
 		var changed, rejected int64
-		err := rows.Scan(&site, &valid, &changed, &url, &overlap, &rejected, &from)
+		err := rows.Scan(&site, &valid, &changed, &url, &noPin, &overlap, &rejected, &from)
 		i, found := slices.BinarySearchFunc(sites[:known], site, byName)
 		if !found {
 			i, sites = len(sites), append(sites, Site{Name: site, Logs: []Log{}})
 		}
 		s := &sites[i]
-		if s.Token, s.URL, s.Overlap = "valid", url, overlap; !valid {
-			s.Token, s.revokedAt = Revoked, micros(changed)
+		s.URL, s.NoPin, s.Overlap, s.tokenAt = url, noPin, overlap, micros(changed)
+		if s.Token = "valid"; !valid {
+			s.Token = Revoked
 		}
 		if rejected > 0 && now.Sub(micros(rejected)) < rejectedShown {
 			s.RejectedAt, s.RejectedFrom = micros(rejected), from
@@ -287,7 +296,7 @@ func (s *Site) judge(now, restored time.Time) {
 	switch {
 	case last.moved:
 		s.State = Moved
-	case s.Token == Revoked && last.LastSeen.Before(s.revokedAt.Add(time.Minute)): // else it now comes over external servers
+	case s.Token == Revoked && last.LastSeen.Before(s.tokenAt.Add(time.Minute)): // else it now comes over external servers
 		s.State = Revoked
 	case !s.RejectedAt.IsZero():
 		s.State = Rejected
@@ -301,7 +310,7 @@ func (s *Site) judge(now, restored time.Time) {
 		s.State = Incomplete
 	case s.stopped() != "":
 		s.State = Unhealthy
-	case now.Sub(last.LastSeen) > SilentAfter, last.LastSeen.After(now.Add(clockSlack)), last.LastSeen.Before(restored):
+	case now.Sub(last.LastSeen) > SilentAfter, last.LastSeen.After(now.Add(clockSlack)), last.LastSeen.Before(restored), s.tokenUnused():
 		s.State = Silent
 	case s.LagEvents > 0:
 		s.State = Behind

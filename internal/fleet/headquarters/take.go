@@ -36,6 +36,7 @@ type siteLog struct {
 	moved              bool  // to another headquarters
 	head, lost         int64
 	waiting            bool // its node had a backlog
+	unheard            bool // since headquarters was restored
 	unsent, lostIDs    string
 	renamed, renamedAt int64
 }
@@ -46,10 +47,10 @@ func find(ctx context.Context, q store.Querier, site, name string) (l siteLog, f
 	l.name = name
 	found, err = store.Found(q.QueryRowContext(ctx, `SELECT number, site, log_id, first_seq, last_seq, event_id, position, through, taken, known, before_event_id, parted,
 			coalesce((SELECT max(number) FROM fleet_logs n WHERE n.site = l.site AND n.log_id = l.log_id AND n.number > l.number), 0), moved,
-			head, unsent, lost, lost_ids, renamed, renamed_at, `+backlogEvents+` > 0
+			head, unsent, lost, lost_ids, renamed, renamed_at, `+backlogEvents+` > 0, `+unheard+`
 		FROM fleet_logs l WHERE name = ?1 AND (site = ?2 OR via = ?2)`, name, site),
 		&l.number, &l.site, &l.logID, &l.firstSeq, &l.lastSeq, &l.eventID, &l.position, &l.through, &l.taken, &l.known, &l.before, &l.parted, &l.next, &l.moved,
-		&l.head, &l.unsent, &l.lost, &l.lostIDs, &l.renamed, &l.renamedAt, &l.waiting)
+		&l.head, &l.unsent, &l.lost, &l.lostIDs, &l.renamed, &l.renamedAt, &l.waiting, &l.unheard)
 	return l, found, err
 }
 

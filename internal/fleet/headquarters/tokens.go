@@ -7,7 +7,9 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"outlog/broker"
@@ -77,6 +79,11 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 	if err := fleet.CheckURL(t.URL); err != nil {
 		return t, err
 	}
+	if u, _ := url.Parse(t.URL); u.Port() != "" { // not in CheckURL, so that existing tokens stay readable
+		if port, err := strconv.ParseUint(u.Port(), 10, 16); err != nil || port == 0 {
+			return t, fmt.Errorf("%w %q; write a port from 1 to 65535", fleet.ErrURL, t.URL)
+		}
+	}
 	if !in.NoPin && !hub.plain && strings.HasPrefix(strings.ToLower(t.URL), "wss:") {
 		if t.Pin, err = broker.Pin(hub.key); err != nil {
 			return t, err
@@ -87,17 +94,18 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 
 func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t fleet.Token) error {
 	var current []byte
-	if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, in.Site), &current); err != nil {
+	var since int64
+	if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, in.Site), &current, &since); err != nil {
 		return err
 	}
 	sum := sha256.Sum256([]byte(t.Secret))
-	hash := sum[:]
+	hash, changed := sum[:], tx.Now().UnixMicro()
 	switch {
 	case current == nil:
 	case in.Overlap && version != migrated:
 		return ErrOld
 	case in.Overlap:
-		hash = current
+		hash, changed = current, since
 	case !in.Replace:
 		return fmt.Errorf("%s: %w", in.Site, ErrHasToken)
 	}
@@ -109,7 +117,7 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t
 			`UPDATE fleet_tokens SET url = ?4, no_pin = ?6, next_hash = nullif(?7, hash) WHERE site = ?1`,
 			`UPDATE fleet_hub SET no_pin = ?6 WHERE ?5`})
 	}
-	return execAll(ctx, tx, []any{in.Site, hash, tx.Now().UnixMicro(), t.URL, in.URL != "", in.NoPin, sum[:]}, queries...)
+	return execAll(ctx, tx, []any{in.Site, hash, changed, t.URL, in.URL != "", in.NoPin, sum[:]}, queries...)
 }
 
 // retire records the tokens of the site ?1 as old ones, except for the one whose hash is ?2.

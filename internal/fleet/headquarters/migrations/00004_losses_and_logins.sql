@@ -6,7 +6,10 @@ ALTER TABLE fleet_logs ADD COLUMN backlog_ids TEXT NOT NULL DEFAULT ''; -- their
 ALTER TABLE fleet_logs ADD COLUMN returned INTEGER NOT NULL DEFAULT -1; -- how many of them other logs have brought; -1: not counted since the node's last request
 ALTER TABLE fleet_logs ADD COLUMN pruned INTEGER NOT NULL DEFAULT -1; -- how many events the node had pruned that were not here when this log began; -1: only missing_after and missing_through are known
 ALTER TABLE fleet_logs ADD COLUMN captures INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_captures CHECK (captures IN (0, 1)); -- 1: the node captures tables
-ALTER TABLE fleet_logs ADD COLUMN gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore')); -- why an unknown number of events may be missing after its end; empty: none are, or an operator has accepted it
+ALTER TABLE fleet_logs ADD COLUMN gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore', 'backlog', 'earlier')); -- why an unknown number of events may be missing after its end, or for 'earlier' before its beginning; empty: none are, or an operator has accepted it
+
+-- The time during which headquarters was down is not a site's silence.
+ALTER TABLE fleet_logs ADD COLUMN quiet_from INTEGER NOT NULL DEFAULT 0; -- seen_at plus the time for which headquarters has been down since; 0: it has not been
 
 -- Each site has its own address, and may have a second token.
 ALTER TABLE fleet_hub ADD COLUMN no_pin INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_hub_no_pin CHECK (no_pin IN (0, 1)); -- 1: tokens for url get no pin
@@ -36,6 +39,7 @@ CREATE TABLE fleet_state (
     id INTEGER PRIMARY KEY CONSTRAINT fleet_state_one_row CHECK (id = 1), -- 1
     file TEXT NOT NULL DEFAULT '', -- the file in which it last ran; a copy is another file
     opened_at INTEGER, -- when the hub first listened; NULL: never; 0: under an older version
+    alive_at INTEGER NOT NULL DEFAULT 0, -- when it last ran, to within a minute; 0: unknown
     restored_at INTEGER NOT NULL DEFAULT 0, -- when it last found that it runs on a backup; 0: never
     confirmed INTEGER NOT NULL DEFAULT 1 CONSTRAINT fleet_state_confirmed CHECK (confirmed IN (0, 1)) -- 0: no operator has checked the tokens since then
 ) STRICT;
