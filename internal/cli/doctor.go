@@ -51,7 +51,9 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	}
 	text, _ := c.config.Guarantee()
 	d := doctorDocument{Guarantee: text, Versions: readVersions(), Findings: c.examineSettings(invalid)}
-	if err := c.examine(ctx, &d); err != nil {
+	if unstarted := unstartedSite(c.config); unstarted != nil {
+		d.Findings, c.isRun = append(d.Findings, unstarted...), true
+	} else if err := c.examine(ctx, &d); err != nil {
 		symptom, advice := health.OfError(err)
 		if symptom == "" {
 			return errors.Join(invalid, err)

@@ -123,7 +123,7 @@ func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
 		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; headquarters imports all of them\n")
 	}
 	if l.MissingThrough > 0 {
-		fmt.Fprintf(t, "  pruned\tevents up to position %d were pruned at the site before headquarters had them\n", l.MissingThrough)
+		fmt.Fprintf(t, "  pruned\tevents up to position %d were pruned at the site, and headquarters may lack some of them\n", l.MissingThrough)
 	}
 	if l.MissingEvents > 0 {
 		fmt.Fprintf(t, "  missing\tup to %d events, which no running node has\n", l.MissingEvents)

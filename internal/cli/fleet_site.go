@@ -2,12 +2,16 @@ package cli
 
 import (
 	"context"
+	"errors"
+	"io/fs"
+	"os"
 	"strings"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	runner "outlog/internal/service/run"
+	"outlog/internal/service/settings"
 	"outlog/node"
 	"outlog/store"
 )
@@ -29,6 +33,16 @@ func whyNotConnected(ctx context.Context, config *runner.Config) string {
 		}
 	}
 	return ""
+}
+
+// unstartedSite returns the reason for a site that has no log yet, and nil for any other node.
+func unstartedSite(config *settings.Config) []health.Reason {
+	if _, err := os.Stat(node.DatabasePath(config.Dir)); !errors.Is(err, fs.ErrNotExist) || config.Site == "" && config.Join == "" {
+		return nil
+	}
+	r := fleet.NotConnected("the site has not been started")
+	r.Advice = "start it with outlog run"
+	return []health.Reason{r}
 }
 
 // noteUnconnected sets d.unconnected for a site that cannot be asked.

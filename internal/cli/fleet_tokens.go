@@ -34,6 +34,10 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
+	before, err := headquarters.Sites(ctx, db.Reader(), c.Name, db.Now())
+	if err != nil {
+		return err
+	}
 	t, err := headquarters.Add(ctx, db, headquarters.Invitation{Site: c.Name, URL: c.URL, NoPin: c.NoPin, Replace: c.Replace, Overlap: c.Overlap})
 	switch {
 	case errors.Is(err, headquarters.ErrHasToken):
@@ -45,6 +49,9 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	fmt.Fprintf(c.notes(out).Err, "outlog: the token of %s is for %s\n", t.Site, printable(t.Way()))
+	if len(before) == 1 && before[0].Overlap {
+		fmt.Fprintln(c.notes(out).Err, "outlog: the unused token of the last --overlap no longer works")
+	}
 	return c.say(out.Out, tokenDocument{t.Site, t.URL, t.Pin != "", t.Reveal()}, "%s\n", t.Reveal())
 }
 

@@ -18,6 +18,14 @@ func (r *Runner) openFleet() error {
 	return r.node.RenewToken(r.config.Join, r.config.ReadJoin)
 }
 
+// requireSameSite returns an error if a reload has read the token of another site.
+func (c *Config) requireSameSite(next *Config) error {
+	if c.Join == "" || next.Join == "" || c.Site == next.Site {
+		return nil
+	}
+	return next.Errorf("join", "the token is for %s, but this site is %s; install its own token, or restart it to change its name", next.Site, c.Site)
+}
+
 // notConnected returns Report.NotConnected as far as the log knows it. db is nil before the
 // first start.
 func (c *Config) notConnected(ctx context.Context, db *store.DB) (string, error) {

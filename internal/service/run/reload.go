@@ -31,6 +31,9 @@ func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) error
 }
 
 func (r *Runner) reload(ctx context.Context, c *Config) error {
+	if err := r.config.requireSameSite(c); err != nil {
+		return err
+	}
 	if err := r.config.RequireRestart(c.Config); err != nil {
 		return err
 	}
