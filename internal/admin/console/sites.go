@@ -26,7 +26,10 @@ type sitesPage struct {
 }
 
 // siteAction is an action that waits for confirmation.
-type siteAction struct{ Do, Site, Button, Means string }
+type siteAction struct {
+	Do, Site, Button, Means string
+	NoPin, Overlap          bool // of the site
+}
 
 // siteActions are the actions that cannot be undone, and so need a confirmation.
 var siteActions = map[string]siteAction{
@@ -70,7 +73,14 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 	do, ctx, db := r.PostFormValue("do"), r.Context(), c.node.Store()
 	p := sitesPage{Site: strings.TrimSpace(r.PostFormValue("site")), URL: strings.TrimSpace(r.PostFormValue("url")), NoPin: r.PostFormValue("no_pin") != ""}
 	if a, ok := siteActions[do]; ok && r.PostFormValue("confirm") == "" {
-		a.Do, a.Site = do, p.Site
+		sites, err := headquarters.Sites(ctx, db.Reader(), p.Site, db.Now())
+		if err != nil {
+			c.fail(w, r, err)
+			return
+		}
+		if a.Do, a.Site = do, p.Site; len(sites) == 1 {
+			a.NoPin, a.Overlap = sites[0].NoPin, sites[0].Overlap
+		}
 		c.show(w, r, http.StatusOK, "confirm-site", a.Button+"? – outlog", a)
 		return
 	}

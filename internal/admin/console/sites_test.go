@@ -53,6 +53,10 @@ func TestAddAndRevokeASite(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first.URL, second.URL)
 	require.Contains(t, press(http.StatusOK, "do=replace&site=shop-1&confirm=yes&overlap=yes"), "the old one still works")
+	require.Regexp(t, "has not used yet", press(http.StatusOK, "do=replace&site=shop-1"))
+	require.NotContains(t, press(http.StatusOK, "do=replace&site=shop-1"), " checked")
+	press(http.StatusOK, "do=replace&site=shop-1&confirm=yes&no_pin=yes")
+	require.Contains(t, press(http.StatusOK, "do=replace&site=shop-1"), " checked")
 
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `UPDATE fleet_state SET restored_at = 1, confirmed = 0; INSERT INTO fleet_rejections VALUES (?, '192.0.2.1', 1, 1)`, hostile)
@@ -68,6 +72,7 @@ func TestAddAndRevokeASite(t *testing.T) {
 		return err
 	}))
 	require.Contains(t, list(), "incomplete")
+	require.Contains(t, list(), `class="bad reason">headquarters lacks up to 3 events`)
 	require.Contains(t, list(), "the site reports")
 	require.NotContains(t, list(), hostile)
 	require.Contains(t, press(http.StatusOK, "do=dismiss&site=shop-1&confirm=yes"), "Missing events: 3")
