@@ -746,7 +746,8 @@ CREATE TABLE fleet_logs (
     returned INTEGER NOT NULL DEFAULT -1, -- how many of them other logs have brought; -1: not counted since the node's last request
     pruned INTEGER NOT NULL DEFAULT -1, -- how many events the node had pruned that were not here when this log began; -1: only missing_after and missing_through are known
     captures INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_captures CHECK (captures IN (0, 1)), -- 1: the node captures tables
-    gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore', 'backlog', 'earlier')), -- why an unknown number of events may be missing after its end, or for 'earlier' before its beginning; empty: none are, or an operator has accepted it
+    gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore', 'earlier')), -- why an unknown number of events may be missing after its end, or for 'earlier' before its beginning; empty: none are, or an operator has accepted it
+    taken_rows INTEGER NOT NULL DEFAULT 0, -- how many of the events that it has brought first came from rows of an outbox, which can come again
     quiet_from INTEGER NOT NULL DEFAULT 0, -- seen_at plus the time for which headquarters has been down since; 0: it has not been
     CONSTRAINT fleet_logs_unique UNIQUE (site, name)
 ) STRICT;

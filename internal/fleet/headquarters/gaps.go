@@ -3,12 +3,14 @@ package headquarters
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"outlog/internal/fleet"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -27,9 +29,6 @@ const (
 	CaptureGap = "capture"
 	// RestoreGap says that the log's node was gone before a restored headquarters heard from it.
 	RestoreGap = "restore"
-	// BacklogGap says that the log's node was gone with more unsent events than it had named. Other
-	// events may have been counted in their place.
-	BacklogGap = "backlog"
 	// EarlierGap says that events may be missing before the log's beginning, and not after its end
 	// as with the others. Only Dismiss ends it.
 	EarlierGap = "earlier"
@@ -44,7 +43,8 @@ type backlog struct {
 	events  int64
 	ids     []string // of some or all of them
 	counted bool     // false for an older node, whose events are a difference of positions
-	// brought is how many new events later logs have brought, up to the last of ids among them.
+	// brought is how many rows later logs have brought, up to the last of ids among them. Posted and captured
+	// events do not count, because new ones arrive among the old rows.
 	brought int64
 }
 
@@ -73,8 +73,7 @@ func (b *backlog) arrived(ctx context.Context, q store.Querier, site string) (n 
 }
 
 // returned counts the events that have arrived. Those with an id are looked up. The others lie
-// between them, so they are among the events that were brought before the last id. New events may
-// be among those too; see BacklogGap.
+// between them, so they are among the rows that were brought before the last id.
 func (b *backlog) returned(arrived int64) int64 {
 	absent := int64(len(b.ids)) - arrived
 	return max(0, min(max(arrived, b.brought), b.events-absent))
@@ -98,12 +97,18 @@ func (l *siteLog) awaited(ctx context.Context, tx *store.Tx) ([]backlog, error) 
 		b.ids = sortedIDs(ids)
 		return err
 	}, `SELECT number, `+backlogEvents+` AS events, `+backlogIDs+` AS ids,
-			(SELECT coalesce(sum(taken), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
+			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
 		FROM fleet_logs l WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`, l.site, l.number)
 }
 
+// isRow reports whether an event was imported from a row of an application's outbox.
+func isRow(e *fleet.Event) bool {
+	var headers map[string]string
+	return json.Unmarshal([]byte(e.Headers), &headers) == nil && headers[outbox.SourceRow] != ""
+}
+
 // countReturned updates the backlogs to which some of the events of a request belong. taken has
-// l.taken after each event that was stored.
+// l.takenRows after each event that was stored.
 func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []fleet.Event, taken []int64) error {
 	awaited, err := l.awaited(ctx, tx)
 	for i := 0; err == nil && i < len(awaited); i++ {
@@ -203,12 +208,11 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 // never reported. The node's next request removes the mark, because l is then a copy. If
 // headquarters has no such log although the node had one, it marks l itself.
 func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f former) error {
-	var before, unsent int64
-	var ids string
+	var before int64
 	var sameDirectory, captures, isUnheard bool
-	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unheard+`, `+backlogEvents+`, `+backlogIDs+`
+	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unheard+`
 		FROM fleet_logs WHERE site = ?1 AND number <> ?2 AND NOT (log_id = ?3 AND last_seq < first_seq) ORDER BY seen_at DESC, number DESC LIMIT 1`,
-		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures), &before, &sameDirectory, &captures, &isUnheard, &unsent, &ids)
+		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures), &before, &sameDirectory, &captures, &isUnheard)
 	forgotten := q.Seq > 1 && f.number == 0 // the node has sent in a log that headquarters does not have
 	var gap string
 	switch {
@@ -220,8 +224,6 @@ func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, 
 		gap = RestoreGap
 	case captures:
 		gap = CaptureGap
-	case unsent > int64(len(sortedIDs(ids))):
-		gap = BacklogGap
 	default:
 		return nil
 	}

@@ -43,7 +43,7 @@ func encoded(t testing.TB, q fleet.Question) []byte {
 }
 
 func sold(position int64, id string) fleet.Event {
-	return fleet.Event{Position: position, ID: id, AggregateType: "order", AggregateID: "42", Type: "Sold", SchemaVersion: 1, ContentType: "application/json", Headers: "{}", Payload: []byte("{}")}
+	return fleet.Event{Position: position, ID: id, AggregateType: "order", AggregateID: "42", Type: "Sold", SchemaVersion: 1, ContentType: "application/json", Headers: `{"source_row":"1"}`, Payload: []byte("{}")}
 }
 
 // TestQuestionsOutOfOrder repeats questions, reorders and damages them.

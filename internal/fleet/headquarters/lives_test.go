@@ -141,7 +141,8 @@ func (l *life) newSales(b *business, n int) (events []outbox.Event) {
 	for range n {
 		l.sales++
 		b.number++
-		events = append(events, outbox.Event{ID: ulid.MustNew(b.number, nil).String(), AggregateType: "order", AggregateID: "1", Type: "Sold", Payload: fmt.Appendf(nil, `{"sale":%d}`, l.sales)})
+		events = append(events, outbox.Event{ID: ulid.MustNew(b.number, nil).String(), AggregateType: "order", AggregateID: "1", Type: "Sold", Payload: fmt.Appendf(nil, `{"sale":%d}`, l.sales),
+			Headers: map[string]string{outbox.SourceRow: fmt.Sprint(b.number)}})
 	}
 	return events
 }
@@ -264,12 +265,10 @@ func (l *life) loseBacklog(b *business) {
 func (l *life) loseLongBacklog(b *business) {
 	l.fresh(b)
 	rows, gone := l.backlog(b, 300), l.random.IntN(3)
-	b.missing, b.uncounted = b.missing+int64(gone), true
-	rows = slices.Delete(rows, 150, 150+gone)
-	if gone == 2 { // new sales in their place hide the number, but not the loss
-		rows = slices.Insert(rows, 150, l.newSales(b, 2)...)
-		b.missing -= 2
-	}
+	b.missing += int64(gone)
+	posted := l.newSales(b, 2) // new events in their place do not hide the loss
+	posted[0].Headers, posted[1].Headers = nil, nil
+	rows = slices.Replace(rows, 150, 150+gone, posted...)
 	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, rows)) })
 	l.deliver(b, 3) // later sales do not make up for them
 	l.dismiss(b)

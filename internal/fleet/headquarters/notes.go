@@ -63,8 +63,6 @@ func (s *Site) rejectedNote() string {
 
 func (l *Log) gapNote() string {
 	switch l.Gap {
-	case BacklogGap:
-		return "events may be missing, because log " + l.Name + " was lost or restored with too many unsent events to check each one"
 	case EarlierGap:
 		return "events from before log " + l.Name + " may be missing, because the site has pruned them or runs on a backup"
 	case CaptureGap:

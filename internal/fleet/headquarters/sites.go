@@ -140,7 +140,7 @@ var laterColumns = []struct {
 	{withTokens, "unsent", "''"}, {withTokens, "problems", "''"}, {withTokens, "lost", "0"}, {withTokens, "lost_ids", "''"},
 	{withTokens, "dismissed", "0"}, {withTokens, "renamed", "0"}, {withTokens, "renamed_at", "0"},
 	{migrated, "backlog", "-1"}, {migrated, "backlog_ids", "''"}, {migrated, "returned", "-1"}, {migrated, "pruned", "-1"},
-	{migrated, "captures", "0"}, {migrated, "gap", "''"}, {migrated, "quiet_from", "0"},
+	{migrated, "captures", "0"}, {migrated, "gap", "''"}, {migrated, "taken_rows", "0"}, {migrated, "quiet_from", "0"},
 }
 
 // logsOf returns fleet_logs of a version as a table with today's columns.

@@ -30,6 +30,7 @@ type siteLog struct {
 	eventID            string
 	position, through  int64
 	taken, known       int64
+	takenRows          int64  // of taken
 	before             string // the last event of the log before, until it was seen here
 	parted             bool
 	next               int64 // number of a later log of the same origin, 0 if there is none
@@ -45,11 +46,11 @@ type siteLog struct {
 // site, and have another one's name.
 func find(ctx context.Context, q store.Querier, site, name string) (l siteLog, found bool, err error) {
 	l.name = name
-	found, err = store.Found(q.QueryRowContext(ctx, `SELECT number, site, log_id, first_seq, last_seq, event_id, position, through, taken, known, before_event_id, parted,
+	found, err = store.Found(q.QueryRowContext(ctx, `SELECT number, site, log_id, first_seq, last_seq, event_id, position, through, taken, taken_rows, known, before_event_id, parted,
 			coalesce((SELECT max(number) FROM fleet_logs n WHERE n.site = l.site AND n.log_id = l.log_id AND n.number > l.number), 0), moved,
 			head, unsent, lost, lost_ids, renamed, renamed_at, `+backlogEvents+` > 0, `+unheard+`
 		FROM fleet_logs l WHERE name = ?1 AND (site = ?2 OR via = ?2)`, name, site),
-		&l.number, &l.site, &l.logID, &l.firstSeq, &l.lastSeq, &l.eventID, &l.position, &l.through, &l.taken, &l.known, &l.before, &l.parted, &l.next, &l.moved,
+		&l.number, &l.site, &l.logID, &l.firstSeq, &l.lastSeq, &l.eventID, &l.position, &l.through, &l.taken, &l.takenRows, &l.known, &l.before, &l.parted, &l.next, &l.moved,
 		&l.head, &l.unsent, &l.lost, &l.lostIDs, &l.renamed, &l.renamedAt, &l.waiting, &l.unheard)
 	return l, found, err
 }
@@ -129,7 +130,7 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 			}
 		}
 		taken, reason, refusedID := l.taken, "", ""
-		var stored []int64 // l.taken after each event
+		var stored []int64 // l.takenRows after each event
 		for i := range q.Items {
 			if reason, err = h.takeEvent(ctx, tx, &l, &q.Items[i]); err != nil {
 				return fmt.Errorf("event %s at position %d of site %s: %w", q.Items[i].ID, q.Items[i].Position, site, err)
@@ -138,7 +139,7 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 				refusedID = q.Items[i].ID
 				break
 			}
-			stored = append(stored, l.taken)
+			stored = append(stored, l.takenRows)
 		}
 		if err := l.countReturned(ctx, tx, q.Items, stored); err != nil {
 			return err
@@ -148,9 +149,9 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 				return err
 			}
 		}
-		_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET last_seq = ?, event_id = ?, position = ?, through = ?, taken = ?, known = ?, before_event_id = ?, parted = ?, host = ?,
+		_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET last_seq = ?, event_id = ?, position = ?, through = ?, taken = ?, taken_rows = ?, known = ?, before_event_id = ?, parted = ?, host = ?,
 				renamed = ?, renamed_at = ? WHERE number = ?`,
-			int64(l.lastSeq), l.eventID, l.position, l.through, l.taken, l.known, l.before, l.parted, q.Host, l.renamed, l.renamedAt, l.number)
+			int64(l.lastSeq), l.eventID, l.position, l.through, l.taken, l.takenRows, l.known, l.before, l.parted, q.Host, l.renamed, l.renamedAt, l.number)
 		if err != nil {
 			return err
 		}
@@ -178,7 +179,9 @@ func (h *Headquarters) takeEvent(ctx context.Context, tx *store.Tx, l *siteLog, 
 		return reason, err
 	}
 	if isNew {
-		l.taken++
+		if l.taken++; isRow(e) {
+			l.takenRows++
+		}
 		l.parted = l.parted || l.before != "" // it lacks the last event of the log before
 	}
 	if e.ID == l.before {

@@ -6,7 +6,8 @@ ALTER TABLE fleet_logs ADD COLUMN backlog_ids TEXT NOT NULL DEFAULT ''; -- their
 ALTER TABLE fleet_logs ADD COLUMN returned INTEGER NOT NULL DEFAULT -1; -- how many of them other logs have brought; -1: not counted since the node's last request
 ALTER TABLE fleet_logs ADD COLUMN pruned INTEGER NOT NULL DEFAULT -1; -- how many events the node had pruned that were not here when this log began; -1: only missing_after and missing_through are known
 ALTER TABLE fleet_logs ADD COLUMN captures INTEGER NOT NULL DEFAULT 0 CONSTRAINT fleet_logs_captures CHECK (captures IN (0, 1)); -- 1: the node captures tables
-ALTER TABLE fleet_logs ADD COLUMN gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore', 'backlog', 'earlier')); -- why an unknown number of events may be missing after its end, or for 'earlier' before its beginning; empty: none are, or an operator has accepted it
+ALTER TABLE fleet_logs ADD COLUMN gap TEXT NOT NULL DEFAULT '' CONSTRAINT fleet_logs_gap CHECK (gap IN ('', 'capture', 'restore', 'earlier')); -- why an unknown number of events may be missing after its end, or for 'earlier' before its beginning; empty: none are, or an operator has accepted it
+ALTER TABLE fleet_logs ADD COLUMN taken_rows INTEGER NOT NULL DEFAULT 0; -- how many of the events that it has brought first came from rows of an outbox, which can come again
 
 -- The time during which headquarters was down is not a site's silence.
 ALTER TABLE fleet_logs ADD COLUMN quiet_from INTEGER NOT NULL DEFAULT 0; -- seen_at plus the time for which headquarters has been down since; 0: it has not been
