@@ -62,8 +62,13 @@ func TestYear(t *testing.T) {
 	y.checkIncidents()
 	y.outlog(y.folder, "verify")
 
-	// The log holds a minute of events. The bounds leave a minute more for a busy machine.
-	kept := int64(y.perStep) * int64(2*time.Minute/yearStep)
+	// The log holds a minute of events, and two records for each. A round of pruning comes on top, and at
+	// the year's full rate that takes up to a minute on a busy machine.
+	age := 2 * time.Minute
+	if *year > 0 {
+		age += time.Minute
+	}
+	kept := int64(y.perStep) * int64(age/yearStep)
 	for _, u := range uses {
 		require.Less(t, u.Events, kept)
 		require.Less(t, u.Records, 2*kept)
