@@ -84,7 +84,7 @@ func TestRandomPruning(t *testing.T) {
 				result := r.prune(o)
 				require.EqualValues(t, before-len(left), result.Events)
 				require.Equal(t, []int64{result.Events, result.Kept}, []int64{dry.Events, dry.Kept})
-				want := slices.Sorted(maps.Keys(left))
+				want := append([]int64{}, slices.Sorted(maps.Keys(left))...)
 				require.Equal(t, want, r.column(`SELECT position FROM outbox ORDER BY 1`))
 				require.Equal(t, want, r.column(`SELECT position FROM outlog_inbox ORDER BY 1`))
 
