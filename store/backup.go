@@ -21,10 +21,12 @@ func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
 	return path, vacuumInto(ctx, db, path, o)
 }
 
-// Backup writes a consistent copy of the database to path, which must not
-// exist, while writers go on. The copy is one file of mode 0600. Its log goes on at
-// positions that the original will not reach soon, so that a follower can tell the events of
-// a restored copy from lost ones.
+// Backup writes a consistent copy of the database to path, which must not exist. Writers
+// keep working meanwhile. The copy is a single file with mode 0600.
+//
+// The log of the copy skips 500,000 positions before its next event, unless it is a
+// mirror. So after a restore, new events do not reuse the positions of lost ones, and a
+// reader of the log can tell them apart.
 func (db *DB) Backup(ctx context.Context, path string) error {
 	path = platform.Absolute(path)
 	plain := openPool(db.opts, rolePlain, 1, db)

@@ -30,7 +30,8 @@ func isOwnCallback(fn func(*Tx) error) bool {
 	return strings.HasPrefix(pkg, "outlog/") && !strings.HasPrefix(pkg, "outlog/examples/") && !strings.HasSuffix(pkg, "_test")
 }
 
-// Holder names the callback that runs now, and says since when; ok is false if none runs.
+// Holder returns the name of the Update callback that is running, and the time when it
+// started. ok is false if no callback is running.
 //
 // For packages internal/admin, internal/cli and ops of this module.
 func (db *DB) Holder() (name string, since time.Time, ok bool) {
@@ -41,7 +42,8 @@ func (db *DB) Holder() (name string, since time.Time, ok bool) {
 	return callbackName(tx.fn), tx.since, true
 }
 
-// HolderIsOwn reports whether the callback that holds the writer is one of outlog's own.
+// HolderIsOwn reports whether the running Update callback belongs to outlog itself, and
+// not to the application.
 //
 // For package node of this module.
 func (db *DB) HolderIsOwn() bool {
@@ -49,8 +51,9 @@ func (db *DB) HolderIsOwn() bool {
 	return tx != nil && isOwnCallback(tx.fn)
 }
 
-// Inside runs fn as a part of the Update callback that waits for it on another
-// goroutine: a write there that does not use the callback's Tx is ErrNested too.
+// Inside runs fn and treats it as part of an Update callback that is waiting for it on
+// another goroutine. A write in fn that does not use the callback's Tx then returns
+// ErrNested, as it would in the callback itself.
 //
 // For package consumer of this module.
 func Inside(fn func()) { _ = runCallback(func(*Tx) error { fn(); return nil }, nil) }

@@ -10,14 +10,15 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 )
 
-// Querier is the database or a transaction, to read from. A check gets one snapshot.
+// Querier runs queries on a database or in a transaction. The Querier that a Check gets
+// reads from a single snapshot.
 type Querier interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// Found scans a row, such as QueryRowContext returns, and reports whether there is one.
-// A check that looks for a fault hopes for none.
+// Found scans a row, such as the result of QueryRowContext, and reports whether the row
+// exists. Unlike Scan, it does not treat sql.ErrNoRows as an error.
 func Found(row interface{ Scan(dest ...any) error }, dest ...any) (bool, error) {
 	err := row.Scan(dest...)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -26,8 +27,8 @@ func Found(row interface{ Scan(dest ...any) error }, dest ...any) (bool, error) 
 	return err == nil, err
 }
 
-// All returns what scan makes of each row of a query, in its order; an empty slice
-// if there is none.
+// All runs a query, calls scan for each row, and returns the results in order. It returns
+// an empty slice if there are no rows.
 func All[T any](ctx context.Context, q Querier, scan func(*sql.Rows, *T) error, query string, args ...any) ([]T, error) {
 	rows, err := q.QueryContext(ctx, query, args...)
 	if err != nil {
@@ -45,7 +46,8 @@ func All[T any](ctx context.Context, q Querier, scan func(*sql.Rows, *T) error, 
 	return all, rows.Err()
 }
 
-// Affected is how many rows a statement changed, or its error: of ExecContext.
+// Affected takes the results of ExecContext, and returns the number of rows that the
+// statement changed, or its error.
 func Affected(r sql.Result, err error) (int64, error) {
 	if err != nil {
 		return 0, err
@@ -53,8 +55,8 @@ func Affected(r sql.Result, err error) (int64, error) {
 	return r.RowsAffected()
 }
 
-// Check is a named consistency check, run by verify. Run returns a sentence
-// about what it looked at, and an error that says what is wrong.
+// Check is a named consistency check that DB.Verify and `outlog verify` run. Run returns a
+// sentence that says what it checked, and an error if it found a problem.
 type Check struct {
 	Name string
 	Run  func(ctx context.Context, q Querier) (detail string, err error)
@@ -67,7 +69,8 @@ type Result struct {
 	Detail string `json:"detail"`
 }
 
-// Register adds checks to those that Verify runs. Not safe beside Verify.
+// Register adds checks to those that Verify runs. It must not be called concurrently with
+// Verify.
 func (db *DB) Register(checks ...Check) { db.checks = append(db.checks, checks...) }
 
 // Verify runs all registered checks on one snapshot, in the order they were

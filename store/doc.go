@@ -1,12 +1,12 @@
-// Package store is the SQLite database under everything else: one
-// group-commit writer, a pool of readers, migrations, and the consistency
-// checks that verify runs.
+// Package store provides the SQLite database that all other packages use. It has one
+// writer that commits in groups, a pool of readers, migrations, and the consistency checks
+// that `outlog verify` runs.
 //
 // # Model
 //
-// [DB.Update] runs a callback in a write transaction. Callbacks of concurrent
-// callers share one transaction and one fsync; each still succeeds or fails by
-// itself (writer.go has the picture). [DB.Reader] is for everything else.
+// [DB.Update] runs a callback in a write transaction. The callbacks of concurrent callers
+// share one transaction and one fsync, but each still succeeds or fails independently
+// (writer.go has a diagram). Use [DB.Reader] for queries outside of a write.
 //
 // # Invariants, each with its guard
 //
@@ -19,9 +19,9 @@
 //  4. Callbacks cannot commit, roll back or begin (TestTransactionControlRefused).
 //  5. Every setting is read back on every connection (TestPragmasReadBack).
 //
-// With Synchronous FULL a nil Update is durable against power loss. The writer
-// commits first and syncs then (durable.go); a sync that fails is ErrNotSynced,
-// and the end.
+// With Synchronous FULL, an Update that returns nil survives a power loss. The writer
+// commits first and syncs afterwards (durable.go). If a sync fails, Update returns
+// ErrNotSynced and the store accepts no more writes.
 //
-// Start reading at writer.go; conn.go is what makes it safe.
+// Start reading at writer.go. conn.go enforces the rules for callbacks.
 package store

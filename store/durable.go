@@ -25,9 +25,11 @@ type durable struct {
 
 func (d *durable) knows(through int64) bool { return through <= d.through.Load() }
 
-// Durable returns once all events up to position through, which must be committed, are on
-// disk. It syncs the write-ahead log, or waits for a sync under way, unless this process has
-// synced these events. Errors: ErrNotSynced, ErrReplaced.
+// Durable blocks until all events up to position through are on disk. These events must
+// already be committed. Unless this process has synced them before, it syncs the
+// write-ahead log or waits for a sync in progress.
+//
+// Errors: ErrNotSynced, ErrReplaced.
 //
 // For packages consumer and relay of this module.
 func (db *DB) Durable(through int64) error {
@@ -46,8 +48,8 @@ func (db *DB) Durable(through int64) error {
 	return db.syncLog(through)
 }
 
-// Settle waits for a sync under way. Each earlier commit of an Update is then durable, or its
-// caller has the error.
+// Settle waits for the sync that is in progress, if any. After that, every earlier commit
+// of Update is either durable or has failed with an error.
 //
 // For packages node and ops of this module.
 func (db *DB) Settle() {

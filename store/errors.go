@@ -15,21 +15,20 @@ import (
 var (
 	// ErrClosed is returned when the store is closed or closing.
 	ErrClosed error = trouble{errors.New("store is closed")}
-	// ErrTxDone is returned when a Tx, or rows read through it, is used after
-	// the callback that it was given to has returned.
+	// ErrTxDone is returned when a Tx, or rows read through it, is used after its callback
+	// has returned.
 	ErrTxDone = errors.New("transaction is over: a Tx is valid only inside its Update callback")
-	// ErrTxAborted is returned when SQLite has rolled the whole transaction
-	// back after an earlier error (interrupt, OR ROLLBACK, disk full, I/O
-	// error); the caller should return, the other callbacks of the group run
-	// again.
+	// ErrTxAborted is returned when SQLite has rolled back the whole transaction because
+	// of an earlier error, such as an interrupt, OR ROLLBACK, a full disk or an I/O error.
+	// The callback should return. The other callbacks of its group then run again.
 	ErrTxAborted = errors.New("transaction was rolled back by an earlier error")
-	// ErrNested is returned when an Update callback, or what it calls, writes without
-	// its Tx: by another Update, of this store or of another one, or through a
-	// connection of OpenSQL. That would wait for the callback itself.
+	// ErrNested is returned when code inside an Update callback writes without using the
+	// callback's Tx, which would deadlock. That includes calling Update on this store or
+	// another one, and writing through a connection of OpenSQL.
 	ErrNested = errors.New("a write inside an Update callback would wait for itself: use the Tx passed to the callback or handler")
-	// ErrControl is returned when a callback begins or ends a transaction, attaches
-	// a database or changes a setting by itself; it should return instead: nil
-	// commits, an error undoes what it did.
+	// ErrControl is returned when a callback begins or ends a transaction, attaches a
+	// database or changes a setting. To end its transaction, a callback returns nil to
+	// commit or an error to roll back.
 	ErrControl = errors.New("an Update callback must not control its transaction: return nil to commit, an error to roll back")
 	// ErrForeignKey is returned when a callback leaves a deferred foreign key
 	// violated.
@@ -37,52 +36,53 @@ var (
 	// ErrNewer is returned when the database was written by a newer version;
 	// the caller should run that version.
 	ErrNewer = errors.New("database is newer than this program")
-	// ErrOlder is returned when the database was written by an older version, and this
-	// program cannot work with it before it is migrated; run `outlog serve`, or the
-	// program that owns it, once in this version. It is an ErrForeign as well.
+	// ErrOlder is returned when the database was written by an older version, and must be
+	// migrated before this program can use it. To migrate it, run the current version of
+	// `outlog serve`, or of the program that owns the database, once. ErrOlder also
+	// matches ErrForeign.
 	ErrOlder error = older{errors.New("database is older than this program")}
-	// ErrForeign is returned when the file is a database of something else,
-	// for example with a table named outbox that is not ours.
+	// ErrForeign is returned when the file is not a database that outlog can use, for
+	// example because it has its own table named outbox.
 	ErrForeign = errors.New("not an outlog database")
-	// ErrNetworkFS is returned when the database file is on a network file system,
-	// where SQLite's locks and shared memory do not hold; the caller should use a
-	// disk of the machine.
+	// ErrNetworkFS is returned when the database file is on a network file system, where
+	// SQLite's locks and shared memory are unreliable. The caller should use a local disk.
 	ErrNetworkFS = errors.New("the database is on a network file system")
-	// ErrSeveralNames is returned when a new database, or one without a log, is a file
-	// with several names: hard links, or a mount of the file alone. SQLite would keep a
-	// write-ahead log for each.
+	// ErrSeveralNames is returned when a database that has no event log yet can be reached
+	// under several names, because it has hard links or is mounted as a single file.
+	// SQLite would keep a separate write-ahead log for each name, which corrupts the file.
 	ErrSeveralNames = errors.New("the database file has several names")
-	// ErrReadOnlyFS is returned by Open for a database on a read-only file system, and by
-	// OpenReader only for a copy with a -wal and without its -shm, which SQLite would have
-	// to recreate. The caller should copy the database to where it may write.
+	// ErrReadOnlyFS is returned by Open for a database on a read-only file system.
+	// OpenReader returns it only if the -wal file exists and the -shm file is missing,
+	// because SQLite would have to recreate that. The caller should copy the database to a
+	// writable directory.
 	ErrReadOnlyFS = errors.New("the database is on a read-only file system")
 	// ErrMissing is returned when the database file does not exist and the
 	// caller did not ask for one to be created.
 	ErrMissing = errors.New("no database here")
-	// ErrReplaced is returned when the database file, its -wal or its -shm was removed
-	// or replaced while it was open, or the database was emptied, and by Open when only
-	// the -wal is left, with the newest commits; the caller must end the process and
-	// look for the file.
+	// ErrReplaced is returned when the database file, its -wal or its -shm was removed or
+	// replaced while it was open, or when the database was emptied. Open also returns it
+	// when the database file is gone but its -wal, which has the newest commits, is still
+	// there. The caller must exit, and an operator must find the missing file.
 	ErrReplaced error = trouble{errors.New("the database file was removed or replaced")}
 	// ErrNotSynced is returned when the disk did not confirm a commit. The commit is
-	// visible, and stays unless the power fails. A disk reports this only once, so every
-	// further Update is refused; the caller must end the process.
+	// visible, but a power loss may undo it. A disk reports such a failure only once, so
+	// the store refuses every further Update, and the caller must exit.
 	ErrNotSynced error = trouble{errors.New("committed, but the disk did not confirm it")}
 	// ErrSQLPanic is returned after a panic in an SQL function or collation that the program has
 	// registered. SQLite cannot finish that statement, so every further Update is refused;
 	// the caller must end the process. All commits are kept.
 	ErrSQLPanic error = trouble{errors.New("an SQL function of the program panicked inside SQLite: make it return an error, and restart")}
-	// ErrLocked is returned when another connection to the file, of this program or
-	// another one, held the write lock for longer than Options.BusyTimeout; end its
-	// transaction.
+	// ErrLocked is returned when another connection, of this program or another one, held
+	// the database's write lock for longer than Options.BusyTimeout. Writes work again
+	// when that connection's transaction ends.
 	ErrLocked error = trouble{errors.New("another connection holds the database's write lock")}
 	// ErrPragma is returned when SQLite did not accept a setting.
 	ErrPragma = errors.New("setting refused by SQLite")
 	// ErrInvalidOption is returned for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
-	// ErrUnavailable is matched, with errors.Is, by ErrClosed, ErrReplaced, ErrNotSynced,
-	// ErrSQLPanic, ErrLocked, and each error of this package's connections that IsUnavailable
-	// recognises.
+	// ErrUnavailable means that the database cannot be used at the moment. With errors.Is,
+	// it matches ErrClosed, ErrReplaced, ErrNotSynced, ErrSQLPanic and ErrLocked, and any
+	// error of this package's connections for which IsUnavailable is true.
 	ErrUnavailable = errors.New("database unavailable")
 )
 
@@ -116,10 +116,13 @@ func Code(err error) int {
 	return 0
 }
 
-// IsUnavailable reports whether the database caused err, and not the caller's work: busy,
-// full, I/O error, out of memory, read-only or interrupted. Try again later. err may come from
-// any SQLite file; an error of this package's file also matches ErrUnavailable. SQLITE_LOCKED
-// is the caller's: without a shared cache, its own open rows are in the way.
+// IsUnavailable reports whether err was caused by the state of the database, and not by
+// the caller's statement. That covers a database that is busy, full, read-only or
+// interrupted, an I/O error and a lack of memory. The caller should try again later.
+//
+// err may come from any SQLite file. If it comes from this package's file, it also matches
+// ErrUnavailable. SQLITE_LOCKED does not count: without a shared cache, it means that the
+// caller's own open rows block the statement.
 func IsUnavailable(err error) bool {
 	switch Code(err) & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR,
@@ -130,15 +133,14 @@ func IsUnavailable(err error) bool {
 	return errors.Is(err, ErrUnavailable)
 }
 
-// IsFull reports whether err says that the disk, a quota, or the database's page
-// limit, is full.
+// IsFull reports whether err says that the disk is full, or that a quota or the database's
+// page limit is reached.
 func IsFull(err error) bool {
 	// SHMSIZE: no room for the -shm, which the first to open a database makes.
 	return Code(err)&0xff == sqlite3.SQLITE_FULL || errors.Is(err, errNoRoom) || Code(err) == sqlite3.SQLITE_IOERR_SHMSIZE
 }
 
-// IsDamaged reports whether err says that the file's contents are not what
-// SQLite wrote.
+// IsDamaged reports whether err says that the database file is corrupt.
 //
 // For package internal/engine/health of this module.
 func IsDamaged(err error) bool { return Code(err)&0xff == sqlite3.SQLITE_CORRUPT }

@@ -41,8 +41,9 @@ func severalNames(path string) error {
 	return nil
 }
 
-// Risks returns what may damage the open database where it is: ErrNetworkFS and
-// ErrSeveralNames. Once a statement has found the file damaged, it also returns that error.
+// Risks returns the conditions that could corrupt the open database in its current
+// location, as errors that match ErrNetworkFS or ErrSeveralNames. If a statement has found
+// the file corrupt, the list includes that error too.
 func (db *DB) Risks() (risks []error) {
 	if err := db.damage.Load(); err != nil {
 		risks = append(risks, *err)

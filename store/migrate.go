@@ -20,13 +20,16 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Migrations is one set of versioned schema changes: goose SQL files
-// (00001_name.sql, …), and the table that remembers which of them have run. Each
-// set counts by itself, and a new file is numbered above all that have run.
+// Migrations is a set of versioned schema changes, written as goose SQL files
+// (00001_name.sql and so on). Each set has its own version numbers. A new file must have a
+// higher number than all files of its set that have already run.
 type Migrations struct {
-	Table string // for example "orders_migrations"
+	// Table is the name of the table that records which files have run, for example
+	// "orders_migrations".
+	Table string
 	FS    fs.FS
-	Dir   string // of FS that the files are in, "": its root
+	// Dir is the directory in FS that contains the files. Defaults to the root of FS.
+	Dir string
 }
 
 func (m Migrations) files() (fs.FS, error) { return fs.Sub(m.FS, cmp.Or(m.Dir, ".")) }

@@ -9,18 +9,21 @@ import (
 	"strings"
 )
 
-// OpenSQL returns a pool of ordinary connections to the same file, for code
-// that wants a *sql.DB: query builders, ORMs, what sqlc generates. The caller
-// closes it. Its connections have this DB's settings: a commit has survived power
-// loss when it returns (Synchronous FULL), a transaction takes the write lock
-// when it begins and waits BusyTimeout for it, and one that SQLite has rolled
-// back by itself, for example because a statement was cancelled, refuses what
-// follows with ErrTxAborted instead of storing it outside of any transaction.
-// That holds for a transaction begun by BeginTx or BEGIN, not by a SAVEPOINT alone.
+// OpenSQL returns a pool of ordinary connections to the same file, for code that needs a
+// *sql.DB, such as query builders, ORMs and sqlc. The caller must close it.
 //
-// Subscribers are woken within 100 ms, as after commits of other programs. Update
-// is faster: there, callers share a commit. Inside an Update's callback a
-// write through this pool would wait for itself: it is refused with ErrNested.
+// The connections use this DB's settings. With Synchronous FULL, a commit that has
+// returned survives a power loss. A transaction takes the write lock when it begins, and
+// waits up to BusyTimeout for it.
+//
+// If SQLite rolls a transaction back by itself, for example because a statement was
+// cancelled, its later statements return ErrTxAborted instead of running outside of a
+// transaction. This protects transactions begun with BeginTx or BEGIN, but not those begun
+// with only a SAVEPOINT.
+//
+// Commits through this pool wake subscribers within 100 ms, like commits of other
+// programs. Update is faster, because its callers share a commit. Inside an Update
+// callback, a write through this pool returns ErrNested, because it would deadlock.
 func (db *DB) OpenSQL() *sql.DB {
 	return sql.OpenDB(&connector{path: db.opts.Path, Connector: mustConnector(db.opts.dsn() + "?_txlock=immediate"), role: roleSQL, pragma: db.opts.pragmas(roleSQL), writer: db.writer})
 }

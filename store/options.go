@@ -14,41 +14,45 @@ type Options struct {
 	// Path is the database file, or a symbolic link to it. Required. Its directory
 	// must exist.
 	Path string
-	// MustExist refuses to create the file (ErrMissing). Default: create it.
+	// MustExist makes Open return ErrMissing if the file does not exist. By default, Open
+	// creates it.
 	MustExist bool
-	// NoMigrate opens a database of exactly this program's version for writing,
-	// without the owner's part: nothing is created or migrated (ErrMissing,
-	// ErrNewer, ErrForeign). For commands beside a running owner. Migrations
-	// then only names the sets whose versions are compared.
+	// NoMigrate opens an existing database for writing without creating or migrating
+	// anything. It is for commands that run alongside the process that owns the database.
+	// Open returns ErrMissing, ErrNewer or ErrForeign if the file is missing or this
+	// program cannot use its schema version. The sets in Migrations are then only checked
+	// for their versions.
 	NoMigrate bool
-	// Synchronous is "FULL" (default: a committed Update survives power loss)
-	// or "NORMAL" (it survives a killed process; power loss may take the last
-	// commits, never tear them).
+	// Synchronous is "FULL" or "NORMAL". With FULL, a committed Update survives a power
+	// loss. With NORMAL, it survives a killed process, but a power loss may undo the last
+	// commits, each of them completely. Defaults to FULL.
 	Synchronous string
-	// Readers is the size of the reader pool, 2 to 64, of which Run keeps one. 0: 4.
+	// Readers is the number of read-only connections, from 2 to 64. Run uses one of them.
+	// Defaults to 4.
 	Readers int
-	// CacheMiB is the page cache of the writer, 1 to 4096 MiB. 0: 16. Readers
-	// have a sixteenth of it each.
+	// CacheMiB is the size of the writer's page cache in MiB, from 1 to 4096. Each reader
+	// gets a sixteenth of this size. Defaults to 16.
 	CacheMiB int
-	// BusyTimeout is how long a write waits for other processes, 1 ms to
-	// 10 min. 0: 5 s.
+	// BusyTimeout is how long a write waits for another process to release the write lock,
+	// from 1 ms to 10 minutes. Defaults to 5 seconds.
 	BusyTimeout time.Duration
-	// ExternalCheckpoint leaves checkpoints to another program, such as
-	// Litestream, which must see every page of the write-ahead log before it is
-	// used again: this one makes none while that program has the file open. The log
-	// then grows until the other makes one. Default: checkpoints are made here.
+	// ExternalCheckpoint leaves checkpoints to another program, such as Litestream, which
+	// must see every page of the write-ahead log before it is overwritten. The store then
+	// makes no checkpoint while that program has the file open, and the write-ahead log
+	// grows until that program makes one. By default, the store makes its own checkpoints.
 	ExternalCheckpoint bool
-	// AllowNetworkFS also opens a file on a network file system, where locks do not
-	// hold between machines. Default: refuse it (ErrNetworkFS).
+	// AllowNetworkFS allows a database file on a network file system, where locks are
+	// unreliable between machines. By default, Open refuses such a file with ErrNetworkFS.
 	AllowNetworkFS bool
-	// Migrations are the application's own tables; the core's come first.
+	// Migrations are the schema changes of the application's own tables. They run after
+	// outlog's own migrations.
 	Migrations []Migrations
-	// Logger receives the store's messages. nil: none.
+	// Logger receives the store's messages. If nil, they are discarded.
 	Logger *slog.Logger
-	// Now is the clock for timestamps. nil: time.Now.
+	// Now returns the current time, for timestamps. Defaults to time.Now.
 	Now func() time.Time
-	// Failpoint, when set, is called at the named points of the write path; an
-	// error fails the step. For tests only.
+	// Failpoint is for tests only. If set, it is called at named points of the write path,
+	// and an error from it makes that step fail.
 	Failpoint func(point string) error
 
 	immutable bool // the file is read without log and locks, see filesystem.go

@@ -10,10 +10,11 @@ import (
 // ends, the log grows without bound. So the store knows the reads of this process by name,
 // and not those of other processes.
 
-// Reading is a read of this process that has not ended.
+// Reading describes a query or read transaction of this process that is still open.
 type Reading struct {
 	Since time.Time `json:"since"`
-	Query string    `json:"query"` // of a transaction the first
+	// Query is the text of the query. For a transaction, it is the first query.
+	Query string `json:"query"`
 }
 
 // readings are the reads that run now, by their connection. One begins with the first query

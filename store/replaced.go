@@ -40,10 +40,10 @@ func (db *DB) remember(suffixes ...string) error {
 	return nil
 }
 
-// Replaced returns ErrReplaced when the database file, its write-ahead log or its
-// shared memory was removed or replaced since Open, or the database was emptied or
-// overwritten with a backup. Each sync looks, and Run does once a second; this is for a
-// reader that stays.
+// Replaced returns ErrReplaced if the database file, its write-ahead log or its shared
+// memory was removed or replaced since Open, or if the database was emptied or overwritten
+// with a backup. Each sync checks this, and Run does so once a second. A long-lived reader
+// that does neither should call Replaced itself.
 //
 // For package internal/cli of this module.
 func (db *DB) Replaced() error {

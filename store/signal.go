@@ -25,11 +25,12 @@ func (s *signal) fire() {
 	}
 }
 
-// Subscribe returns a channel that receives after commits that appended, and a
-// function to stop it. Several commits may give one receive.
+// Subscribe returns a channel that receives a value after a commit has appended events,
+// and a function that ends the subscription. Several commits may result in a single value.
 func (db *DB) Subscribe() (<-chan struct{}, func()) { return db.signal.subscribe() }
 
-// SubscribeAll is Subscribe for all commits, whatever they stored.
+// SubscribeAll is like Subscribe, but signals every commit, even one that appended no
+// event.
 //
 // For packages consumer, internal/source/intake and node of this module.
 func (db *DB) SubscribeAll() (<-chan struct{}, func()) { return db.commits.subscribe() }

@@ -5,15 +5,19 @@ import (
 	"fmt"
 )
 
-// Space is how the pages of the database are used.
+// Space describes how the pages of the database file are used.
 type Space struct {
 	PageBytes int64
-	Pages     int64 // of the database
-	Free      int64 // of them unused: the next rows go there
-	GivesBack bool  // the file can shrink: it was made with auto_vacuum
+	// Pages is the total number of pages in the file.
+	Pages int64
+	// Free is the number of unused pages. New rows fill them before the file grows.
+	Free int64
+	// GivesBack reports whether the file can shrink, which requires that it was created
+	// with auto_vacuum.
+	GivesBack bool
 }
 
-// Space reads how the database is used.
+// Space returns the size of the database in pages, and how many of them are free.
 func (db *DB) Space(ctx context.Context) (s Space, err error) {
 	var auto int
 	err = db.reader.QueryRowContext(ctx, `SELECT page_size, page_count, freelist_count, auto_vacuum
@@ -26,10 +30,10 @@ func (db *DB) Space(ctx context.Context) (s Space, err error) {
 // transactions take again would be work for nothing.
 const keptFree = 256
 
-// GiveBack takes up to pages free pages off the end of the file and reports how
-// many more it could: 0 when few enough are free, or the database was made
-// without auto_vacuum. The file itself becomes shorter with the next
-// checkpoint. Cost: each page given back is one page written.
+// GiveBack removes up to the given number of free pages from the end of the file, and
+// returns how many more could be removed. It returns 0 if at most 256 pages are free, or
+// if the database was created without auto_vacuum. The file shrinks at the next
+// checkpoint. Removing a page costs one page write.
 //
 // For package internal/engine/retention of this module.
 func (tx *Tx) GiveBack(pages int64) (left int64, err error) {

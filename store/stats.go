@@ -9,16 +9,20 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// Stats is what the writer has done since Open, for metrics.
+// Stats contains the writer's metrics since Open.
 type Stats struct {
-	Waiting int   // callers of Update that wait for their turn now
-	Failed  int64 // transactions that could not be begun or committed
-	// Commits are the successful COMMITs, in seconds, with their fsync, and
-	// Groups how many callers each was for.
+	// Waiting is the number of Update calls that are waiting for their turn.
+	Waiting int
+	// Failed counts the transactions that could not be begun or committed.
+	Failed int64
+	// Commits is a histogram of the duration of successful commits in seconds, including
+	// their fsync. Groups is a histogram of the number of callers that shared each commit.
 	Commits, Groups observe.Snapshot
-	// Holds are the callbacks, in seconds: for so long all other writers wait.
+	// Holds is a histogram of the duration of Update callbacks, in seconds. All other
+	// writers wait while a callback runs.
 	Holds observe.Snapshot
-	// Slow counts the callbacks over 50 ms by name; see Holder.
+	// Slow counts the callbacks that took longer than 50 ms, by the name that Holder
+	// reports for them.
 	Slow map[string]int64
 }
 
@@ -66,7 +70,7 @@ func (c *counts) warns(name string) bool {
 	return c.warned[name].Allow()
 }
 
-// Stats returns what the writer has done since Open.
+// Stats returns the writer's metrics since Open.
 func (db *DB) Stats() Stats {
 	w, c := db.writer, &db.writer.counts
 	s := Stats{Failed: c.failed.Load(), Commits: c.commits.Snapshot(), Groups: c.groups.Snapshot(), Holds: c.holds.Snapshot()}

@@ -45,8 +45,9 @@ func newDB(o Options, readers int) *DB {
 	return db
 }
 
-// Open opens or creates the database and brings its schema up to date. Before it changes an
-// existing schema, it copies the file beside it. It starts no goroutine; Run does.
+// Open opens or creates the database, and migrates it to the current schema. Before it
+// migrates an existing file, it writes a backup into the same directory. Open starts no
+// goroutine; call Run for the background work.
 //
 // Errors: ErrInvalidOption, ErrMissing, ErrReplaced, ErrForeign, ErrNewer,
 // ErrNetworkFS, ErrReadOnlyFS, ErrPragma, or SQLite's.
@@ -84,8 +85,8 @@ func Open(ctx context.Context, o Options) (*DB, error) {
 	return db, nil
 }
 
-// Look returns the error with which Open would refuse the file, and changes nothing. A file
-// that Open would create is no error.
+// Look returns the error with which Open would refuse the file, without changing anything.
+// A missing file is not an error if Open would create it.
 //
 // For packages internal/cli and node of this module.
 func Look(ctx context.Context, o Options) error {
@@ -121,9 +122,9 @@ func (o Options) look(ctx context.Context) (existed bool, err error) {
 	return existed, errors.Join(err, db.Close())
 }
 
-// OpenReader opens an existing database for reading only, beside a running
-// owner or without one: no migration, no writer, no lock. Update fails on it.
-// The file may be on a read-only file system, see ErrReadOnlyFS.
+// OpenReader opens an existing database for reading only, whether or not another process
+// owns it. It runs no migration and does not take ownership, and Update fails on the
+// result. The file may be on a read-only file system; see ErrReadOnlyFS.
 //
 // For packages internal/cli and internal/service/run of this module.
 func OpenReader(ctx context.Context, path string, migrations ...Migrations) (*DB, error) {
@@ -212,14 +213,14 @@ func (o Options) dsn() string {
 	return name
 }
 
-// Reader returns the pool of read-only connections. Long reads keep the WAL
-// from being reset: read in pages.
+// Reader returns the pool of read-only connections. The write-ahead log cannot be reset
+// while a read is open, so split large reads into several queries.
 func (db *DB) Reader() *sql.DB { return db.reader }
 
-// Scan runs a query on a reader and calls row with the driver's values of each row, until row
-// returns false. row may keep the values, but not the slice. It is for hot paths:
-// database/sql's Rows.Scan costs three times as much. ctx bounds the wait for a connection;
-// the query is not cancelled.
+// Scan runs a query on a read-only connection, and calls row with the driver's values of
+// each row until row returns false. row may keep the values, but not the slice. Scan is
+// meant for hot paths, where Rows.Scan of database/sql costs three times as much. ctx only
+// limits the wait for a connection, and does not cancel the query.
 func (db *DB) Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error {
 	c, err := db.reader.Conn(ctx)
 	if err != nil {
@@ -229,12 +230,13 @@ func (db *DB) Scan(ctx context.Context, query string, args []any, row func([]dri
 	return c.Raw(func(dc any) error { return dc.(*conn).scan(query, args, row) })
 }
 
-// Path returns the absolute name of the database file. If Options.Path is a link, it names
-// the link's target: SQLite's other files, and the copies made before migrations, are beside
-// that.
+// Path returns the absolute path of the database file. If Options.Path is a symbolic link,
+// it returns the link's target. SQLite's other files and the backups made before
+// migrations are in the same directory.
 func (db *DB) Path() string { return db.opts.Path }
 
-// Now returns the store's time in UTC, in whole microseconds as it is stored.
+// Now returns the current time in UTC, truncated to the microseconds that the database
+// stores.
 func (db *DB) Now() time.Time { return db.opts.Now().UTC().Truncate(time.Microsecond) }
 
 // NewID returns a new ULID, greater than every one returned before.

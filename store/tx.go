@@ -8,11 +8,12 @@ import (
 	"time"
 )
 
-// Tx is the transaction an Update callback works in. It is valid only inside
-// that callback and has no Commit: returning nil commits, an error, panic or
-// Goexit undoes what this callback did and nothing else. Its statements are
-// not cancelled by their context, because SQLite would then roll back the work of the whole
-// group.
+// Tx is the transaction that an Update callback works in. It is valid only inside that
+// callback. It has no Commit method: returning nil commits, and an error, a panic or
+// runtime.Goexit undoes only this callback's changes.
+//
+// Cancelling a statement's context does not interrupt it, because SQLite would then roll
+// back the work of all callbacks that share the transaction.
 type Tx struct {
 	db       *DB
 	mu       sync.Mutex // held during each statement, so that revoke is final
@@ -56,8 +57,8 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 	return r, err
 }
 
-// Scan is DB.Scan in the transaction, for few rows: all are read before the first
-// call of row, which may use the Tx.
+// Scan is like DB.Scan, but runs in the transaction. It reads all rows into memory before
+// it first calls row, so row may use the Tx. Use it only for small results.
 func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]driver.Value) bool) error {
 	var all []driver.Value // of all rows, one after another
 	columns := 0
@@ -104,10 +105,12 @@ func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *s
 	return tx.conn.QueryRowContext(context.WithoutCancel(ctx), query, args...)
 }
 
-// Err returns why the callback's work so far cannot be committed, even if the code that it
-// called has hidden the error: ErrTxAborted with the cause when SQLite has rolled the whole
-// transaction back, the first statement's error that IsUnavailable recognises, or
-// ErrForeignKey when a deferred foreign key is violated now.
+// Err returns an error if the callback's work so far cannot be committed, even if the code
+// that it called has ignored the failure. The error is one of these:
+//
+//   - ErrTxAborted with its cause, if SQLite has rolled back the whole transaction;
+//   - the first error of a statement for which IsUnavailable is true;
+//   - ErrForeignKey, if a deferred foreign key is currently violated.
 func (tx *Tx) Err() error { return tx.raw((*conn).err) }
 
 func (k *conn) err() error {
@@ -125,17 +128,17 @@ func (k *conn) err() error {
 // For packages consumer, internal/admin and outbox of this module.
 func (tx *Tx) Of(db *DB) bool { return tx.db == db }
 
-// Undone reports whether the callback's work was undone. It is final when the callback runs
-// again, or when Update has returned.
+// Undone reports whether the callback's changes were rolled back. The result is final once
+// the callback runs again or Update has returned.
 //
 // For package outbox of this module.
 func (tx *Tx) Undone() bool { return tx.undone }
 
-// Now is the store's time, the same for the whole callback.
+// Now returns the transaction's timestamp, which stays the same for the whole callback.
 func (tx *Tx) Now() time.Time { return tx.now }
 
-// Appended notes the position of a new event. The commit then wakes the subscribers
-// (DB.Subscribe), and DB.Durable knows the event once it is synced.
+// Appended records that the transaction has appended an event at position. The commit then
+// wakes the subscribers of DB.Subscribe, and its sync counts for DB.Durable.
 func (tx *Tx) Appended(position int64) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()

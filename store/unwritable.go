@@ -89,14 +89,17 @@ func (f *failures) oldest() (oldest failure) {
 	return oldest
 }
 
-// Trouble returns the error that writes fail with, and since when; err is nil
-// while writes succeed. The next successful write ends the trouble: while writes
-// fail, Run tries one each second. An error of a single callback counts until that
-// callback succeeds or has not failed for a minute.
+// Trouble returns the error with which writes currently fail, and the time when that
+// began. err is nil while writes succeed.
 //
-// Errors: ErrLocked while another connection holds the write lock for longer than
-// 1 s, ErrReplaced, ErrNotSynced, or SQLite's (see IsFull and IsReadOnly); all are
-// ErrUnavailable. Holder names a callback that keeps other writers waiting.
+// While writes fail, Run tries one every second, and the next successful write clears the
+// error. An error that affects only one callback is reported until that callback succeeds,
+// or has not failed for a minute.
+//
+// The error matches ErrUnavailable. It is ErrLocked if another connection has held the
+// write lock for more than a second, and otherwise ErrReplaced, ErrNotSynced or an error
+// of SQLite (see IsFull and IsReadOnly). Use Holder to find a callback that blocks other
+// writers.
 func (db *DB) Trouble() (since time.Time, err error) {
 	if f := db.writer.refusal.Load(); f != nil {
 		return f.since, f.err

@@ -24,14 +24,15 @@ const busyCheckpoint = time.Hour
 
 // WAL is the state of the write-ahead log.
 type WAL struct {
-	Bytes int64 `json:"bytes"` // its size on disk, 0: there is none
-	// Pending is how many bytes of it are not yet in the database file, -1 if that
-	// is not known: SQLite does not say it on a read-only file system.
+	// Bytes is the size of the write-ahead log on disk, or 0 if there is none.
+	Bytes int64 `json:"bytes"`
+	// Pending is the number of bytes that are not yet copied into the database file. It is
+	// -1 on a read-only file system, where SQLite does not report it.
 	Pending int64 `json:"pending_bytes"`
 	// CheckpointedAt is when a program last moved pages into the database file.
 	CheckpointedAt time.Time `json:"checkpointed_at"`
-	// Oldest is the longest running read of this process, for which the log is kept;
-	// null if none runs.
+	// Oldest is the longest-running read of this process, or nil if there is none. The
+	// write-ahead log cannot be reset until that read ends.
 	Oldest *Reading `json:"oldest_reading"`
 }
 

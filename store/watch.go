@@ -25,12 +25,13 @@ var rest = struct {
 	begins            func()
 }{watchMax, idleCheckpoint, 5 * time.Second, func() {}}
 
-// Run watches for commits that did not go through Update — of other processes
-// and of other connections in this one — and wakes the subscribers. While writes fail it
-// tries one each second, and it empties the write-ahead log of an idle database. It returns
-// nil when ctx ends, ErrNotSynced when a sync has failed, and ErrReplaced when the
-// file was removed or replaced: what is written after that would be lost with the
-// last connection, so Update refuses it from then on.
+// Run does the store's background work until ctx ends, and then returns nil. It wakes the
+// subscribers after commits that did not go through Update, such as those of other
+// processes and other connections. While writes fail, it tries one every second. When the
+// database is idle, it empties the write-ahead log.
+//
+// Run returns ErrNotSynced if a sync has failed, and ErrReplaced if the file was removed
+// or replaced. Update refuses all writes from then on, because they would be lost.
 func (db *DB) Run(ctx context.Context) error {
 	watch, err := db.reader.Conn(ctx)
 	if err != nil {

@@ -116,29 +116,36 @@ type outcome struct {
 	err error
 }
 
-// Update runs fn in a write transaction and commits it, together with those of
-// other callers that run at the same time. When it returns nil, what fn did is
-// durable as Options.Synchronous says, and visible to readers. Readers may see it before
-// the sync has finished; callbacks of Update do not.
+// Update runs fn in a write transaction, and commits it together with the work of
+// concurrent callers. When it returns nil, fn's changes are visible to readers and as
+// durable as Options.Synchronous specifies. Readers may see the changes before the sync
+// has finished, but other Update callbacks do not.
 //
-// An error, a panic or runtime.Goexit in fn undoes what fn did and only that.
-// fn may be called again if another callback of the group failed: it must
-// assign its results, not accumulate them. It must not call Update, and should
-// not wait for anything: all other writers wait for it. While others write, fn
-// may run on another goroutine. If it panics or calls Goexit there, it runs again on the
-// caller's. ctx bounds the wait for the turn; once fn has started it is not cancelled.
+// An error, a panic or runtime.Goexit in fn undoes only fn's own changes. fn must follow
+// these rules:
 //
-// Errors: fn's own, ErrNested, ErrForeignKey, ErrTxAborted, ErrClosed, ctx's,
-// or SQLite's from BEGIN or COMMIT (then nothing of fn is stored), or ErrNotSynced
-// (then all of it is, until the power fails).
+//   - It may be called again if another callback of its group fails. So it must
+//     assign its results, and not accumulate them.
+//   - It must not call Update, and should not wait for anything, because all other
+//     writers wait for it.
+//   - It may run on another goroutine while other callers write. If it panics or
+//     calls Goexit there, it runs again on the caller's goroutine.
+//
+// ctx limits the wait for the caller's turn. Once fn has started, it is not cancelled.
+//
+// Update returns fn's error, ErrNested, ErrForeignKey, ErrTxAborted, ErrClosed, ctx's
+// error, or SQLite's error from BEGIN or COMMIT. None of fn's changes are stored in these
+// cases. After ErrNotSynced they are all stored, but a power loss may undo them.
 func (db *DB) Update(ctx context.Context, fn func(*Tx) error) error {
 	return db.writer.update(&call{ctx: ctx, fn: fn, lazy: db.opts.Synchronous != "FULL", wake: make(chan outcome, 1)})
 }
 
-// UpdateLazy is Update for work that can be done again. Its commit survives the death of
-// the process and does not wait for the disk: until the next sync, a power loss may undo
-// it, together with everything committed after it. Consumers use it: their effect, inbox
-// row and cursor are undone together, and the log has the event.
+// UpdateLazy is like Update, but does not wait for the disk. Use it for work that can be
+// repeated. Its commit survives a crash of the process. Until the next sync, a power loss
+// may undo it, together with everything committed after it.
+//
+// Consumers use it, because their effect, inbox row and cursor are undone together, and
+// the event is then applied again from the log.
 func (db *DB) UpdateLazy(ctx context.Context, fn func(*Tx) error) error {
 	return db.writer.update(&call{ctx: ctx, fn: fn, lazy: true, wake: make(chan outcome, 1)})
 }

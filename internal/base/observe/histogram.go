@@ -13,12 +13,12 @@ type Histogram struct {
 	sum    atomic.Int64
 }
 
-// Snapshot is a Histogram at one moment. Beside a running Observe, Sum may be
-// one observation away from Count.
+// Snapshot is the state of a Histogram at one moment. If Observe runs concurrently,
+// Sum and Count may differ by one observation.
 type Snapshot struct {
 	Count   uint64
 	Sum     float64
-	Buckets map[float64]uint64 // by upper bound: how many observations up to there
+	Buckets map[float64]uint64 // for each upper bound, the number of observations at or below it
 }
 
 // Durations counts durations, from 100 µs to an hour; its Snapshot is in
