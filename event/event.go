@@ -1,6 +1,6 @@
-// Package event ties the name of an event type to its aggregate and payload, for
-// the code that appends it and for the code that handles it: a wrong pair does
-// not compile.
+// Package event defines typed events. A definition ties the name of an event type to its
+// aggregate type and payload type, and is shared by the code that appends the event and
+// the code that handles it. A wrong payload is then a compile error.
 //
 //	type Placed struct{ Qty int }
 //
@@ -9,8 +9,8 @@
 //	n.Append(ctx, tx, OrderPlaced.Event(orderID, Placed{Qty: 2}))
 //	n.Handle(consumer.Options{…, Routes: []consumer.Route{OrderPlaced.Apply(reserve)}})
 //
-// outbox.Event and consumer.Apply take the same parts one by one, for events
-// whose types are known only at run time.
+// If an event's type is known only at run time, use outbox.Event and consumer.Apply
+// directly.
 package event
 
 import (
@@ -24,10 +24,10 @@ import (
 // Type is an event type with payload T. Make one with Define.
 type Type[T any] struct{ aggregateType, name string }
 
-// Define returns the type of the events called name, in the past tense
-// ("OrderPlaced"), of aggregates of one type ("order"). Call it once per type, for
-// a variable of the package that both sides import. The names are checked by
-// Append and Handle.
+// Define returns an event type. aggregateType is the kind of entity, such as "order", and
+// name is the event's name in the past tense, such as "OrderPlaced". Call it once per
+// type, and keep the result in a package that both the appending and the handling code
+// import. Append and Handle validate the names.
 func Define[T any](aggregateType, name string) Type[T] {
 	return Type[T]{aggregateType: aggregateType, name: name}
 }

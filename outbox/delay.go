@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// NotBefore is the name of the header with the time before which an event is
-// not delivered: RFC 3339. Append writes it for Event.NotBefore; a program that
-// appends with plain SQL writes it itself.
+// NotBefore is the name of the header that delays an event. Its value is the earliest time
+// of delivery, in RFC 3339 format. Append sets it from Event.NotBefore. A program that
+// appends with plain SQL must set it itself.
 const NotBefore = "not_before"
 
-// MaxDelay is how far ahead an event's NotBefore may lie. A delayed event keeps
-// the log from being pruned beyond it.
+// MaxDelay is how far in the future Event.NotBefore may be. The log is not pruned past an
+// event that is still delayed.
 const MaxDelay = 366 * 24 * time.Hour
 
-// WaitsForTime is why a delayed event is parked, at the relay and at consumers.
+// WaitsForTime is the reason that the relay and the consumers record when they park a
+// delayed event.
 const WaitsForTime = "waits for its time"
 
 // withNotBefore returns the headers of an event with its NotBefore among them.
@@ -45,8 +46,9 @@ func withNotBefore(e *Event, now time.Time) (map[string]string, error) {
 	return h, nil
 }
 
-// NotBefore is the time before which the event is not to be delivered, zero if
-// it has none. Cost: nothing for an event without one.
+// NotBefore returns the earliest time at which the event may be delivered, or the zero
+// time if the event is not delayed. It decodes the headers only if they mention
+// not_before.
 func (r *Record) NotBefore() (time.Time, error) {
 	if !strings.Contains(r.RawHeaders, NotBefore) {
 		return time.Time{}, nil
@@ -62,8 +64,9 @@ func (r *Record) NotBefore() (time.Time, error) {
 	return at.UTC(), nil
 }
 
-// Wait is how long the event has to wait for its time, 0 or less if it need not.
-// An event whose header is not a time does not wait: its consumer reports the header.
+// Wait returns how long it is from now until the event's NotBefore time, or 0 or less if
+// the event is due. An event with an invalid not_before header is due, so that its
+// consumer reports the header.
 func (r *Record) Wait(now time.Time) time.Duration {
 	at, err := r.NotBefore()
 	if err != nil || at.IsZero() {
@@ -72,8 +75,8 @@ func (r *Record) Wait(now time.Time) time.Duration {
 	return at.Truncate(time.Microsecond).Sub(now) // the database keeps microseconds; both must agree on whether it is due
 }
 
-// DueAt returns the earliest time at which the event could be delivered: when it was
-// appended, or its NotBefore.
+// DueAt returns the earliest time at which the event could be delivered, which is the
+// later of its CreatedAt and its NotBefore time.
 func (r *Record) DueAt() time.Time {
 	if at, err := r.NotBefore(); err == nil && at.After(r.CreatedAt) {
 		return at

@@ -41,9 +41,10 @@ type ordinal struct {
 
 type inputKey struct{}
 
-// WithInput returns a context under which Append gives events without ID an id
-// derived from the event that consumer is applying, and names it as their cause
-// where they name none. It serves one run of a handler and one goroutine.
+// WithInput returns the context for a handler of the named consumer that applies the event
+// r. Under this context, Append derives missing event ids from r, and sets r as the cause
+// of events that name none. Use the context for only one call of the handler, on one
+// goroutine.
 //
 // For package consumer of this module.
 func WithInput(ctx context.Context, consumer string, r *Record) context.Context {
@@ -56,7 +57,7 @@ func inputOf(ctx context.Context) *input {
 	return in
 }
 
-// InHandler reports whether ctx is that of a handler, as WithInput makes it.
+// InHandler reports whether ctx is a handler's context, as returned by WithInput.
 //
 // For package node of this module.
 func InHandler(ctx context.Context) bool { return inputOf(ctx) != nil }
@@ -100,8 +101,8 @@ func (in *input) undone(ctx context.Context, tx Execer, o ordinal) (is bool, err
 
 func (in *input) id(o ordinal) string { return DerivedID(in.consumer, in.Record, o.n) }
 
-// DerivedID is the id of what a consumer appends, without one, for an event:
-// ordinal 0 is the first such event.
+// DerivedID returns the id that Append gives to an event without an ID, when the named
+// consumer appends it while handling r. ordinal counts these events from 0.
 //
 // For package internal/admin of this module.
 func DerivedID(consumer string, r *Record, ordinal uint64) string {
@@ -112,10 +113,13 @@ func DerivedID(consumer string, r *Record, ordinal uint64) string {
 	return u.String()
 }
 
-// Names of the headers that say why an event was appended.
+// These headers record why an event was appended.
 const (
-	CausationID   = "causation_id"   // id of the event that led to it
-	CorrelationID = "correlation_id" // the same for all that began with one request or event
+	// CausationID names the header with the id of the event that led to this one.
+	CausationID = "causation_id"
+	// CorrelationID names the header whose value is shared by all events that go back to
+	// the same request or event.
+	CorrelationID = "correlation_id"
 )
 
 // headers are those of an event that is appended for the input, and the

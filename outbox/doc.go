@@ -1,12 +1,12 @@
-// Package outbox is the event log: the table outbox, written in the same
-// transaction as the business rows that its events describe.
+// Package outbox implements the event log. Events are rows of the table outbox, and are
+// written in the same transaction as the business rows that they describe.
 //
 // # Model
 //
-// position is the rowid and the place in the log. SQLite has one writer at a
-// time, so rows become visible in position order: a reader that remembers the
-// last position it has seen (a cursor) cannot skip one. This is not true of
-// databases with concurrent writers. Positions may have gaps, which mean nothing.
+// An event's position is its rowid, which orders the log. SQLite has one writer at a time,
+// so rows become visible in the order of their positions. A reader that remembers the last
+// position it has seen (a cursor) therefore cannot skip an event. This is not true of
+// databases with concurrent writers. Gaps between positions are normal.
 //
 // # Invariants, each with its guard
 //

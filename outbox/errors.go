@@ -11,38 +11,42 @@ var (
 	// ErrVersionConflict is returned when Event.Version is not the aggregate's
 	// next version; the caller should read the aggregate again and decide again.
 	ErrVersionConflict = errors.New("aggregate has another version")
-	// ErrEventConflict is returned when the log holds another event under the
-	// same id; the caller has a bug or reuses ids.
+	// ErrEventConflict is returned when the log already has a different event with the
+	// same id. It means that the caller has a bug or reuses ids.
 	ErrEventConflict = errors.New("event id is taken by another event")
-	// ErrEventTooOld is returned for a supplied id that is not newer than the ids of
-	// pruned events: the log cannot tell whether it held that event.
+	// ErrEventTooOld is returned for a supplied id whose time is not later than that of
+	// the pruned events. The log can no longer tell whether such an event is a duplicate.
 	ErrEventTooOld = errors.New("event id is older than the log remembers")
-	// ErrTx is returned by Append for something that is not a transaction on the
-	// log's own database, so that the event and the caller's rows would not be
-	// stored together; the caller should pass the Tx of an Update callback, or a
-	// transaction that it has begun on the same file.
+	// ErrTx is returned by Append when tx is not a transaction on the log's database, so
+	// that the event and the caller's rows would not be stored atomically. The caller
+	// should pass the Tx of an Update callback, or a transaction that it has begun on the
+	// same file.
 	ErrTx = errors.New("not a transaction on the log's database")
-	// ErrInvalidSchema is returned by NewRegistry; the caller has a bug.
+	// ErrInvalidSchema is returned by NewRegistry for a Schema that is not valid. It means
+	// that the caller has a bug.
 	ErrInvalidSchema = errors.New("invalid schema")
-	// ErrUnknownVersion is returned for an event whose type is registered and its
-	// schema version is not: by Append, the caller should register the version; by
-	// Upcast, wait for a program that knows it.
+	// ErrUnknownVersion is returned for an event whose type is registered, but whose
+	// schema version is not. If Append returns it, register the version. If Upcast returns
+	// it, the event must wait for a program that knows the version.
 	ErrUnknownVersion = errors.New("unknown schema version")
-	// ErrPruned is returned for a position after which events are gone: it is below the
-	// prune horizon, or the log was restored from a backup and never came that far. The
-	// caller should start at the horizon or later, and find out in another way what it
-	// has missed.
+	// ErrPruned is returned when events after the requested position are gone. Either they
+	// were pruned, or the log was restored from a backup that ends before that position.
+	// The caller should start at the prune horizon (the last pruned position) or later,
+	// and recover the missed events in another way.
 	ErrPruned = errors.New("position is below the prune horizon")
-	// ErrNotFound is returned by reads of one event or aggregate.
+	// ErrNotFound is returned when the log does not have the requested event.
 	ErrNotFound = errors.New("no such event")
 )
 
-// InvalidEventError says which field of an Event was refused and why. The
-// event was not appended; the caller's transaction goes on.
+// InvalidEventError says which field of an Event is invalid, and why. The event was not
+// appended, and the caller's transaction is still usable.
 type InvalidEventError struct {
-	Field  string // of Event, as written in Go
-	Value  string // shortened
-	Reason string // with the limit, if there is one
+	// Field is the name of the field of Event, such as "AggregateID".
+	Field string
+	// Value is the invalid value, cut to 64 bytes.
+	Value string
+	// Reason says what is wrong, and includes the limit if there is one.
+	Reason string
 }
 
 func (e *InvalidEventError) Error() string {
@@ -51,14 +55,15 @@ func (e *InvalidEventError) Error() string {
 
 func (e *InvalidEventError) Unwrap() error { return ErrInvalidEvent }
 
-// SchemaError says where the payload of an event is not as the JSON Schema of
-// its type and version says. The event was not appended; the caller's
-// transaction goes on.
+// SchemaError says where an event's payload violates the JSON Schema of its type and
+// version. The event was not appended, and the caller's transaction is still usable.
 type SchemaError struct {
 	Type    string
 	Version int
-	Field   string // JSON Pointer into the payload, "" for all of it
-	Reason  string
+	// Field is a JSON Pointer to the invalid part of the payload, or "" for the whole
+	// payload.
+	Field  string
+	Reason string
 }
 
 func (e *SchemaError) Error() string {

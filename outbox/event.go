@@ -8,49 +8,54 @@ import (
 
 // Event is what an application appends: an immutable fact about one aggregate.
 type Event struct {
-	// ID is the event's ULID, 26 characters. Empty: a new one is generated.
-	// A supplied id makes the append idempotent: the same id with the same
-	// content again returns the first position.
+	// ID is the event's ULID, which has 26 characters. If empty, Append generates one.
+	// Supplying an id makes the append idempotent: appending the same id and content again
+	// returns the position of the first append.
 	ID string
 	// AggregateType and AggregateID name the entity the event is about, for
 	// example "order" and the order's id. Order is kept per aggregate.
 	AggregateType string
 	AggregateID   string
-	// Version is the aggregate's version after this event, counted from 1.
-	// 0: the next one. Any other value must be the next one, or Append returns
-	// ErrVersionConflict.
+	// Version is the aggregate's version after this event, starting at 1. If zero, Append
+	// uses the next version. Any other value must equal the next version, or Append
+	// returns ErrVersionConflict.
 	Version int64
 	// Type is the event type in the past tense, for example "OrderCreated".
 	Type string
-	// SchemaVersion is the version of the payload's schema, from 1. 0: the
-	// newest registered one, 1 if the type is not registered.
+	// SchemaVersion is the version of the payload's schema, starting at 1. Defaults to the
+	// newest registered version, or to 1 if the type is not registered.
 	SchemaVersion int
-	// ContentType is the payload's media type. Empty: "application/json".
+	// ContentType is the payload's media type. Defaults to "application/json".
 	ContentType string
 	// Payload is the event's body, stored byte for byte. It may be empty.
 	Payload []byte
-	// Data is marshalled to JSON when Payload is nil. Both nil is refused.
+	// Data is marshalled to JSON and used as the payload if Payload is nil. Either Payload
+	// or Data is required.
 	Data any
-	// Headers are carried beside the payload (correlation_id, causation_id,
-	// traceparent, not_before, your own).
+	// Headers are metadata that is delivered with the payload, such as correlation_id,
+	// causation_id, traceparent, not_before, or your own.
 	Headers map[string]string
-	// NotBefore is the time before which no consumer gets the event, at most MaxDelay
-	// ahead. Zero: at once. The event is in the log from the commit on; later events
-	// of its aggregate wait for it, because order is kept. It is stored as the header
-	// not_before.
+	// NotBefore delays the event, so that no consumer gets it before this time. It may be
+	// at most MaxDelay in the future. If zero, the event is delivered at once.
+	//
+	// The event is in the log as soon as it is committed, and later events of its
+	// aggregate wait for it. The time is stored in the header not_before.
 	NotBefore time.Time
 }
 
 // Appended says where Append put an event.
 type Appended struct {
-	ID       string // the event's ULID
-	Position int64  // its place in the log, from 1; gaps are normal
-	Version  int64  // the aggregate's version after it, from 1
+	// ID is the event's ULID.
+	ID string
+	// Position is the event's position in the log, starting at 1. Gaps are normal.
+	Position int64
+	// Version is the aggregate's version after the event, starting at 1.
+	Version int64
 }
 
-// Record is an event as the log holds it.
+// Record is an event as it is stored in the log.
 type Record struct {
-	Position         int64 // place in the log
+	Position         int64 // position in the log
 	EventID          string
 	AggregateType    string
 	AggregateID      string
@@ -59,13 +64,14 @@ type Record struct {
 	SchemaVersion    int
 	ContentType      string
 	Payload          []byte
-	// RawHeaders is the headers column as stored: a JSON object of strings. It is
-	// decoded on demand, so headers that another program has damaged harm only
-	// readers of headers.
+	// RawHeaders is the stored form of the headers, a JSON object of strings. Only the
+	// Headers method decodes it, so headers that another program has damaged affect only
+	// code that reads them.
 	RawHeaders string
-	CreatedAt  time.Time // UTC, microseconds
-	// Previous is the position of the aggregate's event before this one, 0 for
-	// its first. It replaces an index on the aggregate's random id.
+	// CreatedAt is the time of the append, in UTC with microsecond precision.
+	CreatedAt time.Time
+	// Previous is the position of the aggregate's previous event, or 0 for its first
+	// event. The log follows these links instead of keeping an index on aggregate ids.
 	Previous int64
 }
 
@@ -82,7 +88,8 @@ func (r *Record) Headers() (map[string]string, error) {
 	return h, nil
 }
 
-// Aggregate is the key that order is kept by.
+// Aggregate identifies the entity that an event is about. Events of the same aggregate are
+// delivered in order.
 type Aggregate struct{ Type, ID string }
 
 // Aggregate returns the record's aggregate.

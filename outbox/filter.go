@@ -12,12 +12,13 @@ import (
 	"outlog/store"
 )
 
-// Filter selects events. Zero fields select all.
+// Filter selects events. A field with its zero value matches all events.
 type Filter struct {
 	Type      string
 	Aggregate Aggregate
-	// Since is for events appended then or later, by the writer's clock. One that
-	// lies before an older one, because the clock was set back, may be left out.
+	// Since selects the events that were appended at or after this time, by the writer's
+	// clock. If that clock was set back, a matching event may be left out when it is
+	// followed by an older one.
 	Since time.Time
 }
 
@@ -26,12 +27,12 @@ func (f *Filter) match(r *Record) bool {
 		(f.Aggregate == Aggregate{} || r.Aggregate() == f.Aggregate)
 }
 
-// Reader reads the events that a filter selects, in log order, in short reads:
-// between them it holds neither a snapshot nor a connection. Unlike Log.Read it does not
-// touch the cache of Follow, so any number of readers may be anywhere in the log.
+// Reader reads the events that match a Filter, in log order. It reads in short steps, and
+// keeps no snapshot or connection between them. Unlike Log.Read, it does not use the cache
+// of Follow, so any number of readers can be at different positions.
 //
-// A mirror may receive an event below others. A Reader that is past its position
-// returns it next, once.
+// A mirror may receive an event late, at a position that a Reader has already passed. The
+// Reader then returns that event next, and only once.
 type Reader struct {
 	log     *Log
 	filter  Filter
@@ -56,23 +57,25 @@ func (l *Log) NewReader(after int64, f Filter) *Reader {
 	return &Reader{log: l, filter: f, after: after}
 }
 
-// Resume returns a reader for a client that has followed the log up to a position: it
-// returns also what a mirror has received since then below that position. The client
-// may have seen the last of these already.
+// Resume is like NewReader, for a client that has already followed the log up to position
+// after. In a mirror, the reader also returns the events that have since arrived late
+// below that position. The client may have seen some of them already.
 //
 // For package ops of this module.
 func (l *Log) Resume(after int64, f Filter) *Reader {
 	return &Reader{log: l, filter: f, after: after, resume: true}
 }
 
-// Position is how far the reader has looked: a new one may go on from there.
+// Position returns the last position that the reader has scanned. Pass it to NewReader to
+// continue from there.
 func (r *Reader) Position() int64 { return r.after }
 
-// Next returns the next events, up to 200 and 1 MiB of them. When more is false, the log
-// ends at Position. more may be true although found is empty. An aggregate's events, and
-// the beginning of Since, are found without reading the log.
+// Next returns the next matching events, up to 200 events or about 1 MiB. If more is
+// false, the log ends at Position. more may be true even if found is empty. Filters on
+// Aggregate and Since find their events without scanning the whole log.
 //
-// Errors: ErrPruned when events after a position other than 0 are gone.
+// Next returns ErrPruned if events after the reader's position are gone, unless that
+// position is 0.
 func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error) {
 	if !r.begun {
 		if err := r.begin(ctx); err != nil {

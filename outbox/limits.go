@@ -18,17 +18,22 @@ import (
 	"outlog/internal/base/mediatype"
 )
 
-// Limits of an event. Together they keep every message under the broker's
-// 1 MiB, headers included, however its names have to be escaped.
+// These are the size limits of an event, in bytes. Together they keep every message below
+// 1 MiB on the broker, including its headers and any escaping.
 const (
-	MaxNameBytes        = 128       // AggregateType, Type, ContentType, a header's name
-	MaxAggregateIDBytes = 512       // AggregateID
-	MaxHeaderBytes      = 16 << 10  // all headers as JSON; escaped for the broker they may become three times as long, and it takes 64 KiB
-	MaxEventBytes       = 768 << 10 // payload and headers
-	maxAhead            = time.Hour // how far in the future a supplied id's time may be
-	maxSchemaVersion    = 1_000_000 // anything above is a mistake
-	maxDigits           = 400       // of a number that a JSON Schema is to judge; a float64 has up to 324
-	jsonContentType     = "application/json"
+	// MaxNameBytes limits AggregateType, Type, ContentType and the name of each header.
+	MaxNameBytes = 128
+	// MaxAggregateIDBytes limits AggregateID.
+	MaxAggregateIDBytes = 512
+	// MaxHeaderBytes limits all headers together, encoded as JSON. Escaping may triple
+	// their size, and the broker accepts 64 KiB.
+	MaxHeaderBytes = 16 << 10
+	// MaxEventBytes limits the payload and the headers together.
+	MaxEventBytes    = 768 << 10
+	maxAhead         = time.Hour // how far in the future a supplied id's time may be
+	maxSchemaVersion = 1_000_000 // anything above is a mistake
+	maxDigits        = 400       // of a number that a JSON Schema is to judge; a float64 has up to 324
+	jsonContentType  = "application/json"
 )
 
 // prepared is an Event that passed the limits, ready to be stored.
@@ -130,8 +135,9 @@ func placeOfError(payload []byte) string {
 	return " (it is not UTF-8)"
 }
 
-// CheckPayload returns an error that wraps ErrInvalidEvent if the event could not have been
-// appended with another payload: it is too large, or not JSON as the content type declares.
+// CheckPayload checks whether payload could replace the event's own payload. It returns an
+// error that wraps ErrInvalidEvent if payload is too large, or is not valid JSON although
+// the content type says so.
 //
 // For package internal/admin of this module.
 func (r *Record) CheckPayload(payload []byte) error {

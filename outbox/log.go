@@ -36,8 +36,8 @@ type Log struct {
 	admit    func(context.Context) error // nil: Receive always has room
 }
 
-// Open returns the log of db, makes sure that no position can be given out
-// again, and registers the log's checks.
+// Open returns the event log of db, and registers the log's consistency checks. It also
+// makes sure that no position that the database refers to is assigned again.
 func Open(ctx context.Context, db *store.DB) (*Log, error) {
 	l, err := OpenReader(ctx, db)
 	if err != nil {
@@ -86,20 +86,20 @@ const raiseSQL = `
 UPDATE sqlite_sequence SET seq = ?1 WHERE name = 'outbox' AND seq < ?1;
 INSERT INTO sqlite_sequence (name, seq) SELECT 'outbox', ?1 WHERE NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE name = 'outbox')`
 
-// Use makes Append and consumers apply a registry; nil removes it. Call it before the
-// log is shared between goroutines.
+// Use sets the schema registry that Append and the consumers apply, or removes it if r is
+// nil. Call it before the log is shared between goroutines.
 //
 // For package node of this module.
 func (l *Log) Use(r *Registry) { l.registry = r }
 
-// Trace makes Append begin a span under the span in its context, if there is one. nil: no
-// spans. Call it before the log is shared between goroutines.
+// Trace makes Append create a child span when its context has a span. If p is nil, Append
+// creates no spans. Call it before the log is shared between goroutines.
 //
 // For package node of this module.
 func (l *Log) Trace(p trace.TracerProvider) { l.tracer = observe.NewTracer(p, "outlog/outbox") }
 
-// Admit makes Receive call admit first, and return its error. Call it before the log is
-// shared between goroutines.
+// Admit sets a function that Receive calls before each event. If admit returns an error,
+// Receive returns that error. Call it before the log is shared between goroutines.
 //
 // For package node of this module.
 func (l *Log) Admit(admit func(context.Context) error) { l.admit = admit }
@@ -114,26 +114,28 @@ func (l *Log) Registry() *Registry {
 	return l.registry
 }
 
-// ID identifies this log on a stream: 16 hexadecimal digits, made once.
+// ID returns the id that identifies this log on a stream. It has 16 hexadecimal digits,
+// and is generated when the log is created.
 func (l *Log) ID() string { return l.id }
 
-// Append puts events into the log, in order, in the caller's transaction: they
-// are there if and only if it commits. The result has one element per event.
+// Append adds events to the log, in order, in the caller's transaction. They are stored if
+// and only if the transaction commits. The result has one element per event.
 //
-// An event whose ID the log holds already with the same content is not appended again;
-// its first position is returned. Its content is upcast before it is compared, and a
-// traceparent does not count. An event that a handler appends without an ID gets the same
-// ID at each call of the handler; its NotBefore does not count either.
+// If the log already has an event with the same ID and content, Append returns its
+// position and does not append it again. The comparison upcasts the stored event first,
+// and ignores the traceparent header. An event that a handler appends without an ID gets
+// the same ID each time the handler is called, and its NotBefore is ignored in the
+// comparison too.
 //
-// ErrTx: tx is not a transaction on this database. ErrMirror: this log is a mirror, which
-// takes events from the stream only. An *InvalidEventError, a *SchemaError, ErrUnknownVersion,
-// ErrVersionConflict, ErrEventConflict or ErrEventTooOld leaves the transaction
-// usable; events before the refused one are in it.
+// If ctx has a span, events without a traceparent header get the span's.
 //
-// Under a context with a span, events without a header traceparent get the span's.
+// Append returns ErrTx if tx is not a transaction on this database, and ErrMirror if the
+// log is a mirror. It refuses a single event with an *InvalidEventError, a *SchemaError,
+// ErrUnknownVersion, ErrVersionConflict, ErrEventConflict or ErrEventTooOld. The
+// transaction is then still usable, and contains the events before the refused one.
 //
-// Cost: two statements per event, about 20 µs, one if its Version is 1, plus a
-// look-up if it has an ID.
+// Each event costs two statements (about 20 µs), or one if its Version is 1. An event with
+// an ID costs an additional look-up.
 func (l *Log) Append(ctx context.Context, tx Execer, events ...Event) ([]Appended, error) {
 	if l.tracer != nil && trace.SpanContextFromContext(ctx).IsValid() {
 		return l.appendTraced(ctx, tx, events)

@@ -23,14 +23,15 @@ import (
 // A late event takes its place in the chain of its aggregate's events (link), and gets a
 // row in outlog_late, by which a Reader that is past its position finds it.
 
-// ErrMirror is returned by Append and Open for the database of a mirror, and by
-// OpenMirror for a database that holds a log of its own or mirrors another one; the caller
-// should append to the log that is mirrored, and give every mirror its own database.
+// ErrMirror is returned by Append and Open when the database is a mirror. OpenMirror
+// returns it when the database has its own log or mirrors a different one. The caller
+// should append to the original log, and give each mirror its own database.
 var ErrMirror = errors.New("a mirror takes its events from the stream alone")
 
-// Place is the last message of the stream that a mirror has seen.
+// Place identifies the last message of the stream that a mirror has seen.
 type Place struct {
-	EventID string // "" before the first
+	// EventID is the id of that message's event, or "" if the mirror has seen none.
+	EventID string
 	Seq     uint64
 }
 
@@ -118,19 +119,32 @@ func guardMirror(ctx context.Context, tx *store.Tx) error {
 	return nil
 }
 
-// Known is what a mirror knows about an event that arrives.
+// Known describes how an incoming event relates to the events that a mirror already has.
 type Known struct {
-	Place         // the last message seen
-	Head   int64  // the highest position held, or ever held
-	Pruned int64  // events up to here may be gone
-	Newer  bool   // it was created after all pruned events
-	Ahead  bool   // its version is above its aggregate's
-	Holds  string // the event at its position, "" if there is none
-	HeldAt int64  // its own position, 0 if it is not held
-	Before bool   // the event before it on the stream is held, or was, or was left out
+	// Place is the last message that the mirror has seen.
+	Place
+	// Head is the highest position that the mirror has ever had.
+	Head int64
+	// Pruned is the prune horizon. Events up to this position may be gone.
+	Pruned int64
+	// Newer reports whether the event was created after all pruned events.
+	Newer bool
+	// Ahead reports whether the event's version is higher than its aggregate's current
+	// version.
+	Ahead bool
+	// Holds is the id of the event that the mirror has at the same position, or "" if
+	// there is none.
+	Holds string
+	// HeldAt is the position at which the mirror already has this event, or 0 if it does
+	// not.
+	HeldAt int64
+	// Before reports whether the previous event on the stream is accounted for, because
+	// the mirror has it, has pruned it or has left it out.
+	Before bool
 }
 
-// Known looks an event up, and the one at position prev.
+// Known compares the incoming event r with the mirror's log. prev is the position of the
+// event before r on the stream.
 //
 // For package mirror of this module.
 func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k Known, err error) {
@@ -147,15 +161,15 @@ func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k
 	return k, err
 }
 
-// Place returns the last message that the mirror has seen. begun: it has seen one,
-// or BeginBehind was called.
+// Place returns the last message that the mirror has seen. begun reports whether the
+// mirror has a starting point, because it has seen a message or BeginBehind was called.
 func (l *Log) Place(ctx context.Context) (p Place, begun bool, err error) {
 	err = l.db.Reader().QueryRowContext(ctx, `SELECT event_id, stream_seq, stream_seq > 0 OR token > 0 FROM outlog_relay WHERE name = 'mirror'`).
 		Scan(&p.EventID, &p.Seq, &begun)
 	return p, begun, err
 }
 
-// Pass notes that the mirror has seen a message.
+// Pass records p as the last message that the mirror has seen.
 //
 // For package mirror of this module.
 func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
@@ -163,8 +177,8 @@ func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
 	return err
 }
 
-// Import puts an event of the mirrored log at its position, and notes its
-// message as the last one seen. Cost: three statements, about 25 µs.
+// Import stores an event of the original log at its own position, and records p as the
+// last message that the mirror has seen. It costs three statements, about 25 µs.
 //
 // For package mirror of this module.
 func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) error {
@@ -219,8 +233,8 @@ func linkAll(ctx context.Context, tx *store.Tx) error {
 	return err
 }
 
-// LeaveOut records that the mirror does not wait for the events after position after, up
-// to through.
+// LeaveOut records that the mirror continues without the events whose positions are
+// greater than after and at most through.
 //
 // For package mirror of this module.
 func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) error {
@@ -229,8 +243,8 @@ func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) 
 	return err
 }
 
-// BeginBehind makes an empty mirror begin after a message of the stream, as if it had
-// seen that. r is empty if the stream has none.
+// BeginBehind makes an empty mirror start after the message p, as if it had already seen
+// it. r is that message's event, and is empty if the stream has no messages.
 //
 // For package mirror of this module.
 func (l *Log) BeginBehind(ctx context.Context, tx *store.Tx, r *Record, p Place) error {

@@ -26,16 +26,19 @@ import (
 // the relay then publishes it again.
 const settled = time.Minute
 
-// Extent describes an event for retention.
+// Extent contains what retention needs to know about an event.
 type Extent struct {
 	Position  int64
 	EventID   string
 	CreatedAt time.Time
-	Bytes     int64 // of payload and headers
-	Kept      bool  // it is parked, or an earlier event of its aggregate is
+	// Bytes is the size of the payload and the headers.
+	Bytes int64
+	// Kept reports whether the event must stay, because a consumer has parked it or an
+	// earlier event of its aggregate.
+	Kept bool
 }
 
-// Extents reads the events after position after, in log order, at most limit.
+// Extents returns up to limit events after the given position, in log order.
 //
 // For package internal/engine/retention of this module.
 func (l *Log) Extents(ctx context.Context, after int64, limit int) ([]Extent, error) {
@@ -52,7 +55,7 @@ func (l *Log) Extents(ctx context.Context, after int64, limit int) ([]Extent, er
 	return out, nil
 }
 
-// Horizon returns pruned_through: events up to there may be gone.
+// Horizon returns the prune horizon. Events up to this position may have been deleted.
 //
 // For package internal/engine/retention of this module.
 func (l *Log) Horizon(ctx context.Context) (through int64, err error) {
@@ -60,8 +63,8 @@ func (l *Log) Horizon(ctx context.Context) (through int64, err error) {
 	return through, err
 }
 
-// ErrHorizonMoved is returned by Prune when the events are not the oldest of
-// the log any more; the caller should look again.
+// ErrHorizonMoved is returned by Prune when the given events are no longer the oldest in
+// the log. The caller should read the oldest events again.
 var ErrHorizonMoved = errors.New("another process has pruned the log meanwhile")
 
 // HeldError is returned by Prune when one of the events is still needed.
@@ -69,22 +72,24 @@ type HeldError struct{ By Holder }
 
 func (e *HeldError) Error() string { return "cannot be pruned: " + e.By.String() }
 
-// Needs says which holders count.
+// Needs says which kinds of Holder prevent pruning.
 type Needs struct {
-	// NoRelay also prunes events that were never published: this log has no relay to a
-	// stream. Events that headquarters has not confirmed stay anyway.
+	// NoRelay allows pruning events that were never published, for a log that has no relay
+	// to a stream. Events that headquarters has not confirmed are still kept.
 	NoRelay bool
-	// PassParked lets pruning pass the events that consumers have parked. They are kept, with the later
-	// events of their aggregates. Otherwise the first of them is a holder.
+	// PassParked lets pruning continue past the events that consumers have parked. These
+	// events and the later ones of their aggregates are kept. Without it, pruning stops at
+	// the first parked event.
 	PassParked bool
 }
 
-// Prune deletes the given events in tx, except with PassParked those that are marked as Kept. They must be the
-// first ones after the horizon without a gap, or all lie at or below it. The caller deletes
-// the inbox rows of the deleted events before, in the same transaction.
+// Prune deletes the given events in tx. With Needs.PassParked, it keeps those that are
+// marked as Kept. The events must either be all the oldest events above the prune horizon,
+// or all lie at or below it. The caller must first delete their inbox rows in the same
+// transaction.
 //
-// Errors: *HeldError, ErrHorizonMoved, or the store's; nothing may be committed
-// after one.
+// Prune returns a *HeldError, ErrHorizonMoved or an error of the store. After an error,
+// the caller must not commit.
 //
 // For packages internal/cli and internal/engine/retention of this module.
 func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs) error {
@@ -184,8 +189,8 @@ func (l *Log) newest(events []Extent, latest, now time.Time) (time.Time, []strin
 // before the id is remembered by itself. The log's own ids are ahead by milliseconds.
 const fastClock = time.Second
 
-// NextBefore returns the time of the first event after position after that was
-// created before a time.
+// NextBefore finds the first event that has a position greater than after and was created
+// before the given time, and returns its creation time.
 //
 // For package internal/engine/retention of this module.
 func (l *Log) NextBefore(ctx context.Context, after int64, before time.Time) (at time.Time, found bool, err error) {

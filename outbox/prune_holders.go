@@ -9,11 +9,15 @@ import (
 	"outlog/store"
 )
 
-// Holder is a consumer, a parked event, the relay or the stream that needs the events
-// after Position.
+// Holder is something that prevents pruning, because it still needs the events after
+// Position.
 type Holder struct {
-	Kind     string `json:"kind"` // consumer, parked, relay, stream; unoffered while `outlog run` has no target
-	Name     string `json:"name"` // of the consumer, or of the relay: main, or upstream for the one to headquarters
+	// Kind is "consumer", "parked", "relay" or "stream". It is "unoffered" while `outlog
+	// run` has no target.
+	Kind string `json:"kind"`
+	// Name is the name of the consumer. For a relay it is "main", or "upstream" for the
+	// relay to headquarters.
+	Name     string `json:"name"`
 	Position int64  `json:"position"`
 }
 
@@ -54,8 +58,8 @@ SELECT 'stream', 'main', max(min(p.first_position) - 1, ?1) FROM outlog_publicat
                       AND l.first_position > p.first_position AND l.first_stream_seq > p.last_stream_seq AND l.published_at <= ?3)
 ) WHERE position < ?2 ORDER BY position, kind, name`
 
-// Holders returns what keeps the events after position after, up to through, from being
-// pruned at this time, in log order. Cost: it reads the parked rows that count, and the
+// Holders returns everything that still needs an event whose position is greater than
+// after and at most through, in log order. It reads the relevant parked rows and the
 // publications of these events.
 //
 // For packages internal/admin and internal/engine/retention of this module.

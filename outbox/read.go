@@ -29,17 +29,16 @@ func scanRecord(row interface{ Scan(...any) error }) (Record, error) {
 	return r, err
 }
 
-// Page bounds a read: it ends at Rows rows, or when the payloads read reach
-// Bytes, or after position Through. Zero fields do not bound.
+// Page limits a read. The read ends after Rows events, when the payloads and headers reach
+// Bytes, or after position Through, whichever comes first. A zero field sets no limit.
 type Page struct {
 	Rows    int
 	Bytes   int
 	Through int64
 }
 
-// Read returns the events after position after, in log order. The records are
-// shared with callers of Follow and must not be changed. Rows come from the driver itself,
-// at a third of the cost of database/sql's Scan.
+// Read returns the events after the given position, in log order, within the limits of
+// page. The records are shared with callers of Follow, so the caller must not modify them.
 func (l *Log) Read(ctx context.Context, after int64, page Page) ([]Record, error) {
 	if page.Through <= 0 {
 		page.Through = 1<<63 - 1
@@ -78,7 +77,7 @@ func recordOf(v []driver.Value) Record {
 // changes, which costs more than the rows.
 const selectPage = selectRecord + ` WHERE position > ? AND position <= ? ORDER BY position`
 
-// Head returns the position of the last event, 0 if there was never one.
+// Head returns the position of the last event, or 0 if the log has never had one.
 func (l *Log) Head(ctx context.Context) (int64, error) {
 	var head int64
 	err := l.db.Reader().QueryRowContext(context.WithoutCancel(ctx),
@@ -91,7 +90,7 @@ func (l *Log) Get(ctx context.Context, eventID string) (Record, error) {
 	return GetFrom(ctx, l.db.Reader(), eventID)
 }
 
-// GetFrom is Get through q, which may be a transaction.
+// GetFrom is like Log.Get, but reads through q, which may be a transaction.
 //
 // For package internal/admin of this module.
 func GetFrom(ctx context.Context, q store.Querier, eventID string) (Record, error) {
@@ -113,14 +112,14 @@ func one(row *sql.Row, what any) (Record, error) {
 	return r, err
 }
 
-// Aggregate returns the events of one aggregate that the log still holds, in
-// version order; none is not an error. It follows Previous from the last one:
-// one row read per event.
+// Aggregate returns the events of one aggregate that are still in the log, in version
+// order. It is not an error if there are none. It reads one row per event, by following
+// Record.Previous.
 func (l *Log) Aggregate(ctx context.Context, a Aggregate) ([]Record, error) {
 	return AggregateFrom(ctx, l.db.Reader(), a)
 }
 
-// AggregateFrom is Aggregate through q, which may be a transaction.
+// AggregateFrom is like Log.Aggregate, but reads through q, which may be a transaction.
 func AggregateFrom(ctx context.Context, q store.Querier, a Aggregate) ([]Record, error) {
 	out, err := store.All(ctx, q, func(rows *sql.Rows, r *Record) (err error) {
 		*r, err = scanRecord(rows)

@@ -9,14 +9,17 @@ import (
 	"outlog/store"
 )
 
-// OccurredAt is the name of the header with the time at which a received event was
-// created, RFC 3339. Its Record.CreatedAt is when this log stored it.
+// OccurredAt is the name of the header that says when a received event was created at its
+// source, in RFC 3339 format. The event's Record.CreatedAt says when this log stored it.
 const OccurredAt = "occurred_at"
 
-// Headers of an event that `outlog run` made from a row of an application's table.
+// `outlog run` sets these headers on an event that it made from a row of the application's
+// table.
 const (
-	SourceEventID = "source_event_id" // the row's own event_id, if it has one
-	SourceRow     = "source_row"      // the row's id, which rises in the order of the commits
+	// SourceEventID names the header with the row's own event_id, if it has one.
+	SourceEventID = "source_event_id"
+	// SourceRow names the header with the row's id. Row ids rise in commit order.
+	SourceRow = "source_row"
 )
 
 // maxOriginBytes is the longest value with which OccurredAt, SourceEventID and SourceRow count
@@ -27,31 +30,35 @@ const maxOriginBytes = 1100
 // another application. Its Event.ID is required.
 type Received struct {
 	Event
-	// CreatedAt is when the event was created, by the source's clock. It is stored as
-	// the header OccurredAt, unless the event has one. Zero: no such header.
+	// CreatedAt is when the event was created, by the source's clock. It is stored in the
+	// OccurredAt header, unless it is zero or the event already has that header.
 	CreatedAt time.Time
-	// Origin are headers that say where the event is from. They replace the event's own
-	// of the same names, and count towards no limit.
+	// Origin contains headers that say where the event comes from. They replace the
+	// event's own headers of the same names, and do not count towards the size limits.
 	Origin map[string]string
 }
 
 // Receipt says where Receive put an event.
 type Receipt struct {
 	Appended
-	// Known: the log held an event with this ID already, and Appended says where.
+	// Known reports whether the log already had an event with this ID. Appended then
+	// describes that event.
 	Known bool
-	// Differs: that event has other content. The source has used the ID twice.
+	// Differs reports whether the known event has different content, which means that the
+	// source has used the ID twice.
 	Differs bool
 }
 
-// Receive appends an event of a source in the caller's transaction.
+// Receive appends an event from a trusted source, in the caller's transaction.
 //
-// An event whose ID is in the log is passed over. Any other is appended, however old
-// its ID is and whatever the source's clock says: also one that was pruned. So the
-// source's place, up to which it has delivered, must be stored in the same transaction.
+// It skips an event whose ID is in the log. It appends any other event, regardless of the
+// age of its ID and the source's clock, even if the same event was pruned earlier. To
+// avoid duplicates, the caller must therefore store its cursor for the source in the same
+// transaction.
 //
-// Everything else is as for Append: limits, schemas, versions (this log's own, so leave
-// Event.Version 0) and errors, and that of Admit. Cost: two statements.
+// Limits, schemas, versions and errors are as for Append, and Receive also returns the
+// error of the function set with Admit. Versions are this log's own, so leave
+// Event.Version at 0. An event costs two statements.
 //
 // For packages internal/fleet/headquarters and internal/source/intake of this module.
 func (l *Log) Receive(ctx context.Context, tx Execer, e Received) (r Receipt, err error) {

@@ -21,22 +21,23 @@ import (
 type Schema struct {
 	// Type is the event type, as in Event.Type.
 	Type string
-	// Version counts from 1. A type's versions follow one another without a gap;
-	// the lowest one that is registered may be any.
+	// Version is the schema version, starting at 1. The registered versions of a type must
+	// be consecutive, but the lowest of them need not be 1.
 	Version int
-	// JSONSchema, if not empty, is what Append checks a payload of this version
-	// against: one document, draft 2020-12 unless its $schema says another. It
-	// may refer to itself only; nothing is loaded from elsewhere.
+	// JSONSchema is the JSON Schema against which Append validates payloads of this
+	// version. If empty, they are not validated. It is a single document in draft 2020-12,
+	// unless its $schema names another draft. References to other documents are not
+	// allowed.
 	JSONSchema string
-	// Upcast, the upcaster, turns a payload of the version before into one of
-	// this version. nil: the payload is read as it is, which suits a version that
-	// only adds optional fields. It is a pure function, called from several
-	// goroutines, each time that an old event is read; see Upcaster.
+	// Upcast converts a payload of the previous version to this version. If nil, the
+	// payload is used unchanged, which suits a version that only adds optional fields. It
+	// must be a pure function, because it is called from several goroutines each time an
+	// old event is read. See Upcaster.
 	Upcast func(payload []byte) ([]byte, error)
 }
 
-// Registry knows the schema versions of event types. Nothing is checked for a
-// type that is not in it. Safe from any goroutine; it never changes.
+// Registry contains the schema versions of event types. Events of a type that is not
+// registered are not validated. A Registry is immutable and safe for concurrent use.
 type Registry struct{ types map[string][]version }
 
 // version is a registered Schema, compiled.
@@ -47,8 +48,8 @@ type version struct {
 
 // NewRegistry returns a registry of these schemas, in any order.
 //
-// Errors: ErrInvalidSchema for a bad name or version, two schemas of one
-// version, a gap, and a JSON Schema that does not compile.
+// It returns ErrInvalidSchema for an invalid name or version, a duplicate version, a gap
+// between versions, or a JSON Schema that does not compile.
 func NewRegistry(schemas ...Schema) (*Registry, error) {
 	r := &Registry{types: map[string][]version{}}
 	for _, s := range schemas {
@@ -92,9 +93,10 @@ func compile(s Schema) (*jsonschema.Schema, error) {
 	return c.Compile(url)
 }
 
-// Upcaster makes a Schema.Upcast of a function on decoded payloads. In a map or an any,
-// a number that no float64 can hold, such as an integer above 2^53, is a json.Number:
-// what convert does not touch stays as it was.
+// Upcaster turns a function that converts decoded payloads into a function for
+// Schema.Upcast. When it decodes into a map or an any, a number that does not fit a
+// float64, such as an integer above 2^53, becomes a json.Number. So values that convert
+// does not touch stay exact.
 func Upcaster[Old, New any](convert func(Old) (New, error)) func([]byte) ([]byte, error) {
 	return func(payload []byte) ([]byte, error) {
 		var before Old
@@ -112,12 +114,11 @@ func Upcaster[Old, New any](convert func(Old) (New, error)) func([]byte) ([]byte
 // Has reports whether versions of a type are registered.
 func (r *Registry) Has(eventType string) bool { return r != nil && r.types[eventType] != nil }
 
-// Upcast returns a record as a program should read it: with the payload led
-// through the upcasters from its own schema version to the newest registered
-// one, and that version. e is not changed, nor is the log. One whose type is not
-// registered is returned as it is.
+// Upcast returns a copy of e whose payload and SchemaVersion are converted to the newest
+// registered version. It changes neither e nor the log. An event whose type is not
+// registered is returned unchanged.
 //
-// Errors: ErrUnknownVersion, and what an upcaster returned.
+// It returns ErrUnknownVersion, or the error of an upcaster.
 func (r *Registry) Upcast(e *Record) (Record, error) {
 	if !r.Has(e.Type) {
 		return *e, nil

@@ -27,9 +27,9 @@ type tail struct {
 	bytes int
 }
 
-// Follow is Read for callers that follow the log: events that another caller has just read
-// come from memory. It may return fewer events than p allows, but none only if there are
-// none.
+// Follow is like Read, for callers that read the end of the log. Events that another
+// caller has just read are served from memory. It may return fewer events than p allows,
+// but returns at least one if there is any.
 //
 // For packages consumer and relay of this module.
 func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error) {
@@ -47,8 +47,9 @@ func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error)
 	return l.Read(ctx, after, p)
 }
 
-// ReadAhead begins to read events after position last for the next Follow, while a caller with
-// a backlog works on the earlier ones. The caller must call wait.
+// ReadAhead prefetches the events after position last in the background, for the next
+// Follow. It lets a caller with a backlog work on earlier events meanwhile. The caller
+// must call wait.
 //
 // For packages consumer and relay of this module.
 func (l *Log) ReadAhead(ctx context.Context, last int64, rows int) (wait func()) {
