@@ -9,7 +9,7 @@ import (
 	"outlog/store"
 )
 
-// Checks are the consumers' consistency checks, for verify.
+// Checks are the consistency checks of the consumers' tables, which `outlog verify` runs.
 var Checks = []store.Check{{Name: "consumers agree", Run: checkConsumers}}
 
 // contradictions are the ways in which cursor, inbox and parked rows of a

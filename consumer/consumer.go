@@ -61,14 +61,14 @@ type Consumer struct {
 var (
 	// ErrRemoved is returned by Run when the consumer was removed while it ran.
 	ErrRemoved = errors.New("consumer was removed")
-	// ErrStuck is returned by Run when an Apply handler or Clear did not return within
-	// Options.DrainTimeout of the stop, and is left behind: the caller should end the
-	// process. Nothing of that batch is stored.
+	// ErrStuck is returned by Run when an Apply handler or Clear is still running
+	// Options.DrainTimeout after a stop. Run abandons that call, and nothing of its batch
+	// is stored. The caller should exit.
 	ErrStuck = errors.New("a handler does not return")
 )
 
-// New returns a consumer that reads log and is woken by source. It does no I/O.
-// Without a source it follows the log by itself.
+// New returns a consumer that reads log whenever source reports new events. If source is
+// nil, the consumer watches the log itself. New does no I/O.
 func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, error) {
 	o, err := o.withDefaults()
 	if err != nil {
@@ -92,11 +92,12 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 // Name returns the consumer's name.
 func (c *Consumer) Name() string { return c.opts.Name }
 
-// Run applies events until ctx ends, then returns nil: the batch under way is
-// finished, external effects have Options.DrainTimeout to end, and nothing
-// counts as a failed attempt. Trouble of the database or the stream is not an
-// error of Run; it backs off and goes on. One instance of a consumer with Do
-// routes may run at a time.
+// Run applies events until ctx ends, and then returns nil. At a stop, it finishes the
+// current batch and gives Do handlers Options.DrainTimeout to return. A stop never counts
+// as a failed attempt. While the database or the stream is unavailable, Run backs off and
+// tries again.
+//
+// Only one instance of a consumer with Do routes may run at a time.
 //
 // Errors: ErrNewTypes, ErrPruned, ErrInvalidOption, ErrRemoved, ErrStuck.
 func (c *Consumer) Run(ctx context.Context) error {

@@ -133,8 +133,9 @@ func (c *Consumer) end(ctx context.Context) error {
 	return errors.Join(failed, err)
 }
 
-// Recover notes that no consumer of db runs. Call it when this process has become the owner
-// of db, before any consumer runs: then those that it does not have are known to be stopped.
+// Recover marks all consumers of db as stopped. Call it after this process has become the
+// owner of db, and before any consumer runs. Otherwise a consumer that crashed, and that
+// this process does not start, would still appear to be running.
 //
 // For package node of this module.
 func Recover(ctx context.Context, db *store.DB) error {
@@ -174,12 +175,13 @@ func (s Start) cursor(ctx context.Context, tx store.Querier) (int64, error) {
 	return s.position, nil
 }
 
-// Late tells every consumer of an event that was put into the log below others,
-// in the transaction that does; only a mirror's log takes such events. For a
-// consumer that is past it the event is parked, due at once: it is applied then,
-// after later ones of its aggregate perhaps, as it came on the stream. A consumer
-// that is not yet there may hold rows that were read without it: its batch does
-// not commit, as after a reset, and it reads again.
+// Late notifies all consumers that a mirror has inserted an event below the end of its
+// log. Call it in the transaction that inserts the event.
+//
+// For a consumer that is already past the event, the event is parked and due at once. It
+// may therefore be applied after later events of its aggregate, in the order of the
+// stream. A consumer that has not reached the event discards any batch that it read
+// without it, and reads again.
 //
 // For package mirror of this module.
 func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
@@ -200,7 +202,7 @@ func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
 	return nil
 }
 
-// Names returns the consumers that have run on this database, by name.
+// Names returns the sorted names of the consumers that have run on this database.
 //
 // For packages internal/cli, internal/engine/retention and internal/service/run of this module.
 func Names(ctx context.Context, db *sql.DB) (names []string, err error) {

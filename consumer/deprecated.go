@@ -29,12 +29,13 @@ type Follower struct {
 	ID        string
 	Position  int64
 	CreatedAt time.Time
-	Skipped   bool // as in Response
+	Skipped   bool // see Response.Skipped
 }
 
-// Following yields up to limit events that wait only for the event of a Do handler, in order, as
-// far as they are in memory. ctx is the handler's. The handler names those that it has finished in
-// Response.Followers; the others get calls of their own.
+// Following lets a Do handler process several events of an aggregate in one call. It
+// yields, in order, up to limit events that are in memory and wait only for the handler's
+// current event. ctx must be the handler's context. The handler lists the events that it
+// has finished in Response.Followers, and is called separately for the others.
 //
 // Deprecated: it was meant for outlog's own targets, whose batches no longer need it.
 func Following(ctx context.Context, limit int) iter.Seq[Event[[]byte]] {

@@ -1,18 +1,19 @@
-// Package consumer applies the events of a log to handlers: each once, in
-// order per aggregate.
+// Package consumer passes the events of a log to handlers. Each event is applied once, and
+// the events of an aggregate are applied in order.
 //
 // # Model
 //
-// The stream says when, the log says what. A delivery from the stream only wakes the
-// consumer; the events themselves are read from the log, after the consumer's own cursor.
-// So a message that the log does not have is never applied, whatever the stream holds, and
-// a stream that is down does not stop the consumer: it is then woken by each commit.
+// A consumer reads events from the log, after its own cursor. A delivery from the stream
+// only wakes it up. So a message that is not in the log is never applied, whatever the
+// stream contains. If the stream is down, the consumer keeps working, and is woken by each
+// commit instead.
 //
-// A batch is one transaction: inbox rows, the handlers' effects, and the
-// cursor commit together, and only then are the deliveries acked.
+// A batch is one transaction, in which the handlers' effects, the inbox rows and the
+// cursor commit together. The inbox is the table that records which events a consumer has
+// applied. Deliveries are acknowledged only after the commit.
 //
-// An event is applied when no parked row says otherwise and its inbox row
-// exists or the cursor is past it.
+// An event that fails is parked, which sets it aside for a retry. An event counts as
+// applied if it is not parked, and it either has an inbox row or the cursor is past it.
 //
 // # Invariants, each with its guard
 //
@@ -32,10 +33,10 @@
 //  8. Only an event that ended the process three times while it ran alone is dead
 //     for that (TestInnocentLongEffect, TestEventThatEndsTheProcessIsIsolated).
 //
-// TestModel plays random histories against a model of all of them, and TestScheduleModel
-// against the rules of scheduling.
+// TestModel checks all of these invariants with random histories, and TestScheduleModel
+// checks the rules of scheduling.
 //
 // Start reading at batch.go. loop.go decides when a batch runs, turn.go which events it
-// handles, and failure.go what becomes of a failed one, which package parked keeps.
-// effects.go hands what is outside the database to package dispatch.
+// handles, and failure.go what happens to an event that fails. Package parked stores such
+// events. effects.go passes the events of Do routes to package dispatch.
 package consumer

@@ -16,8 +16,9 @@ import (
 // the result. This file connects the two. If the consumer has only such routes, the dispatcher also
 // reads the log and moves the cursor; otherwise a batch parks their events for it.
 
-// Dispatched returns the only route of a consumer whose settings and sender a target supplies. They
-// replace the options of the same names, and may change while the consumer runs.
+// Dispatched returns a route that sends events through t. It must be the consumer's only
+// route. The settings of t replace the Options of the same names, and may change while the
+// consumer runs.
 //
 // For package internal/deliver of this module.
 func Dispatched(t dispatch.Target) Route {

@@ -34,22 +34,21 @@ func (v *verdict) As(target any) bool {
 	return false
 }
 
-// Permanent marks err as one that no further attempt can fix: the event is
-// dead at once.
+// Permanent wraps a handler's error to say that no retry can succeed. The event becomes a
+// dead letter at once.
 func Permanent(err error) error { return &verdict{err, dispatch.Invalid, 0} }
 
-// RetryAfter asks for the next attempt after d, instead of the backoff. It
-// counts as an attempt.
+// RetryAfter wraps a handler's error to schedule the next attempt after d, instead of the
+// usual backoff. The failure counts as an attempt.
 func RetryAfter(d time.Duration, err error) error { return &verdict{err, dispatch.Abandoned, d} }
 
-// Outage says that something the handler needs is down, which is not the
-// event's fault: no attempt is counted, and the consumer slows down to single probes,
-// 100 ms to 30 s apart, until the handler succeeds again.
+// Outage wraps a handler's error to say that a service it needs is down, and that the
+// event is not at fault. The failure does not count as an attempt. The consumer then tries
+// one event at a time, 100 ms to 30 seconds apart, until the handler succeeds again.
 func Outage(err error) error { return &verdict{err, dispatch.Outage, 0} }
 
-// Later says that the handler does not want the event now: it is tried again after
-// delay, and no attempt is counted. Later events of its aggregate wait for it, all
-// others go on.
+// Later wraps a handler's error to postpone the event by delay. This does not count as an
+// attempt. Later events of the same aggregate wait for it, and all other events continue.
 func Later(err error, delay time.Duration) error { return &verdict{err, dispatch.Deferred, delay} }
 
 // Throttled says that the receiver is overloaded and asked for a delay, as the HTTP header

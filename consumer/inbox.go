@@ -19,8 +19,9 @@ import (
 //   - a reset, the only thing that moves a cursor back, undoes the effects of
 //     the events it will handle again, and lowers inbox_through to its target.
 
-// Forget removes the inbox rows of the events after position after, up to
-// through, in the transaction that prunes these events and before it does.
+// Forget deletes the inbox rows of the events whose positions are greater than after and
+// at most through. Call it in the transaction that prunes these events, before they are
+// deleted.
 //
 // For package internal/engine/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
@@ -39,10 +40,10 @@ const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_throug
 	min(c.position, coalesce((SELECT min(position) - 1 FROM outlog_parked WHERE consumer = c.name), c.position)) - ?2
 	FROM outlog_consumers c, outlog_meta m WHERE c.name = ?1`
 
-// TrimInbox removes the inbox rows of up to limit events that lie more than
-// window positions below everything the consumer still needs. It does nothing
-// for fewer than limit positions, so that an idle database is not written to.
-// It reports whether there is more to do.
+// TrimInbox deletes old inbox rows of the named consumer, for up to limit events, and
+// reports whether more can be deleted. It keeps the rows of the last window positions
+// below the cursor and below the oldest parked event. It does nothing until at least limit
+// positions can be trimmed, so that an idle database is not written to.
 //
 // For package internal/engine/retention of this module.
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
@@ -77,9 +78,9 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 	return more, nil
 }
 
-// TrimAttempts removes up to limit rows of the history of failed attempts that
-// are older than age, but for those of events that are parked now, and for
-// discarded ones. It reports whether there may be more.
+// TrimAttempts deletes up to limit records of failed attempts that are older than age, and
+// reports whether there may be more. It keeps the records of events that are parked or
+// were discarded.
 //
 // For package internal/engine/retention of this module.
 func TrimAttempts(ctx context.Context, db *store.DB, age time.Duration, limit int) (more bool, err error) {

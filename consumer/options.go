@@ -35,7 +35,7 @@ const (
 )
 
 var (
-	// Beginning starts with the oldest event the log holds.
+	// Beginning starts with the oldest event in the log.
 	Beginning = Start{kind: startBeginning}
 	// Now starts with the first event appended after the consumer first ran.
 	Now = Start{kind: startNow}
@@ -46,105 +46,121 @@ func At(position int64) Start { return Start{kind: startAt, position: position} 
 
 // Options describes one consumer. Name, Start and Routes are required.
 type Options struct {
-	// Name identifies the consumer for ever: its cursor and inbox are kept
-	// under it. 1 to 64 printable characters, spaces among them; not "relay" nor "relay:upstream".
+	// Name identifies the consumer across restarts, because its cursor and inbox are
+	// stored under this name. It has 1 to 64 printable characters, and may contain spaces.
+	// "relay" and "relay:upstream" are reserved.
 	Name string
-	// Start is where it begins when it runs for the first time.
+	// Start is where the consumer begins when it runs for the first time. After that, it
+	// resumes at its cursor.
 	Start Start
-	// Routes says what to do with events, one route per type. Events of other
-	// types are passed over.
+	// Routes assigns a handler to each event type, with one route per type. Events of
+	// other types are ignored.
 	Routes []Route
-	// BatchRows bounds the events per transaction, 1 to 4096. 0: 512.
+	// BatchRows is the maximum number of events in one transaction, from 1 to 4096.
+	// Defaults to 512.
 	BatchRows int
-	// BatchTime bounds how long a batch holds up other writers, 1 ms to 1 s.
-	// 0: 10 ms. At least one event is always done.
+	// BatchTime limits how long one transaction blocks other writers, from 1 ms to 1
+	// second. A batch always handles at least one event. Defaults to 10 ms.
 	BatchTime time.Duration
-	// MaxAttempts is how often a failing event is tried before it is dead, 1 to 1000.
-	// 0: 20, which with the default delays takes 40 minutes; with a Do route 25, which takes
-	// three days. A handler whose service is down says so with Outage, which counts
-	// no attempt. Nor does a plain error count while the events of 20 aggregates and more
-	// fail and none succeeds.
+	// MaxAttempts is the number of failed attempts after which an event is dead, from 1 to
+	// 1000. Defaults to 20, which takes 40 minutes with the default backoff. If the
+	// consumer has a Do route, it defaults to 25, which takes three days.
+	//
+	// An error wrapped with Outage does not count as an attempt. Other errors do not count
+	// either while the events of 20 or more aggregates fail and none succeeds.
 	MaxAttempts int
-	// The delay before the next attempt doubles with each one from BackoffMin to
-	// BackoffMax, less up to a fifth at random. 0: 100 ms and 5 min, with a Do route 12 h;
-	// BackoffMax is never less than BackoffMin.
+	// BackoffMin and BackoffMax set the delay before a retry. The delay starts at
+	// BackoffMin and doubles with each attempt up to BackoffMax, and is shortened by up to
+	// 20% at random. BackoffMin defaults to 100 ms. BackoffMax defaults to 5 minutes, or
+	// to 12 hours if the consumer has a Do route, and is never less than BackoffMin.
 	BackoffMin, BackoffMax time.Duration
-	// OnDead says what a dead event does to the later ones of its aggregate:
-	// Block (default) makes them wait for a redrive or discard, Skip lets them
-	// go on, out of order.
+	// OnDead says whether the later events of an aggregate wait for a dead event. With
+	// Block, they wait until it is retried or discarded. With Skip, they continue without
+	// it, which gives up their order. Defaults to Block.
 	OnDead OnDead
-	// Concurrency is how many external effects (Do) run at once, 1 to 1024.
-	// 0: 8.
+	// Concurrency is the maximum number of Do handlers that run at once, from 1 to 1024.
+	// Defaults to 8.
 	Concurrency int
 	// Rate limits the calls of Do handlers per second, from 0.00001 to 1,000,000. The calls
 	// are evenly spaced, and retries count too. If zero, there is no limit.
 	Rate float64
-	// DueBy, when set, limits the consumer to one pass. It retries only the events that
-	// were due by that time, which must have passed, so an event that fails waits for the next
-	// Run. Unless it has Apply routes, it never backs off as a whole.
+	// DueBy, if set, limits the consumer to one pass over its failed events. It retries
+	// only those that were due by this time, which must be in the past. So an event that
+	// fails again waits for the next Run. The consumer as a whole then never backs off,
+	// unless it has Apply routes.
 	DueBy time.Time
-	// Room, when set, says how many more external effects may begin now, beside
-	// Concurrency: what the workers that wait for them can take, for example. It is
-	// called often, must not block, and counts an effect from the call of
-	// its handler on. nil: only Concurrency limits them.
+	// Room returns how many more Do handlers may start now, for example the number of idle
+	// workers. This limit applies in addition to Concurrency. Room is called often and
+	// must not block. Its result must account for a call as soon as the handler has been
+	// entered. If nil, only Concurrency limits the calls.
 	Room func() int
-	// RoomMade makes the consumer ask Room again at once. Without it, it asks within
-	// Poll. A channel of capacity 1 and a send that does not wait are enough.
+	// RoomMade signals that the result of Room has grown, so that the consumer calls Room
+	// again at once. Without it, the consumer does so within Poll. A channel with capacity
+	// 1 and a non-blocking send are enough.
 	RoomMade <-chan struct{}
-	// OutOfProcess says that Do handlers only pass their events on, and the work is
-	// done outside of this process: so the death of the process says nothing about
-	// the events under way.
+	// OutOfProcess says that the Do handlers only forward their events to another process.
+	// If this process crashes, the events in flight are then not suspected of having
+	// caused the crash.
 	OutOfProcess bool
-	// HandlerTimeout ends the context of a Do handler, 1 ms to 24 h. 0: 30 s. An Apply
-	// handler is only named in the log then. After ten times as long, and at least 5 min,
-	// it is left behind: what it wrote is undone, and its event is dead. A command that
-	// changes a consumer interrupts it after seconds.
+	// HandlerTimeout is the time after which the context of a Do handler is cancelled,
+	// from 1 ms to 24 hours. Defaults to 30 seconds.
+	//
+	// An Apply handler that exceeds it is only logged at first. After ten times this long,
+	// and at least 5 minutes, the handler is abandoned: its writes are undone and its
+	// event is dead. A command that changes a consumer interrupts such a handler within
+	// seconds.
 	HandlerTimeout time.Duration
-	// DrainTimeout is how long a stop waits for handlers and Clear, 1 ms to
-	// 10 min. 0: 5 s. A reset waits six times as long for running Do handlers.
+	// DrainTimeout is how long a stop waits for running handlers and Clear, from 1 ms to
+	// 10 minutes. A reset waits six times as long for running Do handlers. Defaults to 5
+	// seconds.
 	DrainTimeout time.Duration
-	// NewTypes says what a start does about event types that the consumer had no
-	// route for when it last ran. 0: Refuse.
+	// NewTypes says what happens at a start if a route was added for an event type whose
+	// events the consumer has already passed. Defaults to Refuse.
 	NewTypes NewTypes
-	// Clear undoes exactly the effects of events at positions above after, in
-	// the transaction that resets the consumer. nil: it cannot be reset to an
-	// earlier position.
+	// Clear must undo the effects of all events whose positions are greater than after,
+	// and of no others. It runs in the transaction that resets the consumer. If nil, the
+	// consumer cannot be reset to an earlier position.
 	Clear func(ctx context.Context, tx *store.Tx, after int64) error
-	// ClearAll says that Clear can only undo everything: resets go to the
-	// beginning or nowhere, and nowhere once an event it has handled is pruned.
+	// ClearAll says that Clear always undoes the effects of all events. The consumer can
+	// then be rewound only to the beginning, and not at all once an event that it has
+	// handled is pruned.
 	ClearAll bool
-	// Poll is the longest time without a look at the log, and at what people ask
-	// for, 10 ms to 1 min. 0: 1 s. When nothing was committed since the last
-	// look, the next follows within Poll of a commit, or after a minute.
+	// Poll is how often the consumer checks the log and the requests of operators, from
+	// 10 ms to 1 minute. While nothing is committed, it checks only once a minute, and
+	// again within Poll of the next commit. Defaults to 1 second.
 	Poll time.Duration
-	// TracerProvider makes a span of each call of a handler for an event that is
-	// part of a trace. nil: none, but what a handler appends stays in the trace.
+	// TracerProvider creates a span for each handler call whose event is part of a trace.
+	// If nil, no spans are created, but the events that a handler appends still belong to
+	// the trace.
 	TracerProvider trace.TracerProvider
-	// Logger receives the consumer's messages. nil: slog.Default() receives warnings and
-	// errors.
+	// Logger receives the consumer's messages. If nil, warnings and errors go to
+	// slog.Default().
 	Logger *slog.Logger
-	// Failpoint, when set, is called at the named points of the consumer's
-	// loop; an error fails the step. For tests only.
+	// Failpoint is for tests only. If set, it is called at named points of the consumer's
+	// loop, and an error from it makes that step fail.
 	Failpoint func(point string) error
 }
 
-// OnDead is what a dead event does to the later ones of its aggregate.
+// OnDead says whether the later events of an aggregate wait for a dead event.
 type OnDead int
 
 const (
-	Block OnDead = iota // they wait
-	Skip                // they go on
+	// Block makes later events wait until the dead event is retried or discarded.
+	Block OnDead = iota
+	// Skip lets later events continue without the dead event.
+	Skip
 )
 
-// NewTypes is what becomes of the events of a new type that lie at or below the
-// cursor of a consumer, so that it has passed over them.
+// NewTypes says what happens when a consumer gets a route for a new event type, and its
+// cursor has already passed events of that type.
 type NewTypes int
 
 const (
-	// Refuse fails the start with ErrNewTypes.
+	// Refuse makes Run return ErrNewTypes.
 	Refuse NewTypes = iota
-	// FromNow leaves them out for good, unless the consumer is reset: it handles
-	// the type from its cursor on. Admin lists and verify show what is left out.
+	// FromNow handles the new type from the consumer's cursor on. Earlier events of the
+	// type are skipped unless the consumer is reset. The outlog command's lists and
+	// `outlog verify` show what was skipped.
 	FromNow
 )
 
@@ -153,14 +169,13 @@ func (d OnDead) String() string { return [...]string{"block", "skip"}[d] }
 var (
 	// ErrInvalidOption is returned for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
-	// ErrNewTypes is returned at start when the consumer has routes for event
-	// types that its last run did not have, so that events of those types may
-	// lie at or below its cursor; the caller should start another consumer, reset this
-	// one, or leave those events out with NewTypes: FromNow.
+	// ErrNewTypes is returned by Run when the consumer has a route for a new event type,
+	// and its cursor has already passed events of that type. The caller should handle the
+	// type in another consumer, reset this one, or skip those events by setting
+	// Options.NewTypes to FromNow.
 	ErrNewTypes = errors.New("consumer has routes for new event types")
-	// ErrPruned is returned when a start position, or what a reset would have to
-	// handle again, lies below the oldest event the log holds; the caller should
-	// start at that one or later.
+	// ErrPruned is returned when a start position or a reset needs events that were
+	// already pruned. The caller should start at the oldest event in the log or later.
 	ErrPruned = outbox.ErrPruned
 )
 

@@ -12,28 +12,32 @@ import (
 	"outlog/store"
 )
 
-// Outcome is what a consumer has done with an event. State is
+// Outcome describes what a consumer has done with an event. State is one of these:
 //
-//   - applied: its effect is there, since AppliedAt if that is still known;
-//   - parked: it failed, or waits for one that did; see Parked;
-//   - discarded: a person gave it up for this consumer;
-//   - skipped: the consumer left it out (an operator moved its cursor, the type
-//     is newer to it, or its handler reported Response.Skipped);
-//   - pending: the consumer is not there yet;
-//   - passed_over: the consumer has no route for the type, or began later.
+//   - applied: the handler succeeded. AppliedAt says when, if that is still known.
+//   - parked: the event failed, or waits for an event that did. See Parked.
+//   - discarded: an operator discarded the event for this consumer.
+//   - skipped: an operator moved the cursor past the event, its route was added
+//     later, or its handler reported Response.Skipped.
+//   - pending: the consumer has not reached the event yet.
+//   - passed_over: the consumer has no route for the type, or started after the event.
 type Outcome struct {
-	Name      string     `json:"name"` // of the consumer
+	// Name is the consumer's name.
+	Name      string     `json:"name"`
 	State     string     `json:"state"`
 	AppliedAt *time.Time `json:"applied_at,omitempty"`
 	Parked    *Parked    `json:"parked,omitempty"`
 }
 
-// Parked is why and how an event is parked.
+// Parked describes an event that a consumer has set aside, for example to retry it.
 type Parked struct {
-	State         string     `json:"state"` // running, retrying, blocked, delayed, dead
-	Attempts      int64      `json:"attempts"`
-	LastError     string     `json:"last_error"`
-	NextAttemptAt *time.Time `json:"next_attempt_at,omitempty"` // of retrying and delayed
+	// State is "running", "retrying", "blocked", "delayed" or "dead".
+	State     string `json:"state"`
+	Attempts  int64  `json:"attempts"`
+	LastError string `json:"last_error"`
+	// NextAttemptAt is when the event is due. It is set only in the states retrying and
+	// delayed.
+	NextAttemptAt *time.Time `json:"next_attempt_at,omitempty"`
 }
 
 // outcomes says where the event with id ?1, position ?2 and type ?3 stands with
@@ -56,8 +60,8 @@ SELECT c.name,
   LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.event_id = ?1
  ORDER BY c.name`
 
-// Outcomes returns what each consumer that has ever run here has done with an
-// event, by name. None gives an empty slice.
+// Outcomes returns what each consumer of this database has done with an event, sorted by
+// consumer name. It returns an empty slice if no consumer has ever run.
 func Outcomes(ctx context.Context, q store.Querier, eventID string, position int64, eventType string) ([]Outcome, error) {
 	all, err := store.All(ctx, q, scanOutcome, outcomes, eventID, position, eventType)
 	if err != nil {
@@ -90,15 +94,16 @@ func instant(micros sql.Null[int64]) *time.Time {
 	return &t
 }
 
-// ErrParked is returned by WaitApplied when the event is parked because it, or
-// one before it, failed; the caller should not wait longer for it.
+// ErrParked is returned by WaitApplied when the event, or an earlier event of its
+// aggregate, has failed. The caller should stop waiting for it.
 var ErrParked = errors.New("event is parked")
 
-// WaitApplied returns nil when the event at position is applied, or passed
-// over because the consumer has no route for it or a person discarded it;
-// ErrParked when it failed, or waits for one of its aggregate that did;
-// ctx's error when ctx ends first. An external effect that is under way is
-// waited for, and so is one that only waits for its turn.
+// WaitApplied blocks until the consumer has finished the event at position. It returns nil
+// if the event was applied or discarded, or if the consumer has no route for it. It keeps
+// waiting while the event's Do handler is running or waits for its turn.
+//
+// It returns ErrParked if the event or an earlier event of its aggregate has failed, and
+// ctx's error if ctx ends first.
 func (c *Consumer) WaitApplied(ctx context.Context, position int64) error {
 	for {
 		c.mu.Lock()

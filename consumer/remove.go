@@ -9,20 +9,24 @@ import (
 	"outlog/store"
 )
 
-// Removed is what the removal of a consumer took away.
+// Removed says what Remove has deleted.
 type Removed struct {
 	Consumer string `json:"consumer"`
-	Inbox    int64  `json:"inbox"`  // rows that said what it had applied
-	Parked   int64  `json:"parked"` // events it had not, which are history now
+	// Inbox is the number of inbox rows deleted. They recorded the events that the
+	// consumer had applied.
+	Inbox int64 `json:"inbox"`
+	// Parked is the number of parked events that were dropped without being applied. They
+	// remain in the history.
+	Parked int64 `json:"parked"`
 }
 
-// Remove deletes what outlog keeps of a consumer that does not run, so that it keeps nothing
-// from being pruned. What it did to the application's tables stays. A consumer of that name
-// that runs again starts over, and knows nothing of the old one.
+// Remove deletes the stored state of a consumer, so that it no longer blocks pruning. The
+// consumer must not be running. Its effects in the application's tables stay. A consumer
+// that later runs under the same name starts as a new one.
 //
-// A large inbox is deleted in several transactions after the consumer itself. If that is cut
-// short, the next Remove goes on with it, and so does a new consumer of the name before it
-// begins.
+// A large inbox is deleted afterwards, in several transactions. If that is interrupted,
+// the next Remove finishes it, and so does a new consumer of the same name before it
+// starts.
 //
 // Errors: ErrUnknown, or the store's.
 //

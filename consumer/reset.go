@@ -20,17 +20,18 @@ import (
 // the owner executes within Options.Poll, in one transaction: undo, inbox and
 // parked rows above the target go, cursor, generation + 1.
 
-// ResetRequest says where a consumer should go on.
+// ResetRequest describes a reset, which moves a consumer's cursor.
 type ResetRequest struct {
-	// To is "beginning", "now" or a position: the cursor to be.
+	// To is the new cursor: "beginning", "now" or a position.
 	To string `json:"to"`
-	// Force resets a consumer that appends events. Those it appended stay in the
-	// log and are not appended again, as long as the handler gives the same ones.
+	// Force allows the reset of a consumer that appends events. The events that it has
+	// appended stay in the log. They are not appended again, as long as the handler
+	// produces the same events.
 	Force bool `json:"force,omitempty"`
 	// KeepDiscarded leaves discarded events discarded; otherwise they are
 	// handled again.
 	KeepDiscarded bool `json:"keep_discarded,omitempty"`
-	// Reason is kept in the history. It may be "".
+	// Reason is an optional note that is stored in the history.
 	Reason string `json:"reason,omitempty"`
 }
 
@@ -41,8 +42,8 @@ var (
 	// ErrAppends is returned for a reset of a consumer that appends events,
 	// unless it is forced.
 	ErrAppends = errors.New("consumer appends events; force the reset")
-	// ErrEffectsRunning is returned for a reset while external effects do not
-	// end in time; the caller should try again.
+	// ErrEffectsRunning is returned for a reset when running Do handlers do not return in
+	// time. The caller should try again.
 	ErrEffectsRunning = errors.New("external effects are running")
 )
 
@@ -251,14 +252,14 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, q ResetReq
 // ErrUnknown is returned for a consumer that has never run on this database.
 var ErrUnknown = errors.New("no such consumer")
 
-// RefusedError is returned by AwaitReset when the reset was refused, in the
-// words of the program that refused it.
+// RefusedError is returned by AwaitReset when the program that runs the consumer has
+// refused the reset. Reason is that program's error message.
 type RefusedError struct{ Reason string }
 
 func (e *RefusedError) Error() string { return e.Reason }
 
-// WithdrawReset takes back a request that is not served yet. It reports
-// false when it is too late: AwaitReset then tells how it ended.
+// WithdrawReset cancels a reset request that has not been executed yet. It returns false
+// if it is too late; AwaitReset then returns the result.
 //
 // For package internal/admin of this module.
 func WithdrawReset(ctx context.Context, tx outbox.Execer, id int64, now time.Time) (bool, error) {
@@ -266,8 +267,8 @@ func WithdrawReset(ctx context.Context, tx outbox.Execer, id int64, now time.Tim
 	return n == 1, err
 }
 
-// AwaitReset returns nil when the request is done, a *RefusedError that says why
-// when it was refused, or ctx's error.
+// AwaitReset waits until the reset request id has been executed, and returns nil. It
+// returns a *RefusedError if the reset was refused, and ctx's error if ctx ends first.
 func AwaitReset(ctx context.Context, db *sql.DB, id int64) error {
 	for {
 		var done int64

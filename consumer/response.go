@@ -2,23 +2,24 @@ package consumer
 
 import "context"
 
-// Response is what the receiver of an external effect answered.
+// Response is the response that a Do handler got from its receiver. See Report.
 type Response struct {
 	// Status is the HTTP status or a command's exit status, or 0 if there is none.
 	Status int
 	// Text is the response to a call that succeeded; its first 1 KiB is kept. For a call
 	// that failed, the handler's error is kept instead.
 	Text string
-	// Group says which failures belong together. Failures with the same Status form one
-	// group if this text differs only in numbers, ids and quoted text. If it is empty,
-	// the first line of the error is used.
+	// Group is the text by which failures are grouped for display. Failures with the same
+	// Status form one group if this text differs only in numbers, ids and quoted text.
+	// Defaults to the first line of the error.
 	Group string
 	// Skipped says that the handler has sent nothing, because the event is not meant for the
 	// receiver. If the handler returns nil, the event is finished, but the call proves nothing
 	// about the receiver: it ends no back-off, counts as no delivery, and does not use up
 	// Options.Rate. Outcomes reports the event as skipped.
 	Skipped bool
-	// Followers are the first events of Following, if a successful call has finished them too.
+	// Followers lists the leading events from Following that a successful call has also
+	// finished.
 	//
 	// Deprecated: see Following.
 	Followers []Follower

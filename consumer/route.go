@@ -17,21 +17,28 @@ import (
 
 // Event is an event with its payload decoded to T.
 type Event[T any] struct {
-	ID               string // ULID
-	Position         int64  // in the log
-	AggregateType    string
-	AggregateID      string
-	AggregateVersion int64 // from 1
+	// ID is the event's ULID.
+	ID string
+	// Position is the event's position in the log.
+	Position      int64
+	AggregateType string
+	AggregateID   string
+	// AggregateVersion is the aggregate's version after this event, starting at 1.
+	AggregateVersion int64
 	Type             string
 	SchemaVersion    int
-	ContentType      string // of the payload as it was appended
-	Headers          map[string]string
-	CreatedAt        time.Time // UTC
-	Attempt          int       // from 1
-	Data             T
+	// ContentType is the media type with which the payload was appended.
+	ContentType string
+	Headers     map[string]string
+	// CreatedAt is the time of the append, in UTC.
+	CreatedAt time.Time
+	// Attempt is the number of this attempt, starting at 1.
+	Attempt int
+	Data    T
 }
 
-// Route says what a consumer does with events of one type, or with DoAny of many.
+// Route assigns a handler to the events of one type, or of several types with DoAny.
+// Create one with Apply, Do or DoAny.
 type Route struct {
 	eventType string          // of DoAny the types, joined with ", "
 	patterns  []string        // the types as they are stored; see routes
@@ -42,19 +49,22 @@ type Route struct {
 	handle func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error
 }
 
-// Type returns the event type the route is for; of DoAny the types, joined with ", ".
+// Type returns the route's event type. For a DoAny route, it returns the types joined with
+// ", ".
 func (r Route) Type() string { return r.eventType }
 
-// Apply routes events of a type to a handler whose effect is in the database.
-// The handler runs in the transaction that also records the event as applied:
-// both happen or neither, so the effect happens once. The handler must keep to
-// tx, and must not wait for anything outside it: all writers wait meanwhile.
+// Apply routes the events of a type to a handler that writes to the database. The handler
+// runs in the transaction that records the event as applied, so its effect happens
+// once. The handler must write only through tx, and must not wait for anything else,
+// because all other writers wait for it.
 //
-// An error undoes what the handler did and parks the event; later events of
-// the same aggregate wait for it, other aggregates go on; see Permanent,
-// RetryAfter and Outage. The payload is decoded as JSON; one that does not
-// decode is dead at once. Events that the handler appends get ids derived from
-// e, so that applying e again appends nothing new.
+// An error undoes the handler's writes and parks the event for a retry. Later events of
+// the same aggregate wait for it, and other aggregates continue. See Permanent, RetryAfter
+// and Outage.
+//
+// The payload is decoded as JSON, and an event that cannot be decoded is dead at once.
+// Events that the handler appends get ids derived from e, so that applying e again appends
+// nothing new.
 func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.Tx, e Event[T]) error) Route {
 	if handler == nil {
 		return Route{eventType: eventType}
@@ -68,10 +78,11 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 	}}
 }
 
-// Do routes events of a type to a handler whose effect is outside the
-// database. It is called at least once per event, in order per aggregate,
-// beside other aggregates; pass e.ID on as the idempotency key. ctx ends after
-// Options.HandlerTimeout, and when a stopping node runs out of patience.
+// Do routes the events of a type to a handler whose effect is outside the database. The
+// handler is called at least once per event, so pass e.ID to the receiver as the
+// idempotency key. The events of an aggregate are handled in order, and different
+// aggregates concurrently. ctx is cancelled after Options.HandlerTimeout, or
+// Options.DrainTimeout after a stop.
 //
 // An error parks the event; see Permanent, RetryAfter and Outage. Events that
 // the handler appends under ctx get ids derived from e, so that a second call
@@ -85,13 +96,14 @@ func Do[T any](eventType string, handler func(ctx context.Context, e Event[T]) e
 	return r
 }
 
-// DoAny is Do for events of many types, with their payloads as they were appended:
-// webhooks, commands, and whatever else passes events on. In types, * stands for any
-// text, also for none; no types mean all of them. A type that the consumer also has
-// a route of its own for goes there.
+// DoAny is like Do, but handles events of many types and does not decode their payloads.
+// It suits handlers that forward events, for example to webhooks or commands. In types, *
+// matches any text, including none. An empty list matches all types. A route for a single
+// type takes precedence over DoAny.
 //
-// A type that appears later needs no decision: its events are handled from the first
-// one on. When types are added, the new ones are handled from the consumer's cursor on.
+// A matching type that first appears later is handled from its first event on. A type that
+// is added to the list is handled from the consumer's cursor on, regardless of
+// Options.NewTypes.
 func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) error) Route {
 	if len(types) == 0 {
 		types = []string{"*"}
@@ -193,12 +205,13 @@ var (
 	wild    = strings.NewReplacer("?", "[?]", "[", "[[]")
 )
 
-// Takes returns the SQL condition that an event is of a type that a consumer has a
-// route for. eventType and types are SQL expressions: the event's type, and the
-// consumer's column types. Most consumers have no wildcard, which makes it a look-up.
+// Takes returns an SQL condition that is true if a consumer has a route for an event's
+// type. Both arguments are SQL expressions: eventType for the event's type, and types for
+// the consumer's column of that name. The condition is a plain look-up for a consumer
+// without wildcards.
 //
-// eventType is never evaluated in a query on json_each, where a name such as type, id or
-// value would mean that function's own column instead of the caller's.
+// eventType may refer to a column named type, id or value. The condition never evaluates
+// it inside a query on json_each, whose own columns have these names.
 //
 // For packages internal/admin, internal/cli and internal/service/run of this module.
 func Takes(eventType, types string) string {

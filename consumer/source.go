@@ -14,12 +14,13 @@ import (
 
 // Delivery is one message that a Source has read from the stream.
 type Delivery struct {
-	// LogID is the log the message says it comes from; "" for a foreign message.
+	// LogID is the id of the log that the message claims to come from, or "" if no relay
+	// wrote the message.
 	LogID string
 	// Seq is the message's stream sequence.
 	Seq uint64
-	// Record says which event it is: Position and EventID. The rest comes from the
-	// log.
+	// Record identifies the event by its Position and EventID. The consumer reads the
+	// other fields from the log.
 	Record outbox.Record
 	// Ack tells the stream that this delivery and all before it from the same
 	// Source are finished. It does not wait for the broker.
@@ -29,10 +30,10 @@ type Delivery struct {
 // Source reads the stream, to tell a consumer when the log has new events. It need not keep a
 // position on the server: the consumer's cursor is in the database.
 type Source interface {
-	// Fetch blocks until there is at least one delivery, and returns up to max
-	// of those that are there, in stream order. It returns ctx's error when
-	// ctx ends, and any other error when the broker is down; the caller backs
-	// off and calls again. It may return none, which says that the broker answers.
+	// Fetch blocks until deliveries are available, and returns up to max of them in stream
+	// order. It may return none, to show that the broker is responding. It returns ctx's
+	// error when ctx ends. Any other error means that the broker is down, and the caller
+	// backs off and calls again.
 	Fetch(ctx context.Context, max int) ([]Delivery, error)
 }
 
@@ -137,11 +138,12 @@ func isRow(rows []outbox.Record, d outbox.Record) bool {
 	return found && rows[i].EventID == d.EventID
 }
 
-// Shared is one source for several consumers of a log: a delivery costs as much processor
-// time as applying an event does, so each comes once, whatever the number of consumers.
+// Shared lets several consumers of a log use one Source. Each message is then fetched only
+// once, which matters because fetching it costs as much processor time as applying an
+// event.
 //
-// A delivery is acknowledged as soon as all have been told, so no consumer waits for
-// another that is slow or paused.
+// A delivery is acknowledged as soon as all consumers have been notified, so a slow or
+// paused consumer does not block the others.
 type Shared struct {
 	source Source
 	turn   chan struct{} // capacity 1: held by the branch that fetches for all
@@ -150,14 +152,15 @@ type Shared struct {
 	branches []*branch
 }
 
-// Share returns source, to be shared by the callers of Source.
+// Share wraps source so that several consumers can use it. Call Shared.Source once for
+// each of them.
 //
 // For package node of this module.
 func Share(source Source) *Shared {
 	return &Shared{source: source, turn: make(chan struct{}, 1)}
 }
 
-// Source returns the source for one more consumer, which gets what is fetched
+// Source returns a source for one more consumer. It gets the deliveries that are fetched
 // from now on.
 func (s *Shared) Source() Source {
 	b := &branch{shared: s, held: make(chan []Delivery, 1)}
@@ -167,7 +170,8 @@ func (s *Shared) Source() Source {
 	return b
 }
 
-// Leave ends a source that Source has returned: nothing is kept for it any more.
+// Leave removes a source that Source has returned, so that no more deliveries are buffered
+// for it.
 func (s *Shared) Leave(source Source) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -11,40 +11,77 @@ import (
 // What a consumer says of itself, and what it learns from a batch or an effect
 // that has ended.
 
-// Status is a consumer's state, for people and metrics.
+// Status is a snapshot of a consumer's state, for operators and metrics.
 type Status struct {
-	Name         string
-	Position     int64     // the cursor
-	MovedAt      time.Time // when it changed, an event was applied, or Run began
-	Paused       bool      // by a person
-	PausedSince  time.Time // by itself, zero if it is not
+	Name string
+	// Position is the consumer's cursor.
+	Position int64
+	// MovedAt is when the cursor last moved, an event was last applied, or Run began.
+	MovedAt time.Time
+	// Paused reports whether an operator has paused the consumer.
+	Paused bool
+	// PausedSince is when the consumer began to back off by itself, or zero if it is not
+	// backing off. PausedReason says why.
+	PausedSince  time.Time
 	PausedReason string
-	Applied      int64     // events applied by this process, without those that a handler skipped
-	Parked       int64     // events parked by this process
-	Failed       int64     // attempts that failed and were counted
-	Outages      int64     // those that a handler called an outage, and that were not
-	Strays       int64     // deliveries that are not in the log, ignored
-	SourceDown   bool      // the stream does not answer; the log is read instead
-	SourceSince  time.Time // when that began, zero if it has not
-	SourceError  string    // why
-	TroubleSince time.Time // of the database, zero if there is none
-	LastError    string    // of that trouble
-	Handling     string    // type and id of the event in a handler now, the longest there, "" if none
-	HandlingFor  time.Duration
-	Overdue      bool // that handler has taken longer than it should
-	NoRoom       bool // Options.Room keeps the next external effect from beginning
+	// Applied counts the events that this process has applied, except those that a handler
+	// skipped.
+	Applied int64
+	// Parked counts the events that this process has parked.
+	Parked int64
+	// Failed counts the failures that counted as an attempt.
+	Failed int64
+	// Outages counts the failures that were treated as an outage, and so did not count as
+	// an attempt.
+	Outages int64
+	// Strays counts the deliveries that were ignored because their events are not in the
+	// log.
+	Strays int64
+	// SourceDown reports whether the stream is unavailable. The consumer then watches the
+	// log itself.
+	SourceDown bool
+	// SourceSince is when the stream became unavailable, or zero if it is available.
+	SourceSince time.Time
+	// SourceError says why the stream is unavailable.
+	SourceError string
+	// TroubleSince is when the database began to fail, or zero if it works.
+	TroubleSince time.Time
+	// LastError is the latest error of the failing database.
+	LastError string
+	// Handling is the type and id of the event that has been in a handler the longest, or
+	// "" if no handler is running. HandlingFor says for how long.
+	Handling    string
+	HandlingFor time.Duration
+	// Overdue reports whether that handler has run too long: more than a second for Apply,
+	// or more than Options.HandlerTimeout for Do.
+	Overdue bool
+	// NoRoom reports whether Options.Room prevents the next Do handler from starting.
+	NoRoom bool
 
-	ActiveSince      time.Time // when Run began, or the consumer was last resumed or reset
-	LastSuccessAt    time.Time // when a handler last succeeded, zero if none has
-	LastFailureAt    time.Time // when the last call failed; zero if it succeeded or returned Later
-	LastFailure      string    // the error of that call
-	SameFailureSince time.Time // since when every call has ended with the same first line
-	Down             bool      // that call returned Outage, or so many returned Throttled that only probes are made
-	Running          int       // calls of handlers that are under way
-	Throttled        bool      // Options.Rate, or the pace after Throttled, holds back events that are due
+	// ActiveSince is when Run began, or when the consumer was last resumed or reset.
+	ActiveSince time.Time
+	// LastSuccessAt is when a handler last succeeded, or zero if none has.
+	LastSuccessAt time.Time
+	// LastFailureAt is when the latest call failed. It is zero if that call succeeded or
+	// returned Later.
+	LastFailureAt time.Time
+	// LastFailure is the error of that call.
+	LastFailure string
+	// SameFailureSince is the time since which all calls have failed with the same first
+	// line in their error.
+	SameFailureSince time.Time
+	// Down reports whether the latest call returned Outage, or so many calls returned
+	// Throttled that the consumer only sends single probes.
+	Down bool
+	// Running is the number of handler calls in progress.
+	Running int
+	// Throttled reports whether events that are due are delayed by Options.Rate, or by the
+	// slowdown after Throttled errors.
+	Throttled bool
 
-	// Latency is from append until the effect was stored, and Handlers the time
-	// spent in handlers, in seconds, of the events of this process.
+	// Latency is a histogram of the time from an event's append until its result was
+	// stored. Handlers is a histogram of the time spent in handlers. Both are in seconds,
+	// and cover the events that this process has handled.
 	Latency, Handlers observe.Snapshot
 }
 
