@@ -17,8 +17,8 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// Broker supervises one embedded NATS server, or follows an external one, and
-// holds the connections to it.
+// Broker runs an embedded NATS server or connects to an external one, and manages the
+// connections to it.
 type Broker struct {
 	opts   Options
 	log    *slog.Logger
@@ -69,14 +69,15 @@ type Broker struct {
 type State struct {
 	// Up says that the server runs and its last health check passed.
 	Up bool
-	// Reason says in words why it is down; "" while it is up.
+	// Reason says why the server is down, or is "" while it is up.
 	Reason string
 	// Err is Reason as an error, for errors.Is.
 	Err error
-	// Restarts counts starts of the server after the first, successful or not;
-	// of an external one, connections.
+	// Restarts counts the attempts to start the server again, successful or not. For an
+	// external server, it counts the attempts to connect again.
 	Restarts int
-	// Quarantines counts stores that were moved away since Run began.
+	// Quarantines counts how often a suspect store directory was moved aside since Run
+	// began.
 	Quarantines int
 }
 
@@ -194,9 +195,10 @@ type interruption chan struct{}
 
 func (interruption) Error() string { return "interrupted on purpose" }
 
-// Interrupt stops the server, or leaves an external one alone, and returns once it is down: it
-// stays down until resume is called. For tests of outages. It waits for the broker to be up
-// first; its error is ctx's.
+// Interrupt simulates an outage, for tests. It waits until the broker is up, and then
+// stops the embedded server or disconnects from the external one. It returns once the
+// broker is down, and the broker stays down until resume is called. Its only error is
+// ctx's.
 func (b *Broker) Interrupt(ctx context.Context) (resume func(), err error) {
 	if err := b.WaitUp(ctx); err != nil {
 		return nil, err
@@ -216,7 +218,8 @@ func (b *Broker) Interrupt(ctx context.Context) (resume func(), err error) {
 	}
 }
 
-// Server says where the stream is: "embedded", or the external servers' host:ports.
+// Server returns "embedded", or the host:port of each external server, separated by
+// commas.
 func (b *Broker) Server() string {
 	if !b.external() {
 		return "embedded"
@@ -254,8 +257,8 @@ func (b *Broker) WaitUp(ctx context.Context) error {
 	}
 }
 
-// AwaitStart waits for the end of the embedded server's first start, but no longer than
-// limit. It does not wait for an external server. It reports whether the server is up.
+// AwaitStart waits up to limit for the embedded server's first start to succeed or fail,
+// and reports whether the server is up. It does not wait for an external server.
 //
 // For packages internal/admin/console and node of this module.
 func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
@@ -268,7 +271,8 @@ func (b *Broker) AwaitStart(limit time.Duration) (up bool) {
 	return b.State().Up
 }
 
-// StreamName is the name of the stream: OUTLOG_ and NATS.Name or the log's id.
+// StreamName returns the name of the stream, which is "OUTLOG_" followed by NATS.Name or,
+// if that is empty, by the log's id.
 func (b *Broker) StreamName() string { return b.stream }
 
 func (b *Broker) setUp() {

@@ -1,16 +1,16 @@
-// Package broker carries the log's events on a JetStream stream inside the
-// process. It is the only package of the project that knows NATS; it implements
+// Package broker provides the NATS JetStream stream to which the log's events are
+// published. It is the only package of the project that uses NATS, and implements
 // relay.Publisher and consumer.Source.
 //
 // Most programs use it through package node.
 //
 // # Model
 //
-// A Broker supervises one embedded NATS server, which listens nowhere unless Options.NATS says
-// so, or follows an external one. The embedded server is started, watched, and started again
-// in process after a failure; two connections, one for the relay and one for the consumers,
-// find the server that runs now by themselves. The stream is a copy of the log, so the store
-// is never trusted: a store that looks damaged is thrown away, and the relay publishes its
+// A Broker runs an embedded NATS server, or connects to an external one. The embedded
+// server opens no port unless Options.NATS asks for one. The Broker starts it, checks its
+// health, and restarts it inside the process after a failure. Its two connections, one for
+// the relay and one for the consumers, reconnect automatically. The stream is only a copy
+// of the log, so a store that looks damaged is discarded, and the relay publishes its
 // events again.
 //
 //	      start fails, or health fails
@@ -50,11 +50,11 @@
 //
 // # Guarantees and non-guarantees
 //
-// An acknowledged message survives the death of the process. A power cut may take
-// the last second of them; the relay finds that at its next start. A node's
-// consumers and mirrors remember themselves how far they have read: the server keeps nothing
-// about them. Two processes must never share a store
-// directory: the server takes no lock, the caller's lock on the database does it.
+// An acknowledged message survives a crash of the process. A power loss may undo the
+// messages of the last second, and the relay publishes them again at its next start.
+// Consumers and mirrors store their own cursors, so the server keeps no state for them.
+// Two processes must never share a store directory. The server takes no lock on it, and
+// relies on the caller's lock on the database.
 //
 // Start reading in broker.go (Run), then server.go, watch.go, publisher.go
 // (Append) and reader.go. The wire format is in codec.go.

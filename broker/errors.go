@@ -7,8 +7,8 @@ var (
 	// wraps the field, the value and the range. The caller should fix the
 	// configuration.
 	ErrInvalidOption = errors.New("invalid broker option")
-	// ErrInsecure is returned by New for a listener that would let strangers read
-	// the log; the text says what is missing.
+	// ErrInsecure is returned by New when NATS.Listen would let unauthorized clients read
+	// the log. The message says which setting is missing.
 	ErrInsecure = errors.New("insecure listener")
 	// ErrDown is returned when the server is not up, or cannot be reached; State says why.
 	// The caller should back off and call again.
@@ -17,14 +17,14 @@ var (
 	// exist (yet, or while it is rebuilt). The caller should back off: the relay
 	// creates it.
 	ErrNoStream = errors.New("the stream does not exist")
-	// ErrStoreDir is found in State.Err when the store directory cannot be used,
-	// for example because a regular file has its name. Run tries again until
-	// a person corrects it.
+	// ErrStoreDir appears in State.Err when the store directory cannot be used, for
+	// example because its path is a regular file. Run keeps trying until an operator fixes
+	// it.
 	ErrStoreDir = errors.New("the broker's store directory cannot be used")
-	// ErrStuck is returned by Run when the server neither started nor stopped
-	// within its time limit. A goroutine inside it cannot be killed and may eat
-	// memory without bound, so the caller must end the process; the next start
-	// quarantines the store if it was the start that hung.
+	// ErrStuck is returned by Run when the embedded server did not start or stop within
+	// its time limit. The caller must exit, because the server's goroutines cannot be
+	// killed and may use unlimited memory. If a start hung, the next start moves the store
+	// directory aside.
 	ErrStuck = errors.New("the embedded server hangs")
 	// ErrRunning is returned by Run when the broker runs already.
 	ErrRunning = errors.New("the broker runs already")

@@ -33,18 +33,21 @@ type HubOptions struct {
 	// picks a free port.
 	Host string
 	Port int
-	// Key is the key for TLS. If nil, the hub listens without TLS, for a proxy that ends it.
+	// Key is the private key for TLS. If nil, the hub listens without TLS, for use behind
+	// a proxy that terminates TLS.
 	Key *ecdsa.PrivateKey
-	// Subject is followed by a site's name in the only subject that the site may publish to.
+	// Subject is the prefix of the sites' subjects. A site may publish only to Subject +
+	// "." + its name.
 	Subject string
 	// Hash returns the SHA-256 of a site's secret, or nil if the site may not log in. The hub
 	// calls it for each login and each request.
 	Hash func(ctx context.Context, site string) ([]byte, error)
-	// Login, if set, is called for each attempt to log in, before Hash. name is any text that the
-	// client gave, and hash is the SHA-256 of its secret. Both are empty for a client that
-	// refused the hub's key, and so never sent them.
+	// Login, if set, is called for each login attempt, before Hash. name is the unverified
+	// name that the client sent, and hash is the SHA-256 of its secret. Both are empty if
+	// the client rejected the hub's key, because it then never sends them.
 	Login func(ctx context.Context, name string, hash []byte, from string)
-	// Logger receives the server's messages, at level debug because strangers cause most of them.
+	// Logger receives the server's messages. They are logged at debug level, because
+	// unknown clients cause most of them.
 	Logger *slog.Logger
 }
 
@@ -125,7 +128,7 @@ func hubTLS(key *ecdsa.PrivateKey) (*tls.Config, error) {
 	return &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}, err
 }
 
-// Pin returns the text by which Line.LogIn recognises a hub with this key.
+// Pin returns the fingerprint of key. A site passes it to Line.LogIn to verify the hub.
 //
 // For package internal/fleet/headquarters of this module.
 func Pin(key *ecdsa.PrivateKey) (string, error) {
@@ -141,7 +144,8 @@ func pinOf(publicKeyInfo []byte) string {
 // Address returns the host and port on which the hub listens.
 func (h *Hub) Address() string { return h.address }
 
-// Line returns a line to the hub inside the process, for Answer.
+// Line returns an in-process connection to the hub, on which the caller can run
+// Line.Answer.
 func (h *Hub) Line() *Line {
 	return &Line{nats: NATS{URL: "nats://hub.invalid"}, name: "outlog headquarters", log: h.log, hub: h, login: login{user: hubOwner, secret: h.secret}}
 }

@@ -21,9 +21,10 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Line carries requests and responses over NATS servers, which need no JetStream. It connects
-// when it is used, and again at the next use after the connection has ended. So only the caller
-// notices a missing server or permission, and the caller decides when to try again.
+// Line is a connection for requests and responses through NATS servers, which do not need
+// JetStream. It connects on first use, and reconnects on the next use after the connection
+// has ended. It never retries in the background, so a missing server or permission is
+// reported only to the caller, which decides when to try again.
 //
 // For packages internal/fleet, internal/fleet/headquarters, internal/service/run and node of this module.
 type Line struct {
@@ -88,8 +89,8 @@ const (
 	pongTimeout = 15 * time.Second
 )
 
-// NewLine returns a line to the servers of n.URL. The connection is shown on the server
-// under this name. It does no I/O. Errors: ErrInvalidOption.
+// NewLine returns a Line to the servers of n.URL. name is the connection's name on the
+// server. NewLine does no I/O, and returns ErrInvalidOption if n is not valid.
 //
 // For packages internal/service/run and node of this module.
 func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
@@ -103,12 +104,12 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 	return &Line{nats: n, name: name, log: platform.LoggerOption(logger)}, nil
 }
 
-// LogIn makes the line log in at a Hub, as the site that NATS.Name names. With a pin, the line
-// accepts only the server whose key has that Pin, regardless of authorities, names and dates.
-// Call it before the line is used.
+// LogIn sets the secret with which the Line logs in at a Hub, as the site NATS.Name. If
+// pin is not empty, the Line accepts only a server whose key has that Pin, and ignores the
+// certificate's issuer, names and dates. Call it before the Line is used.
 func (l *Line) LogIn(secret, pin string) { l.login = login{l.nats.Name, secret, pin} }
 
-// Close ends the connection. The line may be used again.
+// Close closes the connection. The Line reconnects if it is used again.
 func (l *Line) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

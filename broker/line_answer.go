@@ -18,11 +18,11 @@ type Answers struct {
 	// Answer returns the response to a request, nil for none. It is called from many
 	// goroutines.
 	Answer func(ctx context.Context, subject string, question []byte) []byte
-	// Room limits the bytes of requests in flight. A request that exceeds it gets Busy at
-	// once, so that its sender does not wait for a time-out.
+	// Room limits the bytes of requests in flight. A request that exceeds the limit gets
+	// the response Busy at once, so that its sender does not wait for a time-out.
 	Room int64
 	Busy []byte
-	// Ready is called when the line listens.
+	// Ready is called once the Line has subscribed to the subjects.
 	Ready func()
 }
 
@@ -35,9 +35,10 @@ const (
 	perSender = 4
 )
 
-// Answer responds to the requests on subjects, which may have wildcards, until ctx or the
-// connection ends; the error says why the connection did. The last token of a request's subject
-// is the name of its sender, and the response goes only to that sender's inbox.
+// Answer responds to requests on the given subjects, which may contain wildcards. It
+// returns nil when ctx ends, and an error when the connection ends. The last token of a
+// request's subject is the sender's name, and the response goes only to that sender's
+// inbox.
 func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 	c, err := l.connect(ctx)
 	if err != nil {

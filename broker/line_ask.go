@@ -20,7 +20,7 @@ const (
 	slowestLink = 4 << 10
 )
 
-// ErrTooLarge is returned by Ask for a request that the server does not accept.
+// ErrTooLarge is returned by Ask for a request that exceeds the server's maximum payload.
 //
 // For package internal/fleet of this module.
 var ErrTooLarge = errors.New("larger than the NATS server takes")

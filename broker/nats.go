@@ -12,42 +12,45 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// NATS opens a Broker to others: with URL it uses an external server, with Listen others may
-// use the embedded one. Not both. No field is ever printed but Listen, Subject, Name, Replicas
-// and the host of a URL.
+// NATS configures how a Broker uses the network. Set URL to use an external server, or
+// Listen to let clients connect to the embedded one, but not both. Only Listen, Subject,
+// Name, Replicas and the hosts in URL ever appear in messages.
 type NATS struct {
-	// URL is where an external server with JetStream listens, or several of one
-	// cluster, separated by commas: nats://host:4222, tls://user:password@host:4222,
-	// or wss://host/path for WebSocket.
-	// Empty: the embedded server.
+	// URL is the address of an external server with JetStream, such as nats://host:4222,
+	// tls://user:password@host:4222, or wss://host/path for WebSocket. Separate the
+	// servers of a cluster with commas. If empty, the embedded server is used.
 	URL string
-	// Replicas is how many servers of the cluster at URL keep the stream, 1 to 5.
-	// 0: 1.
+	// Replicas is the number of servers in the external cluster that store the stream,
+	// from 1 to 5. Defaults to 1.
 	Replicas int
-	// Subject begins every subject of the stream: 1 to 64 letters, digits, '-'
-	// and '_', tokens separated by dots. Two logs on one server need two. Empty:
-	// outlog.
+	// Subject is the prefix of the stream's subjects. It has 1 to 64 characters: letters,
+	// digits, '-' and '_', with dots between tokens. Logs that share a server need
+	// different prefixes. Defaults to "outlog".
 	Subject string
-	// Name names the log on the server of URL: 1 to 64 letters, digits, '-' and '_'.
-	// Then the stream is OUTLOG_ and Name, and answers come to _INBOX_ and Name, so that
-	// credentials can be written beforehand that allow no more. Empty: the log's id, and
-	// _INBOX.
+	// Name identifies the log on an external server, and has 1 to 64 letters, digits, '-'
+	// and '_'. The stream is then named "OUTLOG_" + Name, and responses go to "_INBOX_" +
+	// Name, so that an operator can issue narrow credentials in advance. If empty, the
+	// stream is named after the log's id, and responses go to _INBOX.
 	Name string
-	// Creds is a file of credentials (JWT and seed) that URL asks for. Empty: none.
+	// Creds is the path of a credentials file (JWT and seed) for the external server, if
+	// it requires one.
 	Creds string
-	// Token is a secret. With URL it is the server's token; with Listen it is the password of
-	// the user "outlog", which may read the stream: 16 to 72 characters, required. Printable
-	// ASCII without spaces. Empty: none.
+	// Token is a secret of printable ASCII characters without spaces. With URL, it is the
+	// optional token of the external server. With Listen, it is the password of the user
+	// "outlog", which may read the stream. It is then required, and must have 16 to 72
+	// characters.
 	Token string
-	// CA is a file of PEM certificates. With URL they vouch for the server
-	// instead of the system's; with Listen every client must show a certificate
-	// that they vouch for. Empty: the system's, and no client certificates.
+	// CA is the path of a file with PEM certificates of authorities. With URL, they verify
+	// the server in place of the system's authorities. With Listen, every client must
+	// present a certificate that they have signed. If empty, the system's authorities are
+	// used, and clients need no certificate.
 	CA string
-	// Cert and Key are PEM files: with URL the client certificate, with Listen the server's
-	// own. Listening off loopback needs them. Empty: none.
+	// Cert and Key are the paths of a PEM certificate and its key. With URL, they are the
+	// optional client certificate. With Listen, they are the server's certificate, which
+	// is required unless the address is loopback.
 	Cert, Key string
-	// Listen is the host:port where clients may reach the embedded server; port 0
-	// picks a free one, see Broker.Listening. Empty: nowhere.
+	// Listen is the host:port on which the embedded server accepts clients. Port 0 picks a
+	// free port, which Broker.Listening returns. If empty, the server opens no port.
 	Listen string
 }
 

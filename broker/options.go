@@ -14,50 +14,51 @@ import (
 // Options configure a Broker. The zero value of every field but Dir and LogID
 // is its default.
 type Options struct {
-	// Dir is the store directory, made with mode 0700. It belongs to the broker
-	// alone, and to one process: the caller holds the lock that says so, because
-	// the server takes none. Required, unless NATS.URL is given.
+	// Dir is the directory in which the embedded server stores the stream. It is created
+	// with mode 0700. Only one broker may use it at a time, and the caller must ensure
+	// that, because the server takes no lock. Required unless NATS.URL is set.
 	Dir string
 	// LogID is the id of the log that is published: 1 to 64 letters, digits, '-' and '_'. The
 	// stream is named after it, so that another log's messages can never be taken for this
 	// one's. Required.
 	LogID string
-	// NATS names an external server to use instead of the embedded one, or lets clients
-	// use the embedded one. Zero: neither.
+	// NATS selects an external server, or lets clients connect to the embedded one. By
+	// default, the server is embedded and opens no port.
 	NATS NATS
-	// MaxAge is how long the stream keeps a message. From 1 s. Default 7 days.
-	// -1: for ever.
+	// MaxAge is how long the stream keeps a message. It is at least 1 second, or -1 to
+	// keep messages forever. Defaults to 7 days.
 	MaxAge time.Duration
-	// MaxBytes is the size above which the stream drops its oldest messages.
-	// From 1 MiB. Default 1 GiB. -1: no limit.
+	// MaxBytes is the size above which the stream drops its oldest messages. It is at
+	// least 1 MiB, or -1 for no limit. Defaults to 1 GiB.
 	MaxBytes int64
-	// MaxMessage is the largest message, headers included, in bytes. 64 KiB to
-	// 64 MiB. Default 2 MiB. Headers alone may take up to 64 KiB of it.
+	// MaxMessage is the maximum size of a message in bytes, from 64 KiB to 64 MiB. It
+	// includes the headers, which may take up to 64 KiB. Defaults to 2 MiB.
 	MaxMessage int
-	// AckWait is how long the durable of a Source waits for an acknowledgement before it
-	// delivers a message again. From 100 ms. Default 30 s.
+	// AckWait is how long the server waits for a Source to acknowledge a message before it
+	// delivers the message again. It is at least 100 ms. Defaults to 30 seconds.
 	AckWait time.Duration
-	// PublishTimeout is how long an acknowledgement, or an answer of the
-	// server's API, is waited for. 10 ms to 5 min. Default 5 s.
+	// PublishTimeout is how long the broker waits for an acknowledgement or for a response
+	// of the server's API, from 10 ms to 5 minutes. Defaults to 5 seconds.
 	PublishTimeout time.Duration
-	// StartTimeout is how long a start of the server may take. Reading the store
-	// back takes about a second per GB on an SSD. From 100 ms. Default 1 min.
+	// StartTimeout is how long the embedded server may take to start, and is at least
+	// 100 ms. Loading the store takes about a second per GB on an SSD. Defaults to 1
+	// minute.
 	StartTimeout time.Duration
-	// StopTimeout is how long the server may take to stop. From 100 ms.
-	// Default 10 s.
+	// StopTimeout is how long the embedded server may take to stop, and is at least
+	// 100 ms. Defaults to 10 seconds.
 	StopTimeout time.Duration
-	// HealthInterval is the time between two health checks of the server, five times that
-	// while nothing is published. 10 ms to 1 min. Default 1 s.
+	// HealthInterval is the time between two health checks of the server, from 10 ms to 1
+	// minute. It is five times as long while nothing is published. Defaults to 1 second.
 	HealthInterval time.Duration
-	// BackoffMin and BackoffMax bound the pause before the server is started
-	// again after a failure: exponential with full jitter. From 1 ms. Defaults
-	// 100 ms and 10 s.
+	// BackoffMin and BackoffMax set the delay before the server is restarted after a
+	// failure, which grows exponentially with full jitter. Both are at least 1 ms. They
+	// default to 100 ms and 10 seconds.
 	BackoffMin, BackoffMax time.Duration
-	// Logger receives the server's log. Default: none; warnings and errors go to
+	// Logger receives the server's messages. If nil, warnings and errors go to
 	// slog.Default().
 	Logger *slog.Logger
-	// Failpoint, when set, is called at the named points of a start; an error
-	// fails the start. For tests only.
+	// Failpoint is for tests only. If set, it is called at named points of the server's
+	// start, and an error from it makes the start fail.
 	Failpoint func(point string) error
 }
 

@@ -17,11 +17,13 @@ import (
 // come: the rest may have expired.
 const scanIdle = 10 * time.Second
 
-// Scan calls fn for every message of the stream, from the first to the one that
-// is the last when Scan begins, in order, without payloads. Foreign messages
-// have LogID "". It stops at fn's first error and returns it. Messages that
-// expire meanwhile may be left out. It blocks; other errors: ctx's, ErrDown,
-// ErrNoStream. Cost: about 5 µs a message.
+// Scan calls fn for each message of the stream in order, without its payload. It ends at
+// the message that was the last when Scan began. Messages that no relay wrote have an
+// empty LogID, and messages that expire during the scan may be left out. Each message
+// takes about 5 µs.
+//
+// Scan stops at the first error of fn and returns it. It may also return ctx's error,
+// ErrDown or ErrNoStream.
 func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) error) error {
 	tail, err := b.Tail(ctx)
 	switch {
@@ -81,9 +83,8 @@ func (b *Broker) scan(ctx context.Context, seq, last uint64, retries int, fn fun
 	return nil
 }
 
-// PublishRaw stores any message on the stream, or anywhere else, and waits for
-// its acknowledgement. It is for tests and tools that need a message no relay
-// wrote.
+// PublishRaw publishes an arbitrary message to any subject, and waits for its
+// acknowledgement. It is for tests and tools that need a message that no relay wrote.
 func (b *Broker) PublishRaw(ctx context.Context, subject string, header map[string][]string, data []byte) error {
 	l, err := b.link(consumerName)
 	if err != nil {

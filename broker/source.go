@@ -25,15 +25,15 @@ const (
 	burst    = 3 * fewHints // more than can be on their way, so a skip never goes back
 )
 
-// Durable is the name under which a node's consumers read the stream of the embedded server.
-// Clients may not touch it.
+// Durable is the name of the NATS consumer through which a node's consumers read the
+// embedded server's stream. Other clients are not allowed to use it.
 const Durable = "consumers"
 
 // maxName bounds the name; the server allows 255 bytes.
 const maxName = 200
 
-// Source tells consumers which events have come onto the stream. It keeps a pull request
-// open, so that a message is on its way to Fetch as soon as it is stored.
+// Source notifies consumers of new events on the stream. It keeps a pull request open, so
+// Fetch gets a message as soon as it is stored.
 type Source struct {
 	broker  *Broker
 	name    string
@@ -52,23 +52,27 @@ type Source struct {
 
 var _ consumer.Source = (*Source)(nil)
 
-// Source returns the durable consumer called name. The first Fetch creates it, and so does a
-// Fetch after the stream was rebuilt or the durable lags by more than 16,384 messages. A new
-// durable begins at the sequence that startSeq returns, 0 for the oldest message; after a
-// rebuild, earlier messages may come too. A delivery that is not acknowledged within
-// Options.AckWait comes again.
+// Source returns a source that reads through the durable NATS consumer with the given
+// name. The first Fetch creates that consumer. Fetch recreates it after the stream was
+// rebuilt, or when it lags by more than 16,384 messages.
 //
-// Fetch must be called from one goroutine at a time. Close, or the end of Run, releases the
-// source; the durable stays.
+// A new consumer starts at the sequence that startSeq returns, where 0 means the oldest
+// message. After a rebuild, it may also get earlier messages. A message that is not
+// acknowledged within Options.AckWait is delivered again.
+//
+// Fetch must be called from one goroutine at a time. Close, or the end of Run, releases
+// the source, but the durable consumer stays on the server.
 func (b *Broker) Source(name string, startSeq func(ctx context.Context) (uint64, error)) *Source {
 	return &Source{broker: b, name: token(name, maxName), durable: true, start: startSeq}
 }
 
-// Hints returns a source without durable and acknowledgements, for consumers that find a missed
-// event in the log. After an interruption it goes on at startSeq, or after its last delivery if
-// that is later. Its Fetch returns no delivery each time it has reached the stream, which shows
-// that a quiet stream answers. Of many messages that come at once it may deliver only the first
-// few and the last. A broker serves one such source, under the name Durable.
+// Hints returns a source that only signals new events, for consumers that read the events
+// from the log. It uses no durable consumer and no acknowledgements, and of a burst of
+// messages it may deliver only the first few and the last. After an interruption it
+// resumes at startSeq, or after its last delivery if that is later.
+//
+// Each time it has connected to the stream, Fetch returns an empty result to show that the
+// stream is available. A broker supports one such source, under the name Durable.
 //
 // For package node of this module.
 func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Source {
@@ -227,8 +231,9 @@ func (s *Source) backOff(err error) {
 	}
 }
 
-// Drained blocks until every message of the stream was delivered and, by a durable,
-// acknowledged; or it returns ctx's error. A stream that does not exist holds no message.
+// Drained blocks until every message of the stream has been delivered and, if the source
+// is durable, acknowledged. A stream that does not exist counts as drained. It returns
+// ctx's error if ctx ends first.
 func (s *Source) Drained(ctx context.Context) error {
 	for {
 		done, err := s.drained(ctx)

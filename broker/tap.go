@@ -26,7 +26,7 @@ type Tap struct {
 
 var _ mirror.Source = (*Tap)(nil)
 
-// Tap returns a tap of the stream. It changes nothing there. Close ends it.
+// Tap returns a Tap, which reads the stream without changing it. The caller must close it.
 //
 // For package node of this module.
 func (b *Broker) Tap() *Tap {

@@ -10,14 +10,15 @@
 //	             ▲                     │
 //	             └── after the place ──┘
 //
-// The mirror's log has the events of the stream, under their own positions, ids,
-// versions and times. The last message it has seen, its place, is stored with them; the
-// server stores nothing for it. After a crash, an outage or a new stream the mirror goes
-// on after its place if the stream still has that message there, and otherwise from the
-// stream's oldest message: it recognises events by position and id.
+// The mirror's log has the stream's events, with their original positions, ids, versions
+// and times. The mirror stores the last message that it has seen (its place) together with
+// them, so the server keeps no state for it. After a crash, an outage or a rebuild of the
+// stream, the mirror resumes after that message if the stream still has it. Otherwise it
+// reads from the stream's oldest message, and skips the events that it already has by
+// their position and id.
 //
-// Each message names the position of the message before it (outlog-prev). If the mirror
-// holds that event, it holds all before it.
+// Each message has the position of the previous message in its header outlog-prev. If the
+// mirror has that event, it also has all earlier ones.
 //
 // # What a message can be
 //

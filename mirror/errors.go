@@ -8,26 +8,33 @@ import (
 var (
 	// ErrInvalidOption is returned by New for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
-	// ErrGap is returned by Run when the stream lacks the next events: they have expired,
-	// or the mirror is new and the stream does not begin with the log. Waiting does not
-	// help: the caller should find out what they were (the mirrored log has them) and go
-	// on without them, see Options.AcceptGap. See *GapError.
+	// ErrGap is returned by Run when the stream lacks the events that the mirror needs
+	// next. Either they have expired, or the mirror is new and the stream no longer starts
+	// with the log's first event. Waiting does not help. An operator can look the events
+	// up in the original log, and continue without them by setting Options.AcceptGap. See
+	// GapError.
 	ErrGap = errors.New("events are missing on the stream")
-	// ErrDiverged is returned by Run when the stream contradicts the mirror: the mirrored
-	// log was restored from an older backup and has other events since, or it is another
-	// log. The stream cannot correct what the mirror has applied: the caller should begin
-	// a new mirror. See *DivergedError.
+	// ErrDiverged is returned by Run when the stream's events contradict the mirror's.
+	// Either the original log was restored from an older backup and has had other events
+	// since, or it is a different log. The mirror cannot undo what it has applied, so the
+	// caller should start a new mirror. See DivergedError.
 	ErrDiverged = errors.New("the stream's events differ from the mirror's")
 )
 
-// GapError says between which messages of the stream events are missing. Only sequences
-// are exact: a late event lies anywhere in the log, and may hide that others are missing.
+// GapError says between which two messages of the stream events are missing. Only its
+// sequences are exact. Its positions may be misleading, because an event that was
+// published late can have any position.
 type GapError struct {
-	After    int64  // the mirror's last position
-	Before   int64  // the position of the message that does not follow
-	Prev     int64  // the position before that one on the stream
-	AfterSeq uint64 // the last sequence that the mirror has seen
-	Seq      uint64 // the sequence of the message that does not follow
+	// After is the highest position in the mirror.
+	After int64
+	// Before is the position of the first message after the gap.
+	Before int64
+	// Prev is the position of the missing event that preceded that message on the stream.
+	Prev int64
+	// AfterSeq is the last sequence that the mirror has seen.
+	AfterSeq uint64
+	// Seq is the sequence of the first message after the gap.
+	Seq uint64
 }
 
 func (e *GapError) Error() string {

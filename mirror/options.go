@@ -8,22 +8,24 @@ import (
 
 // Options say which log is mirrored, and where the mirror begins. Log is required.
 type Options struct {
-	// Log is the id of the log that is mirrored, 16 hexadecimal digits: `outlog
-	// status` shows it where the log is.
+	// Log is the id of the original log, which has 16 hexadecimal digits. Run `outlog
+	// status` on the original to see it.
 	Log string
-	// Now makes a new mirror begin after the stream's last message. Default: off, it
-	// begins with the log's first event.
+	// Now makes a new mirror start after the stream's last message. By default, it starts
+	// with the log's first event.
 	Now bool
-	// AcceptGap is the first position after a gap, as GapError.Before names it: the mirror
-	// goes on there, and records what it left out. Any other gap still ends Run. 0: none.
+	// AcceptGap lets the mirror continue after one gap, and record the events that it left
+	// out. Set it to GapError.Before, the first position after the gap. Any other gap
+	// still ends Run. If zero, no gap is accepted.
 	AcceptGap int64
-	// Logger receives the mirror's messages. nil: none.
+	// Logger receives the mirror's messages. If nil, they are discarded.
 	Logger *slog.Logger
 }
 
 var idForm = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
-// Check reports what New would refuse.
+// Check returns the error with which New would refuse the options, or nil if they are
+// valid.
 func (o Options) Check() error {
 	if !idForm.MatchString(o.Log) {
 		return fmt.Errorf("%w: Log = %q, must be the id of a log, 16 hexadecimal digits", ErrInvalidOption, o.Log)

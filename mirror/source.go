@@ -8,7 +8,8 @@ import (
 
 // Message is one message of the stream.
 type Message struct {
-	// LogID is the log that the message names as its own; "" if no relay wrote it.
+	// LogID is the id of the log that the message claims to come from, or "" if no relay
+	// wrote the message.
 	LogID string
 	// Seq is its sequence on the stream.
 	Seq uint64
@@ -22,17 +23,19 @@ func (m *Message) place() outbox.Place { return outbox.Place{EventID: m.Record.E
 
 // Source reads a stream. Its methods are called from one goroutine at a time.
 type Source interface {
-	// Fetch blocks until there are messages after those that it has returned, and
-	// returns up to max of them, in the order of the stream. The first call, and the
-	// first after an error or Restart, goes on after place if the stream has that
-	// message, and otherwise begins with the oldest. It returns no message once it has
-	// found its place, which shows that a quiet stream answers. It returns ctx's error
-	// when ctx ends, and any other when the broker is down or there is no stream: the
-	// caller backs off and calls again.
+	// Fetch blocks until there are new messages, and returns up to max of them in stream
+	// order.
+	//
+	// The first call, and the first one after an error or Restart, starts after place if
+	// the stream has that message, and otherwise at the oldest message. That call returns
+	// no messages, to show that the stream is available.
+	//
+	// Fetch returns ctx's error when ctx ends. Any other error means that the broker is
+	// down or the stream is missing, and the caller backs off and calls again.
 	Fetch(ctx context.Context, place outbox.Place, max int) ([]Message, error)
-	// Restart makes the next Fetch look for its place again.
+	// Restart makes the next Fetch start again from the place that it is given.
 	Restart()
-	// Last returns the last message of the stream. If the stream holds none, only Seq is
-	// set: the last sequence that was used.
+	// Last returns the last message of the stream. If the stream is empty, the result has
+	// only Seq, which is the last sequence that was assigned.
 	Last(ctx context.Context) (Message, error)
 }

@@ -2,16 +2,25 @@ package mirror
 
 import "time"
 
-// Status is a mirror's state, for people and metrics.
+// Status is a snapshot of a mirror's state, for operators and metrics.
 type Status struct {
-	Position    int64     // the highest imported since New, 0: none
-	Seq         uint64    // of the last message seen
-	Imported    int64     // events since New
-	Late        int64     // of them, the late ones
-	Seen        int64     // messages whose event was held already
-	Foreign     int64     // messages that no relay wrote
-	OutageSince time.Time // zero while stream and database answer
-	LastError   string    // of the outage
+	// Position is the highest position imported since New, or 0 if there is none.
+	Position int64
+	// Seq is the sequence of the last message that the mirror has seen.
+	Seq uint64
+	// Imported counts the events imported since New.
+	Imported int64
+	// Late counts the imported events that arrived after events with higher positions.
+	Late int64
+	// Seen counts the messages whose events the mirror already had.
+	Seen int64
+	// Foreign counts the messages that no relay wrote.
+	Foreign int64
+	// OutageSince is when the stream or the database became unavailable, or zero if both
+	// work.
+	OutageSince time.Time
+	// LastError is the latest error of the current outage.
+	LastError string
 }
 
 // Status returns the mirror's state. Safe from any goroutine.

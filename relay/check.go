@@ -8,7 +8,7 @@ import (
 	"outlog/store"
 )
 
-// Checks are the relay's consistency checks, for verify.
+// Checks are the consistency checks of the relay's tables, which `outlog verify` runs.
 var Checks = []store.Check{{Name: "published or pending", Run: checkPublications}}
 
 // faults are the ways in which publications and parked events can contradict

@@ -7,17 +7,18 @@ import (
 	"outlog/store"
 )
 
-// Cursor is the relay's position in the log, with the stream's last message.
+// Cursor is the relay's position in the log, together with the last message on the stream.
 type Cursor struct {
-	// Position: every event up to here is on the stream, parked, or skipped.
+	// Position is the position up to which every event is published, parked or skipped.
 	Position int64
-	// EventID is the last message on the stream, "" if there was none; with StreamSeq it
-	// proves that the stream is still the one that the relay wrote.
+	// EventID and StreamSeq identify the last message on the stream. The relay uses them
+	// to check that the stream is still the one that it wrote. EventID is "" if there was
+	// no message.
 	EventID   string
 	StreamSeq uint64
-	// EventPosition is that event's. It lies before Position when the events after it are
-	// parked, or when it was parked itself and came late. It is not stored, but derived from
-	// EventID.
+	// EventPosition is the log position of the event EventID. It is less than Position if
+	// the events after it are parked, or if it was parked itself and published late. It is
+	// not stored, but derived from EventID.
 	EventPosition int64
 }
 

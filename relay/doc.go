@@ -1,14 +1,15 @@
-// Package relay follows the event log and puts it on a stream, in log order.
+// Package relay publishes the events of the log to a stream, in log order.
 //
 // Most programs use it through package node.
 //
 // # Model
 //
-// The relay remembers how far it has come (its cursor: position, event id and stream
-// sequence). It reads a window of rows after the cursor and publishes them with
-// compare-and-append: message i is accepted only as the stream's sequence base+i. So when one
-// message is refused, lost or times out, no later one is stored, and of two relays exactly one
-// wins. There is one publishing path; a wake-up is only a nudge.
+// The relay stores its progress in a cursor, which consists of a position, an event id and
+// a stream sequence. It reads a window of rows after the cursor, and publishes them with
+// compare-and-append: the stream accepts each message only at the sequence that the relay
+// expects. So if one message is refused, lost or times out, no later one is stored, and if
+// two relays compete, exactly one wins. A wake-up after a commit only makes this loop run
+// sooner.
 //
 //	read page ─► Durable ─► Append(base, window) ─► cursor in memory ─► save ─► outlog_relay
 //	   ▲                          │ any doubt                                  + outlog_publications
@@ -16,17 +17,17 @@
 //
 // # Recovery
 //
-// At start and after every doubt the relay looks at the end of the stream and
-// compares it with its cursor, first by sequence, then by content
-// (reconcile.go). A time-out proves nothing: the relay never retries blindly.
+// At each start, and whenever the result of a publish is unknown, the relay compares the
+// end of the stream with its cursor, first by sequence and then by content (reconcile.go).
+// It never simply retries after a time-out, because the messages may have been stored.
 //
 // # Refused events
 //
-// An event that the broker refuses is parked, and its aggregate with it; the
-// rest of the log goes on (park.go). Which failures count
-// as an attempt of an event, and which are an outage, is in blame.go. A parked event comes late:
-// at a higher sequence than events after it (publication.go). Local consumers
-// read the log and do not notice.
+// If the broker refuses an event, the relay parks it together with the later events of its
+// aggregate, and continues with the rest of the log (park.go). blame.go decides whether a
+// failure counts as an attempt or as an outage. A parked event is published late, so it
+// gets a higher sequence than the events after it (publication.go). Local consumers are
+// not affected, because they read the log.
 //
 // # Invariants, each with its guard
 //

@@ -5,18 +5,30 @@ import (
 	"fmt"
 )
 
-// Plan describes how a starting relay makes stream and log match.
+// Plan describes what a starting relay would do to make the stream match the log.
 type Plan struct {
-	Stream       string `json:"stream"`        // its name
-	Action       string `json:"action"`        // go on, advance, rewind, rebuild, or leave: it is another database's
-	Reason       string `json:"reason"`        // why, "" to go on
-	Refused      bool   `json:"refused"`       // a person must decide: the relay may not delete the stream
-	FromPosition int64  `json:"from_position"` // the cursor
-	ToPosition   int64  `json:"to_position"`   // the cursor to be
-	Messages     uint64 `json:"messages"`      // that the stream holds, and a rebuild would delete
-	FirstSeq     uint64 `json:"first_seq"`     // of the stream
-	LastSeq      uint64 `json:"last_seq"`      // of the stream
-	NextSeq      uint64 `json:"next_seq"`      // of the next message to be published
+	// Stream is the name of the stream.
+	Stream string `json:"stream"`
+	// Action is "go on", "advance", "rewind", "rebuild" or "leave". "leave" means that the
+	// stream belongs to another database.
+	Action string `json:"action"`
+	// Reason says why the action is needed. It is "" for "go on".
+	Reason string `json:"reason"`
+	// Refused reports whether the relay may not carry out the plan, so that an operator
+	// must decide.
+	Refused bool `json:"refused"`
+	// FromPosition is the current position of the cursor.
+	FromPosition int64 `json:"from_position"`
+	// ToPosition is the position of the cursor after the action.
+	ToPosition int64 `json:"to_position"`
+	// Messages is the number of messages on the stream, which a rebuild would delete.
+	Messages uint64 `json:"messages"`
+	// FirstSeq is the first sequence on the stream.
+	FirstSeq uint64 `json:"first_seq"`
+	// LastSeq is the last sequence on the stream.
+	LastSeq uint64 `json:"last_seq"`
+	// NextSeq is the sequence that the next published message will get.
+	NextSeq uint64 `json:"next_seq"`
 }
 
 // String describes the action in words.
@@ -42,9 +54,11 @@ func (p Plan) String() string {
 // decide says how a person gives a copied database a stream.
 const decide = "If the other one is gone for good, run `outlog identity keep`; if it still runs, stop this one and run `outlog identity new`"
 
-// Plan returns what this relay would do if it started now, and changes nothing.
-// It may be called while another one runs on the same log, which is then often
-// found a little ahead of its stored cursor. Errors: ErrOutage, the store's.
+// Plan returns what this relay would do if it started now, without changing anything. It
+// may be called while another relay runs on the same log; the stream is then often
+// slightly ahead of the stored cursor.
+//
+// It returns ErrOutage or an error of the store.
 //
 // For packages internal/admin/console and node of this module.
 func (r *Relay) Plan(ctx context.Context) (Plan, error) {
@@ -59,9 +73,11 @@ func (r *Relay) Plan(ctx context.Context) (Plan, error) {
 	return r.describe(p, o), nil
 }
 
-// Settle makes stream and log match as a start would, without publishing
-// anything, and returns what it did. It makes this relay the owner; it must not
-// run. Errors: ErrOutage, *ForeignStreamError, the store's.
+// Settle makes the stream match the log as a start would, and returns what it did. It
+// publishes nothing. It takes the cursor over from any other relay, and must not be called
+// while this relay runs.
+//
+// It returns ErrOutage, a *ForeignStreamError or an error of the store.
 //
 // For package node of this module.
 func (r *Relay) Settle(ctx context.Context) (Plan, error) {
@@ -75,8 +91,8 @@ func (r *Relay) Settle(ctx context.Context) (Plan, error) {
 	return r.describe(p, o), r.align(ctx)
 }
 
-// Recheck makes a running relay compare stream and log before it publishes
-// again, and at once if it has nothing to publish. Safe from any goroutine.
+// Recheck makes a running relay compare the stream with the log before it publishes again,
+// or at once if it is idle. It is safe for concurrent use.
 //
 // For package node of this module.
 func (r *Relay) Recheck() {

@@ -62,16 +62,16 @@ func setMark(ctx context.Context, db *store.DB, tx *store.Tx, mark, before strin
 	return err
 }
 
-// KeepStream lets a copied database go on with the stream of the original, which
-// must be gone for good. It works beside a running relay.
+// KeepStream lets a copied database take over the stream of the original, which must never
+// run again. It may be called while a relay runs.
 //
 // For package internal/cli of this module.
 func KeepStream(ctx context.Context, db *store.DB) error {
 	return db.Update(ctx, func(tx *store.Tx) error { return setMark(ctx, db, tx, anyMark, "") })
 }
 
-// NewStream gives a copied log an id of its own, and with it a stream of its own. No
-// node may run on the database.
+// NewStream gives a copied log a new id, so that it gets its own stream. No node may be
+// running on the database.
 //
 // For package internal/cli of this module.
 func NewStream(ctx context.Context, db *store.DB) (logID string, err error) {

@@ -14,67 +14,74 @@ import (
 
 // Options configures a Relay. The zero value of each field is its default.
 type Options struct {
-	// Stream is the stream's name, kept with the cursor for people to read.
+	// Stream is the stream's name. It is stored with the cursor, and only used for
+	// display.
 	Stream string
-	// WindowRows bounds the messages published before their acknowledgements
-	// are awaited, 1 to 8192. 0: 2048.
+	// WindowRows is the maximum number of messages that the relay publishes before it
+	// waits for their acknowledgements, from 1 to 8192. Defaults to 2048.
 	WindowRows int
-	// WindowBytes bounds their payloads, 1 KiB to 64 MiB. 0: 4 MiB.
+	// WindowBytes limits the total payload of these messages, from 1 KiB to 64 MiB.
+	// Defaults to 4 MiB.
 	WindowBytes int
-	// Poll is the longest time between two checks of parked events, 10 ms to 1 min. 0: 1 s.
-	// Log and stream are checked after each append, and after five times Poll.
+	// Poll is the longest time between two checks of parked events, from 10 ms to 1
+	// minute. The log and the stream are checked after each append. An idle relay checks
+	// them after five times Poll, and less often with External or Upstream. Defaults to 1
+	// second.
 	Poll time.Duration
-	// BackoffMax bounds the delay between tries while the broker is
-	// unavailable, 1 ms to 10 min. 0: 5 s.
+	// BackoffMax is the longest delay between tries while the broker is unavailable, from
+	// 1 ms to 10 minutes. Defaults to 5 seconds.
 	BackoffMax time.Duration
-	// DrainTimeout bounds the publishing of the rest of the log after the
-	// context of Run has ended, up to 10 min. 0: 5 s.
+	// DrainTimeout is how long Run keeps publishing the rest of the log after its context
+	// has ended, from 1 ms to 10 minutes. Defaults to 5 seconds.
 	DrainTimeout time.Duration
-	// MaxAttempts is how often the broker may refuse an event before it is dead,
-	// 1 to 1000. 0: 10. Outages count nothing.
+	// MaxAttempts is the number of times that the broker may refuse an event before it is
+	// dead, from 1 to 1000. Outages do not count. Defaults to 10.
 	MaxAttempts int
-	// RetryMin and RetryMax bound the delay before a refused event is tried
-	// again: anything up to a bound that doubles from one to the other with each
-	// attempt. 1 ms to 24 h. 0: 1 s and 5 min.
+	// RetryMin and RetryMax set the delay before a refused event is tried again. The delay
+	// is random, up to a limit that starts at RetryMin and doubles with each attempt up to
+	// RetryMax. Both range from 1 ms to 24 hours. They default to 1 second and 5 minutes.
 	RetryMin, RetryMax time.Duration
-	// OnDead says what a dead event does to the later ones of its aggregate:
-	// Block (default) makes them wait for a redrive or discard, Skip lets them
-	// go on, out of order.
+	// OnDead says whether the later events of an aggregate wait for a dead event. With
+	// Block, they wait until it is retried or discarded. With Skip, they continue without
+	// it, which gives up their order. Defaults to Block.
 	OnDead OnDead
-	// MaxAge is how long the stream keeps messages; a rebuilt stream starts
-	// with the first event published less than that ago, or up to a window before
-	// it with one that came late. 0: for ever.
+	// MaxAge is how long the stream keeps messages. A rebuilt stream starts with the first
+	// event that was published within this time. It may start up to a window earlier, to
+	// include an event that was published late. If zero, messages are kept forever.
 	MaxAge time.Duration
-	// External says that the stream is on an external server. A missing or empty stream is
-	// still recreated, and a lost tail published again, but a stream that holds messages is
-	// never deleted: where that would be needed, the relay is held up by a *ForeignStreamError
-	// until a person has decided. Default: off, the stream is the relay's to delete.
+	// External says that the stream is on an external server, where the relay never
+	// deletes a stream that has messages. If a rebuild would require that, the relay is
+	// blocked with a *ForeignStreamError until an operator decides. It still recreates a
+	// missing or empty stream, and republishes messages lost from its end. By default, the
+	// relay may delete the stream.
 	External bool
-	// Upstream says that pub is headquarters. The relay then keeps its cursor, its
-	// publications and its parked events beside those of the relay to the stream, so that
-	// a log can have both. Default: off.
+	// Upstream says that the Publisher is headquarters. The relay then stores its cursor,
+	// publications and parked events separately from those of the relay to the stream, so
+	// that a log can have both relays.
 	Upstream bool
-	// Private says that only this node reads the stream, so that events may be published
-	// before they are synced: after a power cut the next start rebuilds a stream that
-	// holds events that the log has lost. Default: off.
+	// Private says that only this node reads the stream, so events may be published before
+	// they are synced to disk. If a power loss leaves events on the stream that the log
+	// has lost, the next start rebuilds the stream.
 	Private bool
-	// TracerProvider makes a span of each publication of an event that is part of
-	// a trace. nil: none.
+	// TracerProvider creates a span for each published event that is part of a trace. If
+	// nil, no spans are created.
 	TracerProvider trace.TracerProvider
-	// Logger receives the relay's messages. nil: none; warnings and errors go to
+	// Logger receives the relay's messages. If nil, warnings and errors go to
 	// slog.Default().
 	Logger *slog.Logger
-	// Failpoint, when set, is called at the named points of the loop; an error
-	// fails the step. For tests only.
+	// Failpoint is for tests only. If set, it is called at named points of the relay's
+	// loop, and an error from it makes that step fail.
 	Failpoint func(point string) error
 }
 
-// OnDead says what a dead event does to the later ones of its aggregate.
+// OnDead says whether the later events of an aggregate wait for a dead event.
 type OnDead int
 
 const (
-	Block OnDead = iota // they wait
-	Skip                // they go on
+	// Block makes later events wait until the dead event is retried or discarded.
+	Block OnDead = iota
+	// Skip lets later events continue without the dead event.
+	Skip
 )
 
 // ErrInvalidOption is returned for an option out of its range.

@@ -8,32 +8,38 @@ import (
 	"outlog/outbox"
 )
 
-// Message is one log row on its way to, or read back from, the stream.
+// Message is an event that is published to the stream, or read back from it.
 type Message struct {
-	// LogID is the id of the log that the row belongs to. A message read back
-	// with an empty LogID was not written by an outlog relay: it is foreign.
+	// LogID is the id of the event's log. It is empty in a message that was read back and
+	// that no outlog relay wrote.
 	LogID string
 	// Prev is the position of the outlog message before this one on the stream,
 	// 0 for the first.
 	Prev int64
-	// Record is the log row. Messages read back by Get may lack Payload.
+	// Record is the event. Messages returned by Get may lack its Payload.
 	Record outbox.Record
 }
 
-// Tail is where a stream ends.
+// Tail describes the state of a stream, and where it ends.
 type Tail struct {
-	Exists   bool   // false: there is no such stream, the rest is zero
-	FirstSeq uint64 // first sequence still held; LastSeq+1 when empty
-	LastSeq  uint64 // last sequence ever given out; survives expiry
-	// Msgs is how many messages it holds. Nothing but its limits removes any,
-	// and those the oldest: fewer than the span of sequences is damage.
+	// Exists reports whether the stream exists. If it does not, all other fields are zero.
+	Exists bool
+	// FirstSeq is the sequence of the oldest message, or LastSeq+1 if the stream is empty.
+	FirstSeq uint64
+	// LastSeq is the last sequence that was ever assigned, even if its message has
+	// expired.
+	LastSeq uint64
+	// Msgs is the number of messages on the stream. Only the oldest messages ever expire,
+	// so a number below LastSeq-FirstSeq+1 means that the stream is damaged.
 	Msgs uint64
 	// Mark is the last mark that Claim wrote, "" if there is none.
 	Mark string
-	// Unfit names a setting by which the stream loses messages, "" if there is none.
+	// Unfit describes a setting that makes the stream lose messages, or is "" if there is
+	// none.
 	Unfit string
-	// Risk names a setting that an operator may have chosen, and by which the stream can lose
-	// messages; "" if there is none. The relay reports it and keeps the stream.
+	// Risk describes a setting that can make the stream lose messages, but that an
+	// operator may have chosen on purpose. The relay reports it and keeps the stream. It
+	// is "" if there is none.
 	Risk string
 	// Kept says that the receiver has every event up to the relay's stored cursor, and keeps
 	// them through Recreate. A rebuild then continues at that cursor.
@@ -46,41 +52,45 @@ func (t Tail) missing() uint64 {
 	return span - min(span, t.Msgs)
 }
 
-// Publisher is the stream as the relay sees it. Its methods are called from
-// one goroutine at a time.
+// Publisher is the interface through which the relay uses a stream. Its methods are called
+// from one goroutine at a time.
 //
-// Every error wraps ErrOutage (the broker did not answer: nothing is known),
-// ErrConflict (the stream does not end where the relay thought), ErrNoMessage,
-// or is a *RefusedError (this very message is not accepted).
+// Every error must be, or wrap, one of these:
+//
+//   - ErrOutage, if the broker did not respond and the result is unknown;
+//   - ErrConflict, if the stream does not end where the relay expected;
+//   - ErrNoMessage, if the requested message does not exist;
+//   - a *RefusedError, if the broker does not accept this particular message.
 type Publisher interface {
 	// Tail returns where the stream ends.
 	Tail(ctx context.Context) (Tail, error)
-	// Get returns the message at seq, or ErrNoMessage if the stream does not
-	// hold it (expired, purged, a hole).
+	// Get returns the message at seq. It returns ErrNoMessage if that message has expired,
+	// was purged or is missing.
 	Get(ctx context.Context, seq uint64) (Message, error)
-	// Append stores msgs[i] as sequence base+1+i, all in order: if one is not stored, no later
-	// one is. It waits until all are acknowledged or one cannot be, and returns how many
-	// leading messages certainly are, and the failure. The remaining messages may or may not
-	// be stored.
+	// Append stores msgs[i] at sequence base+1+i. If one message is not stored, no later
+	// one is. It waits until all are acknowledged or one has failed, and returns the
+	// number of leading messages that are certainly stored. After an error, the remaining
+	// messages may or may not be stored.
 	Append(ctx context.Context, base uint64, msgs []Message) (stored int, err error)
-	// Recreate deletes the stream with all it holds and makes an empty one
-	// whose next sequence is firstSeq.
+	// Recreate deletes the stream with all its messages, and creates an empty one whose
+	// next sequence is firstSeq.
 	Recreate(ctx context.Context, firstSeq uint64) error
 }
 
-// Claimer is a Publisher whose stream outlives the database: another database can
-// take it for its own, such as a copy of this one. The relay claims the stream before
-// it publishes.
+// Claimer is a Publisher whose stream another database could mistake for its own, for
+// example a copy of this database. The relay claims such a stream before it publishes.
 type Claimer interface {
 	Publisher
-	// Claim gives the stream the settings that it should have, and writes mark on it,
-	// unless only this process can reach the stream. ErrNoMark: all but the mark is done.
+	// Claim applies the configured settings to the stream, and stores mark in it unless
+	// only this process can reach the stream. It returns ErrNoMark if it applied the
+	// settings but could not store the mark.
 	Claim(ctx context.Context, mark string) error
 }
 
 var (
-	// ErrNoMark is returned by Claim when the server does not let the stream be
-	// marked; the caller goes on, and a copy of the database is not recognised.
+	// ErrNoMark is returned by Claim when the server does not allow a mark on the stream.
+	// The relay continues, but cannot detect a copy of the database that uses the same
+	// stream.
 	ErrNoMark = errors.New("the stream cannot be marked")
 	// ErrOutage is returned when the broker cannot be reached or does not
 	// answer; the caller should back off and reconcile. No event's attempt is counted.
@@ -88,8 +98,8 @@ var (
 	// ErrConflict is returned when the stream's last sequence is not the
 	// expected one; the caller should reconcile.
 	ErrConflict = errors.New("stream ends elsewhere")
-	// ErrNoMessage is returned by Get when the stream does not hold the
-	// sequence; the caller decides by the tail whether that is expiry or a hole.
+	// ErrNoMessage is returned by Get when the stream has no message at the sequence. The
+	// caller can tell from Tail whether the message has expired or is missing.
 	ErrNoMessage = errors.New("no message at this sequence")
 	// ErrFenced is returned when another owner has taken the database; the
 	// caller must stop.
@@ -98,9 +108,12 @@ var (
 
 // RefusedError says that the broker refuses one particular message.
 type RefusedError struct {
-	Position int64  // of the refused row
-	Code     int    // the broker's error code, 0 if refused before sending
-	Reason   string // the broker's words
+	// Position is the log position of the refused event.
+	Position int64
+	// Code is the broker's error code, or 0 if the message was refused before it was sent.
+	Code int
+	// Reason is the broker's error message.
+	Reason string
 }
 
 func (e *RefusedError) Error() string {

@@ -6,8 +6,8 @@ import (
 	"outlog/store"
 )
 
-// Register notes that a relay publishes this log, before the first one runs:
-// from then on nothing is pruned that it has not published.
+// Register records that a relay publishes this log. Call it before the first relay runs.
+// From then on, an event is not pruned until the relay has published it.
 //
 // For package node of this module.
 func Register(ctx context.Context, db *store.DB) error { return ofStream.register(ctx, db) }
@@ -19,9 +19,9 @@ func RegisterUpstream(ctx context.Context, db *store.DB) error {
 	return ofHeadquarters.register(ctx, db)
 }
 
-// Retire notes that no relay publishes this log any more, so that nothing stays in it only
-// because it is not published. The next Register undoes that; the relay then goes on at its
-// cursor. No relay may run on the database.
+// Retire records that no relay publishes this log any more, so that unpublished events can
+// be pruned. The next Register reverses this, and the relay then resumes at its cursor. No
+// relay may be running on the database.
 //
 // For package internal/service/run of this module.
 func Retire(ctx context.Context, db *store.DB) error {

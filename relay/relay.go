@@ -54,23 +54,38 @@ type Relay struct {
 	latency *observe.Histogram
 }
 
-// Status is a relay's state, for people and metrics.
+// Status is a snapshot of a relay's state, for operators and metrics.
 type Status struct {
-	Position    int64     // every event up to here is on the stream, parked, or skipped
-	StreamSeq   uint64    // of the stream's last message
-	MovedAt     time.Time // when Position changed, or Run began
-	OutageSince time.Time // zero while the broker answers
-	LastError   string    // of the outage
-	NeedsPerson bool      // the outage ends when a person has decided; LastError says about what
-	Risk        string    // why other readers of the stream may miss messages, "" if they do not
-	Reconciled  int64     // how often stream and log were reconciled:
-	Advanced    int64     // the stream was ahead of the cursor,
-	Rewound     int64     // it had lost its tail,
-	Rebuilt     int64     // or it was not the log's
-	Parked      int       // parked events, blocked ones included
-	Refused     int64     // attempts refused by the broker since New
-	// Latency is from append until the broker has acknowledged, in seconds, of
-	// the events published since New.
+	// Position is the position up to which every event is published, parked or skipped.
+	Position int64
+	// StreamSeq is the sequence of the stream's last message.
+	StreamSeq uint64
+	// MovedAt is when Position last changed, or when Run began.
+	MovedAt time.Time
+	// OutageSince is when the current outage began, or zero if there is none.
+	OutageSince time.Time
+	// LastError is the latest error of the current outage.
+	LastError string
+	// NeedsPerson reports whether the outage lasts until an operator acts. LastError says
+	// what to decide.
+	NeedsPerson bool
+	// Risk says why other readers of the stream may miss messages, or is "" if there is no
+	// such risk.
+	Risk string
+	// Reconciled counts how often the stream was reconciled with the log.
+	Reconciled int64
+	// Advanced counts the reconciles that found the stream ahead of the cursor.
+	Advanced int64
+	// Rewound counts the reconciles that found the stream's last messages missing.
+	Rewound int64
+	// Rebuilt counts the reconciles that had to recreate the stream.
+	Rebuilt int64
+	// Parked is the number of parked events, including those that wait for an earlier one.
+	Parked int
+	// Refused counts the attempts that the broker has refused since New.
+	Refused int64
+	// Latency is a histogram of the time from an event's append until the broker
+	// acknowledged it, in seconds. It covers the events published since New.
 	Latency observe.Snapshot
 }
 
@@ -113,13 +128,12 @@ func (r *Relay) Status() Status {
 	return s
 }
 
-// Run publishes until ctx ends; then it publishes what is left of the log
-// within Options.DrainTimeout, stores the cursor and returns nil. It returns
-// ErrFenced when another owner took the database over.
+// Run publishes events until ctx ends. It then publishes the rest of the log for up to
+// Options.DrainTimeout, stores the cursor and returns nil. It returns ErrFenced if another
+// owner has taken over the database.
 //
-// An unavailable broker or database is never an error of Run: it backs off and
-// goes on. After every doubt about what the stream holds it reconciles before
-// it publishes again.
+// While the broker or the database is unavailable, Run backs off and tries again. Whenever
+// it is unsure what the stream contains, it reconciles before it publishes again.
 func (r *Relay) Run(ctx context.Context) error {
 	r.owner, r.certain, r.draining = false, false, false
 	wake, unsubscribe := r.db.Subscribe()
