@@ -17,10 +17,10 @@ import (
 	"outlog/store"
 )
 
-// ErrDiskBudget is returned by Append when Options.MaxDisk, or the disk itself,
-// is used up to a reserve: consumers, and the events that handlers append, go
-// on, and so does pruning. The caller should try again later; an operator should
-// prune, or give more room. It is a store.ErrUnavailable.
+// ErrDiskBudget is returned by Append when only the reserve of Options.MaxDisk, or of the
+// disk itself, is left. Consumers and pruning keep working, and handlers can still append.
+// The caller should try again later, and an operator should prune the log or provide more
+// space. It matches store.ErrUnavailable.
 var ErrDiskBudget = fmt.Errorf("%w: the disk budget is used up", store.ErrUnavailable)
 
 // budget watches how much of Options.MaxDisk is used.

@@ -19,10 +19,11 @@ type member struct {
 	ended  chan struct{}      // closed when the consumer has ended
 }
 
-// Handle adds a consumer. It begins at once if the node runs, else with Run.
+// Handle adds a consumer. The consumer starts at once if the node is running, and
+// otherwise with Run.
 //
-// Errors: consumer.ErrInvalidOption, ErrInvalidOption for a name that is taken,
-// ErrClosed after Close or the end of Run.
+// Handle returns consumer.ErrInvalidOption for invalid options, ErrInvalidOption for a
+// name that is already in use, and ErrClosed after Close or the end of Run.
 func (n *Node) Handle(o consumer.Options) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -63,9 +64,9 @@ func (n *Node) Handle(o consumer.Options) error {
 	return nil
 }
 
-// StopConsumer ends one consumer as a stop of the node would, while the others
-// go on. Its place in the log is kept: Handle with the same name goes on there.
-// If ctx ends first, the consumer still stops and keeps its name until it has.
+// StopConsumer stops one consumer cleanly, while the others keep running. Its cursor is
+// kept, so Handle with the same name resumes there. If ctx ends first, the consumer still
+// stops, and its name stays in use until it has.
 //
 // Errors: ErrNoConsumer, ctx's.
 func (n *Node) StopConsumer(ctx context.Context, name string) error {
@@ -98,10 +99,9 @@ func (n *Node) StopConsumer(ctx context.Context, name string) error {
 	}
 }
 
-// RemoveConsumer stops a consumer if the node handles it, and deletes its rows in the
-// database, so that it no longer blocks pruning. Its effects in the application's tables
-// stay. A consumer that begins under its name later knows
-// nothing of it.
+// RemoveConsumer stops a consumer if the node runs it, and deletes its stored state, so
+// that it no longer blocks pruning. Its effects in the application's tables stay. A
+// consumer that later runs under the same name starts as a new one.
 //
 // Errors: consumer.ErrUnknown, ctx's.
 func (n *Node) RemoveConsumer(ctx context.Context, name string) error {

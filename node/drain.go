@@ -16,15 +16,16 @@ import (
 // drainPoll is how often Drain polls: the stream's progress comes without a signal.
 const drainPoll = time.Second
 
-// Drain blocks until nothing moves any more, and all of it is stored: every
-// event of the log is published and applied, or parked; the stream has
-// delivered all it holds; no external effect is
-// under way. A parked event is waited for if its next attempt comes before ctx's
-// deadline; one whose attempt comes later stays as it is. For tests, and for a
-// program that wants to end with nothing left to do; appends beside it prolong
-// it.
+// Drain blocks until the node is idle and all its work is stored. That means that every
+// event is either published and applied, or parked; that the stream has delivered all its
+// messages; and that no Do handler is running. Drain waits for a parked event only if its
+// next attempt is due before ctx's deadline.
 //
-// It returns ctx's error with the work that was left, or ErrNotRunning.
+// It is meant for tests, and for programs that want to finish all work before they exit.
+// Concurrent appends make it wait longer.
+//
+// If ctx ends first, Drain returns ctx's error with a description of the remaining work.
+// It returns ErrNotRunning if the node is not running.
 func (n *Node) Drain(ctx context.Context) error {
 	commits, unsubscribe := n.db.SubscribeAll()
 	defer unsubscribe()

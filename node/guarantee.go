@@ -7,11 +7,11 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Guarantee says what a committed Update survives, and whether that is the strongest
-// guarantee.
+// Guarantee describes in a sentence which failures a committed Update survives. full
+// reports whether it survives a power loss without reservation.
 func (n *Node) Guarantee() (text string, full bool) { return n.opts.Guarantee() }
 
-// Guarantee is that of a node with these options.
+// Guarantee returns what Node.Guarantee would return for a node with these options.
 func (o Options) Guarantee() (text string, full bool) {
 	database, _ := o.Paths()
 	return o.guaranteeOn(platform.FileSystemOf(filepath.Dir(database)))

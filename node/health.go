@@ -24,10 +24,12 @@ type Reason = health.Reason
 // trouble.
 const healthWithin = 2 * time.Second
 
-// NotReady returns, in sentences, why writes fail or a whole consumer is stalled. A consumer is
-// stalled when an event has waited for 30 seconds and none was handled meanwhile. The list is
-// empty when the node is ready, also while a person has paused a consumer, a single aggregate
-// fails, or events are dead. Health reports those too.
+// NotReady returns the reasons why writes fail or a whole consumer is stalled, as
+// sentences. A consumer is stalled when an event has waited for 30 seconds and none was
+// handled meanwhile.
+//
+// The list is empty if the node is ready. A paused consumer, a single failing aggregate or
+// a dead event does not make the node unready; use Health to see those.
 func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(n.Health(ctx)) }
 
 // Health returns all problems and warnings, those that stop events first. GET /readyz, the

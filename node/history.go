@@ -8,18 +8,21 @@ import (
 	"outlog/internal/engine/health"
 )
 
-// Sample is how the relay and the consumers stood at one moment.
+// Sample records the progress of the relay and the consumers at one moment.
 type Sample struct {
-	At     time.Time
-	HeldUp bool // events or writes stood still
+	At time.Time
+	// HeldUp reports whether events or writes were stalled.
+	HeldUp bool
 	Parts  []PartSample
 }
 
-// PartSample is the relay, a mirror or a consumer in a Sample.
+// PartSample records the progress of the relay, the mirror or one consumer in a Sample.
 type PartSample struct {
-	Name     string
-	Position int64         // its cursor
-	Waits    time.Duration // age of the first event after the cursor, 0 if there is none
+	Name string
+	// Position is the part's cursor.
+	Position int64
+	// Waits is the age of the first event after the cursor, or 0 if there is none.
+	Waits time.Duration
 }
 
 const (

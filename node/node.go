@@ -1,5 +1,5 @@
-// Package node puts store, log, broker, relay and consumers together in one
-// process.
+// Package node runs the store, the event log, the broker, the relay and the consumers
+// together in one process. Most programs that embed outlog start here.
 //
 //	n, err := node.Open(ctx, node.Options{Dir: "data"})
 //	n.Handle(consumer.Options{…})
@@ -7,11 +7,10 @@
 //	n.Update(ctx, func(tx *store.Tx) error { … n.Append(ctx, tx, event) … })
 //	n.Close()
 //
-// Open takes the ownership of the database and needs no broker: Update and
-// Append work from then on. Run starts everything that moves, in the order
-// broker, relay, consumers, and stops it in reverse: consumers finish their
-// batch, the relay publishes to the head of the log, the broker ends. Drain
-// waits until nothing moves any more.
+// Open takes ownership of the database. Update and Append work from then on, even without
+// a broker. Run starts the broker, the relay and the consumers, in this order. It stops
+// them in reverse order: the consumers finish their batches, the relay publishes the rest
+// of the log, and the broker shuts down. Drain waits until the node is idle.
 package node
 
 import (
@@ -34,7 +33,8 @@ import (
 	"outlog/store"
 )
 
-// Node is one owner of a database.
+// Node owns a database, and runs the parts that deliver its events. A database has only
+// one Node at a time.
 type Node struct {
 	opts    Options
 	lock    *platform.Lock
@@ -75,14 +75,14 @@ type Node struct {
 }
 
 var (
-	// ErrRunning is returned by Run when it was called before; the caller should
-	// call it once in a node's life.
+	// ErrRunning is returned when Run is called a second time. A node runs only once.
 	ErrRunning = errors.New("Run was called already: a node runs once")
-	// ErrNotRunning is returned by Drain and WaitApplied when nothing would ever
-	// move; the caller should call Run first, on a goroutine of its own.
+	// ErrNotRunning is returned by Drain and WaitApplied when the node is not running,
+	// because they would wait forever. The caller should first start Run on its own
+	// goroutine.
 	ErrNotRunning = errors.New("the node does not run: call Run first")
-	// ErrOwned is returned by Open while another process, or another Node of this
-	// one, has the database; the caller should stop that, or set Options.Standby.
+	// ErrOwned is returned by Open when another process, or another Node in this process,
+	// owns the database. The caller should stop that owner, or set Options.Standby.
 	ErrOwned = platform.ErrHeld
 	// ErrClosed is returned by Handle, Run and Update after Close.
 	ErrClosed = store.ErrClosed
@@ -91,8 +91,8 @@ var (
 	ErrNoConsumer = errors.New("no such consumer")
 )
 
-// Open takes the ownership of the database, creates or migrates it, and
-// returns a node that does not move yet.
+// Open takes ownership of the database, and creates or migrates it. The node delivers no
+// events until Run is called.
 //
 // Errors: ErrOwned when another process is the owner, ErrInvalidOption,
 // store.ErrNewer, store.ErrForeign, outbox.ErrMirror, or the operating system's.
@@ -212,8 +212,8 @@ func (n *Node) Update(ctx context.Context, fn func(tx *store.Tx) error) error {
 	return n.db.Update(ctx, fn)
 }
 
-// Append puts events into the log in the caller's transaction; see
-// outbox.Log.Append. Errors: those, and ErrDiskBudget.
+// Append adds events to the log in the caller's transaction; see outbox.Log.Append. In
+// addition to the errors of that method, it may return ErrDiskBudget.
 func (n *Node) Append(ctx context.Context, tx outbox.Execer, events ...outbox.Event) ([]outbox.Appended, error) {
 	if err := n.opts.hook("node.append"); err != nil {
 		return nil, err
@@ -230,17 +230,19 @@ func (n *Node) Store() *store.DB { return n.db }
 // Log returns the event log.
 func (n *Node) Log() *outbox.Log { return n.log }
 
-// Broker returns the broker, nil with NoBroker.
+// Broker returns the broker, or nil if Options.NoBroker is set.
 func (n *Node) Broker() *broker.Broker { return n.broker }
 
 var errNoRelay = errors.New("the node has no relay")
 
-// Announce makes the address of the owner's HTTP server, host:port or
-// http://host:port, known to commands that run beside it. It refuses other URLs.
+// Announce records the address of the program's HTTP server, so that the outlog command
+// can find it. The address is host:port or http://host:port, optionally with a path
+// prefix. Other URLs are refused.
 func (n *Node) Announce(httpAddress string) error { return n.lock.SetAddress(httpAddress) }
 
-// Close stops Run if it runs, closes the database and gives the ownership up. Further calls do
-// nothing. It returns consumer.ErrStuck if a handler was still running when Run returned.
+// Close stops Run if it is running, closes the database and releases its ownership.
+// Further calls do nothing. It returns consumer.ErrStuck if a handler was still running
+// when Run returned.
 func (n *Node) Close() error {
 	n.mu.Lock()
 	cancel, source := n.cancel, n.source

@@ -21,18 +21,18 @@ import (
 // Options configures a Node. Dir or DB is required; the zero value of every
 // other field is its default.
 type Options struct {
-	// Dir is the data directory: outlog.db and jetstream/ are in it. It is
-	// created with mode 0700.
+	// Dir is the data directory, which contains outlog.db and jetstream/. It is created
+	// with mode 0700.
 	Dir string
-	// DB is a database file instead, for example one that your application has
-	// already; the stream is then kept in DB + ".jetstream". Its directory must
-	// exist.
+	// DB is the path of a database file to use instead of Dir, for example your
+	// application's existing database. Its directory must exist. The stream is then stored
+	// in DB + ".jetstream".
 	DB string
-	// Standby waits for another owner of the database to end, instead of
-	// failing.
+	// Standby makes Open wait until the current owner of the database exits, instead of
+	// returning ErrOwned.
 	Standby bool
-	// Synchronous is "FULL" (default: a committed Update survives power loss)
-	// or "NORMAL" (power loss may take the last commits).
+	// Synchronous is "FULL" or "NORMAL". With FULL, a committed Update survives a power
+	// loss. With NORMAL, a power loss may undo the last commits. Defaults to FULL.
 	Synchronous string
 	// ExternalCheckpoint leaves the checkpoints of the database to another program,
 	// such as Litestream; see store.Options. Default: off.
@@ -40,94 +40,107 @@ type Options struct {
 	// AllowNetworkFS opens a database on a network file system; see store.Options.
 	// Default: off.
 	AllowNetworkFS bool
-	// Migrations are your own tables' schema changes, run at Open.
+	// Migrations are the schema changes of your own tables. Open runs them.
 	Migrations []store.Migrations
-	// Registry knows the schema versions of event types: Append checks payloads,
-	// and consumers get old events in their newest version. nil: neither.
+	// Registry contains the schema versions of event types. With it, Append validates
+	// payloads, and consumers get old events converted to the newest version. If nil,
+	// events are neither validated nor converted.
 	Registry *outbox.Registry
-	// NoBroker runs without stream and relay: consumers follow the log by
-	// themselves. For tests and for programs without subscribers.
+	// NoBroker runs the node without a stream and a relay. Consumers then watch the log
+	// themselves. Use it in tests, and in programs whose events no other program reads
+	// from NATS.
 	NoBroker bool
-	// NATS opens the broker: its URL is an external server to use instead of the
-	// embedded one, its Listen lets clients in. Zero: embedded, for this node alone.
+	// NATS selects an external server with its URL, or lets clients connect to the
+	// embedded server with its Listen. By default, the server is embedded and only this
+	// node uses it.
 	NATS broker.NATS
-	// Site names this node at headquarters, at Upstream.URL, which takes every event of the
-	// log: 1 to 64 letters, digits, '-' and '_'. The log is not pruned before headquarters
-	// has an event. Empty: there is none.
+	// Site is this node's name at headquarters, and has 1 to 64 letters, digits, '-' and
+	// '_'. A site sends every event to the headquarters at Upstream.URL, and does not
+	// prune an event until headquarters has it. If empty, the node is not a site.
 	Site string
-	// Upstream is how the NATS servers are reached over which headquarters listens; they
-	// need no JetStream. URL, Creds, Token, CA, Cert and Key count.
+	// Upstream configures a site's connection to the NATS servers on which headquarters
+	// listens. These servers do not need JetStream. Only URL, Creds, Token, CA, Cert and
+	// Key are used.
 	Upstream broker.NATS
-	// Join is a token of `outlog sites add`. It makes this node a site of a headquarters that
-	// runs its own hub, and supplies Site and Upstream.URL. It is a secret. Empty: none.
+	// Join is a secret token from `outlog sites add`. It makes this node a site of a
+	// headquarters that runs its own hub, and supplies Site and Upstream.URL.
 	Join string
-	// Hub makes this node a headquarters that runs a hub for sites with tokens. It is the
-	// host:port on which the hub listens with TLS, or ws://host:port for none, behind a proxy
-	// that ends TLS. Empty: none.
+	// Hub makes this node a headquarters with its own hub, at which sites log in with
+	// tokens. It is the host:port on which the hub listens with TLS. Write ws://host:port
+	// to listen without TLS, behind a proxy that terminates it. If empty, there is no hub.
 	Hub string
-	// Collect makes this node a headquarters for the sites of external NATS servers, with or
-	// without Hub. URL, Creds, Token, CA, Cert and Key count. Zero: none.
+	// Collect makes this node a headquarters for the sites that connect to external NATS
+	// servers. It can be combined with Hub. Only URL, Creds, Token, CA, Cert and Key are
+	// used.
 	Collect broker.NATS
-	// CollectSubjects are where sites publish to on those servers: the last token of each is a
-	// site's name, or * for any. Empty: up.*
+	// CollectSubjects are the subjects to which sites publish on the servers of Collect.
+	// The last token of each is a site's name, or * for any site. Defaults to "up.*".
 	CollectSubjects []string
-	// KeepIDs makes a headquarters leave aggregate ids as the sites have them, instead of
-	// writing SITE/ID. Default: off.
+	// KeepIDs makes a headquarters keep the aggregate ids of the sites unchanged. By
+	// default, it rewrites them as SITE/ID.
 	KeepIDs bool
-	// Mirror fills this node's log from the stream of another one, at NATS.URL; Append is
-	// refused, and no relay runs. Its Logger is the node's own. Zero: the log is its own.
+	// Mirror makes this node a mirror, which copies another node's log from the stream at
+	// NATS.URL. A mirror refuses Append and runs no relay. The node sets Mirror.Logger
+	// itself. By default, the node has its own log.
 	Mirror mirror.Options
-	// StreamMaxAge is how long the stream keeps messages, from 1 s. 0: 7 days.
+	// StreamMaxAge is how long the stream keeps messages, and is at least 1 second.
+	// Defaults to 7 days.
 	StreamMaxAge time.Duration
-	// StreamMaxBytes is the size above which the stream drops its oldest
-	// messages, from 1 MiB. 0: 1 GiB, and no more than a quarter of MaxDisk.
+	// StreamMaxBytes is the size above which the stream drops its oldest messages, and is
+	// at least 1 MiB. Defaults to 1 GiB, or to a quarter of MaxDisk if that is less.
 	StreamMaxBytes int64
-	// Relay tunes the relay: windows, polling, attempts, what a dead event does.
-	// Stream, MaxAge, External, Upstream, Private, DrainTimeout, TracerProvider, Logger and Failpoint
-	// are the node's own.
+	// Relay configures the relay's windows, polling, retries and dead events. The node
+	// sets Stream, MaxAge, External, Upstream, Private, DrainTimeout, TracerProvider,
+	// Logger and Failpoint itself.
 	Relay relay.Options
-	// Retention is how long an event stays in the log at least, from 1 min. 0: for ever.
-	// Events that are unread by a consumer, parked or unpublished stay longer, and so do the
-	// later events of a parked event's aggregate.
+	// Retention is the age after which events are pruned from the log, and is at least 1
+	// minute. Events that are parked, unpublished or not yet read by a consumer stay
+	// longer, and so do the later events of a parked event's aggregate. If zero, events
+	// are kept forever.
 	Retention time.Duration
-	// RetentionBytes is the size of the log (payloads, headers, and 256 bytes for
-	// each event) above which the oldest events go, whatever their age, from 1 MiB.
-	// 0: no limit. The same stays.
+	// RetentionBytes is the size of the log above which the oldest events are pruned
+	// regardless of their age, and is at least 1 MiB. The size counts payloads, headers
+	// and 256 bytes per event. Events that are still needed stay, as with Retention. If
+	// zero, there is no limit.
 	RetentionBytes int64
 	// Forget is the age after which an aggregate whose events are all pruned is forgotten, so that
 	// its next event has version 1 again. It is at least 1 min. Near MaxDisk, younger aggregates are
 	// forgotten too. Defaults to 0, which keeps versions for ever.
 	Forget time.Duration
-	// MaxDisk is how many bytes database, write-ahead log and stream may take, from
-	// 64 MiB. Above fifteen sixteenths of it, or when the file system has less than
-	// a sixteenth of it free, Append returns ErrDiskBudget. 0: no limit.
+	// MaxDisk limits the total bytes of the database, its write-ahead log and the stream,
+	// and is at least 64 MiB. A sixteenth of it is a reserve. Append returns ErrDiskBudget
+	// when only the reserve is left, or when the file system has less than the reserve
+	// free. If zero, there is no limit.
 	MaxDisk int64
-	// Archive is a directory to which events are written before they are
-	// pruned. Empty: they are not.
+	// Archive is a directory to which events are written before they are pruned. If empty,
+	// pruned events are not archived.
 	Archive string
-	// ArchiveFormat is "ndjson" (NDJSON compressed with zstd) or "parquet".
-	// Empty: ndjson.
+	// ArchiveFormat is "ndjson" (NDJSON compressed with zstd) or "parquet". Defaults to
+	// "ndjson".
 	ArchiveFormat string
-	// InboxWindow is for how many positions below its cursor a consumer keeps inbox rows, from
-	// 1000. 0: 1000000. -1: all of them. The cursor alone already keeps those events from
-	// being applied again.
+	// InboxWindow is the number of positions below its cursor for which a consumer keeps
+	// inbox rows. Older rows can be deleted safely, because the cursor already prevents
+	// their events from being applied again. It is at least 1000, or -1 to keep all rows.
+	// Defaults to 1000000.
 	InboxWindow int64
-	// HistoryAge is how long failed attempts are remembered, from 1 h. 0: 2160 h.
-	// -1: for ever.
+	// HistoryAge is how long the records of failed attempts are kept. It is at least 1
+	// hour, or -1 to keep them forever. Defaults to 2160 hours (90 days).
 	HistoryAge time.Duration
-	// DrainTimeout bounds each step of an orderly stop, 1 ms to 10 min. 0: 5 s.
+	// DrainTimeout limits each step of a clean stop, from 1 ms to 10 minutes. Defaults to
+	// 5 seconds.
 	DrainTimeout time.Duration
-	// Logger receives all messages, each with the component that it is from: store,
-	// broker, relay, consumer, retention, disk or node. nil: warnings and errors go to
+	// Logger receives all messages. Each has the attribute "component", such as store,
+	// broker, relay, consumer, retention, disk or node. If nil, warnings and errors go to
 	// slog.Default().
 	Logger *slog.Logger
-	// TracerProvider makes the spans for an event that is part of a trace. nil: none, but
-	// traces are passed on. The global one is not used.
+	// TracerProvider creates the spans for events that are part of a trace. If nil, no
+	// spans are created, but the trace context is still passed on. The global provider is
+	// never used.
 	TracerProvider trace.TracerProvider
-	// Now is the clock for timestamps. nil: time.Now.
+	// Now returns the current time, for timestamps. Defaults to time.Now.
 	Now func() time.Time
-	// Failpoint, when set, is called at the named points of all write paths.
-	// For tests only.
+	// Failpoint is for tests only. If set, it is called at named points of all write
+	// paths.
 	Failpoint func(point string) error
 }
 
@@ -186,5 +199,5 @@ func (o Options) logger(component string) *slog.Logger {
 	return platform.LoggerOption(o.Logger).With("component", component)
 }
 
-// Logger returns Options.Logger for one component of the program, named in its lines.
+// Logger returns Options.Logger with the attribute "component" set to the given name.
 func (n *Node) Logger(component string) *slog.Logger { return n.opts.logger(component) }

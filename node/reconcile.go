@@ -6,9 +6,11 @@ import (
 	"outlog/relay"
 )
 
-// Plan returns how stream and log would come together now, and changes nothing.
-// Beside a running relay the stream is often found a little ahead of the stored
-// cursor. Errors: errors of a node without relay, relay.ErrOutage.
+// Plan returns what Reconcile would do to make the stream match the log, without changing
+// anything. While the relay runs, the stream is often slightly ahead of the stored cursor.
+//
+// Plan returns an error if the node has no relay, and relay.ErrOutage if the broker is
+// unavailable.
 func (n *Node) Plan(ctx context.Context) (relay.Plan, error) {
 	if n.relay == nil {
 		return relay.Plan{}, errNoRelay
@@ -20,8 +22,9 @@ func (n *Node) Plan(ctx context.Context) (relay.Plan, error) {
 	return r.Plan(ctx)
 }
 
-// Reconcile makes stream and log match, and returns the plan. In a running node the relay does
-// it, possibly after Reconcile has returned. Errors: those of Plan, *relay.ForeignStreamError.
+// Reconcile makes the stream match the log, and returns the plan. In a running node the
+// relay does the work, possibly after Reconcile has returned. It returns the errors of
+// Plan, or a *relay.ForeignStreamError.
 func (n *Node) Reconcile(ctx context.Context) (relay.Plan, error) {
 	if n.relay == nil {
 		return relay.Plan{}, errNoRelay

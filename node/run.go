@@ -10,12 +10,17 @@ import (
 	"outlog/consumer"
 )
 
-// Run moves events until ctx ends, then stops in order and returns nil. It returns early with
-// an error that waiting cannot fix: another owner has taken over, the database file was
-// replaced, a mirror misses events or contradicts the stream (mirror.ErrGap,
-// mirror.ErrDiverged), a consumer's options do not fit its stored state, the broker hangs, or
-// a handler does not return within the drain time (consumer.ErrStuck: the process must end).
-// Broker and database outages are not errors.
+// Run delivers events until ctx ends, then stops cleanly and returns nil. It keeps running
+// through outages of the broker and the database, and returns early only with an error
+// that waiting cannot fix:
+//
+//   - Another owner has taken over, or the database file was replaced.
+//   - A mirror misses events or contradicts the stream (mirror.ErrGap,
+//     mirror.ErrDiverged).
+//   - A consumer's options do not fit its stored state.
+//   - The broker hangs.
+//   - A handler does not return within DrainTimeout (consumer.ErrStuck). The process
+//     must then exit.
 func (n *Node) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

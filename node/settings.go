@@ -13,8 +13,10 @@ import (
 
 // Refusal describes one invalid option.
 type Refusal struct {
-	Field  string // of Options
-	Value  string // "" where it may hold a secret
+	// Field is the name of the field of Options.
+	Field string
+	// Value is the invalid value, or "" if it may contain a secret.
+	Value  string
 	Reason string
 }
 
@@ -25,8 +27,9 @@ func (r Refusal) String() string {
 	return fmt.Sprintf("%s = %s, %s", r.Field, r.Value, r.Reason)
 }
 
-// OptionsError is returned when options are out of their range or contradict each other. It
-// lists all of them, so that one start shows every mistake; it is an ErrInvalidOption.
+// OptionsError is returned when options are out of range or contradict each other. It
+// lists all invalid options, so that one start shows every mistake. It matches
+// ErrInvalidOption.
 type OptionsError struct {
 	Refused []Refusal
 	parts   []error // of broker and relay, about their options
@@ -40,11 +43,12 @@ func (e *OptionsError) Error() string {
 	return "invalid option: " + strings.Join(lines, "; ")
 }
 
-// Unwrap returns ErrInvalidOption and the errors of the parts.
+// Unwrap returns ErrInvalidOption, and the errors with which the broker or the relay
+// refused their options.
 func (e *OptionsError) Unwrap() []error { return append([]error{ErrInvalidOption}, e.parts...) }
 
-// Check reports all options that Open would refuse, in one *OptionsError, and
-// does nothing else. nil: none.
+// Check validates the options without opening anything. It returns an *OptionsError that
+// lists all options that Open would refuse, or nil if all are valid.
 func (o Options) Check() error {
 	_, err := o.withDefaults()
 	return err

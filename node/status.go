@@ -6,19 +6,24 @@ import (
 	"outlog/relay"
 )
 
-// Status is the state of a node's moving parts.
+// Status is a snapshot of the state of a node's broker, relays and consumers.
 type Status struct {
-	BrokerUp     bool
-	BrokerReason string // why it is not up
-	// BrokerRestarts and BrokerQuarantines are those of broker.State.
+	BrokerUp bool
+	// BrokerReason says why the broker is down.
+	BrokerReason string
+	// BrokerRestarts and BrokerQuarantines are the counters Restarts and Quarantines of
+	// broker.State.
 	BrokerRestarts, BrokerQuarantines int
 	Relay                             relay.Status
-	Upstream                          relay.Status  // of the relay to headquarters, if there is one
-	Mirror                            mirror.Status // of a mirror, which has no relay
-	Consumers                         []consumer.Status
+	// Upstream is the state of the relay to headquarters, if the node is a site.
+	Upstream relay.Status
+	// Mirror is the state of the mirror, if the node is one. Relay is then zero.
+	Mirror    mirror.Status
+	Consumers []consumer.Status
 }
 
-// Status returns the state of the moving parts. Safe from any goroutine.
+// Status returns the state of the broker, the relays and the consumers. It is safe for
+// concurrent use.
 func (n *Node) Status() Status {
 	var s Status
 	if n.broker != nil {

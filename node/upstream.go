@@ -66,9 +66,9 @@ type siteToken struct {
 	read func() (string, error) // of RenewToken
 }
 
-// RenewToken makes a site log in with token, in place of Options.Join. While the hub rejects it,
-// the node calls read every few seconds for a newer one. It does nothing in a node without
-// Options.Join.
+// RenewToken makes a site log in with token instead of Options.Join. While the hub rejects
+// the token, the node calls read every few seconds to get a newer one. RenewToken does
+// nothing if Options.Join is empty.
 //
 // Errors: ErrInvalidOption for a token that is damaged, or is for another site.
 //

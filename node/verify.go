@@ -19,29 +19,41 @@ const streamCheck = "events on the stream"
 type FaultKind string
 
 const (
-	FaultTail  FaultKind = "tail"  // the end is missing: the log has published more
-	FaultHole  FaultKind = "hole"  // sequences between the first and the last are missing
-	FaultGhost FaultKind = "ghost" // a message of this log with an event that the log does not have
-	FaultStray FaultKind = "stray" // a message that no relay of this log wrote
-	FaultOrder FaultKind = "order" // an event of the log in a place that is not its own
+	// FaultTail means that the stream ends before the last published event.
+	FaultTail FaultKind = "tail"
+	// FaultHole means that messages are missing in the middle of the stream.
+	FaultHole FaultKind = "hole"
+	// FaultGhost means that a message of this log contains an event that the log does not
+	// have.
+	FaultGhost FaultKind = "ghost"
+	// FaultStray means that a message was not written by a relay of this log.
+	FaultStray FaultKind = "stray"
+	// FaultOrder means that an event of the log is at the wrong sequence.
+	FaultOrder FaultKind = "order"
 )
 
-// StreamFault is a place where stream and log differ.
+// StreamFault describes one difference between the stream and the log.
 type StreamFault struct {
-	Kind          FaultKind `json:"kind"`
-	FirstSeq      uint64    `json:"first_seq"`
-	LastSeq       uint64    `json:"last_seq"`
-	FirstPosition int64     `json:"first_position,omitempty"` // of the events concerned, as far as they are known
-	LastPosition  int64     `json:"last_position,omitempty"`
-	EventID       string    `json:"event_id,omitempty"` // in the message
-	Detail        string    `json:"detail"`
+	Kind     FaultKind `json:"kind"`
+	FirstSeq uint64    `json:"first_seq"`
+	LastSeq  uint64    `json:"last_seq"`
+	// FirstPosition and LastPosition are the positions of the affected events, or 0 if
+	// they are not known.
+	FirstPosition int64 `json:"first_position,omitempty"`
+	LastPosition  int64 `json:"last_position,omitempty"`
+	// EventID is the event id that the message contains.
+	EventID string `json:"event_id,omitempty"`
+	Detail  string `json:"detail"`
 }
 
 // StreamResult is the result of comparing the stream with the log.
 type StreamResult struct {
 	store.Result
-	Found  map[FaultKind]uint64 `json:"found,omitempty"`  // messages, or for tail and hole missing sequences
-	Faults []StreamFault        `json:"faults,omitempty"` // the first few of each kind, by sequence
+	// Found counts the faulty messages of each kind. For FaultTail and FaultHole, it
+	// counts the missing sequences.
+	Found map[FaultKind]uint64 `json:"found,omitempty"`
+	// Faults describes the first five faults of each kind, sorted by sequence.
+	Faults []StreamFault `json:"faults,omitempty"`
 }
 
 // maxFaults is how many faults of a kind are described.
@@ -84,11 +96,10 @@ func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
 	r.Detail = fmt.Sprintf("%s: %s", strings.Join(parts, ", "), r.Faults[0].Detail)
 }
 
-// VerifyStream compares the stream with the log: each event that the relay has
-// published and that the stream's limits still hold is there, at its sequence;
-// and the stream holds nothing else. It names what differs. Events published
-// while it runs are left out. It reads headers only, about 5 µs an event, and
-// holds no snapshot of the database.
+// VerifyStream compares the stream with the log, and reports the differences. The stream
+// must have each published event at its sequence, unless the event has expired, and must
+// have nothing else. Events that are published during the check are ignored. It reads only
+// headers, takes about 5 µs per event, and keeps no snapshot of the database open.
 func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 	if n.relay == nil {
 		return StreamResult{Result: store.Result{Name: streamCheck, OK: true, Detail: "the node publishes nothing"}}, nil

@@ -1,5 +1,6 @@
-// Package ops is the operator's side of a program that embeds a node: health,
-// metrics, the log, and what the outlog command asks a running node.
+// Package ops provides the HTTP endpoints for operating a program that embeds a node:
+// health checks, metrics, the event log, the web console, and the requests of the outlog
+// command.
 //
 //	GET /healthz       200, or 503 when the process no longer makes progress
 //	GET /readyz        200 while events move as they should, else 503 and the reasons
@@ -9,8 +10,8 @@
 //	GET /status        pages for people, to look and to act; Serve redirects / there
 //	/internal/...      for the commands status, verify, reconcile and doctor
 //
-// docs/operations.md says what is in them. Serve is a server for it; Routes adds it
-// to one that the program has.
+// Serve runs a server with these endpoints. Routes and Handler add them to the program's
+// own server.
 package ops
 
 import (
@@ -28,30 +29,34 @@ import (
 
 // Options configures Serve.
 type Options struct {
-	// Listen is host:port. Empty: a free port of 127.0.0.1, which the outlog command
-	// finds by itself.
+	// Listen is the host:port on which the server listens. Defaults to a free port on
+	// 127.0.0.1, which the outlog command finds automatically.
 	Listen string
-	// Token has to come with every request but GET /healthz, as "Authorization:
-	// Bearer TOKEN". Off loopback it is required.
+	// Token is the secret that every request except GET /healthz must send, as
+	// "Authorization: Bearer TOKEN". It is required unless Listen is a loopback address.
 	Token string
-	// ReadToken may be given instead of Token, for requests that change nothing: for viewers
-	// and monitoring. Empty: none.
+	// ReadToken is an optional second token that allows only requests that change nothing.
+	// Give it to viewers and monitoring systems.
 	ReadToken string
-	// PublicHost is the host name by which a proxy on this machine, such as one for
-	// TLS, is reached, if it passes the Host header on. Empty: none.
+	// PublicHost is the public host name of a reverse proxy on this machine. Set it if the
+	// proxy passes on the Host header.
 	PublicHost string
-	// Logger receives the errors of requests. nil: the node's.
+	// Logger receives the errors of requests. Defaults to the node's logger.
 	Logger *slog.Logger
 }
 
 // drain is how long requests may take once Serve was told to end.
 const drain = time.Second
 
-// Serve answers until ctx ends, on the caller's goroutine, alongside Run. It
-// refuses requests for a host other than loopback, Listen's (on every interface:
-// any) and PublicHost, or come from pages of other origins.
+// Serve runs an HTTP server with the endpoints of this package, and blocks until ctx ends.
+// Call it alongside the node's Run.
 //
-// Errors: an address off loopback without a token, and the operating system's.
+// The server refuses requests from pages of other origins. It also refuses requests whose
+// Host is not loopback, the host of Listen or PublicHost, unless it listens on all
+// interfaces.
+//
+// Serve returns an error if Listen is not loopback and Token is empty, or if it cannot
+// listen.
 func Serve(ctx context.Context, n *node.Node, o Options) error {
 	return service.HTTP{
 		Access: web.Access{Addr: cmp.Or(o.Listen, "127.0.0.1:0"), Token: o.Token, ReadToken: o.ReadToken, PublicHost: o.PublicHost},
@@ -61,8 +66,8 @@ func Serve(ctx context.Context, n *node.Node, o Options) error {
 	}.Serve(ctx, n)
 }
 
-// Handler returns the same answers for a server whose paths are taken, such as one with a
-// GET /status of its own. Mount it below a prefix:
+// Handler returns a handler with the same endpoints as Routes. Use it if their paths
+// collide with the program's own, such as GET /status, and mount it below a prefix:
 //
 //	mux.Handle("/outlog/", http.StripPrefix("/outlog", ops.Handler(n)))
 //	err := n.Announce("127.0.0.1:8080/outlog") // for the outlog command
@@ -75,9 +80,10 @@ func Handler(n *node.Node) http.Handler {
 	return mux
 }
 
-// Routes adds the answers to the mux of a server that the program has. It checks no
-// credentials: any client that reaches the routes can read the log and have the stream
-// rebuilt. The outlog command finds the server when its address was given to n.Announce.
+// Routes adds the endpoints of this package to the program's own mux. It checks no
+// credentials, so any client that reaches them can read the log and have the stream
+// rebuilt. Pass the server's address to n.Announce, so that the outlog command can find
+// it.
 func Routes(mux *http.ServeMux, n *node.Node) {
 	web.Health(mux, func() bool { return n.Watch().Hung(time.Now()) != "" }, func(ctx context.Context) (reasons, warnings []string) {
 		for _, r := range n.Health(ctx) {

@@ -2,7 +2,8 @@
 // `outlog run` does. Each target is a consumer: it gets every event at least once and in order
 // per aggregate, retries failures, and keeps dead letters.
 //
-// docs/targets.md describes what the receivers get and what their responses lead to.
+// The manual's reference on targets describes what receivers get, and how their responses
+// are handled.
 package target
 
 import (
@@ -43,8 +44,8 @@ type Options struct {
 	// MaxAttempts is the number of failed attempts after which an event is dead, 1 to 1000.
 	// If zero, it is 25, which takes about three days.
 	MaxAttempts int
-	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax. If zero, they
-	// are 10 s and 5 h 45 min.
+	// BackoffMin and BackoffMax set the delay before a retry, which starts at BackoffMin
+	// and doubles up to BackoffMax. They default to 10 seconds and 5 hours 45 minutes.
 	BackoffMin, BackoffMax time.Duration
 	// Rate limits the attempts per second. If zero, there is no limit.
 	Rate float64

@@ -23,15 +23,18 @@ const (
 
 // Reason is one problem or warning.
 type Reason struct {
-	// Symptom is a heading of docs/troubleshooting.md.
-	Symptom  string `json:"symptom"`
+	// Symptom is a heading on the manual's troubleshooting page.
+	Symptom string `json:"symptom"`
+	// Severity is "problem" or "warning".
 	Severity string `json:"severity"`
-	Detail   string `json:"detail"` // a sentence about the component
-	Advice   string `json:"advice"` // what to do, with the command if there is one
+	// Detail is a sentence that says what is wrong with the component.
+	Detail string `json:"detail"`
+	// Advice says what to do, and includes the command if there is one.
+	Advice string `json:"advice"`
 	// Component is database, disk, stream, broker, relay, mirror, pruning, node,
 	// directory, clock, settings, or "consumer" and its name.
 	Component string `json:"component"`
-	// Since is when it began, null if that is not known.
+	// Since is when the condition began, or nil if that is not known.
 	Since *time.Time `json:"since"`
 	// NotReady says that writes fail, or that a whole target or source is stalled. GET /readyz
 	// then answers 503.
