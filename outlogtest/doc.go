@@ -1,5 +1,6 @@
-// Package outlogtest gives a test a complete node of its own: a real database
-// file, a real JetStream in this process, no ports, gone when the test ends.
+// Package outlogtest gives each test its own complete node, with a real database file and
+// a real JetStream server inside the process. The node opens no ports, and is removed when
+// the test ends.
 //
 //	n := outlogtest.New(t, outlogtest.Schema(tables), outlogtest.Handle(stock()))
 //	place(t.Context(), n, order)          // what is tested: it calls n.Update and n.Append
@@ -13,21 +14,21 @@
 //
 // # Time
 //
-// Drain waits for signals and never sleeps. Inside testing/synctest a node lives
-// on virtual time: a backoff of minutes is over at once.
+// Drain waits for signals and never sleeps. Inside testing/synctest, a node runs on
+// virtual time, so a backoff of minutes passes at once.
 //
 //	synctest.Test(t, func(t *testing.T) {
 //		n := outlogtest.New(t, …)
 //
-// Outside of it, Handle shortens the backoff of a consumer that sets none.
+// For tests in real time, Handle shortens the backoff of a consumer that sets none.
 //
 // # Faults
 //
-// DuplicateDeliveries, LoseAcks, FailAppend, FailCommit and LoseBroker make the node's
-// surroundings fail. CrashAt ends a node at a [Point] of its write path; Reopen opens it again
-// on the same files. A crash in this process is not SIGKILL: nothing is stored and nothing
-// published from that moment on, which has the same effect on the files, but your own
-// goroutines live on and get ErrCrashed.
+// DuplicateDeliveries, LoseAcks, FailAppend, FailCommit and LoseBroker inject failures.
+// CrashAt simulates a crash at a [Point] of the write path, and Reopen opens the node
+// again on the same files. After a simulated crash, nothing more is stored or published,
+// so the files are left as after SIGKILL. The test's own goroutines keep running, and
+// their writes return ErrCrashed.
 //
 // Start reading at New.
 package outlogtest

@@ -21,16 +21,29 @@ var (
 // Point is a place on the path of an event where a node can crash.
 type Point string
 
-// The points, in the order in which an event passes them. The state at each:
+// These are the points, in the order in which an event passes them.
 const (
-	BeforeCommit  Point = fault.StoreBeforeCommit    // the callbacks of Update ran, nothing is stored
-	AfterCommit   Point = fault.StoreAfterCommit     // it is stored, the caller is not told
-	BeforePublish Point = fault.RelayBeforePublish   // the event is in the log, not on the stream
-	AfterPublish  Point = fault.RelayAfterPublish    // it is on the stream, and the relay does not know
-	BeforeCursor  Point = fault.RelayBeforeCursor    // the relay knows, and has not stored it
-	AfterHandler  Point = fault.ConsumerAfterHandler // handlers ran, nothing of it is stored
-	AfterApply    Point = fault.ConsumerAfterCommit  // their effect is stored, the consumer has not gone on
-	AfterEffect   Point = fault.ConsumerAfterEffect  // an external effect has happened, its result is not stored
+	// BeforeCommit is reached when the callbacks of Update have run, but nothing is
+	// stored.
+	BeforeCommit Point = fault.StoreBeforeCommit
+	// AfterCommit is reached when the transaction is stored, but Update has not returned.
+	AfterCommit Point = fault.StoreAfterCommit
+	// BeforePublish is reached when the event is in the log, but not on the stream.
+	BeforePublish Point = fault.RelayBeforePublish
+	// AfterPublish is reached when the event is on the stream, but the relay has not noted
+	// that.
+	AfterPublish Point = fault.RelayAfterPublish
+	// BeforeCursor is reached when the relay has noted the publish, but has not stored its
+	// cursor.
+	BeforeCursor Point = fault.RelayBeforeCursor
+	// AfterHandler is reached when Apply handlers have run, but their effects are not
+	// stored.
+	AfterHandler Point = fault.ConsumerAfterHandler
+	// AfterApply is reached when these effects are stored, but the consumer has not
+	// continued.
+	AfterApply Point = fault.ConsumerAfterCommit
+	// AfterEffect is reached when a Do handler has run, but its result is not stored.
+	AfterEffect Point = fault.ConsumerAfterEffect
 )
 
 // countdown fails the n-th call of many.
@@ -130,17 +143,17 @@ func (n *Node) DuplicateDeliveries(on bool) { n.faults.duplicate.Store(on) }
 // lost acknowledgements.
 func (n *Node) LoseAcks(count int) { n.faults.lost.Store(int64(count)) }
 
-// FailAppend makes the nth call of Append from now, counted from 1, return
-// ErrInjected. 0: none.
+// FailAppend makes the nth call of Append from now return ErrInjected. The next call is
+// number 1, and 0 cancels a planned failure.
 func (n *Node) FailAppend(nth int) { n.faults.appends.left.Store(int64(nth)) }
 
-// FailCommit makes the nth commit from now that stores events, counted from 1,
-// fail with ErrInjected: nothing of it is stored. Callers of Update at the same
-// time share a commit. 0: none.
+// FailCommit makes the nth commit from now fail with ErrInjected, so that nothing of it is
+// stored. Only commits that contain events count, and concurrent callers of Update share
+// one commit. The next commit is number 1, and 0 cancels a planned failure.
 func (n *Node) FailCommit(nth int) { n.faults.commits.left.Store(int64(nth)) }
 
-// LoseBroker stops the broker, and starts it again when restore is called, or the
-// test ends. Appends and consumers go on without it, but Drain does not return.
+// LoseBroker stops the broker until restore is called or the test ends. Appends and
+// consumers keep working meanwhile, but Drain does not return.
 func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 	n.t.Helper()
 	b := n.Broker()
@@ -165,9 +178,9 @@ func (n *Node) CrashAt(point Point, nth int) {
 	n.faults.crash.Store(c)
 }
 
-// Reopen waits for the crash that CrashAt has asked for, if any, closes the node and opens it
-// again on the same files. Without a crash it is an orderly restart. Nothing else may use n
-// meanwhile. The test fails if ctx ends before the crash.
+// Reopen closes the node and opens it again on the same files. After CrashAt, it first
+// waits for the crash, and fails the test if ctx ends before that. Otherwise it is a clean
+// restart. Nothing else may use n meanwhile.
 func (n *Node) Reopen(ctx context.Context) {
 	n.t.Helper()
 	if c := n.faults.crash.Load(); c != nil {

@@ -123,10 +123,10 @@ func (n *Node) MustAppend(events ...outbox.Event) (out []outbox.Appended) {
 // patience bounds a Drain whose context has no deadline.
 const patience = time.Minute
 
-// Drain returns when the node is idle and all its work is stored: see node.Node.Drain. A
-// retry that comes later than ctx's deadline, or without one later than in a minute, is not
-// waited for. If ctx or the minute ends first, the test fails and names the work that was
-// left.
+// Drain returns when the node is idle and all its work is stored; see node.Node.Drain. If
+// ctx has no deadline, Drain sets one of a minute. It does not wait for retries that are
+// due after the deadline. If the deadline passes first, the test fails with a description
+// of the remaining work.
 func (n *Node) Drain(ctx context.Context) {
 	n.t.Helper()
 	if _, ok := ctx.Deadline(); !ok {

@@ -17,13 +17,13 @@ type config struct {
 	setup  []func(*node.Node) error
 }
 
-// With takes these options for the node. Its Dir and DB are set by this package;
-// Synchronous is NORMAL unless given, because tests have no power cuts;
-// DrainTimeout is 1 s unless given.
+// With sets the node's options. Dir and DB are ignored. Synchronous defaults to NORMAL,
+// because tests have no power losses, and DrainTimeout defaults to 1 second.
 func With(o node.Options) Option { return func(c *config) { c.node = o } }
 
-// Schema runs SQL in the new database, before the node runs: the tables that
-// handlers write to. An application with migrations passes them to With.
+// Schema runs SQL in the new database before the node starts, for example to create the
+// tables that handlers write to. An application that has migrations passes them to With
+// instead.
 func Schema(sql string) Option { return func(c *config) { c.schema = append(c.schema, sql) } }
 
 // Handle adds a consumer. If it sets neither BackoffMin nor BackoffMax, they are
@@ -35,8 +35,8 @@ func Handle(o consumer.Options) Option {
 	return Setup(func(n *node.Node) error { return n.Handle(o) })
 }
 
-// Setup calls fn before the node runs, and again after Reopen: for an
-// application's own way to add its consumers and checks.
+// Setup calls fn before the node starts, and again after each Reopen. Use it if the
+// application has its own function that adds its consumers and checks.
 func Setup(fn func(*node.Node) error) Option {
 	return func(c *config) { c.setup = append(c.setup, fn) }
 }

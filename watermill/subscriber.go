@@ -97,10 +97,10 @@ func consumerName(group, topic string) string {
 	return fmt.Sprintf("%s~%08x", string(name[:55]), crc32.ChecksumIEEE([]byte(string(name))))
 }
 
-// Subscriber receives the messages of a topic once for each group, from the oldest one on
-// when the group is new. Subscribers of one group share them. The messages of one
-// subscription are delivered concurrently, up to Concurrency, unless their key orders
-// them.
+// Subscriber returns a subscriber that belongs to the given group. Each group gets all
+// messages of a topic, and the subscribers of a group share them. A new group starts with
+// the oldest message by default. Up to Options.Consumer.Concurrency messages are delivered
+// at once, but those with the same key are delivered in order.
 func (b *Bus) Subscriber(group string) message.Subscriber {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &subscriber{bus: b, group: group, closed: ctx, close: cancel}

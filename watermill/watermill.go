@@ -1,12 +1,13 @@
-// Package watermill lets programs that are written for Watermill publish to an outlog
-// node and subscribe to it: SQLite is all that they need.
+// Package watermill lets programs that use Watermill publish to an outlog node and
+// subscribe to it. They need no other infrastructure than SQLite.
 //
 //	bus := watermill.New(n, watermill.Options{})
 //	router.AddConsumerHandler("mail", "OrderPlaced", bus.Subscriber("mail"), sendMail)
 //
-// A message is an event whose type is the topic. A message that is nacked comes again,
-// later each time, and after consumer.Options.MaxAttempts it is a dead letter, which
-// `outlog dead` shows. Messages of other keys go on meanwhile.
+// Each message is stored as an event whose type is the topic. A nacked message is
+// delivered again with growing delays. After consumer.Options.MaxAttempts it becomes a
+// dead letter, which the outlog command shows. Messages with other keys continue
+// meanwhile.
 package watermill
 
 import (
@@ -29,9 +30,9 @@ import (
 
 // Options configures a Bus.
 type Options struct {
-	// Key says which messages of a topic keep their order: those with the same key, one
-	// after the other. nil: messages are handled concurrently, in no order. A constant
-	// key orders the whole topic.
+	// Key returns a message's ordering key. Messages of a topic that have the same key are
+	// handled one at a time, in order, so a constant key orders the whole topic. If nil,
+	// messages are handled concurrently and in no particular order.
 	Key func(topic string, m *message.Message) string
 	// Consumer has the settings of the subscribers, such as MaxAttempts, BackoffMax,
 	// Concurrency and OnDead. The bus sets Name, Routes and HandlerTimeout, and Start to
@@ -64,12 +65,12 @@ func anyOrder(_ string, m *message.Message) string {
 // message may go to several topics.
 const uuidHeader = "watermill_uuid"
 
-// Publisher publishes in transactions of its own. Messages of one call are stored
-// together, or none is.
+// Publisher returns a publisher that uses its own transaction for each call. The messages
+// of one call are stored together or not at all.
 func (b *Bus) Publisher() message.Publisher { return publisher{b, nil} }
 
-// PublisherIn publishes in the caller's transaction: the messages exist if and only if it
-// commits. Use it inside the callback of node.Update only.
+// PublisherIn returns a publisher that writes in the caller's transaction, so its messages
+// exist if and only if that commits. Use it only inside the callback of node.Update.
 func (b *Bus) PublisherIn(tx *store.Tx) message.Publisher { return publisher{b, tx} }
 
 type publisher struct {
