@@ -36,7 +36,7 @@ type Feed struct {
 // five milliseconds at most.
 const pageSize = 500
 
-// New returns the service on n, whose consumer it adds.
+// New returns the service, and adds its consumer to n.
 func New(n *node.Node) (*Feed, error) {
 	f := &Feed{Node: n, page: pageSize}
 	n.Store().Register(checks...)
@@ -51,7 +51,8 @@ type Entry struct {
 	CreatedAt time.Time `json:"created_at"`
 }
 
-// Follow makes follower get what followee posts from now on. Following twice changes nothing.
+// Follow subscribes follower to the future posts of followee. Following twice changes
+// nothing.
 func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return follow(ctx, tx, follower, followee) })
 }
@@ -77,9 +78,10 @@ func unfollow(ctx context.Context, tx *store.Tx, follower, followee string) erro
 	return nil
 }
 
-// Read returns up to limit entries of a feed, newest first, of posts older than the post with
-// id before; 0 starts at the newest. next is the value of before for the following page, 0
-// after the last page. New posts move no entry to another page.
+// Read returns a page of up to limit entries of a feed, newest first. The page starts
+// below the post with the id before, or at the newest post if before is 0. Pass next as
+// before to get the following page; it is 0 after the last page. New posts never move an
+// entry to another page.
 func (f *Feed) Read(ctx context.Context, user string, before int64, limit int) (entries []Entry, next int64, err error) {
 	if before == 0 {
 		before = 1<<63 - 1

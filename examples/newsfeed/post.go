@@ -10,13 +10,15 @@ import (
 	"outlog/store"
 )
 
-// Event types. The aggregate of each is the post: pages of one post come one after
-// the other, and those of different posts do not wait for each other.
+// These are the event types. Their aggregate is the post, so the pages of one post are
+// handled in order, and different posts do not wait for each other.
 const (
-	PostPublished    = "PostPublished"
-	FanOutContinued  = "FanOutContinued" // the next page of followers
-	PostDeleted      = "PostDeleted"
-	RemovalContinued = "RemovalContinued" // the next page of feeds
+	PostPublished = "PostPublished"
+	// FanOutContinued asks for the post to be delivered to the next page of followers.
+	FanOutContinued = "FanOutContinued"
+	PostDeleted     = "PostDeleted"
+	// RemovalContinued asks for the post to be removed from the next page of feeds.
+	RemovalContinued = "RemovalContinued"
 )
 
 // page is the payload of all these events: where to resume in the list of followers.
@@ -31,7 +33,7 @@ func (f *Feed) append(ctx context.Context, tx *store.Tx, eventType string, p pag
 	return err
 }
 
-// Post stores a post and its event: both, or neither.
+// Post stores a post and its event in one transaction.
 func (f *Feed) Post(ctx context.Context, author, body string) (e Entry, err error) {
 	err = f.Update(ctx, func(tx *store.Tx) error {
 		e, err = f.post(ctx, tx, author, body)

@@ -10,8 +10,9 @@ import (
 	"outlog/store"
 )
 
-// Cancel marks the order as cancelled and appends its OrderCancelled in one
-// transaction. With a key, the same call again returns the first receipt.
+// Cancel marks the order as cancelled and appends the event OrderCancelled, in one
+// transaction. If key is not empty, it is an idempotency key: repeating the call returns
+// the first receipt.
 //
 // Errors: *InputError (the key), ErrNotFound, ErrCancelled, ErrKeyReused, or
 // the store's.

@@ -10,10 +10,10 @@ import (
 	"outlog/store"
 )
 
-// Checks returns the service's consistency checks, for verify. Each reads one
-// snapshot, so it is exact even while a node runs: for every event it knows from
-// cursor, inbox and parked rows whether a consumer has applied it. Cost: a few
-// scans of each table, linear in its size.
+// Checks returns the service's consistency checks, which `outlog verify` runs. Each check
+// reads one snapshot, so it is exact even while a node runs. It uses the cursor, the inbox
+// and the parked rows to tell which events a consumer has applied. The checks scan each
+// table a few times.
 func Checks() []store.Check {
 	return []store.Check{
 		{Name: "orders and their events", Run: checkOrders},

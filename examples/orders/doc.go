@@ -1,5 +1,5 @@
-// Package orders is an order service on outlog: a model for your own service, and the one that
-// the binary serves.
+// Package orders is an example order service built on outlog. Use it as a model for your
+// own service. `outlog serve` runs it.
 //
 // # Model
 //
@@ -22,10 +22,10 @@
 //
 // # Requests
 //
-// A request with an Idempotency-Key that was answered before gets that answer again, for ever,
-// also when both come at the same time (TestIdempotencyKey). A refusal names the invalid
-// field, and nothing is written (TestRefused). The order exists once the request is answered;
-// stock and notifications follow.
+// A request that repeats an Idempotency-Key always gets the first response again, even if
+// both requests arrive at the same time (TestIdempotencyKey). An invalid request writes
+// nothing, and its response names the invalid field (TestRefused). The order exists as
+// soon as the response is sent. Stock and notifications are updated shortly afterwards.
 //
 // Start reading at place.go, then inventory.go.
 package orders

@@ -14,9 +14,11 @@ const (
 
 // Line is one line of an order.
 type Line struct {
-	SKU            string `json:"sku"`
-	Qty            int64  `json:"qty"`              // from 1
-	UnitPriceCents int64  `json:"unit_price_cents"` // from 0
+	SKU string `json:"sku"`
+	// Qty is the quantity, from 1 to MaxQty.
+	Qty int64 `json:"qty"`
+	// UnitPriceCents is the price of one item. It must not be negative.
+	UnitPriceCents int64 `json:"unit_price_cents"`
 }
 
 // OrderCreated is the payload of the event of that name.

@@ -24,7 +24,7 @@ const (
 //	POST /orders/{id}/cancel  200 Receipt
 //	GET  /orders/{id}         200 View; ?wait=2s waits for the consumers
 //
-// Everything else is answered with a problem document; see fail.
+// Errors are returned as problem documents.
 func (s *Service) Routes(mux *http.ServeMux) {
 	mux.HandleFunc("POST /orders", s.servePlace)
 	mux.HandleFunc("POST /orders/{id}/cancel", s.serveCancel)

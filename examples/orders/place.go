@@ -17,8 +17,10 @@ import (
 // Limits of an order. The number of lines is limited only by the size of the event,
 // outbox.MaxEventBytes.
 const (
-	MaxNameBytes = 128           // customer_id, sku
-	MaxQty       = 1_000_000_000 // of a line: keeps every sum over orders far from overflowing
+	// MaxNameBytes limits the length of customer_id and sku.
+	MaxNameBytes = 128
+	// MaxQty limits the quantity of a line, so that sums over all orders cannot overflow.
+	MaxQty = 1_000_000_000
 )
 
 // Order is what a customer asks for.
@@ -27,8 +29,9 @@ type Order struct {
 	Lines      []Line `json:"lines"`
 }
 
-// Place writes the order and its OrderCreated in one transaction. With a key,
-// the same order again returns the first receipt and writes nothing.
+// Place stores the order and appends the event OrderCreated, in one transaction. If key is
+// not empty, it is an idempotency key: repeating the call returns the first receipt and
+// writes nothing.
 //
 // Errors: *InputError, ErrKeyReused, or the store's. Cost: four statements,
 // two more with a key.

@@ -23,8 +23,8 @@ type Service struct {
 	log *slog.Logger
 }
 
-// New returns the service on n, whose store must have the Migrations. log receives
-// the errors that are hidden from clients; nil discards them.
+// New returns a service that uses n, whose database must have the tables of Migrations.
+// log receives the errors that are hidden from clients. If it is nil, they are discarded.
 func New(n Outlog, log *slog.Logger) *Service {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -35,14 +35,14 @@ func New(n Outlog, log *slog.Logger) *Service {
 //go:embed migrations/*.sql
 var files embed.FS
 
-// Migrations returns the service's tables.
+// Migrations returns the migrations that create the service's tables.
 func Migrations() store.Migrations {
 	return store.Migrations{Table: "orders_migrations", FS: files, Dir: "migrations"}
 }
 
-// Receipt says what a request did.
+// Receipt identifies the order and the event that a request has written.
 type Receipt struct {
 	OrderID  string `json:"order_id"` // ULID
 	EventID  string `json:"event_id"` // ULID
-	Position int64  `json:"position"` // of the event in the log
+	Position int64  `json:"position"` // position of the event in the log
 }

@@ -14,27 +14,30 @@ import (
 
 // View is an order with everything that happened to it.
 type View struct {
-	OrderID    string      `json:"order_id"`
-	CustomerID string      `json:"customer_id"`
-	Status     string      `json:"status"`
-	Version    int64       `json:"version"`
-	TotalCents int64       `json:"total_cents"`
-	CreatedAt  time.Time   `json:"created_at"`
-	Lines      []Line      `json:"lines"`
-	Events     []EventView `json:"events"` // those that the log still holds, in version order
+	OrderID    string    `json:"order_id"`
+	CustomerID string    `json:"customer_id"`
+	Status     string    `json:"status"`
+	Version    int64     `json:"version"`
+	TotalCents int64     `json:"total_cents"`
+	CreatedAt  time.Time `json:"created_at"`
+	Lines      []Line    `json:"lines"`
+	// Events are the order's events that are still in the log, in version order.
+	Events []EventView `json:"events"`
 }
 
 // EventView is an event of an order and what became of it.
 type EventView struct {
-	ID        string             `json:"id"`
-	Type      string             `json:"type"`
-	Version   int64              `json:"version"`
-	Position  int64              `json:"position"`
-	CreatedAt time.Time          `json:"created_at"`
-	Consumers []consumer.Outcome `json:"consumers"` // by name
+	ID        string    `json:"id"`
+	Type      string    `json:"type"`
+	Version   int64     `json:"version"`
+	Position  int64     `json:"position"`
+	CreatedAt time.Time `json:"created_at"`
+	// Consumers says what each consumer has done with the event, sorted by name.
+	Consumers []consumer.Outcome `json:"consumers"`
 }
 
-// Show returns the order as it is now, read from one snapshot; or ErrNotFound.
+// Show returns the current state of the order, read from one snapshot. It returns
+// ErrNotFound if there is no such order.
 func (s *Service) Show(ctx context.Context, orderID string) (View, error) {
 	tx, err := s.n.Store().Reader().BeginTx(ctx, nil)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 // maxWait bounds GET /orders/{id}?wait=.
 const maxWait = 30 * time.Second
 
-// Wait waits until both consumers have applied the order's last event, one of them has parked
-// it, or ctx ends: the client's next request then sees the effects.
+// Wait blocks until each consumer has applied or parked the order's last event, or until
+// ctx ends. The client's next request then sees the effects.
 func (s *Service) Wait(ctx context.Context, orderID string) error {
 	var position int64
 	err := s.n.Store().Reader().QueryRowContext(ctx, `SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?`,

@@ -1,5 +1,5 @@
-// Projection keeps a read model (sales per day and customer) next to the rows that it is
-// derived from, and rebuilds it in two ways while sales go on.
+// Projection maintains a read model (sales per day and customer) next to the rows that it
+// is derived from, and shows two ways to rebuild it while sales continue.
 //
 //	go run ./examples/projection
 //
@@ -7,20 +7,21 @@
 //	               │                                               ├─► view sales_by_day ──► readers
 //	               └─► consumer sales-by-day-2 ──► sales_by_day_2 ─╯
 //
-// Reset and replay: the consumer's Clear empties the table in the transaction
-// that moves its cursor to the beginning; the log gives every event again. It
-// needs no second table, and readers see the model grow from nothing. That is
-// for a model that is wrong (TestResetWhileSalesGoOn).
+// Reset and replay is the way to fix a model that is wrong. The consumer's Clear empties
+// the table in the transaction that moves its cursor to the beginning, and the consumer
+// then applies every event again. This needs no second table, but readers see an
+// incomplete model until it has caught up (TestResetWhileSalesGoOn).
 //
-// Shadow and switch: another version of the model is another consumer with a table of its own. It starts at
-// the beginning, while the old one is kept up to date and read. When it has applied all that the old one has,
-// one transaction puts it in the old one's place (the old one is held for that moment): readers never see half
-// of a model (TestReadersNeverSeeHalfAModel). That is for a model that changes.
+// Shadow and switch is the way to change a model. The new version is a second consumer
+// with its own table. It starts at the beginning of the log, while readers still use the
+// old version. When it has caught up, the old consumer is paused for a moment, and one
+// transaction switches the readers over. So they never see an incomplete model
+// (TestReadersNeverSeeHalfAModel).
 //
 // A model is correct if it equals a query over the sales that its consumer has applied.
-// Version.check says so at every moment; so does verify. Both ways need the events from the
-// first one on: a log that is pruned refuses the reset (consumer.ErrPruned), and begins a new
-// version at the oldest event it has.
+// Version.check and verify can test this at any moment. Both ways need all events from the
+// first one on. If the log is pruned, a reset fails with consumer.ErrPruned, and a new
+// version starts at the oldest remaining event.
 //
 // Start reading at projection.go, then serve.go.
 package main

@@ -69,8 +69,10 @@ func (p *Projection) Sell(ctx context.Context, sales ...Sold) (last int64, err e
 // Version is one way to build the model, with a table of its own: sales per day
 // and customer.
 type Version struct {
-	Name  string // of its consumer
-	Table string // that it builds
+	// Name is the name of the version's consumer.
+	Name string
+	// Table is the table that the consumer fills.
+	Table string
 	add   string // adds a sale to it: day, customer, cents
 	query string // its expected content, computed from the sales in "applied"
 }

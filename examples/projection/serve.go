@@ -12,9 +12,9 @@ import (
 // the old one; the caller should let it catch up and try again.
 var ErrBehind = errors.New("the new version is behind the old one")
 
-// Serve switches as soon as the new version has caught up. Two consumers that both
-// follow a moving end would overtake each other for ever, so the old one is held
-// until the new one has passed it.
+// Serve switches readers to the new version as soon as it has caught up. It pauses the old
+// version meanwhile, because two consumers that both follow a growing log could overtake
+// each other forever.
 func (p *Projection) Serve(ctx context.Context, from, to Version) error {
 	if err := p.pass(ctx, from, to); err != nil { // this is the slow part
 		return err
@@ -44,9 +44,9 @@ func (p *Projection) pass(ctx context.Context, from, to Version) error {
 	return nil
 }
 
-// Switch lets readers read another version, in one transaction: a reader sees the old one or
-// the new one, and every sale of the old one is in the new one. That is why it compares the
-// two, in that same transaction.
+// Switch makes readers use another version, in one transaction, so a reader sees either
+// the old or the new version. It checks in the same transaction that the new version
+// includes every sale of the old one.
 func (p *Projection) Switch(ctx context.Context, from, to Version) error {
 	return p.Update(ctx, func(tx *store.Tx) error {
 		var behind bool

@@ -1,6 +1,5 @@
-// Saga is an order that four services work on, none of which calls another:
-// each is a consumer that does its step and appends the next event in one
-// transaction.
+// Saga shows four services that process an order without calling each other. Each service
+// is a consumer that does its step and appends the next event in one transaction.
 //
 //	go run ./examples/saga
 //
@@ -10,17 +9,16 @@
 //	              │                     └──────stock──► StockReleased ◄──────stock─────────────────┘
 //	              └───────────────────────► cancelled ◄──────┘
 //
-// When a step is refused, the steps before it undo their work, last first. A step
-// that only fails (the program makes one in four fail, after it has done its work)
-// is undone whole and tried again; one that fails too often is refused.
-// Compensations are tried until they succeed, so every saga ends in shipped or
-// cancelled, whatever fails, and never in between (TestEverySagaEnds, also with
-// crashes).
+// When a step is refused, the earlier steps undo their work in reverse order. A step that
+// fails is rolled back and retried, and is refused if it fails too often. To show this,
+// the program makes one step in four fail after it has done its work. Compensations are
+// retried until they succeed, so every saga ends as shipped or cancelled
+// (TestEverySagaEnds, also with crashes).
 //
-// The payment is a row here. A real one happens outside the database: make that
-// step a consumer.Do, give the provider the event's id as idempotency key, and
-// append the answer in an Update of its own; with an id derived from the event
-// it is appended once.
+// In this example the payment is only a row. For a real payment, make that step a
+// consumer.Do handler, pass the event's id to the provider as the idempotency key, and
+// append the result in a separate Update. The result's id is derived from the event, so it
+// is appended only once.
 //
 // Start reading at saga.go, then services.go; checks.go has the invariants.
 package main

@@ -29,11 +29,12 @@ const (
 // Order is the payload of every event: what the next step has to know.
 type Order struct {
 	CustomerID string `json:"customer_id"`
-	Address    string `json:"address"` // "": no carrier ships there
-	SKU        string `json:"sku"`
-	Qty        int64  `json:"qty"`
-	Cents      int64  `json:"cents"`
-	Reason     string `json:"reason,omitempty"` // why the order was refused; set from the refusal on
+	// Address is where to ship the order. If it is empty, shipping is refused.
+	Address string `json:"address"`
+	SKU     string `json:"sku"`
+	Qty     int64  `json:"qty"`
+	Cents   int64  `json:"cents"`
+	Reason  string `json:"reason,omitempty"` // why the order was refused; set from the refusal on
 }
 
 // patience is how often a step is tried before it is refused instead. A step that
@@ -43,8 +44,8 @@ const patience = 3
 // Saga is the four services on one node.
 type Saga struct {
 	*node.Node
-	// Trouble is called at the end of each step and decides whether the step fails.
-	// nil: no step fails.
+	// Trouble is called at the end of each step, and decides whether the step fails. If
+	// nil, no step fails.
 	Trouble func(eventType, orderID string, attempt int) error
 }
 

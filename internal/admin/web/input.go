@@ -9,9 +9,12 @@ import (
 
 // InputError says what is wrong with a request. Nothing was stored.
 type InputError struct {
-	Status int    // of an HTTP answer: 400, 413, 415 or 422
-	Field  string // "lines[0].qty", a header's name, or the whole: "body"
-	Reason string // completes a sentence that begins with Field
+	// Status is the HTTP status of the response: 400, 413, 415 or 422.
+	Status int
+	// Field is the invalid part, such as "lines[0].qty", a header's name, or "body".
+	Field string
+	// Reason completes a sentence that begins with Field, such as "must not be empty".
+	Reason string
 }
 
 func (e *InputError) Error() string { return e.Field + " " + e.Reason }
