@@ -151,7 +151,7 @@ func (s observed) Send(ctx context.Context, events []dispatch.Event) dispatch.Re
 	for _, h := range spans {
 		if h.at = time.Now(); !r.OK() {
 			h.failure = r.Text()
-			if h.outcome, _ = s.settings.Judge(&dispatch.Failure{Result: r, Attempt: h.attempt}); ctx.Err() != nil || len(events) > 1 {
+			if h.outcome, _ = s.settings.AfterFailure(&dispatch.Failure{Result: r, Attempt: h.attempt}); ctx.Err() != nil || len(events) > 1 {
 				h.outcome = parked.Retrying
 			}
 		}

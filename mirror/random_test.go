@@ -48,7 +48,7 @@ func TestRandomStream(t *testing.T) {
 			}
 			time.Sleep(10 * time.Second)
 			w.stop()
-			w.judge(t)
+			w.checkInvariants(t)
 		})
 	}
 }
@@ -168,7 +168,7 @@ func (w *world) prune() {
 	})
 }
 
-func (w *world) judge(t *testing.T) {
+func (w *world) checkInvariants(t *testing.T) {
 	var want []string
 	version := map[string]int64{}
 	for _, e := range w.log {

@@ -66,10 +66,10 @@ type budgetState struct {
 // reserve is the space that consumers and pruning have left when appends are refused.
 func (b *budget) reserve() int64 { return b.limit / 16 }
 
-// judge returns the state for the bytes used, and the bytes free on the file system (-1:
+// stateFor returns the state for the bytes used, and the bytes free on the file system (-1:
 // not known). Refused appends are accepted again only when there is a little more room
 // than they need, so that the state does not alternate.
-func (b *budget) judge(used, free int64, before budgetLevel) budgetState {
+func (b *budget) stateFor(used, free int64, before budgetLevel) budgetState {
 	left := b.limit - b.reserve() - used
 	s := budgetState{text: fmt.Sprintf("%d of %d MiB are used", used>>20, b.limit>>20)}
 	if free >= 0 && free-b.reserve() < left {
@@ -104,7 +104,7 @@ func (b *budget) look(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	now := b.judge(used, free, b.last().level)
+	now := b.stateFor(used, free, b.last().level)
 	if b.records >= b.limit/4 {
 		now.records = b.records
 	}

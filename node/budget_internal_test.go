@@ -8,7 +8,7 @@ import (
 
 // TestBudgetJudges: with 1600 MiB, 100 are the reserve, and 160 before that are
 // the time to warn.
-func TestBudgetJudges(t *testing.T) {
+func TestBudgetLevels(t *testing.T) {
 	const m = 1 << 20
 	b := &budget{limit: 1600 * m}
 	for _, c := range []struct {
@@ -28,6 +28,6 @@ func TestBudgetJudges(t *testing.T) {
 		{900 * m, 259 * m, budgetFine, budgetNarrow, "the file system has 259 MiB free, 100 MiB are kept in reserve"},
 		{900 * m, 100 * m, budgetFine, budgetSpent, "the file system has 100 MiB free, 100 MiB are kept in reserve"},
 	} {
-		require.Equal(t, budgetState{level: c.want, text: c.text}, b.judge(c.used, c.free, c.before), "%d used, %d free", c.used/m, c.free/m)
+		require.Equal(t, budgetState{level: c.want, text: c.text}, b.stateFor(c.used, c.free, c.before), "%d used, %d free", c.used/m, c.free/m)
 	}
 }

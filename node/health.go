@@ -52,7 +52,7 @@ func (n *Node) check(ctx context.Context) (health.Facts, []Reason) {
 	for _, more := range others {
 		list = append(list, more(ctx)...)
 	}
-	list = n.watch.Judge(f, list)
+	list = n.watch.DatedReasons(f, list)
 	dir, _ := n.opts.Paths()
 	if n.opts.Dir != "" {
 		dir = n.opts.Dir

@@ -12,7 +12,7 @@ import (
 // TestJudge: a failure counts only between two successes of others with no
 // other failure in between. q+ is a success of event q, s- its time-out, s! its
 // refusal, q? a conflict, and / an outage that reconcile met.
-func TestJudge(t *testing.T) {
+func TestBlame(t *testing.T) {
 	for history, want := range map[string]string{
 		"q+ s- r+":       "s",
 		"q+ s- s- s- r+": "s",

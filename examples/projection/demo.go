@@ -35,14 +35,14 @@ func (d demo) run(ctx context.Context) (err error) {
 				return err
 			}
 		}
-		if err := d.judge(ctx, p, "First build"); err != nil {
+		if err := d.drainAndVerify(ctx, p, "First build"); err != nil {
 			return err
 		}
 		sold, err := selling(ctx, p, func() error { return p.reset(ctx, Versions[0]) })
 		if err != nil {
 			return err
 		}
-		return d.judge(ctx, p, fmt.Sprintf("Reset and replay, beside %d new sales", sold))
+		return d.drainAndVerify(ctx, p, fmt.Sprintf("Reset and replay, beside %d new sales", sold))
 	})
 	if err != nil {
 		return err
@@ -56,7 +56,7 @@ func (d demo) run(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		return d.judge(ctx, p, fmt.Sprintf("Shadow and switch, beside %d new sales, none of which vanished in %d reads", sold, reads))
+		return d.drainAndVerify(ctx, p, fmt.Sprintf("Shadow and switch, beside %d new sales, none of which vanished in %d reads", sold, reads))
 	})
 }
 
@@ -78,8 +78,8 @@ func live(ctx context.Context, dir string, versions []Version, fn func(p *Projec
 	return errors.Join(err, <-ended, n.Close())
 }
 
-// judge waits until the node is idle, then runs all checks.
-func (d demo) judge(ctx context.Context, p *Projection, what string) error {
+// drainAndVerify waits until the node is idle, then runs all checks.
+func (d demo) drainAndVerify(ctx context.Context, p *Projection, what string) error {
 	if err := p.Drain(ctx); err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ const (
 func (d *statusDocument) reasons() []health.Reason {
 	switch r := d.Running; {
 	case r == nil:
-		return health.Sort(append(health.Judge(d.storedFacts(time.Now())), d.unconnected...))
+		return health.Sort(append(health.Evaluate(d.storedFacts(time.Now())), d.unconnected...))
 	case len(r.Health) == 0: // an older version gives sentences
 		var list []health.Reason
 		for _, text := range r.HeldUp {

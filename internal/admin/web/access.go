@@ -38,8 +38,8 @@ func sentToken(r *http.Request) (name, token string, sent bool) {
 	return name, strings.TrimSpace(token), sent
 }
 
-// judge compares a token with the full and the read-only token.
-func (a Access) judge(name, token string) (caller, bool) {
+// authenticate compares a token with the full and the read-only token.
+func (a Access) authenticate(name, token string) (caller, bool) {
 	switch {
 	case sameToken(token, a.Token):
 		return caller{name: name}, true

@@ -89,7 +89,7 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 		if sameToken(token, scoped) {
 			return caller{name: name}, true
 		}
-		if c, ok = g.judge(name, token); !ok {
+		if c, ok = g.authenticate(name, token); !ok {
 			g.failures.slow(r)
 		}
 		return c, ok

@@ -77,7 +77,7 @@ func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 		loginForm(w, r, next, "That name is too long.")
 		return
 	}
-	if _, ok := g.judge(name, token); !ok {
+	if _, ok := g.authenticate(name, token); !ok {
 		g.failures.slow(r)
 		loginForm(w, r, next, "That token is wrong.")
 		return

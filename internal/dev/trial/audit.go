@@ -109,7 +109,7 @@ func audit(ctx context.Context, o node.Options, list []order, gone []string) (v 
 	if err != nil {
 		return v, fmt.Errorf("read what the service left: %w", err)
 	}
-	v.judge(f, list, gone)
+	v.compareDatabase(f, list, gone)
 	if v.checks, err = verify(ctx, o.Dir); err != nil {
 		return v, err
 	}
@@ -119,7 +119,7 @@ func audit(ctx context.Context, o node.Options, list []order, gone []string) (v 
 			return err
 		}
 		v.checks = append(v.checks, stream.Result)
-		return v.judgeStream(ctx, f, n.Broker())
+		return v.compareStream(ctx, f, n.Broker())
 	})
 	if err != nil {
 		return v, fmt.Errorf("read the stream: %w", err)
@@ -142,8 +142,8 @@ func allOK(checks []store.Result) bool {
 	return !slices.ContainsFunc(checks, func(r store.Result) bool { return !r.OK })
 }
 
-// judge compares the database with what the clients were told.
-func (v *verdict) judge(f *facts, list []order, gone []string) {
+// compareDatabase compares the database with what the clients were told.
+func (v *verdict) compareDatabase(f *facts, list []order, gone []string) {
 	v.events = len(f.log)
 	v.consumers = map[string]applied{}
 	for _, name := range Consumers {
@@ -152,7 +152,7 @@ func (v *verdict) judge(f *facts, list []order, gone []string) {
 	known := map[string]bool{}
 	for i := range list {
 		known[list[i].id] = true
-		v.judgeOrder(f, &list[i])
+		v.compareOrder(f, &list[i])
 	}
 	for _, id := range gone {
 		if e, ok := f.log[id]; ok {
@@ -184,8 +184,8 @@ func countGhosts[V any](f *facts, byEvent map[string]V) (n int) {
 	return n
 }
 
-// judgeOrder compares the effects of one order with what was asked for.
-func (v *verdict) judgeOrder(f *facts, o *order) {
+// compareOrder compares the effects of one order with what was asked for.
+func (v *verdict) compareOrder(f *facts, o *order) {
 	events := f.byVersion[o.id]
 	created := events[1]
 	lost := created.id != o.eventID || !f.appliedByAll(created.id) || f.notices[created.id] == 0
@@ -252,9 +252,9 @@ type scanner interface {
 	Scan(ctx context.Context, fn func(seq uint64, m relay.Message) error) error
 }
 
-// judgeStream compares the stream with the log: every event once, per order in
+// compareStream compares the stream with the log: every event once, per order in
 // the order of versions, and nothing else.
-func (v *verdict) judgeStream(ctx context.Context, f *facts, stream scanner) error {
+func (v *verdict) compareStream(ctx context.Context, f *facts, stream scanner) error {
 	seen := map[string]bool{}
 	version := map[string]int64{} // the highest so far, by order
 	err := stream.Scan(ctx, func(_ uint64, m relay.Message) error {

@@ -34,8 +34,8 @@ func history() (*facts, []order) {
 	return f, list
 }
 
-// TestJudge breaks one promise after the other.
-func TestJudge(t *testing.T) {
+// TestCompareDatabase breaks one promise after the other.
+func TestCompareDatabase(t *testing.T) {
 	type counts struct{ lost, duplicated, outOfOrder, ghosts int }
 	for name, c := range map[string]struct {
 		change func(f *facts)
@@ -62,7 +62,7 @@ func TestJudge(t *testing.T) {
 			f, list := history()
 			c.change(f)
 			var v verdict
-			v.judge(f, list, []string{"gone"})
+			v.compareDatabase(f, list, []string{"gone"})
 			require.Equal(t, c.want, counts{v.Lost, v.Duplicated, v.OutOfOrder, v.Ghosts})
 		})
 	}

@@ -53,11 +53,11 @@ func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, er
 	}
 	t.load.http.CloseIdleConnections()
 	d.failed(t.server.Stop(ctx))
-	return d, d.judge(ctx, dir, t)
+	return d, d.auditDirectory(ctx, dir, t)
 }
 
-// judge audits the directory when the service has ended.
-func (d *tortureDocument) judge(ctx context.Context, dir string, t *torment) error {
+// auditDirectory audits the directory when the service has ended.
+func (d *tortureDocument) auditDirectory(ctx context.Context, dir string, t *torment) error {
 	e := t.load.expected(t.restores)
 	v, err := audit(ctx, node.Options{Dir: dir}, e.orders, e.gone)
 	if err != nil {

@@ -65,7 +65,7 @@ func (t *torment) startCopy(ctx context.Context, random *rand.Rand) (err error) 
 	if err := second.awaitRefusal(ctx); err != nil {
 		return err
 	}
-	if err := original.judge(ctx); err != nil {
+	if err := original.stopAndAudit(ctx); err != nil {
 		return fmt.Errorf("the original beside its copy: %w", err)
 	}
 
@@ -79,7 +79,7 @@ func (t *torment) startCopy(ctx context.Context, random *rand.Rand) (err error) 
 	if err := second.serve(ctx, random.Uint64()); err != nil {
 		return err
 	}
-	if err := second.judge(ctx); err != nil {
+	if err := second.stopAndAudit(ctx); err != nil {
 		return fmt.Errorf("the copy with a stream of its own: %w", err)
 	}
 	return nil
@@ -140,8 +140,8 @@ func (s *service) awaitRefusal(ctx context.Context) error {
 	return errors.Join(ctx.Err(), fmt.Errorf("a copy is not held up at the original's stream for %v; it says %q", backWithin, said))
 }
 
-// judge stops the service when it has caught up, and audits it.
-func (s *service) judge(ctx context.Context) error {
+// stopAndAudit stops the service when it has caught up, and audits it.
+func (s *service) stopAndAudit(ctx context.Context) error {
 	err := AwaitQuiet(ctx, s.dir, catchUp)
 	if err == nil {
 		err = s.Stop(ctx)

@@ -45,10 +45,10 @@ type Policy struct {
 	BackoffMin, BackoffMax time.Duration
 }
 
-// Judge returns the state in which a failed event is parked and the delay until it is due, or what
+// AfterFailure returns the state in which a failed event is parked and the delay until it is due, or what
 // is at fault instead of it. After an excused failure or an outage the event is due at once, because
 // the consumer's pace holds it back.
-func (p Policy) Judge(f *Failure) (outcome string, delay time.Duration) {
+func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	if f.own {
 		delay = retry.Backoff(p.BackoffMin, p.BackoffMax, 1)
 	}
@@ -75,7 +75,7 @@ func (p Policy) Judge(f *Failure) (outcome string, delay time.Duration) {
 
 // Record parks an event after a failure that a Pace has weighed.
 func (p Policy) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *slog.Logger, f *Failure) error {
-	state, delay := p.Judge(f)
+	state, delay := p.AfterFailure(f)
 	e, text := f.Event, f.Text()
 	if f.postpones() {
 		return q.Postpone(ctx, tx, e, parked.Wait{State: state, For: delay, Reason: text, Cause: parked.Later})

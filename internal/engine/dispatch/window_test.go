@@ -259,7 +259,7 @@ func (m *world) store(c changes) {
 	}
 	for _, f := range c.failed {
 		r := m.rowOf(f.Event.EventID)
-		state, delay := m.w.Judge(f)
+		state, delay := m.w.AfterFailure(f)
 		if r.state, r.due, r.FailedAt = parked.Retrying, m.now.Stored.Add(delay), m.now.Stored; state == parked.Dead {
 			r.state = state
 		}

@@ -70,7 +70,7 @@ func TestStallRule(t *testing.T) {
 	} {
 		facts := ConsumerFacts{Consumer: Consumer{Name: "crm"}, Live: &consumer.Status{ActiveSince: ago(48 * time.Hour)}}
 		c.change(&facts)
-		v, text := Of(Judge(Facts{Now: now, Consumers: []ConsumerFacts{facts}}), "crm"), ""
+		v, text := Of(Evaluate(Facts{Now: now, Consumers: []ConsumerFacts{facts}}), "crm"), ""
 		if len(v.Reasons) > 0 {
 			text = v.Reasons[0].String()
 		}
@@ -86,7 +86,7 @@ func TestWarningLastsAcrossEvents(t *testing.T) {
 	check := func(after time.Duration) Level {
 		at := now.Add(after)
 		c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: delivery.Backlog{Failing: 1, Retried: &delivery.Failed{Since: at}}}}
-		return LevelOf(w.date(at, Judge(Facts{Now: at, Consumers: []ConsumerFacts{c}})))
+		return LevelOf(w.date(at, Evaluate(Facts{Now: at, Consumers: []ConsumerFacts{c}})))
 	}
 	require.Equal(t, []Level{OK, OK, Degraded}, []Level{check(0), check(failingLasts - 1), check(failingLasts)})
 	w.date(now.Add(6*time.Minute), nil)

@@ -67,7 +67,7 @@ func TestCostIsBounded(t *testing.T) {
 	require.NoError(t, c.ReadWaits(ctx, q, now))
 	require.Equal(t, []int64{delivery.CountLimit + 1, delivery.CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
 	require.Equal(t, "3", c.Retried.EventID)
-	require.Contains(t, Sentences(Judge(Facts{Now: now, Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
+	require.Contains(t, Sentences(Evaluate(Facts{Now: now, Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
 }
 
 func TestNumber(t *testing.T) {

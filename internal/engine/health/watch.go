@@ -60,8 +60,8 @@ func (w *Watch) End() {
 	w.incidents, w.latest = nil, Check{}
 }
 
-// Judge returns the dated reasons for some facts, together with those of other parts.
-func (w *Watch) Judge(f Facts, others []Reason) []Reason {
+// DatedReasons returns the dated reasons for some facts, together with those of other parts.
+func (w *Watch) DatedReasons(f Facts, others []Reason) []Reason {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	backlogs := map[string]*counts{}
@@ -72,7 +72,7 @@ func (w *Watch) Judge(f Facts, others []Reason) []Reason {
 		}
 	}
 	w.backlogs = backlogs
-	list := append(Judge(f), others...)
+	list := append(Evaluate(f), others...)
 	if w.incidents != nil {
 		list = append(list, w.incidents.Unproven(f.Now, list, f.progress())...)
 	}

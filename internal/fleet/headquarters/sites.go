@@ -206,7 +206,7 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 	}
 	for i := 0; err == nil && i < len(sites); i++ {
 		if err = sites[i].findGaps(ctx, q, now); err == nil {
-			sites[i].judge(now, micros(restored))
+			sites[i].deriveState(now, micros(restored))
 			err = sites[i].findSwap(ctx, q, now)
 		}
 	}
@@ -279,8 +279,8 @@ func addTokens(ctx context.Context, q store.Querier, name string, version int, s
 	return sites, err
 }
 
-// judge fills in what the logs say together. restored is when headquarters last was.
-func (s *Site) judge(now, restored time.Time) {
+// deriveState fills in what the logs say together. restored is when headquarters last was.
+func (s *Site) deriveState(now, restored time.Time) {
 	last := &Log{}
 	for i := range s.Logs {
 		last = &s.Logs[i]

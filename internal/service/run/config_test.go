@@ -218,7 +218,7 @@ func TestSchema(t *testing.T) {
 	require.NoError(t, compiler.AddResource("outlog.json", document))
 	schema, err := compiler.Compile("outlog.json")
 	require.NoError(t, err)
-	judge := func(text string) error {
+	validate := func(text string) error {
 		text = regexp.MustCompile(`env:CRM_\w+`).ReplaceAllString(text, `"$0"`) // in a list, the library would see a mapping
 		var v any
 		if err := yaml.Unmarshal([]byte(text), &v); err != nil {
@@ -227,12 +227,12 @@ func TestSchema(t *testing.T) {
 		return schema.Validate(v)
 	}
 	for _, text := range []string{example, everything} {
-		require.NoError(t, judge(text))
+		require.NoError(t, validate(text))
 		_, err := Read(write(t, text))
 		require.NoError(t, err)
 	}
 	for _, c := range wrong {
-		assert.Equal(t, c.only, judge(c.text) == nil, "%q: %v", c.text, judge(c.text))
+		assert.Equal(t, c.only, validate(c.text) == nil, "%q: %v", c.text, validate(c.text))
 	}
 }
 

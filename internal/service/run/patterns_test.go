@@ -40,7 +40,7 @@ func TestPatternsCountLikeExactTypes(t *testing.T) {
 			facts := health.ConsumerFacts{Consumer: status.Consumers[0], Live: new(s.live("jobs"))}
 			later := time.Now().Add(2 * health.Patience)
 			require.NoError(t, facts.ReadWaits(ctx, db.Reader(), later))
-			require.Equal(t, "stalled", health.Of(health.Judge(health.Facts{Now: later, Consumers: []health.ConsumerFacts{facts}}), "jobs").State)
+			require.Equal(t, "stalled", health.Of(health.Evaluate(health.Facts{Now: later, Consumers: []health.ConsumerFacts{facts}}), "jobs").State)
 
 			s.shows("target/jobs?state=waiting", "waiting <b>3</b>")
 			waiting, err := delivery.Page{Consumer: "jobs", State: delivery.Waiting, Limit: 10}.List(ctx, db)

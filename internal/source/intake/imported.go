@@ -28,8 +28,8 @@ type verdict struct {
 // usesCompared bounds the work for a key that very many rows have.
 const usesCompared = 64
 
-// judge looks a row up among the earlier ones.
-func judge(ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID) (v verdict, err error) {
+// findEarlierUses looks a row up among the earlier ones.
+func findEarlierUses(ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID) (v verdict, err error) {
 	uses, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
 		`SELECT event_id FROM intake_imported WHERE key = ? AND scope = ? LIMIT ?`, who.key, who.scope, usesCompared)
 	if err != nil || len(uses) == 0 {

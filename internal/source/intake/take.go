@@ -165,7 +165,7 @@ func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
 		return err
 	}
 	byKey := idOfKey(r.Key, r.IDTime)
-	v, err := judge(ctx, t.tx, who, byKey)
+	v, err := findEarlierUses(ctx, t.tx, who, byKey)
 	if err == nil && v.repeat && t.how == following && r.Number > t.rereadThrough {
 		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
 	}

@@ -30,7 +30,7 @@ func named(n int, live consumer.Status, w Waits) (list []ConsumerFacts) {
 
 // TestJudge: each trouble is found, as what it is, and only at the part that
 // causes it.
-func TestJudge(t *testing.T) {
+func TestEvaluate(t *testing.T) {
 	event := &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
 	stands := Stands{Still: time.Minute, Waits: time.Minute}
 	waits := Waits{Untried: ago(time.Minute)}
@@ -78,7 +78,7 @@ func TestJudge(t *testing.T) {
 	} {
 		c.facts.Now = now
 		var got []string
-		for _, r := range Judge(c.facts) {
+		for _, r := range Evaluate(c.facts) {
 			got = append(got, fmt.Sprintf("%s %v %s", r.Component, r.NotReady, r.Symptom))
 			require.NotEmpty(t, r.Detail, name)
 			require.NotEmpty(t, r.Advice, name)
@@ -96,7 +96,7 @@ func TestWatchLogsTwoLines(t *testing.T) {
 	var log testkit.Lines
 	look := func(at time.Duration, f Facts) []Reason {
 		f.Now = now.Add(at)
-		list := w.date(f.Now, Judge(f))
+		list := w.date(f.Now, Evaluate(f))
 		w.Log(log.Logger(), f.Now, list)
 		return list
 	}

@@ -23,8 +23,8 @@ const (
 	manyDeaths   = 3                // in an hour
 )
 
-// Judge returns the reasons in the order of Sort. An empty list is a healthy log.
-func Judge(f Facts) []Reason {
+// Evaluate returns the reasons in the order of Sort. An empty list is a healthy log.
+func Evaluate(f Facts) []Reason {
 	l := reasons{}
 	l.database(f)
 	writes := len(l) == 0 // otherwise stalled parts only wait for the database
