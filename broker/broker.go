@@ -184,8 +184,8 @@ func (b *Broker) once(ctx context.Context) error {
 		use = b.follow
 	}
 	err := use(ctx)
-	if held, ok := context.Cause(ctx).(interruption); ok && err == nil {
-		return asDown(held)
+	if pause, ok := context.Cause(ctx).(interruption); ok && err == nil {
+		return asDown(pause)
 	}
 	return err
 }
@@ -203,12 +203,12 @@ func (b *Broker) Interrupt(ctx context.Context) (resume func(), err error) {
 	if err := b.WaitUp(ctx); err != nil {
 		return nil, err
 	}
-	held := make(interruption)
+	pause := make(interruption)
 	b.mu.Lock()
 	life := b.life
-	b.cut(held)
+	b.cut(pause)
 	b.mu.Unlock()
-	resume = sync.OnceFunc(func() { close(held) })
+	resume = sync.OnceFunc(func() { close(pause) })
 	select {
 	case <-life.Done():
 		return resume, nil

@@ -70,7 +70,7 @@ func (d storeDir) unmark() error { return unusable(os.RemoveAll(d.marker())) }
 // store is kept. A store that holds nothing is left where it is, or a second death during a
 // start would replace the evidence by an empty directory.
 func (d storeDir) quarantine() (moved bool, err error) {
-	if held, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*"); len(held) == 0 {
+	if streams, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*"); len(streams) == 0 {
 		return false, nil
 	}
 	if err := os.RemoveAll(d.quarantined()); err != nil {

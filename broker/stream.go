@@ -45,11 +45,11 @@ func (b *Broker) streamConfig() jetstream.StreamConfig {
 const leastBytes = 16 << 20
 
 // sizeLimit returns the MaxBytes of a stream that holds this many bytes.
-func (b *Broker) sizeLimit(held uint64) int64 {
+func (b *Broker) sizeLimit(storedBytes uint64) int64 {
 	if !b.external() || b.opts.MaxBytes < 0 {
 		return b.opts.MaxBytes
 	}
-	return min(b.opts.MaxBytes, max(leastBytes, 4*int64(held)))
+	return min(b.opts.MaxBytes, max(leastBytes, 4*int64(storedBytes)))
 }
 
 // info asks the server for the stream's state. Errors: jetstream.ErrStreamNotFound

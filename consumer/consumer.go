@@ -27,17 +27,17 @@ type Consumer struct {
 	tracer *observe.Tracer // nil: no spans
 
 	// Of the goroutine in Run:
-	mark        bool          // the next batch marks its events instead of handling them; see suspect.go
-	marked      []string      // ids of the events that it has marked, handled one by one
-	logsTurn    bool          // the next batch leaves parked events alone
-	pace        dispatch.Pace // of the Apply handlers
-	heldUntil   time.Time     // catchUp has stopped for a back-off, which ends then
-	ticked      time.Time     // when tick last ran
-	rescheduled time.Time     // when reschedule last looked
-	waiting     []Delivery    // delivered, not yet acked, in stream order
-	nextDue     time.Time     // of the earliest parked event
-	unseen      retry.Outage  // parked events cannot be looked at
-	unserved    retry.Outage  // a reset cannot be done yet
+	mark         bool          // the next batch marks its events instead of handling them; see suspect.go
+	marked       []string      // ids of the events that it has marked, handled one by one
+	logsTurn     bool          // the next batch leaves parked events alone
+	pace         dispatch.Pace // of the Apply handlers
+	backoffUntil time.Time     // catchUp has stopped for a back-off, which ends then
+	ticked       time.Time     // when tick last ran
+	rescheduled  time.Time     // when reschedule last looked
+	waiting      []Delivery    // delivered, not yet acked, in stream order
+	nextDue      time.Time     // of the earliest parked event
+	unseen       retry.Outage  // parked events cannot be looked at
+	unserved     retry.Outage  // a reset cannot be done yet
 
 	slowWarnings retry.Rarely
 	stray        atomic.Int64

@@ -92,8 +92,8 @@ func (c *Consumer) untilDue() time.Duration {
 	if d := c.pace.Left(time.Now()); d > 0 {
 		return d
 	}
-	if !c.heldUntil.IsZero() {
-		return time.Until(c.heldUntil)
+	if !c.backoffUntil.IsZero() {
+		return time.Until(c.backoffUntil)
 	}
 	if c.nextDue.IsZero() || c.state.paused || !c.routes.hasApply {
 		return time.Hour
@@ -162,9 +162,9 @@ func (c *Consumer) lookAtParked(ctx context.Context) error {
 // back-off), the end of the cause wakes the loop.
 func (c *Consumer) catchUp(ctx context.Context) error {
 	for ctx.Err() == nil && c.routes.hasApply { // else the dispatcher does all the work
-		c.heldUntil = time.Time{}
+		c.backoffUntil = time.Time{}
 		if left := c.pace.Left(time.Now()); left > 0 {
-			c.heldUntil = time.Now().Add(left)
+			c.backoffUntil = time.Now().Add(left)
 			return nil
 		}
 		if time.Since(c.ticked) >= c.opts.Poll { // requests do not wait for the log's end

@@ -100,7 +100,7 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 		return fmt.Errorf("reset request %d: %w", id, err)
 	}
 	if c.dispatcher != nil {
-		resume, idle := c.dispatcher.Hold(ctx, resetDrains*c.opts.DrainTimeout)
+		resume, idle := c.dispatcher.Suspend(ctx, resetDrains*c.opts.DrainTimeout)
 		defer resume()
 		if !idle {
 			return ErrEffectsRunning

@@ -163,7 +163,7 @@ func Share(source Source) *Shared {
 // Source returns a source for one more consumer. It gets the deliveries that are fetched
 // from now on.
 func (s *Shared) Source() Source {
-	b := &branch{shared: s, held: make(chan []Delivery, 1)}
+	b := &branch{shared: s, buffered: make(chan []Delivery, 1)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.branches = append(s.branches, b)
@@ -180,22 +180,22 @@ func (s *Shared) Leave(source Source) {
 
 // branch is the source of one consumer.
 type branch struct {
-	shared *Shared
-	held   chan []Delivery // capacity 1: not yet fetched by the consumer
+	shared   *Shared
+	buffered chan []Delivery // capacity 1: not yet fetched by the consumer
 }
 
-// hold keeps deliveries for a consumer that does not fetch now, but not more and more of
+// buffer keeps deliveries for a consumer that does not fetch now, but not more and more of
 // them: each later one leads to the same rows of the log.
-func (b *branch) hold(ds []Delivery) {
+func (b *branch) buffer(ds []Delivery) {
 	ds = slices.Clip(ds) // all branches get it, so the first append must copy
 	select {
-	case before := <-b.held:
+	case before := <-b.buffered:
 		if len(before) < fetchMax {
 			ds = append(before, ds...)
 		}
 	default:
 	}
-	b.held <- ds
+	b.buffered <- ds
 }
 
 // Fetch is Source's. If no other consumer is fetching, this call fetches for all.
@@ -204,11 +204,11 @@ func (b *branch) Fetch(ctx context.Context, max int) ([]Delivery, error) {
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case ds := <-b.held:
+		case ds := <-b.buffered:
 			return ds, nil
 		case b.shared.turn <- struct{}{}:
 			var err error
-			if len(b.held) == 0 { // else it came before the turn did
+			if len(b.buffered) == 0 { // else it came before the turn did
 				err = b.shared.fetch(ctx, max)
 			}
 			<-b.shared.turn
@@ -235,7 +235,7 @@ func (s *Shared) fetch(ctx context.Context, max int) error {
 	}
 	s.mu.Lock()
 	for _, b := range s.branches {
-		b.hold(ds)
+		b.buffer(ds)
 	}
 	s.mu.Unlock()
 	_ = ack() // what is delivered again leads to nothing new

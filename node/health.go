@@ -86,7 +86,7 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	if f.Database.Unwritable != nil {
 		f.Database.Unwritable = withCause(f.Database.Unwritable, filepath.Dir(n.db.Path()))
 	}
-	f.Database.Holder, f.Database.HeldSince, _ = n.db.Holder()
+	f.Database.Holder, f.Database.HolderSince, _ = n.db.Holder()
 	// A handler in a transaction runs inside a callback of outlog, but is the program's code.
 	f.Database.OwnHolder = n.db.HolderIsOwn() && !slices.ContainsFunc(s.Consumers, func(c consumer.Status) bool { return c.Overdue })
 	f.Database.WAL, _ = n.db.WAL(ctx)
@@ -100,9 +100,9 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 			f.Database.Risks = append(f.Database.Risks, risk)
 		}
 	}
-	if h := n.pruner.Held(); h != nil {
-		f.Held.Since = h.Since
-		f.Held.Why, f.HeldAdvice = h.Explain()
+	if h := n.pruner.Blocker(); h != nil {
+		f.Unpruned.Since = h.Since
+		f.Unpruned.Why, f.UnprunedAdvice = h.Explain()
 	}
 	if file, err := os.Stat(n.db.Path()); err == nil {
 		f.Disk.Log = file.Size()

@@ -47,8 +47,8 @@ func (n *Node) History() []Sample {
 }
 
 // sample adds to the history.
-func (n *Node) sample(ctx context.Context, heldUp bool) {
-	s := Sample{At: time.Now().UTC(), HeldUp: heldUp}
+func (n *Node) sample(ctx context.Context, stalled bool) {
+	s := Sample{At: time.Now().UTC(), HeldUp: stalled}
 	add := func(name string, position int64) {
 		s.Parts = append(s.Parts, PartSample{name, position, health.OldestPending(ctx, n.db.Reader(), position, n.db.Now())})
 	}

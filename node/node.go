@@ -141,7 +141,7 @@ func acquire(ctx context.Context, dbPath string, standby bool) (*platform.Lock, 
 		return platform.WaitToOwn(ctx, dbPath)
 	}
 	lock, err := platform.Own(dbPath)
-	if held, ok := errors.AsType[*platform.HeldError](err); ok && !held.OtherName {
+	if owned, ok := errors.AsType[*platform.HeldError](err); ok && !owned.OtherName {
 		err = fmt.Errorf("%w; Options.Standby waits until it exits", err)
 	}
 	return lock, err

@@ -34,7 +34,7 @@ func TestPrunedNode(t *testing.T) {
 	}
 	r := prune(20)
 	require.Zero(t, r.Events, "a power cut could still take it from the stream")
-	require.Equal(t, "stream", r.Held[0].Kind)
+	require.Equal(t, "stream", r.Holders[0].Kind)
 	ahead.Store(int64(time.Hour))
 	require.EqualValues(t, 20, prune(20).Events)
 	place(t, n, 5)

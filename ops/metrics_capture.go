@@ -15,7 +15,7 @@ func ofTable(name, help string, read func(captured.Table) float64) metric {
 
 func captureStates(s *snapshot, add adder) {
 	for _, t := range s.tables {
-		for _, state := range []captured.State{captured.Starting, captured.Watching, captured.Waiting, captured.Held, captured.Failing} {
+		for _, state := range []captured.State{captured.Starting, captured.Watching, captured.Waiting, captured.NeedsAccept, captured.Failing} {
 			if t.Listed {
 				add(flag(t.State == state), t.Name, string(state))
 			}

@@ -66,7 +66,7 @@ var started = time.Now()
 func read(ctx context.Context, n *node.Node) *snapshot {
 	db := n.Store()
 	s := &snapshot{node: n.Status(), writer: db.Stats(), health: n.Health(ctx), skipped: map[string]int64{}, free: -1}
-	if _, since, held := db.Holder(); held {
+	if _, since, writing := db.Holder(); writing {
 		s.holding = time.Since(since)
 	}
 	if room, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {

@@ -271,12 +271,12 @@ func lastOf(ctx context.Context, tx Execer, aggregateType, id string) (version, 
 // sameHeaders compares the headers of an event in the log with those of an event that is
 // appended again, often in another trace. Under a derived id, not_before may differ too,
 // because a handler that is called again counts it from a later time.
-func sameHeaders(held, given string, derived bool) bool {
-	if held == given {
+func sameHeaders(existing, given string, derived bool) bool {
+	if existing == given {
 		return true
 	}
 	var a, b map[string]string
-	if json.Unmarshal([]byte(held), &a) != nil || json.Unmarshal([]byte(given), &b) != nil {
+	if json.Unmarshal([]byte(existing), &a) != nil || json.Unmarshal([]byte(given), &b) != nil {
 		return false
 	}
 	delete(a, observe.TraceHeader)
@@ -292,9 +292,9 @@ func sameHeaders(held, given string, derived bool) bool {
 // in the id is checked, because the clock may have been set since. A derived id has the
 // time of its input, which may be older than the log remembers.
 func (l *Log) seen(ctx context.Context, tx Execer, p prepared, now time.Time, derived bool) (Appended, bool, error) {
-	a, held, err := l.held(ctx, tx, p, derived)
-	if err != nil || held || derived {
-		return a, held, err
+	a, existing, err := l.findByID(ctx, tx, p, derived)
+	if err != nil || existing || derived {
+		return a, existing, err
 	}
 	var horizon int64
 	var pruned bool
@@ -315,9 +315,9 @@ func (l *Log) seen(ctx context.Context, tx Execer, p prepared, now time.Time, de
 	return a, false, nil
 }
 
-// held returns where the log holds an event under p's id. Where that is another
+// findByID returns where the log holds an event under p's id. Where that is another
 // event, the error is ErrEventConflict.
-func (l *Log) held(ctx context.Context, tx Execer, p prepared, derived bool) (a Appended, ok bool, err error) {
+func (l *Log) findByID(ctx context.Context, tx Execer, p prepared, derived bool) (a Appended, ok bool, err error) {
 	r, err := scanRecord(tx.QueryRowContext(ctx, selectRecord+` WHERE event_id = ?`, p.ID))
 	if errors.Is(err, sql.ErrNoRows) {
 		return a, false, nil

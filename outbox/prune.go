@@ -128,12 +128,12 @@ func (l *Log) advanceHorizon(ctx context.Context, tx *store.Tx, events []Extent,
 	if oldest != first {
 		return ErrHorizonMoved
 	}
-	held, err := Holders(ctx, tx, horizon, last, tx.Now(), n)
+	blockers, err := Holders(ctx, tx, horizon, last, tx.Now(), n)
 	switch {
 	case err != nil:
 		return err
-	case len(held) > 0:
-		return &HeldError{held[0]}
+	case len(blockers) > 0:
+		return &HeldError{blockers[0]}
 	case count != int64(len(events)):
 		return fmt.Errorf("%d events were to be pruned through position %d, there are %d", len(events), last, count)
 	}

@@ -65,8 +65,8 @@ func (b *blame) failed(next []entry) bool {
 	return len(next) > 0 && b.last.event != nil && b.last.event.EventID == next[0].EventID
 }
 
-// holdsUp reports whether the first of the log's next events is to make way for another.
-func (b *blame) holdsUp(next []entry) bool {
+// blocksOthers reports whether the first of the log's next events is to make way for another.
+func (b *blame) blocksOthers(next []entry) bool {
 	return b.failed(next) && b.times >= holdUps<<min(b.passed, 20) &&
 		slices.ContainsFunc(next, func(e entry) bool { return e.Aggregate() != next[0].Aggregate() })
 }

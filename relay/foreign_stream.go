@@ -6,23 +6,23 @@ import (
 	"time"
 )
 
-// hold is a conflict that a person must resolve, with the stream's state when the relay found
+// operatorWait is a conflict that a person must resolve, with the stream's state when the relay found
 // it. Until something changes it asks the server seldom, and reads no message again.
-type hold struct {
+type operatorWait struct {
 	err   *ForeignStreamError
 	tail  Tail
 	known bool // the stream's mark was
 	until time.Time
 }
 
-// holds returns why the relay still waits for a person, nil if it has to reconcile again.
-func (r *Relay) holds(ctx context.Context) error {
-	h := r.held
+// awaitsOperator returns why the relay still waits for a person, nil if it has to reconcile again.
+func (r *Relay) awaitsOperator(ctx context.Context) error {
+	h := r.operatorWait
 	if h == nil {
 		return nil
 	}
 	if known, err := r.knows(ctx, h.tail.Mark); err != nil || known != h.known {
-		r.held = nil // `outlog identity keep` was run
+		r.operatorWait = nil // `outlog identity keep` was run
 		return err
 	}
 	if time.Now().Before(h.until) {
@@ -33,7 +33,7 @@ func (r *Relay) holds(ctx context.Context) error {
 		return err
 	}
 	if t != h.tail {
-		r.held = nil
+		r.operatorWait = nil
 		return nil
 	}
 	h.until = time.Now().Add(farther * r.opts.BackoffMax)

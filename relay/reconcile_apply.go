@@ -13,7 +13,7 @@ import (
 // ends exactly at the cursor. An owner that was taken over touches nothing: it
 // would compare the stream with a cursor of long ago.
 func (r *Relay) align(ctx context.Context) error {
-	if err := r.holds(ctx); err != nil {
+	if err := r.awaitsOperator(ctx); err != nil {
 		return err
 	}
 	for {
@@ -25,8 +25,8 @@ func (r *Relay) align(ctx context.Context) error {
 			return err
 		}
 		if r.mayNot(p, o) {
-			r.held = &hold{&ForeignStreamError{r.describe(p, o)}, o.tail, !o.stranger, time.Now().Add(farther * r.opts.BackoffMax)}
-			return r.held.err
+			r.operatorWait = &operatorWait{&ForeignStreamError{r.describe(p, o)}, o.tail, !o.stranger, time.Now().Add(farther * r.opts.BackoffMax)}
+			return r.operatorWait.err
 		}
 		if p.action != goOn {
 			if err := r.carryOut(ctx, p, o); err != nil {

@@ -36,10 +36,10 @@ type Relay struct {
 	sent     time.Time // when the last window was
 
 	// About a stream that others can reach; see identity.go and foreign_stream.go.
-	mark    string // of this run, "" if the stream bears none
-	claimed bool   // the stream has its settings and the mark
-	risk    string // why it has no mark
-	held    *hold  // nil unless a person must decide
+	mark         string        // of this run, "" if the stream bears none
+	claimed      bool          // the stream has its settings and the mark
+	risk         string        // why it has no mark
+	operatorWait *operatorWait // nil unless a person must decide
 
 	// About events that cannot be published; see park.go, blame.go and retry.go.
 	parked   parked.Queue
@@ -143,7 +143,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		select {
 		case <-r.recheck:
-			r.certain, r.held = false, nil
+			r.certain, r.operatorWait = false, nil
 		default:
 		}
 		n, err := r.step(ctx)
@@ -306,7 +306,7 @@ func (r *Relay) nextWindow(ctx context.Context) (page []outbox.Record, entries [
 	if err != nil {
 		return nil, nil, err
 	}
-	if !r.blame.holdsUp(entries) {
+	if !r.blame.blocksOthers(entries) {
 		return page, entries, r.setAside(ctx, asides)
 	}
 	if err := r.makeWay(ctx, &entries[0].Record); err != nil {

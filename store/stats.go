@@ -44,9 +44,9 @@ func newCounts() counts {
 // only slow when the machine is, so they get a later warning without a name. Each warning is
 // repeated at most every 10 minutes.
 func (w *writer) countHold(tx *Tx) {
-	held := time.Since(tx.since)
-	w.counts.holds.Observe(int64(held))
-	if held <= slowHold {
+	took := time.Since(tx.since)
+	w.counts.holds.Observe(int64(took))
+	if took <= slowHold {
 		return
 	}
 	name := callbackName(tx.fn)
@@ -55,10 +55,10 @@ func (w *writer) countHold(tx *Tx) {
 	times := w.counts.slow[name]
 	w.mu.Unlock()
 	switch own := isOwnCallback(tx.fn); {
-	case own && held > overloadedHold && w.counts.warns(""):
-		w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk", "took", held.Round(time.Millisecond))
+	case own && took > overloadedHold && w.counts.warns(""):
+		w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk", "took", took.Round(time.Millisecond))
 	case !own && w.counts.warns(name):
-		w.db.opts.Logger.Warn("slow Update callback blocked all writers", "callback", name, "held", held, "times", times)
+		w.db.opts.Logger.Warn("slow Update callback blocked all writers", "callback", name, "held", took, "times", times)
 	}
 }
 

@@ -95,7 +95,7 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 func (w *writer) dropCache() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.held && !w.closed {
+	if !w.batonTaken && !w.closed {
 		_ = w.raw(func(k *conn) error { return k.control("PRAGMA shrink_memory") })
 	}
 }

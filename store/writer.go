@@ -66,13 +66,13 @@ type writer struct {
 	db   *DB
 	conn *sql.Conn
 
-	mu      sync.Mutex
-	queue   []*call   // waiting for the baton, in order
-	held    bool      // the baton is held
-	syncing *unsynced // the group that waits for the disk, nil if none does
-	crowd   int       // size of recent durable groups
-	closed  bool
-	drained chan struct{} // closed when closed, the baton is free and nothing is to be synced
+	mu         sync.Mutex
+	queue      []*call   // waiting for the baton, in order
+	batonTaken bool      // the baton is held
+	syncing    *unsynced // the group that waits for the disk, nil if none does
+	crowd      int       // size of recent durable groups
+	closed     bool
+	drained    chan struct{} // closed when closed, the baton is free and nothing is to be synced
 
 	// Only the holder of the baton uses these.
 	open    bool          // a transaction is open
@@ -181,8 +181,8 @@ func (w *writer) acquire(c *call) outcome {
 	case w.refused() != nil:
 		w.mu.Unlock()
 		return outcome{err: w.refused()}
-	case !w.held && w.admits(c):
-		w.held = true
+	case !w.batonTaken && w.admits(c):
+		w.batonTaken = true
 		w.mu.Unlock()
 		return outcome{run: true}
 	}
@@ -272,7 +272,7 @@ func (w *writer) pass() (c *call, g *unsynced) {
 	}
 	i := w.first()
 	if i < 0 {
-		w.held = false
+		w.batonTaken = false
 		w.drain()
 		return nil, g
 	}
@@ -303,7 +303,7 @@ func (w *writer) admits(c *call) bool { return c.lazy || w.syncing == nil }
 
 // drain reports on w.drained that a closed writer has nothing left to do.
 func (w *writer) drain() {
-	if w.closed && !w.held && w.syncing == nil && len(w.queue) == 0 {
+	if w.closed && !w.batonTaken && w.syncing == nil && len(w.queue) == 0 {
 		close(w.drained)
 	}
 }
@@ -324,8 +324,8 @@ func (w *writer) sync(g *unsynced) (c *call) {
 	w.mu.Lock()
 	w.syncing, w.crowd = nil, max(len(g.calls), w.crowd*7/8)
 	close(g.over)
-	free := !w.held && len(w.queue) > 0
-	w.held = w.held || free
+	free := !w.batonTaken && len(w.queue) > 0
+	w.batonTaken = w.batonTaken || free
 	w.drain()
 	w.mu.Unlock()
 	if !free {

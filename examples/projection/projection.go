@@ -32,7 +32,7 @@ type Sold struct {
 // Projection is the model on one node.
 type Projection struct {
 	*node.Node
-	held atomic.Pointer[string] // the name of the version that is held, nil: none
+	paused atomic.Pointer[string] // the name of the version that is held, nil: none
 }
 
 // Handle adds versions of the model to the node.
@@ -100,8 +100,8 @@ var Versions = []Version{
 func (p *Projection) consumer(v Version) consumer.Options {
 	return consumer.Options{Name: v.Name, Start: consumer.Beginning, Poll: 100 * time.Millisecond, // a reset begins sooner
 		Routes: []consumer.Route{consumer.Apply("Sold", func(ctx context.Context, tx *store.Tx, e consumer.Event[Sold]) error {
-			if name := p.held.Load(); name != nil && *name == v.Name {
-				return consumer.Outage(errHeld) // which counts no attempt, and tries again soon
+			if name := p.paused.Load(); name != nil && *name == v.Name {
+				return consumer.Outage(errPaused) // which counts no attempt, and tries again soon
 			}
 			_, err := tx.ExecContext(ctx, v.add, e.Data.At.UTC().Format(time.DateOnly), e.Data.CustomerID, e.Data.Cents)
 			return err
@@ -114,7 +114,7 @@ func (p *Projection) consumer(v Version) consumer.Options {
 	}
 }
 
-var errHeld = errors.New("the version stands still, so that the next one can pass it")
+var errPaused = errors.New("the version stands still, so that the next one can pass it")
 
 // check compares the table with a query over the sales that the consumer has
 // applied. So it is exact at every moment, even while the model is being built.

@@ -162,7 +162,7 @@ func TestHeldVersionStandsStill(t *testing.T) {
 		r := newRig(t, Versions...)
 		r.sell(1)
 		r.settled()
-		r.held.Store(&Versions[0].Name)
+		r.paused.Store(&Versions[0].Name)
 		require.NoError(t, r.WaitApplied(t.Context(), Versions[1].Name, r.sell(10)))
 		time.Sleep(5 * time.Second) // of the bubble
 		for table, want := range map[string]int64{"sales_by_day_1": 1, "sales_by_day_2": 11} {
@@ -170,7 +170,7 @@ func TestHeldVersionStandsStill(t *testing.T) {
 			require.NoError(t, r.Store().Reader().QueryRowContext(t.Context(), `SELECT sum(sales) FROM `+table).Scan(&sales))
 			require.Equal(t, want, sales, table)
 		}
-		r.held.Store(nil)
+		r.paused.Store(nil)
 		require.NoError(t, r.WaitApplied(t.Context(), Versions[0].Name, r.sell(1)))
 		r.settled()
 	})

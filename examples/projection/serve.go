@@ -19,8 +19,8 @@ func (p *Projection) Serve(ctx context.Context, from, to Version) error {
 	if err := p.pass(ctx, from, to); err != nil { // this is the slow part
 		return err
 	}
-	p.held.Store(&from.Name)
-	defer p.held.Store(nil)
+	p.paused.Store(&from.Name)
+	defer p.paused.Store(nil)
 	err := p.Switch(ctx, from, to) // a write, so that any batch the old version began before it was held is committed
 	if !errors.Is(err, ErrBehind) {
 		return err

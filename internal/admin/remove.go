@@ -51,8 +51,8 @@ func Remove(ctx context.Context, db *store.DB, name string) (r Removed, err erro
 // has one again sends all that its log still holds.
 func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 	r.Consumer = parked.Upstream
-	owner, held, err := platform.OwnerOf(db.Path())
-	if err == nil && held {
+	owner, owned, err := platform.OwnerOf(db.Path())
+	if err == nil && owned {
 		err = fmt.Errorf("%w: a node runs (pid %d); stop it, remove headquarters, and start it without a site", ErrInUse, owner.PID)
 	}
 	if err != nil {
@@ -87,8 +87,8 @@ func unused(ctx context.Context, db *store.DB, name string) error {
 	if err != nil || !running {
 		return err
 	}
-	owner, held, err := platform.OwnerOf(db.Path())
-	if err == nil && held {
+	owner, owned, err := platform.OwnerOf(db.Path())
+	if err == nil && owned {
 		err = fmt.Errorf("%w: %s is run by the owner of the database (pid %d); stop that, or take the consumer out of it", ErrInUse, name, owner.PID)
 	}
 	return err

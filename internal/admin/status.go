@@ -61,13 +61,13 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	if err != nil {
 		return s, err
 	}
-	held, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{PassParked: passes})
+	holders, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{PassParked: passes})
 	if err != nil {
 		return s, err
 	}
 	s.PrunableThrough = s.Head
-	if len(held) > 0 {
-		s.HeldBy, s.PrunableThrough = &held[0], max(held[0].Position, s.PrunedThrough)
+	if len(holders) > 0 {
+		s.HeldBy, s.PrunableThrough = &holders[0], max(holders[0].Position, s.PrunedThrough)
 	}
 	if s.Cursors, err = health.ReadCursors(ctx, q, owned); err != nil {
 		return s, err

@@ -68,7 +68,7 @@ func printCaptured(w io.Writer, tables []captured.Table, running bool, now time.
 			last = ageText(max(0, now.Sub(*table.ScannedAt))) + " ago"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n", printable(table.Name), state, health.Grouped(table.Rows), last, printable(table.Note()),
-			alarmIf(state == string(captured.Held) || state == string(captured.Failing)))
+			alarmIf(state == string(captured.NeedsAccept) || state == string(captured.Failing)))
 	}
 	return t.Flush()
 }

@@ -92,8 +92,8 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	s := &d.Sites[0]
 	return c.write(out.Out, s, func(w io.Writer) error {
 		fmt.Fprintf(w, "%s is %s, last seen %s, %d events imported\n", s.Name, s.State, lastSeen(s), s.Events)
-		if !s.HeldSince.IsZero() {
-			fmt.Fprintf(w, "blocked since %s\n", second(s.HeldSince))
+		if !s.BlockedSince.IsZero() {
+			fmt.Fprintf(w, "blocked since %s\n", second(s.BlockedSince))
 		}
 		if s.Token != "" {
 			fmt.Fprintf(w, "its token is %s\n", s.Token)

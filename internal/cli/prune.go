@@ -132,7 +132,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 	if r.Kept > 0 {
 		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog dead list` shows the dead ones", r.Kept), dir))
 	}
-	for _, h := range r.Held {
+	for _, h := range r.Holders {
 		fmt.Fprintf(t, "held\t%s\n", heldText(h, dir, app))
 	}
 	if !space.GivesBack {

@@ -221,7 +221,7 @@ func (o *outlet) apply(c *client) error {
 		s := c.spec.schedule()
 		if s.Sender, s.Receiver, s.Resumed = o, c.link, o.resumed; c.link.puller() != nil {
 			p := c.link.puller()
-			s.Room, s.RoomMade, s.Held, s.Bytes = p.Room, p.RoomMade(), p.Held, 0 // a leased event costs no memory
+			s.Room, s.RoomMade, s.Leased, s.Bytes = p.Room, p.RoomMade(), p.Leased, 0 // a leased event costs no memory
 		}
 		o.setSettings(s)
 	}

@@ -32,7 +32,7 @@ type reporter struct {
 // relay send a request. Safe from any goroutine.
 func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed bool) {
 	b, err := delivery.ReadUnsent(ctx, u.db.Reader(), 0)
-	state := fmt.Sprint(b.Held, b.FailedID, err != nil, u.Rivals())
+	state := fmt.Sprint(b.Parked, b.FailedID, err != nil, u.Rivals())
 	var stopping, others []Problem
 	for _, r := range reasons {
 		if r.Component == Component { // headquarters knows how the link is doing
@@ -115,7 +115,7 @@ func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error 
 	if err != nil {
 		return err
 	}
-	q.Head, q.Held, q.Waits = b.Head, b.Held, 0
+	q.Head, q.Parked, q.Waits = b.Head, b.Parked, 0
 	if b.Oldest != 0 {
 		q.Waits = max(1, (u.db.Now().UnixMicro()-b.Oldest)/1000)
 	}

@@ -29,13 +29,13 @@ const (
 
 // Question is a site's request to headquarters.
 type Question struct {
-	Do    string `json:"do"`
-	Name  string `json:"name"`            // of the log at headquarters, random
-	LogID string `json:"log_id"`          // of the node's log
-	Host  string `json:"host"`            // where the node runs
-	Head  int64  `json:"head"`            // highest position of the node's log
-	Held  int64  `json:"held,omitempty"`  // how many events the node has parked because sending some of them failed
-	Waits int64  `json:"waits,omitempty"` // age in ms of the oldest event that is neither at headquarters nor in this request
+	Do     string `json:"do"`
+	Name   string `json:"name"`            // of the log at headquarters, random
+	LogID  string `json:"log_id"`          // of the node's log
+	Host   string `json:"host"`            // where the node runs
+	Head   int64  `json:"head"`            // highest position of the node's log
+	Parked int64  `json:"held,omitempty"`  // how many events the node has parked because sending some of them failed
+	Waits  int64  `json:"waits,omitempty"` // age in ms of the oldest event that is neither at headquarters nor in this request
 	// Seq is, for Begin, the number of the first event to come; else that of the last event
 	// that the node knows headquarters to have.
 	Seq uint64 `json:"seq,omitempty"`

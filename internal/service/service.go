@@ -28,7 +28,7 @@ import (
 // Open opens the node of a service, and logs the guarantee that it gives. With Standby it waits
 // until the directory is free.
 func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, error) {
-	if owner, held, _ := platform.OwnerOf(node.DatabasePath(o.Dir)); held && o.Standby {
+	if owner, owned, _ := platform.OwnerOf(node.DatabasePath(o.Dir)); owned && o.Standby {
 		log.Info("standing by until the process that owns the directory exits", "dir", o.Dir, "owner_pid", owner.PID)
 	}
 	n, err := node.Open(ctx, o)

@@ -14,7 +14,7 @@ import (
 // tableMood returns the colour of a captured table.
 func tableMood(t captured.Table) string {
 	switch {
-	case t.Listed && (t.State == captured.Held || t.State == captured.Failing):
+	case t.Listed && (t.State == captured.NeedsAccept || t.State == captured.Failing):
 		return "bad"
 	case !t.Listed || t.State == captured.Waiting:
 		return "warn"
@@ -50,7 +50,7 @@ func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 		return result{}, web.Refuse("to", "must be the number of deletions")
 	}
 	n, err := captured.Accept(ctx, db, a.Consumer, shown, a.Reason)
-	if errors.Is(err, captured.ErrNotHeld) {
+	if errors.Is(err, captured.ErrNothingToAccept) {
 		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil
 	} else if errors.Is(err, captured.ErrMore) {
 		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil

@@ -62,9 +62,9 @@ type Puller interface {
 	Room() int
 	// RoomMade signals that Room has grown.
 	RoomMade() <-chan struct{}
-	// Held returns the ids of the events that receivers got from an earlier process. Send then only
+	// Leased returns the ids of the events that receivers got from an earlier process. Send then only
 	// waits for the answer.
-	Held() []string
+	Leased() []string
 	// Release answers all waiting receivers and makes every Send return at once.
 	Release()
 }

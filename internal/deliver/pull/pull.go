@@ -140,8 +140,8 @@ func (q *queue) Room() int {
 	return n
 }
 
-// Held implements kind.Puller.
-func (q *queue) Held() []string {
+// Leased implements kind.Puller.
+func (q *queue) Leased() []string {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return slices.Collect(maps.Keys(q.earlier))

@@ -4,8 +4,8 @@ package trial
 
 import "syscall"
 
-// openFilesHeld is why an open file cannot be removed or emptied.
-func openFilesHeld() error { return nil }
+// openFilesLocked is why an open file cannot be removed or emptied.
+func openFilesLocked() error { return nil }
 
 func freezeImpossible() error { return nil }
 

@@ -82,7 +82,7 @@ func Moving(ctx context.Context, q store.Querier, names []string, due int64) (he
 
 // Unsent is what a site's log holds for headquarters.
 type Unsent struct {
-	Head, Held        int64
+	Head, Parked      int64
 	Oldest            int64 // when the oldest unsent event was appended, in µs; 0: there is none
 	NextID, HeadID    string
 	FailedID, Failure string
@@ -101,6 +101,6 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, e
 			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,
 			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0)
 		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`,
-		cursor, parked.Upstream, outbox.WaitsForTime).Scan(&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure, &b.Held, &b.Oldest)
+		cursor, parked.Upstream, outbox.WaitsForTime).Scan(&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure, &b.Parked, &b.Oldest)
 	return b, err
 }

@@ -33,7 +33,7 @@ type call struct {
 	number int  // among the window's calls, if no other was in flight at its start; otherwise 0
 	retry  bool // it counts towards calls.retries
 	slow   bool // its events have been given rows
-	held   bool // it only waits for a result; see Settings.Held
+	leased bool // it only waits for a result; see Settings.Leased
 	void   bool
 }
 
@@ -189,7 +189,7 @@ func (w *window) start(now Now, c *call) *call {
 
 // resume returns the call for a claimed event that the receiver holds already.
 func (w *window) resume(now Now, l *line) *call {
-	c := &call{held: true}
+	c := &call{leased: true}
 	w.join(c, l)
 	return w.start(now, c)
 }

@@ -27,7 +27,7 @@ type checkpoint struct {
 	oldest  bool          // it has claimed a row for being due the longest
 }
 
-// resumeAtOnce bounds the payloads that a checkpoint loads for the events of Settings.Held.
+// resumeAtOnce bounds the payloads that a checkpoint loads for the events of Settings.Leased.
 const resumeAtOnce = 16
 
 // checkpoint stores the window's changes if that is due. One that fails is repeated unchanged.
@@ -50,7 +50,7 @@ func (d *Dispatcher) checkpoint(ctx context.Context) error {
 		d.orphans = true // it may have committed anyway
 		return err
 	}
-	d.pending, d.held = nil, d.held[len(p.resuming):]
+	d.pending, d.leased = nil, d.leased[len(p.resuming):]
 	d.committed(p)
 	if err := d.o.Hook("consumer.after-commit"); err != nil {
 		return err
@@ -93,10 +93,10 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 		now := d.now()
 		p := &checkpoint{claims: d.w.plan(now, d.room(), inLog, inRows), from: d.row, epoch: d.w.epoch, policy: d.w.Policy}
 		if !d.stopping {
-			p.resuming = d.held[:min(len(d.held), resumeAtOnce)]
+			p.resuming = d.leased[:min(len(d.leased), resumeAtOnce)]
 		}
 		p.changes = d.w.take(now.At)
-		d.w.urgent = len(p.resuming) > 0 && len(p.resuming) < len(d.held)
+		d.w.urgent = len(p.resuming) > 0 && len(p.resuming) < len(d.leased)
 		var err error
 		p.number, err = d.tail.checkpoint()
 		d.tailed(err)
@@ -175,7 +175,7 @@ func (d *Dispatcher) storeChanges(ctx context.Context, tx *store.Tx, p *checkpoi
 		err = q.Park(ctx, tx, &e.Record, parked.Wait{State: parked.Delayed, For: max(e.Wait(tx.Now()), 0), Reason: outbox.WaitsForTime})
 	}
 	if err == nil {
-		err = errors.Join(q.Finish(ctx, tx, sent, skipped, rows), q.Release(ctx, tx, p.released), q.Hold(ctx, tx, p.changes.held))
+		err = errors.Join(q.Finish(ctx, tx, sent, skipped, rows), q.Release(ctx, tx, p.released), q.Reserve(ctx, tx, p.changes.reserved))
 	}
 	for i := 0; err == nil && i < len(p.failed); i++ {
 		if err = p.policy.Record(ctx, tx, q, d.o.Logger, p.failed[i]); err == nil && p.failed[i].Counts() {

@@ -62,7 +62,7 @@ type Dispatcher struct {
 	row        parked.Cursor // as last read
 	configured *Settings
 	takes      func(eventType string) bool
-	held       []string    // of Settings.Held, not claimed yet
+	leased     []string    // of Settings.Leased, not claimed yet
 	pending    *checkpoint // taken, and not known to be stored
 	orphans    bool        // rows may say running that the window does not have
 	searched   int64       // up to here, the log has only events of the aggregates that crowd the window
@@ -75,15 +75,15 @@ type Dispatcher struct {
 	uncalled atomic.Int64 // calls that have started and not reached their sender
 	limits   atomic.Pointer[Limits]
 
-	mu       sync.Mutex
-	w        *window
-	tail     tail
-	paused   bool
-	stop     <-chan struct{} // of Run
-	stopping bool
-	holds    int           // callers of Hold
-	wakesAt  time.Time     // when Run looks again by itself; zero during its turn
-	idle     chan struct{} // closed when nothing is in flight or unstored, if a caller waits for that
+	mu          sync.Mutex
+	w           *window
+	tail        tail
+	paused      bool
+	stop        <-chan struct{} // of Run
+	stopping    bool
+	suspensions int           // callers of Suspend
+	wakesAt     time.Time     // when Run looks again by itself; zero during its turn
+	idle        chan struct{} // closed when nothing is in flight or unstored, if a caller waits for that
 }
 
 // New returns a dispatcher. It does no I/O.
@@ -227,7 +227,7 @@ func (d *Dispatcher) sync() {
 		d.w.configure(s)
 		d.nudge()
 	}
-	d.w.halt(d.paused || d.stopping || d.holds > 0 || s.Stopped || s != d.configured)
+	d.w.halt(d.paused || d.stopping || d.suspensions > 0 || s.Stopped || s != d.configured)
 	d.w.more = d.w.more && d.o.Follows
 }
 
@@ -246,10 +246,10 @@ func (d *Dispatcher) configure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if d.takes, d.o.Queue.SkipDead = takes, s.SkipDead; s.Held != nil {
-		d.held = s.Held()
+	if d.takes, d.o.Queue.SkipDead = takes, s.SkipDead; s.Leased != nil {
+		d.leased = s.Leased()
 	}
-	d.locked(func() { d.configured, d.w.urgent = s, len(d.held) > 0 })
+	d.locked(func() { d.configured, d.w.urgent = s, len(d.leased) > 0 })
 	return d.refresh(ctx)
 }
 
@@ -262,12 +262,12 @@ func (d *Dispatcher) room() int {
 	return d.w.Room() - uncalled
 }
 
-// Hold stops new calls, and waits at most for limit until those in flight have ended and are stored.
+// Suspend stops new calls, and waits at most for limit until those in flight have ended and are stored.
 // It reports whether they have. The caller must call resume in either case.
-func (d *Dispatcher) Hold(ctx context.Context, limit time.Duration) (resume func(), ok bool) {
+func (d *Dispatcher) Suspend(ctx context.Context, limit time.Duration) (resume func(), ok bool) {
 	var idle chan struct{}
 	d.locked(func() {
-		if d.holds++; d.idle == nil {
+		if d.suspensions++; d.idle == nil {
 			d.idle = make(chan struct{})
 		}
 		idle = d.idle
@@ -281,7 +281,7 @@ func (d *Dispatcher) Hold(ctx context.Context, limit time.Duration) (resume func
 	}
 	return func() {
 		d.stale.Store(true)
-		d.locked(func() { d.holds-- })
+		d.locked(func() { d.suspensions-- })
 		d.nudge()
 	}, ok
 }

@@ -48,7 +48,7 @@ func (d *Dispatcher) run(c *call) {
 
 // send calls the sender, unless the consumer was paused.
 func (d *Dispatcher) send(c *call) Result {
-	allowed := c.held || d.mayCall()
+	allowed := c.leased || d.mayCall()
 	if d.uncalled.Add(-1); !allowed {
 		return Result{Verdict: Unsent}
 	}

@@ -51,9 +51,9 @@ type Settings struct {
 	// grown. Both may be nil. With Room, each event has a row while it is in flight.
 	Room     func() int
 	RoomMade <-chan struct{}
-	// Held returns the ids of events that the receiver has had since an earlier run. Send only waits
+	// Leased returns the ids of events that the receiver has had since an earlier run. Send only waits
 	// for their results, so they are passed to it whatever the limits are. It may be nil.
-	Held func() []string
+	Leased func() []string
 	// Resumed is called when an operator has resumed the consumer, before its next call. It must not
 	// block, and may be nil.
 	Resumed func()

@@ -69,7 +69,7 @@ type changes struct {
 	done     []done   // in the order of their results
 	failed   []*Failure
 	released []string           // ids of running events that the window has let go
-	held     []string           // ids of the first events of stored lines
+	reserved []string           // ids of the first events of stored lines
 	lines    []outbox.Aggregate // whose rows have changed
 	waiting  int                // how many events begin to wait without having been tried
 	cursor   int64
@@ -332,7 +332,7 @@ func (w *window) take(now time.Time) changes {
 	c.cursor = w.low()
 	for _, l := range w.touched {
 		if c.lines, l.changed = append(c.lines, l.aggregate), false; len(l.entries) > 0 {
-			c.held = append(c.held, l.entries[0].EventID)
+			c.reserved = append(c.reserved, l.entries[0].EventID)
 		}
 	}
 	w.changes, w.touched, w.urgent, w.rewound, w.storedAt = changes{}, nil, false, false, now

@@ -254,7 +254,7 @@ func (m *world) store(c changes) {
 			r.state, r.due = parked.Retrying, m.now.Stored
 		}
 	}
-	for _, id := range c.held {
+	for _, id := range c.reserved {
 		m.rowOf(id).state = parked.Running
 	}
 	for _, f := range c.failed {

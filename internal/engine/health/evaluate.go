@@ -12,15 +12,15 @@ const Patience = 30 * time.Second
 
 // Trouble below these thresholds is not reported.
 const (
-	heldAfter    = time.Second      // an Update callback, which blocks all writers
-	ownHeldAfter = 15 * time.Second // one of outlog's own
-	outageAfter  = 5 * time.Second  // of the broker, the stream, or a part's database access
-	apartAfter   = time.Minute      // a site that is offline
-	pinnedAfter  = time.Minute      // a read that pins the write-ahead log,
-	pinnedBytes  = 256 << 20        // once the log is this large
-	littleRoom   = 256 << 20        // free bytes on a disk that is much larger
-	noRoom       = 64 << 10         // free bytes with which the disk counts as full
-	manyDeaths   = 3                // in an hour
+	slowCallbackAfter    = time.Second      // an Update callback, which blocks all writers
+	slowOwnCallbackAfter = 15 * time.Second // one of outlog's own
+	outageAfter          = 5 * time.Second  // of the broker, the stream, or a part's database access
+	apartAfter           = time.Minute      // a site that is offline
+	pinnedAfter          = time.Minute      // a read that pins the write-ahead log,
+	pinnedBytes          = 256 << 20        // once the log is this large
+	littleRoom           = 256 << 20        // free bytes on a disk that is much larger
+	noRoom               = 64 << 10         // free bytes with which the disk counts as full
+	manyDeaths           = 3                // in an hour
 )
 
 // Evaluate returns the reasons in the order of Sort. An empty list is a healthy log.
@@ -43,8 +43,8 @@ func Evaluate(f Facts) []Reason {
 	if f.Pruning.lasts(f.Now, 0) {
 		l.add("pruning", Pruning, Problem, f.Pruning.Since, "old events cannot be deleted: "+f.Pruning.Why, "make sure that the archive and the database are writable; no event is lost")
 	}
-	if f.Held.lasts(f.Now, 0) {
-		l.add("pruning", Pruning, Warning, f.Held.Since, "retention cannot delete expired events, because "+Printable(f.Held.Why), f.HeldAdvice)
+	if f.Unpruned.lasts(f.Now, 0) {
+		l.add("pruning", Pruning, Warning, f.Unpruned.Since, "retention cannot delete expired events, because "+Printable(f.Unpruned.Why), f.UnprunedAdvice)
 	}
 	if f.Deaths >= manyDeaths {
 		l.add("node", Killed, Warning, time.Time{}, fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths), "`outlog history` shows when; check the service's log and `dmesg`")
@@ -72,13 +72,13 @@ func (l *reasons) database(f Facts) {
 		}
 		l.notReady(component, symptom, d.Since, trouble.what+": "+trouble.err.Error(), advice)
 	}
-	switch held := f.Now.Sub(d.HeldSince); {
+	switch running := f.Now.Sub(d.HolderSince); {
 	case d.Holder == "":
-	case d.OwnHolder && held > ownHeldAfter:
-		l.hang("database", NoWrites, d.HeldSince, fmt.Sprintf("a write has been running for %v, and all others wait for it", held.Round(time.Second)),
+	case d.OwnHolder && running > slowOwnCallbackAfter:
+		l.hang("database", NoWrites, d.HolderSince, fmt.Sprintf("a write has been running for %v, and all others wait for it", running.Round(time.Second)),
 			"check the load of this machine's processors and disk; restarting loses nothing that was committed")
-	case !d.OwnHolder && held > heldAfter:
-		l.notReady("database", Holding, d.HeldSince, fmt.Sprintf("the Update callback %s has blocked all writers for %v", d.Holder, held.Round(time.Second)),
+	case !d.OwnHolder && running > slowCallbackAfter:
+		l.notReady("database", Holding, d.HolderSince, fmt.Sprintf("the Update callback %s has blocked all writers for %v", d.Holder, running.Round(time.Second)),
 			"find out what that function waits for; restarting the program ends it, and loses nothing that was committed")
 	}
 	if r := d.WAL.Oldest; r != nil && d.WAL.Bytes >= pinnedBytes && f.Now.Sub(r.Since) >= pinnedAfter {

@@ -18,11 +18,11 @@ type Facts struct {
 	// Relay describes the relay, or the mirror.
 	Relay RelayFacts
 	// Upstream is the relay to headquarters; with a zero Token there is none.
-	Upstream   RelayFacts
-	Consumers  []ConsumerFacts
-	Pruning    Spell
-	Held       Spell // why expired events stay in the log
-	HeldAdvice string
+	Upstream       RelayFacts
+	Consumers      []ConsumerFacts
+	Pruning        Spell
+	Unpruned       Spell // why expired events stay in the log
+	UnprunedAdvice string
 	// Deaths is how often the process ended without an orderly stop in the last hour.
 	Deaths int
 }
@@ -40,15 +40,15 @@ func (s Spell) lasts(now time.Time, d time.Duration) bool {
 
 // Database is the state of the database as its owner sees it.
 type Database struct {
-	Unreadable error // why it cannot be read
-	Unwritable error // why writes fail
-	Since      time.Time
-	Holder     string // Update callback that has the writer
-	OwnHolder  bool   // that callback is outlog's own, so only a slow machine can delay it
-	HeldSince  time.Time
-	WAL        store.WAL
-	Risks      []error // dangers of its location
-	Damaged    error   // what a query or a check has found
+	Unreadable  error // why it cannot be read
+	Unwritable  error // why writes fail
+	Since       time.Time
+	Holder      string // Update callback that has the writer
+	OwnHolder   bool   // that callback is outlog's own, so only a slow machine can delay it
+	HolderSince time.Time
+	WAL         store.WAL
+	Risks       []error // dangers of its location
+	Damaged     error   // what a query or a check has found
 }
 
 // Disk is the room on the disk of the database.

@@ -114,7 +114,7 @@ var selectNotes = forms(`SELECT * FROM (SELECT position, CASE
 // WaitsInLine is why a blocked event waits.
 const WaitsInLine = "waits for an earlier event of its aggregate"
 
-// ParkBehind parks the events at some positions as blocked. The caller must call Next or Hold for
+// ParkBehind parks the events at some positions as blocked. The caller must call Next or Reserve for
 // each of their aggregates.
 func (q Queue) ParkBehind(ctx context.Context, tx *store.Tx, positions []int64) error {
 	return forList(ctx, tx, positions, `INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, last_error, parked_at)
@@ -132,7 +132,7 @@ func forList[T string | int64](ctx context.Context, tx *store.Tx, list []T, stat
 }
 
 // Finish writes the inbox rows of the events at some positions, and deletes the parked rows of those
-// that had one. The caller must call Next or Hold for the aggregates of these.
+// that had one. The caller must call Next or Reserve for the aggregates of these.
 func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, parkedIDs []string) error {
 	const insert = `INSERT OR FAIL INTO outlog_inbox (consumer, event_id, position, applied_at)
 		SELECT ?1, event_id, position, ?3 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true ON CONFLICT DO NOTHING`
@@ -145,8 +145,8 @@ func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, 
 	return forList(ctx, tx, parkedIDs, `DELETE FROM outlog_parked WHERE `+listed, q.Consumer)
 }
 
-// Hold marks blocked events as running, so that they and the events behind them stay as they are.
-func (q Queue) Hold(ctx context.Context, tx *store.Tx, eventIDs []string) error {
+// Reserve marks blocked events as running, so that they and the events behind them stay as they are.
+func (q Queue) Reserve(ctx context.Context, tx *store.Tx, eventIDs []string) error {
 	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'running', last_error = iif(failed_at = 0, '', last_error) WHERE `+listed+` AND +state = 'blocked'`, q.Consumer)
 }
 

@@ -132,10 +132,10 @@ func TestForget(t *testing.T) {
 		r.place("old", 0)
 		r.kill(r.place("dead", 0).Position)
 		pass(30 * time.Minute)
-		require.Equal(t, "crm", r.pruning.Held().Name)
+		require.Equal(t, "crm", r.pruning.Blocker().Name)
 		r.consumer("crm", r.place("young", 0).Position)
 		pass(40 * time.Minute)
-		require.Nil(t, r.pruning.Held())
+		require.Nil(t, r.pruning.Blocker())
 		require.Equal(t, 1, r.left())
 		for aggregate, version := range map[string]int64{"old": 1, "dead": 2, "young": 2} {
 			require.Equal(t, version, r.place(aggregate, 0).Version, aggregate)

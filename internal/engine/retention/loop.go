@@ -48,7 +48,7 @@ type Loop struct {
 	clock   clock
 	filed   time.Time // when an archive file was last written, or the loop began
 	trouble retry.Outage
-	held    atomic.Pointer[Hold]
+	blocker atomic.Pointer[Blocker]
 
 	forgotten mark      // up to here
 	forgotAt  time.Time // by the log's clock
@@ -90,7 +90,7 @@ func (l *Loop) events(ctx context.Context) error {
 		o.MinArchive = fileEvents
 	}
 	r, err := prune(ctx, l.db, l.log, o, &l.memory)
-	l.noteHolder(r.Held)
+	l.noteHolder(r.Holders)
 	if len(r.Files) > 0 {
 		l.filed = time.Now()
 	}
@@ -100,14 +100,14 @@ func (l *Loop) events(ctx context.Context) error {
 	return err
 }
 
-// Hold is a holder that keeps expired events in the log, and has not moved since a time.
-type Hold struct {
+// Blocker is a holder that keeps expired events in the log, and has not moved since a time.
+type Blocker struct {
 	outbox.Holder
 	Since time.Time
 }
 
 // Explain returns the cause as the end of a sentence, and what to do about it.
-func (h *Hold) Explain() (why, advice string) {
+func (h *Blocker) Explain() (why, advice string) {
 	switch h.Kind {
 	case "consumer":
 		return h.Name + " has not received them", "resume it, or start its worker; `outlog consumers remove NAME` forgets one that is gone for good"
@@ -119,20 +119,20 @@ func (h *Hold) Explain() (why, advice string) {
 	return h.String(), "they are deleted when the relay has continued"
 }
 
-// Held returns what has kept expired events for a minute, or nil. Safe from any goroutine.
-func (l *Loop) Held() *Hold {
-	if h := l.held.Load(); h != nil && time.Since(h.Since) >= every {
+// Blocker returns what has kept expired events for a minute, or nil. Safe from any goroutine.
+func (l *Loop) Blocker() *Blocker {
+	if h := l.blocker.Load(); h != nil && time.Since(h.Since) >= every {
 		return h
 	}
 	return nil
 }
 
-func (l *Loop) noteHolder(held []outbox.Holder) {
-	switch before := l.held.Load(); {
-	case len(held) == 0 || held[0].Kind == "stream": // that ends within a minute
-		l.held.Store(nil)
-	case before == nil || before.Holder != held[0]:
-		l.held.Store(&Hold{held[0], time.Now()})
+func (l *Loop) noteHolder(blocking []outbox.Holder) {
+	switch before := l.blocker.Load(); {
+	case len(blocking) == 0 || blocking[0].Kind == "stream": // that ends within a minute
+		l.blocker.Store(nil)
+	case before == nil || before.Holder != blocking[0]:
+		l.blocker.Store(&Blocker{blocking[0], time.Now()})
 	}
 }
 

@@ -59,7 +59,7 @@ type Result struct {
 	Events  int64           `json:"events"`         // deleted
 	Bytes   int64           `json:"bytes"`          // of their payloads and headers
 	Kept    int64           `json:"kept,omitempty"` // expired events that stay, because they or earlier ones of their aggregates are parked
-	Held    []outbox.Holder `json:"held_by"`        // the holders of the next expired event, in log order
+	Holders []outbox.Holder `json:"held_by"`        // the holders of the next expired event, in log order
 	Files   []string        `json:"archived"`       // files written
 }
 
@@ -98,7 +98,7 @@ func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Resul
 
 func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, m *memory) (Result, error) {
 	r := &run{Options: o, db: db, log: log, memory: m, began: db.Now(), rows: 100,
-		result: Result{DryRun: o.DryRun, Held: []outbox.Holder{}, Files: []string{}}}
+		result: Result{DryRun: o.DryRun, Holders: []outbox.Holder{}, Files: []string{}}}
 	if err := r.all(ctx); err != nil {
 		return r.result, fmt.Errorf("prune: %w", err)
 	}
@@ -140,8 +140,8 @@ func PassesParked(ctx context.Context, q store.Querier) (bool, error) {
 
 // isOutdated reports whether events have got a holder, or another process has pruned, since they were read.
 func isOutdated(err error) bool {
-	_, held := errors.AsType[*outbox.HeldError](err)
-	return held || errors.Is(err, outbox.ErrHorizonMoved)
+	_, blocking := errors.AsType[*outbox.HeldError](err)
+	return blocking || errors.Is(err, outbox.ErrHorizonMoved)
 }
 
 // revisitKept deletes the events that earlier runs have kept, as far as they are finished by now.
@@ -203,18 +203,18 @@ func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent)
 		return nil, nil
 	}
 	last := events[len(events)-1].Position
-	held, err := outbox.Holders(ctx, r.db.Reader(), after, last, r.db.Now(), r.Needs)
+	blocking, err := outbox.Holders(ctx, r.db.Reader(), after, last, r.db.Now(), r.Needs)
 	if err == nil && r.Archive == nil && !r.WouldArchive {
 		var h *outbox.Holder
-		if h, err = Unoffered(ctx, r.db.Reader()); h != nil && h.Position < last && (len(held) == 0 || h.Position < held[0].Position) {
-			held = append([]outbox.Holder{*h}, held...)
+		if h, err = Unoffered(ctx, r.db.Reader()); h != nil && h.Position < last && (len(blocking) == 0 || h.Position < blocking[0].Position) {
+			blocking = append([]outbox.Holder{*h}, blocking...)
 		}
 	}
-	if err != nil || len(held) == 0 {
+	if err != nil || len(blocking) == 0 {
 		return events, err
 	}
-	r.result.Held = held
-	return before(events, held[0].Position), nil
+	r.result.Holders = blocking
+	return before(events, blocking[0].Position), nil
 }
 
 // before returns the leading events up to a position.

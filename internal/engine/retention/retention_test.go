@@ -161,7 +161,7 @@ func TestRules(t *testing.T) {
 				require.Equal(t, c.through, done.Through)
 				require.Equal(t, c.through, done.Events)
 				require.Equal(t, int(4000-c.through), r.left())
-				require.Empty(t, done.Held)
+				require.Empty(t, done.Holders)
 				planned.DryRun = false
 				require.Equal(t, done, planned)
 				require.Zero(t, r.prune(o).Events, "a second time there is nothing to do")
@@ -223,12 +223,12 @@ func TestHeld(t *testing.T) {
 	o.DryRun = false
 	res := r.prune(o)
 	require.Equal(t, int64(1500), res.Through)
-	require.Equal(t, []outbox.Holder{{Kind: "consumer", Name: "mail", Position: 1500}}, res.Held[:1])
+	require.Equal(t, []outbox.Holder{{Kind: "consumer", Name: "mail", Position: 1500}}, res.Holders[:1])
 	require.Zero(t, r.prune(o).Events)
 	r.exec(`DELETE FROM outlog_consumers WHERE name = 'mail'`)
 	res = r.prune(o)
 	require.Equal(t, int64(1499), res.Events)
-	require.Equal(t, "stock", res.Held[0].Name)
+	require.Equal(t, "stock", res.Holders[0].Name)
 }
 
 func (r *rig) archive(f retention.Format) (*retention.Archive, string) {
@@ -328,7 +328,7 @@ func TestHolderComesBetweenFileAndDeletion(t *testing.T) {
 	all := r.ids()
 	res := r.prune(o)
 	require.Equal(t, int64(400), res.Through)
-	require.Equal(t, "mail", res.Held[0].Name)
+	require.Equal(t, "mail", res.Holders[0].Name)
 	o.Failpoint = nil
 	r.consumer("mail", 1000)
 	res = r.prune(o)

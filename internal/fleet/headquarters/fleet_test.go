@@ -320,13 +320,13 @@ func TestRefusedEvent(t *testing.T) {
 	ahead.Store(int64(time.Hour))
 	held := func() bool {
 		site := h.site("shop-1")
-		return site.State == headquarters.Held && site.LagEvents == 2 && site.LagSeconds >= 3600
+		return site.State == headquarters.Blocked && site.LagEvents == 2 && site.LagSeconds >= 3600
 	}
 	eventually(t, "the site is held by its first event", held)
 	s.sell(5)
 	h.waitFor(5)
 	eventually(t, "it stays so after later ones", func() bool { return h.number(`SELECT head FROM fleet_logs`) == 7 && held() })
-	require.WithinDuration(t, time.Now().Add(-time.Hour), h.site("shop-1").HeldSince, patience)
+	require.WithinDuration(t, time.Now().Add(-time.Hour), h.site("shop-1").BlockedSince, patience)
 	require.Contains(t, h.site("shop-1").Logs[0].Refused, "AggregateID")
 }
 

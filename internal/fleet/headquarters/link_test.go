@@ -114,7 +114,7 @@ func TestServerWithSmallMessages(t *testing.T) {
 	s.append(outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Sold", Payload: []byte(`{}`), Headers: map[string]string{"noise": noise}})
 	s.sell(1)
 	requireUnion(t, h, arrive, s.events()[6:])
-	site := h.waitUntil("shop", headquarters.Held)
+	site := h.waitUntil("shop", headquarters.Blocked)
 	require.Equal(t, s.events()[5].EventID, site.Logs[0].RefusedID)
 	require.Contains(t, site.Logs[0].Refused, "larger than the NATS server takes")
 	require.Contains(t, h.reasons(), "site shop: an event is refused, or cannot be sent")

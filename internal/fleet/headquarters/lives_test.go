@@ -356,7 +356,7 @@ func (l *life) refuseEvent(b *business) {
 	l.deliver(b, 1)
 	eventually(l.t, "the site is held", func() bool {
 		s := l.h.site(b.name)
-		return s.State == headquarters.Held && s.Events == b.imported && s.LagEvents == 1
+		return s.State == headquarters.Blocked && s.Events == b.imported && s.LagEvents == 1
 	})
 	eventually(l.t, "the event is dead, and is discarded", func() bool {
 		r, err := admin.Discard(l.t.Context(), b.node.Store(), admin.Selector{Consumer: "relay:upstream"}, "too long")

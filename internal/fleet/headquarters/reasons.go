@@ -154,7 +154,7 @@ var siteWarnings = []struct {
 	{health.Rejected, func(s *Site, _ time.Time) bool { return !s.RejectedAt.IsZero() },
 		func(s *Site) string { return s.rejectedNote() },
 		"install the site's new token, or make one with `outlog sites add %s --replace`; if that node should stay out, run `outlog sites dismiss %[1]s`"},
-	{health.Apart, func(s *Site, _ time.Time) bool { return s.held },
+	{health.Apart, func(s *Site, _ time.Time) bool { return s.blocked },
 		func(*Site) string { return "an event is refused, or cannot be sent" },
 		"`outlog sites show %s` shows the event and the reason"},
 	{health.Apart, func(s *Site, _ time.Time) bool { return s.stopped() != "" },

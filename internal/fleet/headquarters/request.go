@@ -151,7 +151,7 @@ func check(q *fleet.Question, site string) error {
 		return errors.New("the log has no name")
 	case len(q.LogID) > 64 || len(q.Host) > 4096:
 		return errors.New("a name is too long")
-	case q.Seq >= 1<<62 || q.Waits < 0 || q.Waits > 1<<50 || min(q.Prev, q.Held, q.Head) < 0 || max(q.Prev, q.Held, q.Head) >= 1<<62:
+	case q.Seq >= 1<<62 || q.Waits < 0 || q.Waits > 1<<50 || min(q.Prev, q.Parked, q.Head) < 0 || max(q.Prev, q.Parked, q.Head) >= 1<<62:
 		return errors.New("a number is out of range")
 	case counts(q) && (q.Report.Backlog.Events < 0 || q.Report.Backlog.Events >= 1<<50),
 		q.From != nil && (max(q.From.Seq, q.From.Resent, q.From.First) >= 1<<50 || q.From.After < 0):

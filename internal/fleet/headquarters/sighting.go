@@ -13,14 +13,14 @@ import (
 
 // sighting is what a request says about the state of its site.
 type sighting struct {
-	seq                        uint64 // where the log ended then; a sighting is outdated once the log has moved
-	at, held, head, waitsSince int64
-	unsent, problems           string
-	backlog                    int64 // -1 for an older site
-	backlogIDs                 string
-	captures                   bool
-	lost                       int64 // only of an older site, which keeps its log when it is restored
-	lostIDs                    string
+	seq                          uint64 // where the log ended then; a sighting is outdated once the log has moved
+	at, parked, head, waitsSince int64
+	unsent, problems             string
+	backlog                      int64 // -1 for an older site
+	backlogIDs                   string
+	captures                     bool
+	lost                         int64 // only of an older site, which keeps its log when it is restored
+	lostIDs                      string
 	// The event that the site cannot send. An older site does not name it, and headquarters
 	// then keeps the last one that it refused itself.
 	namesFailure      bool
@@ -29,7 +29,7 @@ type sighting struct {
 
 // sight returns what a request says about the log l.
 func sight(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, now time.Time) (s sighting, err error) {
-	s = sighting{seq: l.lastSeq, at: now.UnixMicro(), held: q.Held, head: q.Head, backlog: -1, lost: l.lost, lostIDs: l.lostIDs}
+	s = sighting{seq: l.lastSeq, at: now.UnixMicro(), parked: q.Parked, head: q.Head, backlog: -1, lost: l.lost, lostIDs: l.lostIDs}
 	if q.Waits > 0 {
 		s.waitsSince = now.Add(-time.Duration(q.Waits) * time.Millisecond).UnixMicro()
 	}
@@ -55,7 +55,7 @@ func (s *sighting) store(ctx context.Context, tx *store.Tx, log int64) error {
 	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?, lost = ?, lost_ids = ?,
 			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused),
 			backlog = ?14, backlog_ids = ?15, captures = ?16, returned = -1, gap = iif(gap = ?17, gap, ''), quiet_from = 0 WHERE number = ?12 AND last_seq = ?13`,
-		s.at, s.held, s.head, s.waitsSince, s.unsent, s.problems, s.lost, s.lostIDs, s.namesFailure, s.failedID, s.failure, log, int64(s.seq),
+		s.at, s.parked, s.head, s.waitsSince, s.unsent, s.problems, s.lost, s.lostIDs, s.namesFailure, s.failedID, s.failure, log, int64(s.seq),
 		s.backlog, s.backlogIDs, s.captures, EarlierGap)
 	return err
 }
@@ -96,7 +96,7 @@ func (h *Headquarters) storeSighting(ctx context.Context, tx *store.Tx, l *siteL
 		return err
 	}
 	if refusedID != "" && s.failedID == "" { // as the node is about to find out
-		s.held, s.namesFailure, s.failedID, s.failure = max(s.held, 1), true, refusedID, reason
+		s.parked, s.namesFailure, s.failedID, s.failure = max(s.parked, 1), true, refusedID, reason
 		s.waitsSince = cmp.Or(s.waitsSince, s.at)
 	}
 	h.mu.Lock()

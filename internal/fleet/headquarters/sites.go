@@ -21,7 +21,7 @@ const (
 	Revoked    = "revoked"    // its token was revoked
 	Rejected   = "rejected"   // a node tries to log in with a token that the site had before
 	Invited    = "invited"    // it has a token, and has never connected
-	Held       = "held"       // one of its events is refused or cannot be sent; the others continue
+	Blocked    = "held"       // one of its events is refused or cannot be sent; the others continue
 	Copied     = "copied"     // two nodes run under its name
 	Incomplete = "incomplete" // it has lost events that headquarters does not have, or may have
 	Unhealthy  = "unhealthy"  // it reports a problem that keeps events from reaching its log
@@ -35,14 +35,14 @@ const SilentAfter = 3 * time.Minute
 
 // Site is a site as headquarters knows it.
 type Site struct {
-	Name       string    `json:"site"`
-	LastSeen   time.Time `json:"last_seen,omitzero"` // zero if it has never connected
-	Events     int64     `json:"events"`             // imported from it
-	LagEvents  int64     `json:"lag_events"`         // events of its log that were not here when it was last seen
-	LagSeconds float64   `json:"lag_seconds"`        // age of the oldest event that was not here then, 0: there was none
-	State      string    `json:"state"`
-	HeldSince  time.Time `json:"held_since,omitzero"` // in state Held: since when the oldest such event has waited
-	Logs       []Log     `json:"logs"`                // the one in use comes last
+	Name         string    `json:"site"`
+	LastSeen     time.Time `json:"last_seen,omitzero"` // zero if it has never connected
+	Events       int64     `json:"events"`             // imported from it
+	LagEvents    int64     `json:"lag_events"`         // events of its log that were not here when it was last seen
+	LagSeconds   float64   `json:"lag_seconds"`        // age of the oldest event that was not here then, 0: there was none
+	State        string    `json:"state"`
+	BlockedSince time.Time `json:"held_since,omitzero"` // in state Blocked: since when the oldest such event has waited
+	Logs         []Log     `json:"logs"`                // the one in use comes last
 	// MissingEvents is the sum of its logs' MissingEvents, less those that were dismissed.
 	MissingEvents int64 `json:"missing_events,omitempty"`
 	// Problems are from the site's own health, as of its last request.
@@ -60,7 +60,7 @@ type Site struct {
 	RejectedAt   time.Time `json:"rejected_at,omitzero"`
 	RejectedFrom string    `json:"rejected_from,omitempty"`
 
-	held        bool
+	blocked     bool
 	copied      bool
 	swappedWith string    // the site whose data directory now runs under this name, and the reverse
 	tokenAt     time.Time // when its token was made, replaced at once, or revoked
@@ -291,7 +291,7 @@ func (s *Site) deriveState(now, restored time.Time) {
 	if !last.waits.IsZero() {
 		s.LagSeconds = max(0, now.Sub(last.waits).Seconds())
 	}
-	s.held = last.RefusedID != ""
+	s.blocked = last.RefusedID != ""
 	s.copied = len(s.Logs) > 1 && together(last, &s.Logs[len(s.Logs)-2], now)
 	switch {
 	case last.moved:
@@ -302,8 +302,8 @@ func (s *Site) deriveState(now, restored time.Time) {
 		s.State = Rejected
 	case len(s.Logs) == 0:
 		s.State = Invited
-	case s.held:
-		s.State, s.HeldSince = Held, last.waits
+	case s.blocked:
+		s.State, s.BlockedSince = Blocked, last.waits
 	case s.copied:
 		s.State = Copied
 	case s.MissingEvents > 0 || s.uncounted() != nil:

@@ -106,9 +106,9 @@ func (t *turns) yield(ctx context.Context, limit time.Duration) {
 	end := time.Now().Add(limit)
 	before := t.db.Stats()
 	for time.Now().Before(end) && retry.Pause(ctx, othersIdle) {
-		_, _, held := t.db.Holder()
+		_, _, writing := t.db.Holder()
 		now := t.db.Stats()
-		if !held && now.Waiting == 0 && now.Holds.Count == before.Holds.Count && now.Commits.Count == before.Commits.Count {
+		if !writing && now.Waiting == 0 && now.Holds.Count == before.Holds.Count && now.Commits.Count == before.Commits.Count {
 			return
 		}
 		before = now

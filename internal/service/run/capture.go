@@ -157,7 +157,7 @@ func uncaptured(s capture.Status) []node.Reason {
 		Advice: "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"}
 	brief := time.Since(s.Since) < absentPatience
 	switch {
-	case s.State == captured.Held:
+	case s.State == captured.NeedsAccept:
 		reason.Symptom = health.Emptied
 		reason.Advice = "if that was intended, `outlog capture accept " + health.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
 	case s.State == captured.Waiting && s.Absent:

@@ -140,7 +140,7 @@ func methodAdvice(m capture.Measurement) string {
 
 // eventsAdvice says how many events the next scan makes.
 func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
-	verb := map[bool]string{false: "sends", true: "finds"}[m.Held]
+	verb := map[bool]string{false: "sends", true: "finds"}[m.NeedsAccept]
 	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, health.Count(m.Updates, "update", "updates"),
 		health.Count(m.Creations, "creation", "creations"), health.Count(m.Deletions, "deletion", "deletions"))
 	if m.Migrated {
@@ -149,7 +149,7 @@ func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
 	if m.Forgotten > 0 {
 		text += "; " + health.Count(m.Forgotten, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
 	}
-	if m.Held {
+	if m.NeedsAccept {
 		text += "; the deletions wait for `outlog capture accept " + health.Word(spec.Table) + "`"
 	}
 	return text

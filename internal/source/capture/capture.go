@@ -223,7 +223,7 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 	records, unreadable := captured.ReadRecords(ctx, c.log.Store().Reader())
 	for _, t := range c.tables {
 		r, state := captured.RecordOf(records, t.Table), t.status.Load().State
-		requested := r.Accepted > 0 && state == captured.Held || r.Resending && state == captured.Watching
+		requested := r.Accepted > 0 && state == captured.NeedsAccept || r.Resending && state == captured.Watching
 		if !chosen(t, r) || t.scan == nil && !t.due && !t.recounting && !requested && (t.retryAt.IsZero() || time.Now().Before(t.retryAt)) {
 			continue
 		}
@@ -239,7 +239,7 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 			unfinished, err = t.work(ctx, r)
 		}
 		// Reading a whole table happens once for each start and definition, and must not delay its later changes.
-		if _, held := errors.AsType[heldError](err); !learning && !t.learning || err != nil && !held {
+		if _, needsAccept := errors.AsType[needsAcceptError](err); !learning && !t.learning || err != nil && !needsAccept {
 			t.credit -= m.cost(t.importing)
 		}
 		if !unfinished {

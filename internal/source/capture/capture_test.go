@@ -35,7 +35,7 @@ func TestRunFollowsCommitsAndRequests(t *testing.T) {
 	require.NoError(t, captured.Resend(t.Context(), r.db, "t", ""))
 	arrive(202)
 	r.exec(`DELETE FROM t`)
-	r.eventually(func() bool { return r.stored().Deletions == 200 && r.stored().State == captured.Held })
+	r.eventually(func() bool { return r.stored().Deletions == 200 && r.stored().State == captured.NeedsAccept })
 	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
 	require.NoError(t, err)
 	arrive(402)

@@ -11,15 +11,15 @@ import (
 	"outlog/internal/source/captured"
 )
 
-// heldError says that a table's deletions wait for an operator.
-type heldError struct {
+// needsAcceptError says that a table's deletions wait for an operator.
+type needsAcceptError struct {
 	gone, rows  int64
 	added       int64 // rows that the copy has gained meanwhile
 	emptied     bool  // they wait only because the file as a whole has lost most rows
 	overwritten bool  // this scan has found that an empty file may have been copied over it
 }
 
-func (e heldError) Error() string {
+func (e needsAcceptError) Error() string {
 	text := fmt.Sprintf("%s of its %s rows are gone", health.Grouped(e.gone), health.Grouped(max(e.gone, e.rows)))
 	if e.emptied {
 		text += " along with most rows of the file"
@@ -37,7 +37,7 @@ const overwrittenFile = "overwritten"
 // errRecount ends a scan whose count of missing rows may be too low.
 var errRecount = errors.New("the table must be scanned again before its rows are deleted")
 
-// guard returns a heldError or errRecount if the missing rows must not be deleted yet.
+// guard returns a needsAcceptError or errRecount if the missing rows must not be deleted yet.
 func (s *scan) guard(ctx context.Context) error {
 	if s.record.FirstScan != done {
 		s.copy.before = s.copy.rows
@@ -46,7 +46,7 @@ func (s *scan) guard(ctx context.Context) error {
 	if gone == 0 || s.Deletions == Send {
 		return nil
 	}
-	if err := s.hold(ctx, gone, fileID); err != nil {
+	if err := s.guardDeletions(ctx, gone, fileID); err != nil {
 		return err
 	}
 	// A table that was emptied during the scan has lost further rows in the parts that were read first.
@@ -56,37 +56,37 @@ func (s *scan) guard(ctx context.Context) error {
 	return nil
 }
 
-// hold returns a heldError if some deletions need an operator's consent. The application may be
+// guardDeletions returns a needsAcceptError if some deletions need an operator's consent. The application may be
 // refilling the table, or may have started on an empty file by mistake. Measure uses this rule too.
-func (s *scan) hold(ctx context.Context, gone int64, fileID string) (err error) {
+func (s *scan) guardDeletions(ctx context.Context, gone int64, fileID string) (err error) {
 	rows, holds := s.copy.before, s.Deletions != Ignore
-	held := heldError{gone: gone, rows: rows, added: s.copy.rows - rows}
+	refusal := needsAcceptError{gone: gone, rows: rows, added: s.copy.rows - rows}
 	switch {
 	case 2*gone <= rows || s.Deletions == Send:
 		return nil
 	case s.record.Accepted > 0: // a consent also covers a few more rows, or it would always be out of date on a busy table
 		if gone-s.record.Accepted >= captured.ManyDeletions {
-			return held
+			return refusal
 		}
 		return nil
 	case holds && gone >= captured.ManyDeletions:
-		return held
+		return refusal
 	}
 	replaced := s.record.FirstScan == done && (s.copy.fileID != "" && fileID != s.copy.fileID || s.schema.version < s.record.Schema.Int64)
 	if !replaced && s.record.FirstScan == done && s.record.Deletions == 0 && gone >= rows {
-		if held.overwritten, err = s.mayBeOverwritten(ctx); err != nil {
+		if refusal.overwritten, err = s.mayBeOverwritten(ctx); err != nil {
 			return err
 		}
 	}
-	if replaced = replaced || held.overwritten; !holds && !replaced {
+	if replaced = replaced || refusal.overwritten; !holds && !replaced {
 		return nil
 	}
 	lost, all, err := s.lostOfFile(ctx, gone, rows)
 	if err != nil {
 		return err
 	}
-	if held.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions); held.emptied || holds && s.record.Deletions > 0 {
-		return held
+	if refusal.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions); refusal.emptied || holds && s.record.Deletions > 0 {
+		return refusal
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ func TestLimitsOfTheGuard(t *testing.T) {
 		r := newRig(t, people(c.rows))
 		r.start()
 		r.exec(`DELETE FROM t WHERE id <= ?`, c.gone)
-		require.Equal(t, c.held, r.round().State == captured.Held, "%+v", c)
+		require.Equal(t, c.held, r.round().State == captured.NeedsAccept, "%+v", c)
 		require.Len(t, r.events(), map[bool]int{false: c.gone}[c.held], "%+v", c)
 	}
 }
@@ -28,7 +28,7 @@ func TestMassDeletionIsHeld(t *testing.T) {
 	r := newRig(t, people(300))
 	r.start()
 	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
-	require.ErrorIs(t, err, captured.ErrNotHeld, "consent cannot be given in advance")
+	require.ErrorIs(t, err, captured.ErrNothingToAccept, "consent cannot be given in advance")
 
 	r.exec(`DELETE FROM t; INSERT INTO t VALUES (1, 'admin');` + fill(1000, 1400))
 	require.Regexp(t, "299 of its 300 rows are gone.* also has 401 rows with new ids", r.round().Reason)
@@ -41,7 +41,7 @@ func TestMassDeletionIsHeld(t *testing.T) {
 	require.Zero(t, r.stored().Deletions)
 
 	r.exec(`DELETE FROM t WHERE id > 100`)
-	require.Equal(t, captured.Held, r.round().State)
+	require.Equal(t, captured.NeedsAccept, r.round().State)
 	r.stop()
 	n, err := captured.Accept(t.Context(), r.db, "t", captured.All, "cleanup")
 	require.NoError(t, err)
@@ -49,7 +49,7 @@ func TestMassDeletionIsHeld(t *testing.T) {
 	require.Len(t, r.start(), 200)
 
 	r.exec(`DELETE FROM t`)
-	require.Equal(t, captured.Held, r.round().State, "the consent is used up")
+	require.Equal(t, captured.NeedsAccept, r.round().State, "the consent is used up")
 }
 
 func TestConsentCoversOnlyWhatWasShown(t *testing.T) {
@@ -60,7 +60,7 @@ func TestConsentCoversOnlyWhatWasShown(t *testing.T) {
 	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
 	require.NoError(t, err)
 	r.exec(`DELETE FROM t WHERE id > 300`)
-	require.Equal(t, captured.Held, r.round().State)
+	require.Equal(t, captured.NeedsAccept, r.round().State)
 	require.Equal(t, []int64{700, 0}, []int64{r.stored().Deletions, r.stored().Accepted})
 
 	_, err = captured.Accept(t.Context(), r.db, "t", 600, "")
@@ -135,7 +135,7 @@ func TestEmptiedFileIsHeld(t *testing.T) {
 			r.start()
 			r.restore(empty, c.replace)
 			for range 2 {
-				require.Equal(t, c.held, r.round().State == captured.Held)
+				require.Equal(t, c.held, r.round().State == captured.NeedsAccept)
 				r.open()
 			}
 			if c.held {
@@ -172,13 +172,13 @@ func TestOverwrittenFileWithOneTable(t *testing.T) {
 		r.spec.Deletions = Ignore
 		r.start()
 		if r.restore(empty, false); stopped {
-			require.True(t, r.measure().Held)
+			require.True(t, r.measure().NeedsAccept)
 			r.open()
 		}
-		require.Equal(t, captured.Held, r.round().State)
+		require.Equal(t, captured.NeedsAccept, r.round().State)
 		r.exec(fill(1, 1))
 		r.open()
-		require.Equal(t, captured.Held, r.round().State)
+		require.Equal(t, captured.NeedsAccept, r.round().State)
 		r.restore(full, false)
 		require.Empty(t, r.scan())
 		require.Empty(t, r.scan(`DELETE FROM t`), "the application may empty the table")

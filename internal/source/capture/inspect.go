@@ -50,8 +50,8 @@ type Measurement struct {
 	Migrated bool
 	// The events of the next scan, and the rows that leave the copy without any, because of Ignore.
 	Creations, Updates, Deletions, Forgotten int64
-	// Held says that the deleted or forgotten rows wait for an operator.
-	Held bool
+	// NeedsAccept says that the deleted or forgotten rows wait for an operator.
+	NeedsAccept bool
 	// Each of the Gained columns may be any of the Lost ones under another name.
 	Lost, Gained []string
 	// Ignored lists the entries of Spec.Renamed that name an unknown column.
@@ -199,8 +199,8 @@ func (m *Measurement) foresee(ctx context.Context, s *scan) error {
 	if m.Deletions = gone; s.Deletions == Ignore {
 		m.Deletions, m.Forgotten = 0, gone
 	}
-	err = s.hold(ctx, gone, platform.FileID(s.file.Name()))
-	if _, m.Held = errors.AsType[heldError](err); m.Held {
+	err = s.guardDeletions(ctx, gone, platform.FileID(s.file.Name()))
+	if _, m.NeedsAccept = errors.AsType[needsAcceptError](err); m.NeedsAccept {
 		return nil
 	}
 	return err

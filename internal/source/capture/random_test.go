@@ -101,7 +101,7 @@ func (h *history) stir() {
 func (h *history) rest() {
 	h.afterRead, h.refuse = nil, nil
 	h.table().retryAt = h.db.Now()
-	if h.round().State == captured.Held {
+	if h.round().State == captured.NeedsAccept {
 		_, err := captured.Accept(h.t.Context(), h.db, "t", captured.All, "")
 		require.NoError(h.t, err)
 	}

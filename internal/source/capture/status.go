@@ -20,7 +20,7 @@ type Status struct {
 	As     string // the name of its events
 	State  captured.State
 	Since  time.Time // of the state
-	Reason string    // for Waiting, Held and Failing, and for dropped columns
+	Reason string    // for Waiting, NeedsAccept and Failing, and for dropped columns
 	Absent bool      // it waits because the file or the table is missing
 	Full   bool      // it fails because the log has no room, or cannot be written for another reason
 
@@ -89,12 +89,12 @@ func (t *table) report(err error) {
 	state, reason := captured.Watching, ""
 	_, settling := errors.AsType[settlingError](err)
 	unfit, isUnfit := errors.AsType[*appfile.TableError](err)
-	_, held := errors.AsType[heldError](err)
+	_, needsAccept := errors.AsType[needsAcceptError](err)
 	switch {
 	case settling, errors.Is(err, intake.ErrAbsent):
 		state, reason = captured.Waiting, err.Error()
-	case held:
-		state, reason = captured.Held, err.Error()
+	case needsAccept:
+		state, reason = captured.NeedsAccept, err.Error()
 	case isUnfit: // the table's name is shown next to the reason
 		state, reason = captured.Failing, "it "+unfit.Problem+"; "+unfit.Fix
 	case err != nil:
@@ -115,7 +115,7 @@ func (t *table) report(err error) {
 		t.logger.Info("a table is captured")
 	case settling:
 		t.logger.Info("a captured table waits", "reason", reason)
-	case held:
+	case needsAccept:
 		t.logger.Warn("the deletions of a captured table are held", "reason", reason)
 	default:
 		t.logger.Warn("a table is not captured", "reason", reason)

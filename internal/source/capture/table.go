@@ -140,25 +140,25 @@ func (s *scan) end(ctx context.Context, err error) error {
 	if _, settling := errors.AsType[settlingError](err); !settling {
 		s.schema.scanned(s.limits.settle)
 	}
-	held, isHeld := errors.AsType[heldError](err)
-	if s.learning = s.learning && s.walk.pending(); err != nil && !isHeld {
+	refusal, needsAccept := errors.AsType[needsAcceptError](err)
+	if s.learning = s.learning && s.walk.pending(); err != nil && !needsAccept {
 		return err
 	}
 	var unstored error
 	switch {
-	case isHeld && (held.gone != r.Deletions || r.Accepted > 0 || held.overwritten):
-		if held.overwritten {
+	case needsAccept && (refusal.gone != r.Deletions || r.Accepted > 0 || refusal.overwritten):
+		if refusal.overwritten {
 			s.copy.fileID = overwrittenFile
 		}
 		// An operator may have accepted during the scan.
-		unstored = s.copy.set(ctx, `first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`, held.gone, r.Accepted, s.copy.fileID)
-	case !isHeld && (r.FirstScan != done || r.Accepted+r.Deletions > 0 || r.Schema.Int64 != s.schema.version || s.copy.fileID != s.fileID):
+		unstored = s.copy.set(ctx, `first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`, refusal.gone, r.Accepted, s.copy.fileID)
+	case !needsAccept && (r.FirstScan != done || r.Accepted+r.Deletions > 0 || r.Schema.Int64 != s.schema.version || s.copy.fileID != s.fileID):
 		unstored = s.copy.set(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2, app_file = ?3`, s.schema.version, s.fileID)
 	}
 	if unstored != nil {
 		return unstored
 	}
-	if s.scanned = true; !isHeld {
+	if s.scanned = true; !needsAccept {
 		s.copy.before, s.copy.fileID, s.copy.size = s.copy.rows, s.fileID, s.size
 	}
 	s.noteScan()
@@ -214,8 +214,8 @@ func (t *table) firstScan() string {
 // retryAfter schedules the next scan after one has ended with err.
 func (t *table) retryAfter(err error) {
 	settling, isSettling := errors.AsType[settlingError](err)
-	_, isHeld := errors.AsType[heldError](err)
-	t.failed, t.retryAt = err != nil && !isHeld, time.Time{}
+	_, needsAccept := errors.AsType[needsAcceptError](err)
+	t.failed, t.retryAt = err != nil && !needsAccept, time.Time{}
 	switch {
 	case !t.failed:
 	case isSettling:

@@ -22,11 +22,11 @@ type State string
 
 // The states of a table.
 const (
-	Starting State = "starting" // the first scan of this start has not ended
-	Watching State = "watching" // the last scan was complete
-	Waiting  State = "waiting"  // the table is missing, or may be in a migration
-	Held     State = "held"     // most rows are gone, and their deletions wait for an operator
-	Failing  State = "failing"  // the table cannot be read, or its changes cannot be stored
+	Starting    State = "starting" // the first scan of this start has not ended
+	Watching    State = "watching" // the last scan was complete
+	Waiting     State = "waiting"  // the table is missing, or may be in a migration
+	NeedsAccept State = "held"     // most rows are gone, and their deletions wait for an operator
+	Failing     State = "failing"  // the table cannot be read, or its changes cannot be stored
 )
 
 // Table is what a log knows about a captured table.
@@ -36,7 +36,7 @@ type Table struct {
 	// Listed is false for a table that the configuration no longer had at the last start.
 	Listed bool   `json:"listed"`
 	State  State  `json:"state"`            // as the service last reported it
-	Reason string `json:"reason,omitempty"` // for Waiting, Held and Failing, and for dropped columns
+	Reason string `json:"reason,omitempty"` // for Waiting, NeedsAccept and Failing, and for dropped columns
 	Rows   int64  `json:"rows"`             // in the copy
 	// Since is when the first scan began. Earlier changes are unknown.
 	Since       *time.Time `json:"since"`
@@ -65,7 +65,7 @@ func (t Table) Label(running bool) string {
 // Note returns why the table waits, or what else it is doing, or "".
 func (t Table) Note() string {
 	switch {
-	case t.Accepted > 0 && (t.State == Held || t.Reason == ""):
+	case t.Accepted > 0 && (t.State == NeedsAccept || t.Reason == ""):
 		return "the deletion of " + health.Count(t.Accepted, "row", "rows") + " is accepted, and not yet sent in full"
 	case t.Resending && t.Reason == "":
 		return "a snapshot is requested, and not yet sent in full"

@@ -15,9 +15,9 @@ import (
 
 // Errors of the actions.
 var (
-	ErrUnknown = errors.New("no such captured table")
-	ErrNotHeld = errors.New("no deletions are waiting")
-	ErrMore    = errors.New("more rows are gone than were shown")
+	ErrUnknown         = errors.New("no such captured table")
+	ErrNothingToAccept = errors.New("no deletions are waiting")
+	ErrMore            = errors.New("more rows are gone than were shown")
 )
 
 // Find returns a captured table by its name, or else by the name of its events.
@@ -51,7 +51,7 @@ func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason
 	err = act(ctx, db, table, func(tx *store.Tx, r Record) error {
 		switch n = min(r.Deletions, shown); {
 		case n <= 0:
-			return fmt.Errorf("%w in table %s", ErrNotHeld, r.Name)
+			return fmt.Errorf("%w in table %s", ErrNothingToAccept, r.Name)
 		case r.Deletions-n >= ManyDeletions:
 			return ErrMore
 		}
