@@ -128,17 +128,17 @@ func (b *Broker) Run(ctx context.Context) error {
 		return ErrRunning
 	}
 	defer b.running.Store(false)
-	defer keepClock()()
+	defer startServerClock()()
 	defer b.closeLinks()
-	b.dial = b.inside
+	b.dial = b.dialEmbedded
 	b.setDown(errStarting)
 	if b.external() {
-		b.dial = outside(ctx, b.opts.PublishTimeout)
+		b.dial = externalDialer(ctx, b.opts.PublishTimeout)
 		b.setDown(errConnecting)
 	}
 	for failures := 1; ; failures++ {
 		began := time.Now()
-		err := b.once(ctx)
+		err := b.useServer(ctx)
 		b.setDown(err)
 		b.endTry()
 		resumed, interrupted := errors.AsType[interruption](err)
@@ -172,8 +172,8 @@ func (b *Broker) Run(ctx context.Context) error {
 	}
 }
 
-// once uses one server for as long as it is healthy.
-func (b *Broker) once(ctx context.Context) error {
+// useServer uses one server for as long as it is healthy.
+func (b *Broker) useServer(ctx context.Context) error {
 	ctx, cut := context.WithCancelCause(ctx)
 	defer cut(nil)
 	b.mu.Lock()
@@ -181,7 +181,7 @@ func (b *Broker) once(ctx context.Context) error {
 	b.mu.Unlock()
 	use := b.serve
 	if b.external() {
-		use = b.follow
+		use = b.useExternal
 	}
 	err := use(ctx)
 	if pause, ok := context.Cause(ctx).(interruption); ok && err == nil {

@@ -23,8 +23,10 @@ type link struct {
 	refused context.Context
 }
 
-// why returns the permission that was missing, or else err with its remedy.
-func (l *link) why(err error) error { return cmp.Or(context.Cause(l.refused), withRemedy(err)) }
+// explainError returns the permission that was missing, or else err with its remedy.
+func (l *link) explainError(err error) error {
+	return cmp.Or(context.Cause(l.refused), withRemedy(err))
+}
 
 // withRemedy adds what to do to errors of the client library that a wrong setting causes.
 func withRemedy(err error) error {
@@ -42,10 +44,10 @@ type dialer func(network, address string) (net.Conn, error)
 
 func (d dialer) Dial(network, address string) (net.Conn, error) { return d(network, address) }
 
-// inside connects to the embedded server that runs now. The client library's own
+// dialEmbedded connects to the embedded server that runs now. The client library's own
 // in-process option pins one server for ever. It never waits: the client library
 // holds its lock meanwhile.
-func (b *Broker) inside(string, string) (net.Conn, error) {
+func (b *Broker) dialEmbedded(string, string) (net.Conn, error) {
 	b.mu.Lock()
 	s := b.current
 	b.mu.Unlock()
@@ -55,32 +57,32 @@ func (b *Broker) inside(string, string) (net.Conn, error) {
 	return s.InProcessConn()
 }
 
-// outside connects to an external server until ctx ends, and cuts the
+// externalDialer connects to an external server until ctx ends, and cuts the
 // connection then: the client library would wait for one that accepts and says
 // nothing.
-func outside(ctx context.Context, limit time.Duration) dialer {
+func externalDialer(ctx context.Context, limit time.Duration) dialer {
 	return func(network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{Timeout: limit}).DialContext(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
-		return cutAt(ctx, conn), nil
+		return closeWithContext(ctx, conn), nil
 	}
 }
 
-// cutAt returns a connection that is closed when ctx ends.
-func cutAt(ctx context.Context, conn net.Conn) net.Conn {
-	return &cutConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}
+// closeWithContext returns a connection that is closed when ctx ends.
+func closeWithContext(ctx context.Context, conn net.Conn) net.Conn {
+	return &contextConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}
 }
 
-// cutConn forgets with Close that it was to be cut. It is used by its address, because
+// contextConn forgets with Close that it was to be cut. It is used by its address, because
 // the client library compares connections.
-type cutConn struct {
+type contextConn struct {
 	net.Conn
 	forget func() bool
 }
 
-func (c *cutConn) Close() error {
+func (c *contextConn) Close() error {
 	c.forget()
 	return c.Conn.Close()
 }
@@ -151,7 +153,7 @@ func (b *Broker) connect(ctx context.Context) error {
 	for _, name := range []string{relayName, consumerName} {
 		l, err := b.relink(name)
 		if err == nil {
-			err = l.wake(ctx)
+			err = l.awaitReconnect(ctx)
 		}
 		if err != nil {
 			return err
@@ -193,10 +195,10 @@ func (b *Broker) relink(name string) (*link, error) {
 	return l, nil
 }
 
-// wake returns when the connection reaches the server that runs now, or when ctx
+// awaitReconnect returns when the connection reaches the server that runs now, or when ctx
 // ends, which has a deadline. After a restart it may not have noticed yet that the
 // old one is gone.
-func (l *link) wake(ctx context.Context) error {
+func (l *link) awaitReconnect(ctx context.Context) error {
 	status := l.conn.StatusChanged()
 	defer l.conn.RemoveStatusListener(status)
 	for {

@@ -5,10 +5,10 @@ import (
 	"fmt"
 )
 
-// follow uses the external server: it connects, and returns why that ended; nil
+// useExternal uses the external server: it connects, and returns why that ended; nil
 // when ctx did. The client library reconnects by itself, to any server of the
 // cluster; follow is begun again to learn that it has.
-func (b *Broker) follow(ctx context.Context) error {
+func (b *Broker) useExternal(ctx context.Context) error {
 	err := b.connect(ctx)
 	if err == nil {
 		b.setUp()

@@ -208,7 +208,7 @@ func (h hubGate) Check(c server.ClientAuthentication) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), loginTimeout)
 	defer cancel()
 	given := sha256.Sum256([]byte(secret))
-	h.attempted(ctx, user, given[:], fmt.Sprint(c.RemoteAddress()))
+	h.reportLogin(ctx, user, given[:], fmt.Sprint(c.RemoteAddress()))
 	if !logIDForm.MatchString(user) { // a name such as * would be a permission for all sites
 		return false
 	}
@@ -225,7 +225,7 @@ func (h hubGate) Check(c server.ClientAuthentication) bool {
 	return true
 }
 
-func (h *Hub) attempted(ctx context.Context, name string, hash []byte, address string) {
+func (h *Hub) reportLogin(ctx context.Context, name string, hash []byte, address string) {
 	if host, _, _ := net.SplitHostPort(address); h.opts.Login != nil {
 		h.opts.Login(ctx, name, hash, host)
 	}
@@ -262,7 +262,7 @@ func (l *hubLogger) Warnf(format string, v ...any) { l.Noticef(format, v...) }
 
 func (l *hubLogger) Errorf(format string, v ...any) {
 	if m := refusedKey.FindStringSubmatch(fmt.Sprintf(format, v...)); m != nil {
-		l.hub.attempted(context.Background(), "", nil, m[1])
+		l.hub.reportLogin(context.Background(), "", nil, m[1])
 	}
 	l.Noticef(format, v...)
 }

@@ -38,7 +38,7 @@ type Line struct {
 	twice atomic.Pointer[func(first, second []byte)] // of OnSecondResponse
 
 	mu       sync.Mutex
-	contact  *contact
+	contact  *lineConn
 	patience time.Duration
 
 	refusal atomic.Pointer[refusal] // nil: the last request got a response, or no server was there
@@ -68,8 +68,8 @@ func (l *Line) refuse(err error) {
 	l.refusal.Store(r)
 }
 
-// contact is one connection of a Line.
-type contact struct {
+// lineConn is one connection of a Line.
+type lineConn struct {
 	url  string
 	conn *nats.Conn
 	// over ends with the connection, or when the server refuses something for lack of a
@@ -133,7 +133,7 @@ func (l *Line) where() string {
 
 // connect returns the connection, a new one if the last has ended. It tries the servers in
 // random order, and the server of the ended connection last.
-func (l *Line) connect(ctx context.Context) (*contact, error) {
+func (l *Line) connect(ctx context.Context) (*lineConn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.contact != nil && l.contact.over.Err() == nil {
@@ -166,8 +166,8 @@ func (l *Line) connect(ctx context.Context) (*contact, error) {
 }
 
 // open connects to one server. reached reports that a failure was the server's decision.
-func (l *Line) open(ctx context.Context, address string) (_ *contact, reached bool, err error) {
-	c := &contact{url: address} // not the named result: callbacks use it after a failure has returned nil
+func (l *Line) open(ctx context.Context, address string) (_ *lineConn, reached bool, err error) {
+	c := &lineConn{url: address} // not the named result: callbacks use it after a failure has returned nil
 	c.over, c.end = context.WithCancelCause(context.Background())
 	// The client library does not limit a TLS handshake, and knows no context.
 	limited, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("the server did not complete the connection within %v", connectTimeout))
@@ -197,7 +197,7 @@ func (l *Line) open(ctx context.Context, address string) (_ *contact, reached bo
 	return c, false, nil
 }
 
-func (l *Line) options(c *contact) []nats.Option {
+func (l *Line) options(c *lineConn) []nats.Option {
 	opts := append(l.nats.connectOptions(),
 		nats.Name(l.name),
 		nats.NoReconnect(),
@@ -237,7 +237,7 @@ func (l *Line) options(c *contact) []nats.Option {
 
 // alive reports whether the server itself responds. A server that lost power, or a mobile
 // link that got another address, leaves a connection that is open and leads nowhere.
-func (c *contact) alive(ctx context.Context, within time.Duration) bool {
+func (c *lineConn) alive(ctx context.Context, within time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	done := make(chan error, 1) // the ping waits for a blocked write, which ends with the connection

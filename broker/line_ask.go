@@ -79,10 +79,10 @@ func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte
 }
 
 // send publishes a request, and returns the channel for its response.
-func (l *Line) send(ctx context.Context, c *contact, subject string, request []byte) (<-chan *nats.Msg, error) {
+func (l *Line) send(ctx context.Context, c *lineConn, subject string, request []byte) (<-chan *nats.Msg, error) {
 	// A write to a dead connection blocks until the connection is closed.
 	defer context.AfterFunc(ctx, func() { c.end(context.Cause(ctx)) })()
-	reply, response, err := c.inbox.expect(c.conn, l.second)
+	reply, response, err := c.inbox.expect(c.conn, l.reportSecondResponse)
 	if err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ func (l *Line) wait(d time.Duration) time.Duration {
 // must return at once.
 func (l *Line) OnSecondResponse(f func(first, second []byte)) { l.twice.Store(&f) }
 
-func (l *Line) second(first, second []byte) {
+func (l *Line) reportSecondResponse(first, second []byte) {
 	if f := l.twice.Load(); f != nil {
 		(*f)(first, second)
 	}

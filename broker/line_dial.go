@@ -26,7 +26,7 @@ func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.
 		if conn, err = l.hub.server.InProcessConn(); err != nil {
 			return nil, err
 		}
-		return cutAt(ctx, conn), nil
+		return closeWithContext(ctx, conn), nil
 	}
 	proxy := l.proxy
 	if webSocket && proxy == nil {
@@ -58,15 +58,15 @@ func dialQuietly(ctx context.Context, host string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &lastWords{cutAt(ctx, conn)}, nil
+	return &readToEndConn{closeWithContext(ctx, conn)}, nil
 }
 
-// lastWords is a connection that leaves it to Read to report that the server has closed it. A
+// readToEndConn is a connection that leaves it to Read to report that the server has closed it. A
 // server closes it right after rejecting a login, while the client may still be writing. The
 // client would then report a broken pipe, and never read the reason.
-type lastWords struct{ net.Conn }
+type readToEndConn struct{ net.Conn }
 
-func (c *lastWords) Write(p []byte) (int, error) {
+func (c *readToEndConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 		return len(p), nil

@@ -297,7 +297,7 @@ func TestCertificatesOfBothSides(t *testing.T) {
 		n.URL = "tls://" + clientUser + ":" + testToken + "@" + b.Listening()
 		client, err := New(Options{LogID: "l", NATS: n})
 		require.NoError(t, err)
-		client.dial = outside(t.Context(), testkit.Limit)
+		client.dial = externalDialer(t.Context(), testkit.Limit)
 		defer client.closeLinks()
 		return client.connect(t.Context())
 	}

@@ -129,8 +129,8 @@ func (n NATS) hosts() (hosts []string, err error) {
 	return hosts, nil
 }
 
-// clear reports whether a secret could travel to a server of URL in the clear.
-func (n NATS) clear() bool {
+// exposesSecret reports whether a secret could travel to a server of URL in the clear.
+func (n NATS) exposesSecret() bool {
 	for _, s := range strings.Split(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
 		if err == nil && u.Scheme != "tls" && u.Scheme != "wss" && !loopback(u.Hostname()) && (n.Token != "" || u.User != nil) {
@@ -168,7 +168,7 @@ func (n NATS) connectOptions() (opts []nats.Option) {
 		opts = append(opts, nats.IgnoreDiscoveredServers())
 	}
 	switch secret := n.Token != "" || strings.Contains(n.URL, "@"); {
-	case n.clear():
+	case n.exposesSecret():
 		opts = append(opts, nats.Secure()) // a server without TLS is refused before it learns the secret
 	case secret && !strings.Contains(n.URL, "tls://"):
 		// All are on loopback. The others of their cluster, whose addresses they tell,

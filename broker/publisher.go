@@ -66,7 +66,7 @@ func (p *publisher) Tail(ctx context.Context) (relay.Tail, error) {
 		return relay.Tail{}, nil
 	}
 	if err != nil {
-		return relay.Tail{}, outage("tail", l.why(err))
+		return relay.Tail{}, outage("tail", l.explainError(err))
 	}
 	p.broker.expected.Store(true)
 	p.setRoom(info)
@@ -91,7 +91,7 @@ func (p *publisher) Claim(ctx context.Context, mark string) error {
 	defer end()
 	info, err := p.broker.info(ctx, l)
 	if err != nil {
-		return outage("claim the stream", l.why(err))
+		return outage("claim the stream", l.explainError(err))
 	}
 	if p.broker.external() && p.broker.hints.Load() { // there may be a durable consumer of an earlier version
 		_ = l.js.DeleteConsumer(ctx, p.broker.stream, Durable)
@@ -99,15 +99,15 @@ func (p *publisher) Claim(ctx context.Context, mark string) error {
 	if !p.broker.external() || older(l.conn.ConnectedServerVersion()) {
 		mark = ""
 	}
-	want := p.broker.fit(info, mark)
+	want := p.broker.wantedConfig(info, mark)
 	if !reflect.DeepEqual(want, info.Config) {
 		changed, err := l.js.UpdateStream(ctx, want)
 		if err != nil {
 			want.Metadata = info.Config.Metadata
 			if reflect.DeepEqual(want, info.Config) && l.refused.Err() != nil { // only the mark is missing
-				return fmt.Errorf("%w: %w", relay.ErrNoMark, l.why(err))
+				return fmt.Errorf("%w: %w", relay.ErrNoMark, l.explainError(err))
 			}
-			return outage("give the stream its settings", l.why(err))
+			return outage("give the stream its settings", l.explainError(err))
 		}
 		info = changed.CachedInfo()
 	}
@@ -140,7 +140,7 @@ func (p *publisher) makeRoom(ctx context.Context, l *link, msgs []relay.Message)
 	info, err := p.broker.info(ctx, l)
 	if err == nil {
 		info.State.Bytes += uint64(size)
-		if want := p.broker.fit(info, ""); want.MaxBytes > info.Config.MaxBytes {
+		if want := p.broker.wantedConfig(info, ""); want.MaxBytes > info.Config.MaxBytes {
 			var s jetstream.Stream
 			if s, err = l.js.UpdateStream(ctx, want); err == nil {
 				info = s.CachedInfo()
@@ -150,7 +150,7 @@ func (p *publisher) makeRoom(ctx context.Context, l *link, msgs []relay.Message)
 		}
 	}
 	if err != nil {
-		p.broker.log.Warn("the stream cannot grow and drops its oldest messages", "error", l.why(err))
+		p.broker.log.Warn("the stream cannot grow and drops its oldest messages", "error", l.explainError(err))
 	}
 }
 
@@ -175,7 +175,7 @@ func (p *publisher) Get(ctx context.Context, seq uint64) (relay.Message, error) 
 	case errors.Is(err, nats.ErrBadHeaderMsg):
 		return relay.Message{}, nil // foreign: no relay writes such a header
 	}
-	return relay.Message{}, outage("get", l.why(err))
+	return relay.Message{}, outage("get", l.explainError(err))
 }
 
 func (p *publisher) get(ctx context.Context, l *link, seq uint64) (*jetstream.RawStreamMsg, error) {
@@ -233,15 +233,15 @@ func (p *publisher) Append(ctx context.Context, base uint64, msgs []relay.Messag
 	defer cancel()
 	defer context.AfterFunc(l.refused, cancel)()
 	if follows && p.broker.oneWriter() {
-		stored, err = p.quietly(ctx, l, base, msgs)
+		stored, err = p.sendWithOneAck(ctx, l, base, msgs)
 	} else {
-		stored, err = p.answered(ctx, l, base, msgs)
+		stored, err = p.sendWithAllAcks(ctx, l, base, msgs)
 	}
 	if stored > 0 {
 		p.broker.cleared()
 	}
 	if err != nil {
-		return stored, p.classify(msgs[stored].Record.Position, l.why(err))
+		return stored, p.classify(msgs[stored].Record.Position, l.explainError(err))
 	}
 	p.end, p.endOf = base+uint64(stored), l
 	return stored, refusal
@@ -262,8 +262,8 @@ func storable(msgs []relay.Message) ([]relay.Message, error) {
 	return msgs, nil
 }
 
-// quietly sends msgs and waits for one answer. It returns len(msgs) or 0.
-func (p *publisher) quietly(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
+// sendWithOneAck sends msgs and waits for one answer. It returns len(msgs) or 0.
+func (p *publisher) sendWithOneAck(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
 	last := len(msgs) - 1
 	var out nats.Msg // PublishMsg keeps nothing of it
 	for i := range msgs[:last] {
@@ -287,8 +287,8 @@ var errOtherWriter = errors.New("another client began to write to the stream")
 // to blame.
 type unconfirmed struct{ error }
 
-// answered sends msgs, the first alone, and waits for an answer to each.
-func (p *publisher) answered(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
+// sendWithAllAcks sends msgs, the first alone, and waits for an answer to each.
+func (p *publisher) sendWithAllAcks(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
 	stored, err := p.window(ctx, l, base, msgs[:1])
 	if err == nil && len(msgs) > 1 {
 		stored, err = p.window(ctx, l, base+1, msgs[1:])

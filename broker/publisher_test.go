@@ -129,7 +129,7 @@ func TestSecondWriterIsNoticed(t *testing.T) {
 
 	l, err := b.link(relayName)
 	require.NoError(t, err)
-	n, err = p.(*publisher).quietly(t.Context(), l, 11, messages(11, 10))
+	n, err = p.(*publisher).sendWithOneAck(t.Context(), l, 11, messages(11, 10))
 	require.ErrorIs(t, p.(*publisher).classify(11, err), relay.ErrConflict)
 	require.Zero(t, n)
 }

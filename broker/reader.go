@@ -62,7 +62,7 @@ func (b *Broker) read(ctx context.Context, bind binding, buffer int, pull ...jet
 	defer done()
 	consumer, err := bind(ctx, l.js)
 	if err != nil {
-		return nil, readError(l.why(err))
+		return nil, readError(l.explainError(err))
 	}
 	life, err := b.up()
 	if err != nil {

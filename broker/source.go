@@ -92,7 +92,7 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	if s.closed.Load() {
 		return nil, ErrClosed
 	}
-	if !s.reads() {
+	if !s.hasUsableReader() {
 		if err := s.open(ctx); err != nil || !s.durable {
 			return nil, err
 		}
@@ -146,9 +146,9 @@ func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 	}
 }
 
-// reads reports whether Fetch goes on with its reader. A durable takes the messages that an
+// hasUsableReader reports whether Fetch goes on with its reader. A durable takes the messages that an
 // ended reader still holds: the next acknowledgement would cover them.
-func (s *Source) reads() bool {
+func (s *Source) hasUsableReader() bool {
 	r := s.reader.Load()
 	return r != nil && !s.skips && (r.life.Err() == nil || s.durable && len(r.messages) > 0)
 }

@@ -23,7 +23,7 @@ func (d storeDir) quarantined() string { return filepath.Clean(string(d)) + ".ba
 // whether the one that was there has been put into quarantine.
 func (d storeDir) prepare() (moved bool, err error) {
 	if err := d.make(); err != nil {
-		return false, unusable(err)
+		return false, asStoreDirError(err)
 	}
 	if _, err = os.Stat(d.marker()); err == nil {
 		moved, err = d.quarantine()
@@ -36,11 +36,11 @@ func (d storeDir) prepare() (moved bool, err error) {
 	if err == nil {
 		err = d.mark()
 	}
-	return moved, unusable(err)
+	return moved, asStoreDirError(err)
 }
 
-// unusable wraps an error as ErrStoreDir; nil stays nil.
-func unusable(err error) error {
+// asStoreDirError wraps an error as ErrStoreDir; nil stays nil.
+func asStoreDirError(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (d storeDir) mark() error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-func (d storeDir) unmark() error { return unusable(os.RemoveAll(d.marker())) }
+func (d storeDir) unmark() error { return asStoreDirError(os.RemoveAll(d.marker())) }
 
 // quarantine moves the store beside itself and makes an empty one. Only the latest quarantined
 // store is kept. A store that holds nothing is left where it is, or a second death during a

@@ -65,9 +65,9 @@ func (b *Broker) info(ctx context.Context, l *link) (*jetstream.StreamInfo, erro
 // markKey is the stream's metadata that holds its writer's mark.
 const markKey = "outlog-mark"
 
-// fit returns the settings that an existing stream should have: those of the
+// wantedConfig returns the settings that an existing stream should have: those of the
 // options, and none by which it loses messages that its limits would keep.
-func (b *Broker) fit(have *jetstream.StreamInfo, mark string) jetstream.StreamConfig {
+func (b *Broker) wantedConfig(have *jetstream.StreamInfo, mark string) jetstream.StreamConfig {
 	want, ours := have.Config, b.streamConfig()
 	want.Subjects, want.MaxAge, want.Replicas = ours.Subjects, ours.MaxAge, ours.Replicas
 	want.MaxBytes = b.sizeLimit(have.State.Bytes)

@@ -6,12 +6,12 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// keepClock starts the server library's clock, one goroutine per process that
+// startServerClock starts the server library's clock, one goroutine per process that
 // ticks on a channel of its own, where a testing/synctest bubble needs it:
 // outside. Started inside by the first server, it would keep the bubble's time
 // from ever moving. Elsewhere it does nothing. The function it returns lets the
 // clock go.
-func keepClock() func() {
+func startServerClock() func() {
 	if !platform.InBubble() {
 		return func() {}
 	}

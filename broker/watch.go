@@ -103,15 +103,15 @@ func newHealth(b *Broker, s *server.Server, logger *serverLogger) *health {
 
 // check returns an error if two consecutive checks of the server fail.
 func (h *health) check(ctx context.Context) error {
-	err := h.look(ctx)
+	err := h.checkWithTimeout(ctx)
 	if err == nil || !retry.Pause(ctx, h.b.opts.HealthInterval/4) {
 		return nil
 	}
-	return h.look(ctx)
+	return h.checkWithTimeout(ctx)
 }
 
-// look runs one check, within StopTimeout.
-func (h *health) look(ctx context.Context) error {
+// checkWithTimeout runs one check, within StopTimeout.
+func (h *health) checkWithTimeout(ctx context.Context) error {
 	select {
 	case h.b.rebuild <- struct{}{}:
 	case <-ctx.Done():

@@ -80,7 +80,7 @@ func (c *Consumer) batch(ctx context.Context, p plan) (progress, error) {
 		err := c.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 			b.endSpans(false) // of a run whose transaction another writer broke
 			b = &run{c: c, ctx: ctx, lasting: context.WithoutCancel(ctx), tx: tx, now: tx.Now(), deadline: time.Now().Add(c.opts.BatchTime), plan: p}
-			return c.apart(ctx, b.apply)
+			return c.runIsolated(ctx, b.apply)
 		})
 		if err == nil {
 			b.endSpans(true)
@@ -93,7 +93,7 @@ func (c *Consumer) batch(ctx context.Context, p plan) (progress, error) {
 		if b != nil && errors.Is(err, errGoexit) && b.last != nil {
 			err = b.last
 		}
-		if p.failed = blamed(err); p.failed == nil {
+		if p.failed = handlerFailure(err); p.failed == nil {
 			return progress{}, err
 		}
 	}
@@ -150,16 +150,16 @@ func (b *run) apply() (err error) {
 // handlePage handles the events of the page, writes their inbox rows, and moves the cursor,
 // which must hit the row that was read.
 func (b *run) handlePage() error {
-	if len(b.page) == 0 || b.over() {
+	if len(b.page) == 0 || b.mustEnd() {
 		return nil
 	}
-	if err := b.look(); err != nil {
+	if err := b.findAppliedAndBlocked(); err != nil {
 		return err
 	}
 	p, from := &b.progress, b.progress.position
-	for ; p.rows < len(b.page) && !b.over(); p.rows++ {
+	for ; p.rows < len(b.page) && !b.mustEnd(); p.rows++ {
 		r := &b.page[p.rows]
-		if passed, err := b.fresh(&item{Record: r, route: b.c.routes.of(r.Type)}); err != nil {
+		if passed, err := b.handleFresh(&item{Record: r, route: b.c.routes.of(r.Type)}); err != nil {
 			return err
 		} else if !passed {
 			break
@@ -176,19 +176,19 @@ func (b *run) handlePage() error {
 		WHERE name = ? AND generation = ? AND position = ?`, p.position, b.now.UnixMicro(), b.c.opts.Name, p.generation, from))
 }
 
-// over reports whether the batch has to end: its time or number is up, the
+// mustEnd reports whether the batch has to end: its time or number is up, the
 // consumer stops, or an event has just failed.
 //
 // Time does not end a batch that runs again to park an event: it got that far
 // in time before, and ending it here would forget the failure.
-func (b *run) over() bool {
+func (b *run) mustEnd() bool {
 	done := b.progress.done
-	return b.progress.failure != nil || done > 0 && (done >= b.most() || b.failed == nil && !b.mark && time.Now().After(b.deadline) || b.ctx.Err() != nil)
+	return b.progress.failure != nil || done > 0 && (done >= b.maxEvents() || b.failed == nil && !b.mark && time.Now().After(b.deadline) || b.ctx.Err() != nil)
 }
 
-// most is how many events the batch may handle. One that marks them takes all that an
+// maxEvents is how many events the batch may handle. One that marks them takes all that an
 // earlier one can have held, parked and fresh.
-func (b *run) most() int {
+func (b *run) maxEvents() int {
 	if b.probe {
 		return 1
 	}

@@ -58,9 +58,9 @@ var oldRules = jsonv2.JoinOptions(
 
 var errNumber = errors.New("only encoding/json knows its type Number")
 
-// through leads the events of a registered type through its upcasters before they are
+// withUpcasters leads the events of a registered type through its upcasters before they are
 // decoded. An event of an unknown version waits; any other that cannot be upcast is dead.
-func (r Route) through(reg *outbox.Registry) Route {
+func (r Route) withUpcasters(reg *outbox.Registry) Route {
 	if !reg.Has(r.eventType) {
 		return r
 	}

@@ -22,14 +22,14 @@ type verdict struct {
 
 func (v *verdict) Unwrap() error { return v.error }
 
-// gravest is a target for errors.As. It collects the verdict of the highest kind among all
+// worstVerdict is a target for errors.As. It collects the verdict of the highest kind among all
 // that an error wraps.
-type gravest verdict
+type worstVerdict verdict
 
 // As reports no match, so that errors.As visits the other verdicts too.
 func (v *verdict) As(target any) bool {
-	if g, ok := target.(*gravest); ok && v.kind > g.kind {
-		*g = gravest(*v)
+	if g, ok := target.(*worstVerdict); ok && v.kind > g.kind {
+		*g = worstVerdict(*v)
 	}
 	return false
 }
@@ -82,20 +82,20 @@ func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
 	switch {
 	case errors.Is(err, store.ErrUnavailable):
 		f.Verdict = dispatch.Trouble
-	case passes(err):
+	case isTransient(err):
 		f.Verdict, f.locked = dispatch.Trouble, store.Code(err)&0xff == sqlite3.SQLITE_BUSY
 	default:
-		var g gravest
+		var g worstVerdict
 		errors.As(err, &g)
 		f.Verdict, f.After = g.kind, min(max(g.delay, 0), maxDelay)
 	}
 	return f
 }
 
-// passes reports whether err is trouble of any SQLite file that ends by itself. The
+// isTransient reports whether err is trouble of any SQLite file that ends by itself. The
 // file may be the log's, through a pool of the handler's own. Other codes, such as of
 // a file that is missing, may stay for ever, and say something about the event.
-func passes(err error) bool {
+func isTransient(err error) bool {
 	switch store.Code(err) & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOMEM:
 		return true
@@ -117,9 +117,9 @@ func panicked(p any) error {
 // maxDelay bounds what a handler can ask for.
 const maxDelay = 30 * 24 * time.Hour
 
-// blamed returns the failure that ended a batch, nil when the batch says
+// handlerFailure returns the failure that ended a batch, nil when the batch says
 // nothing about its events.
-func blamed(err error) *failure {
+func handlerFailure(err error) *failure {
 	f, ok := errors.AsType[*failure](err)
 	if !ok || f.Verdict == dispatch.Trouble || store.IsUnavailable(err) {
 		return nil

@@ -81,13 +81,13 @@ var errNoRoute = errors.New("the consumer has no route for this event type any m
 // slowHandler is how long a handler may hold the database before it is named.
 const slowHandler = 50 * time.Millisecond
 
-// apart runs fn, which calls the program's code, on a goroutine of its own. So Goexit ends
+// runIsolated runs fn, which calls the program's code, on a goroutine of its own. So Goexit ends
 // that and not the consumer (errGoexit), and code that never returns is left behind, without
 // the transaction that it was given: store.Tx refuses it from then on. That happens when the
 // consumer stops and Options.DrainTimeout is over (ErrStuck), to a handler that has held
 // up all writers for longer than patience, whose event is then dead, and to one that keeps a
 // person's change waiting (errInterrupted), whose event runs again after that.
-func (c *Consumer) apart(ctx context.Context, fn func() error) error {
+func (c *Consumer) runIsolated(ctx context.Context, fn func() error) error {
 	result := make(chan error, 1)
 	go store.Inside(func() {
 		err := errGoexit
@@ -118,11 +118,11 @@ func (c *Consumer) apart(ctx context.Context, fn func() error) error {
 				warned = b
 			}
 			switch {
-			case took >= c.patience():
+			case took >= c.applyTimeLimit():
 				c.opts.Logger.Error("a handler does not return and is left behind; its event is dead", "type", b.Type, "event", b.EventID)
 				c.busy.CompareAndSwap(b, nil)
 				f := failureOf(b.Record, dispatch.Result{Verdict: dispatch.Invalid,
-					Status: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.patience())})
+					Status: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.applyTimeLimit())})
 				f.left = true
 				return f
 			case took >= 2*lookEvery && platform.OwnerAsked(c.db.Path()):
@@ -148,8 +148,8 @@ func (c *Consumer) awaitChange(ctx context.Context) {
 	c.ticked = time.Time{} // it may be a reset
 }
 
-// patience is how long a handler may hold up all writers.
-func (c *Consumer) patience() time.Duration {
+// applyTimeLimit is how long a handler may hold up all writers.
+func (c *Consumer) applyTimeLimit() time.Duration {
 	return max(5*time.Minute, 10*c.opts.HandlerTimeout)
 }
 

@@ -46,9 +46,9 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 			}
 		case <-wake:
 		case <-c.nudged: // the event after an effect may be due
-			_ = c.lookAtParked(ctx) // tick says what is wrong
+			_ = c.findNextDue(ctx) // tick says what is wrong
 		case <-timer.C:
-			_ = c.lookAtParked(ctx)
+			_ = c.findNextDue(ctx)
 		case <-stirred: // perhaps by another program, whose commit is noticed late
 			idle = false
 			look.Reset(c.opts.Poll / 2)
@@ -112,20 +112,20 @@ func (c *Consumer) tick(ctx context.Context) error {
 	if err := c.reload(ctx); errors.Is(err, ErrRemoved) {
 		return err
 	}
-	err := c.orphans(ctx)
+	err := c.rescheduleOrphans(ctx)
 	if err == nil && time.Since(c.rescheduled) >= reschedulePolls*c.opts.Poll {
 		if err = c.queue.Reschedule(ctx, c.db); err == nil {
 			c.rescheduled = time.Now()
 		}
 	}
-	c.unseen.Tell(ctx, c.opts.Logger, errors.Join(err, c.lookAtParked(ctx)),
+	c.unseen.Report(ctx, c.opts.Logger, errors.Join(err, c.findNextDue(ctx)),
 		"could not check parked events, trying again", "parked events are checked again")
 	return nil
 }
 
-// orphans makes the running rows of Apply events due that this run has not marked: the batch that
+// rescheduleOrphans makes the running rows of Apply events due that this run has not marked: the batch that
 // wrote them was committed although it reported an error.
-func (c *Consumer) orphans(ctx context.Context) error {
+func (c *Consumer) rescheduleOrphans(ctx context.Context) error {
 	if !c.routes.hasApply {
 		return nil
 	}
@@ -148,8 +148,8 @@ func (c *Consumer) orphans(ctx context.Context) error {
 // that reads the times of all parked events.
 const reschedulePolls = 5
 
-// lookAtParked finds out when the next parked event is due.
-func (c *Consumer) lookAtParked(ctx context.Context) error {
+// findNextDue finds out when the next parked event is due.
+func (c *Consumer) findNextDue(ctx context.Context) error {
 	due, err := c.queue.NextDue(ctx, c.db.Reader())
 	if err == nil {
 		c.nextDue = due
@@ -205,10 +205,10 @@ func (c *Consumer) step(ctx context.Context) (again bool, err error) {
 	if woken, err := c.journal.WakeRecovered(ctx); err != nil {
 		return false, err
 	} else if woken {
-		_ = c.lookAtParked(ctx) // tick says what is wrong
+		_ = c.findNextDue(ctx) // tick says what is wrong
 	}
 	if !trial.TryAcquire(1) { // a suspect runs alone
-		c.lookSoon()
+		c.recheckParkedSoon()
 		return false, nil
 	}
 	again, done, err := c.next(ctx)
@@ -243,7 +243,7 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	}
 	single := p.marked != ""
 	if !single && len(p.page) == 0 && !c.dueNow() {
-		c.exhausted()
+		c.noteCaughtUp()
 		return false, false, nil
 	}
 	if n := len(p.page); n > c.opts.BatchRows/2 {
@@ -299,15 +299,15 @@ func (c *Consumer) nextPage(ctx context.Context, limit int) ([]outbox.Record, er
 	return page, err
 }
 
-// exhausted notes that the cursor is at the end of the log and no parked event is due.
-func (c *Consumer) exhausted() {
+// noteCaughtUp notes that the cursor is at the end of the log and no parked event is due.
+func (c *Consumer) noteCaughtUp() {
 	if c.trouble.Lasts() { // of a look at the log: no batch will say that it is over
 		c.setState(c.state)
 	}
 	c.acknowledge(c.state.position, nil, true)
 	if c.nextDue.IsZero() {
 		c.pace.Idle(time.Now())
-		c.paced()
+		c.reportPace()
 	}
 	c.mark = false
 }
@@ -317,5 +317,5 @@ func (c *Consumer) dueNow() bool {
 	return !c.nextDue.IsZero() && !c.nextDue.After(c.db.Now())
 }
 
-// lookSoon makes the loop look at the parked events again in a moment.
-func (c *Consumer) lookSoon() { c.nextDue = c.db.Now().Add(10 * time.Millisecond) }
+// recheckParkedSoon makes the loop look at the parked events again in a moment.
+func (c *Consumer) recheckParkedSoon() { c.nextDue = c.db.Now().Add(10 * time.Millisecond) }

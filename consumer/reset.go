@@ -74,7 +74,7 @@ func (c *Consumer) serveRequest(ctx context.Context) (done bool, err error) {
 	if errors.Is(err, ErrRemoved) || errors.Is(err, ErrStuck) {
 		return done, err
 	}
-	c.unserved.Tell(ctx, c.opts.Logger, err, "could not carry out the reset, trying again", "reset carried out")
+	c.unserved.Report(ctx, c.opts.Logger, err, "could not carry out the reset, trying again", "reset carried out")
 	return done, nil
 }
 
@@ -193,7 +193,7 @@ func (c *Consumer) undo(ctx context.Context, tx *store.Tx, target int64, q Reset
 	case appends != 0 && !q.Force:
 		return fmt.Errorf("%w: %s", ErrAppends, name)
 	}
-	if err := c.apart(ctx, func() error { return c.clear(ctx, tx, target) }); err != nil {
+	if err := c.runIsolated(ctx, func() error { return c.clear(ctx, tx, target) }); err != nil {
 		return fmt.Errorf("clear %s after position %d: %w", name, target, err)
 	}
 	if _, err := c.queue.Clear(ctx, tx, target, ""); err != nil {

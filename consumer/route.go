@@ -147,7 +147,7 @@ func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
 		case r.matches != nil:
 			rs.any = append(rs.any, &r)
 		default:
-			rs.one[r.eventType] = new(r.through(reg))
+			rs.one[r.eventType] = new(r.withUpcasters(reg))
 		}
 		rs.hasApply, rs.hasDo = rs.hasApply || !r.external, rs.hasDo || r.external
 	}

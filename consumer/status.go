@@ -144,13 +144,13 @@ func (c *Consumer) committed(p progress) {
 		c.pace.Fail(now, &f.Failure)
 		c.journal.Failed(&f.Failure, c.db.Now())
 	}
-	c.paced()
-	c.learn(stored)
+	c.reportPace()
+	c.countProgress(stored)
 	c.setState(p.state)
 }
 
-// paced reports the pace of the Apply handlers, for which only probes have a gap.
-func (c *Consumer) paced() {
+// reportPace reports the pace of the Apply handlers, for which only probes have a gap.
+func (c *Consumer) reportPace() {
 	var s dispatch.PaceState
 	if c.pace.Probing() {
 		s = c.pace.State()
@@ -167,7 +167,7 @@ func (c *Consumer) dispatched(p dispatch.Progress) {
 		c.moveTo(p.Cursor)
 		c.mu.Unlock()
 	}
-	c.learn(p)
+	c.countProgress(p)
 }
 
 // moveTo notes the cursor. The caller holds c.mu.
@@ -177,8 +177,8 @@ func (c *Consumer) moveTo(position int64) {
 	}
 }
 
-// learn counts results that are stored. Safe from any goroutine.
-func (c *Consumer) learn(p dispatch.Progress) {
+// countProgress counts results that are stored. Safe from any goroutine.
+func (c *Consumer) countProgress(p dispatch.Progress) {
 	now := c.db.Now().UnixMicro()
 	for _, at := range p.DueAt {
 		c.latency.Observe((now - at) * int64(time.Microsecond))
@@ -224,7 +224,7 @@ func (c *Consumer) setState(s state) {
 	restarted := s.generation != c.state.generation || c.state.paused && !s.paused
 	if restarted || s.nudgedAt != c.state.nudgedAt {
 		c.pace.Release()
-		c.paced()
+		c.reportPace()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,9 +12,9 @@ import (
 // Whose turn it is in a batch. An event of the log or a parked one is handled unless it is
 // applied already, an earlier one of its aggregate is parked, or its time has not come.
 
-// fresh applies one event of the log, or parks it if an earlier one of its aggregate is
+// handleFresh applies one event of the log, or parks it if an earlier one of its aggregate is
 // parked, or parks it for the dispatcher. passed: the cursor may move over it.
-func (b *run) fresh(it *item) (passed bool, err error) {
+func (b *run) handleFresh(it *item) (passed bool, err error) {
 	if !it.route.exists() || b.applied[it.Position] {
 		return true, nil
 	}
@@ -91,7 +91,7 @@ func (b *run) handleParked() (err error) {
 		return nil
 	}
 	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
-	for err == nil && len(due) > 0 && !b.over() {
+	for err == nil && len(due) > 0 && !b.mustEnd() {
 		var next string
 		if next, err = b.due(b.c.item(&due[0])); err != nil {
 			return err
@@ -149,10 +149,10 @@ func (b *run) due(it *item) (next string, err error) {
 
 const insertInbox = `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING`
 
-// look finds out which events of the page are applied already, and which wait because an
+// findAppliedAndBlocked finds out which events of the page are applied already, and which wait because an
 // earlier event of their aggregate is parked. It also proves that the page is all there is:
 // a mirror's log also grows below its end.
-func (b *run) look() (err error) {
+func (b *run) findAppliedAndBlocked() (err error) {
 	low, high := b.page[0].EventID, b.page[0].EventID
 	for i := range b.page {
 		low, high = min(low, b.page[i].EventID), max(high, b.page[i].EventID)

@@ -121,8 +121,8 @@ func (m *Mirror) begin(ctx context.Context) (err error) {
 	return nil
 }
 
-// done is the mirror's state as a transaction leaves it.
-type done struct {
+// batchResult is the mirror's state as a transaction leaves it.
+type batchResult struct {
 	Status
 	place outbox.Place
 	stop  error // a *GapError or *DivergedError that ended it early
@@ -131,11 +131,11 @@ type done struct {
 // batch imports messages in one transaction, up to the first that it cannot take.
 func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
 	before := m.status.Load()
-	var d done
+	var d batchResult
 	err := m.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		d = done{Status: *before, place: m.place}
+		d = batchResult{Status: *before, place: m.place}
 		for i := 0; i < len(msgs) && d.stop == nil; i++ {
-			if err := m.take(ctx, tx, &msgs[i], &d); err != nil {
+			if err := m.handleMessage(ctx, tx, &msgs[i], &d); err != nil {
 				return err
 			}
 		}
@@ -152,8 +152,8 @@ func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
 	return d.stop
 }
 
-// take judges a message and carries out the verdict.
-func (m *Mirror) take(ctx context.Context, tx *store.Tx, msg *Message, d *done) error {
+// handleMessage judges a message and carries out the verdict.
+func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, d *batchResult) error {
 	r := &msg.Record
 	k, err := m.log.Known(ctx, tx, r, msg.Prev)
 	if err != nil {

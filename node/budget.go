@@ -92,12 +92,12 @@ func (b *budget) stateFor(used, free int64, before budgetLevel) budgetState {
 // run measures regularly until ctx ends.
 func (b *budget) run(ctx context.Context) {
 	for b != nil && retry.Pause(ctx, budgetLook) {
-		b.blind.Tell(ctx, b.log, b.look(ctx), "disk usage cannot be measured", "disk usage is measured again")
+		b.blind.Report(ctx, b.log, b.update(ctx), "disk usage cannot be measured", "disk usage is measured again")
 	}
 }
 
-// look measures the disk usage and updates the state.
-func (b *budget) look(ctx context.Context) error {
+// update measures the disk usage and updates the state.
+func (b *budget) update(ctx context.Context) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	used, free, err := b.measure(ctx)
@@ -135,7 +135,7 @@ func (b *budget) measureRecords(ctx context.Context) {
 
 // isNarrow measures again, and reports whether appends are refused or soon will be.
 func (b *budget) isNarrow(ctx context.Context) bool {
-	return b != nil && b.look(ctx) == nil && b.last().level != budgetFine
+	return b != nil && b.update(ctx) == nil && b.last().level != budgetFine
 }
 
 // last returns the result of the last measurement.
@@ -174,7 +174,7 @@ func (b *budget) measure(ctx context.Context) (used, free int64, err error) {
 // admit refuses an append when only the reserve is left, unless a consumer's handler makes it.
 func (b *budget) admit(ctx context.Context) error {
 	if s := b.last(); s.level == budgetNarrow && time.Since(s.at) >= narrowLook {
-		_ = b.look(ctx) // run reports a failure
+		_ = b.update(ctx) // run reports a failure
 	}
 	if s := b.last(); s.level == budgetSpent && !outbox.InHandler(ctx) {
 		return fmt.Errorf("%w: %s", ErrDiskBudget, s.text)
@@ -192,7 +192,7 @@ func newBudget(ctx context.Context, db *store.DB, streamDir string, o Options) (
 	if o.NoBroker || o.NATS.URL != "" {
 		b.stream = ""
 	}
-	if err := b.look(ctx); err != nil {
+	if err := b.update(ctx); err != nil {
 		return nil, errors.Join(errors.New("disk budget"), err)
 	}
 	return b, nil

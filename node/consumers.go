@@ -47,7 +47,7 @@ func (n *Node) Handle(o consumer.Options) error {
 			n.source = n.broker.Hints(n.startSeq)
 			n.shared = consumer.Share(n.source)
 			if n.opts.Failpoint != nil {
-				n.shared = consumer.Share(&faulty{Source: n.source, hook: n.opts.Failpoint})
+				n.shared = consumer.Share(&repeatingSource{Source: n.source, hook: n.opts.Failpoint})
 			}
 		}
 		m.source = n.shared.Source()

@@ -91,7 +91,7 @@ func (n *Node) whileRunning(ctx context.Context, wait func(context.Context) erro
 // drained returns the work that is left, "" if there is none. It reads the tables twice and
 // the source in between, so that no event can be on its way from one to the other.
 func (n *Node) drained(ctx context.Context) (busy string, err error) {
-	head, busy, err := n.moving(ctx)
+	head, busy, err := n.pendingWork(ctx)
 	if busy != "" || err != nil {
 		return busy, err
 	}
@@ -102,24 +102,24 @@ func (n *Node) drained(ctx context.Context) (busy string, err error) {
 			return "the stream has not delivered all it holds", nil
 		}
 	}
-	again, busy, err := n.moving(ctx)
+	again, busy, err := n.pendingWork(ctx)
 	if busy == "" && err == nil && again != head {
 		busy = "events were appended meanwhile"
 	}
 	return busy, err
 }
 
-// moving returns the work that is left according to the tables, "" if there is none.
-func (n *Node) moving(ctx context.Context) (head int64, busy string, err error) {
+// pendingWork returns the work that is left according to the tables, "" if there is none.
+func (n *Node) pendingWork(ctx context.Context) (head int64, busy string, err error) {
 	due := int64(math.MaxInt64)
 	if deadline, ok := ctx.Deadline(); ok {
 		due = n.db.Now().Add(time.Until(deadline)).UnixMicro()
 	}
-	return delivery.Moving(ctx, n.db.Reader(), n.movers(), due)
+	return delivery.Moving(ctx, n.db.Reader(), n.cursorNames(), due)
 }
 
-// movers returns the names of the parts that have a cursor.
-func (n *Node) movers() []string {
+// cursorNames returns the names of the parts that have a cursor.
+func (n *Node) cursorNames() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	names := []string{} // none is [] in JSON

@@ -6,15 +6,15 @@ import (
 	"outlog/consumer"
 )
 
-// faulty is a source that repeats deliveries when the failpoint hook says so: at once, or with
+// repeatingSource is a source that repeats deliveries when the failpoint hook says so: at once, or with
 // the next Fetch, as a server would after a lost acknowledgement.
-type faulty struct {
+type repeatingSource struct {
 	consumer.Source
 	hook    func(point string) error
 	unacked []consumer.Delivery
 }
 
-func (f *faulty) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
+func (f *repeatingSource) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
 	if out, f.unacked = f.unacked, nil; out != nil {
 		return out, nil
 	}

@@ -21,7 +21,7 @@ func (s *pairs) Fetch(context.Context, int) ([]consumer.Delivery, error) {
 // TestFaultySource doubles the second delivery and loses the first acknowledgement.
 func TestFaultySource(t *testing.T) {
 	fail := fault.Fail(fault.ErrInjected)
-	f := faulty{Source: &pairs{}, hook: fault.All(fault.At(fault.SourceDuplicate, 2, fail), fault.At(fault.SourceAck, 1, fail))}
+	f := repeatingSource{Source: &pairs{}, hook: fault.All(fault.At(fault.SourceDuplicate, 2, fail), fault.At(fault.SourceAck, 1, fail))}
 	for _, want := range [][]uint64{{1, 2, 2}, {1, 2}, {3, 4}} {
 		got, err := f.Fetch(t.Context(), 10)
 		require.NoError(t, err)

@@ -135,7 +135,7 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	case n.relay != nil:
 		f.Relay.Outage = health.Spell{Since: s.Relay.OutageSince, Why: s.Relay.LastError}
 		f.Relay.NeedsPerson, f.Relay.Risk = s.Relay.NeedsPerson, s.Relay.Risk
-		f.Relay.Stands = n.stands(ctx, now, s.Relay.MovedAt, s.Relay.Position)
+		f.Relay.Stands = n.relayStall(ctx, now, s.Relay.MovedAt, s.Relay.Position)
 	case n.mirror != nil:
 		f.Relay.Outage = health.Spell{Since: s.Mirror.OutageSince, Why: s.Mirror.LastError}
 	}
@@ -173,9 +173,9 @@ func consumerFacts(stored []health.Consumer, live []consumer.Status) (list []hea
 	return list
 }
 
-// stands returns for how long a relay has made no progress, and how long the first event after
+// relayStall returns for how long a relay has made no progress, and how long the first event after
 // its cursor has waited. That finds a loop that hangs, whatever the cause.
-func (n *Node) stands(ctx context.Context, now, moved time.Time, cursor int64) (s health.Stands) {
+func (n *Node) relayStall(ctx context.Context, now, moved time.Time, cursor int64) (s health.Stands) {
 	if moved.IsZero() { // it has never run
 		return s
 	}

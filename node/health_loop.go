@@ -30,7 +30,7 @@ const (
 // the start and the stop: a start without a stop is a process that was killed.
 func (n *Node) watchHealth(ctx context.Context) {
 	log := n.opts.logger("health")
-	seen := n.lastHappening(ctx)
+	seen := n.lastHistoryEntry(ctx)
 	open, err := health.ReadOpen(ctx, n.db.Reader())
 	if err != nil && ctx.Err() == nil {
 		log.Warn("could not read the open incidents", "error", err)
@@ -68,7 +68,7 @@ func (n *Node) watchHealth(ctx context.Context) {
 			minute = now
 		}
 		n.watch.Publish(time.Now(), list)
-		seen = n.logHappenings(ctx, log, seen)
+		seen = n.logOperatorActions(ctx, log, seen)
 	}
 }
 
@@ -115,8 +115,8 @@ func (n *Node) write(ctx context.Context, do func(context.Context, *store.Tx) er
 	return err == nil
 }
 
-// lastHappening is the last entry of the history.
-func (n *Node) lastHappening(ctx context.Context) int64 {
+// lastHistoryEntry is the last entry of the history.
+func (n *Node) lastHistoryEntry(ctx context.Context) int64 {
 	last, err := health.ReadHistory(ctx, n.db, 0, 1)
 	if err != nil || len(last) == 0 {
 		return 0
@@ -124,8 +124,8 @@ func (n *Node) lastHappening(ctx context.Context) int64 {
 	return last[0].ID
 }
 
-// logHappenings logs the changes that people made since an entry, and returns the last one.
-func (n *Node) logHappenings(ctx context.Context, log *slog.Logger, seen int64) int64 {
+// logOperatorActions logs the changes that people made since an entry, and returns the last one.
+func (n *Node) logOperatorActions(ctx context.Context, log *slog.Logger, seen int64) int64 {
 	list, err := health.ReadHistory(ctx, n.db, seen, happenings)
 	if err != nil {
 		return seen // the next check tries again

@@ -231,7 +231,7 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 	case e.Position <= a.expected.pruned:
 		return nil // the sequence of a pruned event is not known
 	}
-	known, late, pruned, err := a.node.look(ctx, seq, e.Position, e.EventID)
+	known, late, pruned, err := a.node.findInLog(ctx, seq, e.Position, e.EventID)
 	switch {
 	case err != nil:
 		return err
@@ -257,10 +257,10 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 	return nil
 }
 
-// look reports whether the log has this event at this position, and whether it
+// findInLog reports whether the log has this event at this position, and whether it
 // may come late, at this sequence: it is, or was until now, parked at the relay. pruned is
 // the last position that was pruned.
-func (n *Node) look(ctx context.Context, seq uint64, position int64, eventID string) (known, late bool, pruned int64, err error) {
+func (n *Node) findInLog(ctx context.Context, seq uint64, position int64, eventID string) (known, late bool, pruned int64, err error) {
 	err = n.db.Reader().QueryRowContext(ctx, `SELECT
 		EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
 		EXISTS (SELECT 1 FROM `+parked.OfRelay+` WHERE event_id = ?2)

@@ -79,7 +79,7 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 	case f.seat <- struct{}{}:
 		defer func() { <-f.seat }()
 	default:
-		later(w, q, 5*time.Second, fmt.Sprintf("%d clients read events already", cap(f.seat)))
+		askToRetry(w, q, 5*time.Second, fmt.Sprintf("%d clients read events already", cap(f.seat)))
 		return
 	}
 	ctx, release := web.UntilStop(r.Context())
@@ -95,7 +95,7 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 		web.Problem(w, http.StatusGone, "", err.Error(), "after")
 		return
 	case err != nil:
-		later(w, q, time.Second, err.Error())
+		askToRetry(w, q, time.Second, err.Error())
 		return
 	}
 	q.header(w)
@@ -107,9 +107,9 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// later asks a client to come back after a delay. A browser's EventSource does so only
+// askToRetry asks a client to come back after a delay. A browser's EventSource does so only
 // after an answer with status 200: any other ends it for good.
-func later(w http.ResponseWriter, q query, delay time.Duration, reason string) {
+func askToRetry(w http.ResponseWriter, q query, delay time.Duration, reason string) {
 	if !q.sse {
 		w.Header().Set("Retry-After", fmt.Sprint(int(delay.Seconds())))
 		web.Problem(w, http.StatusServiceUnavailable, "", reason, "")

@@ -93,7 +93,7 @@ func (c *client) done() bool { return c.query.limit > 0 && c.sent == c.query.lim
 // or for ever. It returns nil when the answer may end where it is: it is complete,
 // or the server stops after the client has caught up.
 func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
-	out := &patient{ctx: ctx, control: http.NewResponseController(w), w: w, patience: c.feed.patience}
+	out := &deadlineWriter{ctx: ctx, control: http.NewResponseController(w), w: w, patience: c.feed.patience}
 	defer out.leave()()
 	wake, unsubscribe := c.feed.db.Subscribe()
 	defer unsubscribe()
@@ -133,15 +133,15 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 	}
 }
 
-// patient writes to a client with a time-out for each piece.
-type patient struct {
+// deadlineWriter writes to a client with a time-out for each piece.
+type deadlineWriter struct {
 	ctx      context.Context
 	control  *http.ResponseController
 	w        http.ResponseWriter
 	patience time.Duration
 }
 
-func (p *patient) send(page []byte) error {
+func (p *deadlineWriter) send(page []byte) error {
 	for b := range slices.Chunk(page, piece) {
 		if err := p.control.SetWriteDeadline(time.Now().Add(p.patience)); err != nil {
 			return err
@@ -158,7 +158,7 @@ func (p *patient) send(page []byte) error {
 
 // leave keeps a stop from waiting for the client. It returns a function that clears
 // the deadlines.
-func (p *patient) leave() func() {
+func (p *deadlineWriter) leave() func() {
 	attached := context.AfterFunc(p.ctx, func() { _ = p.control.SetWriteDeadline(time.Now().Add(parting)) })
 	return func() {
 		if attached() { // else the connection ends

@@ -22,11 +22,11 @@ type input struct {
 	*Record
 	consumer string
 	next     uint64 // ordinal
-	given    map[same][]ordinal
+	given    map[eventKey][]ordinal
 }
 
-// same is the key by which Append recognises an event that a handler appends again.
-type same struct {
+// eventKey is the key by which Append recognises an event that a handler appends again.
+type eventKey struct {
 	aggregateType, aggregateID, eventType string
 	payload                               uint64 // its hash
 }
@@ -67,7 +67,7 @@ func InHandler(ctx context.Context) bool { return inputOf(ctx) != nil }
 // which the handler's next call looks for. So an event takes the ordinal of an equal one
 // that was undone, or else the next ordinal.
 func (in *input) derivedID(ctx context.Context, tx Execer, e *Event) (string, error) {
-	key := same{e.AggregateType, e.AggregateID, e.Type, maphash.Bytes(payloadSeed, e.Payload)}
+	key := eventKey{e.AggregateType, e.AggregateID, e.Type, maphash.Bytes(payloadSeed, e.Payload)}
 	given := in.given[key]
 	at := len(given)
 	for ; at > 0; at-- {
@@ -83,7 +83,7 @@ func (in *input) derivedID(ctx context.Context, tx Execer, e *Event) (string, er
 	}
 	given[at].tx = tx
 	if in.given == nil {
-		in.given = map[same][]ordinal{}
+		in.given = map[eventKey][]ordinal{}
 	}
 	in.given[key] = given
 	return in.id(given[at]), nil

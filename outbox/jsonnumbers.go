@@ -22,12 +22,12 @@ func decodeExact(payload []byte, into any) error {
 	if _, err := d.Token(); err != io.EOF {
 		return errors.New("more follows the JSON value")
 	}
-	floats(reflect.ValueOf(into))
+	numbersToFloats(reflect.ValueOf(into))
 	return nil
 }
 
-// floats replaces json.Numbers in interfaces by float64, if that does not change their value.
-func floats(v reflect.Value) {
+// numbersToFloats replaces json.Numbers in interfaces by float64, if that does not change their value.
+func numbersToFloats(v reflect.Value) {
 	if v.CanAddr() && v.Addr().CanInterface() {
 		if _, own := v.Addr().Interface().(json.Unmarshaler); own { // it has decoded itself
 			return
@@ -35,41 +35,43 @@ func floats(v reflect.Value) {
 	}
 	switch v.Kind() {
 	case reflect.Pointer:
-		floats(v.Elem())
+		numbersToFloats(v.Elem())
 	case reflect.Interface:
 		if n, ok := v.Interface().(json.Number); !ok {
-			floats(v.Elem())
+			numbersToFloats(v.Elem())
 		} else if f, err := n.Float64(); err == nil && isExact(n, f) {
 			v.Set(reflect.ValueOf(f))
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if f := v.Type().Field(i); f.IsExported() || f.Anonymous {
-				floats(v.Field(i))
+				numbersToFloats(v.Field(i))
 			}
 		}
 	case reflect.Map:
-		if flat(v.Type().Elem()) {
+		if isScalar(v.Type().Elem()) {
 			return
 		}
 		for _, key := range v.MapKeys() {
 			value := reflect.New(v.Type().Elem()).Elem() // what is in a map cannot be set
 			value.Set(v.MapIndex(key))
-			floats(value)
+			numbersToFloats(value)
 			v.SetMapIndex(key, value)
 		}
 	case reflect.Slice, reflect.Array:
-		if flat(v.Type().Elem()) {
+		if isScalar(v.Type().Elem()) {
 			return
 		}
 		for i := range v.Len() {
-			floats(v.Index(i))
+			numbersToFloats(v.Index(i))
 		}
 	}
 }
 
-// flat reports whether values of a type hold no others.
-func flat(t reflect.Type) bool { return t.Kind() <= reflect.Complex128 || t.Kind() == reflect.String }
+// isScalar reports whether values of a type hold no others.
+func isScalar(t reflect.Type) bool {
+	return t.Kind() <= reflect.Complex128 || t.Kind() == reflect.String
+}
 
 // isExact reports whether f, written again, has the value of the JSON number n.
 func isExact(n json.Number, f float64) bool {

@@ -197,7 +197,7 @@ func (l *Log) append(ctx context.Context, tx Execer, e Event, now time.Time) (a 
 	}
 	if p.ID == "" {
 		p.ID = l.db.NewID()
-	} else if a, found, err := l.seen(ctx, tx, p, now, derived); err != nil || found {
+	} else if a, found, err := l.checkDuplicate(ctx, tx, p, now, derived); err != nil || found {
 		return a, err
 	}
 	if in != nil { // a reset of such a consumer has to be forced
@@ -288,10 +288,10 @@ func sameHeaders(existing, given string, derived bool) bool {
 	return maps.Equal(a, b)
 }
 
-// seen returns where the log holds an event under p's id. Only if it holds none, the time
+// checkDuplicate returns where the log holds an event under p's id. Only if it holds none, the time
 // in the id is checked, because the clock may have been set since. A derived id has the
 // time of its input, which may be older than the log remembers.
-func (l *Log) seen(ctx context.Context, tx Execer, p prepared, now time.Time, derived bool) (Appended, bool, error) {
+func (l *Log) checkDuplicate(ctx context.Context, tx Execer, p prepared, now time.Time, derived bool) (Appended, bool, error) {
 	a, existing, err := l.findByID(ctx, tx, p, derived)
 	if err != nil || existing || derived {
 		return a, existing, err

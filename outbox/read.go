@@ -94,17 +94,17 @@ func (l *Log) Get(ctx context.Context, eventID string) (Record, error) {
 //
 // For package internal/admin of this module.
 func GetFrom(ctx context.Context, q store.Querier, eventID string) (Record, error) {
-	return one(q.QueryRowContext(ctx, selectRecord+` WHERE event_id = ?`, eventID), eventID)
+	return scanOne(q.QueryRowContext(ctx, selectRecord+` WHERE event_id = ?`, eventID), eventID)
 }
 
 // AtFrom returns the event at a position, or ErrNotFound.
 //
 // For packages internal/admin and internal/cli of this module.
 func AtFrom(ctx context.Context, q store.Querier, position int64) (Record, error) {
-	return one(q.QueryRowContext(ctx, selectRecord+` WHERE position = ?`, position), position)
+	return scanOne(q.QueryRowContext(ctx, selectRecord+` WHERE position = ?`, position), position)
 }
 
-func one(row *sql.Row, what any) (Record, error) {
+func scanOne(row *sql.Row, what any) (Record, error) {
 	r, err := scanRecord(row)
 	if errors.Is(err, sql.ErrNoRows) {
 		err = fmt.Errorf("%w: %v", ErrNotFound, what)

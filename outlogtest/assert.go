@@ -73,9 +73,9 @@ func (n *Node) compare(what string, want []outbox.Event, from string, args ...an
 	if err != nil {
 		n.t.Fatalf("outlogtest: %s: %v", what, err)
 	}
-	wanted := make([]wish, len(want))
+	wanted := make([]expectation, len(want))
 	for i, e := range want {
-		if wanted[i], err = newWish(e); err != nil {
+		if wanted[i], err = newExpectation(e); err != nil {
 			n.t.Fatalf("outlogtest: %s: event %d of those wanted: %v", what, i+1, err)
 		}
 	}

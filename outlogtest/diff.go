@@ -16,14 +16,14 @@ import (
 	"outlog/outbox"
 )
 
-// wish is an expected event. Only the fields that are set are compared.
-type wish struct {
+// expectation is an expected event. Only the fields that are set are compared.
+type expectation struct {
 	outbox.Event
 	payload []byte // nil: any
 }
 
-func newWish(e outbox.Event) (wish, error) {
-	w := wish{Event: e, payload: e.Payload}
+func newExpectation(e outbox.Event) (expectation, error) {
+	w := expectation{Event: e, payload: e.Payload}
 	if w.payload == nil && e.Data != nil {
 		var err error
 		if w.payload, err = json.Marshal(e.Data); err != nil {
@@ -33,8 +33,8 @@ func newWish(e outbox.Event) (wish, error) {
 	return w, nil
 }
 
-// met reports whether r meets the expectation.
-func (w *wish) met(r *outbox.Record) bool {
+// matches reports whether r meets the expectation.
+func (w *expectation) matches(r *outbox.Record) bool {
 	text := func(want, got string) bool { return want == "" || want == got }
 	if !w.NotBefore.IsZero() {
 		if at, err := r.NotBefore(); err != nil || !at.Equal(w.NotBefore) {
@@ -73,20 +73,20 @@ func document(text []byte) (v any, ok bool) {
 	if err := dec.Decode(&v); err != nil {
 		return nil, false
 	}
-	return exact(v), true
+	return normalizeNumbers(v), true
 }
 
-// exact replaces the numbers in a document: 1.0 and 1e0 become 1, and 9007199254740993,
+// normalizeNumbers replaces the numbers in a document: 1.0 and 1e0 become 1, and 9007199254740993,
 // which no float64 can hold, stays as it is.
-func exact(v any) any {
+func normalizeNumbers(v any) any {
 	switch v := v.(type) {
 	case map[string]any:
 		for name := range v {
-			v[name] = exact(v[name])
+			v[name] = normalizeNumbers(v[name])
 		}
 	case []any:
 		for i := range v {
-			v[i] = exact(v[i])
+			v[i] = normalizeNumbers(v[i])
 		}
 	case json.Number:
 		if n, ok := new(big.Int).SetString(v.String(), 10); ok {
@@ -100,7 +100,7 @@ func exact(v any) any {
 }
 
 // String shows the fields that are set, and * for the others.
-func (w *wish) String() string {
+func (w *expectation) String() string {
 	version := "v*"
 	if w.Version != 0 {
 		version = fmt.Sprintf("v%d", w.Version)
@@ -138,7 +138,7 @@ func line(aggregate, version, eventType string, payload []byte, headers map[stri
 }
 
 // diff aligns the expected events with the actual ones, with as few differences as possible.
-func diff(want []wish, got []outbox.Record) (lines []string, same bool) {
+func diff(want []expectation, got []outbox.Record) (lines []string, same bool) {
 	// common[i][j] is how many of want[i:] are met in order in got[j:].
 	common := make([][]int, len(want)+1)
 	for i := range common {
@@ -147,7 +147,7 @@ func diff(want []wish, got []outbox.Record) (lines []string, same bool) {
 	for i := len(want) - 1; i >= 0; i-- {
 		for j := len(got) - 1; j >= 0; j-- {
 			common[i][j] = max(common[i+1][j], common[i][j+1])
-			if want[i].met(&got[j]) {
+			if want[i].matches(&got[j]) {
 				common[i][j] = max(common[i][j], common[i+1][j+1]+1)
 			}
 		}
@@ -155,7 +155,7 @@ func diff(want []wish, got []outbox.Record) (lines []string, same bool) {
 	i, j := 0, 0
 	for i < len(want) || j < len(got) {
 		switch {
-		case i < len(want) && j < len(got) && want[i].met(&got[j]) && common[i][j] == common[i+1][j+1]+1:
+		case i < len(want) && j < len(got) && want[i].matches(&got[j]) && common[i][j] == common[i+1][j+1]+1:
 			lines = append(lines, "    "+show(&got[j]))
 			i, j = i+1, j+1
 		case i < len(want) && (j == len(got) || common[i+1][j] >= common[i][j+1]):

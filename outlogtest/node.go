@@ -120,8 +120,8 @@ func (n *Node) MustAppend(events ...outbox.Event) (out []outbox.Appended) {
 	return out
 }
 
-// patience bounds a Drain whose context has no deadline.
-const patience = time.Minute
+// defaultDrainTimeout bounds a Drain whose context has no deadline.
+const defaultDrainTimeout = time.Minute
 
 // Drain returns when the node is idle and all its work is stored; see node.Node.Drain. If
 // ctx has no deadline, Drain sets one of a minute. It does not wait for retries that are
@@ -131,7 +131,7 @@ func (n *Node) Drain(ctx context.Context) {
 	n.t.Helper()
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, patience)
+		ctx, cancel = context.WithTimeout(ctx, defaultDrainTimeout)
 		defer cancel()
 	}
 	ctx, over := context.WithCancelCause(ctx)

@@ -35,8 +35,8 @@ type failure struct {
 
 const holdUps = 3
 
-// learn notes how an append of events ended, of which n were stored.
-func (b *blame) learn(events []entry, n int, err error) {
+// noteAppend notes how an append of events ended, of which n were stored.
+func (b *blame) noteAppend(events []entry, n int, err error) {
 	if n > 0 {
 		if b.alone && b.last.event.EventID != events[0].EventID {
 			b.guilty = b.last
@@ -46,7 +46,7 @@ func (b *blame) learn(events []entry, n int, err error) {
 	switch {
 	case err == nil, isRefused(err): // a refusal proves nothing: the event may not even have been sent
 	case !errors.Is(err, ErrOutage):
-		b.doubt()
+		b.dropEvidence()
 	default:
 		e := &events[n].Record
 		if b.last.event == nil || b.last.event.EventID != e.EventID {
@@ -57,8 +57,8 @@ func (b *blame) learn(events []entry, n int, err error) {
 	}
 }
 
-// doubt drops the evidence against a single event, because the stream is at fault.
-func (b *blame) doubt() { *b = blame{passed: b.passed, guilty: b.guilty} }
+// dropEvidence drops the evidence against a single event, because the stream is at fault.
+func (b *blame) dropEvidence() { *b = blame{passed: b.passed, guilty: b.guilty} }
 
 // failed reports whether the first of the log's next events failed last.
 func (b *blame) failed(next []entry) bool {

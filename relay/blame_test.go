@@ -35,15 +35,15 @@ func TestBlame(t *testing.T) {
 				events := []entry{{Record: outbox.Record{EventID: step[:1]}}}
 				switch step[1:] {
 				case "+":
-					b.learn(events, 1, nil)
+					b.noteAppend(events, 1, nil)
 				case "-":
-					b.learn(events, 0, ErrOutage)
+					b.noteAppend(events, 0, ErrOutage)
 				case "!":
-					b.learn(events, 0, &RefusedError{})
+					b.noteAppend(events, 0, &RefusedError{})
 				case "?":
-					b.learn(events, 0, ErrConflict)
+					b.noteAppend(events, 0, ErrConflict)
 				default:
-					b.doubt()
+					b.dropEvidence()
 				}
 			}
 			got := ""

@@ -86,9 +86,9 @@ func (r *Relay) guarded(ctx context.Context, fn func(tx *store.Tx) error) error 
 	})
 }
 
-// secure runs fn like guarded and then syncs, regardless of Synchronous. Later messages depend
+// guardedDurable runs fn like guarded and then syncs, regardless of Synchronous. Later messages depend
 // on the change, so a power loss must not undo it.
-func (r *Relay) secure(ctx context.Context, fn func(tx *store.Tx) error) error {
+func (r *Relay) guardedDurable(ctx context.Context, fn func(tx *store.Tx) error) error {
 	if err := r.guarded(ctx, fn); err != nil {
 		return err
 	}

@@ -103,13 +103,13 @@ func (r *Relay) Recheck() {
 }
 
 func (r *Relay) describe(p plan, o observed) Plan {
-	return Plan{Stream: r.opts.Stream, Action: p.action, Reason: p.reason, Refused: r.mayNot(p, o),
+	return Plan{Stream: r.opts.Stream, Action: p.action, Reason: p.reason, Refused: r.isForbidden(p, o),
 		FromPosition: o.cursor.Position, ToPosition: p.cursor.Position, Messages: o.tail.Msgs, FirstSeq: o.tail.FirstSeq, LastSeq: o.tail.LastSeq,
 		NextSeq: p.cursor.StreamSeq + 1}
 }
 
-// mayNot reports whether a plan would touch another database's stream, or delete messages on
+// isForbidden reports whether a plan would touch another database's stream, or delete messages on
 // an external server.
-func (r *Relay) mayNot(p plan, o observed) bool {
+func (r *Relay) isForbidden(p plan, o observed) bool {
 	return p.action == leave || r.opts.External && p.action == rebuild && o.tail.Msgs > 0
 }

@@ -21,7 +21,7 @@ func (r *Relay) awaitsOperator(ctx context.Context) error {
 	if h == nil {
 		return nil
 	}
-	if known, err := r.knows(ctx, h.tail.Mark); err != nil || known != h.known {
+	if known, err := r.ownsMark(ctx, h.tail.Mark); err != nil || known != h.known {
 		r.operatorWait = nil // `outlog identity keep` was run
 		return err
 	}
@@ -36,7 +36,7 @@ func (r *Relay) awaitsOperator(ctx context.Context) error {
 		r.operatorWait = nil
 		return nil
 	}
-	h.until = time.Now().Add(farther * r.opts.BackoffMax)
+	h.until = time.Now().Add(externalFactor * r.opts.BackoffMax)
 	return h.err
 }
 

@@ -22,9 +22,9 @@ import (
 // anyMark in outlog_relay.mark accepts the stream whatever its mark is.
 const anyMark = "*"
 
-// knows reports whether this database file has written a mark, or was told to
+// ownsMark reports whether this database file has written a mark, or was told to
 // accept any.
-func (r *Relay) knows(ctx context.Context, mark string) (known bool, err error) {
+func (r *Relay) ownsMark(ctx context.Context, mark string) (known bool, err error) {
 	if !r.opts.External || mark == "" {
 		return true, nil
 	}
@@ -42,7 +42,7 @@ func (r *Relay) claimStream(ctx context.Context, t Tail) (done bool, err error) 
 	}
 	if r.mark == "" && r.opts.External {
 		mark := rand.Text()
-		err := r.secure(ctx, func(tx *store.Tx) error { return setMark(ctx, r.db, tx, mark, t.Mark) })
+		err := r.guardedDurable(ctx, func(tx *store.Tx) error { return setMark(ctx, r.db, tx, mark, t.Mark) })
 		if err != nil {
 			return false, fmt.Errorf("note the stream's mark: %w", err)
 		}

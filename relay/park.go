@@ -48,7 +48,7 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 		case wait > 0 && !blocked:
 			asides = append(asides, aside{e, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime}})
 			waiting[e.Aggregate()] = true
-			r.lookWithin(wait)
+			r.checkParkedWithin(wait)
 		case blocked || len(waiting) > 0 && waiting[e.Aggregate()]:
 			asides = append(asides, aside{e, parked.Wait{State: parked.Blocked, Reason: "waits for an earlier event of its aggregate"}})
 		default:
@@ -59,14 +59,14 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 	return entries, asides, nil
 }
 
-// makeWay parks the next event of the log, which holds up the others.
-func (r *Relay) makeWay(ctx context.Context, e *outbox.Record) error {
+// parkBlocker parks the next event of the log, which holds up the others.
+func (r *Relay) parkBlocker(ctx context.Context, e *outbox.Record) error {
 	cause := r.blame.last.err
 	r.opts.Logger.Warn("the broker did not store the event; it is parked while others are tried", "event", e.EventID, "type", e.Type,
 		"position", e.Position, "error", cause)
 	r.blame.passed++
 	wait := r.retryIn(1)
-	r.lookWithin(wait)
+	r.checkParkedWithin(wait)
 	return r.setAside(ctx, []aside{{e, parked.Wait{State: parked.Delayed, For: wait, Reason: cause.Error()}}})
 }
 
@@ -75,7 +75,7 @@ func (r *Relay) setAside(ctx context.Context, asides []aside) error {
 	if len(asides) == 0 {
 		return nil
 	}
-	err := r.secure(ctx, func(tx *store.Tx) error {
+	err := r.guardedDurable(ctx, func(tx *store.Tx) error {
 		for _, a := range asides {
 			err := r.parked.Park(ctx, tx, a.event, a.wait)
 			if err == nil && a.wait.State == parked.Blocked { // the blocking event may have been discarded since
@@ -96,7 +96,7 @@ func (r *Relay) setAside(ctx context.Context, asides []aside) error {
 
 // postpone keeps a parked event from being sent now, with no attempt counted.
 func (r *Relay) postpone(ctx context.Context, e *outbox.Record, w parked.Wait) error {
-	return r.secure(ctx, func(tx *store.Tx) error { return r.parked.Postpone(ctx, tx, e, w) })
+	return r.guardedDurable(ctx, func(tx *store.Tx) error { return r.parked.Postpone(ctx, tx, e, w) })
 }
 
 // fail records a failed attempt of an event, and parks it if it is not parked. It does nothing
@@ -107,9 +107,9 @@ func (r *Relay) fail(ctx context.Context, e *outbox.Record, cause error, wasPark
 	}
 	f := parked.Failure{Error: cause.Error()}
 	if refused, ok := errors.AsType[*RefusedError](cause); ok {
-		f.Error = refused.words()
+		f.Error = refused.reasonText()
 	}
-	err := r.secure(ctx, func(tx *store.Tx) error {
+	err := r.guardedDurable(ctx, func(tx *store.Tx) error {
 		f.Attempt = 0
 		was, err := r.parked.Get(ctx, tx, e.EventID)
 		switch {
@@ -128,7 +128,7 @@ func (r *Relay) fail(ctx context.Context, e *outbox.Record, cause error, wasPark
 	if f.Attempt == 0 {
 		return nil
 	}
-	r.lookWithin(f.Retry)
+	r.checkParkedWithin(f.Retry)
 	r.update(func(s *Status) {
 		s.Refused++
 		if !wasParked {
@@ -151,8 +151,8 @@ func (r *Relay) retryIn(n int) time.Duration {
 	return retry.Jitter(r.opts.RetryMin, r.opts.RetryMax, n)
 }
 
-// lookWithin makes the relay look for due events no later than in d, or in Poll.
-func (r *Relay) lookWithin(d time.Duration) {
+// checkParkedWithin makes the relay look for due events no later than in d, or in Poll.
+func (r *Relay) checkParkedWithin(d time.Duration) {
 	if at := time.Now().Add(min(d, r.opts.Poll)); at.Before(r.lookAt) {
 		r.lookAt = at
 	}

@@ -117,11 +117,11 @@ type RefusedError struct {
 }
 
 func (e *RefusedError) Error() string {
-	return fmt.Sprintf("message at position %d %s", e.Position, e.words())
+	return fmt.Sprintf("message at position %d %s", e.Position, e.reasonText())
 }
 
-// words are the same for all events that are refused alike.
-func (e *RefusedError) words() string {
+// reasonText are the same for all events that are refused alike.
+func (e *RefusedError) reasonText() string {
 	if e.Code == 0 {
 		return "refused: " + e.Reason
 	}

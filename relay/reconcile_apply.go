@@ -24,8 +24,8 @@ func (r *Relay) align(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if r.mayNot(p, o) {
-			r.operatorWait = &operatorWait{&ForeignStreamError{r.describe(p, o)}, o.tail, !o.stranger, time.Now().Add(farther * r.opts.BackoffMax)}
+		if r.isForbidden(p, o) {
+			r.operatorWait = &operatorWait{&ForeignStreamError{r.describe(p, o)}, o.tail, !o.stranger, time.Now().Add(externalFactor * r.opts.BackoffMax)}
 			return r.operatorWait.err
 		}
 		if p.action != goOn {
@@ -67,7 +67,7 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) error {
 			return err
 		}
 	}
-	err := r.secure(ctx, func(tx *store.Tx) error {
+	err := r.guardedDurable(ctx, func(tx *store.Tx) error {
 		switch err := r.write(ctx, tx, &p.progress); {
 		case err != nil || p.action == advance || p.action == rebuild && o.tail.Kept:
 			return err
@@ -89,7 +89,7 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) error {
 		}
 		r.update(func(s *Status) { s.count(p.action) })
 	}
-	r.blame.doubt()
+	r.blame.dropEvidence()
 	r.lookAt = time.Time{}
 	r.setCursor(p.cursor)
 	return nil

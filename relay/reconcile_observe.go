@@ -18,7 +18,7 @@ func (r *Relay) observe(ctx context.Context, c Cursor) (o observed, err error) {
 	if o.highest, err = r.highestSeq(ctx); err != nil || !o.tail.Exists {
 		return o, err
 	}
-	known, err := r.knows(ctx, o.tail.Mark)
+	known, err := r.ownsMark(ctx, o.tail.Mark)
 	if o.stranger = !known; err != nil || o.stranger {
 		return o, err
 	}

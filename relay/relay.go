@@ -163,7 +163,7 @@ func (r *Relay) Run(ctx context.Context) error {
 			continue
 		}
 		// An idle relay still checks the stream, which may have been lost.
-		recheck := r.sureAt.Add(r.lookEvery())
+		recheck := r.sureAt.Add(r.idleCheckInterval())
 		poll.Reset(max(0, r.saveIn(min(time.Until(recheck), time.Until(r.lookAt)))))
 		select {
 		case <-ctx.Done():
@@ -195,19 +195,19 @@ func (r *Relay) backOff(ctx context.Context, d time.Duration) {
 // is still there.
 const recheckPolls = 5
 
-// farther multiplies that time for an external server, whose connection may be metered.
-const farther = 60
+// externalFactor multiplies that time for an external server, whose connection may be metered.
+const externalFactor = 60
 
 // heartbeat is after how many polls an idle relay asks headquarters.
 const heartbeat = 60
 
-// lookEvery returns the time between an idle relay's checks of the stream.
-func (r *Relay) lookEvery() time.Duration {
+// idleCheckInterval returns the time between an idle relay's checks of the stream.
+func (r *Relay) idleCheckInterval() time.Duration {
 	switch {
 	case r.opts.Upstream: // headquarters learns from it that this node runs
 		return heartbeat * r.opts.Poll
 	case r.opts.External:
-		return farther * recheckPolls * r.opts.Poll
+		return externalFactor * recheckPolls * r.opts.Poll
 	}
 	return recheckPolls * r.opts.Poll
 }
@@ -226,7 +226,7 @@ func (r *Relay) step(ctx context.Context) (int, error) {
 			return 0, err
 		}
 	}
-	if err := r.sure(ctx); err != nil {
+	if err := r.reconcileIfUnsure(ctx); err != nil {
 		return 0, err
 	}
 	page, next, err := r.nextWindow(ctx)
@@ -269,9 +269,9 @@ func (r *Relay) step(ctx context.Context) (int, error) {
 	return n, fmt.Errorf("publish after position %d: %w", r.cursor.Position, err)
 }
 
-// sure makes sure that the stream ends at the cursor, if that is in doubt. Its first call claims
+// reconcileIfUnsure makes sure that the stream ends at the cursor, if that is in doubt. Its first call claims
 // the cursor.
-func (r *Relay) sure(ctx context.Context) error {
+func (r *Relay) reconcileIfUnsure(ctx context.Context) error {
 	if r.certain {
 		return nil
 	}
@@ -284,7 +284,7 @@ func (r *Relay) sure(ctx context.Context) error {
 		}
 	}
 	if err := r.align(ctx); err != nil {
-		r.blame.doubt()
+		r.blame.dropEvidence()
 		return err
 	}
 	r.certain, r.sureAt = true, time.Now()
@@ -309,7 +309,7 @@ func (r *Relay) nextWindow(ctx context.Context) (page []outbox.Record, entries [
 	if !r.blame.blocksOthers(entries) {
 		return page, entries, r.setAside(ctx, asides)
 	}
-	if err := r.makeWay(ctx, &entries[0].Record); err != nil {
+	if err := r.parkBlocker(ctx, &entries[0].Record); err != nil {
 		return nil, nil, err
 	}
 	return r.nextWindow(ctx)
@@ -344,9 +344,9 @@ func (r *Relay) append(ctx context.Context, events []entry) (int, error) {
 		r.sureAt = time.Now()
 	}
 	if ctx.Err() != nil {
-		r.blame.doubt() // a stop is no event's failure
+		r.blame.dropEvidence() // a stop is no event's failure
 	} else {
-		r.blame.learn(events, n, err)
+		r.blame.noteAppend(events, n, err)
 	}
 	herr := r.hook("relay.after-publish")
 	if herr == nil && r.opts.Private { // else a checkpoint has it all to do, while others commit

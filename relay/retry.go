@@ -50,7 +50,7 @@ func (r *Relay) due(ctx context.Context) (late []entry, err error) {
 		}
 	}
 	if len(late) == 0 {
-		err = r.rest(ctx, now)
+		err = r.scheduleParkedCheck(ctx, now)
 	}
 	return late, err
 }
@@ -64,7 +64,7 @@ func (r *Relay) sendable(ctx context.Context, line []parked.Item, now time.Time,
 		}
 		wait := e[0].Wait(now)
 		if i == 0 {
-			if kept, err := r.keep(ctx, &e[0], wait); kept || err != nil {
+			if kept, err := r.keepParked(ctx, &e[0], wait); kept || err != nil {
 				return nil, err
 			}
 		}
@@ -85,9 +85,9 @@ func failures(it parked.Item) int {
 	return it.Attempts
 }
 
-// keep leaves a due event parked if another one of its aggregate goes first, or if its time
+// keepParked leaves a due event parked if another one of its aggregate goes first, or if its time
 // has not come: it was blocked until now, or the clock was set back.
-func (r *Relay) keep(ctx context.Context, e *outbox.Record, wait time.Duration) (kept bool, err error) {
+func (r *Relay) keepParked(ctx context.Context, e *outbox.Record, wait time.Duration) (kept bool, err error) {
 	err = r.guarded(ctx, func(tx *store.Tx) (err error) {
 		kept, err = r.parked.Block(ctx, tx, e)
 		if err == nil && !kept && wait > 0 {
@@ -117,8 +117,8 @@ func (r *Relay) catchUp(ctx context.Context) error {
 	return err
 }
 
-// rest sets when to look for parked events again, if none can be sent now.
-func (r *Relay) rest(ctx context.Context, now time.Time) error {
+// scheduleParkedCheck sets when to look for parked events again, if none can be sent now.
+func (r *Relay) scheduleParkedCheck(ctx context.Context, now time.Time) error {
 	next, err := r.parked.NextDue(ctx, r.db.Reader())
 	if err != nil {
 		return err

@@ -39,7 +39,7 @@ type connector struct {
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	dc, err := c.Connector.Connect(ctx)
 	if err != nil {
-		return nil, own(err)
+		return nil, markUnavailable(err)
 	}
 	k := &conn{sqliteConn: dc.(sqliteConn), role: c.role, readings: c.readings, writer: c.writer, path: c.path, damage: c.damage, stmts: map[string]*cachedStmt{}}
 	err = k.configure(ctx, c.pragma)
@@ -48,7 +48,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	}
 	if err != nil {
 		_ = dc.Close()
-		return nil, own(err)
+		return nil, markUnavailable(err)
 	}
 	if c.role == roleWriter || c.role == roleSQL {
 		// After SQLite has ended a transaction by itself, later statements must not
@@ -108,12 +108,12 @@ func (k *conn) control(query string) error {
 	k.internal = true
 	defer func() { k.internal = false }()
 	_, err := k.sqliteConn.ExecContext(context.Background(), query, nil)
-	return own(k.whyNotWritten(err))
+	return markUnavailable(k.whyNotWritten(err))
 }
 
 // note marks a statement's error as the database's, and keeps it for Tx.Err.
 func (k *conn) note(err error) error {
-	err = own(k.whyNotWritten(err))
+	err = markUnavailable(k.whyNotWritten(err))
 	if err != nil && k.damage != nil && IsDamaged(err) && Code(err) != sqlite3.SQLITE_CORRUPT_VTAB {
 		k.damage.CompareAndSwap(nil, new(err))
 	}

@@ -23,7 +23,7 @@ type durable struct {
 	through atomic.Int64  // all events up to here are on the disk; only the holder of syncing raises it
 }
 
-func (d *durable) knows(through int64) bool { return through <= d.through.Load() }
+func (d *durable) covers(through int64) bool { return through <= d.through.Load() }
 
 // Durable blocks until all events up to position through are on disk. These events must
 // already be committed. Unless this process has synced them before, it syncs the
@@ -33,16 +33,16 @@ func (d *durable) knows(through int64) bool { return through <= d.through.Load()
 //
 // For packages consumer and relay of this module.
 func (db *DB) Durable(through int64) error {
-	if db.durable.knows(through) {
+	if db.durable.covers(through) {
 		return nil
 	}
-	if db.Settle(); db.durable.knows(through) {
+	if db.Settle(); db.durable.covers(through) {
 		return nil
 	}
 	d := &db.durable
 	d.syncing <- struct{}{}
 	defer func() { <-d.syncing }()
-	if d.knows(through) { // another caller has synced them meanwhile
+	if d.covers(through) { // another caller has synced them meanwhile
 		return nil
 	}
 	return db.syncLog(through)

@@ -14,7 +14,7 @@ import (
 
 var (
 	// ErrClosed is returned when the store is closed or closing.
-	ErrClosed error = trouble{errors.New("store is closed")}
+	ErrClosed error = unavailableError{errors.New("store is closed")}
 	// ErrTxDone is returned when a Tx, or rows read through it, is used after its callback
 	// has returned.
 	ErrTxDone = errors.New("transaction is over: a Tx is valid only inside its Update callback")
@@ -40,7 +40,7 @@ var (
 	// migrated before this program can use it. To migrate it, run the current version of
 	// `outlog serve`, or of the program that owns the database, once. ErrOlder also
 	// matches ErrForeign.
-	ErrOlder error = older{errors.New("database is older than this program")}
+	ErrOlder error = olderError{errors.New("database is older than this program")}
 	// ErrForeign is returned when the file is not a database that outlog can use, for
 	// example because it has its own table named outbox.
 	ErrForeign = errors.New("not an outlog database")
@@ -63,19 +63,19 @@ var (
 	// replaced while it was open, or when the database was emptied. Open also returns it
 	// when the database file is gone but its -wal, which has the newest commits, is still
 	// there. The caller must exit, and an operator must find the missing file.
-	ErrReplaced error = trouble{errors.New("the database file was removed or replaced")}
+	ErrReplaced error = unavailableError{errors.New("the database file was removed or replaced")}
 	// ErrNotSynced is returned when the disk did not confirm a commit. The commit is
 	// visible, but a power loss may undo it. A disk reports such a failure only once, so
 	// the store refuses every further Update, and the caller must exit.
-	ErrNotSynced error = trouble{errors.New("committed, but the disk did not confirm it")}
+	ErrNotSynced error = unavailableError{errors.New("committed, but the disk did not confirm it")}
 	// ErrSQLPanic is returned after a panic in an SQL function or collation that the program has
 	// registered. SQLite cannot finish that statement, so every further Update is refused;
 	// the caller must end the process. All commits are kept.
-	ErrSQLPanic error = trouble{errors.New("an SQL function of the program panicked inside SQLite: make it return an error, and restart")}
+	ErrSQLPanic error = unavailableError{errors.New("an SQL function of the program panicked inside SQLite: make it return an error, and restart")}
 	// ErrLocked is returned when another connection, of this program or another one, held
 	// the database's write lock for longer than Options.BusyTimeout. Writes work again
 	// when that connection's transaction ends.
-	ErrLocked error = trouble{errors.New("another connection holds the database's write lock")}
+	ErrLocked error = unavailableError{errors.New("another connection holds the database's write lock")}
 	// ErrPragma is returned when SQLite did not accept a setting.
 	ErrPragma = errors.New("setting refused by SQLite")
 	// ErrInvalidOption is returned for an option out of its range.
@@ -86,22 +86,22 @@ var (
 	ErrUnavailable = errors.New("database unavailable")
 )
 
-// older matches ErrForeign, without its text.
-type older struct{ error }
+// olderError matches ErrForeign, without its text.
+type olderError struct{ error }
 
-func (older) Is(target error) bool { return target == ErrForeign }
+func (olderError) Is(target error) bool { return target == ErrForeign }
 
-// trouble matches ErrUnavailable. It marks errors of this package's connections; the same
+// unavailableError matches ErrUnavailable. It marks errors of this package's connections; the same
 // error of a SQLite file that the application has opened is not marked.
-type trouble struct{ error }
+type unavailableError struct{ error }
 
-func (t trouble) Unwrap() error      { return t.error }
-func (trouble) Is(target error) bool { return target == ErrUnavailable }
+func (t unavailableError) Unwrap() error      { return t.error }
+func (unavailableError) Is(target error) bool { return target == ErrUnavailable }
 
-// own marks an error of one of this package's connections.
-func own(err error) error {
+// markUnavailable marks an error of one of this package's connections.
+func markUnavailable(err error) error {
 	if err != nil && IsUnavailable(err) {
-		return trouble{err}
+		return unavailableError{err}
 	}
 	return err
 }

@@ -122,7 +122,7 @@ func (w *writer) begin() error {
 	err := w.raw((*conn).begin)
 	w.failures.begin(time.Time{})
 	if err != nil {
-		return w.failed("begin", locked(err))
+		return w.failed("begin", explainBusy(err))
 	}
 	w.open, w.began = true, time.Now()
 	w.owed = max(0, w.owed-w.began.Sub(w.freed))
@@ -150,7 +150,7 @@ func (w *writer) commit() *unsynced {
 	g, err := w.tryCommit()
 	if err != nil {
 		w.rollback()
-		w.tell(err)
+		w.wakeGroup(err)
 		return nil
 	}
 	w.ended()
@@ -158,7 +158,7 @@ func (w *writer) commit() *unsynced {
 	w.commits.Add(1)
 	if err := w.db.opts.hook("store.after-commit"); err != nil {
 		w.db.commits.fire() // it is committed, and an idle consumer would not look for a minute
-		w.tell(err)
+		w.wakeGroup(err)
 		return nil
 	}
 	for _, c := range w.group {
@@ -176,7 +176,7 @@ func (w *writer) commit() *unsynced {
 		w.db.signal.fire()
 	}
 	w.db.commits.fire()
-	w.tell(nil)
+	w.wakeGroup(nil)
 	if len(g.calls) == 0 {
 		w.committed(g)
 		return nil
@@ -215,8 +215,8 @@ func (w *writer) committed(g *unsynced) {
 	w.counts.groups.Observe(int64(g.callers))
 }
 
-// tell wakes the group with its outcome.
-func (w *writer) tell(err error) {
+// wakeGroup wakes the group with its outcome.
+func (w *writer) wakeGroup(err error) {
 	for i, c := range w.group {
 		c.wake <- outcome{err: err}
 		w.group[i] = nil

@@ -38,7 +38,7 @@ func (k *conn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, erro
 	}
 	tx, err := k.sqliteConn.BeginTx(ctx, o)
 	if err != nil || k.role != roleSQL {
-		return tx, own(err)
+		return tx, markUnavailable(err)
 	}
 	k.inTx, k.dead = true, false
 	return sqlTx{tx, k}, nil
@@ -54,7 +54,7 @@ func (t sqlTx) Commit() error {
 	if dead := t.conn.end(); dead {
 		return t.conn.aborted()
 	}
-	return own(t.Tx.Commit())
+	return markUnavailable(t.Tx.Commit())
 }
 
 func (t sqlTx) Rollback() error {

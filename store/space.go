@@ -37,7 +37,7 @@ const keptFree = 256
 //
 // For package internal/engine/retention of this module.
 func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
-	if left, err = tx.spare(); err != nil || left == 0 {
+	if left, err = tx.releasablePages(); err != nil || left == 0 {
 		return 0, err
 	}
 	err = tx.raw(func(k *conn) error {
@@ -49,11 +49,11 @@ func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	return tx.spare()
+	return tx.releasablePages()
 }
 
-// spare is how many pages could be given back.
-func (tx *Tx) spare() (pages int64, err error) {
+// releasablePages is how many pages could be given back.
+func (tx *Tx) releasablePages() (pages int64, err error) {
 	err = tx.QueryRowContext(context.Background(), `SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
 		FROM pragma_auto_vacuum, pragma_freelist_count`, keptFree).Scan(&pages)
 	return pages, err

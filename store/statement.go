@@ -57,8 +57,8 @@ func (k *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	return w, nil
 }
 
-// plain reports whether exec takes all arguments. Others need the conversions of database/sql.
-func plain(args []any) bool {
+// arePlainArgs reports whether exec takes all arguments. Others need the conversions of database/sql.
+func arePlainArgs(args []any) bool {
 	for _, a := range args {
 		switch a.(type) {
 		case nil, string, []byte, int, int64, float64, bool:

@@ -55,15 +55,15 @@ func (w *writer) countHold(tx *Tx) {
 	times := w.counts.slow[name]
 	w.mu.Unlock()
 	switch own := isOwnCallback(tx.fn); {
-	case own && took > overloadedHold && w.counts.warns(""):
+	case own && took > overloadedHold && w.counts.warningDue(""):
 		w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk", "took", took.Round(time.Millisecond))
-	case !own && w.counts.warns(name):
+	case !own && w.counts.warningDue(name):
 		w.db.opts.Logger.Warn("slow Update callback blocked all writers", "callback", name, "held", took, "times", times)
 	}
 }
 
-// warns reports whether the warning for a callback's name is due. The caller holds the baton.
-func (c *counts) warns(name string) bool {
+// warningDue reports whether the warning for a callback's name is due. The caller holds the baton.
+func (c *counts) warningDue(name string) bool {
 	if c.warned[name] == nil {
 		c.warned[name] = new(retry.Rarely)
 	}

@@ -56,7 +56,7 @@ func Open(ctx context.Context, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	existed, err := o.look(ctx)
+	existed, err := o.inspectFile(ctx)
 	if err == nil && !o.NoMigrate {
 		err = migrate(ctx, o, existed)
 	}
@@ -94,13 +94,13 @@ func Look(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	_, err = o.look(ctx)
+	_, err = o.inspectFile(ctx)
 	return err
 }
 
-// look checks the file before anything changes it: opening the writer would set WAL mode even
+// inspectFile checks the file before anything changes it: opening the writer would set WAL mode even
 // on a file that belongs to another program.
-func (o Options) look(ctx context.Context) (existed bool, err error) {
+func (o Options) inspectFile(ctx context.Context) (existed bool, err error) {
 	existed, err = o.checkFile()
 	if err == nil {
 		err = o.checkPlace(existed)

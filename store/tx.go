@@ -41,7 +41,7 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 	if tx.done {
 		return nil, ErrTxDone
 	}
-	if !plain(args) {
+	if !arePlainArgs(args) {
 		return tx.conn.ExecContext(context.WithoutCancel(ctx), query, args...)
 	}
 	var r sql.Result

@@ -128,8 +128,8 @@ func writeNothing(tx *Tx) error {
 	return nil
 }
 
-// locked adds to the error of a BEGIN that has waited for BusyTimeout what it waited for.
-func locked(err error) error {
+// explainBusy adds to the error of a BEGIN that has waited for BusyTimeout what it waited for.
+func explainBusy(err error) error {
 	switch {
 	case Code(err)&0xff != sqlite3.SQLITE_BUSY:
 		return err

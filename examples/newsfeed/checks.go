@@ -11,12 +11,12 @@ import (
 // checks are invariants that hold between transactions, also in the middle of fan-outs;
 // `verify` and the tests run them.
 var checks = []store.Check{
-	{Name: "who follows has every post delivered", Run: none(`
+	{Name: "who follows has every post delivered", Run: noRowsCheck(`
 		SELECT 'follower ' || w.follower_id || ' misses post ' || p.id
 		  FROM posts p JOIN follows w ON w.followee_id = p.author_id AND w.since_post < p.id
 		 WHERE p.delivered_at IS NOT NULL
 		   AND NOT EXISTS (SELECT 1 FROM feed_entries e WHERE e.follower_id = w.follower_id AND e.post_id = p.id) LIMIT 1`)},
-	{Name: "a post that is gone leaves feeds", Run: none(`
+	{Name: "a post that is gone leaves feeds", Run: noRowsCheck(`
 		SELECT 'post ' || e.post_id || ' is deleted and still with follower ' || e.follower_id
 		  FROM feed_entries e WHERE NOT EXISTS (SELECT 1 FROM posts p WHERE p.id = e.post_id)
 		   AND NOT EXISTS (SELECT 1 FROM outlog_aggregates a JOIN outlog_consumers c ON c.name = 'feeds' AND c.position < a.last_position
@@ -25,8 +25,8 @@ var checks = []store.Check{
 		        WHERE k.consumer = 'feeds' AND k.aggregate_type = 'post' AND k.aggregate_id = CAST(e.post_id AS TEXT)) LIMIT 1`)},
 }
 
-// none returns a check that fails if the query finds a fault.
-func none(query string) func(context.Context, store.Querier) (string, error) {
+// noRowsCheck returns a check that fails if the query finds a fault.
+func noRowsCheck(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
 		found, err := store.Found(q.QueryRowContext(ctx, query), &fault)

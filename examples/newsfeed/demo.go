@@ -29,7 +29,7 @@ func (d demo) run(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	var cut Entry
-	err = live(ctx, dir, func(f *Feed) error {
+	err = withService(ctx, dir, func(f *Feed) error {
 		if err := d.populate(ctx, f); err != nil {
 			return err
 		}
@@ -47,7 +47,7 @@ func (d demo) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return live(ctx, dir, func(f *Feed) error {
+	return withService(ctx, dir, func(f *Feed) error {
 		if err := d.goesOn(ctx, f, cut.PostID); err != nil {
 			return err
 		}
@@ -55,9 +55,9 @@ func (d demo) run(ctx context.Context) (err error) {
 	})
 }
 
-// live opens the service in dir, runs it while fn does, and closes it. Work that is still
+// withService opens the service in dir, runs it while fn does, and closes it. Work that is still
 // under way is interrupted.
-func live(ctx context.Context, dir string, fn func(f *Feed) error) error {
+func withService(ctx context.Context, dir string, fn func(f *Feed) error) error {
 	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}})
 	if err != nil {
 		return err

@@ -139,7 +139,7 @@ func TestServe(t *testing.T) {
 	require.Equal(t, http.StatusCreated, resp.StatusCode)
 	stop()
 	require.NoError(t, testkit.Receive(t, ended))
-	require.NoError(t, live(t.Context(), dir, func(f *Feed) error { return f.untilDelivered(t.Context(), 1) }))
+	require.NoError(t, withService(t.Context(), dir, func(f *Feed) error { return f.untilDelivered(t.Context(), 1) }))
 	require.ErrorContains(t, serve(t.Context(), dir, "0.0.0.0:0", io.Discard), "token")
 }
 

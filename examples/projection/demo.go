@@ -29,7 +29,7 @@ func (d demo) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	err = live(ctx, dir, Versions[:1], func(p *Projection) error {
+	err = withNode(ctx, dir, Versions[:1], func(p *Projection) error {
 		for sold := 0; sold < d.sales; sold += 100 {
 			if _, err := p.Sell(ctx, randomSales(min(100, d.sales-sold))...); err != nil {
 				return err
@@ -47,7 +47,7 @@ func (d demo) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return live(ctx, dir, Versions, func(p *Projection) error { // the deployment that knows the second version
+	return withNode(ctx, dir, Versions, func(p *Projection) error { // the deployment that knows the second version
 		var sold int
 		reads, err := reading(ctx, p, func() (err error) {
 			sold, err = selling(ctx, p, func() error { return p.Serve(ctx, Versions[0], Versions[1]) })
@@ -60,8 +60,8 @@ func (d demo) run(ctx context.Context) (err error) {
 	})
 }
 
-// live opens a node with these versions, runs it while fn does, and closes it.
-func live(ctx context.Context, dir string, versions []Version, fn func(p *Projection) error) error {
+// withNode opens a node with these versions, runs it while fn does, and closes it.
+func withNode(ctx context.Context, dir string, versions []Version, fn func(p *Projection) error) error {
 	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}})
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func (d demo) drainAndVerify(ctx context.Context, p *Projection, what string) er
 			return fmt.Errorf("%s: %s: %s", what, r.Name, r.Detail)
 		}
 	}
-	s, err := p.look(ctx)
+	s, err := p.readModel(ctx)
 	if err != nil {
 		return err
 	}
@@ -120,8 +120,8 @@ func (p *Projection) reset(ctx context.Context, v Version) error {
 	return err
 }
 
-// beside repeats an action until fn has returned, and counts the repetitions.
-func beside(fn, again func() error) (times int, err error) {
+// repeatDuring repeats an action until fn has returned, and counts the repetitions.
+func repeatDuring(fn, again func() error) (times int, err error) {
 	stop, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		for {
@@ -146,7 +146,7 @@ func beside(fn, again func() error) (times int, err error) {
 
 // selling sells one by one while fn runs.
 func selling(ctx context.Context, p *Projection, fn func() error) (sales int, err error) {
-	return beside(fn, func() error {
+	return repeatDuring(fn, func() error {
 		_, err := p.Sell(ctx, randomSales(1)...)
 		return err
 	})
@@ -155,12 +155,12 @@ func selling(ctx context.Context, p *Projection, fn func() error) (sales int, er
 // reading reads the model again and again while fn runs. A sale that was in it
 // must not be missing later.
 func reading(ctx context.Context, p *Projection, fn func() error) (reads int, err error) {
-	last, err := p.look(ctx)
+	last, err := p.readModel(ctx)
 	if err != nil {
 		return 0, err
 	}
-	return beside(fn, func() error {
-		s, err := p.look(ctx)
+	return repeatDuring(fn, func() error {
+		s, err := p.readModel(ctx)
 		if err == nil && (s.sales < last.sales || s.cents < last.cents) {
 			err = fmt.Errorf("a reader saw %d sales, and then %d", last.sales, s.sales)
 		}

@@ -52,12 +52,12 @@ func (r *rig) sell(count int) (last int64) {
 
 // settled waits until nothing moves and says what readers see, which must be
 // what the sales give.
-func (r *rig) settled() seen {
+func (r *rig) settled() modelContents {
 	r.kit.Drain(r.t.Context())
 	require.Empty(r.t, r.faults())
-	s, err := r.look(r.t.Context())
+	s, err := r.readModel(r.t.Context())
 	require.NoError(r.t, err)
-	var want seen
+	var want modelContents
 	require.NoError(r.t, r.Store().Reader().QueryRowContext(r.t.Context(), `SELECT count(*), sum(cents) FROM sales`).Scan(&want.sales, &want.cents))
 	require.Equal(r.t, want, s)
 	return s
@@ -145,7 +145,7 @@ func TestSwitchRefusesLaggingVersion(t *testing.T) {
 	require.ErrorIs(t, r.WaitApplied(ctx, broken.Name, last), consumer.ErrParked)
 	require.ErrorIs(t, r.Switch(ctx, Versions[0], broken), ErrBehind, "its cursor is there, and its sale is parked")
 	require.ErrorIs(t, r.Serve(ctx, Versions[0], broken), consumer.ErrParked)
-	s, err := r.look(ctx)
+	s, err := r.readModel(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, s.sales)
 

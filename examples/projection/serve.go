@@ -16,7 +16,7 @@ var ErrBehind = errors.New("the new version is behind the old one")
 // version meanwhile, because two consumers that both follow a growing log could overtake
 // each other forever.
 func (p *Projection) Serve(ctx context.Context, from, to Version) error {
-	if err := p.pass(ctx, from, to); err != nil { // this is the slow part
+	if err := p.awaitCatchUp(ctx, from, to); err != nil { // this is the slow part
 		return err
 	}
 	p.paused.Store(&from.Name)
@@ -25,14 +25,14 @@ func (p *Projection) Serve(ctx context.Context, from, to Version) error {
 	if !errors.Is(err, ErrBehind) {
 		return err
 	}
-	if err := p.pass(ctx, from, to); err != nil {
+	if err := p.awaitCatchUp(ctx, from, to); err != nil {
 		return err
 	}
 	return p.Switch(ctx, from, to)
 }
 
-// pass waits until the new version is where the old one is now.
-func (p *Projection) pass(ctx context.Context, from, to Version) error {
+// awaitCatchUp waits until the new version is where the old one is now.
+func (p *Projection) awaitCatchUp(ctx context.Context, from, to Version) error {
 	var position int64
 	err := p.Store().Reader().QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, from.Name).Scan(&position)
 	if err == nil {
@@ -71,11 +71,11 @@ WITH missing AS (
   UNION ALL SELECT event_id FROM outlog_parked WHERE consumer = ?2)
 SELECT EXISTS (SELECT 1 FROM missing WHERE event_id NOT IN (SELECT event_id FROM outlog_parked WHERE consumer = ?1))`
 
-// seen is what a reader finds in the model.
-type seen struct{ sales, cents int64 }
+// modelContents is what a reader finds in the model.
+type modelContents struct{ sales, cents int64 }
 
-// look reads the whole model, like a reader that does not know about versions.
-func (p *Projection) look(ctx context.Context) (s seen, err error) {
+// readModel reads the whole model, like a reader that does not know about versions.
+func (p *Projection) readModel(ctx context.Context) (s modelContents, err error) {
 	err = p.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(sum(sales), 0), coalesce(sum(cents), 0) FROM sales_by_day`).Scan(&s.sales, &s.cents)
 	return s, err
 }

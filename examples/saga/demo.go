@@ -37,7 +37,7 @@ func (d demo) run(ctx context.Context, out io.Writer) (err error) {
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	fmt.Fprintf(out, "saga: %d orders, --seed %d\n\n", d.orders, d.seed)
 	var failed atomic.Int64
-	trouble := troubled(d.seed)
+	trouble := randomTrouble(d.seed)
 	rng := rand.New(rand.NewPCG(d.seed, 0))
 	for i := range runs {
 		s := Saga{Trouble: func(eventType, id string, attempt int) error {
@@ -47,15 +47,15 @@ func (d demo) run(ctx context.Context, out io.Writer) (err error) {
 			}
 			return err
 		}}
-		if err := d.live(ctx, dir, &s, func() error { return d.part(ctx, s, rng, i, out, &failed) }); err != nil {
+		if err := d.withNode(ctx, dir, &s, func() error { return d.part(ctx, s, rng, i, out, &failed) }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// live opens s's node, runs it while fn does, and closes it.
-func (d demo) live(ctx context.Context, dir string, s *Saga, fn func() error) (err error) {
+// withNode opens s's node, runs it while fn does, and closes it.
+func (d demo) withNode(ctx context.Context, dir string, s *Saga, fn func() error) (err error) {
 	// Handlers fail on purpose here, and each failed attempt would be a warning.
 	errorsOnly := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	s.Node, err = node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}, Logger: errorsOnly})
@@ -130,9 +130,9 @@ func randomOrder(rng *rand.Rand) Order {
 
 var errTrouble = errors.New("the service is not well")
 
-// troubled returns a Trouble that fails one attempt in four, the same ones for
+// randomTrouble returns a Trouble that fails one attempt in four, the same ones for
 // the same seed, whatever runs beside them.
-func troubled(seed uint64) func(eventType, orderID string, attempt int) error {
+func randomTrouble(seed uint64) func(eventType, orderID string, attempt int) error {
 	return func(eventType, orderID string, attempt int) error {
 		h := fnv.New64a()
 		fmt.Fprint(h, eventType, " ", orderID, " ", attempt)

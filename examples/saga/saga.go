@@ -111,7 +111,7 @@ func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 		if refusal != "" && e.Attempt > patience {
 			o.Reason = fmt.Sprintf("gave up after %d attempts", patience)
 		} else if next, err = do(ctx, tx, e.AggregateID, &o); err != nil {
-			return again(e.Attempt, refusal, err)
+			return retryPolicy(e.Attempt, refusal, err)
 		}
 		if next != "" {
 			if err := s.append(ctx, tx, e.AggregateID, next, o); err != nil {
@@ -121,14 +121,14 @@ func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 		if s.Trouble == nil {
 			return nil
 		}
-		return again(e.Attempt, refusal, s.Trouble(eventType, e.AggregateID, e.Attempt))
+		return retryPolicy(e.Attempt, refusal, s.Trouble(eventType, e.AggregateID, e.Attempt))
 	})
 }
 
-// again decides how a failed step is retried. A compensating step cannot be refused, so
+// retryPolicy decides how a failed step is retried. A compensating step cannot be refused, so
 // after a few attempts its failures no longer count: it is retried until it succeeds,
 // however long a service is down.
-func again(attempt int, refusal string, err error) error {
+func retryPolicy(attempt int, refusal string, err error) error {
 	if err == nil || refusal != "" || attempt < 10 {
 		return err
 	}

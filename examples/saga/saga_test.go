@@ -39,7 +39,7 @@ func TestEverySagaEnds(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			defer cancel()
-			n, saga := newSaga(t, troubled(seed))
+			n, saga := newSaga(t, randomTrouble(seed))
 			rng := rand.New(rand.NewPCG(seed, 1))
 			require.NoError(t, saga().begin(ctx, 24))
 			placed := 0
@@ -138,7 +138,7 @@ func TestChecksSeeHalfASaga(t *testing.T) {
 			t.Parallel()
 			ctx := t.Context()
 			s := Saga{}
-			require.NoError(t, demo{}.live(ctx, t.TempDir(), &s, func() error {
+			require.NoError(t, demo{}.withNode(ctx, t.TempDir(), &s, func() error {
 				require.NoError(t, s.begin(ctx, 10))
 				require.NoError(t, s.Place(ctx, "1", Order{CustomerID: "ada", Address: "home", SKU: "tea", Qty: 1, Cents: 1}))
 				require.NoError(t, s.Drain(ctx))

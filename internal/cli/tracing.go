@@ -124,6 +124,6 @@ type exporter struct {
 func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	// A time-out is logged too.
-	e.outage.Tell(context.WithoutCancel(ctx), e.log, err, "traces are not exported and are lost", "traces are exported again")
+	e.outage.Report(context.WithoutCancel(ctx), e.log, err, "traces are not exported and are lost", "traces are exported again")
 	return nil
 }

@@ -9,9 +9,9 @@ import (
 	"outlog/store"
 )
 
-// contact is what a site remembers of its exchanges with headquarters. It is stored as JSON in
+// exchangeState is what a site remembers of its exchanges with headquarters. It is stored as JSON in
 // mark_before of the relay's row, and is zero in a log that an older version wrote.
-type contact struct {
+type exchangeState struct {
 	Peer string `json:"peer,omitempty"` // the PeerOf under which headquarters last responded
 	// The log that headquarters confirmed last, with Question.Seq and Question.Prev of its Begin.
 	Name  string `json:"name,omitempty"`
@@ -33,7 +33,7 @@ type stored struct {
 	position, pruned int64
 	seq              uint64
 	last             Last
-	contact          contact
+	contact          exchangeState
 }
 
 func readStored(ctx context.Context, q store.Querier) (s stored, err error) {
@@ -42,7 +42,7 @@ func readStored(ctx context.Context, q store.Querier) (s stored, err error) {
 			coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
 		FROM outlog_relay r, outlog_meta m WHERE r.name = 'upstream'`), &s.name, &s.file, &text, &s.position, &s.pruned, &s.seq, &s.last.ID, &s.last.CreatedAt)
 	if json.Unmarshal(text, &s.contact) != nil {
-		s.contact = contact{Name: s.name}
+		s.contact = exchangeState{Name: s.name}
 	}
 	return s, err
 }
@@ -51,7 +51,7 @@ func readStored(ctx context.Context, q store.Querier) (s stored, err error) {
 func (u *Upstream) isCopy(s stored) bool { return s.file != "" && s.file != u.file }
 
 // remember stores the name under which the site sends, its file and its contact.
-func (u *Upstream) remember(ctx context.Context, name, file string, c contact) error {
+func (u *Upstream) remember(ctx context.Context, name, file string, c exchangeState) error {
 	text, _ := json.Marshal(c) // none of its values can fail
 	return u.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`, name, file, string(text))
@@ -86,10 +86,10 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 	return f, err
 }
 
-// mustBegin reports whether the site must leave the log that the last Look has described, so
+// needsNewLog reports whether the site must leave the log that the last Look has described, so
 // that headquarters counts what is lost. That is so if the site lacks the newest event that it
 // has reported, or has pruned events that headquarters no longer has, or if both ends were restored.
-func (u *Upstream) mustBegin(ctx context.Context, s stored) (must bool, err error) {
+func (u *Upstream) needsNewLog(ctx context.Context, s stored) (must bool, err error) {
 	switch a := u.looked; {
 	case a.Unheard:
 		must = true

@@ -27,23 +27,23 @@ type Upstream struct {
 	host    string
 	file    string // platform.FileID of db
 
-	way       atomic.Pointer[way]
+	way       atomic.Pointer[peerConn]
 	connected atomic.Pointer[string] // the peer under which headquarters has responded since the start
 	reporter  reporter
 
-	used      *way   // by the last request
-	responded bool   // headquarters has responded to it
-	name      string // of the log at headquarters, "" before the first request
-	looked    Answer // the response to the last Look
-	pieces    bool   // headquarters accepts a payload in pieces
-	captures  bool   // the site captures tables
-	gapless   span   // of unsent events
+	used      *peerConn // by the last request
+	responded bool      // headquarters has responded to it
+	name      string    // of the log at headquarters, "" before the first request
+	looked    Answer    // the response to the last Look
+	pieces    bool      // headquarters accepts a payload in pieces
+	captures  bool      // the site captures tables
+	gapless   span      // of unsent events
 	size      size
 	upload    Upload // the last one, with the offset of its next piece
 }
 
-// way is a connection to headquarters, and its PeerOf.
-type way struct {
+// peerConn is a connection to headquarters, and its PeerOf.
+type peerConn struct {
 	line *broker.Line
 	peer string
 }
@@ -62,7 +62,7 @@ func NewUpstream(db *store.DB, logID, site string) *Upstream {
 // Use makes the following requests go over line, whose PeerOf is peer. Safe from any goroutine.
 func (u *Upstream) Use(line *broker.Line, peer string) {
 	line.OnSecondResponse(u.reporter.respondedTwice)
-	u.way.Store(&way{line, peer})
+	u.way.Store(&peerConn{line, peer})
 }
 
 // Line returns the line of the last Use. Safe from any goroutine.
@@ -93,7 +93,7 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 		return relay.Tail{}, err
 	}
 	u.name = cmp.Or(u.name, s.name)
-	leave, err := u.look(ctx, s)
+	leave, err := u.askForTail(ctx, s)
 	if err != nil {
 		return relay.Tail{}, err
 	}
@@ -108,8 +108,8 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 	return t, nil
 }
 
-// look asks where the log ends at headquarters. leave says that the site must begin another one.
-func (u *Upstream) look(ctx context.Context, s stored) (leave bool, err error) {
+// askForTail asks where the log ends at headquarters. leave says that the site must begin another one.
+func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err error) {
 	q := Question{Do: Look, Seq: s.seq, Last: s.last, Probe: !u.responded, Copy: u.isCopy(s)}
 	if q.Probe {
 		tables, err := captured.List(ctx, u.db.Reader())
@@ -121,13 +121,13 @@ func (u *Upstream) look(ctx context.Context, s stored) (leave bool, err error) {
 	if u.looked, err = u.ask(ctx, q, s.position); err != nil {
 		return false, err
 	}
-	leave, err = u.mustBegin(ctx, s)
+	leave, err = u.needsNewLog(ctx, s)
 	file := u.file
 	if a := u.looked; leave || err != nil || !a.Exists || a.LastSeq != s.seq {
 		file = s.file
 		u.responded = !q.Probe // the backlog that headquarters knows of is checked once both ends agree
 	} else if a.Reported != nil && q.Probe {
-		return u.look(ctx, s)
+		return u.askForTail(ctx, s)
 	}
 	if err == nil && (s.contact.Peer != u.used.peer || s.file != file) {
 		s.contact.Peer = u.used.peer
@@ -210,7 +210,7 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	if _, err = u.ask(ctx, q, q.Prev); err != nil {
 		return err
 	}
-	return u.remember(ctx, name, u.file, contact{Peer: u.used.peer, Name: name, First: firstSeq, After: q.Prev})
+	return u.remember(ctx, name, u.file, exchangeState{Peer: u.used.peer, Name: name, First: firstSeq, After: q.Prev})
 }
 
 // ask sends a request and returns the response. cursor is the last position that headquarters

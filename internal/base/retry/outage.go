@@ -67,9 +67,9 @@ func (o *Outage) Delay(low, top time.Duration) time.Duration {
 	return Jitter(low, top, max(o.failures, 1))
 }
 
-// Tell notes how a try ended, and logs the beginning and the end of an outage. It ignores a
+// Report notes how a try ended, and logs the beginning and the end of an outage. It ignores a
 // failure after ctx has ended, because that is the cause.
-func (o *Outage) Tell(ctx context.Context, log *slog.Logger, err error, fails, works string, attrs ...any) {
+func (o *Outage) Report(ctx context.Context, log *slog.Logger, err error, fails, works string, attrs ...any) {
 	if err != nil {
 		if ctx.Err() == nil && o.Fail(err) {
 			log.Warn(fails, append(attrs, "error", err)...)

@@ -17,7 +17,7 @@ func TestOutageIsTwoLines(t *testing.T) {
 	var o Outage
 	for range 2 {
 		for _, err := range []error{errors.New("no such directory"), errors.New("no such directory"), nil, nil} {
-			o.Tell(t.Context(), log.Logger(), err, "it fails", "it works")
+			o.Report(t.Context(), log.Logger(), err, "it fails", "it works")
 		}
 	}
 	require.Equal(t, 2, log.With("it fails"))

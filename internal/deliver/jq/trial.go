@@ -59,7 +59,7 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 			break
 		}
 	}
-	t.Doubts = t.doubts()
+	t.Doubts = t.findings()
 	return t.WhenTrial, nil
 }
 
@@ -230,7 +230,7 @@ func (t *trial) try(document any) bool {
 	}
 	suspects := slices.DeleteFunc(slices.Clone(t.comparisons), func(c *comparison) bool { return c.now&^alike == 0 })
 	news := slices.DeleteFunc(slices.Clone(suspects), func(c *comparison) bool { return c.now&^alike&^c.decided == 0 || t.testsBothKinds(c) })
-	if err == nil && len(news) > 0 && t.matters(suspects, document, passed) {
+	if err == nil && len(news) > 0 && t.changesResult(suspects, document, passed) {
 		for _, c := range news {
 			c.decided |= c.now
 		}
@@ -256,9 +256,9 @@ func (t *trial) testsBothKinds(c *comparison) bool {
 	})
 }
 
-// matters reports whether other results of some comparisons of text with a number would change
+// changesResult reports whether other results of some comparisons of text with a number would change
 // whether an event passes. They do not if a later guard excludes the event anyway.
-func (t *trial) matters(suspects []*comparison, document any, passed bool) bool {
+func (t *trial) changesResult(suspects []*comparison, document any, passed bool) bool {
 	const most = 3 // further comparisons share the results of the first ones
 	t.assuming = true
 	defer func() { t.assuming = false }()
@@ -273,8 +273,8 @@ func (t *trial) matters(suspects []*comparison, document any, passed bool) bool 
 	return false
 }
 
-// doubts describes what the trial has found. It reports that no event passes only if it knows no cause.
-func (t *trial) doubts() (list []string) {
+// findings describes what the trial has found. It reports that no event passes only if it knows no cause.
+func (t *trial) findings() (list []string) {
 	var missing, compared []string
 	for _, r := range t.reads {
 		if r.missing >= manyEvents && !slices.ContainsFunc(t.reads, func(same *keyRead) bool { return same.path == r.path && same.found }) && !slices.Contains(missing, r.path) {

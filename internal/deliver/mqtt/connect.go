@@ -42,7 +42,7 @@ func (p *publisher) connect() (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn := &greeted{Conn: raw}
+	conn := &firstBytesConn{Conn: raw}
 	m, s := p.settings, &session{conn: conn, goodbye: make(chan *paho.Disconnect, 1)}
 	s.client = paho.NewClient(paho.ClientConfig{Conn: packets.NewThreadSafeConn(conn), PacketTimeout: kind.LongestAttempt, AuthHandler: noAuth{},
 		OnServerDisconnect: func(d *paho.Disconnect) { s.goodbye <- d }})
@@ -109,14 +109,14 @@ func (w webSocket) Close() error {
 	return err
 }
 
-// greeted is a connection that remembers the first four bytes that it has read.
-type greeted struct {
+// firstBytesConn is a connection that remembers the first four bytes that it has read.
+type firstBytesConn struct {
 	net.Conn
 	count int // of those bytes; only the reader uses it
 	first atomic.Uint32
 }
 
-func (g *greeted) Read(b []byte) (int, error) {
+func (g *firstBytesConn) Read(b []byte) (int, error) {
 	n, err := g.Conn.Read(b)
 	for i := 0; i < n && g.count < 4; i++ {
 		g.count++

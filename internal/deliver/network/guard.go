@@ -55,9 +55,9 @@ func within(list []netip.Prefix, ip netip.Addr) bool {
 	return slices.ContainsFunc(list, func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
-// bare returns the effective destination of ip: it drops the zone, and unwraps an
+// effectiveIP returns the effective destination of ip: it drops the zone, and unwraps an
 // IPv4 address that is embedded in an IPv6 one.
-func bare(ip netip.Addr) netip.Addr {
+func effectiveIP(ip netip.Addr) netip.Addr {
 	ip = ip.Unmap().WithZone("")
 	if b := ip.As16(); nat64.Contains(ip) {
 		return netip.AddrFrom4([4]byte(b[12:16]))
@@ -102,7 +102,7 @@ type Guard struct {
 func newGuard(host string, plain bool, allow []netip.Prefix) Guard {
 	g := Guard{plain: plain, allow: allow}
 	if ip, err := netip.ParseAddr(host); err == nil {
-		g.typed = bare(ip)
+		g.typed = effectiveIP(ip)
 	} else {
 		g.local = isLocalName(host)
 	}
@@ -116,7 +116,7 @@ var (
 
 // check returns an error for an address that must not be connected to.
 func (g Guard) check(ip netip.Addr) error {
-	ip = bare(ip)
+	ip = effectiveIP(ip)
 	r := reachOf(ip)
 	switch {
 	case r == public && g.plain:
@@ -152,7 +152,7 @@ func parseAllow(texts []string) (list []netip.Prefix, err error) {
 		if err != nil {
 			var ip netip.Addr
 			ip, err = netip.ParseAddr(text)
-			ip = bare(ip)
+			ip = effectiveIP(ip)
 			prefix = netip.PrefixFrom(ip, ip.BitLen())
 		}
 		if err != nil {

@@ -104,7 +104,7 @@ func (c *httpClient) do(ctx context.Context, build func() *http.Request) (respon
 		resp, _, err = c.once(ctx, build())
 	}
 	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil && c.Proxy == nil {
-		if cause := c.hangsUp(ctx); cause != nil {
+		if cause := c.probeEarlyClose(ctx); cause != nil {
 			err = &unreachable{cause}
 		}
 	}
@@ -214,13 +214,13 @@ func (c *httpClient) close() {
 	}
 }
 
-// hangsUp returns an error if the server closes a new connection before it has received a request.
+// probeEarlyClose returns an error if the server closes a new connection before it has received a request.
 //
 // A request that ends without a response has two possible causes. The event may crash the
 // receiver, which must count as an attempt. Or the server drops every connection, as a port
 // forwarder without a back end does, or a TLS 1.3 server that wants a client certificate.
 // That is an outage. A connection that sends nothing tells the two apart.
-func (c *httpClient) hangsUp(ctx context.Context) error {
+func (c *httpClient) probeEarlyClose(ctx context.Context) error {
 	port := map[string]string{"http": "80", "https": "443"}[c.url.Scheme]
 	conn, err := c.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(c.url.Hostname(), cmp.Or(c.url.Port(), port)))
 	if errors.Is(err, syscall.ECONNRESET) {

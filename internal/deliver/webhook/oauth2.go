@@ -58,8 +58,8 @@ type token struct {
 	worked atomic.Bool // the receiver has accepted it
 }
 
-// lasts reports whether more of the token's life is left than 10 s, or than half.
-func (t *token) lasts() bool {
+// isFresh reports whether more of the token's life is left than 10 s, or than half.
+func (t *token) isFresh() bool {
 	return t.Expiry.IsZero() || time.Until(t.Expiry) > min(10*time.Second, t.Expiry.Sub(t.issued)/2)
 }
 
@@ -211,7 +211,7 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 func (t *tokens) cached() (*token, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.current != nil && t.current.lasts() {
+	if t.current != nil && t.current.isFresh() {
 		return t.current, nil
 	}
 	if t.failure != nil && !t.failures.spend(failureCost, budgetBurst, time.Now()) {

@@ -254,7 +254,7 @@ func TestLogLinesAreLogged(t *testing.T) {
 		for _, m := range regexp.MustCompile(`\.(Info|Warn|Error)\("([^"]+)"`).FindAllSubmatch(b, -1) {
 			logged[strings.ToUpper(string(m[1]))+" `"+string(m[2])+"`"] = true
 		}
-		for _, m := range regexp.MustCompile(`\.Tell\([^"]*"([^"]+)",\s*"([^"]+)"`).FindAllSubmatch(b, -1) {
+		for _, m := range regexp.MustCompile(`\.Report\([^"]*"([^"]+)",\s*"([^"]+)"`).FindAllSubmatch(b, -1) {
 			logged["WARN `"+string(m[1])+"`"], logged["INFO `"+string(m[2])+"`"] = true, true
 		}
 	}

@@ -72,8 +72,8 @@ type stock struct {
 	eventID string
 }
 
-// promises counts the broken promises.
-type promises struct {
+// violations counts the broken promises.
+type violations struct {
 	Lost       int `json:"lost"`         // events of accepted orders that a consumer has not applied, or that are not on the stream
 	Duplicated int `json:"duplicated"`   // effects applied more than once, events more than once on the stream
 	OutOfOrder int `json:"out_of_order"` // version k+1 of an order before k
@@ -87,14 +87,14 @@ type applied struct {
 
 // verdict is the result of an outside check of a directory.
 type verdict struct {
-	promises
+	violations
 	events    int // in the log
 	consumers map[string]applied
 	checks    []store.Result
 }
 
 // kept reports whether nothing is broken.
-func (v *verdict) kept() bool { return v.promises == promises{} && allOK(v.checks) }
+func (v *verdict) kept() bool { return v.violations == violations{} && allOK(v.checks) }
 
 // audit checks a node's files and stream against the answers that the clients got.
 // list has the orders that must be there. gone has the events that must not, because

@@ -63,40 +63,40 @@ func TestAuditFindsDamage(t *testing.T) {
 		stream func(t *testing.T, n *node.Node)
 		list   []order
 		gone   []string
-		want   promises
+		want   violations
 		checks bool // verify passes: it knows nothing of the clients
 	}{
 		"nothing":                       {checks: true},
-		"a notification is missing":     {sql: `DELETE FROM notifications WHERE event_id = ` + created, want: promises{Lost: 1}},
-		"a reservation is missing":      {sql: `DELETE FROM reservations WHERE order_id = '` + second.id + `'`, want: promises{Lost: 1}},
-		"an effect was never applied":   {sql: `DELETE FROM outlog_inbox WHERE consumer = 'inventory' AND event_id = ` + created, want: promises{Lost: 1}},
-		"a cancellation had no effect":  {sql: `INSERT INTO reservations (order_id, sku, qty, event_id) SELECT aggregate_id, 'SKU-00', 1, event_id FROM outbox WHERE position = 1`, want: promises{Lost: 1}},
-		"an accepted order is missing":  {list: append(slices.Clone(list), order{id: "never", eventID: "never"}), want: promises{Lost: 1}, checks: true},
-		"a reservation was made twice":  {sql: `UPDATE reservations SET qty = 2 * qty WHERE (order_id, sku) = (SELECT order_id, sku FROM reservations LIMIT 1)`, want: promises{Duplicated: 1}},
-		"an order was placed twice":     {list: list[:19], want: promises{Duplicated: 1}, checks: true},
-		"effects in the wrong order":    {sql: `UPDATE outlog_inbox SET applied_at = applied_at - 60000000 WHERE consumer = 'inventory' AND event_id = ` + cancelled, want: promises{OutOfOrder: 1}, checks: true},
-		"an effect of no event":         {sql: `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES ('inventory', 'ghost', 1, 1)`, want: promises{Ghosts: 1}},
-		"what was undone has come back": {gone: []string{first.eventID}, want: promises{Ghosts: 1}, checks: true},
+		"a notification is missing":     {sql: `DELETE FROM notifications WHERE event_id = ` + created, want: violations{Lost: 1}},
+		"a reservation is missing":      {sql: `DELETE FROM reservations WHERE order_id = '` + second.id + `'`, want: violations{Lost: 1}},
+		"an effect was never applied":   {sql: `DELETE FROM outlog_inbox WHERE consumer = 'inventory' AND event_id = ` + created, want: violations{Lost: 1}},
+		"a cancellation had no effect":  {sql: `INSERT INTO reservations (order_id, sku, qty, event_id) SELECT aggregate_id, 'SKU-00', 1, event_id FROM outbox WHERE position = 1`, want: violations{Lost: 1}},
+		"an accepted order is missing":  {list: append(slices.Clone(list), order{id: "never", eventID: "never"}), want: violations{Lost: 1}, checks: true},
+		"a reservation was made twice":  {sql: `UPDATE reservations SET qty = 2 * qty WHERE (order_id, sku) = (SELECT order_id, sku FROM reservations LIMIT 1)`, want: violations{Duplicated: 1}},
+		"an order was placed twice":     {list: list[:19], want: violations{Duplicated: 1}, checks: true},
+		"effects in the wrong order":    {sql: `UPDATE outlog_inbox SET applied_at = applied_at - 60000000 WHERE consumer = 'inventory' AND event_id = ` + cancelled, want: violations{OutOfOrder: 1}, checks: true},
+		"an effect of no event":         {sql: `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES ('inventory', 'ghost', 1, 1)`, want: violations{Ghosts: 1}},
+		"what was undone has come back": {gone: []string{first.eventID}, want: violations{Ghosts: 1}, checks: true},
 		"a message of no event": {stream: func(t *testing.T, n *node.Node) {
 			require.NoError(t, n.Broker().PublishRaw(t.Context(), "outlog.order.OrderCreated", nil, []byte("{}")))
-		}, want: promises{Ghosts: 1}},
+		}, want: violations{Ghosts: 1}},
 		"a message twice": {stream: republish(func(m []relay.Message) []relay.Message {
 			return append(m, m[20])
-		}), want: promises{Duplicated: 1}},
+		}), want: violations{Duplicated: 1}},
 		"a message twice, that was published alone": {sql: `UPDATE outlog_publications SET first_position = 21, first_stream_seq = 21 WHERE last_position = 21`,
 			stream: republish(func(m []relay.Message) []relay.Message {
 				return append(m, m[20])
-			}), want: promises{Duplicated: 1}},
+			}), want: violations{Duplicated: 1}},
 		"a message is missing": {stream: republish(func(m []relay.Message) []relay.Message {
 			return slices.Delete(m, 5, 6)
-		}), want: promises{Lost: 1}},
+		}), want: violations{Lost: 1}},
 		"messages in the wrong order": {stream: republish(func(m []relay.Message) []relay.Message {
 			m[0], m[1] = m[1], m[0] // both of the first order
 			return m
-		}), want: promises{OutOfOrder: 1}},
+		}), want: violations{OutOfOrder: 1}},
 		"no stream": {stream: func(t *testing.T, n *node.Node) {
 			require.NoError(t, n.Broker().Publisher().Recreate(t.Context(), 1))
-		}, want: promises{Lost: 21}},
+		}, want: violations{Lost: 21}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -112,7 +112,7 @@ func TestAuditFindsDamage(t *testing.T) {
 			}
 			v, err := audit(t.Context(), node.Options{Dir: dir}, c.list, c.gone)
 			require.NoError(t, err)
-			require.Equal(t, c.want, v.promises)
+			require.Equal(t, c.want, v.violations)
 			require.Equal(t, c.checks, allOK(v.checks), "%+v", v.checks)
 			require.Equal(t, name == "nothing", v.kept())
 		})

@@ -52,9 +52,9 @@ func newClient(server *Server) *client {
 	return &client{server, &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: clients}}}
 }
 
-// together runs do for several clients at once. The first error ends them all, and
+// runConcurrently runs do for several clients at once. The first error ends them all, and
 // so does a server that ends by itself.
-func (c *client) together(ctx context.Context, n int, do func(context.Context) error) error {
+func (c *client) runConcurrently(ctx context.Context, n int, do func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {

@@ -42,7 +42,7 @@ func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error
 	d.Orders, d.Kills, d.Recovery = c.Orders, len(load.recoveries), milliseconds(load.recoveries)
 	d.cancelled = load.cancelled()
 	v, err := audit(ctx, node.Options{Dir: dir}, load.list, nil)
-	d.promises, d.Events, d.Consumers, d.checks = v.promises, v.events, v.consumers, v.checks
+	d.violations, d.Events, d.Consumers, d.checks = v.violations, v.events, v.consumers, v.checks
 	d.OK = err == nil && v.kept() && d.cleanStop == nil
 	return d, err
 }

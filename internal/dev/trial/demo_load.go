@@ -44,7 +44,7 @@ func newDemoLoad(seed uint64, count, kills int, server *Server) *demoLoad {
 // run returns when every order is accepted and every kill is done.
 func (l *demoLoad) run(ctx context.Context, p terminal.Progress) error {
 	defer p.Finish()
-	return l.together(ctx, min(clients, len(l.list)), func(ctx context.Context) error { return l.placeAll(ctx, p) })
+	return l.runConcurrently(ctx, min(clients, len(l.list)), func(ctx context.Context) error { return l.placeAll(ctx, p) })
 }
 
 // placeAll is one client: it takes order after order.

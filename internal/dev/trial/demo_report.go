@@ -16,7 +16,7 @@ type demoDocument struct {
 	Orders int  `json:"orders"` // accepted
 	Events int  `json:"events"` // in the log
 	Kills  int  `json:"kills"`  // done
-	promises
+	violations
 	Recovery  []int64            `json:"recovery_ms"` // per kill, from the kill to ready
 	Consumers map[string]applied `json:"consumers"`
 
@@ -37,7 +37,7 @@ func (d *demoDocument) Print(w io.Writer, kept string) error {
 	for _, name := range Consumers {
 		fmt.Fprintf(t, "%s\t%d events applied\n", name, d.Consumers[name].Applied)
 	}
-	d.promises.print(t)
+	d.violations.print(t)
 	printFailed(t, d.checks)
 	if d.cleanStop != nil {
 		fmt.Fprintf(t, "stop\tFAILED\t%v\n", d.cleanStop)
@@ -61,7 +61,7 @@ func joinInts(ns []int64) string {
 }
 
 // print writes a row per promise.
-func (p promises) print(t io.Writer) {
+func (p violations) print(t io.Writer) {
 	for _, row := range []struct {
 		name   string
 		broken int

@@ -57,7 +57,7 @@ func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, er
 }
 
 // auditDirectory audits the directory when the service has ended.
-func (d *tortureDocument) auditDirectory(ctx context.Context, dir string, t *torment) error {
+func (d *tortureDocument) auditDirectory(ctx context.Context, dir string, t *faultInjector) error {
 	e := t.load.expected(t.restores)
 	v, err := audit(ctx, node.Options{Dir: dir}, e.orders, e.gone)
 	if err != nil {
@@ -69,7 +69,7 @@ func (d *tortureDocument) auditDirectory(ctx context.Context, dir string, t *tor
 			d.failed(fmt.Errorf("verify: %s: %s", c.Name, c.Detail))
 		}
 	}
-	d.promises, d.Events = v.promises, v.events
+	d.violations, d.Events = v.violations, v.events
 	d.Orders, d.Cancelled, d.RolledBack = len(e.orders), e.cancelled, len(e.gone)
 	d.OK = v.kept() && len(d.Reasons) == 0
 	return nil

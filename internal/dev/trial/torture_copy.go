@@ -24,7 +24,7 @@ import (
 // startCopy starts a service on a NATS server of its own, copies its data directory, and
 // starts the copy on the same server. The copy must be held up, and never the original,
 // until `outlog identity new` gives the copy a stream of its own.
-func (t *torment) startCopy(ctx context.Context, random *rand.Rand) (err error) {
+func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err error) {
 	dir, err := os.MkdirTemp(t.dir, "copy-")
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ type service struct {
 	orders []order
 }
 
-func (t *torment) beside(dir, url string) *service {
+func (t *faultInjector) beside(dir, url string) *service {
 	s := &service{Server: NewServer(dir), nats: broker.NATS{URL: url, Subject: "outlog"}}
 	s.log = t.server.log
 	return s

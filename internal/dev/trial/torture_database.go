@@ -25,7 +25,7 @@ const (
 
 // restoreDatabase copies the database beside the running service, lets more be
 // accepted, and puts the copy back; or puts back the copy of the last time.
-func (t *torment) restoreDatabase(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) restoreDatabase(ctx context.Context, random *rand.Rand) error {
 	if t.lastCopy == nil || random.IntN(3) > 0 {
 		if err := t.copyAndGoOn(ctx, random); err != nil {
 			return err
@@ -39,7 +39,7 @@ func (t *torment) restoreDatabase(ctx context.Context, random *rand.Rand) error 
 
 // emptyDatabase truncates the database, as a command that creates a fresh one does,
 // and puts back a copy when the service has ended.
-func (t *torment) emptyDatabase(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) emptyDatabase(ctx context.Context, random *rand.Rand) error {
 	if err := t.copyAndGoOn(ctx, random); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (t *torment) emptyDatabase(ctx context.Context, random *rand.Rand) error {
 }
 
 // removeWAL removes the write-ahead log, and starts the service on what is left.
-func (t *torment) removeWAL(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error {
 	if err := t.copyAndGoOn(ctx, random); err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (t *torment) removeWAL(ctx context.Context, random *rand.Rand) error {
 
 // endsAfter takes something away from the running service, which must accept no
 // more orders and end with an error.
-func (t *torment) endsAfter(ctx context.Context, take func() error) error {
+func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error {
 	p, _ := t.server.current()
 	p.expected.Store(true)
 	if err := take(); err != nil {
@@ -103,7 +103,7 @@ func (t *torment) endsAfter(ctx context.Context, take func() error) error {
 }
 
 // copyAndGoOn copies the database and lets more orders be accepted.
-func (t *torment) copyAndGoOn(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) copyAndGoOn(ctx context.Context, random *rand.Rand) error {
 	if err := t.copyDatabase(ctx, t.older()); err != nil {
 		return fmt.Errorf("copy the database: %w", err)
 	}
@@ -112,10 +112,10 @@ func (t *torment) copyAndGoOn(ctx context.Context, random *rand.Rand) error {
 }
 
 // older is the directory of the last copy.
-func (t *torment) older() string { return filepath.Join(t.copies, "database") }
+func (t *faultInjector) older() string { return filepath.Join(t.copies, "database") }
 
 // copyDatabase makes a consistent copy in dir and notes what is in it.
-func (t *torment) copyDatabase(ctx context.Context, dir string) error {
+func (t *faultInjector) copyDatabase(ctx context.Context, dir string) error {
 	r := restore{copied: time.Now()}
 	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
 		return err
@@ -150,7 +150,7 @@ func eventIDs(ctx context.Context, path string) (map[string]bool, error) {
 }
 
 // putBack starts the service, which is down, with the last copy.
-func (t *torment) putBack(ctx context.Context) error {
+func (t *faultInjector) putBack(ctx context.Context) error {
 	t.undo(*t.lastCopy)
 	for _, suffix := range []string{"", "-wal", "-shm"} {
 		if err := os.Remove(t.database() + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -164,7 +164,7 @@ func (t *torment) putBack(ctx context.Context) error {
 }
 
 // undo records that only r is left of all runs so far.
-func (t *torment) undo(r restore) {
+func (t *faultInjector) undo(r restore) {
 	t.server.mu.Lock()
 	r.run = t.server.runs
 	t.server.mu.Unlock()

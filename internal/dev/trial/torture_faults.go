@@ -15,33 +15,33 @@ import (
 // faultKind is something that is done to the service.
 type faultKind struct {
 	name, what string
-	do         func(*torment, context.Context, *rand.Rand) error
+	do         func(*faultInjector, context.Context, *rand.Rand) error
 	impossible func() error // why it cannot be done here; nil: it always can
 }
 
 // faultKinds are all kinds; the first ends every schedule.
 var faultKinds = []faultKind{
-	{"kill", "SIGKILL and a new start", (*torment).restart, nil},
-	{"pause", "SIGSTOP, some time, SIGCONT", (*torment).freeze, freezeImpossible},
-	{"disk_full", "no space left for some time", (*torment).fillDisk, FillDiskImpossible},
-	{"stream_deleted", "the stream's directory is gone at a start", damage((*torment).deleteStream), nil},
-	{"stream_deleted_live", "it is deleted under the running service", (*torment).deleteStreamLive, nil},
-	{"tail_cut", "a file of the stream has lost its end at a start", damage((*torment).cutTail), nil},
-	{"bit_flip", "bits of a file of the stream are wrong at a start", damage((*torment).flipBits), nil},
-	{"stream_restored", "an older copy of the stream is there at a start", (*torment).restoreStream, nil},
-	{"database_restored", "an older copy of the database is there at a start", (*torment).restoreDatabase, nil},
-	{"database_emptied", "it is cut to nothing under the running service, which must end", (*torment).emptyDatabase, openFilesLocked},
-	{"wal_removed", "its write-ahead log is removed under the running service, which must end", (*torment).removeWAL, openFilesLocked},
-	{"second_name", "a second service is started on a hard link to the database, and must be refused", (*torment).startSecondName, nil},
-	{"no_temp_dir", "a start without a temporary directory", (*torment).startWithoutTempDir, nil},
+	{"kill", "SIGKILL and a new start", (*faultInjector).restart, nil},
+	{"pause", "SIGSTOP, some time, SIGCONT", (*faultInjector).freeze, freezeImpossible},
+	{"disk_full", "no space left for some time", (*faultInjector).fillDisk, FillDiskImpossible},
+	{"stream_deleted", "the stream's directory is gone at a start", damage((*faultInjector).deleteStream), nil},
+	{"stream_deleted_live", "it is deleted under the running service", (*faultInjector).deleteStreamLive, nil},
+	{"tail_cut", "a file of the stream has lost its end at a start", damage((*faultInjector).cutTail), nil},
+	{"bit_flip", "bits of a file of the stream are wrong at a start", damage((*faultInjector).flipBits), nil},
+	{"stream_restored", "an older copy of the stream is there at a start", (*faultInjector).restoreStream, nil},
+	{"database_restored", "an older copy of the database is there at a start", (*faultInjector).restoreDatabase, nil},
+	{"database_emptied", "it is cut to nothing under the running service, which must end", (*faultInjector).emptyDatabase, openFilesLocked},
+	{"wal_removed", "its write-ahead log is removed under the running service, which must end", (*faultInjector).removeWAL, openFilesLocked},
+	{"second_name", "a second service is started on a hard link to the database, and must be refused", (*faultInjector).startSecondName, nil},
+	{"no_temp_dir", "a start without a temporary directory", (*faultInjector).startWithoutTempDir, nil},
 	{"clock_set", "the clock jumps a day ahead, and then two days back", startWithFault(JumpingClock), nil},
 	{"savepoint_open", "callbacks leave savepoints open, and roll back to those of others", startWithFault(OpenSavepoints), nil},
-	{"database_copied", "a copy is started on the original's NATS server, and must leave its stream alone", (*torment).startCopy, nil},
-	{"no_descriptors", "no file can be opened for some time", (*torment).takeDescriptors, takeDescriptorsImpossible},
+	{"database_copied", "a copy is started on the original's NATS server, and must leave its stream alone", (*faultInjector).startCopy, nil},
+	{"no_descriptors", "no file can be opened for some time", (*faultInjector).takeDescriptors, takeDescriptorsImpossible},
 }
 
 // down ends the service: mostly as SIGKILL does, sometimes gracefully.
-func (t *torment) down(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) down(ctx context.Context, random *rand.Rand) error {
 	if random.IntN(4) == 0 {
 		return t.server.Stop(ctx)
 	}
@@ -49,13 +49,13 @@ func (t *torment) down(ctx context.Context, random *rand.Rand) error {
 	return nil
 }
 
-func (t *torment) restart(ctx context.Context, _ *rand.Rand) error {
+func (t *faultInjector) restart(ctx context.Context, _ *rand.Rand) error {
 	t.server.Kill()
 	return t.server.Start(ctx)
 }
 
 // freeze stops the process and lets it go on, as a laptop's lid does.
-func (t *torment) freeze(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) freeze(ctx context.Context, random *rand.Rand) error {
 	p, _ := t.server.current()
 	if err := p.freeze(); err != nil {
 		return err
@@ -65,8 +65,8 @@ func (t *torment) freeze(ctx context.Context, random *rand.Rand) error {
 }
 
 // damage returns a fault that alters the stream's files while the service is down.
-func damage(do func(*torment, *rand.Rand) error) func(*torment, context.Context, *rand.Rand) error {
-	return func(t *torment, ctx context.Context, random *rand.Rand) error {
+func damage(do func(*faultInjector, *rand.Rand) error) func(*faultInjector, context.Context, *rand.Rand) error {
+	return func(t *faultInjector, ctx context.Context, random *rand.Rand) error {
 		if err := t.down(ctx, random); err != nil {
 			return err
 		}
@@ -77,10 +77,10 @@ func damage(do func(*torment, *rand.Rand) error) func(*torment, context.Context,
 	}
 }
 
-func (t *torment) deleteStream(*rand.Rand) error { return os.RemoveAll(t.stream()) }
+func (t *faultInjector) deleteStream(*rand.Rand) error { return os.RemoveAll(t.stream()) }
 
 // deleteStreamLive deletes while the server may be adding files.
-func (t *torment) deleteStreamLive(ctx context.Context, _ *rand.Rand) error {
+func (t *faultInjector) deleteStreamLive(ctx context.Context, _ *rand.Rand) error {
 	for range 100 {
 		if os.RemoveAll(t.stream()) == nil {
 			return nil
@@ -90,7 +90,7 @@ func (t *torment) deleteStreamLive(ctx context.Context, _ *rand.Rand) error {
 }
 
 // cutTail cuts off the end of a file.
-func (t *torment) cutTail(random *rand.Rand) error {
+func (t *faultInjector) cutTail(random *rand.Rand) error {
 	name, size, err := t.pick(random)
 	if err != nil || name == "" {
 		return err
@@ -101,7 +101,7 @@ func (t *torment) cutTail(random *rand.Rand) error {
 }
 
 // flipBits flips one to eight bits of a file.
-func (t *torment) flipBits(random *rand.Rand) error {
+func (t *faultInjector) flipBits(random *rand.Rand) error {
 	name, size, err := t.pick(random)
 	if err != nil || name == "" {
 		return err
@@ -126,7 +126,7 @@ func (t *torment) flipBits(random *rand.Rand) error {
 
 // pick chooses a file of the stream that is not empty: half of the time a message
 // file. "" if there is none.
-func (t *torment) pick(random *rand.Rand) (name string, size int64, err error) {
+func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err error) {
 	sizes := map[string]int64{}
 	var blocks, others []string
 	err = filepath.WalkDir(t.stream(), func(path string, d fs.DirEntry, err error) error {
@@ -158,7 +158,7 @@ func (t *torment) pick(random *rand.Rand) (name string, size int64, err error) {
 
 // restoreStream copies the stream's directory, lets more be published, and puts
 // the copy back.
-func (t *torment) restoreStream(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) error {
 	older := filepath.Join(t.copies, "jetstream")
 	if err := t.down(ctx, random); err != nil {
 		return err

@@ -40,7 +40,7 @@ var FillDiskImpossible = sync.OnceValue(func() error {
 
 // fillDisk moves the directory to a small disk, takes its space away under load,
 // gives it back, waits until orders are accepted, and moves the directory back.
-func (t *torment) fillDisk(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
 	t.server.Kill()
 	if err := t.disk.mount(t); err != nil {
 		return errors.Join(err, t.disk.unmount(t))
@@ -74,7 +74,7 @@ func (t *torment) fillDisk(ctx context.Context, random *rand.Rand) error {
 }
 
 // mount puts a tmpfs with a copy of the directory over the directory.
-func (d *fullDisk) mount(t *torment) (err error) {
+func (d *fullDisk) mount(t *faultInjector) (err error) {
 	if d.memory, err = os.MkdirTemp("", "outlog-torture-disk-"); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (d *fullDisk) squeeze() error {
 }
 
 // unmount moves the directory back to where it was.
-func (d *fullDisk) unmount(t *torment) error {
+func (d *fullDisk) unmount(t *faultInjector) error {
 	if d.over {
 		if err := syscall.Unmount(t.dir, syscall.MNT_DETACH); err != nil {
 			return fmt.Errorf("unmount %s: %w", t.dir, err)
@@ -131,7 +131,7 @@ func (d *fullDisk) unmount(t *torment) error {
 }
 
 // release removes the small disk that an interrupted fault has left.
-func (d *fullDisk) release(t *torment) {
+func (d *fullDisk) release(t *faultInjector) {
 	if d.memory == "" {
 		return
 	}
@@ -165,7 +165,7 @@ func replaceFiles(from, to string) error {
 func takeDescriptorsImpossible() error { return nil }
 
 // takeDescriptors keeps the running service from opening file descriptors for a while.
-func (t *torment) takeDescriptors(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) takeDescriptors(ctx context.Context, random *rand.Rand) error {
 	p, _ := t.server.current()
 	var limit unix.Rlimit
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, nil, &limit); err != nil {

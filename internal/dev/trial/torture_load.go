@@ -45,7 +45,7 @@ const (
 
 // run places orders until stop is closed, then finishes those under way.
 func (l *tortureLoad) run(ctx context.Context, stop <-chan struct{}) error {
-	return l.together(ctx, clients, func(ctx context.Context) error { return l.placeAll(ctx, stop) })
+	return l.runConcurrently(ctx, clients, func(ctx context.Context) error { return l.placeAll(ctx, stop) })
 }
 
 func (l *tortureLoad) placeAll(ctx context.Context, stop <-chan struct{}) error {
@@ -62,15 +62,15 @@ func (l *tortureLoad) placeAll(ctx context.Context, stop <-chan struct{}) error 
 		l.mu.Lock()
 		l.records = append(l.records, r)
 		l.mu.Unlock()
-		if err := l.deal(ctx, r, rand.New(rand.NewPCG(l.seed^1, uint64(i)))); err != nil && ctx.Err() == nil {
+		if err := l.placeAndCancel(ctx, r, rand.New(rand.NewPCG(l.seed^1, uint64(i)))); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("order %d: %w", i, err)
 		}
 	}
 }
 
-// deal places an order, perhaps again, and perhaps cancels it. It alone writes
+// placeAndCancel places an order, perhaps again, and perhaps cancels it. It alone writes
 // the record.
-func (l *tortureLoad) deal(ctx context.Context, r *record, random *rand.Rand) error {
+func (l *tortureLoad) placeAndCancel(ctx context.Context, r *record, random *rand.Rand) error {
 	times := 1
 	if random.IntN(again) == 0 {
 		times = 2

@@ -14,13 +14,13 @@ var errNoPrlimit = errors.New("it needs prlimit, which only Linux has")
 
 func takeDescriptorsImpossible() error { return errNoPrlimit }
 
-func (t *torment) takeDescriptors(context.Context, *rand.Rand) error { return errNoPrlimit }
+func (t *faultInjector) takeDescriptors(context.Context, *rand.Rand) error { return errNoPrlimit }
 
 // fullDisk is a small disk under the data directory.
 type fullDisk struct{}
 
 func FillDiskImpossible() error { return errNoSmallDisk }
 
-func (t *torment) fillDisk(context.Context, *rand.Rand) error { return errNoSmallDisk }
+func (t *faultInjector) fillDisk(context.Context, *rand.Rand) error { return errNoSmallDisk }
 
-func (d *fullDisk) release(*torment) {}
+func (d *fullDisk) release(*faultInjector) {}

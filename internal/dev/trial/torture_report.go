@@ -16,7 +16,7 @@ type tortureDocument struct {
 	Seed   uint64         `json:"seed"`
 	Events int            `json:"events"` // in the log
 	Faults map[string]int `json:"faults"` // done, by kind
-	promises
+	violations
 	Orders     int       `json:"orders"`      // accepted, and not undone by an older copy
 	Cancelled  int       `json:"cancelled"`   // of them
 	RolledBack int       `json:"rolled_back"` // events accepted, and undone by an older copy
@@ -64,7 +64,7 @@ func (d *tortureDocument) Print(w io.Writer, kept string) error {
 	if d.RSSMaxMB > 0 {
 		fmt.Fprintf(t, "memory\t%d MiB at most\n", d.RSSMaxMB)
 	}
-	d.promises.print(t)
+	d.violations.print(t)
 	for _, r := range d.Reasons {
 		fmt.Fprintf(t, "FAILED\t%s\n", strings.ReplaceAll(r, "\n", "\n\t"))
 	}

@@ -23,8 +23,8 @@ const (
 	rssLimit = 512 << 20
 )
 
-// torment injects faults into a service under load.
-type torment struct {
+// faultInjector injects faults into a service under load.
+type faultInjector struct {
 	seed       uint64
 	dir        string
 	copies     string // directory for what is to be put back
@@ -41,9 +41,9 @@ type torment struct {
 	lastCopy   *restore // of the database, "database" in copies
 }
 
-func newTorment(seed uint64, dir, copies string, log *slog.Logger) *torment {
+func newTorment(seed uint64, dir, copies string, log *slog.Logger) *faultInjector {
 	server := NewServer(dir)
-	t := &torment{seed: seed, dir: dir, copies: copies, server: server, log: log, counts: map[string]int{},
+	t := &faultInjector{seed: seed, dir: dir, copies: copies, server: server, log: log, counts: map[string]int{},
 		load: &tortureLoad{client: newClient(server), seed: seed}}
 	for _, k := range faultKinds {
 		t.counts[k.name] = 0
@@ -57,12 +57,12 @@ func newTorment(seed uint64, dir, copies string, log *slog.Logger) *torment {
 	return t
 }
 
-func (t *torment) stream() string   { return filepath.Join(t.dir, "jetstream") }
-func (t *torment) database() string { return node.DatabasePath(t.dir) }
+func (t *faultInjector) stream() string   { return filepath.Join(t.dir, "jetstream") }
+func (t *faultInjector) database() string { return node.DatabasePath(t.dir) }
 
 // run injects faults under load for the given time, and ends with a last kill, so
 // that the service has looked at everything before it is judged.
-func (t *torment) run(ctx context.Context, long time.Duration, bar terminal.Progress) error {
+func (t *faultInjector) run(ctx context.Context, long time.Duration, bar terminal.Progress) error {
 	defer bar.Finish()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -76,7 +76,7 @@ func (t *torment) run(ctx context.Context, long time.Duration, bar terminal.Prog
 		}
 		loaded <- err
 	}()
-	err := t.hurt(ctx, long, bar)
+	err := t.injectFaults(ctx, long, bar)
 	if err != nil {
 		cancel(err)
 	}
@@ -87,7 +87,7 @@ func (t *torment) run(ctx context.Context, long time.Duration, bar terminal.Prog
 
 // watchMemory polls until ctx ends, and gives up on a service that takes too much:
 // one wrong bit in a file must not cost the machine its memory.
-func (t *torment) watchMemory(ctx context.Context, giveUp func(error)) {
+func (t *faultInjector) watchMemory(ctx context.Context, giveUp func(error)) {
 	for retry.Pause(ctx, 50*time.Millisecond) {
 		p, _ := t.server.current()
 		if p == nil {
@@ -110,8 +110,8 @@ func ignore(err, known error) error {
 	return err
 }
 
-// hurt injects fault after fault.
-func (t *torment) hurt(ctx context.Context, long time.Duration, bar terminal.Progress) error {
+// injectFaults injects fault after fault.
+func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, bar terminal.Progress) error {
 	began, shown := time.Now(), 0
 	s := newSchedule(t.seed)
 	for {
@@ -132,7 +132,7 @@ func (t *torment) hurt(ctx context.Context, long time.Duration, bar terminal.Pro
 }
 
 // inject does one fault and waits until orders are accepted again.
-func (t *torment) inject(ctx context.Context, s step) error {
+func (t *faultInjector) inject(ctx context.Context, s step) error {
 	if s.kind.impossible != nil && s.kind.impossible() != nil {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (t *torment) inject(ctx context.Context, s step) error {
 }
 
 // awaitOrder waits until one more order is accepted.
-func (t *torment) awaitOrder(ctx context.Context) (time.Duration, error) {
+func (t *faultInjector) awaitOrder(ctx context.Context) (time.Duration, error) {
 	began, before := time.Now(), t.load.accepted.Load()
 	for t.load.accepted.Load() == before {
 		if time.Since(began) > backWithin {

@@ -16,7 +16,7 @@ import (
 
 // startSecondName starts a second service on a hard link to the database. Two
 // names have two write-ahead logs, so it must be refused, and the first goes on.
-func (t *torment) startSecondName(ctx context.Context, _ *rand.Rand) (err error) {
+func (t *faultInjector) startSecondName(ctx context.Context, _ *rand.Rand) (err error) {
 	dir, err := os.MkdirTemp(t.dir, "second-name-")
 	if err != nil {
 		return err
@@ -42,7 +42,7 @@ func (t *torment) startSecondName(ctx context.Context, _ *rand.Rand) (err error)
 
 // startWithoutTempDir starts the service with a temporary directory that no process
 // can make: its parent is a file.
-func (t *torment) startWithoutTempDir(ctx context.Context, random *rand.Rand) error {
+func (t *faultInjector) startWithoutTempDir(ctx context.Context, random *rand.Rand) error {
 	if err := t.down(ctx, random); err != nil {
 		return err
 	}
@@ -51,8 +51,8 @@ func (t *torment) startWithoutTempDir(ctx context.Context, random *rand.Rand) er
 }
 
 // startWithFault starts the service with a fault that it injects itself, until its next start.
-func startWithFault(fault string) func(*torment, context.Context, *rand.Rand) error {
-	return func(t *torment, ctx context.Context, random *rand.Rand) error {
+func startWithFault(fault string) func(*faultInjector, context.Context, *rand.Rand) error {
+	return func(t *faultInjector, ctx context.Context, random *rand.Rand) error {
 		if err := t.down(ctx, random); err != nil {
 			return err
 		}

@@ -82,7 +82,7 @@ func TestEndsAfter(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				server := NewServer(t.TempDir())
-				trial := &torment{server: server, load: &tortureLoad{}}
+				trial := &faultInjector{server: server, load: &tortureLoad{}}
 				p := &process{done: make(chan struct{}), err: c.err}
 				server.set(p)
 				taken := false

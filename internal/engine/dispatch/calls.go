@@ -91,16 +91,16 @@ func (w *window) allowed(now time.Time, interval time.Duration, most int) int {
 	return min(most, 1+int(late/interval))
 }
 
-// free returns how many calls may begin now.
-func (w *window) free(now time.Time) int {
+// freeSlots returns how many calls may begin now.
+func (w *window) freeSlots(now time.Time) int {
 	if w.halted || w.exclusive || w.voided > 0 || w.unstored >= maxUnstored || w.Bytes > 0 && w.flyingBytes >= w.Bytes {
 		return 0
 	}
 	return w.allowed(now, w.interval(), max(w.Concurrency-w.flying.Len(), 0))
 }
 
-// direct reports whether fresh lines are sent without getting rows first.
-func (w *window) direct() bool { return !w.rowFirst && w.Room == nil && !w.pace.Probing() }
+// sendsWithoutRows reports whether fresh lines are sent without getting rows first.
+func (w *window) sendsWithoutRows() bool { return !w.rowFirst && w.Room == nil && !w.pace.Probing() }
 
 // lineFor returns the line whose turn it is, and its queue. Retries leave one of several slots free,
 // because each of them may run into its timeout again. Fresh lines leave one for rows that are due.
@@ -110,7 +110,7 @@ func (w *window) lineFor(now Now, free int) (*line, int) {
 		switch front := w.ready[queue].Front(); {
 		case front == nil:
 		case queue == retryLines && w.retries >= max(1, w.Concurrency-1) && !w.pace.Probing():
-		case queue == freshLines && (!w.direct() || free == 1 && w.turn == freshLines && w.claimed() == 0 && w.rowsDue(now)):
+		case queue == freshLines && (!w.sendsWithoutRows() || free == 1 && w.turn == freshLines && w.claimed() == 0 && w.rowsDue(now)):
 		default:
 			return front.Value.(*line), queue
 		}
@@ -120,7 +120,7 @@ func (w *window) lineFor(now Now, free int) (*line, int) {
 
 // next returns a call that begins now, or nil.
 func (w *window) next(now Now) *call {
-	free := w.free(now.At)
+	free := w.freeSlots(now.At)
 	if free == 0 {
 		return nil
 	}
@@ -218,7 +218,7 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		w.voided--
 		return o
 	}
-	w.land(c)
+	w.returnToLines(c)
 	n := len(c.entries)
 	if r.Taken > 0 {
 		n = min(n, r.Taken)
@@ -234,13 +234,13 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		}
 	case r.OK():
 		o = w.succeed(now, c, r, n)
-	case n > 1 && r.blames() && !r.tooMany():
+	case n > 1 && r.mayBeEventsFault() && !r.tooMany():
 		o.failed = []*Failure{w.halve(now, c, r, n)}
 	default:
 		o.failed = w.fail(now, c, r, n)
 	}
 	for _, l := range slices.Compact(c.lines) {
-		if l.stored && len(l.entries) > 0 && (w.halted || !w.direct()) {
+		if l.stored && len(l.entries) > 0 && (w.halted || !w.sendsWithoutRows()) {
 			w.release(l)
 		}
 		if w.settle(l); !r.OK() && l.queue != nil {
@@ -255,8 +255,8 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 	return o
 }
 
-// land puts the events of a call back at the front of their lines.
-func (w *window) land(c *call) {
+// returnToLines puts the events of a call back at the front of their lines.
+func (w *window) returnToLines(c *call) {
 	w.flying.Remove(c.place)
 	if w.exclusive = false; c.retry {
 		w.retries--
@@ -335,9 +335,9 @@ func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
 		}
 		f := failureOf(c, e, r)
 		w.pace.Weigh(f)
-		f.excused = f.excused || n > 1 && f.blames()
+		f.excused = f.excused || n > 1 && f.mayBeEventsFault()
 		w.pace.Fail(now.At, f)
-		if n == 1 && f.blames() { // this event was the trouble of its batches, and not their size
+		if n == 1 && f.mayBeEventsFault() { // this event was the trouble of its batches, and not their size
 			w.batch = min(max(w.batch, e.batch), w.Batch)
 		}
 		w.park(l)

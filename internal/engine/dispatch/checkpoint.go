@@ -74,7 +74,7 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 		now, room := d.now(), d.room()
 		wait, needed := d.w.untilCheckpoint(now, room)
 		due = needed && wait <= 0 || d.orphans && d.w.voided == 0
-		newest = d.w.pace.Probing() && d.w.pace.Newest() && d.w.wanted(now, room) > 0
+		newest = d.w.pace.Probing() && d.w.pace.Newest() && d.w.linesToClaim(now, room) > 0
 	})
 	if !due {
 		return nil
@@ -99,7 +99,7 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 		d.w.urgent = len(p.resuming) > 0 && len(p.resuming) < len(d.leased)
 		var err error
 		p.number, err = d.tail.checkpoint()
-		d.tailed(err)
+		d.noteTailWrite(err)
 		d.pending = p
 	})
 	return nil

@@ -168,7 +168,7 @@ func (d *Dispatcher) Run(ctx context.Context) {
 func (d *Dispatcher) turn(ctx context.Context, stale, more bool) (wait time.Duration, busy, finished bool) {
 	d.locked(func() { d.w.more, d.w.searched, d.wakesAt = d.w.more || more, d.w.searched && !more, time.Time{} })
 	err := d.work(ctx, stale)
-	d.trouble.Tell(ctx, d.o.Logger, err, "deliveries are blocked by the database", "deliveries are stored again")
+	d.trouble.Report(ctx, d.o.Logger, err, "deliveries are blocked by the database", "deliveries are stored again")
 	d.locked(func() {
 		now := d.now()
 		d.launch(d.startable(now))
@@ -309,7 +309,7 @@ func (d *Dispatcher) cutOff() (again bool) {
 func (d *Dispatcher) end(stored bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.w.void(0); stored && d.row.Generation != 0 {
+	if d.w.reset(0); stored && d.row.Generation != 0 {
 		_ = d.tail.remove() // its records are stored, so they do no harm
 	}
 	d.tail.close()
@@ -330,7 +330,7 @@ func (d *Dispatcher) Trouble() (time.Time, string) { return d.trouble.Status() }
 // report publishes the window's state. The caller holds d.mu.
 func (d *Dispatcher) report(now Now) {
 	w := d.w
-	l := Limits{Rate: w.interval() > 0 && w.nextAt.Sub(now.At) > -rateSlack, Room: w.Room != nil && w.backlog(now) && w.wanted(now, d.room()) == 0}
+	l := Limits{Rate: w.interval() > 0 && w.nextAt.Sub(now.At) > -rateSlack, Room: w.Room != nil && w.backlog(now) && w.linesToClaim(now, d.room()) == 0}
 	if l != d.Limits() {
 		d.limits.Store(new(l))
 	}

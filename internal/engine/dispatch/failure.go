@@ -25,7 +25,7 @@ type Failure struct {
 }
 
 // Counts reports whether the failure uses up one of the event's attempts.
-func (f *Failure) Counts() bool { return f.blames() && !f.excused }
+func (f *Failure) Counts() bool { return f.mayBeEventsFault() && !f.excused }
 
 // cause returns why an event waits after a failure.
 func (f *Failure) cause() string {

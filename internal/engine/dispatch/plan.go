@@ -38,9 +38,9 @@ func (w *window) claimed() int { return w.ready[storedLines].Len() + w.ready[ret
 
 func (w *window) rowsDue(now Now) bool { return !w.dueAt.IsZero() && !w.dueAt.After(now.Stored) }
 
-// wanted returns how many lines a checkpoint may claim. room is what Settings.Room leaves.
-func (w *window) wanted(now Now, room int) int {
-	switch n := min(w.free(now.At), room) - w.claimed(); {
+// linesToClaim returns how many lines a checkpoint may claim. room is what Settings.Room leaves.
+func (w *window) linesToClaim(now Now, room int) int {
+	switch n := min(w.freeSlots(now.At), room) - w.claimed(); {
 	case w.halted || w.voided > 0 || w.pace.Left(now.At) > 0 || w.bytes[1] >= maxBytes:
 		return 0
 	case w.pace.Probing():
@@ -56,14 +56,14 @@ func (w *window) wanted(now Now, room int) int {
 
 // waits reports whether an event waits for a claim.
 func (w *window) waits(now Now) bool {
-	return w.rowsDue(now) || !w.direct() && w.ready[freshLines].Len() > 0
+	return w.rowsDue(now) || !w.sendsWithoutRows() && w.ready[freshLines].Len() > 0
 }
 
 // untilCheckpoint returns the time until a checkpoint is due, and false if none is needed.
 func (w *window) untilCheckpoint(now Now, room int) (time.Duration, bool) {
 	every := checkpointEvery
 	switch {
-	case w.urgent, w.halted && w.dirty(), w.unstored >= maxUnstored/2, w.waits(now) && w.wanted(now, room) > 0:
+	case w.urgent, w.halted && w.dirty(), w.unstored >= maxUnstored/2, w.waits(now) && w.linesToClaim(now, room) > 0:
 		return 0, true
 	case len(w.lines) == 0:
 		every = checkpointIdle
@@ -75,11 +75,11 @@ func (w *window) untilCheckpoint(now Now, room int) (time.Duration, bool) {
 // before their calls get them now. They share the turns with the rows that are due. inLog and inRows are
 // the newest untried events without and with a row, for a probe that takes a new one. Both may be nil.
 func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
-	c := claims{lines: w.wanted(now, room), probe: w.pace.Probing(), events: 1, bytes: maxBytes - w.bytes[1]}
+	c := claims{lines: w.linesToClaim(now, room), probe: w.pace.Probing(), events: 1, bytes: maxBytes - w.bytes[1]}
 	fresh := &w.ready[freshLines]
-	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.low() == w.read)
+	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.safeCursor() == w.read)
 	switch {
-	case w.direct():
+	case w.sendsWithoutRows():
 		c.events = max(claimFollowing, w.batch)
 		return c
 	case !w.rowFirst && w.Room == nil: // the aggregate continues at once if its probe succeeds
@@ -139,22 +139,22 @@ func (w *window) parkNewest(e *outbox.Record) string {
 
 // readable returns how many positions and bytes of the log the window takes now.
 func (w *window) readable() (positions, bytes int) {
-	positions, bytes = maxSpan-int(w.read-w.low()), maxBytes-w.bytes[0]
+	positions, bytes = maxSpan-int(w.read-w.safeCursor()), maxBytes-w.bytes[0]
 	if !w.more || w.halted || w.rewound || w.voided > 0 || positions < maxSpan/16 || bytes <= 0 || w.ready[freshLines].Len() >= max(enoughLines, 2*w.Concurrency*w.batch) {
 		return 0, 0
 	}
 	return positions, bytes
 }
 
-// crowded reports whether a few aggregates fill the window although a slot is free.
-func (w *window) crowded(now Now) bool {
+// isMonopolized reports whether a few aggregates fill the window although a slot is free.
+func (w *window) isMonopolized(now Now) bool {
 	positions, _ := w.readable()
-	return positions == 0 && w.more && !w.searched && !w.rewound && w.ready[freshLines].Len() == 0 && w.free(now.At) > 0 && w.low() < w.read
+	return positions == 0 && w.more && !w.searched && !w.rewound && w.ready[freshLines].Len() == 0 && w.freeSlots(now.At) > 0 && w.safeCursor() < w.read
 }
 
 // evict gives rows to the line that holds the cursor, so that other aggregates get into the window.
 func (w *window) evict() {
-	if w.low() < w.read && len(w.fresh) > 0 {
+	if w.safeCursor() < w.read && len(w.fresh) > 0 {
 		w.park(w.fresh[0].line)
 	}
 }
@@ -190,7 +190,7 @@ func (w *window) tick(now Now, room int) time.Duration {
 	if w.backlog(now) {
 		soon(w.nextAt.Sub(now.At))
 	}
-	if positions, _ := w.readable(); positions > 0 || w.crowded(now) {
+	if positions, _ := w.readable(); positions > 0 || w.isMonopolized(now) {
 		return 0
 	}
 	if d, needed := w.untilCheckpoint(now, room); needed {

@@ -28,7 +28,7 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 		w := d.w
 		switch {
 		case row.Generation != before.Generation:
-			w.void(row.Position)
+			w.reset(row.Position)
 			d.tail.begin(row)
 			d.orphans, d.searched = before.Generation != 0, 0
 		case d.o.Follows && (row.Position != w.cursor || row.Late != before.Late): // a mirror's log also grows below its end
@@ -81,7 +81,7 @@ func (d *Dispatcher) read(ctx context.Context) error {
 		after, epoch = d.w.read, d.w.epoch
 		if rows, bytes = d.w.readable(); rows > 0 {
 			d.w.more = false
-		} else if d.w.crowded(d.now()) {
+		} else if d.w.isMonopolized(d.now()) {
 			crowd = slices.Collect(maps.Keys(d.w.lines))
 		}
 	})

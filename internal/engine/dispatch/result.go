@@ -98,7 +98,7 @@ func (r Result) limited() bool { return r.Verdict == Throttled || r.Verdict == F
 // tooMany reports whether the receiver has said that it gets too many calls.
 func (r Result) tooMany() bool { return r.Busy && r.Code == http.StatusTooManyRequests }
 
-// blames reports whether an event of the call may be the cause of its failure.
-func (r Result) blames() bool {
+// mayBeEventsFault reports whether an event of the call may be the cause of its failure.
+func (r Result) mayBeEventsFault() bool {
 	return r.Verdict == Failed || r.Verdict == Abandoned || r.Verdict == Invalid
 }

@@ -88,7 +88,7 @@ func (d *Dispatcher) mayCall() bool {
 // finish passes a result to the window, the tail and the journal. The caller holds d.mu.
 func (d *Dispatcher) finish(now Now, c *call, r Result) {
 	o := d.w.finish(now, c, r)
-	d.tailed(d.tail.write(o.done))
+	d.noteTailWrite(d.tail.write(o.done))
 	for _, e := range o.sent {
 		d.o.Journal.Succeeded(1, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.Attempts + 1, Status: r.Code, Request: r.Request, Answer: r.Answer, Duration: r.Took, At: now.Stored}, o.recovered)
 	}
@@ -97,9 +97,9 @@ func (d *Dispatcher) finish(now Now, c *call, r Result) {
 	}
 }
 
-// tailed makes every further event wait for its row if the tail could not be written. The caller
+// noteTailWrite makes every further event wait for its row if the tail could not be written. The caller
 // holds d.mu.
-func (d *Dispatcher) tailed(err error) {
+func (d *Dispatcher) noteTailWrite(err error) {
 	if err != nil && !d.w.rowFirst {
 		d.o.Logger.Warn("recent results cannot be written to their file, so deliveries are slower until the next start", "error", err)
 		d.w.rowFirst = true

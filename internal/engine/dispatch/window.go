@@ -254,8 +254,8 @@ func (w *window) yield(a outbox.Aggregate) bool {
 	return false
 }
 
-// low returns the position up to which every event is finished or has a row.
-func (w *window) low() int64 {
+// safeCursor returns the position up to which every event is finished or has a row.
+func (w *window) safeCursor() int64 {
 	for len(w.fresh) > 0 && w.fresh[0].line == nil {
 		w.fresh[0], w.fresh = nil, w.fresh[1:]
 	}
@@ -268,7 +268,7 @@ func (w *window) low() int64 {
 // rewind forgets all events that are not in flight, so that the log is read again after position
 // from, or after the last finished one if that is lower.
 func (w *window) rewind(from int64) {
-	w.read, w.more = min(from, w.low()), true
+	w.read, w.more = min(from, w.safeCursor()), true
 	w.epoch++
 	for _, l := range w.lines {
 		if !l.stored {
@@ -306,9 +306,9 @@ func (w *window) configure(s *Settings) {
 	w.rewind(w.read)
 }
 
-// void forgets everything, because the consumer was reset. The results of the calls in flight are
+// reset forgets everything, because the consumer was reset. The results of the calls in flight are
 // ignored, and no call starts until they have ended.
-func (w *window) void(cursor int64) {
+func (w *window) reset(cursor int64) {
 	w.voided += w.flying.Len()
 	for c := range w.eachCall {
 		c.void = true
@@ -324,12 +324,14 @@ func (w *window) void(cursor int64) {
 }
 
 // dirty reports whether there is something to store.
-func (w *window) dirty() bool { return len(w.touched)+len(w.changes.done) > 0 || w.low() > w.cursor }
+func (w *window) dirty() bool {
+	return len(w.touched)+len(w.changes.done) > 0 || w.safeCursor() > w.cursor
+}
 
 // take returns what has to be stored. The driver calls committed once it is.
 func (w *window) take(now time.Time) changes {
 	c := w.changes
-	c.cursor = w.low()
+	c.cursor = w.safeCursor()
 	for _, l := range w.touched {
 		if c.lines, l.changed = append(c.lines, l.aggregate), false; len(l.entries) > 0 {
 			c.reserved = append(c.reserved, l.entries[0].EventID)

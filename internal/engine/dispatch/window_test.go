@@ -95,7 +95,7 @@ func (m *world) restart() {
 		}
 	}
 	m.calls, m.open, m.tail, m.w = nil, nil, nil, newWindow(m.settings())
-	m.w.void(m.cursor)
+	m.w.reset(m.cursor)
 	for _, r := range m.log {
 		m.next(r.AggregateID)
 	}
@@ -323,9 +323,9 @@ func TestNewSettingsEndOldWaits(t *testing.T) {
 	w := newWindow(&Settings{Concurrency: 8, Batch: 1, Rate: 1.0 / 3600})
 	w.add(now, []arrival{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
 	require.NotNil(t, w.next(now))
-	require.Zero(t, w.free(now.At))
+	require.Zero(t, w.freeSlots(now.At))
 	w.configure(&Settings{Concurrency: 8, Batch: 1, Rate: 100})
-	require.NotZero(t, w.free(now.At))
+	require.NotZero(t, w.freeSlots(now.At))
 
 	w.pace.gap = longestGap
 	w.configure(&Settings{Concurrency: 4, Batch: 1})

@@ -26,5 +26,5 @@ func NullTime(micros sql.Null[int64]) *time.Time {
 	if !micros.Valid {
 		return nil
 	}
-	return known(time.UnixMicro(micros.V))
+	return timeOrNil(time.UnixMicro(micros.V))
 }

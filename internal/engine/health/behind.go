@@ -22,17 +22,17 @@ const (
 // A backlog is compared with a count that is at least trendFrom and usually about trendOver old.
 const trendFrom, trendOver = 10 * time.Second, 2 * time.Minute
 
-// counted is a backlog at one time.
-type counted struct {
+// backlogSample is a backlog at one time.
+type backlogSample struct {
 	at  time.Time
 	due int64
 }
 
 // counts are two counts of one backlog, the older first.
-type counts [2]counted
+type counts [2]backlogSample
 
 // add notes a count, and returns the trend since the older one.
-func (c *counts) add(now counted) Trend {
+func (c *counts) add(now backlogSample) Trend {
 	if c[0].at.IsZero() {
 		*c = counts{now, now}
 	} else if now.at.Sub(c[1].at) >= trendOver {

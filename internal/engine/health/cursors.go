@@ -159,7 +159,7 @@ func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([
 		if err != nil {
 			return nil, fmt.Errorf("consumer %s: %w", c.Name, err)
 		}
-		c.LastSuccess = known(p.SucceededAt)
+		c.LastSuccess = timeOrNil(p.SucceededAt)
 		if c.Running && p.Gap > 0 {
 			c.Pace = 1 / p.Gap.Seconds()
 		}

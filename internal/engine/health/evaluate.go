@@ -142,7 +142,7 @@ func (l *reasons) stream(f Facts, writes bool) {
 		}
 		l.notReady(relay, Unstreamed, since, fmt.Sprintf("blocked for %v: %s", f.Now.Sub(since).Round(time.Second), r.Outage.Why), advice)
 	}
-	if r.stand() && up && writes && !l.has(relay) {
+	if r.isStalled() && up && writes && !l.has(relay) {
 		l.hang(relay, Unstreamed, f.Now.Add(-r.Still), r.text("published"), "restart the service; no event is lost by that")
 	}
 	if r.Risk != "" {
@@ -171,7 +171,7 @@ func (l *reasons) upstream(f Facts) {
 	l.setAside(part, parked.Upstream, u.Backlog, f.Now)
 }
 
-func (s Stands) stand() bool { return s.Still > Patience && s.Waits > Patience }
+func (s Stands) isStalled() bool { return s.Still > Patience && s.Waits > Patience }
 
 func (s Stands) text(done string) string {
 	return fmt.Sprintf("nothing was %s for %v, and the oldest event has waited for %v", done, s.Still.Round(time.Second), s.Waits.Round(time.Second))

@@ -193,7 +193,7 @@ func (t *Incidents) Unproven(now time.Time, list []Reason, targets map[string]Pr
 			continue
 		}
 		name, _ := i.Consumer()
-		r := Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Since: known(i.Since),
+		r := Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Since: timeOrNil(i.Since),
 			Detail: name + " has received nothing since it stalled at " + clock(i.Since, now), Advice: "the incident ends with its next delivery"}
 		if target.Acknowledged {
 			r.Detail += "; the incident is acknowledged"

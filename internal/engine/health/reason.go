@@ -71,7 +71,7 @@ type reasons []Reason
 
 // notReady adds a problem for which events or writes stand still.
 func (l *reasons) notReady(component, symptom string, since time.Time, detail, advice string) {
-	*l = append(*l, Reason{Component: component, Symptom: symptom, Severity: Problem, NotReady: true, Since: known(since), Detail: detail, Advice: advice})
+	*l = append(*l, Reason{Component: component, Symptom: symptom, Severity: Problem, NotReady: true, Since: timeOrNil(since), Detail: detail, Advice: advice})
 }
 
 // hang adds a problem that shows that outlog itself makes no progress.
@@ -89,7 +89,7 @@ func Hung(component, symptom string, since time.Time, detail, advice string) Rea
 
 // add adds a reason with which events go on.
 func (l *reasons) add(component, symptom, severity string, since time.Time, detail, advice string) {
-	*l = append(*l, Reason{Component: component, Symptom: symptom, Severity: severity, Since: known(since), Detail: detail, Advice: advice})
+	*l = append(*l, Reason{Component: component, Symptom: symptom, Severity: severity, Since: timeOrNil(since), Detail: detail, Advice: advice})
 }
 
 // has reports whether a component has a reason already.
@@ -123,7 +123,7 @@ func Sort(l []Reason) []Reason {
 	})
 }
 
-func known(t time.Time) *time.Time {
+func timeOrNil(t time.Time) *time.Time {
 	if t.IsZero() {
 		return nil
 	}

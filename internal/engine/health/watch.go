@@ -68,7 +68,7 @@ func (w *Watch) DatedReasons(f Facts, others []Reason) []Reason {
 	for i := range f.Consumers {
 		if c := &f.Consumers[i]; c.nearLimit() && !c.Paused {
 			backlogs[c.Name] = cmp.Or(w.backlogs[c.Name], &counts{})
-			c.Trend = backlogs[c.Name].add(counted{f.Now, c.Waits.Due})
+			c.Trend = backlogs[c.Name].add(backlogSample{f.Now, c.Waits.Due})
 		}
 	}
 	w.backlogs = backlogs
@@ -165,7 +165,7 @@ func (w *Watch) date(now time.Time, list []Reason) []Reason {
 		}
 		since[r.key()] = first
 		if r.Since == nil || r.Symptom == Retried {
-			r.Since = known(first)
+			r.Since = timeOrNil(first)
 		}
 	}
 	markLasting(now, list)

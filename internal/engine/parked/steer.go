@@ -117,11 +117,11 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, n Note, eventIDs ...st
 		WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
 		return 0, err
 	}
-	return count, q.lineUp(ctx, tx, ids)
+	return count, q.blockOutOfTurn(ctx, tx, ids)
 }
 
-// lineUp blocks those of some due events that another event of their aggregate precedes.
-func (q Queue) lineUp(ctx context.Context, tx *store.Tx, ids string) error {
+// blockOutOfTurn blocks those of some due events that another event of their aggregate precedes.
+func (q Queue) blockOutOfTurn(ctx context.Context, tx *store.Tx, ids string) error {
 	const sameAggregate = `SELECT 1 FROM outlog_parked e WHERE e.aggregate_id = k.aggregate_id AND e.aggregate_type = k.aggregate_type AND e.consumer = ?1`
 	behind, err := store.All(ctx, tx, func(rows *sql.Rows, r *outbox.Record) error {
 		return rows.Scan(&r.EventID, &r.Position, &r.AggregateType, &r.AggregateID)
@@ -191,7 +191,7 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, n Note, positions ...in
 	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE `+listed, q.Consumer, ids); err != nil {
 		return 0, err
 	}
-	return count, q.lineUp(ctx, tx, ids)
+	return count, q.blockOutOfTurn(ctx, tx, ids)
 }
 
 // Nudge ends the back-off of the whole consumer, also if another process runs it. It does

@@ -67,7 +67,7 @@ func (l *Loop) Run(ctx context.Context) {
 		began := time.Now()
 		err := errors.Join(l.events(ctx), l.records(ctx), l.inboxes(ctx), l.history(ctx))
 		l.memory.noteRound(time.Since(began), between)
-		l.trouble.Tell(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
+		l.trouble.Report(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
 	}
 }
 

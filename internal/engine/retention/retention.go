@@ -111,7 +111,7 @@ func (r *run) all(ctx context.Context) error {
 	}
 	var err error
 	if r.Needs.PassParked, err = PassesParked(ctx, r.db.Reader()); err == nil {
-		err = r.look(ctx)
+		err = r.readLogStart(ctx)
 	}
 	if r.result.From = r.result.Through; err == nil {
 		err = r.revisitKept(ctx)
@@ -126,7 +126,7 @@ func (r *run) all(ctx context.Context) error {
 		}
 		err = r.delete(ctx, events)
 		if isOutdated(err) {
-			err = r.look(ctx)
+			err = r.readLogStart(ctx)
 		}
 	}
 	return err
@@ -156,7 +156,7 @@ func (r *run) revisitKept(ctx context.Context) error {
 		finished := slices.DeleteFunc(slices.Clone(page), func(e outbox.Extent) bool { return e.Kept })
 		if err := r.delete(ctx, finished); isOutdated(err) {
 			r.revisit = 0
-			return r.look(ctx)
+			return r.readLogStart(ctx)
 		} else if err != nil {
 			return err
 		}
@@ -165,8 +165,8 @@ func (r *run) revisitKept(ctx context.Context) error {
 	return nil
 }
 
-// look reads where the log begins, and its size if the rule has one.
-func (r *run) look(ctx context.Context) (err error) {
+// readLogStart reads where the log begins, and its size if the rule has one.
+func (r *run) readLogStart(ctx context.Context) (err error) {
 	if r.result.Through, err = r.log.Horizon(ctx); err != nil || r.MaxBytes == 0 {
 		return err
 	}

@@ -14,15 +14,15 @@ const failuresShown = 3
 
 var errOutOfStep = errors.New("its events do not continue where its log ends here")
 
-// doubts holds recent evidence about single sites. Any site can produce it, so it leads to a
+// suspicions holds recent evidence about single sites. Any site can produce it, so it leads to a
 // reason but never to an outage. It expires after SilentAfter. The zero value is empty.
-type doubts struct {
+type suspicions struct {
 	mu       sync.Mutex
-	rivals   map[string]doubt // the sites that get responses from two headquarters
-	failures map[string]doubt // the sites whose requests fail in a row
+	rivals   map[string]suspicion // the sites that get responses from two headquarters
+	failures map[string]suspicion // the sites whose requests fail in a row
 }
 
-type doubt struct {
+type suspicion struct {
 	since, last time.Time
 	count       int
 	names       []string // of the rivals
@@ -30,16 +30,16 @@ type doubt struct {
 }
 
 // noteRivals records which headquarters a site has reported; none ends the doubt.
-func (d *doubts) noteRivals(site string, names []string) {
-	d.note(&d.rivals, site, len(names) > 0, doubt{names: names})
+func (d *suspicions) noteRivals(site string, names []string) {
+	d.note(&d.rivals, site, len(names) > 0, suspicion{names: names})
 }
 
 // noteFailure records why a site's events were not stored; nil ends the doubt.
-func (d *doubts) noteFailure(site string, err error) {
-	d.note(&d.failures, site, err != nil, doubt{err: err})
+func (d *suspicions) noteFailure(site string, err error) {
+	d.note(&d.failures, site, err != nil, suspicion{err: err})
 }
 
-func (d *doubts) note(in *map[string]doubt, site string, holds bool, next doubt) {
+func (d *suspicions) note(in *map[string]suspicion, site string, holds bool, next suspicion) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !holds {
@@ -47,7 +47,7 @@ func (d *doubts) note(in *map[string]doubt, site string, holds bool, next doubt)
 		return
 	}
 	if *in == nil {
-		*in = map[string]doubt{}
+		*in = map[string]suspicion{}
 	}
 	next.last, next.since = time.Now(), time.Now()
 	if before, ok := (*in)[site]; ok {
@@ -59,10 +59,10 @@ func (d *doubts) note(in *map[string]doubt, site string, holds bool, next doubt)
 
 // current returns the sites with at least this many entries in a row, by name, and the doubt
 // about the first.
-func (d *doubts) current(in *map[string]doubt, atLeast int) (sites []string, first doubt) {
+func (d *suspicions) current(in *map[string]suspicion, atLeast int) (sites []string, first suspicion) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	maps.DeleteFunc(*in, func(_ string, x doubt) bool { return time.Since(x.last) > SilentAfter })
+	maps.DeleteFunc(*in, func(_ string, x suspicion) bool { return time.Since(x.last) > SilentAfter })
 	sites = slices.DeleteFunc(slices.Sorted(maps.Keys(*in)), func(site string) bool { return (*in)[site].count < atLeast })
 	if len(sites) > 0 {
 		first = (*in)[sites[0]]

@@ -124,15 +124,15 @@ func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []flee
 	return err
 }
 
-// former is the log that the node of a Begin leaves, as headquarters has it.
-type former struct {
+// previousLog is the log that the node of a Begin leaves, as headquarters has it.
+type previousLog struct {
 	number  int64 // 0 if headquarters does not have it
 	lastSeq uint64
 }
 
 // takeOver records what is missing between the site's earlier logs and the new log l.
 func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question) error {
-	var f former
+	var f previousLog
 	if q.From != nil { // it is another site's if the node is a copy with a token of its own
 		_, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, last_seq FROM fleet_logs WHERE name = ? AND log_id = ?`, q.From.Name, l.logID), &f.number, &f.lastSeq)
 		if err != nil {
@@ -159,7 +159,7 @@ func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question)
 
 // countPruned records that l brings no event up to position q.Prev, and how many of those
 // headquarters lacks. A difference of positions is no count, because a backup leaves a gap in them.
-func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Question, f former) error {
+func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Question, f previousLog) error {
 	continues, err := kept(ctx, tx, q)
 	if err != nil {
 		return err
@@ -207,7 +207,7 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 // noteGap marks the log that the site used before l, if its node may have had events that it
 // never reported. The node's next request removes the mark, because l is then a copy. If
 // headquarters has no such log although the node had one, it marks l itself.
-func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f former) error {
+func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f previousLog) error {
 	var before int64
 	var sameDirectory, captures, isUnheard bool
 	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unheard+`
@@ -253,7 +253,7 @@ func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) err
 				l.MissingEvents += l.lost
 			}
 		}
-		abandoned := l != last && !together(l, last, now)
+		abandoned := l != last && !runConcurrently(l, last, now)
 		if !abandoned && l.Gap != EarlierGap {
 			l.Gap = ""
 		}

@@ -51,7 +51,7 @@ type Headquarters struct {
 
 	turns   *turns
 	uploads uploads
-	doubts  doubts
+	doubts  suspicions
 
 	rejections rejections
 	tendEvery  time.Duration
@@ -140,7 +140,7 @@ func (h *Headquarters) Run(ctx context.Context) {
 func (h *Headquarters) serve(ctx context.Context, l *link) {
 	defer l.line.Close()
 	tell := func(err error) {
-		l.down.Tell(ctx, h.opts.Logger, err, "sites cannot reach headquarters this way", "sites reach headquarters again", "way", l.name)
+		l.down.Report(ctx, h.opts.Logger, err, "sites cannot reach headquarters this way", "sites reach headquarters again", "way", l.name)
 	}
 	for ctx.Err() == nil {
 		err := h.listen(ctx, l, func() { tell(nil) })
@@ -196,5 +196,5 @@ func (h *Headquarters) stored(ctx context.Context, site string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.tried = time.Now()
-	h.full.Tell(ctx, h.opts.Logger, err, "events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
+	h.full.Report(ctx, h.opts.Logger, err, "events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
 }

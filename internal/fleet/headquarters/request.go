@@ -45,7 +45,7 @@ func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question
 	}
 	switch q.Do {
 	case fleet.Look:
-		return h.look(ctx, site, q)
+		return h.reportTail(ctx, site, q)
 	case fleet.Part:
 		return h.part(ctx, site, q)
 	case fleet.Begin:
@@ -90,8 +90,8 @@ func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Que
 	return a, err
 }
 
-// look says where a site's log ends here.
-func (h *Headquarters) look(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
+// reportTail says where a site's log ends here.
+func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	r := h.db.Reader()
 	l, found, err := find(ctx, r, site, q.Name)
 	switch {
@@ -113,7 +113,7 @@ func (h *Headquarters) look(ctx context.Context, site string, q *fleet.Question)
 			a.Reported = h.reported(&l, q)
 		}
 		if a.Reported == nil {
-			return a, h.see(ctx, &l, q)
+			return a, h.noteSighting(ctx, &l, q)
 		}
 	}
 	a.Kept, err = kept(ctx, r, q)
@@ -139,7 +139,7 @@ func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question)
 		return a, err
 	}
 	a.Stored = 1
-	return a, h.see(ctx, &l, q)
+	return a, h.noteSighting(ctx, &l, q)
 }
 
 // check refuses a request that no real node would send.

@@ -27,8 +27,8 @@ type sighting struct {
 	failedID, failure string
 }
 
-// sight returns what a request says about the log l.
-func sight(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, now time.Time) (s sighting, err error) {
+// sightingOf returns what a request says about the log l.
+func sightingOf(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, now time.Time) (s sighting, err error) {
 	s = sighting{seq: l.lastSeq, at: now.UnixMicro(), parked: q.Parked, head: q.Head, backlog: -1, lost: l.lost, lostIDs: l.lostIDs}
 	if q.Waits > 0 {
 		s.waitsSince = now.Add(-time.Duration(q.Waits) * time.Millisecond).UnixMicro()
@@ -78,9 +78,9 @@ func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 	return nil
 }
 
-// see remembers a request that stores nothing itself.
-func (h *Headquarters) see(ctx context.Context, l *siteLog, q *fleet.Question) error {
-	s, err := sight(ctx, h.db.Reader(), l, q, h.db.Now())
+// noteSighting remembers a request that stores nothing itself.
+func (h *Headquarters) noteSighting(ctx context.Context, l *siteLog, q *fleet.Question) error {
+	s, err := sightingOf(ctx, h.db.Reader(), l, q, h.db.Now())
 	if err == nil {
 		h.mu.Lock()
 		h.seen[l.number] = s
@@ -91,7 +91,7 @@ func (h *Headquarters) see(ctx context.Context, l *siteLog, q *fleet.Question) e
 
 // storeSighting stores what a request says in that request's own transaction.
 func (h *Headquarters) storeSighting(ctx context.Context, tx *store.Tx, l *siteLog, q *fleet.Question, refusedID, reason string) error {
-	s, err := sight(ctx, tx, l, q, tx.Now())
+	s, err := sightingOf(ctx, tx, l, q, tx.Now())
 	if err != nil {
 		return err
 	}

@@ -292,7 +292,7 @@ func (s *Site) deriveState(now, restored time.Time) {
 		s.LagSeconds = max(0, now.Sub(last.waits).Seconds())
 	}
 	s.blocked = last.RefusedID != ""
-	s.copied = len(s.Logs) > 1 && together(last, &s.Logs[len(s.Logs)-2], now)
+	s.copied = len(s.Logs) > 1 && runConcurrently(last, &s.Logs[len(s.Logs)-2], now)
 	switch {
 	case last.moved:
 		s.State = Moved
@@ -319,8 +319,8 @@ func (s *Site) deriveState(now, restored time.Time) {
 	}
 }
 
-// together reports whether the nodes of two logs run at the same time.
-func together(a, b *Log, now time.Time) bool {
+// runConcurrently reports whether the nodes of two logs run at the same time.
+func runConcurrently(a, b *Log, now time.Time) bool {
 	for _, l := range []*Log{a, b} {
 		if now.Sub(l.LastSeen) > SilentAfter || !l.LastSeen.After(a.BeganAt) || !l.LastSeen.After(b.BeganAt) {
 			return false

@@ -125,7 +125,7 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 			a.Error = fleet.Conflict
 			return nil
 		case l.eventID == "" && l.through == 0 && q.Prev > 0 && q.Report == nil: // an older site says only now where its log begins
-			if err := l.countPruned(ctx, tx, q, former{}); err != nil {
+			if err := l.countPruned(ctx, tx, q, previousLog{}); err != nil {
 				return err
 			}
 		}

@@ -72,7 +72,7 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 		if r := &list[i]; r.Columns != nil {
 			idle, busy := capture.Delays(r.cost, total, len(list))
 			r.IdleDelaySeconds, r.BusyDelaySeconds = idle.Seconds(), busy.Seconds()
-			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", roughly(idle), roughly(busy))
+			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", roundedDuration(idle), roundedDuration(busy))
 		}
 	}
 	return list, reader.Close()
@@ -104,7 +104,7 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		return r
 	}
 	r.Rows, r.Columns, r.Key, r.ScanSeconds, r.Method, r.cost = m.Rows, m.Columns, m.Key, m.Took.Seconds(), m.Method, m.Cost
-	r.State = fmt.Sprintf("%s scanned in %s", health.Count(m.Rows, "row", "rows"), roughly(m.Took))
+	r.State = fmt.Sprintf("%s scanned in %s", health.Count(m.Rows, "row", "rows"), roundedDuration(m.Took))
 	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
 	if known.Since != nil {
 		first = ""
@@ -172,8 +172,8 @@ func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
 	return advice
 }
 
-// roughly writes a duration with about two digits.
-func roughly(d time.Duration) string {
+// roundedDuration writes a duration with about two digits.
+func roundedDuration(d time.Duration) string {
 	if d < time.Second {
 		return fmt.Sprintf("%d ms", max(d.Milliseconds(), 1))
 	}

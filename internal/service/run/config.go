@@ -109,7 +109,7 @@ func (c *Config) findDir() error {
 			errs = append(errs, c.Errorf("database", "%v", err))
 		}
 		if c.Redact(c.Dir) == c.Dir { // Redact would not recognize a part of a variable's value
-			c.Dir = near(c.Dir)
+			c.Dir = relativePath(c.Dir)
 		}
 		c.warnOfLinks()
 	case c.File == "":
@@ -271,8 +271,8 @@ func isThere(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// near returns a path relative to the working directory, if it is below it.
-func near(path string) string {
+// relativePath returns a path relative to the working directory, if it is below it.
+func relativePath(path string) string {
 	here, err := os.Getwd()
 	if err != nil || here == filepath.Dir(here) { // a service runs in /, and its messages are read elsewhere
 		return path

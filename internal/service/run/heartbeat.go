@@ -20,9 +20,9 @@ const (
 	beatWithin = 10 * time.Second
 )
 
-// beat requests a URL once a minute until ctx ends. It is driven by the node's health checks, so it
+// sendHeartbeats requests a URL once a minute until ctx ends. It is driven by the node's health checks, so it
 // stops when they hang, and it leaves out the minutes in which the node is critical.
-func beat(ctx context.Context, n *node.Node, url string) {
+func sendHeartbeats(ctx context.Context, n *node.Node, url string) {
 	var failed atomic.Pointer[string]
 	n.AddReasons(func(context.Context) []node.Reason {
 		why := failed.Load()

@@ -32,14 +32,14 @@ const (
 // pace decides when a message is sent.
 type pace struct {
 	// standing has the incidents that the recipient knows of, and has not heard the end of.
-	standing map[health.Key]standing
+	standing map[health.Key]openIncident
 	alarmed  map[health.Key]time.Time // when each last had an alarm
 	refilled time.Time                // when a full burst of messages is allowed again
 	retryAt  time.Time
 	retryIn  time.Duration
 }
 
-type standing struct {
+type openIncident struct {
 	since        time.Time // identifies the incident
 	seen         time.Time // the last check at which it was open
 	acknowledged time.Time // the last check at which it was, since its alarm
@@ -47,9 +47,9 @@ type standing struct {
 
 // newPace resumes after a start. unwell says that the last message was no all-clear.
 func newPace(unwell bool, now time.Time) *pace {
-	p := &pace{standing: map[health.Key]standing{}, alarmed: map[health.Key]time.Time{}}
+	p := &pace{standing: map[health.Key]openIncident{}, alarmed: map[health.Key]time.Time{}}
 	if unwell {
-		p.standing[earlier] = standing{seen: now}
+		p.standing[earlier] = openIncident{seen: now}
 	}
 	return p
 }
@@ -129,11 +129,11 @@ func (p *pace) tried(c health.Check, what news, sent bool) {
 	if p.retryIn = 0; what != alarm {
 		p.refilled = latest(p.refilled, c.At).Add(messageEvery)
 	}
-	maps.DeleteFunc(p.standing, func(_ health.Key, s standing) bool { return c.At.Sub(s.seen) >= health.WellLasts })
+	maps.DeleteFunc(p.standing, func(_ health.Key, s openIncident) bool { return c.At.Sub(s.seen) >= health.WellLasts })
 	maps.DeleteFunc(p.alarmed, func(_ health.Key, at time.Time) bool { return c.At.Sub(at) >= repeatsFor })
 	for _, i := range c.Incidents {
 		if i.Present {
-			p.standing[i.Key], p.alarmed[i.Key] = standing{since: i.Since, seen: c.At}, c.At
+			p.standing[i.Key], p.alarmed[i.Key] = openIncident{since: i.Since, seen: c.At}, c.At
 		}
 	}
 }

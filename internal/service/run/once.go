@@ -127,7 +127,7 @@ func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
 		}
 		if rows > 0 {
 			kept = append(kept, r.config.Redact(fmt.Sprintf("%s: %s in the table, because %s. %s.",
-				near(in.Status().Source), health.Count(int64(rows), "delivered row stays", "delivered rows stay"), why, trimAdvice)))
+				relativePath(in.Status().Source), health.Count(int64(rows), "delivered row stays", "delivered rows stay"), why, trimAdvice)))
 		}
 	}
 	return kept, nil

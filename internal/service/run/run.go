@@ -173,7 +173,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 // Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.
 func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []func(context.Context), err error) {
 	if c.Heartbeat != "" {
-		tasks = append(tasks, func(ctx context.Context) { beat(ctx, n, c.Heartbeat) })
+		tasks = append(tasks, func(ctx context.Context) { sendHeartbeats(ctx, n, c.Heartbeat) })
 	}
 	if c.Notify == "" {
 		return tasks, nil

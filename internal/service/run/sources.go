@@ -32,7 +32,7 @@ func dataDirOf(databases []string) (string, error) {
 	case 1:
 		return logs[0], nil
 	}
-	return logs[0], fmt.Errorf("both %s and %s hold a log; set dir to the one to use", near(logs[0]), near(logs[1]))
+	return logs[0], fmt.Errorf("both %s and %s hold a log; set dir to the one to use", relativePath(logs[0]), relativePath(logs[1]))
 }
 
 // warnOfLinks warns if switching a symbolic link would change the default data directory. A link to

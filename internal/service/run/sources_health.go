@@ -30,7 +30,7 @@ func (r *Runner) sourceReasons(ctx context.Context) (list []node.Reason) {
 	invalid, _ := intake.CountHeld(ctx, r.node.Store()) // the node itself reports an unreadable log
 	for _, in := range r.intakes {
 		s := in.Status()
-		own := slices.Concat(unread(s), invalidRows(s, invalid[s.Source]), noticed(s), keptRows(s))
+		own := slices.Concat(unread(s), invalidRows(s, invalid[s.Source]), noticeReasons(s), keptRows(s))
 		if _, trouble := r.node.Store().Trouble(); trouble == nil {
 			own = append(own, hungImport(in.BusySince())...)
 		}
@@ -101,8 +101,8 @@ var noticeTexts = map[intake.Kind][2]string{
 	intake.Unclear:  {health.Odd, "correct what the application writes"},
 }
 
-// noticed reports recent notices. Those with one symptom become one reason.
-func noticed(s intake.Status) (list []node.Reason) {
+// noticeReasons reports recent notices. Those with one symptom become one reason.
+func noticeReasons(s intake.Status) (list []node.Reason) {
 	for _, n := range s.Notices {
 		if time.Since(n.At) >= noticeShown {
 			continue

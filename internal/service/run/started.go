@@ -57,7 +57,7 @@ func Started(dir string) (in settings.Input, found bool) {
 	if len(r.Flags["dir"])+len(r.Flags["db"]) > 0 || !Describes(r.File, dir) { // otherwise the file is its source
 		r.Flags["dir"] = []string{dir}
 	}
-	return settings.Input{File: near(r.File), Started: r.Flags}, true
+	return settings.Input{File: relativePath(r.File), Started: r.Flags}, true
 }
 
 func readRecord(dir string) (r startRecord, ok bool) {
@@ -97,7 +97,7 @@ func Describes(file, dir string) bool {
 func FileNextTo(dir string) string {
 	for _, name := range []string{FileName, "outlog.yml"} {
 		if file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name); isTrusted(file) && Describes(file, dir) {
-			return near(file)
+			return relativePath(file)
 		}
 	}
 	return ""

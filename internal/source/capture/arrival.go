@@ -9,8 +9,8 @@ import (
 	"outlog/internal/source/appfile"
 )
 
-// sight is the application's file as a read after a commit has found it.
-type sight struct {
+// fileState is the application's file as a read after a commit has found it.
+type fileState struct {
 	schema int64 // PRAGMA schema_version
 	info   fs.FileInfo
 	fileID string // platform.FileID
@@ -32,7 +32,9 @@ func (a *arrival) miss() {
 }
 
 // isNew reports whether the table has only new rows.
-func (a *arrival) isNew(s sight) bool { return !a.missedAt.IsZero() && os.SameFile(a.origin, s.info) }
+func (a *arrival) isNew(s fileState) bool {
+	return !a.missedAt.IsZero() && os.SameFile(a.origin, s.info)
+}
 
 // manyRows is too many for a table that an application has made a moment ago. A restore through
 // SQLite takes locks too.
@@ -41,7 +43,7 @@ const manyRows = 100
 // watch looks for proof that a table is new. A file that has other tables but not this one is
 // proof. So is a table that is empty at first sight, or has few rows in a file that a program has
 // just written and locked. A file without any table is none, because a copy begins like that.
-func (a *arrival) watch(ctx context.Context, at appfile.Snapshot, table string, s sight) {
+func (a *arrival) watch(ctx context.Context, at appfile.Snapshot, table string, s fileState) {
 	if os.SameFile(a.decided, s.info) {
 		return
 	}

@@ -15,8 +15,8 @@ const (
 	maxCredit = 200 * time.Millisecond
 )
 
-// earn divides the income of a time among the tables.
-func earn(tables []*table, elapsed time.Duration) {
+// shareTimeBudget divides the income of a time among the tables.
+func shareTimeBudget(tables []*table, elapsed time.Duration) {
 	income := elapsed / share
 	for i, t := range slices.SortedFunc(slices.Values(tables), func(a, b *table) int { return cmp.Compare(b.credit, a.credit) }) {
 		paid := min(maxCredit-t.credit, income/time.Duration(len(tables)-i))

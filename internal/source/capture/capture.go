@@ -106,7 +106,7 @@ func (c *Capture) Run(ctx context.Context) error {
 	affordable := func(t *table, _ captured.Record) bool { return t.scan != nil || t.credit >= 0 }
 	for ctx.Err() == nil {
 		now := time.Now()
-		earn(c.tables, now.Sub(c.earnedAt))
+		shareTimeBudget(c.tables, now.Sub(c.earnedAt))
 		c.earnedAt = now
 		richest := slices.MaxFunc(c.tables, func(a, b *table) int { return cmp.Compare(a.credit, b.credit) })
 		if richest.credit >= 0 && (now.Sub(c.followedAt) >= gather || c.recounts()) {
@@ -168,7 +168,7 @@ func (c *Capture) follow(ctx context.Context) {
 	if !c.followedAt.IsZero() && !c.file.Changed() {
 		return
 	}
-	var seen sight
+	var seen fileState
 	c.unreadable = intake.WhileBusy(ctx, func() error {
 		return c.file.Follow(ctx, func(ctx context.Context, at appfile.Snapshot) error {
 			c.adviseOnJournal(at)
@@ -176,7 +176,7 @@ func (c *Capture) follow(ctx context.Context) {
 			if err != nil {
 				return err
 			}
-			seen = sight{at.Schema, files.Info, platform.FileID(c.file.Name())}
+			seen = fileState{at.Schema, files.Info, platform.FileID(c.file.Name())}
 			for _, t := range c.tables {
 				if t.known.Columns == nil {
 					t.arrival.watch(ctx, at, t.Table, seen)

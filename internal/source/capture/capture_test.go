@@ -92,7 +92,7 @@ func TestRestAfterAScan(t *testing.T) {
 
 func TestTablesShareTheBudget(t *testing.T) {
 	large, larger, small := &table{credit: -time.Second}, &table{credit: -2 * time.Second}, &table{credit: maxCredit - 10*time.Millisecond}
-	earn([]*table{large, small, larger}, share*210*time.Millisecond)
+	shareTimeBudget([]*table{large, small, larger}, share*210*time.Millisecond)
 	require.Equal(t, []time.Duration{maxCredit, -900 * time.Millisecond, -1900 * time.Millisecond}, []time.Duration{small.credit, large.credit, larger.credit})
 	require.Equal(t, 9*time.Second, large.debtTime())
 	require.Zero(t, small.debtTime())

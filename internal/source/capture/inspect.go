@@ -119,7 +119,7 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 		s.peers = append(s.peers, t)
 	}
 	s.copy.layouts = p.layouts
-	err = m.foresee(ctx, &scan{table: s, shape: sh, plan: p, record: r})
+	err = m.countNextEvents(ctx, &scan{table: s, shape: sh, plan: p, record: r})
 	if kindOfNew(r) != created {
 		m.Creations = 0
 	}
@@ -145,8 +145,8 @@ func (m *Measurement) rate(w *walk, file *appfile.Reader, logged bool) {
 	}
 }
 
-// foresee counts the events of the next scan.
-func (m *Measurement) foresee(ctx context.Context, s *scan) error {
+// countNextEvents counts the events of the next scan.
+func (m *Measurement) countNextEvents(ctx context.Context, s *scan) error {
 	copy, p := &s.copy, s.plan
 	for i, pairing := range p.pairings {
 		if s.shape.is(p.layouts[i]) {
@@ -175,7 +175,7 @@ func (m *Measurement) foresee(ctx context.Context, s *scan) error {
 				old.layout, old.data = p.current, list[i].values
 			}
 		}
-		rivals, err := s.rivals(ctx, list, ids, copied)
+		rivals, err := s.idCollisions(ctx, list, ids, copied)
 		for i := 0; i < len(ids) && err == nil; i++ {
 			switch old := copied[ids[i]]; {
 			case rivals[i]:

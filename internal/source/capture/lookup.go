@@ -47,7 +47,7 @@ func (s *source) prepareLookups(ctx context.Context, q store.Querier, sh *shape)
 		}
 		from := ` FROM (` + strings.Join(tokens, "") + `)`
 		if l.columns, err = columnsOf(ctx, q, `SELECT *`+from+` LIMIT 0`, len(l.parameters)); store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
-			return nil, refuse(sqliteSays(err))
+			return nil, refuse(sqliteMessage(err))
 		} else if err != nil {
 			return nil, err
 		}

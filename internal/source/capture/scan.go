@@ -69,7 +69,7 @@ func (s *scan) compare(ctx context.Context, p *part) (err error) {
 	if err != nil {
 		return err
 	}
-	rivals, err := s.rivals(ctx, differing, ids, copied)
+	rivals, err := s.idCollisions(ctx, differing, ids, copied)
 	if err != nil {
 		return err
 	}
@@ -107,10 +107,10 @@ func (s *scan) compare(ctx context.Context, p *part) (err error) {
 	return err
 }
 
-// rivals returns the rows whose id belongs to another row of the table. Keys such as 1 and '1'
+// idCollisions returns the rows whose id belongs to another row of the table. Keys such as 1 and '1'
 // have the same id, and so have several NULLs. The id stays with the key that had it first, and
 // among equal keys with the row that a look-up finds.
-func (s *scan) rivals(ctx context.Context, list []row, ids []string, copied map[string]*copiedRow) (map[int]bool, error) {
+func (s *scan) idCollisions(ctx context.Context, list []row, ids []string, copied map[string]*copiedRow) (map[int]bool, error) {
 	var doubtful []int
 	var keys [][]byte
 	first := map[string][]byte{}

@@ -38,30 +38,30 @@ var (
 	separator     = regexp.MustCompile(`[^a-z0-9]+`)
 )
 
-// words returns a name as lower-case words with spaces between them.
-func words(name string) string {
+// splitWords returns a name as lower-case words with spaces between them.
+func splitWords(name string) string {
 	name = word.ReplaceAllString(pluralAcronym.ReplaceAllString(name, "${1}S$2"), " $0 ")
 	return strings.TrimSpace(separator.ReplaceAllString(strings.ToLower(name), " "))
 }
 
 // LooksSecret reports whether the name of a column or a table says that it is secret.
 func LooksSecret(name string) bool {
-	return secretName.MatchString(words(name)) || foreignPassword.MatchString(strings.ToLower(name))
+	return secretName.MatchString(splitWords(name)) || foreignPassword.MatchString(strings.ToLower(name))
 }
 
 // secrets returns the captured columns that may hold secrets.
 func (s *shape) secrets(table string) (names []string) {
 	rest, named := 0, false
-	settings := LooksSecret(table) || settingsTable.MatchString(words(table))
+	settings := LooksSecret(table) || settingsTable.MatchString(splitWords(table))
 	for i, column := range slices.Concat(s.Columns, s.others) {
-		name := words(column)
+		name := splitWords(column)
 		named, settings = named || nameColumn.MatchString(name), settings || name == "key" || name == "k"
 		if i > 0 && !plainColumn.MatchString(name) {
 			rest++
 		}
 	}
 	for i, column := range s.Columns {
-		name := words(column)
+		name := splitWords(column)
 		value := i >= s.Keys && (settings || (named || rest == 1) && valueColumn.MatchString(name))
 		if LooksSecret(column) || (value || carrierName.MatchString(name)) && !plainColumn.MatchString(name) {
 			names = append(names, column)

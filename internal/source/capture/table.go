@@ -29,7 +29,7 @@ type table struct {
 	// What is known of the file since the last scan began.
 	due     bool // it has changed,
 	changes pages.Changes
-	seen    sight // and was last like this
+	seen    fileState // and was last like this
 	arrival arrival
 
 	walk    *walk

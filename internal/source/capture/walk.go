@@ -217,20 +217,20 @@ func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver
 		return more(position, key, sizeOf(values))
 	})
 	if sh.unfiltered != "" && store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
-		return tx.blameWhere(s, passed, err)
+		return tx.explainWhereFailure(s, passed, err)
 	}
 	return err
 }
 
-// blameWhere explains why a span could be read only up to some number of rows, if the next row can
+// explainWhereFailure explains why a span could be read only up to some number of rows, if the next row can
 // be read without Spec.Where.
-func (tx transaction) blameWhere(s pages.Span, passed int64, cause error) error {
+func (tx transaction) explainWhereFailure(s pages.Span, passed int64, cause error) error {
 	sh, explained := tx.shape, cause
 	query := sh.unfiltered + strings.TrimPrefix(sh.selectSpan(s), sh.selectAll) + ` LIMIT 1 OFFSET ?`
 	err := tx.at.Scan(tx.ctx, query, slices.Concat(s.After.Key, s.Through.Key, []any{passed}), func(values []driver.Value) bool {
 		var one rows
 		one.pack(nil, values[:sh.Keys], sh.Keys)
-		explained = tx.source.unfit("cannot be filtered by where, which fails for row "+idOf(one.at(0).key())+": "+sqliteSays(cause), "correct that row, or make where accept its values and restart")
+		explained = tx.source.unfit("cannot be filtered by where, which fails for row "+idOf(one.at(0).key())+": "+sqliteMessage(cause), "correct that row, or make where accept its values and restart")
 		return false
 	})
 	if err != nil {

@@ -93,7 +93,7 @@ func (s *source) condition(ctx context.Context, columns []string) (string, error
 		err = tryAsIndex(ctx, s.Table, columns, where)
 	}
 	if err != nil {
-		return "", s.unfit("cannot be filtered by where: "+sqliteSays(err), "use only the row's own columns, without subqueries, the present time or random values, and restart")
+		return "", s.unfit("cannot be filtered by where: "+sqliteMessage(err), "use only the row's own columns, without subqueries, the present time or random values, and restart")
 	}
 	return where, nil
 }
@@ -117,5 +117,5 @@ func tryAsIndex(ctx context.Context, table string, columns []string, where strin
 
 var driverWords = regexp.MustCompile(`^SQL logic error: | in partial index WHERE clauses| \(1\)$`)
 
-// sqliteSays returns SQLite's own words for a mistake in a statement.
-func sqliteSays(err error) string { return driverWords.ReplaceAllString(err.Error(), "") }
+// sqliteMessage returns SQLite's own words for a mistake in a statement.
+func sqliteMessage(err error) string { return driverWords.ReplaceAllString(err.Error(), "") }

@@ -68,14 +68,14 @@ func (p *pass) end(least time.Duration) {
 	p.running, p.due = false, time.Now().Add(max(least, restFactor*p.spent))
 }
 
-// space delays the next pass: by least at first, then by twice as long each time, up to rarely.
-func (p *pass) space(least time.Duration) {
+// slowDown delays the next pass: by least at first, then by twice as long each time, up to rarely.
+func (p *pass) slowDown(least time.Duration) {
 	p.spacing = min(max(2*p.spacing, least), rarely)
 	p.spaced = time.Now().Add(p.spacing)
 }
 
-// hurry undoes space.
-func (p *pass) hurry() { p.spacing, p.spaced = 0, time.Time{} }
+// resetDelay undoes space.
+func (p *pass) resetDelay() { p.spacing, p.spaced = 0, time.Time{} }
 
 // auditNext does one step of an audit, if one is due.
 func (in *Intake) auditNext(ctx context.Context) error {
@@ -158,7 +158,7 @@ func (in *Intake) endAudit(ctx context.Context, last int64) error {
 	}
 	if err == nil {
 		in.audit.end(auditMin)
-		in.audit.space(auditMin)
+		in.audit.slowDown(auditMin)
 	}
 	return err
 }

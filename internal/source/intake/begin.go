@@ -33,7 +33,7 @@ func (in *Intake) Begin(ctx context.Context) error {
 	if errors.Is(err, ErrFrom) {
 		return err
 	}
-	in.tell(ctx, err)
+	in.recordResult(ctx, err)
 	return ctx.Err()
 }
 
@@ -89,7 +89,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 		in.notice(Fresh, "the data directory is a copy or was restored: events that were delivered since it was saved may be sent again with the same ids, "+
 			"also after later events of their aggregate, and aggregate versions continue from the saved ones")
 	case fresh && unread == nil:
-		in.tellOfStart(b, skipped, used)
+		in.reportExistingRows(b, skipped, used)
 	}
 	if unread != nil {
 		return unread
@@ -294,9 +294,9 @@ func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record, all []re
 	return err
 }
 
-// tellOfStart says what follows for the rows that a new source already has. used says that
+// reportExistingRows says what follows for the rows that a new source already has. used says that
 // the source joins a log with events, whose data directory must not be called new or be deleted.
-func (in *Intake) tellOfStart(b Batch, skipped *Row, used bool) {
+func (in *Intake) reportExistingRows(b Batch, skipped *Row, used bool) {
 	advice, note := "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning",
 		"if this data directory replaces a lost one, "+afterLoss
 	if used {

@@ -9,8 +9,8 @@ import (
 // there is more to do at once.
 func (in *Intake) Step(ctx context.Context) (more bool, err error) {
 	in.audit.due, in.removal.due = time.Time{}, time.Time{}
-	in.audit.hurry()
-	in.removal.hurry()
+	in.audit.resetDelay()
+	in.removal.resetDelay()
 	_, err = in.step(ctx)
 	return in.behind || in.decided || in.audit.running || in.audit.wanted || in.removal.running, err
 }

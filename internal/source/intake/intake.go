@@ -145,7 +145,7 @@ func (in *Intake) Run(ctx context.Context) error {
 		in.stepBegan.Store(&began)
 		idle, err := in.step(ctx)
 		in.stepBegan.Store(nil)
-		switch reported := in.tell(ctx, err); {
+		switch reported := in.recordResult(ctx, err); {
 		case err == nil && idle != 0:
 			in.waitForWork(ctx, idle, commits)
 		case err == nil && in.behind && in.targetsCatchUp(ctx):
@@ -174,7 +174,7 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 	through := int64(-1) // the source's last row at the first read
 	for ctx.Err() == nil {
 		_, err := in.step(ctx)
-		if reported := in.tell(ctx, err); in.unused(err) && errors.Is(err, ErrAbsent) {
+		if reported := in.recordResult(ctx, err); in.unused(err) && errors.Is(err, ErrAbsent) {
 			return nil
 		} else if err != nil && reported {
 			return err

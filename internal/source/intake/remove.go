@@ -170,7 +170,7 @@ type removal struct {
 // count notes imported or deleted rows, and hurries the next pass once they are many.
 func (r *removal) count(rows int64) {
 	if r.rows += rows; r.rows >= worthAPass {
-		r.hurry()
+		r.resetDelay()
 	}
 }
 
@@ -231,7 +231,7 @@ func (in *Intake) removeNext(ctx context.Context) error {
 	case r.sweep.done:
 		r.pause, r.sweep.unfinished = 0, nil
 		r.end(removeMin)
-		r.space(removeMin)
+		r.slowDown(removeMin)
 		err = in.checkBacklog(ctx)
 	case len(rows) > 0:
 		r.due = time.Now().Add(removePause)

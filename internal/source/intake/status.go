@@ -112,8 +112,8 @@ func (in *Intake) notice(kind Kind, text string) {
 	}
 }
 
-// tell records how a step ended. It reports false for a source that has been busy only briefly.
-func (in *Intake) tell(ctx context.Context, err error) (reported bool) {
+// recordResult records how a step ended. It reports false for a source that has been busy only briefly.
+func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	if err != nil && ctx.Err() != nil {
 		return true
 	}
@@ -137,7 +137,7 @@ func (in *Intake) tell(ctx context.Context, err error) (reported bool) {
 	if s := in.Status(); s.State == state && s.Reason == reason {
 		return true
 	}
-	in.outage.Tell(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
+	in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
 	in.update(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()

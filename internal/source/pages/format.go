@@ -150,7 +150,7 @@ func (o Order) keyOf(record []byte) (key []driver.Value, ok bool) {
 }
 
 func (o Order) text(b []byte) string {
-	wide := o.wide()
+	wide := o.utf16Order()
 	if wide == nil {
 		return string(b)
 	}

@@ -97,7 +97,7 @@ func appendEscaped(b, v []byte) []byte {
 
 // collated returns the bytes that SQLite compares for a text.
 func (o Order) collated(text, collation string) (b []byte) {
-	switch wide := o.wide(); {
+	switch wide := o.utf16Order(); {
 	case strings.EqualFold(collation, "RTRIM"):
 		return []byte(strings.TrimRight(text, " "))
 	case strings.EqualFold(collation, "NOCASE"):
@@ -115,8 +115,8 @@ func (o Order) collated(text, collation string) (b []byte) {
 	return []byte(text)
 }
 
-// wide returns the byte order of UTF-16, or nil for UTF-8.
-func (o Order) wide() binary.ByteOrder {
+// utf16Order returns the byte order of UTF-16, or nil for UTF-8.
+func (o Order) utf16Order() binary.ByteOrder {
 	switch o.Encoding {
 	case "UTF-16le":
 		return binary.LittleEndian
