@@ -85,7 +85,7 @@ const slowHandler = 50 * time.Millisecond
 // that and not the consumer (errGoexit), and code that never returns is left behind, without
 // the transaction that it was given: store.Tx refuses it from then on. That happens when the
 // consumer stops and Options.DrainTimeout is over (ErrStuck), to a handler that has held
-// up all writers for longer than patience, whose event is then dead, and to one that keeps a
+// up all writers for longer than applyTimeLimit, whose event is then dead, and to one that keeps a
 // person's change waiting (errInterrupted), whose event runs again after that.
 func (c *Consumer) runIsolated(ctx context.Context, fn func() error) error {
 	result := make(chan error, 1)

@@ -187,7 +187,7 @@ func (b *run) positions(query string, args ...any) (map[int64]bool, error) {
 	})
 }
 
-// The statements of look, for consumer ?3.
+// The statements of findAppliedAndBlocked, for consumer ?3.
 const (
 	fromPage = ` FROM outbox o WHERE position > ?1 AND position <= ?2`
 	// Ids mostly rise, so one search shows that the inbox has none of a page.

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestBudgetJudges: with 1600 MiB, 100 are the reserve, and 160 before that are
+// TestBudgetLevels: with 1600 MiB, 100 are the reserve, and 160 before that are
 // the time to warn.
 func TestBudgetLevels(t *testing.T) {
 	const m = 1 << 20

@@ -43,7 +43,7 @@ type prepared struct {
 }
 
 // prepare fills in defaults and checks the schema and every limit but that of an id's
-// time, for which see seen. An event gets the headers in added that it does not have; no
+// time, for which see checkDuplicate. An event gets the headers in added that it does not have; no
 // limit counts them, so that no event is refused because it is traced, for example.
 func (l *Log) prepare(e Event, added map[string]string, now time.Time) (prepared, error) {
 	e.SchemaVersion = cmp.Or(e.SchemaVersion, l.registry.newest(e.Type), 1)

@@ -9,7 +9,7 @@ import (
 	"outlog/outbox"
 )
 
-// TestJudge: a failure counts only between two successes of others with no
+// TestBlame: a failure counts only between two successes of others with no
 // other failure in between. q+ is a success of event q, s- its time-out, s! its
 // refusal, q? a conflict, and / an outage that reconcile met.
 func TestBlame(t *testing.T) {

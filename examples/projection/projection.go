@@ -32,7 +32,7 @@ type Sold struct {
 // Projection is the model on one node.
 type Projection struct {
 	*node.Node
-	paused atomic.Pointer[string] // the name of the version that is held, nil: none
+	paused atomic.Pointer[string] // the name of the version that is paused, nil: none
 }
 
 // Handle adds versions of the model to the node.

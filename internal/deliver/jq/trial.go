@@ -71,7 +71,7 @@ type trial struct {
 	functions   []gojq.CompilerOption
 	reads       []*keyRead
 	comparisons []*comparison
-	// assuming is true while an event is evaluated again with assumed results; see matters.
+	// assuming is true while an event is evaluated again with assumed results; see changesResult.
 	assuming bool
 }
 

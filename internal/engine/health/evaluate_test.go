@@ -28,7 +28,7 @@ func named(n int, live consumer.Status, w Waits) (list []ConsumerFacts) {
 	return list
 }
 
-// TestJudge: each trouble is found, as what it is, and only at the part that
+// TestEvaluate: each trouble is found, as what it is, and only at the part that
 // causes it.
 func TestEvaluate(t *testing.T) {
 	event := &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}

@@ -1,5 +1,5 @@
 // Package health decides whether a log and the node that owns it are healthy. ReadCursors and
-// ReadHistory read the stored state, and Judge turns Facts into Reasons. GET /readyz, `outlog
+// ReadHistory read the stored state, and Evaluate turns Facts into Reasons. GET /readyz, `outlog
 // status`, `outlog doctor`, the pages, the metrics, notifications and the service's log all show
 // these reasons, in the same words. Level says how urgent they are, and stall.go has the rule for
 // targets and consumers.

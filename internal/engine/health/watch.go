@@ -149,7 +149,7 @@ type key struct{ component, symptom string }
 
 func (r Reason) key() key { return key{r.Component, r.Symptom} }
 
-// date fills in Since where Judge did not know it, with the time of the first check that found
+// date fills in Since where Evaluate did not know it, with the time of the first check that found
 // the reason. A warning about failing deliveries keeps its first date while every check finds it,
 // so it becomes Lasting even if the failing events change.
 func (w *Watch) date(now time.Time, list []Reason) []Reason {

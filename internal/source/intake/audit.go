@@ -74,7 +74,7 @@ func (p *pass) slowDown(least time.Duration) {
 	p.spaced = time.Now().Add(p.spacing)
 }
 
-// resetDelay undoes space.
+// resetDelay undoes slowDown.
 func (p *pass) resetDelay() { p.spacing, p.spaced = 0, time.Time{} }
 
 // auditNext does one step of an audit, if one is due.
