@@ -23,26 +23,27 @@
 //
 // # Invariants
 //
-//  1. A message is stored only where the relay said, and none after the first
-//     that was refused: TestAppendAtWrongBaseIsConflict,
-//     TestTooLargeMessageLeavesExactPrefix, TestAppendAcrossRestartStoresPrefix.
-//     The one exception, another writer inside a window, is never silent:
-//     TestIntruderInsideWindowIsConflictWithPrefix, TestSecondWriterIsNoticed.
-//  2. Only a message's own fault is a refusal; what is not understood is an
-//     outage: TestFailuresByClass.
+//  1. A message is stored only at the sequence that the relay expects, and none is
+//     stored after one that was refused: TestAppendAtWrongBaseIsConflict,
+//     TestTooLargeMessageLeavesExactPrefix, TestAppendAcrossRestartStoresPrefix. The
+//     only exception is another client that writes in the middle of a window, and that
+//     is always reported: TestIntruderInsideWindowIsConflictWithPrefix,
+//     TestSecondWriterIsNoticed.
+//  2. A failure counts as a refusal only if the message itself caused it. Any unknown
+//     failure counts as an outage: TestFailuresByClass.
 //  3. A new stream is empty and begins above every sequence used before, also
 //     after a restart, and also when the old one's description was damaged:
 //     TestRecreateGoesOnAboveFirstSeq, TestOldMessagesThatComeBackAreDeleted.
-//  4. A start that hung or died is not tried again on the same store:
-//     TestMarkerSendsStoreIntoQuarantine. No index is believed:
-//     TestIndexIsRemovedAtStart.
+//  4. A start that hung or crashed is not repeated on the same store:
+//     TestMarkerSendsStoreIntoQuarantine. The store's index is removed at each start,
+//     because it may be wrong: TestIndexIsRemovedAtStart.
 //  5. A server that no longer stores what it acknowledges is replaced:
 //     TestDeletedStoreIsNoticed, TestUnansweredPublishesRestartServer. A healthy
 //     one is not: TestHealthyServerIsNotRestarted.
-//  6. What a header carries comes back byte for byte, and no string can break the
-//     protocol or make two subjects one: TestHeadersCarryAnyString,
+//  6. Header values are read back byte for byte. No string can break the protocol or
+//     make two different subjects equal: TestHeadersCarryAnyString,
 //     TestTokensAreUnambiguous, FuzzHeaders.
-//  7. A message that no relay wrote is never taken for one that it did:
+//  7. A message from another client is never mistaken for a relay's:
 //     TestForeignMessagesHaveNoLog, FuzzDecode.
 //  8. A call ends with its context or with the server, and nothing keeps running
 //     after Run: TestAppendEndsWithContext, TestFetchFailsWhileBrokerIsDown,

@@ -15,23 +15,23 @@
 // An event that fails is parked, which sets it aside for a retry. An event counts as
 // applied if it is not parked, and it either has an inbox row or the cursor is past it.
 //
-// # Invariants, each with its guard
+// # Invariants and what checks them
 //
 //  1. The cursor is past an event only if it is applied, parked, discarded, left
 //     out by a reset, or of a type without a route (check "consumers agree").
 //  2. An event with an inbox row is never handled again (TestRedeliveryIsNotASecondEffect).
 //  3. While an event is parked, no later event of its aggregate is handled
 //     (TestParkedAggregateWaitsInOrder, TestMixedRoutesKeepOrder).
-//  4. A batch commits only if the consumer's row is unchanged
-//     (TestTwoInstancesApplyOnce, TestStaleBatchIsNotApplied).
+//  4. A batch commits only if the consumer's row in the database has not changed since
+//     the batch was read (TestTwoInstancesApplyOnce, TestStaleBatchIsNotApplied).
 //  5. Only deliveries that are finished are acked (TestAckComesAfterCommit).
-//  6. Only a handler that failed counts as an attempt: no outage, no trouble of
-//     the database, no stop, no crash (TestOutageInTheMiddleOfABatch,
+//  6. Only a handler's own failure counts as an attempt. Outages, database errors,
+//     stops and crashes do not (TestOutageInTheMiddleOfABatch,
 //     TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays, TestStopCountsNoAttempt).
-//  7. A row in state running belongs to this run, or is made due within
-//     Options.Poll (TestCommitThatReportsAnErrorLeavesNothingRunning).
-//  8. Only an event that ended the process three times while it ran alone is dead
-//     for that (TestInnocentLongEffect, TestEventThatEndsTheProcessIsIsolated).
+//  7. An event that is marked as running, but that this run is not handling, becomes
+//     due again within Options.Poll (TestCommitThatReportsAnErrorLeavesNothingRunning).
+//  8. Crashes make an event dead only if the process has crashed three times while that
+//     event ran alone (TestInnocentLongEffect, TestEventThatEndsTheProcessIsIsolated).
 //
 // TestModel checks all of these invariants with random histories, and TestScheduleModel
 // checks the rules of scheduling.

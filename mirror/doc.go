@@ -20,21 +20,21 @@
 // Each message has the position of the previous message in its header outlog-prev. If the
 // mirror has that event, it also has all earlier ones.
 //
-// # What a message can be
+// # How each message is handled
 //
-//	held already                               ► passed over
-//	next, and the event before it is held      ► imported
+//	the mirror already has the event           ► ignored
+//	new, and the mirror has the previous one   ► imported
 //	late: its relay had parked it              ► imported, and parked at the consumers
-//	next, and the event before it is missing   ► the stream is read once more; then ErrGap
-//	another event than the mirror holds there  ► ErrDiverged
-//	not written by a relay                     ► passed over, counted
+//	new, and the previous one is missing       ► the stream is read once more; then ErrGap
+//	a different event has the same position    ► ErrDiverged
+//	not written by a relay                     ► ignored and counted
 //
-// # Invariants, each with its guard
+// # Invariants and what checks them
 //
-//  1. Each event of the stream is imported once, however often and in however
-//     many streams it is delivered (TestRandomStream).
-//  2. No event is missing below the place, except those that a person has left out
-//     after a GapError (TestRandomStream, TestDecide).
+//  1. Each event is imported once, even if it is delivered repeatedly or by a rebuilt
+//     stream (TestRandomStream).
+//  2. The mirror has every event before its place, except those that an operator has
+//     left out after a GapError (TestRandomStream, TestDecide).
 //  3. After ErrGap and ErrDiverged neither that message nor a later one is stored
 //     (TestGap, TestDiverged).
 //  4. Events and place commit together (TestCommitFails).

@@ -32,9 +32,9 @@ const healthWithin = 2 * time.Second
 // a dead event does not make the node unready; use Health to see those.
 func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(n.Health(ctx)) }
 
-// Health returns all problems and warnings, those that stop events first. GET /readyz, the
-// outlog command, the status page, the metrics and the node's log show the same reasons. It
-// takes two seconds at most.
+// Health returns all current problems and warnings, starting with those that block
+// events. GET /readyz, the outlog command, the status page, the metrics and the node's
+// log show the same reasons. It takes two seconds at most.
 func (n *Node) Health(ctx context.Context) []Reason {
 	_, list := n.check(ctx)
 	return list

@@ -51,9 +51,9 @@ const drain = time.Second
 // Serve runs an HTTP server with the endpoints of this package, and blocks until ctx ends.
 // Call it alongside the node's Run.
 //
-// The server refuses requests from pages of other origins. It also refuses requests whose
-// Host is not loopback, the host of Listen or PublicHost, unless it listens on all
-// interfaces.
+// The server refuses cross-origin requests that could change something. Unless it
+// listens on all interfaces, it also refuses requests whose Host is not loopback, the
+// host of Listen or PublicHost.
 //
 // Serve returns an error if Listen is not loopback and Token is empty, or if it cannot
 // listen.

@@ -8,7 +8,7 @@
 // position it has seen (a cursor) therefore cannot skip an event. This is not true of
 // databases with concurrent writers. Gaps between positions are normal.
 //
-// # Invariants, each with its guard
+// # Invariants and what checks them
 //
 //  1. An event is in the log if and only if its transaction committed
 //     (TestRollbackExposesNothing).

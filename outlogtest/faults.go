@@ -39,8 +39,8 @@ const (
 	// AfterHandler is reached when Apply handlers have run, but their effects are not
 	// stored.
 	AfterHandler Point = fault.ConsumerAfterHandler
-	// AfterApply is reached when these effects are stored, but the consumer has not
-	// continued.
+	// AfterApply is reached when the effects of Apply handlers are stored, but the
+	// consumer has not continued.
 	AfterApply Point = fault.ConsumerAfterCommit
 	// AfterEffect is reached when a Do handler has run, but its result is not stored.
 	AfterEffect Point = fault.ConsumerAfterEffect

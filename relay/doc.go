@@ -29,14 +29,14 @@
 // gets a higher sequence than the events after it (publication.go). Local consumers are
 // not affected, because they read the log.
 //
-// # Invariants, each with its guard
+// # Invariants and what checks them
 //
-//  1. Stream order is log order, but for parked aggregates
-//     (TestStreamOrderIsLogOrder); within an aggregate always, unless a dead
-//     event is skipped by policy (TestRandomFaults).
+//  1. The stream has the order of the log, except for aggregates that were parked
+//     (TestStreamOrderIsLogOrder). The events of one aggregate are always in order,
+//     unless OnDead is Skip (TestRandomFaults).
 //  2. Nothing is published before it is committed and on disk (store.Durable).
-//  3. Cursor, publications and parked events change only under this owner's
-//     token (TestFenced).
+//  3. Only the relay with the current fencing token can change the cursor, the
+//     publications and the parked events (TestFenced).
 //  4. After reconcile the stream ends exactly at the cursor (TestReconcile).
 //  5. Each event up to the cursor is in one publication, parked, discarded, or
 //     was too old when the stream was rebuilt (check "published or pending").

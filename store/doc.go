@@ -8,16 +8,17 @@
 // share one transaction and one fsync, but each still succeeds or fails independently
 // (writer.go has a diagram). Use [DB.Reader] for queries outside of a write.
 //
-// # Invariants, each with its guard
+// # Invariants and what checks them
 //
-//  1. Exactly the callbacks whose Update returned nil are stored
+//  1. A callback's changes are stored if and only if its Update returned nil
 //     (TestUpdateHostileGroup).
 //  2. A Tx does nothing after its callback returned (TestTxRevoked).
-//  3. No statement runs in autocommit on the writer: a transaction that SQLite
-//     ended by itself is dead until the writer begins another
+//  3. The writer never runs a statement outside of a transaction. After SQLite has
+//     rolled one back by itself, statements fail until the writer begins the next
 //     (TestUpdateHostileGroup: interrupt, OR ROLLBACK).
 //  4. Callbacks cannot commit, roll back or begin (TestTransactionControlRefused).
-//  5. Every setting is read back on every connection (TestPragmasReadBack).
+//  5. Each connection verifies that SQLite has accepted its settings
+//     (TestPragmasReadBack).
 //
 // With Synchronous FULL, an Update that returns nil survives a power loss. The writer
 // commits first and syncs afterwards (durable.go). If a sync fails, Update returns
