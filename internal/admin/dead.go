@@ -82,7 +82,11 @@ func GroupDead(ctx context.Context, db *store.DB, consumer string) ([]DeadGroup,
 
 // GroupFailed is GroupDead for the deliveries in some states.
 func GroupFailed(ctx context.Context, db *store.DB, consumer string, states States) ([]DeadGroup, error) {
-	s := Selector{Consumer: consumer, States: states}
+	return Selector{Consumer: consumer, States: states}.Groups(ctx, db)
+}
+
+// Groups is GroupDead for a selection.
+func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error) {
 	rows, failures, err := s.rowsAndFailures(ctx, db)
 	if err != nil {
 		return nil, err
@@ -152,7 +156,7 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (p 
 		p.Event = document.NewEvent(&r, true)
 		p.Places, err = places(ctx, q, &r, consumer)
 		if err == nil && len(p.Places) == 0 {
-			err = fmt.Errorf("%w: %s is not parked and never failed; `outlog dead list` shows those that are dead", ErrNotFound, eventID)
+			err = fmt.Errorf("%w: %s has never failed; `outlog deliveries` lists those that have", ErrNotFound, eventID)
 		}
 		return err
 	})

@@ -6,9 +6,9 @@ import (
 )
 
 var (
-	// ErrNotFound is returned for an event that was never parked; the caller
-	// should look at the list of dead letters.
-	ErrNotFound = errors.New("no such dead letter")
+	// ErrNotFound is returned for an event that has never failed; the caller
+	// should look at the list of deliveries.
+	ErrNotFound = errors.New("no such failed event")
 	// ErrSelector is returned for an empty or ambiguous selector; the caller should give
 	// exactly one of an event, a fingerprint, a consumer and all.
 	ErrSelector = errors.New("select one event, one fingerprint, one consumer, or all")

@@ -69,5 +69,5 @@ func (f *Fate) LeaseAdvice(eventID string) string {
 	if f.LeasedUntil == nil {
 		return ""
 	}
-	return fmt.Sprintf("; if that worker has died, `outlog dead redrive %s --consumer %s` ends the lease", health.Word(eventID), health.Word(f.Name))
+	return fmt.Sprintf("; if that worker has died, `outlog retry %s --target %s` ends the lease", health.Word(eventID), health.Word(f.Name))
 }

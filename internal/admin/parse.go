@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -46,4 +48,15 @@ func ParseSince(text string, now time.Time) (time.Time, error) {
 		}
 	}
 	return time.Time{}, fmt.Errorf("invalid time %q; write 2026-12-01, 2026-12-01 03:10 (UTC), or a duration such as 10m", text)
+}
+
+// ParseStatus reads a response's status such as 422, or a class such as 5xx, as a closed range.
+func ParseStatus(text string) (lowest, highest int, err error) {
+	text = strings.ToLower(strings.TrimSpace(text))
+	lowest, errLowest := strconv.Atoi(strings.ReplaceAll(text, "x", "0"))
+	highest, errHighest := strconv.Atoi(strings.ReplaceAll(text, "x", "9"))
+	if errLowest != nil || errHighest != nil || lowest <= 0 {
+		return 0, 0, errors.New("write a number such as 422, or a class such as 5xx")
+	}
+	return lowest, highest, nil
 }

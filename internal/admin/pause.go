@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
@@ -42,7 +41,7 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 // for a retry now. It returns how many those are. Errors: as Resume.
 func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool, retried int, err error) {
 	if err := CheckKnown(ctx, db.Reader(), name); err != nil {
-		return false, 0, fmt.Errorf("change consumer: %w", err)
+		return false, 0, err
 	}
 	// Resuming comes last, so that the oldest events are due when the consumer starts.
 	if retried, err = Redrive(ctx, db, Selector{Consumer: name, States: Retrying}, reason); err != nil {
@@ -70,10 +69,7 @@ func setPaused(ctx context.Context, db *store.DB, name string, nudge bool, updat
 		}
 		return CheckKnown(ctx, tx, name)
 	})
-	if err != nil {
-		return false, fmt.Errorf("change consumer: %w", err)
-	}
-	return changed, nil
+	return changed && err == nil, err
 }
 
 // CheckKnown returns consumer.ErrUnknown for a consumer that has never run here.

@@ -254,6 +254,11 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 	return n, nil
 }
 
-func unknown(name string) error {
-	return fmt.Errorf("%w: %s; `outlog consumers list` shows them", consumer.ErrUnknown, name)
+// unknown is consumer.ErrUnknown for a name, in the words of the commands.
+type unknown string
+
+func (u unknown) Error() string {
+	return "no such target or consumer: " + string(u) + "; `outlog targets` lists them"
 }
+
+func (unknown) Unwrap() error { return consumer.ErrUnknown }

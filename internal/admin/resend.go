@@ -28,7 +28,7 @@ func checkResendable(ctx context.Context, q store.Querier, name string) error {
 	}
 	is, err := Resendable(ctx, q, name)
 	if err == nil && !is {
-		err = fmt.Errorf("%w: %s applies events in the database, or an older version runs it; `outlog consumers reset` can move it back", ErrResend, name)
+		err = fmt.Errorf("%w: %s applies events in the database, or an older version runs it; `outlog targets reset` can move it back", ErrResend, name)
 	}
 	return err
 }

@@ -86,7 +86,7 @@ func TestGivingUpADeadEventSparesOtherTargets(t *testing.T) {
 	require.Equal(t, []any{1, "", "a/1 retrying"}, []any{n, r.parked("mail"), r.parked("crm")})
 	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{All: true})
 	require.NoError(t, err)
-	require.Contains(t, why, "1 is waiting for a retry; add --retrying")
+	require.Contains(t, why, "1 is waiting for a retry; add --failing")
 
 	resumed, retried, err := admin.Wake(t.Context(), r.op, "crm", "")
 	require.NoError(t, err)

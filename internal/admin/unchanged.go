@@ -24,12 +24,12 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 	case err != nil:
 		return "", err
 	case len(found.rows) > 0 && len(found.events) == 0:
-		return "--all does not give up invalid rows; use --consumer " + parked.InvalidRows + " for those", nil
+		return "--all does not give up invalid rows; use --target " + parked.InvalidRows + " for those", nil
 	case len(found.events) > 0:
-		return fmt.Sprintf("no selected event is dead, but %s for a retry; add --retrying to include them",
+		return fmt.Sprintf("no selected event is dead, but %s for a retry; add --failing to include them",
 			health.Count(int64(len(found.events)), "is waiting", "are waiting")), nil
 	case s.Fingerprint != "":
-		return "no event with this error is dead or waiting for a retry; `outlog dead list --group --retrying` shows the errors", nil
+		return "no event with this error is dead or waiting for a retry; `outlog deliveries --group` shows the errors", nil
 	}
 	return "no event is dead or waiting for a retry", nil
 }
@@ -45,7 +45,7 @@ func whyNotEvent(ctx context.Context, db *store.DB, s Selector) (string, error) 
 		case held && h.State != parked.Dead:
 			return "its row is already being read again", nil
 		}
-		return "`outlog dead list` shows them", err
+		return "`outlog deliveries` lists them", err
 	}
 	var states []string
 	for _, f := range x.Consumers {

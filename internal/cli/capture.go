@@ -19,8 +19,8 @@ import (
 
 // captureCmd is about the tables that `outlog run` compares with a copy.
 type captureCmd struct {
-	List   captureListCmd   `cmd:"" default:"withargs" help:"List the captured tables, each with its rows, its last scan and why it waits."`
-	Accept captureAcceptCmd `cmd:"" help:"Send the deletions that wait because most rows of a table are gone."`
+	List   captureListCmd   `cmd:"" default:"withargs" help:"List the captured tables. Each has its rows, its last scan and why it waits."`
+	Accept captureAcceptCmd `cmd:"" help:"Send a table's waiting deletions. They wait because most of its rows are gone."`
 	Resend captureResendCmd `cmd:"" help:"Send a snapshot event for every row of a table."`
 	Remove captureRemoveCmd `cmd:"" help:"Delete the copy of a table that is no longer captured."`
 }

@@ -33,38 +33,54 @@ type exitError int
 
 func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
 
-// commands is the grammar of the command line, in the order of --help.
+// commands is the grammar of the command line, in the order of help. Lists show the first
+// sentence of each help text, so keep it within one line.
 type commands struct {
-	Init       initCmd       `cmd:"" group:"Start here:" help:"Print the migration that creates the outbox table in your application's database, or the settings to capture its tables."`
-	Run        runCmd        `cmd:"" group:"Start here:" help:"Deliver events from your application's SQLite file to webhooks, commands and workers."`
-	Check      checkCmd      `cmd:"" group:"Start here:" help:"Validate outlog.yaml and show where each target starts."`
-	Status     statusCmd     `cmd:"" group:"Start here:" help:"Show whether events are being delivered, and what is wrong if not."`
-	Explain    explainCmd    `cmd:"" group:"Start here:" help:"Show what happened to one event at every target."`
-	Doctor     doctorCmd     `cmd:"" group:"Start here:" help:"Check the settings, the disk and the deliveries, and say what to fix."`
-	SendTest   sendTestCmd   `cmd:"" group:"Set up:" help:"Send a test event to a target."`
-	Secret     secretCmd     `cmd:"" group:"Set up:" help:"Print the secret that signs a webhook."`
-	Config     configCmd     `cmd:"" group:"Set up:" help:"Print the settings in force and where each comes from, as JSON."`
-	Dead       deadCmd       `cmd:"" group:"Fix deliveries:" help:"List, show, redrive and discard dead letters."`
-	Consumers  consumersCmd  `cmd:"" group:"Fix deliveries:" help:"List, pause, resume, reset and remove targets and other consumers."`
-	Intake     intakeCmd     `cmd:"" group:"Fix deliveries:" help:"List, redrive and discard invalid rows of the outbox table."`
-	Capture    captureCmd    `cmd:"" group:"Fix deliveries:" help:"List captured tables, accept their deletions, and resend their rows."`
-	Events     eventsCmd     `cmd:"" group:"Inspect:" help:"List the events in the log."`
-	History    historyCmd    `cmd:"" group:"Inspect:" help:"Show what operators and processes did: starts, stops, crashes, pauses and redrives."`
-	Verify     verifyCmd     `cmd:"" group:"Inspect:" help:"Check that the log, the stream and the consumers are consistent."`
-	Backup     backupCmd     `cmd:"" group:"Maintain:" help:"Copy the log, also while the service runs, and verify the copy."`
-	Prune      pruneCmd      `cmd:"" group:"Maintain:" help:"Delete old events that no consumer needs, and optionally archive them."`
-	Trim       trimCmd       `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
-	Sites      sitesCmd      `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
-	Reconcile  reconcileCmd  `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log, or show the plan."`
-	Identity   identityCmd   `cmd:"" group:"Fleets and NATS:" help:"Choose the NATS stream that a copied database publishes to."`
-	Serve      serveCmd      `cmd:"" group:"Example and benchmarks:" help:"Run the example order service."`
-	Demo       demoCmd       `cmd:"" group:"Example and benchmarks:" help:"Place orders, kill the service several times, and check that no guarantee is broken."`
-	Torture    tortureCmd    `cmd:"" group:"Example and benchmarks:" help:"Inject many kinds of faults into the service, and check that no guarantee is broken."`
-	Bench      benchCmd      `cmd:"" group:"Example and benchmarks:" help:"Measure throughput and latency, compared with plain SQLite and JetStream."`
+	Init     initCmd     `cmd:"" group:"Set up:" help:"Print the migration that creates the outbox table. With --capture, print the settings that capture the tables of a file."`
+	Check    checkCmd    `cmd:"" group:"Set up:" help:"Validate outlog.yaml, and show where each target starts."`
+	Run      runCmd      `cmd:"" group:"Set up:" help:"Deliver the events of your application's SQLite file."`
+	SendTest sendTestCmd `cmd:"" group:"Set up:" help:"Send a test event to a target."`
+	Secret   secretCmd   `cmd:"" group:"Set up:" help:"Print the secret that signs a webhook."`
+	Config   configCmd   `cmd:"" group:"Set up:" help:"Print the settings in force and their sources, as JSON."`
+
+	Status     statusCmd     `cmd:"" group:"See what happens:" help:"Show whether events are delivered, and if not, why."`
+	Targets    targetsCmd    `cmd:"" group:"See what happens:" help:"List each target with its state and its backlog."`
+	Deliveries deliveriesCmd `cmd:"" group:"See what happens:" help:"List failing, dead, waiting or delivered events."`
+	Explain    explainCmd    `cmd:"" group:"See what happens:" help:"Show every attempt of one event or one aggregate."`
+	Doctor     doctorCmd     `cmd:"" group:"See what happens:" help:"Check the settings, the disk and the deliveries. Each finding says what to do."`
+	Events     eventsCmd     `cmd:"" group:"See what happens:" help:"List the events in the log."`
+	History    historyCmd    `cmd:"" group:"See what happens:" help:"List incidents, starts, stops and operators' actions."`
+	Intake     intakeCmd     `cmd:"" group:"See what happens:" help:"List the application's invalid rows."`
+
+	Retry   retryCmd   `cmd:"" group:"Fix deliveries:" help:"Send failing and dead events now. An invalid row is read again."`
+	Discard discardCmd `cmd:"" group:"Fix deliveries:" help:"Give up dead or failing events. The target never gets them, and the later events of their aggregates continue. Events that are only waiting are never given up; \"outlog targets reset\" skips those."`
+	Resend  resendCmd  `cmd:"" group:"Fix deliveries:" help:"Send delivered events to a target again. They keep their ids. An event that is named by its id may also be one that was given up."`
+	Pause   pauseCmd   `cmd:"" group:"Fix deliveries:" help:"Stop sending to a target. Its events wait, and no request begins after this command has returned."`
+	Resume  resumeCmd  `cmd:"" group:"Fix deliveries:" help:"Continue sending to a target. Its failing events are retried now, at full speed and with fresh credentials."`
+
+	Capture captureCmd `cmd:"" group:"Captured tables:" help:"List captured tables, accept their deletions, and resend their rows."`
+
+	Backup backupCmd `cmd:"" group:"Maintain:" help:"Copy the data directory and verify the copy. This works while the service runs."`
+	Prune  pruneCmd  `cmd:"" group:"Maintain:" help:"Delete old events that no target needs. They can be archived first."`
+	Trim   trimCmd   `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
+	Verify verifyCmd `cmd:"" group:"Maintain:" help:"Check that the log and the deliveries are consistent. It also checks the stream, if there is one."`
+
+	Sites     sitesCmd     `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
+	Reconcile reconcileCmd `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log."`
+	Identity  identityCmd  `cmd:"" group:"Fleets and NATS:" help:"Choose the NATS stream that a copied database publishes to."`
+
+	Serve   serveCmd   `cmd:"" group:"Example and benchmarks:" help:"Run the example order service."`
+	Demo    demoCmd    `cmd:"" group:"Example and benchmarks:" help:"Show that kills lose no event. It places orders, kills the example service several times, and checks every promise."`
+	Torture tortureCmd `cmd:"" group:"Example and benchmarks:" help:"Inject many kinds of faults, and check every promise."`
+	Bench   benchCmd   `cmd:"" group:"Example and benchmarks:" help:"Measure throughput and latency. The figures are compared with plain SQLite and JetStream."`
+
 	Schema     schemaCmd     `cmd:"" group:"Other:" help:"Compare versions of an event type's JSON Schema."`
 	Man        manCmd        `cmd:"" group:"Other:" help:"Write the manual pages into a directory."`
 	Completion completionCmd `cmd:"" group:"Other:" help:"Print a shell script for tab completion."`
 	Version    versionCmd    `cmd:"" group:"Other:" help:"Show the version of this program and of its components."`
+
+	Dead      deadCmd      `cmd:"" hidden:"" help:"Other names for deliveries, explain, retry and discard."`
+	Consumers consumersCmd `cmd:"" hidden:"" help:"Other names for targets, pause, resume and resend."`
 
 	TestRequests testRequestsCmd `cmd:"" hidden:"" help:"Print the requests that a target makes for the rows of a test's database. The clients' test helpers run this."`
 }
@@ -98,11 +114,11 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		}
 	}()
 	exit := func(code int) { panic(exited(code)) }
-	parser := newParser(ctx, out, exit)
+	args, all := usualWords(args)
+	parser := newParser(ctx, out, exit, kong.Help(helpPrinter(all)))
 	if os.Getenv("COMP_LINE") != "" {
 		completeLine(ctx, parser)
 	}
-	args = usualWords(args)
 	command, err := parser.Parse(args)
 	switch {
 	case errors.Is(err, syscall.EPIPE): // the reader of --help has seen enough
@@ -154,10 +170,10 @@ func isUsage(err error) bool {
 }
 
 // newParser returns the parser of the command line; --help calls exit.
-func newParser(ctx context.Context, out output, exit func(int)) *kong.Kong {
-	parser, err := kong.New(&commands{},
+func newParser(ctx context.Context, out output, exit func(int), more ...kong.Option) *kong.Kong {
+	parser, err := kong.New(&commands{}, append(more,
 		kong.Name("outlog"),
-		kong.Description("A transactional outbox for SQLite. Your application commits an event together with its data, and outlog delivers it."),
+		kong.Description("outlog delivers the events that your application commits to its SQLite file."),
 		kong.Writers(out.Out, out.Err),
 		kong.Exit(exit),
 		kong.DefaultEnvars("OUTLOG"),
@@ -166,7 +182,7 @@ func newParser(ctx context.Context, out output, exit func(int)) *kong.Kong {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.BindTo(ctx, (*context.Context)(nil)),
 		kong.Bind(out),
-	)
+	)...)
 	if err != nil {
 		panic(err) // the grammar is wrong
 	}
@@ -176,15 +192,19 @@ func newParser(ctx context.Context, out output, exit func(int)) *kong.Kong {
 	return parser
 }
 
-// usualWords accepts two common forms: --version, and help followed by a command.
-func usualWords(args []string) []string {
+// usualWords accepts two common forms: --version, and help followed by a command. It takes --all
+// out of a request for help.
+func usualWords(args []string) (words []string, allHelp bool) {
 	switch {
 	case len(args) == 1 && args[0] == "--version":
-		return []string{"version"}
+		return []string{"version"}, false
 	case len(args) > 0 && args[0] == "help":
-		return append(slices.Clone(args[1:]), "--help")
+		args = append(slices.Clone(args[1:]), "--help")
 	}
-	return args
+	if i := slices.Index(args, "--all"); i >= 0 && (slices.Contains(args, "--help") || slices.Contains(args, "-h")) {
+		return slices.Delete(slices.Clone(args), i, i+1), true
+	}
+	return args, false
 }
 
 // usage prints how the command is used, and what was wrong. Only a bare `outlog`
@@ -193,7 +213,7 @@ func usage(parser *kong.Kong, err error, bare bool, out output) int {
 	parser.Stdout = out.Err
 	if wrong, ok := errors.AsType[*kong.ParseError](err); ok {
 		if bare {
-			_ = wrong.Context.PrintUsage(true)
+			_ = wrong.Context.PrintUsage(false)
 		} else {
 			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, wrong.Context)
 		}

@@ -79,8 +79,20 @@ var samples = map[string]sample{
 	"status":    {needs: settled, forms: []string{"", "--watch"}, wrong: []string{"surplus"}},
 	"events": {needs: settled, forms: []string{"", "--follow", "--id " + sampleID}, unknown: []string{"--id " + unknownID},
 		wrong: []string{"--limit -1", "--limit many", "--aggregate order", "--since soon", "--after -1"}},
-	"explain":   {needs: settled, forms: []string{sampleID, "1", "parcel/0"}, unknown: []string{unknownID, "4", "parcel/9"}, wrong: []string{sampleID + " surplus"}},
-	"history":   {needs: settled, forms: []string{"", "--limit 1"}, wrong: []string{"--limit -1"}},
+	"explain":        {needs: settled, forms: []string{sampleID, "1", "parcel/0"}, unknown: []string{unknownID, "4", "parcel/9"}, wrong: []string{sampleID + " surplus"}},
+	"history":        {needs: settled, forms: []string{"", "--limit 1"}, wrong: []string{"--limit -1"}},
+	"targets list":   {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
+	"targets reset":  {needs: settled, forms: []string{"old --to now --no-wait"}, unknown: []string{"nobody --to now"}, wrong: []string{"", "old", "old --to soon"}},
+	"targets remove": {needs: settled, forms: []string{"old"}, unknown: []string{"nobody"}, wrong: []string{"", "old surplus"}},
+	"deliveries": {needs: settled, forms: []string{"", "--group", "--target old --state dead --type Parcel* --since 2020-01-01"}, unknown: []string{"--target nobody", "--group --target nobody"},
+		wrong: []string{"--limit -1", "--state lost", "--status bad", "--since soon", "--group --state waiting"}},
+	"retry": {needs: settled, forms: []string{"--all", "--target old", sampleID}, unknown: []string{unknownID, "--target nobody"}, wrong: []string{"", "--all --target old", "--all --payload -"}},
+	"discard": {needs: settled, forms: []string{"--target old --reason broken", sampleID + " --reason broken"}, unknown: []string{unknownID + " --reason broken", "--target nobody --reason broken"},
+		wrong: []string{"--target old", "--reason broken"}},
+	"resend": {needs: settled, forms: []string{"--target old " + sampleID, "--target old --since 1h"}, unknown: []string{"--target nobody " + sampleID, "--target old " + unknownID},
+		wrong: []string{sampleID, "--target old", "--target old --since 1h " + sampleID, "--target old --until 1h " + sampleID}},
+	"pause":     {needs: settled, forms: []string{"old"}, unknown: []string{"nobody"}, wrong: []string{"", "old surplus"}},
+	"resume":    {needs: settled, forms: []string{"old"}, unknown: []string{"nobody"}, wrong: []string{"", "old surplus"}},
 	"dead list": {needs: settled, forms: []string{"", "--group"}, unknown: []string{"--consumer nobody", "--group --consumer nobody"}, wrong: []string{"--limit -1"}},
 	"dead show": {needs: settled, forms: []string{sampleID}, unknown: []string{unknownID, sampleID + " --consumer nobody"}, wrong: []string{sampleID + " surplus"}},
 	"dead redrive": {needs: settled, forms: []string{"--all", "--consumer old", sampleID}, unknown: []string{unknownID, "--consumer nobody"},
@@ -141,8 +153,10 @@ func (s sample) lines(command string, args []string) (lines []string) {
 func TestSamplesAreAllCommands(t *testing.T) {
 	parser := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {})
 	var have, want []string
-	for _, leaf := range parser.Model.Leaves(true) {
-		want = append(want, commandOf(leaf))
+	for _, leaf := range parser.Model.Leaves(false) {
+		if leaf.Name != "test-requests" { // testdata/test_requests.txtar
+			want = append(want, commandOf(leaf))
+		}
 	}
 	for name := range samples {
 		have = append(have, name)
@@ -327,7 +341,7 @@ var unfit = map[string]struct {
 	"truncated": {func(t *testing.T, dir string) {
 		settle(t, dir)
 		require.NoError(t, os.Truncate(node.DatabasePath(dir), 3*4096))
-	}, "restore a backup: docs/operations.md", false},
+	}, "restore a backup: docs/reference/backup.md", false},
 	"newer": {func(t *testing.T, dir string) {
 		settle(t, dir)
 		change(t, dir, `INSERT INTO outlog_migrations (version_id, is_applied) VALUES (999, 1)`)
@@ -433,9 +447,12 @@ func TestCommandsNamingNothing(t *testing.T) {
 // TestCommandsSpeakJSON: with --json each document is a line, and there is nothing
 // else on stdout, nor on stderr.
 func TestCommandsSpeakJSON(t *testing.T) {
-	for _, leaf := range newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true) {
+	for _, leaf := range newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false) {
 		command := commandOf(leaf)
-		s := samples[command]
+		s, ok := samples[command]
+		if !ok {
+			continue
+		}
 		if !slices.ContainsFunc(leaf.Flags, func(f *kong.Flag) bool { return f.Name == "json" }) {
 			require.Contains(t, []string{"serve", "run", "init", "completion", "man"}, command, "serve and run print JSON anyway; the others write for other programs")
 			continue

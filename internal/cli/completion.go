@@ -56,6 +56,9 @@ func (c *completionCmd) Run(out output) error {
 // completeLine prints the possible completions of the line in COMP_LINE, and exits.
 func completeLine(ctx context.Context, parser *kong.Kong) {
 	describeValues(parser.Model)
+	for _, command := range parser.Model.Children { // a hidden command is not offered, but its arguments are
+		command.Hidden = command.Hidden && !strings.Contains(os.Getenv("COMP_LINE"), " "+command.Name+" ")
+	}
 	kongplete.Complete(parser, kongplete.WithPredictors(map[string]complete.Predictor{
 		"dir":      complete.PredictDirs("*"),
 		"file":     complete.PredictFiles("*"),

@@ -38,7 +38,7 @@ func TestConfigNamesTheSource(t *testing.T) {
 	require.Equal(t, 1, strings.Count(text, "\n"), "--json is one line")
 
 	var help bytes.Buffer
-	require.Zero(t, run(t.Context(), []string{"serve", "--help"}, output{&help, &help}))
+	require.Zero(t, run(t.Context(), []string{"serve", "--help", "--all"}, output{&help, &help}))
 	for name := range got {
 		require.Contains(t, help.String(), "--"+name)
 	}

@@ -86,7 +86,7 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 		}
 		add(health.Stopped, health.Warning, advice, "outlog is not running, so nothing is delivered; stored events are safe")
 	case s.Owner.Address == "":
-		add(health.Locked, health.Warning, fmt.Sprintf("`ps -p %d` shows the process; a program of your own answers with ops.Serve, see docs/operations.md", s.Owner.PID), "process %d owns the directory, and serves no HTTP", s.Owner.PID)
+		add(health.Locked, health.Warning, fmt.Sprintf("`ps -p %d` shows the process; a program of your own answers with ops.Serve, see docs/reference/embedding.md", s.Owner.PID), "process %d owns the directory, and serves no HTTP", s.Owner.PID)
 	case s.Running == nil:
 		add(health.Silent, health.Problem, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log", "%s", s.RunningError)
 	}
@@ -104,7 +104,7 @@ func abandoned(consumers []health.Consumer) (list []health.Reason) {
 		if !c.Running && c.LagEvents > 0 {
 			list = append(list, health.Reason{Component: health.Component(c.Name), Symptom: health.Pruning, Severity: health.Warning,
 				Detail: fmt.Sprintf("the running program does not have it, and events after position %d are kept for it", c.Position),
-				Advice: "`outlog consumers remove " + shellWord(c.Name) + "`, unless a program will have it again"})
+				Advice: "`outlog targets remove " + shellWord(c.Name) + "`, unless a program will have it again"})
 		}
 	}
 	return list
@@ -127,7 +127,7 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 	case f.Full > 0 && f.Full < fullSoon:
 		add(health.Filling, health.Problem, room, "`outlog prune --help` shows how to remove old events")
 	case f.Full > 0 && f.Full < fullLater:
-		add(health.Filling, health.Warning, room, "set retention and forget; see docs/operations.md")
+		add(health.Filling, health.Warning, room, "set retention and forget; see docs/reference/retention.md")
 	}
 	if bad := (dataDir{d.Dir}).stream() + ".bad"; d.Bytes.Quarantine > 0 {
 		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`rm -r "+shellWord(bad)+"` after you have examined it")

@@ -92,7 +92,7 @@ func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 	list = append(list, suspectSettings(c.config.Warnings)...)
 	if err := ignoredVariables(); err != nil {
 		list = append(list, health.Reason{Component: "settings", Symptom: health.Ignored, Severity: health.Warning,
-			Detail: strings.ReplaceAll(err.Error(), "\n", "; "), Advice: "if it is meant for other programs, leave it; else see docs/metrics.md, Tracing"})
+			Detail: strings.ReplaceAll(err.Error(), "\n", "; "), Advice: "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"})
 	}
 	return list
 }
@@ -244,7 +244,7 @@ func (d *doctorDocument) print(w io.Writer) error {
 	fmt.Fprintf(t, "file system\t%s\n", placesText(d.Places))
 	fmt.Fprintf(t, "disk\t%s\n", forecastText(d.Forecast))
 	for _, f := range d.Findings {
-		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/troubleshooting.md: %s\n", label(f), printable(f.String()), f.Advice, f.Symptom)
+		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", label(f), printable(f.String()), f.Advice, f.Symptom)
 	}
 	if len(d.Findings) == 0 {
 		fmt.Fprint(t, "\nhealthy\tnothing to do\n")

@@ -83,7 +83,7 @@ func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.
 	if !found {
 		return "", err
 	}
-	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog dead list`", h.Number, printable(hideVariables(service, h.Source)), h.State, printable(h.Reason)), err
+	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", h.Number, printable(hideVariables(service, h.Source)), h.State, printable(h.Reason)), err
 }
 
 // tellOfPosition points out that a number was read as an aggregate id, if a
@@ -207,7 +207,7 @@ func waitText(id string, c *admin.Fate, run bool, limit string) string {
 	case c.LeasedUntil != nil:
 		return "running: " + c.Describe() + c.LeaseAdvice(id)
 	case planned && c.Paused && p.LastError != outbox.WaitsForTime:
-		return fmt.Sprintf("waiting, because %s is paused; `outlog consumers resume %s` continues", c.Name, shellWord(c.Name))
+		return fmt.Sprintf("waiting, because %s is paused; `outlog resume %s` continues", c.Name, shellWord(c.Name))
 	case planned && c.Failing && p.NextAttemptAt.Before(time.Now()):
 		return "failing, and its retry is due; " + cmp.Or(limit, "`outlog status` shows whether deliveries are stopped or stalled")
 	case limit != "":
@@ -256,8 +256,8 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 	case p.State == "running":
 		return "running: an attempt has begun, and has no result yet"
 	case p.State == "dead":
-		here := shellWord(id) + " --consumer " + shellWord(place) // elsewhere it may be dead for another reason
-		return fmt.Sprintf("dead at attempt %d; `outlog dead redrive %s` tries again, `outlog dead discard %s --reason TEXT` gives it up", p.Attempts, here, here)
+		here := shellWord(id) + " --target " + shellWord(place) // elsewhere it may be dead for another reason
+		return fmt.Sprintf("dead at attempt %d; `outlog retry %s` tries again, `outlog discard %s --reason TEXT` gives it up", p.Attempts, here, here)
 	case p.State == "delayed" && p.LastError == outbox.WaitsForTime && p.NextAttemptAt != nil:
 		return fmt.Sprintf("%s, %s", p.LastError, stamp(*p.NextAttemptAt))
 	case p.NextAttemptAt != nil && p.NextAttemptAt.Before(time.Now()):
@@ -265,7 +265,7 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 	case p.NextAttemptAt != nil && p.Attempts == 0:
 		return strings.TrimSuffix(fmt.Sprintf("waiting, next attempt %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError)), ": ")
 	case p.NextAttemptAt != nil:
-		return fmt.Sprintf("%s after attempt %d, next one %s; `outlog dead redrive %s --consumer %s` sends it now",
+		return fmt.Sprintf("%s after attempt %d, next one %s; `outlog retry %s --target %s` sends it now",
 			p.State, p.Attempts, stamp(*p.NextAttemptAt), shellWord(id), shellWord(place))
 	default:
 		return p.State + ": " + retry.FirstLine(p.LastError)

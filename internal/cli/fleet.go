@@ -17,14 +17,14 @@ import (
 )
 
 type sitesCmd struct {
-	List    sitesListCmd    `cmd:"" default:"withargs" help:"List the sites: their state, when each was last seen, and how far headquarters lags."`
-	Show    sitesShowCmd    `cmd:"" help:"Show a site's problems, its logs, and how far headquarters is in each."`
+	List    sitesListCmd    `cmd:"" default:"withargs" help:"List the sites with their state and their lag."`
+	Show    sitesShowCmd    `cmd:"" help:"Show a site's problems and its logs."`
 	Add     sitesAddCmd     `cmd:"" help:"Print a token with which a site joins headquarters' own hub."`
 	Revoke  sitesRevokeCmd  `cmd:"" help:"Revoke a site's token, and disconnect the site."`
-	Dismiss sitesDismissCmd `cmd:"" help:"Clear the warnings about a site's lost events, duplicate ids and rejected tokens."`
-	Confirm sitesConfirmCmd `cmd:"" help:"Confirm that the tokens are up to date after a restore, and empty the list of rejected logins."`
-	Split   sitesSplitCmd   `cmd:"" help:"Give one log of a site, such as that of a copied directory, a site name of its own."`
-	Export  sitesExportCmd  `cmd:"" help:"Stop importing from sites, and print what import at another headquarters needs."`
+	Dismiss sitesDismissCmd `cmd:"" help:"Clear a site's warnings. These are about lost events, duplicate ids and rejected tokens."`
+	Confirm sitesConfirmCmd `cmd:"" help:"Confirm that the tokens are up to date after a restore. This also empties the list of rejected logins."`
+	Split   sitesSplitCmd   `cmd:"" help:"Give one log of a site a name of its own. Use it if a data directory was copied."`
+	Export  sitesExportCmd  `cmd:"" help:"Hand sites over to another headquarters. It stops importing from them, and prints what import needs."`
 	Import  sitesImportCmd  `cmd:"" help:"Continue with sites where another headquarters stopped."`
 }
 

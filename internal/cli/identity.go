@@ -11,7 +11,7 @@ import (
 
 // identityCmd says which stream a copied database publishes to.
 type identityCmd struct {
-	Keep identityKeepCmd `cmd:"" help:"Continue with the stream of the original database, which will never run again. This works while the service runs."`
+	Keep identityKeepCmd `cmd:"" help:"Continue with the stream of the original database. The original must never run again. This works while the service runs."`
 	New  identityNewCmd  `cmd:"" help:"Give the copy a new id and its own stream. The original keeps the old ones. Stop the service first."`
 }
 

@@ -40,7 +40,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 		switch {
 		case isUnfit && c.For == "sql": // the migration below would fail on the name
 			advice = fmt.Sprintf("The table outbox in %s %s. So this migration creates the table %s. Set `table: %[3]s` and `remove_rows: true` in outlog.yaml, "+
-				"and insert into it directly or with a trigger on your table (docs/run.md, \"An existing table\").", c.DB, unfit.Problem, otherTable)
+				"and insert into it directly or with a trigger on your table (docs/reference/table.md, \"An existing table\").", c.DB, unfit.Problem, otherTable)
 		case isUnfit:
 			advice = fmt.Sprintf("The table outbox in %s %s. Give the table in this migration another name, and set `table: NAME` and `remove_rows: true` in outlog.yaml.", c.DB, unfit.Problem)
 		case err != nil:

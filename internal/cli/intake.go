@@ -11,11 +11,12 @@ import (
 	"outlog/store"
 )
 
-// intakeCmd is about rows of an application that are not in the log.
+// intakeCmd is about rows of an application that are not in the log. Its hidden commands are
+// released spellings; see aliases.go.
 type intakeCmd struct {
-	List    intakeListCmd    `cmd:"" help:"List invalid rows, each with its reason."`
-	Redrive intakeRedriveCmd `cmd:"" help:"Try an invalid row again, as it now is in the application's table."`
-	Discard intakeDiscardCmd `cmd:"" help:"Give up an invalid row, so that its aggregate continues."`
+	List    intakeListCmd    `cmd:"" help:"List the application's invalid rows. After you have corrected one, \"outlog retry\" reads it again."`
+	Redrive intakeRedriveCmd `cmd:"" hidden:"" help:"Read an invalid row again. Prefer \"outlog retry\"."`
+	Discard intakeDiscardCmd `cmd:"" hidden:"" help:"Give up an invalid row. Prefer \"outlog discard\"."`
 }
 
 type intakeListCmd struct {

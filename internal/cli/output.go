@@ -32,6 +32,11 @@ func (f jsonFlag) notes(out output) output {
 	return out
 }
 
+// note prints a remark for people on stderr, with dir added to the command lines in it.
+func (f jsonFlag) note(out output, dir, text string) {
+	fmt.Fprintln(f.notes(out).Err, "outlog:", inDir(text, dir))
+}
+
 // say is write for a document whose text form is one sentence.
 func (f jsonFlag) say(w io.Writer, document any, format string, args ...any) error {
 	return f.write(w, document, func(w io.Writer) error {
@@ -97,4 +102,17 @@ func bytesText(n int64) string {
 	default:
 		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
 	}
+}
+
+// show is jsonFlag.write for a list: each document is a line of JSON.
+func show[T any](w io.Writer, asJSON bool, documents []T, print func(io.Writer, []T) error) error {
+	if !asJSON {
+		return print(w, documents)
+	}
+	for _, d := range documents {
+		if err := writeJSON(w, d); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -130,7 +130,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
 	if r.Kept > 0 {
-		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog dead list` shows the dead ones", r.Kept), dir))
+		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog deliveries` lists the failed ones", r.Kept), dir))
 	}
 	for _, h := range r.Holders {
 		fmt.Fprintf(t, "held\t%s\n", heldText(h, dir, app))
@@ -149,11 +149,11 @@ func heldText(h outbox.Holder, dir string, app *service.Plugin) string {
 	case h.Kind == "consumer" && builtIn:
 		text += "; it belongs to " + app.Title + ", and continues when that runs"
 	case h.Kind == "consumer":
-		text += "; `outlog consumers remove " + name + "` if no program has it any more"
+		text += "; `outlog targets remove " + name + "` if no program has it any more"
 	case h.Kind == retention.KindUnoffered:
 		text += "; " + retention.UnofferedAdvice
 	case h.Kind == "parked":
-		text += "; if it is dead, `outlog dead list --consumer " + name + "` shows it"
+		text += "; if it is dead, `outlog deliveries --target " + name + "` shows it"
 	}
 	return inDir(text, dir)
 }

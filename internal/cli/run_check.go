@@ -97,7 +97,7 @@ func printReport(w io.Writer, r runner.Report) error {
 			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; if it is in a configuration file, add --file\n", printable(name))
 			continue
 		}
-		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog consumers remove %s` releases them\n", printable(name), shellWord(name))
+		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog targets remove %s` releases them\n", printable(name), shellWord(name))
 	}
 	if err := t.Flush(); err != nil {
 		return err

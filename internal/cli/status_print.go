@@ -174,7 +174,7 @@ func (d *statusDocument) printTargets(w io.Writer) error {
 		return err
 	}
 	t := newList(w)
-	fmt.Fprintf(t, "TARGET\tSTATE\tWAITING\tFAILING\tDEAD\tDELAY\tLAST DELIVERY%s\n", d.trendHeading())
+	fmt.Fprintf(t, "TARGET\tSTATE\tWAITING\tFAILING\tDEAD\tOLDEST\tLAST DELIVERY%s\n", d.trendHeading())
 	for _, r := range rows {
 		delay, last := "-", "-"
 		if r.DelaySeconds > 0 {
@@ -296,4 +296,12 @@ func trendText(seconds float64, moved, lag, before int64) string {
 		text += ", falls behind"
 	}
 	return text
+}
+
+// oldestText is the age of the first event after a cursor.
+func oldestText(b delivery.Backlog) string {
+	if b.LagEvents == 0 {
+		return "-"
+	}
+	return ageText(time.Duration(b.LagSeconds * float64(time.Second)))
 }

@@ -36,7 +36,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 		owner = taken.Owner
 	}
 	if owner.Address == "" {
-		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/operations.md", dir.Dir, owner.PID)
+		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/reference/embedding.md", dir.Dir, owner.PID)
 	}
 	return ask(console.Peer{Address: owner.Address, Token: token})
 }

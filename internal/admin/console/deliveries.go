@@ -1,20 +1,17 @@
 package console
 
 import (
-	"cmp"
-	"fmt"
 	"html/template"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/admin"
 	"outlog/internal/admin/web"
 	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/parked"
 )
 
 // deliveriesPage lists the deliveries of all targets.
@@ -58,24 +55,14 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, err)
 		return
 	}
-	names, states := append(slices.Clone(p.Targets), parked.Relay, parked.Upstream), []string{delivery.Dead, delivery.Failing}
-	if name := p.Query.Get("target"); slices.Contains(names, name) {
-		names = []string{name}
-	} else if name != "" {
-		c.fail(w, r, fmt.Errorf("%w: %s", consumer.ErrUnknown, name))
-		return
-	}
-	if state := p.Query.Get("state"); state != "" {
-		states = []string{state}
-	}
 	skip, _ := strconv.Atoi(p.Query.Get("skip"))
-	page := delivery.Page{Offset: min(max(skip, 0), mostSkipped), Limit: 2*deliveriesPerPage + 1}
+	page := delivery.Page{Consumer: p.Query.Get("target"), State: p.Query.Get("state"), Offset: min(max(skip, 0), mostSkipped), Limit: 2*deliveriesPerPage + 1}
 	if page.Filter, err = filterIn(p.Query, db.Now()); err != nil {
 		p.Wrong = err.Error()
 		c.show(w, r, http.StatusBadRequest, "deliveries", "Deliveries – outlog", p)
 		return
 	}
-	if p.List, err = page.Across(ctx, db, names, states); err != nil {
+	if p.List, err = admin.ListDeliveries(ctx, db, page); err != nil {
 		c.fail(w, r, err)
 		return
 	}
@@ -90,12 +77,9 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 // filterIn reads the fields type, status, since and until.
 func filterIn(fields url.Values, now time.Time) (f delivery.Filter, err error) {
 	f.Type = strings.TrimSpace(fields.Get("type"))
-	if status := strings.ToLower(strings.TrimSpace(fields.Get("status"))); status != "" {
-		var errLowest, errHighest error
-		f.LowestStatus, errLowest = strconv.Atoi(strings.ReplaceAll(status, "x", "0"))
-		f.HighestStatus, errHighest = strconv.Atoi(strings.ReplaceAll(status, "x", "9"))
-		if cmp.Or(errLowest, errHighest) != nil || f.LowestStatus <= 0 {
-			return f, web.Refuse("status:", "write a number such as 422, or a class such as 5xx")
+	if status := strings.TrimSpace(fields.Get("status")); status != "" {
+		if f.LowestStatus, f.HighestStatus, err = admin.ParseStatus(status); err != nil {
+			return f, web.Refuse("status:", err.Error())
 		}
 	}
 	f.Since, f.Until, err = periodIn(fields, now)

@@ -14,6 +14,7 @@ import (
 	"time"
 	"unicode"
 
+	"outlog/internal/admin"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
 	"outlog/internal/engine/delivery"
@@ -69,11 +70,7 @@ var verbs = map[string]string{"redriven": "retried", "discarded": "gave up", "po
 
 // response returns the first line of a response, with its status unless the line has it.
 func response(status int, answer string) string {
-	line := retry.FirstLine(answer)
-	if code := strconv.Itoa(status); status != 0 && !strings.Contains(line, code) {
-		return strings.TrimSpace(code + " " + line)
-	}
-	return line
+	return admin.WithStatus(status, retry.FirstLine(answer))
 }
 
 func count(n int64, one, many string) string {

@@ -22,25 +22,25 @@ import (
 type Program func(args ...string) (stdout string, status int)
 
 var (
-	commandLine = regexp.MustCompile(`(?m)^  ([a-z][a-z-]*(?: [a-z]+)?)  `)
+	commandLine = regexp.MustCompile(`(?m)^  ([a-z][a-z-]*(?: [a-z]+)?) +[A-Z]`)
 	flagOrEnv   = regexp.MustCompile(`--[a-z][a-z-]*|\$OUTLOG_[A-Z_]+`)
 )
 
-// CommandNames returns the commands that --help lists.
+// CommandNames returns the commands that help lists.
 func CommandNames(outlog Program) (names []string) {
-	help, _ := outlog("--help")
+	help, _ := outlog("help", "--all")
 	for _, m := range commandLine.FindAllStringSubmatch(help, -1) {
 		names = append(names, m[1])
 	}
 	return names
 }
 
-// Commands lists the flags of each named command, as its --help shows them. It also lists the
+// Commands lists the flags of each named command, as its full help shows them. It also lists the
 // documented environment variables: those that serve has too, and those of run.
 func Commands(outlog Program, names []string) (lines []string) {
-	serve, _ := outlog("serve", "--help")
+	serve, _ := outlog("serve", "--help", "--all")
 	for _, command := range names {
-		text, status := outlog(append(strings.Fields(command), "--help")...)
+		text, status := outlog(append(strings.Fields(command), "--help", "--all")...)
 		lines = append(lines, fmt.Sprintf("%s --help ends with %d", command, status))
 		_, flags, _ := strings.Cut(text, "\nFlags:\n")
 		for _, name := range flagOrEnv.FindAllString(flags, -1) {

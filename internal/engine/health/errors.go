@@ -12,8 +12,8 @@ import (
 
 // Advice for errors of the database. Commands end their errors with these, too.
 const (
-	AdviceFull     = "free space outside the data directory, or remove old events with `outlog prune`, which has a reserve for that: docs/operations.md, A full disk"
-	AdviceDamaged  = "stop the service, keep a copy of the directory, and restore a backup: docs/operations.md, Backup"
+	AdviceFull     = "free space outside the data directory, or remove old events with `outlog prune`, which has a reserve for that: docs/reference/retention.md, A full disk"
+	AdviceDamaged  = "stop the service, keep a copy of the directory, and restore a backup: docs/reference/backup.md"
 	AdviceReplaced = "find the file and put it back before you start anything on this directory; if it is gone for good, remove its -wal"
 	AdviceReadOnly = "the data directory cannot be written; commands that only read still work"
 	AdviceOwner    = "`ls -la` of the directory shows who owns its files: run outlog as that user, or change the owner with `chown -R`"

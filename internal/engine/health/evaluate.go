@@ -161,7 +161,7 @@ func (l *reasons) upstream(f Facts) {
 	switch since := u.Outage.Since; {
 	case u.Gone:
 		l.add(part, Apart, Problem, time.Time{}, "this node is no longer a site, and events stay in the log for headquarters",
-			"start it with its join or upstream settings again; or stop it, and `outlog consumers remove "+parked.Upstream+"` forgets headquarters")
+			"start it with its join or upstream settings again; or stop it, and `outlog targets remove "+parked.Upstream+"` forgets headquarters")
 	case u.NeedsPerson && !since.IsZero():
 		l.add(part, Apart, Problem, since, u.Outage.Why, "events wait in the log; put the new token into the site's token file, or restart the site with it")
 	case u.Outage.lasts(f.Now, apartAfter):

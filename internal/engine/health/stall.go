@@ -109,7 +109,7 @@ func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
 	l.setAside(part, c.Name, c.Backlog, now)
 }
 
-const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/troubleshooting.md"
+const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
 
 func hanging(name string, s *consumer.Status) string {
 	return fmt.Sprintf("%s has been handling %s for %v", name, Printable(s.Handling), s.HandlingFor.Round(time.Second))
@@ -152,7 +152,7 @@ func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
 }
 
 func (c *ConsumerFacts) adviceFailing() string {
-	advice := "fix the cause, then `outlog consumers resume " + Word(c.Name) + "` retries the waiting events at once"
+	advice := "fix the cause, then `outlog retry --target " + Word(c.Name) + "` sends the failing events at once"
 	if c.Retried != nil {
 		advice += "; `outlog explain " + Word(c.Retried.EventID) + "` shows a whole response"
 	}
@@ -181,7 +181,7 @@ func (c *ConsumerFacts) waiting() string {
 // pause reports a paused consumer. A pause by a person is a warning. A pause that the receiver
 // caused is a stall that never ends by itself, so it is reported without delay.
 func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
-	part, name, resume := Component(c.Name), Printable(c.Name), "`outlog consumers resume "+Word(c.Name)+"`"
+	part, name, resume := Component(c.Name), Printable(c.Name), "`outlog resume "+Word(c.Name)+"`"
 	var since time.Time
 	if c.PausedSince != nil {
 		since = *c.PausedSince
@@ -189,7 +189,7 @@ func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
 	if c.PausedReason == GoneReason {
 		advice := "correct the URL or the receiver, then " + resume
 		if f := c.Retried; f != nil && f.Error == GoneReason {
-			advice += fmt.Sprintf("; if the receiver refuses only the event of %s, first give that up with `outlog dead discard %s --consumer %s --reason TEXT`",
+			advice += fmt.Sprintf("; if the receiver refuses only the event of %s, first give that up with `outlog discard %s --target %s --reason TEXT`",
 				aggregateOf(f), Word(f.EventID), Word(c.Name))
 		}
 		l.notReady(part, Gone, since, fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting()), advice)
@@ -223,7 +223,7 @@ func (l *reasons) setAside(part, queue string, b delivery.Backlog, now time.Time
 			events = "1 dead event,"
 		}
 		l.add(part, Dead, Problem, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, aggregateOf(f), Printable(f.Error)),
-			fmt.Sprintf("`outlog explain %s` shows why; then use `outlog dead redrive --consumer %s`, or see `outlog dead discard --help`", Word(f.EventID), Word(queue)))
+			fmt.Sprintf("`outlog explain %s` shows why; then use `outlog retry --target %s`, or see `outlog discard --help`", Word(f.EventID), Word(queue)))
 	}
 }
 

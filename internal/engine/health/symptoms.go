@@ -1,6 +1,6 @@
 package health
 
-// The symptoms. Each is a heading of docs/troubleshooting.md.
+// The symptoms. Each is a heading of docs/reference/troubleshooting.md.
 const (
 	Settings   = "The node does not start: settings are refused"
 	Suspect    = "A setting may be a mistake"

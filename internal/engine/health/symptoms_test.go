@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSymptomsAreHeadings of docs/troubleshooting.md, each of them and no other.
+// TestSymptomsAreHeadings of docs/reference/troubleshooting.md, each of them and no other.
 func TestSymptomsAreHeadings(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/troubleshooting.md")
+	text, err := os.ReadFile("../../../docs/reference/troubleshooting.md")
 	require.NoError(t, err)
 	var headings []string
-	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^### (.*)$`).FindAllSubmatch(text, -1) {
 		headings = append(headings, string(m[1]))
 	}
 	require.ElementsMatch(t, symptoms(t), headings)

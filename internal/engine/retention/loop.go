@@ -110,9 +110,9 @@ type Blocker struct {
 func (h *Blocker) Explain() (why, advice string) {
 	switch h.Kind {
 	case "consumer":
-		return h.Name + " has not received them", "resume it, or start its worker; `outlog consumers remove NAME` forgets one that is gone for good"
+		return h.Name + " has not received them", "resume it, or start its worker; `outlog targets remove NAME` forgets one that is gone for good"
 	case "parked":
-		return h.String(), "`outlog dead list` shows it if it is dead; otherwise it waits for its not_before, or for the server"
+		return h.String(), "`outlog deliveries` shows it if it is dead; otherwise it waits for its not_before, or for the server"
 	case KindUnoffered:
 		return h.String(), UnofferedAdvice
 	}

@@ -50,7 +50,7 @@ func (r *Runner) reasons(ctx context.Context) (list []node.Reason) {
 		if !r.targets.Has(name) {
 			list = append(list, node.Reason{Component: health.Component(name), Symptom: health.Pruning, Severity: health.Warning,
 				Detail: health.Printable(name) + " is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
-				Advice: "`outlog consumers remove " + health.Word(name) + "` forgets it; if you configure it again instead, it resumes where it stopped"})
+				Advice: "`outlog targets remove " + health.Word(name) + "` forgets it; if you configure it again instead, it resumes where it stopped"})
 		}
 	}
 	return list

@@ -266,7 +266,7 @@ func TestGonePausesTheTarget(t *testing.T) {
 	require.Zero(t, fate.Attempts)
 	require.Equal(t, 410, fate.Responses[0].Status)
 	require.Eventually(t, func() bool {
-		return strings.Contains(fmt.Sprintf("%#v", s.node.Health(t.Context())), "outlog dead discard "+list[0].EventID)
+		return strings.Contains(fmt.Sprintf("%#v", s.node.Health(t.Context())), "outlog discard "+list[0].EventID)
 	}, time.Minute, 10*time.Millisecond, "the advice for a receiver that refuses only this event")
 	r.answer(nil)
 	_, err := admin.Resume(t.Context(), s.node.Store(), "crm", "")
@@ -412,7 +412,7 @@ func TestReasons(t *testing.T) {
 	list := s.reasons(t.Context())
 	require.Len(t, list, 1)
 	require.Equal(t, "consumer crm", list[0].Component)
-	require.Contains(t, list[0].Advice, "`outlog consumers remove crm`")
+	require.Contains(t, list[0].Advice, "`outlog targets remove crm`")
 	require.False(t, list[0].NotReady)
 	s.stop()
 

@@ -88,7 +88,7 @@ func invalidRows(s intake.Status, held intake.HeldCount) []node.Reason {
 		detail += ", and " + health.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}
 	return []node.Reason{{Symptom: health.Rows, Severity: health.Problem, Since: &held.Since, Detail: detail,
-		Advice: "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog intake redrive ID`"}}
+		Advice: "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog retry ID`"}}
 }
 
 // noticeTexts has the symptom and the advice for each kind of notice.

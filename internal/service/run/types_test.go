@@ -34,7 +34,7 @@ func TestMisspelledTypeShows(t *testing.T) {
 	suspect := slices.DeleteFunc(s.node.Health(ctx), func(r node.Reason) bool { return r.Symptom != health.Suspect })
 	require.Len(t, suspect, 1)
 	require.Equal(t, `deliver.crm.types: "order_placed" matches no recent event; did you mean "OrderPlaced"?`, suspect[0].Detail)
-	require.Contains(t, suspect[0].Advice, "`outlog consumers reset")
+	require.Contains(t, suspect[0].Advice, "`outlog targets reset")
 }
 
 // TestCheckCountsWhatNarrowerTypesLeaveOut, among parked events and those after the cursor.

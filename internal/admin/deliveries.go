@@ -1,0 +1,48 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+
+	"outlog/consumer"
+	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// ListDeliveries returns a page of deliveries. Without a consumer it has those of all, and without
+// a state the dead ones, followed by the failing ones.
+//
+// Errors: consumer.ErrUnknown, delivery.ErrState, or the store's.
+func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]delivery.Delivery, error) {
+	if err := checkPlace(ctx, db.Reader(), page.Consumer); err != nil {
+		return nil, err
+	}
+	if records, err := parked.HasRecords(ctx, db.Reader()); err != nil {
+		return nil, err
+	} else if !records {
+		return nil, errors.New("this log is from an older version, which did not record deliveries; start this version on it once")
+	}
+	names, states := []string{page.Consumer}, []string{page.State}
+	if page.State == "" {
+		states = []string{delivery.Dead, delivery.Failing}
+	}
+	if page.Consumer == "" {
+		all, err := consumer.Names(ctx, db.Reader())
+		if err != nil {
+			return nil, err
+		}
+		names = append(all, parked.Relay, parked.Upstream)
+	}
+	return page.Across(ctx, db, names, states)
+}
+
+// WithStatus puts a response's status before its text, unless the text has it or it is 0.
+func WithStatus(status int, text string) string {
+	if code := strconv.Itoa(status); status != 0 && !strings.Contains(text, code) {
+		return strings.TrimSpace(code + " " + text)
+	}
+	return text
+}

@@ -1,0 +1,137 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"outlog/internal/admin"
+	"outlog/internal/engine/health"
+)
+
+// This file has the released spellings of commands, which help does not list. Each keeps its
+// flags, its output and its exit status. Those that change something run today's command.
+
+type deadCmd struct {
+	List    deadListCmd    `cmd:"" default:"withargs" help:"List dead events and invalid rows. Prefer \"outlog deliveries\"."`
+	Show    deadShowCmd    `cmd:"" help:"Show an event that has failed. Prefer \"outlog explain\"."`
+	Redrive deadRedriveCmd `cmd:"" help:"The same as \"outlog retry\"."`
+	Discard deadDiscardCmd `cmd:"" help:"The same as \"outlog discard\"."`
+}
+
+type consumersCmd struct {
+	List   consumersListCmd   `cmd:"" default:"withargs" help:"List the consumers with their cursors. Prefer \"outlog targets\"."`
+	Pause  pauseCmd           `cmd:"" help:"The same as \"outlog pause\"."`
+	Resume resumeCmd          `cmd:"" help:"The same as \"outlog resume\"."`
+	Resend consumersResendCmd `cmd:"" help:"The same as \"outlog resend\" with an id."`
+	Replay consumersReplayCmd `cmd:"" help:"The same as \"outlog resend --since\"."`
+	Reset  resetCmd           `cmd:"" help:"The same as \"outlog targets reset\"."`
+	Remove removeCmd          `cmd:"" help:"The same as \"outlog targets remove\"."`
+}
+
+// deadSelection is a selection with the released name of its flag. Advice uses the other name, so
+// both work.
+type deadSelection struct {
+	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	Target      string `name:"consumer" aliases:"target" predictor:"consumer" placeholder:"NAME" help:"Select the events of this consumer."`
+	Fingerprint string `placeholder:"HEX" help:"Select the events with this error."`
+	All         bool   `help:"Select the events of all consumers."`
+}
+
+type deadRedriveCmd struct {
+	dataDir
+	jsonFlag
+	deadSelection
+	Payload string `predictor:"file" placeholder:"FILE" help:"Send this payload instead of that of one dead event; - reads standard input."`
+	Reason  string `placeholder:"TEXT" help:"Your reason, for the history."`
+}
+
+func (c *deadRedriveCmd) today() *retryCmd {
+	return &retryCmd{c.dataDir, c.jsonFlag, selection(c.deadSelection), c.Payload, c.Reason}
+}
+
+func (c *deadRedriveCmd) Validate() error { return c.today().Validate() }
+
+func (c *deadRedriveCmd) Run(ctx context.Context, out output) error {
+	return c.today().run(ctx, out, "redriven")
+}
+
+type deadDiscardCmd struct {
+	dataDir
+	jsonFlag
+	deadSelection
+	Retrying bool   `aliases:"failing" help:"Also give up events that wait for a retry."`
+	Reason   string `required:"" placeholder:"TEXT" help:"Your reason, which is kept with each event."`
+}
+
+func (c *deadDiscardCmd) today() *discardCmd {
+	return &discardCmd{c.dataDir, c.jsonFlag, selection(c.deadSelection), c.Retrying, c.Reason}
+}
+
+func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }
+
+func (c *deadDiscardCmd) Run(ctx context.Context, out output) error { return c.today().Run(ctx, out) }
+
+type consumersResendCmd struct {
+	oneTarget
+	EventID string `arg:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	Reason  string `placeholder:"TEXT" help:"Your reason, for the history."`
+}
+
+func (c *consumersResendCmd) Run(ctx context.Context, out output) error {
+	r := &resendCmd{dataDir: c.dataDir, jsonFlag: c.jsonFlag, EventID: c.EventID, Target: c.Name, Reason: c.Reason}
+	return r.withLog(ctx, out, r.one)
+}
+
+type consumersReplayCmd struct {
+	oneTarget
+	Since  sinceArg `required:"" placeholder:"TIME" help:"Select the delivered events that were stored then or later."`
+	Until  sinceArg `placeholder:"TIME" help:"Only those stored up to then."`
+	Yes    bool     `help:"Send the events. Without this flag they are only counted."`
+	Reason string   `placeholder:"TEXT" help:"Your reason, for the history."`
+}
+
+func (c *consumersReplayCmd) Run(ctx context.Context, out output) error {
+	r := &resendCmd{dataDir: c.dataDir, jsonFlag: c.jsonFlag, Target: c.Name, Since: c.Since, Until: c.Until, Yes: c.Yes, Reason: c.Reason}
+	return r.Run(ctx, out)
+}
+
+type consumersListCmd struct {
+	dataDir
+	jsonFlag
+}
+
+// Run prints the consumers.
+func (c *consumersListCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	s, err := admin.ReadStatus(ctx, db)
+	if err == nil {
+		err = s.AddRecent(ctx, db.Reader())
+	}
+	if err != nil {
+		return err
+	}
+	return show(out.Out, c.JSON, s.Consumers, printConsumers)
+}
+
+func printConsumers(w io.Writer, list []health.Consumer) error {
+	t := newList(w)
+	fmt.Fprintln(t, "NAME\tPOSITION\tBEHIND\tOLDEST\tSTATE\tDEAD\tRETRYING\tBLOCKED\tDELAYED\tON DEAD\tGENERATION\tSKIPPED")
+	for _, c := range list {
+		skipped := make([]string, len(c.Skipped))
+		for i, r := range c.Skipped {
+			skipped[i] = strings.TrimSuffix(fmt.Sprintf("%d-%d:%s", r.After+1, r.Through, printable(r.Type)), ":")
+		}
+		if r := c.Recent; r != nil && r.Skipped > 0 {
+			skipped = append(skipped, fmt.Sprintf("%d of the latest %d by when", r.Skipped, r.Skipped+r.Delivered))
+		}
+		fmt.Fprintf(t, "%s\t%d\t%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%s\n", printable(c.Name), c.Position, c.LagEvents, oldestText(c.Backlog),
+			c.State(), c.Dead, c.Retrying+c.Executing, c.Blocked, c.Delayed, c.OnDead, c.Generation, strings.Join(skipped, " "))
+	}
+	return t.Flush()
+}

@@ -1,0 +1,160 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"outlog/internal/admin"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/intake"
+)
+
+// This file has the lists of `outlog dead`, whose columns and JSON keys are released. See aliases.go.
+
+type deadListCmd struct {
+	dataDir
+	jsonFlag
+	Consumer string `predictor:"consumer" placeholder:"NAME" help:"Only those of this target or consumer; relay: of the relay; intake:invalid: invalid rows."`
+	Retrying bool   `help:"Also list events that wait for a retry."`
+	Group    bool   `help:"Group equal errors."`
+	Limit    int    `default:"100" placeholder:"N" help:"Show at most this many; 0: all (${default})."`
+}
+
+// Validate refuses invalid list flags.
+func (c *deadListCmd) Validate() error {
+	if c.Limit < 0 {
+		return errors.New("--limit is not negative")
+	}
+	return nil
+}
+
+// Run prints dead letters or their groups.
+func (c *deadListCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	states := admin.Dead
+	if c.Retrying {
+		states |= admin.Retrying | admin.Rerunning
+	} else if some, err := admin.ListFailed(ctx, db, c.Consumer, admin.Retrying, 1); err == nil && len(some) > 0 && !c.JSON {
+		defer fmt.Fprintln(out.Err, "outlog: other events are waiting for a retry; --retrying lists them too")
+	}
+	if c.Group {
+		groups, err := admin.GroupFailed(ctx, db, c.Consumer, states)
+		if err != nil {
+			return err
+		}
+		return show(out.Out, c.JSON, groups, printDeadGroups)
+	}
+	limit := c.Limit
+	if limit > 0 {
+		limit++ // to see whether there are more
+	}
+	letters, err := admin.ListFailed(ctx, db, c.Consumer, states, limit)
+	if err != nil {
+		return err
+	}
+	if more := c.Limit > 0 && len(letters) > c.Limit; more {
+		letters = letters[:c.Limit]
+		defer fmt.Fprintln(out.Err, "outlog: there are more; --limit 0 shows all, --group what they have in common")
+	}
+	return show(out.Out, c.JSON, letters, printDead)
+}
+
+func printDead(w io.Writer, letters []admin.DeadLetter) error {
+	t := newList(w)
+	fmt.Fprintln(t, "ID\tCONSUMER\tERROR\tSTATE\tPOSITION\tATTEMPTS\tWAITING\tFAILED\tTYPE\tVERSION\tAGGREGATE")
+	for _, d := range letters {
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s/%s\n", printable(d.EventID), printable(d.Consumer), brief(w, d.Error),
+			map[bool]string{true: "retrying", false: "dead"}[d.Retrying], d.Position, d.Attempts, d.Waiting, failureTime(d.FailedAt), printable(d.Type), d.AggregateVersion, printable(d.AggregateType), printable(d.AggregateID))
+	}
+	return t.Flush()
+}
+
+// failureTime formats when an event failed. One that a worker has only postponed has no such time.
+func failureTime(t time.Time) string {
+	if t.Unix() <= 0 {
+		return "-"
+	}
+	return second(t)
+}
+
+func printDeadGroups(w io.Writer, groups []admin.DeadGroup) error {
+	t := newList(w)
+	fmt.Fprintln(t, "FINGERPRINT\tCONSUMER\tCOUNT\tERROR\tFIRST\tLAST\tSAMPLE")
+	for _, g := range groups {
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", printable(g.Fingerprint), printable(g.Consumer), g.Count, brief(w, g.SampleError),
+			failureTime(g.First), failureTime(g.Last), printable(g.SampleEventID))
+	}
+	return t.Flush()
+}
+
+type deadShowCmd struct {
+	dataDir
+	jsonFlag
+	EventID  string `arg:"" name:"event-id" help:"Id of the event."`
+	Consumer string `predictor:"consumer" placeholder:"NAME" help:"Only what happened at this consumer."`
+}
+
+// Run prints one event and its history.
+func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+	db, err := c.openReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	id, err := admin.OneEventID(ctx, db, c.EventID)
+	if err != nil {
+		return err
+	}
+	if h, held, err := admin.FindRow(ctx, db, id); err != nil {
+		return err
+	} else if held && h.EventID == id {
+		return c.write(out.Out, h, func(w io.Writer) error { return printRow(w, &h, service) })
+	}
+	p, err := admin.ShowParked(ctx, db, id, c.Consumer)
+	if err != nil {
+		return err
+	}
+	return c.write(out.Out, p, func(w io.Writer) error { return printParked(w, &p) })
+}
+
+func printRow(w io.Writer, h *intake.Held, service *runner.Config) error {
+	t := newTable(w)
+	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, printable(hideVariables(service, h.Source)), h.State)
+	fmt.Fprintf(t, "type\t%s\n", printable(h.Type))
+	fmt.Fprintf(t, "aggregate\t%s/%s\n", printable(h.AggregateType), printable(h.AggregateID))
+	fmt.Fprintf(t, "payload\t%s\n", printable(h.Payload))
+	fmt.Fprintf(t, "reason\t%s\n", printable(h.Reason))
+	fmt.Fprintf(t, "blocks\t%d later rows\n", h.Waiting)
+	return t.Flush()
+}
+
+func printParked(w io.Writer, p *admin.Parked) error {
+	t := newTable(w)
+	printEvent(t, &p.Event)
+	for _, place := range p.Places {
+		printPlace(t, place)
+	}
+	return t.Flush()
+}
+
+func printPlace(t io.Writer, p admin.Place) {
+	fmt.Fprintf(t, "\nconsumer\t%s: %s\n", printable(p.Consumer), cmp.Or(p.State, "not parked any more"))
+	for _, a := range p.History {
+		fmt.Fprintf(t, "%s\t%s\n", stamp(a.At), attemptText(&a))
+		printDetails(t, &a)
+	}
+	for _, b := range p.Blocked {
+		fmt.Fprintf(t, "waits\t%s at position %d, %s, version %d\n", printable(b.EventID), b.Position, printable(b.Type), b.AggregateVersion)
+	}
+	if more := p.Waiting - int64(len(p.Blocked)); more > 0 {
+		fmt.Fprintf(t, "waits\tand %d more\n", more)
+	}
+}

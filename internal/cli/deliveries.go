@@ -1,0 +1,191 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/base/retry"
+	"outlog/internal/cli/terminal"
+	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+type deliveriesCmd struct {
+	dataDir
+	jsonFlag
+	Target string    `predictor:"consumer" placeholder:"NAME" help:"Only the deliveries to this target."`
+	State  *string   `enum:"failing,dead,waiting,delivered" placeholder:"STATE" help:"failing, dead, waiting, or delivered (the latest 1,000 of each target). Default: dead and failing."`
+	Type   string    `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
+	Status statusArg `placeholder:"CODE" help:"Only those whose last response had this status, such as 422 or 5xx."`
+	Since  sinceArg  `placeholder:"TIME" help:"Only events stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
+	Until  sinceArg  `placeholder:"TIME" help:"Only events stored up to then."`
+	Group  bool      `help:"Count the dead and failing deliveries by their error, and show the fingerprint of each group."`
+	Limit  int       `default:"100" placeholder:"N" help:"Show at most this many, or all with 0 (${default})."`
+}
+
+// statusArg is a range of response statuses.
+type statusArg struct{ lowest, highest int }
+
+// UnmarshalText reads a status or a class of them.
+func (s *statusArg) UnmarshalText(text []byte) (err error) {
+	s.lowest, s.highest, err = admin.ParseStatus(string(text))
+	return err
+}
+
+// Validate refuses flags that no log can match.
+func (c *deliveriesCmd) Validate() error {
+	switch {
+	case c.Limit < 0:
+		return errors.New("--limit must not be negative")
+	case c.Group && c.failedStates() == 0:
+		return errors.New("--group counts errors, so it needs the state dead or failing")
+	}
+	return nil
+}
+
+// failedStates returns those of the selected states that have an error.
+func (c *deliveriesCmd) failedStates() admin.States {
+	const failing = admin.Retrying | admin.Rerunning
+	if c.State == nil {
+		return admin.Dead | failing
+	}
+	return map[string]admin.States{delivery.Dead: admin.Dead, delivery.Failing: failing}[*c.State]
+}
+
+// Run prints the deliveries, or their groups.
+func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	target, err := storedName(ctx, db, c.Target)
+	if err != nil {
+		return err
+	}
+	filter := delivery.Filter{Type: c.Type, Since: time.Time(c.Since), Until: time.Time(c.Until), LowestStatus: c.Status.lowest, HighestStatus: c.Status.highest}
+	if rows, err := admin.InvalidRows(ctx, db); err == nil && len(rows) > 0 {
+		defer c.note(out, c.Dir, health.Count(int64(len(rows)), "row", "rows")+" of the application cannot become events; `outlog intake list` says why")
+	}
+	if c.Group {
+		return c.showGroups(ctx, db, out.Out, admin.Selector{Consumer: target, States: c.failedStates(), Filter: &filter})
+	}
+	page := delivery.Page{Consumer: target, Filter: filter, Limit: math.MaxInt32}
+	if c.State != nil {
+		page.State = *c.State
+	}
+	if c.Limit > 0 {
+		page.Limit = c.Limit + 1 // to see whether there are more
+	}
+	found, err := admin.ListDeliveries(ctx, db, page)
+	if err != nil {
+		return err
+	}
+	if len(found) == page.Limit {
+		found = found[:c.Limit]
+		defer c.note(out, c.Dir, "there are more; --limit 0 shows all")
+	}
+	if len(found) == 0 && c.State == nil {
+		defer c.note(out, c.Dir, "this lists only dead and failing deliveries; add --state waiting or --state delivered for others")
+	}
+	list := make([]deliveryDocument, len(found))
+	for i, d := range found {
+		list[i] = deliveryDocument{d.Link, d.Consumer, d.State, d.Attempts, d.Status, d.Answer, d.At, d.NextAt}
+	}
+	return show(out.Out, c.JSON, list, printDeliveries)
+}
+
+// deliveryDocument is a line of deliveries --json.
+type deliveryDocument struct {
+	delivery.Link
+	Target      string     `json:"target"`
+	State       string     `json:"state"`
+	Attempts    int        `json:"attempts"`
+	Status      int        `json:"status,omitempty"`
+	Response    string     `json:"response,omitempty"` // or the error, or why the event waits
+	LastAttempt *time.Time `json:"last_attempt"`
+	NextAttempt *time.Time `json:"next_attempt"`
+}
+
+func printDeliveries(w io.Writer, list []deliveryDocument) error {
+	if len(list) == 0 {
+		_, err := fmt.Fprintln(w, "No delivery matches.")
+		return err
+	}
+	t := newList(w)
+	fmt.Fprintln(t, "EVENT\tTARGET\tSTATE\tAGGREGATE\tTYPE\tATTEMPTS\tNEXT\tRESPONSE")
+	for _, d := range list {
+		next := "-"
+		if d.NextAttempt != nil {
+			if next = "due"; time.Until(*d.NextAttempt) > 0 {
+				next = "in " + ageText(time.Until(*d.NextAttempt))
+			}
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s/%s\t%s\t%d\t%s\t%s\n", printable(d.EventID), printable(d.Target), d.State,
+			printable(d.AggregateType), printable(d.AggregateID), printable(d.Type), d.Attempts, next, brief(w, admin.WithStatus(d.Status, retry.FirstLine(d.Response))))
+	}
+	return t.Flush()
+}
+
+// groupDocument is a line of deliveries --group --json.
+type groupDocument struct {
+	Fingerprint string    `json:"fingerprint"`
+	Target      string    `json:"target"`
+	Count       int64     `json:"count"`
+	Response    string    `json:"response"` // of the latest one
+	EventID     string    `json:"event_id"`
+	First       time.Time `json:"first"`
+	Last        time.Time `json:"last"`
+}
+
+func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, w io.Writer, s admin.Selector) error {
+	groups, err := s.Groups(ctx, db)
+	if err != nil {
+		return err
+	}
+	list := make([]groupDocument, len(groups))
+	for i, g := range groups {
+		list[i] = groupDocument{g.Fingerprint, g.Consumer, g.Count, g.Answer, g.SampleEventID, g.First, g.Last}
+	}
+	return show(w, c.JSON, list, func(w io.Writer, list []groupDocument) error {
+		t := newList(w)
+		fmt.Fprintln(t, "FINGERPRINT\tTARGET\tCOUNT\tLATEST EVENT\tRESPONSE")
+		for _, g := range list {
+			fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", printable(g.Fingerprint), printable(g.Target), g.Count, printable(g.EventID), brief(w, retry.FirstLine(g.Response)))
+		}
+		return t.Flush()
+	})
+}
+
+// storedName returns the name under which the log knows a target. The table of targets calls the
+// link to headquarters by a simpler one.
+func storedName(ctx context.Context, db *store.DB, name string) (string, error) {
+	if name != "headquarters" {
+		return name, nil
+	}
+	err := admin.CheckKnown(ctx, db.Reader(), name)
+	if errors.Is(err, consumer.ErrUnknown) {
+		return parked.Upstream, nil
+	}
+	return name, err
+}
+
+// briefError is how much of an error a list shows on a terminal, so that the columns after
+// it have room.
+const briefError = 60
+
+func brief(w io.Writer, text string) string {
+	text = printable(text)
+	if r := []rune(text); terminal.NewScreen(w) != nil && len(r) > briefError {
+		return string(r[:briefError-1]) + "…"
+	}
+	return text
+}

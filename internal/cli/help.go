@@ -1,0 +1,103 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"outlog/internal/service/settings"
+)
+
+// mainCommands are those that `outlog --help` lists. With them it fills a screen of 24 lines.
+var mainCommands = []string{"init", "check", "run", "reload", "send-test", "status", "targets", "deliveries", "explain", "doctor",
+	"retry", "discard", "resend", "pause", "resume"}
+
+// mainSettings are the settings that a command's help shows as flags. It accepts the others too.
+var mainSettings = map[string][]string{
+	"run":       {"db", "webhook", "table", "from", "dir", "http", "token", "join", "hub", "log-level"},
+	"check":     {"db", "webhook", "table", "from", "dir"},
+	"send-test": {"db", "webhook", "dir", "notify"},
+	"secret":    {"db", "dir"},
+	"config":    {"db", "dir"},
+	"doctor":    {"db", "dir", "token"},
+	"serve":     {"dir", "http", "token", "retention", "max-disk", "nats-url", "nats-listen", "log-level"},
+}
+
+// helpPrinter returns the printer of --help. With all, it leaves out no command and no setting.
+func helpPrinter(all bool) kong.HelpPrinter {
+	return func(options kong.HelpOptions, line *kong.Context) error {
+		command := line.Selected()
+		if command == nil {
+			return printCommands(line.Stdout, line.Model, all)
+		}
+		hidden := 0
+		if !all {
+			hidden = hideSettings(command)
+		}
+		err := kong.DefaultHelpPrinter(options, line)
+		if err == nil && hidden > 0 {
+			_, err = fmt.Fprintf(line.Stdout, "\n\"outlog help %s --all\" also lists the flags of %d more settings.\n", command.Name, hidden)
+		}
+		return err
+	}
+}
+
+// hideSettings hides the flags of all settings but a command's main ones, and returns their number.
+func hideSettings(command *kong.Node) (n int) {
+	with, ok := command.Target.Addr().Interface().(withSettings)
+	if !ok {
+		return 0
+	}
+	for _, s := range with.services() {
+		for _, r := range settings.Rows(s) {
+			if f := findFlag(command, r.Flag); f != nil && !f.Hidden && !slices.Contains(mainSettings[command.Name], r.Flag) {
+				f.Hidden = true
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// printCommands lists the main commands, or all of them, each with the first sentence of its help.
+func printCommands(w io.Writer, app *kong.Application, all bool) error {
+	var text strings.Builder
+	fmt.Fprintf(&text, "Usage: outlog <command>\n%s\n", app.Help)
+	group, width := "", 11
+	if all {
+		width = 15
+	}
+	for _, parent := range app.Children {
+		for _, command := range listed(parent, all) {
+			if parent.Group.Title != group {
+				if all || group == "" {
+					text.WriteString("\n")
+				}
+				group = parent.Group.Title
+				fmt.Fprintln(&text, group)
+			}
+			summary, _, _ := strings.Cut(command.Help, ". ")
+			fmt.Fprintf(&text, "  %-*s %s.\n", width, commandOf(command), strings.TrimSuffix(summary, "."))
+		}
+	}
+	text.WriteString("\n\"outlog <command> --help\" shows examples.")
+	if !all {
+		text.WriteString(" \"outlog help --all\" lists more.")
+	}
+	_, err := fmt.Fprintln(w, text.String())
+	return err
+}
+
+// listed returns what the list of commands shows of a top-level command.
+func listed(command *kong.Node, all bool) []*kong.Node {
+	switch {
+	case command.Hidden || !all && !slices.Contains(mainCommands, command.Name):
+		return nil
+	case all && len(command.Children) > 0:
+		return command.Leaves(true)
+	}
+	return []*kong.Node{command}
+}

@@ -1,0 +1,67 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// TestHelpFitsTheScreen: --help fits 80 by 24 characters, and --all has everything that it leaves out.
+func TestHelpFitsTheScreen(t *testing.T) {
+	short, all := call(t, t.Context(), "--help").stdout, call(t, t.Context(), "help --all").stdout
+	require.Less(t, strings.Count(short, "\n"), 25)
+	for line := range strings.Lines(short + all) {
+		assert.LessOrEqual(t, len(line), 81, line)
+	}
+	for _, name := range mainCommands {
+		assert.Contains(t, short, "\n  "+name+" ")
+	}
+	for _, leaf := range newParser(t.Context(), output{}, nil).Model.Leaves(true) {
+		command := commandOf(leaf)
+		assert.Contains(t, all, "\n  "+command+" ")
+		short, all := call(t, t.Context(), command+" --help").stdout, call(t, t.Context(), "help "+command+" --all").stdout
+		assert.LessOrEqual(t, strings.Count(short, "\n      --"), 16, command)
+		for _, f := range leaf.Flags {
+			assert.True(t, f.Hidden || strings.Contains(all, " --"+f.Name), "%s --%s", command, f.Name)
+		}
+		for _, name := range mainSettings[command] {
+			assert.Contains(t, short, " --"+name+"=", command)
+		}
+	}
+}
+
+// TestOnlyTodaysWords: no message and no page of the manual names a hidden command, except the aliases' own
+// messages and the page that lists them.
+func TestOnlyTodaysWords(t *testing.T) {
+	model := newParser(t.Context(), output{}, nil).Model
+	hidden := []string{"outlog dead", "outlog consumers", "--consumer", "--retrying"}
+	for _, leaf := range model.Leaves(false) {
+		if command := commandOf(leaf); strings.Contains(command, " ") && !slices.Contains(model.Leaves(true), leaf) {
+			hidden = append(hidden, command)
+		}
+	}
+	old := regexp.MustCompile(`(?:` + strings.Join(hidden, "|") + `)\b`)
+	texts := messages(t)
+	for _, pattern := range []string{"*.md", "docs/*/*", "*/README.md", "*/*/README.md", "internal/*/*/README.md", "internal/admin/console/pages/*.html"} {
+		pages, err := filepath.Glob(filepath.Join(sourceRoot, pattern))
+		require.NoError(t, err)
+		require.NotEmpty(t, pages, pattern)
+		for _, page := range pages {
+			text, err := os.ReadFile(page)
+			require.NoError(t, err)
+			texts[page] = []string{string(text)}
+		}
+	}
+	exempt := []string{"aliases.go", "aliases_dead.go", "hint.go", "upgrading.md", "connection.go"} // the last names a NATS connection
+	for file, list := range texts {
+		if name := filepath.Base(file); !slices.Contains(exempt, name) {
+			assert.Empty(t, old.FindAllString(strings.Join(list, "\n"), -1), file)
+		}
+	}
+}

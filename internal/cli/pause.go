@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"outlog/internal/admin"
+	"outlog/internal/engine/health"
+)
+
+type pauseCmd struct {
+	oneTarget
+	Reason string `placeholder:"TEXT" help:"Your reason, for status and the history."`
+}
+
+type resumeCmd struct {
+	oneTarget
+	Reason string `placeholder:"TEXT" help:"Your reason, for the history."`
+}
+
+// pausedDocument is the output of pause and resume.
+type pausedDocument struct {
+	Consumer string `json:"consumer"`
+	Paused   bool   `json:"paused"`
+	Changed  bool   `json:"changed"`           // false: it was already in that state
+	Retried  int    `json:"retried,omitempty"` // events that waited for a retry and are due now
+}
+
+// Run pauses a target.
+func (c *pauseCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	changed, err := admin.Pause(asUser(ctx), db, c.Name, c.Reason)
+	if err != nil {
+		return err
+	}
+	return c.say(out.Out, pausedDocument{c.Name, true, changed, 0}, "%s %s\n", c.Name, map[bool]string{true: "paused", false: "was paused already"}[changed])
+}
+
+// Run resumes a target, and makes its retries due.
+func (c *resumeCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	changed, retried, err := admin.Wake(asUser(ctx), db, c.Name, c.Reason)
+	if err != nil {
+		return err
+	}
+	if dead, err := admin.ListDead(ctx, db, c.Name, 1); err == nil && len(dead) > 0 {
+		defer c.note(out, c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", printable(c.Name), shellWord(c.Name)))
+	}
+	what := map[bool]string{true: "resumed", false: "was not paused"}[changed]
+	if retried > 0 {
+		what += "; " + health.Count(int64(retried), "event is", "events are") + " retried now"
+	} else if !changed {
+		what += ", and no event is waiting for a retry"
+	}
+	return c.say(out.Out, pausedDocument{c.Name, false, changed, retried}, "%s %s\n", c.Name, what)
+}

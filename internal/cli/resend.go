@@ -1,0 +1,103 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"outlog/internal/admin"
+	"outlog/internal/engine/health"
+	"outlog/store"
+)
+
+type resendCmd struct {
+	dataDir
+	jsonFlag
+	EventID string   `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	Target  string   `required:"" predictor:"consumer" placeholder:"NAME" help:"The target that gets the events again."`
+	Since   sinceArg `placeholder:"TIME" help:"Select the delivered events that were stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
+	Until   sinceArg `placeholder:"TIME" help:"With --since, only those stored up to then."`
+	Yes     bool     `help:"With --since, send the events. Without this flag they are only counted."`
+	Reason  string   `placeholder:"TEXT" help:"Your reason, for the history."`
+}
+
+// Validate requires either an event or a period.
+func (c *resendCmd) Validate() error {
+	if (c.EventID == "") == time.Time(c.Since).IsZero() || c.EventID != "" && !time.Time(c.Until).IsZero() {
+		return errors.New("give either the id of one event, or a period with --since")
+	}
+	return nil
+}
+
+// resentDocument is the output of resend.
+type resentDocument struct {
+	Consumer string `json:"consumer"`
+	Selected int    `json:"selected"`
+	Resent   int    `json:"resent"`
+	Skipped  int    `json:"skipped,omitempty"` // of the selected events, those that when has skipped
+}
+
+// Run sends one event or those of a period again.
+func (c *resendCmd) Run(ctx context.Context, out output) error {
+	if c.EventID != "" {
+		return c.withLog(ctx, out, c.one)
+	}
+	return c.withLog(ctx, out, c.period)
+}
+
+func (c *resendCmd) withLog(ctx context.Context, out output, do func(context.Context, *store.DB, output) error) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	return do(ctx, db, out)
+}
+
+func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
+	id, err := admin.OneEventID(ctx, db, c.EventID)
+	if err != nil {
+		return err
+	}
+	done, err := admin.Resend(asUser(ctx), db, c.Target, id, c.Reason)
+	n := 0
+	if done {
+		n, err = 1, noteIdleTargets(ctx, db, c.notes(out), c.Dir, c.Target)
+	} else if err == nil {
+		err = noteWhyUnchanged(ctx, db, c.notes(out), c.Dir, admin.Selector{EventID: id, Consumer: c.Target})
+	}
+	if err != nil {
+		return err
+	}
+	return c.say(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
+}
+
+// period counts the delivered events of a period, or sends them again.
+func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err error) {
+	r := admin.Replay{Consumer: c.Target, Since: time.Time(c.Since), Until: time.Time(c.Until)}
+	if r.Shown, err = r.Preview(ctx, db); err != nil {
+		return err
+	}
+	result := resentDocument{Consumer: c.Target, Selected: r.Shown.Len(), Skipped: r.Shown.Skipped}
+	switch {
+	case result.Selected == 0:
+		return c.say(out.Out, result, "nothing to resend: the log has no event of that period that was delivered to %s\n", c.Target)
+	case !c.Yes && result.Skipped > 0:
+		return c.say(out.Out, result, "%s and %s since %s would be offered to %s again, and sent if `when` passes them; add --yes to resend them\n",
+			health.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"), health.Count(int64(result.Skipped), "skipped event", "skipped events"), second(r.Since), c.Target)
+	case !c.Yes:
+		return c.say(out.Out, result, "%s since %s would be sent to %s again; add --yes to send them\n",
+			health.Count(int64(result.Selected), "delivered event", "delivered events"), second(r.Since), c.Target)
+	}
+	if result.Resent, err = r.Run(asUser(ctx), db, c.Reason); err != nil {
+		return fmt.Errorf("after %d of %d events: %w", result.Resent, result.Selected, err)
+	}
+	if err := noteIdleTargets(ctx, db, c.notes(out), c.Dir, c.Target); err != nil {
+		return err
+	}
+	if result.Skipped > 0 {
+		return c.say(out.Out, result, "%d offered again, of which `when` had skipped %d; it decides again for each\n", result.Resent, result.Skipped)
+	}
+	return c.say(out.Out, result, "%d resent\n", result.Resent)
+}

@@ -1,0 +1,78 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"strings"
+
+	"outlog/internal/admin"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+type retryCmd struct {
+	dataDir
+	jsonFlag
+	selection
+	Payload string `predictor:"file" placeholder:"FILE" help:"Send this payload instead of that of one dead event; - reads standard input. The stored event does not change."`
+	Reason  string `placeholder:"TEXT" help:"Your reason, for the history."`
+}
+
+// Validate refuses a selection that could mean several things, and a payload for several events.
+func (c *retryCmd) Validate() error {
+	if c.Payload != "" && c.EventID == "" {
+		return errors.New("--payload is for one event: give its id")
+	}
+	return c.selection.Validate()
+}
+
+// Run sends the selected deliveries now.
+func (c *retryCmd) Run(ctx context.Context, out output) error { return c.run(ctx, out, "retried") }
+
+// run reports the number of deliveries with a verb, which is also its JSON key.
+func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context) (int, error) { return c.retry(ctx, db) })
+	if err == nil && n > 0 {
+		err = noteIdleTargets(ctx, db, c.notes(out), c.Dir, c.Target)
+	}
+	if err != nil {
+		return err
+	}
+	return c.say(out.Out, map[string]int{verb: n}, "%d %s\n", n, verb)
+}
+
+func (c *retryCmd) retry(ctx context.Context, db *store.DB) (int, error) {
+	if c.Payload == "" {
+		return admin.Redrive(ctx, db, c.selector(), c.Reason)
+	}
+	payload, err := readPayload(c.Payload)
+	if err != nil {
+		return 0, err
+	}
+	done, err := admin.Correct(ctx, db, strings.ToUpper(c.EventID), c.Target, payload, c.Reason)
+	if !done || err != nil {
+		return 0, err
+	}
+	return 1, nil
+}
+
+// readPayload reads up to the payload limit plus one byte, so that a larger payload is
+// refused.
+func readPayload(name string) ([]byte, error) {
+	f := os.Stdin
+	if name != "-" {
+		var err error
+		if f, err = os.Open(name); err != nil {
+			return nil, err
+		}
+		defer f.Close()
+	}
+	return io.ReadAll(io.LimitReader(f, outbox.MaxEventBytes+1))
+}

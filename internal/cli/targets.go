@@ -1,0 +1,68 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"slices"
+	"time"
+
+	runner "outlog/internal/service/run"
+)
+
+// targetsCmd is about the targets of `outlog run`, and the consumers of a Go program.
+type targetsCmd struct {
+	List   targetsListCmd `cmd:"" default:"withargs" help:"List each target with its state and its backlog."`
+	Reset  resetCmd       `cmd:"" help:"Skip a target's backlog, or send it earlier events. It moves the target to a position in the log. A Go consumer that moves back first runs its Clear function."`
+	Remove removeCmd      `cmd:"" help:"Forget a target that is no longer configured. Its undelivered events are given up, and no longer keep rows or events from being deleted."`
+}
+
+// oneTarget has the arguments of each command that changes one target.
+type oneTarget struct {
+	dataDir
+	jsonFlag
+	Name string `arg:"" predictor:"consumer" help:"Name of the target, or of a Go consumer."`
+}
+
+type targetsListCmd struct {
+	dataDir
+	jsonFlag
+	tokenFlag
+}
+
+// targetDocument is a line of targets --json. Its keys are the columns of the table.
+type targetDocument struct {
+	Name          string     `json:"name"`
+	State         string     `json:"state"`
+	Waiting       int64      `json:"waiting"`
+	Failing       int64      `json:"failing"`
+	Dead          int64      `json:"dead"`
+	OldestSeconds float64    `json:"oldest_seconds"`
+	LastDelivery  *time.Time `json:"last_delivery"`
+}
+
+// Run prints the table of targets that status has.
+func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Config) error {
+	db, err := c.openReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	d, err := (&statusCmd{dataDir: c.dataDir, tokenFlag: c.tokenFlag, config: config}).read(ctx, db)
+	if err != nil {
+		return err
+	}
+	rows := d.rows()
+	if slices.ContainsFunc(rows, func(r progressRow) bool { return r.alarm }) {
+		defer c.note(out, c.Dir, "`outlog status` gives the causes, and `outlog deliveries` lists the events that have failed")
+	}
+	var list []targetDocument
+	for _, r := range rows {
+		list = append(list, targetDocument{r.name, r.state, r.Waiting, r.Failing, r.Dead, r.DelaySeconds, r.lastSuccess})
+	}
+	return show(out.Out, c.JSON, list, func(w io.Writer, _ []targetDocument) error {
+		if err := d.printTargets(w); err != nil {
+			return err
+		}
+		return d.printPaces(w)
+	})
+}

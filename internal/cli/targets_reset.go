@@ -1,0 +1,180 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
+	"outlog/node"
+	"outlog/store"
+)
+
+type resetCmd struct {
+	oneTarget
+	To            resetPosition `required:"" placeholder:"POSITION" help:"beginning, now, or the position after which to continue."`
+	Reason        string        `placeholder:"TEXT" help:"Your reason, for the history."`
+	Force         bool          `help:"Reset even a Go consumer that appends events."`
+	KeepDiscarded bool          `help:"Do not send the events that were given up."`
+	Timeout       time.Duration `default:"30s" placeholder:"DURATION" help:"How long to wait for the running service to do it (${default})."`
+	NoWait        bool          `help:"Only store the request. The service carries it out when it runs."`
+}
+
+// resetPosition is where a consumer is reset to.
+type resetPosition string
+
+// UnmarshalText refuses an invalid position.
+func (r *resetPosition) UnmarshalText(text []byte) error {
+	*r = resetPosition(text)
+	if *r == "beginning" || *r == "now" {
+		return nil
+	}
+	if p, err := strconv.ParseInt(string(*r), 10, 64); err != nil || p < 0 {
+		return fmt.Errorf(`%q is not "beginning", "now" or a position`, text)
+	}
+	return nil
+}
+
+func (c *resetCmd) request() consumer.ResetRequest {
+	return consumer.ResetRequest{To: string(c.To), Force: c.Force, KeepDiscarded: c.KeepDiscarded, Reason: c.Reason}
+}
+
+// requestedDocument is the output of targets reset --no-wait.
+type requestedDocument struct {
+	Consumer  string `json:"consumer"`
+	RequestID int64  `json:"request_id"`
+}
+
+// Run resets a consumer: the running owner does it, or this process for a
+// moment.
+func (c *resetCmd) Run(ctx context.Context, out output) error {
+	if c.NoWait {
+		return c.leaveRequest(ctx, out)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	bar := newSpinner(out.Err, "resetting")
+	r, err := c.reset(asUser(ctx))
+	bar.Finish()
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("%w; nothing was changed. Does the running program handle %s? --no-wait leaves the request for it. A reset also waits for running deliveries, and for the leases of workers", err, c.Name)
+	}
+	if err != nil {
+		return err
+	}
+	leftOut := ""
+	if r.To >= r.From {
+		leftOut = "; " + health.Count(r.Skipped, "undelivered event was", "undelivered events were") + " skipped"
+	}
+	if r.To < r.From {
+		leftOut = fmt.Sprintf("; it gets the events at positions %d to %d again", r.To+1, r.From)
+	}
+	return c.say(out.Out, r, "%s continues after position %d; it was at %d%s\n", r.Consumer, r.To, r.From, leftOut)
+}
+
+func (c *resetCmd) leaveRequest(ctx context.Context, out output) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	p, err := admin.RequestReset(asUser(ctx), db, c.Name, c.request())
+	if err != nil {
+		return err
+	}
+	return c.say(out.Out, requestedDocument{c.Name, p.ID}, "reset of %s requested\n", c.Name)
+}
+
+func (c *resetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
+	_, held, err := platform.OwnerOf(c.database())
+	if err != nil {
+		return r, err
+	}
+	if !held {
+		r, err = c.resetAsOwner(ctx)
+		if _, taken := errors.AsType[*platform.HeldError](err); !taken { // by an owner that has started since
+			return r, err
+		}
+	}
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return r, err
+	}
+	defer db.Close()
+	return admin.Reset(ctx, db, c.Name, c.request())
+}
+
+// resetAsOwner runs the one consumer, without a broker, until it is reset. The
+// consumer may apply some events after the reset before it is stopped.
+func (c *resetCmd) resetAsOwner(ctx context.Context) (r admin.ResetResult, err error) {
+	db, err := c.openWriter(ctx) // a missing directory must not be created
+	if err != nil {
+		return r, err
+	}
+	known := admin.CheckKnown(ctx, db.Reader(), c.Name)
+	app, err := pluginOf(ctx, db)
+	if err := errors.Join(known, err, db.Close()); err != nil {
+		return r, err
+	}
+	options, builtIn := app.Consumer(c.Name)
+	if !builtIn {
+		return r, fmt.Errorf("no running program handles %s; start its program, or use --no-wait, which leaves the request for its next start", c.Name)
+	}
+	n, err := node.Open(ctx, node.Options{Dir: c.Dir, NoBroker: true, Migrations: []store.Migrations{app.Migrations}})
+	if err != nil {
+		return r, err
+	}
+	defer func() { err = errors.Join(err, n.Close()) }()
+	if err := n.Handle(options); err != nil {
+		return r, err
+	}
+	pending, err := admin.RequestReset(ctx, n.Store(), c.Name, c.request()) // before the consumer starts, which may depend on it
+	if err != nil {
+		return r, err
+	}
+	running, stop := context.WithCancel(ctx)
+	waiting, ended := context.WithCancelCause(ctx)
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		ended(n.Run(running))
+	}()
+	defer func() { stop(); <-stopped }()
+	r, err = pending.Wait(waiting)
+	if why := context.Cause(waiting); err != nil && why != nil && why != waiting.Err() {
+		return r, why // the node could not run
+	}
+	return r, err
+}
+
+type removeCmd struct {
+	oneTarget
+	Force bool `help:"Remove it even if it belongs to the example order service."`
+}
+
+// Run removes a consumer.
+func (c *removeCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	app, err := pluginOf(ctx, db)
+	if err != nil {
+		return err
+	}
+	if _, builtIn := app.Consumer(c.Name); builtIn && !c.Force {
+		return fmt.Errorf("%[2]s has %[1]s: without its past it would repeat its effects, and fail; `outlog targets reset %[1]s --to beginning` undoes them and starts over, --force removes it anyway", c.Name, app.Title)
+	}
+	r, err := admin.Remove(asUser(ctx), db, c.Name)
+	if err != nil {
+		return err
+	}
+	return c.say(out.Out, r, "%s removed; %s given up. If it runs again, it starts over and repeats its effects\n",
+		r.Consumer, health.Count(r.Undelivered, "undelivered event was", "undelivered events were"))
+}
