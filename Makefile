@@ -1,6 +1,6 @@
 # Common tasks. A change must pass `make ci`, and a release also `make full`.
 
-.PHONY: build test release machine bench soak ci full
+.PHONY: build test release machine bench soak picture ci full
 
 build:
 	CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o outlog .
@@ -31,6 +31,10 @@ soak: build
 	go test -timeout 90m -v -run TestYear ./internal/dev/lives -year 1h
 	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer
 	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/fleet/headquarters -soak
+
+# The README's picture of the console (requires chromium and sqlite3).
+picture:
+	go test -count=1 -run TestPicture ./internal/dev/guide -picture $(CURDIR)/docs/console.png
 
 ci:
 	.ci/run

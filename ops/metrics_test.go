@@ -147,11 +147,11 @@ func TestScrapeWithoutDatabase(t *testing.T) {
 	require.NotContains(t, got, "outlog_log_head_position")
 }
 
-// TestDocumented: docs/metrics.md has a row for each metric, made of what the
+// TestDocumented: docs/reference/metrics.md has a row for each metric, made of what the
 // program says of it, and no other.
 func TestDocumented(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../docs/metrics.md")
+	text, err := os.ReadFile("../docs/reference/metrics.md")
 	require.NoError(t, err)
 	var want []string
 	for _, m := range table {

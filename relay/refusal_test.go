@@ -31,7 +31,7 @@ const pendingEvents = `SELECT count(*) FROM outbox_status WHERE state = 'pending
 // notDue keeps a parked event from being due by chance: its delay has full jitter.
 const notDue = `UPDATE outlog_parked SET next_attempt_at = next_attempt_at + 3600000000, delay_us = delay_us + 7200000000 WHERE state = 'retrying'`
 
-// redriveAll acts like `outlog dead redrive`.
+// redriveAll acts like `outlog retry --all`.
 const redriveAll = `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = 0, delay_us = 0 WHERE state = 'dead'`
 
 // TestRefusedEventIsParked: the real server refuses an event in the middle of a window.

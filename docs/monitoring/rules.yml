@@ -17,7 +17,7 @@ groups:
           action: "Run outlog doctor on that machine."
 
       # These three report what outlog status reports. Each symptom is a heading
-      # of docs/troubleshooting.md.
+      # of docs/reference/troubleshooting.md.
       - alert: OutlogNotReady
         expr: outlog_health_level == 2
         for: 15s
@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: "The stream did not match the log and was rebuilt; remote consumers start over on it"
 
-      # At headquarters (docs/fleet.md). Shops may be closed on Sundays.
+      # At headquarters (docs/reference/fleet.md). Shops may be closed on Sundays.
       - alert: OutlogSiteSilent
         expr: outlog_site_unseen_seconds > 2 * 86400
         labels: {severity: warning}

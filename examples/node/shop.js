@@ -2,7 +2,7 @@
 //
 //   node shop.js 3
 //
-// docs/node.md shows how to install the package outlog.
+// docs/guide/04-node.md shows how to install the package outlog.
 import { readFileSync } from 'node:fs'
 import Database from 'better-sqlite3'
 import { emit } from 'outlog'

@@ -78,7 +78,7 @@ type Version struct {
 }
 
 // Versions are the old one and the new one. Once the old one has no readers, the next
-// deployment leaves it out and drops its table, and `outlog consumers remove` frees its
+// deployment leaves it out and drops its table, and `outlog targets remove` frees its
 // cursor.
 var Versions = []Version{
 	{

@@ -2,7 +2,7 @@
 
     python3 shop.py 3     # three orders
 
-docs/python.md shows how to install the package outlog.
+docs/guide/03-python.md shows how to install the package outlog.
 """
 
 import sqlite3

@@ -64,7 +64,7 @@ type file struct {
 // archived is the file's name in an archive.
 func (f file) archived() string { return f.folder + filepath.Base(f.source) }
 
-// manual returns the pages that messages of the program name, such as docs/run.md.
+// manual returns the pages that messages of the program name, such as docs/reference/run.md.
 func manual(root string) (files []file, err error) {
 	err = filepath.WalkDir(filepath.Join(root, "docs"), func(path string, d os.DirEntry, err error) error {
 		if err != nil || d.IsDir() {

@@ -37,14 +37,17 @@ type project struct {
 	page string
 }
 
-// newProject makes the folder, with the release's files in ./dist.
-func newProject(t *testing.T, page, release string) project {
+// newProject makes the folder, with the release's files in ./dist. Its reader has some pages of the manual.
+func newProject(t *testing.T, release string, pages ...string) project {
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the manual names the files for amd64")
 	}
-	text, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", page))
-	require.NoError(t, err)
-	p := project{t, t.TempDir(), strings.ReplaceAll(string(text), "VERSION", "1.98.7")}
+	p := project{t: t, dir: t.TempDir()}
+	for _, page := range pages {
+		text, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", page))
+		require.NoError(t, err)
+		p.page += strings.ReplaceAll(string(text), "VERSION", "1.98.7")
+	}
 	require.NoError(t, os.Symlink(release, filepath.Join(p.dir, "dist")))
 	return p
 }
@@ -66,14 +69,14 @@ func (p project) save(name, containing string) {
 	require.NoError(p.t, os.WriteFile(filepath.Join(p.dir, name), []byte(block), 0o600))
 }
 
-// followPython installs the wheel and runs the test of docs/python.md. OUTLOG_TEST_PYTHON names
+// followPython installs the wheel and runs the test of docs/reference/python.md. OUTLOG_TEST_PYTHON names
 // a Python that has pytest.
 func followPython(t *testing.T, release string) {
 	python := os.Getenv("OUTLOG_TEST_PYTHON")
 	if python == "" {
 		t.Skip("OUTLOG_TEST_PYTHON is not set")
 	}
-	p := newProject(t, "python.md", release)
+	p := newProject(t, release, "guide/03-python.md", "reference/python.md")
 	p.sh(python + " -m venv --system-site-packages venv")
 	const activate = ". venv/bin/activate; "
 	p.sh(activate + p.find(`(?m)^(pip install .*)$`))
@@ -82,14 +85,14 @@ func followPython(t *testing.T, release string) {
 	require.Contains(t, p.sh("venv/bin/python -m pytest"), "1 passed", "the fixture finds the binary without PATH")
 }
 
-// followNode installs the two packages and runs the test of docs/node.md. It borrows the
+// followNode installs the two packages and runs the test of docs/reference/node.md. It borrows the
 // compiled better-sqlite3 from OUTLOG_TEST_NODE_MODULES.
 func followNode(t *testing.T, release string) {
 	modules := os.Getenv("OUTLOG_TEST_NODE_MODULES")
 	if modules == "" {
 		t.Skip("OUTLOG_TEST_NODE_MODULES is not set")
 	}
-	p := newProject(t, "node.md", release)
+	p := newProject(t, release, "guide/04-node.md", "reference/node.md")
 	p.sh(`echo '{"type": "module"}' >package.json; export npm_config_offline=true; ` + p.find(`(?m)^(npm install .*)$`))
 	require.Contains(t, p.sh(p.find(`(?m)^(npx .*version)$`)), "v1.98.7")
 	require.Equal(t, "2\n", p.sh("node_modules/.bin/outlog no-such-command 2>/dev/null || echo $?"))

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestProjects follows the chapters of docs/python.md and docs/node.md from an empty folder, and then
+// TestProjects follows the pages of the manual on four frameworks from an empty folder, and then
 // runs the files of testdata in those projects. The section projects of .ci/full sets its variables.
 func TestProjects(t *testing.T) {
 	python, modules := os.Getenv("OUTLOG_TEST_FRAMEWORKS"), os.Getenv("OUTLOG_TEST_PROJECT_MODULES")
@@ -66,8 +66,8 @@ type walk struct {
 	outlog  string
 }
 
-func newWalk(t *testing.T, page, release, port string) *walk {
-	w := &walk{project: newProject(t, page, release), address: freeAddress(t), outlog: freeAddress(t)}
+func newWalk(t *testing.T, release, port string, pages ...string) *walk {
+	w := &walk{project: newProject(t, release, pages...), address: freeAddress(t), outlog: freeAddress(t)}
 	_, free, _ := net.SplitHostPort(w.address)
 	w.page = strings.NewReplacer(port, free,
 		`work("reports", report)`, `work("reports", report, url="http://`+w.outlog+`")`,
@@ -81,7 +81,7 @@ func newPythonWalk(t *testing.T, release, python string) *walk {
 	if python == "" {
 		t.Skip("OUTLOG_TEST_FRAMEWORKS is not set")
 	}
-	w, venv := newWalk(t, "python.md", release, "8000"), t.TempDir()
+	w, venv := newWalk(t, release, "8000", "reference/django.md", "reference/fastapi.md", "guide/03-python.md"), t.TempDir()
 	w.env = []string{"PIP_NO_INDEX=1", "PATH=" + venv + "/bin:" + filepath.Dir(python) + ":" + os.Getenv("PATH")}
 	w.run(python + " -m venv --system-site-packages " + venv)
 	w.run(w.find(`(?m)^(pip install \./dist.*)$`))
@@ -93,7 +93,7 @@ func newNodeWalk(t *testing.T, release, modules string) *walk {
 	if modules == "" {
 		t.Skip("OUTLOG_TEST_PROJECT_MODULES is not set")
 	}
-	w := newWalk(t, "node.md", release, "3000")
+	w := newWalk(t, release, "3000", "reference/express.md", "reference/prisma.md", "guide/04-node.md")
 	require.NoError(t, os.Symlink(modules, filepath.Join(filepath.Dir(w.dir), "node_modules")))
 	// With the last two, Prisma neither reports its use nor downloads an engine.
 	w.env = []string{"npm_config_yes=false", "npm_config_audit=false", "npm_config_prefer_offline=true", "NO_COLOR=1", "CHECKPOINT_DISABLE=1", "PRISMA_SCHEMA_ENGINE_BINARY=/bin/false"}
@@ -124,7 +124,7 @@ func (w *walk) follow(chapter string) (last string) {
 		}
 	})
 	var stops []func()
-	text := w.find(`(?s)\n## ` + chapter + `\n(.*?)\n## `)
+	text := w.find(`(?s)# ` + chapter + `\n(.*?)\n# [A-Z0-9][^\n]* (?:project|Python|Node)\n`)
 	for _, block := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(text, -1) {
 		if block[1] != "sh" {
 			w.write(block[2])

@@ -71,7 +71,7 @@ func TestRelease(t *testing.T) {
 	root := t.TempDir()
 	command(t, "tar", "-C", root, "-xzf", name+".tar.gz")
 	root = filepath.Join(root, "outlog-1.98.7")
-	for _, file := range []string{"LICENSE", "THIRD_PARTY.txt", "Containerfile", "outlog.bash", "outlog.service", "outlog-run.1", "docs/run.md", "docs/monitoring/rules.yml"} {
+	for _, file := range []string{"LICENSE", "THIRD_PARTY.txt", "Containerfile", "outlog.bash", "outlog.service", "outlog-run.1", "docs/guide/01-install.md", "docs/reference/run.md", "docs/monitoring/rules.yml"} {
 		require.FileExists(t, filepath.Join(root, file))
 	}
 	require.Regexp(t, `outlog +v1\.98\.7\n`, command(t, filepath.Join(root, "outlog"), "version"))
@@ -108,7 +108,7 @@ func installed(t *testing.T, deb string) {
 	})
 	command(t, "dpkg", "--install", deb)
 	require.FileExists(t, "/usr/share/man/man1/outlog.1")
-	require.FileExists(t, "/usr/share/doc/outlog/docs/run.md")
+	require.FileExists(t, "/usr/share/doc/outlog/docs/reference/run.md")
 	const unit = "/usr/lib/systemd/system/outlog.service"
 	if _, err := exec.LookPath("systemd-analyze"); err == nil {
 		command(t, "systemd-analyze", "verify", "--man=no", unit)

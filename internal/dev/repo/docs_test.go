@@ -35,7 +35,7 @@ import (
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	names := []string{"README.md", "ARCHITECTURE.md"}
-	for _, pattern := range []string{"docs/*.md", "*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
+	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
 		found, err := filepath.Glob(pattern)
 		require.NoError(t, err)
 		names = append(names, found...)
@@ -65,25 +65,25 @@ func goFiles(t *testing.T) []string {
 	return files
 }
 
-// TestReadmeIsTheQuickstart: the program in README.md is the one that
+// TestGuideIsTheQuickstart: the program in the guide is the one that
 // examples/quickstart compiles and tests.
-func TestReadmeIsTheQuickstart(t *testing.T) {
+func TestGuideIsTheQuickstart(t *testing.T) {
 	program, err := os.ReadFile("examples/quickstart/main.go")
 	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["README.md"], -1)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/guide/10-go.md"], -1)
 	require.Len(t, blocks, 1)
-	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into README.md")
-	require.LessOrEqual(t, strings.Count(string(program), "\n"), 60, "the README's program must stay short")
+	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into docs/guide/10-go.md")
+	require.LessOrEqual(t, strings.Count(string(program), "\n"), 60, "the guide's program must stay short")
 }
 
-// TestTestingIsTheExample: the tests in docs/testing.md are those that
+// TestTestingIsTheExample: the tests in docs/reference/testing.md are those that
 // outlogtest runs.
 func TestTestingIsTheExample(t *testing.T) {
 	tests, err := os.ReadFile("outlogtest/example_test.go")
 	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/testing.md"], -1)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/reference/testing.md"], -1)
 	require.Len(t, blocks, 1)
-	require.Equal(t, string(tests), blocks[0][1], "copy outlogtest/example_test.go into docs/testing.md")
+	require.Equal(t, string(tests), blocks[0][1], "copy outlogtest/example_test.go into docs/reference/testing.md")
 }
 
 // TestCodeInManualRuns: each block of Go in README.md and the manual is part of an example
@@ -137,7 +137,9 @@ func TestNamedTestsExist(t *testing.T) {
 	schema, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)
 	texts["schema.sql"] = string(schema)
-	texts["docs/python.md"] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts["docs/python.md"]) // classes of Django and FastAPI
+	for _, page := range []string{"docs/reference/python.md", "docs/reference/django.md", "docs/reference/fastapi.md"} {
+		texts[page] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts[page]) // classes of Django and FastAPI
+	}
 	for name, text := range texts {
 		for _, m := range regexp.MustCompile(`(?:\b([a-z]+)\.)?\b((?:Test|Fuzz|Benchmark)[A-Z]\w+)`).FindAllStringSubmatch(text, -1) {
 			pkg, test := m[1], m[2]
@@ -148,11 +150,11 @@ func TestNamedTestsExist(t *testing.T) {
 	}
 }
 
-// TestPromisesHaveTests: each promise of docs/guarantees.md has a section in ARCHITECTURE.md
+// TestPromisesHaveTests: each promise of docs/reference/guarantees.md has a section in ARCHITECTURE.md
 // that names its tests.
 func TestPromisesHaveTests(t *testing.T) {
 	texts := documents(t)
-	promises := regexp.MustCompile(`(?m)^\| \*\*(G\d [^*]+)\*\*`).FindAllStringSubmatch(texts["docs/guarantees.md"], -1)
+	promises := regexp.MustCompile(`(?m)^\| \*\*(G\d [^*]+)\*\*`).FindAllStringSubmatch(texts["docs/reference/guarantees.md"], -1)
 	require.Len(t, promises, 5)
 	for _, m := range promises {
 		_, section, _ := strings.Cut(texts["ARCHITECTURE.md"], "\n### "+m[1]+"\n")
@@ -161,19 +163,30 @@ func TestPromisesHaveTests(t *testing.T) {
 	}
 }
 
-// TestReadmeListsEveryPage: a reader can reach each page of the manual from the README.
-func TestReadmeListsEveryPage(t *testing.T) {
+// TestIndexListsEveryPage: a reader can reach each page of the manual from docs/README.md.
+func TestIndexListsEveryPage(t *testing.T) {
 	texts := documents(t)
 	for page := range texts {
-		if strings.HasPrefix(page, "docs/") {
-			assert.True(t, strings.Contains(texts["README.md"], "]("+page+")"), "add %s to the table of pages in README.md", page)
+		if name, ok := strings.CutPrefix(page, "docs/"); ok && name != "README.md" {
+			assert.True(t, strings.Contains(texts["docs/README.md"], "]("+name+")"), "add %s to docs/README.md", page)
+		}
+	}
+}
+
+// TestPagesNamedInCodeExist: messages and comments send their readers to real pages.
+func TestPagesNamedInCodeExist(t *testing.T) {
+	for _, file := range goFiles(t) {
+		b, err := os.ReadFile(file)
+		require.NoError(t, err)
+		for _, page := range regexp.MustCompile(`docs/[a-z0-9/-]+\.md`).FindAllString(string(b), -1) {
+			assert.FileExists(t, page, "%s names it", file)
 		}
 	}
 }
 
 // TestClientPagesShowTheirTests: the tests on the clients' pages are the ones that CI runs.
 func TestClientPagesShowTheirTests(t *testing.T) {
-	for page, file := range map[string]string{"docs/python.md": "clients/python/tests/test_example.py", "docs/node.md": "clients/node/test/example.test.ts"} {
+	for page, file := range map[string]string{"docs/reference/python.md": "clients/python/tests/test_example.py", "docs/reference/node.md": "clients/node/test/example.test.ts"} {
 		test, err := os.ReadFile(file)
 		require.NoError(t, err)
 		assert.True(t, strings.Contains(documents(t)[page], string(test)), "copy %s into %s", file, page)
@@ -212,27 +225,27 @@ func TestLinksLeadSomewhere(t *testing.T) {
 }
 
 // TestVariablesAreConfiguration: an environment variable that a document tells
-// people to set is in docs/settings.md.
+// people to set is in docs/reference/settings.md.
 func TestVariablesAreConfiguration(t *testing.T) {
 	texts := documents(t)
 	for name, text := range texts {
 		for _, variable := range regexp.MustCompile(`\bOUTLOG_[A-Z_]*[A-Z]\b`).FindAllString(text, -1) {
 			if !strings.HasPrefix(variable, "OUTLOG_TEST_") {
-				assert.True(t, strings.Contains(texts["docs/settings.md"], "| `"+variable+"` |"), "%s names %s, which docs/settings.md lacks", name, variable)
+				assert.True(t, strings.Contains(texts["docs/reference/settings.md"], "| `"+variable+"` |"), "%s names %s, which docs/reference/settings.md lacks", name, variable)
 			}
 		}
 	}
 }
 
-// TestLimitsInConfiguration compares its table of limits with the constants.
-func TestLimitsInConfiguration(t *testing.T) {
+// TestLimitsInManual compares the table of limits with the constants.
+func TestLimitsInManual(t *testing.T) {
 	for row, limit := range map[string]string{
 		"payload and headers of an event": kib(outbox.MaxEventBytes),
 		"headers, as JSON":                kib(outbox.MaxHeaderBytes),
 		"aggregate id":                    fmt.Sprintf("%d bytes", outbox.MaxAggregateIDBytes),
 		"aggregate type, event type, content type, header name": fmt.Sprintf("%d bytes", outbox.MaxNameBytes),
 	} {
-		require.Contains(t, documents(t)["docs/configuration.md"], fmt.Sprintf("| %s | %s |", row, limit))
+		require.Contains(t, documents(t)["docs/reference/limits.md"], fmt.Sprintf("| %s | %s |", row, limit))
 	}
 }
 
@@ -258,10 +271,10 @@ func TestLogLinesAreLogged(t *testing.T) {
 			logged["WARN `"+string(m[1])+"`"], logged["INFO `"+string(m[2])+"`"] = true, true
 		}
 	}
-	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/messages.md"], -1)
+	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/reference/messages.md"], -1)
 	require.Greater(t, len(explained), 15)
 	for _, m := range explained {
-		assert.True(t, logged[m[1]], "docs/messages.md explains %s, which the code does not log", m[1])
+		assert.True(t, logged[m[1]], "docs/reference/messages.md explains %s, which the code does not log", m[1])
 	}
 }
 
@@ -288,7 +301,7 @@ type setting struct{ option, unit, def, rng string }
 
 func settings(t *testing.T) (rows []setting) {
 	t.Helper()
-	for line := range strings.Lines(documents(t)["docs/options.md"]) {
+	for line := range strings.Lines(documents(t)["docs/reference/options.md"]) {
 		cells := strings.Split(line, "|")
 		if len(cells) != 6 || strings.Contains(line, "---") || strings.HasPrefix(line, "| option ") {
 			continue
@@ -358,7 +371,7 @@ func TestOptionsInConfiguration(t *testing.T) {
 			name := typ.Field(i).Name
 			option := strings.TrimSuffix(pkg, "."+typ.Name()) + "." + typ.Name() + "." + name
 			s, ok := listed[option]
-			require.True(t, ok, "%s is not in docs/options.md", option)
+			require.True(t, ok, "%s is not in docs/reference/options.md", option)
 			delete(listed, option)
 			if comment := comments[name]; !slices.Contains([]string{"0", "0s", "none", "required", "off", "the node's"}, s.def) {
 				require.Contains(t, compact(comment), compact(s.def), "default of %s", option)

@@ -15,12 +15,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestInstallAsReadmeSays runs README.md's lines for other modules, word for word, in
+// TestInstallAsGuideSays runs the guide's lines for other modules, word for word, in
 // an empty one. Git finds this source tree at the address that stands for HOST.
-func TestInstallAsReadmeSays(t *testing.T) {
+func TestInstallAsGuideSays(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	lines := regexp.MustCompile(`(?m)^go (?:mod edit|get) .*$`).FindAllString(documents(t)["README.md"], -1)
+	lines := regexp.MustCompile(`(?m)^go (?:mod edit|get) .*$`).FindAllString(documents(t)["docs/guide/10-go.md"], -1)
 	require.Len(t, lines, 2)
 	// A host of its own for each run, because all runs share the module cache.
 	host := strings.ToLower(ulid.Make().String()) + ".example.com"

@@ -41,7 +41,7 @@ var layers = [][]string{
 	{"ops", "internal/cli/terminal"},
 	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},
 	{"internal/cli"},
-	{"internal/dev/lives", "internal/dev/repo"},
+	{"internal/dev/guide", "internal/dev/lives", "internal/dev/repo"},
 	{""}, // main
 }
 

@@ -39,7 +39,7 @@ func examples(t *testing.T, page, address string) (list []*Config) {
 	}
 	t.Setenv("MQTT_URL", "mqtt://127.0.0.1")
 	t.Setenv("MQTT_PASSWORD", "correct-horse")
-	text, err := os.ReadFile("../../../docs/" + page)
+	text, err := os.ReadFile("../../../docs/reference/" + page)
 	require.NoError(t, err)
 	for _, block := range regexp.MustCompile("(?s)\n```yaml\n(.*?\n)```\n").FindAllSubmatch(text, -1) {
 		c := newApp(t).config(string(block[1]))

@@ -1,10 +1,10 @@
 // Package settings holds the table of all settings of `outlog run` and `outlog serve`, and
 // everything that is derived from it: the YAML parser, the flags and variables, the JSON
-// Schema, the output of `outlog config`, the check before a reload, and docs/settings.md.
+// Schema, the output of `outlog config`, the check before a reload, and docs/reference/settings.md.
 //
 // To add a setting, add a field and a row to table.go (for a target: a row to
 // table_targets.go), and use the field. `go test ./internal/service/settings -update` then rewrites
-// docs/settings.md.
+// docs/reference/settings.md.
 //
 // # Invariants, each with its test
 //

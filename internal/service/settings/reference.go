@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Reference returns docs/settings.md.
+// Reference returns docs/reference/settings.md.
 func Reference() string {
 	var b strings.Builder
 	b.WriteString("# Settings reference\n\n" +

@@ -19,10 +19,10 @@ import (
 	"outlog/internal/deliver/kind"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/settings.md")
+var update = flag.Bool("update", false, "rewrite docs/reference/settings.md")
 
 func TestReferencePage(t *testing.T) {
-	const page = "../../../docs/settings.md"
+	const page = "../../../docs/reference/settings.md"
 	if *update {
 		require.NoError(t, os.WriteFile(page, []byte(Reference()), 0o644))
 	}

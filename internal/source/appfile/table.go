@@ -29,7 +29,7 @@ const requiredColumns = 5
 func Columns() []string { return slices.Clone(columnNames) }
 
 // bridge is the fix for a table that cannot be read as it is.
-const bridge = "leave it as it is, add the table that `outlog init` prints under another name, and fill that with a trigger (docs/run.md, \"An existing table\")"
+const bridge = "leave it as it is, add the table that `outlog init` prints under another name, and fill that with a trigger (docs/reference/table.md, \"An existing table\")"
 
 // table is how an outbox table is read.
 type table struct {

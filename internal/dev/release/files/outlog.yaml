@@ -1,6 +1,6 @@
 # What outlog delivers, and where from. `outlog check --file /etc/outlog.yaml` judges
 # this file, `systemctl reload outlog` puts changed targets into force.
-# All keys: /usr/share/doc/outlog/docs/run.md.
+# All keys: /usr/share/doc/outlog/docs/reference/settings.md.
 
 # The application's SQLite file. `outlog init FILE` prints the table that it needs.
 database: /var/lib/myapp/app.db

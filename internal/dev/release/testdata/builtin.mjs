@@ -1,4 +1,4 @@
-// Runs with Node 22 in the Prisma project of docs/node.md.
+// Runs with Node 22 in the Prisma project of docs/reference/prisma.md.
 import assert from 'node:assert/strict'
 import { DatabaseSync } from 'node:sqlite'
 import { test } from 'node:test'

@@ -1,4 +1,4 @@
-"""Runs in the FastAPI project of docs/python.md."""
+"""Runs in the FastAPI project of docs/reference/fastapi.md."""
 
 import asyncio
 
