@@ -3,6 +3,8 @@
 //   - lock.go makes one process the owner of a database.
 //   - filesystem.go, resolve.go and space.go say what a file is on, where it is, and how much
 //     room is left; reserve.go keeps room for a full disk.
+//   - replace.go replaces small files, also where an open file cannot be renamed.
+//   - advice.go chooses the text that names this system's commands.
 //   - footprint.go measures a process.
 //   - option.go gives options their defaults.
 //   - synctest.go says whether a test's time is virtual.

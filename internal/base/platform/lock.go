@@ -143,7 +143,7 @@ func (l *Lock) Release() error {
 	}
 	l.released = true
 	l.self.release()
-	err := os.Remove(ownerFile(l.path)) // before the unlock: after it, the file may be the successor's
+	err := whenClosed(func() error { return os.Remove(ownerFile(l.path)) }) // before the unlock: after it, the file may be the successor's
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}

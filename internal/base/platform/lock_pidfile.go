@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 )
@@ -34,7 +33,7 @@ func (e *HeldError) Is(target error) bool { return target == ErrHeld }
 
 func (e *HeldError) Error() string {
 	if e.OtherName {
-		return fmt.Sprintf("%s is in use by another process under another name of the file (a hard link, or a mount of the file alone); stop it, or use the name that it uses: link with `ln -s`, and mount the directory instead of the file", e.Path)
+		return fmt.Sprintf("%s is in use by another process under another name of the file (a hard link, or a mount of the file alone); stop it, or use the name that it uses: link with `%s`, and mount the directory instead of the file", e.Path, ByShell("ln -s", "mklink"))
 	}
 	var by strings.Builder
 	by.WriteString("another process")
@@ -57,23 +56,19 @@ func writeOwner(path string, o Owner) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(ownerFile(path))+".*") // mode 0600
-	if err != nil {
+	if err := ReplaceFile(ownerFile(path), append(b, '\n')); err != nil {
 		return fmt.Errorf("write owner file: %w", err)
-	}
-	_, err = f.Write(append(b, '\n'))
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), ownerFile(path))
-	}
-	if err != nil {
-		return fmt.Errorf("write owner file: %w", errors.Join(err, os.Remove(f.Name())))
 	}
 	return nil
 }
 
 // readOwner returns the zero Owner when there is no owner file.
 func readOwner(path string) (Owner, error) {
-	b, err := os.ReadFile(ownerFile(path))
+	var b []byte
+	err := whenClosed(func() (err error) {
+		b, err = os.ReadFile(ownerFile(path))
+		return err
+	})
 	if errors.Is(err, fs.ErrNotExist) {
 		return Owner{}, nil
 	}

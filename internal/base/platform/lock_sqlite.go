@@ -13,13 +13,13 @@ import (
 // and another program may then delete the write-ahead log under this one. The kind is fixed by
 // the first file that any part of the program opens with the library, so it is chosen when the
 // package is initialised.
-var _, errSwitch = sqlite.OFDLocking(true)
+var _, errSwitch = sqlite.OFDLocking(Linux)
 
 // FragileLocks returns why SQLite's locks in this process end when any part of it closes
 // the database file, nil if they do not or no others exist. Ask when a file is open:
 // only then does the library know whether the kernel and the file system have them.
 func FragileLocks() error {
-	if runtime.GOOS != "linux" || sqlite.OFDLockingEnabled() {
+	if !Linux || sqlite.OFDLockingEnabled() {
 		return nil
 	}
 	return cmp.Or(errSwitch, sqlite.ErrOFDLockingUnavailable)
@@ -28,7 +28,7 @@ func FragileLocks() error {
 // MayLook reports whether this process may open a database file beside SQLite and close it
 // again. Elsewhere that would end SQLite's locks.
 func MayLook() bool {
-	return runtime.GOOS == "windows" || runtime.GOOS == "linux" && sqlite.OFDLockingEnabled()
+	return runtime.GOOS == "windows" || Linux && sqlite.OFDLockingEnabled()
 }
 
 // CreateFile makes an empty file that only its owner may read. It never opens one

@@ -1,6 +1,9 @@
-//go:build !linux
+//go:build !linux || asmacos
 
 package platform
+
+// Linux says that the code for Linux is in use.
+const Linux = false
 
 // FootprintOf knows nothing on this system.
 func FootprintOf(int) (f Footprint, ok bool) { return f, false }

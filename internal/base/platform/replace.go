@@ -1,0 +1,45 @@
+package platform
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"runtime"
+	"syscall"
+	"time"
+)
+
+// ReplaceFile gives a small file new content in one step, so that readers see either the old or
+// the new content. Only its owner may read it, and it is not synced.
+func ReplaceFile(path string, content []byte) error {
+	next := path + ".new"
+	_ = os.Remove(next) // of a killed process; opening it could follow another user's link
+	f, err := os.OpenFile(next, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = Rename(next, path)
+	}
+	if err != nil {
+		_ = os.Remove(next)
+	}
+	return err
+}
+
+// Rename is os.Rename, but waits up to a second on Windows while either file is open.
+func Rename(from, to string) error { return whenClosed(func() error { return os.Rename(from, to) }) }
+
+// whenClosed repeats a call that Windows refuses while another program has the file open, such as
+// a command or a virus scanner.
+func whenClosed(call func() error) error {
+	const sharingViolation = syscall.Errno(32)
+	for deadline := time.Now().Add(time.Second); ; time.Sleep(10 * time.Millisecond) {
+		err := call()
+		inUse := runtime.GOOS == "windows" && (errors.Is(err, fs.ErrPermission) || errors.Is(err, sharingViolation))
+		if !inUse || time.Now().After(deadline) {
+			return err
+		}
+	}
+}
