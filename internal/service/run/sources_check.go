@@ -64,18 +64,15 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.State = err.Error()
 		return s, false
 	}
-	mode := platform.Journal(path)
 	switch {
 	case unused, errors.Is(err, appfile.ErrOwned) && c.outboxOptional(path):
 	case c.RemoveRows != nil && !*c.RemoveRows:
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because remove_rows is false")
 	case c.RemoveRows == nil && batch.Shared != "":
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because "+batch.Shared+"; `remove_rows: true` lets outlog delete them")
-	case !appfile.CanRemove(mode != platform.RollbackJournal):
-		s.Advice = append(s.Advice, "on this system, delivered rows stay in the table until you run `outlog trim`")
 	}
-	if mode == platform.RollbackJournal {
-		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd '.timeout 5000' "+health.Word(path)+" 'PRAGMA journal_mode=wal'` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
+	if platform.Journal(path) == platform.RollbackJournal {
+		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd "+health.Word(".timeout 5000")+" "+health.Word(path)+" "+health.Word("PRAGMA journal_mode=wal")+"` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
 }

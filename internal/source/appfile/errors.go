@@ -51,3 +51,5 @@ func (e absentError) Error() string { return string(e) }
 func (e absentError) Unwrap() error { return intake.ErrAbsent }
 
 func absent(format string, args ...any) error { return absentError(fmt.Sprintf(format, args...)) }
+
+func ownedError(path string) error { return fmt.Errorf("%w: %s; stop the other one", ErrOwned, path) }

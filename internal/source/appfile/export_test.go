@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -20,7 +21,7 @@ func RecordSyncs(t *testing.T) func() []string {
 	before := syncs
 	t.Cleanup(func() { syncs = before })
 	syncs.data = func(f *os.File) error { names = append(names, f.Name()); return before.data(f) }
-	syncs.dir = func(f *os.File) error { names = append(names, f.Name()); return before.dir(f) }
+	syncs.dir = func(dir string) error { names = append(names, dir); return before.dir(dir) }
 	return func() []string { return names }
 }
 
@@ -29,6 +30,14 @@ func NeverIdle(t *testing.T) {
 	before := appIdle
 	t.Cleanup(func() { appIdle = before })
 	appIdle = time.Hour
+}
+
+// SkipPause lets a removal follow a write at once on Windows too.
+func SkipPause(t *testing.T) {
+	if before := appIdle; runtime.GOOS == "windows" {
+		t.Cleanup(func() { appIdle = before })
+		appIdle = -1
+	}
 }
 
 // RemovalPlan says how SQLite finds the rows that a removal deletes.

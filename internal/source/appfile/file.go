@@ -13,8 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"modernc.org/sqlite"
-
 	"outlog/internal/base/platform"
 )
 
@@ -136,7 +134,7 @@ func (f *File) readMode() (string, error) {
 			return readOnly, nil
 		case rests && s.walSize == 0:
 			return atRest, nil
-		case !seesLocks, !h.readOnly && h.lockedWithin(sameBurst) && h.unproven() == nil:
+		case !h.readOnly && h.lockedWithin(sameBurst) && h.unproven() == nil:
 			return readOnly, nil
 		case indexed && s.walSize > 0:
 			return apart, nil
@@ -159,7 +157,6 @@ func (f *File) connect(ctx context.Context, mode string) (err error) {
 		return nil
 	}
 	f.opened, f.mode = f.handles.look(), mode
-	_, _ = sqlite.OFDLocking(true) // as the log's own database; it is one setting of the process
 	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
 		(&url.URL{Path: uriPath(f.handles.path)}).EscapedPath(), mode, readTimeout.Milliseconds())
 	if f.db, err = sql.Open("sqlite", dsn); err != nil {

@@ -40,6 +40,7 @@ func TestRowsWithoutIdentity(t *testing.T) {
 
 // TestRemovesOnlyWhatWasTaken: another row may have a number by the time of its removal.
 func TestRemovesOnlyWhatWasTaken(t *testing.T) {
+	appfile.SkipPause(t)
 	r := newRig(t)
 	f := r.file(appfile.Options{})
 	for i := range 4 {

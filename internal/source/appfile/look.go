@@ -62,9 +62,9 @@ type handles struct {
 	connected bool   // a connection that takes locks is open
 	readOnly  bool   // the file is on a read-only mount
 
-	file      *os.File // claimed for this process, unless unclaimed
+	file      *handle // claimed for this process, unless unclaimed
 	fileInfo  fs.FileInfo
-	index     *os.File
+	index     *handle
 	indexInfo fs.FileInfo
 	proof     proof
 	synced    struct{ file, folder fs.FileInfo } // as they were before their last sync
@@ -78,7 +78,7 @@ func (h *handles) open(path string, info fs.FileInfo) error {
 	}
 	h.release()
 	h.readOnly = onReadOnlyMount(path)
-	open := func(path string) (*os.File, error) { return openClaimed(path, h.access()) }
+	open := func(path string) (*handle, error) { return openClaimed(path, h.access()) }
 	if h.unclaimed {
 		open = openMarked
 	}
@@ -139,7 +139,7 @@ func (h *handles) openIndex() bool {
 		h.closeIndex()
 	}
 	if err == nil && h.index == nil {
-		if index, err := os.OpenFile(h.path+"-shm", h.access(), 0); err == nil {
+		if index, err := openHandle(h.path+"-shm", h.access()); err == nil {
 			h.index, h.indexInfo = index, info
 		}
 	}

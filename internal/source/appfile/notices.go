@@ -75,8 +75,13 @@ func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
 	}
 }
 
+// suffixes end the names of a database's files.
+var suffixes = []string{"", "-wal", "-shm", "-journal", ".lock"}
+
 func (n *notices) receive(e fsnotify.Event) {
-	if e.Name != "" && !strings.HasPrefix(e.Name, n.path) && e.Name != filepath.Dir(n.path) {
+	// Case is ignored, because on macOS a notification may spell the name differently than the settings.
+	names := func(suffix string) bool { return strings.EqualFold(e.Name, n.path+suffix) }
+	if e.Name != "" && !slices.ContainsFunc(suffixes, names) && e.Name != filepath.Dir(n.path) {
 		return
 	}
 	select {

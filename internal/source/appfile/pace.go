@@ -3,6 +3,8 @@ package appfile
 import (
 	"runtime"
 	"time"
+
+	"outlog/internal/base/platform"
 )
 
 // The notification of a write comes before its commit is visible: mostly by less than a
@@ -19,6 +21,11 @@ const (
 	later     = 2 * time.Second
 	lookIdle  = 5 * time.Second
 	lookBlind = 20 * time.Millisecond // where the system gives no notifications
+
+	// Where notifications come late: while a -wal is in use, and otherwise. Applications rarely sync
+	// each commit to a -wal, but mostly do with a rollback journal.
+	lookLateWAL = 50 * time.Millisecond
+	lookLate    = 500 * time.Millisecond
 )
 
 // patience is the time since the last write, divided by the pause until the next poll. So polling
@@ -26,7 +33,11 @@ const (
 const patience = 10
 
 // reportsEveryWrite says that a watched folder also reports the first writes to a new file.
-const reportsEveryWrite = runtime.GOOS == "linux"
+const reportsEveryWrite = platform.Linux
+
+// reportsLate says that a write to an open file may cause no notification, and leave the file's
+// time unchanged, until the writer syncs or closes it.
+const reportsLate = runtime.GOOS == "windows"
 
 // writer is what a poll has found out about the program that writes.
 type writer struct {
@@ -34,11 +45,13 @@ type writer struct {
 	locked    bool // it holds a write lock,
 	appending bool // which is that of the -wal
 	visible   bool // its lock was seen with the latest change
+	indexed   bool // there is a -shm
 }
 
 // pace decides when a follower polls next.
 type pace struct {
 	blind  bool // the system gives no notifications
+	late   bool // it may give them late
 	missed bool // a change came without one, and none has come since
 	early  bool // the last read came after a write, but before any new commit in -shm
 
@@ -66,6 +79,12 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 	}
 	p.stamp = w.stamp
 	since, deaf, unsure := now.Sub(p.wrote), p.blind || p.missed, !w.visible || p.early
+	longest := lookIdle
+	if p.late && w.indexed {
+		longest = lookLateWAL
+	} else if p.late {
+		longest = lookLate
+	}
 	switch {
 	case w.appending && since < soon && p.wrote.Sub(p.began) >= soon:
 		return lookLater, true
@@ -76,7 +95,7 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 	case p.blind:
 		return lookBlind, false
 	case w.locked || since < later && unsure:
-		return min(max(since/patience, lookSoon), lookIdle), false
+		return min(max(since/patience, lookSoon), longest), false
 	}
-	return lookIdle, false
+	return longest, false
 }

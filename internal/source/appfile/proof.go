@@ -21,6 +21,14 @@ import (
 // outlog's own commands do not count. The proof is never stored, because the application may
 // have changed by the next start.
 
+// Bytes of the database file that SQLite locks. A writer with a rollback journal locks the reserved
+// byte when it begins, and all of them to commit. Readers share the lock on the last 510.
+const lockBytes, lockByteCount, reserved, shared, sharedCount = 0x40000000, 512, lockBytes + 1, lockBytes + 2, 510
+
+// Bytes of -shm that SQLite locks: two to write and to checkpoint, five read marks to read, and
+// one for as long as a connection is open.
+const writing, writingCount, readMarks, readMarkCount, connected = 120, 2, 123, 5, 128
+
 // How long before a change a lock may have been seen. The longer time applies only where the system
 // shows that no program has the -wal open without a lock.
 const (
@@ -42,6 +50,9 @@ func (p *proof) within(d time.Duration) bool { return p.known && p.gap <= d }
 
 // witness notes the locks of other processes, and returns the state of the files.
 func (h *handles) witness() stamp {
+	if !h.seesLocks() { // the first look after the connection has closed judges the changes until then
+		return h.stamp()
+	}
 	p, now := &h.proof, time.Now()
 	writing := h.writeLocked()
 	locked := writing || h.othersConnected()
@@ -120,7 +131,7 @@ func (h *handles) foreign() error {
 	if info, err := os.Stat(h.path + ".lock"); err == nil && info.IsDir() {
 		return errDotLock
 	}
-	if seesLocks && h.hasJournal() && !h.writeLocked() && h.hasJournal() && !h.writeLocked() {
+	if h.hasJournal() && !h.writeLocked() && h.hasJournal() && !h.writeLocked() {
 		return errJournal
 	}
 	return nil

@@ -37,7 +37,6 @@ var (
 	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
 	errReaders  = errors.New("another program is always reading or writing the file, as Litestream or a transaction that stays open does")
 	errReadOnly = errors.New("the file is on a read-only mount; mount its folder writable, or set remove_rows: false")
-	errSystem   = errors.New("this operating system does not show when other programs read the file")
 )
 
 // Remove deletes rows from the table, in short transactions, as long as no other process
@@ -53,10 +52,7 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	switch {
 	case f.handles.readOnly:
 		return 0, 0, errReadOnly
-	case f.opts.Trim:
-	case !CanRemove(f.isWAL):
-		return 0, 0, errSystem
-	default:
+	case !f.opts.Trim:
 		if err := f.shut(); err != nil {
 			return 0, 0, err
 		}
@@ -91,15 +87,6 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	return deleted, done, err
 }
 
-// CanRemove reports whether this system shows when other programs read a file. Where it does
-// not, Remove leaves all rows alone, unless Options.Trim is set.
-func CanRemove(wal bool) bool {
-	if wal {
-		return removesWithWAL
-	}
-	return removesWithRollback
-}
-
 // remover deletes rows in one transaction. It returns how many, and how many of the list it
 // has examined.
 type remover func(ctx context.Context, rows []intake.Place) (deleted, examined int, err error)
@@ -112,7 +99,7 @@ func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
 	f.handles.openIndex()
 	remove, timeout, synchronous, checkpoint := remover(f.removeAlone), time.Duration(0), "FULL", 0
 	if f.isWAL { // the deletion need not be synced: rows that come back are recognised
-		remove, synchronous = f.removeHoldingReaders, "NORMAL"
+		remove, synchronous = f.removeFromWAL, "NORMAL"
 	}
 	if f.opts.Trim {
 		remove, timeout = f.removeInTurn, trimTimeout
@@ -125,35 +112,6 @@ func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
 }
 
 func (f *File) appIsIdle() bool { return time.Since(f.appWrote).Abs() > appIdle }
-
-// removeHoldingReaders deletes rows from a file with a write-ahead log. It takes the
-// locks of all readers: it gets them only if no other process reads, and until it gives
-// them back SQLite makes new readers wait, whatever their busy timeout is.
-func (f *File) removeHoldingReaders(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
-	tx, err := f.conn.BeginTx(ctx, nil)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer tx.Rollback()                              // does nothing after Commit
-	query, examined, err := f.removal(ctx, tx, rows) // this reads, so our own connection takes its lock
-	if err != nil || query == "" {
-		return 0, examined, err
-	}
-	if !f.handles.holdReaders() {
-		return 0, 0, errReaders
-	}
-	defer f.handles.admitReaders()
-	// An idle application is very unlikely to begin in the moment without the locks, and
-	// would otherwise keep its rows until its next commit.
-	if f.handles.losesReaders() && !f.appIsIdle() {
-		return 0, 0, errReaders
-	}
-	n, err := store.Affected(tx.ExecContext(ctx, query))
-	if err != nil {
-		return 0, 0, errors.Join(err, tx.Rollback())
-	}
-	return int(n), examined, tx.Commit()
-}
 
 // removeAlone deletes rows from a file with a rollback journal, if no program reads it.
 func (f *File) removeAlone(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {

@@ -15,6 +15,7 @@ import (
 // TestRemovalKnowsItsRows: a row that has the number of one to be removed, but is another
 // one, stays; a row without an event_id is removed by its content.
 func TestRemovalKnowsItsRows(t *testing.T) {
+	appfile.SkipPause(t)
 	for _, mode := range []string{"wal", "delete"} {
 		for _, trim := range []bool{false, true} {
 			r := newRig(t)

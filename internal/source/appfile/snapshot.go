@@ -94,7 +94,7 @@ func (f *File) mayBeTorn(began look) bool {
 	case f.mode != readOnly:
 		return now.stamp != began.stamp || now.stamp != f.opened.stamp || f.mode == atRest && now.walSize > 0
 	case f.isWAL: // the connection learns of commits through -shm only, so it must not outlive any other change
-		if began = f.opened; now.index != began.index && (!seesLocks || h.lockedWithin(sameBurst)) {
+		if began = f.opened; now.index != began.index && h.lockedWithin(sameBurst) {
 			return false
 		}
 	}

@@ -4,25 +4,27 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"outlog/store"
 )
 
 // sync puts the file, its -wal or -journal, and their names on the disk. A commit in WAL mode
 // mostly changes only the -wal, so there the file and the folder are synced only after a change.
 func (h *handles) sync() error {
-	if !h.isWAL() {
+	if !h.isWAL() || reportsLate {
 		h.synced.file, h.synced.folder = nil, nil
 	}
-	if err := syncChanged(&h.synced.file, h.file.Stat, func() error { return syncs.data(h.file) }); err != nil {
+	if err := syncChanged(&h.synced.file, h.file.Stat, func() error { return syncHandle(h.file) }); err != nil {
 		return err
 	}
 	for _, name := range []string{h.path + "-wal", h.path + "-journal"} {
-		if err := syncPath(name, syncs.data); err != nil {
+		if err := syncPath(name); err != nil {
 			return err
 		}
 	}
 	// A new -wal could lose its name, and a deleted journal that came back would undo its commit.
 	folder := filepath.Dir(h.path)
-	return syncChanged(&h.synced.folder, func() (fs.FileInfo, error) { return os.Stat(folder) }, func() error { return syncPath(folder, syncs.dir) })
+	return syncChanged(&h.synced.folder, func() (fs.FileInfo, error) { return os.Stat(folder) }, func() error { return syncs.dir(folder) })
 }
 
 // syncChanged syncs a file or folder, unless it is still as synced describes it, and updates
@@ -42,18 +44,21 @@ func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync fun
 }
 
 // syncs are the system calls, in a variable so that tests can replace them.
-var syncs = struct{ data, dir func(*os.File) error }{syncData, syncDir}
+var syncs = struct {
+	data func(*os.File) error
+	dir  func(string) error
+}{syncData, store.SyncDir}
 
 // syncPath syncs a file if it is there.
-func syncPath(name string, sync func(*os.File) error) error {
-	f, err := os.Open(name)
+func syncPath(name string) error {
+	f, err := os.OpenFile(name, syncAccess, 0)
 	if os.IsNotExist(err) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	err = sync(f)
+	err = syncs.data(f)
 	_ = f.Close()
 	return err
 }

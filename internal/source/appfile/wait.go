@@ -56,7 +56,7 @@ func (w *follower) subscribe() {
 	if w.notices, err = watch(path); err != nil && !w.pace.blind {
 		f.opts.Logger.Info("the system does not report changes to the application's file; it is checked every 20 ms", "error", err)
 	}
-	w.pace.blind = err != nil
+	w.pace.blind, w.pace.late = err != nil, reportsLate
 }
 
 // Changed reports whether the files have changed since the last Follow.
@@ -97,7 +97,8 @@ func (w *follower) Wait(ctx context.Context) {
 			continue
 		}
 		pause, spilling := w.pace.next(time.Now(), state)
-		if w.mute(spilling) {
+		// On macOS, muting would close descriptors of the files, and so drop the connection's locks.
+		if w.mute(spilling && platform.Linux) {
 			continue // a write may have come before the notifications resumed
 		}
 		timer.Reset(min(pause, w.closeUnused()))
@@ -119,7 +120,7 @@ func (w *follower) poll() (changed bool, state writer) {
 	defer w.file.mu.Unlock()
 	changed = w.changed()
 	return changed, writer{stamp: h.proof.stamp, appending: h.appending, locked: h.appending || h.proof.writing,
-		visible: reportsEveryWrite && h.proof.within(sameRequest)}
+		visible: reportsEveryWrite && h.proof.within(sameRequest), indexed: h.index != nil}
 }
 
 // openEarly opens the connection and loads the schema, and reports false if it was open already.

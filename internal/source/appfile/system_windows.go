@@ -1,0 +1,189 @@
+package appfile
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"golang.org/x/sys/windows"
+
+	"outlog/internal/source/intake"
+)
+
+// Windows differs from Unix in two ways that shape this file.
+//
+// An open file cannot be replaced, and SQLite waits for more than a second if it cannot delete
+// its -shm. So outlog opens the application's files only for single calls.
+//
+// A lock can only be detected by trying to take it, and a try that succeeds may make the
+// application's own try fail. So outlog tries only locks for which SQLite waits, or which
+// every reader tries too. It never tries the write lock of a -wal.
+
+// syncAccess is the access that a file needs to be synced.
+const syncAccess = os.O_RDWR
+
+// handle stands for one of the application's files. It is open only during each call.
+type handle struct {
+	path     string
+	identity string         // of the file on this machine, whatever path leads to it
+	object   windows.Handle // the claim or the mark; 0 if it has neither
+}
+
+// use opens the file for one call, in a way that lets other programs delete it meanwhile.
+func (h *handle) use(access uint32, do func(*os.File) error) error {
+	if h == nil {
+		return os.ErrInvalid
+	}
+	name, err := windows.UTF16PtrFromString(h.path)
+	if err != nil {
+		return err
+	}
+	const share = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE | windows.FILE_SHARE_DELETE
+	fd, err := windows.CreateFile(name, access, share, nil, windows.OPEN_EXISTING, 0, 0)
+	if err != nil {
+		return &fs.PathError{Op: "open", Path: h.path, Err: err}
+	}
+	f := os.NewFile(uintptr(fd), h.path)
+	defer f.Close()
+	return do(f)
+}
+
+func (h *handle) ReadAt(b []byte, offset int64) (n int, err error) {
+	err = h.use(windows.GENERIC_READ, func(f *os.File) error {
+		n, err = f.ReadAt(b, offset)
+		return err
+	})
+	return n, err
+}
+
+func (h *handle) Stat() (info fs.FileInfo, err error) {
+	err = h.use(0, func(f *os.File) error {
+		info, err = f.Stat()
+		return err
+	})
+	return info, err
+}
+
+func (h *handle) Close() error {
+	if h.object == 0 {
+		return nil
+	}
+	return windows.CloseHandle(h.object)
+}
+
+func syncHandle(h *handle) error { return h.use(windows.GENERIC_WRITE, syncs.data) }
+
+func syncData(f *os.File) error { return f.Sync() }
+
+func openHandle(path string, _ int) (*handle, error) { return &handle{path: path}, nil }
+
+// The claim and the mark are named objects of the kernel, which exist for as long as a process
+// has them open. Their names end with the file's identity.
+const claimPrefix, markPrefix = `Global\outlog-claim-`, `Global\outlog-trim-`
+
+// openNamed returns a handle that has such an object open. existed says that another one has too.
+func openNamed(path, prefix string) (h *handle, existed bool, err error) {
+	h = &handle{path: path}
+	var id windows.ByHandleFileInformation
+	if err := h.use(0, func(f *os.File) error { return windows.GetFileInformationByHandle(windows.Handle(f.Fd()), &id) }); err != nil {
+		return nil, false, err
+	}
+	h.identity = fmt.Sprintf("%08x-%08x%08x", id.VolumeSerialNumber, id.FileIndexHigh, id.FileIndexLow)
+	h.object, err = windows.CreateEvent(nil, 0, 0, windows.StringToUTF16Ptr(prefix+h.identity))
+	// Access is denied to the object of another user. Without such objects, every process may read.
+	return h, errors.Is(err, windows.ERROR_ALREADY_EXISTS) || errors.Is(err, windows.ERROR_ACCESS_DENIED), nil
+}
+
+// openClaimed returns the file's handle, and locks out other outlog processes.
+func openClaimed(path string, _ int) (*handle, error) {
+	h, existed, err := openNamed(path, claimPrefix)
+	if existed {
+		_ = h.Close()
+		return nil, ownedError(path)
+	}
+	return h, err
+}
+
+// openMarked returns the file's handle for a command that writes alongside the process with the claim.
+func openMarked(path string) (*handle, error) {
+	h, _, err := openNamed(path, markPrefix)
+	return h, err
+}
+
+// marked reports whether such a command has the file open.
+func (h *handles) marked() bool {
+	mark, err := windows.OpenEvent(windows.SYNCHRONIZE, false, windows.StringToUTF16Ptr(markPrefix+h.file.identity))
+	if err == nil {
+		_ = windows.CloseHandle(mark)
+	}
+	return err == nil || errors.Is(err, windows.ERROR_ACCESS_DENIED)
+}
+
+// isOpen reports whether any process has a file open. Only then does Windows refuse to open it
+// without sharing.
+func isOpen(path string) (is, sure bool) {
+	name, err := windows.UTF16PtrFromString(path)
+	if err != nil {
+		return false, false
+	}
+	fd, err := windows.CreateFile(name, windows.GENERIC_READ, 0, nil, windows.OPEN_EXISTING, 0, 0)
+	if err == nil {
+		_ = windows.CloseHandle(fd)
+	}
+	is = errors.Is(err, windows.ERROR_SHARING_VIOLATION)
+	return is, is || err == nil || errors.Is(err, fs.ErrNotExist)
+}
+
+// Kinds of lock.
+const sharedLock, exclusiveLock = 0, windows.LOCKFILE_EXCLUSIVE_LOCK
+
+// refuses reports whether a lock on a range is refused because of another one, which may be that
+// of outlog's own connection. If it is granted, meanwhile runs under it, unless that is nil.
+func (h *handle) refuses(kind, start, count uint32, meanwhile func()) bool {
+	return errors.Is(h.use(windows.GENERIC_READ, func(f *os.File) error {
+		fd, at := windows.Handle(f.Fd()), &windows.Overlapped{Offset: start}
+		if err := windows.LockFileEx(fd, kind|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, count, 0, at); err != nil {
+			return err
+		}
+		if meanwhile != nil {
+			meanwhile()
+		}
+		return windows.UnlockFileEx(fd, 0, count, 0, at) // a close would release it too, but possibly later
+	}), windows.ERROR_LOCK_VIOLATION)
+}
+
+// writeLocked reports whether another connection is writing to a file with a rollback journal,
+// with SQLite's default locks. It takes the same steps as SQLite does at the start of a read.
+func (h *handles) writeLocked() bool {
+	reserves := false
+	commits := !h.isWAL() && h.file.refuses(sharedLock, shared, sharedCount, func() {
+		reserves = h.hasJournal() && h.file.refuses(sharedLock, reserved, 1, nil)
+	})
+	return commits || reserves
+}
+
+// walLocked reports false, because the write lock of a -wal must not be tried.
+func (h *handles) walLocked() bool { return false }
+
+// seesLocks reports whether the locks of other programs can be told from those of outlog's connection.
+func (h *handles) seesLocks() bool { return !h.connected || !h.isWAL() }
+
+// othersConnected reports whether another connection holds the lock that it keeps for as long as it
+// has a file in WAL mode open. Without a -shm there is none, so the lock is not tried.
+func (h *handles) othersConnected() bool { return !h.connected && h.openIndex() && h.othersRead() }
+
+// othersRead reports whether another program has a read lock on the file. Our own connection must
+// not have one.
+func (h *handles) othersRead() bool { return h.file.refuses(exclusiveLock, shared, sharedCount, nil) }
+
+// removeFromWAL deletes rows from a file with a write-ahead log, if the application is idle and
+// no program reads. New readers cannot be kept out, because the locks for that would also keep out
+// outlog's own connection.
+func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	if !f.appIsIdle() || f.handles.index == nil || f.handles.index.refuses(exclusiveLock, readMarks, readMarkCount, nil) {
+		return 0, 0, errReaders
+	}
+	return f.removeInTurn(ctx, rows)
+}

@@ -1,0 +1,66 @@
+package appfile_test
+
+import (
+	"database/sql"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+)
+
+// TestRemovalNeedsLocksOnWindows: next to an application without the default locks, rows are read
+// and the file is not written.
+func TestRemovalNeedsLocksOnWindows(t *testing.T) {
+	for mode, pragmas := range map[string]string{"delete": "PRAGMA journal_mode = delete", "wal": "PRAGMA locking_mode = exclusive"} {
+		t.Run(mode, func(t *testing.T) {
+			r := newRig(t)
+			r.disconnect()
+			var err error
+			r.app, err = sql.Open("sqlite", "file:"+r.path+"?vfs=win32-none&_pragma=locking_mode(exclusive)")
+			require.NoError(t, err)
+			r.app.SetMaxOpenConns(1)
+			r.exec(pragmas)
+			f := r.file(appfile.Options{})
+			defer f.Close()
+			r.order(1, `{}`)
+			r.witnessed(f, `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 2, 'OrderPlaced', '{}')`)
+			b, err := f.Follow(t.Context(), 1)
+			require.NoError(t, err)
+			require.Len(t, b.Rows, 2)
+			n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+			require.ErrorContains(t, err, "default locks")
+			require.Zero(t, n)
+		})
+	}
+}
+
+// TestRemovalWaitsForAPauseOnWindows: rows stay in a file with a -wal while the application has
+// written recently or is reading.
+func TestRemovalWaitsForAPauseOnWindows(t *testing.T) {
+	r := newRig(t)
+	r.order(1, `{}`)
+	f := r.file(appfile.Options{})
+	defer f.Close()
+	b, err := f.Read(t.Context(), 1)
+	require.NoError(t, err)
+	remove := func() error {
+		_, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+		return err
+	}
+	t.Run("after a write", func(t *testing.T) {
+		appfile.NeverIdle(t)
+		require.ErrorIs(t, remove(), appfile.ErrReaders)
+	})
+	earlier := time.Now().Add(-time.Minute)
+	for _, name := range []string{r.path, r.path + "-wal"} {
+		require.NoError(t, os.Chtimes(name, earlier, earlier))
+	}
+	r.exec(`BEGIN; SELECT count(*) FROM outbox`)
+	require.ErrorIs(t, remove(), appfile.ErrReaders)
+	r.exec(`COMMIT`)
+	require.NoError(t, remove())
+}
