@@ -87,7 +87,8 @@ func (c *Command) program() (string, error) {
 	case missing == nil && bare:
 		return "", kind.Wrong("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
 	case missing == nil && !info.IsDir():
-		return "", kind.Wrong("command", "%s may not be executed: `chmod +x` it", name)
+		return "", kind.Wrong("command", "%s may not be executed: %s", name,
+			platform.ByShell("`chmod +x` it", "put its interpreter first, as in [python, script.py]"))
 	case strings.Contains(filepath.Base(name), " "):
 		return "", kind.Wrong("command", "%s: %v; separate program and arguments with commas", name, err)
 	}

@@ -3,16 +3,81 @@ package command
 import (
 	"context"
 	"os/exec"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/windows"
 )
 
-// runProcess runs a program, and reports whether it had to kill it because ctx ended.
+// runProcess runs a program in a job object of its own, which its children join too. It reports
+// whether it had to end that job because ctx ended.
 func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
+	job, err := windows.CreateJobObject(nil, nil)
+	if err != nil {
+		return false, err
+	}
+	defer windows.CloseHandle(job)
+	if err := limit(job, windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE); err != nil { // so it ends if outlog is killed
+		return false, err
+	}
+	// The program starts suspended, so that it has no child before it is in the job. Its own process
+	// group keeps Ctrl-C from it, so that it can finish during a graceful stop.
+	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_SUSPENDED | windows.CREATE_NEW_PROCESS_GROUP}
 	if err := cmd.Start(); err != nil {
 		return false, err
 	}
-	keep := context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() }) // it fails only if the program has ended
+	if err := resumeIn(job, cmd.Process.Pid); err != nil {
+		_, _ = cmd.Process.Kill(), cmd.Wait()
+		cmd.ProcessState = nil // it has not run
+		return false, err
+	}
+	ended := make(chan struct{})
+	keep := context.AfterFunc(ctx, func() {
+		defer close(ended)
+		_ = windows.TerminateJobObject(job, 1) // closing the job would end its processes too
+	})
 	err = cmd.Wait()
-	return !keep(), err
+	if keep() {
+		_ = limit(job, 0) // as on Unix, a program that ends by itself may leave children behind
+		return false, err
+	}
+	<-ended
+	return true, err
+}
+
+// limit sets a job's flags.
+func limit(job windows.Handle, flags uint32) error {
+	var info windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
+	info.BasicLimitInformation.LimitFlags = flags
+	ok, _, err := setJob.Call(uintptr(job), windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(&info)), unsafe.Sizeof(info))
+	if ok != 0 {
+		return nil
+	}
+	return err
+}
+
+var (
+	// setJob is called directly, because package windows takes its pointer as a number, which a
+	// growing stack would invalidate.
+	setJob = windows.NewLazySystemDLL("kernel32.dll").NewProc("SetInformationJobObject")
+	// resumeProcess needs no handle of the main thread, which package os has closed.
+	resumeProcess = windows.NewLazySystemDLL("ntdll.dll").NewProc("NtResumeProcess")
+)
+
+// resumeIn puts a suspended process into a job, and lets it run.
+func resumeIn(job windows.Handle, pid int) error {
+	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE|windows.PROCESS_SUSPEND_RESUME, false, uint32(pid))
+	if err != nil {
+		return err
+	}
+	defer windows.CloseHandle(process)
+	if err := windows.AssignProcessToJobObject(job, process); err != nil {
+		return err
+	}
+	if status, _, _ := resumeProcess.Call(uintptr(process)); status != 0 {
+		return windows.NTStatus(status)
+	}
+	return nil
 }
 
 // ReapOrphans does nothing, because Windows has no zombies.
