@@ -56,7 +56,7 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 		err = errors.Join(webhook.CopySecrets(c.folder(), c.To), runner.CopyRecord(c.folder(), c.To))
 	}
 	if err == nil {
-		err = errors.Join(os.Rename(partial, final), store.SyncDir(c.To), store.SyncDir(filepath.Dir(c.To)))
+		err = errors.Join(platform.Rename(partial, final), store.SyncDir(c.To), store.SyncDir(filepath.Dir(c.To)))
 	}
 	if err != nil {
 		_ = os.Remove(partial)

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/deliver/targetfile"
 )
 
@@ -56,33 +57,33 @@ func (b *book) write(e entry, all map[string]*lease) {
 		b.rewrite(all)
 	}
 	b.remember(e)
-	b.add(e)
-}
-
-func (b *book) add(e entry) {
-	line, err := json.Marshal(e)
-	if b.file == nil || err != nil {
-		return
+	if b.file != nil {
+		n, _ := b.file.Write(appendLine(nil, e))
+		b.size += n
 	}
-	n, _ := b.file.Write(append(line, '\n'))
-	b.size += n
 }
 
+func appendLine(text []byte, e entry) []byte {
+	line, err := json.Marshal(e)
+	if err != nil {
+		return text
+	}
+	return append(append(text, line...), '\n')
+}
+
+// rewrite replaces the file. It is closed meanwhile, because Windows cannot rename an open file.
 func (b *book) rewrite(all map[string]*lease) {
 	b.close()
-	f, err := os.OpenFile(b.path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err != nil {
-		return
-	}
-	b.file, b.size = f, 0
+	var text []byte
 	for _, receipt := range b.order {
-		b.add(entry{Receipt: receipt, Answer: b.answered[receipt]})
+		text = appendLine(text, entry{Receipt: receipt, Answer: b.answered[receipt]})
 	}
 	for _, l := range all {
-		b.add(l.entry())
+		text = appendLine(text, l.entry())
 	}
-	if err := os.Rename(b.path+".new", b.path); err != nil {
-		b.close()
+	if platform.ReplaceFile(b.path, text) == nil { // otherwise the next write tries again
+		b.file, _ = os.OpenFile(b.path, os.O_WRONLY|os.O_APPEND, 0)
+		b.size = len(text)
 	}
 }
 

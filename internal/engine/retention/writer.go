@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -51,7 +52,7 @@ func (d *Archive) finish(tmp *os.File, f *ArchiveFile) error {
 		return err
 	}
 	f.Path = filepath.Join(d.path, fmt.Sprintf("outlog-%s-%019d-%019d.%s", d.logID, f.First, f.Last, d.ending))
-	if err := os.Rename(tmp.Name(), f.Path); err != nil {
+	if err := platform.Rename(tmp.Name(), f.Path); err != nil {
 		return err
 	}
 	return store.SyncDir(d.path)

@@ -29,11 +29,8 @@ func (c *Config) recordStart() error {
 		return err
 	}
 	path := filepath.Join(c.Dir, startedName)
-	if err = os.WriteFile(path+".new", append(text, '\n'), 0o600); err == nil {
-		err = os.Rename(path+".new", path)
-	}
-	if err != nil { // no record is better than that of an earlier start
-		_, _ = os.Remove(path+".new"), os.Remove(path)
+	if err = platform.ReplaceFile(path, append(text, '\n')); err != nil {
+		_ = os.Remove(path) // no record is better than that of an earlier start
 	}
 	return err
 }
