@@ -26,7 +26,10 @@ var (
 	errNotMapping = errors.New("expected a mapping: { key: value }, or indented lines of key: value")
 	errNotScalar  = errors.New("expected a single value")
 	errNotAPath   = errors.New("URLs, ~, $NAME and wildcards are not expanded; write a plain path, in which only ${NAME} is expanded")
+	errEscaped    = errors.New("the path contains a control character; " + backslashEscapes)
 )
+
+const backslashEscapes = "a backslash between double quotes is an escape, so put single quotes around a path"
 
 // reader converts given values to the types of their rows.
 type reader struct {
@@ -327,7 +330,9 @@ var notAPath = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[A-Z]|%\w+%|\
 // path resolves a path. It refuses one that needs a shell, unless a file has exactly that name:
 // outlog would wait for such a file for ever.
 func (d *reader) path(text string, mustExist bool) (string, error) {
-	if path := d.relative(text); exists(path) {
+	if path := d.relative(text); isEscaped(path) {
+		return "", errEscaped
+	} else if exists(path) {
 		return path, nil
 	}
 	text, err := d.expand(text)
@@ -338,12 +343,17 @@ func (d *reader) path(text string, mustExist bool) (string, error) {
 	case d.service == Serve:
 	case notAPath.MatchString(text):
 		return "", errNotAPath
-	case strings.ContainsFunc(text, unicode.IsControl):
-		return "", errors.New("the path contains a control character; a backslash between double quotes is an escape, so use single quotes")
 	case mustExist:
 		return "", fmt.Errorf("there is no file %s", path)
 	}
 	return path, nil
+}
+
+// isEscaped reports whether a path leads nowhere, and has a character that YAML makes of a backslash
+// between double quotes, as in "C:\new".
+func isEscaped(path string) bool {
+	_, err := os.Stat(path)
+	return err != nil && strings.ContainsFunc(path, func(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp) })
 }
 
 // relative makes a path in the file relative to the file's directory.
@@ -379,6 +389,9 @@ func (d *reader) command(v *value) (words []string, err error) {
 	}
 	if err == nil {
 		words[0], err = d.expand(words[0])
+	}
+	if err == nil && isEscaped(d.relative(words[0])) {
+		err = errEscaped
 	}
 	return words, err
 }

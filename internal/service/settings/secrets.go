@@ -81,6 +81,8 @@ func (d *reader) resolve(reference string) (string, error) {
 	if err != nil {
 		if errors.Is(err, os.ErrPermission) {
 			err = unavailableError{err}
+		} else if isEscaped(d.relative(path)) {
+			err = errEscaped
 		} else if errors.Is(err, os.ErrNotExist) && notAPath.MatchString(path) {
 			err = errNotAPath
 		}

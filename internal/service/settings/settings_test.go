@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver"
@@ -314,4 +315,18 @@ func FuzzParse(f *testing.F) {
 			require.Len(t, Errors(err), 1)
 		}
 	})
+}
+
+// TestBackslashesInDoubleQuotes get a hint in each place for a path, whatever YAML makes of them.
+func TestBackslashesInDoubleQuotes(t *testing.T) {
+	for _, path := range []string{`C:\new\app.db`, `C:\Users\ada\app.db`, `C:\shop\app.db`, `data\app.db`, `C:\Projects`, `C:\Logs`, `C:\x`, `C:\users`, `C:\`} {
+		for _, place := range []string{
+			`database: "PATH"`, `database: ["PATH"]`, `dir: "PATH"`, `token: "file:PATH"`,
+			`deliver: { a: { command: ["PATH"] } }`, `deliver: { a: { command: "PATH" } }`, `deliver: { a: { webhook: "https://a.example", ca: "PATH" } }`,
+		} {
+			text := strings.Replace(place, "PATH", path, 1) + "\n"
+			_, err := load(t, text)
+			assert.ErrorContains(t, err, "single quotes", text)
+		}
+	}
 }
