@@ -23,8 +23,8 @@ type binary struct {
 	info         *buildinfo.BuildInfo
 }
 
-// goarm is the oldest 32-bit ARM that a release runs on, as in Debian's armhf.
-const goarm = "7"
+// goarm is the oldest 32-bit ARM that a release runs on, that of the Raspberry Pi Zero and 1.
+const goarm = "6"
 
 // build builds a target.
 func build(root, work, target string) (*binary, error) {

@@ -15,7 +15,7 @@ func TestArchitectures(t *testing.T) {
 	program := filepath.Join(out, "outlog")
 	require.NoError(t, os.WriteFile(program, []byte("program"), 0o700))
 	for goarch, want := range map[string]struct{ deb, rpm string }{
-		"amd64": {"amd64", "x86_64"}, "arm64": {"arm64", "aarch64"}, "arm": {"armhf", "armv7hl"}, "386": {"i386", "i386"},
+		"amd64": {"amd64", "x86_64"}, "arm64": {"arm64", "aarch64"}, "arm": {"armhf", "armv6hl"}, "386": {"i386", "i386"},
 	} {
 		b := &binary{root: "../../..", path: program, goos: "linux", goarch: goarch, version: "1.2.3"}
 		require.NoError(t, b.writePackages(out, nil))

@@ -14,7 +14,7 @@ import (
 var wheelPlatforms = map[string]string{
 	"linux/amd64":   "manylinux_2_17_x86_64.musllinux_1_1_x86_64",
 	"linux/arm64":   "manylinux_2_17_aarch64.musllinux_1_1_aarch64",
-	"linux/arm":     "manylinux_2_17_armv7l.musllinux_1_1_armv7l",
+	"linux/arm":     "linux_armv6l.manylinux_2_17_armv7l.musllinux_1_1_armv7l",
 	"linux/386":     "manylinux_2_17_i686.musllinux_1_1_i686",
 	"darwin/arm64":  "macosx_12_0_arm64",
 	"darwin/amd64":  "macosx_12_0_x86_64",
