@@ -39,6 +39,7 @@ type commands struct {
 	Init     initCmd     `cmd:"" group:"Set up:" help:"Print the migration that creates the outbox table. With --capture, print the settings that capture the tables of a file."`
 	Check    checkCmd    `cmd:"" group:"Set up:" help:"Validate outlog.yaml, and show where each target starts."`
 	Run      runCmd      `cmd:"" group:"Set up:" help:"Deliver the events of your application's SQLite file."`
+	Reload   reloadCmd   `cmd:"" group:"Set up:" help:"Make the running service read outlog.yaml again. It shows which targets have changed, or why the file was refused."`
 	SendTest sendTestCmd `cmd:"" group:"Set up:" help:"Send a test event to a target."`
 	Secret   secretCmd   `cmd:"" group:"Set up:" help:"Print the secret that signs a webhook."`
 	Config   configCmd   `cmd:"" group:"Set up:" help:"Print the settings in force and their sources, as JSON."`

@@ -57,6 +57,8 @@ type sample struct {
 	asks bool
 	// finds: it prints on stdout what is wrong with a database or its owner.
 	finds bool
+	// live: it succeeds only with a running service, which its script in testdata has.
+	live bool
 }
 
 const (
@@ -127,6 +129,7 @@ var samples = map[string]sample{
 	"capture accept":   {needs: settled, forms: []string{"tasks"}, unknown: []string{"nothing"}, wrong: []string{""}},
 	"capture resend":   {needs: settled, forms: []string{"tasks"}, unknown: []string{"nothing"}, wrong: []string{""}},
 	"capture remove":   {needs: settled, forms: []string{"notes"}, unknown: []string{"nothing"}, wrong: []string{""}},
+	"reload":           {needs: settled, live: true, forms: []string{""}, wrong: []string{"surplus"}},
 	"trim":             {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"backup":           {needs: settled, forms: []string{"copy"}, wrong: []string{"", "copy surplus"}},
 	"config":           {needs: nothing, forms: []string{"", "--file shop.yaml"}, wrong: []string{"--synchronous off"}},
@@ -397,7 +400,7 @@ func TestCommandsBesideAnOwner(t *testing.T) {
 		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would keep the old id).*; stop it`, health.Silent},
 	} {
 		for command, s := range samples {
-			if s.needs != settled && s.needs != makes {
+			if s.needs != settled && s.needs != makes || s.live {
 				continue
 			}
 			atWork(t, func(dir string) { settle(t, dir) })
@@ -457,7 +460,7 @@ func TestCommandsSpeakJSON(t *testing.T) {
 			require.Contains(t, []string{"serve", "run", "init", "completion", "man"}, command, "serve and run print JSON anyway; the others write for other programs")
 			continue
 		}
-		if s.needs == fillsNew {
+		if s.needs == fillsNew || s.live {
 			continue // they take long: testdata/demo.txtar, torture.txtar, and TestBenchSpeaksJSON
 		}
 		for _, line := range s.lines(command, s.forms) {

@@ -28,6 +28,7 @@ var examples = map[string][]string{
 	"run":            {"outlog run --db app.db --webhook http://localhost:3000/hook", "outlog run --db app.db --print", "outlog run --file /etc/outlog.yaml"},
 	"check":          {"outlog check", "outlog check --db app.db --webhook http://localhost:3000/hook"},
 	"send-test":      {"outlog send-test crm"},
+	"reload":         {"outlog reload"},
 	"secret":         {"outlog secret crm"},
 	"demo":           {"outlog demo --orders 500 --kills 5"},
 	"torture":        {"outlog torture --for 10m"},

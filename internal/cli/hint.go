@@ -71,7 +71,6 @@ var usageHints = []struct {
 	{regexp.MustCompile(`^(unknown flag -+(config|c|f)|unexpected argument \S+\.ya?ml)(,|$)`), "name the configuration with --file"},
 	{regexp.MustCompile(`^unexpected argument \S+\.(db|sqlite3?)(,|$)`), "name the application's file with --db"},
 	{regexp.MustCompile(`^unexpected argument \S+\.outlog/?(,|$)`), "name the data directory with --dir"},
-	{regexp.MustCompile(`^unexpected argument reload(,|$)`), "to reload the configuration, send SIGHUP to the process that `outlog status` shows"},
 	{regexp.MustCompile(`^unexpected argument (redrive|replay)(,|$)`), "`outlog retry` sends failed events now, and `outlog resend` sends delivered ones again"},
 	{regexp.MustCompile(`^unknown flag --consumer(,|$)`), "--target also names a Go consumer"},
 	{regexp.MustCompile(`^unexpected argument (reset|remove)(,|$)`), "see `outlog targets --help`"},

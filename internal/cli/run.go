@@ -27,7 +27,8 @@ type needsPerson struct{ error }
 
 func (e needsPerson) Unwrap() error { return e.error }
 
-// Run delivers until the first signal, then stops gracefully. SIGHUP reloads the configuration.
+// Run delivers until the first signal, then stops gracefully. `outlog reload` and SIGHUP reload the
+// configuration.
 func (c *runCmd) Run(ctx context.Context, out output) error {
 	err := c.serve(ctx, out)
 	if c.Supervised && (len(settings.Errors(err)) > 0 || errors.As(err, new(*intake.FromError))) {

@@ -83,11 +83,11 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	}
 	for _, u := range unmatched {
 		if u.misspelled {
-			warn(u.warning, "correct the entry and reload; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position")
+			warn(u.warning, "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position")
 		}
 	}
 	for _, doubt := range doubts {
-		warn(doubt, "correct the expression and reload; `outlog resend --target NAME --since TIME` can then send the events that it has skipped")
+		warn(doubt, "correct the expression and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the events that it has skipped")
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

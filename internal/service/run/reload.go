@@ -13,36 +13,39 @@ import (
 // Reload reads the configuration again while the node runs, and adds, changes and removes
 // targets; see deliver.Set.Apply. It also reads a site's token again. If the new configuration cannot be used, nothing changes,
 // and the node's health reports the error until a reload succeeds.
-func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) error {
+func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) (result Reloaded, err error) {
 	c, err := read()
 	if err == nil {
-		err = r.reload(ctx, c)
+		result, err = r.reload(ctx, c)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.refused = nil
 	if err != nil {
+		if result.Error = r.config.Redact(err.Error()); c != nil {
+			result.Error = c.Redact(result.Error)
+		}
 		now := time.Now()
 		r.refused = []node.Reason{{Component: "settings", Symptom: health.Reload, Severity: health.Problem, Since: &now,
-			Detail: "the last reload was refused, so the previous configuration is still in use: " + strings.ReplaceAll(err.Error(), "\n", "; "),
-			Advice: "correct the file and reload again; a new environment variable requires a restart"}}
+			Detail: "the last reload was refused, so the previous configuration is still in use: " + strings.ReplaceAll(result.Error, "\n", "; "),
+			Advice: "correct the file and run `outlog reload`; a new environment variable requires a restart"}}
 	}
-	return err
+	return result, err
 }
 
-func (r *Runner) reload(ctx context.Context, c *Config) error {
+func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err error) {
 	if err := r.config.requireSameSite(c); err != nil {
-		return err
+		return result, err
 	}
 	if err := r.config.RequireRestart(c.Config); err != nil {
-		return err
+		return result, err
 	}
 	changes, err := r.targets.Apply(ctx, c.Targets)
 	if err != nil {
-		return err
+		return result, err
 	}
 	if err := r.node.RenewToken(c.Join, c.ReadJoin); err != nil { // Load has checked the token
-		return err
+		return result, err
 	}
 	r.warnOfShortTokens(c)
 	r.mu.Lock()
@@ -56,7 +59,14 @@ func (r *Runner) reload(ctx context.Context, c *Config) error {
 		_ = r.node.WaitApplied(ctx, name, 0) // the node's health reports a target that cannot start
 	}
 	r.log.Info("configuration read again", "added", changes.Added, "changed", changes.Changed, "removed", changes.Removed, "unchanged", changes.Unchanged)
-	return nil
+	shown := func(texts []string) []string {
+		list := []string{} // not null in JSON
+		for _, text := range texts {
+			list = append(list, c.Redact(text))
+		}
+		return list
+	}
+	return Reloaded{Added: shown(changes.Added), Changed: shown(changes.Changed), Removed: shown(changes.Removed), Unchanged: shown(changes.Unchanged), Warnings: shown(c.Warnings)}, nil
 }
 
 // reloadReasons reports a refused reload.

@@ -29,11 +29,12 @@ func TestRefusedReloadShows(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	r.next(t, 1)
 
-	require.Error(t, s.Reload(t.Context(), func() (*Config, error) { return nil, errors.New("the environment has no CRM_URL") }))
+	_, err := s.Reload(t.Context(), func() (*Config, error) { return nil, errors.New("the environment has no CRM_URL") })
+	require.Error(t, err)
 	require.Contains(t, refusal(), "the environment has no CRM_URL")
 
 	beyond := a.config(crm + "  audit: { pull: true, from: 5000 }\n")
-	_, err := beyond.Check(t.Context())
+	_, err = beyond.Check(t.Context())
 	require.ErrorContains(t, err, "deliver.audit.from")
 	require.ErrorContains(t, s.reloadTo(beyond), "deliver.audit.from")
 	require.Contains(t, refusal(), "deliver.audit.from")

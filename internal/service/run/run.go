@@ -39,9 +39,10 @@ type Options struct {
 	Logger *slog.Logger
 	// TracerProvider makes the node's spans. nil: none.
 	TracerProvider trace.TracerProvider
-	// Read returns the current configuration. Run calls it for each value from Reloads.
+	// Read returns the current configuration. Run calls it for each value from Reloads, to which
+	// it sends the requests of `outlog reload` too.
 	Read    func() (*Config, error)
-	Reloads <-chan os.Signal
+	Reloads chan os.Signal
 }
 
 // Runner is a node with its sources and targets.
@@ -161,10 +162,10 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	return service.Run(ctx, r.node, service.Options{
 		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
 		Begin:   r.begin,
-		Tasks:   append(tasks, r.watchFilters, r.runSources),
+		Tasks:   append(tasks, r.watchFilters, r.runSources, func(ctx context.Context) { watchRequests(ctx, c.Dir, r.o.Reloads) }),
 		Ready:   ready,
 		Reloads: r.o.Reloads,
-		Reload:  func(ctx context.Context) error { return r.Reload(ctx, r.o.Read) },
+		Reload:  func(ctx context.Context) error { return r.reloadAndAnswer(ctx, c.Dir) },
 		Release: r.targets.Release, // a stop does not wait for workers
 		Log:     r.log,
 	})

@@ -110,7 +110,8 @@ func launch(t *testing.T, c *Config) *started {
 
 // reloadTo reloads with a configuration that was already read.
 func (s *started) reloadTo(c *Config) error {
-	return s.Reload(s.t.Context(), func() (*Config, error) { return c, nil })
+	_, err := s.Reload(s.t.Context(), func() (*Config, error) { return c, nil })
+	return err
 }
 
 // receiver is the other side of a webhook.

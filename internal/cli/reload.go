@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/intake"
+)
+
+// reloadCmd makes a running `outlog run` read its configuration again.
+type reloadCmd struct {
+	dataDir
+	jsonFlag
+}
+
+// Run waits for the service's result. The service reads the file, with its own variables and rights.
+func (c *reloadCmd) Run(ctx context.Context, out output) error {
+	db, err := c.openReader(ctx)
+	if err != nil {
+		return err
+	}
+	isRun, err := hasMigrations(ctx, db, intake.Migrations)
+	if _ = db.Close(); err != nil {
+		return err
+	}
+	if !isRun {
+		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.folder())
+	}
+	result, err := runner.RequestReload(ctx, c.folder())
+	switch {
+	case err != nil:
+		return err
+	case result.Error != "":
+		return fmt.Errorf("the previous configuration is still in use: %s", result.Error)
+	case c.JSON:
+		return writeJSON(out.Out, result)
+	}
+	for _, warning := range result.Warnings {
+		fmt.Fprintf(out.Err, "outlog: warning: %s\n", printable(warning))
+	}
+	text := "the configuration was reloaded"
+	for _, list := range []struct {
+		verb    string
+		targets []string
+	}{{"added", result.Added}, {"changed", result.Changed}, {"removed", result.Removed}, {"unchanged", result.Unchanged}} {
+		if len(list.targets) > 0 {
+			text += "\n" + list.verb + ": " + printable(strings.Join(list.targets, ", "))
+		}
+	}
+	_, err = fmt.Fprintln(out.Out, text)
+	return err
+}
