@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"runtime"
 	"strconv"
 	"syscall"
 	"time"
@@ -55,8 +56,12 @@ func stopWithWrapper(ctx context.Context, stop func()) {
 	}
 	_ = os.Unsetenv(wrapperVariable) // a command that outlog starts has another parent
 	go func() {
-		for os.Getppid() == wrapper && retry.Pause(ctx, 250*time.Millisecond) {
+		defer stop()
+		if runtime.GOOS != "windows" {
+			for os.Getppid() == wrapper && retry.Pause(ctx, 250*time.Millisecond) {
+			}
+		} else if p, err := os.FindProcess(wrapper); err == nil { // there the parent's id never changes, but any process can be awaited
+			_, _ = p.Wait()
 		}
-		stop()
 	}()
 }
