@@ -73,7 +73,7 @@ type Webhook struct {
 
 func (w Webhook) target(string) (kind.Target, error) {
 	if len(w.Secrets) == 0 {
-		return nil, errors.New("a Webhook needs a secret; `echo whsec_$(openssl rand -base64 32)` makes one")
+		return nil, errors.New("a Webhook needs a secret; " + webhook.SecretAdvice)
 	}
 	return &webhook.Webhook{URL: w.URL, Secrets: w.Secrets, Headers: w.Headers, Network: network.Network{Allow: w.Allow}}, nil
 }

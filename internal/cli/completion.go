@@ -13,6 +13,7 @@ import (
 	"github.com/willabides/kongplete"
 
 	"outlog/consumer"
+	"outlog/internal/engine/health"
 	"outlog/internal/service/settings"
 )
 
@@ -43,10 +44,10 @@ func (c *completionCmd) Run(out output) error {
 	if err != nil {
 		return err
 	}
-	once := shellWord(program)
+	once := health.UnixWord(program)
 	script := map[string]string{
-		"bash": fmt.Sprintf(bashCompletion, shellWord(once)),
-		"zsh":  fmt.Sprintf(zshCompletion, shellWord(once)),
+		"bash": fmt.Sprintf(bashCompletion, health.UnixWord(once)),
+		"zsh":  fmt.Sprintf(zshCompletion, health.UnixWord(once)),
 		"fish": fmt.Sprintf(fishCompletion, once),
 	}[c.Shell]
 	_, err = io.WriteString(out.Out, script)

@@ -9,6 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
 	"outlog/store"
@@ -80,13 +81,13 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 	case s.Owner == nil:
 		advice := "`outlog serve`"
 		if s.Run {
-			advice = "start it again with outlog run, or with `systemctl start outlog`"
+			advice = "start it again with outlog run, or with `" + platform.BySystem("systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog") + "`"
 		} else if program != "" {
 			advice = "start " + printable(program)
 		}
 		add(health.Stopped, health.Warning, advice, "outlog is not running, so nothing is delivered; stored events are safe")
 	case s.Owner.Address == "":
-		add(health.Locked, health.Warning, fmt.Sprintf("`ps -p %d` shows the process; a program of your own answers with ops.Serve, see docs/reference/embedding.md", s.Owner.PID), "process %d owns the directory, and serves no HTTP", s.Owner.PID)
+		add(health.Locked, health.Warning, fmt.Sprintf(platform.ByShell("`ps -p %d`", "`tasklist /fi \"pid eq %d\"`")+" shows the process; a program of your own answers with ops.Serve, see docs/reference/embedding.md", s.Owner.PID), "process %d owns the directory, and serves no HTTP", s.Owner.PID)
 	case s.Running == nil:
 		add(health.Silent, health.Problem, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log", "%s", s.RunningError)
 	}
@@ -120,7 +121,7 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 		if r := d.WAL.Oldest; r != nil {
 			detail += ", kept for a read since " + second(r.Since) + ": " + r.Query
 		}
-		add(health.WAL, health.Warning, detail, "`fuser "+shellWord(dataDir{d.Dir}.database())+"` shows the programs that have it open")
+		add(health.WAL, health.Warning, detail, health.OpenedBy+" shows the programs that have "+shellWord(dataDir{d.Dir}.database())+" open")
 	}
 	room := fmt.Sprintf("%s free; %s", bytesText(d.Bytes.Free), forecastText(f))
 	switch {
@@ -130,7 +131,7 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 		add(health.Filling, health.Warning, room, "set retention and forget; see docs/reference/retention.md")
 	}
 	if bad := (dataDir{d.Dir}).stream() + ".bad"; d.Bytes.Quarantine > 0 {
-		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`rm -r "+shellWord(bad)+"` after you have examined it")
+		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+shellWord(bad)+"` after you have examined it")
 	}
 	return list
 }

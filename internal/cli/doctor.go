@@ -223,7 +223,7 @@ func (c *doctorCmd) lookAtClock(ctx context.Context, db *store.DB) (*health.Reas
 		return nil, err
 	}
 	return &health.Reason{Component: "clock", Symptom: health.Clock, Severity: health.Warning,
-		Detail: fmt.Sprintf("the last event was committed %s in the future", ageText(time.Duration(ahead)*time.Microsecond)), Advice: "`timedatectl status` shows whether the clock is synchronised"}, nil
+		Detail: fmt.Sprintf("the last event was committed %s in the future", ageText(time.Duration(ahead)*time.Microsecond)), Advice: platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`") + " shows whether the clock is synchronised"}, nil
 }
 
 // lookAtModes reports a directory that other users may enter.

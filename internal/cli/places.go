@@ -48,7 +48,8 @@ func diagnosePlaces(list []place) (found []health.Reason) {
 	for _, p := range list {
 		if p.Refused != "" {
 			found = append(found, health.Reason{Component: "directory", Symptom: health.ReadOnly, Severity: health.Problem, Detail: p.Refused,
-				Advice: fmt.Sprintf("`ls -ld %s` shows whose it is, `findmnt -T %s` how it is mounted", shellWord(p.Dir), shellWord(p.Dir))})
+				Advice: fmt.Sprintf(platform.BySystem("`ls -ld %s` shows whose it is, `findmnt -T %[1]s` how it is mounted",
+					"`ls -ld %s` shows whose it is, `mount` how it is mounted", "`icacls %s` shows who may use it"), shellWord(p.Dir))})
 		}
 		if p.Memory {
 			found = append(found, health.Reason{Component: "directory", Symptom: health.Memory, Severity: health.Warning, Detail: p.Dir + " is on " + p.Name,

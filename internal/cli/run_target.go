@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
@@ -163,7 +164,7 @@ func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r delive
 	case err != nil:
 		return r, err
 	case t.Describe().Pulled:
-		return r, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `curl -X POST http://%s/pull/%s`", t.Name, config.Access.Addr, url.PathEscape(t.Name))
+		return r, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `%s -X POST http://%s/pull/%s`", t.Name, platform.ByShell("curl", "curl.exe"), config.Access.Addr, url.PathEscape(t.Name))
 	}
 	var payload []byte
 	if c.Payload != "" {

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"net/http"
 	"strings"
+
+	"outlog/internal/base/platform"
 )
 
 // Access holds the credentials that a server accepts.
@@ -62,6 +64,6 @@ const minTokenLength = 16
 // WarnIfShort logs a warning if a token is set and could be guessed. setting names the token.
 func WarnIfShort(log *slog.Logger, setting, token string) {
 	if token != "" && len(token) < minTokenLength {
-		log.Warn("token is short and could be guessed", "setting", setting, "advice", "use at least 16 characters; `openssl rand -hex 24` makes a good token")
+		log.Warn("token is short and could be guessed", "setting", setting, "advice", "use at least 16 characters; "+platform.ByShell("`openssl rand -hex 24`", "`New-Guid` in PowerShell")+" makes a good token")
 	}
 }

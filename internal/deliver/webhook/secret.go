@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/deliver/mask"
 )
 
@@ -24,7 +25,11 @@ const (
 type Secret struct{ key []byte }
 
 // errSecret never shows the secret.
-var errSecret = errors.New("not a signing secret, which is whsec_ and the base64 of 24 to 64 random bytes; `echo whsec_$(openssl rand -base64 32)` makes one")
+// SecretAdvice says how to make a signing secret.
+var SecretAdvice = platform.ByShell("`echo whsec_$(openssl rand -base64 32)`",
+	"`'whsec_' + [Convert]::ToBase64String((New-Guid).ToByteArray() + (New-Guid).ToByteArray())` in PowerShell") + " makes one"
+
+var errSecret = errors.New("not a signing secret, which is whsec_ and the base64 of 24 to 64 random bytes; " + SecretAdvice)
 
 // ParseSecret reads a secret, with or without its prefix, as the receivers' libraries do.
 func ParseSecret(text string) (Secret, error) {

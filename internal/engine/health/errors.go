@@ -7,6 +7,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/platform"
 	"outlog/store"
 )
 
@@ -16,9 +17,18 @@ const (
 	AdviceDamaged  = "stop the service, keep a copy of the directory, and restore a backup: docs/reference/backup.md"
 	AdviceReplaced = "find the file and put it back before you start anything on this directory; if it is gone for good, remove its -wal"
 	AdviceReadOnly = "the data directory cannot be written; commands that only read still work"
-	AdviceOwner    = "`ls -la` of the directory shows who owns its files: run outlog as that user, or change the owner with `chown -R`"
-	AdviceBusy     = "`fuser` of the database file lists the programs that have it open: end the one that is in a transaction"
-	AdviceDisk     = "try again; if it persists, check the service's log, and `dmesg` for disk errors"
+)
+
+// Advice that names commands of the operating system.
+var (
+	AdviceOwner = platform.ByShell("`ls -la` of the directory shows who owns its files: run outlog as that user, or change the owner with `chown -R`",
+		"`icacls` of the directory shows who may use its files: run outlog as such a user, or grant access with `icacls /grant`")
+	AdviceBusy = OpenedBy + " lists the programs that have the database file open: end the one that is in a transaction"
+	AdviceDisk = "try again; if it persists, check the service's log, and " + systemLog + " for disk errors"
+
+	// OpenedBy is the tool that shows which programs have a file open.
+	OpenedBy  = platform.BySystem("`fuser`", "`lsof`", "`resmon`, under Associated Handles,")
+	systemLog = platform.BySystem("`dmesg`", "`log show --last 1h`", "`eventvwr`")
 )
 
 // OfError returns the symptom that an error of the database belongs to, and what

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
 )
 
@@ -47,7 +48,7 @@ func Evaluate(f Facts) []Reason {
 		l.add("pruning", Pruning, Warning, f.Unpruned.Since, "retention cannot delete expired events, because "+Printable(f.Unpruned.Why), f.UnprunedAdvice)
 	}
 	if f.Deaths >= manyDeaths {
-		l.add("node", Killed, Warning, time.Time{}, fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths), "`outlog history` shows when; check the service's log and `dmesg`")
+		l.add("node", Killed, Warning, time.Time{}, fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths), "`outlog history` shows when; check the service's log and "+systemLog)
 	}
 	markLasting(f.Now, l)
 	return Sort(l)
@@ -149,7 +150,7 @@ func (l *reasons) stream(f Facts, writes bool) {
 		l.add("stream", Lossy, Problem, time.Time{}, r.Risk, "other readers of the stream may miss events: correct its settings on the server, or delete it so that it is rebuilt from the log")
 	}
 	if f.Source.lasts(f.Now, outageAfter) && up {
-		l.add("stream", SourceDown, Problem, f.Source.Since, "the consumers read the log without it: "+f.Source.Why, "deliveries continue, more slowly; `ls -lR` of jetstream/ shows files of another owner")
+		l.add("stream", SourceDown, Problem, f.Source.Since, "the consumers read the log without it: "+f.Source.Why, "deliveries continue, more slowly; `"+platform.ByShell("ls -lR", "icacls /t")+"` of jetstream/ shows files of another owner")
 	}
 	l.setAside(relay, "relay", r.Backlog, f.Now)
 }

@@ -3,9 +3,11 @@ package health
 import (
 	"fmt"
 	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
 	"unicode"
+	"unicode/utf16"
 	"unicode/utf8"
 )
 
@@ -17,13 +19,46 @@ func Printable(s string) string {
 	return s
 }
 
-// Word writes text as one word for a shell. Characters that a terminal may act
+// Word writes text as one word for this system's shells.
+func Word(text string) string {
+	if runtime.GOOS == "windows" {
+		return windowsWord(text)
+	}
+	return UnixWord(text)
+}
+
+// isPlain reports whether text is a word of letters, digits and the given signs.
+func isPlain(text, signs string) bool {
+	return text != "" && !strings.ContainsFunc(text, func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(signs, r)
+	})
+}
+
+// windowsWord writes text as one word for both cmd and PowerShell. A character that either of them
+// acts on between double quotes becomes an expression, which PowerShell reads and cmd leaves alone.
+func windowsWord(text string) string {
+	if isPlain(text, `\/._-+:`) {
+		return text
+	}
+	var b strings.Builder
+	for _, r := range text {
+		if unicode.IsPrint(r) && !strings.ContainsRune("\"“”„$%!`", r) {
+			b.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&b, "$([char]%d)", unit)
+		}
+	}
+	last := text[len(strings.TrimRight(text, `\`)):] // backslashes before the closing quote count half
+	return `"` + b.String() + last + `"`
+}
+
+// UnixWord writes text as one word for a Unix shell. Characters that a terminal may act
 // on, or that would end a command in a text for people, become octal escapes,
 // which bash, zsh and ksh read.
-func Word(text string) string {
-	if text != "" && !strings.ContainsFunc(text, func(r rune) bool {
-		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("/._-+,:@%", r)
-	}) {
+func UnixWord(text string) string {
+	if isPlain(text, "/._-+,:@%") {
 		return text
 	}
 	if Printable(text) == text && !strings.Contains(text, "`") {

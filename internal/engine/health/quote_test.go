@@ -16,7 +16,7 @@ func TestWord(t *testing.T) {
 		"größer":        "größer",
 		"\x1b`":         `$'\033\140'`,
 	} {
-		require.Equal(t, want, Word(text))
+		require.Equal(t, want, UnixWord(text))
 	}
 }
 
@@ -27,4 +27,18 @@ func TestInDir(t *testing.T) {
 	require.Equal(t, "`outlog serve --dir new`", InDir("`outlog serve --dir new`", "old"))
 	const elsewhere = "`outlog status` at the site, `outlog sites add a` at headquarters"
 	require.Equal(t, elsewhere, InDir(elsewhere, "here"))
+}
+
+// TestWindowsWord: neither cmd nor PowerShell acts on any part of the word.
+func TestWindowsWord(t *testing.T) {
+	for text, want := range map[string]string{
+		`C:\shop\app.db`: `C:\shop\app.db`,
+		`C:\My Shop\`:    `"C:\My Shop\\"`,
+		`it's a&b,c`:     `"it's a&b,c"`,
+		"":               `""`,
+		`"&%PATH%$(x)`:   `"$([char]34)&$([char]37)PATH$([char]37)$([char]36)(x)"`,
+		"\x1b`”":         `"$([char]27)$([char]96)$([char]8221)"`,
+	} {
+		require.Equal(t, want, windowsWord(text))
+	}
 }
