@@ -1,5 +1,5 @@
-// Quickstart places one order and reserves its stock: the order and its event
-// in one transaction, the reservation once per event.
+// Quickstart stores an order together with its event, and lets a consumer reserve
+// the stock for it exactly once.
 package main
 
 import (
@@ -20,15 +20,15 @@ func main() { fmt.Println(run(context.Background(), "quickstart-data")) }
 func run(ctx context.Context, dir string) string {
 	n, err := node.Open(ctx, node.Options{Dir: dir})
 	must(err)
-	defer n.Close() // the next start publishes what is not yet on the stream
+	defer n.Close() // work that is left continues at the next start
 
-	// Your tables are in the same file. For real ones see node.Options.Migrations.
+	// Your tables are in the same file. A real program uses node.Options.Migrations.
 	must(n.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS orders (id TEXT, qty INTEGER); CREATE TABLE IF NOT EXISTS stock (reserved INTEGER)`)
 		return err
 	}))
 
-	// In the transaction that records the event as applied: both happen, once.
+	// This handler runs in the transaction that records the event as applied.
 	reserve := func(ctx context.Context, tx *store.Tx, e consumer.Event[OrderPlaced]) error {
 		_, err := tx.ExecContext(ctx, `INSERT INTO stock VALUES (?)`, e.Data.Qty)
 		return err
@@ -36,7 +36,7 @@ func run(ctx context.Context, dir string) string {
 	must(n.Handle(consumer.Options{Name: "stock", Start: consumer.Beginning, Routes: []consumer.Route{consumer.Apply("OrderPlaced", reserve)}}))
 	go func() { must(n.Run(ctx)) }()
 
-	// The order and its event: both are stored, or neither.
+	// The order and its event are stored together, or not at all.
 	var placed []outbox.Appended
 	must(n.Update(ctx, func(tx *store.Tx) (err error) {
 		id := n.Store().NewID()

@@ -29,8 +29,8 @@ type bulk struct {
 	note    parked.Note
 	// change acts on events of one consumer, and returns how many it changed.
 	change func(*store.Tx, parked.Queue, parked.Note, []selected) (int, error)
-	// patient repeats the change for events whose retry is running, for up to awaitAttempt.
-	patient bool
+	// awaitsRunning repeats the change for events whose retry is running, for up to awaitAttempt.
+	awaitsRunning bool
 }
 
 // awaitAttempt is how long a discard waits for running attempts to end. While a target is
@@ -73,7 +73,7 @@ func (b bulk) run(ctx context.Context, db *store.DB, events []selected) (done in
 			if err == nil {
 				n, err = b.change(tx, q, note, part)
 			}
-			if err == nil && b.patient && n < len(part) {
+			if err == nil && b.awaitsRunning && n < len(part) {
 				busy, err = stillRunning(ctx, tx, part)
 			}
 			if err != nil {
@@ -240,7 +240,7 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 	if err := errors.Join(err, err2); err != nil {
 		return 0, fmt.Errorf("discard: %w", err)
 	}
-	n, err := bulk{outcome: "discarded", note: parked.Note{Reason: reason}, patient: records && s.States&Rerunning != 0, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+	n, err := bulk{outcome: "discarded", note: parked.Note{Reason: reason}, awaitsRunning: records && s.States&Rerunning != 0, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
 		return q.Discard(ctx, tx, states, note, idsOf(part, func(selected) bool { return true })...)
 	}}.run(ctx, db, found.events)
 	if err == nil && len(found.rows) > 0 {

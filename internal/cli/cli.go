@@ -115,7 +115,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		}
 	}()
 	exit := func(code int) { panic(exited(code)) }
-	args, all := usualWords(args)
+	args, all := rewriteHelpArgs(args)
 	parser := newParser(ctx, out, exit, kong.Help(helpPrinter(all)))
 	if os.Getenv("COMP_LINE") != "" {
 		completeLine(ctx, parser)
@@ -193,9 +193,9 @@ func newParser(ctx context.Context, out output, exit func(int), more ...kong.Opt
 	return parser
 }
 
-// usualWords accepts two common forms: --version, and help followed by a command. It takes --all
+// rewriteHelpArgs accepts two common forms: --version, and help followed by a command. It takes --all
 // out of a request for help.
-func usualWords(args []string) (words []string, allHelp bool) {
+func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 	switch {
 	case len(args) == 1 && args[0] == "--version":
 		return []string{"version"}, false

@@ -417,9 +417,9 @@ func TestCommandsBesideAnOwner(t *testing.T) {
 					require.Zero(t, call(t, t.Context(), line).status, line)
 				}
 			}
-			_, held, err := platform.OwnerOf(node.DatabasePath("data"))
+			_, owned, err := platform.OwnerOf(node.DatabasePath("data"))
 			require.NoError(t, err)
-			require.True(t, held, command)
+			require.True(t, owned, command)
 			require.NoError(t, l.Release())
 		}
 	}

@@ -34,5 +34,5 @@ func (c *demoCmd) Validate() error {
 func (c *demoCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
 	run := trial.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run
-	return judged{c.jsonFlag, "demo", fmt.Sprintf("--seed %d", c.Seed), c.Dir, run}.judge(ctx, out)
+	return trialRun{c.jsonFlag, "demo", fmt.Sprintf("--seed %d", c.Seed), c.Dir, run}.report(ctx, out)
 }

@@ -169,9 +169,9 @@ func (d dataDir) openReader(ctx context.Context, migrations ...store.Migrations)
 	return store.OpenReader(ctx, d.database(), migrations...)
 }
 
-// patience is how long a command waits for the database: longer than the service takes to
+// databaseWait is how long a command waits for the database: longer than the service takes to
 // interrupt a handler that hangs (platform.AskOwner).
-const patience = 15 * time.Second
+const databaseWait = 15 * time.Second
 
 // openWriter opens the directory's database for writing, whether or not a node is
 // running. The database must be at this program's version.
@@ -179,5 +179,5 @@ func (d dataDir) openWriter(ctx context.Context) (*store.DB, error) {
 	// While a service runs, checkpoints are left to it or to its external checkpointer.
 	_, beside, err := platform.OwnerOf(d.database())
 	return store.Open(ctx, store.Options{Path: d.database(), NoMigrate: true, Readers: 2, CacheMiB: 8, ExternalCheckpoint: beside || err != nil,
-		BusyTimeout: patience})
+		BusyTimeout: databaseWait})
 }

@@ -155,7 +155,7 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 		return err
 	}
 	d.Findings = append(d.Findings, diagnose(s, d.Forecast, other)...)
-	for _, look := range []func(context.Context, *store.DB) (*health.Reason, error){c.lookAtPages, c.lookAtTypes, c.lookAtClock, c.lookAtModes} {
+	for _, look := range []func(context.Context, *store.DB) (*health.Reason, error){c.checkPages, c.checkTypes, c.checkClock, c.checkModes} {
 		f, err := look(ctx, db)
 		if err != nil {
 			return err
@@ -184,8 +184,8 @@ func unofferedRows(ctx context.Context, db *store.DB) (list []health.Reason, err
 	return list, err
 }
 
-// lookAtPages runs SQLite's quick check. Cost: it reads the whole file.
-func (c *doctorCmd) lookAtPages(ctx context.Context, db *store.DB) (*health.Reason, error) {
+// checkPages runs SQLite's quick check. Cost: it reads the whole file.
+func (c *doctorCmd) checkPages(ctx context.Context, db *store.DB) (*health.Reason, error) {
 	var first string
 	err := db.Reader().QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&first)
 	if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
@@ -197,8 +197,8 @@ func (c *doctorCmd) lookAtPages(ctx context.Context, db *store.DB) (*health.Reas
 	return &health.Reason{Component: "database", Symptom: health.Damaged, Severity: health.Problem, Detail: first, Advice: health.AdviceDamaged}, nil
 }
 
-// lookAtTypes reports the types of recent events that no consumer has a route for.
-func (c *doctorCmd) lookAtTypes(ctx context.Context, db *store.DB) (*health.Reason, error) {
+// checkTypes reports the types of recent events that no consumer has a route for.
+func (c *doctorCmd) checkTypes(ctx context.Context, db *store.DB) (*health.Reason, error) {
 	var types string
 	err := db.Reader().QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
 			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
@@ -215,8 +215,8 @@ func (c *doctorCmd) lookAtTypes(ctx context.Context, db *store.DB) (*health.Reas
 	return r, nil
 }
 
-// lookAtClock compares the clock with the last event's time.
-func (c *doctorCmd) lookAtClock(ctx context.Context, db *store.DB) (*health.Reason, error) {
+// checkClock compares the clock with the last event's time.
+func (c *doctorCmd) checkClock(ctx context.Context, db *store.DB) (*health.Reason, error) {
 	var ahead int64 // microseconds
 	err := db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`, db.Now().UnixMicro()).Scan(&ahead)
 	if err != nil || ahead < time.Minute.Microseconds() {
@@ -226,8 +226,8 @@ func (c *doctorCmd) lookAtClock(ctx context.Context, db *store.DB) (*health.Reas
 		Detail: fmt.Sprintf("the last event was committed %s in the future", ageText(time.Duration(ahead)*time.Microsecond)), Advice: platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`") + " shows whether the clock is synchronised"}, nil
 }
 
-// lookAtModes reports a directory that other users may enter.
-func (c *doctorCmd) lookAtModes(context.Context, *store.DB) (*health.Reason, error) {
+// checkModes reports a directory that other users may enter.
+func (c *doctorCmd) checkModes(context.Context, *store.DB) (*health.Reason, error) {
 	dir := c.data().folder()
 	info, err := os.Stat(dir)
 	if err != nil || runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0 {

@@ -53,7 +53,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		defer fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: there are %d more; %s", more, strings.Join(rest(list), ", ")), c.Dir))
 	}
 	if !c.JSON {
-		if err := c.tellOfPosition(ctx, db, list, out.Err); err != nil {
+		if err := c.noteOtherPosition(ctx, db, list, out.Err); err != nil {
 			return err
 		}
 	}
@@ -86,9 +86,9 @@ func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.
 	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", h.Number, printable(hideVariables(service, h.Source)), h.State, printable(h.Reason)), err
 }
 
-// tellOfPosition points out that a number was read as an aggregate id, if a
+// noteOtherPosition points out that a number was read as an aggregate id, if a
 // different event is at that position.
-func (c *explainCmd) tellOfPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
+func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
 	position, err := strconv.ParseInt(c.What, 10, 64)
 	if err != nil || slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.Position == position }) {
 		return nil

@@ -94,9 +94,9 @@ func TestReadOnlyDirectory(t *testing.T) {
 		require.Equal(t, exitFailed, run(t.Context(), []string{"doctor", "--dir", dir}, output{&examined, t.Output()}))
 		require.Contains(t, examined.String(), health.ReadOnly)
 		require.Regexp(t, `file system +tmpfs`, examined.String())
-		_, held, err := platform.OwnerOf(filepath.Join(dir, "outlog.db"))
+		_, owned, err := platform.OwnerOf(filepath.Join(dir, "outlog.db"))
 		require.NoError(t, err)
-		require.False(t, held)
+		require.False(t, owned)
 	}
 }
 

@@ -25,10 +25,10 @@ const (
 	workFrom  = 4 << 20
 )
 
-// keepSmall returns memory to the system whenever this process becomes idle, until stop is
+// releaseIdleMemory returns memory to the system whenever this process becomes idle, until stop is
 // called. Without it, Go keeps the heap of the last burst for minutes. Only a main program
 // should call it; a library must leave this decision to its host.
-func keepSmall() (stop func()) {
+func releaseIdleMemory() (stop func()) {
 	runtime.MemProfileRate = 0 // no command reads that profile, and its table grows to 1.4 MiB
 	stopped := make(chan struct{})
 	go afterWork(stopped, allocated, giveBack)

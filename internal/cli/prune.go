@@ -133,7 +133,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog deliveries` lists the failed ones", r.Kept), dir))
 	}
 	for _, h := range r.Holders {
-		fmt.Fprintf(t, "held\t%s\n", heldText(h, dir, app))
+		fmt.Fprintf(t, "held\t%s\n", pruneBlockerText(h, dir, app))
 	}
 	if !space.GivesBack {
 		fmt.Fprint(t, "space\tis used again, but the file keeps its size: it was made without auto_vacuum\n")
@@ -141,8 +141,8 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 	return t.Flush()
 }
 
-// heldText says why events cannot be pruned, and what to do about it.
-func heldText(h outbox.Holder, dir string, app *service.Plugin) string {
+// pruneBlockerText says why events cannot be pruned, and what to do about it.
+func pruneBlockerText(h outbox.Holder, dir string, app *service.Plugin) string {
 	text, name := printable(h.String()), shellWord(h.Name)
 	_, builtIn := app.Consumer(h.Name)
 	switch {

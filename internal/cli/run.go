@@ -41,7 +41,7 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	reloads := make(chan os.Signal, 1)
 	signal.Notify(reloads, syscall.SIGHUP) // before the start, which the signal would otherwise kill
 	defer signal.Stop(reloads)
-	defer keepSmall()()
+	defer releaseIdleMemory()()
 	config, err := c.read()
 	if err != nil {
 		return err
@@ -110,7 +110,7 @@ func mayRun(ctx context.Context, dir string) error {
 		return nil // the node reports this error more precisely
 	}
 	defer db.Close()
-	if _, held, _ := platform.OwnerOf(db.Path()); held {
+	if _, owned, _ := platform.OwnerOf(db.Path()); owned {
 		return nil // the node also reports who owns the directory
 	}
 	app, err := pluginOf(ctx, db)

@@ -24,7 +24,7 @@ type checkCmd struct {
 // Run shows what the configuration would do, and fails if it cannot be used.
 func (c *checkCmd) Run(ctx context.Context, out output) error {
 	read := c.readService
-	if c.standsAlone() { // it checks what run would do with the same flags
+	if c.isWholeService() { // it checks what run would do with the same flags
 		read = c.read
 	}
 	config, err := read()

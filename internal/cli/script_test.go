@@ -159,8 +159,8 @@ func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
 	dir := ts.MkAbs(args[0])
 	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(time.Millisecond) {
 		log, _ := os.ReadFile(filepath.Join(dir, "torture.log"))
-		owner, held, err := platform.OwnerOf(filepath.Join(dir, "outlog.db"))
-		if err != nil || !held || owner.PID == 0 || !strings.Contains(string(log), "orders are accepted") {
+		owner, owned, err := platform.OwnerOf(filepath.Join(dir, "outlog.db"))
+		if err != nil || !owned || owner.PID == 0 || !strings.Contains(string(log), "orders are accepted") {
 			continue
 		}
 		p, err := os.FindProcess(owner.PID)

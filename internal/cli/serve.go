@@ -36,7 +36,7 @@ type serveCmd struct {
 // Run runs the order service until the first signal, then stops gracefully.
 func (c *serveCmd) Run(ctx context.Context, out output) error {
 	collectEarly()
-	defer keepSmall()()
+	defer releaseIdleMemory()()
 	config, err := loadServe(c.given)
 	if err != nil {
 		return err

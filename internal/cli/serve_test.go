@@ -58,9 +58,9 @@ func TestSecondSignalExitsAtOnce(t *testing.T) {
 		}
 		return err != nil
 	}, testkit.Limit, time.Millisecond, "the first signal must end listening")
-	owner, held, err := platform.OwnerOf(node.DatabasePath(dir))
+	owner, owned, err := platform.OwnerOf(node.DatabasePath(dir))
 	require.NoError(t, err)
-	require.True(t, held)
+	require.True(t, owned)
 	require.Empty(t, owner.Address, "another program may have the port now")
 	require.Contains(t, s.end(syscall.SIGTERM), "exit status 1 ")
 }

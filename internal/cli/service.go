@@ -72,8 +72,8 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(pro
 
 // adviseIfBusy replaces the library's advice for a directory that another process owns.
 func adviseIfBusy(err error, advice string) error {
-	if held, ok := errors.AsType[*platform.HeldError](err); ok && !held.OtherName {
-		return fmt.Errorf("%s; %s", held.Error(), advice) // not wrapped, so that the first advice stays
+	if owned, ok := errors.AsType[*platform.HeldError](err); ok && !owned.OtherName {
+		return fmt.Errorf("%s; %s", owned.Error(), advice) // not wrapped, so that the first advice stays
 	}
 	return err
 }

@@ -44,9 +44,9 @@ func (f *settingFlags) has(names ...string) bool {
 	})
 }
 
-// standsAlone reports whether the command line describes a whole service. A file that happens to
+// isWholeService reports whether the command line describes a whole service. A file that happens to
 // be in the working directory must not add targets to such a start.
-func (f *settingFlags) standsAlone() bool {
+func (f *settingFlags) isWholeService() bool {
 	return len(f.given["db"])+len(f.given["webhook"]) > 0 || f.has("dir") && f.has("site", "upstream", "collect")
 }
 
@@ -62,7 +62,7 @@ func (f *runFlags) read() (*runner.Config, error) {
 // load is like read, but may return the valid settings together with an error.
 func (f *runFlags) load() (*runner.Config, error) {
 	file := f.File
-	if file == "" && !f.standsAlone() {
+	if file == "" && !f.isWholeService() {
 		if file = fileHere(); file == "" && !f.has("db", "dir") {
 			return nil, errNoConfiguration
 		}
@@ -84,7 +84,7 @@ func (f *runFlags) load() (*runner.Config, error) {
 // commands find. If some are invalid it returns both the settings and an error.
 func (f *runFlags) readService() (*runner.Config, error) {
 	db := f.given["db"]
-	if f.File != "" || f.has("db") && (len(db) == 0 || f.has("webhook")) || !f.standsAlone() && fileHere() != "" {
+	if f.File != "" || f.has("db") && (len(db) == 0 || f.has("webhook")) || !f.isWholeService() && fileHere() != "" {
 		return f.load()
 	}
 	flags, dir := maps.Clone(f.given), cmp.Or(strings.Join(f.given["dir"], ""), os.Getenv("OUTLOG_DIR"))

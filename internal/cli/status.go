@@ -51,7 +51,7 @@ type statusDocument struct {
 	Bytes sizes `json:"bytes"`
 	// WAL names the oldest read of the running node.
 	WAL store.WAL `json:"wal"`
-	// Health lists all problems and warnings, as judged by the running node or else by
+	// Health lists all problems and warnings, as trialRun by the running node or else by
 	// this command. It is left out when there is nothing.
 	Health []health.Reason `json:"health,omitempty"`
 
@@ -139,20 +139,20 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.app, err = pluginOf(ctx, db); err != nil {
 		return d, err
 	}
-	owner, held, err := platform.OwnerOf(c.database())
+	owner, owned, err := platform.OwnerOf(c.database())
 	if err != nil {
 		return d, err
 	}
-	if held {
+	if owned {
 		d.Owner = &owner
 		d.ask(ctx, c.Token)
 	}
-	if held && d.Running == nil {
+	if owned && d.Running == nil {
 		if d.stored, err = storedConsumers(ctx, db, d.Consumers, owner.StartedAt, c.config); err != nil {
 			return d, err
 		}
 	}
-	if d.deaths, err = health.Deaths(ctx, db, db.Now().Add(-time.Hour), held); err != nil {
+	if d.deaths, err = health.Deaths(ctx, db, db.Now().Add(-time.Hour), owned); err != nil {
 		return d, err
 	}
 	if d.Bytes, err = c.sizes(); err != nil {

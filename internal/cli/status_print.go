@@ -65,7 +65,7 @@ func (d *statusDocument) printNode(t io.Writer) {
 func (d *statusDocument) printEvents(t io.Writer) {
 	fmt.Fprintf(t, "events\tup to position %d, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
 	if d.awaitsTarget() {
-		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, heldText(*d.HeldBy, d.Dir, d.app))
+		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, pruneBlockerText(*d.HeldBy, d.Dir, d.app))
 	}
 	if d.Running != nil && d.Running.Stream.Name != "" {
 		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
@@ -79,7 +79,7 @@ func (d *statusDocument) printLog(t io.Writer) {
 		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
 	}
 	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // this clears within a minute
-		text := heldText(*d.HeldBy, d.Dir, d.app)
+		text := pruneBlockerText(*d.HeldBy, d.Dir, d.app)
 		if slices.ContainsFunc(d.Consumers, func(c health.Consumer) bool {
 			return d.HeldBy.Kind == "consumer" && c.Name == d.HeldBy.Name && c.Running
 		}) {

@@ -23,11 +23,11 @@ type tokenFlag struct {
 // It asks a running owner at its address; without one, this process becomes the
 // owner briefly.
 func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(console.Peer) error) error {
-	owner, held, err := platform.OwnerOf(dir.database())
+	owner, owned, err := platform.OwnerOf(dir.database())
 	if err != nil {
 		return err
 	}
-	if !held {
+	if !owned {
 		err := withStream(ctx, dir, nats, asOwner)
 		taken, ok := errors.AsType[*platform.HeldError](err) // by an owner that has started since
 		if !ok {
@@ -48,7 +48,7 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 	if err := store.Look(ctx, store.Options{Path: dir.database(), NoMigrate: true}); err != nil {
 		return err // node.Open would make or migrate it
 	}
-	if err := asItsUser(dir.database()); err != nil {
+	if err := refuseRoot(dir.database()); err != nil {
 		return err
 	}
 	if _, err := os.Stat(dir.stream()); nats.URL == "" && errors.Is(err, fs.ErrNotExist) && dir.publishesOutside(ctx) {

@@ -91,11 +91,11 @@ func (c *resetCmd) leaveRequest(ctx context.Context, out output) error {
 }
 
 func (c *resetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
-	_, held, err := platform.OwnerOf(c.database())
+	_, owned, err := platform.OwnerOf(c.database())
 	if err != nil {
 		return r, err
 	}
-	if !held {
+	if !owned {
 		r, err = c.resetAsOwner(ctx)
 		if _, taken := errors.AsType[*platform.HeldError](err); !taken { // by an owner that has started since
 			return r, err

@@ -31,5 +31,5 @@ func (c *tortureCmd) Validate() error {
 func (c *tortureCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
 	run := trial.Torture{For: c.For, Seed: c.Seed}.Run
-	return judged{c.jsonFlag, "torture", fmt.Sprintf("--seed %d --for %v", c.Seed, c.For), c.Dir, run}.judge(ctx, out)
+	return trialRun{c.jsonFlag, "torture", fmt.Sprintf("--seed %d --for %v", c.Seed, c.For), c.Dir, run}.report(ctx, out)
 }

@@ -10,9 +10,9 @@ import (
 	"outlog/internal/dev/trial"
 )
 
-// judged is a command that tests a service in its own directory, and checks from
+// trialRun is a command that tests a service in its own directory, and checks from
 // outside that every promise was kept.
-type judged struct {
+type trialRun struct {
 	jsonFlag
 	name string // of the command
 	how  string // its flags, so that it can be repeated
@@ -20,9 +20,9 @@ type judged struct {
 	run  func(ctx context.Context, dir string, bar io.Writer) (trial.Result, error)
 }
 
-// judge runs the trial and prints its verdict. A temporary directory is kept if
+// report runs the trial and prints its verdict. A temporary directory is kept if
 // a promise was broken.
-func (t judged) judge(ctx context.Context, out output) error {
+func (t trialRun) report(ctx context.Context, out output) error {
 	dir, temporary, err := newDataDir(t.name, t.dir)
 	if err != nil {
 		return err

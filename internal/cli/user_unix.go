@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// asItsUser refuses root where the database is another user's.
-func asItsUser(database string) error {
+// refuseRoot refuses root where the database is another user's.
+func refuseRoot(database string) error {
 	info, err := os.Stat(database)
 	if err != nil || os.Geteuid() != 0 {
 		return err

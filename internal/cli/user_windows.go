@@ -1,4 +1,4 @@
 package cli
 
-// asItsUser accepts every user: Windows has no root.
-func asItsUser(string) error { return nil }
+// refuseRoot accepts every user: Windows has no root.
+func refuseRoot(string) error { return nil }

@@ -34,7 +34,7 @@ type trouble struct {
 }
 
 func (c *console) history(w http.ResponseWriter, r *http.Request) {
-	p, err := c.readPast(r.Context())
+	p, err := c.readHistory(r.Context())
 	if err != nil {
 		c.fail(w, r, err)
 		return
@@ -42,13 +42,13 @@ func (c *console) history(w http.ResponseWriter, r *http.Request) {
 	c.show(w, r, http.StatusOK, "history", "History – outlog", p)
 }
 
-func (c *console) readPast(ctx context.Context) (past, error) {
+func (c *console) readHistory(ctx context.Context) (past, error) {
 	list, err := health.ReadHistory(ctx, c.node.Store(), 0, entries)
-	return sortPast(list), err
+	return sortHistory(list), err
 }
 
-// sortPast pairs the beginning and the end of each trouble.
-func sortPast(list []health.Happening) (p past) {
+// sortHistory pairs the beginning and the end of each trouble.
+func sortHistory(list []health.Happening) (p past) {
 	open := map[health.Key]int{} // the index of each trouble that is not over
 	for _, h := range list {
 		part, _, _ := strings.Cut(h.Detail, ": ")

@@ -13,7 +13,7 @@ import (
 // overlap. A trouble that ended with its process has no end time.
 func TestSortPast(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 1, 2, minute, 0, 0, time.UTC) }
-	p := sortPast([]health.Happening{
+	p := sortHistory([]health.Happening{
 		{At: at(1), What: "trouble", Detail: "relay: held up for 5s: no server"},
 		{At: at(2), What: "trouble", Detail: "consumer a: held up"},
 		{At: at(3), What: "recovered", Detail: "relay: held up for 2m: no server"},

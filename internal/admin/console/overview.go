@@ -46,10 +46,10 @@ func (o overview) Mood() string {
 	if admin.Headline(o.Node.Health) != admin.Well { // a paused target is not green
 		level = max(level, health.Degraded)
 	}
-	return moodOf(level)
+	return colourOf(level)
 }
 
-func moodOf(l health.Level) string {
+func colourOf(l health.Level) string {
 	return map[health.Level]string{health.OK: "good", health.Degraded: "warn", health.Critical: "bad"}[l]
 }
 
@@ -96,7 +96,7 @@ func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 			return o, err
 		}
 	}
-	p, err := c.readPast(ctx)
+	p, err := c.readHistory(ctx)
 	if err != nil {
 		return o, err
 	}

@@ -47,7 +47,7 @@ var functions = template.FuncMap{
 	"timeline":       timelineOf,
 	"body":           func(b *document.Body) string { return text(*b) },
 	"mood":           func(word string) string { return moods[word] },
-	"reasonMood":     func(r health.Reason) string { return moodOf(max(r.Level(), health.Degraded)) },
+	"reasonMood":     func(r health.Reason) string { return colourOf(max(r.Level(), health.Degraded)) },
 	"hasButton":      func(r health.Reason) bool { return slices.Contains(solvedByButtons, r.Symptom) },
 	"aboutRows":      func(r health.Reason) bool { return r.Symptom == health.Rows },
 	"aboutDeletions": func(r health.Reason) bool { return r.Symptom == health.Emptied },

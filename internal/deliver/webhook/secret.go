@@ -24,11 +24,11 @@ const (
 // Secret is the key that signs the webhooks of a target. The receiver has the same key.
 type Secret struct{ key []byte }
 
-// errSecret never shows the secret.
 // SecretAdvice says how to make a signing secret.
 var SecretAdvice = platform.ByShell("`echo whsec_$(openssl rand -base64 32)`",
 	"`'whsec_' + [Convert]::ToBase64String((New-Guid).ToByteArray() + (New-Guid).ToByteArray())` in PowerShell") + " makes one"
 
+// errSecret never shows the secret.
 var errSecret = errors.New("not a signing secret, which is whsec_ and the base64 of 24 to 64 random bytes; " + SecretAdvice)
 
 // ParseSecret reads a secret, with or without its prefix, as the receivers' libraries do.
