@@ -135,7 +135,7 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 	}
 	found, err := s.read(ctx, db)
 	if err != nil {
-		return 0, fmt.Errorf("redrive: %w", err)
+		return 0, fmt.Errorf("retry: %w", err)
 	}
 	b := bulk{outcome: "retried", note: note, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (n int, err error) {
 		if ids := idsOf(part, func(e selected) bool { return !e.dead }); len(ids) > 0 {
@@ -159,7 +159,7 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 		n += int(rows)
 	}
 	if err != nil {
-		return n, fmt.Errorf("redrive: %w", err)
+		return n, fmt.Errorf("retry: %w", err)
 	}
 	return n, nil
 }

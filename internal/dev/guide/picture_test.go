@@ -45,7 +45,7 @@ http: %s
 deliver:
   crm: { webhook: "%[2]s/crm" }
   billing: { webhook: "%[2]s/billing", attempts: 1 }
-  shipping: { command: ["true"] }
+  shipping: { webhook: "%[2]s/shipping" }
 `, console, receiver.URL), 0o600))
 	must := func(line string) string {
 		out, err := s.run(line)
@@ -65,6 +65,6 @@ deliver:
 	_, err = log.Exec(`WITH RECURSIVE ago(n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM ago WHERE n < 60)
 		INSERT OR IGNORE INTO outlog_minutes (consumer, minute, delivered, failed) SELECT name, unixepoch() / 60 - n, 10 + n * n % 17, 0 FROM outlog_consumers, ago`)
 	require.NoError(t, err)
-	must("chromium --headless --no-sandbox --disable-gpu --disable-background-networking --hide-scrollbars --window-size=1100,660 --user-data-dir=profile --screenshot='" +
+	must("chromium --headless --no-sandbox --disable-gpu --disable-background-networking --hide-scrollbars --window-size=1100,605 --user-data-dir=profile --screenshot='" +
 		*picture + "' http://" + console + "/status")
 }
