@@ -240,6 +240,7 @@ func printFate(t io.Writer, id, name, fate string, parked *consumer.Parked, trou
 	}
 	fmt.Fprintf(t, "%s\t%s\n", printable(name), printable(fate))
 	for _, a := range trouble.History {
+		a.Outcome = todaysWord(a.Outcome)
 		fmt.Fprintf(t, "\t  %s %s\n", stamp(a.At), attemptText(&a))
 		printDetails(t, &a)
 	}

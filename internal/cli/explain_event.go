@@ -49,8 +49,6 @@ func attemptText(a *admin.Attempt) string {
 		text, said = "discarded", reason+" (undone later)"
 	case a.Outcome == "postponed":
 		text = "failed (not counted)"
-	case a.Outcome == "redriven":
-		text = "retried from the first attempt"
 	case a.Outcome == "resent":
 		text = a.Outcome
 	}

@@ -41,8 +41,9 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 
 func printHistory(w io.Writer, list []health.Happening) error {
 	t := newList(w)
-	fmt.Fprintln(t, "AT\tWHAT\tCONSUMER\tUSER\tDETAIL\tEVENT")
+	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
 	for _, h := range list {
+		h.What = todaysWord(h.What)
 		if h.Events > 0 {
 			h.What += fmt.Sprint(" ", h.Events)
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 
 	"outlog/internal/cli/terminal"
@@ -116,3 +117,6 @@ func show[T any](w io.Writer, asJSON bool, documents []T, print func(io.Writer, 
 	}
 	return nil
 }
+
+// todaysWord names an action as the commands do. Its stored name is a released JSON value.
+func todaysWord(action string) string { return strings.Replace(action, "redriven", "retried", 1) }
