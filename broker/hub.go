@@ -156,8 +156,8 @@ func (h *Hub) Close() {
 	h.server.WaitForShutdown()
 }
 
-// Expel disconnects a site if it logged in with a secret that is no longer valid. Without this
-// call that happens at the site's next request.
+// Expel disconnects a site at once if its secret is no longer valid. Otherwise the hub
+// would notice that only at the site's next request.
 func (h *Hub) Expel(ctx context.Context, site string) { h.admits(ctx, site) }
 
 // admits reports whether a site's connections logged in with its current secret, and ends them

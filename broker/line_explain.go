@@ -50,8 +50,9 @@ func (l *Line) explain(err error, reached bool, took time.Duration) error {
 	return withRemedy(err)
 }
 
-// TokenRejected reports whether a Hub has rejected the login, or had another key than the pin,
-// since the last response. Unlike an outage, that rarely ends without an operator.
+// TokenRejected reports whether the latest login failed because the Hub refused the
+// secret, or because the Hub's key did not match the pin. Unlike an outage, this usually
+// needs an operator.
 func (l *Line) TokenRejected() bool {
 	r := l.refusal.Load()
 	return r != nil && l.login.user != "" && (errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errOtherKey))

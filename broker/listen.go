@@ -119,8 +119,8 @@ func (b *Broker) inProcessOptions() []nats.Option {
 	return opts
 }
 
-// Listening is the host:port where clients reach the embedded server now, ""
-// while they cannot.
+// Listening returns the host:port on which the embedded server accepts clients, or "" if
+// it currently accepts none.
 func (b *Broker) Listening() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -18,9 +18,9 @@ type Options struct {
 	// with mode 0700. Only one broker may use it at a time, and the caller must ensure
 	// that, because the server takes no lock. Required unless NATS.URL is set.
 	Dir string
-	// LogID is the id of the log that is published: 1 to 64 letters, digits, '-' and '_'. The
-	// stream is named after it, so that another log's messages can never be taken for this
-	// one's. Required.
+	// LogID is the id of the log that is published, and has 1 to 64 letters, digits, '-'
+	// and '_'. The stream is named after it, which keeps the messages of different logs
+	// apart. Required.
 	LogID string
 	// NATS selects an external server, or lets clients connect to the embedded one. By
 	// default, the server is embedded and opens no port.

@@ -40,9 +40,9 @@ type publisher struct {
 
 var _ relay.Claimer = (*publisher)(nil)
 
-// Publisher returns the relay's view of the stream. Its methods must be called
-// from one goroutine at a time; two publishers may be used at once, and of two
-// appends to the same base exactly one wins.
+// Publisher returns the interface through which a relay writes to the stream. Call its
+// methods from one goroutine at a time. If two publishers append at the same sequence,
+// exactly one succeeds.
 func (b *Broker) Publisher() relay.Publisher {
 	return &publisher{broker: b}
 }

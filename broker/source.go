@@ -80,9 +80,9 @@ func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Sour
 	return &Source{broker: b, name: Durable, start: startSeq}
 }
 
-// Fetch blocks until there is at least one delivery, and returns up to max of them in stream
-// order; redeliveries may come in between. A delivery has only the position and id of its
-// event; the LogID of a foreign message is "".
+// Fetch waits for deliveries, and returns up to max of them. They are in stream order,
+// except for redeliveries. A delivery has only the position and the id of its event. Its
+// LogID is "" if no relay wrote the message.
 //
 // Errors: ctx's, ErrDown, ErrNoStream, ErrClosed, startSeq's, and the client library's.
 func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error) {

@@ -178,10 +178,9 @@ func (s Start) cursor(ctx context.Context, tx store.Querier) (int64, error) {
 // Late notifies all consumers that a mirror has inserted an event below the end of its
 // log. Call it in the transaction that inserts the event.
 //
-// For a consumer that is already past the event, the event is parked and due at once. It
-// may therefore be applied after later events of its aggregate, in the order of the
-// stream. A consumer that has not reached the event discards any batch that it read
-// without it, and reads again.
+// A consumer that has already passed that position gets the event next, possibly after
+// later events of its aggregate. A consumer that has not passed it reads its current batch
+// again.
 //
 // For package mirror of this module.
 func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {

@@ -10,8 +10,8 @@ import (
 	"outlog/store"
 )
 
-// ReleaseNext makes the first parked event of an aggregate due at once, if it is blocked
-// and nothing else blocks it. It returns the event's id, "" if there is none.
+// ReleaseNext unblocks the first parked event of an aggregate, unless an earlier event
+// still blocks it. It returns the event's id, or "" if it unblocked none.
 //
 // Deprecated: outlog does it when a person redrives or discards a dead letter.
 func ReleaseNext(ctx context.Context, tx outbox.Execer, consumer string, a outbox.Aggregate, now time.Time) (eventID string, err error) {
@@ -22,7 +22,7 @@ func ReleaseNext(ctx context.Context, tx outbox.Execer, consumer string, a outbo
 	return q.NextIn(ctx, tx, a, now)
 }
 
-// Follower is a later event of the same aggregate that a call has finished too.
+// Follower is a further event that a handler has finished in the same call.
 //
 // Deprecated: see Following.
 type Follower struct {

@@ -84,10 +84,10 @@ type Options struct {
 	// Rate limits the calls of Do handlers per second, from 0.00001 to 1,000,000. The calls
 	// are evenly spaced, and retries count too. If zero, there is no limit.
 	Rate float64
-	// DueBy, if set, limits the consumer to one pass over its failed events. It retries
-	// only those that were due by this time, which must be in the past. So an event that
-	// fails again waits for the next Run. The consumer as a whole then never backs off,
-	// unless it has Apply routes.
+	// DueBy is for programs that run once and exit. If set, the consumer retries only the
+	// failed events that were due by this time, which must be in the past. An event that
+	// fails again waits for the next Run. A consumer with only Do routes then never backs
+	// off as a whole.
 	DueBy time.Time
 	// Room returns how many more Do handlers may start now, for example the number of idle
 	// workers. This limit applies in addition to Concurrency. Room is called often and

@@ -24,9 +24,9 @@ type Removed struct {
 // consumer must not be running. Its effects in the application's tables stay. A consumer
 // that later runs under the same name starts as a new one.
 //
-// A large inbox is deleted afterwards, in several transactions. If that is interrupted,
-// the next Remove finishes it, and so does a new consumer of the same name before it
-// starts.
+// If the consumer has many records of applied events, Remove deletes them in several
+// transactions. If it is interrupted, the rest is deleted by the next Remove, or before a
+// new consumer of the same name starts.
 //
 // Errors: ErrUnknown, or the store's.
 //

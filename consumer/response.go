@@ -13,10 +13,11 @@ type Response struct {
 	// Status form one group if this text differs only in numbers, ids and quoted text.
 	// Defaults to the first line of the error.
 	Group string
-	// Skipped says that the handler has sent nothing, because the event is not meant for the
-	// receiver. If the handler returns nil, the event is finished, but the call proves nothing
-	// about the receiver: it ends no back-off, counts as no delivery, and does not use up
-	// Options.Rate. Outcomes reports the event as skipped.
+	// Skipped says that the handler has deliberately sent nothing for this event. If the
+	// handler returns nil, the event is finished, and Outcomes reports it as skipped.
+	//
+	// Such a call is not counted as a delivery or against Options.Rate, and does not end a
+	// backoff.
 	Skipped bool
 	// Followers lists the leading events from Following that a successful call has also
 	// finished.

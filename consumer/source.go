@@ -22,13 +22,13 @@ type Delivery struct {
 	// Record identifies the event by its Position and EventID. The consumer reads the
 	// other fields from the log.
 	Record outbox.Record
-	// Ack tells the stream that this delivery and all before it from the same
-	// Source are finished. It does not wait for the broker.
+	// Ack acknowledges this delivery and all earlier ones from the same Source. It does
+	// not wait for the broker.
 	Ack func() error
 }
 
-// Source reads the stream, to tell a consumer when the log has new events. It need not keep a
-// position on the server: the consumer's cursor is in the database.
+// Source notifies a consumer when the stream has new events. It does not have to store a
+// position, because the consumer keeps its cursor in the database.
 type Source interface {
 	// Fetch blocks until deliveries are available, and returns up to max of them in stream
 	// order. It may return none, to show that the broker is responding. It returns ctx's

@@ -8,8 +8,9 @@ import (
 	"outlog/store"
 )
 
-// Check returns the error with which Run would refuse to begin the named consumer at s. A
-// consumer that has run before resumes at its cursor, so s does not matter for it.
+// Check reports whether the named consumer can start at s, and returns the error that Run
+// would. It returns nil for a consumer that has run before, because that resumes at its
+// cursor.
 //
 // Errors: ErrPruned, ErrInvalidOption for a position beyond the newest event, or the store's.
 func (s Start) Check(ctx context.Context, q store.Querier, name string) error {

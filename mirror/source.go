@@ -23,12 +23,11 @@ func (m *Message) place() outbox.Place { return outbox.Place{EventID: m.Record.E
 
 // Source reads a stream. Its methods are called from one goroutine at a time.
 type Source interface {
-	// Fetch blocks until there are new messages, and returns up to max of them in stream
-	// order.
+	// Fetch returns up to max messages in stream order, and waits if there are none yet.
 	//
-	// The first call, and the first one after an error or Restart, starts after place if
-	// the stream has that message, and otherwise at the oldest message. That call returns
-	// no messages, to show that the stream is available.
+	// The first call only connects, and returns no messages. So does the first call after
+	// an error or Restart. Reading then continues after place, or at the oldest message if
+	// the stream no longer has that one.
 	//
 	// Fetch returns ctx's error when ctx ends. Any other error means that the broker is
 	// down or the stream is missing, and the caller backs off and calls again.

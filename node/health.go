@@ -68,8 +68,8 @@ func (n *Node) check(ctx context.Context) (health.Facts, []Reason) {
 // For packages ops and internal/service of this module.
 func (n *Node) Watch() *health.Watch { return &n.watch }
 
-// AddReasons makes Health include what f returns, for parts of the program that
-// the node does not know. It is safe from any goroutine. f must return at once.
+// AddReasons adds a health check of the program's own: Health then includes the reasons
+// that f returns. f must not block. AddReasons is safe for concurrent use.
 //
 // For package internal/service/run of this module.
 func (n *Node) AddReasons(f func(ctx context.Context) []Reason) {

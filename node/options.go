@@ -103,9 +103,10 @@ type Options struct {
 	// and 256 bytes per event. Events that are still needed stay, as with Retention. If
 	// zero, there is no limit.
 	RetentionBytes int64
-	// Forget is the age after which an aggregate whose events are all pruned is forgotten, so that
-	// its next event has version 1 again. It is at least 1 min. Near MaxDisk, younger aggregates are
-	// forgotten too. Defaults to 0, which keeps versions for ever.
+	// Forget is how long the log remembers the version of an aggregate whose events are
+	// all pruned. After that, its next event has version 1 again. It is at least 1 minute.
+	// When MaxDisk is nearly used up, versions are forgotten earlier. If zero, they are
+	// kept forever.
 	Forget time.Duration
 	// MaxDisk limits the total bytes of the database, its write-ahead log and the stream,
 	// and is at least 64 MiB. A sixteenth of it is a reserve. Append returns ErrDiskBudget

@@ -8,8 +8,9 @@ import (
 var (
 	// ErrInvalidEvent is wrapped by every *InvalidEventError.
 	ErrInvalidEvent = errors.New("invalid event")
-	// ErrVersionConflict is returned when Event.Version is not the aggregate's
-	// next version; the caller should read the aggregate again and decide again.
+	// ErrVersionConflict is returned when Event.Version is not the aggregate's next
+	// version, usually because another writer was first. The caller should read the
+	// aggregate again before it retries.
 	ErrVersionConflict = errors.New("aggregate has another version")
 	// ErrEventConflict is returned when the log already has a different event with the
 	// same id. It means that the caller has a bug or reuses ids.

@@ -104,7 +104,8 @@ func (l *Log) Trace(p trace.TracerProvider) { l.tracer = observe.NewTracer(p, "o
 // For package node of this module.
 func (l *Log) Admit(admit func(context.Context) error) { l.admit = admit }
 
-// Registry returns the registry that Use was given, or nil. A nil Log has none.
+// Registry returns the schema registry that was set with Use, or nil if there is none. It
+// may be called on a nil Log.
 //
 // For package consumer of this module.
 func (l *Log) Registry() *Registry {

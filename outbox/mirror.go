@@ -35,8 +35,8 @@ type Place struct {
 	Seq     uint64
 }
 
-// OpenMirror returns the log of db as a mirror of the log with this id. An empty
-// database becomes one. Append refuses.
+// OpenMirror opens db as a mirror, which is a copy of the log with the given id. It turns
+// an empty database into a mirror. Append on the result returns ErrMirror.
 //
 // For packages mirror and node of this module.
 func OpenMirror(ctx context.Context, db *store.DB, logID string) (*Log, error) {
@@ -138,8 +138,8 @@ type Known struct {
 	// HeldAt is the position at which the mirror already has this event, or 0 if it does
 	// not.
 	HeldAt int64
-	// Before reports whether the previous event on the stream is accounted for, because
-	// the mirror has it, has pruned it or has left it out.
+	// Before reports whether nothing is missing before this event. That is so if the
+	// mirror has the previous event, has pruned it or has deliberately left it out.
 	Before bool
 }
 

@@ -83,10 +83,10 @@ type Needs struct {
 	PassParked bool
 }
 
-// Prune deletes the given events in tx. With Needs.PassParked, it keeps those that are
-// marked as Kept. The events must either be all the oldest events above the prune horizon,
-// or all lie at or below it. The caller must first delete their inbox rows in the same
-// transaction.
+// Prune deletes the given events in tx, after the caller has deleted their inbox rows in
+// the same transaction. Pass either the oldest events that were not pruned yet, or events
+// that an earlier Prune has kept. With Needs.PassParked, it keeps those that are marked as
+// Kept.
 //
 // Prune returns a *HeldError, ErrHorizonMoved or an error of the store. After an error,
 // the caller must not commit.

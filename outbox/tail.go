@@ -27,9 +27,8 @@ type tail struct {
 	bytes int
 }
 
-// Follow is like Read, for callers that read the end of the log. Events that another
-// caller has just read are served from memory. It may return fewer events than p allows,
-// but returns at least one if there is any.
+// Follow is like Read, but keeps the newest events in a cache that all its callers share.
+// Use it to read new events as they arrive. It may return a shorter page than Read would.
 //
 // For packages consumer and relay of this module.
 func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error) {

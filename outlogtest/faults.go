@@ -139,8 +139,8 @@ func (f *faults) end() {
 // DuplicateDeliveries switches double delivery of each message on or off.
 func (n *Node) DuplicateDeliveries(on bool) { n.faults.duplicate.Store(on) }
 
-// LoseAcks makes the consumers get the next count batches of messages a second time, as after
-// lost acknowledgements.
+// LoseAcks simulates lost acknowledgements: the next count batches of messages are each
+// delivered twice.
 func (n *Node) LoseAcks(count int) { n.faults.lost.Store(int64(count)) }
 
 // FailAppend makes the nth call of Append from now return ErrInjected. The next call is
@@ -170,8 +170,9 @@ func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 	return resume
 }
 
-// CrashAt makes the node crash when it reaches point for the nth time from now, counted from
-// 1. Until Reopen nothing is stored or published any more, and writes return ErrCrashed.
+// CrashAt simulates a crash the nth time that the node reaches point, where 1 is the next
+// time. From then until Reopen, nothing is stored or published, and writes return
+// ErrCrashed.
 func (n *Node) CrashAt(point Point, nth int) {
 	c := &crash{point: point, happened: make(chan struct{})}
 	c.hits.left.Store(int64(max(nth, 1)))

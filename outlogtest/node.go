@@ -24,8 +24,8 @@ type Node struct {
 	err        error         // of Run
 }
 
-// New returns a node that runs until the test ends. Then it is stopped, the
-// checks of its store are run, and its files removed.
+// New returns a running node. When the test ends, New stops it, runs its consistency
+// checks and removes its files.
 func New(t testing.TB, opts ...Option) *Node {
 	t.Helper()
 	n := &Node{t: t}

@@ -16,9 +16,8 @@ type Cursor struct {
 	// no message.
 	EventID   string
 	StreamSeq uint64
-	// EventPosition is the log position of the event EventID. It is less than Position if
-	// the events after it are parked, or if it was parked itself and published late. It is
-	// not stored, but derived from EventID.
+	// EventPosition is the log position of the event EventID. It can be less than
+	// Position, because parked events are published late. It is not stored.
 	EventPosition int64
 }
 

@@ -117,9 +117,9 @@ func (r *Relay) cutAfterPosition(ctx context.Context, tx *store.Tx, c Cursor) er
 			SELECT 'relay', pruned_through, ?1, ?2 FROM outlog_meta WHERE pruned_through < ?1`)
 }
 
-// Forget deletes the publication records of the events up to position through. Call it in
-// the transaction that prunes these events. A record that also covers later events is kept
-// unchanged, because their sequences are counted from its end.
+// Forget deletes the records of where on the stream the events up to position through were
+// published. Call it in the transaction that prunes these events. One record covers a
+// range of events, and stays until the whole range is pruned.
 //
 // For package internal/engine/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, through int64) error {

@@ -13,8 +13,8 @@ type Message struct {
 	// LogID is the id of the event's log. It is empty in a message that was read back and
 	// that no outlog relay wrote.
 	LogID string
-	// Prev is the position of the outlog message before this one on the stream,
-	// 0 for the first.
+	// Prev is the log position of the previous event on the stream, or 0 for the first
+	// one.
 	Prev int64
 	// Record is the event. Messages returned by Get may lack its Payload.
 	Record outbox.Record
@@ -41,8 +41,9 @@ type Tail struct {
 	// operator may have chosen on purpose. The relay reports it and keeps the stream. It
 	// is "" if there is none.
 	Risk string
-	// Kept says that the receiver has every event up to the relay's stored cursor, and keeps
-	// them through Recreate. A rebuild then continues at that cursor.
+	// Kept says that the receiver never loses the events that it has acknowledged, not
+	// even through Recreate. After a rebuild, the relay then resumes at its cursor instead
+	// of publishing them again.
 	Kept bool
 }
 
@@ -128,8 +129,8 @@ func (e *RefusedError) reasonText() string {
 	return fmt.Sprintf("refused (code %d): %s", e.Code, e.Reason)
 }
 
-// ForeignStreamError says that a stream needs a rebuild that the relay may not do; Plan
-// describes it.
+// ForeignStreamError is returned when the stream differs from the log, and the relay is
+// not allowed to delete and rebuild it. Plan describes the difference.
 type ForeignStreamError struct{ Plan Plan }
 
 func (e *ForeignStreamError) Error() string {

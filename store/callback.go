@@ -51,9 +51,9 @@ func (db *DB) HolderIsOwn() bool {
 	return tx != nil && isOwnCallback(tx.fn)
 }
 
-// Inside runs fn and treats it as part of an Update callback that is waiting for it on
-// another goroutine. A write in fn that does not use the callback's Tx then returns
-// ErrNested, as it would in the callback itself.
+// Inside runs fn with the restrictions of an Update callback. Use it on a goroutine for
+// which a callback is waiting. A write in fn that does not use the callback's Tx then
+// returns ErrNested instead of deadlocking.
 //
 // For package consumer of this module.
 func Inside(fn func()) { _ = runCallback(func(*Tx) error { fn(); return nil }, nil) }

@@ -25,9 +25,8 @@ type durable struct {
 
 func (d *durable) covers(through int64) bool { return through <= d.through.Load() }
 
-// Durable blocks until all events up to position through are on disk. These events must
-// already be committed. Unless this process has synced them before, it syncs the
-// write-ahead log or waits for a sync in progress.
+// Durable blocks until all events up to position through are on disk, and flushes them if
+// necessary. These events must already be committed.
 //
 // Errors: ErrNotSynced, ErrReplaced.
 //
@@ -61,8 +60,8 @@ func (db *DB) Settle() {
 	}
 }
 
-// Sync syncs every commit so far, including other processes' and those without events.
-// Errors: ErrNotSynced, ErrReplaced.
+// Sync flushes all commits so far to disk, including those of other processes. It may
+// return ErrNotSynced or ErrReplaced.
 //
 // For packages internal/source/intake, internal/engine/retention, internal/service/run and relay of this module.
 func (db *DB) Sync() error { return db.sync(0) }
@@ -104,8 +103,8 @@ func syncFile(path string, mode int) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// SyncDir makes the names in a directory survive power loss. A sync of a new file does not
-// include its name. Windows has no such call, and needs none.
+// SyncDir flushes a directory to disk, so that the names of new files in it survive a
+// power loss. It does nothing on Windows, which does not need it.
 //
 // For packages internal/cli, internal/engine/retention, internal/service/run and node of this module.
 func SyncDir(dir string) error {

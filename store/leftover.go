@@ -86,9 +86,9 @@ func (k *conn) dropTemporary() error {
 	return k.control("PRAGMA writable_schema = ON; DELETE FROM sqlite_temp_schema; PRAGMA writable_schema = RESET")
 }
 
-// Clean closes open rows and savepoints, and drops temporary tables, views and triggers, as
-// the end of the callback does. A callback that runs several independent functions calls it
-// after each. It returns what Err returns.
+// Clean releases what the callback has left open: rows, savepoints, and temporary tables,
+// views and triggers. That also happens when the callback returns, so call it only between
+// independent steps of one callback. It returns the same error as Err.
 //
 // For package consumer of this module.
 func (tx *Tx) Clean() error {

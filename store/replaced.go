@@ -40,10 +40,9 @@ func (db *DB) remember(suffixes ...string) error {
 	return nil
 }
 
-// Replaced returns ErrReplaced if the database file, its write-ahead log or its shared
-// memory was removed or replaced since Open, or if the database was emptied or overwritten
-// with a backup. Each sync checks this, and Run does so once a second. A long-lived reader
-// that does neither should call Replaced itself.
+// Replaced returns ErrReplaced if one of the database's files was removed, replaced or
+// emptied since Open. Writes and Run make this check automatically. Call it yourself only
+// in a long-running program that just reads.
 //
 // For package internal/cli of this module.
 func (db *DB) Replaced() error {

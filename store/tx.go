@@ -137,8 +137,8 @@ func (tx *Tx) Undone() bool { return tx.undone }
 // Now returns the transaction's timestamp, which stays the same for the whole callback.
 func (tx *Tx) Now() time.Time { return tx.now }
 
-// Appended records that the transaction has appended an event at position. The commit then
-// wakes the subscribers of DB.Subscribe, and its sync counts for DB.Durable.
+// Appended records that the transaction has appended an event at position. The store needs
+// this to wake subscribers after the commit, and to know which events are on disk.
 func (tx *Tx) Appended(position int64) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()

@@ -36,20 +36,21 @@ type Options struct {
 	Start consumer.Start
 	// Types lists the event types to deliver; * matches any text. If empty, all are delivered.
 	Types []string
-	// Concurrency limits the deliveries that run at once, 1 to 1024. If zero, it is 8, or
-	// 1024 for Pull.
+	// Concurrency is the maximum number of deliveries that run at once, from 1 to 1024.
+	// Defaults to 8, or to 1024 for Pull.
 	Concurrency int
 	// Timeout limits one attempt of a Webhook or Command. If zero, it is 30 s.
 	Timeout time.Duration
-	// MaxAttempts is the number of failed attempts after which an event is dead, 1 to 1000.
-	// If zero, it is 25, which takes about three days.
+	// MaxAttempts is the number of failed attempts after which an event is dead, from 1 to
+	// 1000. Defaults to 25, which takes about three days.
 	MaxAttempts int
 	// BackoffMin and BackoffMax set the delay before a retry, which starts at BackoffMin
 	// and doubles up to BackoffMax. They default to 10 seconds and 5 hours 45 minutes.
 	BackoffMin, BackoffMax time.Duration
 	// Rate limits the attempts per second. If zero, there is no limit.
 	Rate float64
-	// OnDead says whether later events of an aggregate wait for a dead one, as they do by default.
+	// OnDead says whether the later events of an aggregate wait for a dead event. Defaults
+	// to consumer.Block, with which they wait.
 	OnDead consumer.OnDead
 }
 
