@@ -258,6 +258,9 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (int,
 type unknown string
 
 func (u unknown) Error() string {
+	if name := string(u); parked.IsRelay(name) || name == "headquarters" {
+		return "no such target or consumer: " + name + "; the stream and headquarters can only be used with `outlog deliveries`, retry and discard"
+	}
 	return "no such target or consumer: " + string(u) + "; `outlog targets` lists them"
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/engine/health"
+	"outlog/store"
 )
 
 // This file has the released spellings of commands, which help does not list. Each keeps its
@@ -39,6 +40,10 @@ type deadSelection struct {
 	All         bool   `help:"Select the events of all consumers."`
 }
 
+func (s deadSelection) selection() selection {
+	return selection{oneWord(s.EventID), oneWord(s.Target), oneWord(s.Fingerprint), s.All}
+}
+
 type deadRedriveCmd struct {
 	dataDir
 	jsonFlag
@@ -48,7 +53,7 @@ type deadRedriveCmd struct {
 }
 
 func (c *deadRedriveCmd) today() *retryCmd {
-	return &retryCmd{c.dataDir, c.jsonFlag, selection(c.deadSelection), c.Payload, c.Reason}
+	return &retryCmd{c.dataDir, c.jsonFlag, c.selection(), c.Payload, c.Reason}
 }
 
 func (c *deadRedriveCmd) Validate() error { return c.today().Validate() }
@@ -66,12 +71,15 @@ type deadDiscardCmd struct {
 }
 
 func (c *deadDiscardCmd) today() *discardCmd {
-	return &discardCmd{c.dataDir, c.jsonFlag, selection(c.deadSelection), c.Retrying, c.Reason}
+	return &discardCmd{c.dataDir, c.jsonFlag, c.selection(), c.Retrying, c.Reason}
 }
 
 func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }
 
-func (c *deadDiscardCmd) Run(ctx context.Context, out output) error { return c.today().Run(ctx, out) }
+// Run takes a fingerprint at all consumers that have it, as it was released.
+func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
+	return c.today().run(ctx, out, func(context.Context, *store.DB, admin.Selector) error { return nil })
+}
 
 type consumersResendCmd struct {
 	oneTarget

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/alecthomas/kong"
@@ -127,7 +128,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	case err != nil && isPluginCall(args):
 		return pluginFailed(out.Out, errorLine(ctx, err))
 	case err != nil:
-		return usage(parser, err, len(args) == 0, out)
+		return usage(parser, err, strings.Join(args[:min(1, len(args))], ""), out)
 	}
 	if name := command.Command(); name == "run" || name == "serve" {
 		q := &logQueue{out: out.Err}
@@ -210,15 +211,15 @@ func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 
 // usage prints how the command is used, and what was wrong. Only a bare `outlog`
 // gets the list of commands.
-func usage(parser *kong.Kong, err error, bare bool, out output) int {
+func usage(parser *kong.Kong, err error, command string, out output) int {
 	parser.Stdout = out.Err
 	if wrong, ok := errors.AsType[*kong.ParseError](err); ok {
-		if bare {
+		if command == "" {
 			_ = wrong.Context.PrintUsage(false)
 		} else {
 			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, wrong.Context)
 		}
 	}
-	fmt.Fprintf(out.Err, "\noutlog: %s\n", usageLine(err.Error()))
+	fmt.Fprintf(out.Err, "\noutlog: %s\n", usageLine(command, err.Error()))
 	return exitUsage
 }

@@ -76,7 +76,7 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 		defer c.note(out, c.Dir, health.Count(int64(len(rows)), "row", "rows")+" of the application cannot become events; `outlog intake list` says why")
 	}
 	if c.Group {
-		return c.showGroups(ctx, db, out.Out, admin.Selector{Consumer: target, States: c.failedStates(), Filter: &filter})
+		return c.showGroups(ctx, db, out, admin.Selector{Consumer: target, States: c.failedStates(), Filter: &filter})
 	}
 	page := delivery.Page{Consumer: target, Filter: filter, Limit: math.MaxInt32}
 	if c.State != nil {
@@ -146,16 +146,23 @@ type groupDocument struct {
 	Last        time.Time `json:"last"`
 }
 
-func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, w io.Writer, s admin.Selector) error {
+func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, out output, s admin.Selector) error {
 	groups, err := s.Groups(ctx, db)
 	if err != nil {
 		return err
+	}
+	if c.Limit > 0 && len(groups) > c.Limit {
+		groups = groups[:c.Limit]
+		defer c.note(out, c.Dir, "there are more; --limit 0 shows all")
 	}
 	list := make([]groupDocument, len(groups))
 	for i, g := range groups {
 		list[i] = groupDocument{g.Fingerprint, g.Consumer, g.Count, g.Answer, g.SampleEventID, g.First, g.Last}
 	}
-	return show(w, c.JSON, list, func(w io.Writer, list []groupDocument) error {
+	return show(out.Out, c.JSON, list, func(w io.Writer, list []groupDocument) error {
+		if len(list) == 0 {
+			return printDeliveries(w, nil)
+		}
 		t := newList(w)
 		fmt.Fprintln(t, "FINGERPRINT\tTARGET\tCOUNT\tLATEST EVENT\tRESPONSE")
 		for _, g := range list {
@@ -165,15 +172,16 @@ func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, w io.Write
 	})
 }
 
-// storedName returns the name under which the log knows a target. The table of targets calls the
-// link to headquarters by a simpler one.
+// storedName returns the name under which the log knows a target. The table of targets has simpler
+// names for the stream and for headquarters.
 func storedName(ctx context.Context, db *store.DB, name string) (string, error) {
-	if name != "headquarters" {
+	stored, ok := map[string]string{"(NATS stream)": parked.Relay, "headquarters": parked.Upstream}[name]
+	if !ok {
 		return name, nil
 	}
 	err := admin.CheckKnown(ctx, db.Reader(), name)
 	if errors.Is(err, consumer.ErrUnknown) {
-		return parked.Upstream, nil
+		return stored, nil
 	}
 	return name, err
 }

@@ -40,6 +40,8 @@ func findDir() string {
 	dir := dirHere()
 	if dir == "" && fileHere() == "" && !isLog(usualDir) {
 		dir = dirInstalled()
+	} else if dir == "" && !isLog(usualDir) { // then an error names the log that outlog.yaml means
+		dir, _ = runner.FindDir(fileHere())
 	}
 	return cmp.Or(dir, usualDir)
 }

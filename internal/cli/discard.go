@@ -2,8 +2,11 @@ package cli
 
 import (
 	"context"
+	"fmt"
+	"strings"
 
 	"outlog/internal/admin"
+	"outlog/store"
 )
 
 type discardCmd struct {
@@ -21,15 +24,22 @@ type discardedDocument struct {
 
 // Run gives up the selected deliveries.
 func (c *discardCmd) Run(ctx context.Context, out output) error {
+	return c.run(ctx, out, checkOneTarget)
+}
+
+// run gives up the selection if check accepts it.
+func (c *discardCmd) run(ctx context.Context, out output, check func(context.Context, *store.DB, admin.Selector) error) error {
 	db, err := c.openWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context) (int, error) {
-		s := c.selector()
+	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context, s admin.Selector) (int, error) {
 		if c.Failing {
 			s.States = admin.Dead | admin.Retrying
+		}
+		if err := check(ctx, db, s); err != nil {
+			return 0, err
 		}
 		return admin.Discard(ctx, db, s, c.Reason)
 	})
@@ -37,4 +47,24 @@ func (c *discardCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	return c.say(out.Out, discardedDocument{n}, "%d discarded\n", n)
+}
+
+// checkOneTarget refuses a fingerprint that selects events at several targets. Different receivers
+// often fail with the same words.
+func checkOneTarget(ctx context.Context, db *store.DB, s admin.Selector) error {
+	if s.Fingerprint == "" || s.Consumer != "" {
+		return nil
+	}
+	if s.States |= admin.Dead; s.States&admin.Retrying != 0 {
+		s.States |= admin.Rerunning
+	}
+	groups, err := s.Groups(ctx, db)
+	if err != nil || len(groups) < 2 {
+		return err
+	}
+	var names []string
+	for _, g := range groups {
+		names = append(names, g.Consumer)
+	}
+	return fmt.Errorf("%s have events with this error; name one of them with --target", strings.Join(names, ", "))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -77,12 +78,26 @@ var usageHints = []struct {
 	{regexp.MustCompile(`^unexpected argument restore(,|$)`), "to restore a backup, stop outlog and replace its data directory with a copy of the backup"},
 }
 
+// commandHints are usageHints for single commands.
+var commandHints = []struct{ commands, begins, hint string }{
+	{"deliveries", "unexpected argument", "name a target with --target"},
+	{"targets", "unexpected argument", "`outlog deliveries --target NAME` lists the events of one target"},
+	{"retry discard", "unknown flag --status", "select the events of one response with --fingerprint, as `outlog deliveries --group` shows it"},
+	{"pause resume", "unknown flag --target", "write the target's name without the flag"},
+}
+
 // usageLine returns an error of the command line's parser, with a hint in place of its guess.
-func usageLine(text string) string {
+// command is the first word of the command line.
+func usageLine(command, text string) string {
 	text = fleet.HideTokens(text)
 	for _, h := range usageHints {
 		if found := h.fits.FindString(text); found != "" {
 			return strings.TrimSuffix(found, ",") + "; " + h.hint
+		}
+	}
+	for _, h := range commandHints {
+		if slices.Contains(strings.Fields(h.commands), command) && strings.HasPrefix(text, h.begins) && !strings.Contains(text, "did you mean") {
+			return text + "; " + h.hint
 		}
 	}
 	return text

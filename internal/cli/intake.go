@@ -14,7 +14,7 @@ import (
 // intakeCmd is about rows of an application that are not in the log. Its hidden commands are
 // released spellings; see aliases.go.
 type intakeCmd struct {
-	List    intakeListCmd    `cmd:"" help:"List the application's invalid rows. After you have corrected one, \"outlog retry\" reads it again."`
+	List    intakeListCmd    `cmd:"" default:"withargs" help:"List the application's invalid rows. After you have corrected one, \"outlog retry\" reads it again."`
 	Redrive intakeRedriveCmd `cmd:"" hidden:"" help:"Read an invalid row again. Prefer \"outlog retry\"."`
 	Discard intakeDiscardCmd `cmd:"" hidden:"" help:"Give up an invalid row. Prefer \"outlog discard\"."`
 }

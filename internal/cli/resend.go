@@ -24,8 +24,11 @@ type resendCmd struct {
 
 // Validate requires either an event or a period.
 func (c *resendCmd) Validate() error {
-	if (c.EventID == "") == time.Time(c.Since).IsZero() || c.EventID != "" && !time.Time(c.Until).IsZero() {
-		return errors.New("give either the id of one event, or a period with --since")
+	switch since, until := time.Time(c.Since), time.Time(c.Until); {
+	case (c.EventID == "") == since.IsZero(), c.EventID != "" && !until.IsZero():
+		return errors.New("give --target NAME, and either the id of one event or a period with --since")
+	case !until.IsZero() && until.Before(since):
+		return errors.New("--until is earlier than --since; for the time from two hours ago to one hour ago, write --since 2h --until 1h")
 	}
 	return nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"os"
-	"strings"
 
 	"outlog/internal/admin"
 	"outlog/outbox"
@@ -38,9 +37,9 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context) (int, error) { return c.retry(ctx, db) })
+	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context, s admin.Selector) (int, error) { return c.retry(ctx, db, s) })
 	if err == nil && n > 0 {
-		err = noteIdleTargets(ctx, db, c.notes(out), c.Dir, c.Target)
+		err = noteIdleTargets(ctx, db, c.notes(out), c.Dir, string(c.Target))
 	}
 	if err != nil {
 		return err
@@ -48,15 +47,15 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	return c.say(out.Out, map[string]int{verb: n}, "%d %s\n", n, verb)
 }
 
-func (c *retryCmd) retry(ctx context.Context, db *store.DB) (int, error) {
+func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (int, error) {
 	if c.Payload == "" {
-		return admin.Redrive(ctx, db, c.selector(), c.Reason)
+		return admin.Redrive(ctx, db, s, c.Reason)
 	}
 	payload, err := readPayload(c.Payload)
 	if err != nil {
 		return 0, err
 	}
-	done, err := admin.Correct(ctx, db, strings.ToUpper(c.EventID), c.Target, payload, c.Reason)
+	done, err := admin.Correct(ctx, db, s.EventID, s.Consumer, payload, c.Reason)
 	if !done || err != nil {
 		return 0, err
 	}

@@ -72,12 +72,28 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 	return err
 }
 
+// oneWord is the value of an argument that narrows a selection. It may be left out, but a script
+// whose variable is empty must not select more by accident.
+type oneWord string
+
+// UnmarshalText refuses an empty value, and a second one.
+func (w *oneWord) UnmarshalText(text []byte) error {
+	switch {
+	case len(text) == 0:
+		return errors.New("the value is empty")
+	case *w != "":
+		return errors.New("give it only once")
+	}
+	*w = oneWord(text)
+	return nil
+}
+
 // selection says which failed deliveries a command is for.
 type selection struct {
-	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
-	Target      string `predictor:"consumer" placeholder:"NAME" help:"Select the events of this target. The name intake:invalid selects the invalid rows."`
-	Fingerprint string `placeholder:"HEX" help:"Select the events with this error, as \"outlog deliveries --group\" shows it."`
-	All         bool   `help:"Select the events of all targets."`
+	EventID     oneWord `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	Target      oneWord `predictor:"consumer" placeholder:"NAME" help:"Select the events of this target. The name intake:invalid selects the invalid rows."`
+	Fingerprint oneWord `placeholder:"HEX" help:"Select the events with this error, as \"outlog deliveries --group\" shows it."`
+	All         bool    `help:"Select the events of all targets."`
 }
 
 // Validate refuses a selection that could mean several things.
@@ -89,40 +105,46 @@ func (s *selection) Validate() error {
 }
 
 func (s *selection) selector() admin.Selector {
-	return admin.Selector{EventID: strings.ToUpper(s.EventID), Fingerprint: s.Fingerprint, Consumer: s.Target, All: s.All}
+	return admin.Selector{EventID: strings.ToUpper(string(s.EventID)), Fingerprint: string(s.Fingerprint), Consumer: string(s.Target), All: s.All}
 }
 
 // act runs an action on the selection, and prints why if it changes nothing.
-func (s *selection) act(ctx context.Context, db *store.DB, out output, dir string, do func(context.Context) (int, error)) (n int, err error) {
-	typed := s.EventID
-	if s.EventID, err = admin.OneEventID(ctx, db, typed); err != nil {
+func (s *selection) act(ctx context.Context, db *store.DB, out output, dir string, do func(context.Context, admin.Selector) (int, error)) (n int, err error) {
+	typed, chosen := string(s.EventID), s.selector()
+	if chosen.EventID, err = admin.OneEventID(ctx, db, typed); err != nil {
 		return 0, err
 	}
-	if s.Target, err = storedName(ctx, db, s.Target); err != nil {
+	if chosen.Consumer, err = storedName(ctx, db, chosen.Consumer); err != nil {
 		return 0, err
 	}
-	n, err = do(asUser(ctx))
-	if errors.Is(err, admin.ErrNotFound) && admin.CheckKnown(ctx, db.Reader(), typed) == nil {
+	n, err = do(asUser(ctx), chosen)
+	switch missing := errors.Is(err, admin.ErrNotFound); {
+	case missing && admin.CheckKnown(ctx, db.Reader(), typed) == nil:
 		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", printable(typed), shellWord(typed))
-	}
-	if err != nil || n > 0 {
+	case missing && strings.Contains(typed, "/"):
+		return 0, fmt.Errorf("%s is not the id of an event; `outlog explain %s` shows the ids of an aggregate's events", printable(typed), shellWord(typed))
+	case err != nil || n > 0:
 		return n, err
 	}
-	if err := s.elsewhere(ctx, db); err != nil {
+	if err := deadElsewhere(ctx, db, chosen); err != nil {
 		return 0, err
 	}
-	return 0, noteWhyUnchanged(ctx, db, out, dir, s.selector())
+	return 0, noteWhyUnchanged(ctx, db, out, dir, chosen)
 }
 
-// elsewhere returns an error when --target has kept a command from finding what
-// is dead at other targets.
-func (s *selection) elsewhere(ctx context.Context, db *store.DB) error {
-	if s.Target == "" || s.EventID == "" && s.Fingerprint == "" {
+// deadElsewhere returns an error when --target has kept a command from finding what is dead at
+// other targets.
+func deadElsewhere(ctx context.Context, db *store.DB, s admin.Selector) error {
+	if s.Consumer == "" || s.EventID == "" && s.Fingerprint == "" {
 		return nil
 	}
-	names, err := admin.DeadAt(ctx, db, strings.ToUpper(s.EventID), s.Fingerprint)
-	if err != nil || len(names) == 0 || slices.Contains(names, s.Target) {
+	names, err := admin.DeadAt(ctx, db, s.EventID, s.Fingerprint)
+	if err != nil || len(names) == 0 || slices.Contains(names, s.Consumer) {
 		return err
 	}
-	return fmt.Errorf("nothing that was selected is dead at %s, but at %s: name that with --target", s.Target, strings.Join(names, ", "))
+	why, err := admin.WhyUnchanged(ctx, db, s)
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("nothing that was selected is dead at %s, but at %s: name that with --target (%s)", s.Consumer, strings.Join(names, ", "), why)
 }

@@ -3,9 +3,9 @@ package cli
 import (
 	"context"
 	"io"
-	"slices"
 	"time"
 
+	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
 )
 
@@ -52,8 +52,8 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 		return err
 	}
 	rows := d.rows()
-	if slices.ContainsFunc(rows, func(r progressRow) bool { return r.alarm }) {
-		defer c.note(out, c.Dir, "`outlog status` gives the causes, and `outlog deliveries` lists the events that have failed")
+	if health.LevelOf(d.Health) != health.OK { // also for trouble of a source, which no row shows
+		defer c.note(out, c.Dir, printable(d.Headline(d.Health))+" `outlog status` says why, and what to do.")
 	}
 	var list []targetDocument
 	for _, r := range rows {

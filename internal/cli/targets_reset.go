@@ -11,6 +11,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/node"
 	"outlog/store"
 )
@@ -171,10 +172,20 @@ func (c *removeCmd) Run(ctx context.Context, out output) error {
 	if _, builtIn := app.Consumer(c.Name); builtIn && !c.Force {
 		return fmt.Errorf("%[2]s has %[1]s: without its past it would repeat its effects, and fail; `outlog targets reset %[1]s --to beginning` undoes them and starts over, --force removes it anyway", c.Name, app.Title)
 	}
-	r, err := admin.Remove(asUser(ctx), db, c.Name)
+	isRun, err := admin.IsRun(ctx, db.Reader())
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, r, "%s removed; %s given up. If it runs again, it starts over and repeats its effects\n",
-		r.Consumer, health.Count(r.Undelivered, "undelivered event was", "undelivered events were"))
+	isTarget, later := isRun && c.Name != parked.Upstream, "If it runs again, it starts over and repeats its effects"
+	if isTarget {
+		later = "If you add it again, it is a new target"
+	}
+	r, err := admin.Remove(asUser(ctx), db, c.Name)
+	if isTarget && errors.Is(err, admin.ErrInUse) {
+		return fmt.Errorf("%s is still in use; delete it from outlog.yaml and run `outlog reload` first", printable(c.Name))
+	}
+	if err != nil {
+		return err
+	}
+	return c.say(out.Out, r, "%s removed; %s given up. %s\n", r.Consumer, health.Count(r.Undelivered, "undelivered event was", "undelivered events were"), later)
 }

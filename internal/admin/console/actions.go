@@ -49,7 +49,7 @@ type action struct {
 
 // buttons maps each action to the label of the button that confirms it.
 var buttons = map[string]string{"redrive": "Retry now", "correct": "Retry with this payload", "discard": "Give up", "pause": "Pause", "resume": "Resume",
-	"reset": "Reset", "resend": "Resend", "replay": "Replay", "test": "Send test", "accept": "Accept deletions", "snapshot": "Send snapshot"}
+	"reset": "Reset", "resend": "Resend", "replay": "Resend a period", "test": "Send test", "accept": "Accept deletions", "snapshot": "Send snapshot"}
 
 // Button returns the label of the action's button.
 func (a action) Button() string { return buttons[a.Do] }

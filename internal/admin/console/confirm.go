@@ -80,7 +80,7 @@ func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
 				period, count(int64(a.shown.Len())-skipped, "was", "were"), count(skipped, "was", "were"), sameID)
 		}
 		if a.shown.Len() == 0 {
-			a.Question, a.Means = "Nothing to replay", "No event "+period+" was delivered to "+a.Consumer+"."
+			a.Question, a.Means = "Nothing to resend", "No event "+period+" was delivered to "+a.Consumer+"."
 		}
 	case "pause":
 		a.Means = "Running attempts finish. New events are stored and wait until you resume " + a.Consumer + "."

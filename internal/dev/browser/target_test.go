@@ -141,7 +141,7 @@ func TestTargetButtons(t *testing.T) {
 	s.openWith(t, "/find?q=order/1", 1, `//h2[.="Payload"]`)
 	s.openWith(t, delivered, 4, `//td//button[.="Resend…"]`)
 	s.use(t, s.tab, field("since"), "1h")
-	s.press(t, button("Replay…"), "Replay")
+	s.press(t, button("Resend a period…"), "Resend a period")
 	s.awaitAccepted(t, 7)
 	s.open(t, delivered)
 	require.Contains(t, s.tap(t, button("Send test")), "The test event was delivered")

@@ -43,7 +43,7 @@ type Page struct {
 }
 
 const (
-	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at`
+	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at`
 	parkedColumns = eventColumns + `, k.state, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0),
 		CASE WHEN k.state IN ('retrying', 'delayed') THEN k.next_attempt_at END, iif(k.failing_since > 0, k.failing_since, o.position)`
 	onePage = ` LIMIT ?3 OFFSET ?4`
@@ -86,7 +86,7 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, d *Delivery) error {
 		var created, micros int64
 		var at, next sql.Null[int64]
-		err := rows.Scan(&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &created, &d.Parked, &d.Attempts, &d.Status, &micros, &d.Answer, &at, &next, &d.order)
+		err := rows.Scan(&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created, &d.Parked, &d.Attempts, &d.Status, &micros, &d.Answer, &at, &next, &d.order)
 		d.Consumer, d.State = s.Consumer, s.State
 		d.CreatedAt, d.Duration, d.At, d.NextAt = instant(created), time.Duration(micros)*time.Microsecond, optional(at), optional(next)
 		return err
