@@ -1,3 +1,5 @@
+//go:build !asmacos
+
 package appfile_test
 
 import (

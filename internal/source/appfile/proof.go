@@ -139,13 +139,14 @@ func (h *handles) foreign() error {
 
 // hasJournal reports whether the rollback journal holds a transaction. A finished one is
 // missing or empty, or begins with zeros.
-func (h *handles) hasJournal() bool {
-	journal, err := os.Open(h.path + "-journal")
-	if err != nil {
-		return false
+func (h *handles) hasJournal() bool { return h.journalHeader()[0] != 0 }
+
+// journalHeader returns the header of the rollback journal, or zeros. SQLite writes its first bytes
+// before it changes the file, and the others at a transaction's first write.
+func (h *handles) journalHeader() (header [28]byte) {
+	if journal, err := os.Open(h.path + "-journal"); err == nil {
+		_, _ = journal.Read(header[:])
+		_ = journal.Close()
 	}
-	defer journal.Close()
-	var first [1]byte
-	_, _ = journal.Read(first[:])
-	return first[0] != 0
+	return header
 }

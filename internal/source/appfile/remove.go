@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -132,6 +133,9 @@ func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Plac
 	}
 	var n int64
 	query, examined, err := f.removal(ctx, f.conn, rows)
+	if err == nil {
+		err = f.keepJournal(ctx)
+	}
 	if err == nil && query != "" {
 		n, err = store.Affected(f.conn.ExecContext(ctx, query))
 	}
@@ -143,6 +147,17 @@ func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Plac
 		return 0, 0, err
 	}
 	return int(n), examined, nil
+}
+
+// keepJournal makes the open transaction empty the rollback journal instead of deleting it, if
+// the application keeps one between its transactions. On Windows the application also keeps it
+// open, so the commit could not delete it, and would leave the file with an unfinished transaction.
+func (f *File) keepJournal(ctx context.Context) error {
+	if _, err := os.Stat(f.handles.path + "-journal"); err != nil || f.isWAL {
+		return nil
+	}
+	_, err := f.conn.ExecContext(ctx, `PRAGMA journal_mode = truncate`)
+	return err
 }
 
 // removal returns the statement that deletes the first rows of a list, "" if none is left. It

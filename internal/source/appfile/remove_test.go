@@ -16,7 +16,7 @@ import (
 // one, stays; a row without an event_id is removed by its content.
 func TestRemovalKnowsItsRows(t *testing.T) {
 	appfile.SkipPause(t)
-	for _, mode := range []string{"wal", "delete"} {
+	for _, mode := range []string{"wal", "delete", "truncate", "persist"} {
 		for _, trim := range []bool{false, true} {
 			r := newRig(t)
 			r.exec("PRAGMA journal_mode = " + mode)

@@ -155,11 +155,12 @@ func (h *handle) refuses(kind, start, count uint32, meanwhile func()) bool {
 }
 
 // writeLocked reports whether another connection is writing to a file with a rollback journal,
-// with SQLite's default locks. It takes the same steps as SQLite does at the start of a read.
+// with SQLite's default locks. Like SQLite at the start of a read, it takes the read lock, and tries
+// the reserved byte only if there is a journal.
 func (h *handles) writeLocked() bool {
 	reserves := false
 	commits := !h.isWAL() && h.file.refuses(sharedLock, shared, sharedCount, func() {
-		reserves = h.hasJournal() && h.file.refuses(sharedLock, reserved, 1, nil)
+		reserves = h.journalHeader() != [28]byte{} && h.file.refuses(sharedLock, reserved, 1, nil)
 	})
 	return commits || reserves
 }
