@@ -81,9 +81,10 @@ func (b *book) rewrite(all map[string]*lease) {
 	for _, l := range all {
 		text = appendLine(text, l.entry())
 	}
-	if platform.ReplaceFile(b.path, text) == nil { // otherwise the next write tries again
-		b.file, _ = os.OpenFile(b.path, os.O_WRONLY|os.O_APPEND, 0)
-		b.size = len(text)
+	err := platform.ReplaceFile(b.path, text)
+	b.file, _ = os.OpenFile(b.path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) // if it fails, the next write tries again
+	if b.size = len(text); err != nil {                                         // the old file continues, after a line that a kill may have cut off
+		_, _ = b.file.Write(append([]byte("\n"), text...))
 	}
 }
 

@@ -194,7 +194,7 @@ func TestPullWaits(t *testing.T) {
 // TestLeasesOutlastARestart: the event of a worker stays with it, also if the process before
 // was killed, and is due again if the worker does not answer in time.
 func TestLeasesOutlastARestart(t *testing.T) {
-	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": func(*desk) {}} {
+	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": func(d *desk) { d.mu.Lock(); d.book.close(); d.mu.Unlock() }} {
 		t.Run(name, func(t *testing.T) {
 			path := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
