@@ -1,3 +1,5 @@
+//go:build !asmacos
+
 package store_test
 
 import (

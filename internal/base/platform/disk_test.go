@@ -3,7 +3,6 @@ package platform_test
 import (
 	"os"
 	"path/filepath"
-	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -38,7 +37,7 @@ func TestResolve(t *testing.T) {
 // is known as such.
 func TestOn(t *testing.T) {
 	require.Zero(t, platform.FileSystemOf(filepath.Join(t.TempDir(), "no such file")))
-	if runtime.GOOS != "linux" {
+	if !platform.Linux {
 		return
 	}
 	on := platform.FileSystemOf(t.TempDir())

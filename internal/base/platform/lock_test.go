@@ -237,7 +237,7 @@ func TestHardLink(t *testing.T) {
 	_, err := platform.Own(other)
 	require.ErrorIs(t, err, platform.ErrHeld)
 	require.ErrorContains(t, err, "under another name")
-	if runtime.GOOS == "linux" {
+	if platform.Linux {
 		require.NoError(t, platform.OwnedElsewhere(db))
 		require.ErrorIs(t, platform.OwnedElsewhere(other), platform.ErrHeld)
 	}
