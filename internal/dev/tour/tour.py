@@ -166,7 +166,7 @@ def targets() -> None:
     emit(db, "héllo")
     until("the webhook has the event", lambda: payloads("targets") == ["héllo"])
     (leased,) = post(f"{url}/pull/jobs?lease=10m&wait=1m")["events"]
-    until("the slow command has timed out", lambda: "slow" in outlog("dead", "list"), 1)
+    until("the slow command has timed out", lambda: "slow" in outlog("deliveries", "--state", "dead"), 1)
     beats = os.path.getsize("beats")
     time.sleep(1)
     assert os.path.getsize("beats") == beats, "the command's child still runs"
@@ -194,19 +194,19 @@ def capture() -> None:
 
 
 def steering() -> None:
-    """An operator pauses, redrives, reloads, makes a backup, archives, and restores."""
+    """An operator pauses, retries, reloads, makes a backup, archives, and restores."""
     db, crm = application(), {"webhook": f"{HOOK}/steer", "attempts": 1}
     configure(database="app.db", deliver={"crm": crm})
     start()
-    outlog("consumers", "pause", "crm")
+    outlog("pause", "crm")
     time.sleep(2)  # the service notices within a second
     emit(db, 1)
     refused.add("steer")
-    outlog("consumers", "resume", "crm")
-    until("the event is dead", lambda: "crm" in outlog("dead", "list"), 1)
+    outlog("resume", "crm")
+    until("the event is dead", lambda: "crm" in outlog("deliveries", "--state", "dead"), 1)
     refused.clear()
-    outlog("dead", "redrive", "--all")
-    until("it is redriven", lambda: payloads("steer") == [1])
+    outlog("retry", "--all")
+    until("it is retried", lambda: payloads("steer") == [1])
     configure(database="app.db", deliver={"crm": crm}, retention="9d")
     assert "restart" in outlog("reload", status=1)
     Path("outlog.yaml").write_text('database: "C:\\new\\app.db"')
