@@ -11,9 +11,60 @@ import (
 	"outlog/internal/admin"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/intake"
+	"outlog/store"
 )
 
-// This file has the lists of `outlog dead`, whose columns and JSON keys are released. See aliases.go.
+// This file has the commands below `outlog dead`. See aliases.go.
+
+// deadSelection is a selection with the released name of its flag. Advice uses the other name, so
+// both work.
+type deadSelection struct {
+	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	Target      string `name:"consumer" aliases:"target" predictor:"consumer" placeholder:"NAME" help:"Select the events of this consumer."`
+	Fingerprint string `placeholder:"HEX" help:"Select the events with this error, as list --group shows it."`
+	All         bool   `help:"Select the events of all consumers."`
+}
+
+func (s deadSelection) selection() selection {
+	return selection{oneWord(s.EventID), oneWord(s.Target), oneWord(s.Fingerprint), s.All}
+}
+
+type deadRedriveCmd struct {
+	dataDir
+	jsonFlag
+	deadSelection
+	Payload string `predictor:"file" placeholder:"FILE" help:"Send this payload instead of that of one dead event; - reads standard input."`
+	Reason  string `placeholder:"TEXT" help:"Your reason, for the history."`
+}
+
+func (c *deadRedriveCmd) today() *retryCmd {
+	return &retryCmd{c.dataDir, c.jsonFlag, c.selection(), c.Payload, c.Reason}
+}
+
+func (c *deadRedriveCmd) Validate() error { return c.today().Validate() }
+
+func (c *deadRedriveCmd) Run(ctx context.Context, out output) error {
+	return c.today().run(ctx, out, "redriven")
+}
+
+type deadDiscardCmd struct {
+	dataDir
+	jsonFlag
+	deadSelection
+	Retrying bool   `aliases:"failing" help:"Also give up events that wait for a retry."`
+	Reason   string `required:"" placeholder:"TEXT" help:"Your reason, which is kept with each event."`
+}
+
+func (c *deadDiscardCmd) today() *discardCmd {
+	return &discardCmd{c.dataDir, c.jsonFlag, c.selection(), c.Retrying, c.Reason}
+}
+
+func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }
+
+// Run takes a fingerprint at all consumers that have it, as it was released.
+func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
+	return c.today().run(ctx, out, func(context.Context, *store.DB, admin.Selector) error { return nil })
+}
 
 type deadListCmd struct {
 	dataDir

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/alecthomas/kong"
@@ -128,7 +127,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	case err != nil && isPluginCall(args):
 		return pluginFailed(out.Out, errorLine(ctx, err))
 	case err != nil:
-		return usage(parser, err, strings.Join(args[:min(1, len(args))], ""), out)
+		return usage(parser, err, len(args) == 0, out)
 	}
 	if name := command.Command(); name == "run" || name == "serve" {
 		q := &logQueue{out: out.Err}
@@ -211,10 +210,14 @@ func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 
 // usage prints how the command is used, and what was wrong. Only a bare `outlog`
 // gets the list of commands.
-func usage(parser *kong.Kong, err error, command string, out output) int {
+func usage(parser *kong.Kong, err error, bare bool, out output) int {
 	parser.Stdout = out.Err
+	command := ""
 	if wrong, ok := errors.AsType[*kong.ParseError](err); ok {
-		if command == "" {
+		if node := wrong.Context.Selected(); node != nil {
+			command = commandOf(node)
+		}
+		if bare {
 			_ = wrong.Context.PrintUsage(false)
 		} else {
 			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, wrong.Context)

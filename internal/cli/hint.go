@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -78,16 +77,19 @@ var usageHints = []struct {
 	{regexp.MustCompile(`^unexpected argument restore(,|$)`), "to restore a backup, stop outlog and replace its data directory with a copy of the backup"},
 }
 
-// commandHints are usageHints for single commands.
-var commandHints = []struct{ commands, begins, hint string }{
-	{"deliveries", "unexpected argument", "name a target with --target"},
-	{"targets", "unexpected argument", "`outlog deliveries --target NAME` lists the events of one target"},
-	{"retry discard", "unknown flag --status", "select the events of one response with --fingerprint, as `outlog deliveries --group` shows it"},
-	{"pause resume", "unknown flag --target", "write the target's name without the flag"},
+// commandHints are usageHints for single commands. They match "COMMAND: ERROR".
+var commandHints = []struct {
+	fits *regexp.Regexp
+	hint string
+}{
+	{regexp.MustCompile(`^deliveries: unexpected argument`), "name a target with --target"},
+	{regexp.MustCompile(`^targets( list)?: unexpected argument`), "to list the events of one target, see `outlog deliveries --help`"},
+	{regexp.MustCompile(`^(retry|discard): unknown flag --status`), "select the events of one response with --fingerprint; see `outlog deliveries --help`"},
+	{regexp.MustCompile(`^(pause|resume): unknown flag --target`), "write the target's name without the flag"},
 }
 
 // usageLine returns an error of the command line's parser, with a hint in place of its guess.
-// command is the first word of the command line.
+// command is "" if the line names none.
 func usageLine(command, text string) string {
 	text = fleet.HideTokens(text)
 	for _, h := range usageHints {
@@ -96,7 +98,7 @@ func usageLine(command, text string) string {
 		}
 	}
 	for _, h := range commandHints {
-		if slices.Contains(strings.Fields(h.commands), command) && strings.HasPrefix(text, h.begins) && !strings.Contains(text, "did you mean") {
+		if h.fits.MatchString(command+": "+text) && !strings.Contains(text, "did you mean") {
 			return text + "; " + h.hint
 		}
 	}

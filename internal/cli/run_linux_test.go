@@ -46,7 +46,7 @@ func TestInstalledServiceIsFound(t *testing.T) {
 		require.Equal(t, installedConfig, config.File)
 	})
 	require.NoError(t, os.WriteFile(runner.FileName, []byte("dir: mine\n"), 0o600))
-	require.Equal(t, usualDir, defaultDir(), "the configuration here comes first")
+	require.Equal(t, "mine", defaultDir(), "the configuration here comes first")
 }
 
 // closed calls fn as a user who may read the folder open, and may not enter the working directory.
