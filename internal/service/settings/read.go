@@ -26,7 +26,7 @@ var (
 	errNotMapping = errors.New("expected a mapping: { key: value }, or indented lines of key: value")
 	errNotScalar  = errors.New("expected a single value")
 	errNotAPath   = errors.New("URLs, ~, $NAME and wildcards are not expanded; write a plain path, in which only ${NAME} is expanded")
-	errEscaped    = errors.New("the path contains a control character; " + backslashEscapes)
+	errEscaped    = errors.New("the path contains an unprintable character; " + backslashEscapes)
 )
 
 const backslashEscapes = "a backslash between double quotes is an escape, so put single quotes around a path"
@@ -350,11 +350,14 @@ func (d *reader) path(text string, mustExist bool) (string, error) {
 }
 
 // isEscaped reports whether a path leads nowhere, and has a character that YAML makes of a backslash
-// between double quotes, as in "C:\new".
+// between double quotes, as in "C:\new". Of "C:\Users", the library makes an invalid character.
 func isEscaped(path string) bool {
 	_, err := os.Stat(path)
-	return err != nil && strings.ContainsFunc(path, func(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp) })
+	return err != nil && (strings.Contains(path, "\uFFFD") || strings.ContainsFunc(path, func(r rune) bool { return !unicode.IsGraphic(r) && !unicode.Is(unicode.Cf, r) }))
 }
+
+// escapedStart matches a command such as "C:\tools\hook.cmd", whose first escape became white space.
+var escapedStart = regexp.MustCompile(`^([A-Za-z]:|\.\.?)\p{Cc}`)
 
 // relative makes a path in the file relative to the file's directory.
 func (d *reader) relative(path string) string {
@@ -390,7 +393,7 @@ func (d *reader) command(v *value) (words []string, err error) {
 	if err == nil {
 		words[0], err = d.expand(words[0])
 	}
-	if err == nil && isEscaped(d.relative(words[0])) {
+	if err == nil && (isEscaped(d.relative(words[0])) || escapedStart.MatchString(v.text)) {
 		err = errEscaped
 	}
 	return words, err

@@ -319,7 +319,7 @@ func FuzzParse(f *testing.F) {
 
 // TestBackslashesInDoubleQuotes get a hint in each place for a path, whatever YAML makes of them.
 func TestBackslashesInDoubleQuotes(t *testing.T) {
-	for _, path := range []string{`C:\new\app.db`, `C:\Users\ada\app.db`, `C:\shop\app.db`, `data\app.db`, `C:\Projects`, `C:\Logs`, `C:\x`, `C:\users`, `C:\`} {
+	for _, path := range []string{`C:\new\app.db`, `C:\Users\ada\app.db`, `C:\Users\Max`, `.\run.cmd`, `C:\shop\app.db`, `data\app.db`, `C:\Projects`, `C:\Logs`, `C:\x`, `C:\users`, `C:\`} {
 		for _, place := range []string{
 			`database: "PATH"`, `database: ["PATH"]`, `dir: "PATH"`, `token: "file:PATH"`,
 			`deliver: { a: { command: ["PATH"] } }`, `deliver: { a: { command: "PATH" } }`, `deliver: { a: { webhook: "https://a.example", ca: "PATH" } }`,

@@ -277,7 +277,7 @@ func (d *document) explain(err error, file []byte) error {
 	switch line := lines[max(0, min(t.Position.Line, len(lines))-1)]; {
 	case strings.Contains(text, "'\t'"):
 		text = "this line is indented with a tab; YAML allows only spaces"
-	case strings.Contains(text, "escape") || strings.Contains(text, "double-quoted") && bytes.Contains(line, []byte(`\"`)):
+	case strings.Contains(text, "escape") || strings.Contains(text, "double-quoted") && bytes.Contains(line, []byte(`\`)):
 		text += "; " + backslashEscapes
 	case unquotedVariable.Match(line):
 		text = `inside { } or [ ], a value with ${NAME} needs quotes: "${NAME}"`
