@@ -129,7 +129,7 @@ func TestNamedTestsExist(t *testing.T) {
 			}
 		}
 		for line := range strings.Lines(string(b)) {
-			if _, comment, ok := strings.Cut(line, "//"); ok && !strings.HasSuffix(file, "_test.go") {
+			if _, comment, ok := strings.Cut(line, "//"); ok && !strings.HasSuffix(file, "_test.go") && !strings.HasPrefix(comment, "go:") {
 				texts[file] += comment
 			}
 		}
