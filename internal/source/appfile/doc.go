@@ -19,7 +19,7 @@
 //  5. A read is short: at most 500 rows and 8 MiB, and its transaction ends before anything
 //     else is done (TestReadIsBounded).
 //  6. Rows are deleted only while no other process reads the file
-//     (TestApplicationIsNotDisturbed). Windows cannot keep new readers of a -wal out meanwhile, so
+//     (TestApplicationIsNotDisturbed). Windows cannot keep new readers out meanwhile, so
 //     there the application must also be idle (TestRemovalWaitsForAPauseOnWindows).
 //  7. One process reads a file, whatever path leads to it (TestOneReaderPerFile).
 //

@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -34,7 +33,7 @@ func NeverIdle(t *testing.T) {
 
 // SkipPause lets a removal follow a write at once on Windows too.
 func SkipPause(t *testing.T) {
-	if before := appIdle; runtime.GOOS == "windows" {
+	if before := appIdle; removesInPauses {
 		t.Cleanup(func() { appIdle = before })
 		appIdle = -1
 	}

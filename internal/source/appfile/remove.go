@@ -61,8 +61,11 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 			return 0, 0, err
 		}
 	}
-	if s := f.handles.stamp(); s != f.ownWrite {
+	if s := f.handles.stamp(); s != f.ownWrite && (!reportsLate || s.latest().After(f.appWrote)) {
 		f.appWrote = s.latest()
+	}
+	if removesInPauses && !f.opts.Trim && !f.appIsIdle() {
+		return 0, 0, errReaders
 	}
 	err = f.write(context.WithoutCancel(ctx), func() error {
 		remove, err := f.prepareRemoval(ctx)

@@ -19,6 +19,9 @@ import (
 // syncAccess is the access that a file needs to be synced.
 const syncAccess = os.O_RDONLY
 
+// removesInPauses says that rows are deleted only while the application is idle.
+const removesInPauses = false
+
 // handle is one of the application's files, which stays open.
 type handle = os.File
 

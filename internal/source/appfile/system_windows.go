@@ -24,6 +24,10 @@ import (
 // syncAccess is the access that a file needs to be synced.
 const syncAccess = os.O_RDWR
 
+// removesInPauses says that rows are deleted only while the application is idle. New readers cannot
+// be kept out of a removal, because the locks for that would also keep out outlog's own connection.
+const removesInPauses = true
+
 // handle stands for one of the application's files. It is open only during each call.
 type handle struct {
 	path     string
@@ -179,11 +183,9 @@ func (h *handles) othersConnected() bool { return !h.connected && h.openIndex() 
 // not have one.
 func (h *handles) othersRead() bool { return h.file.refuses(exclusiveLock, shared, sharedCount, nil) }
 
-// removeFromWAL deletes rows from a file with a write-ahead log, if the application is idle and
-// no program reads. New readers cannot be kept out, because the locks for that would also keep out
-// outlog's own connection.
+// removeFromWAL deletes rows from a file with a write-ahead log, if no program reads it.
 func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
-	if !f.appIsIdle() || f.handles.index == nil || f.handles.index.refuses(exclusiveLock, readMarks, readMarkCount, nil) {
+	if f.handles.index == nil || f.handles.index.refuses(exclusiveLock, readMarks, readMarkCount, nil) {
 		return 0, 0, errReaders
 	}
 	return f.removeInTurn(ctx, rows)

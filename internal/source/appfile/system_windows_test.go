@@ -2,9 +2,7 @@ package appfile_test
 
 import (
 	"database/sql"
-	"os"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -55,10 +53,7 @@ func TestRemovalWaitsForAPauseOnWindows(t *testing.T) {
 		appfile.NeverIdle(t)
 		require.ErrorIs(t, remove(), appfile.ErrReaders)
 	})
-	earlier := time.Now().Add(-time.Minute)
-	for _, name := range []string{r.path, r.path + "-wal"} {
-		require.NoError(t, os.Chtimes(name, earlier, earlier))
-	}
+	appfile.SkipPause(t)
 	r.exec(`BEGIN; SELECT count(*) FROM outbox`)
 	require.ErrorIs(t, remove(), appfile.ErrReaders)
 	r.exec(`COMMIT`)

@@ -36,6 +36,9 @@ func (w *follower) follow(ctx context.Context, do reading) error {
 		w.seen, w.before = at.look, f.opened
 		return do(ctx, tx, at)
 	})
+	if now, was := w.seen.commits(), last.commits(); reportsLate && now != was && now.latest().Equal(was.latest()) {
+		f.appWrote = time.Now() // the files' times do not show this commit
+	}
 	w.pace.followed(time.Now(), f.sharesIndex() && w.seen.stamp != last.stamp && w.seen.index == last.index)
 	return err
 }
