@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -77,6 +78,9 @@ func (c *Command) program() (string, error) {
 	}
 	path, err := exec.LookPath(name)
 	if err == nil || errors.Is(err, exec.ErrDot) {
+		if runtime.GOOS == "windows" && !slices.Contains([]string{".exe", ".com", ".cmd", ".bat"}, strings.ToLower(filepath.Ext(path))) {
+			return "", kind.Wrong("command", "Windows cannot start %s; put its interpreter first, as in [python, script.py]", path)
+		}
 		return filepath.Abs(path)
 	}
 	if lookup, ok := errors.AsType[*exec.Error](err); ok {
