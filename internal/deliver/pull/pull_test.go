@@ -194,7 +194,13 @@ func TestPullWaits(t *testing.T) {
 // TestLeasesOutlastARestart: the event of a worker stays with it, also if the process before
 // was killed, and is due again if the worker does not answer in time.
 func TestLeasesOutlastARestart(t *testing.T) {
-	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": func(d *desk) { d.mu.Lock(); d.book.close(); d.mu.Unlock() }} {
+	kill := func(d *desk) { // its file is closed, and it writes no more
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.book.close()
+		d.book.path = filepath.Join(d.book.path, "unreachable")
+	}
+	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": kill} {
 		t.Run(name, func(t *testing.T) {
 			path := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
