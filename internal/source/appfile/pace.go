@@ -22,8 +22,8 @@ const (
 	lookIdle  = 5 * time.Second
 	lookBlind = 20 * time.Millisecond // where the system gives no notifications
 
-	// Where notifications come late: while a -wal is in use, and otherwise. Applications rarely sync
-	// each commit to a -wal, but mostly do with a rollback journal.
+	// Where notifications come late: while a -wal is in use, and with a rollback journal, whose commits
+	// most applications sync. A new -wal is reported at once. Each poll opens the file for a moment.
 	lookLateWAL = 50 * time.Millisecond
 	lookLate    = 500 * time.Millisecond
 )
@@ -46,6 +46,7 @@ type writer struct {
 	appending bool // which is that of the -wal
 	visible   bool // its lock was seen with the latest change
 	indexed   bool // there is a -shm
+	rollback  bool // the file has a rollback journal
 }
 
 // pace decides when a follower polls next.
@@ -82,7 +83,7 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 	longest := lookIdle
 	if p.late && w.indexed {
 		longest = lookLateWAL
-	} else if p.late {
+	} else if p.late && w.rollback {
 		longest = lookLate
 	}
 	switch {

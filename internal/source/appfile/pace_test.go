@@ -23,7 +23,7 @@ func TestPollsOnlyForAWriter(t *testing.T) {
 		"the read came too early": {pace: pace{early: true}, writer: writer{visible: true}, polls: 80, pauses: [3]time.Duration{ms, 100 * ms, lookIdle}},
 		"a notification was lost": {pace: pace{missed: true}, writer: writer{visible: true}, polls: 310, pauses: [3]time.Duration{ms, 10 * ms, lookIdle}},
 		"late ones, with a -wal":  {pace: pace{late: true}, writer: writer{indexed: true}, polls: 1400, pauses: [3]time.Duration{ms, 50 * ms, 50 * ms}},
-		"late ones, without":      {pace: pace{late: true}, polls: 260, pauses: [3]time.Duration{ms, 100 * ms, 500 * ms}},
+		"late ones, without":      {pace: pace{late: true}, writer: writer{rollback: true}, polls: 260, pauses: [3]time.Duration{ms, 100 * ms, 500 * ms}},
 		"no notifications":        {pace: pace{blind: true}, writer: writer{visible: true}, polls: 3200, pauses: [3]time.Duration{ms, 10 * ms, 20 * ms}},
 	} {
 		start, polls := time.Now(), 0

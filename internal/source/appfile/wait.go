@@ -123,7 +123,7 @@ func (w *follower) poll() (changed bool, state writer) {
 	defer w.file.mu.Unlock()
 	changed = w.changed()
 	return changed, writer{stamp: h.proof.stamp, appending: h.appending, locked: h.appending || h.proof.writing,
-		visible: reportsEveryWrite && h.proof.within(sameRequest), indexed: h.index != nil}
+		visible: reportsEveryWrite && h.proof.within(sameRequest), indexed: h.index != nil, rollback: !w.file.isWAL}
 }
 
 // openEarly opens the connection and loads the schema, and reports false if it was open already.
