@@ -29,7 +29,7 @@ var (
 	errEscaped    = errors.New("the path contains an unprintable character; " + backslashEscapes)
 )
 
-const backslashEscapes = "a backslash between double quotes is an escape, so put single quotes around a path"
+const backslashEscapes = "a backslash between double quotes is an escape, so use single quotes around a path"
 
 // reader converts given values to the types of their rows.
 type reader struct {
