@@ -82,6 +82,10 @@ def kill() -> None:
         service.communicate()
 
 
+def arrives(path: str, payload: object) -> None:
+    until(f"{payload} arrives at {path}", lambda: payload in payloads(path), 0.005)
+
+
 def post(url: str, body: object = None) -> Any:
     with urllib.request.urlopen(url, json.dumps(body or {}).encode(), LIMIT) as response:
         return json.loads(response.read() or "null")
@@ -131,7 +135,7 @@ def own_file() -> None:
     closes = []
     for n in range(5):
         emit(db := application(), n)
-        until("the request's event arrives", lambda n=n: n in payloads("own"))
+        arrives("own", n)
         time.sleep(0.5)
         began = time.monotonic()
         db.close()
@@ -141,11 +145,16 @@ def own_file() -> None:
     for change in "deleted", "replaced":
         emit(db := application("next.db"), change)
         db.close()
-        time.sleep(3)  # until outlog is idle
-        if change == "deleted":
-            os.remove("app.db")
-        os.replace("next.db", "app.db")
-        until(f"the event arrives after the file was {change}", lambda change=change: change in payloads("own"))
+        for last_try in False, False, True:
+            time.sleep(3)  # until outlog is idle
+            try:
+                if change == "deleted":
+                    Path("app.db").unlink(missing_ok=True)
+                os.replace("next.db", "app.db")
+                break
+            except PermissionError:  # on Windows, in the moment in which outlog polls the file
+                assert not last_try, f"the file cannot be {change}"
+        arrives("own", change)
     assert "another outlog" in outlog("run", "--dir", "other", "--from", "now", status=1)
 
 
@@ -164,7 +173,7 @@ def targets() -> None:
     db = application()
     url = start()
     emit(db, "héllo")
-    until("the webhook has the event", lambda: payloads("targets") == ["héllo"])
+    arrives("targets", "héllo")
     (leased,) = post(f"{url}/pull/jobs?lease=10m&wait=1m")["events"]
     until("the slow command has timed out", lambda: "slow" in outlog("deliveries", "--state", "dead"), 1)
     beats = os.path.getsize("beats")
@@ -186,9 +195,9 @@ def capture() -> None:
     db.executescript("CREATE TABLE tasks (id INTEGER PRIMARY KEY, title TEXT); INSERT INTO tasks VALUES (1, 'old')")
     configure(database="app.db", capture={"tasks": {"columns": "all", "existing": "send"}}, deliver={"crm": {"webhook": f"{HOOK}/capture"}})
     start()
-    for n, statement in enumerate(["SELECT 1", "INSERT INTO tasks VALUES (2, 'new')", "UPDATE tasks SET title = 'done' WHERE id = 2", "DELETE FROM tasks WHERE id = 2"]):
+    for statement in "SELECT 1", "INSERT INTO tasks VALUES (2, 'new')", "UPDATE tasks SET title = 'done' WHERE id = 2", "DELETE FROM tasks WHERE id = 2":
         db.execute(statement).fetchall()
-        until(f"{statement} makes an event", lambda n=n: len(payloads("capture")) == n + 1)
+        until(f"{statement} makes an event", lambda: len(payloads("capture")) == db.total_changes)
     assert [document["type"].split(".")[1] for document in received["capture"][1:]] == ["created", "updated", "deleted"]
     db.close()
 
@@ -237,10 +246,10 @@ def kills() -> None:
         start()
         for n in range(first, first + 100):
             emit(db, n)
-        until("some of them arrive", lambda first=first: first + 10 in payloads("kills"), 0.001)
+        arrives("kills", first + 10)
         kill()
     start()
-    until("the last event arrives", lambda: 299 in payloads("kills"))
+    arrives("kills", 299)
     got = payloads("kills")
     assert got == sorted(got) and set(got) == set(range(300)) and len(got) <= 303, got
     outlog("verify")
