@@ -83,7 +83,7 @@ var (
 	ErrNotRunning = errors.New("the node does not run: call Run first")
 	// ErrOwned is returned by Open when another process, or another Node in this process,
 	// owns the database. The caller should stop that owner, or set Options.Standby.
-	ErrOwned = platform.ErrHeld
+	ErrOwned = platform.ErrOwned
 	// ErrClosed is returned by Handle, Run and Update after Close.
 	ErrClosed = store.ErrClosed
 	// ErrNoConsumer is returned for a name that the node does not handle; the caller
@@ -141,7 +141,7 @@ func acquire(ctx context.Context, dbPath string, standby bool) (*platform.Lock, 
 		return platform.WaitToOwn(ctx, dbPath)
 	}
 	lock, err := platform.Own(dbPath)
-	if owned, ok := errors.AsType[*platform.HeldError](err); ok && !owned.OtherName {
+	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
 		err = fmt.Errorf("%w; Options.Standby waits until it exits", err)
 	}
 	return lock, err

@@ -56,7 +56,7 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	owner, err := platform.Own(c.database())
-	if owned, ok := errors.AsType[*platform.HeldError](err); ok && !owned.OtherName {
+	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
 		return fmt.Errorf("the service (pid %d) would keep the old id; stop it first", owned.Owner.PID)
 	}
 	if err != nil {

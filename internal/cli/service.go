@@ -72,7 +72,7 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(pro
 
 // adviseIfBusy replaces the library's advice for a directory that another process owns.
 func adviseIfBusy(err error, advice string) error {
-	if owned, ok := errors.AsType[*platform.HeldError](err); ok && !owned.OtherName {
+	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
 		return fmt.Errorf("%s; %s", owned.Error(), advice) // not wrapped, so that the first advice stays
 	}
 	return err

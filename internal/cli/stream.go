@@ -29,7 +29,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 	}
 	if !owned {
 		err := withStream(ctx, dir, nats, asOwner)
-		taken, ok := errors.AsType[*platform.HeldError](err) // by an owner that has started since
+		taken, ok := errors.AsType[*platform.OwnedError](err) // by an owner that has started since
 		if !ok {
 			return err
 		}

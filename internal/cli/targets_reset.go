@@ -98,7 +98,7 @@ func (c *resetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
 	}
 	if !owned {
 		r, err = c.resetAsOwner(ctx)
-		if _, taken := errors.AsType[*platform.HeldError](err); !taken { // by an owner that has started since
+		if _, taken := errors.AsType[*platform.OwnedError](err); !taken { // by an owner that has started since
 			return r, err
 		}
 	}

@@ -35,18 +35,18 @@ type Lock struct {
 }
 
 // Own takes the ownership of the database at dbPath, whose directory must
-// exist; a database that does not is made, as an empty file. It returns a *HeldError
+// exist; a database that does not is made, as an empty file. It returns a *OwnedError
 // when another process, or another Lock of this one, has it.
 func Own(dbPath string) (*Lock, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), probeGrace)
 	defer cancel()
 	l, err := acquire(ctx, dbPath, retryEvery)
 	if errors.Is(err, errOtherName) {
-		return nil, &HeldError{Path: dbPath, OtherName: true}
+		return nil, &OwnedError{Path: dbPath, OtherName: true}
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		owner, _ := readOwner(Resolve(dbPath)) // it may not have written the file yet
-		return nil, &HeldError{Path: dbPath, Owner: owner}
+		return nil, &OwnedError{Path: dbPath, Owner: owner}
 	}
 	return l, err
 }
@@ -108,14 +108,14 @@ func lockSelf(ctx context.Context, path string, every time.Duration) (*lockFile,
 	}
 }
 
-// OwnedElsewhere returns a *HeldError when the database has an owner under another name
+// OwnedElsewhere returns a *OwnedError when the database has an owner under another name
 // of its file: a hard link, or a mount of the file alone. SQLite finds the write-ahead
 // log by name, so a program that opens the file by this one damages it.
 func OwnedElsewhere(dbPath string) error {
 	if !usedElsewhere(Resolve(dbPath)) {
 		return nil
 	}
-	return &HeldError{Path: dbPath, OtherName: true}
+	return &OwnedError{Path: dbPath, OtherName: true}
 }
 
 // SetAddress makes the owner's HTTP address, host:port, known to OwnerOf. It takes
@@ -150,10 +150,10 @@ func (l *Lock) Release() error {
 	return errors.Join(err, l.file.Close())
 }
 
-// OwnerOf returns the owner of the database at dbPath; held is false if it has none. For an
+// OwnerOf returns the owner of the database at dbPath; owned is false if it has none. For an
 // instant after an owner has started, Owner is zero, or its killed predecessor. OwnerOf
 // creates no file.
-func OwnerOf(dbPath string) (owner Owner, held bool, err error) {
+func OwnerOf(dbPath string) (owner Owner, owned bool, err error) {
 	path := Resolve(dbPath)
 	if _, err := os.Stat(path + ".lock"); errors.Is(err, fs.ErrNotExist) {
 		return Owner{}, false, nil

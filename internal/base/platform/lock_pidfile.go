@@ -17,21 +17,21 @@ type Owner struct {
 	StartedAt time.Time `json:"started_at"`     // UTC
 }
 
-// ErrHeld matches every HeldError.
-var ErrHeld = errors.New("the database has an owner")
+// ErrOwned matches every OwnedError.
+var ErrOwned = errors.New("the database has an owner")
 
-// HeldError is returned when the database has an owner already.
-type HeldError struct {
+// OwnedError is returned when the database has an owner already.
+type OwnedError struct {
 	Path  string // the database
 	Owner Owner  // zero if it has not written its file
 	// OtherName says that the owner has the file under another name.
 	OtherName bool
 }
 
-// Is makes it an ErrHeld.
-func (e *HeldError) Is(target error) bool { return target == ErrHeld }
+// Is makes it an ErrOwned.
+func (e *OwnedError) Is(target error) bool { return target == ErrOwned }
 
-func (e *HeldError) Error() string {
+func (e *OwnedError) Error() string {
 	if e.OtherName {
 		return fmt.Sprintf("%s is in use by another process under another name of the file (a hard link, or a mount of the file alone); stop it, or use the name that it uses: link with `%s`, and mount the directory instead of the file", e.Path, ByShell("ln -s", "mklink"))
 	}

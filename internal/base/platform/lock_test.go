@@ -78,7 +78,7 @@ func TestSecondOwner(t *testing.T) {
 	require.NoError(t, first.SetAddress("127.0.0.1:8080"))
 
 	_, err = platform.Own(db)
-	held := new(platform.HeldError)
+	held := new(platform.OwnedError)
 	require.ErrorAs(t, err, &held)
 	require.Equal(t, ownerOf(t, db), held.Owner)
 	require.Equal(t, os.Getpid(), held.Owner.PID)
@@ -122,10 +122,10 @@ func TestSymlink(t *testing.T) {
 	l, err := platform.Own(filepath.Join(link, "outlog.db"))
 	require.NoError(t, err)
 	_, err = platform.Own(filepath.Join(dir, "outlog.db"))
-	require.ErrorAs(t, err, new(*platform.HeldError))
+	require.ErrorAs(t, err, new(*platform.OwnedError))
 	require.NoError(t, os.Symlink("outlog.db", filepath.Join(dir, "link.db"))) // to what is not there yet
 	_, err = platform.Own(filepath.Join(link, "link.db"))
-	require.ErrorAs(t, err, new(*platform.HeldError))
+	require.ErrorAs(t, err, new(*platform.OwnedError))
 	require.NoError(t, l.Release())
 }
 
@@ -138,7 +138,7 @@ func TestSuccessorOfKilled(t *testing.T) {
 	require.Equal(t, child.Process.Pid, owner.PID)
 	require.Equal(t, "127.0.0.1:4711", owner.Address)
 	_, err = platform.Own(db)
-	require.ErrorAs(t, err, new(*platform.HeldError))
+	require.ErrorAs(t, err, new(*platform.OwnedError))
 
 	kill(t, child)
 	_, held, err = platform.OwnerOf(db)
@@ -235,11 +235,11 @@ func TestHardLink(t *testing.T) {
 		t.Skip(err)
 	}
 	_, err := platform.Own(other)
-	require.ErrorIs(t, err, platform.ErrHeld)
+	require.ErrorIs(t, err, platform.ErrOwned)
 	require.ErrorContains(t, err, "under another name")
 	if platform.Linux {
 		require.NoError(t, platform.OwnedElsewhere(db))
-		require.ErrorIs(t, platform.OwnedElsewhere(other), platform.ErrHeld)
+		require.ErrorIs(t, platform.OwnedElsewhere(other), platform.ErrOwned)
 	}
 	kill(t, child)
 	l, err := platform.Own(other)

@@ -111,7 +111,7 @@ func (*program) Close() {}
 // Send implements kind.Sender. When ctx ends, the program and its children are stopped, and the
 // attempt fails whatever the exit status: a script's trap may exit with 0.
 func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
-	var output ends
+	var output headAndTail
 	cmd := exec.Command(p.path, p.args...)
 	cmd.Dir, cmd.Env = p.dir, slices.Concat(p.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
 	if parent := observe.Traceparent(ctx); parent != "" {
@@ -139,10 +139,10 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	return r
 }
 
-// ends keeps the first and the last bytes that are written to it, ReadBytes in all.
-type ends struct{ first, last []byte }
+// headAndTail keeps the first and the last bytes that are written to it, ReadBytes in all.
+type headAndTail struct{ first, last []byte }
 
-func (b *ends) Write(p []byte) (int, error) {
+func (b *headAndTail) Write(p []byte) (int, error) {
 	const half = kind.ReadBytes / 2
 	n := min(len(p), half-len(b.first))
 	b.first, b.last = append(b.first, p[:n]...), append(b.last, p[n:]...)
@@ -152,4 +152,4 @@ func (b *ends) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (b *ends) String() string { return string(b.first) + string(b.last) }
+func (b *headAndTail) String() string { return string(b.first) + string(b.last) }

@@ -153,7 +153,7 @@ func (q *queue) RoomMade() <-chan struct{} { return q.made }
 // Send implements kind.Sender. It gives the event to the worker that has waited longest, and
 // returns that worker's answer.
 func (q *queue) Send(ctx context.Context, e kind.Event) dispatch.Result {
-	l := q.hand(e)
+	l := q.leaseToWorker(e)
 	if l == nil {
 		return NoWorker
 	}
@@ -161,7 +161,7 @@ func (q *queue) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	case r := <-l.result:
 		return r
 	case <-ctx.Done():
-		q.settle(l.receipt, "", dispatch.Result{Status: fmt.Sprint("the worker did not answer: ", context.Cause(ctx))})
+		q.endLease(l.receipt, "", dispatch.Result{Status: fmt.Sprint("the worker did not answer: ", context.Cause(ctx))})
 		return <-l.result
 	}
 }
@@ -177,9 +177,9 @@ func (l *lease) entry() entry {
 	return entry{Receipt: l.receipt, EventID: l.eventID, Since: l.since, Until: l.until}
 }
 
-// hand leases an event to the oldest request, and returns nil if there is none. If a worker
+// leaseToWorker leases an event to the oldest request, and returns nil if there is none. If a worker
 // has the event from before a restart, hand returns that lease.
-func (q *queue) hand(e kind.Event) *lease {
+func (q *queue) leaseToWorker(e kind.Event) *lease {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if l := q.earlier[e.ID]; l != nil {
@@ -253,10 +253,10 @@ func (q *queue) end(l *lease, r dispatch.Result) {
 	l.result <- r
 }
 
-// settle ends a lease with a result. action is the worker's "ack" or "nack", or "" if outlog
+// endLease ends a lease with a result. action is the worker's "ack" or "nack", or "" if outlog
 // ends the lease. It reports whether the lease was active, or had ended with the same action:
 // a worker repeats a request whose response it has missed.
-func (q *queue) settle(receipt, action string, r dispatch.Result) bool {
+func (q *queue) endLease(receipt, action string, r dispatch.Result) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.leases[receipt]

@@ -36,9 +36,9 @@ func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var err error
 	switch r.PathValue("action") {
 	case "/ack":
-		err = q.serveAnswer(w, r, func(receipt string, _ workerAnswer) bool { return q.settle(receipt, "ack", acknowledged) })
+		err = q.serveAnswer(w, r, func(receipt string, _ workerAnswer) bool { return q.endLease(receipt, "ack", acknowledged) })
 	case "/nack":
-		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.settle(receipt, "nack", a.refusal()) })
+		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.endLease(receipt, "nack", a.refusal()) })
 	case "/extend":
 		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.extend(receipt, a.lease) })
 	default:
@@ -75,7 +75,7 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	offers := q.ask(ctx, most, wait, lease)
 	if r.Context().Err() != nil || writeOffers(w, offers) != nil { // the worker has disconnected
 		for _, o := range offers {
-			q.settle(o.receipt, "", NoWorker)
+			q.endLease(o.receipt, "", NoWorker)
 		}
 	}
 	return nil

@@ -351,7 +351,7 @@ func TestLeaseOutlastsALongDowntime(t *testing.T) {
 		time.Sleep(time.Hour)
 
 		d = openDesk(t, dir)
-		busy, gone := d.hand(kind.Event{ID: "busy"}), d.hand(kind.Event{ID: "gone"})
+		busy, gone := d.leaseToWorker(kind.Event{ID: "busy"}), d.leaseToWorker(kind.Event{ID: "gone"})
 		require.NotNil(t, busy, "the event does not wait for another worker")
 		time.Sleep(restartGrace - time.Second)
 		status, text := d.post(t, "/pull/reports/extend?lease=1m", receipts(receipt["busy"]))

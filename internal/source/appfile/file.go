@@ -129,12 +129,12 @@ func (f *File) readMode() (string, error) {
 	for waited := false; h.isWAL(); waited = true {
 		h.openIndex()
 		s, indexed := h.stamp(), h.index != nil
-		switch rests := s.restsFor(restTime); {
+		switch rests := s.unchangedFor(restTime); {
 		case h.othersConnected():
 			return readOnly, nil
 		case rests && s.walSize == 0:
 			return atRest, nil
-		case !h.readOnly && h.lockedWithin(sameBurst) && h.unproven() == nil:
+		case !h.readOnly && h.lockedWithin(sameBurst) && h.whyNotWritable() == nil:
 			return readOnly, nil
 		case indexed && s.walSize > 0:
 			return apart, nil
@@ -191,7 +191,7 @@ func (f *File) shut() (err error) {
 
 // write runs do on a connection that may write. The caller has proof of shared locks.
 func (f *File) write(ctx context.Context, do func() error) error {
-	if err := errors.Join(f.shut(), f.handles.foreign()); err != nil {
+	if err := errors.Join(f.shut(), f.handles.checkForeignWriter()); err != nil {
 		return err
 	}
 	err := f.connect(ctx, readWrite)
@@ -212,7 +212,7 @@ func (f *File) detach() error {
 	if err := f.shut(); err != nil || !held {
 		return err
 	}
-	if info, err := os.Stat(h.path); err != nil || !h.same(info) || h.unproven() != nil || h.othersConnected() {
+	if info, err := os.Stat(h.path); err != nil || !h.same(info) || h.whyNotWritable() != nil || h.othersConnected() {
 		return nil
 	}
 	return unlessBusy(f.write(context.Background(), func() error {

@@ -24,9 +24,9 @@ func stampOf(path string) (s stamp) {
 // latest returns the time of the last write.
 func (s stamp) latest() time.Time { return time.Unix(0, max(s.modified, s.walModified)) }
 
-// restsFor reports whether the last write is older than d. A time without a fraction is from a
+// unchangedFor reports whether the last write is older than d. A time without a fraction is from a
 // file system that counts in steps of up to two seconds.
-func (s stamp) restsFor(d time.Duration) bool {
+func (s stamp) unchangedFor(d time.Duration) bool {
 	if s.latest().Nanosecond() == 0 {
 		d += 2 * time.Second
 	}
@@ -128,7 +128,7 @@ func (h *handles) look() (l look) {
 	if indexed {
 		_, _ = h.index.ReadAt(l.index[:], 0)
 	}
-	l.stamp = h.witness()
+	l.stamp = h.noteOtherLocks()
 	return l
 }
 

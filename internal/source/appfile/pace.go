@@ -28,9 +28,9 @@ const (
 	lookLate    = 500 * time.Millisecond
 )
 
-// patience is the time since the last write, divided by the pause until the next poll. So polling
+// pollDivisor is the time since the last write, divided by the pause until the next poll. So polling
 // adds at most a tenth to the time that a slow commit has taken.
-const patience = 10
+const pollDivisor = 10
 
 // reportsEveryWrite says that a watched folder also reports the first writes to a new file.
 const reportsEveryWrite = platform.Linux
@@ -96,7 +96,7 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 	case p.blind:
 		return lookBlind, false
 	case w.locked || since < later && unsure:
-		return min(max(since/patience, lookSoon), longest), false
+		return min(max(since/pollDivisor, lookSoon), longest), false
 	}
 	return longest, false
 }

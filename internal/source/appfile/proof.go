@@ -48,8 +48,8 @@ type proof struct {
 // within reports whether a lock was seen at most d before the latest change that a look has found.
 func (p *proof) within(d time.Duration) bool { return p.known && p.gap <= d }
 
-// witness notes the locks of other processes, and returns the state of the files.
-func (h *handles) witness() stamp {
+// noteOtherLocks notes the locks of other processes, and returns the state of the files.
+func (h *handles) noteOtherLocks() stamp {
 	if !h.seesLocks() { // the first look after the connection has closed judges the changes until then
 		return h.stamp()
 	}
@@ -83,8 +83,8 @@ func (h *handles) lockedWithin(d time.Duration) bool {
 	return false
 }
 
-// unproven returns why outlog may not write, or nil if it may. The connection must be closed.
-func (h *handles) unproven() error {
+// whyNotWritable returns why outlog may not write, or nil if it may. The connection must be closed.
+func (h *handles) whyNotWritable() error {
 	unlocked, sure := h.openWithoutLock()
 	switch {
 	case unlocked:
@@ -125,9 +125,9 @@ const (
 	errLocked  unsafeError = "another program keeps it locked, in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"
 )
 
-// foreign returns an error if a program may be writing without the default locks, or has
+// checkForeignWriter returns an error if a program may be writing without the default locks, or has
 // crashed while writing.
-func (h *handles) foreign() error {
+func (h *handles) checkForeignWriter() error {
 	if info, err := os.Stat(h.path + ".lock"); err == nil && info.IsDir() {
 		return errDotLock
 	}

@@ -31,7 +31,7 @@ func (f *File) Read(ctx context.Context, from int64) (b intake.Batch, err error)
 
 // Follow is Read, and notes the state of the files for Changed and Wait.
 func (f *File) Follow(ctx context.Context, from int64) (b intake.Batch, err error) {
-	err = f.follow(ctx, f.judged(func(ctx context.Context, tx *sql.Tx) (err error) {
+	err = f.follow(ctx, f.withTableCheck(func(ctx context.Context, tx *sql.Tx) (err error) {
 		b, err = f.read(ctx, tx, from)
 		return err
 	}))
@@ -51,31 +51,31 @@ func (f *File) Find(ctx context.Context, numbers []int64) (found []*intake.Row, 
 func (f *File) inOutbox(ctx context.Context, do func(context.Context, *sql.Tx) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.snapshot(ctx, f.judged(do))
+	return f.snapshot(ctx, f.withTableCheck(do))
 }
 
-// judged returns a read that checks the outbox table, and then runs do.
-func (f *File) judged(do func(context.Context, *sql.Tx) error) reading {
+// withTableCheck returns a read that checks the outbox table, and then runs do.
+func (f *File) withTableCheck(do func(context.Context, *sql.Tx) error) reading {
 	return func(ctx context.Context, tx *sql.Tx, at moment) error {
-		if err := f.judgeAt(ctx, tx, at.schema); err != nil {
+		if err := f.recheckTableAt(ctx, tx, at.schema); err != nil {
 			return err
 		}
 		return do(ctx, tx)
 	}
 }
 
-// judge takes the read lock, and checks the table again if the schema has changed.
-func (f *File) judge(ctx context.Context, q store.Querier) error {
+// recheckTable takes the read lock, and checks the table again if the schema has changed.
+func (f *File) recheckTable(ctx context.Context, q store.Querier) error {
 	version, err := f.lock(ctx, q)
 	if err != nil {
 		return err
 	}
-	return f.judgeAt(ctx, q, version)
+	return f.recheckTableAt(ctx, q, version)
 }
 
-// judgeAt is judge at a known version of the schema. A new connection compares the definitions
+// recheckTableAt is recheckTable at a known version of the schema. A new connection compares the definitions
 // instead, because another file with the same version may have been copied over this one.
-func (f *File) judgeAt(ctx context.Context, q store.Querier, version int64) error {
+func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int64) error {
 	if f.checked && version == f.schema {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (f *File) judgeAt(ctx context.Context, q store.Querier, version int64) erro
 		return fmt.Errorf("read the schema: %w", err)
 	}
 	if f.table == nil || defined != f.defined {
-		t, err := judge(ctx, q, f.opts)
+		t, err := inspectTable(ctx, q, f.opts)
 		if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional && !unfit.resembles {
 			return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
 		} else if err != nil {

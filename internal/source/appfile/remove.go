@@ -57,7 +57,7 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 		if err := f.shut(); err != nil {
 			return 0, 0, err
 		}
-		if err := f.handles.unproven(); err != nil {
+		if err := f.handles.whyNotWritable(); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -97,7 +97,7 @@ type remover func(ctx context.Context, rows []intake.Place) (deleted, examined i
 
 // prepareRemoval sets the connection up for deleting, and chooses how.
 func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
-	if err := f.judge(ctx, f.conn); err != nil {
+	if err := f.recheckTable(ctx, f.conn); err != nil {
 		return nil, err
 	}
 	f.handles.openIndex()
@@ -167,7 +167,7 @@ func (f *File) keepJournal(ctx context.Context) error {
 // compares each row in the caller's transaction, because its number may by now belong to
 // another one.
 func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place) (query string, examined int, err error) {
-	if err := f.judge(ctx, q); err != nil {
+	if err := f.recheckTable(ctx, q); err != nil {
 		return "", 0, err
 	}
 	last := rows[len(rows)-1].Number

@@ -48,7 +48,7 @@ func (f *File) snapshot(ctx context.Context, do reading) (err error) {
 // locks, so it checks before and after the read that no other kind of program was writing.
 func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	h := &f.handles
-	if err := h.foreign(); err != nil {
+	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
 	began, mode := h.look(), f.mode // a change from here on is seen after the read
@@ -64,7 +64,7 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	}
 	defer func() {
 		// A torn read may fail in any way, or not at all.
-		if foreign := h.foreign(); foreign != nil {
+		if foreign := h.checkForeignWriter(); foreign != nil {
 			err = foreign
 		} else if !isBusy(err) && f.mayBeTorn(began) {
 			err = errChanged

@@ -35,7 +35,7 @@ func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync fun
 	if err == nil && before != nil && os.SameFile(before, now) && before.Size() == now.Size() && before.ModTime().Equal(now.ModTime()) {
 		return nil
 	}
-	rests := err == nil && stamp{modified: now.ModTime().UnixNano()}.restsFor(restTime) // before the sync, which takes time
+	rests := err == nil && stamp{modified: now.ModTime().UnixNano()}.unchangedFor(restTime) // before the sync, which takes time
 	*synced = nil
 	if err = sync(); err == nil && rests {
 		*synced = now

@@ -54,7 +54,7 @@ func openClaimed(path string, access int) (*os.File, error) {
 		l.Type = unix.F_RDLCK
 	}
 	err = unix.FcntlFlock(f.Fd(), setOwn, &l)
-	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) || isHeld(f, getOwn, unix.F_WRLCK, claimedByte, 1) {
+	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) || isLocked(f, getOwn, unix.F_WRLCK, claimedByte, 1) {
 		_ = f.Close()
 		return nil, ownedError(path)
 	}
@@ -75,21 +75,21 @@ func openMarked(path string) (*os.File, error) {
 }
 
 // marked reports whether such a command has the file open.
-func (h *handles) marked() bool { return isHeld(h.file, getOwn, unix.F_WRLCK, markedByte, 1) }
+func (h *handles) marked() bool { return isLocked(h.file, getOwn, unix.F_WRLCK, markedByte, 1) }
 
-// isHeld reports whether another owner has a lock on a range that excludes one of this kind.
-func isHeld(f *os.File, command int, kind int16, start, count int64) bool {
+// isLocked reports whether another owner has a lock on a range that excludes one of this kind.
+func isLocked(f *os.File, command int, kind int16, start, count int64) bool {
 	l := unix.Flock_t{Type: kind, Whence: io.SeekStart, Start: start, Len: count}
 	return f != nil && unix.FcntlFlock(f.Fd(), command, &l) == nil && l.Type != unix.F_UNLCK
 }
 
 // writeLocked reports whether another connection is writing with SQLite's default locks.
 func (h *handles) writeLocked() bool {
-	return isHeld(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) || isHeld(h.index, getLock, unix.F_RDLCK, writing, writingCount)
+	return isLocked(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) || isLocked(h.index, getLock, unix.F_RDLCK, writing, writingCount)
 }
 
 // walLocked reports whether another connection has a write transaction open in WAL mode.
-func (h *handles) walLocked() bool { return isHeld(h.index, getLock, unix.F_RDLCK, writing, 1) }
+func (h *handles) walLocked() bool { return isLocked(h.index, getLock, unix.F_RDLCK, writing, 1) }
 
 // seesLocks reports whether the locks of other programs can be told from those of outlog's connection.
 func (h *handles) seesLocks() bool { return true }
@@ -98,15 +98,15 @@ func (h *handles) seesLocks() bool { return true }
 // has a file in WAL mode open. It uses the -shm of the last openIndex.
 func (h *handles) othersConnected() bool {
 	if h.connected { // F_GETLK ignores this process, whose connection holds the same lock
-		return isHeld(h.index, unix.F_GETLK, unix.F_WRLCK, connected, 1)
+		return isLocked(h.index, unix.F_GETLK, unix.F_WRLCK, connected, 1)
 	}
-	return isHeld(h.file, getLock, unix.F_WRLCK, lockBytes, lockByteCount)
+	return isLocked(h.file, getLock, unix.F_WRLCK, lockBytes, lockByteCount)
 }
 
 // othersRead reports whether another program reads a file with a rollback journal. Our own
 // connection must not be reading.
 func (h *handles) othersRead() bool {
-	return isHeld(h.file, getLock, unix.F_WRLCK, shared, sharedCount)
+	return isLocked(h.file, getLock, unix.F_WRLCK, shared, sharedCount)
 }
 
 // removeFromWAL deletes rows from a file with a write-ahead log. It takes the

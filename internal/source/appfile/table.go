@@ -49,8 +49,8 @@ type column struct {
 	pk         int
 }
 
-// judge inspects the table and works out how to read it.
-func judge(ctx context.Context, q store.Querier, o Options) (*table, error) {
+// inspectTable reads the definition of the table, and works out how to read it.
+func inspectTable(ctx context.Context, q store.Querier, o Options) (*table, error) {
 	columns, ddl, err := describe(ctx, q, o)
 	if err != nil {
 		return nil, err
