@@ -21,9 +21,9 @@ import (
 // outlog's own commands do not count. The proof is never stored, because the application may
 // have changed by the next start.
 
-// Bytes of the database file that SQLite locks. A writer with a rollback journal locks the reserved
-// byte when it begins, and all of them to commit. Readers share the lock on the last 510.
-const lockBytes, lockByteCount, reserved, shared, sharedCount = 0x40000000, 512, lockBytes + 1, lockBytes + 2, 510
+// Bytes of the database file that SQLite locks. A writer with a rollback journal locks the second,
+// reserved byte when it begins, and all of them to commit. Readers share the lock on the last 510.
+const lockBytes, lockByteCount, shared, sharedCount = 0x40000000, 512, lockBytes + 2, 510
 
 // Bytes of -shm that SQLite locks: two to write and to checkpoint, five read marks to read, and
 // one for as long as a connection is open.

@@ -164,7 +164,7 @@ func (h *handle) refuses(kind, start, count uint32, meanwhile func()) bool {
 func (h *handles) writeLocked() bool {
 	reserves := false
 	commits := !h.isWAL() && h.file.refuses(sharedLock, shared, sharedCount, func() {
-		reserves = h.journalHeader() != [28]byte{} && h.file.refuses(sharedLock, reserved, 1, nil)
+		reserves = h.journalHeader() != [28]byte{} && h.file.refuses(sharedLock, lockBytes+1, 1, nil)
 	})
 	return commits || reserves
 }
