@@ -42,6 +42,7 @@ type testRequestsDocument struct {
 
 type testRequest struct {
 	Path    string            `json:"path"` // with the query
+	Method  string            `json:"method"`
 	Headers map[string]string `json:"headers"`
 	Body    []byte            `json:"body"`
 
@@ -137,5 +138,5 @@ func (rec *recorder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	rec.mu.Lock()
 	defer rec.mu.Unlock()
-	rec.requests = append(rec.requests, testRequest{Path: r.RequestURI, Headers: headers, Body: body})
+	rec.requests = append(rec.requests, testRequest{Path: r.RequestURI, Method: r.Method, Headers: headers, Body: body})
 }

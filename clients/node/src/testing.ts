@@ -27,6 +27,8 @@ type TestContext = { after(cleanup: () => unknown): void } | { onTestFinished(cl
 export interface SignedRequest {
   /** The path and the query. */
   path: string
+  /** The target's method. sign leaves it out. */
+  method?: string
   headers: Record<string, string>
   body: string
 }
@@ -51,7 +53,7 @@ export interface Outbox<DB> {
    */
   deliver<Payload = unknown>(handler?: Handler<Payload>, options?: RunOptions & { target?: string; attempts?: number }): Promise<Event<Payload>[]>
   /**
-   * Posts the requests that a target makes for the new events to app, and returns them. app is a
+   * Sends the requests that a target makes for the new events to app, and returns them. app is a
    * listener of node:http, such as an Express application, or a server's address such as
    * http://127.0.0.1:3000. Without app, the requests are only returned. secret replaces the target's
    * secrets. It rejects after a status other than 2xx, and the next call repeats that request.
@@ -114,7 +116,7 @@ export async function startOutbox(...args: unknown[]): Promise<Outbox<Database |
 class Helper implements Outbox<Database | undefined> {
   readonly #directory = mkdtempSync(join(tmpdir(), 'outlog-test-'))
   /** The data directory and what waits for a handler, by the arguments of a call. Calls with other arguments begin with the first event. */
-  readonly #runs = new Map<string, { log: string; waiting: unknown[] }>()
+  readonly #runs = new Map<string, { log: string; waiting: unknown[]; busy?: boolean }>()
   readonly #written = new Set<string>()
   readonly #watch = (file: unknown) => this.#written.add(file as string)
   #rows = 0
@@ -160,13 +162,13 @@ class Helper implements Outbox<Database | undefined> {
     if (app !== undefined && (typeof app !== 'string' || !/^http:\/\/[^/]+\/?$/.test(app))) {
       throw new TypeError('pass a listener of node:http, or an address like http://127.0.0.1:3000; the path comes from the target')
     }
-    return this.#drain(['send', target, secret], options, (request) => [request], async ({ path, headers, body }) => {
+    return this.#drain(['send', target, secret], options, (request) => [request], async ({ path, method, headers, body }) => {
       if (app === undefined) return
       const signal = AbortSignal.timeout(Math.ceil((options.timeout ?? 30) * 1000))
-      const response = await fetch(app.replace(/\/$/, '') + path, { method: 'POST', headers, body, redirect: 'manual', signal })
+      const response = await fetch(app.replace(/\/$/, '') + path, { method, headers, body, redirect: 'manual', signal })
       const text = await response.text()
       const hint = response.status === 401 && !secret ? "; if the target has no `secrets`, pass the route's secret as secret" : ''
-      if (!response.ok) throw new Error(`POST ${path} was answered with ${response.status}${hint}\n${text.slice(0, 1000)}`)
+      if (!response.ok) throw new Error(`${method} ${path} was answered with ${response.status}${hint}\n${text.slice(0, 1000)}`)
     })
   }
 
@@ -192,7 +194,10 @@ class Helper implements Outbox<Database | undefined> {
     const [waiting, done, files] = [run.waiting as T[], [] as T[], [...this.#written]]
     this.#written.clear()
     for (;;) {
-      const output = await outlog(['test-requests', `--file=${config}`, `--log=${run.log}`, `--db=${this.database}`, '--', target], timeout, secret)
+      if (run.busy) throw new Error('another call with the same arguments is still running; await it first')
+      run.busy = true
+      const args = ['test-requests', `--file=${config}`, `--log=${run.log}`, `--db=${this.database}`, '--', target]
+      const output = await outlog(args, timeout, secret).finally(() => (run.busy = false))
       const { requests, undelivered } = JSON.parse(output) as { requests: SignedRequest[]; undelivered: string }
       for (const request of requests) waiting.push(...split({ ...request, body: Buffer.from(request.body, 'base64').toString() }))
       this.#checkRows()

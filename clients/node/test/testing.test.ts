@@ -33,6 +33,7 @@ test('send runs the target of the project', async (t) => {
   writeFileSync(config, `notify: env:MISSING
 deliver:
   crm: { webhook: "https://crm.invalid/hook?a=1", secrets: env:CRM_SECRET, when: .payload > 500, body: "{total: .payload}" }
+  rest: { webhook: "https://crm.invalid/{aggregate_id}", method: PUT }
   large: { pull: true, when: .payload > 500 }
   batched: { webhook: "https://crm.invalid/hook", batch: 10 }`)
   add(outbox.db, 1, 700)
@@ -42,6 +43,10 @@ deliver:
   const batches = await Promise.all((await outbox.send('batched', app, { config, secret })).map((request) => verify(request, secret)))
   assert.deepEqual(batches.flat().map((e) => e.payload), [1, 700])
   assert.deepEqual((await outbox.deliver(undefined, { config, target: 'large' })).map((e) => e.payload), [700])
+  const onlyPut: RequestListener = (request, response) => response.writeHead(request.method === 'PUT' ? 204 : 405).end()
+  const both = await Promise.allSettled([1, 2].map(() => outbox.send('rest', undefined, { config, secret })))
+  assert.match(String(both.find((result) => result.status === 'rejected')?.reason), /await it first/)
+  assert.deepEqual((await outbox.send('rest', onlyPut, { config })).map((r) => r.path), ['/1', '/1'])
   await assert.rejects(outbox.deliver(undefined, { config, target: 'crm' }), /test it with send/)
 })
 

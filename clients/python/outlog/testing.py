@@ -42,6 +42,7 @@ class Request:
     headers: dict[str, str]
     path: str = "/"
     """The path and the query."""
+    method: str = "POST"
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -161,7 +162,7 @@ class Outbox:
     def send(
         self, target: str, view: Any = None, *, config: Path | str = "outlog.yaml", secret: str = "", timeout: float = 30
     ) -> list[Request]:
-        """Post the requests that a target of config makes for the new events to a view, and return them.
+        """Send the requests that a target of config makes for the new events to a view, and return them.
 
         view is the test client of Django, Flask or FastAPI, or a server's address such as
         http://127.0.0.1:8000. If it is None, the requests are only returned. secret replaces the
@@ -172,7 +173,7 @@ class Outbox:
             status, text = (200, b"") if view is None else self._post(view, request, timeout)
             if not 200 <= status < 300:
                 hint = "; if the target has no `secrets`, pass the view's secret as secret" if status == 401 and not secret else ""
-                raise AssertionError(f"POST {request.path} was answered with {status}{hint}\n{text[:1000].decode(errors='replace')}")
+                raise AssertionError(f"{request.method} {request.path} was answered with {status}{hint}\n{text[:1000].decode(errors='replace')}")
             sent.append(request)
         return sent
 
@@ -209,7 +210,7 @@ class Outbox:
                 raise RuntimeError(run.stderr.decode(errors="replace").strip())
             result = json.loads(run.stdout)
             for r in result["requests"]:
-                waiting.extend(split(Request(base64.b64decode(r["body"]), r["headers"], r["path"])))
+                waiting.extend(split(Request(base64.b64decode(r["body"]), r["headers"], r["path"], r["method"])))
             self._check_rows()
             if not waiting:
                 break
@@ -259,14 +260,15 @@ class Outbox:
             if url.scheme != "http" or url.path.strip("/"):
                 raise ValueError("invalid address of the view; write it like http://127.0.0.1:8000, because the path comes from the target")
             with closing(http.client.HTTPConnection(url.netloc, timeout=timeout)) as connection:
-                connection.request("POST", request.path, request.body, request.headers)
+                connection.request(request.method, request.path, request.body, request.headers)
                 answer = connection.getresponse()
                 return answer.status, answer.read()
         if hasattr(view, "build_request"):  # httpx. Like outlog, it must not follow redirects.
-            call = view.post(request.path, content=request.body, headers=request.headers, follow_redirects=False)
+            call = view.request(request.method, request.path, content=request.body, headers=request.headers, follow_redirects=False)
         else:  # Django or Flask
             headers = {name: value for name, value in request.headers.items() if name != "content-type"}
-            call = view.post(request.path, data=request.body, content_type=request.headers["content-type"], headers=headers)
+            send = getattr(view, request.method.lower())
+            call = send(request.path, data=request.body, content_type=request.headers.get("content-type", ""), headers=headers)
         response = self._loop.finish(call)
         return response.status_code, response.get_data() if hasattr(response, "get_data") else getattr(response, "content", b"")
 

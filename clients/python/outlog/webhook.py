@@ -72,7 +72,7 @@ def _signature(key: bytes, message_id: str, timestamp: str, body: bytes) -> byte
 
 def _key(secret: str | None) -> bytes:
     try:
-        key = base64.b64decode((secret or "").strip().removeprefix("whsec_"), validate=True)
+        key = base64.b64decode((secret or "").lstrip("\ufeff").strip().removeprefix("whsec_"), validate=True)
     except ValueError:
         key = b""
     if len(key) < 24:  # with an empty key, any sender could sign

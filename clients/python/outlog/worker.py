@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
-from typing import Any
+from typing import Any, TypeGuard
 from urllib.parse import quote, urlsplit
 
 from .database import _seconds
@@ -99,7 +99,7 @@ async def work_async(
     ended: Future[None] = Future()
 
     def call(event: Event) -> None:
-        if inspect.isawaitable(result := handler(event)):
+        if _must_await(result := handler(event)):
             asyncio.run_coroutine_threadsafe(_awaited(result), loop).result()
 
     def run() -> None:
@@ -118,6 +118,15 @@ async def work_async(
         await asyncio.shield(waiter)
 
 
+def _must_await(result: object) -> TypeGuard[Awaitable[Any]]:
+    """Return whether a handler's result has to be awaited. Raise for a generator, whose code has not run."""
+    if inspect.isawaitable(result):
+        return True
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler is a generator, so its code has not run; remove its yield")
+    return False
+
+
 async def _awaited(result: Awaitable[Any]) -> Any:
     return await result
 
@@ -130,7 +139,7 @@ class _Loop:
 
     def finish(self, result: Any) -> Any:
         """Return the result of a call, and await it first if the function was async."""
-        if not inspect.isawaitable(result):
+        if not _must_await(result):
             return result
         with suppress(RuntimeError):  # there is usually no running loop
             asyncio.get_running_loop()

@@ -34,6 +34,7 @@ database: production.db
 notify: env:MISSING
 deliver:
   crm: { webhook: "https://crm.invalid/hook?a=1", secrets: env:CRM_SECRET, when: .payload > 500, body: "{total: .payload}" }
+  rest: { webhook: "https://crm.invalid/hook/{aggregate_id}", secrets: env:CRM_SECRET, method: PUT, success: .status == 201 }
   large: { pull: true, when: .payload > 500 }
   batched: { webhook: "https://crm.invalid/hook", batch: 10 }
 """)
@@ -45,9 +46,14 @@ def view() -> Iterator[str]:
         def do_POST(self) -> None:
             try:
                 outlog.verify_signature(self.rfile.read(int(self.headers["Content-Length"])), self.headers, SECRET)
-                self.send_response(204 if self.path.startswith("/hook") else 404)
+                self.send_response(204 if self.path.split("?")[0] == "/hook" else 404)
             except outlog.VerificationError:
                 self.send_response(401)
+            self.end_headers()
+
+        def do_PUT(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(201)
             self.end_headers()
 
     with HTTPServer(("127.0.0.1", 0), View) as server:
@@ -67,6 +73,17 @@ def test_send_runs_the_target_of_the_project(outbox: Outbox, project: None, view
     with pytest.raises(ValueError, match="test it with send"):
         outbox.deliver(target="crm")
     assert not os.path.exists("production.db")
+
+
+def test_send_uses_the_method_of_the_target(outbox: Outbox, project: None, view: str) -> None:
+    emit(outbox.database, 1)
+    assert [(r.method, r.path) for r in outbox.send("rest", view)] == [("PUT", "/hook/1")]
+
+
+def test_a_generator_is_no_handler(outbox: Outbox) -> None:
+    emit(outbox.database, 1)
+    with pytest.raises(TypeError, match="generator"):
+        outbox.deliver(lambda event: (yield event))
 
 
 def test_each_committed_event_arrives_once_and_in_order(outbox: Outbox, project: None) -> None:
@@ -145,7 +162,7 @@ def test_a_signed_request_passes_verify() -> None:
     events = [make_event("OrderPlaced", {"qty": n}, aggregate_id="7") for n in range(2)]
     assert events[0].event_id != events[1].event_id
     assert outlog.verify(sign(events[0], SECRET), SECRET) == events[:1]
-    assert outlog.verify(sign(events, SECRET), SECRET) == events
+    assert outlog.verify(sign(events, SECRET), "\ufeff" + SECRET + "\r\n") == events
     text = sign(b"plain", SECRET)
     outlog.verify_signature(text.body, text.headers, SECRET)
     with pytest.raises(outlog.VerificationError):

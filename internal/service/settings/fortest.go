@@ -14,7 +14,7 @@ import (
 // later, starts nothing in a test, and its variables and files need not exist.
 var (
 	testKeys       = []string{"table", "columns"}
-	testTargetKeys = []string{"types", "when", "body", "batch", "batch_body", "method", "success", "headers", "secrets"}
+	testTargetKeys = []string{"types", "when", "body", "batch", "batch_body", "method", "headers", "secrets"}
 )
 
 // Test selects one target of a project for the test helpers of the clients.
