@@ -3,6 +3,8 @@ package command
 import (
 	"context"
 	"os/exec"
+	"path/filepath"
+	"strings"
 	"syscall"
 	"unsafe"
 
@@ -23,6 +25,11 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 	// The program starts suspended, so that it has no child before it is in the job. Its own process
 	// group keeps Ctrl-C from it, so that it can finish during a graceful stop.
 	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_SUSPENDED | windows.CREATE_NEW_PROCESS_GROUP}
+	if ext := strings.ToLower(filepath.Ext(cmd.Path)); ext == ".cmd" || ext == ".bat" {
+		if err := throughInterpreter(cmd); err != nil {
+			return false, err
+		}
+	}
 	if err := cmd.Start(); err != nil {
 		return false, err
 	}
@@ -43,6 +50,20 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 	}
 	<-ended
 	return true, err
+}
+
+// throughInterpreter makes cmd.exe run a batch file. Windows would do that by itself, but without
+// the quotes that keep cmd.exe from acting on a character such as & in an argument.
+func throughInterpreter(cmd *exec.Cmd) error {
+	system, err := windows.GetSystemDirectory()
+	words := append([]string{cmd.Path}, cmd.Args[1:]...)
+	for i, word := range words {
+		if word == "" || strings.ContainsAny(word, " \t&|<>^()\",;=") {
+			words[i] = `"` + strings.ReplaceAll(word, `"`, `""`) + `"`
+		}
+	}
+	cmd.Path, cmd.SysProcAttr.CmdLine = filepath.Join(system, "cmd.exe"), `cmd.exe /d /s /c "`+strings.Join(words, " ")+`"`
+	return err
 }
 
 // limit sets a job's flags.

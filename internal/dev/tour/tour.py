@@ -113,7 +113,8 @@ def rows(db: sqlite3.Connection) -> int:
 def journals() -> None:
     """Events arrive in every journal mode, and their rows are removed."""
     files = {mode: application(f"{mode}.db", mode) for mode in ("wal", "delete", "truncate", "persist", "memory", "off")}
-    configure(database=[f"{mode}.db" for mode in files], dir="data", deliver={"crm": {"webhook": f"{HOOK}/journals"}})
+    prefix = f"\\\\?\\{os.getcwd()}\\" if os.name == "nt" else ""  # the form for long paths
+    configure(database=[f"{prefix}{mode}.db" for mode in files], dir="data", deliver={"crm": {"webhook": f"{HOOK}/journals"}})
     start()
     for mode, db in files.items():
         emit(db, mode)
@@ -160,12 +161,14 @@ def own_file() -> None:
 
 def targets() -> None:
     """Each kind of target gets the event, a lease survives a kill, and a timeout ends a command's children."""
-    Path("save.py").write_text("import sys; open('saved', 'w').write(sys.stdin.read())")
+    Path("save.py").write_text("import sys; assert sys.argv[1:] == ['a b', 'x&y']; open('saved', 'w').write(sys.stdin.read())")
+    Path("save.cmd").write_text(f'@"{sys.executable}" save.py %*')
+    save = [".\\save.cmd"] if os.name == "nt" else [sys.executable, "save.py"]
     Path("child.py").write_text("import time\nfor _ in range(600): open('beats', 'a').write('.'); time.sleep(0.1)")
     Path("slow.py").write_text("import subprocess, sys; subprocess.run([sys.executable, 'child.py'])")
     configure(database="app.db", deliver={
         "crm": {"webhook": f"{HOOK}/targets"},
-        "save": {"command": [sys.executable, "save.py"]},
+        "save": {"command": [*save, "a b", "x&y"]},
         "slow": {"command": [sys.executable, "slow.py"], "timeout": "10s", "attempts": 1},
         "jobs": {"pull": True},
         "cloud": {"mqtt": BROKER},

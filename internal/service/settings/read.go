@@ -14,6 +14,7 @@ import (
 	"time"
 	"unicode"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/base/units"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/placeholder"
@@ -28,6 +29,9 @@ var (
 	errNotAPath   = errors.New("URLs, ~, $NAME and wildcards are not expanded; write a plain path, in which only ${NAME} is expanded")
 	errEscaped    = errors.New("the path contains an unprintable character; " + backslashEscapes)
 )
+
+// throughShell is how a command gets a shell.
+var throughShell = platform.ByShell("sh -c '...'", "cmd /c '...'")
 
 const backslashEscapes = "a backslash between double quotes is an escape, so use single quotes around a path"
 
@@ -414,7 +418,7 @@ func SplitWords(command string) (words []string, err error) {
 		case r == '\'' || r == '"':
 			open, inWord = r, true
 		case strings.ContainsRune("|&;<>`", r):
-			return nil, fmt.Errorf("the command runs without a shell, so %c has no effect; put quotes around it, or write sh -c '...'", r)
+			return nil, fmt.Errorf("the command runs without a shell, so %c has no effect; put quotes around it, or write %s", r, throughShell)
 		case r == '\\' && filepath.Separator != '\\':
 			return nil, errors.New("the command runs without a shell, so a backslash escapes nothing; use quotes, or write the command as a list")
 		case !strings.ContainsRune(" \t\r\n", r):

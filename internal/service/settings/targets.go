@@ -202,7 +202,7 @@ func (c *Config) warnOfLiterals(t deliver.Spec) {
 	if command, ok := t.To.(*command.Command); ok && len(command.Args) > 1 {
 		isScript := slices.ContainsFunc(command.Args, scriptOption.MatchString)
 		if !isScript && slices.ContainsFunc(command.Args[1:], bracedVariable.MatchString) {
-			c.warnf(targetKey(t.Name, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write sh -c '...'")
+			c.warnf(targetKey(t.Name, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write %s", throughShell)
 		}
 	}
 	if g := c.given[targetKey(t.Name, "headers")]; g != nil {

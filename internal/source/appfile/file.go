@@ -168,9 +168,13 @@ func (f *File) connect(ctx context.Context, mode string) (err error) {
 	return err
 }
 
+// uriPath returns an absolute path as it stands in a file: URI.
 func uriPath(path string) string {
-	if path = filepath.ToSlash(path); !strings.HasPrefix(path, "/") {
-		return "/" + path // C:/…
+	switch path = filepath.ToSlash(strings.TrimPrefix(path, `\\?\`)); {
+	case strings.HasPrefix(path, "//"): // a share, whose server must not be taken for the URI's host
+		return "//" + path
+	case !strings.HasPrefix(path, "/"): // C:/…
+		return "/" + path
 	}
 	return path
 }
