@@ -76,8 +76,8 @@ type State struct {
 	// Restarts counts the attempts to start the server again, successful or not. For an
 	// external server, it counts the attempts to connect again.
 	Restarts int
-	// Quarantines counts how often a suspect store directory was moved aside since Run
-	// began.
+	// Quarantines counts how often the embedded server's data directory was moved aside
+	// because it seemed damaged. The count starts with Run.
 	Quarantines int
 }
 
@@ -119,10 +119,11 @@ func New(o Options) (*Broker, error) {
 	}, nil
 }
 
-// Run keeps the server up until ctx ends: it starts it, watches its health,
-// and starts it again after a failure, with exponential backoff and full
-// jitter. It blocks, and returns nil after ctx was cancelled and the server has
-// stopped (bounded by Options.StopTimeout). Other errors: ErrStuck, ErrRunning.
+// Run starts the server and keeps it running until ctx ends. It checks the server's
+// health, and restarts the server after a failure, with exponential backoff and full
+// jitter. When ctx ends, Run stops the server within Options.StopTimeout and returns nil.
+//
+// Errors: ErrStuck, ErrRunning.
 func (b *Broker) Run(ctx context.Context) error {
 	if !b.running.CompareAndSwap(false, true) {
 		return ErrRunning
@@ -257,8 +258,9 @@ func (b *Broker) WaitUp(ctx context.Context) error {
 	}
 }
 
-// AwaitStart waits up to limit for the embedded server's first start to succeed or fail,
-// and reports whether the server is up. It does not wait for an external server.
+// AwaitStart waits until the embedded server's first start has succeeded or failed, but
+// no longer than limit. It reports whether the server is up. It does not wait for an
+// external server.
 //
 // For packages internal/admin/console and node of this module.
 func (b *Broker) AwaitStart(limit time.Duration) (up bool) {

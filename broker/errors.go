@@ -13,9 +13,9 @@ var (
 	// ErrDown is returned when the server is not up, or cannot be reached; State says why.
 	// The caller should back off and call again.
 	ErrDown = errors.New("broker is down")
-	// ErrNoStream is returned by a Source or a Scan when the stream does not
-	// exist (yet, or while it is rebuilt). The caller should back off: the relay
-	// creates it.
+	// ErrNoStream is returned by a Source or by Scan when the stream does not exist. The
+	// relay has not created the stream yet, or is rebuilding it. The caller should back
+	// off and try again.
 	ErrNoStream = errors.New("the stream does not exist")
 	// ErrStoreDir appears in State.Err when the store directory cannot be used, for
 	// example because its path is a regular file. Run keeps trying until an operator fixes

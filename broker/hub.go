@@ -36,23 +36,24 @@ type HubOptions struct {
 	// Key is the private key for TLS. If nil, the hub listens without TLS, for use behind
 	// a proxy that terminates TLS.
 	Key *ecdsa.PrivateKey
-	// Subject is the prefix of the sites' subjects. A site may publish only to Subject +
-	// "." + its name.
+	// Subject is the prefix of the NATS subjects to which sites (remote nodes) publish. A
+	// site may publish only to Subject + "." + the site's name.
 	Subject string
 	// Hash returns the SHA-256 of a site's secret, or nil if the site may not log in. The hub
 	// calls it for each login and each request.
 	Hash func(ctx context.Context, site string) ([]byte, error)
-	// Login, if set, is called for each login attempt, before Hash. name is the unverified
-	// name that the client sent, and hash is the SHA-256 of its secret. Both are empty if
-	// the client rejected the hub's key, because it then never sends them.
+	// Login, if set, is notified of each login attempt, before Hash is called. name is
+	// the unverified name that the client sent, and hash is the SHA-256 of the client's
+	// secret. Both are empty if the client rejected the hub's TLS key.
 	Login func(ctx context.Context, name string, hash []byte, from string)
 	// Logger receives the server's messages. They are logged at debug level, because
 	// unknown clients cause most of them.
 	Logger *slog.Logger
 }
 
-// Hub is a NATS server for sites, with a WebSocket listener and nothing else. It is separate
-// from the server of a Broker, so that sites share neither its limits nor its restarts.
+// Hub is an embedded NATS server to which sites (remote nodes) connect over WebSocket. It
+// is separate from a Broker's server, so the broker's limits and restarts do not affect
+// the sites.
 //
 // For package internal/fleet/headquarters of this module.
 type Hub struct {
@@ -144,8 +145,8 @@ func pinOf(publicKeyInfo []byte) string {
 // Address returns the host and port on which the hub listens.
 func (h *Hub) Address() string { return h.address }
 
-// Line returns an in-process connection to the hub, on which the caller can run
-// Line.Answer.
+// Line returns an in-process connection to the hub. Call Line.Answer on it to serve the
+// sites' requests.
 func (h *Hub) Line() *Line {
 	return &Line{nats: NATS{URL: "nats://hub.invalid"}, name: "outlog headquarters", log: h.log, hub: h, login: login{user: hubOwner, secret: h.secret}}
 }
@@ -156,8 +157,9 @@ func (h *Hub) Close() {
 	h.server.WaitForShutdown()
 }
 
-// Expel disconnects a site at once if its secret is no longer valid. Otherwise the hub
-// would notice that only at the site's next request.
+// Expel checks a site's secret again, and disconnects the site if the secret is no longer
+// valid. Call it after revoking a secret. Without Expel, the site stays connected until
+// its next request.
 func (h *Hub) Expel(ctx context.Context, site string) { h.admits(ctx, site) }
 
 // admits reports whether a site's connections logged in with its current secret, and ends them

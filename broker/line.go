@@ -21,10 +21,9 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Line is a connection for requests and responses through NATS servers, which do not need
-// JetStream. It connects on first use, and reconnects on the next use after the connection
-// has ended. It never retries in the background, so a missing server or permission is
-// reported only to the caller, which decides when to try again.
+// Line is a NATS connection for requests and responses. It does not need JetStream. It
+// connects on first use, and reconnects on the next use after a disconnect. It never
+// retries in the background: the caller gets the error and decides when to try again.
 //
 // For packages internal/fleet, internal/fleet/headquarters, internal/service/run and node of this module.
 type Line struct {
@@ -104,9 +103,11 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 	return &Line{nats: n, name: name, log: platform.LoggerOption(logger)}, nil
 }
 
-// LogIn sets the secret with which the Line logs in at a Hub, as the site NATS.Name. If
-// pin is not empty, the Line accepts only a server whose key has that Pin, and ignores the
-// certificate's issuer, names and dates. Call it before the Line is used.
+// LogIn sets the secret for logging in at a Hub. The user name is NATS.Name. Call LogIn
+// before the Line is used.
+//
+// pin is an optional fingerprint of the hub's key; see Pin. If pin is set, the Line
+// accepts only that key, and ignores the certificate's issuer, names and dates.
 func (l *Line) LogIn(secret, pin string) { l.login = login{l.nats.Name, secret, pin} }
 
 // Close closes the connection. The Line reconnects if it is used again.

@@ -37,8 +37,7 @@ const (
 
 // Answer responds to requests on the given subjects, which may contain wildcards. It
 // returns nil when ctx ends, and an error when the connection ends. The last token of a
-// request's subject is the sender's name, and the response goes only to that sender's
-// inbox.
+// request's subject is the sender's name. Only that sender gets the response.
 func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 	c, err := l.connect(ctx)
 	if err != nil {

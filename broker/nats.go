@@ -12,9 +12,10 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// NATS configures how a Broker uses the network. Set URL to use an external server, or
-// Listen to let clients connect to the embedded one, but not both. Only Listen, Subject,
-// Name, Replicas and the hosts in URL ever appear in messages.
+// NATS configures how a Broker uses the network. Set NATS.URL to use an external server,
+// or NATS.Listen to let clients connect to the embedded server, but not both. Logs and
+// errors show no secrets: they contain only Listen, Subject, Name, Replicas and the hosts
+// in URL.
 type NATS struct {
 	// URL is the address of an external server with JetStream, such as nats://host:4222,
 	// tls://user:password@host:4222, or wss://host/path for WebSocket. Separate the
@@ -27,27 +28,28 @@ type NATS struct {
 	// digits, '-' and '_', with dots between tokens. Logs that share a server need
 	// different prefixes. Defaults to "outlog".
 	Subject string
-	// Name identifies the log on an external server, and has 1 to 64 letters, digits, '-'
-	// and '_'. The stream is then named "OUTLOG_" + Name, and responses go to "_INBOX_" +
-	// Name, so that an operator can issue narrow credentials in advance. If empty, the
-	// stream is named after the log's id, and responses go to _INBOX.
+	// Name identifies the log on an external server. It makes the NATS names predictable,
+	// so that an operator can issue narrow credentials in advance. The stream is named
+	// "OUTLOG_" + Name, and responses go to "_INBOX_" + Name. Name has 1 to 64 letters,
+	// digits, '-' and '_'. If empty, the stream is named after the log's id, and
+	// responses go to _INBOX.
 	Name string
 	// Creds is the path of a credentials file (JWT and seed) for the external server, if
 	// it requires one.
 	Creds string
-	// Token is a secret of printable ASCII characters without spaces. With URL, it is the
-	// optional token of the external server. With Listen, it is the password of the user
-	// "outlog", which may read the stream. It is then required, and must have 16 to 72
-	// characters.
+	// Token is a secret of printable ASCII characters without spaces. If NATS.URL is set,
+	// Token is optional and is sent to the external server. If NATS.Listen is set, Token
+	// is required and has 16 to 72 characters. Clients then read the stream as the user
+	// "outlog", with Token as the password.
 	Token string
-	// CA is the path of a file with PEM certificates of authorities. With URL, they verify
-	// the server in place of the system's authorities. With Listen, every client must
-	// present a certificate that they have signed. If empty, the system's authorities are
-	// used, and clients need no certificate.
+	// CA is the path of a PEM file with certificate authorities. If NATS.URL is set, they
+	// verify the external server, instead of the system's authorities. If NATS.Listen is
+	// set, every client must present a certificate signed by one of them. If CA is empty,
+	// the system's authorities are used, and clients need no certificate.
 	CA string
-	// Cert and Key are the paths of a PEM certificate and its key. With URL, they are the
-	// optional client certificate. With Listen, they are the server's certificate, which
-	// is required unless the address is loopback.
+	// Cert and Key are the paths of a PEM certificate and its private key. If NATS.URL is
+	// set, they are an optional client certificate. If NATS.Listen is set, they are the
+	// embedded server's certificate, which is required unless the address is loopback.
 	Cert, Key string
 	// Listen is the host:port on which the embedded server accepts clients. Port 0 picks a
 	// free port, which Broker.Listening returns. If empty, the server opens no port.

@@ -11,8 +11,8 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Options configure a Broker. The zero value of every field but Dir and LogID
-// is its default.
+// Options configures a Broker. LogID is required, and so is Dir for an embedded server.
+// The zero value of every other field is its default.
 type Options struct {
 	// Dir is the directory in which the embedded server stores the stream. It is created
 	// with mode 0700. Only one broker may use it at a time, and the caller must ensure
@@ -22,8 +22,9 @@ type Options struct {
 	// and '_'. The stream is named after it, which keeps the messages of different logs
 	// apart. Required.
 	LogID string
-	// NATS selects an external server, or lets clients connect to the embedded one. By
-	// default, the server is embedded and opens no port.
+	// NATS configures network access. Set NATS.URL to use an external server. Set
+	// NATS.Listen to let clients connect to the embedded server. By default, the server
+	// is embedded and opens no port.
 	NATS NATS
 	// MaxAge is how long the stream keeps a message. It is at least 1 second, or -1 to
 	// keep messages forever. Defaults to 7 days.

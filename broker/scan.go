@@ -17,10 +17,10 @@ import (
 // come: the rest may have expired.
 const scanIdle = 10 * time.Second
 
-// Scan calls fn for each message of the stream in order, without its payload. It ends at
-// the message that was the last when Scan began. Messages that no relay wrote have an
-// empty LogID, and messages that expire during the scan may be left out. Each message
-// takes about 5 µs.
+// Scan calls fn for each message of the stream in order, without the payload. Messages
+// published after Scan began are not included, and messages that expire meanwhile may be
+// missed. LogID is "" in a message that was not published by an outlog relay. Each
+// message takes about 5 µs.
 //
 // Scan stops at the first error of fn and returns it. It may also return ctx's error,
 // ErrDown or ErrNoStream.
@@ -84,7 +84,7 @@ func (b *Broker) scan(ctx context.Context, seq, last uint64, retries int, fn fun
 }
 
 // PublishRaw publishes an arbitrary message to any subject, and waits for its
-// acknowledgement. It is for tests and tools that need a message that no relay wrote.
+// acknowledgement. It is for tests and tools that need to bypass the relay.
 func (b *Broker) PublishRaw(ctx context.Context, subject string, header map[string][]string, data []byte) error {
 	l, err := b.link(consumerName)
 	if err != nil {

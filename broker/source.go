@@ -25,8 +25,8 @@ const (
 	burst    = 3 * fewHints // more than can be on their way, so a skip never goes back
 )
 
-// Durable is the name of the NATS consumer through which a node's consumers read the
-// embedded server's stream. Other clients are not allowed to use it.
+// Durable is the name of the durable NATS consumer that a node uses on its embedded
+// server. Other clients are not allowed to use this name.
 const Durable = "consumers"
 
 // maxName bounds the name; the server allows 255 bytes.
@@ -52,13 +52,13 @@ type Source struct {
 
 var _ consumer.Source = (*Source)(nil)
 
-// Source returns a source that reads through the durable NATS consumer with the given
-// name. The first Fetch creates that consumer. Fetch recreates it after the stream was
-// rebuilt, or when it lags by more than 16,384 messages.
+// Source returns a source that reads the stream through a durable NATS consumer with the
+// given name. The first Fetch creates the NATS consumer. Fetch recreates it if the stream
+// was rebuilt, or if it lags by more than 16,384 messages.
 //
-// A new consumer starts at the sequence that startSeq returns, where 0 means the oldest
-// message. After a rebuild, it may also get earlier messages. A message that is not
-// acknowledged within Options.AckWait is delivered again.
+// A new NATS consumer starts at the sequence that startSeq returns, where 0 means the
+// oldest message. After a rebuild, it may also get earlier messages. A message that is
+// not acknowledged within Options.AckWait is delivered again.
 //
 // Fetch must be called from one goroutine at a time. Close, or the end of Run, releases
 // the source, but the durable consumer stays on the server.
@@ -66,13 +66,14 @@ func (b *Broker) Source(name string, startSeq func(ctx context.Context) (uint64,
 	return &Source{broker: b, name: token(name, maxName), durable: true, start: startSeq}
 }
 
-// Hints returns a source that only signals new events, for consumers that read the events
-// from the log. It uses no durable consumer and no acknowledgements, and of a burst of
-// messages it may deliver only the first few and the last. After an interruption it
-// resumes at startSeq, or after its last delivery if that is later.
+// Hints returns a source that only signals that there are new events. It is for consumers
+// that read the events themselves from the log. From a burst of messages, it may deliver
+// only the first few and the last. It needs no acknowledgements, and keeps no durable
+// state on the server. After an interruption, it resumes at startSeq or after its last
+// delivery, whichever is later.
 //
-// Each time it has connected to the stream, Fetch returns an empty result to show that the
-// stream is available. A broker supports one such source, under the name Durable.
+// After each connect, Fetch returns an empty result to show that the stream is available.
+// A broker supports only one such source, whose name is the constant Durable.
 //
 // For package node of this module.
 func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Source {
@@ -81,8 +82,8 @@ func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Sour
 }
 
 // Fetch waits for deliveries, and returns up to max of them. They are in stream order,
-// except for redeliveries. A delivery has only the position and the id of its event. Its
-// LogID is "" if no relay wrote the message.
+// except for redeliveries. A delivery has only the position and the id of its event.
+// Delivery.LogID is "" if the message was not published by an outlog relay.
 //
 // Errors: ctx's, ErrDown, ErrNoStream, ErrClosed, startSeq's, and the client library's.
 func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error) {

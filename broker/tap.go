@@ -17,7 +17,8 @@ import (
 // the client library does not say so.
 const tapMessages, tapBytes = 512, 8 << 20
 
-// Tap reads the stream with its payloads, for a mirror.
+// Tap reads the stream's messages, including their payloads. A mirror uses it to copy a
+// log.
 type Tap struct {
 	broker *Broker
 	look   relay.Publisher // to look at the stream
@@ -33,8 +34,9 @@ func (b *Broker) Tap() *Tap {
 	return &Tap{broker: b, look: &publisher{broker: b}}
 }
 
-// Fetch implements mirror.Source. Errors: ctx's error, ErrDown, ErrNoStream, and the
-// client library's.
+// Fetch returns up to max messages that follow the cursor place; see mirror.Source.
+//
+// Errors: ctx's error, ErrDown, ErrNoStream, and the client library's.
 func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.Message, error) {
 	if t.reader == nil {
 		if err := t.open(ctx, place); err != nil {
@@ -58,7 +60,8 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 	return out, nil
 }
 
-// Restart implements mirror.Source.
+// Restart makes the next Fetch start again from the cursor passed to it; see
+// mirror.Source.
 func (t *Tap) Restart() {
 	if t.reader != nil {
 		t.reader.end(ErrClosed)
@@ -69,7 +72,9 @@ func (t *Tap) Restart() {
 // Close ends the tap.
 func (t *Tap) Close() { t.Restart() }
 
-// Last implements mirror.Source. Errors: relay.ErrOutage, ErrNoStream.
+// Last returns the stream's last message; see mirror.Source.
+//
+// Errors: relay.ErrOutage, ErrNoStream.
 func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 	tail, err := t.look.Tail(ctx)
 	if err == nil && !tail.Exists {

@@ -16,7 +16,8 @@ import (
 	"outlog/store"
 )
 
-// Consumer applies the events of a log, each once, in order per aggregate.
+// Consumer reads a log and passes each event to a handler. It handles the events of one
+// aggregate in order, and records which events are done.
 type Consumer struct {
 	db     *store.DB
 	log    *outbox.Log
@@ -61,9 +62,9 @@ type Consumer struct {
 var (
 	// ErrRemoved is returned by Run when the consumer was removed while it ran.
 	ErrRemoved = errors.New("consumer was removed")
-	// ErrStuck is returned by Run when an Apply handler or Clear is still running
-	// Options.DrainTimeout after a stop. Run abandons that call, and nothing of its batch
-	// is stored. The caller should exit.
+	// ErrStuck is returned by Run when an Apply handler or Options.Clear blocks the
+	// shutdown for longer than Options.DrainTimeout. Run abandons that call, and its
+	// transaction is not committed. The caller should exit.
 	ErrStuck = errors.New("a handler does not return")
 )
 
@@ -92,10 +93,10 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 // Name returns the consumer's name.
 func (c *Consumer) Name() string { return c.opts.Name }
 
-// Run applies events until ctx ends, and then returns nil. At a stop, it finishes the
-// current batch and gives Do handlers Options.DrainTimeout to return. A stop never counts
-// as a failed attempt. While the database or the stream is unavailable, Run backs off and
-// tries again.
+// Run applies events until ctx ends, and then returns nil. Before it returns, it finishes
+// the current batch and waits up to Options.DrainTimeout for Do handlers. A call that the
+// shutdown interrupts does not count as a failed attempt. While the database or the
+// stream is unavailable, Run backs off and tries again.
 //
 // Only one instance of a consumer with Do routes may run at a time.
 //

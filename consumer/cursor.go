@@ -133,9 +133,9 @@ func (c *Consumer) end(ctx context.Context) error {
 	return errors.Join(failed, err)
 }
 
-// Recover marks all consumers of db as stopped. Call it after this process has become the
-// owner of db, and before any consumer runs. Otherwise a consumer that crashed, and that
-// this process does not start, would still appear to be running.
+// Recover marks all consumers of db as stopped, because a crash may have left them marked
+// as running. Call it after this process has become the owner of db, and before any
+// consumer runs.
 //
 // For package node of this module.
 func Recover(ctx context.Context, db *store.DB) error {
@@ -175,11 +175,11 @@ func (s Start) cursor(ctx context.Context, tx store.Querier) (int64, error) {
 	return s.position, nil
 }
 
-// Late notifies all consumers that a mirror has inserted an event below the end of its
-// log. Call it in the transaction that inserts the event.
+// Late notifies all consumers that a mirror has received the event r out of order, after
+// events with higher positions. Call it in the transaction that inserts r.
 //
-// A consumer that has already passed that position gets the event next, possibly after
-// later events of its aggregate. A consumer that has not passed it reads its current batch
+// A consumer that is already past the position of r gets r next. It may have handled
+// later events of the same aggregate by then. Any other consumer reads its current batch
 // again.
 //
 // For package mirror of this module.

@@ -10,8 +10,8 @@ import (
 	"outlog/store"
 )
 
-// ReleaseNext unblocks the first parked event of an aggregate, unless an earlier event
-// still blocks it. It returns the event's id, or "" if it unblocked none.
+// ReleaseNext lets the next waiting event of an aggregate run, unless an earlier event
+// still blocks it. It returns the id of the released event, or "" if there is none.
 //
 // Deprecated: outlog does it when a person redrives or discards a dead letter.
 func ReleaseNext(ctx context.Context, tx outbox.Execer, consumer string, a outbox.Aggregate, now time.Time) (eventID string, err error) {
@@ -22,7 +22,8 @@ func ReleaseNext(ctx context.Context, tx outbox.Execer, consumer string, a outbo
 	return q.NextIn(ctx, tx, a, now)
 }
 
-// Follower is a further event that a handler has finished in the same call.
+// Follower identifies an extra event that a Do handler processed along with the event
+// that it was called for. The handler gets such events from Following.
 //
 // Deprecated: see Following.
 type Follower struct {
@@ -33,9 +34,12 @@ type Follower struct {
 }
 
 // Following lets a Do handler process several events of an aggregate in one call. It
-// yields, in order, up to limit events that are in memory and wait only for the handler's
-// current event. ctx must be the handler's context. The handler lists the events that it
-// has finished in Response.Followers, and is called separately for the others.
+// yields the next events of the current event's aggregate, in order. It yields at most
+// limit events, and only those that are already in memory. ctx must be the handler's
+// context.
+//
+// The handler lists the events that it has finished in Response.Followers. Each remaining
+// event gets its own call later.
 //
 // Deprecated: it was meant for outlog's own targets, whose batches no longer need it.
 func Following(ctx context.Context, limit int) iter.Seq[Event[[]byte]] {

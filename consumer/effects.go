@@ -16,9 +16,9 @@ import (
 // the result. This file connects the two. If the consumer has only such routes, the dispatcher also
 // reads the log and moves the cursor; otherwise a batch parks their events for it.
 
-// Dispatched returns a route that sends events through t. It must be the consumer's only
-// route. The settings of t replace the Options of the same names, and may change while the
-// consumer runs.
+// Dispatched returns a route that delivers events to the target t. It must be the
+// consumer's only route. Each setting of t overrides the field of Options with the same
+// name. The settings may change while the consumer runs.
 //
 // For package internal/deliver of this module.
 func Dispatched(t dispatch.Target) Route {

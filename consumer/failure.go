@@ -51,10 +51,12 @@ func Outage(err error) error { return &verdict{err, dispatch.Outage, 0} }
 // attempt. Later events of the same aggregate wait for it, and all other events continue.
 func Later(err error, delay time.Duration) error { return &verdict{err, dispatch.Deferred, delay} }
 
-// Throttled says that the receiver is overloaded and asked for a delay, as the HTTP header
-// Retry-After does. No attempt is counted. The event is retried after the delay, but not
-// before a second or its usual back-off has passed. When the events of 8 aggregates in a row
-// are throttled, the whole consumer slows down, and speeds up gradually as calls succeed.
+// Throttled wraps a handler's error to say that the receiver is overloaded and asked for
+// a delay, for example with Retry-After. The failure does not count as an attempt. The
+// retry waits for the longest of delay, one second and the usual backoff.
+//
+// If 8 aggregates in a row are throttled, the whole consumer slows down. It speeds up
+// gradually as calls succeed.
 func Throttled(err error, delay time.Duration) error { return &verdict{err, dispatch.Throttled, delay} }
 
 // failure is a handler that did not succeed with an event. It keeps what the

@@ -19,9 +19,9 @@ import (
 //   - a reset, the only thing that moves a cursor back, undoes the effects of
 //     the events it will handle again, and lowers inbox_through to its target.
 
-// Forget deletes the inbox rows of the events whose positions are greater than after and
-// at most through. Call it in the transaction that prunes these events, before they are
-// deleted.
+// Forget deletes the consumers' records of having applied a range of events. The range is
+// after < position <= through. Call Forget before outbox.Log.Prune deletes these events,
+// in the same transaction.
 //
 // For package internal/engine/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
@@ -40,10 +40,13 @@ const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_throug
 	min(c.position, coalesce((SELECT min(position) - 1 FROM outlog_parked WHERE consumer = c.name), c.position)) - ?2
 	FROM outlog_consumers c, outlog_meta m WHERE c.name = ?1`
 
-// TrimInbox deletes old inbox rows of the named consumer, for up to limit events, and
-// reports whether more can be deleted. It keeps the rows of the last window positions
-// below the cursor and below the oldest parked event. It does nothing until at least limit
-// positions can be trimmed, so that an idle database is not written to.
+// TrimInbox deletes old rows from a consumer's inbox, the table that records which events
+// it has applied. One call covers up to limit events, and reports whether more rows can
+// be deleted.
+//
+// TrimInbox keeps the rows of the last window positions before the consumer's cursor. If
+// an earlier event is still unfinished, the window ends at that event instead. TrimInbox
+// does nothing until at least limit positions can be trimmed.
 //
 // For package internal/engine/retention of this module.
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
@@ -78,9 +81,9 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 	return more, nil
 }
 
-// TrimAttempts deletes up to limit records of failed attempts that are older than age, and
-// reports whether there may be more. It keeps the records of events that are parked or
-// were discarded.
+// TrimAttempts deletes up to limit records of failed attempts that are older than age. It
+// reports whether there may be more. It keeps the records of events that are still
+// unfinished or were discarded.
 //
 // For package internal/engine/retention of this module.
 func TrimAttempts(ctx context.Context, db *store.DB, age time.Duration, limit int) (more bool, err error) {

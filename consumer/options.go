@@ -46,9 +46,9 @@ func At(position int64) Start { return Start{kind: startAt, position: position} 
 
 // Options describes one consumer. Name, Start and Routes are required.
 type Options struct {
-	// Name identifies the consumer across restarts, because its cursor and inbox are
-	// stored under this name. It has 1 to 64 printable characters, and may contain spaces.
-	// "relay" and "relay:upstream" are reserved.
+	// Name identifies the consumer across restarts, because its progress is stored under
+	// this name. It has 1 to 64 printable characters, and may contain spaces. "relay" and
+	// "relay:upstream" are reserved.
 	Name string
 	// Start is where the consumer begins when it runs for the first time. After that, it
 	// resumes at its cursor.
@@ -62,21 +62,23 @@ type Options struct {
 	// BatchTime limits how long one transaction blocks other writers, from 1 ms to 1
 	// second. A batch always handles at least one event. Defaults to 10 ms.
 	BatchTime time.Duration
-	// MaxAttempts is the number of failed attempts after which an event is dead, from 1 to
-	// 1000. Defaults to 20, which takes 40 minutes with the default backoff. If the
-	// consumer has a Do route, it defaults to 25, which takes three days.
+	// MaxAttempts is the number of failed attempts after which an event becomes a dead
+	// letter, from 1 to 1000. Defaults to 20, which takes 40 minutes with the default
+	// backoff. If the consumer has a Do route, it defaults to 25, which takes three days.
 	//
-	// An error wrapped with Outage does not count as an attempt. Other errors do not count
-	// either while the events of 20 or more aggregates fail and none succeeds.
+	// Failures during an outage do not count as attempts. A handler reports an outage
+	// with Outage. The consumer also assumes an outage while 20 or more aggregates fail
+	// and none succeeds.
 	MaxAttempts int
 	// BackoffMin and BackoffMax set the delay before a retry. The delay starts at
 	// BackoffMin and doubles with each attempt up to BackoffMax, and is shortened by up to
 	// 20% at random. BackoffMin defaults to 100 ms. BackoffMax defaults to 5 minutes, or
 	// to 12 hours if the consumer has a Do route, and is never less than BackoffMin.
 	BackoffMin, BackoffMax time.Duration
-	// OnDead says whether the later events of an aggregate wait for a dead event. With
-	// Block, they wait until it is retried or discarded. With Skip, they continue without
-	// it, which gives up their order. Defaults to Block.
+	// OnDead says what happens to an aggregate's later events when an event runs out of
+	// attempts. With Block, they wait until an operator retries or discards that event.
+	// With Skip, they are handled without it, so order is not guaranteed. Defaults to
+	// Block.
 	OnDead OnDead
 	// Concurrency is the maximum number of Do handlers that run at once, from 1 to 1024.
 	// Defaults to 8.
@@ -84,50 +86,52 @@ type Options struct {
 	// Rate limits the calls of Do handlers per second, from 0.00001 to 1,000,000. The calls
 	// are evenly spaced, and retries count too. If zero, there is no limit.
 	Rate float64
-	// DueBy is for programs that run once and exit. If set, the consumer retries only the
-	// failed events that were due by this time, which must be in the past. An event that
-	// fails again waits for the next Run. A consumer with only Do routes then never backs
-	// off as a whole.
+	// DueBy limits retries, for programs that work off a backlog and then exit. If set,
+	// the consumer retries a failed event only if the retry was due by this time. DueBy
+	// must be in the past. An event that fails again waits for the next Run. If the
+	// consumer has only Do routes, failures then never make the whole consumer back off.
 	DueBy time.Time
-	// Room returns how many more Do handlers may start now, for example the number of idle
-	// workers. This limit applies in addition to Concurrency. Room is called often and
-	// must not block. Its result must account for a call as soon as the handler has been
-	// entered. If nil, only Concurrency limits the calls.
+	// Room lets the application limit Do handlers dynamically, in addition to
+	// Concurrency. It returns how many more handlers may start now, for example the
+	// number of idle workers. The result must drop as soon as a handler starts. Room is
+	// called often and must not block. If nil, only Concurrency limits the calls.
 	Room func() int
-	// RoomMade signals that the result of Room has grown, so that the consumer calls Room
-	// again at once. Without it, the consumer does so within Poll. A channel with capacity
-	// 1 and a non-blocking send are enough.
+	// RoomMade wakes the consumer when more Do handlers may start. Send on it whenever
+	// the result of Options.Room grows. A non-blocking send on a channel with capacity 1
+	// is enough. If nil, the consumer notices the change within Options.Poll.
 	RoomMade <-chan struct{}
-	// OutOfProcess says that the Do handlers only forward their events to another process.
-	// If this process crashes, the events in flight are then not suspected of having
-	// caused the crash.
+	// OutOfProcess says that the Do handlers only forward their events to another
+	// process, so an event cannot crash the consumer. By default, the events in flight
+	// during a crash are suspected of having caused it. OutOfProcess turns that off.
 	OutOfProcess bool
-	// HandlerTimeout is the time after which the context of a Do handler is cancelled,
-	// from 1 ms to 24 hours. Defaults to 30 seconds.
+	// HandlerTimeout limits one call of a Do handler, from 1 ms to 24 hours. The
+	// handler's context is then cancelled. Defaults to 30 seconds.
 	//
-	// An Apply handler that exceeds it is only logged at first. After ten times this long,
-	// and at least 5 minutes, the handler is abandoned: its writes are undone and its
-	// event is dead. A command that changes a consumer interrupts such a handler within
-	// seconds.
+	// An Apply handler gets more time. After HandlerTimeout, the consumer only logs the
+	// delay. After ten times HandlerTimeout, but at least 5 minutes, the consumer
+	// abandons the handler. The handler's writes are then undone, and its event becomes a
+	// dead letter. An operator's command that changes a consumer interrupts such a
+	// handler within seconds.
 	HandlerTimeout time.Duration
-	// DrainTimeout is how long a stop waits for running handlers and Clear, from 1 ms to
-	// 10 minutes. A reset waits six times as long for running Do handlers. Defaults to 5
-	// seconds.
+	// DrainTimeout is how long a shutdown waits for running handlers and for
+	// Options.Clear, from 1 ms to 10 minutes. A reset of the consumer waits six times as
+	// long for running Do handlers. Defaults to 5 seconds.
 	DrainTimeout time.Duration
-	// NewTypes says what happens at a start if a route was added for an event type whose
-	// events the consumer has already passed. Defaults to Refuse.
+	// NewTypes says what Run does if you add a route to an existing consumer, and the
+	// consumer has already skipped events of that type. Defaults to Refuse.
 	NewTypes NewTypes
-	// Clear must undo the effects of all events whose positions are greater than after,
-	// and of no others. It runs in the transaction that resets the consumer. If nil, the
-	// consumer cannot be reset to an earlier position.
+	// Clear undoes the handlers' effects when the consumer is reset to an earlier
+	// position. It must undo exactly the events with a position greater than after. It
+	// runs in the transaction of the reset. If nil, the consumer cannot be reset to an
+	// earlier position.
 	Clear func(ctx context.Context, tx *store.Tx, after int64) error
-	// ClearAll says that Clear always undoes the effects of all events. The consumer can
-	// then be rewound only to the beginning, and not at all once an event that it has
-	// handled is pruned.
+	// ClearAll says that Options.Clear ignores its position and always undoes all events.
+	// The consumer can then be reset only to the beginning of the log. Even that is
+	// refused once retention has deleted an event that the consumer handled.
 	ClearAll bool
-	// Poll is how often the consumer checks the log and the requests of operators, from
-	// 10 ms to 1 minute. While nothing is committed, it checks only once a minute, and
-	// again within Poll of the next commit. Defaults to 1 second.
+	// Poll is how often the consumer checks for new events and for operators' requests,
+	// from 10 ms to 1 minute. While the database has no commits, the consumer checks only
+	// once a minute. It notices the next commit within Poll. Defaults to 1 second.
 	Poll time.Duration
 	// TracerProvider creates a span for each handler call whose event is part of a trace.
 	// If nil, no spans are created, but the events that a handler appends still belong to
@@ -151,16 +155,17 @@ const (
 	Skip
 )
 
-// NewTypes says what happens when a consumer gets a route for a new event type, and its
-// cursor has already passed events of that type.
+// NewTypes says what Run does if a route is added to an existing consumer, and the
+// consumer has already skipped events of that type.
 type NewTypes int
 
 const (
-	// Refuse makes Run return ErrNewTypes.
+	// Refuse makes Run return ErrNewTypes, so that events of a newly routed type are not
+	// missed silently.
 	Refuse NewTypes = iota
-	// FromNow handles the new type from the consumer's cursor on. Earlier events of the
-	// type are skipped unless the consumer is reset. The outlog command's lists and
-	// `outlog verify` show what was skipped.
+	// FromNow handles a newly routed event type from the consumer's current position on.
+	// Earlier events of that type stay skipped unless the consumer is reset. The outlog
+	// command's lists and `outlog verify` show what was skipped.
 	FromNow
 )
 
@@ -169,10 +174,10 @@ func (d OnDead) String() string { return [...]string{"block", "skip"}[d] }
 var (
 	// ErrInvalidOption is returned for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
-	// ErrNewTypes is returned by Run when the consumer has a route for a new event type,
-	// and its cursor has already passed events of that type. The caller should handle the
-	// type in another consumer, reset this one, or skip those events by setting
-	// Options.NewTypes to FromNow.
+	// ErrNewTypes is returned by Run when a route was added to an existing consumer, and
+	// the consumer has already skipped events of that type. To handle those events, use
+	// another consumer or reset this one. To leave them skipped, set Options.NewTypes to
+	// FromNow.
 	ErrNewTypes = errors.New("consumer has routes for new event types")
 	// ErrPruned is returned when a start position or a reset needs events that were
 	// already pruned. The caller should start at the oldest event in the log or later.

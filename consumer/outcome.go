@@ -31,7 +31,8 @@ type Outcome struct {
 
 // Parked describes an event that a consumer has set aside, for example to retry it.
 type Parked struct {
-	// State is "running", "retrying", "blocked", "delayed" or "dead".
+	// State says why the event is not finished: "running", "retrying", "blocked" (behind
+	// an earlier event), "delayed" or "dead".
 	State     string `json:"state"`
 	Attempts  int64  `json:"attempts"`
 	LastError string `json:"last_error"`
@@ -98,9 +99,9 @@ func instant(micros sql.Null[int64]) *time.Time {
 // aggregate, has failed. The caller should stop waiting for it.
 var ErrParked = errors.New("event is parked")
 
-// WaitApplied blocks until the consumer has finished the event at position. It returns nil
-// if the event was applied or discarded, or if the consumer has no route for it. It keeps
-// waiting while the event's Do handler is running or waits for its turn.
+// WaitApplied blocks until the consumer has finished the event at position. It returns
+// nil if the event was applied or discarded, or if the consumer has no route for it. It
+// keeps waiting while the event's Do handler is running or has not started yet.
 //
 // It returns ErrParked if the event or an earlier event of its aggregate has failed, and
 // ctx's error if ctx ends first.

@@ -12,21 +12,20 @@ import (
 // Removed says what Remove has deleted.
 type Removed struct {
 	Consumer string `json:"consumer"`
-	// Inbox is the number of inbox rows deleted. They recorded the events that the
-	// consumer had applied.
+	// Inbox is the number of deleted rows that recorded which events the consumer had
+	// applied.
 	Inbox int64 `json:"inbox"`
-	// Parked is the number of parked events that were dropped without being applied. They
-	// remain in the history.
+	// Parked is the number of unfinished events that were dropped, such as pending
+	// retries and dead letters. They remain in the history.
 	Parked int64 `json:"parked"`
 }
 
-// Remove deletes the stored state of a consumer, so that it no longer blocks pruning. The
-// consumer must not be running. Its effects in the application's tables stay. A consumer
+// Remove deletes the stored state of a consumer, so that the log no longer keeps events
+// for it. The consumer must not be running. Rows that its handlers wrote stay. A consumer
 // that later runs under the same name starts as a new one.
 //
-// If the consumer has many records of applied events, Remove deletes them in several
-// transactions. If it is interrupted, the rest is deleted by the next Remove, or before a
-// new consumer of the same name starts.
+// Remove may need several transactions. If it is interrupted, the next Remove finishes
+// the work. So does the start of a new consumer with the same name.
 //
 // Errors: ErrUnknown, or the store's.
 //

@@ -24,23 +24,23 @@ import (
 type ResetRequest struct {
 	// To is the new cursor: "beginning", "now" or a position.
 	To string `json:"to"`
-	// Force allows the reset of a consumer that appends events. The events that it has
-	// appended stay in the log. They are not appended again, as long as the handler
-	// produces the same events.
+	// Force allows the reset even if the consumer's handlers append events. The events
+	// that they appended earlier stay in the log. A handler that produces the same events
+	// again creates no duplicates.
 	Force bool `json:"force,omitempty"`
-	// KeepDiscarded leaves discarded events discarded; otherwise they are
-	// handled again.
+	// KeepDiscarded makes the consumer still skip the events that an operator has
+	// discarded. By default, a reset delivers them again.
 	KeepDiscarded bool `json:"keep_discarded,omitempty"`
 	// Reason is an optional note that is stored in the history.
 	Reason string `json:"reason,omitempty"`
 }
 
 var (
-	// ErrNoClear is returned for a reset to an earlier position of a consumer
-	// that cannot undo its effects.
+	// ErrNoClear is returned when a consumer without Options.Clear is reset to an earlier
+	// position. Such a consumer cannot undo its effects.
 	ErrNoClear = errors.New("consumer has no Clear and cannot be reset to an earlier position")
-	// ErrAppends is returned for a reset of a consumer that appends events,
-	// unless it is forced.
+	// ErrAppends is returned when a reset is refused because the consumer's handlers
+	// append events. Set ResetRequest.Force to reset it anyway.
 	ErrAppends = errors.New("consumer appends events; force the reset")
 	// ErrEffectsRunning is returned for a reset when running Do handlers do not return in
 	// time. The caller should try again.
@@ -234,8 +234,9 @@ func recordSkip(ctx context.Context, tx *store.Tx, name, eventType string, after
 	return err
 }
 
-// RequestReset asks the program that handles a consumer to reset it, and
-// returns the request's id for AwaitReset.
+// RequestReset stores a request to reset the named consumer. The program that runs the
+// consumer executes the request. Pass the returned id to AwaitReset to wait for the
+// result.
 func RequestReset(ctx context.Context, tx outbox.Execer, name string, q ResetRequest, now time.Time) (id int64, err error) {
 	argument, err := json.Marshal(q)
 	if err != nil {

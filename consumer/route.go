@@ -58,13 +58,13 @@ func (r Route) Type() string { return r.eventType }
 // once. The handler must write only through tx, and must not wait for anything else,
 // because all other writers wait for it.
 //
-// An error undoes the handler's writes and parks the event for a retry. Later events of
-// the same aggregate wait for it, and other aggregates continue. See Permanent, RetryAfter
-// and Outage.
+// If the handler returns an error, its writes are undone and the event is retried later.
+// Later events of the same aggregate wait for it, and other aggregates continue. See
+// Permanent, RetryAfter and Outage.
 //
-// The payload is decoded as JSON, and an event that cannot be decoded is dead at once.
-// Events that the handler appends get ids derived from e, so that applying e again appends
-// nothing new.
+// The payload is decoded as JSON. An event that cannot be decoded becomes a dead letter
+// at once. Events that the handler appends get ids derived from e, so applying e again
+// appends nothing new.
 func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.Tx, e Event[T]) error) Route {
 	if handler == nil {
 		return Route{eventType: eventType}
@@ -78,15 +78,15 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 	}}
 }
 
-// Do routes the events of a type to a handler whose effect is outside the database. The
-// handler is called at least once per event, so pass e.ID to the receiver as the
-// idempotency key. The events of an aggregate are handled in order, and different
-// aggregates concurrently. ctx is cancelled after Options.HandlerTimeout, or
-// Options.DrainTimeout after a stop.
+// Do routes the events of a type to a handler that acts outside the database. The handler
+// is called at least once per event, so pass e.ID to the receiver as the idempotency key.
+// The events of an aggregate are handled in order, and different aggregates concurrently.
+// ctx is cancelled after Options.HandlerTimeout. During a shutdown, it is cancelled after
+// Options.DrainTimeout.
 //
-// An error parks the event; see Permanent, RetryAfter and Outage. Events that
-// the handler appends under ctx get ids derived from e, so that a second call
-// appends nothing new.
+// If the handler returns an error, the event is retried later; see Permanent, RetryAfter
+// and Outage. Events that the handler appends with ctx get ids derived from e, so a
+// second call appends nothing new.
 func Do[T any](eventType string, handler func(ctx context.Context, e Event[T]) error) Route {
 	if handler == nil {
 		return Route{eventType: eventType}
@@ -101,9 +101,9 @@ func Do[T any](eventType string, handler func(ctx context.Context, e Event[T]) e
 // matches any text, including none. An empty list matches all types. A route for a single
 // type takes precedence over DoAny.
 //
-// A matching type that first appears later is handled from its first event on. A type that
-// is added to the list is handled from the consumer's cursor on, regardless of
-// Options.NewTypes.
+// If you add a type to the list later, the consumer handles it from its current position
+// on, regardless of Options.NewTypes. A new type that already matches the list is handled
+// from its first event.
 func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) error) Route {
 	if len(types) == 0 {
 		types = []string{"*"}
@@ -206,12 +206,11 @@ var (
 )
 
 // Takes returns an SQL condition that is true if a consumer has a route for an event's
-// type. Both arguments are SQL expressions: eventType for the event's type, and types for
-// the consumer's column of that name. The condition is a plain look-up for a consumer
-// without wildcards.
+// type. Both arguments are SQL expressions. eventType yields the event's type, and types
+// yields the column outlog_consumers.types.
 //
-// eventType may refer to a column named type, id or value. The condition never evaluates
-// it inside a query on json_each, whose own columns have these names.
+// eventType may safely refer to a column named type, id or value, although json_each has
+// columns with these names.
 //
 // For packages internal/admin, internal/cli and internal/service/run of this module.
 func Takes(eventType, types string) string {

@@ -14,13 +14,13 @@ import (
 
 // Delivery is one message that a Source has read from the stream.
 type Delivery struct {
-	// LogID is the id of the log that the message claims to come from, or "" if no relay
-	// wrote the message.
+	// LogID is the id of the source log, as stated in the message. It is "" if the
+	// message was not published by an outlog relay.
 	LogID string
 	// Seq is the message's stream sequence.
 	Seq uint64
-	// Record identifies the event by its Position and EventID. The consumer reads the
-	// other fields from the log.
+	// Record identifies the event. Only Record.Position and Record.EventID are needed,
+	// because the consumer reads the rest from the log.
 	Record outbox.Record
 	// Ack acknowledges this delivery and all earlier ones from the same Source. It does
 	// not wait for the broker.
@@ -138,9 +138,8 @@ func isRow(rows []outbox.Record, d outbox.Record) bool {
 	return found && rows[i].EventID == d.EventID
 }
 
-// Shared lets several consumers of a log use one Source. Each message is then fetched only
-// once, which matters because fetching it costs as much processor time as applying an
-// event.
+// Shared lets several consumers of a log use one Source. Each message is then fetched
+// only once, which saves processor time.
 //
 // A delivery is acknowledged as soon as all consumers have been notified, so a slow or
 // paused consumer does not block the others.
@@ -170,8 +169,8 @@ func (s *Shared) Source() Source {
 	return b
 }
 
-// Leave removes a source that Source has returned, so that no more deliveries are buffered
-// for it.
+// Leave unregisters a source that Shared.Source returned. No more deliveries are buffered
+// for that source.
 func (s *Shared) Leave(source Source) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

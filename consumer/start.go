@@ -8,9 +8,9 @@ import (
 	"outlog/store"
 )
 
-// Check reports whether the named consumer can start at s, and returns the error that Run
-// would. It returns nil for a consumer that has run before, because that resumes at its
-// cursor.
+// Check returns an error if the named consumer cannot start at s. Run would return the
+// same error. A consumer that has run before always passes, because it ignores s and
+// resumes at its cursor.
 //
 // Errors: ErrPruned, ErrInvalidOption for a position beyond the newest event, or the store's.
 func (s Start) Check(ctx context.Context, q store.Querier, name string) error {

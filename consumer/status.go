@@ -14,22 +14,26 @@ import (
 // Status is a snapshot of a consumer's state, for operators and metrics.
 type Status struct {
 	Name string
-	// Position is the consumer's cursor.
+	// Position is the consumer's cursor: the log position up to which it has read.
 	Position int64
-	// MovedAt is when the cursor last moved, an event was last applied, or Run began.
+	// MovedAt is when the consumer last made progress, by moving its cursor or applying
+	// an event. Before any progress, it is when Run began.
 	MovedAt time.Time
 	// Paused reports whether an operator has paused the consumer.
 	Paused bool
-	// PausedSince is when the consumer began to back off by itself, or zero if it is not
-	// backing off. PausedReason says why.
+	// PausedSince is when the consumer began to back off because of failures, or zero if
+	// it is not backing off. It is unrelated to a pause by an operator. PausedReason says
+	// why the consumer backs off.
 	PausedSince  time.Time
 	PausedReason string
 	// Applied counts the events that this process has applied, except those that a handler
 	// skipped.
 	Applied int64
-	// Parked counts the events that this process has parked.
+	// Parked counts the events that this process has set aside for later, for example to
+	// retry them.
 	Parked int64
-	// Failed counts the failures that counted as an attempt.
+	// Failed counts the handler failures that used up one of an event's
+	// Options.MaxAttempts.
 	Failed int64
 	// Outages counts the failures that were treated as an outage, and so did not count as
 	// an attempt.
@@ -48,12 +52,13 @@ type Status struct {
 	TroubleSince time.Time
 	// LastError is the latest error of the failing database.
 	LastError string
-	// Handling is the type and id of the event that has been in a handler the longest, or
-	// "" if no handler is running. HandlingFor says for how long.
+	// Handling identifies the longest-running handler call by its event's type and id. It
+	// is "" if no handler is running. HandlingFor is how long that call has been running.
 	Handling    string
 	HandlingFor time.Duration
-	// Overdue reports whether that handler has run too long: more than a second for Apply,
-	// or more than Options.HandlerTimeout for Do.
+	// Overdue reports whether the longest-running handler call has taken too long. The
+	// limit is one second for an Apply handler, and Options.HandlerTimeout for a Do
+	// handler.
 	Overdue bool
 	// NoRoom reports whether Options.Room prevents the next Do handler from starting.
 	NoRoom bool
@@ -62,26 +67,28 @@ type Status struct {
 	ActiveSince time.Time
 	// LastSuccessAt is when a handler last succeeded, or zero if none has.
 	LastSuccessAt time.Time
-	// LastFailureAt is when the latest call failed. It is zero if that call succeeded or
-	// returned Later.
+	// LastFailureAt is the time of the latest handler call, if that call failed. It is
+	// zero if the call succeeded, or postponed its event with Later.
 	LastFailureAt time.Time
-	// LastFailure is the error of that call.
+	// LastFailure is the error of the handler call that failed at LastFailureAt.
 	LastFailure string
-	// SameFailureSince is the time since which all calls have failed with the same first
-	// line in their error.
+	// SameFailureSince is when handler calls began to fail with the current error. Errors
+	// count as the same if their first lines are equal.
 	SameFailureSince time.Time
-	// Down reports whether the latest call returned Outage, or so many calls returned
-	// Throttled that the consumer only sends single probes.
+	// Down reports whether the handler's receiver seems to be down. It is true if the
+	// latest call returned Outage. It is also true if repeated Throttled errors have
+	// reduced the consumer to one trial call at a time.
 	Down bool
 	// Running is the number of handler calls in progress.
 	Running int
-	// Throttled reports whether events that are due are delayed by Options.Rate, or by the
-	// slowdown after Throttled errors.
+	// Throttled reports whether a rate limit is holding events back. The limit is either
+	// Options.Rate, or the automatic slowdown after handlers return Throttled errors.
 	Throttled bool
 
-	// Latency is a histogram of the time from an event's append until its result was
-	// stored. Handlers is a histogram of the time spent in handlers. Both are in seconds,
-	// and cover the events that this process has handled.
+	// Latency and Handlers are histograms, in seconds, of the events that this process
+	// has handled:
+	//   - Latency measures from the append of an event to the commit of its result.
+	//   - Handlers measures the time spent in handlers.
 	Latency, Handlers observe.Snapshot
 }
 

@@ -41,14 +41,14 @@ func (t Type[T]) Event(aggregateID string, data T) outbox.Event {
 	return outbox.Event{AggregateType: t.aggregateType, AggregateID: aggregateID, Type: t.name, Data: data}
 }
 
-// Apply routes the events to a handler whose effect is in the database; see
-// consumer.Apply.
+// Apply returns a route that passes events of this type to handler. Use it for a handler
+// that writes to the database; see consumer.Apply.
 func (t Type[T]) Apply(handler func(ctx context.Context, tx *store.Tx, e consumer.Event[T]) error) consumer.Route {
 	return consumer.Apply(t.name, handler)
 }
 
-// Do routes the events to a handler whose effect is outside the database; see
-// consumer.Do.
+// Do returns a route that passes events of this type to handler. Use it for a handler
+// that acts outside the database; see consumer.Do.
 func (t Type[T]) Do(handler func(ctx context.Context, e consumer.Event[T]) error) consumer.Route {
 	return consumer.Do(t.name, handler)
 }

@@ -14,22 +14,22 @@ var (
 	// up in the original log, and continue without them by setting Options.AcceptGap. See
 	// GapError.
 	ErrGap = errors.New("events are missing on the stream")
-	// ErrDiverged is returned by Run when the stream's events contradict the mirror's.
-	// Either the original log was restored from an older backup and has had other events
-	// since, or it is a different log. The mirror cannot undo what it has applied, so the
-	// caller should start a new mirror. See DivergedError.
+	// ErrDiverged is returned by Run when the stream's events contradict the events that
+	// the mirror already has. Either the original log was restored from an older backup,
+	// or the stream carries a different log. A mirror cannot undo events, so the caller
+	// should start a new mirror. See DivergedError.
 	ErrDiverged = errors.New("the stream's events differ from the mirror's")
 )
 
-// GapError says between which two messages of the stream events are missing. Only its
-// sequences are exact. Its positions may be misleading, because an event that was
-// published late can have any position.
+// GapError describes a range of stream messages that a mirror has missed. The missing
+// messages lie between the sequences AfterSeq and Seq. The log positions in the error are
+// only a guide, because events can be published out of log order.
 type GapError struct {
 	// After is the highest position in the mirror.
 	After int64
 	// Before is the position of the first message after the gap.
 	Before int64
-	// Prev is the position of the missing event that preceded that message on the stream.
+	// Prev is the log position of the last missing event, just before the end of the gap.
 	Prev int64
 	// AfterSeq is the last sequence that the mirror has seen.
 	AfterSeq uint64

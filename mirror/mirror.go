@@ -15,7 +15,7 @@ import (
 	"outlog/store"
 )
 
-// Mirror fills a log from a stream.
+// Mirror keeps a local copy of another node's log, by reading that node's stream.
 type Mirror struct {
 	db     *store.DB
 	log    *outbox.Log
@@ -32,8 +32,8 @@ type Mirror struct {
 	status atomic.Pointer[Status]
 }
 
-// New returns a mirror that fills log, which outbox.OpenMirror has opened. It does no
-// I/O.
+// New returns a mirror that copies events from source into log. Open log with
+// outbox.OpenMirror. New does no I/O.
 func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Mirror, error) {
 	if err := o.Check(); err != nil {
 		return nil, err

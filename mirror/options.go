@@ -14,9 +14,10 @@ type Options struct {
 	// Now makes a new mirror start after the stream's last message. By default, it starts
 	// with the log's first event.
 	Now bool
-	// AcceptGap lets the mirror continue after one gap, and record the events that it left
-	// out. Set it to GapError.Before, the first position after the gap. Any other gap
-	// still ends Run. If zero, no gap is accepted.
+	// AcceptGap lets the mirror continue although some events are missing from the
+	// stream. Set it to GapError.Before from the error that Run returned. The mirror then
+	// skips that one gap and records it. Any other gap still ends Run. If zero, no gap is
+	// accepted.
 	AcceptGap int64
 	// Logger receives the mirror's messages. If nil, they are discarded.
 	Logger *slog.Logger

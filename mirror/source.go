@@ -8,12 +8,13 @@ import (
 
 // Message is one message of the stream.
 type Message struct {
-	// LogID is the id of the log that the message claims to come from, or "" if no relay
-	// wrote the message.
+	// LogID is the id of the source log, as stated in the message. It is "" if the
+	// message was not published by an outlog relay.
 	LogID string
-	// Seq is its sequence on the stream.
+	// Seq is the message's sequence number on the stream.
 	Seq uint64
-	// Prev is the position of the message before it on the stream, 0 for the first.
+	// Prev is the log position of the previous event on the stream, or 0 for the first
+	// message.
 	Prev int64
 	// Record is the event, with its payload.
 	Record outbox.Record
@@ -25,14 +26,16 @@ func (m *Message) place() outbox.Place { return outbox.Place{EventID: m.Record.E
 type Source interface {
 	// Fetch returns up to max messages in stream order, and waits if there are none yet.
 	//
-	// The first call only connects, and returns no messages. So does the first call after
-	// an error or Restart. Reading then continues after place, or at the oldest message if
-	// the stream no longer has that one.
+	// The first call only connects, and returns no messages. The same is true after an
+	// error or Restart. place is the mirror's cursor, and reading continues after that
+	// message. If the stream no longer has that message, reading starts at the oldest
+	// one.
 	//
 	// Fetch returns ctx's error when ctx ends. Any other error means that the broker is
 	// down or the stream is missing, and the caller backs off and calls again.
 	Fetch(ctx context.Context, place outbox.Place, max int) ([]Message, error)
-	// Restart makes the next Fetch start again from the place that it is given.
+	// Restart drops the current read position. The next Fetch starts from the cursor
+	// passed to it.
 	Restart()
 	// Last returns the last message of the stream. If the stream is empty, the result has
 	// only Seq, which is the last sequence that was assigned.

@@ -14,7 +14,7 @@ type Status struct {
 	Late int64
 	// Seen counts the messages whose events the mirror already had.
 	Seen int64
-	// Foreign counts the messages that no relay wrote.
+	// Foreign counts the stream messages that were not published by an outlog relay.
 	Foreign int64
 	// OutageSince is when the stream or the database became unavailable, or zero if both
 	// work.

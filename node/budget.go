@@ -17,10 +17,11 @@ import (
 	"outlog/store"
 )
 
-// ErrDiskBudget is returned by Append when only the reserve of Options.MaxDisk, or of the
-// disk itself, is left. Consumers and pruning keep working, and handlers can still append.
-// The caller should try again later, and an operator should prune the log or provide more
-// space. It matches store.ErrUnavailable.
+// ErrDiskBudget is returned by Append when the node has nearly reached Options.MaxDisk,
+// or the disk is nearly full. The remaining space is reserved, so that consumers and
+// pruning keep working and handlers can still append. The caller should try again later.
+// An operator should prune the log or provide more space. ErrDiskBudget matches
+// store.ErrUnavailable.
 var ErrDiskBudget = fmt.Errorf("%w: the disk budget is used up", store.ErrUnavailable)
 
 // budget watches how much of Options.MaxDisk is used.

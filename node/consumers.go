@@ -64,9 +64,10 @@ func (n *Node) Handle(o consumer.Options) error {
 	return nil
 }
 
-// StopConsumer stops one consumer cleanly, while the others keep running. Its cursor is
-// kept, so Handle with the same name resumes there. If ctx ends first, the consumer still
-// stops, and its name stays in use until it has.
+// StopConsumer stops one consumer cleanly, while the others keep running. Call Handle
+// with the same name to resume where the consumer stopped. If ctx ends first,
+// StopConsumer returns and the consumer finishes stopping in the background. The name
+// cannot be reused until then.
 //
 // Errors: ErrNoConsumer, ctx's.
 func (n *Node) StopConsumer(ctx context.Context, name string) error {
@@ -99,9 +100,9 @@ func (n *Node) StopConsumer(ctx context.Context, name string) error {
 	}
 }
 
-// RemoveConsumer stops a consumer if the node runs it, and deletes its stored state, so
-// that it no longer blocks pruning. Its effects in the application's tables stay. A
-// consumer that later runs under the same name starts as a new one.
+// RemoveConsumer stops a consumer if it is running, and deletes its stored state. The log
+// then no longer keeps events for it. Rows that its handlers wrote stay. A consumer that
+// later runs under the same name starts as a new one.
 //
 // Errors: consumer.ErrUnknown, ctx's.
 func (n *Node) RemoveConsumer(ctx context.Context, name string) error {

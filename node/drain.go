@@ -16,13 +16,14 @@ import (
 // drainPoll is how often Drain polls: the stream's progress comes without a signal.
 const drainPoll = time.Second
 
-// Drain blocks until the node is idle and all its work is stored. That means that every
-// event is either published and applied, or parked; that the stream has delivered all its
-// messages; and that no Do handler is running. Drain waits for a parked event only if its
-// next attempt is due before ctx's deadline.
+// Drain blocks until the node has finished all work that it can do before ctx's deadline.
+// It is meant for tests, and for programs that are about to exit. Concurrent appends make
+// it wait longer.
 //
-// It is meant for tests, and for programs that want to finish all work before they exit.
-// Concurrent appends make it wait longer.
+// Drain waits until events are published, delivered and applied, and until running Do
+// handlers have returned. It also waits for retries and delayed events that are due
+// before the deadline. It does not wait for those that are due later, for dead letters,
+// or for events blocked behind either.
 //
 // If ctx ends first, Drain returns ctx's error with a description of the remaining work.
 // It returns ErrNotRunning if the node is not running.

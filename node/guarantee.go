@@ -7,8 +7,8 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Guarantee describes in a sentence which failures a committed Update survives. full
-// reports whether it survives a power loss without reservation.
+// Guarantee describes how durable a committed Update is. text is a sentence for display.
+// full is true if commits always survive a power loss.
 func (n *Node) Guarantee() (text string, full bool) { return n.opts.Guarantee() }
 
 // Guarantee returns what Node.Guarantee would return for a node with these options.

@@ -69,7 +69,8 @@ func (n *Node) closeHeadquarters() {
 	}
 }
 
-// HubAddress returns the host and port on which the hub of Options.Hub listens, "" without one.
+// HubAddress returns the host and port on which this node accepts connections from sites
+// (remote nodes). It returns "" if Options.Hub is not set.
 func (n *Node) HubAddress() string { return n.hubAddress }
 
 // checkHeadquarters checks the options that make the node a headquarters.

@@ -17,19 +17,21 @@ import (
 	"outlog/store"
 )
 
-// Reason is one health problem or warning, with its component, start, severity and advice.
+// Reason describes one health problem or warning. It gives the affected component, the
+// start time, the severity and advice.
 type Reason = health.Reason
 
 // healthWithin bounds the reads of Health, which must also answer while the database is in
 // trouble.
 const healthWithin = 2 * time.Second
 
-// NotReady returns the reasons why writes fail or a whole consumer is stalled, as
-// sentences. A consumer is stalled when an event has waited for 30 seconds and none was
-// handled meanwhile.
+// NotReady lists the reasons why the node is not ready, as sentences. The list is empty
+// if the node is ready.
 //
-// The list is empty if the node is ready. A paused consumer, a single failing aggregate or
-// a dead event does not make the node unready; use Health to see those.
+// A node is not ready if writes fail or a whole consumer is stalled. A consumer is
+// stalled if it has handled nothing while an event waited for 30 seconds. A paused
+// consumer, a single failing aggregate or a dead letter does not count; use Health to see
+// those.
 func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(n.Health(ctx)) }
 
 // Health returns all current problems and warnings, starting with those that block

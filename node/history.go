@@ -16,12 +16,14 @@ type Sample struct {
 	Parts  []PartSample
 }
 
-// PartSample records the progress of the relay, the mirror or one consumer in a Sample.
+// PartSample records the progress of one component at one moment. The component is the
+// relay, the mirror or a consumer.
 type PartSample struct {
 	Name string
-	// Position is the part's cursor.
+	// Position is the log position up to which the component has read.
 	Position int64
-	// Waits is the age of the first event after the cursor, or 0 if there is none.
+	// Waits is the age of the oldest event that the component has not read yet, or 0 if
+	// it has caught up.
 	Waits time.Duration
 }
 

@@ -33,8 +33,8 @@ import (
 	"outlog/store"
 )
 
-// Node owns a database, and runs the parts that deliver its events. A database has only
-// one Node at a time.
+// Node owns a database, and runs the broker, relay and consumers that deliver its events.
+// A database has only one Node at a time.
 type Node struct {
 	opts    Options
 	lock    *platform.Lock
@@ -86,8 +86,8 @@ var (
 	ErrOwned = platform.ErrOwned
 	// ErrClosed is returned by Handle, Run and Update after Close.
 	ErrClosed = store.ErrClosed
-	// ErrNoConsumer is returned for a name that the node does not handle; the caller
-	// should compare it with the names passed to Handle.
+	// ErrNoConsumer is returned when the node has no consumer with the given name. The
+	// name must be one that was passed to Handle.
 	ErrNoConsumer = errors.New("no such consumer")
 )
 

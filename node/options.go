@@ -50,34 +50,40 @@ type Options struct {
 	// themselves. Use it in tests, and in programs whose events no other program reads
 	// from NATS.
 	NoBroker bool
-	// NATS selects an external server with its URL, or lets clients connect to the
-	// embedded server with its Listen. By default, the server is embedded and only this
-	// node uses it.
+	// NATS configures network access. Set NATS.URL to use an external server. Set
+	// NATS.Listen to let clients connect to the embedded server. By default, the server
+	// is embedded and only this node uses it.
 	NATS broker.NATS
-	// Site is this node's name at headquarters, and has 1 to 64 letters, digits, '-' and
-	// '_'. A site sends every event to the headquarters at Upstream.URL, and does not
-	// prune an event until headquarters has it. If empty, the node is not a site.
+	// Site makes this node a site, which sends every event to a central node called
+	// headquarters. The value is the site's name, with 1 to 64 letters, digits, '-' and
+	// '_'. The site connects through Upstream.URL, and keeps each event until
+	// headquarters has it. If empty, the node is not a site.
 	Site string
-	// Upstream configures a site's connection to the NATS servers on which headquarters
-	// listens. These servers do not need JetStream. Only URL, Creds, Token, CA, Cert and
-	// Key are used.
+	// Upstream says how a site reaches headquarters, the central node that collects its
+	// events. It configures the connection to the NATS servers between them, which do not
+	// need JetStream. Only URL, Creds, Token, CA, Cert and Key are used.
 	Upstream broker.NATS
-	// Join is a secret token from `outlog sites add`. It makes this node a site of a
-	// headquarters that runs its own hub, and supplies Site and Upstream.URL.
+	// Join makes this node a site, which sends every event to a central node called
+	// headquarters. The value is the secret token that `outlog sites add` prints at
+	// headquarters. The token supplies Site and Upstream.URL. Headquarters must have
+	// Options.Hub set.
 	Join string
-	// Hub makes this node a headquarters with its own hub, at which sites log in with
-	// tokens. It is the host:port on which the hub listens with TLS. Write ws://host:port
-	// to listen without TLS, behind a proxy that terminates it. If empty, there is no hub.
+	// Hub makes this node a headquarters, which collects the events of other nodes
+	// (sites). The value is the host:port at which sites connect over TLS and log in with
+	// tokens. Write ws://host:port to listen without TLS, behind a proxy that terminates
+	// TLS. If empty, sites cannot connect directly.
 	Hub string
-	// Collect makes this node a headquarters for the sites that connect to external NATS
-	// servers. It can be combined with Hub. Only URL, Creds, Token, CA, Cert and Key are
-	// used.
+	// Collect makes this node a headquarters, which collects the events of other nodes
+	// (sites). It configures the connection to the external NATS servers to which the
+	// sites send. Only URL, Creds, Token, CA, Cert and Key are used. Collect can be
+	// combined with Hub.
 	Collect broker.NATS
-	// CollectSubjects are the subjects to which sites publish on the servers of Collect.
-	// The last token of each is a site's name, or * for any site. Defaults to "up.*".
+	// CollectSubjects are the NATS subjects on which this node receives events from
+	// sites, when Options.Collect is set. The last token of each subject is a site's
+	// name, or * for any site. Defaults to "up.*".
 	CollectSubjects []string
-	// KeepIDs makes a headquarters keep the aggregate ids of the sites unchanged. By
-	// default, it rewrites them as SITE/ID.
+	// KeepIDs leaves aggregate ids unchanged in the events that this node collects from
+	// sites. By default, each id gets the site's name as a prefix: SITE/ID.
 	KeepIDs bool
 	// Mirror makes this node a mirror, which copies another node's log from the stream at
 	// NATS.URL. A mirror refuses Append and runs no relay. The node sets Mirror.Logger
@@ -89,29 +95,29 @@ type Options struct {
 	// StreamMaxBytes is the size above which the stream drops its oldest messages, and is
 	// at least 1 MiB. Defaults to 1 GiB, or to a quarter of MaxDisk if that is less.
 	StreamMaxBytes int64
-	// Relay configures the relay's windows, polling, retries and dead events. The node
-	// sets Stream, MaxAge, External, Upstream, Private, DrainTimeout, TracerProvider,
-	// Logger and Failpoint itself.
+	// Relay tunes the relay, which publishes the log to the stream. The node overrides
+	// these fields: Stream, MaxAge, External, Upstream, Private, DrainTimeout,
+	// TracerProvider, Logger and Failpoint.
 	Relay relay.Options
-	// Retention is the age after which events are pruned from the log, and is at least 1
-	// minute. Events that are parked, unpublished or not yet read by a consumer stay
-	// longer, and so do the later events of a parked event's aggregate. If zero, events
-	// are kept forever.
+	// Retention is the age after which events are deleted from the log, and is at least 1
+	// minute. An event stays longer while it is unpublished, or a consumer has not
+	// finished it. The later events of a failed or delayed event's aggregate stay too. If
+	// zero, events are kept forever.
 	Retention time.Duration
 	// RetentionBytes is the size of the log above which the oldest events are pruned
 	// regardless of their age, and is at least 1 MiB. The size counts payloads, headers
 	// and 256 bytes per event. Events that are still needed stay, as with Retention. If
 	// zero, there is no limit.
 	RetentionBytes int64
-	// Forget is how long the log remembers the version of an aggregate whose events are
-	// all pruned. After that, its next event has version 1 again. It is at least 1 minute.
-	// When MaxDisk is nearly used up, versions are forgotten earlier. If zero, they are
-	// kept forever.
+	// Forget is how long the log remembers an aggregate's version once retention has
+	// deleted all of the aggregate's events. After that time, the aggregate starts again
+	// at version 1. Forget is at least 1 minute. When MaxDisk is nearly used up, versions
+	// are forgotten earlier. If zero, versions are kept forever.
 	Forget time.Duration
-	// MaxDisk limits the total bytes of the database, its write-ahead log and the stream,
-	// and is at least 64 MiB. A sixteenth of it is a reserve. Append returns ErrDiskBudget
-	// when only the reserve is left, or when the file system has less than the reserve
-	// free. If zero, there is no limit.
+	// MaxDisk limits the total bytes of the database, its write-ahead log and the stream.
+	// It is at least 64 MiB. Append returns ErrDiskBudget when only a sixteenth of
+	// MaxDisk is left, either within the limit or on the file system. If zero, there is
+	// no limit.
 	MaxDisk int64
 	// Archive is a directory to which events are written before they are pruned. If empty,
 	// pruned events are not archived.
@@ -119,10 +125,10 @@ type Options struct {
 	// ArchiveFormat is "ndjson" (NDJSON compressed with zstd) or "parquet". Defaults to
 	// "ndjson".
 	ArchiveFormat string
-	// InboxWindow is the number of positions below its cursor for which a consumer keeps
-	// inbox rows. Older rows can be deleted safely, because the cursor already prevents
-	// their events from being applied again. It is at least 1000, or -1 to keep all rows.
-	// Defaults to 1000000.
+	// InboxWindow limits a consumer's inbox, the table that records which events the
+	// consumer has applied. Rows are kept for this many positions behind the consumer's
+	// cursor. Deleting older rows does not cause events to be applied again. InboxWindow
+	// is at least 1000, or -1 to keep all rows. Defaults to 1000000.
 	InboxWindow int64
 	// HistoryAge is how long the records of failed attempts are kept. It is at least 1
 	// hour, or -1 to keep them forever. Defaults to 2160 hours (90 days).

@@ -6,8 +6,9 @@ import (
 	"outlog/relay"
 )
 
-// Plan returns what Reconcile would do to make the stream match the log, without changing
-// anything. While the relay runs, the stream is often slightly ahead of the stored cursor.
+// Plan is a dry run of Reconcile. It compares the stream with the log, and describes the
+// repair that Reconcile would make. While the relay runs, it is normal for the stream to
+// be slightly ahead of the relay's stored cursor.
 //
 // Plan returns an error if the node has no relay, and relay.ErrOutage if the broker is
 // unavailable.
@@ -22,9 +23,13 @@ func (n *Node) Plan(ctx context.Context) (relay.Plan, error) {
 	return r.Plan(ctx)
 }
 
-// Reconcile makes the stream match the log, and returns the plan. In a running node the
-// relay does the work, possibly after Reconcile has returned. It returns the errors of
-// Plan, or a *relay.ForeignStreamError.
+// Reconcile repairs the stream so that it matches the log. It returns a relay.Plan that
+// describes the repair. If the node is running, the repair happens in the background and
+// may finish after Reconcile returns.
+//
+// Reconcile returns relay.ErrOutage if the broker is unavailable, and a
+// *relay.ForeignStreamError if the repair needs an operator's decision. It also fails if
+// the node has no relay.
 func (n *Node) Reconcile(ctx context.Context) (relay.Plan, error) {
 	if n.relay == nil {
 		return relay.Plan{}, errNoRelay

@@ -11,13 +11,16 @@ type Status struct {
 	BrokerUp bool
 	// BrokerReason says why the broker is down.
 	BrokerReason string
-	// BrokerRestarts and BrokerQuarantines are the counters Restarts and Quarantines of
-	// broker.State.
+	// BrokerRestarts counts the attempts to restart or reconnect the broker.
+	// BrokerQuarantines counts how often its data directory was moved aside as damaged.
+	// See broker.State.
 	BrokerRestarts, BrokerQuarantines int
 	Relay                             relay.Status
-	// Upstream is the state of the relay to headquarters, if the node is a site.
+	// Upstream is the state of the relay that sends events to headquarters (a central
+	// node). It is zero unless the node is a site.
 	Upstream relay.Status
-	// Mirror is the state of the mirror, if the node is one. Relay is then zero.
+	// Mirror is the state of the copying, if this node mirrors another node's log. A
+	// mirror has no relay, so Status.Relay is then zero.
 	Mirror    mirror.Status
 	Consumers []consumer.Status
 }

@@ -66,9 +66,9 @@ type siteToken struct {
 	read func() (string, error) // of RenewToken
 }
 
-// RenewToken makes a site log in with token instead of Options.Join. While the hub rejects
-// the token, the node calls read every few seconds to get a newer one. RenewToken does
-// nothing if Options.Join is empty.
+// RenewToken replaces the token of Options.Join, with which this node logs in at
+// headquarters. If headquarters rejects the token, the node calls read every few seconds
+// to get a newer one. RenewToken does nothing if Options.Join is empty.
 //
 // Errors: ErrInvalidOption for a token that is damaged, or is for another site.
 //

@@ -23,10 +23,11 @@ const (
 	FaultTail FaultKind = "tail"
 	// FaultHole means that messages are missing in the middle of the stream.
 	FaultHole FaultKind = "hole"
-	// FaultGhost means that a message of this log contains an event that the log does not
-	// have.
+	// FaultGhost means that the stream has an event that is not in the log, although the
+	// message carries this log's id.
 	FaultGhost FaultKind = "ghost"
-	// FaultStray means that a message was not written by a relay of this log.
+	// FaultStray means that a message on the stream was published by something other than
+	// this log's relay.
 	FaultStray FaultKind = "stray"
 	// FaultOrder means that an event of the log is at the wrong sequence.
 	FaultOrder FaultKind = "order"
@@ -96,10 +97,10 @@ func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
 	r.Detail = fmt.Sprintf("%s: %s", strings.Join(parts, ", "), r.Faults[0].Detail)
 }
 
-// VerifyStream compares the stream with the log, and reports the differences. The stream
-// must have each published event at its sequence, unless the event has expired, and must
-// have nothing else. Events that are published during the check are ignored. It reads only
-// headers, takes about 5 µs per event, and keeps no snapshot of the database open.
+// VerifyStream compares the stream with the log, and reports the differences. It checks
+// that each published event is at its recorded sequence, and that the stream has no other
+// messages. It ignores events that have expired, or that are published during the check.
+// It takes about 5 µs per event, and keeps no snapshot of the database open.
 func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 	if n.relay == nil {
 		return StreamResult{Result: store.Result{Name: streamCheck, OK: true, Detail: "the node publishes nothing"}}, nil

@@ -38,8 +38,9 @@ type Options struct {
 	// ReadToken is an optional second token that allows only requests that change nothing.
 	// Give it to viewers and monitoring systems.
 	ReadToken string
-	// PublicHost is the public host name of a reverse proxy on this machine. Set it if the
-	// proxy passes on the Host header.
+	// PublicHost is the host name under which clients reach this server through a reverse
+	// proxy on the same machine. Set it if the proxy passes on the Host header, because
+	// Serve refuses unknown hosts.
 	PublicHost string
 	// Logger receives the errors of requests. Defaults to the node's logger.
 	Logger *slog.Logger
@@ -51,9 +52,9 @@ const drain = time.Second
 // Serve runs an HTTP server with the endpoints of this package, and blocks until ctx ends.
 // Call it alongside the node's Run.
 //
-// The server refuses cross-origin requests that could change something. Unless it
-// listens on all interfaces, it also refuses requests whose Host is not loopback, the
-// host of Listen or PublicHost.
+// The server refuses cross-origin requests that could change something. It also checks
+// the Host header, which must be loopback, the host of Options.Listen, or
+// Options.PublicHost. That check is off if the server listens on all interfaces.
 //
 // Serve returns an error if Listen is not loopback and Token is empty, or if it cannot
 // listen.

@@ -12,12 +12,12 @@ import (
 // appends with plain SQL must set it itself.
 const NotBefore = "not_before"
 
-// MaxDelay is how far in the future Event.NotBefore may be. The log is not pruned past an
-// event that is still delayed.
+// MaxDelay is how far in the future Event.NotBefore may be. While an event is delayed,
+// retention does not delete it from the log.
 const MaxDelay = 366 * 24 * time.Hour
 
-// WaitsForTime is the reason that the relay and the consumers record when they park a
-// delayed event.
+// WaitsForTime is the status text of an event that is held back until its NotBefore time.
+// The relay and the consumers record it as the reason for the wait.
 const WaitsForTime = "waits for its time"
 
 // withNotBefore returns the headers of an event with its NotBefore among them.
@@ -64,9 +64,9 @@ func (r *Record) NotBefore() (time.Time, error) {
 	return at.UTC(), nil
 }
 
-// Wait returns how long it is from now until the event's NotBefore time, or 0 or less if
-// the event is due. An event with an invalid not_before header is due, so that its
-// consumer reports the header.
+// Wait returns the time left from now until the event's NotBefore time. The result is 0
+// or less if the event is due. An event with an invalid not_before header counts as due,
+// so that a consumer gets the event and reports the error.
 func (r *Record) Wait(now time.Time) time.Duration {
 	at, err := r.NotBefore()
 	if err != nil || at.IsZero() {

@@ -2,7 +2,7 @@ package outbox
 
 // Late does nothing.
 //
-// Deprecated: Import needs no preparation for an event below others.
+// Deprecated: Import accepts events out of order without it.
 //
 // For package mirror of this module.
 func (l *Log) Late() (done func()) { return func() {} }

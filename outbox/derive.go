@@ -41,10 +41,13 @@ type ordinal struct {
 
 type inputKey struct{}
 
-// WithInput returns the context for a handler of the named consumer that applies the event
-// r. Under this context, Append derives missing event ids from r, and sets r as the cause
-// of events that name none. Use the context for only one call of the handler, on one
+// WithInput returns a context for one call of an event handler. consumer is the
+// consumer's name, and r is the event being handled. Use the context on only one
 // goroutine.
+//
+// The context gives defaults to the events that the handler appends. An event without an
+// ID gets one that is derived from r. An event without a causation_id header gets the id
+// of r in that header.
 //
 // For package consumer of this module.
 func WithInput(ctx context.Context, consumer string, r *Record) context.Context {
@@ -101,8 +104,9 @@ func (in *input) undone(ctx context.Context, tx Execer, o ordinal) (is bool, err
 
 func (in *input) id(o ordinal) string { return DerivedID(in.consumer, in.Record, o.n) }
 
-// DerivedID returns the id that Append gives to an event without an ID, when the named
-// consumer appends it while handling r. ordinal counts these events from 0.
+// DerivedID computes the id of an event that a handler appends without an ID. consumer is
+// the consumer's name, and r is the event being handled. ordinal is 0 for the handler's
+// first such event, 1 for the second, and so on.
 //
 // For package internal/admin of this module.
 func DerivedID(consumer string, r *Record, ordinal uint64) string {
@@ -115,10 +119,11 @@ func DerivedID(consumer string, r *Record, ordinal uint64) string {
 
 // These headers record why an event was appended.
 const (
-	// CausationID names the header with the id of the event that led to this one.
+	// CausationID is the name of a header. Its value is the id of the event that caused
+	// this event.
 	CausationID = "causation_id"
-	// CorrelationID names the header whose value is shared by all events that go back to
-	// the same request or event.
+	// CorrelationID is the name of a header. All events that result from the same request
+	// or original event have the same value in it.
 	CorrelationID = "correlation_id"
 )
 

@@ -15,13 +15,13 @@ var (
 	// ErrEventConflict is returned when the log already has a different event with the
 	// same id. It means that the caller has a bug or reuses ids.
 	ErrEventConflict = errors.New("event id is taken by another event")
-	// ErrEventTooOld is returned for a supplied id whose time is not later than that of
-	// the pruned events. The log can no longer tell whether such an event is a duplicate.
+	// ErrEventTooOld is returned when Event.ID is too old to be checked for duplicates.
+	// An id contains a timestamp. The id is too old if events of that time or later were
+	// already pruned (deleted by retention).
 	ErrEventTooOld = errors.New("event id is older than the log remembers")
-	// ErrTx is returned by Append when tx is not a transaction on the log's database, so
-	// that the event and the caller's rows would not be stored atomically. The caller
-	// should pass the Tx of an Update callback, or a transaction that it has begun on the
-	// same file.
+	// ErrTx is returned by Append when tx is not a transaction on the log's database. The
+	// event could then not be stored atomically with the caller's rows. The caller should
+	// pass the Tx of an Update callback, or its own transaction on the same file.
 	ErrTx = errors.New("not a transaction on the log's database")
 	// ErrInvalidSchema is returned by NewRegistry for a Schema that is not valid. It means
 	// that the caller has a bug.
@@ -30,10 +30,10 @@ var (
 	// schema version is not. If Append returns it, register the version. If Upcast returns
 	// it, the event must wait for a program that knows the version.
 	ErrUnknownVersion = errors.New("unknown schema version")
-	// ErrPruned is returned when events after the requested position are gone. Either they
-	// were pruned, or the log was restored from a backup that ends before that position.
-	// The caller should start at the prune horizon (the last pruned position) or later,
-	// and recover the missed events in another way.
+	// ErrPruned is returned when events after the requested position are gone. Either
+	// retention has deleted them, or the log was restored from an older backup. The
+	// caller should continue with the events that the log still has, and recover the
+	// missed events in another way.
 	ErrPruned = errors.New("position is below the prune horizon")
 	// ErrNotFound is returned when the log does not have the requested event.
 	ErrNotFound = errors.New("no such event")

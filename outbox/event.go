@@ -12,8 +12,9 @@ type Event struct {
 	// Supplying an id makes the append idempotent: appending the same id and content again
 	// returns the position of the first append.
 	ID string
-	// AggregateType and AggregateID name the entity the event is about, for
-	// example "order" and the order's id. Order is kept per aggregate.
+	// AggregateType and AggregateID identify the aggregate, which is the entity that the
+	// event is about. An example is "order" and the order's id. Events of the same
+	// aggregate are delivered in order.
 	AggregateType string
 	AggregateID   string
 	// Version is the aggregate's version after this event, starting at 1. If zero, Append
@@ -43,7 +44,7 @@ type Event struct {
 	NotBefore time.Time
 }
 
-// Appended says where Append put an event.
+// Appended contains the id, position and version of an event that Append has stored.
 type Appended struct {
 	// ID is the event's ULID.
 	ID string
@@ -64,14 +65,14 @@ type Record struct {
 	SchemaVersion    int
 	ContentType      string
 	Payload          []byte
-	// RawHeaders is the stored form of the headers, a JSON object of strings. Only the
-	// Headers method decodes it, so headers that another program has damaged affect only
-	// code that reads them.
+	// RawHeaders contains the headers as they are stored, as a JSON object of strings.
+	// Call Record.Headers to decode them. Invalid JSON here causes an error only when the
+	// headers are decoded.
 	RawHeaders string
 	// CreatedAt is the time of the append, in UTC with microsecond precision.
 	CreatedAt time.Time
-	// Previous is the position of the aggregate's previous event, or 0 for its first
-	// event. The log follows these links instead of keeping an index on aggregate ids.
+	// Previous is the position of the aggregate's previous event, or 0 if this is the
+	// aggregate's first event.
 	Previous int64
 }
 

@@ -16,9 +16,9 @@ import (
 type Filter struct {
 	Type      string
 	Aggregate Aggregate
-	// Since selects the events that were appended at or after this time, by the writer's
-	// clock. If that clock was set back, a matching event may be left out when it is
-	// followed by an older one.
+	// Since selects the events that were appended at or after this time. It assumes that
+	// timestamps rise along the log. If the writer's clock was set back, some matching
+	// events from before that change may be missed.
 	Since time.Time
 }
 
@@ -27,12 +27,12 @@ func (f *Filter) match(r *Record) bool {
 		(f.Aggregate == Aggregate{} || r.Aggregate() == f.Aggregate)
 }
 
-// Reader reads the events that match a Filter, in log order. It reads in short steps, and
-// keeps no snapshot or connection between them. Unlike Log.Read, it does not use the cache
-// of Follow, so any number of readers can be at different positions.
+// Reader reads the events that match a Filter, in log order. It holds no snapshot or
+// connection between calls. Any number of Readers can read at different positions without
+// affecting each other.
 //
-// A mirror may receive an event late, at a position that a Reader has already passed. The
-// Reader then returns that event next, and only once.
+// A mirror (a copy of another log) may get an event out of order, at a position that the
+// Reader has already passed. The Reader then returns that event next, and only once.
 type Reader struct {
 	log     *Log
 	filter  Filter
@@ -57,9 +57,10 @@ func (l *Log) NewReader(after int64, f Filter) *Reader {
 	return &Reader{log: l, filter: f, after: after}
 }
 
-// Resume is like NewReader, for a client that has already followed the log up to position
-// after. In a mirror, the reader also returns the events that have since arrived late
-// below that position. The client may have seen some of them already.
+// Resume is like NewReader, for a client that reconnects after reading up to position
+// after. It differs only on a mirror, where events can arrive out of order. There, the
+// Reader also returns the late arrivals below that position. The client may have seen
+// some of them already.
 //
 // For package ops of this module.
 func (l *Log) Resume(after int64, f Filter) *Reader {
@@ -70,12 +71,12 @@ func (l *Log) Resume(after int64, f Filter) *Reader {
 // continue from there.
 func (r *Reader) Position() int64 { return r.after }
 
-// Next returns the next matching events, up to 200 events or about 1 MiB. If more is
-// false, the log ends at Position. more may be true even if found is empty. Filters on
-// Aggregate and Since find their events without scanning the whole log.
+// Next returns the next matching events, up to 200 events or about 1 MiB. more is false
+// once the reader has reached the end of the log. more may be true even if found is
+// empty. Filter.Aggregate and Filter.Since do not need a scan of the whole log.
 //
-// Next returns ErrPruned if events after the reader's position are gone, unless that
-// position is 0.
+// Next returns ErrPruned if events after the reader's position are gone. A reader at
+// position 0 starts with the oldest event instead.
 func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error) {
 	if !r.begun {
 		if err := r.begin(ctx); err != nil {

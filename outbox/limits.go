@@ -25,8 +25,7 @@ const (
 	MaxNameBytes = 128
 	// MaxAggregateIDBytes limits AggregateID.
 	MaxAggregateIDBytes = 512
-	// MaxHeaderBytes limits all headers together, encoded as JSON. Escaping may triple
-	// their size, and the broker accepts 64 KiB.
+	// MaxHeaderBytes limits the total size of an event's headers, encoded as JSON.
 	MaxHeaderBytes = 16 << 10
 	// MaxEventBytes limits the payload and the headers together.
 	MaxEventBytes    = 768 << 10
@@ -135,9 +134,9 @@ func placeOfError(payload []byte) string {
 	return " (it is not UTF-8)"
 }
 
-// CheckPayload checks whether payload could replace the event's own payload. It returns an
-// error that wraps ErrInvalidEvent if payload is too large, or is not valid JSON although
-// the content type says so.
+// CheckPayload checks whether payload is a valid replacement for the event's payload. It
+// must fit the size limit, and must be valid JSON if the event's content type is JSON.
+// Otherwise the error wraps ErrInvalidEvent.
 //
 // For package internal/admin of this module.
 func (r *Record) CheckPayload(payload []byte) error {

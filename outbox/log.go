@@ -37,7 +37,8 @@ type Log struct {
 }
 
 // Open returns the event log of db, and registers the log's consistency checks. It also
-// makes sure that no position that the database refers to is assigned again.
+// ensures that new events never reuse a position that is still referenced in the
+// database.
 func Open(ctx context.Context, db *store.DB) (*Log, error) {
 	l, err := OpenReader(ctx, db)
 	if err != nil {
@@ -98,8 +99,9 @@ func (l *Log) Use(r *Registry) { l.registry = r }
 // For package node of this module.
 func (l *Log) Trace(p trace.TracerProvider) { l.tracer = observe.NewTracer(p, "outlog/outbox") }
 
-// Admit sets a function that Receive calls before each event. If admit returns an error,
-// Receive returns that error. Call it before the log is shared between goroutines.
+// Admit sets a function that can refuse incoming events. Receive calls admit before it
+// stores each event, and returns admit's error if there is one. Call Admit before the log
+// is shared between goroutines.
 //
 // For package node of this module.
 func (l *Log) Admit(admit func(context.Context) error) { l.admit = admit }
@@ -122,13 +124,15 @@ func (l *Log) ID() string { return l.id }
 // Append adds events to the log, in order, in the caller's transaction. They are stored if
 // and only if the transaction commits. The result has one element per event.
 //
-// If the log already has an event with the same ID and content, Append returns its
-// position and does not append it again. The comparison upcasts the stored event first,
-// and ignores the traceparent header. An event that a handler appends without an ID gets
-// the same ID each time the handler is called, and its NotBefore is ignored in the
-// comparison too.
+// Append is idempotent. If the log already has an event with the same ID and content,
+// Append returns that event's position and stores nothing. For this comparison, the
+// stored event is converted to the newest schema version, and the traceparent header is
+// ignored.
 //
-// If ctx has a span, events without a traceparent header get the span's.
+// If a handler appends an event without an ID, the event gets the same ID on every retry
+// of the handler. The comparison also ignores the NotBefore of such an event.
+//
+// If ctx has a span, Append sets the traceparent header of each event that has none.
 //
 // Append returns ErrTx if tx is not a transaction on this database, and ErrMirror if the
 // log is a mirror. It refuses a single event with an *InvalidEventError, a *SchemaError,

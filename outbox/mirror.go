@@ -23,14 +23,18 @@ import (
 // A late event takes its place in the chain of its aggregate's events (link), and gets a
 // row in outlog_late, by which a Reader that is past its position finds it.
 
-// ErrMirror is returned by Append and Open when the database is a mirror. OpenMirror
-// returns it when the database has its own log or mirrors a different one. The caller
-// should append to the original log, and give each mirror its own database.
+// ErrMirror is returned by Append and Open when the database is a mirror, which is a
+// read-only copy of another log. The caller should append to the original log.
+//
+// OpenMirror returns ErrMirror when the database already holds a different log. The
+// caller should give each mirror its own database.
 var ErrMirror = errors.New("a mirror takes its events from the stream alone")
 
-// Place identifies the last message of the stream that a mirror has seen.
+// Place is a mirror's cursor in the stream. It identifies the message that the mirror
+// read last.
 type Place struct {
-	// EventID is the id of that message's event, or "" if the mirror has seen none.
+	// EventID is the id of the event in the message that the mirror read last. It is ""
+	// if the mirror has read no message.
 	EventID string
 	Seq     uint64
 }
@@ -119,27 +123,30 @@ func guardMirror(ctx context.Context, tx *store.Tx) error {
 	return nil
 }
 
-// Known describes how an incoming event relates to the events that a mirror already has.
+// Known is the result of comparing an incoming event with a mirror's log. The mirror uses
+// it to detect duplicates, gaps and conflicts.
 type Known struct {
-	// Place is the last message that the mirror has seen.
+	// Place is the mirror's cursor in the stream.
 	Place
 	// Head is the highest position that the mirror has ever had.
 	Head int64
-	// Pruned is the prune horizon. Events up to this position may be gone.
+	// Pruned is the position up to which retention may have deleted the mirror's events.
 	Pruned int64
-	// Newer reports whether the event was created after all pruned events.
+	// Newer reports whether the incoming event is newer than every event that retention
+	// has deleted from the mirror.
 	Newer bool
-	// Ahead reports whether the event's version is higher than its aggregate's current
-	// version.
+	// Ahead reports whether the incoming event has a higher aggregate version than the
+	// mirror has for that aggregate.
 	Ahead bool
-	// Holds is the id of the event that the mirror has at the same position, or "" if
-	// there is none.
+	// Holds is the id of the mirror's event at the incoming event's position, or "" if
+	// that position is free.
 	Holds string
-	// HeldAt is the position at which the mirror already has this event, or 0 if it does
-	// not.
+	// HeldAt is the position at which the mirror already stores the incoming event, or 0
+	// if the mirror does not have the event.
 	HeldAt int64
-	// Before reports whether nothing is missing before this event. That is so if the
-	// mirror has the previous event, has pruned it or has deliberately left it out.
+	// Before reports whether the incoming event follows without a gap. It is true if the
+	// preceding event is in the mirror, was deleted by retention, or was skipped on
+	// purpose.
 	Before bool
 }
 
@@ -161,15 +168,15 @@ func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k
 	return k, err
 }
 
-// Place returns the last message that the mirror has seen. begun reports whether the
-// mirror has a starting point, because it has seen a message or BeginBehind was called.
+// Place returns the mirror's cursor in the stream. begun is false until the mirror has
+// read a message or BeginBehind was called.
 func (l *Log) Place(ctx context.Context) (p Place, begun bool, err error) {
 	err = l.db.Reader().QueryRowContext(ctx, `SELECT event_id, stream_seq, stream_seq > 0 OR token > 0 FROM outlog_relay WHERE name = 'mirror'`).
 		Scan(&p.EventID, &p.Seq, &begun)
 	return p, begun, err
 }
 
-// Pass records p as the last message that the mirror has seen.
+// Pass moves the mirror's stream cursor to p, without storing an event.
 //
 // For package mirror of this module.
 func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
@@ -177,8 +184,9 @@ func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
 	return err
 }
 
-// Import stores an event of the original log at its own position, and records p as the
-// last message that the mirror has seen. It costs three statements, about 25 µs.
+// Import copies the event r into the mirror, at the position that r has in the original
+// log. It also moves the mirror's stream cursor to p. It costs three statements, about 25
+// µs.
 //
 // For package mirror of this module.
 func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) error {
@@ -233,8 +241,8 @@ func linkAll(ctx context.Context, tx *store.Tx) error {
 	return err
 }
 
-// LeaveOut records that the mirror continues without the events whose positions are
-// greater than after and at most through.
+// LeaveOut records that the mirror skips a range of events on purpose. The range is after
+// < position <= through.
 //
 // For package mirror of this module.
 func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) error {
@@ -243,8 +251,9 @@ func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) 
 	return err
 }
 
-// BeginBehind makes an empty mirror start after the message p, as if it had already seen
-// it. r is that message's event, and is empty if the stream has no messages.
+// BeginBehind sets where an empty mirror starts. The mirror skips the message p and all
+// earlier messages. r is the event in that message, or an empty Record if the stream has
+// no messages.
 //
 // For package mirror of this module.
 func (l *Log) BeginBehind(ctx context.Context, tx *store.Tx, r *Record, p Place) error {

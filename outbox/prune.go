@@ -26,15 +26,16 @@ import (
 // the relay then publishes it again.
 const settled = time.Minute
 
-// Extent contains what retention needs to know about an event.
+// Extent summarizes one event, so that retention can decide whether to delete it.
 type Extent struct {
 	Position  int64
 	EventID   string
 	CreatedAt time.Time
 	// Bytes is the size of the payload and the headers.
 	Bytes int64
-	// Kept reports whether the event must stay, because a consumer has parked it or an
-	// earlier event of its aggregate.
+	// Kept reports whether retention must keep the event. That is the case if a consumer
+	// has parked this event (set it aside unfinished), or an earlier event of the same
+	// aggregate.
 	Kept bool
 }
 
@@ -55,7 +56,7 @@ func (l *Log) Extents(ctx context.Context, after int64, limit int) ([]Extent, er
 	return out, nil
 }
 
-// Horizon returns the prune horizon. Events up to this position may have been deleted.
+// Horizon returns the position up to which retention may have deleted events.
 //
 // For package internal/engine/retention of this module.
 func (l *Log) Horizon(ctx context.Context) (through int64, err error) {
@@ -72,21 +73,23 @@ type HeldError struct{ By Holder }
 
 func (e *HeldError) Error() string { return "cannot be pruned: " + e.By.String() }
 
-// Needs says which kinds of Holder prevent pruning.
+// Needs relaxes the rules for which events Prune must keep. The zero value keeps every
+// event that a consumer or a relay still needs.
 type Needs struct {
-	// NoRelay allows pruning events that were never published, for a log that has no relay
-	// to a stream. Events that headquarters has not confirmed are still kept.
+	// NoRelay lets Prune delete events that were never published to a stream. Set it for
+	// a log that has no stream. If the log is also sent to headquarters (a central node),
+	// events are still kept until headquarters confirms them.
 	NoRelay bool
-	// PassParked lets pruning continue past the events that consumers have parked. These
-	// events and the later ones of their aggregates are kept. Without it, pruning stops at
-	// the first parked event.
+	// PassParked lets pruning skip over parked events, which a consumer has set aside
+	// unfinished. A parked event is kept, and so are the later events of its aggregate.
+	// By default, pruning stops at the first parked event.
 	PassParked bool
 }
 
-// Prune deletes the given events in tx, after the caller has deleted their inbox rows in
-// the same transaction. Pass either the oldest events that were not pruned yet, or events
-// that an earlier Prune has kept. With Needs.PassParked, it keeps those that are marked as
-// Kept.
+// Prune deletes old events from the log. Call consumer.Forget for them first, in the same
+// transaction. events must be the oldest events not yet pruned, or events that an earlier
+// Prune has kept. With Needs.PassParked, Prune keeps the events that have Extent.Kept
+// set.
 //
 // Prune returns a *HeldError, ErrHorizonMoved or an error of the store. After an error,
 // the caller must not commit.
@@ -189,8 +192,8 @@ func (l *Log) newest(events []Extent, latest, now time.Time) (time.Time, []strin
 // before the id is remembered by itself. The log's own ids are ahead by milliseconds.
 const fastClock = time.Second
 
-// NextBefore finds the first event that has a position greater than after and was created
-// before the given time, and returns its creation time.
+// NextBefore looks for an event that is older than the time before. It searches the log
+// after the given position, and returns the creation time of the first match.
 //
 // For package internal/engine/retention of this module.
 func (l *Log) NextBefore(ctx context.Context, after int64, before time.Time) (at time.Time, found bool, err error) {

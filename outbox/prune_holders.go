@@ -12,11 +12,15 @@ import (
 // Holder is something that prevents pruning, because it still needs the events after
 // Position.
 type Holder struct {
-	// Kind is "consumer", "parked", "relay" or "stream". It is "unoffered" while `outlog
-	// run` has no target.
+	// Kind says what still needs the events:
+	//   - "consumer": a consumer has not read them.
+	//   - "parked": the next event was set aside unfinished.
+	//   - "relay": a relay has not sent them.
+	//   - "stream": they were published only recently.
+	//   - "unoffered": `outlog run` has no target to deliver them to.
 	Kind string `json:"kind"`
-	// Name is the name of the consumer. For a relay it is "main", or "upstream" for the
-	// relay to headquarters.
+	// Name is the name of the consumer or relay that needs the events. The relay to the
+	// stream is "main", and the relay to headquarters is "upstream".
 	Name     string `json:"name"`
 	Position int64  `json:"position"`
 }
@@ -58,9 +62,8 @@ SELECT 'stream', 'main', max(min(p.first_position) - 1, ?1) FROM outlog_publicat
                       AND l.first_position > p.first_position AND l.first_stream_seq > p.last_stream_seq AND l.published_at <= ?3)
 ) WHERE position < ?2 ORDER BY position, kind, name`
 
-// Holders returns everything that still needs an event whose position is greater than
-// after and at most through, in log order. It reads the relevant parked rows and the
-// publications of these events.
+// Holders lists the consumers, relays and other holders that prevent pruning a range of
+// events. The range is after < position <= through. The result is in log order.
 //
 // For packages internal/admin and internal/engine/retention of this module.
 func Holders(ctx context.Context, q store.Querier, after, through int64, now time.Time, n Needs) ([]Holder, error) {

@@ -29,8 +29,9 @@ func scanRecord(row interface{ Scan(...any) error }) (Record, error) {
 	return r, err
 }
 
-// Page limits a read. The read ends after Rows events, when the payloads and headers reach
-// Bytes, or after position Through, whichever comes first. A zero field sets no limit.
+// Page limits how much one read returns. Rows limits the number of events. Bytes limits
+// the total size of their payloads and headers. Through is the last position to read. The
+// read ends at the first limit that it reaches. A zero field sets no limit.
 type Page struct {
 	Rows    int
 	Bytes   int
@@ -38,7 +39,8 @@ type Page struct {
 }
 
 // Read returns the events after the given position, in log order, within the limits of
-// page. The records are shared with callers of Follow, so the caller must not modify them.
+// page. The caller must not modify the records, because they may come from a shared
+// cache.
 func (l *Log) Read(ctx context.Context, after int64, page Page) ([]Record, error) {
 	if page.Through <= 0 {
 		page.Through = 1<<63 - 1
@@ -112,9 +114,9 @@ func scanOne(row *sql.Row, what any) (Record, error) {
 	return r, err
 }
 
-// Aggregate returns the events of one aggregate that are still in the log, in version
-// order. It is not an error if there are none. It reads one row per event, by following
-// Record.Previous.
+// Aggregate returns the events of one aggregate, in version order. Events that retention
+// has deleted are not included. An aggregate without events is not an error. The cost is
+// one row read per event.
 func (l *Log) Aggregate(ctx context.Context, a Aggregate) ([]Record, error) {
 	return AggregateFrom(ctx, l.db.Reader(), a)
 }

@@ -16,9 +16,11 @@ const OccurredAt = "occurred_at"
 // `outlog run` sets these headers on an event that it made from a row of the application's
 // table.
 const (
-	// SourceEventID names the header with the row's own event_id, if it has one.
+	// SourceEventID is the name of a header. Its value is the event_id column of the
+	// application's row, if the row has one.
 	SourceEventID = "source_event_id"
-	// SourceRow names the header with the row's id. Row ids rise in commit order.
+	// SourceRow is the name of a header. Its value is the id of the application's row.
+	// Row ids rise in commit order.
 	SourceRow = "source_row"
 )
 
@@ -26,8 +28,8 @@ const (
 // towards no limit.
 const maxOriginBytes = 1100
 
-// Received is an event from a source that this log trusts: another log, or rows of
-// another application. Its Event.ID is required.
+// Received is an event for Log.Receive. It comes from a trusted source, such as another
+// log or another application's table. Event.ID is required.
 type Received struct {
 	Event
 	// CreatedAt is when the event was created, by the source's clock. It is stored in the
@@ -38,27 +40,27 @@ type Received struct {
 	Origin map[string]string
 }
 
-// Receipt says where Receive put an event.
+// Receipt is the result of Log.Receive. It says where the event is stored, and whether it
+// was a duplicate.
 type Receipt struct {
 	Appended
 	// Known reports whether the log already had an event with this ID. Appended then
 	// describes that event.
 	Known bool
-	// Differs reports whether the known event has different content, which means that the
-	// source has used the ID twice.
+	// Differs reports whether the log already had this ID with different content. The
+	// source has then used one ID for two events.
 	Differs bool
 }
 
 // Receive appends an event from a trusted source, in the caller's transaction.
 //
-// It skips an event whose ID is in the log. It appends any other event, regardless of the
-// age of its ID and the source's clock, even if the same event was pruned earlier. To
-// avoid duplicates, the caller must therefore store its cursor for the source in the same
-// transaction.
+// Receive skips the event if its ID is in the log. Unlike Append, it does not check the
+// age of the ID. So an event that was pruned is appended again if the source resends it.
+// To avoid such duplicates, store your cursor for the source in the same transaction.
 //
-// Limits, schemas, versions and errors are as for Append, and Receive also returns the
-// error of the function set with Admit. Versions are this log's own, so leave
-// Event.Version at 0. An event costs two statements.
+// Limits, schemas and errors are as for Append. Receive also returns the error of the
+// function set with Admit. Leave Event.Version at 0, because this log assigns its own
+// versions. An event costs two statements.
 //
 // For packages internal/fleet/headquarters and internal/source/intake of this module.
 func (l *Log) Receive(ctx context.Context, tx Execer, e Received) (r Receipt, err error) {

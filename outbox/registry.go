@@ -93,10 +93,9 @@ func compile(s Schema) (*jsonschema.Schema, error) {
 	return c.Compile(url)
 }
 
-// Upcaster turns a function that converts decoded payloads into a function for
-// Schema.Upcast. When it decodes into a map or an any, a number that does not fit a
-// float64, such as an integer above 2^53, becomes a json.Number. So values that convert
-// does not touch stay exact.
+// Upcaster builds a function for Schema.Upcast from convert, which works on decoded
+// payloads. Numbers stay exact, even if Old is a map or an any. There, a number that does
+// not fit a float64 is decoded as a json.Number. An example is an integer above 2^53.
 func Upcaster[Old, New any](convert func(Old) (New, error)) func([]byte) ([]byte, error) {
 	return func(payload []byte) ([]byte, error) {
 		var before Old

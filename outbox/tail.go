@@ -46,9 +46,9 @@ func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error)
 	return l.Read(ctx, after, p)
 }
 
-// ReadAhead prefetches the events after position last in the background, for the next
-// Follow. It lets a caller with a backlog work on earlier events meanwhile. The caller
-// must call wait.
+// ReadAhead speeds up the next Follow by loading events in the background. It loads up to
+// rows events after position last, while the caller works on earlier events. The caller
+// must call the returned function, which waits for the load to end.
 //
 // For packages consumer and relay of this module.
 func (l *Log) ReadAhead(ctx context.Context, last int64, rows int) (wait func()) {

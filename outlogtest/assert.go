@@ -34,9 +34,9 @@ func (n *Node) Applied(consumer string, want ...outbox.Event) {
 	}
 }
 
-// Dead fails the test unless exactly these events are dead at the consumer. Pass "relay"
-// as the name to check the relay. Events that wait for a dead one are not included. An
-// unknown consumer fails the test.
+// Dead fails the test unless the consumer's dead letters are exactly these events. Pass
+// "relay" as the name to check the relay. Events that only wait behind a dead letter are
+// not included. An unknown consumer fails the test.
 func (n *Node) Dead(consumer string, want ...outbox.Event) {
 	n.t.Helper()
 	if !parked.IsRelay(consumer) {

@@ -18,7 +18,8 @@ var (
 	ErrCrashed = errors.New("outlogtest: the node has crashed")
 )
 
-// Point is a place on the path of an event where a node can crash.
+// Point is a step in the processing of an event. Pass it to CrashAt to simulate a crash
+// at that step.
 type Point string
 
 // These are the points, in the order in which an event passes them.
@@ -30,17 +31,17 @@ const (
 	AfterCommit Point = fault.StoreAfterCommit
 	// BeforePublish is reached when the event is in the log, but not on the stream.
 	BeforePublish Point = fault.RelayBeforePublish
-	// AfterPublish is reached when the event is on the stream, but the relay has not noted
-	// that.
+	// AfterPublish is reached when the event is on the stream, but the relay has not yet
+	// recorded the publish.
 	AfterPublish Point = fault.RelayAfterPublish
-	// BeforeCursor is reached when the relay has noted the publish, but has not stored its
-	// cursor.
+	// BeforeCursor is reached when the relay has recorded the publish in memory, but has
+	// not yet stored its cursor.
 	BeforeCursor Point = fault.RelayBeforeCursor
 	// AfterHandler is reached when Apply handlers have run, but their effects are not
 	// stored.
 	AfterHandler Point = fault.ConsumerAfterHandler
-	// AfterApply is reached when the effects of Apply handlers are stored, but the
-	// consumer has not continued.
+	// AfterApply is reached just after the writes of Apply handlers are committed, before
+	// the consumer does anything else.
 	AfterApply Point = fault.ConsumerAfterCommit
 	// AfterEffect is reached when a Do handler has run, but its result is not stored.
 	AfterEffect Point = fault.ConsumerAfterEffect

@@ -24,8 +24,8 @@ type Node struct {
 	err        error         // of Run
 }
 
-// New returns a running node. When the test ends, New stops it, runs its consistency
-// checks and removes its files.
+// New returns a running node for one test. When the test ends, the node is stopped, its
+// consistency checks run, and its files are removed.
 func New(t testing.TB, opts ...Option) *Node {
 	t.Helper()
 	n := &Node{t: t}

@@ -26,8 +26,8 @@ func With(o node.Options) Option { return func(c *config) { c.node = o } }
 // instead.
 func Schema(sql string) Option { return func(c *config) { c.schema = append(c.schema, sql) } }
 
-// Handle adds a consumer. If it sets neither BackoffMin nor BackoffMax, they are
-// 1 ms and 10 ms, so that a test in real time does not wait for them.
+// Handle adds a consumer to the test's node. If o sets neither BackoffMin nor BackoffMax,
+// they default to 1 ms and 10 ms, so that retries do not slow the test.
 func Handle(o consumer.Options) Option {
 	if o.BackoffMin == 0 && o.BackoffMax == 0 {
 		o.BackoffMin, o.BackoffMax = time.Millisecond, 10*time.Millisecond
@@ -35,8 +35,8 @@ func Handle(o consumer.Options) Option {
 	return Setup(func(n *node.Node) error { return n.Handle(o) })
 }
 
-// Setup calls fn before the node starts, and again after each Reopen. Use it if the
-// application has its own function that adds its consumers and checks.
+// Setup calls fn before the node starts, and again after each Reopen. Use it to add
+// consumers and checks with the application's own setup function.
 func Setup(fn func(*node.Node) error) Option {
 	return func(c *config) { c.setup = append(c.setup, fn) }
 }

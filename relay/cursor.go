@@ -7,17 +7,19 @@ import (
 	"outlog/store"
 )
 
-// Cursor is the relay's position in the log, together with the last message on the stream.
+// Cursor records how far the relay has got, both in the log and on the stream.
 type Cursor struct {
-	// Position is the position up to which every event is published, parked or skipped.
+	// Position is how far the relay has read the log. Every event up to it is published,
+	// skipped, or set aside for later.
 	Position int64
 	// EventID and StreamSeq identify the last message on the stream. The relay uses them
-	// to check that the stream is still the one that it wrote. EventID is "" if there was
-	// no message.
+	// to detect a stream that was changed or replaced. EventID is "" if there was no
+	// message.
 	EventID   string
 	StreamSeq uint64
-	// EventPosition is the log position of the event EventID. It can be less than
-	// Position, because parked events are published late. It is not stored.
+	// EventPosition is the log position of the last event on the stream. It can be less
+	// than Position, because a retried or delayed event is published after newer ones. It
+	// is not stored in the database.
 	EventPosition int64
 }
 

@@ -5,17 +5,22 @@ import (
 	"fmt"
 )
 
-// Plan describes what a starting relay would do to make the stream match the log.
+// Plan describes the repair that a relay would make at its start, so that the stream
+// matches the log.
 type Plan struct {
 	// Stream is the name of the stream.
 	Stream string `json:"stream"`
-	// Action is "go on", "advance", "rewind", "rebuild" or "leave". "leave" means that the
-	// stream belongs to another database.
+	// Action is one of these:
+	//   - "go on": the stream matches the log.
+	//   - "advance": the stream is ahead, so the relay's cursor moves forward.
+	//   - "rewind": the stream has lost its last messages, so they are published again.
+	//   - "rebuild": the stream is recreated and filled from the log.
+	//   - "leave": the stream belongs to another database, and is not touched.
 	Action string `json:"action"`
 	// Reason says why the action is needed. It is "" for "go on".
 	Reason string `json:"reason"`
-	// Refused reports whether the relay may not carry out the plan, so that an operator
-	// must decide.
+	// Refused reports whether the relay is not allowed to carry out the plan. An operator
+	// must then decide what to do.
 	Refused bool `json:"refused"`
 	// FromPosition is the current position of the cursor.
 	FromPosition int64 `json:"from_position"`
@@ -54,9 +59,9 @@ func (p Plan) String() string {
 // decide says how a person gives a copied database a stream.
 const decide = "If the other one is gone for good, run `outlog identity keep`; if it still runs, stop this one and run `outlog identity new`"
 
-// Plan returns what this relay would do if it started now, without changing anything. It
-// may be called while another relay runs on the same log; the stream is then often
-// slightly ahead of the stored cursor.
+// Plan compares the stream with the log, and returns the repair that the relay would make
+// at a start. It changes nothing. It may be called while another relay runs on the same
+// log. The stream is then often slightly ahead of the stored cursor.
 //
 // It returns ErrOutage or an error of the store.
 //
@@ -73,9 +78,10 @@ func (r *Relay) Plan(ctx context.Context) (Plan, error) {
 	return r.describe(p, o), nil
 }
 
-// Settle makes the stream match the log as a start would, and returns what it did. It
-// publishes nothing. It takes the cursor over from any other relay, and must not be called
-// while this relay runs.
+// Settle repairs the stream or the relay's cursor so that they agree with the log, as Run
+// does at its start. It returns a Plan that describes the repair. It publishes no events.
+// It must not be called while this relay runs, and it takes over from any other relay on
+// the log.
 //
 // It returns ErrOutage, a *ForeignStreamError or an error of the store.
 //
@@ -91,8 +97,9 @@ func (r *Relay) Settle(ctx context.Context) (Plan, error) {
 	return r.describe(p, o), r.align(ctx)
 }
 
-// Recheck makes a running relay compare the stream with the log before it publishes again,
-// or at once if it is idle. It is safe for concurrent use.
+// Recheck asks a running relay to compare the stream with the log. An idle relay does so
+// at once, and a busy relay before it publishes again. Recheck is safe for concurrent
+// use.
 //
 // For package node of this module.
 func (r *Relay) Recheck() {

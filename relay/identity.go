@@ -62,8 +62,8 @@ func setMark(ctx context.Context, db *store.DB, tx *store.Tx, mark, before strin
 	return err
 }
 
-// KeepStream lets a copied database take over the stream of the original, which must never
-// run again. It may be called while a relay runs.
+// KeepStream lets a copy of a database take over the original's stream. The original
+// database must never be used again. KeepStream may be called while a relay runs.
 //
 // For package internal/cli of this module.
 func KeepStream(ctx context.Context, db *store.DB) error {

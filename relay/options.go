@@ -20,13 +20,13 @@ type Options struct {
 	// WindowRows is the maximum number of messages that the relay publishes before it
 	// waits for their acknowledgements, from 1 to 8192. Defaults to 2048.
 	WindowRows int
-	// WindowBytes limits the total payload of these messages, from 1 KiB to 64 MiB.
-	// Defaults to 4 MiB.
+	// WindowBytes limits the total payload size of the messages that await
+	// acknowledgement, from 1 KiB to 64 MiB. Defaults to 4 MiB.
 	WindowBytes int
-	// Poll is the longest time between two checks of parked events, from 10 ms to 1
-	// minute. The log and the stream are checked after each append. An idle relay checks
-	// them after five times Poll, and less often with External or Upstream. Defaults to 1
-	// second.
+	// Poll is the longest time between two checks for events that are due for a retry,
+	// from 10 ms to 1 minute. New events are published without waiting for Poll. An idle
+	// relay also checks the log and the stream every five Poll intervals, or less often
+	// with External or Upstream. Defaults to 1 second.
 	Poll time.Duration
 	// BackoffMax is the longest delay between tries while the broker is unavailable, from
 	// 1 ms to 10 minutes. Defaults to 5 seconds.
@@ -41,27 +41,28 @@ type Options struct {
 	// is random, up to a limit that starts at RetryMin and doubles with each attempt up to
 	// RetryMax. Both range from 1 ms to 24 hours. They default to 1 second and 5 minutes.
 	RetryMin, RetryMax time.Duration
-	// OnDead says whether the later events of an aggregate wait for a dead event. With
-	// Block, they wait until it is retried or discarded. With Skip, they continue without
-	// it, which gives up their order. Defaults to Block.
+	// OnDead says what happens to an aggregate's later events when an event runs out of
+	// attempts. With Block, they wait until an operator retries or discards that event.
+	// With Skip, they are published without it, so order is not guaranteed. Defaults to
+	// Block.
 	OnDead OnDead
-	// MaxAge is how long the stream keeps messages. A rebuilt stream starts with the first
-	// event that was published within this time. It may start up to a window earlier, to
-	// include an event that was published late. If zero, messages are kept forever.
+	// MaxAge is how long the stream keeps messages. When the relay rebuilds the stream,
+	// it republishes the events that were published within MaxAge. It may include up to
+	// WindowRows older events. If zero, messages are kept forever.
 	MaxAge time.Duration
-	// External says that the stream is on an external server, where the relay never
-	// deletes a stream that has messages. If a rebuild would require that, the relay is
-	// blocked with a *ForeignStreamError until an operator decides. It still recreates a
-	// missing or empty stream, and republishes messages lost from its end. By default, the
-	// relay may delete the stream.
+	// External says that the stream is on an external server. The relay then never
+	// deletes a stream that has messages. If a repair would require that, the relay
+	// reports a *ForeignStreamError and waits for an operator. The relay still recreates
+	// a missing or empty stream, and republishes messages lost from the stream's end. By
+	// default, the relay may delete the stream.
 	External bool
-	// Upstream says that the Publisher is headquarters. The relay then stores its cursor,
-	// publications and parked events separately from those of the relay to the stream, so
-	// that a log can have both relays.
+	// Upstream says that the relay sends events to headquarters (a central node), and not
+	// to a stream. Such a relay stores its progress separately, so a log can have one
+	// relay of each kind.
 	Upstream bool
-	// Private says that only this node reads the stream, so events may be published before
-	// they are synced to disk. If a power loss leaves events on the stream that the log
-	// has lost, the next start rebuilds the stream.
+	// Private says that only this node reads the stream. The relay may then publish
+	// events before they are flushed to disk. After a power loss, the stream may have
+	// events that the log has lost. The next start then rebuilds the stream.
 	Private bool
 	// TracerProvider creates a span for each published event that is part of a trace. If
 	// nil, no spans are created.

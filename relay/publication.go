@@ -117,9 +117,10 @@ func (r *Relay) cutAfterPosition(ctx context.Context, tx *store.Tx, c Cursor) er
 			SELECT 'relay', pruned_through, ?1, ?2 FROM outlog_meta WHERE pruned_through < ?1`)
 }
 
-// Forget deletes the records of where on the stream the events up to position through were
-// published. Call it in the transaction that prunes these events. One record covers a
-// range of events, and stays until the whole range is pruned.
+// Forget deletes the relay's publication records for the events up to position through. A
+// publication record says where on the stream a range of events is stored. It is deleted
+// only when its whole range is covered. Call Forget in the transaction that prunes the
+// events.
 //
 // For package internal/engine/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, through int64) error {

@@ -10,8 +10,8 @@ import (
 
 // Message is an event that is published to the stream, or read back from it.
 type Message struct {
-	// LogID is the id of the event's log. It is empty in a message that was read back and
-	// that no outlog relay wrote.
+	// LogID is the id of the event's log. It is "" if the message was not published by an
+	// outlog relay.
 	LogID string
 	// Prev is the log position of the previous event on the stream, or 0 for the first
 	// one.
@@ -32,18 +32,19 @@ type Tail struct {
 	// Msgs is the number of messages on the stream. Only the oldest messages ever expire,
 	// so a number below LastSeq-FirstSeq+1 means that the stream is damaged.
 	Msgs uint64
-	// Mark is the last mark that Claim wrote, "" if there is none.
+	// Mark identifies the database that last claimed the stream; see Claimer. It is "" if
+	// the stream has no mark.
 	Mark string
 	// Unfit describes a setting that makes the stream lose messages, or is "" if there is
 	// none.
 	Unfit string
-	// Risk describes a setting that can make the stream lose messages, but that an
-	// operator may have chosen on purpose. The relay reports it and keeps the stream. It
-	// is "" if there is none.
+	// Risk describes a stream setting that can lose messages, or is "" if there is none.
+	// Unlike Unfit, the setting may be an operator's deliberate choice. The relay only
+	// reports it.
 	Risk string
-	// Kept says that the receiver never loses the events that it has acknowledged, not
-	// even through Recreate. After a rebuild, the relay then resumes at its cursor instead
-	// of publishing them again.
+	// Kept says that the receiver keeps every acknowledged event, even after
+	// Publisher.Recreate. The relay therefore does not publish old events again after a
+	// rebuild.
 	Kept bool
 }
 
@@ -78,26 +79,28 @@ type Publisher interface {
 	Recreate(ctx context.Context, firstSeq uint64) error
 }
 
-// Claimer is a Publisher whose stream another database could mistake for its own, for
-// example a copy of this database. The relay claims such a stream before it publishes.
+// Claimer is a Publisher that can mark its stream as belonging to one database. The relay
+// sets the mark before it publishes. That lets it detect when two databases use the same
+// stream, such as an original and its copy.
 type Claimer interface {
 	Publisher
-	// Claim applies the configured settings to the stream, and stores mark in it unless
-	// only this process can reach the stream. It returns ErrNoMark if it applied the
-	// settings but could not store the mark.
+	// Claim applies the configured settings to the stream, and stores mark in the stream
+	// to identify its owner. A stream that only this process can reach gets no mark.
+	// Claim returns ErrNoMark if it applied the settings but could not store the mark.
 	Claim(ctx context.Context, mark string) error
 }
 
 var (
-	// ErrNoMark is returned by Claim when the server does not allow a mark on the stream.
-	// The relay continues, but cannot detect a copy of the database that uses the same
-	// stream.
+	// ErrNoMark is returned by Claim when the server does not let it record which
+	// database owns the stream. The relay continues, but cannot detect a copy of the
+	// database that uses the same stream.
 	ErrNoMark = errors.New("the stream cannot be marked")
-	// ErrOutage is returned when the broker cannot be reached or does not
-	// answer; the caller should back off and reconcile. No event's attempt is counted.
+	// ErrOutage is returned when the broker cannot be reached or does not respond. The
+	// caller should back off, and check what the stream contains before it publishes
+	// again. The failure does not count as an attempt for any event.
 	ErrOutage = errors.New("broker unavailable")
-	// ErrConflict is returned when the stream's last sequence is not the
-	// expected one; the caller should reconcile.
+	// ErrConflict is returned when the stream's last sequence is not the expected one.
+	// The caller should compare the stream with the log before it publishes again.
 	ErrConflict = errors.New("stream ends elsewhere")
 	// ErrNoMessage is returned by Get when the stream has no message at the sequence. The
 	// caller can tell from Tail whether the message has expired or is missing.

@@ -6,13 +6,14 @@ import (
 	"outlog/store"
 )
 
-// Register records that a relay publishes this log. Call it before the first relay runs.
-// From then on, an event is not pruned until the relay has published it.
+// Register records that a relay publishes this log. From then on, retention keeps each
+// event until the relay has published it. Call Register before the first relay runs.
 //
 // For package node of this module.
 func Register(ctx context.Context, db *store.DB) error { return ofStream.register(ctx, db) }
 
-// RegisterUpstream is Register for the relay to headquarters.
+// RegisterUpstream is like Register, for the relay that sends events to headquarters (a
+// central node).
 //
 // For package node of this module.
 func RegisterUpstream(ctx context.Context, db *store.DB) error {

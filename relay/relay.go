@@ -56,7 +56,8 @@ type Relay struct {
 
 // Status is a snapshot of a relay's state, for operators and metrics.
 type Status struct {
-	// Position is the position up to which every event is published, parked or skipped.
+	// Position is how far the relay has read the log. Every event up to it is published,
+	// skipped, or set aside for later.
 	Position int64
 	// StreamSeq is the sequence of the stream's last message.
 	StreamSeq uint64
@@ -66,26 +67,30 @@ type Status struct {
 	OutageSince time.Time
 	// LastError is the latest error of the current outage.
 	LastError string
-	// NeedsPerson reports whether the outage lasts until an operator acts. LastError says
-	// what to decide.
+	// NeedsPerson reports whether publishing is blocked until an operator acts. LastError
+	// then says what the operator must decide.
 	NeedsPerson bool
 	// Risk says why other readers of the stream may miss messages, or is "" if there is no
 	// such risk.
 	Risk string
-	// Reconciled counts how often the stream was reconciled with the log.
+	// Reconciled counts how often the relay has compared the stream with the log, to
+	// repair any difference.
 	Reconciled int64
-	// Advanced counts the reconciles that found the stream ahead of the cursor.
+	// Advanced counts how often the relay found the stream ahead of its stored cursor,
+	// and moved the cursor forward.
 	Advanced int64
-	// Rewound counts the reconciles that found the stream's last messages missing.
+	// Rewound counts how often the relay found the stream's last messages missing, and
+	// published them again.
 	Rewound int64
-	// Rebuilt counts the reconciles that had to recreate the stream.
+	// Rebuilt counts how often the relay had to recreate the stream.
 	Rebuilt int64
-	// Parked is the number of parked events, including those that wait for an earlier one.
+	// Parked is the number of events that the relay has set aside unpublished. It
+	// includes events that only wait for an earlier event of their aggregate.
 	Parked int
 	// Refused counts the attempts that the broker has refused since New.
 	Refused int64
-	// Latency is a histogram of the time from an event's append until the broker
-	// acknowledged it, in seconds. It covers the events published since New.
+	// Latency is a histogram of the seconds between the append of an event and the
+	// broker's acknowledgement. It covers the events that this Relay has published.
 	Latency observe.Snapshot
 }
 
@@ -132,8 +137,9 @@ func (r *Relay) Status() Status {
 // Options.DrainTimeout, stores the cursor and returns nil. It returns ErrFenced if another
 // owner has taken over the database.
 //
-// While the broker or the database is unavailable, Run backs off and tries again. Whenever
-// it is unsure what the stream contains, it reconciles before it publishes again.
+// While the broker or the database is unavailable, Run backs off and tries again. After a
+// publish with an unknown result, Run compares the stream with the log before it
+// continues.
 func (r *Relay) Run(ctx context.Context) error {
 	r.owner, r.certain, r.draining = false, false, false
 	wake, unsubscribe := r.db.Subscribe()

@@ -24,9 +24,10 @@ func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
 // Backup writes a consistent copy of the database to path, which must not exist. Writers
 // keep working meanwhile. The copy is a single file with mode 0600.
 //
-// The log of the copy skips 500,000 positions before its next event, unless it is a
-// mirror. So after a restore, new events do not reuse the positions of lost ones, and a
-// reader of the log can tell them apart.
+// The copy contains every event of the log. New events in the copy are numbered 500,000
+// positions higher than they would be in the original. After a restore, they therefore do
+// not reuse the positions of events that were appended after the backup. The backup of a
+// mirror keeps its numbering.
 func (db *DB) Backup(ctx context.Context, path string) error {
 	path = platform.Absolute(path)
 	plain := openPool(db.opts, rolePlain, 1, db)

@@ -51,9 +51,9 @@ func (db *DB) HolderIsOwn() bool {
 	return tx != nil && isOwnCallback(tx.fn)
 }
 
-// Inside runs fn with the restrictions of an Update callback. Use it on a goroutine for
-// which a callback is waiting. A write in fn that does not use the callback's Tx then
-// returns ErrNested instead of deadlocking.
+// Inside runs fn as if fn were part of an Update callback. Use it when a callback starts
+// a goroutine and waits for that goroutine. If fn then writes without the callback's Tx,
+// the write returns ErrNested instead of deadlocking.
 //
 // For package consumer of this module.
 func Inside(fn func()) { _ = runCallback(func(*Tx) error { fn(); return nil }, nil) }

@@ -10,8 +10,8 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 )
 
-// Querier runs queries on a database or in a transaction. The Querier that a Check gets
-// reads from a single snapshot.
+// Querier runs queries on a database or in a transaction. When Verify passes a Querier to
+// a Check, all queries read from the same snapshot.
 type Querier interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
@@ -55,8 +55,8 @@ func Affected(r sql.Result, err error) (int64, error) {
 	return r.RowsAffected()
 }
 
-// Check is a named consistency check that DB.Verify and `outlog verify` run. Run returns a
-// sentence that says what it checked, and an error if it found a problem.
+// Check is a consistency check for DB.Verify and `outlog verify`. Check.Run returns a
+// sentence that describes what was checked. It returns an error if it found a problem.
 type Check struct {
 	Name string
 	Run  func(ctx context.Context, q Querier) (detail string, err error)
@@ -69,8 +69,8 @@ type Result struct {
 	Detail string `json:"detail"`
 }
 
-// Register adds checks to those that Verify runs. It must not be called concurrently with
-// Verify.
+// Register adds consistency checks for Verify to run. It must not be called concurrently
+// with Verify.
 func (db *DB) Register(checks ...Check) { db.checks = append(db.checks, checks...) }
 
 // Verify runs all registered checks on one snapshot, in the order they were

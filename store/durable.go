@@ -47,8 +47,8 @@ func (db *DB) Durable(through int64) error {
 	return db.syncLog(through)
 }
 
-// Settle waits for the sync that is in progress, if any. After that, every earlier commit
-// of Update is either durable or has failed with an error.
+// Settle waits until the current flush to disk has finished, if there is one. Every
+// earlier commit of Update is then either durable or has failed with an error.
 //
 // For packages node and ops of this module.
 func (db *DB) Settle() {

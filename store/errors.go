@@ -18,13 +18,14 @@ var (
 	// ErrTxDone is returned when a Tx, or rows read through it, is used after its callback
 	// has returned.
 	ErrTxDone = errors.New("transaction is over: a Tx is valid only inside its Update callback")
-	// ErrTxAborted is returned when SQLite has rolled back the whole transaction because
-	// of an earlier error, such as an interrupt, OR ROLLBACK, a full disk or an I/O error.
-	// The callback should return. The other callbacks of its group then run again.
+	// ErrTxAborted is returned when SQLite has rolled back the whole transaction after an
+	// earlier error. Causes include an interrupt, OR ROLLBACK, a full disk and an I/O
+	// error. The Update callback should return. Other callbacks that shared the
+	// transaction then run again.
 	ErrTxAborted = errors.New("transaction was rolled back by an earlier error")
-	// ErrNested is returned when code inside an Update callback writes without using the
-	// callback's Tx, which would deadlock. That includes calling Update on this store or
-	// another one, and writing through a connection of OpenSQL.
+	// ErrNested is returned when code inside an Update callback writes without the
+	// callback's Tx. Such a write would deadlock. Examples are a call of Update on any
+	// store, and a write through a connection from OpenSQL.
 	ErrNested = errors.New("a write inside an Update callback would wait for itself: use the Tx passed to the callback or handler")
 	// ErrControl is returned when a callback begins or ends a transaction, attaches a
 	// database or changes a setting. To end its transaction, a callback returns nil to
@@ -36,10 +37,9 @@ var (
 	// ErrNewer is returned when the database was written by a newer version;
 	// the caller should run that version.
 	ErrNewer = errors.New("database is newer than this program")
-	// ErrOlder is returned when the database was written by an older version, and must be
-	// migrated before this program can use it. To migrate it, run the current version of
-	// `outlog serve`, or of the program that owns the database, once. ErrOlder also
-	// matches ErrForeign.
+	// ErrOlder is returned when the database was written by an older version and needs a
+	// migration. To migrate the database, start the current version of the program that
+	// owns it, such as `outlog serve`. ErrOlder also matches ErrForeign.
 	ErrOlder error = olderError{errors.New("database is older than this program")}
 	// ErrForeign is returned when the file is not a database that outlog can use, for
 	// example because it has its own table named outbox.
@@ -47,42 +47,45 @@ var (
 	// ErrNetworkFS is returned when the database file is on a network file system, where
 	// SQLite's locks and shared memory are unreliable. The caller should use a local disk.
 	ErrNetworkFS = errors.New("the database is on a network file system")
-	// ErrSeveralNames is returned when a database that has no event log yet can be reached
-	// under several names, because it has hard links or is mounted as a single file.
-	// SQLite would keep a separate write-ahead log for each name, which corrupts the file.
+	// ErrSeveralNames is returned when a database file has hard links, or is mounted as a
+	// single file. Such a file can be opened under several names. SQLite would keep a
+	// separate write-ahead log for each name, which corrupts the file. Open refuses the
+	// file only if it has no event log yet.
 	ErrSeveralNames = errors.New("the database file has several names")
-	// ErrReadOnlyFS is returned by Open for a database on a read-only file system.
-	// OpenReader returns it only if the -wal file exists and the -shm file is missing,
-	// because SQLite would have to recreate that. The caller should copy the database to a
-	// writable directory.
+	// ErrReadOnlyFS is returned by Open for a database on a read-only file system. The
+	// caller should copy the database to a writable directory.
+	//
+	// OpenReader can usually read such a database. It returns ErrReadOnlyFS only if the
+	// -wal file exists without the -shm file, which SQLite would have to create.
 	ErrReadOnlyFS = errors.New("the database is on a read-only file system")
 	// ErrMissing is returned when the database file does not exist and the
 	// caller did not ask for one to be created.
 	ErrMissing = errors.New("no database here")
-	// ErrReplaced is returned when the database file, its -wal or its -shm was removed or
-	// replaced while it was open, or when the database was emptied. Open also returns it
-	// when the database file is gone but its -wal, which has the newest commits, is still
-	// there. The caller must exit, and an operator must find the missing file.
+	// ErrReplaced is returned when an open database was emptied, or one of its files was
+	// removed or replaced. That includes the -wal and -shm files. Open also returns
+	// ErrReplaced if it finds a -wal file without its database file. The caller must
+	// exit, and an operator must find the missing file.
 	ErrReplaced error = unavailableError{errors.New("the database file was removed or replaced")}
-	// ErrNotSynced is returned when the disk did not confirm a commit. The commit is
-	// visible, but a power loss may undo it. A disk reports such a failure only once, so
-	// the store refuses every further Update, and the caller must exit.
+	// ErrNotSynced is returned when a commit could not be flushed to disk. The commit is
+	// visible, but a power loss may undo it. The store then refuses every further Update,
+	// because later flushes cannot be trusted. The caller must exit.
 	ErrNotSynced error = unavailableError{errors.New("committed, but the disk did not confirm it")}
 	// ErrSQLPanic is returned after a panic in an SQL function or collation that the program has
 	// registered. SQLite cannot finish that statement, so every further Update is refused;
 	// the caller must end the process. All commits are kept.
 	ErrSQLPanic error = unavailableError{errors.New("an SQL function of the program panicked inside SQLite: make it return an error, and restart")}
-	// ErrLocked is returned when another connection, of this program or another one, held
-	// the database's write lock for longer than Options.BusyTimeout. Writes work again
-	// when that connection's transaction ends.
+	// ErrLocked is returned when another connection has held the database's write lock
+	// for longer than Options.BusyTimeout. That connection may belong to any program,
+	// including this one. Writes work again once it releases the lock.
 	ErrLocked error = unavailableError{errors.New("another connection holds the database's write lock")}
 	// ErrPragma is returned when SQLite did not accept a setting.
 	ErrPragma = errors.New("setting refused by SQLite")
 	// ErrInvalidOption is returned for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
-	// ErrUnavailable means that the database cannot be used at the moment. With errors.Is,
-	// it matches ErrClosed, ErrReplaced, ErrNotSynced, ErrSQLPanic and ErrLocked, and any
-	// error of this package's connections for which IsUnavailable is true.
+	// ErrUnavailable means that the database cannot be used at the moment. Test for it
+	// with errors.Is. It matches ErrClosed, ErrReplaced, ErrNotSynced, ErrSQLPanic and
+	// ErrLocked. It also matches this package's SQLite errors if IsUnavailable is true
+	// for them.
 	ErrUnavailable = errors.New("database unavailable")
 )
 
@@ -116,13 +119,13 @@ func Code(err error) int {
 	return 0
 }
 
-// IsUnavailable reports whether err was caused by the state of the database, and not by
-// the caller's statement. That covers a database that is busy, full, read-only or
-// interrupted, an I/O error and a lack of memory. The caller should try again later.
+// IsUnavailable reports whether err means that the database cannot be used at the moment,
+// so that the caller should try again later. That covers a database that is busy, full,
+// read-only or interrupted, an I/O error and a lack of memory.
 //
-// err may come from any SQLite file. If it comes from this package's file, it also matches
-// ErrUnavailable. SQLITE_LOCKED does not count: without a shared cache, it means that the
-// caller's own open rows block the statement.
+// err may come from any SQLite database, not only from a DB of this package.
+// SQLITE_LOCKED does not count, because it means that the caller's own open rows block
+// the statement.
 func IsUnavailable(err error) bool {
 	switch Code(err) & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR,

@@ -41,9 +41,9 @@ func severalNames(path string) error {
 	return nil
 }
 
-// Risks returns the conditions that could corrupt the open database in its current
-// location, as errors that match ErrNetworkFS or ErrSeveralNames. If a statement has found
-// the file corrupt, the list includes that error too.
+// Risks lists the reasons why the database could become corrupt where it is stored. Each
+// reason is an error that matches ErrNetworkFS or ErrSeveralNames. If a statement has
+// already found corruption, the list also contains that statement's error.
 func (db *DB) Risks() (risks []error) {
 	if err := db.damage.Load(); err != nil {
 		risks = append(risks, *err)

@@ -86,9 +86,10 @@ func (k *conn) dropTemporary() error {
 	return k.control("PRAGMA writable_schema = ON; DELETE FROM sqlite_temp_schema; PRAGMA writable_schema = RESET")
 }
 
-// Clean releases what the callback has left open: rows, savepoints, and temporary tables,
-// views and triggers. That also happens when the callback returns, so call it only between
-// independent steps of one callback. It returns the same error as Err.
+// Clean releases the rows, savepoints and temporary tables, views and triggers that an
+// Update callback has left open. Call it between independent steps of one callback. At
+// the end of a callback, the cleanup is automatic. Clean returns the same error as
+// Tx.Err.
 //
 // For package consumer of this module.
 func (tx *Tx) Clean() error {

@@ -17,18 +17,18 @@ type Options struct {
 	// MustExist makes Open return ErrMissing if the file does not exist. By default, Open
 	// creates it.
 	MustExist bool
-	// NoMigrate opens an existing database for writing without creating or migrating
-	// anything. It is for commands that run alongside the process that owns the database.
-	// Open returns ErrMissing, ErrNewer or ErrForeign if the file is missing or this
-	// program cannot use its schema version. The sets in Migrations are then only checked
-	// for their versions.
+	// NoMigrate makes Open use an existing database as it is, without creating or
+	// migrating anything. It is for commands that write while another process owns the
+	// database. Open still checks the schema versions, including those of
+	// Options.Migrations. It returns ErrNewer or ErrForeign for an unusable version, and
+	// ErrMissing for a missing file.
 	NoMigrate bool
 	// Synchronous is "FULL" or "NORMAL". With FULL, a committed Update survives a power
 	// loss. With NORMAL, it survives a killed process, but a power loss may undo the last
-	// commits, each of them completely. Defaults to FULL.
+	// commits. A commit is never undone in part. Defaults to FULL.
 	Synchronous string
-	// Readers is the number of read-only connections, from 2 to 64. Run uses one of them.
-	// Defaults to 4.
+	// Readers is the number of read-only connections, from 2 to 64. DB.Run uses one of
+	// them for its background work. Defaults to 4.
 	Readers int
 	// CacheMiB is the size of the writer's page cache in MiB, from 1 to 4096. Each reader
 	// gets a sixteenth of this size. Defaults to 16.
@@ -36,10 +36,10 @@ type Options struct {
 	// BusyTimeout is how long a write waits for another process to release the write lock,
 	// from 1 ms to 10 minutes. Defaults to 5 seconds.
 	BusyTimeout time.Duration
-	// ExternalCheckpoint leaves checkpoints to another program, such as Litestream, which
-	// must see every page of the write-ahead log before it is overwritten. The store then
-	// makes no checkpoint while that program has the file open, and the write-ahead log
-	// grows until that program makes one. By default, the store makes its own checkpoints.
+	// ExternalCheckpoint leaves SQLite's checkpoints to a replication tool such as
+	// Litestream. The store then makes no checkpoint while the tool has the database
+	// open. The write-ahead log grows until the tool makes a checkpoint. By default, the
+	// store makes its own checkpoints.
 	ExternalCheckpoint bool
 	// AllowNetworkFS allows a database file on a network file system, where locks are
 	// unreliable between machines. By default, Open refuses such a file with ErrNetworkFS.

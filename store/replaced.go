@@ -41,8 +41,8 @@ func (db *DB) remember(suffixes ...string) error {
 }
 
 // Replaced returns ErrReplaced if one of the database's files was removed, replaced or
-// emptied since Open. Writes and Run make this check automatically. Call it yourself only
-// in a long-running program that just reads.
+// emptied since Open. Only a long-running program that never writes needs to call it.
+// Update and DB.Run make this check automatically.
 //
 // For package internal/cli of this module.
 func (db *DB) Replaced() error {

@@ -30,10 +30,10 @@ func (db *DB) Space(ctx context.Context) (s Space, err error) {
 // transactions take again would be work for nothing.
 const keptFree = 256
 
-// GiveBack removes up to the given number of free pages from the end of the file, and
-// returns how many more could be removed. It returns 0 if at most 256 pages are free, or
-// if the database was created without auto_vacuum. The file shrinks at the next
-// checkpoint. Removing a page costs one page write.
+// GiveBack shrinks the database file by up to the given number of free pages. It returns
+// how many more pages could be removed. That number is 0 if at most 256 pages are free,
+// or if the database was created without auto_vacuum. The size on disk changes at the
+// next checkpoint. Removing a page costs one page write.
 //
 // For package internal/engine/retention of this module.
 func (tx *Tx) GiveBack(pages int64) (left int64, err error) {

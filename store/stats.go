@@ -9,20 +9,21 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// Stats contains the writer's metrics since Open.
+// Stats contains metrics about the database's write transactions since Open.
 type Stats struct {
 	// Waiting is the number of Update calls that are waiting for their turn.
 	Waiting int
 	// Failed counts the transactions that could not be begun or committed.
 	Failed int64
-	// Commits is a histogram of the duration of successful commits in seconds, including
-	// their fsync. Groups is a histogram of the number of callers that shared each commit.
+	// Commits and Groups are histograms with one value for each successful commit:
+	//   - Commits records its duration in seconds, including the fsync.
+	//   - Groups records how many Update calls shared it.
 	Commits, Groups observe.Snapshot
 	// Holds is a histogram of the duration of Update callbacks, in seconds. All other
 	// writers wait while a callback runs.
 	Holds observe.Snapshot
-	// Slow counts the callbacks that took longer than 50 ms, by the name that Holder
-	// reports for them.
+	// Slow counts the Update callbacks that took longer than 50 ms. The key is the
+	// callback's name, as DB.Holder reports it.
 	Slow map[string]int64
 }
 
@@ -70,7 +71,7 @@ func (c *counts) warningDue(name string) bool {
 	return c.warned[name].Allow()
 }
 
-// Stats returns the writer's metrics since Open.
+// Stats returns metrics about the database's write transactions since Open.
 func (db *DB) Stats() Stats {
 	w, c := db.writer, &db.writer.counts
 	s := Stats{Failed: c.failed.Load(), Commits: c.commits.Snapshot(), Groups: c.groups.Snapshot(), Holds: c.holds.Snapshot()}

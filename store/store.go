@@ -20,7 +20,8 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// DB is an open database: one group-commit writer and a pool of readers.
+// DB is an open SQLite database. It has a pool of connections for reading, and one
+// connection for writing. Concurrent writes share a commit.
 type DB struct {
 	damage   damage
 	opts     Options
@@ -85,8 +86,9 @@ func Open(ctx context.Context, o Options) (*DB, error) {
 	return db, nil
 }
 
-// Look returns the error with which Open would refuse the file, without changing anything.
-// A missing file is not an error if Open would create it.
+// Look checks whether Open would accept the database file, without changing anything. It
+// returns the error that Open would return. A missing file is not an error if Open would
+// create it.
 //
 // For packages internal/cli and node of this module.
 func Look(ctx context.Context, o Options) error {
@@ -122,9 +124,9 @@ func (o Options) inspectFile(ctx context.Context) (existed bool, err error) {
 	return existed, errors.Join(err, db.Close())
 }
 
-// OpenReader opens an existing database for reading only, whether or not another process
-// owns it. It runs no migration and does not take ownership, and Update fails on the
-// result. The file may be on a read-only file system; see ErrReadOnlyFS.
+// OpenReader opens an existing database for reading only. It works even while another
+// process owns the database, and it runs no migration. Update fails on the returned DB.
+// The file may be on a read-only file system; see ErrReadOnlyFS.
 //
 // For packages internal/cli and internal/service/run of this module.
 func OpenReader(ctx context.Context, path string, migrations ...Migrations) (*DB, error) {
@@ -217,10 +219,10 @@ func (o Options) dsn() string {
 // while a read is open, so split large reads into several queries.
 func (db *DB) Reader() *sql.DB { return db.reader }
 
-// Scan runs a query on a read-only connection, and calls row with the driver's values of
-// each row until row returns false. row may keep the values, but not the slice. Scan is
-// meant for hot paths, where Rows.Scan of database/sql costs three times as much. ctx only
-// limits the wait for a connection, and does not cancel the query.
+// Scan runs a read-only query for hot paths, at a third of the cost of sql.Rows.Scan. It
+// calls the function row with the raw values of each result row, and stops if row returns
+// false. The function may keep the values, but not the slice. ctx only limits the wait
+// for a connection, and does not cancel the query.
 func (db *DB) Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error {
 	c, err := db.reader.Conn(ctx)
 	if err != nil {
@@ -239,7 +241,7 @@ func (db *DB) Path() string { return db.opts.Path }
 // stores.
 func (db *DB) Now() time.Time { return db.opts.Now().UTC().Truncate(time.Microsecond) }
 
-// NewID returns a new ULID, greater than every one returned before.
+// NewID returns a new ULID. Each ULID is greater than all that NewID has returned before.
 func (db *DB) NewID() string { return db.ids.next() }
 
 func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoint, point) }

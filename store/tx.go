@@ -57,8 +57,8 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 	return r, err
 }
 
-// Scan is like DB.Scan, but runs in the transaction. It reads all rows into memory before
-// it first calls row, so row may use the Tx. Use it only for small results.
+// Scan is like DB.Scan, but runs in the transaction. Use it only for small results,
+// because it reads the whole result into memory first. The function row may use the Tx.
 func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]driver.Value) bool) error {
 	var all []driver.Value // of all rows, one after another
 	columns := 0
@@ -105,9 +105,8 @@ func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *s
 	return tx.conn.QueryRowContext(context.WithoutCancel(ctx), query, args...)
 }
 
-// Err returns an error if the callback's work so far cannot be committed, even if the code
-// that it called has ignored the failure. The error is one of these:
-//
+// Err returns an error if the transaction can no longer commit. It finds failures even if
+// the Update callback has ignored them. The error is one of these:
 //   - ErrTxAborted with its cause, if SQLite has rolled back the whole transaction;
 //   - the first error of a statement for which IsUnavailable is true;
 //   - ErrForeignKey, if a deferred foreign key is currently violated.
@@ -128,8 +127,8 @@ func (k *conn) err() error {
 // For packages consumer, internal/admin and outbox of this module.
 func (tx *Tx) Of(db *DB) bool { return tx.db == db }
 
-// Undone reports whether the callback's changes were rolled back. The result is final once
-// the callback runs again or Update has returned.
+// Undone reports whether the changes made through this Tx were rolled back. The result
+// can still change until Update returns or calls the callback again.
 //
 // For package outbox of this module.
 func (tx *Tx) Undone() bool { return tx.undone }

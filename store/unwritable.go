@@ -89,12 +89,12 @@ func (f *failures) oldest() (oldest failure) {
 	return oldest
 }
 
-// Trouble returns the error with which writes currently fail, and the time when that
-// began. err is nil while writes succeed.
+// Trouble reports whether writes are failing. It returns the time when the failures
+// began, and their error. err is nil while writes succeed.
 //
-// While writes fail, Run tries one every second, and the next successful write clears the
-// error. An error that affects only one callback is reported until that callback succeeds,
-// or has not failed for a minute.
+// While writes fail, DB.Run tries a write every second. The next successful write clears
+// the error. If only one Update callback fails, the error stays until that callback
+// succeeds or has not failed for a minute.
 //
 // The error matches ErrUnavailable. It is ErrLocked if another connection has held the
 // write lock for more than a second, and otherwise ErrReplaced, ErrNotSynced or an error

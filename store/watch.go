@@ -25,10 +25,10 @@ var rest = struct {
 	begins            func()
 }{watchMax, idleCheckpoint, 5 * time.Second, func() {}}
 
-// Run does the store's background work until ctx ends, and then returns nil. It wakes the
-// subscribers after commits that did not go through Update, such as those of other
-// processes and other connections. While writes fail, it tries one every second. When the
-// database is idle, it empties the write-ahead log.
+// Run does the store's background work until ctx ends, and then returns nil. The work is:
+//   - to wake subscribers after commits of other processes and other connections;
+//   - to try a write every second while writes are failing;
+//   - to empty the write-ahead log when the database is idle.
 //
 // Run returns ErrNotSynced if a sync has failed, and ErrReplaced if the file was removed
 // or replaced. Update refuses all writes from then on, because they would be lost.

@@ -140,12 +140,12 @@ func (db *DB) Update(ctx context.Context, fn func(*Tx) error) error {
 	return db.writer.update(&call{ctx: ctx, fn: fn, lazy: db.opts.Synchronous != "FULL", wake: make(chan outcome, 1)})
 }
 
-// UpdateLazy is like Update, but does not wait for the disk. Use it for work that can be
-// repeated. Its commit survives a crash of the process. Until the next sync, a power loss
-// may undo it, together with everything committed after it.
+// UpdateLazy is like Update, but does not wait until the commit is flushed to disk. Use
+// it for work that can be repeated. The commit survives a crash of the process. Until the
+// next flush, a power loss may undo this commit and all later ones.
 //
-// Consumers use it, because their effect, inbox row and cursor are undone together, and
-// the event is then applied again from the log.
+// Consumers use UpdateLazy. A power loss undoes a handler's writes together with the
+// consumer's progress, so the consumer applies the event again.
 func (db *DB) UpdateLazy(ctx context.Context, fn func(*Tx) error) error {
 	return db.writer.update(&call{ctx: ctx, fn: fn, lazy: true, wake: make(chan outcome, 1)})
 }

@@ -26,9 +26,11 @@ import (
 	"outlog/node"
 )
 
-// Options describes one target. Name, To and Start are required.
+// Options describes one target, which delivers events to a webhook, a command or pulling
+// workers. Name, To and Start are required.
 type Options struct {
-	// Name identifies the target, like the name of a consumer.
+	// Name identifies the target across restarts. It follows the rules of
+	// consumer.Options.Name.
 	Name string
 	// To is a Webhook, a Command or Pull.
 	To Destination
@@ -49,8 +51,9 @@ type Options struct {
 	BackoffMin, BackoffMax time.Duration
 	// Rate limits the attempts per second. If zero, there is no limit.
 	Rate float64
-	// OnDead says whether the later events of an aggregate wait for a dead event. Defaults
-	// to consumer.Block, with which they wait.
+	// OnDead says what happens to an aggregate's later events when an event runs out of
+	// attempts. With consumer.Block they wait, and with consumer.Skip they are delivered.
+	// Defaults to consumer.Block.
 	OnDead consumer.OnDead
 }
 
@@ -63,12 +66,13 @@ type Destination interface {
 // Webhook posts each event to a URL, signed as Standard Webhooks specifies.
 type Webhook struct {
 	URL string
-	// Secrets sign each request. At least one is required: "whsec_" and the base64 of 24 to 64
-	// random bytes.
+	// Secrets are the keys that sign each request. At least one is required. Each is
+	// "whsec_" followed by 24 to 64 random bytes in base64.
 	Secrets []string
 	// Headers are sent with each request.
 	Headers map[string]string
-	// Allow lists the private addresses and networks that a public host name may resolve to.
+	// Allow lists private IP addresses and networks that the webhook may reach. By
+	// default, a public host name that resolves to a private address is refused.
 	Allow []string
 }
 
@@ -85,8 +89,9 @@ type Command []string
 
 func (c Command) target(string) (kind.Target, error) { return &command.Command{Args: c}, nil }
 
-// Pull hands events to workers that ask for them through the ServeHTTP method of Set. Their
-// leases are kept in a directory named after the database, with the suffix ".targets".
+// Pull is a Destination whose workers fetch events over HTTP, from Set.ServeHTTP. A
+// worker holds a lease on each event that it has fetched. The leases are stored in a
+// directory next to the database, named like the database plus ".targets".
 type Pull struct{}
 
 func (Pull) target(dir string) (kind.Target, error) {
@@ -96,7 +101,7 @@ func (Pull) target(dir string) (kind.Target, error) {
 	return &pull.Pull{}, nil
 }
 
-// Set is the targets that one call of Add has added.
+// Set is a group of targets on a node. Add returns it.
 type Set struct {
 	targets *deliver.Set
 	routes  *http.ServeMux
@@ -106,8 +111,8 @@ type Set struct {
 // Add adds targets to a node. They begin at once if the node runs, and otherwise with its Run.
 // If any of them is invalid, none is added.
 //
-// Pass the context of the node's Run. When it ends, waiting workers are answered, so that the
-// node can stop without waiting for them.
+// Pass the same context as to the node's Run. When ctx ends, workers that are waiting for
+// events get a response, so that they do not delay the shutdown.
 func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
 	dir := n.Store().Path() + targetfile.DirSuffix
 	specs := make([]deliver.Spec, len(targets))
