@@ -87,7 +87,7 @@ type Status struct {
 
 	// Latency and Handlers are histograms, in seconds, of the events that this process
 	// has handled:
-	//   - Latency measures from the append of an event to the commit of its result.
+	//   - Latency measures from when an event became due to the commit of its result.
 	//   - Handlers measures the time spent in handlers.
 	Latency, Handlers observe.Snapshot
 }

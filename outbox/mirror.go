@@ -185,8 +185,7 @@ func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
 }
 
 // Import copies the event r into the mirror, at the position that r has in the original
-// log. It also moves the mirror's stream cursor to p. It costs three statements, about 25
-// µs.
+// log. It also moves the mirror's stream cursor to p. It costs three statements.
 //
 // For package mirror of this module.
 func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) error {
@@ -241,8 +240,8 @@ func linkAll(ctx context.Context, tx *store.Tx) error {
 	return err
 }
 
-// LeaveOut records that the mirror skips a range of events on purpose. The range is after
-// < position <= through.
+// LeaveOut records that the mirror skips a range of events on purpose. The range is
+// after < position <= through.
 //
 // For package mirror of this module.
 func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) error {
