@@ -199,7 +199,7 @@ func (interruption) Error() string { return "interrupted on purpose" }
 // Interrupt simulates an outage, for tests. It waits until the broker is up, and then
 // stops the embedded server or disconnects from the external one. It returns once the
 // broker is down, and the broker stays down until resume is called. Its only error is
-// ctx's.
+// ctx's error.
 func (b *Broker) Interrupt(ctx context.Context) (resume func(), err error) {
 	if err := b.WaitUp(ctx); err != nil {
 		return nil, err

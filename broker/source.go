@@ -85,7 +85,7 @@ func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Sour
 // except for redeliveries. A delivery has only the position and the id of its event.
 // Delivery.LogID is "" if the message was not published by an outlog relay.
 //
-// Errors: ctx's, ErrDown, ErrNoStream, ErrClosed, startSeq's, and the client library's.
+// Errors: ctx's error, ErrDown, ErrNoStream, ErrClosed, startSeq's error, and the client library's error.
 func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error) {
 	if max < 1 {
 		return nil, fmt.Errorf("%w: max is %d, want at least 1", ErrInvalidOption, max)

@@ -36,7 +36,7 @@ func (b *Broker) Tap() *Tap {
 
 // Fetch returns up to max messages that follow the cursor place; see mirror.Source.
 //
-// Errors: ctx's error, ErrDown, ErrNoStream, and the client library's.
+// Errors: ctx's error, ErrDown, ErrNoStream, and the client library's error.
 func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.Message, error) {
 	if t.reader == nil {
 		if err := t.open(ctx, place); err != nil {

@@ -51,9 +51,9 @@ func Outage(err error) error { return &verdict{err, dispatch.Outage, 0} }
 // attempt. Later events of the same aggregate wait for it, and all other events continue.
 func Later(err error, delay time.Duration) error { return &verdict{err, dispatch.Deferred, delay} }
 
-// Throttled wraps a handler's error to say that the receiver is overloaded and asked for
-// a delay, for example with Retry-After. The failure does not count as an attempt. The
-// retry waits for the longest of delay, one second and the usual backoff.
+// Throttled wraps a handler's error to say that the receiver is overloaded, for example
+// because it sent Retry-After. The failure does not count as an attempt. The event is
+// retried after the given delay, but never sooner than one second or its usual backoff.
 //
 // If 8 aggregates in a row are throttled, the whole consumer slows down. It speeds up
 // gradually as calls succeed.

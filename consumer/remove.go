@@ -15,8 +15,8 @@ type Removed struct {
 	// Inbox is the number of deleted rows that recorded which events the consumer had
 	// applied.
 	Inbox int64 `json:"inbox"`
-	// Parked is the number of unfinished events that were dropped, such as pending
-	// retries and dead letters. They remain in the history.
+	// Parked is the number of failed or delayed events that the consumer will now never
+	// handle. The records of their attempts are kept.
 	Parked int64 `json:"parked"`
 }
 
@@ -27,7 +27,7 @@ type Removed struct {
 // Remove may need several transactions. If it is interrupted, the next Remove finishes
 // the work. So does the start of a new consumer with the same name.
 //
-// Errors: ErrUnknown, or the store's.
+// Errors: ErrUnknown, or the store's error.
 //
 // For packages internal/admin and node of this module.
 func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {

@@ -12,7 +12,7 @@ import (
 // same error. A consumer that has run before always passes, because it ignores s and
 // resumes at its cursor.
 //
-// Errors: ErrPruned, ErrInvalidOption for a position beyond the newest event, or the store's.
+// Errors: ErrPruned, ErrInvalidOption for a position beyond the newest event, or the store's error.
 func (s Start) Check(ctx context.Context, q store.Querier, name string) error {
 	var position int64
 	known, err := store.Found(q.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, name), &position)

@@ -69,7 +69,7 @@ func (n *Node) Handle(o consumer.Options) error {
 // StopConsumer returns and the consumer finishes stopping in the background. The name
 // cannot be reused until then.
 //
-// Errors: ErrNoConsumer, ctx's.
+// Errors: ErrNoConsumer, ctx's error.
 func (n *Node) StopConsumer(ctx context.Context, name string) error {
 	n.mu.Lock()
 	m := n.member(name)
@@ -104,7 +104,7 @@ func (n *Node) StopConsumer(ctx context.Context, name string) error {
 // then no longer keeps events for it. Rows that its handlers wrote stay. A consumer that
 // later runs under the same name starts as a new one.
 //
-// Errors: consumer.ErrUnknown, ctx's.
+// Errors: consumer.ErrUnknown, ctx's error.
 func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 	if err := n.StopConsumer(ctx, name); err != nil && !errors.Is(err, ErrNoConsumer) {
 		return err
@@ -166,7 +166,7 @@ func (n *Node) startSeq(ctx context.Context) (seq uint64, err error) {
 
 // WaitApplied waits until a consumer has applied the event at position; see
 // consumer.Consumer.WaitApplied. Errors: ErrNoConsumer, consumer.ErrParked,
-// ErrNotRunning, ctx's.
+// ErrNotRunning, ctx's error.
 func (n *Node) WaitApplied(ctx context.Context, name string, position int64) error {
 	n.mu.Lock()
 	m := n.member(name)

@@ -14,9 +14,9 @@ import (
 	"outlog/store"
 )
 
-// Appended fails the test unless the log holds exactly these events, in this order. Only the
-// fields that are set in an expected event are compared; Data, and a Payload that is JSON, are
-// compared as JSON.
+// Appended fails the test unless the log has exactly these events, in this order. A field
+// that you leave unset matches any value. JSON payloads are compared by value, so spacing
+// and the order of keys do not matter.
 func (n *Node) Appended(want ...outbox.Event) {
 	n.t.Helper()
 	n.compare("the log", want, `FROM outbox o`)

@@ -180,9 +180,9 @@ func (n *Node) CrashAt(point Point, nth int) {
 	n.faults.crash.Store(c)
 }
 
-// Reopen closes the node and opens it again on the same files. After CrashAt, it first
-// waits for the crash, and fails the test if ctx ends before that. Otherwise it is a clean
-// restart. Nothing else may use n meanwhile.
+// Reopen restarts the node on the same files. If CrashAt was called, Reopen first waits
+// for that crash, and fails the test if ctx ends before it. Without CrashAt, Reopen stops
+// the node cleanly. No other goroutine may use n meanwhile.
 func (n *Node) Reopen(ctx context.Context) {
 	n.t.Helper()
 	if c := n.faults.crash.Load(); c != nil {

@@ -91,9 +91,9 @@ type Claimer interface {
 }
 
 var (
-	// ErrNoMark is returned by Claim when the server does not let it record which
-	// database owns the stream. The relay continues, but cannot detect a copy of the
-	// database that uses the same stream.
+	// ErrNoMark is returned by Claim when the server refuses to record which database owns
+	// the stream. The relay continues. But if a copy of the database later publishes to
+	// the same stream, the relay will not notice.
 	ErrNoMark = errors.New("the stream cannot be marked")
 	// ErrOutage is returned when the broker cannot be reached or does not respond. The
 	// caller should back off, and check what the stream contains before it publishes

@@ -82,10 +82,10 @@ var (
 	ErrPragma = errors.New("setting refused by SQLite")
 	// ErrInvalidOption is returned for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
-	// ErrUnavailable means that the database cannot be used at the moment. Test for it
-	// with errors.Is. It matches ErrClosed, ErrReplaced, ErrNotSynced, ErrSQLPanic and
-	// ErrLocked. It also matches this package's SQLite errors if IsUnavailable is true
-	// for them.
+	// ErrUnavailable means that the database cannot be used at the moment. errors.Is(err,
+	// ErrUnavailable) is true if err is ErrClosed, ErrReplaced, ErrNotSynced, ErrSQLPanic
+	// or ErrLocked. It is also true for an SQLite error of this package that IsUnavailable
+	// accepts.
 	ErrUnavailable = errors.New("database unavailable")
 )
 

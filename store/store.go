@@ -51,7 +51,7 @@ func newDB(o Options, readers int) *DB {
 // goroutine; call Run for the background work.
 //
 // Errors: ErrInvalidOption, ErrMissing, ErrReplaced, ErrForeign, ErrNewer,
-// ErrNetworkFS, ErrReadOnlyFS, ErrPragma, or SQLite's.
+// ErrNetworkFS, ErrReadOnlyFS, ErrPragma, or SQLite's error.
 func Open(ctx context.Context, o Options) (*DB, error) {
 	o, err := o.withDefaults()
 	if err != nil {
