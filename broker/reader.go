@@ -54,7 +54,7 @@ func (b *Broker) replaceConsumer(ctx context.Context, js jetstream.JetStream, fr
 }
 
 // read opens a reader that holds up to buffer messages for next.
-func (b *Broker) read(ctx context.Context, bind binding, buffer int, pull ...jetstream.PullConsumeOpt) (*reader, error) {
+func (b *Broker) read(ctx context.Context, bind binding, buffer int, pull puller) (*reader, error) {
 	l, ctx, done, err := b.request(ctx, consumerName)
 	if err != nil {
 		return nil, err
@@ -70,17 +70,52 @@ func (b *Broker) read(ctx context.Context, bind binding, buffer int, pull ...jet
 	}
 	r := &reader{messages: make(chan jetstream.Msg, buffer)}
 	r.life, r.end = context.WithCancelCause(life)
-	consume, err := consumer.Consume(r.deliver, append(pull, jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
-		if !errors.Is(err, jetstream.ErrConsumerLeadershipChanged) { // the client library goes on after that one only
-			r.end(err)
-		}
-	}))...)
-	if err != nil {
+	if err := pull(r, consumer); err != nil {
 		r.end(err)
 		return nil, readError(err)
 	}
-	context.AfterFunc(r.life, consume.Stop)
 	return r, nil
+}
+
+// puller starts passing a consumer's messages to a reader, until the reader ends.
+type puller func(*reader, jetstream.Consumer) error
+
+// pullAhead sends the next request while messages of the last one are still arriving.
+//
+// It is for large requests only. If all requested messages arrive before the client library's
+// goroutine has returned from sending the request, the library sends no further one, and the
+// reader ends after two missed heartbeats.
+func pullAhead(options ...jetstream.PullConsumeOpt) puller {
+	return func(r *reader, c jetstream.Consumer) error {
+		consume, err := c.Consume(r.deliver, append(options, jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
+			if !errors.Is(err, jetstream.ErrConsumerLeadershipChanged) { // the client library continues after that one only
+				r.end(err)
+			}
+		}))...)
+		if err == nil {
+			context.AfterFunc(r.life, consume.Stop)
+		}
+		return err
+	}
+}
+
+// pullInTurn requests one buffer of messages, and the next one when that request has ended.
+func pullInTurn(r *reader, c jetstream.Consumer) error {
+	go func() {
+		for r.life.Err() == nil {
+			batch, err := c.Fetch(cap(r.messages), jetstream.FetchContext(r.life), jetstream.FetchHeartbeat(beat))
+			if err == nil {
+				for m := range batch.Messages() {
+					r.deliver(m)
+				}
+				err = batch.Error()
+			}
+			if err != nil {
+				r.end(err)
+			}
+		}
+	}()
+	return nil
 }
 
 func readError(err error) error {

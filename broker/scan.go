@@ -43,7 +43,7 @@ const scanRetries = 5
 
 // scan calls fn for the messages after seq, up to last.
 func (b *Broker) scan(ctx context.Context, seq, last uint64, retries int, fn func(uint64, relay.Message) error) error {
-	r, err := b.read(ctx, b.temporary("", seq+1, true), prefetch, jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat))
+	r, err := b.read(ctx, b.temporary("", seq+1, true), prefetch, pullAhead(jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat)))
 	if err != nil {
 		return fmt.Errorf("scan: %w", err)
 	}

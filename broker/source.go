@@ -159,17 +159,7 @@ func (s *Source) open(ctx context.Context) error {
 	if _, err := s.refused.Last(); time.Now().Before(s.again) {
 		return err
 	}
-	bind, pull := s.bindHints, []jetstream.PullConsumeOpt{jetstream.PullHeartbeat(beat)}
-	if s.durable {
-		bind = s.bindDurable
-	} else if s.broker.external() {
-		pull = []jetstream.PullConsumeOpt{jetstream.PullExpiry(10 * time.Minute), jetstream.PullHeartbeat(30 * time.Second)}
-	}
-	ahead := prefetch
-	if s.skipsBursts() {
-		ahead = fewHints
-	}
-	r, err := s.broker.read(ctx, bind, ahead, append(pull, jetstream.PullMaxMessages(ahead))...)
+	r, err := s.newReader(ctx)
 	if err != nil {
 		s.backOff(err)
 		return err
@@ -182,6 +172,19 @@ func (s *Source) open(ctx context.Context) error {
 		return ErrClosed
 	}
 	return nil
+}
+
+// newReader returns a reader for this kind of source.
+func (s *Source) newReader(ctx context.Context) (*reader, error) {
+	switch {
+	case s.skipsBursts():
+		return s.broker.read(ctx, s.bindHints, fewHints, pullInTurn)
+	case s.durable:
+		return s.broker.read(ctx, s.bindDurable, prefetch, pullAhead(jetstream.PullMaxMessages(prefetch), jetstream.PullHeartbeat(beat)))
+	default: // the connection to an external server may be metered
+		return s.broker.read(ctx, s.bindHints, prefetch,
+			pullAhead(jetstream.PullMaxMessages(prefetch), jetstream.PullExpiry(10*time.Minute), jetstream.PullHeartbeat(30*time.Second)))
+	}
 }
 
 // bindHints creates a temporary consumer that begins after the last delivery or later.

@@ -113,6 +113,7 @@ func (t *Tap) open(ctx context.Context, place outbox.Place) error {
 		from = place.Seq + 1
 	}
 	size := max(tapBytes, int(min(l.conn.MaxPayload(), 32<<20))+64<<10)
-	t.reader, err = t.broker.read(ctx, t.broker.temporary("", from, false), prefetch, jetstream.PullMaxMessagesWithBytesLimit(tapMessages, size), jetstream.PullHeartbeat(beat))
+	t.reader, err = t.broker.read(ctx, t.broker.temporary("", from, false), prefetch,
+		pullAhead(jetstream.PullMaxMessagesWithBytesLimit(tapMessages, size), jetstream.PullHeartbeat(beat)))
 	return err
 }
