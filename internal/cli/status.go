@@ -51,7 +51,7 @@ type statusDocument struct {
 	Bytes sizes `json:"bytes"`
 	// WAL names the oldest read of the running node.
 	WAL store.WAL `json:"wal"`
-	// Health lists all problems and warnings, as trialRun by the running node or else by
+	// Health lists all problems and warnings, as found by the running node or else by
 	// this command. It is left out when there is nothing.
 	Health []health.Reason `json:"health,omitempty"`
 

@@ -35,7 +35,7 @@ type Lock struct {
 }
 
 // Own takes the ownership of the database at dbPath, whose directory must
-// exist; a database that does not is made, as an empty file. It returns a *OwnedError
+// exist; a database that does not is made, as an empty file. It returns an *OwnedError
 // when another process, or another Lock of this one, has it.
 func Own(dbPath string) (*Lock, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), probeGrace)
@@ -108,7 +108,7 @@ func lockSelf(ctx context.Context, path string, every time.Duration) (*lockFile,
 	}
 }
 
-// OwnedElsewhere returns a *OwnedError when the database has an owner under another name
+// OwnedElsewhere returns an *OwnedError when the database has an owner under another name
 // of its file: a hard link, or a mount of the file alone. SQLite finds the write-ahead
 // log by name, so a program that opens the file by this one damages it.
 func OwnedElsewhere(dbPath string) error {

@@ -178,7 +178,7 @@ func (l *lease) entry() entry {
 }
 
 // leaseToWorker leases an event to the oldest request, and returns nil if there is none. If a worker
-// has the event from before a restart, hand returns that lease.
+// has the event from before a restart, it returns that lease.
 func (q *queue) leaseToWorker(e kind.Event) *lease {
 	q.mu.Lock()
 	defer q.mu.Unlock()
