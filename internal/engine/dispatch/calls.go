@@ -335,7 +335,9 @@ func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
 		}
 		f := failureOf(c, e, r)
 		w.pace.Weigh(f)
-		f.excused = f.excused || n > 1 && f.mayBeEventsFault()
+		if n > 1 && f.Counts() { // no single event is to blame, and the pace does not hold the batch back yet
+			f.Verdict = Throttled
+		}
 		w.pace.Fail(now.At, f)
 		if n == 1 && f.mayBeEventsFault() { // this event was the trouble of its batches, and not their size
 			w.batch = min(max(w.batch, e.batch), w.Batch)

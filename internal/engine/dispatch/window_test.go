@@ -43,15 +43,20 @@ type row struct {
 	due time.Time
 }
 
+func newWorld(t *testing.T, seed, history uint64) *world {
+	start := time.Unix(1e9, 0)
+	m := &world{t: t, random: rand.New(rand.NewPCG(seed, history)), now: Now{start, start}, rows: map[int64]*row{}, inbox: map[int64]bool{},
+		crowded: map[*call]bool{}, poison: map[int64]bool{}, delivered: map[int64]bool{}, blamed: map[int64]int64{}}
+	m.restart()
+	return m
+}
+
 // TestWindowModel plays seeded random histories of results, checkpoints, pauses, new settings and
 // kills, and checks each call and each checkpoint against the receiver's own ledger.
 func TestWindowModel(t *testing.T) {
 	seed := testkit.Seed(t)
 	for history := range uint64(testkit.Sized(60, 400)) {
-		start := time.Unix(1e9, 0)
-		m := &world{t: t, random: rand.New(rand.NewPCG(seed, history)), now: Now{start, start}, rows: map[int64]*row{}, inbox: map[int64]bool{},
-			crowded: map[*call]bool{}, poison: map[int64]bool{}, delivered: map[int64]bool{}, blamed: map[int64]int64{}}
-		m.restart()
+		m := newWorld(t, seed, history)
 		for range 500 {
 			m.step(true)
 		}
@@ -67,6 +72,38 @@ func TestWindowModel(t *testing.T) {
 		require.Empty(t, m.w.lines)
 		require.Zero(t, m.w.bytes)
 		require.Zero(t, m.w.flyingBytes+m.w.retries+m.w.unstored)
+	}
+}
+
+// TestRandomRefusalsAreNotRepeatedAtOnce: a receiver fails every call in the same way. Whatever the
+// batches and aggregates are, either an event's back-off or the target's pace spaces the calls.
+func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
+	seed := testkit.Seed(t)
+	refusals := slices.DeleteFunc(slices.Clone(troubles), func(r Result) bool { return r.postpones() || r.Verdict == Unsent })
+	refusals = append(refusals, Result{Verdict: Failed, Busy: true, Code: 503})
+	for history := range 30 * len(refusals) {
+		m, r := newWorld(t, seed, uint64(history)), refusals[history%len(refusals)]
+		s, aggregates := m.settings(), 1+m.random.IntN(12)
+		s.BackoffMin, s.BackoffMax = 10*time.Second, time.Hour
+		for i := range int64(1 + m.random.IntN(20)) {
+			m.log = append(m.log, outbox.Record{Position: i + 1, EventID: fmt.Sprint(i + 1), AggregateID: fmt.Sprint(m.random.IntN(aggregates)), Payload: []byte("{}")})
+		}
+		m.w.configure(s)
+		m.w.more = true
+		calls := 0
+		for range 1000 {
+			m.now = Now{m.now.At.Add(4 * time.Millisecond), m.now.Stored.Add(4 * time.Millisecond)}
+			m.w.tick(m.now, m.room())
+			m.drive()
+			if c := m.w.next(m.now); c != nil {
+				calls++
+				m.blamed[c.events[0].Position]++
+				m.w.finish(m.now, c, r)
+			}
+		}
+		const probes = 12 // of an outage, in these 4 s
+		require.Positive(t, calls)
+		require.LessOrEqual(t, calls, 2*len(m.log)+probes, "history %d: %+v", history, r)
 	}
 }
 
