@@ -99,6 +99,15 @@ func (x *Expression) Accepts(input any) (accepted bool, err error) {
 	return accepted, err
 }
 
+// Confirms reports whether there is a result, and none is false, null or an error.
+func (x *Expression) Confirms(input any) (confirmed bool, err error) {
+	err = x.each(input, func(v any) bool {
+		confirmed = v != nil && v != false
+		return confirmed
+	})
+	return confirmed && err == nil, err
+}
+
 // Body returns the only result: a string as it is, and any other value as JSON.
 func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 	var results []any

@@ -46,6 +46,7 @@ type tokens struct {
 	mu       sync.Mutex
 	current  *token
 	refusals int    // in a row, for current
+	untried  bool   // one of those was for an event that had not failed before
 	early    budget // for tokens that replace a refused one
 	failure  error  // of the last request, if the provider has answered it
 	failures budget // for requests after one
@@ -113,8 +114,9 @@ func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 	return &tokens{config: config, client: client}, nil
 }
 
-// authorized calls send with the value of the Authorization header.
-func (t *tokens) authorized(ctx context.Context, send func(authorization string) dispatch.Result) dispatch.Result {
+// authorized calls send with the value of the Authorization header. untried says that the event has
+// not failed before.
+func (t *tokens) authorized(ctx context.Context, untried bool, send func(authorization string) dispatch.Result) dispatch.Result {
 	current, err := t.get(ctx)
 	if err != nil {
 		return tokenFailure(err)
@@ -133,7 +135,7 @@ func (t *tokens) authorized(ctx context.Context, send func(authorization string)
 	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
 	}
-	switch replaced, rationed := t.note(current, r, time.Now()); {
+	switch replaced, rationed := t.note(current, r, untried, time.Now()); {
 	case rationed:
 		r.Status += "; many OAuth2 tokens were refused, so they are now requested rarely; a reload gets a new one, and if that is refused too, check audience and scopes"
 	case replaced && current.worked.Load(): // it was revoked or has expired early, which is not the event's fault
@@ -143,13 +145,14 @@ func (t *tokens) authorized(ctx context.Context, send func(authorization string)
 }
 
 // note drops a token after one 401 or a run of 403, unless the budget is used up. A single refusal may be
-// about its event, so those leave half of the budget to runs.
-func (t *tokens) note(used *token, r dispatch.Result, now time.Time) (replaced, rationed bool) {
+// about its event, and so may a run of retries, so those leave half of the budget to the other runs.
+func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Time) (replaced, rationed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.current != used {
 		return r.Unauthorized, false
 	}
+	t.untried = untried || t.untried && t.refusals > 0
 	if t.refusals++; !r.Unauthorized {
 		t.refusals = 0
 	}
@@ -161,7 +164,7 @@ func (t *tokens) note(used *token, r dispatch.Result, now time.Time) (replaced, 
 		cost = undatedCost
 	}
 	isRun, burst := t.refusals >= kind.RefusalsInRow, budgetBurst
-	if !isRun {
+	if !isRun || !t.untried {
 		burst /= 2
 	}
 	if replaced = t.early.spend(cost, burst, now); replaced {

@@ -105,7 +105,7 @@ func TestMonthOfRefusals(t *testing.T) {
 		issued, start := 0, time.Now()
 		for at := time.Duration(0); at < 31*24*time.Hour; at += 10 * time.Second {
 			all.current = token
-			if replaced, _ := all.note(token, dispatch.Result{Code: 401, Unauthorized: true}, start.Add(at)); replaced {
+			if replaced, _ := all.note(token, dispatch.Result{Code: 401, Unauthorized: true}, true, start.Add(at)); replaced {
 				issued++
 			}
 		}
@@ -165,6 +165,22 @@ func TestSingleRefusalsLeaveTokensForARevocation(t *testing.T) {
 	for range kind.RefusalsInRow {
 		require.Error(t, h.Send(t.Context(), event).Err())
 	}
+	require.NoError(t, h.Send(t.Context(), event).Err())
+}
+
+// TestRetriesLeaveTokensForARevocation: the receiver forbids a few events, whose retries follow each other.
+func TestRetriesLeaveTokensForARevocation(t *testing.T) {
+	var revoked atomic.Value
+	h, issued := provider(t, `,"expires_in":86400`, func(got string) int {
+		return map[bool]int{true: 403, false: 200}[revoked.Load() == nil || got == revoked.Load()]
+	})
+	for i := range 60 {
+		forbidden := event
+		forbidden.Attempts = i / 4
+		require.Error(t, h.Send(t.Context(), forbidden).Err())
+	}
+	revoked.Store(fmt.Sprint("Bearer token-", issued.Load()))
+	require.Error(t, h.Send(t.Context(), event).Err())
 	require.NoError(t, h.Send(t.Context(), event).Err())
 }
 

@@ -64,7 +64,7 @@ func parseSuccess(text string) (*jq.Expression, error) {
 // acceptsFailure reports whether an expression accepts a 500 with a body. In jq, null is below every number,
 // so a misspelled key is enough for that.
 func acceptsFailure(x *jq.Expression, body any) bool {
-	accepted, _ := x.Accepts(map[string]any{"method": http.MethodPost, "status": http.StatusInternalServerError, "headers": map[string]any{}, "body": body})
+	accepted, _ := x.Confirms(map[string]any{"method": http.MethodPost, "status": http.StatusInternalServerError, "headers": map[string]any{}, "body": body})
 	return accepted
 }
 
@@ -77,7 +77,7 @@ func applySuccess(x *jq.Expression, r *dispatch.Result, method string, resp resp
 	}
 	accepted, err := false, resp.broken
 	evaluate := func(body any) {
-		accepted, err = x.Accepts(map[string]any{"method": method, "status": resp.StatusCode, "headers": headers, "body": body})
+		accepted, err = x.Confirms(map[string]any{"method": method, "status": resp.StatusCode, "headers": headers, "body": body})
 	}
 	switch {
 	case err != nil:

@@ -32,6 +32,9 @@ func TestSuccess(t *testing.T) {
 		{`.body.error == null`, 204, "", dispatch.Delivered},
 		{`.body.error == null`, 429, "<h1>Slow down</h1>", dispatch.Throttled},
 		{`.body == "ok"`, 200, "ok", dispatch.Delivered},
+		{`.body[].ok`, 200, `[{"ok":true},{"ok":true}]`, dispatch.Delivered},
+		{`.body[].ok`, 200, `[{"ok":true},{"ok":false},{"ok":true}]`, dispatch.Failed},
+		{`.body[].ok`, 200, `[{"ok":true},"busy"]`, dispatch.Failed},
 		{`empty`, 200, "", dispatch.Failed},
 	} {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -235,7 +235,7 @@ func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
 	if h.tokens == nil {
 		return send("")
 	}
-	return h.tokens.authorized(ctx, send)
+	return h.tokens.authorized(ctx, e.Attempts == 0, send)
 }
 
 // exchange sends a request, and returns what its response means.
