@@ -139,7 +139,7 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	case known:
 		r.Begins = fmt.Sprintf("continues after position %d", r.Position)
 		var err error
-		if r.LeftOut, err = countLeftOut(ctx, db, t); r.LeftOut > 0 {
+		if r.LeftOut, err = countLeftOut(ctx, db, t.Name, matcher(t.Types...)); r.LeftOut > 0 {
 			r.Begins += "; its new types leave out " + health.Count(r.LeftOut, "waiting event", "waiting events") + ", which it will not get"
 		}
 		return r, err
@@ -164,11 +164,10 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	return r, cmp.Or(err, ctx.Err())
 }
 
-// countLeftOut counts the events that wait for a known target under its stored types, and that its
-// configured types do not match.
-func countLeftOut(ctx context.Context, db *store.DB, t Target) (n int64, err error) {
-	takes := matcher(t.Types...)
-	counts, err := delivery.CountUndelivered(ctx, db.Reader(), t.Name)
+// countLeftOut counts the events that wait for a known target under its stored types, and that takes
+// does not match.
+func countLeftOut(ctx context.Context, db *store.DB, name string, takes func(eventType string) bool) (n int64, err error) {
+	counts, err := delivery.CountUndelivered(ctx, db.Reader(), name)
 	for _, c := range counts {
 		if !takes(c.Type) {
 			n += c.Open

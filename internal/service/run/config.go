@@ -112,6 +112,9 @@ func (c *Config) findDir() error {
 			c.Dir = relativePath(c.Dir)
 		}
 		c.warnOfLinks()
+		if len(c.Databases) > 1 {
+			c.Warnings = append(c.Warnings, c.Errorf("database", "the data directory is named after one of these files, so taking that file out of the list begins an empty log; set dir to the directory to keep").Error())
+		}
 	case c.File == "":
 		errs = append(errs, c.Errorf("database", "name the application's SQLite file, or use --dir for a log without one"))
 	default:

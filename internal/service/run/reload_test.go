@@ -45,6 +45,25 @@ func TestRefusedReloadShows(t *testing.T) {
 	require.Empty(t, refusal())
 }
 
+// TestReloadWarnsOfEventsThatItLeavesOut, since a mistyped type or name is valid.
+func TestReloadWarnsOfEventsThatItLeavesOut(t *testing.T) {
+	t.Parallel()
+	a, r := newApp(t), newReceiver(t)
+	crm := "deliver:\n  crm: { webhook: " + r.url + " }\n"
+	s := launch(t, a.config(crm+"  mail: { pull: true }\n  sms: { pull: true }\n  idle: { pull: true, types: Other }\n"))
+	a.emit("1", "OrderPlaced", "1")
+	a.emit("2", "OrderPlaced", "2")
+	a.emit("3", "OrderPaid", "3")
+	r.next(t, 3)
+
+	mistyped := a.config(crm + "  mail: { pull: true, types: [OrderPlacd, OrderPaid] }\n  sns: { pull: true }\n")
+	result, err := s.Reload(t.Context(), func() (*Config, error) { return mistyped, nil })
+	require.NoError(t, err)
+	require.Len(t, result.Warnings, 2)
+	require.Contains(t, result.Warnings[0], "the new types of mail leave out 2 waiting events")
+	require.Contains(t, result.Warnings[1], "sms is no longer in the file, and keeps 3 waiting events")
+}
+
 // TestOnDeadSkip in the file lets the next event of the aggregate pass a dead one.
 func TestOnDeadSkip(t *testing.T) {
 	t.Parallel()

@@ -78,6 +78,9 @@ func (c *Config) mayStart(ctx context.Context) error {
 	if err := c.mayArchive(); err != nil {
 		return err
 	}
+	if err := c.refuseEmptiedLog(); err != nil {
+		return err
+	}
 	first := !isThere(node.DatabasePath(c.Dir))
 	for _, path := range c.Databases {
 		err := folderExists(path)

@@ -3,11 +3,13 @@ package run
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/service/settings"
+	"outlog/node"
 )
 
 // startedName is the file in the data directory that records how the service was last started.
@@ -33,6 +35,22 @@ func (c *Config) recordStart() error {
 		_ = os.Remove(path) // no record is better than that of an earlier start
 	}
 	return err
+}
+
+// refuseEmptiedLog returns an error if the log of a recorded start has no bytes, which SQLite would
+// take for a new database. It removes the record of a deleted log, because a new log is empty at first.
+func (c *Config) refuseEmptiedLog() error {
+	if r, _ := readRecord(c.Dir); r.Dir == "" {
+		return nil
+	}
+	log := node.DatabasePath(c.Dir)
+	info, err := os.Stat(log)
+	if errors.Is(err, os.ErrNotExist) {
+		_ = os.Remove(filepath.Join(c.Dir, startedName)) // the node reports a directory that cannot be written
+	} else if err == nil && info.Size() == 0 {
+		return fmt.Errorf("%s is empty, although outlog has run there; restore a backup, or delete the file to begin a new log", log)
+	}
+	return nil
 }
 
 // Started returns where the settings of the last start in a data directory came from.
