@@ -3,6 +3,7 @@ package run
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/url"
@@ -52,6 +53,11 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, resto
 			err := to.post(ctx, m)
 			if ctx.Err() != nil && err != nil {
 				return
+			}
+			if errors.Is(err, errSkipped) { // it stays out of the history, so the next start offers it again
+				p.tried(c, what, true)
+				log.Info("notification skipped", "to", to.name, "summary", m.Summary, "reason", err)
+				continue
 			}
 			if p.tried(c, what, err == nil); err != nil {
 				log.Warn("notification not sent, trying again", "to", to.name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
@@ -133,6 +139,11 @@ func (f *sendFailure) reasons(recipient string) []node.Reason {
 	r := node.Reason{Component: notifyComponent, Symptom: health.Unnotified, Severity: health.Warning,
 		Detail: fmt.Sprintf("the last notification to %s failed: %s", health.Printable(recipient), health.Printable(f.text)),
 		Advice: "fix the webhook or command that receives notifications; alarms do not reach you until then"}
+	for _, key := range []string{"when", "body"} {
+		if strings.HasPrefix(f.text, "the "+key+" expression failed") {
+			r.Advice = "correct notify_" + key + " and restart; alarms do not reach you until then"
+		}
+	}
 	if f.pending {
 		r.Severity = health.Problem
 	}

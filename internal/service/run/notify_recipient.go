@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
 	"outlog/node"
 )
 
@@ -74,12 +75,18 @@ func withoutAllow(err error) error {
 	return errors.New(allowAdvice.ReplaceAllString(err.Error(), "; for a receiver on a private network, use its IP address, or a command such as curl"))
 }
 
+// errSkipped says that a notification was left out on purpose.
+var errSkipped = errors.New("notify_when does not accept it")
+
 // sendOnce makes one attempt to deliver a notification.
 func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, e kind.Event) error {
 	spec.Name, spec.To = NotifyTarget, to
 	r, err := deliver.SendOnce(ctx, spec, "", e)
 	if err != nil {
 		return err
+	}
+	if r.Verdict == dispatch.Skipped {
+		return errSkipped
 	}
 	return r.Err()
 }

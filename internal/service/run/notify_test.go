@@ -310,3 +310,56 @@ func TestTargets(t *testing.T) {
 	require.NoError(t, err)
 	require.JSONEq(t, string(e.Body), string(written))
 }
+
+// TestSkippedAlarmIsNotSent: an alarm that notify_when drops is offered once, and again after a restart.
+func TestSkippedAlarmIsNotSent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		for range 2 {
+			to, err := parseRecipient("go version", webhook.Secret{}, deliver.Spec{When: ".alarms"})
+			require.NoError(t, err)
+			n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+			require.NoError(t, err)
+			n.AddReasons(func(context.Context) []node.Reason {
+				return []node.Reason{{Component: "source app.db", Symptom: health.Unread, Severity: health.Problem, NotReady: true}}
+			})
+			var log testkit.Lines
+			var parts sync.WaitGroup
+			ctx, stop := context.WithTimeout(t.Context(), 2*time.Minute)
+			parts.Go(func() { require.NoError(t, n.Run(ctx)) })
+			Notify(ctx, n, to, "", false, log.Logger())
+			stop()
+			parts.Wait()
+			require.NoError(t, n.Close())
+			require.Zero(t, log.With("notification sent"))
+			require.Equal(t, 1, log.With("notification skipped"))
+		}
+	})
+}
+
+func TestNotifyWhenIsTried(t *testing.T) {
+	a := newApp(t)
+	for when, want := range map[string]string{
+		".alarms": "it reads .alarms, which notifications", ".wel | not": "it reads .wel,", "any(.health[]; .notready)": "it reads .notready,",
+		".well": "passes no sample alarm", ".summary | tonumber": "passes no sample alarm",
+		".alarm # only": "", ".well | not": "", ".test | not": "", "any(.health[]; .lasting or .not_ready)": "", `.summary | test("crm")`: "",
+	} {
+		c := a.config("notify_when: '" + when + "'\ndeliver:\n  crm: { pull: true }\n")
+		if want == "" {
+			require.Empty(t, c.Warnings, when)
+			continue
+		}
+		require.Len(t, c.Warnings, 1, when)
+		require.Contains(t, c.Warnings[0], want)
+	}
+}
+
+func TestAdviceNamesTheFailedExpression(t *testing.T) {
+	for key, spec := range map[string]deliver.Spec{"notify_when": {When: "error"}, "notify_body": {Body: "error"}} {
+		to, err := parseRecipient("go version", webhook.Secret{}, spec)
+		require.NoError(t, err)
+		err = to.post(t.Context(), message{})
+		require.Error(t, err)
+		require.Contains(t, (&sendFailure{at: time.Now(), text: err.Error()}).reasons(to.name)[0].Advice, key)
+	}
+}

@@ -22,7 +22,7 @@ import (
 // This file checks the effect of each target's when.
 
 // warnOfSyntax adds a warning for each filter that has an assignment or a constant where it probably
-// meant to compare.
+// meant to compare. It also tries notify_when, which needs no events.
 func (c *Config) warnOfSyntax() {
 	warn := func(key, when string) {
 		if operator := jq.Assignment(when); operator != "" {
@@ -37,7 +37,12 @@ func (c *Config) warnOfSyntax() {
 	for _, t := range c.Targets {
 		warn("deliver."+t.Name+".when", t.When)
 	}
-	warn("notify_when", c.NotifyWhen)
+	before := len(c.Warnings)
+	if warn("notify_when", c.NotifyWhen); c.NotifyWhen != "" && len(c.Warnings) == before {
+		if doubt := c.tryNotifyWhen(); doubt != "" {
+			c.Warnings = append(c.Warnings, c.Errorf("notify_when", "%s", doubt).Error())
+		}
+	}
 }
 
 // trialTime limits the trials of all targets together. Each gets an equal share.
