@@ -16,6 +16,7 @@ import (
 //   - A source opens none while the log takes no events, because that is one outage.
 //   - A stall ends only after a delivery. It includes the time that the target then needs to catch up.
 //   - Failing or late deliveries do not end while their target is stalled, paused or postponed.
+//   - Neither ends while its target is not running, unless a person removes the target from the log.
 //   - Any other incident ends with its reason, but not while the database is in trouble or just after a
 //     start, because reasons may then be missing.
 
@@ -52,6 +53,9 @@ func (r Reason) Key() Key {
 // Consumer returns the name of the target or consumer that the key is about, if it is about one.
 func (k Key) Consumer() (name string, ok bool) { return strings.CutPrefix(k.Component, consumerPrefix) }
 
+// awaitsDelivery reports whether the key is about a target that is stalled, failing or late.
+func (k Key) awaitsDelivery() bool { return k.Kind == Stall || k.Kind == late }
+
 // Incident is an open incident.
 type Incident struct {
 	Key
@@ -73,6 +77,8 @@ type Incident struct {
 type Progress struct {
 	Success      time.Time // its last delivery
 	Acknowledged bool
+
+	stopped bool // the log keeps events for it, but it is not running
 }
 
 // Change is the beginning or the end of an incident, for the history.
@@ -111,7 +117,7 @@ func (t *Incidents) Open() (list []Incident) {
 	return list
 }
 
-// Update takes the dated reasons of a check, and the progress of each running target by its component.
+// Update takes the dated reasons of a check, and the progress of each target by its component.
 func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Progress) (changes []Change) {
 	found, blind, refuses := map[Key]Reason{}, false, false
 	for _, r := range slices.Backward(Urgent(list)) {
@@ -124,8 +130,9 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 		target, runs := targets[i.Component]
 		_, i.Present = found[i.Key]
 		i.Restored = i.Restored && !i.Present && now.Sub(t.started) < WellLasts
-		i.Acknowledged = target.Acknowledged && (i.Kind == Stall || i.Kind == late)
+		i.Acknowledged = target.Acknowledged && i.awaitsDelivery()
 		switch {
+		case target.stopped && i.awaitsDelivery():
 		case i.Kind == Stall && runs && !t.stallEnds(i, found, target):
 		case i.Kind == Stall && runs:
 			changes = append(changes, t.end(i, now, found))
@@ -185,14 +192,21 @@ func (t *Incidents) end(i *Incident, now time.Time, found map[Key]Reason) Change
 	return Change{*i, now}
 }
 
-// Unproven returns a warning for each stall that is open although the reasons show nothing of it.
+// Unproven returns a warning for each stall that is open although the reasons show nothing of it,
+// and for each target that has stopped running during an incident.
 func (t *Incidents) Unproven(now time.Time, list []Reason, targets map[string]Progress) (more []Reason) {
 	for _, i := range t.Open() {
 		target, runs := targets[i.Component]
+		name, _ := i.Consumer()
+		if target.stopped && i.awaitsDelivery() {
+			more = append(more, Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Since: timeOrNil(i.Since),
+				Detail: name + " is not running, and has not recovered from the trouble that began at " + clock(i.Since, now),
+				Advice: "configure it again, or give up its events with `outlog targets remove " + Word(name) + "`"})
+			continue
+		}
 		if i.Kind != Stall || !runs || target.Success.After(i.success) || reasons(list).stops(i.Component) {
 			continue
 		}
-		name, _ := i.Consumer()
 		r := Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Since: timeOrNil(i.Since),
 			Detail: name + " has received nothing since it stalled at " + clock(i.Since, now), Advice: "the incident ends with its next delivery"}
 		if target.Acknowledged {

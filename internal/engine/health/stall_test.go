@@ -92,3 +92,16 @@ func TestWarningLastsAcrossEvents(t *testing.T) {
 	w.date(now.Add(6*time.Minute), nil)
 	require.Equal(t, OK, check(7*time.Minute))
 }
+
+// TestIncidentOutlastsConfiguration: a target does not recover by leaving the configuration.
+func TestIncidentOutlastsConfiguration(t *testing.T) {
+	for _, k := range []Key{{Component("crm"), Stall, Critical}, {Component("crm"), late, Degraded}} {
+		var w Watch
+		w.Begin(ago(time.Hour), []Incident{{Key: k, Since: ago(time.Hour)}})
+		f := Facts{Now: now, Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "crm"}}}}
+		list := w.DatedReasons(f, nil)
+		require.Empty(t, w.Update(f, list))
+		require.Equal(t, "not recovered", Of(list, "crm").State)
+		require.Len(t, w.Update(Facts{Now: now}, nil), 1, "`targets remove` ends it")
+	}
+}

@@ -79,12 +79,14 @@ func (w *Watch) DatedReasons(f Facts, others []Reason) []Reason {
 	return Sort(w.date(f.Now, Sort(list)))
 }
 
-// progress returns that of each running consumer, by its component.
+// progress returns that of each consumer, by its component.
 func (f *Facts) progress() map[string]Progress {
 	all := map[string]Progress{}
 	for i := range f.Consumers {
 		if c := &f.Consumers[i]; c.Live != nil {
-			all[Component(c.Name)] = Progress{c.lastSuccess(f.Now), c.Paused && c.PausedReason != GoneReason || c.Waits.Delay.Postponed}
+			all[Component(c.Name)] = Progress{Success: c.lastSuccess(f.Now), Acknowledged: c.Paused && c.PausedReason != GoneReason || c.Waits.Delay.Postponed}
+		} else {
+			all[Component(c.Name)] = Progress{stopped: true}
 		}
 	}
 	return all
