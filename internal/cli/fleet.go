@@ -160,7 +160,11 @@ func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, map[string]any{"site": c.Name, "missing_events": events}, "dismissed the warnings about %s; missing events: %d\n", c.Name, events)
+	missing := "" // a count of 0 does not rule out a loss of unknown size
+	if events > 0 {
+		missing = fmt.Sprintf("; missing events: %d", events)
+	}
+	return c.say(out.Out, map[string]any{"site": c.Name, "missing_events": events}, "dismissed the warnings about %s%s\n", c.Name, missing)
 }
 
 type sitesSplitCmd struct {

@@ -119,3 +119,19 @@ func TestOneWayDown(t *testing.T) {
 		require.Greater(t, time.Since(*reasons[0].Since), health.Patience)
 	}
 }
+
+func TestLossOutlastsRevocation(t *testing.T) {
+	logs := []Log{{Gap: CaptureGap}}
+	require.Len(t, losses([]Site{{Name: "a", State: Revoked, Logs: logs}}), 1)
+	require.Empty(t, losses([]Site{{Name: "a", State: Moved, Logs: logs}}))
+}
+
+func TestSilenceOfARejectedSite(t *testing.T) {
+	h, exec := begun(t, 1, fleet.Question{Seq: 1})
+	for range 2 {
+		_, err := Add(t.Context(), h.db, Invitation{Site: "shop-0", URL: "wss://hq.example", Replace: true})
+		require.NoError(t, err)
+	}
+	exec(`UPDATE fleet_old_tokens SET rejected_at = ?`, h.db.Now().UnixMicro())
+	require.Contains(t, Silence(t.Context(), h.db, -time.Second)[0].Advice, "install its new token")
+}

@@ -202,7 +202,7 @@ func (l *life) agree() {
 			}
 			rejected = rejected || b.rejected
 		}
-		lost := l.till.missing > 0 || slices.ContainsFunc(l.stores, func(b *business) bool { return b.missing > 0 && b.apart != headquarters.Revoked })
+		lost := l.till.missing > 0 || slices.ContainsFunc(l.stores, func(b *business) bool { return b.missing > 0 })
 		access, err := headquarters.ReadAccess(l.t.Context(), l.h.db.Reader())
 		assert.NoError(c, err)
 		var names []string

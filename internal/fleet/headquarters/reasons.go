@@ -97,16 +97,20 @@ func Silence(ctx context.Context, db *store.DB, limit time.Duration) []health.Re
 	sites = slices.DeleteFunc(sites, func(s Site) bool { return !s.Expected() || now.Sub(s.quietSince(now)) <= limit })
 	slices.SortStableFunc(sites, func(a, b Site) int { return a.LastSeen.Compare(b.LastSeen) })
 	return perSite(sites, "silent", func(s *Site) health.Reason {
+		advice := "check its power and its link"
+		if !s.RejectedAt.IsZero() {
+			advice = "install its new token, because the hub rejects the old one"
+		}
 		return health.Reason{Symptom: health.Quiet, Severity: health.Problem, Since: new(s.quietSince(now).Add(limit)),
 			Detail: s.Name + " has sent nothing since " + s.LastSeen.Format(time.RFC3339),
-			Advice: "check its power and its link; if it has closed for good, run `outlog sites revoke " + s.Name + "`, or `outlog sites export " + s.Name + "` for a site of external servers"}
+			Advice: advice + "; if it has closed for good, run `outlog sites revoke " + s.Name + "`, or `outlog sites export " + s.Name + "` for a site of external servers"}
 	})
 }
 
 // losses returns a reason for each site whose events are missing, or may be. It needs attention,
 // because only a person ends it.
 func losses(sites []Site) []health.Reason {
-	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return !s.Expected() || len(s.Losses()) == 0 })
+	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return s.State == Moved || len(s.Losses()) == 0 })
 	return perSite(sites, "incomplete", func(s *Site) health.Reason {
 		var parts []string
 		if s.MissingEvents > 0 {
