@@ -32,6 +32,8 @@ func Summary(list []health.Reason) string {
 			behind = append(behind, name)
 		case kind == "consumer" && r.Symptom == health.Dead:
 			dead = append(dead, name)
+		case r.Symptom == health.Apart && r.Lasting: // a past loss; new events may well arrive
+			others = append(others, "Events of a site may be missing at headquarters.")
 		default:
 			others = append(others, r.Symptom+".")
 		}
@@ -47,12 +49,14 @@ func Summary(list []health.Reason) string {
 		strings.Join(slices.Compact(others), " "))
 }
 
-// Headline is Summary, but does not claim that events flow while a target is paused or has not recovered.
+// Headline is Summary, but does not claim that events flow while a target is paused or has not recovered,
+// or while a site is offline.
 func Headline(list []health.Reason) string {
 	if health.LevelOf(list) != health.OK {
 		return Summary(list)
 	}
 	var paused, unproven []string
+	offline := ""
 	for _, r := range list {
 		name, isTarget := r.Key().Consumer()
 		switch state := health.Of(list, name).State; {
@@ -60,9 +64,11 @@ func Headline(list []health.Reason) string {
 			paused = append(paused, name)
 		case r.Symptom == health.Unproven:
 			unproven = append(unproven, name)
+		case r.Symptom == health.Apart && strings.HasPrefix(r.Detail, "not reached"):
+			offline = "This site is offline, so events for headquarters wait in its log."
 		}
 	}
-	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."))
+	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."), offline)
 }
 
 // Headline also does not claim that events flow while `outlog run` has nowhere to send them.

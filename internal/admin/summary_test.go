@@ -49,3 +49,11 @@ func TestSummaryAgreesWithLevel(t *testing.T) {
 		}
 	}
 }
+
+func TestHeadlinesOfAFleet(t *testing.T) {
+	now := time.Now()
+	offline := health.Evaluate(health.Facts{Now: now, Upstream: health.RelayFacts{Relay: health.Relay{Token: 1}, Outage: health.Spell{Since: now.Add(-time.Hour), Why: "refused"}}})
+	loss := []health.Reason{{Component: "site a", Symptom: health.Apart, Severity: health.Warning, Lasting: true}}
+	require.Equal(t, []string{"This site is offline, so events for headquarters wait in its log.", "Events of a site may be missing at headquarters."},
+		[]string{Headline(offline), Headline(loss)})
+}
