@@ -30,7 +30,7 @@ func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record
 // Search looks for events, the newest first. Its zero value finds all.
 type Search struct {
 	Type         string    // of the event; * matches any text
-	Text         string    // in the aggregate, the payload or the headers, in any letter case and JSON escaping
+	Text         string    // in the aggregate, the type, the payload or the headers, in any letter case and JSON escaping
 	Since, Until time.Time // when it was appended, by the writer's clock
 	Before       int64     // only at lower positions. 0: from the end
 }
@@ -81,7 +81,7 @@ func (s Search) scan(ctx context.Context, db *store.DB, from, before int64, dead
 		text := func(i int) string { t, _ := v[i].(string); return t }
 		number := func(i int) int64 { n, _ := v[i].(int64); return n }
 		payload, _ := v[7].([]byte)
-		if holds([]byte(text(2)+"/"+text(3)), wanted) || holds(payload, wanted) || holds([]byte(text(8)), wanted) {
+		if holds([]byte(text(2)+"/"+text(3)), wanted) || holds([]byte(text(5)), wanted) || holds(payload, wanted) || holds([]byte(text(8)), wanted) {
 			f.Events = append(f.Events, document.Event{Position: number(0), EventID: text(1), AggregateType: text(2), AggregateID: text(3),
 				AggregateVersion: number(4), Type: text(5), CreatedAt: instant(number(6))})
 		}

@@ -103,3 +103,13 @@ func TestRecentCountsOnlyFinishedEvents(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, &delivery.Recent{Delivered: 1, Skipped: 2}, recent)
 }
+
+func TestSearchFindsTypeInAnyCase(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.appendType("OrderPlaced", "a")
+	r.appendType("Invoiced", "b")
+	found, err := admin.Search{Text: "orderplaced"}.Find(t.Context(), r.op)
+	require.NoError(t, err)
+	require.Len(t, found.Events, 1)
+}
