@@ -113,3 +113,16 @@ func TestWatchLogsTwoLines(t *testing.T) {
 	look(3*time.Hour, down)
 	require.Equal(t, 2, log.With("trouble found"))
 }
+
+// TestSourceGetsTimeAfterAFullLog: the error that a source still has from a full log is no new incident, unless it stays.
+func TestSourceGetsTimeAfterAFullLog(t *testing.T) {
+	var l reasons
+	l.notReady("source app.db", Unread, ago(time.Hour), "", "")
+	l.notReady("disk", Filling, ago(time.Hour), "", "")
+	incidents := NewIncidents(ago(time.Hour), nil)
+	require.Len(t, incidents.Update(now, l, nil), 1)
+	incidents.Update(now.Add(5*time.Second), l[:1], nil)
+	require.Empty(t, incidents.Open())
+	incidents.Update(now.Add(WellLasts), l[:1], nil)
+	require.Len(t, incidents.Open(), 1)
+}

@@ -13,7 +13,8 @@ import (
 // when a worker takes an event and dies.
 //
 //   - An incident opens when its trouble has lasted for troubleLasts.
-//   - A source opens none while the log takes no events, because that is one outage.
+//   - A source opens none while the log takes no events, because that is one outage. Nor does it for
+//     WellLasts afterwards, because it reports the log's error until its next attempt.
 //   - A stall ends only after a delivery. It includes the time that the target then needs to catch up.
 //   - Failing or late deliveries do not end while their target is stalled, paused or postponed.
 //   - Neither ends while its target is not running, unless a person removes the target from the log.
@@ -92,6 +93,7 @@ type Incidents struct {
 	open    map[Key]*Incident
 	pending map[Key]sighting // trouble that has not lasted long enough
 	started time.Time
+	refused time.Time // the last check at which the log took no events
 }
 
 type sighting struct{ first, last time.Time }
@@ -125,6 +127,9 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 		blind = blind || r.NotReady && slices.Contains([]string{NoWrites, Full, Busy, Holding, Replaced, ReadOnly}, r.Symptom)
 		refuses = refuses || blind || r.NotReady && r.Symptom == Filling
 	}
+	if refuses {
+		t.refused = now
+	}
 	for _, before := range t.Open() {
 		i := t.open[before.Key]
 		target, runs := targets[i.Component]
@@ -145,7 +150,7 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 	maps.DeleteFunc(t.pending, func(_ Key, s sighting) bool { return now.Sub(s.last) >= WellLasts })
 	for _, r := range Urgent(list) {
 		k := r.Key()
-		if t.open[k] != nil || k.Kind == late && t.stalls(k.Component, found) || refuses && isSource(k.Component) {
+		if t.open[k] != nil || k.Kind == late && t.stalls(k.Component, found) || now.Sub(t.refused) < WellLasts && isSource(k.Component) {
 			continue
 		}
 		first := cmp.Or(t.pending[k].first, *r.Since)
