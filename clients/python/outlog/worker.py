@@ -5,6 +5,7 @@ import http.client
 import inspect
 import json
 import logging
+import os
 import signal
 import threading
 import time
@@ -23,6 +24,8 @@ Handler = Callable[[Event], object]
 _log = logging.getLogger("outlog")
 _RETRY_SECONDS = 0.5  # between requests while outlog is unreachable
 _LINGER_SECONDS = 5  # how long other threads may keep a process alive after a signal has stopped its worker
+_restores: list[Callable[[], None]] = []  # each removes the signal handlers of a running worker
+_forking = threading.local()  # mask is the signal mask of this thread before its fork, or None without such a worker
 
 
 class OutlogError(Exception):
@@ -266,12 +269,14 @@ def _stop_signal(stop: threading.Event | None) -> Iterator[threading.Event]:
         elif callable(own) and own is not signal.default_int_handler:
             own(number, frame)
 
+    _restores.append(restore)
     for number in previous:
         signal.signal(number, on_signal)
     try:
         yield stopping
     finally:
         restore()
+        _restores.remove(restore)
         if fatal:
             threading.Thread(target=_raise_if_lingering, args=fatal[:1], daemon=True).start()
 
@@ -281,3 +286,21 @@ def _raise_if_lingering(number: int) -> None:
     threading.main_thread().join()
     time.sleep(_LINGER_SECONDS)
     signal.raise_signal(number)
+
+
+def _before_fork() -> None:
+    """Block the worker's signals, because a child would lose one that arrives before _after_fork."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM)) if _restores else None
+
+
+def _after_fork(in_child: bool = False) -> None:
+    """Give a child the program's own signal handlers, and unblock the signals."""
+    if in_child:
+        for restore in reversed(_restores):
+            restore()
+    if (mask := getattr(_forking, "mask", None)) is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=lambda: _after_fork(in_child=True))

@@ -145,6 +145,24 @@ print("returned")"""
     assert (run.returncode, run.stdout.split()) == (status, printed), run.stderr
 
 
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
+def test_a_signal_ends_a_forked_child(service: Service, name: str) -> None:
+    service.start(JOBS)
+    service.emit("first")
+    script = f"""import os, signal
+signal.signal(signal.{name}, signal.SIG_DFL)
+os.register_at_fork(after_in_child=lambda: signal.raise_signal(signal.{name}))  # before any code of outlog runs there
+import outlog
+def handler(_):
+    if os.fork() == 0:
+        os._exit(0)
+    print(os.waitstatus_to_exitcode(os.wait()[1]))
+    signal.raise_signal(signal.{name})
+outlog.work("jobs", handler, url={json.dumps(service.url)})"""
+    run = subprocess.run([sys.executable, "-Wignore:This process", "-c", script], capture_output=True, text=True, timeout=LIMIT)
+    assert (run.returncode, run.stdout, run.stderr) == (0, f"{-signal.Signals[name]}\n", "")
+
+
 def test_a_handler_that_exits_gives_its_event_back(outbox: Outbox) -> None:
     with sqlite3.connect(outbox.database) as db:
         outlog.emit(db, "order", 1, "OrderPlaced", {})
