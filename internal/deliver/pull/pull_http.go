@@ -69,6 +69,10 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	// The body is unused, but net/http notices a disconnect only after the body has been read.
+	if _, err := web.ReadBody(w, r, maxReceipts, "body"); err != nil {
+		return err
+	}
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime)) // without it the answer is cut off early, but the lease remains
 	ctx, release := web.UntilStop(r.Context())
 	defer release()

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -167,6 +168,25 @@ func TestPullRefuses(t *testing.T) {
 		require.Equal(t, 200, status, text)
 		require.EqualError(t, <-a, "the worker refused it\nno such card")
 	})
+}
+
+// TestPullNoticesDisconnect checks that a request with a body stops waiting when its worker disconnects.
+func TestPullNoticesDisconnect(t *testing.T) {
+	d := newDesk(t)
+	server := httptest.NewUnstartedServer(d.handler)
+	server.Config.BaseContext = func(net.Listener) context.Context { return t.Context() }
+	server.Start()
+	t.Cleanup(server.Close)
+	conn, err := net.Dial("tcp", server.Listener.Addr().String())
+	require.NoError(t, err)
+	_, err = io.WriteString(conn, "POST /pull/reports?wait=5m HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}")
+	require.NoError(t, err)
+	require.Eventually(t, func() bool { return d.Room() == 1 }, 30*time.Second, time.Millisecond)
+	require.NoError(t, conn.Close())
+	require.Eventually(t, func() bool { return d.Room() == 0 }, 30*time.Second, time.Millisecond)
+
+	status, text := d.post(t, "/pull/reports?wait=0s", strings.Repeat(" ", maxReceipts+1))
+	require.Equal(t, 413, status, text)
 }
 
 // TestPullWaits as long as it is told to, and a stop gives back what workers have.
