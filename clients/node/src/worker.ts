@@ -63,6 +63,7 @@ const retryMilliseconds = 500 // between requests while outlog is unreachable
  * handler runs, unless handler blocks the event loop. The worker waits for outlog if that restarts. Rejects with OutlogError.
  */
 export async function work<Payload = unknown>(target: string, handler: Handler<Payload>, options: WorkOptions = {}): Promise<void> {
+  if (typeof handler !== 'function') throw new TypeError(`invalid handler of type ${typeof handler}; pass a function`)
   const { signal } = options
   if (!signal) return untilSignal((signal) => work(target, handler, { ...options, signal }))
   const queue = new Queue(target, options)

@@ -99,3 +99,7 @@ for (const [owner, program, end] of [
     assert.deepEqual([run.signal ?? run.status, run.stdout], [end, 'handled\nreturned\n'], run.stderr)
   })
 }
+
+test('a handler must be a function', async () => {
+  await assert.rejects(work('jobs', undefined as never, { signal: AbortSignal.abort() }), /TypeError: invalid handler/)
+})

@@ -69,6 +69,7 @@ def work(
     Setting stop ends the worker after the current event. Without stop, SIGINT and SIGTERM do
     that, and the program's own signal handlers still run. Raises OutlogError.
     """
+    _require_callable(handler)
     queue = Queue(url, target, token, lease)
     with _stop_signal(stop) as stopping, closing(_Loop()) as loop:
         reachable = True
@@ -98,6 +99,7 @@ async def work_async(
 
     Cancelling the task ends the worker after the current event. Signals are left alone.
     """
+    _require_callable(handler)
     loop, stop = asyncio.get_running_loop(), threading.Event()
     ended: Future[None] = Future()
 
@@ -119,6 +121,11 @@ async def work_async(
     finally:
         stop.set()
         await asyncio.shield(waiter)
+
+
+def _require_callable(handler: object) -> None:
+    if not callable(handler):
+        raise TypeError(f"invalid handler of type {type(handler).__name__}; pass a function")
 
 
 def _must_await(result: object) -> TypeGuard[Awaitable[Any]]:

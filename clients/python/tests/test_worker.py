@@ -179,3 +179,11 @@ def test_the_timeout_of_deliver_leaves_out_the_handler(outbox: Outbox, monkeypat
     hours: list[outlog.Event] = []  # each call of the handler takes one
     monkeypatch.setattr(time, "monotonic", lambda: clock() + 3600 * len(hours))
     assert len(outbox.deliver(hours.append)) == 2
+
+
+def test_a_handler_must_be_callable(service: Service) -> None:
+    service.start(JOBS)
+    with pytest.raises(TypeError, match="invalid handler"):  # a request for this target would raise OutlogError
+        outlog.work("unknown", None, url=service.url)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="invalid handler"):
+        asyncio.run(outlog.work_async("unknown", None, url=service.url))  # type: ignore[arg-type]
