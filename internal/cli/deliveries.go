@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"strings"
 	"time"
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
@@ -130,9 +130,23 @@ func printDeliveries(w io.Writer, list []deliveryDocument) error {
 			}
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s/%s\t%s\t%d\t%s\t%s\n", printable(d.EventID), printable(d.Target), d.State,
-			printable(d.AggregateType), printable(d.AggregateID), printable(d.Type), d.Attempts, next, brief(w, admin.WithStatus(d.Status, retry.FirstLine(d.Response))))
+			printable(d.AggregateType), printable(d.AggregateID), printable(d.Type), d.Attempts, next, brief(w, responseLine(d.Status, d.Response)))
 	}
 	return t.Flush()
+}
+
+// responseLine returns the outcome of an attempt and the beginning of the receiver's own text, in one line.
+func responseLine(status int, response string) string {
+	line, rest, _ := strings.Cut(response, "\n")
+	line = admin.WithStatus(status, line)
+	own := []rune(strings.Join(strings.Fields(rest), " "))
+	if len(own) == 0 {
+		return line
+	}
+	if len(own) > briefError {
+		own = append(own[:briefError-1], '…')
+	}
+	return line + ": " + string(own)
 }
 
 // groupDocument is a line of deliveries --group --json.
@@ -166,7 +180,7 @@ func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, out output
 		t := newList(w)
 		fmt.Fprintln(t, "FINGERPRINT\tTARGET\tCOUNT\tLATEST EVENT\tRESPONSE")
 		for _, g := range list {
-			fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", printable(g.Fingerprint), printable(g.Target), g.Count, printable(g.EventID), brief(w, retry.FirstLine(g.Response)))
+			fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", printable(g.Fingerprint), printable(g.Target), g.Count, printable(g.EventID), brief(w, responseLine(0, g.Response)))
 		}
 		return t.Flush()
 	})
