@@ -30,6 +30,7 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 			return false, err
 		}
 	}
+	keepQuotes(cmd)
 	if err := cmd.Start(); err != nil {
 		return false, err
 	}
@@ -64,6 +65,15 @@ func throughInterpreter(cmd *exec.Cmd) error {
 	}
 	cmd.Path, cmd.SysProcAttr.CmdLine = filepath.Join(system, "cmd.exe"), `cmd.exe /d /s /c "`+strings.Join(words, " ")+`"`
 	return err
+}
+
+// keepQuotes passes the script of `cmd /c SCRIPT` unchanged if it has quotes. Package exec would
+// write them as \", which cmd.exe does not understand.
+func keepQuotes(cmd *exec.Cmd) {
+	args, n := cmd.Args, len(cmd.Args)
+	if n >= 3 && strings.EqualFold(filepath.Base(args[0]), "cmd.exe") && strings.EqualFold(args[n-2], "/c") && strings.Contains(args[n-1], `"`) {
+		cmd.SysProcAttr.CmdLine = windows.ComposeCommandLine(args[:n-2]) + ` /s /c "` + args[n-1] + `"`
+	}
 }
 
 // limit sets a job's flags.
