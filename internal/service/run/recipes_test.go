@@ -69,7 +69,7 @@ func TestExamplesOfExpressions(t *testing.T) {
 
 	to, err := Notifier(list[1].Config)
 	require.NoError(t, err)
-	require.NoError(t, to.post(t.Context(), message{Text: "all clear", Well: true}))
+	require.ErrorIs(t, to.post(t.Context(), message{Text: "all clear", Well: true}), errSkipped)
 	require.NoError(t, to.post(t.Context(), message{Text: "alarm"}))
 	require.Contains(t, testkit.Receive(t, got), `{"allowed_mentions":{"parse":[]},"content":"alarm\n`)
 }
