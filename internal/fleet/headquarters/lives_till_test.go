@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
@@ -114,6 +115,9 @@ func (l *life) sellAtTill(way int) []outbox.Event {
 // the captured ones. The application's table then loses some of the rows; the others are booked.
 func (l *life) backlogAtTill() (changes []outbox.Event) {
 	t, n := l.till, 1+l.random.IntN(9)
+	// A new log sends the table's old rows again. They must not be in the backlog, so a later row has to arrive first.
+	l.book(t.business, l.sellAtTill(byRow))
+	l.agree()
 	l.full.Store(true)
 	defer l.full.Store(false)
 	var gone []outbox.Event
@@ -130,7 +134,10 @@ func (l *life) backlogAtTill() (changes []outbox.Event) {
 		}
 		t.missing++
 	}
-	eventually(l.t, "headquarters knows the lag", func() bool { return l.h.site(t.name).LagEvents == int64(n) })
+	require.EventuallyWithT(l.t, func(c *assert.CollectT) {
+		site := l.h.site(t.name)
+		assert.EqualValues(c, n, site.LagEvents, "the lag of %+v", site)
+	}, patience, 20*time.Millisecond)
 	t.stop()
 	l.h.stop() // ends the site's last request
 	l.startHeadquarters(l.h.dir)
