@@ -239,8 +239,9 @@ func (l *life) move() {
 func (l *life) trimCopy() {
 	l.restart(func() {
 		staging := l.newName("staging")
-		l.whileClosed(func() { require.NoError(l.t, os.CopyFS(staging, os.DirFS(l.folder))) })
+		// A kill during a removal can leave a journal, which only the application rolls back. So it reads before the copy.
 		before := [][]int{l.apps[0].events(), l.apps[1].events()}
+		l.whileClosed(func() { require.NoError(l.t, os.CopyFS(staging, os.DirFS(l.folder))) })
 		l.outlog(staging, "trim")
 		if l.backup != "" {
 			l.outlog(l.folder, "trim", "--dir", l.backup)
