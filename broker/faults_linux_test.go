@@ -60,8 +60,11 @@ func TestFullDiskHeals(t *testing.T) {
 		n, err = p.Append(t.Context(), base, batch())
 		base += uint64(n)
 		if errors.Is(err, relay.ErrConflict) { // a window that was not stored to its end
-			base = tail(t, p).LastSeq
-		} else if err != nil {
+			var end relay.Tail
+			end, err = p.Tail(deadline(t)) // the outage may begin just before this request
+			base = end.LastSeq
+		}
+		if err != nil {
 			break
 		}
 	}
