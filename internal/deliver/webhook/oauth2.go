@@ -45,11 +45,12 @@ type tokens struct {
 
 	mu       sync.Mutex
 	current  *token
-	refusals int    // in a row, for current
-	untried  bool   // one of those was for an event that had not failed before
-	early    budget // for tokens that replace a refused one
-	failure  error  // of the last request, if the provider has answered it
-	failures budget // for requests after one
+	refusals int       // in a row, for current
+	untried  bool      // one of those was for an event that had not failed before
+	early    budget    // for tokens that replace a refused one
+	failure  error     // of the last request, if the provider has answered it
+	failures budget    // for requests after one
+	retryAt  time.Time // from the Retry-After of failure
 }
 
 type token struct {
@@ -197,7 +198,7 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 		if t.current, t.refusals, t.failure = nil, 0, nil; err == nil {
 			t.current = &token{Token: fresh, issued: time.Now(), mask: mask.New([]string{fresh.AccessToken})}
 		} else if _, unanswered := errors.AsType[*url.Error](err); !unanswered {
-			t.failure = err
+			t.failure, t.retryAt = err, retryTime(err, time.Now())
 		}
 		return t.current, err
 	})
@@ -210,6 +211,15 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 	}
 }
 
+// retryTime returns when the provider may be asked again after a failure.
+func retryTime(failure error, now time.Time) time.Time {
+	var wait time.Duration
+	if refusal, ok := errors.AsType[*oauth2.RetrieveError](failure); ok {
+		wait, _ = retryAfter(refusal.Response.Header, now)
+	}
+	return now.Add(wait)
+}
+
 // cached returns the valid token, or the last failure if the provider must not be asked again yet, or neither.
 func (t *tokens) cached() (*token, error) {
 	t.mu.Lock()
@@ -217,7 +227,7 @@ func (t *tokens) cached() (*token, error) {
 	if t.current != nil && t.current.isFresh() {
 		return t.current, nil
 	}
-	if t.failure != nil && !t.failures.spend(failureCost, budgetBurst, time.Now()) {
+	if now := time.Now(); t.failure != nil && (now.Before(t.retryAt) || !t.failures.spend(failureCost, budgetBurst, now)) {
 		return nil, t.failure
 	}
 	return nil, nil

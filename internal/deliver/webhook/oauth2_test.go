@@ -193,3 +193,28 @@ func TestOddLifetimes(t *testing.T) {
 		require.EqualValues(t, 1, issued.Load(), lifetime)
 	}
 }
+
+func TestOAuth2ObeysRetryAfter(t *testing.T) {
+	var limited atomic.Bool
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if w.Header().Set("Content-Type", "application/json"); limited.Load() {
+			w.Header().Set("Retry-After", "600")
+			w.WriteHeader(http.StatusTooManyRequests)
+		}
+		fmt.Fprint(w, `{"access_token":"a"}`)
+	}))
+	t.Cleanup(srv.Close)
+	h := open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL + "/token", ClientID: "shop", ClientSecret: "s"}})
+	for name, end := range map[string]func(){
+		"time":     func() { h.tokens.retryAt = h.tokens.retryAt.Add(-600 * time.Second) },
+		"operator": h.DropCredentials,
+	} {
+		h.DropCredentials()
+		limited.Store(true)
+		require.ErrorContains(t, h.Send(t.Context(), event).Err(), "429")
+		limited.Store(false)
+		require.ErrorContains(t, h.Send(t.Context(), event).Err(), "429", "the provider is not asked yet")
+		end()
+		require.NoError(t, h.Send(t.Context(), event).Err(), name)
+	}
+}
