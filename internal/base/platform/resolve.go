@@ -41,3 +41,16 @@ func Absolute(path string) string {
 	}
 	return path
 }
+
+// FromDir returns what a path means for a program whose working directory is dir.
+func FromDir(dir, path string) string {
+	switch {
+	case filepath.IsAbs(path):
+		return path
+	case filepath.VolumeName(path) != "": // on Windows, C:app.db is in the working directory of that drive
+		return Absolute(path)
+	case path != "" && os.IsPathSeparator(path[0]): // on Windows, \dir\app.db lacks only the drive
+		return filepath.Clean(filepath.VolumeName(Absolute(filepath.Clean(dir))) + path)
+	}
+	return filepath.Join(dir, path)
+}

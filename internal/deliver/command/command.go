@@ -71,7 +71,7 @@ func (c *Command) program() (string, error) {
 	name := c.Args[0]
 	local, bare := name, filepath.Base(name) == name
 	if !filepath.IsAbs(name) {
-		local = platform.Absolute(filepath.Join(c.Dir, name))
+		local = platform.Absolute(platform.FromDir(c.Dir, name))
 	}
 	if !bare {
 		name = local

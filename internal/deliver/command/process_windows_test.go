@@ -24,3 +24,11 @@ func TestCmdGetsItsQuotes(t *testing.T) {
 		require.FileExists(t, filepath.Join(dir, "out x.txt"), args)
 	}
 }
+
+func TestProgramWithoutItsDrive(t *testing.T) {
+	want := filepath.Join(t.TempDir(), "tool.cmd")
+	require.NoError(t, os.WriteFile(want, nil, 0o600))
+	got, err := (&Command{Args: []string{want[len(filepath.VolumeName(want)):]}, Dir: t.TempDir()}).program()
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}

@@ -365,15 +365,10 @@ var escapedStart = regexp.MustCompile(`^([A-Za-z]:|\.\.?)\p{Cc}`)
 
 // relative makes a path in the file relative to the file's directory.
 func (d *reader) relative(path string) string {
-	switch {
-	case !d.inFile || filepath.IsAbs(path):
+	if !d.inFile {
 		return path
-	case filepath.VolumeName(path) != "": // on Windows, C:app.db is in the working directory of that drive
-		return platform.Absolute(path)
-	case path != "" && os.IsPathSeparator(path[0]): // on Windows, \dir\app.db lacks only the drive
-		return filepath.Clean(filepath.VolumeName(platform.Absolute(d.File)) + path)
 	}
-	return filepath.Join(filepath.Dir(d.File), path)
+	return platform.FromDir(filepath.Dir(d.File), path)
 }
 
 func exists(path string) bool {
