@@ -49,13 +49,13 @@ func Summary(list []health.Reason) string {
 		strings.Join(slices.Compact(others), " "))
 }
 
-// Headline is Summary, but does not claim that events flow while a target is paused or has not recovered,
+// Headline is Summary, but does not claim that events flow while a target is paused, failing or not recovered,
 // or while a site is offline.
 func Headline(list []health.Reason) string {
 	if health.LevelOf(list) != health.OK {
 		return Summary(list)
 	}
-	var paused, unproven []string
+	var paused, failing, unproven []string
 	offline := ""
 	for _, r := range list {
 		name, isTarget := r.Key().Consumer()
@@ -64,11 +64,14 @@ func Headline(list []health.Reason) string {
 			paused = append(paused, name)
 		case r.Symptom == health.Unproven:
 			unproven = append(unproven, name)
+		case isTarget && r.Symptom == health.Retried:
+			failing = append(failing, name)
 		case r.Symptom == health.Apart && strings.HasPrefix(r.Detail, "not reached"):
 			offline = "This site is offline, so events for headquarters wait in its log."
 		}
 	}
-	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."), offline)
+	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."),
+		about("Some deliveries to ", failing, " have failed, and will be retried."), offline)
 }
 
 // Headline also does not claim that events flow while `outlog run` has nowhere to send them.

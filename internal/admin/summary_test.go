@@ -57,3 +57,8 @@ func TestHeadlinesOfAFleet(t *testing.T) {
 	require.Equal(t, []string{"This site is offline, so events for headquarters wait in its log.", "Events of a site may be missing at headquarters."},
 		[]string{Headline(offline), Headline(loss)})
 }
+
+func TestHeadlineOfARecentFailure(t *testing.T) {
+	list := []health.Reason{{Component: health.Component("crm"), Symptom: health.Retried, Severity: health.Warning}}
+	require.Equal(t, "Some deliveries to crm have failed, and will be retried.", Headline(list))
+}
