@@ -16,23 +16,23 @@ import (
 	"outlog/store"
 )
 
-// whyNotConnected asks a running site why it has not reached headquarters. It returns "" if no
-// site is running, or it does not say.
-func whyNotConnected(ctx context.Context, config *runner.Config) string {
+// addLinkTrouble asks a running site why it does not reach headquarters, and adds that to a report.
+func addLinkTrouble(ctx context.Context, config *runner.Config, report *runner.Report) {
 	owner, running, err := platform.OwnerOf(node.DatabasePath(config.Dir))
 	if err != nil || !running {
-		return ""
+		return
 	}
 	d := statusDocument{Owner: &owner}
 	if d.ask(ctx, config.Access.Token); d.Running == nil {
-		return ""
+		return
 	}
 	for _, r := range d.Running.Health {
-		if r.Symptom == health.Unconnected {
-			return strings.TrimPrefix(r.Detail, fleet.NotConnectedYet)
+		if r.Symptom == health.Unconnected && report.NotConnected != "" {
+			report.NotConnected = strings.TrimPrefix(r.Detail, fleet.NotConnectedYet)
+		} else if r.Symptom == health.Apart {
+			report.Warnings = append(report.Warnings, r.String()+"; "+r.Advice)
 		}
 	}
-	return ""
 }
 
 // unstartedSite returns the reason for a site that has no log yet, and nil for any other node.

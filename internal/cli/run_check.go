@@ -41,8 +41,8 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return redact(config.Config, err)
 	}
-	if report.NotConnected != "" {
-		report.NotConnected = cmp.Or(whyNotConnected(ctx, config), report.NotConnected)
+	if report.IsSite {
+		addLinkTrouble(ctx, config, &report)
 	}
 	var text strings.Builder
 	if err := c.write(&text, report, func(w io.Writer) error { return printReport(w, report) }); err != nil {
@@ -89,6 +89,8 @@ func printReport(w io.Writer, r runner.Report) error {
 	}
 	if r.NotConnected != "" {
 		fmt.Fprintf(t, "to\theadquarters\t%s%s\n", fleet.NotConnectedYet, printable(r.NotConnected))
+	} else if r.IsSite {
+		fmt.Fprintln(t, "to\theadquarters\tall types")
 	} else if len(r.Targets) == 0 {
 		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
 	}

@@ -27,6 +27,8 @@ type Report struct {
 	Capture []CaptureReport `json:"capture,omitempty"`
 	// TakenOut lists the targets that have a cursor in the log but are no longer in the file.
 	TakenOut []string `json:"taken_out"`
+	// IsSite says that events also go to headquarters.
+	IsSite bool `json:"-"`
 	// NotConnected says why headquarters has never responded to this site, and is empty if it has.
 	NotConnected string `json:"not_connected,omitempty"`
 	// Warnings are about settings that are valid, but probably not what was meant.
@@ -50,7 +52,7 @@ type TargetReport struct {
 
 // Check inspects everything that a configuration refers to, and changes nothing.
 func (c *Config) Check(ctx context.Context) (Report, error) {
-	r := Report{OK: true, File: c.File, Dir: c.Dir, Warnings: c.Warnings}
+	r := Report{OK: true, File: c.File, Dir: c.Dir, IsSite: c.isSite(), Warnings: c.Warnings}
 	if err := c.mayArchive(); err != nil {
 		return r, err
 	}

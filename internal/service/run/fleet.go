@@ -26,10 +26,12 @@ func (c *Config) requireSameSite(next *Config) error {
 	return next.Errorf("join", "the token is for %s, but this site is %s; install its own token, or restart it to change its name", next.Site, c.Site)
 }
 
+func (c *Config) isSite() bool { return c.Site != "" || c.Join != "" }
+
 // notConnected returns Report.NotConnected as far as the log knows it. db is nil before the
 // first start.
 func (c *Config) notConnected(ctx context.Context, db *store.DB) (string, error) {
-	if c.Site == "" && c.Join == "" {
+	if !c.isSite() {
 		return "", nil
 	}
 	if db == nil {
