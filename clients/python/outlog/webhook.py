@@ -71,6 +71,8 @@ def _signature(key: bytes, message_id: str, timestamp: str, body: bytes) -> byte
 
 
 def _key(secret: str | None) -> bytes:
+    if isinstance(secret, bytes):
+        raise TypeError("the secret is of type bytes; pass it as text")
     try:
         key = base64.b64decode((secret or "").lstrip("\ufeff").strip().removeprefix("whsec_"), validate=True)
     except ValueError:

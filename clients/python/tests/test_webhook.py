@@ -71,3 +71,8 @@ def test_wrong_arguments_are_explained() -> None:
         outlog.verify_body(b"[]", signed(b"[]"), None)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="raw bytes"):
         outlog.verify_body("[]", signed(b"[]"), OTHER_SECRET)  # type: ignore[arg-type]
+
+
+def test_secret_as_bytes() -> None:
+    with pytest.raises(TypeError, match="pass it as text"):
+        outlog.verify_signature(b"{}", signed(b"{}"), OTHER_SECRET.encode())

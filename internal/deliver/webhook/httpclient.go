@@ -69,7 +69,7 @@ func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, 
 	u, err := url.Parse(address)
 	switch {
 	case err != nil:
-		return nil, kind.Wrong(key, "not a URL")
+		return nil, kind.Wrong(key, "not a URL; write it like https://crm.example/hook or http://127.0.0.1:3000/hook")
 	case u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
 		return nil, kind.Wrong(key, "not an http or https URL; begin it with https://, or http:// on this machine")
 	case !network.HasValidPort(u):
