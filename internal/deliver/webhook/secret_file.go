@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/source/appfile"
 	"outlog/store"
@@ -32,6 +33,29 @@ func MadeSecret(dir, target string) (Secret, error) {
 		return s, fmt.Errorf("%s: %w", path, err)
 	}
 	return s, nil
+}
+
+// useMadeSecret makes the hook sign with the secret that outlog keeps for it.
+func (h *hook) useMadeSecret(env kind.Env) error {
+	h.keyFile = targetfile.Path(env.Dir, targetfile.Secret, env.Name)
+	_, missing := os.Stat(h.keyFile)
+	key, err := MadeSecret(env.Dir, env.Name)
+	if h.keys = []Secret{key}; err == nil && missing != nil && env.SecretMade != nil {
+		env.SecretMade()
+	}
+	return err
+}
+
+// CheckKept implements kind.Keeper.
+func (h *hook) CheckKept() error {
+	if h.keyFile == "" {
+		return nil
+	}
+	text, _ := os.ReadFile(h.keyFile) // an unreadable file has no valid secret either
+	if kept, err := ParseSecret(string(text)); err != nil || kept.Reveal() != h.keys[0].Reveal() {
+		return kind.Wrong("secrets", "%s no longer has the signing secret that is in use, so the next start cannot use it", h.keyFile)
+	}
+	return nil
 }
 
 // keepSecret writes a secret to a file atomically, unless the file exists.

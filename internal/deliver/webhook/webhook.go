@@ -64,8 +64,7 @@ func (w *Webhook) Check() error {
 func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
 	h, err := w.parse()
 	if err == nil && len(h.keys) == 0 {
-		h.keys = make([]Secret, 1)
-		h.keys[0], err = MadeSecret(env.Dir, env.Name)
+		err = h.useMadeSecret(env)
 	}
 	if err != nil {
 		return nil, err
@@ -110,6 +109,7 @@ type hook struct {
 	headers map[string]placeholder.Template // by canonical name
 	success *jq.Expression                  // nil if the status decides
 	keys    []Secret
+	keyFile string // "" unless outlog has generated the key
 	client  *httpClient
 	tokens  *tokens // nil without OAuth2
 }

@@ -79,11 +79,11 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	}
 	var reasons []node.Reason
 	warn := func(detail, advice string) {
-		reasons = append(reasons, node.Reason{Component: "settings", Symptom: health.Suspect, Severity: health.Warning, Detail: detail, Advice: advice})
+		reasons = withReason(reasons, node.Reason{Component: "settings", Symptom: health.Suspect, Severity: health.Warning, Detail: detail, Advice: advice})
 	}
 	for _, u := range unmatched {
-		if u.misspelled {
-			warn(u.warning, "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position")
+		if u.advice != "" {
+			warn(u.warning, u.advice)
 		}
 	}
 	for _, doubt := range doubts {

@@ -3,6 +3,7 @@ package run
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -12,6 +13,19 @@ import (
 	"outlog/internal/engine/health"
 	"outlog/node"
 )
+
+// withReason adds a reason to a list, or its texts to the one with the same component and symptom.
+// Health shows only the first of such reasons.
+func withReason(list []node.Reason, r node.Reason) []node.Reason {
+	i := slices.IndexFunc(list, func(other node.Reason) bool { return other.Component == r.Component && other.Symptom == r.Symptom })
+	if i < 0 {
+		return append(list, r)
+	}
+	if list[i].Detail += "; " + r.Detail; !strings.Contains(list[i].Advice, r.Advice) {
+		list[i].Advice += "; " + r.Advice
+	}
+	return list
+}
 
 // fileReasons returns the function that reports the targets' files that are gone, broken or about to expire. It
 // reads them once a minute.
@@ -32,11 +46,12 @@ func (r *Runner) fileReasons() func(context.Context) []node.Reason {
 		for _, t := range targets {
 			warn := func(errs []*kind.SettingError, advice string) {
 				for _, e := range errs {
-					list = append(list, node.Reason{Component: health.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
+					list = withReason(list, node.Reason{Component: health.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
 						Detail: health.Printable(e.Text), Advice: advice})
 				}
 			}
 			warn(kind.SettingErrors(t.To.Check()), "put the file back; outlog may still work with what it has read, but its next start fails")
+			warn(kind.SettingErrors(r.targets.CheckKept(t.Name)), "restore that file from a backup, or put the receiver's secret into the target's secrets and run `outlog reload`")
 			warn(t.Expiring(readAt), deliver.RenewalAdvice)
 		}
 		return slices.Clone(list)

@@ -2,7 +2,6 @@ package run
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -41,11 +40,7 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 	if err := r.config.RequireRestart(c.Config); err != nil {
 		return result, err
 	}
-	leftOut, err := r.leftOutBy(ctx, c)
-	if err != nil {
-		return result, err
-	}
-	changes, err := r.targets.Apply(ctx, c.Targets)
+	changes, leftOut, err := r.applyTargets(ctx, c)
 	if err != nil {
 		return result, err
 	}
@@ -64,9 +59,6 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 		_ = r.node.WaitApplied(ctx, name, 0) // the node's health reports a target that cannot start
 	}
 	r.log.Info("configuration read again", "added", changes.Added, "changed", changes.Changed, "removed", changes.Removed, "unchanged", changes.Unchanged)
-	for _, text := range leftOut {
-		r.log.Warn("the new configuration leaves out waiting events", "detail", text)
-	}
 	shown := func(texts []string) []string {
 		list := []string{} // not null in JSON
 		for _, text := range texts {
@@ -75,27 +67,6 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 		return list
 	}
 	return Reloaded{Added: shown(changes.Added), Changed: shown(changes.Changed), Removed: shown(changes.Removed), Unchanged: shown(changes.Unchanged), Warnings: shown(slices.Concat(c.Warnings, leftOut))}, nil
-}
-
-// leftOutBy returns a warning for each running target with waiting events that a new configuration would not send.
-func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, err error) {
-	for _, old := range r.config.Targets {
-		takes, text := func(string) bool { return false }, "%s is no longer in the file, and keeps %s; put it back to deliver them"
-		if i := slices.IndexFunc(c.Targets, func(t Target) bool { return t.Name == old.Name }); i >= 0 {
-			if slices.Equal(old.Types, c.Targets[i].Types) {
-				continue
-			}
-			takes, text = matcher(c.Targets[i].Types...), "the new types of %s leave out %s; if that is a mistake, correct them, and see `outlog targets reset --help`"
-		}
-		n, err := countLeftOut(ctx, r.node.Store(), old.Name, takes)
-		if err != nil {
-			return nil, err
-		}
-		if n > 0 {
-			warnings = append(warnings, fmt.Sprintf(text, old.Name, health.Count(n, "waiting event", "waiting events")))
-		}
-	}
-	return warnings, nil
 }
 
 // reloadReasons reports a refused reload.

@@ -108,11 +108,7 @@ func noticeReasons(s intake.Status) (list []node.Reason) {
 			continue
 		}
 		symptom, advice := noticeTexts[n.Kind][0], noticeTexts[n.Kind][1]
-		if i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == symptom }); i >= 0 {
-			list[i].Detail, list[i].Advice = list[i].Detail+"; "+n.Text, list[i].Advice+"; "+advice
-			continue
-		}
-		list = append(list, node.Reason{Symptom: symptom, Severity: health.Warning, Since: &n.At, Detail: n.Text, Advice: advice})
+		list = withReason(list, node.Reason{Symptom: symptom, Severity: health.Warning, Since: &n.At, Detail: n.Text, Advice: advice})
 	}
 	if s.Unprotected && !slices.ContainsFunc(list, func(r node.Reason) bool { return r.Symptom == health.Fresh }) {
 		list = append(list, node.Reason{Symptom: health.Fresh, Severity: health.Warning,

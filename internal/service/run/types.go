@@ -5,28 +5,35 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"maps"
 	"path"
 	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 
+	"outlog/internal/deliver/webhook"
 	"outlog/internal/service/settings"
 	"outlog/store"
 )
 
-// This file finds entries of a target's types that match no event.
+// This file finds entries of a target's types and method that match no event.
 
 // unmatchedType is such an entry.
 type unmatchedType struct {
-	warning    string
-	misspelled bool // the target skips a recent type that is spelled almost the same
+	warning string
+	advice  string // for a running service; "" unless a recent type is spelled almost the same
 }
 
-// findUnmatched returns each entry of a target's types that matches none of the recent events. An
-// empty log causes no warning.
+const (
+	misspelledTypeAdvice   = "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position"
+	misspelledMethodAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right method"
+)
+
+// findUnmatched returns each entry of a target's types that matches none of the recent events, and
+// each misspelled entry of its method. An empty log causes no warning.
 func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []unmatchedType, err error) {
-	if !slices.ContainsFunc(targets, func(t Target) bool { return len(t.Types) > 0 }) {
+	if !slices.ContainsFunc(targets, func(t Target) bool { return len(t.Types)+len(methodTypes(t)) > 0 }) {
 		return nil, nil
 	}
 	recent, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?) ORDER BY type`, recentLimit)
@@ -39,15 +46,36 @@ func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []
 			if slices.ContainsFunc(recent, matcher(pattern)) {
 				continue
 			}
-			advice := "check its spelling and case. Recent types include " + strings.Join(recent[:min(len(recent), 10)], ", ")
-			i := slices.IndexFunc(skipped, func(name string) bool { return resembles(pattern, name) })
-			if i >= 0 {
-				advice = fmt.Sprintf("did you mean %q?", skipped[i])
+			hint, advice := "check its spelling and case. Recent types include "+strings.Join(recent[:min(len(recent), 10)], ", "), ""
+			if i := slices.IndexFunc(skipped, func(name string) bool { return resembles(pattern, name) }); i >= 0 {
+				hint, advice = fmt.Sprintf("did you mean %q?", skipped[i]), misspelledTypeAdvice
 			}
-			list = append(list, unmatchedType{fmt.Sprintf("deliver.%s.types: %q matches no recent event; %s", t.Name, pattern, advice), i >= 0})
+			list = append(list, unmatchedType{fmt.Sprintf("deliver.%s.types: %q matches no recent event; %s", t.Name, pattern, hint), advice})
 		}
+		list = append(list, misspelledMethods(t, recent)...)
 	}
 	return list, nil
+}
+
+// misspelledMethods returns the entries of a target's method that match no recent type, but resemble one.
+func misspelledMethods(t Target, recent []string) (list []unmatchedType) {
+	patterns := methodTypes(t)
+	for _, pattern := range patterns {
+		i := slices.IndexFunc(recent, func(name string) bool { return resembles(pattern, name) && !slices.Contains(patterns, name) })
+		if i >= 0 && !slices.ContainsFunc(recent, matcher(pattern)) {
+			list = append(list, unmatchedType{fmt.Sprintf("deliver.%s.method: %q matches no recent event; did you mean %q?", t.Name, pattern, recent[i]), misspelledMethodAdvice})
+		}
+	}
+	return list
+}
+
+// methodTypes returns the patterns of the types for which a target has a method of their own.
+func methodTypes(t Target) []string {
+	hook, ok := t.To.(*webhook.Webhook)
+	if !ok {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(hook.Methods)), func(pattern string) bool { return pattern == webhook.AnyType })
 }
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }

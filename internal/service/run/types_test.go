@@ -1,6 +1,7 @@
 package run
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -57,4 +58,21 @@ func TestCheckCountsWhatNarrowerTypesLeaveOut(t *testing.T) {
 		require.Equal(t, want, []int64{report.Targets[0].LeftOut, report.Targets[1].LeftOut}, types)
 		require.Equal(t, want[0] > 0, strings.Contains(report.Targets[0].Begins, "waiting events"), report.Targets[0].Begins)
 	}
+}
+
+// TestEverySuspectSettingShows in the health, and not only the first one.
+func TestEverySuspectSettingShows(t *testing.T) {
+	t.Parallel()
+	a, r := newApp(t), newReceiver(t)
+	s := launch(t, a.config("deliver:\n  api: { webhook: "+r.url+", method: { OrderPlacd: PUT, OrderCancelled: DELETE } }\n"+
+		"  crm: { pull: true, types: order_placed }\n  mail: { pull: true, types: orderplaced }\n"))
+	a.emit("1", "OrderPlaced", "1")
+	r.next(t, 1)
+	ctx := testkit.Limited(t)
+	require.NoError(t, s.scanFilters(ctx, s.Runner.config))
+	shown := fmt.Sprint(s.node.Health(ctx))
+	for _, entry := range []string{`api.method: "OrderPlacd"`, `crm.types: "order_placed"`, `mail.types: "orderplaced"`} {
+		require.Contains(t, shown, entry)
+	}
+	require.NotContains(t, shown, "OrderCancelled", "its events may just be rare")
 }
