@@ -103,5 +103,15 @@ func resembles(pattern, name string) bool {
 	}
 	pattern, name = plain(pattern), plain(name)
 	matches, _ := path.Match(pattern, name) // only * is left of its syntax
-	return matches || settings.Distance(pattern, name) <= min(len(pattern)/5, 2)
+	return matches || isSwapped(pattern, name) || settings.Distance(pattern, name) <= min(len(pattern)/5, 2)
+}
+
+// isSwapped reports whether two texts are equal once two neighbouring letters change places.
+func isSwapped(a, b string) bool {
+	for i := 1; i < len(a); i++ {
+		if a[:i-1]+a[i:i+1]+a[i-1:i]+a[i+1:] == b {
+			return true
+		}
+	}
+	return false
 }

@@ -21,6 +21,9 @@ func TestResembles(t *testing.T) {
 	} {
 		require.Equal(t, want, resembles(pattern, "OrderPlaced"), pattern)
 	}
+	for _, pattern := range []string{"OrderPiad", "rOderPaid", "OrderPadi"} {
+		require.True(t, resembles(pattern, "OrderPaid"), pattern)
+	}
 }
 
 // TestMisspelledTypeShows in the health of a running service, and a type that is only rare does not.
