@@ -71,7 +71,7 @@ func Headline(list []health.Reason) string {
 		}
 	}
 	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."),
-		about("Some deliveries to ", failing, " have failed, and will be retried."), offline)
+		about("Some deliveries to ", failing, " have failed."), offline)
 }
 
 // Headline also does not claim that events flow while `outlog run` has nowhere to send them.

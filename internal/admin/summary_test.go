@@ -60,5 +60,5 @@ func TestHeadlinesOfAFleet(t *testing.T) {
 
 func TestHeadlineOfARecentFailure(t *testing.T) {
 	list := []health.Reason{{Component: health.Component("crm"), Symptom: health.Retried, Severity: health.Warning}}
-	require.Equal(t, "Some deliveries to crm have failed, and will be retried.", Headline(list))
+	require.Equal(t, "Some deliveries to crm have failed.", Headline(list))
 }

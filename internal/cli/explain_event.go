@@ -49,7 +49,7 @@ func attemptText(a *admin.Attempt) string {
 		text, said = "discarded", reason+" (undone later)"
 	case a.Outcome == "postponed":
 		text = "failed (not counted)"
-	case a.Outcome == "resent":
+	case a.Outcome == "resent", a.Attempt == 0:
 		text = a.Outcome
 	}
 	if a.Milliseconds > 0 {
