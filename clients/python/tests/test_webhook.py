@@ -75,4 +75,4 @@ def test_wrong_arguments_are_explained() -> None:
 
 def test_secret_as_bytes() -> None:
     with pytest.raises(TypeError, match="pass it as text"):
-        outlog.verify_signature(b"{}", signed(b"{}"), OTHER_SECRET.encode())
+        outlog.verify_signature(b"{}", signed(b"{}"), OTHER_SECRET.encode())  # type: ignore[arg-type]
