@@ -15,10 +15,10 @@ type calls struct {
 	started     int  // calls so far
 	exclusive   bool // the call in flight must stay alone
 
-	nextAt    time.Time       // when the rate allows the next call
-	batch     int             // the size of a batch that has worked
-	resizedAt time.Time       // when that last changed
-	alone     map[string]bool // ids of events that were in flight when something shared failed
+	nextAt  time.Time       // when the rate allows the next call
+	alone   map[string]bool // ids of events that were in flight when something shared failed
+	limited bool            // the last failure was a limit on calls
+	sizing
 }
 
 // call is one call of a Sender.
@@ -44,8 +44,6 @@ const (
 	slowCall = time.Second
 	// batchBytes bounds the payloads of a call, unless it has only one event.
 	batchBytes = 1 << 20
-	// batchGrows is the time without a failed batch after which the size grows by a quarter.
-	batchGrows = 30 * time.Second
 	// maxAlone bounds calls.alone.
 	maxAlone = 4096
 )
@@ -102,6 +100,15 @@ func (w *window) freeSlots(now time.Time) int {
 // sendsWithoutRows reports whether fresh lines are sent without getting rows first.
 func (w *window) sendsWithoutRows() bool { return !w.rowFirst && w.Room == nil && !w.pace.Probing() }
 
+// callSize returns how many events a call may have. A probe has one, so that its failure shrinks no
+// batch, unless calls are what the receiver limits.
+func (w *window) callSize() int {
+	if w.pace.Probing() && !w.limited {
+		return 1
+	}
+	return w.batch
+}
+
 // lineFor returns the line whose turn it is, and its queue. Retries leave one of several slots free,
 // because each of them may run into its timeout again. Fresh lines leave one for rows that are due.
 func (w *window) lineFor(now Now, free int) (*line, int) {
@@ -116,6 +123,22 @@ func (w *window) lineFor(now Now, free int) (*line, int) {
 		}
 	}
 	return nil, 0
+}
+
+// companion returns a line that may join a call, or nil. Retries are never mixed with untried events,
+// because one of them may be why its batch was refused.
+func (w *window) companion(c *call) *line {
+	queue := &w.ready[storedLines]
+	switch {
+	case c.retry:
+		queue = &w.ready[retryLines]
+	case queue.Len() == 0 && w.sendsWithoutRows():
+		queue = &w.ready[freshLines]
+	}
+	if queue.Len() == 0 {
+		return nil
+	}
+	return queue.Front().Value.(*line)
 }
 
 // next returns a call that begins now, or nil.
@@ -133,12 +156,15 @@ func (w *window) next(now Now) *call {
 		return nil
 	}
 	c := &call{retry: queue == retryLines}
-	most, lines, size := w.batch, w.allowed(now.At, w.rateInterval(), w.batch), 0
+	most, lines, size := w.callSize(), w.allowed(now.At, w.rateInterval(), w.batch), 0
 	if alone {
 		most = 1
 	}
 	for w.turn, w.exclusive = queue, alone; l != nil && lines > 0 && w.fill(c, l, &most, &size); lines-- {
-		l, _ = w.lineFor(now, w.Concurrency+1)
+		l = w.companion(c)
+	}
+	if w.pace.Probing() { // what did not fit waits for the next probe
+		w.releaseClaimed()
 	}
 	attempts := len(slices.Compact(slices.Clone(c.lines)))
 	w.nextAt = w.rateDue(now.At).Add(max(w.interval(), time.Duration(attempts)*w.rateInterval()))
@@ -234,7 +260,7 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		}
 	case r.OK():
 		o = w.succeed(now, c, r, n)
-	case n > 1 && r.mayBeEventsFault() && !r.tooMany():
+	case n > 1 && r.mayBeEventsFault() && !w.pace.limitsCalls(r):
 		o.failed = []*Failure{w.halve(now, c, r, n)}
 	default:
 		o.failed = w.fail(now, c, r, n)
@@ -247,12 +273,19 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 			l.queue.MoveToFront(l.place)
 		}
 	}
-	for queue := storedLines; queue < queues && !probed && w.pace.Probing(); queue++ {
+	if !probed && w.pace.Probing() {
+		w.releaseClaimed()
+	}
+	return o
+}
+
+// releaseClaimed leaves the stored lines that are ready to their rows.
+func (w *window) releaseClaimed() {
+	for queue := storedLines; queue < queues; queue++ {
 		for w.ready[queue].Len() > 0 {
 			w.release(w.ready[queue].Front().Value.(*line))
 		}
 	}
-	return o
 }
 
 // returnToLines puts the events of a call back at the front of their lines.
@@ -294,9 +327,7 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 	if o.recovered = w.pace.Succeed(now, c.began, retried); probed && w.pace.gap > 0 {
 		w.nextAt = later(w.nextAt, c.began.Add(w.interval()))
 	}
-	if w.batch < w.Batch && now.At.Sub(w.resizedAt) >= batchGrows {
-		w.batch, w.resizedAt = min(w.batch+max(w.batch/4, 1), w.Batch), now.At
-	}
+	w.grow(now.At, w.Batch, retried)
 	return o
 }
 
@@ -313,35 +344,48 @@ func (w *window) halve(now Now, c *call, r Result, n int) *Failure {
 	for _, e := range c.entries[:n] {
 		e.most, e.batch = (n+1)/2, max(e.batch, w.batch)
 	}
-	w.batch, w.resizedAt = min(w.batch, (n+1)/2), now.At
+	w.shrink(now.At, n)
 	f := failureOf(c, c.entries[0], r)
 	if w.pace.Weigh(f); r.Busy {
 		w.pace.refuse(now.At, f)
+	}
+	if w.limited = w.pace.limitsCalls(r); w.limited || w.pace.storm { // smaller calls fail too
+		w.restoreSize(c.entries[0])
 	}
 	f.excused = true
 	return f
 }
 
+// restoreSize undoes the halving of the batches that had an event, because their size was not the trouble.
+func (w *window) restoreSize(e *entry) { w.batch = min(max(w.batch, e.batch), w.Batch) }
+
 func failureOf(c *call, e *entry, r Result) *Failure {
 	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, Began: c.began, first: !e.claimed}
 }
 
-// fail parks the first event of each line among the first n events of a call.
+// fail parks the first event of each line among the first n events of a call. For the pace, the call
+// is one failure.
 func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
+	whole := failureOf(c, c.entries[0], r)
+	whole.batched = n > 1
+	if w.pace.Weigh(whole); n > 1 && whole.Counts() { // no single event is to blame, and the pace does not hold the batch back yet
+		whole.Verdict = Throttled
+	}
+	w.pace.Fail(now.At, whole)
+	if w.limited = w.pace.limitsCalls(r); w.limited {
+		_, delay := w.AfterFailure(whole)
+		w.meetLimit(now.At, n, delay)
+	}
+	if n == 1 && whole.mayBeEventsFault() {
+		w.restoreSize(c.entries[0])
+	}
 	for i, e := range c.entries[:n] {
 		l := c.lines[i]
 		if i > 0 && l == c.lines[i-1] {
 			continue
 		}
-		f := failureOf(c, e, r)
-		w.pace.Weigh(f)
-		if n > 1 && f.Counts() { // no single event is to blame, and the pace does not hold the batch back yet
-			f.Verdict = Throttled
-		}
-		w.pace.Fail(now.At, f)
-		if n == 1 && f.mayBeEventsFault() { // this event was the trouble of its batches, and not their size
-			w.batch = min(max(w.batch, e.batch), w.Batch)
-		}
+		f := failureOf(c, e, whole.Result)
+		f.own, f.excused, f.batched = whole.own, whole.excused, whole.batched
 		w.park(l)
 		w.cut(l)
 		failed, w.urgent = append(failed, f), true

@@ -53,7 +53,8 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 
 // claimLine returns a due event and those that wait only for it, or none if it is not its turn.
 func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint, it *parked.Item, bytes *int) (events []Event, err error) {
-	q, free := d.o.Queue, it.State == parked.Retrying || it.State == parked.Delayed
+	most := p.fits(p.claimed, &Event{Attempts: it.Attempts, FailedAt: it.FailedAt})
+	q, free := d.o.Queue, most > 0 && (it.State == parked.Retrying || it.State == parked.Delayed)
 	if d.locked(func() { free = free && d.w.yield(it.Aggregate()) }); !free {
 		return nil, nil
 	}
@@ -75,8 +76,8 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 		return nil, q.Postpone(ctx, tx, &it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
 	}
 	events, *bytes = []Event{{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt}}, *bytes-sizeOf(&it.Record)
-	if p.events > 1 && it.Attempts == 0 && *bytes > 0 { // an event that has failed will probably fail again
-		err = q.Line(ctx, tx, &it.Record, p.events-1, func(r *outbox.Record) bool {
+	if most > 1 && *bytes > 0 {
+		err = q.Line(ctx, tx, &it.Record, most-1, func(r *outbox.Record) bool {
 			if r.Wait(tx.Now()) > 0 || !d.takes(r.Type) {
 				return false
 			}

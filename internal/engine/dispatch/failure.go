@@ -22,6 +22,7 @@ type Failure struct {
 	excused bool // other events fail as well, so it counts no attempt
 	own     bool // the event failed before, and another call has succeeded since
 	first   bool // the event had no row until this call
+	batched bool // the call had other events too
 }
 
 // Counts reports whether the failure uses up one of the event's attempts.
@@ -50,7 +51,7 @@ type Policy struct {
 // the consumer's pace holds it back.
 func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	if f.own {
-		delay = retry.Backoff(p.BackoffMin, p.BackoffMax, 1)
+		delay = p.backoff(f, 1)
 	}
 	switch {
 	case f.Verdict == Trouble:
@@ -62,7 +63,7 @@ func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	case f.postpones():
 		return parked.Retrying, f.After
 	case f.Verdict == Throttled:
-		return parked.Retrying, max(f.After, time.Second, retry.Backoff(p.BackoffMin, p.BackoffMax, f.Attempt))
+		return parked.Retrying, max(f.After, time.Second, p.backoff(f, f.Attempt))
 	case f.excused:
 		return parked.Retrying, delay
 	case f.Verdict == Invalid || f.Attempt >= p.MaxAttempts:
@@ -70,7 +71,16 @@ func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	case f.Verdict == Abandoned:
 		return parked.Retrying, f.After
 	}
-	return parked.Retrying, retry.Backoff(p.BackoffMin, p.BackoffMax, f.Attempt)
+	return parked.Retrying, p.backoff(f, f.Attempt)
+}
+
+// backoff returns the delay after an attempt. The events of a batch have used none, and get no jitter,
+// so that they are due together.
+func (p Policy) backoff(f *Failure, attempt int) time.Duration {
+	if f.batched {
+		return min(p.BackoffMin, p.BackoffMax)
+	}
+	return retry.Backoff(p.BackoffMin, p.BackoffMax, attempt)
 }
 
 // Record parks an event after a failure that a Pace has weighed.

@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"math"
+	"net/http"
 	"time"
 
 	"outlog/internal/base/retry"
@@ -140,6 +141,12 @@ func (p *Pace) begin(now time.Time, reason string, c cadence) {
 	}
 	p.cadence, p.reason = c, reason
 	p.until = now.Add(p.probeGap(now))
+}
+
+// limitsCalls reports whether a result asks for fewer calls, and not for smaller ones. 503 can mean
+// either, so it counts once a limit is assumed.
+func (p *Pace) limitsCalls(r Result) bool {
+	return r.Verdict == Throttled || r.tooMany() || p.gap > 0 && r.Busy && r.Code == http.StatusServiceUnavailable
 }
 
 // Weigh decides whether a failure is the event's own, and whether it is excused.

@@ -31,6 +31,30 @@ type claims struct {
 	events     int  // at most so many of each line
 	bytes      int  // and of all payloads
 	suspects   bool // a suspect may be taken if nothing else is due
+	oneCall    bool // the lines are for one batch, so events bounds their sum
+}
+
+// fits returns how many events may be claimed of the line that begins with e, after the lines so far.
+func (c *claims) fits(lines [][]Event, e *Event) int {
+	n := c.events
+	if e.Attempts > 0 { // it will probably fail again
+		n = 1
+	}
+	if !c.oneCall || len(lines) == 0 {
+		return n
+	}
+	if first := &lines[0][0]; first.Attempts+e.Attempts > 0 || first.FailedAt.IsZero() != e.FailedAt.IsZero() {
+		return 0
+	}
+	for _, l := range lines {
+		n -= len(l)
+	}
+	return n
+}
+
+// pacesBatches reports whether a limit spaces the calls, and each can have many lines.
+func (w *window) pacesBatches() bool {
+	return w.pace.gap > 0 && w.callSize() > 1 && w.Rate == 0 && w.Room == nil
 }
 
 // claimed returns how many stored lines are ready.
@@ -79,11 +103,15 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 	fresh := &w.ready[freshLines]
 	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.safeCursor() == w.read)
 	switch {
+	case c.lines > 0 && w.pacesBatches():
+		c.oneCall, c.lines, c.events, c.bytes = true, w.batch, w.batch, min(c.bytes, batchBytes)
 	case w.sendsWithoutRows():
 		c.events = max(claimFollowing, w.batch)
-		return c
 	case !w.rowFirst && w.Room == nil: // the aggregate continues at once if its probe succeeds
 		c.events = max(probeFollowing, w.batch)
+	}
+	if w.sendsWithoutRows() {
+		return c
 	}
 	if c.probe && c.lines > 0 && w.pace.Newest() {
 		var id string
@@ -95,6 +123,9 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 		}
 		if id != "" {
 			c.first = []string{id}
+			for len(c.first) < c.lines && fresh.Len() > 0 {
+				c.first = append(c.first, w.parkFront())
+			}
 			return c
 		}
 	}

@@ -114,7 +114,7 @@ type window struct {
 }
 
 func newWindow(s *Settings) *window {
-	return &window{Settings: s, lines: map[outbox.Aggregate]*line{}, calls: calls{batch: s.Batch, alone: map[string]bool{}}}
+	return &window{Settings: s, lines: map[outbox.Aggregate]*line{}, calls: calls{sizing: sizing{batch: s.Batch}, alone: map[string]bool{}}}
 }
 
 // arrival is an event of the log that the consumer has to send.
@@ -293,10 +293,10 @@ func (w *window) halt(halted bool) {
 // configure switches to other settings.
 func (w *window) configure(s *Settings) {
 	if s.Batch != w.Batch {
-		w.batch = s.Batch
+		w.sizing = sizing{batch: s.Batch}
 	}
 	if s.Receiver != w.Receiver { // what was learned about the old one does not apply
-		w.batch = s.Batch
+		w.sizing = sizing{batch: s.Batch}
 		w.pace.Release()
 	}
 	if s.Rate != w.Rate || s.Receiver != w.Receiver {

@@ -323,14 +323,15 @@ func (m *world) claim(p *checkpoint) (claimed [][]Event) {
 		due = append(due, m.rows[position])
 	}
 	for _, r := range due {
-		if len(claimed) >= p.claims.lines || r.state != parked.Retrying || r.due.After(m.now.Stored) || !m.w.yield(r.Aggregate()) {
+		most := p.fits(claimed, &r.Event)
+		if most == 0 || len(claimed) >= p.claims.lines || r.state != parked.Retrying || r.due.After(m.now.Stored) || !m.w.yield(r.Aggregate()) {
 			continue
 		}
 		var events []Event
 		for _, following := range m.line(r.AggregateID) {
 			events = append(events, following.Event)
 		}
-		r.state, claimed = parked.Running, append(claimed, events[:min(len(events), p.events, 5)])
+		r.state, claimed = parked.Running, append(claimed, events[:min(len(events), most, 5)])
 	}
 	return claimed
 }

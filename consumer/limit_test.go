@@ -1,0 +1,145 @@
+package consumer_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
+	"outlog/store"
+)
+
+// The ways in which a receiver refuses a call for its limit.
+var limitRefusals = []dispatch.Result{
+	{Busy: true, Code: 429},
+	{Verdict: dispatch.Throttled, Busy: true, Code: 429, After: 15 * time.Second},
+	{Busy: true, Code: 503},
+}
+
+// limitedReceiver keeps a ledger of the batches that it accepts.
+type limitedReceiver struct {
+	sender
+	events, batches int
+}
+
+func newLimitedReceiver(refusal dispatch.Result, refuses func([]dispatch.Event) bool) *limitedReceiver {
+	l := &limitedReceiver{}
+	l.answer = func(events []dispatch.Event) (time.Duration, dispatch.Result) {
+		if refuses(events) {
+			return time.Millisecond, refusal
+		}
+		l.events, l.batches = l.events+len(events), l.batches+1
+		return time.Millisecond, delivered
+	}
+	return l
+}
+
+// await waits until so many events are accepted, and returns in how many batches.
+func (l *limitedReceiver) await(t *testing.T, events int, within time.Duration) int {
+	t.Helper()
+	for began := time.Now(); ; {
+		time.Sleep(time.Second)
+		l.mu.Lock()
+		accepted, batches := l.events, l.batches
+		l.mu.Unlock()
+		if accepted >= events || time.Since(began) >= within {
+			t.Logf("%d events in %d batches and %v", accepted, batches, time.Since(began))
+			require.Equal(t, events, accepted)
+			return batches
+		}
+	}
+}
+
+// eachRefusal runs a seeded history for each of limitRefusals.
+func eachRefusal(t *testing.T, name any, history func(*testing.T, *rand.Rand, dispatch.Result)) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	for _, refusal := range limitRefusals {
+		t.Run(fmt.Sprint(name, "/", refusal.Code, refusal.Verdict), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { history(t, random, refusal) })
+		})
+	}
+}
+
+// TestRandomLimitKeepsBatchesFull: a limit on calls is used for many events each.
+func TestRandomLimitKeepsBatchesFull(t *testing.T) {
+	for _, every := range []time.Duration{time.Second, 5 * time.Second, 30 * time.Second} {
+		eachRefusal(t, every, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
+			const batch = 20
+			r, events := newRig(t, store.Options{}), 300+random.IntN(200)
+			var last time.Time
+			l := newLimitedReceiver(refusal, func([]dispatch.Event) bool {
+				if time.Since(last) < every {
+					return true
+				}
+				last = time.Now()
+				return false
+			})
+			aggregates := make([]string, events)
+			for i := range aggregates {
+				aggregates[i] = fmt.Sprint(random.IntN(events))
+			}
+			r.append(aggregates...)
+			r.run(nil, sending(&l.sender, batch))
+			most := 3 * events / batch
+			require.LessOrEqual(t, l.await(t, events, time.Minute+2*every*time.Duration(most)), most)
+		})
+	}
+}
+
+// TestRandomRefusedEventLeavesItsBatch, and delays no later event meanwhile.
+func TestRandomRefusedEventLeavesItsBatch(t *testing.T) {
+	for _, bad := range []int{1, 3} {
+		eachRefusal(t, bad, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
+			r, aggregates := newRig(t, store.Options{}), append(named("bad", bad), named("good", 40)...)
+			random.Shuffle(len(aggregates), func(i, j int) { aggregates[i], aggregates[j] = aggregates[j], aggregates[i] })
+			later := 0
+			l := newLimitedReceiver(refusal, func(events []dispatch.Event) bool {
+				return slices.ContainsFunc(events, func(e dispatch.Event) bool { return e.AggregateID[0] == 'b' })
+			})
+			r.append(aggregates...)
+			r.run(nil, sending(&l.sender, 50))
+			for ; later < 20; later++ {
+				time.Sleep(time.Second)
+				require.Equal(t, later, r.count(fmt.Sprint(`outlog_inbox WHERE position > `, len(aggregates))))
+				r.append(fmt.Sprint("later", later))
+			}
+			l.await(t, 40+later, 12*time.Minute) // six halvings, of 100 s at most
+		})
+	}
+}
+
+// TestRandomBatchAboveALimitShrinks: some limits count events, and never allow a whole batch.
+func TestRandomBatchAboveALimitShrinks(t *testing.T) {
+	for _, aggregates := range []int{1, 400} {
+		eachRefusal(t, aggregates, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
+			r, most := newRig(t, store.Options{}), 10+random.IntN(20)
+			l := newLimitedReceiver(refusal, func(events []dispatch.Event) bool { return len(events) > most })
+			r.append(slices.Repeat(named("a", aggregates), 400/aggregates)...)
+			r.run(nil, sending(&l.sender, 40))
+			l.await(t, 400, 20*time.Minute)
+		})
+	}
+}
+
+// TestRandomOutageLeavesBatchesLarge: while every call fails, the size is not the cause.
+func TestRandomOutageLeavesBatchesLarge(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	for _, refusal := range append([]dispatch.Result{{Busy: true, Code: 502}, {Code: 500}, {Verdict: dispatch.Outage}}, limitRefusals...) {
+		t.Run(fmt.Sprint(refusal.Code, refusal.Verdict), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const events, batch = 1500, 50
+				r, ends := newRig(t, store.Options{}), time.Now().Add(time.Duration(240+random.IntN(60))*time.Second)
+				l := newLimitedReceiver(refusal, func([]dispatch.Event) bool { return time.Now().Before(ends) })
+				r.append(slices.Repeat(named("a", events/3), 3)...)
+				r.run(nil, sending(&l.sender, batch))
+				require.LessOrEqual(t, l.await(t, events, 8*time.Minute), 5*events/batch)
+			})
+		})
+	}
+}
