@@ -99,12 +99,32 @@ func (x *Expression) Accepts(input any) (accepted bool, err error) {
 	return accepted, err
 }
 
-// Confirms reports whether there is a result, and none is false, null or an error.
+// NotBoolean is the error of Confirms for a result of another type, such as "an array".
+type NotBoolean string
+
+func (t NotBoolean) Error() string {
+	advice := "write a comparison"
+	if t == "an array" {
+		advice = "end it with `| all`"
+	}
+	return "yields " + string(t) + " instead of true or false; " + advice
+}
+
+// Confirms reports whether there is a result, and each is true. null counts as false, and any other
+// type is a NotBoolean, because values that jq calls true can mean no, such as [false], "false" and 0.
 func (x *Expression) Confirms(input any) (confirmed bool, err error) {
+	var wrong error
 	err = x.each(input, func(v any) bool {
-		confirmed = v != nil && v != false
+		switch name := gojq.TypeOf(v); name {
+		case "array", "object":
+			wrong = NotBoolean("an " + name)
+		case "number", "string":
+			wrong = NotBoolean("a " + name)
+		}
+		confirmed = v == true
 		return confirmed
 	})
+	err = errors.Join(err, wrong)
 	return confirmed && err == nil, err
 }
 

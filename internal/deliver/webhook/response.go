@@ -2,6 +2,7 @@ package webhook
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"net/http"
@@ -45,26 +46,37 @@ func resultOf(resp response, now time.Time) dispatch.Result {
 // maxSuccessBody is the size up to which a response is parsed for the success expression.
 const maxSuccessBody = 1 << 20
 
-// parseSuccess returns nil for an empty text. It refuses the mistakes with which every response is a success.
+// parseSuccess returns nil for an empty text. It refuses the mistakes with which every response is a success, or none.
 func parseSuccess(text string) (*jq.Expression, error) {
 	x, err := jq.Compile(text)
 	switch {
 	case err != nil:
 		return nil, kind.Wrong("success", "%v", err)
+	case x == nil:
+		return nil, nil
 	case jq.Assignment(text) != "":
-		return nil, kind.Wrong("success", "%s is an assignment, which always counts as true; to compare, write ==", jq.Assignment(text))
-	case jq.IsConstant(text) || jq.ConstantOperand(text) != "":
+		return nil, kind.Wrong("success", "%s is an assignment; to compare, write ==", jq.Assignment(text))
+	case jq.ConstantOperand(text) != "":
 		return nil, kind.Wrong("success", "a number or a text always counts as true; write whole comparisons, as in .status == 200 or .status == 409")
-	case x != nil && strings.TrimSpace(text) != "true" && acceptsFailure(x, nil) && acceptsFailure(x, "<h1>Error</h1>") && acceptsFailure(x, map[string]any{"error": "failed"}):
+	case strings.TrimSpace(text) != "true" && acceptsFailure(x, nil) && acceptsFailure(x, "<h1>Error</h1>") && acceptsFailure(x, map[string]any{"error": "failed"}):
 		return nil, kind.Wrong("success", "it accepts a 500 with any body; its input has only .method, .status (a number), .headers and .body")
 	}
+	_, err = x.Confirms(failureWith(nil))
+	if wrong, ok := errors.AsType[jq.NotBoolean](err); ok {
+		return nil, kind.Wrong("success", "it %v", wrong)
+	}
 	return x, nil
+}
+
+// failureWith returns the input of the success expression for a 500 with a body.
+func failureWith(body any) map[string]any {
+	return map[string]any{"method": http.MethodPost, "status": http.StatusInternalServerError, "headers": map[string]any{}, "body": body}
 }
 
 // acceptsFailure reports whether an expression accepts a 500 with a body. In jq, null is below every number,
 // so a misspelled key is enough for that.
 func acceptsFailure(x *jq.Expression, body any) bool {
-	accepted, _ := x.Confirms(map[string]any{"method": http.MethodPost, "status": http.StatusInternalServerError, "headers": map[string]any{}, "body": body})
+	accepted, _ := x.Confirms(failureWith(body))
 	return accepted
 }
 
@@ -86,10 +98,12 @@ func applySuccess(x *jq.Expression, r *dispatch.Result, method string, resp resp
 	case len(resp.body) > maxSuccessBody || !json.Valid(resp.body) || jq.Decoded(resp.body, evaluate) != nil:
 		evaluate(r.Answer)
 	}
-	switch {
+	switch wrong, mistyped := errors.AsType[jq.NotBoolean](err); {
 	case accepted:
 		*r = dispatch.Result{Verdict: dispatch.Delivered, Code: r.Code, Status: statusText(r.Code), Answer: r.Answer}
 	case r.Verdict != dispatch.Delivered:
+	case mistyped:
+		r.Verdict, r.Status = dispatch.Failed, r.Status+", but the success expression "+wrong.Error()
 	case err != nil:
 		r.Verdict, r.Status, r.Answer = dispatch.Failed, r.Status+", but the success expression failed", err.Error()+"\n"+r.Answer
 	default:

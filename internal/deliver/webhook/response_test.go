@@ -35,6 +35,12 @@ func TestSuccess(t *testing.T) {
 		{`.body[].ok`, 200, `[{"ok":true},{"ok":true}]`, dispatch.Delivered},
 		{`.body[].ok`, 200, `[{"ok":true},{"ok":false},{"ok":true}]`, dispatch.Failed},
 		{`.body[].ok`, 200, `[{"ok":true},"busy"]`, dispatch.Failed},
+		{`[.body[].ok]`, 200, `[{"ok":true},{"ok":false}]`, dispatch.Failed},
+		{`.body[].ok`, 200, `[{"ok":true},{"ok":[false]}]`, dispatch.Failed},
+		{`.body | map(.ok) | all`, 200, `[{"ok":true},{"ok":true}]`, dispatch.Delivered},
+		{`.body.ok`, 200, `{"ok":"false"}`, dispatch.Failed},
+		{`.body.ok`, 200, `{"ok":0}`, dispatch.Failed},
+		{`.body.ok`, 200, `{"ok":{"crm":false}}`, dispatch.Failed},
 		{`empty`, 200, "", dispatch.Failed},
 	} {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -46,6 +52,18 @@ func TestSuccess(t *testing.T) {
 		require.Equal(t, c.want, r.Verdict, "%s for %d: %s", c.success, c.status, r.Status)
 		srv.Close()
 	}
+}
+
+// TestSuccessMustYieldTrue: any other type is reported by the check if possible, and otherwise by the attempt.
+func TestSuccessMustYieldTrue(t *testing.T) {
+	for _, success := range []string{`.status`, `[.body.items[]?.ok]`, `"ok"`} {
+		require.ErrorContains(t, (&Webhook{URL: "https://api.example", Success: success}).Check(), "instead of true or false", success)
+	}
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `{"items":[{"ok":true}]}`) }))
+	defer srv.Close()
+	r := open(t, &Webhook{URL: srv.URL, Success: ".body.items | map(.ok)"}).Send(t.Context(), event)
+	require.Equal(t, dispatch.Failed, r.Verdict)
+	require.Equal(t, "answered 200 OK, but the success expression yields an array instead of true or false; end it with `| all`", r.Status)
 }
 
 // TestSuccessNeedsTheWholeBody, because the error may be in the part that is missing.
