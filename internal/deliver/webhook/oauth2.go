@@ -78,14 +78,23 @@ const (
 	failureCost = time.Minute
 )
 
-// spend reports whether the budget allows one more thing, within a burst.
+// next returns when the budget allows one more thing, within a burst.
+func (b *budget) next(cost time.Duration, burst int) time.Time {
+	return b.paidAt.Add(-time.Duration(burst-1) * cost)
+}
+
+// spend takes one thing from the budget, and reports whether the budget has allowed it.
 func (b *budget) spend(cost time.Duration, burst int, now time.Time) bool {
-	debt := max(0, b.paidAt.Sub(now)) + cost
-	if debt > time.Duration(burst)*cost {
+	if now.Before(b.next(cost, burst)) {
 		return false
 	}
-	b.paidAt = now.Add(debt)
+	b.paidAt = now.Add(max(0, b.paidAt.Sub(now)) + cost)
 	return true
+}
+
+// noTokenUntil returns the end of a status that says why outlog waits to request a token.
+func noTokenUntil(at time.Time, cause string) string {
+	return "; outlog requests no token until " + at.UTC().Format(time.DateTime) + " UTC, because " + cause
 }
 
 // open checks the settings, and returns nil if there are none. The token endpoint is reached
@@ -120,7 +129,9 @@ func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 func (t *tokens) authorized(ctx context.Context, untried bool, send func(authorization string) dispatch.Result) dispatch.Result {
 	current, err := t.get(ctx)
 	if err != nil {
-		return tokenFailure(err)
+		r := tokenFailure(err)
+		r.Status += t.waiting(time.Now())
+		return r
 	}
 	schemes, own := map[bool]string{false: "Bearer", true: current.Type()}, t.ownType.Load()
 	r := send(schemes[own] + " " + current.AccessToken)
@@ -136,9 +147,9 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
 	}
-	switch replaced, rationed := t.note(current, r, untried, time.Now()); {
-	case rationed:
-		r.Status += "; many OAuth2 tokens were refused, so they are now requested rarely; a reload gets a new one, and if that is refused too, check audience and scopes"
+	switch replaced, rationedUntil := t.note(current, r, untried, time.Now()); {
+	case !rationedUntil.IsZero():
+		r.Status += noTokenUntil(rationedUntil, "many OAuth2 tokens were refused") + "; a reload gets a new one, and if that is refused too, check audience and scopes"
 	case replaced && current.worked.Load(): // it was revoked or has expired early, which is not the event's fault
 		r.Verdict, r.Unauthorized = dispatch.Returned, false
 	}
@@ -147,18 +158,19 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 
 // note drops a token after one 401 or a run of 403, unless the budget is used up. A single refusal may be
 // about its event, and so may a run of retries, so those leave half of the budget to the other runs.
-func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Time) (replaced, rationed bool) {
+// rationedUntil is zero unless the budget keeps a run from getting a new token.
+func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Time) (replaced bool, rationedUntil time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.current != used {
-		return r.Unauthorized, false
+		return r.Unauthorized, time.Time{}
 	}
 	t.untried = untried || t.untried && t.refusals > 0
 	if t.refusals++; !r.Unauthorized {
 		t.refusals = 0
 	}
 	if !r.Unauthorized || r.Code == http.StatusForbidden && t.refusals < kind.RefusalsInRow {
-		return false, false
+		return false, time.Time{}
 	}
 	cost := earlyCost
 	if used.Expiry.IsZero() && used.worked.Load() {
@@ -170,8 +182,10 @@ func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Tim
 	}
 	if replaced = t.early.spend(cost, burst, now); replaced {
 		t.current = nil
+	} else if isRun {
+		rationedUntil = t.early.next(cost, burst)
 	}
-	return replaced, isRun && !replaced
+	return replaced, rationedUntil
 }
 
 // reset forgets the token and the last failure, at an operator's request. That takes nothing from the
@@ -231,6 +245,20 @@ func (t *tokens) cached() (*token, error) {
 		return nil, t.failure
 	}
 	return nil, nil
+}
+
+// waiting returns why and until when the provider is not asked again after a failure, or "" if it may be asked.
+func (t *tokens) waiting(now time.Time) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	until, cause := t.retryAt, "token_url has sent Retry-After"
+	if next := t.failures.next(failureCost, budgetBurst); next.After(until) {
+		until, cause = next, "many token requests have failed"
+	}
+	if t.failure == nil || !until.After(now) {
+		return ""
+	}
+	return noTokenUntil(until, cause)
 }
 
 // RoundTrip sends the library's request for a token through the guarded client.

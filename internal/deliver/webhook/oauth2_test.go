@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"regexp"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -93,7 +94,7 @@ func TestTokensHaveABudget(t *testing.T) {
 		for range kind.RefusalsInRow - 1 {
 			h.Send(t.Context(), event)
 		}
-		require.Contains(t, h.Send(t.Context(), event).Status, "now requested rarely")
+		require.Contains(t, h.Send(t.Context(), event).Status, "many OAuth2 tokens were refused")
 		require.EqualValues(t, 2+budgetBurst, issued.Load(), "an operator gets one more")
 	}
 }
@@ -122,6 +123,41 @@ func TestRefusedTokenRequestsHaveABudget(t *testing.T) {
 		require.Contains(t, h.Send(t.Context(), event).Status, "token_url answered 401")
 	}
 	require.EqualValues(t, 2*(1+budgetBurst), requests.Load(), "each tries two forms of the credentials")
+}
+
+// TestWaitForTokenIsInTheStatus, which is what `outlog status` and the target's page show of a failure.
+func TestWaitForTokenIsInTheStatus(t *testing.T) {
+	requireWait := func(status, cause string, wait time.Duration) {
+		t.Helper()
+		require.Contains(t, status, cause)
+		until, err := time.Parse(time.DateTime, regexp.MustCompile(`\d+-\d+-\d+ [\d:]+`).FindString(status))
+		require.NoError(t, err, status)
+		require.WithinDuration(t, time.Now().Add(wait), until, 20*time.Second)
+	}
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Retry-After", r.URL.Query().Get("after"))
+		w.WriteHeader(http.StatusTooManyRequests)
+	}))
+	defer srv.Close()
+	refused := func(after string) *hook {
+		return open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL + "?after=" + after, ClientID: "shop", ClientSecret: "s"}})
+	}
+	h := refused("7200")
+	first := h.Send(t.Context(), event).Status
+	requireWait(first, "Retry-After", 2*time.Hour)
+	require.Equal(t, first, h.Send(t.Context(), event).Status)
+
+	h = refused("")
+	for range budgetBurst {
+		require.NotContains(t, h.Send(t.Context(), event).Status, "until")
+	}
+	requireWait(h.Send(t.Context(), event).Status, "many token requests have failed", failureCost)
+
+	h, _ = provider(t, `,"expires_in":86400`, func(string) int { return http.StatusUnauthorized })
+	for range budgetBurst * kind.RefusalsInRow {
+		h.Send(t.Context(), event)
+	}
+	requireWait(h.Send(t.Context(), event).Status, "many OAuth2 tokens were refused", earlyCost)
 }
 
 func TestRunOf403ReplacesTheToken(t *testing.T) {
