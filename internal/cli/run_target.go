@@ -14,7 +14,6 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
-	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/dispatch"
 	runner "outlog/internal/service/run"
@@ -38,7 +37,7 @@ type secretDocument struct {
 
 // Run prints the secret alone, so that a script can take it.
 func (c *secretCmd) Run(out output) error {
-	s, err := c.find()
+	s, err := c.find(out)
 	if err != nil {
 		return err
 	}
@@ -48,7 +47,18 @@ func (c *secretCmd) Run(out output) error {
 	})
 }
 
-func (c *secretCmd) find() (s webhook.Secret, err error) {
+// warnOfOtherSecret warns if the generated secret that a command uses is not the one that the service has signed with.
+func warnOfOtherSecret(out output, dir, name string) {
+	if err := runner.CheckSecret(dir, name); err != nil {
+		fmt.Fprintf(out.Err, "outlog: warning: %s, so this command uses a new one; %s\n", printable(err.Error()), runner.SecretAdvice)
+	}
+}
+
+func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
+	made := func(dir string) (webhook.Secret, error) {
+		warnOfOtherSecret(out, dir, c.Target)
+		return webhook.MadeSecret(dir, c.Target)
+	}
 	var dir string
 	if c.DB != "" {
 		if _, err := os.Stat(c.DB); err != nil && !isLog(appfile.Dir(c.DB)) {
@@ -64,7 +74,7 @@ func (c *secretCmd) find() (s webhook.Secret, err error) {
 			flags.File = in.File
 		}
 		if flags.File == "" { // only a file can set a secret
-			return webhook.MadeSecret(dir, c.Target)
+			return made(dir)
 		}
 		flags.collected()["dir"] = []string{dir}
 	}
@@ -74,16 +84,19 @@ func (c *secretCmd) find() (s webhook.Secret, err error) {
 	}
 	t, err := config.Target(c.Target)
 	if err != nil && (c.Target == runner.NotifyTarget || dir != "" && c.Target == "webhook") { // a flag may have added it
-		return webhook.MadeSecret(config.Dir, c.Target)
+		return made(config.Dir)
 	}
 	if err != nil {
 		return s, err
 	}
-	signer, ok := t.To.(webhook.Signer)
+	hook, ok := t.To.(*webhook.Webhook)
 	if !ok {
 		return s, fmt.Errorf("%s is a %s target; only webhooks are signed", t.Name, t.Describe().Kind)
 	}
-	return signer.SigningSecret(kind.Env{Name: t.Name, Dir: config.Dir})
+	if runner.HasMadeSecret(*t) {
+		return made(config.Dir)
+	}
+	return webhook.ParseSecret(hook.Secrets[0])
 }
 
 // sendTestCmd tries a target without touching the log.
@@ -117,7 +130,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	r, err := c.send(ctx, config)
+	r, err := c.send(ctx, out, config)
 	if err != nil {
 		return err
 	}
@@ -154,13 +167,13 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 }
 
 // send makes the attempt. Its error says why none could be made.
-func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r deliver.Sending, err error) {
+func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (r deliver.Sending, err error) {
 	t, err := config.Target(c.Target)
 	switch {
 	case err != nil && c.Target == runner.NotifyTarget && config.Recorded("notify"), config.Recorded("deliver." + c.Target + ".webhook"):
 		return r, fmt.Errorf("the service was started with --%s, whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
 	case err != nil && c.Target == runner.NotifyTarget:
-		return sendTestNotification(ctx, config)
+		return sendTestNotification(ctx, out, config)
 	case err != nil:
 		return r, err
 	case t.Describe().Pulled:
@@ -177,16 +190,22 @@ func (c *sendTestCmd) send(ctx context.Context, config *runner.Config) (r delive
 	if err != nil {
 		return r, err
 	}
+	if runner.HasMadeSecret(*t) {
+		warnOfOtherSecret(out, config.Dir, t.Name)
+	}
 	return deliver.SendOnce(ctx, *t, config.Dir, e)
 }
 
-func sendTestNotification(ctx context.Context, config *runner.Config) (r deliver.Sending, err error) {
+func sendTestNotification(ctx context.Context, out output, config *runner.Config) (r deliver.Sending, err error) {
 	if config.Notify == "" {
 		return r, errors.New("no recipient of notifications is set; set the key notify, or use --notify")
 	}
 	to, err := runner.Notifier(config.Config)
 	if err != nil {
 		return r, err
+	}
+	if to.Signs {
+		warnOfOtherSecret(out, config.Dir, runner.NotifyTarget)
 	}
 	began := time.Now()
 	if err := to.Test(ctx); err != nil {

@@ -25,6 +25,8 @@ import (
 type Set struct {
 	// DueBy is consumer.Options.DueBy for all targets. Set it before the first Apply.
 	DueBy time.Time
+	// Secret is kind.Env.Secret for all targets. Set it before the first Apply.
+	Secret func(name string) (string, error)
 
 	node *node.Node
 	dir  string
@@ -131,12 +133,11 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 	} else if slices.ContainsFunc(s.node.Status().Consumers, func(c consumer.Status) bool { return c.Name == spec.Name }) {
 		return p, fmt.Errorf("the node already has a consumer named %q", spec.Name)
 	} else {
-		env := kind.Env{Name: spec.Name, Dir: s.dir, Backlog: func(ctx context.Context, leased int) bool { return s.backlog(ctx, spec.Name, leased) }}
+		env := kind.Env{Name: spec.Name, Dir: s.dir, Secret: s.Secret, Backlog: func(ctx context.Context, leased int) bool { return s.backlog(ctx, spec.Name, leased) }}
 		env.EndedLeases = func() map[string]time.Time {
 			asked, _ := admin.EndedLeases(context.Background(), s.node.Store().Reader(), spec.Name) // the next poll tries again
 			return asked
 		}
-		env.SecretMade = func() { s.warnOfNewSecret(spec.Name) }
 		p.outlet = newOutlet(s, env)
 	}
 	start, err := spec.Begins(ctx, s.node.Store())
@@ -154,14 +155,6 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 		return p, fmt.Errorf("deliver.%s: %w", spec.Name, err)
 	}
 	return p, nil
-}
-
-// warnOfNewSecret warns if the target has run before, because its receiver may have another secret.
-func (s *Set) warnOfNewSecret(name string) {
-	if admin.CheckKnown(context.Background(), s.node.Store().Reader(), name) == nil {
-		s.log.Warn("the target's signing secret was not in the data directory, so it has a new one", "target", name,
-			"advice", "give the receiver the secret that `outlog secret NAME` prints, or put the old one into the target's secrets")
-	}
 }
 
 // retire stops the consumer of a removed target once its running attempts have ended, so
@@ -248,16 +241,6 @@ func (s *Set) clients() (list []*client) {
 
 // Has reports whether a target is configured.
 func (s *Set) Has(name string) bool { return s.client(name) != nil }
-
-// CheckKept returns an error if the data directory has lost the secret that a target uses.
-func (s *Set) CheckKept(name string) error {
-	if c := s.client(name); c != nil {
-		if k, ok := c.link.Sender.(kind.Keeper); ok {
-			return k.CheckKept()
-		}
-	}
-	return nil
-}
 
 // Skipped returns how many events a target's when has skipped in this process.
 func (s *Set) Skipped(name string) int64 {

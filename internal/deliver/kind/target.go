@@ -43,8 +43,9 @@ type Env struct {
 	// EndedLeases returns when an operator last asked to end a worker's lease, by event id. It
 	// may be nil.
 	EndedLeases func() map[string]time.Time
-	// SecretMade is called when opening the target has generated its signing secret. It may be nil.
-	SecretMade func()
+	// Secret returns the generated signing secret of the target with a name. If it is nil, the secret is
+	// read from Dir.
+	Secret func(name string) (string, error)
 }
 
 // Sender delivers events to an opened target.
@@ -75,12 +76,6 @@ type Puller interface {
 // Spec.Known, such as a generated signing secret.
 type Confidential interface {
 	Secrets() []string
-}
-
-// Keeper is a Sender that keeps a secret in the data directory.
-type Keeper interface {
-	// CheckKept returns a *SettingError if the file no longer has the secret that is in use.
-	CheckKept() error
 }
 
 // Templated is a Target whose requests depend on more of an event than its body.

@@ -21,6 +21,7 @@ const DirSuffix = ".targets"
 // The kinds of files.
 const (
 	Secret = "secret"
+	Signed = "signed" // the hash of the secret that the service signs with
 	Leases = "leases"
 )
 

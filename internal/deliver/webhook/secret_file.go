@@ -35,27 +35,16 @@ func MadeSecret(dir, target string) (Secret, error) {
 	return s, nil
 }
 
-// useMadeSecret makes the hook sign with the secret that outlog keeps for it.
-func (h *hook) useMadeSecret(env kind.Env) error {
-	h.keyFile = targetfile.Path(env.Dir, targetfile.Secret, env.Name)
-	_, missing := os.Stat(h.keyFile)
-	key, err := MadeSecret(env.Dir, env.Name)
-	if h.keys = []Secret{key}; err == nil && missing != nil && env.SecretMade != nil {
-		env.SecretMade()
+// madeSecretIn returns the generated secret that a target signs with.
+func madeSecretIn(env kind.Env) (Secret, error) {
+	if env.Secret == nil {
+		return MadeSecret(env.Dir, env.Name)
 	}
-	return err
-}
-
-// CheckKept implements kind.Keeper.
-func (h *hook) CheckKept() error {
-	if h.keyFile == "" {
-		return nil
+	text, err := env.Secret(env.Name)
+	if err != nil {
+		return Secret{}, err
 	}
-	text, _ := os.ReadFile(h.keyFile) // an unreadable file has no valid secret either
-	if kept, err := ParseSecret(string(text)); err != nil || kept.Reveal() != h.keys[0].Reveal() {
-		return kind.Wrong("secrets", "%s no longer has the signing secret that is in use, so the next start cannot use it", h.keyFile)
-	}
-	return nil
+	return ParseSecret(text)
 }
 
 // keepSecret writes a secret to a file atomically, unless the file exists.

@@ -64,26 +64,13 @@ func (w *Webhook) Check() error {
 func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
 	h, err := w.parse()
 	if err == nil && len(h.keys) == 0 {
-		err = h.useMadeSecret(env)
+		h.keys = make([]Secret, 1)
+		h.keys[0], err = madeSecretIn(env)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return h, nil
-}
-
-// SigningSecret implements Signer.
-func (w *Webhook) SigningSecret(env kind.Env) (Secret, error) {
-	if len(w.Secrets) > 0 {
-		return ParseSecret(w.Secrets[0])
-	}
-	return MadeSecret(env.Dir, env.Name)
-}
-
-// Signer is a Target that signs what it sends.
-type Signer interface {
-	// SigningSecret returns the secret that a receiver needs to verify the signatures.
-	SigningSecret(env kind.Env) (Secret, error)
 }
 
 // Placeholders implements kind.Templated.
@@ -109,7 +96,6 @@ type hook struct {
 	headers map[string]placeholder.Template // by canonical name
 	success *jq.Expression                  // nil if the status decides
 	keys    []Secret
-	keyFile string // "" unless outlog has generated the key
 	client  *httpClient
 	tokens  *tokens // nil without OAuth2
 }

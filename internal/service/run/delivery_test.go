@@ -39,19 +39,64 @@ func TestStartWarnsOfEventsThatItLeavesOut(t *testing.T) {
 
 func TestLostSigningSecretIsReported(t *testing.T) {
 	t.Parallel()
-	c := newApp(t).config("deliver: { crm: { webhook: " + newReceiver(t).url + " } }\n")
-	file := targetfile.Path(c.Dir, targetfile.Secret, "crm")
-	for range 2 {
-		require.NotContains(t, warningsOfRun(t, c), "signing secret")
+	url := newReceiver(t).url
+	c := newApp(t).config("notify: " + url + "\ndeliver: { crm: { webhook: " + url + " } }\n")
+	const replaced = "signing secret was replaced"
+	start := func() string {
+		s := launch(t, c)
+		s.stop()
+		return s.logged.String()
 	}
-	require.NoError(t, os.Remove(file))
-	require.Contains(t, warningsOfRun(t, c), "so it has a new one")
+	for range 2 {
+		require.NotContains(t, start(), replaced)
+	}
+	for _, name := range []string{"crm", NotifyTarget} {
+		for _, byCommand := range []bool{false, true} {
+			require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, name)))
+			if byCommand {
+				_, err := webhook.MadeSecret(c.Dir, name)
+				require.NoError(t, err)
+			}
+			require.Regexp(t, replaced+".* target="+name, start())
+			require.NotContains(t, start(), replaced)
+		}
+	}
+	for _, file := range []string{targetfile.Secret, targetfile.Signed} { // as after a restore of the log alone
+		require.NoError(t, os.Remove(targetfile.Path(c.Dir, file, "crm")))
+	}
+	require.Contains(t, start(), replaced)
+}
 
+// TestServiceKeepsItsSigningSecret when the file is lost, also at a reload that opens the target again.
+func TestServiceKeepsItsSigningSecret(t *testing.T) {
+	t.Parallel()
+	a, url := newApp(t), newReceiver(t).url
+	c := a.config("deliver: { crm: { webhook: " + url + " } }\n")
 	s := launch(t, c)
-	require.Empty(t, s.fileReasons()(t.Context()))
-	require.NoError(t, os.Remove(file))
-	require.Contains(t, fmt.Sprint(s.fileReasons()(t.Context())), "no longer has the signing secret")
-	_, err := webhook.MadeSecret(c.Dir, "crm") // as `outlog secret` does
+	reasons := func() string { return fmt.Sprint(s.fileReasons()) }
+	require.Equal(t, "[]", reasons())
+	file := targetfile.Path(c.Dir, targetfile.Secret, "crm")
+	backup, err := os.ReadFile(file)
 	require.NoError(t, err)
-	require.Contains(t, fmt.Sprint(s.fileReasons()(t.Context())), "no longer has the signing secret")
+	require.NoError(t, os.Remove(file))
+	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Signed, "crm")))
+	require.Contains(t, reasons(), "no longer has the signing secret")
+	_, err = webhook.MadeSecret(c.Dir, "crm") // as `outlog secret` does
+	require.NoError(t, err)
+	require.NoError(t, s.reloadTo(a.config("deliver: { crm: { webhook: "+url+", method: PUT } }\n")))
+	require.Contains(t, reasons(), "no longer has the signing secret")
+	require.NoError(t, os.WriteFile(file, backup, 0o600))
+	require.Equal(t, "[]", reasons())
+}
+
+func TestLostSecretOfNotifyIsInTheHealth(t *testing.T) {
+	t.Parallel()
+	c := newApp(t).config("notify: " + newReceiver(t).url + "\n")
+	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(t, err)
+	defer r.Close()
+	_, err = Notifications(r.node, c.Config, false)
+	require.NoError(t, err)
+	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, NotifyTarget)))
+	require.Contains(t, fmt.Sprint(r.node.Health(t.Context())), "no longer has the signing secret that outlog has used for notify")
 }

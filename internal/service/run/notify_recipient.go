@@ -27,8 +27,9 @@ const sendWithin = 30 * time.Second
 
 // Recipient is the receiver of notifications: a webhook or a command.
 type Recipient struct {
-	name string // host or program, without anything that may be a secret
-	send func(ctx context.Context, e kind.Event, text string) error
+	Signs bool   // it is a webhook
+	name  string // host or program, without anything that may be a secret
+	send  func(ctx context.Context, e kind.Event, text string) error
 }
 
 // parseRecipient reads an http or https URL, or a command with arguments that are separated by
@@ -41,7 +42,7 @@ func parseRecipient(text string, secret webhook.Secret, spec deliver.Spec) (*Rec
 			return nil, fmt.Errorf("notify %s: %w", u.Host, withoutAllow(err))
 		}
 		hook := &webhook.Webhook{URL: text, Secrets: []string{secret.Reveal()}}
-		return &Recipient{u.Host, func(ctx context.Context, e kind.Event, _ string) error {
+		return &Recipient{true, u.Host, func(ctx context.Context, e kind.Event, _ string) error {
 			return withoutAllow(sendOnce(ctx, spec, hook, e))
 		}}, nil
 	}
@@ -59,7 +60,7 @@ func parseRecipient(text string, secret webhook.Secret, spec deliver.Spec) (*Rec
 		}
 		return nil, fmt.Errorf("notify: neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
 	}
-	return &Recipient{words[0], func(ctx context.Context, e kind.Event, text string) error {
+	return &Recipient{false, words[0], func(ctx context.Context, e kind.Event, text string) error {
 		return sendOnce(ctx, spec, &command.Command{Args: append([]string{path}, words[1:]...), Env: []string{"EVENT_TEXT=" + text}}, e)
 	}}, nil
 }

@@ -157,7 +157,7 @@ func TestFailedNotificationShows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken, refuse atomic.Bool
 		var sent atomic.Int64
-		to := &Recipient{"pager", func(context.Context, kind.Event, string) error {
+		to := &Recipient{name: "pager", send: func(context.Context, kind.Event, string) error {
 			if refuse.Load() {
 				return errors.New("answered 400 Bad Request\nthe body")
 			}
@@ -209,7 +209,7 @@ func TestNotify(t *testing.T) {
 		var mu sync.Mutex
 		var got []string
 		refuse := true
-		to := &Recipient{"test", func(_ context.Context, e kind.Event, text string) error {
+		to := &Recipient{name: "test", send: func(_ context.Context, e kind.Event, text string) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if refuse {

@@ -27,35 +27,40 @@ func withReason(list []node.Reason, r node.Reason) []node.Reason {
 	return list
 }
 
-// fileReasons returns the function that reports the targets' files that are gone, broken or about to expire. It
-// reads them once a minute.
-func (r *Runner) fileReasons() func(context.Context) []node.Reason {
+// everyMinute returns a function that repeats the reasons of read for a minute.
+func everyMinute(read func() []node.Reason) func(context.Context) []node.Reason {
 	var mu sync.Mutex
 	var list []node.Reason
 	var readAt time.Time
 	return func(context.Context) []node.Reason {
 		mu.Lock()
 		defer mu.Unlock()
-		if time.Since(readAt) < time.Minute {
-			return slices.Clone(list)
-		}
-		r.mu.Lock()
-		targets := r.config.Targets
-		r.mu.Unlock()
-		list, readAt = nil, time.Now()
-		for _, t := range targets {
-			warn := func(errs []*kind.SettingError, advice string) {
-				for _, e := range errs {
-					list = withReason(list, node.Reason{Component: health.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
-						Detail: health.Printable(e.Text), Advice: advice})
-				}
-			}
-			warn(kind.SettingErrors(t.To.Check()), "put the file back; outlog may still work with what it has read, but its next start fails")
-			warn(kind.SettingErrors(r.targets.CheckKept(t.Name)), "restore that file from a backup, or put the receiver's secret into the target's secrets and run `outlog reload`")
-			warn(t.Expiring(readAt), deliver.RenewalAdvice)
+		if time.Since(readAt) >= time.Minute {
+			list, readAt = read(), time.Now()
 		}
 		return slices.Clone(list)
 	}
+}
+
+// fileReasons reports the targets' files that are gone, broken or about to expire.
+func (r *Runner) fileReasons() (list []node.Reason) {
+	r.mu.Lock()
+	targets := r.config.Targets
+	r.mu.Unlock()
+	for _, t := range targets {
+		warn := func(errs []*kind.SettingError, advice string) {
+			for _, e := range errs {
+				list = withReason(list, node.Reason{Component: health.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
+					Detail: health.Printable(e.Text), Advice: advice})
+			}
+		}
+		warn(kind.SettingErrors(t.To.Check()), "put the file back; outlog may still work with what it has read, but its next start fails")
+		warn(t.Expiring(time.Now()), deliver.RenewalAdvice)
+		if HasMadeSecret(t) {
+			list = append(list, r.keys.reasons("deliver."+t.Name, t.Name)...)
+		}
+	}
+	return list
 }
 
 // reasons reports leftovers of removed targets.

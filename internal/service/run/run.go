@@ -55,6 +55,7 @@ type Runner struct {
 	restored bool // the log is a backup that this start has opened first
 
 	targets *deliver.Set
+	keys    *keyring
 
 	mu      sync.Mutex // guards what a reload changes:
 	config  *Config
@@ -86,7 +87,8 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	if ownDir {
 		platform.IgnoreInGit(c.Dir)
 	}
-	r := &Runner{o: o, log: log, node: n, restored: restored, config: c, targets: deliver.NewSet(n, c.Dir)}
+	r := &Runner{o: o, log: log, node: n, restored: restored, config: c, targets: deliver.NewSet(n, c.Dir), keys: &keyring{node: n, dir: c.Dir}}
+	r.targets.Secret = r.keys.text
 	if o.Once {
 		r.targets.DueBy = n.Store().Now()
 	}
@@ -113,7 +115,7 @@ func (r *Runner) open(ctx context.Context) error {
 	r.node.AddReasons(r.captureReasons)
 	r.node.AddReasons(r.reasons)
 	r.node.AddReasons(r.filterReasons)
-	r.node.AddReasons(r.redacted(r.fileReasons()))
+	r.node.AddReasons(r.redacted(everyMinute(r.fileReasons)))
 	if err := r.openFleet(); err != nil {
 		return err
 	}
@@ -179,7 +181,11 @@ func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []fun
 	if c.Notify == "" {
 		return tasks, nil
 	}
-	to, err := Notifier(c)
+	keys := &keyring{node: n, dir: c.Dir}
+	to, err := notifier(c, keys.secret)
+	if err == nil && to.Signs {
+		n.AddReasons(everyMinute(func() []node.Reason { return keys.reasons("notify", NotifyTarget) }))
+	}
 	return append(tasks, func(ctx context.Context) { Notify(ctx, n, to, c.Access.PublicHost, restored, n.Logger("notify")) }), err
 }
 
@@ -188,7 +194,11 @@ const NotifyTarget = "notify"
 
 // Notifier returns the recipient of notifications, with the signing secret that outlog keeps for it.
 func Notifier(c *settings.Config) (*Recipient, error) {
-	secret, err := webhook.MadeSecret(c.Dir, NotifyTarget)
+	return notifier(c, func(name string) (webhook.Secret, error) { return webhook.MadeSecret(c.Dir, name) })
+}
+
+func notifier(c *settings.Config, secretOf func(name string) (webhook.Secret, error)) (*Recipient, error) {
+	secret, err := secretOf(NotifyTarget)
 	if err != nil {
 		return nil, err
 	}

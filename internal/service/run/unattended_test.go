@@ -59,7 +59,7 @@ func (b *box) start() {
 	var parts sync.WaitGroup
 	parts.Go(func() { _ = n.Run(ctx) })
 	parts.Go(func() {
-		Notify(ctx, n, &Recipient{"pager", func(_ context.Context, _ kind.Event, text string) error {
+		Notify(ctx, n, &Recipient{name: "pager", send: func(_ context.Context, _ kind.Event, text string) error {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			b.sent = append(b.sent, text)

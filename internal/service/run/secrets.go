@@ -1,0 +1,97 @@
+package run
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"outlog/internal/admin"
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/targetfile"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/health"
+	"outlog/node"
+)
+
+// keyring holds the generated signing secrets of a service, for targets and notify alike.
+//
+// The service reads each secret once, and records its hash in the data directory. CheckSecret compares the
+// secret's file with that record: for the service's health, for the commands, and at the next start.
+type keyring struct {
+	node  *node.Node
+	dir   string
+	inUse sync.Map // of webhook.Secret, by name
+}
+
+// SecretAdvice says what to do about an error of CheckSecret.
+const SecretAdvice = "a running outlog keeps the old secret until it stops; restore that file from a backup, or restart outlog and give the receiver the new secret"
+
+// HasMadeSecret reports whether a target signs with a secret that outlog generates.
+func HasMadeSecret(t deliver.Spec) bool {
+	w, ok := t.To.(*webhook.Webhook)
+	return ok && len(w.Secrets) == 0
+}
+
+// CheckSecret returns an error if the service has signed with a generated secret that is no longer in its file.
+func CheckSecret(dir, name string) error {
+	file := targetfile.Path(dir, targetfile.Secret, name)
+	text, _ := os.ReadFile(file) // an unreadable file has no valid secret either
+	kept, _ := webhook.ParseSecret(string(text))
+	if hash := recordedHash(dir, name); hash != "" && hash != hashOf(kept) {
+		return fmt.Errorf("%s in the data directory no longer has the signing secret that outlog has used for %s", filepath.Base(file), name)
+	}
+	return nil
+}
+
+func hashOf(s webhook.Secret) string { return fmt.Sprintf("%x\n", sha256.Sum256([]byte(s.Reveal()))) }
+
+// recordedHash returns "" if there is no record.
+func recordedHash(dir, name string) string {
+	hash, _ := os.ReadFile(targetfile.Path(dir, targetfile.Signed, name))
+	return string(hash)
+}
+
+// secret returns the secret that the service signs with. It warns if the receiver may know another one.
+func (k *keyring) secret(name string) (webhook.Secret, error) {
+	if s, ok := k.inUse.Load(name); ok {
+		return s.(webhook.Secret), nil
+	}
+	lost := !isThere(targetfile.Path(k.dir, targetfile.Secret, name)) && admin.CheckKnown(context.Background(), k.node.Store().Reader(), name) == nil // the record may be lost too
+	s, err := webhook.MadeSecret(k.dir, name)
+	if err != nil {
+		return s, err
+	}
+	if lost || CheckSecret(k.dir, name) != nil {
+		k.node.Logger("run").Warn("the generated signing secret was replaced", "target", name,
+			"advice", "give the receiver the secret that `outlog secret NAME` prints, or restore the old secret's file and restart")
+	}
+	k.inUse.Store(name, s)
+	k.record(name)
+	return s, nil
+}
+
+// text is secret as kind.Env takes it.
+func (k *keyring) text(name string) (string, error) {
+	s, err := k.secret(name)
+	return s.Reveal(), err
+}
+
+// record writes the hash of a secret that is in use, unless it is recorded.
+func (k *keyring) record(name string) {
+	if s, ok := k.inUse.Load(name); ok && recordedHash(k.dir, name) != hashOf(s.(webhook.Secret)) {
+		_ = platform.ReplaceFile(targetfile.Path(k.dir, targetfile.Signed, name), []byte(hashOf(s.(webhook.Secret)))) // reasons tries again
+	}
+}
+
+// reasons reports a secret in use that is no longer in its file, below a key of the configuration.
+func (k *keyring) reasons(key, name string) []node.Reason {
+	k.record(name)
+	if err := CheckSecret(k.dir, name); err != nil {
+		return []node.Reason{{Component: health.Printable(key + ".secrets"), Symptom: health.Suspect, Severity: health.Warning, Detail: health.Printable(err.Error()), Advice: SecretAdvice}}
+	}
+	return nil
+}
