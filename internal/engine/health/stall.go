@@ -36,9 +36,12 @@ const failingLasts = 5 * time.Minute
 // time if it is not stalled.
 func (c *ConsumerFacts) stalledSince(now time.Time) time.Time {
 	live, w := c.Live, c.Waits
-	// After a resume the consumer is still paused until it has noticed.
-	if c.Patient || c.Paused || live.Paused || live.Running > 0 && !live.Overdue && c.lastFailure() == "" {
+	if c.Patient || c.Paused || live.Running > 0 && !live.Overdue && c.lastFailure() == "" {
 		return time.Time{}
+	}
+	active := live.ActiveSince
+	if live.Paused { // it was resumed, and its dispatcher may be sending before its next poll notices that
+		active = now
 	}
 	var since time.Time
 	count := func(began time.Time) {
@@ -47,10 +50,10 @@ func (c *ConsumerFacts) stalledSince(now time.Time) time.Time {
 		}
 	}
 	if !w.Untried.IsZero() && !live.Throttled {
-		count(latest(w.Untried, live.ActiveSince))
+		count(latest(w.Untried, active))
 	}
 	if idle := live.Running == 0 && !live.Throttled && live.PausedSince.IsZero(); idle && !w.Overdue.IsZero() {
-		count(latest(w.Overdue, live.ActiveSince)) // its retry is due, and does not begin
+		count(latest(w.Overdue, active)) // its retry is due, and does not begin
 	}
 	if live.Down && c.Retried != nil {
 		count(c.Retried.Since)

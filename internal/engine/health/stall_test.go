@@ -58,6 +58,7 @@ func TestStallRule(t *testing.T) {
 		"running after a failure":   {func(c *ConsumerFacts) { failing(c, minute, 2); c.Live.Running = 1 }, Critical, answered},
 		"failing at a limited rate": {func(c *ConsumerFacts) { failing(c, minute, 2); c.Live.Throttled = true }, Critical, answered},
 		"failing before a restart":  {func(c *ConsumerFacts) { failing(c, minute, 2); c.Live.ActiveSince = now }, Critical, answered},
+		"failing before a resume":   {func(c *ConsumerFacts) { failing(c, minute, 2); c.Live.Paused = true }, Critical, answered},
 		"different answers": {func(c *ConsumerFacts) { failing(c, ago(24*time.Hour), 2); c.Live.SameFailureSince = now }, Critical,
 			"crm has failed every attempt since 2026-01-01 03:04 UTC (answered 401); 2 events are failing"},
 		"down, with one aggregate": {func(c *ConsumerFacts) { failing(c, minute, 1); c.Live.Down, c.Live.LastFailure = true, "no connection" }, Critical,
