@@ -14,7 +14,7 @@ const Well = "Events are flowing."
 // The status page begins with it, and notifications carry it. It has no numbers or times, so the
 // same trouble always has the same summary.
 func Summary(list []health.Reason) string {
-	var stalled, unread, uncaptured, failing, behind, dead, others []string
+	var stalled, unread, uncaptured, failing, behind, unproven, dead, others []string
 	for _, r := range health.Urgent(list) {
 		kind, name, _ := strings.Cut(r.Component, " ")
 		switch {
@@ -30,6 +30,8 @@ func Summary(list []health.Reason) string {
 			failing = append(failing, name)
 		case kind == "consumer" && r.Symptom == health.Behind:
 			behind = append(behind, name)
+		case kind == "consumer" && r.Symptom == health.Unproven:
+			unproven = append(unproven, name)
 		case kind == "consumer" && r.Symptom == health.Dead:
 			dead = append(dead, name)
 		case r.Symptom == health.Apart && r.Lasting: // a past loss; new events may well arrive
@@ -45,6 +47,7 @@ func Summary(list []health.Reason) string {
 		about("Deliveries to ", stalled, " are stalled."),
 		about("Some deliveries to ", failing, " keep failing."),
 		about("Deliveries to ", behind, " are late."),
+		about("Deliveries to ", unproven, " have not recovered yet."),
 		about("There are dead events for ", dead, "."),
 		strings.Join(slices.Compact(others), " "))
 }

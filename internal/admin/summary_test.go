@@ -23,6 +23,7 @@ func TestSummary(t *testing.T) {
 		"Deliveries to mail are stalled. There are dead events for mail. " + health.Unstreamed + ".": {dead, relay, mail},
 		"Events cannot be read from app.db.":                                                         {{Component: "source app.db", Symptom: health.Unread, Severity: health.Warning, NotReady: true}},
 		"Some deliveries to mail keep failing.":                                                      {{Component: "consumer mail", Symptom: health.Retried, Severity: health.Warning, Lasting: true}},
+		"Deliveries to mail have not recovered yet.":                                                 {{Component: "consumer mail", Symptom: health.Unproven, Severity: health.Warning, Lasting: true}},
 		"New events cannot be stored. Stored events are safe.":                                       {mail, {Component: "disk", Symptom: health.Full, Severity: health.Problem, NotReady: true}},
 		health.WAL + ".":     {{Component: "database", Symptom: health.WAL, Severity: health.Problem, NotReady: true}},
 		health.Pruning + ".": {{Component: "pruning", Symptom: health.Pruning, Severity: health.Problem}},

@@ -18,6 +18,7 @@ import (
 //   - A stall ends only after a delivery. It includes the time that the target then needs to catch up.
 //   - Failing or late deliveries do not end while their target is stalled, paused or postponed.
 //   - Neither ends while its target is not running, unless a person removes the target from the log.
+//     That state needs attention, but opens no second incident.
 //   - Any other incident ends with its reason, but not while the database is in trouble or just after a
 //     start, because reasons may then be missing.
 
@@ -150,7 +151,7 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 	maps.DeleteFunc(t.pending, func(_ Key, s sighting) bool { return now.Sub(s.last) >= WellLasts })
 	for _, r := range Urgent(list) {
 		k := r.Key()
-		if t.open[k] != nil || k.Kind == late && t.stalls(k.Component, found) || now.Sub(t.refused) < WellLasts && isSource(k.Component) {
+		if t.open[k] != nil || k.Kind == Unproven || k.Kind == late && t.stalls(k.Component, found) || now.Sub(t.refused) < WellLasts && isSource(k.Component) {
 			continue
 		}
 		first := cmp.Or(t.pending[k].first, *r.Since)
@@ -198,13 +199,14 @@ func (t *Incidents) end(i *Incident, now time.Time, found map[Key]Reason) Change
 }
 
 // Unproven returns a warning for each stall that is open although the reasons show nothing of it,
-// and for each target that has stopped running during an incident.
+// and for each target that has stopped running during an incident. The latter needs attention unless
+// it is acknowledged, because no delivery can end it.
 func (t *Incidents) Unproven(now time.Time, list []Reason, targets map[string]Progress) (more []Reason) {
 	for _, i := range t.Open() {
 		target, runs := targets[i.Component]
 		name, _ := i.Consumer()
 		if target.stopped && i.awaitsDelivery() {
-			more = append(more, Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Since: timeOrNil(i.Since),
+			more = append(more, Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Lasting: !target.Acknowledged, Since: timeOrNil(i.Since),
 				Detail: name + " is not running, and has not recovered from the trouble that began at " + clock(i.Since, now),
 				Advice: "configure it again, or give up its events with `outlog targets remove " + Word(name) + "`"})
 			continue

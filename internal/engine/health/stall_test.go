@@ -106,3 +106,19 @@ func TestIncidentOutlastsConfiguration(t *testing.T) {
 		require.Len(t, w.Update(Facts{Now: now}, nil), 1, "`targets remove` ends it")
 	}
 }
+
+// TestUnconfiguredIncidentNeedsAttention unless the target is paused. It opens no second incident.
+func TestUnconfiguredIncidentNeedsAttention(t *testing.T) {
+	for _, k := range []Key{{Component("crm"), Stall, Critical}, {Component("crm"), late, Degraded}} {
+		for paused, level := range map[bool]Level{false: Degraded, true: OK} {
+			var w Watch
+			w.Begin(ago(time.Hour), []Incident{{Key: k, Since: ago(time.Hour)}})
+			f := Facts{Now: now, Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "crm", Paused: paused}}}}
+			list := w.DatedReasons(f, nil)
+			require.Equal(t, level, LevelOf(list))
+			require.Empty(t, w.Update(f, list))
+			require.Equal(t, paused, w.incidents.Open()[0].Acknowledged)
+			require.Empty(t, w.DatedReasons(Facts{Now: now}, nil), "`targets remove` ends it")
+		}
+	}
+}

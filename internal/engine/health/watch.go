@@ -83,11 +83,9 @@ func (w *Watch) DatedReasons(f Facts, others []Reason) []Reason {
 func (f *Facts) progress() map[string]Progress {
 	all := map[string]Progress{}
 	for i := range f.Consumers {
-		if c := &f.Consumers[i]; c.Live != nil {
-			all[Component(c.Name)] = Progress{Success: c.lastSuccess(f.Now), Acknowledged: c.Paused && c.PausedReason != GoneReason || c.Waits.Delay.Postponed}
-		} else {
-			all[Component(c.Name)] = Progress{stopped: true}
-		}
+		c := &f.Consumers[i]
+		all[Component(c.Name)] = Progress{Success: c.lastSuccess(f.Now), stopped: c.Live == nil,
+			Acknowledged: c.Paused && c.PausedReason != GoneReason || c.Waits.Delay.Postponed}
 	}
 	return all
 }
