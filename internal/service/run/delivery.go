@@ -16,7 +16,8 @@ type Target = deliver.Spec
 
 // openTargets adds a consumer for each target of the configuration.
 func (r *Runner) openTargets(ctx context.Context) error {
-	if _, _, err := r.applyTargets(ctx, r.config); err != nil {
+	leftOut, _ := r.leftOutBy(ctx, r.config) // a start continues, so that the node can report an unreadable log
+	if _, err := r.applyTargets(ctx, r.config, leftOut); err != nil {
 		return err
 	}
 	for _, t := range r.targets.List() {
@@ -32,35 +33,46 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	return nil
 }
 
-// applyTargets runs the targets of a configuration, at a start or a reload. It logs and returns a
-// warning for each target with waiting events that are no longer sent.
-func (r *Runner) applyTargets(ctx context.Context, c *Config) (changes deliver.Changes, warnings []string, err error) {
+// applyTargets runs the targets of a configuration, and logs the warnings of leftOutBy.
+func (r *Runner) applyTargets(ctx context.Context, c *Config, leftOut []string) (deliver.Changes, error) {
+	changes, err := r.targets.Apply(ctx, c.Targets)
+	if err != nil {
+		return changes, err
+	}
+	for _, text := range leftOut {
+		r.log.Warn("the new configuration leaves out waiting events", "detail", text)
+	}
+	return changes, nil
+}
+
+// leftOutBy returns a warning for each target with waiting events that a configuration would no longer
+// send. After an error, it still returns the warnings about the other targets.
+func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, failed error) {
 	warn := func(name string, takes func(string) bool, format string) {
-		if n, _ := countLeftOut(ctx, r.node.Store(), name, takes); n > 0 { // the node itself reports an unreadable log
+		if n, err := countLeftOut(ctx, r.node.Store(), name, takes); err != nil {
+			failed = fmt.Errorf("could not count the waiting events of %s: %w", name, err)
+		} else if n > 0 {
 			warnings = append(warnings, fmt.Sprintf(format, name, health.Count(n, "waiting event", "waiting events")))
 		}
 	}
 	for _, t := range c.Targets {
-		if r.dropsAType(ctx, t) {
+		if r.mayDropAType(ctx, t) {
 			warn(t.Name, matcher(t.Types...), "the new types of %s leave out %s; if that is a mistake, correct them, and see `outlog targets reset --help`")
 		}
 	}
-	if changes, err = r.targets.Apply(ctx, c.Targets); err != nil {
-		return changes, nil, err
+	for _, t := range r.targets.List() {
+		if _, err := c.Target(t.Name); err != nil {
+			warn(t.Name, func(string) bool { return false }, "%s is no longer in the file, and keeps %s; put it back to deliver them")
+		}
 	}
-	for _, name := range changes.Removed {
-		warn(name, func(string) bool { return false }, "%s is no longer in the file, and keeps %s; put it back to deliver them")
-	}
-	for _, text := range warnings {
-		r.log.Warn("the new configuration leaves out waiting events", "detail", text)
-	}
-	return changes, warnings, nil
+	return warnings, failed
 }
 
-// dropsAType reports whether a target lacks an entry of its stored types. Otherwise its backlog need not be read.
-func (r *Runner) dropsAType(ctx context.Context, t Target) bool {
-	stored, _ := store.All(ctx, r.node.Store().Reader(), scanText, `SELECT value FROM outlog_consumers, json_each(types) WHERE name = ?`, t.Name)
-	return len(t.Types) > 0 && slices.ContainsFunc(stored, func(pattern string) bool { return !slices.Contains(t.Types, pattern) })
+// mayDropAType reports whether a target lacks an entry of its stored types, or those cannot be read.
+// Otherwise its backlog need not be read.
+func (r *Runner) mayDropAType(ctx context.Context, t Target) bool {
+	stored, err := store.All(ctx, r.node.Store().Reader(), scanText, `SELECT value FROM outlog_consumers, json_each(types) WHERE name = ?`, t.Name)
+	return len(t.Types) > 0 && (err != nil || slices.ContainsFunc(stored, func(pattern string) bool { return !slices.Contains(t.Types, pattern) }))
 }
 
 // Target returns the target with this name.

@@ -40,7 +40,11 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 	if err := r.config.RequireRestart(c.Config); err != nil {
 		return result, err
 	}
-	changes, leftOut, err := r.applyTargets(ctx, c)
+	leftOut, err := r.leftOutBy(ctx, c)
+	if err != nil {
+		return result, err
+	}
+	changes, err := r.applyTargets(ctx, c, leftOut)
 	if err != nil {
 		return result, err
 	}

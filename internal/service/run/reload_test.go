@@ -10,6 +10,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/health"
 	"outlog/node"
+	"outlog/store"
 )
 
 // TestRefusedReloadShows in the node's health until a reload succeeds, whichever step refuses
@@ -62,6 +63,29 @@ func TestReloadWarnsOfEventsThatItLeavesOut(t *testing.T) {
 	require.Len(t, result.Warnings, 2)
 	require.Contains(t, result.Warnings[0], "the new types of mail leave out 2 waiting events")
 	require.Contains(t, result.Warnings[1], "sms is no longer in the file, and keeps 3 waiting events")
+}
+
+// TestReloadIsRefusedIfItCannotCount the events that it leaves out, and then changes no target.
+func TestReloadIsRefusedIfItCannotCount(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	crm := "deliver:\n  crm: { pull: true }\n"
+	s := launch(t, a.config(crm+"  mail: { pull: true }\n"))
+	rename := func(from, to string) {
+		require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := tx.ExecContext(t.Context(), "ALTER TABLE outlog_parked RENAME COLUMN "+from+" TO "+to)
+			return err
+		}))
+	}
+	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "crm", 0))
+	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "mail", 0))
+	rename("state", "hidden")
+	for _, next := range []string{crm, crm + "  mail: { pull: true, types: OrderPaid }\n"} {
+		require.ErrorContains(t, s.reloadTo(a.config(next)), "could not count the waiting events of mail")
+		require.True(t, s.targets.Has("mail"))
+	}
+	rename("hidden", "state")
+	require.NoError(t, s.reloadTo(a.config(crm)))
 }
 
 // TestOnDeadSkip in the file lets the next event of the aggregate pass a dead one.
