@@ -181,6 +181,14 @@ func DueSince(ctx context.Context, q store.Querier, name, state string, by time.
 	return waiting, failing, err
 }
 
+// MetOutage reports whether the last failure that counted no attempt ended at a time, and its event still
+// waits for the end of an outage. It requires records.
+func MetOutage(ctx context.Context, q store.Querier, name string, at time.Time) (bool, error) {
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND cause = ?3 AND event_id =
+		(SELECT iif(at = ?2, event_id, '') FROM outlog_responses WHERE consumer = ?1 AND failed = 1 ORDER BY seq DESC LIMIT 1)`,
+		name, at.UnixMicro(), parked.Outage), new(int))
+}
+
 // BeganToFail returns when the first failed attempt began, for the first two aggregates that have
 // begun to fail after a time. The duration of an event's last attempt stands in for that of its
 // first, which matters when attempts time out. It requires records.

@@ -104,7 +104,10 @@ func (j *Journal) Failed(f *Failure, at time.Time) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if f.postpones() {
-		j.failure = nil
+		if j.failure = nil; j.unstored.Progress.Last.Failed { // or a restart would bring that failure back
+			j.unstored.Progress.Last = parked.Response{Duration: f.Took, Answer: "an event was postponed", At: at}
+			j.touch(true)
+		}
 		return
 	}
 	r, text := &j.unstored, retry.Shorten(f.Text())

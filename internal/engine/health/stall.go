@@ -55,7 +55,7 @@ func (c *ConsumerFacts) stalledSince(now time.Time) time.Time {
 	if idle := live.Running == 0 && !live.Throttled && live.PausedSince.IsZero(); idle && !w.Overdue.IsZero() {
 		count(latest(w.Overdue, active)) // its retry is due, and does not begin
 	}
-	if live.Down && c.Retried != nil {
+	if (live.Down || w.WasDown) && c.Retried != nil {
 		count(c.Retried.Since)
 	}
 	if len(w.Recent) > 1 {
@@ -82,10 +82,16 @@ func (c *ConsumerFacts) lastFailure() string {
 	switch last := c.Waits.Progress.Last; {
 	case !c.Live.LastFailureAt.IsZero():
 		return cmp.Or(retry.FirstLine(c.Live.LastFailure), "no reason given")
-	case last.Failed && last.At.After(c.Live.LastSuccessAt) && last.At.Before(c.Live.ActiveSince):
+	case c.failedBeforeStart():
 		return cmp.Or(retry.FirstLine(last.Answer), "no reason given")
 	}
 	return ""
+}
+
+// failedBeforeStart reports whether the last finished attempt is a stored failure of an earlier process.
+func (c *ConsumerFacts) failedBeforeStart() bool {
+	last := c.Waits.Progress.Last
+	return c.Live != nil && c.Live.LastFailureAt.IsZero() && last.Failed && last.At.After(c.Live.LastSuccessAt) && last.At.Before(c.Live.ActiveSince)
 }
 
 // consumer adds the reasons of one target or consumer. Unless the database accepts writes, the

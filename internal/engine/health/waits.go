@@ -28,6 +28,8 @@ type Waits struct {
 	Due int64
 	// Progress has the stored result of the last attempt, which survives a restart.
 	Progress parked.Progress
+	// WasDown says that this attempt met an outage, and that none has finished since the restart.
+	WasDown bool
 }
 
 // clockSlack is how far a stored time may lie ahead before the clock counts as set back. It
@@ -67,6 +69,11 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 	}
 	for _, state := range []string{parked.Retrying, parked.Delayed, parked.Running} {
 		if err := w.readDue(ctx, q, c.Name, state, now); err != nil {
+			return err
+		}
+	}
+	if c.failedBeforeStart() {
+		if w.WasDown, err = delivery.MetOutage(ctx, q, c.Name, w.Progress.Last.At); err != nil {
 			return err
 		}
 	}
