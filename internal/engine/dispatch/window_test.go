@@ -190,6 +190,9 @@ func (m *world) begin(c *call) {
 	for _, e := range c.events {
 		delete(m.delivered, e.Position)
 	}
+	for _, l := range c.lines {
+		require.Equal(m.t, c.events[0].FailedAt.IsZero(), l.entries[0].FailedAt.IsZero(), "a retry shares its call with an untried aggregate")
+	}
 	for _, other := range m.calls {
 		m.crowded[c], m.crowded[other] = true, true
 	}
