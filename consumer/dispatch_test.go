@@ -63,9 +63,13 @@ func (s *sender) positions() []int64 {
 
 // sending returns the options of a target with the default schedule.
 func sending(s *sender, batch int, types ...string) consumer.Options {
+	return sendingUpTo(3, s, batch, types...)
+}
+
+func sendingUpTo(attempts int, s *sender, batch int, types ...string) consumer.Options {
 	o := polling(options("c", nil), time.Second)
 	o.OutOfProcess, o.Routes = true, []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: s, Types: types, Concurrency: 8, Batch: batch,
-		Policy: dispatch.Policy{MaxAttempts: 3, BackoffMin: 10 * time.Second, BackoffMax: time.Hour}})}
+		Policy: dispatch.Policy{MaxAttempts: attempts, BackoffMin: 10 * time.Second, BackoffMax: time.Hour}})}
 	return o
 }
 

@@ -40,6 +40,18 @@ func newLimitedReceiver(refusal dispatch.Result, refuses func([]dispatch.Event) 
 	return l
 }
 
+// oneCallIn returns a limit that refuses a call unless the last accepted one is that long ago.
+func oneCallIn(every time.Duration) func([]dispatch.Event) bool {
+	var last time.Time
+	return func([]dispatch.Event) bool {
+		if time.Since(last) < every {
+			return true
+		}
+		last = time.Now()
+		return false
+	}
+}
+
 // await waits until so many events are accepted, and returns in how many batches.
 func (l *limitedReceiver) await(t *testing.T, events int, within time.Duration) int {
 	t.Helper()
@@ -72,14 +84,7 @@ func TestRandomLimitKeepsBatchesFull(t *testing.T) {
 		eachRefusal(t, every, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
 			const batch = 20
 			r, events := newRig(t, store.Options{}), 300+random.IntN(200)
-			var last time.Time
-			l := newLimitedReceiver(refusal, func([]dispatch.Event) bool {
-				if time.Since(last) < every {
-					return true
-				}
-				last = time.Now()
-				return false
-			})
+			l := newLimitedReceiver(refusal, oneCallIn(every))
 			aggregates := make([]string, events)
 			for i := range aggregates {
 				aggregates[i] = fmt.Sprint(random.IntN(events))
@@ -140,6 +145,34 @@ func TestRandomOutageLeavesBatchesLarge(t *testing.T) {
 				r.run(nil, sending(&l.sender, batch))
 				require.LessOrEqual(t, l.await(t, events, 8*time.Minute), 5*events/batch)
 			})
+		})
+	}
+}
+
+// TestRandomLimitOfFewAggregates: they are too few to slow the target down, and still get full batches.
+// A single event uses up attempts here, so it has a target's default number.
+func TestRandomLimitOfFewAggregates(t *testing.T) {
+	for _, aggregates := range []int{1, 4} {
+		eachRefusal(t, aggregates, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
+			const events, batch = 600, 20
+			r := newRig(t, store.Options{})
+			l := newLimitedReceiver(refusal, oneCallIn(time.Duration(1+random.IntN(3))*time.Second))
+			r.append(slices.Repeat(named("a", aggregates), events/aggregates)...)
+			r.run(nil, sendingUpTo(25, &l.sender, batch))
+			require.LessOrEqual(t, l.await(t, events, time.Hour), 3*events/batch)
+		})
+	}
+}
+
+// TestRefusalsAtALimitUseNoAttempts: whichever event meets the limit is not to blame for it.
+func TestRefusalsAtALimitUseNoAttempts(t *testing.T) {
+	for _, code := range []int{429, 502, 503} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, store.Options{})
+			l := newLimitedReceiver(dispatch.Result{Busy: true, Code: code}, oneCallIn(30*time.Second))
+			r.append(named("a", 60)...)
+			r.run(nil, sending(&l.sender, 1))
+			l.await(t, 60, time.Hour)
 		})
 	}
 }

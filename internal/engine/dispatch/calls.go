@@ -260,7 +260,7 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		}
 	case r.OK():
 		o = w.succeed(now, c, r, n)
-	case n > 1 && r.mayBeEventsFault() && !w.pace.limitsCalls(r):
+	case n > 1 && r.mayBeEventsFault() && !w.pace.limitsCalls(now.At, r):
 		o.failed = []*Failure{w.halve(now, c, r, n)}
 	default:
 		o.failed = w.fail(now, c, r, n)
@@ -349,7 +349,7 @@ func (w *window) halve(now Now, c *call, r Result, n int) *Failure {
 	if w.pace.Weigh(f); r.Busy {
 		w.pace.refuse(now.At, f)
 	}
-	if w.limited = w.pace.limitsCalls(r); w.limited || w.pace.storm { // smaller calls fail too
+	if w.limited = w.pace.limitsCalls(now.At, r); w.limited || w.pace.storm { // smaller calls fail too
 		w.restoreSize(c.entries[0])
 	}
 	f.excused = true
@@ -372,7 +372,7 @@ func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
 		whole.Verdict = Throttled
 	}
 	w.pace.Fail(now.At, whole)
-	if w.limited = w.pace.limitsCalls(r); w.limited {
+	if w.limited = w.pace.limitsCalls(now.At, r); w.limited {
 		_, delay := w.AfterFailure(whole)
 		w.meetLimit(now.At, n, delay)
 	}

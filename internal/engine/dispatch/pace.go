@@ -2,7 +2,6 @@ package dispatch
 
 import (
 	"math"
-	"net/http"
 	"time"
 
 	"outlog/internal/base/retry"
@@ -25,7 +24,7 @@ import (
 // retry does, the limit is refuted. Until a retry succeeds, refused retries then weigh nothing, and no
 // gap outlasts a success.
 //
-// During a storm or a limit, failures count no attempt. The exception is an event that fails again
+// During a limit, refusals count no attempt. During a storm no failure does, unless the event fails again
 // although another call has succeeded since its last failure: that failure is the event's own.
 
 // stormAfter is how many aggregates must fail in a row, with no success between them.
@@ -80,6 +79,9 @@ type Pace struct {
 	paceAt   time.Time // when the gap last changed
 	testAt   time.Time // of the last test of the limit; zero if that has succeeded
 	doubts   int       // tests that have succeeded since a retry did
+
+	unavailable bool      // the last events to be parked got 503
+	passedAt    time.Time // when a retry last succeeded after that
 }
 
 // PaceState is what people are told about a Pace.
@@ -144,9 +146,9 @@ func (p *Pace) begin(now time.Time, reason string, c cadence) {
 }
 
 // limitsCalls reports whether a result asks for fewer calls, and not for smaller ones. 503 can mean
-// either, so it counts once a limit is assumed.
-func (p *Pace) limitsCalls(r Result) bool {
-	return r.Verdict == Throttled || r.tooMany() || p.gap > 0 && r.Busy && r.Code == http.StatusServiceUnavailable
+// either, so it counts once a limit is assumed, or after a retry has shown that it passes by itself.
+func (p *Pace) limitsCalls(now time.Time, r Result) bool {
+	return r.Verdict == Throttled || r.tooMany() || r.unavailable() && (p.gap > 0 || now.Sub(p.passedAt) < limitLasts)
 }
 
 // Weigh decides whether a failure is the event's own, and whether it is excused.
@@ -155,13 +157,12 @@ func (p *Pace) Weigh(f *Failure) {
 	if f.Shared && f.own && f.Verdict == Outage { // the connection works for other events
 		f.Verdict = Failed
 	}
-	limit := f.Busy && p.gap > 0
-	f.excused = f.Verdict == Failed && ((p.storm || limit) && !f.own || limit && f.tooMany())
+	f.excused = f.Verdict == Failed && (p.storm && !f.own || f.Busy && p.gap > 0)
 }
 
 // Fail notes a failure that was weighed, and backs off if that is due.
 func (p *Pace) Fail(now time.Time, f *Failure) {
-	if f.limited() && p.refuse(now, f) {
+	if p.unavailable = f.unavailable(); f.limited() && p.refuse(now, f) {
 		return
 	}
 	switch {
@@ -261,7 +262,9 @@ func (p *Pace) Succeed(now Now, began time.Time, retried bool) (recovered bool) 
 		return false
 	}
 	if retried {
-		p.doubts = 0
+		if p.doubts = 0; p.unavailable {
+			p.unavailable, p.passedAt = false, now.At
+		}
 	} else if since := began.Sub(p.testAt); since >= 0 && since < p.gap/4 {
 		p.doubts, p.testAt = p.doubts+1, time.Time{}
 	}

@@ -98,6 +98,9 @@ func (r Result) limited() bool { return r.Verdict == Throttled || r.Verdict == F
 // tooMany reports whether the receiver has said that it gets too many calls.
 func (r Result) tooMany() bool { return r.Busy && r.Code == http.StatusTooManyRequests }
 
+// unavailable reports whether the receiver has answered 503, which may be a limit or a fault.
+func (r Result) unavailable() bool { return r.Busy && r.Code == http.StatusServiceUnavailable }
+
 // mayBeEventsFault reports whether an event of the call may be the cause of its failure.
 func (r Result) mayBeEventsFault() bool {
 	return r.Verdict == Failed || r.Verdict == Abandoned || r.Verdict == Invalid
