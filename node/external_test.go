@@ -59,6 +59,10 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 				m.Header.Del("Nats-Expected-Last-Sequence")
 				kept = append(kept, &nats.Msg{Subject: m.Subject, Header: m.Header, Data: m.Data})
 			}
+			// After its last stream is deleted, the server removes an account's folder in the background,
+			// which can fail the next CreateStream.
+			_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER", MaxBytes: 1 << 20})
+			require.NoError(t, err)
 			require.NoError(t, js.DeleteStream(t.Context(), stream))
 			_, err = js.CreateStream(t.Context(), config)
 			require.NoError(t, err)
