@@ -104,9 +104,7 @@ func TestRandomRefusedEventLeavesItsBatch(t *testing.T) {
 			r, aggregates := newRig(t, store.Options{}), append(named("bad", bad), named("good", 40)...)
 			random.Shuffle(len(aggregates), func(i, j int) { aggregates[i], aggregates[j] = aggregates[j], aggregates[i] })
 			later := 0
-			l := newLimitedReceiver(refusal, func(events []dispatch.Event) bool {
-				return slices.ContainsFunc(events, func(e dispatch.Event) bool { return e.AggregateID[0] == 'b' })
-			})
+			l := newLimitedReceiver(refusal, hasBad)
 			r.append(aggregates...)
 			r.run(nil, sending(&l.sender, 50))
 			for ; later < 20; later++ {
@@ -117,6 +115,42 @@ func TestRandomRefusedEventLeavesItsBatch(t *testing.T) {
 			l.await(t, 40+later, 12*time.Minute) // six halvings, of 100 s at most
 		})
 	}
+}
+
+// TestRandomRefusedEventsHoldNoOther: however many of a batch are refused for good, the rest get through.
+func TestRandomRefusedEventsHoldNoOther(t *testing.T) {
+	eachRefusal(t, "many", func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
+		const good = 20
+		r, aggregates := newRig(t, store.Options{}), append(named("bad", 4+random.IntN(12)), named("good", good)...)
+		random.Shuffle(len(aggregates), func(i, j int) { aggregates[i], aggregates[j] = aggregates[j], aggregates[i] })
+		l := newLimitedReceiver(refusal, hasBad)
+		r.append(aggregates...)
+		r.run(nil, sending(&l.sender, 50))
+		l.await(t, good, (6+good)*100*time.Second) // at worst, a halving for each event
+	})
+}
+
+// TestProbesAtALimitTakeTurns: each refused event is tried alone in time, in case it is a good one.
+func TestProbesAtALimitTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, alone := newRig(t, store.Options{}), map[string]bool{}
+		l := newLimitedReceiver(dispatch.Result{Busy: true, Code: 503}, func(events []dispatch.Event) bool {
+			if len(events) == 1 {
+				alone[events[0].AggregateID] = true
+			}
+			return true
+		})
+		r.append(named("a", 30)...)
+		r.run(nil, sending(&l.sender, 50))
+		time.Sleep(10 * time.Minute)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		require.Len(t, alone, 30)
+	})
+}
+
+func hasBad(events []dispatch.Event) bool {
+	return slices.ContainsFunc(events, func(e dispatch.Event) bool { return e.AggregateID[0] == 'b' })
 }
 
 // TestRandomBatchAboveALimitShrinks: some limits count events, and never allow a whole batch.

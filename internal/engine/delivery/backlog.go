@@ -181,8 +181,8 @@ func DueSince(ctx context.Context, q store.Querier, name, state string, by time.
 	return waiting, failing, err
 }
 
-// MetOutage reports whether the last failure that counted no attempt ended at a time, and its event still
-// waits for the end of an outage. It requires records.
+// MetOutage reports whether the call that failed at the given time met an outage, and its event is still
+// waiting. It knows only the latest failure that counted no attempt. It requires records.
 func MetOutage(ctx context.Context, q store.Querier, name string, at time.Time) (bool, error) {
 	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND cause = ?3 AND event_id =
 		(SELECT iif(at = ?2, event_id, '') FROM outlog_responses WHERE consumer = ?1 AND failed = 1 ORDER BY seq DESC LIMIT 1)`,

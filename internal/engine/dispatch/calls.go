@@ -159,6 +159,8 @@ func (w *window) next(now Now) *call {
 	most, lines, size := w.callSize(), w.allowed(now.At, w.rateInterval(), w.batch), 0
 	if alone {
 		most = 1
+	} else if c.retry && w.retryMost > 0 {
+		most = min(most, w.retryMost)
 	}
 	for w.turn, w.exclusive = queue, alone; l != nil && lines > 0 && w.fill(c, l, &most, &size); lines-- {
 		l = w.companion(c)

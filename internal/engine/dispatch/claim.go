@@ -35,7 +35,13 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 			return err
 		}
 	}
-	if p.oldest = p.frontFirst || len(p.claimed) == p.resumed; left() > 0 {
+	p.oldest = p.frontFirst || len(p.claimed) == p.resumed
+	if p.oneCall && len(p.claimed) == p.resumed { // the first line decides what fits, so it must take turns
+		if err := take(q.Due(ctx, tx, tx.Now(), 1)); err != nil {
+			return err
+		}
+	}
+	if left() > 0 {
 		if err := take(q.Due(ctx, tx, tx.Now(), left())); err != nil {
 			return err
 		}

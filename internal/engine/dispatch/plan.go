@@ -32,6 +32,7 @@ type claims struct {
 	bytes      int  // and of all payloads
 	suspects   bool // a suspect may be taken if nothing else is due
 	oneCall    bool // the lines are for one batch, so events bounds their sum
+	retryMost  int  // a lower limit for a batch of retries, or 0
 }
 
 // fits returns how many events may be claimed of the line that begins with e, after the lines so far.
@@ -39,6 +40,8 @@ func (c *claims) fits(lines [][]Event, e *Event) int {
 	n := c.events
 	if e.Attempts > 0 { // it will probably fail again
 		n = 1
+	} else if c.retryMost > 0 && !e.FailedAt.IsZero() { // a row that is claimed in vain loses its turn
+		n = min(n, c.retryMost)
 	}
 	if !c.oneCall || len(lines) == 0 {
 		return n
@@ -104,7 +107,7 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.safeCursor() == w.read)
 	switch {
 	case c.lines > 0 && w.pacesBatches():
-		c.oneCall, c.lines, c.events, c.bytes = true, w.batch, w.batch, min(c.bytes, batchBytes)
+		c.oneCall, c.lines, c.events, c.retryMost, c.bytes = true, w.batch, w.batch, w.retryMost, min(c.bytes, batchBytes)
 	case w.sendsWithoutRows():
 		c.events = max(claimFollowing, w.batch)
 	case !w.rowFirst && w.Room == nil: // the aggregate continues at once if its probe succeeds

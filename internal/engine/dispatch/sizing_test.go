@@ -20,9 +20,19 @@ func TestLimitHalvesOnlyWhileNoRetrySucceeds(t *testing.T) {
 	}
 }
 
-// TestEventsOfABatchAreDueTogether, so that they are one batch again.
-func TestEventsOfABatchAreDueTogether(t *testing.T) {
-	p := Policy{MaxAttempts: 3, BackoffMin: 10 * time.Second, BackoffMax: time.Hour}
-	_, delay := p.AfterFailure(&Failure{Result: Result{Verdict: Throttled}, Attempt: 1, batched: true})
-	require.Equal(t, p.BackoffMin, delay)
+// TestRetriesGoAloneAfterASingleRefusal, and their size doubles with each success.
+func TestRetriesGoAloneAfterASingleRefusal(t *testing.T) {
+	s, now := sizing{batch: 8}, time.Unix(1e9, 0)
+	s.meetLimit(now, 8, 0)
+	now = now.Add(staysWhole)
+	for _, n := range []int{8, 4, 2, 1} {
+		require.Equal(t, n, s.batch)
+		s.meetLimit(now, n, 0)
+	}
+	require.Equal(t, 8, s.batch)
+	for _, most := range []int{1, 2, 4, 0} {
+		require.Equal(t, most, s.retryMost)
+		s.grow(now, 8, false)
+		s.grow(now, 8, true)
+	}
 }
