@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"database/sql"
+	"slices"
 	"time"
 
 	"outlog/internal/base/retry"
@@ -17,6 +18,8 @@ type Delay struct {
 	Age       time.Duration // since the event was appended, or since its not_before; 0 if there is none
 	Error     string        // the first line of its last error, if it is failing
 	Postponed bool          // a worker or handler has put it back for later
+	// Redriven says that it or one of the next oldest events was dead, and that a person has retried it.
+	Redriven bool
 }
 
 // fewest is how many events of each kind are read. The first in the log is the oldest, unless it had a not_before.
@@ -25,7 +28,8 @@ const fewest = 20
 // selectOldest selects the first parked events that are not behind another, for consumer ?1. An event
 // that was sent again on request is as old as that request.
 var selectOldest = `SELECT max(o.created_at, coalesce((SELECT max(at) FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'resent'), 0)),
-		o.headers, iif(k.failing_since > 0, k.last_error, ''), k.cause = 'later'
+		o.headers, iif(k.failing_since > 0, k.last_error, ''), k.cause = 'later',
+		k.failed_at > 0 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'redriven')
 	FROM (SELECT * FROM (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'retrying' ORDER BY position LIMIT ?2)
 		UNION ALL SELECT * FROM (SELECT event_id FROM (SELECT event_id, position FROM outlog_parked INDEXED BY outlog_parked_due
 			WHERE consumer = ?1 AND state = 'running' LIMIT 5000) ORDER BY position LIMIT ?2)
@@ -47,7 +51,7 @@ func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, 
 	all, err := store.All(ctx, q, func(rows *sql.Rows, d *Delay) error {
 		var e outbox.Record
 		var at int64
-		err := rows.Scan(&at, &e.RawHeaders, &d.Error, &d.Postponed)
+		err := rows.Scan(&at, &e.RawHeaders, &d.Error, &d.Postponed, &d.Redriven)
 		e.CreatedAt = instant(at)
 		d.Age, d.Error = now.Sub(e.DueAt()), retry.FirstLine(d.Error)
 		return err
@@ -57,5 +61,6 @@ func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, 
 			d = other
 		}
 	}
+	d.Redriven = slices.ContainsFunc(all, func(d Delay) bool { return d.Redriven })
 	return d, err
 }

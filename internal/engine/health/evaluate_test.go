@@ -126,3 +126,17 @@ func TestSourceGetsTimeAfterAFullLog(t *testing.T) {
 	incidents.Update(now.Add(WellLasts), l[:1], nil)
 	require.Len(t, incidents.Open(), 1)
 }
+
+// TestDeathIsNoRecovery: failing deliveries that become dead have not recovered, until a delivery.
+func TestDeathIsNoRecovery(t *testing.T) {
+	crm := Component("crm")
+	var l reasons
+	l.add(crm, Retried, Problem, ago(time.Hour), "", "")
+	l.add(crm, Dead, Problem, now, "", "")
+	incidents := NewIncidents(ago(time.Hour), nil)
+	require.Len(t, incidents.Update(now, l[:1], map[string]Progress{crm: {}}), 1)
+	require.Empty(t, incidents.Update(now.Add(5*time.Second), l[1:], map[string]Progress{crm: {}}))
+	changes := incidents.Update(now.Add(6*time.Second), l[1:], map[string]Progress{crm: {Success: now.Add(6 * time.Second)}})
+	require.Len(t, changes, 1)
+	require.NotZero(t, changes[0].Ended)
+}

@@ -16,8 +16,10 @@ import (
 //   - A source opens none while the log takes no events, because that is one outage. Nor does it for
 //     WellLasts afterwards, because it reports the log's error until its next attempt.
 //   - A stall ends only after a delivery. It includes the time that the target then needs to catch up.
-//   - Failing or late deliveries do not end while their target is stalled, paused or postponed.
-//   - Neither ends while its target is not running, unless a person removes the target from the log.
+//   - Failing or late deliveries do not end while their target is stalled, paused or postponed. If they
+//     become dead, they end only after a delivery.
+//   - Dead events end when they are delivered or discarded, and not when a person retries them.
+//   - None of these ends while its target is not running, unless a person removes the target from the log.
 //     That state needs attention, but opens no second incident.
 //   - Any other incident ends with its reason, but not while the database is in trouble or just after a
 //     start, because reasons may then be missing.
@@ -55,8 +57,11 @@ func (r Reason) Key() Key {
 // Consumer returns the name of the target or consumer that the key is about, if it is about one.
 func (k Key) Consumer() (name string, ok bool) { return strings.CutPrefix(k.Component, consumerPrefix) }
 
-// awaitsDelivery reports whether the key is about a target that is stalled, failing or late.
-func (k Key) awaitsDelivery() bool { return k.Kind == Stall || k.Kind == late }
+// awaitsDelivery reports whether the key is about a target that is stalled, failing or late, or whose
+// dead events are being retried.
+func (k Key) awaitsDelivery(target Progress) bool {
+	return k.Kind == Stall || k.Kind == late || k.Kind == Dead && target.redriven
+}
 
 // Incident is an open incident.
 type Incident struct {
@@ -72,7 +77,7 @@ type Incident struct {
 	// Notified says that an earlier process has sent an alarm for it.
 	Notified bool
 
-	success time.Time // of a stall: the target's last delivery while it was stalled
+	success time.Time // the target's last delivery when it opened; of a stall, the last one while it was stalled
 }
 
 // Progress is what ends or acknowledges the incidents of a target.
@@ -80,7 +85,8 @@ type Progress struct {
 	Success      time.Time // its last delivery
 	Acknowledged bool
 
-	stopped bool // the log keeps events for it, but it is not running
+	stopped  bool // the log keeps events for it, but it is not running
+	redriven bool // events that were dead may be waiting for their delivery
 }
 
 // Change is the beginning or the end of an incident, for the history.
@@ -135,15 +141,18 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 		i := t.open[before.Key]
 		target, runs := targets[i.Component]
 		_, i.Present = found[i.Key]
+		_, hasDead := found[Key{i.Component, Dead, Degraded}]
 		i.Restored = i.Restored && !i.Present && now.Sub(t.started) < WellLasts
-		i.Acknowledged = target.Acknowledged && i.awaitsDelivery()
+		i.Acknowledged = target.Acknowledged && i.awaitsDelivery(target)
 		switch {
-		case target.stopped && i.awaitsDelivery():
+		case target.stopped && i.awaitsDelivery(target):
 		case i.Kind == Stall && runs && !t.stallEnds(i, found, target):
 		case i.Kind == Stall && runs:
 			changes = append(changes, t.end(i, now, found))
 		case i.Present, blind && i.Component != "database" && i.Component != "disk", i.Restored:
 		case i.Kind == late && (i.Acknowledged || t.stalls(i.Component, found)):
+		case i.Kind == late && hasDead && !target.Success.After(i.success):
+		case i.Kind == Dead && target.redriven:
 		default:
 			changes = append(changes, t.end(i, now, found))
 		}
@@ -198,18 +207,22 @@ func (t *Incidents) end(i *Incident, now time.Time, found map[Key]Reason) Change
 	return Change{*i, now}
 }
 
-// Unproven returns a warning for each stall that is open although the reasons show nothing of it,
-// and for each target that has stopped running during an incident. The latter needs attention unless
-// it is acknowledged, because no delivery can end it.
+// Unproven returns a warning for each stall or dead event whose incident is open although the reasons
+// show nothing of it, and for each target that has stopped running during an incident. The latter
+// needs attention unless it is acknowledged, because no delivery can end it.
 func (t *Incidents) Unproven(now time.Time, list []Reason, targets map[string]Progress) (more []Reason) {
 	for _, i := range t.Open() {
 		target, runs := targets[i.Component]
 		name, _ := i.Consumer()
-		if target.stopped && i.awaitsDelivery() {
+		if target.stopped && i.awaitsDelivery(target) {
 			more = append(more, Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Lasting: !target.Acknowledged, Since: timeOrNil(i.Since),
 				Detail: name + " is not running, and has not recovered from the trouble that began at " + clock(i.Since, now),
 				Advice: "configure it again, or give up its events with `outlog targets remove " + Word(name) + "`"})
 			continue
+		}
+		if i.Kind == Dead && target.redriven && !slices.ContainsFunc(list, func(r Reason) bool { return r.Key() == i.Key }) {
+			more = append(more, Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Since: timeOrNil(i.Since),
+				Detail: name + " has not yet accepted a dead event that was retried", Advice: "the incident ends when that event is delivered or discarded"})
 		}
 		if i.Kind != Stall || !runs || target.Success.After(i.success) || reasons(list).stops(i.Component) {
 			continue

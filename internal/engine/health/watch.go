@@ -85,6 +85,7 @@ func (f *Facts) progress() map[string]Progress {
 	for i := range f.Consumers {
 		c := &f.Consumers[i]
 		all[Component(c.Name)] = Progress{Success: c.lastSuccess(f.Now), stopped: c.Live == nil,
+			redriven:     c.Waits.Delay.Redriven || c.Live == nil && c.Parked > 0, // the waits of a stopped target are not read
 			Acknowledged: c.Paused && c.PausedReason != GoneReason || c.Waits.Delay.Postponed}
 	}
 	return all

@@ -37,6 +37,9 @@ type box struct {
 	sent []string
 }
 
+// accepted is the data of an event that the target of a box always accepts.
+const accepted = -1
+
 func newBox(t *testing.T, limit health.Limit) *box {
 	b := &box{t: t, dir: t.TempDir(), limit: limit}
 	b.answers(0, nil)
@@ -53,7 +56,12 @@ func (b *box) start() {
 	n, err := node.Open(b.t.Context(), node.Options{Dir: b.dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(b.t, err)
 	require.NoError(b.t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Second, Routes: []consumer.Route{
-		consumer.Do("Placed", func(context.Context, consumer.Event[int]) error { return (*b.answer.Load())() })}}))
+		consumer.Do("Placed", func(_ context.Context, e consumer.Event[int]) error {
+			if e.Data == accepted {
+				return nil
+			}
+			return (*b.answer.Load())()
+		})}}))
 	n.Watch().SetLimits(func(string) health.Limit { return b.limit })
 	ctx, cancel := context.WithCancel(context.Background())
 	var parts sync.WaitGroup
@@ -124,6 +132,40 @@ func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 		require.Len(t, b.history("trouble"), 1)
 		require.WithinDuration(t, began, b.history("trouble")[0].At, time.Second)
 		require.WithinDuration(t, began.Add(13*time.Minute), b.history("recovered")[0].At, 6*time.Second)
+	})
+}
+
+// TestRetryEndsNoIncident: the incident of a dead event lasts until that event is delivered, although
+// others are delivered meanwhile, and although outlog restarts.
+func TestRetryEndsNoIncident(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBox(t, health.Limit{})
+		b.answers(0, consumer.Permanent(errors.New("refused")))
+		b.place(1, nil)
+		_, messages := b.after(time.Minute)
+		require.Equal(t, 1, messages)
+
+		b.answers(0, errors.New("refused"))
+		_, err := admin.Redrive(t.Context(), b.Store(), admin.Selector{Consumer: "crm"}, "")
+		require.NoError(t, err)
+		time.Sleep(time.Minute)
+		require.NoError(t, b.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := b.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "2", Type: "Placed", Data: accepted})
+			return err
+		}))
+		time.Sleep(30 * time.Second)
+		b.stop()
+		b.start()
+		reasons, messages := b.after(150 * time.Second)
+		require.Empty(t, b.history("recovered"))
+		require.Equal(t, 1, messages)
+		require.Contains(t, reasons, "crm has not yet accepted a dead event that was retried")
+
+		b.answers(0, nil)
+		reasons, _ = b.after(30 * time.Minute)
+		require.Equal(t, "[]", reasons)
+		require.Len(t, b.history("recovered"), len(b.history("trouble")))
+		require.Contains(t, b.sent[len(b.sent)-1], admin.Well)
 	})
 }
 
