@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/engine/health"
+	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/node"
 )
@@ -118,9 +119,12 @@ func noticeReasons(s intake.Status) (list []node.Reason) {
 	return list
 }
 
-// keptRows reports why delivered rows stay in a table from which outlog would delete them.
+// keptRows reports why delivered rows stay in a table although the settings do not keep them.
 func keptRows(s intake.Status) []node.Reason {
 	switch {
+	case s.Shared != "" && s.Shared != appfile.SharedBySettings:
+		return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Detail: "delivered rows are not deleted, because " + health.Printable(s.Shared),
+			Advice: "if no other program needs the rows, set `remove_rows: true` and restart; `remove_rows: false` keeps them without this warning"}}
 	case s.Stuck != nil && s.Stuck.Unshared:
 		return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Since: &s.Stuck.Since, Detail: "delivered rows cannot be deleted: " + s.Stuck.Reason,
 			Advice: "run outlog on the same side of a virtual machine as the application; otherwise stop the application before you run `outlog trim`, or set `remove_rows: false`"}}

@@ -53,6 +53,7 @@ func TestRowsOfAnExistingTableStay(t *testing.T) {
 			r.next(t, 3)
 			require.NoError(t, s.node.WaitApplied(t.Context(), "crm", 3))
 			require.False(t, s.intakes[0].Status().Removes)
+			require.Empty(t, s.sourceReasons(t.Context()))
 			s.stop()
 
 			s = launch(t, a.config("table: outbox\nremove_rows: true\n"+target))
@@ -60,6 +61,30 @@ func TestRowsOfAnExistingTableStay(t *testing.T) {
 			require.Eventually(t, func() bool { return s.intakes[0].Status().Removed == 3 }, testkit.Limit, 10*time.Millisecond)
 			require.Equal(t, 1, a.rows())
 		})
+	}
+}
+
+// TestMigrationThatKeepsRowsIsReported, until remove_rows decides.
+func TestMigrationThatKeepsRowsIsReported(t *testing.T) {
+	t.Parallel()
+	for cause, migration := range map[string]string{
+		"a column of its own, tenant": `ALTER TABLE outbox ADD COLUMN tenant TEXT`,
+		"audit has a foreign key":     `CREATE TABLE audit (event INTEGER REFERENCES outbox)`,
+	} {
+		a, r := newApp(t), newReceiver(t)
+		target := "deliver: { crm: { webhook: " + r.url + " } }\n"
+		s := launch(t, a.config(target))
+		a.exec(migration)
+		a.emit("1", "OrderPlaced", "{}")
+		reason := s.reports(health.Kept)
+		require.Contains(t, reason.Detail, cause)
+		require.Contains(t, reason.Advice, "remove_rows: true")
+		s.stop()
+
+		s = launch(t, a.config("remove_rows: false\n"+target))
+		a.emit("1", "OrderPaid", "{}")
+		require.NoError(t, s.node.WaitApplied(t.Context(), "crm", 2))
+		require.Empty(t, s.sourceReasons(t.Context()))
 	}
 }
 

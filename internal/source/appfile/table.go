@@ -19,6 +19,9 @@ import (
 // DefaultTable is the default name of the outbox table.
 const DefaultTable = "outbox"
 
+// SharedBySettings is intake.Batch.Shared if the cause is in the options, and not in the file.
+const SharedBySettings = "table or columns is set"
+
 // Columns that an outbox table may have. The first five are required.
 var columnNames = []string{"event_id", "aggregate_type", "aggregate_id", "type", "payload",
 	"created_at", "headers", "content_type", "schema_version"}
@@ -67,7 +70,7 @@ func inspectTable(ctx context.Context, q store.Querier, o Options) (*table, erro
 func layOut(ctx context.Context, q store.Querier, o Options, columns []column, ddl string) (*table, error) {
 	t := &table{name: quote(o.table()), layout: intake.Layout{Table: o.table(), Columns: map[string]string{}}}
 	if o.Table != "" || len(o.Columns) > 0 {
-		t.shared = "table or columns is set"
+		t.shared = SharedBySettings
 	}
 	const needsKey = "outlog needs an INTEGER PRIMARY KEY AUTOINCREMENT: " + bridge
 	for _, c := range columns {

@@ -36,6 +36,7 @@ type Status struct {
 	Removed int64 // rows deleted from the source since the start
 
 	Removes bool     // finished rows are deleted
+	Shared  string   // why they are not, if Options.Remove leaves that to the source; see Batch
 	Notices []Notice // the latest of each kind
 	Stuck   *Stuck   // nil unless finished rows cannot be deleted
 	// Unprotected says that events are unfinished whose rows an earlier version may have deleted.

@@ -57,7 +57,11 @@ func (in *Intake) observe(ctx context.Context, b Batch) error {
 		in.audit.wanted, in.removal.wanted = true, true
 	}
 	in.file, in.modified, in.shared = b.File, b.Modified, b.Shared
-	in.update(func(s *Status) { s.Last, s.Removes = b.Last, in.removes() })
+	in.update(func(s *Status) {
+		if s.Last, s.Removes = b.Last, in.removes(); in.opts.Remove == nil {
+			s.Shared = b.Shared
+		}
+	})
 	return nil
 }
 
