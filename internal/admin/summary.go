@@ -18,6 +18,8 @@ func Summary(list []health.Reason) string {
 	for _, r := range health.Urgent(list) {
 		kind, name, _ := strings.Cut(r.Component, " ")
 		switch {
+		case r.Symptom == health.Replaced:
+			return r.Symptom + "."
 		case r.NotReady && r.Symptom != health.WAL && r.Symptom != health.Damaged && (kind == "database" || kind == "disk"):
 			return "New events cannot be stored. Stored events are safe."
 		case kind == "consumer" && r.NotReady:

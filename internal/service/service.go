@@ -49,7 +49,8 @@ type Options struct {
 	HTTP
 	// Begin is called when the node runs, and returns when the service can accept events.
 	Begin func(ctx context.Context) error
-	// Tasks start after Begin. Each runs until its context ends.
+	// Tasks start after Begin. Each runs until its context ends. If the node has failed, its error is
+	// the context's cause.
 	Tasks []func(ctx context.Context)
 	// Ready is called with the address of the HTTP server once requests are answered. An error
 	// stops the service.
@@ -70,6 +71,12 @@ type Options struct {
 // so clients and monitors should learn the cause.
 const lastAnswers = 5 * time.Second
 
+// LogIsLost reports whether a node has ended because its database file has disappeared or the disk
+// has failed to write.
+func LogIsLost(err error) bool {
+	return errors.Is(err, store.ErrReplaced) || errors.Is(err, store.ErrNotSynced)
+}
+
 // Run runs the node and its HTTP server until ctx ends or one of them fails. It returns nil
 // after a requested stop. The caller closes the node.
 func Run(ctx context.Context, n *node.Node, o Options) error {
@@ -77,18 +84,18 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	if err != nil {
 		return err
 	}
-	serving, stopServing := context.WithCancel(ctx)
-	defer stopServing()
+	serving, stopServing := context.WithCancelCause(ctx)
+	defer stopServing(nil)
 	running, stopNode := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopNode()
 	var nodeErr, httpErr error
 	var nodeDone, httpDone, tasks sync.WaitGroup
 	nodeDone.Go(func() {
 		nodeErr = n.Run(running) // it ends early only with an error
-		if errors.Is(nodeErr, store.ErrReplaced) || errors.Is(nodeErr, store.ErrNotSynced) {
+		if LogIsLost(nodeErr) {
 			retry.Pause(serving, lastAnswers)
 		}
-		stopServing()
+		stopServing(nodeErr)
 	})
 	if o.Begin != nil {
 		err = o.Begin(serving)
@@ -98,7 +105,7 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	} else {
 		httpDone.Go(func() {
 			httpErr = o.serve(serving, ln, n)
-			stopServing()
+			stopServing(nil)
 		})
 		tasks.Go(func() { feedWatchdog(serving, o.Log, n.Watch().Hung) })
 		for _, task := range o.Tasks {
@@ -109,7 +116,7 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	if serving.Err() != nil && errors.Is(err, context.Canceled) {
 		err = nil // it was stopped before it was ready
 	}
-	stopServing()
+	stopServing(nil)
 	tasks.Wait()
 	if o.Release != nil {
 		o.Release()

@@ -16,6 +16,7 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/service"
 	"outlog/node"
 	"outlog/store"
 )
@@ -30,10 +31,13 @@ import (
 //  3. A restart repeats nothing and forgets nothing, because incidents and messages are in the
 //     log's history (TestNotify).
 //  4. A message that cannot be sent is a health reason itself (TestFailedNotificationShows).
+//  5. A service that exits because it has lost its log tries once to send an alarm (TestLastAlarm).
 
 const (
 	// failureShown is how long a failed notification remains a warning after it became obsolete.
 	failureShown = 24 * time.Hour
+	// lastAlarmWithin bounds how long an alarm delays the exit of the process.
+	lastAlarmWithin = 10 * time.Second
 	// notifyComponent is the component of the reason that reports a failed notification.
 	notifyComponent = "notify"
 )
@@ -41,6 +45,7 @@ const (
 // Notify sends n's incidents to the recipient until ctx ends. host is the console's public name, or "".
 // restored says that the log is a backup, which knows nothing of the alarm that has led to its restore.
 func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, restored bool, log *slog.Logger) {
+	defer sendLastAlarm(ctx, n.Store(), to, log)
 	var failed atomic.Pointer[sendFailure]
 	n.AddReasons(func(context.Context) []node.Reason { return failed.Load().reasons(to.name) })
 	p := newPace(restored || lastMessage(ctx, n.Store()) != admin.Well, time.Now())
@@ -75,6 +80,29 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, resto
 		if unstored != "" && remember(ctx, n.Store(), unstored) == nil { // the database itself may have been the problem
 			unstored = ""
 		}
+	}
+}
+
+// sendLastAlarm sends an alarm if ctx has ended because the log is lost. The process then exits before
+// an incident can open. The message has no link, because the console ends too.
+func sendLastAlarm(ctx context.Context, db *store.DB, to *Recipient, log *slog.Logger) {
+	cause := context.Cause(ctx)
+	if !service.LogIsLost(cause) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastAlarmWithin)
+	defer cancel()
+	since, trouble := db.Trouble()
+	reasons := health.Evaluate(health.Facts{Now: time.Now(), Database: health.Database{Since: since, Unwritable: cmp.Or(trouble, cause)}})
+	m := report(ctx, db, health.Check{Reasons: reasons}, alarm, "")
+	m.Text = "outlog is exiting. " + m.Text
+	switch err := to.post(ctx, m); {
+	case errors.Is(err, errSkipped):
+		log.Info("notification skipped", "to", to.name, "summary", m.Summary, "reason", err)
+	case err != nil:
+		log.Warn("notification not sent", "to", to.name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
+	default:
+		log.Info("notification sent", "to", to.name, "summary", m.Summary)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -258,6 +260,33 @@ func TestNotify(t *testing.T) {
 		require.Len(t, got, 2)
 		require.Contains(t, got[1], admin.Well+"\n")
 	})
+}
+
+// TestLastAlarm: a service whose data directory is deleted sends one alarm, which does not call the events safe.
+func TestLastAlarm(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows does not delete open files")
+	}
+	t.Parallel()
+	got := make(chan message, 10)
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		var m message
+		_ = json.NewDecoder(r.Body).Decode(&m)
+		got <- m
+	}))
+	defer server.Close()
+	c := newApp(t).config("notify: " + server.URL + "\ndeliver: { crm: { pull: true } }\n")
+	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(t, err)
+	defer r.Close()
+	err = r.Run(t.Context(), func(string) error { return os.Rename(c.Dir, c.Dir+".gone") })
+	require.ErrorIs(t, err, store.ErrReplaced)
+	require.Len(t, got, 1)
+	m := <-got
+	require.True(t, m.Alarm)
+	require.Equal(t, "The database file is gone.", m.Summary)
+	require.Contains(t, m.Text, "outlog is exiting.")
+	require.NoDirExists(t, c.Dir)
 }
 
 // TestParse: a target is a webhook that keeps to the rules for addresses, or a command that
