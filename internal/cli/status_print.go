@@ -248,13 +248,7 @@ func (d *statusDocument) printReasons(w io.Writer) error {
 
 // label returns the word that introduces a reason in status and doctor.
 func label(r health.Reason) string {
-	switch {
-	case r.NotReady:
-		return "CRITICAL"
-	case r.Severity == health.Problem:
-		return "PROBLEM"
-	}
-	return "WARNING"
+	return [...]string{health.OK: "WARNING", health.Degraded: "PROBLEM", health.Critical: "CRITICAL"}[r.Level()]
 }
 
 func alarmIf(is bool) string {

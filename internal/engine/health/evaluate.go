@@ -152,7 +152,7 @@ func (l *reasons) stream(f Facts, writes bool) {
 	if f.Source.lasts(f.Now, outageAfter) && up {
 		l.add("stream", SourceDown, Problem, f.Source.Since, "the consumers read the log without it: "+f.Source.Why, "deliveries continue, more slowly; `"+platform.ByShell("ls -lR", "icacls /t")+"` of jetstream/ shows files of another owner")
 	}
-	l.setAside(relay, "relay", r.Backlog, f.Now)
+	l.setAside(relay, "relay", r.Backlog, true)
 }
 
 // upstream checks the relay to headquarters. A node keeps working without it, so it is ready.
@@ -169,7 +169,7 @@ func (l *reasons) upstream(f Facts) {
 		l.add(part, Apart, Warning, since, fmt.Sprintf("not reached for %v: %s", f.Now.Sub(since).Round(time.Second), u.Outage.Why),
 			"events wait in the log, and follow by themselves once the cause ends")
 	}
-	l.setAside(part, parked.Upstream, u.Backlog, f.Now)
+	l.setAside(part, parked.Upstream, u.Backlog, !u.Gone)
 }
 
 func (s Stands) isStalled() bool { return s.Still > Patience && s.Waits > Patience }

@@ -140,3 +140,8 @@ func TestDeathIsNoRecovery(t *testing.T) {
 	require.Len(t, changes, 1)
 	require.NotZero(t, changes[0].Ended)
 }
+
+func TestStoppedTargetHasNoNextAttempt(t *testing.T) {
+	c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: delivery.Backlog{Failing: 1, Retried: &delivery.Failed{Since: now}}}}
+	require.Contains(t, Evaluate(Facts{Now: now, Consumers: []ConsumerFacts{c}})[0].Advice, "no attempt is made")
+}

@@ -115,7 +115,7 @@ func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
 		l.pause(now, &c)
 		c.Retried = nil // nothing is attempted
 	}
-	l.setAside(part, c.Name, c.Backlog, now)
+	l.setAside(part, c.Name, c.Backlog, c.Live != nil)
 }
 
 const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
@@ -213,7 +213,7 @@ func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
 
 // setAside reports the failing and the dead events of a consumer or relay, whose queue has the
 // given name. A stalled part gets no warning about failing events on top.
-func (l *reasons) setAside(part, queue string, b delivery.Backlog, now time.Time) {
+func (l *reasons) setAside(part, queue string, b delivery.Backlog, runs bool) {
 	name := strings.TrimPrefix(part, consumerPrefix) + " has "
 	if !strings.HasPrefix(part, consumerPrefix) {
 		name = ""
@@ -223,8 +223,12 @@ func (l *reasons) setAside(part, queue string, b delivery.Backlog, now time.Time
 		if b.Failing <= 1 {
 			events = "1 failing event,"
 		}
+		next := " and the next attempt"
+		if !runs {
+			next = "; no attempt is made while it is not running"
+		}
 		l.add(part, Retried, Warning, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, aggregateOf(f), Printable(f.Error)),
-			"`outlog explain "+Word(f.EventID)+"` shows the error and the next attempt")
+			"`outlog explain "+Word(f.EventID)+"` shows the error"+next)
 	}
 	if f := b.Oldest; b.Dead > 0 && f != nil {
 		events := Number(b.Dead) + " dead events, the first"
