@@ -156,6 +156,9 @@ func (c *Config) checkDisk() error {
 	if c.MaxDisk != 0 && c.Retention == 0 && c.RetentionBytes > c.MaxDisk/2 {
 		c.Warnings = append(c.Warnings, c.Errorf("retention_bytes", "events can take twice their size on the disk, so max_disk may stop the import before any is deleted; set this to a third of max_disk").Error())
 	}
+	if c.Forget > 0 && c.Retention == 0 && c.RetentionBytes == 0 {
+		c.Warnings = append(c.Warnings, c.Errorf("forget", "only the records of pruned events are forgotten, and no setting prunes events; set retention or retention_bytes too").Error())
+	}
 	return nil
 }
 

@@ -333,3 +333,10 @@ func TestFlagErrors(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 }
+
+func TestForgetWithoutRetentionWarns(t *testing.T) {
+	a := newApp(t)
+	for limit, warnings := range map[string]int{"": 1, "retention: 30d\n": 0, "retention_bytes: 1GiB\n": 0} {
+		require.Len(t, a.config(limit+"forget: 90d\ndeliver: { crm: { pull: true } }\n").Warnings, warnings, limit)
+	}
+}
