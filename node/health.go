@@ -39,7 +39,7 @@ func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(
 // log show the same reasons. It takes two seconds at most.
 func (n *Node) Health(ctx context.Context) []Reason {
 	_, list := n.check(ctx)
-	return list
+	return inDir(list, n.adviceDir())
 }
 
 // check returns the node's facts, and the reasons that follow from them.
@@ -54,15 +54,22 @@ func (n *Node) check(ctx context.Context) (health.Facts, []Reason) {
 	for _, more := range others {
 		list = append(list, more(ctx)...)
 	}
-	list = n.watch.DatedReasons(f, list)
+	return f, n.watch.DatedReasons(f, list)
+}
+
+// adviceDir returns the data directory as the program has named it.
+func (n *Node) adviceDir() string {
 	dir, _ := n.opts.Paths()
-	if n.opts.Dir != "" {
-		dir = n.opts.Dir
-	}
+	return cmp.Or(n.opts.Dir, dir)
+}
+
+// inDir returns a copy of the reasons in which each command of the advice has --dir.
+func inDir(list []Reason, dir string) []Reason {
+	list = slices.Clone(list)
 	for i := range list {
 		list[i].Advice = health.InDir(list[i].Advice, dir)
 	}
-	return f, list
+	return list
 }
 
 // Watch returns the results of the node's regular health checks.

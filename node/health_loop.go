@@ -56,7 +56,7 @@ func (n *Node) watchHealth(ctx context.Context) {
 		if look%sampleEvery == 0 {
 			n.sample(ctx, len(health.Sentences(list)) > 0)
 		}
-		n.watch.Log(log, f.Now, list)
+		n.watch.Log(log, f.Now, inDir(list, n.adviceDir()))
 		unstored = append(unstored[max(0, len(unstored)-happenings):], n.watch.Update(f, list)...)
 		for len(unstored) > 0 {
 			if change := unstored[0]; !n.write(ctx, func(ctx context.Context, tx *store.Tx) error { return change.Note(ctx, tx) }) {
@@ -67,7 +67,7 @@ func (n *Node) watchHealth(ctx context.Context) {
 		if now := f.Now.Truncate(time.Minute); !now.Equal(minute) && n.noteDelays(ctx, f.Consumers) {
 			minute = now
 		}
-		n.watch.Publish(time.Now(), list)
+		n.watch.Publish(time.Now(), inDir(list, platform.Absolute(n.adviceDir()))) // an alarm is read far from the working directory
 		seen = n.logOperatorActions(ctx, log, seen)
 	}
 }

@@ -24,6 +24,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
@@ -259,6 +260,21 @@ func TestNotify(t *testing.T) {
 		run(func(*node.Node) {})
 		require.Len(t, got, 2)
 		require.Contains(t, got[1], admin.Well+"\n")
+	})
+}
+
+// TestAlarmHasAnAbsoluteDirectory: its commands work wherever the reader pastes them.
+func TestAlarmHasAnAbsoluteDirectory(t *testing.T) {
+	t.Chdir(t.TempDir())
+	synctest.Test(t, func(t *testing.T) {
+		b := &box{t: t, dir: "data"}
+		b.answers(0, consumer.Permanent(errors.New("refused")))
+		b.start()
+		defer b.stop()
+		b.place(1, nil)
+		_, messages := b.after(time.Minute)
+		require.Equal(t, 1, messages)
+		require.Contains(t, b.sent[0], "--dir "+health.Word(platform.Absolute("data"))+"`")
 	})
 }
 
