@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/retention"
 	"outlog/store"
 )
 
@@ -104,8 +105,13 @@ func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
 	if err != nil {
 		return nil, err
 	}
-	events, err := delivery.ListOffered(ctx, q, r.Consumer, lowest, beyond, r.Since.UnixMicro(), until)
 	found := &Shown{}
+	if pruned, err := retention.NewestPruned(ctx, q); err != nil {
+		return nil, err
+	} else if !pruned.Before(r.Since) {
+		found.Pruned = pruned
+	}
+	events, err := delivery.ListOffered(ctx, q, r.Consumer, lowest, beyond, r.Since.UnixMicro(), until)
 	for _, e := range events {
 		if !r.Shown.hasEvent(r.Consumer, e.Position) {
 			continue

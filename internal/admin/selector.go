@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/delivery"
@@ -48,6 +49,8 @@ type Shown struct {
 	rows      []string           // sorted
 	// Skipped is how many of the events of a replay were skipped by when, and not delivered.
 	Skipped int
+	// Pruned is the time up to which pruning has taken events. It is zero if the period of a replay begins later.
+	Pruned time.Time
 }
 
 // Len returns the size of the set.

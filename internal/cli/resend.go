@@ -82,6 +82,9 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 	if r.Shown, err = r.Preview(ctx, db); err != nil {
 		return err
 	}
+	if !r.Shown.Pruned.IsZero() {
+		c.note(out, c.Dir, "events that were stored up to "+second(r.Shown.Pruned)+" have been pruned, and cannot be resent")
+	}
 	result := resentDocument{Consumer: c.Target, Selected: r.Shown.Len(), Skipped: r.Shown.Skipped}
 	switch {
 	case result.Selected == 0:

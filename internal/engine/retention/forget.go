@@ -59,6 +59,22 @@ func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int
 	return through, time.UnixMicro(micros), err
 }
 
+// NewestPruned returns when the newest pruned event was appended, or the zero time if nothing was pruned.
+// A log that was pruned without marks knows only the time in that event's id.
+func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
+	marked := `0`
+	if has, err := hasTable(ctx, q, "outlog_pruned_times"); err != nil {
+		return time.Time{}, err
+	} else if has {
+		marked = `coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0)`
+	}
+	var micros int64
+	if err := q.QueryRowContext(ctx, `SELECT max(pruned_created_at, `+marked+`) FROM outlog_meta`).Scan(&micros); err != nil || micros == 0 {
+		return time.Time{}, err
+	}
+	return time.UnixMicro(micros), nil
+}
+
 // records is a table of records.
 type records struct {
 	table string
