@@ -109,3 +109,17 @@ func about(before string, names []string, after string) string {
 		return before + strings.Join(names[:last], ", ") + " and " + names[last] + after
 	}
 }
+
+// ByName returns a text that begins with its component, such as "consumer crm: crm is paused".
+// A target or consumer is called by its name alone, and only once: "crm is paused".
+func ByName(component, text string) string {
+	name, ok := health.Key{Component: component}.Consumer()
+	detail, begins := strings.CutPrefix(text, component+": ")
+	switch {
+	case !ok || !begins:
+		return text
+	case strings.HasPrefix(detail, name+" "):
+		return detail
+	}
+	return name + ": " + detail
+}

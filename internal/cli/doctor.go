@@ -68,7 +68,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 		f.Detail, f.Advice = c.config.Redact(f.Detail), c.config.Redact(inDir(f.Advice, c.config.Dir))
 		d.Healthy = d.Healthy && f.Level() == health.OK
 	}
-	err := c.write(out.Out, d, d.print)
+	err := c.write(out.Out, d, func(w io.Writer) error { return d.print(w, c.isRun) })
 	if err == nil && !d.Healthy {
 		err = errReported
 	}
@@ -237,14 +237,21 @@ func (c *doctorCmd) checkModes(context.Context, *store.DB) (*health.Reason, erro
 		Detail: fmt.Sprintf("%s has mode %#o", dir, info.Mode().Perm()), Advice: "`chmod 700 " + shellWord(dir) + "`"}, nil
 }
 
-func (d *doctorDocument) print(w io.Writer) error {
+func (d *doctorDocument) print(w io.Writer, isRun bool) error {
 	t := newTable(w)
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Guarantee)
 	fmt.Fprintf(t, "version\toutlog %s, SQLite %s, nats-server %s\n", d.Versions.Version, d.Versions.SQLite, d.Versions.NATSServer)
 	fmt.Fprintf(t, "file system\t%s\n", placesText(d.Places))
 	fmt.Fprintf(t, "disk\t%s\n", forecastText(d.Forecast))
 	for _, f := range d.Findings {
-		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", label(f), printable(f.String()), f.Advice, f.Symptom)
+		if isRun && f.Component == "consumers" {
+			f.Component = "targets"
+		}
+		text := f.String()
+		if isRun {
+			text = admin.ByName(f.Component, text)
+		}
+		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", label(f), printable(text), f.Advice, f.Symptom)
 	}
 	if len(d.Findings) == 0 {
 		fmt.Fprint(t, "\nhealthy\tnothing to do\n")

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"strings"
 
+	"outlog/internal/admin"
 	"outlog/internal/engine/health"
 )
 
@@ -44,6 +46,10 @@ func printHistory(w io.Writer, list []health.Happening) error {
 	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
 	for _, h := range list {
 		h.What = todaysWord(h.What)
+		if h.What == "trouble" || h.What == "recovered" {
+			part, _, _ := strings.Cut(h.Detail, ": ") // entries of earlier formats have no incident
+			h.Detail = admin.ByName(cmp.Or(h.Incident, &health.Key{Component: part}).Component, h.Detail)
+		}
 		if h.Events > 0 {
 			h.What += fmt.Sprint(" ", h.Events)
 		}

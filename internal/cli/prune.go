@@ -5,9 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
+	"outlog/internal/admin"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/health"
 	"outlog/internal/engine/retention"
 	"outlog/internal/service"
 	runner "outlog/internal/service/run"
@@ -116,10 +119,14 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return printPruned(out.Out, r, space, c.Dir, app)
+	s, err := admin.ReadStatus(ctx, db)
+	if err != nil {
+		return err
+	}
+	return printPruned(out.Out, r, space, s, c.Dir, app)
 }
 
-func printPruned(w io.Writer, r retention.Result, space store.Space, dir string, app *service.Plugin) error {
+func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Status, dir string, app *service.Plugin) error {
 	t := newTable(w)
 	what := "pruned"
 	if r.DryRun {
@@ -133,12 +140,35 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, dir string,
 		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog deliveries` lists the failed ones", r.Kept), dir))
 	}
 	for _, h := range r.Holders {
-		fmt.Fprintf(t, "held\t%s\n", pruneBlockerText(h, dir, app))
+		fmt.Fprintf(t, "held\t%s\n", heldText(h, s, dir, app))
 	}
 	if !space.GivesBack {
 		fmt.Fprint(t, "space\tis used again, but the file keeps its size: it was made without auto_vacuum\n")
 	}
 	return t.Flush()
+}
+
+// heldText is pruneBlockerText with advice that fits the state of a target or consumer. One that
+// is paused or running needs time, not removal.
+func heldText(h outbox.Holder, s admin.Status, dir string, app *service.Plugin) string {
+	i := slices.IndexFunc(s.Consumers, func(c health.Consumer) bool { return h.Kind == "consumer" && c.Name == h.Name })
+	if i < 0 {
+		return pruneBlockerText(h, dir, app)
+	}
+	text := h.String()
+	if s.Run {
+		text = fmt.Sprintf("%s has not received the events after position %d", h.Name, h.Position)
+	}
+	switch c := s.Consumers[i]; {
+	case c.Paused:
+		text += "; it is paused until `outlog resume " + shellWord(h.Name) + "`"
+	case c.Running:
+	case s.Run:
+		text += "; start `outlog run`, or use `outlog targets remove " + shellWord(h.Name) + "` if it is no longer in the configuration"
+	default:
+		return pruneBlockerText(h, dir, app)
+	}
+	return inDir(printable(text), dir)
 }
 
 // pruneBlockerText says why events cannot be pruned, and what to do about it.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/admin"
 	"outlog/internal/engine/health"
 )
 
@@ -94,9 +95,4 @@ func detail(h health.Happening) string {
 }
 
 // Cause returns the text of the trouble. That of a target or consumer already has its name.
-func (t trouble) Cause() string {
-	if name, ok := strings.CutPrefix(t.part, "consumer "); ok {
-		return name + strings.TrimPrefix(strings.TrimPrefix(t.Why, t.part), ": "+name)
-	}
-	return t.Why
-}
+func (t trouble) Cause() string { return admin.ByName(t.part, t.Why) }
