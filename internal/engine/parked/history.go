@@ -63,23 +63,29 @@ func (q Queue) undiscard(ctx context.Context, tx *store.Tx, condition string, va
 	if err != nil {
 		return err
 	}
+	undone := "; undone later"
+	if why == whyRemoved { // the event stays given up; only a new consumer of that name can get it
+		undone = ""
+	}
 	discards := ` WHERE ` + condition + ` AND event_id <> '' AND outcome = 'discarded'`
 	statements := `UPDATE outlog_attempts SET outcome = 'reset', error = ?3 || error` + discards
 	if records {
 		statements = `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, actor)
 				SELECT consumer, event_id, position, attempt, 'reset', ?3 || error, at, actor FROM outlog_attempts` + discards + ` AND part_of = 0;
-			UPDATE outlog_attempts SET error = error || ' (event ' || event_id || '; undone later)', event_id = '', position = 0, attempt = 0, events = 1` +
+			UPDATE outlog_attempts SET error = error || ' (event ' || event_id || '` + undone + `)', event_id = '', position = 0, attempt = 0, events = 1` +
 			discards + ` AND part_of = 0;` + statements
 	}
 	_, err = tx.ExecContext(ctx, statements, q.Consumer, value, why+WasDiscarded)
 	return err
 }
 
+// whyRemoved begins the text of the entries that Remove leaves in the history.
+const whyRemoved = "consumer removed: "
+
 // Remove clears the queue of a consumer that is removed, and returns how many events were
 // parked. A new consumer of its name inherits no discard and no corrected payload.
 func (q Queue) Remove(ctx context.Context, tx *store.Tx) (events int64, err error) {
-	const why = "consumer removed: "
-	if err := q.Undiscard(ctx, tx, -1, why); err != nil {
+	if err := q.Undiscard(ctx, tx, -1, whyRemoved); err != nil {
 		return 0, err
 	}
 	if _, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET payload = NULL WHERE consumer = ? AND payload IS NOT NULL`, q.Consumer); err != nil {
@@ -88,7 +94,7 @@ func (q Queue) Remove(ctx context.Context, tx *store.Tx) (events int64, err erro
 	if err := q.removeRecords(ctx, tx); err != nil {
 		return 0, err
 	}
-	return q.Clear(ctx, tx, -1, why)
+	return q.Clear(ctx, tx, -1, whyRemoved)
 }
 
 // A corrected payload is part of the history: it came with a redrive, and the latest one
