@@ -43,6 +43,9 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 	if held != "" && errors.Is(err, outbox.ErrNotFound) {
 		return errors.New(held)
 	}
+	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, db.Reader(), c.What) == nil {
+		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", printable(c.What), shellWord(c.What))
+	}
 	if held != "" {
 		fmt.Fprintln(out.Err, "outlog:", inDir(held, c.Dir))
 	}

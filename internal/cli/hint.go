@@ -74,15 +74,19 @@ var usageHints = []struct {
 	{regexp.MustCompile(`^unexpected argument (redrive|replay)(,|$)`), "`outlog retry` sends failed events now, and `outlog resend` sends delivered ones again"},
 	{regexp.MustCompile(`^unknown flag --consumer(,|$)`), "--target also names a Go consumer"},
 	{regexp.MustCompile(`^unexpected argument (reset|remove)(,|$)`), "see `outlog targets --help`"},
+	{regexp.MustCompile(`^unexpected argument logs?(,|$)`), "the service writes its log to stderr; see `outlog history --help` for incidents, and `outlog deliveries --help` for failed events"},
 	{regexp.MustCompile(`^unexpected argument restore(,|$)`), "to restore a backup, stop outlog and replace its data directory with a copy of the backup"},
 }
 
-// commandHints are usageHints for single commands. They match "COMMAND: ERROR".
+// commandHints are usageHints for single commands. They match "COMMAND: ERROR", and $1 in a hint
+// stands for the first group.
 var commandHints = []struct {
 	fits *regexp.Regexp
 	hint string
 }{
 	{regexp.MustCompile(`^deliveries: unexpected argument`), "name a target with --target"},
+	{regexp.MustCompile(`^deliveries: unknown flag --(failing|dead|waiting|delivered)$`), "write --state $1"},
+	{regexp.MustCompile(`^((status|doctor|history): unexpected argument|(status|doctor|history|events): unknown flag --target)`), "it covers all targets; to list the events of one target, see `outlog deliveries --help`"},
 	{regexp.MustCompile(`^targets( list)?: unexpected argument`), "to list the events of one target, see `outlog deliveries --help`"},
 	{regexp.MustCompile(`^(retry|discard): unknown flag --status`), "select the events of one response with --fingerprint; see `outlog deliveries --help`"},
 	{regexp.MustCompile(`^(pause|resume): unknown flag --target`), "write the target's name without the flag"},
@@ -98,8 +102,8 @@ func usageLine(command, text string) string {
 		}
 	}
 	for _, h := range commandHints {
-		if h.fits.MatchString(command+": "+text) && !strings.Contains(text, "did you mean") {
-			return text + "; " + h.hint
+		if found := h.fits.FindString(command + ": " + text); found != "" && !strings.Contains(text, "did you mean") {
+			return text + "; " + h.fits.ReplaceAllString(found, h.hint)
 		}
 	}
 	return text

@@ -49,6 +49,9 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 			command = fmt.Sprintf("`outlog retry %s --target %s` sends it now", x.EventID, shellWord(f.Name))
 		} else if resendable, _ := admin.Resendable(ctx, db.Reader(), f.Name); resendable && f.Finished() {
 			command = fmt.Sprintf("`outlog resend --target %s %s` sends it again", shellWord(f.Name), x.EventID)
+		} else if resendable && s.Consumer != "" && (f.State == "skipped" || f.State == "passed_over") {
+			command = fmt.Sprintf("if the types of %s include %s, `outlog targets reset %s --to %d` sends it, and all later events again",
+				printable(f.Name), printable(x.Type), shellWord(f.Name), x.Position-1)
 		}
 		if command != "" {
 			fmt.Fprintln(out.Err, "outlog:", inDir(command, dir))
