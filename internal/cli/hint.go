@@ -92,10 +92,25 @@ var commandHints = []struct {
 	{regexp.MustCompile(`^(pause|resume): unknown flag --target`), "write the target's name without the flag"},
 }
 
+// missingValues reword the parser's errors about a flag that no value follows. The first match is used.
+var missingValues = []struct {
+	fits *regexp.Regexp
+	text string
+}{
+	{regexp.MustCompile(`^(--since|--until): expected \w+ value but got "-(\d\w*)".*`), "$1 counts back from now; write $1 $2"},
+	{regexp.MustCompile(`^(--\S+): expected \w+ value but got "(-.*)" \(\w+ flag\).*`), "$1 needs a value; if $2 is that value, write $1=$2"},
+	{regexp.MustCompile(`^(--\S+): expected \w+ value but got "EOL".*`), "$1 needs a value"},
+}
+
 // usageLine returns an error of the command line's parser, with a hint in place of its guess.
 // command is "" if the line names none.
 func usageLine(command, text string) string {
 	text = fleet.HideTokens(text)
+	for _, m := range missingValues {
+		if m.fits.MatchString(text) {
+			return m.fits.ReplaceAllString(text, m.text)
+		}
+	}
 	for _, h := range usageHints {
 		if found := h.fits.FindString(text); found != "" {
 			return strings.TrimSuffix(found, ",") + "; " + h.hint
