@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -142,9 +143,12 @@ func (c *Config) checkAccess() error {
 	return nil
 }
 
+// notifyPrefix matches how an error of parseRecipient names the setting, which Errorf names itself.
+var notifyPrefix = regexp.MustCompile(`^notify( \S*: webhook)?: `)
+
 func (c *Config) checkNotify() error {
 	if _, err := parseRecipient(c.Notify, webhook.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil && !c.Recorded("notify") {
-		return c.Errorf("notify", "%s", strings.TrimPrefix(err.Error(), "notify: "))
+		return c.Errorf("notify", "%s", notifyPrefix.ReplaceAllString(err.Error(), ""))
 	}
 	return nil
 }

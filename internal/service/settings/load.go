@@ -268,7 +268,7 @@ var fewMinutes = regexp.MustCompile(`^([12]?\d|3[0-6]) ?m$`)
 func (c *Config) warn() {
 	if g := c.given["retention"]; g != nil && fewMinutes.MatchString(g.value.text) {
 		n := int(c.Retention.Minutes())
-		c.warnf("retention", "%s means minutes, not months; write %dd for months, or %dmin to silence this warning", g.value.text, 30*n, n)
+		c.warnf("retention", "%s means minutes, not months; write %dd if you meant months, or %dmin to silence this warning", g.value.text, 30*n, n)
 	}
 	for _, other := range [][2]string{{"read_token", c.Access.ReadToken}, {"post_token", c.PostToken}} {
 		if other[1] != "" && other[1] != Hidden && other[1] == c.Access.Token {

@@ -292,7 +292,7 @@ func TestWarnings(t *testing.T) {
 		"deliver: { '${A}': { pull: true } }":                 "not expanded in a target's name",
 		"deliver: { a: { command: [sh, run.sh, '${A}'] } }":   "in an argument as typed",
 		"deliver: { a: { command: [sh, -ec, 'echo ${A}'] } }": "",
-		"retention: 6m":   "write 180d for months",
+		"retention: 6m":   "write 180d if you meant months",
 		"retention: 6min": "",
 		"retention: 90m":  "",
 		"deliver: { a: { pull: true, types: Placed Paid } }": "write [Placed, Paid]",
