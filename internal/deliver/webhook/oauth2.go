@@ -12,9 +12,11 @@ import (
 	"net/url"
 	"reflect"
 	"regexp"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode"
 
 	"golang.org/x/oauth2"
 	"golang.org/x/oauth2/clientcredentials"
@@ -207,6 +209,9 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 		ctx, cancel := context.WithTimeoutCause(context.Background(), kind.DefaultTimeout, kind.ErrTimeout)
 		defer cancel()
 		fresh, err := t.config.Token(context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Transport: t, CheckRedirect: noRedirect}))
+		if err == nil {
+			err = fitForHeader(fresh)
+		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if t.current, t.refusals, t.failure = nil, 0, nil; err == nil {
@@ -223,6 +228,21 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+}
+
+var errUnfitToken = errors.New("token_url gave a token that cannot be sent in a header, because it is blank or has a control character")
+
+// fitForHeader trims a token and its type, and returns an error if the token still cannot be sent.
+// A type that cannot be sent is dropped, which leaves Bearer.
+func fitForHeader(t *oauth2.Token) error {
+	t.AccessToken, t.TokenType = strings.TrimSpace(t.AccessToken), strings.TrimSpace(t.TokenType)
+	if strings.ContainsFunc(t.TokenType, unicode.IsControl) {
+		t.TokenType = ""
+	}
+	if t.AccessToken == "" || strings.ContainsFunc(t.AccessToken, unicode.IsControl) {
+		return errUnfitToken
+	}
+	return nil
 }
 
 // retryTime returns when the provider may be asked again after a failure.
@@ -324,6 +344,8 @@ func tokenFailure(err error) dispatch.Result {
 		r.Unauthorized = refusesClient(r.Code)
 	} else if request, ok := errors.AsType[*url.Error](err); ok {
 		r.Status += request.Err.Error() // without the URL
+	} else if errors.Is(err, errUnfitToken) {
+		r.Status += err.Error()
 	} else {
 		r.Status, r.Answer = r.Status+"token_url gave no usable response", err.Error()
 	}

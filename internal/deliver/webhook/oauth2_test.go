@@ -254,3 +254,27 @@ func TestOAuth2ObeysRetryAfter(t *testing.T) {
 		require.NoError(t, h.Send(t.Context(), event).Err(), name)
 	}
 }
+
+// TestTokenMustFitIntoAHeader: space around a token is dropped, and any other control character makes it unusable.
+func TestTokenMustFitIntoAHeader(t *testing.T) {
+	var got atomic.Value
+	accept := func(authorization string) int { got.Store(authorization); return http.StatusOK }
+	h, _ := provider(t, `,"access_token":" private\r\n"`, accept)
+	require.NoError(t, h.Send(t.Context(), event).Err())
+	require.Equal(t, "Bearer private", got.Load())
+
+	for _, token := range []string{`private\nline`, `\n`} {
+		h, issued := provider(t, `,"access_token":"`+token+`"`, accept)
+		for range 100 {
+			r := h.Send(t.Context(), event)
+			require.Equal(t, dispatch.Outage, r.Verdict)
+			require.Contains(t, r.Status, "no OAuth2 token: token_url gave a token that cannot be sent in a header")
+			require.NotContains(t, r.Status+r.Answer, "private")
+		}
+		require.Greater(t, issued.Load(), int32(1), "the token is not kept")
+		require.LessOrEqual(t, issued.Load(), int32(1+budgetBurst))
+	}
+
+	h, _ = provider(t, `,"token_type":"a\nb"`, func(string) int { return http.StatusUnauthorized })
+	require.Equal(t, http.StatusUnauthorized, h.Send(t.Context(), event).Code, "such a type is not tried")
+}
