@@ -342,6 +342,8 @@ func tokenFailure(err error) dispatch.Result {
 		r.Code, r.Answer = refusal.Response.StatusCode, string(refusal.Body)
 		r.Status += "token_url " + statusText(r.Code)
 		r.Unauthorized = refusesClient(r.Code)
+	} else if errors.Is(err, kind.ErrTimeout) {
+		r.Status += "token_url did not respond within the timeout"
 	} else if request, ok := errors.AsType[*url.Error](err); ok {
 		r.Status += request.Err.Error() // without the URL
 	} else if errors.Is(err, errUnfitToken) {

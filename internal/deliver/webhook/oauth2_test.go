@@ -1,6 +1,7 @@
 package webhook
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -277,4 +278,15 @@ func TestTokenMustFitIntoAHeader(t *testing.T) {
 
 	h, _ = provider(t, `,"token_type":"a\nb"`, func(string) int { return http.StatusUnauthorized })
 	require.Equal(t, http.StatusUnauthorized, h.Send(t.Context(), event).Code, "such a type is not tried")
+}
+
+func TestHangingTokenEndpointIsATimeout(t *testing.T) {
+	ctx, expire := context.WithCancelCause(t.Context())
+	release := make(chan struct{})
+	srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { expire(kind.ErrTimeout); <-release }))
+	defer srv.Close()
+	defer close(release)
+	r := open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL, ClientID: "shop", ClientSecret: "s"}}).Send(ctx, event)
+	require.Equal(t, dispatch.Outage, r.Verdict)
+	require.Equal(t, "no OAuth2 token: token_url did not respond within the timeout", r.Status)
 }

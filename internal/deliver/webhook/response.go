@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/network"
 	"outlog/internal/engine/dispatch"
 )
 
@@ -102,6 +103,8 @@ func applySuccess(x *jq.Expression, r *dispatch.Result, method string, resp resp
 	case accepted:
 		*r = dispatch.Result{Verdict: dispatch.Delivered, Code: r.Code, Status: statusText(r.Code), Answer: r.Answer}
 	case r.Verdict != dispatch.Delivered:
+	case resp.broken != nil:
+		r.Verdict, r.Status = dispatch.Failed, r.Status+", but its body was cut off: "+network.PlainError(resp.broken).Error()
 	case mistyped:
 		r.Verdict, r.Status = dispatch.Failed, r.Status+", but the success expression "+wrong.Error()
 	case err != nil:

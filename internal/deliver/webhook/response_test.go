@@ -70,7 +70,9 @@ func TestSuccessMustYieldTrue(t *testing.T) {
 func TestSuccessNeedsTheWholeBody(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Content-Length", "10") }))
 	defer srv.Close()
-	require.Equal(t, dispatch.Failed, open(t, &Webhook{URL: srv.URL, Success: ".body.error == null"}).Send(t.Context(), event).Verdict)
+	r := open(t, &Webhook{URL: srv.URL, Success: ".body.error == null"}).Send(t.Context(), event)
+	require.Equal(t, dispatch.Failed, r.Verdict)
+	require.Equal(t, "answered 200 OK, but its body was cut off: the server closed the connection (unexpected EOF)", r.Status)
 }
 
 func TestExpressionsThatAcceptAFailure(t *testing.T) {
