@@ -100,3 +100,18 @@ func TestLostSecretOfNotifyIsInTheHealth(t *testing.T) {
 	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, NotifyTarget)))
 	require.Contains(t, fmt.Sprint(r.node.Health(t.Context())), "no longer has the signing secret that outlog has used for notify")
 }
+
+// TestNewSigningSecretIsLogged, because a renamed target gets one that its receiver does not know.
+func TestNewSigningSecretIsLogged(t *testing.T) {
+	t.Parallel()
+	a, url := newApp(t), newReceiver(t).url
+	start := func(name string) string {
+		s := launch(t, a.config("deliver: { "+name+": { webhook: "+url+" } }\n"))
+		s.stop()
+		return s.logged.String()
+	}
+	const generated = "generated a signing secret"
+	require.Regexp(t, generated+".* target=crm", start("crm"))
+	require.NotContains(t, start("crm"), generated)
+	require.Regexp(t, generated+".* target=sales", start("sales"))
+}

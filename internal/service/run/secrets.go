@@ -60,7 +60,8 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 	if s, ok := k.inUse.Load(name); ok {
 		return s.(webhook.Secret), nil
 	}
-	lost := !isThere(targetfile.Path(k.dir, targetfile.Secret, name)) && admin.CheckKnown(context.Background(), k.node.Store().Reader(), name) == nil // the record may be lost too
+	isNew := !isThere(targetfile.Path(k.dir, targetfile.Secret, name))
+	lost := isNew && admin.CheckKnown(context.Background(), k.node.Store().Reader(), name) == nil // the record may be lost too
 	s, err := webhook.MadeSecret(k.dir, name)
 	if err != nil {
 		return s, err
@@ -68,6 +69,8 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 	if lost || CheckSecret(k.dir, name) != nil {
 		k.node.Logger("run").Warn("the generated signing secret was replaced", "target", name,
 			"advice", "give the receiver the secret that `outlog secret NAME` prints, or restore the old secret's file and restart")
+	} else if isNew {
+		k.node.Logger("run").Info("generated a signing secret", "target", name, "advice", "if the receiver checks signatures, give it the secret that `outlog secret NAME` prints")
 	}
 	k.inUse.Store(name, s)
 	k.record(name)
