@@ -63,6 +63,8 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 		_ = r.node.WaitApplied(ctx, name, 0) // the node's health reports a target that cannot start
 	}
 	r.log.Info("configuration read again", "added", changes.Added, "changed", changes.Changed, "removed", changes.Removed, "unchanged", changes.Unchanged)
+	edited := slices.DeleteFunc(slices.Clone(c.Targets), func(t Target) bool { return slices.Contains(changes.Unchanged, t.Name) })
+	suspect, _ := SuspectFilters(ctx, r.node.Store(), edited) // the node itself reports an unreadable log
 	shown := func(texts []string) []string {
 		list := []string{} // not null in JSON
 		for _, text := range texts {
@@ -70,7 +72,7 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 		}
 		return list
 	}
-	return Reloaded{Added: shown(changes.Added), Changed: shown(changes.Changed), Removed: shown(changes.Removed), Unchanged: shown(changes.Unchanged), Warnings: shown(slices.Concat(c.Warnings, leftOut))}, nil
+	return Reloaded{Added: shown(changes.Added), Changed: shown(changes.Changed), Removed: shown(changes.Removed), Unchanged: shown(changes.Unchanged), Warnings: shown(slices.Concat(c.Warnings, leftOut, suspect))}, nil
 }
 
 // reloadReasons reports a refused reload.

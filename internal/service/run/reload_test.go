@@ -60,9 +60,10 @@ func TestReloadWarnsOfEventsThatItLeavesOut(t *testing.T) {
 	mistyped := a.config(crm + "  mail: { pull: true, types: [OrderPlacd, OrderPaid] }\n  sns: { pull: true }\n")
 	result, err := s.Reload(t.Context(), func() (*Config, error) { return mistyped, nil })
 	require.NoError(t, err)
-	require.Len(t, result.Warnings, 2)
+	require.Len(t, result.Warnings, 3)
 	require.Contains(t, result.Warnings[0], "the new types of mail leave out 2 waiting events")
 	require.Contains(t, result.Warnings[1], "sms is no longer in the file, and keeps 3 waiting events")
+	require.Contains(t, result.Warnings[2], `"OrderPlacd" matches no recent event`)
 }
 
 // TestReloadIsRefusedIfItCannotCount the events that it leaves out, and then changes no target.
