@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -180,4 +181,27 @@ func TestOpenPageFollowsTheNode(t *testing.T) {
 	s.stop()
 	do(t, s.tab, chromedp.Query(`//*[@role="alert"][contains(., "outlog is not responding")]`, chromedp.NodeVisible))
 	require.Contains(t, ask(t, s.tab, chromedp.Evaluate[string](`document.title`)), "Out of date")
+}
+
+// TestTextsAreNotCutOff: a list shows the end of a usual error, and each field its whole placeholder.
+func TestTextsAreNotCutOff(t *testing.T) {
+	const cutOff = `[...document.querySelectorAll(".clip")].filter(e => {
+		e.textContent = "no connection: dial tcp 192.168.100.100:22202: connect: connection refused"
+		return e.scrollWidth > e.clientWidth || e.scrollHeight > e.clientHeight
+	}).map(e => e.textContent).concat([...document.querySelectorAll("input[placeholder]")].filter(e => {
+		e.value = e.placeholder
+		return e.scrollWidth > e.clientWidth
+	}).map(e => e.placeholder)).join("; ")`
+	chromium := browser(t)
+	s := newService(t, tab(t, chromium, 390, false))
+	s.status.Store(http.StatusInternalServerError)
+	s.insert(t, "1", "{}")
+	s.openWith(t, "/deliveries", 1, `//code[contains(@class, "clip")]`)
+	for _, width := range []int64{390, 1280} {
+		tab := tab(t, chromium, width, false)
+		for _, path := range []string{"/deliveries", "/target/crm?state=failing", "/find"} {
+			do(t, tab, chromedp.Navigate(s.url+path))
+			assert.Empty(t, ask(t, tab, chromedp.Evaluate[string](cutOff)), "%s at %d pixels", path, width)
+		}
+	}
 }
