@@ -86,7 +86,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		if c.Check {
 			return pluginError(ctx, out.Out, err)
 		}
-		return c.failed(ctx, out.Out, err)
+		return err
 	}
 	defer db.Close()
 	if c.Check {
@@ -110,7 +110,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 			err = screen.Show()
 		}
 		if !c.Watch || err != nil && ctx.Err() == nil {
-			return c.failed(ctx, out.Out, err)
+			return err
 		}
 		if !retry.Pause(ctx, c.Interval) {
 			return nil
@@ -120,30 +120,6 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		}
 		before.before = nil
 	}
-}
-
-// failed returns err. If that is damage to the log, it first prints what is known without the log:
-// whether a node is running, and what that reports.
-func (c *statusCmd) failed(ctx context.Context, w io.Writer, err error) error {
-	if !store.IsDamaged(err) || c.JSON {
-		return err
-	}
-	owner, owned, unknown := platform.OwnerOf(c.database())
-	if unknown != nil {
-		return err
-	}
-	d := &statusDocument{Dir: c.Dir}
-	if owned {
-		d.Owner = &owner
-		d.ask(ctx, c.Token)
-	}
-	if d.Health = health.Evaluate(health.Facts{Database: health.Database{Damaged: err}}); d.Running != nil {
-		d.Health = health.Sort(append(d.Health, d.Running.Health...))
-	}
-	d = d.withoutVariables(c.config)
-	t := newTable(terminal.Paint(w))
-	d.printNode(t)
-	return errors.Join(err, t.Flush(), d.printReasons(w))
 }
 
 func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, err error) {

@@ -20,6 +20,7 @@ const longRead = 5 * time.Second
 // The status of `outlog run` shows targets and deliveries, and a stream only if there is one.
 func (d *statusDocument) print(w io.Writer) error {
 	t := newTable(terminal.Paint(w))
+	fmt.Fprintf(t, "directory\t%s\n", d.Dir)
 	d.printNode(t)
 	progress := d.printCursors
 	if d.Run {
@@ -43,7 +44,6 @@ func (d *statusDocument) printCaptured(w io.Writer) error {
 }
 
 func (d *statusDocument) printNode(t io.Writer) {
-	fmt.Fprintf(t, "directory\t%s\n", d.Dir)
 	if d.Owner == nil {
 		fmt.Fprint(t, "node\tnot running\n")
 		return

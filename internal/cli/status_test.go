@@ -2,10 +2,7 @@ package cli
 
 import (
 	"context"
-	"io"
-	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -43,23 +40,6 @@ func TestStatusWatch(t *testing.T) {
 		require.Zero(t, out.left)
 		require.Equal(t, 9*time.Second, time.Since(began))
 	})
-}
-
-// TestStatusOfADamagedLog says whether a node is running, and still fails.
-func TestStatusOfADamagedLog(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "outlog.db")
-	db, err := store.Open(t.Context(), store.Options{Path: path})
-	require.NoError(t, err)
-	var at int
-	require.NoError(t, db.Reader().QueryRowContext(t.Context(), `SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = 'outlog_consumers'`).Scan(&at))
-	require.NoError(t, db.Close())
-	file, err := os.ReadFile(path)
-	require.NoError(t, err)
-	file[at] = 0xff
-	require.NoError(t, os.WriteFile(path, file, 0o600))
-	var out strings.Builder
-	require.Equal(t, 1, run(t.Context(), []string{"status", "--dir", filepath.Dir(path)}, output{&out, io.Discard}))
-	require.Regexp(t, `(?s)node +not running\n.*CRITICAL +database: it is damaged.*restore a backup`, out.String())
 }
 
 // TestLabelFollowsTheLevel: a warning that needs attention is shown as a problem.
