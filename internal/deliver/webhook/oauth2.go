@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -322,6 +323,9 @@ func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
 	})
 	if err == nil {
 		resp.Body = io.NopCloser(bytes.NewReader(withWholeLifetime(resp.body)))
+		if json.Valid(resp.body) { // the library reads text/plain as a form
+			resp.Header.Set("Content-Type", "application/json")
+		}
 	}
 	return resp.Response, err
 }

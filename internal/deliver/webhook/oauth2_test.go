@@ -290,3 +290,20 @@ func TestHangingTokenEndpointIsATimeout(t *testing.T) {
 	require.Equal(t, dispatch.Outage, r.Verdict)
 	require.Equal(t, "no OAuth2 token: token_url did not respond within the timeout", r.Status)
 }
+
+// TestTokenInJSONOfAnyContentType: some providers label it as text.
+func TestTokenInJSONOfAnyContentType(t *testing.T) {
+	for _, body := range []string{`{"access_token":"t"}`, `access_token=t`} {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/token" {
+				w.Header().Set("Content-Type", "text/plain")
+				fmt.Fprint(w, body)
+			} else if r.Header.Get("Authorization") != "Bearer t" {
+				w.WriteHeader(http.StatusUnauthorized)
+			}
+		}))
+		t.Cleanup(srv.Close)
+		h := open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL + "/token", ClientID: "shop", ClientSecret: "s"}})
+		require.NoError(t, h.Send(t.Context(), event).Err(), body)
+	}
+}
