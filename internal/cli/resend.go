@@ -83,7 +83,7 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 		return err
 	}
 	if !r.Shown.Pruned.IsZero() {
-		c.note(out, c.Dir, "events that were stored up to "+second(r.Shown.Pruned)+" have been pruned, and cannot be resent")
+		c.note(out, c.Dir, "pruning has reached "+second(r.Shown.Pruned)+", and the events that it has deleted cannot be resent")
 	}
 	result := resentDocument{Consumer: c.Target, Selected: r.Shown.Len(), Skipped: r.Shown.Skipped}
 	switch {

@@ -83,7 +83,7 @@ func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
 			a.Question, a.Means = "Nothing to resend", "No event "+period+" was delivered to "+a.Consumer+"."
 		}
 		if !a.shown.Pruned.IsZero() {
-			a.Means += " Events that were stored up to " + utc(a.shown.Pruned) + " UTC have been pruned, and cannot be resent."
+			a.Means += " Pruning has reached " + utc(a.shown.Pruned) + " UTC, and the events that it has deleted cannot be resent."
 		}
 	case "pause":
 		a.Means = "Running attempts finish. New events are stored and wait until you resume " + a.Consumer + "."

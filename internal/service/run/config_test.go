@@ -158,6 +158,7 @@ var wrong = []struct {
 	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    types: []\n", "types: the list is empty", true},
 	{"database: app.db\ndeliver:\n  crm:\n    pull: true\n    attempts: 0\n", "attempts: must be 1 to 1000", false},
 	{"database: app.db\ndeliver:\n  crm:\n    url: http://localhost\n", "did you mean webhook?", false},
+	{"database: app.db\ndeliver:\n  crm: { webhook: https://crm.example, batch_size: 5 }\n", "did you mean batch?", false},
 	{"database: app.db\ndeliver:\n  crm:\n    webhook: http://localhost:80800\n", "the port must be", true},
 	{"database: app.db\ndeliver:\n  crm:\n    secrets: env: CRM_NEW\n", "a space after a colon", false},
 	{"database: app.db\ndeliver:\n  crm:\n    webhook: https://crm.example\n    secrets: [env: CRM_NEW]\n", "a space after a colon", false},

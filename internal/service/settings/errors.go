@@ -79,7 +79,7 @@ func flagOf(s Service, key string) string {
 }
 
 // synonyms maps keys of similar programs to the keys that outlog has for them.
-var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types", "retries": "attempts"}
+var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types", "retries": "attempts", "batch_size": "batch"}
 
 // unknownKey returns the error for a key that is not one of valid.
 func (c *Config) unknownKey(path string, p pair, valid []string) error {
