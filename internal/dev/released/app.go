@@ -24,7 +24,18 @@
 //	hub.json    the documents that the version delivered when it resumed from there
 //	hub.txt     metrics and JSON keys that it showed meanwhile
 //
-// All of it is written by ./write in a clone of that version.
+// A version that has tail files also has:
+//
+//	busy.tar.gz  an application's folder, left by a kill, with successes that only a tail file
+//	             holds, a slowed target, an open incident, a delayed event, and a table that
+//	             is captured with key and where
+//	busy.json    the documents that the version delivered when it resumed from there
+//	busy.txt     states, metrics and JSON keys that it showed meanwhile
+//
+// In its hub.tar.gz, the site has a second token that overlaps with the first.
+//
+// All of it is written by ./write in a clone of that version. The latest one, e96927a, has
+// format 6 of the log, format 7 of the intake and format 4 of headquarters.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a
 // directory of its own; the older ones stay.

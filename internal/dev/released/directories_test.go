@@ -74,16 +74,20 @@ type found struct {
 	events  []outbox.Record
 	parked  map[string]int // rows by consumer and state
 	suspect bool           // stock has noted an event as a possible cause of the kills
+	tailed  bool           // a consumer has a tail file, and needs no row for a call in flight
 	clock   *clock
 }
 
 // look reads a copy of the directory with nothing but SQLite.
 func look(t *testing.T, version, name string) found {
 	t.Helper()
-	db, err := sql.Open("sqlite", node.DatabasePath(unpack(t, version, name)))
+	path := node.DatabasePath(unpack(t, version, name))
+	tails, err := filepath.Glob(path + "-tail-*")
+	require.NoError(t, err)
+	db, err := sql.Open("sqlite", path)
 	require.NoError(t, err)
 	defer db.Close()
-	f := found{parked: map[string]int{}, clock: &clock{began: time.Now()}}
+	f := found{parked: map[string]int{}, tailed: len(tails) > 0, clock: &clock{began: time.Now()}}
 	rows, err := db.Query(`SELECT position, event_id, aggregate_id, aggregate_version, payload, created_at FROM outbox ORDER BY position`)
 	require.NoError(t, err)
 	defer rows.Close()
@@ -236,7 +240,8 @@ func TestKilledNodesGoOn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			eachVersion(t, func(t *testing.T, version string) {
 				f := look(t, version, name)
-				require.Equal(t, name == "effect", f.parked["mail running"] == 1 && !f.suspect)
+				calling := f.parked["mail running"] == 1 || f.tailed
+				require.Equal(t, name == "effect", calling && !f.suspect)
 				require.Equal(t, name == "suspect", f.suspect)
 				n, _ := runApp(t, node.Options{Dir: unpack(t, version, name), Now: f.clock.now})
 				out, err := Append(t.Context(), n, "0", time.Time{}, Fact{N: 9})

@@ -83,7 +83,8 @@ func stopHeadquarters(in Installation, hq *Service) (surface []string) {
 }
 
 // Hub is the installation "hub": a headquarters with the built-in hub and a webhook, and the
-// site shop-1 in the same folder. NAME.token is the join token of a site.
+// site shop-1 in the same folder. NAME.token is the join token of a site, and shop-1.next.token
+// is an unused one that overlaps with shop-1.token.
 type Hub struct {
 	Installation
 	Receiver *Receiver

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net"
 	"net/http"
@@ -80,24 +81,34 @@ func unpackRun(t *testing.T, version string, left Left) Installation {
 	return in
 }
 
-// stayInPlace makes an unpacked data directory look as if it had never moved. The released
-// version stored the path of app.db and the identity of outlog.db, which both differ here.
+const logFile = "app.db.outlog/outlog.db"
+
+// stayInPlace makes an unpacked installation look as if it had never moved. The released
+// version stored the path of app.db and the identities of the files, which all differ here.
 func stayInPlace(t *testing.T, in Installation) {
-	const name = "app.db.outlog/outlog.db"
+	const hqFile = "hq/outlog.db"
 	path, err := filepath.EvalSymlinks(filepath.Join(in.Dir, "app.db"))
 	require.NoError(t, err)
-	id := platform.FileID(filepath.Join(in.Dir, name))
-	db := in.Open(name)
-	defer db.Close()
-	for _, c := range []struct{ table, column, value string }{
-		{"intake_sources", "name", path}, {"intake_held", "source", path},
-		{"intake_sources", "log_file", id}, {"capture_tables", "log_file", id}, {"outlog_relay", "file", id},
+	id := func(file string) string { return platform.FileID(filepath.Join(in.Dir, file)) }
+	for _, c := range []struct{ file, table, column, value string }{
+		{logFile, "intake_sources", "name", path},
+		{logFile, "intake_held", "source", path},
+		{logFile, "intake_sources", "file", id("app.db")},
+		{logFile, "capture_tables", "app_file", id("app.db")},
+		{logFile, "intake_sources", "log_file", id(logFile)},
+		{logFile, "capture_tables", "log_file", id(logFile)},
+		{logFile, "outlog_relay", "file", id(logFile)},
+		{hqFile, "fleet_state", "file", id(hqFile)},
 	} {
+		if _, err := os.Stat(filepath.Join(in.Dir, c.file)); errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		db := in.Open(c.file)
 		var exists bool
 		require.NoError(t, db.QueryRow(`SELECT count(*) FROM pragma_table_info(?) WHERE name = ?`, c.table, c.column).Scan(&exists))
+		require.NoError(t, db.Close())
 		if exists {
-			_, err := db.Exec(fmt.Sprintf(`UPDATE %s SET %s = ? WHERE %[2]s <> ''`, c.table, c.column), c.value)
-			require.NoError(t, err)
+			in.Exec(c.file, fmt.Sprintf(`UPDATE %s SET %s = ? WHERE %[2]s <> ''`, c.table, c.column), c.value)
 		}
 	}
 }
@@ -151,6 +162,10 @@ func requireDelivered(t *testing.T, r Record, want map[string]string, arrivals [
 				require.IsType(t, then[key], now[key], key)
 				delete(then, key)
 			}
+		}
+		if a.Name() == "abandoned-1" && then["attempt"] != nil { // a lease counts only if it expires while outlog runs
+			require.Contains(t, []any{1.0, 2.0}, now["attempt"])
+			delete(then, "attempt")
 		}
 		if then["headers"] != nil {
 			require.Subset(t, now["headers"], then["headers"], a.Name())
@@ -267,31 +282,46 @@ func TestHubResumes(t *testing.T) {
 	})
 }
 
+// logIn connects to the hub as a released site would, with the token in NAME.token.
+func logIn(t *testing.T, h Hub, name string) (*nats.Conn, error) {
+	text, err := os.ReadFile(filepath.Join(h.Dir, name+".token"))
+	require.NoError(t, err)
+	text, err = base64.RawURLEncoding.DecodeString(strings.TrimPrefix(strings.TrimSpace(string(text)), "outlog1."))
+	require.NoError(t, err)
+	var token struct{ Site, Secret, Pin string }
+	require.NoError(t, json.Unmarshal(text, &token))
+	pinned := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(s tls.ConnectionState) error {
+		if sum := sha256.Sum256(s.PeerCertificates[0].RawSubjectPublicKeyInfo); base64.RawURLEncoding.EncodeToString(sum[:]) != token.Pin {
+			return errors.New("the hub has another key than the token")
+		}
+		return nil
+	}}
+	return nats.Connect(h.URL(), nats.Secure(pinned), nats.UserInfo(token.Site, token.Secret),
+		nats.CustomInboxPrefix("_INBOX_"+token.Site), nats.Timeout(testkit.Limit), nats.NoReconnect())
+}
+
+// requireRejected requires that the hub rejects the token in NAME.token.
+func requireRejected(t *testing.T, h Hub, name string) {
+	// The hub closes a rejected connection at once. If the client library is still writing its
+	// login then, it reports that instead of the reason, and a released site tries again.
+	var err error
+	h.Until("the client reads the hub's response", func() bool {
+		_, err = logIn(t, h, name)
+		_, broken := errors.AsType[*net.OpError](err)
+		return !broken
+	})
+	require.ErrorIs(t, err, nats.ErrAuthorization)
+}
+
 // TestReleasedSiteLogsIn connects to today's hub as a released site would, with each token that
 // the released headquarters has issued.
 func TestReleasedSiteLogsIn(t *testing.T) {
 	eachVersionWith(t, "hub", func(t *testing.T, version string) {
 		h := NewHub(today(t, unpack(t, version, "hub")))
 		h.StartHeadquarters()
-		logIn := func(site string) (*nats.Conn, error) {
-			text, err := os.ReadFile(filepath.Join(h.Dir, site+".token"))
-			require.NoError(t, err)
-			text, err = base64.RawURLEncoding.DecodeString(strings.TrimPrefix(strings.TrimSpace(string(text)), "outlog1."))
-			require.NoError(t, err)
-			var token struct{ Site, Secret, Pin string }
-			require.NoError(t, json.Unmarshal(text, &token))
-			pinned := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(s tls.ConnectionState) error {
-				if sum := sha256.Sum256(s.PeerCertificates[0].RawSubjectPublicKeyInfo); base64.RawURLEncoding.EncodeToString(sum[:]) != token.Pin {
-					return errors.New("the hub has another key than the token")
-				}
-				return nil
-			}}
-			return nats.Connect(h.URL(), nats.Secure(pinned), nats.UserInfo(token.Site, token.Secret),
-				nats.CustomInboxPrefix("_INBOX_"+token.Site), nats.Timeout(testkit.Limit), nats.NoReconnect())
-		}
 		request := record(t, version, "fleet").Requests[0] // asks how much of a log headquarters has
 		for _, site := range []string{"shop-1", "invited"} {
-			conn, err := logIn(site)
+			conn, err := logIn(t, h, site)
 			require.NoError(t, err, site)
 			defer conn.Close()
 			var response *nats.Msg
@@ -304,15 +334,27 @@ func TestReleasedSiteLogsIn(t *testing.T) {
 			require.NoError(t, json.Unmarshal(response.Data, &members))
 			require.NotContains(t, members, "error", site)
 		}
-		// The hub closes a rejected connection at once. If the client library is still writing its
-		// login then, it reports that instead of the reason, and a released site tries again.
-		var err error
-		h.Until("the client reads the hub's response", func() bool {
-			_, err = logIn("revoked")
-			_, broken := errors.AsType[*net.OpError](err)
-			return !broken
+		requireRejected(t, h, "revoked")
+	})
+}
+
+// TestTokensStillOverlap: a site's old token works until its new one is first used.
+func TestTokensStillOverlap(t *testing.T) {
+	eachVersionWith(t, "busy", func(t *testing.T, version string) { // older versions have one token for a site
+		h := NewHub(today(t, unpack(t, version, "hub")))
+		stayInPlace(t, h.Installation)
+		h.StartHeadquarters()
+		for _, name := range []string{"shop-1", "shop-1", "shop-1.next"} {
+			conn, err := logIn(t, h, name)
+			require.NoError(t, err, name)
+			conn.Close()
+		}
+		h.Until("the new token has replaced the old one", func() bool {
+			conn, err := logIn(t, h, "shop-1")
+			conn.Close()
+			return err != nil
 		})
-		require.ErrorIs(t, err, nats.ErrAuthorization)
+		requireRejected(t, h, "shop-1")
 	})
 }
 

@@ -36,18 +36,23 @@ func (a Arrival) Name() string {
 // target at URL/NAME.
 type Receiver struct {
 	URL string
+	// Release is closed to let the requests succeed that have the status Held.
+	Release chan struct{}
 
 	mu       sync.Mutex
 	arrivals []Arrival
 }
 
-// Hang is the status with which a Receiver never responds.
-const Hang = -1
+// The statuses with which a Receiver does not respond at once.
+const (
+	Hang = -1 // it never responds
+	Held = -2 // it responds with 204 once Release is closed
+)
 
 // NewReceiver starts a receiver. It responds to "TARGET NAME" with the status in failures,
 // and to every other event with 204. A batch gets the status of its first failing event.
 func NewReceiver(t T, failures map[string]int) *Receiver {
-	r := &Receiver{}
+	r := &Receiver{Release: make(chan struct{})}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		body, err := io.ReadAll(req.Body)
 		if err != nil {
@@ -66,6 +71,12 @@ func NewReceiver(t T, failures map[string]int) *Receiver {
 		switch status {
 		case Hang:
 			<-req.Context().Done()
+		case Held:
+			select {
+			case <-r.Release:
+				w.WriteHeader(http.StatusNoContent)
+			case <-req.Context().Done():
+			}
 		case 0:
 			w.WriteHeader(http.StatusNoContent)
 		default:

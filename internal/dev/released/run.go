@@ -242,11 +242,17 @@ func storedStates(in Installation) (lines []string) {
 		"hex": "crm", "retrying": "crm", "sending": "crm", "dead": "erp", "paused": "audit", "leased": "jobs",
 		"accepted": "bulk", "refused": "bulk", "batched": "bulk", "skipped": "picky", "discarded": "picky",
 	} {
-		for i, e := range in.Explain("order/" + aggregate) {
-			for _, c := range e.Consumers {
-				if c.Name == target {
-					lines = append(lines, fmt.Sprintf("state of %s-%d: %+v", aggregate, i+1, c))
-				}
+		lines = append(lines, in.states(aggregate, target)...)
+	}
+	return lines
+}
+
+// states lists the state and the number of attempts of an order's deliveries to a target.
+func (in Installation) states(aggregate, target string) (lines []string) {
+	for i, e := range in.Explain("order/" + aggregate) {
+		for _, c := range e.Consumers {
+			if c.Name == target {
+				lines = append(lines, fmt.Sprintf("state of %s-%d: %+v", aggregate, i+1, c))
 			}
 		}
 	}

@@ -51,6 +51,24 @@ capture:
   users: { columns: [name, email], as: user, existing: skip, database: app.db }
   tasks: { columns: all, existing: send, database: other.db }
 `,
+	"capture options": `database: app.db
+outbox: false
+capture:
+  links: { columns: [title], key: url, where: "private = 0", deletions: send, renamed: { name: title } }
+  tags:  { columns: all, key: [task_id, tag_id], deletions: ignore, lookup: { task: "SELECT title FROM tasks WHERE id = :task_id" } }
+`,
+	"unattended": "dir: data\nhub: \"127.0.0.1:8443\"\nsilent_after: 2d\nheartbeat: https://ping.example/outlog\nretention: 7d\nforget: 30d\n",
+	"requests": `database: app.db
+deliver:
+  users:
+    webhook: "https://api.example/users/{aggregate_id}?team={payload.team}"
+    method: { "*.deleted": DELETE, "*": PUT }
+    success: '.status < 300 or .status == 404'
+    headers: { X-Type: "{type}" }
+    max_delay: 1h
+  rows:    { webhook: "https://api.example/rows", method: PATCH, batch: 10, batch_body: '{records: .}' }
+  devices: { mqtt: "wss://broker.example/mqtt", topic: "shop/{payload.sku}", retain: true }
+`,
 	"service": `database: app.db
 remove_rows: false
 post_token: env:TOKEN

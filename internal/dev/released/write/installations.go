@@ -48,7 +48,8 @@ func installations(ctx context.Context, outlog, dir, out string) {
 		return in
 	}
 	pack := func(name string) {
-		require.NoError(t, exec.CommandContext(ctx, "tar", "-C", dir, "-czf", filepath.Join(out, name+".tar.gz"), name).Run())
+		// The reserve is 16 MiB of random bytes, and outlog makes it again.
+		require.NoError(t, exec.CommandContext(ctx, "tar", "-C", dir, "--exclude", "*.reserve", "-czf", filepath.Join(out, name+".tar.gz"), name).Run())
 	}
 	store := func(name string, r released.Record, arrivals []released.Arrival, surface []string) {
 		r.Documents = map[string]json.RawMessage{}
@@ -68,6 +69,12 @@ func installations(ctx context.Context, outlog, dir, out string) {
 	arrivals, surface := released.Resume(in, left)
 	store("run", released.Record{Left: left}, arrivals, surface)
 
+	in = folder("busy")
+	left = leaveBusy(in)
+	pack("busy")
+	arrivals, surface = released.ResumeBusy(in)
+	store("busy", released.Record{Left: left}, arrivals, surface)
+
 	in = folder("fleet")
 	left = leaveFleet(released.NewFleet(in))
 	pack("fleet")
@@ -82,6 +89,8 @@ func installations(ctx context.Context, outlog, dir, out string) {
 	surface = h.Resume()
 	store("hub", released.Record{Left: left}, h.Receiver.Arrivals(), surface)
 }
+
+const logFile = "app.db.outlog/outlog.db"
 
 func createTable(in released.Installation) {
 	in.Exec("app.db", "PRAGMA journal_mode = wal; "+in.Do("init app.db"))
@@ -109,7 +118,6 @@ INSERT INTO tags VALUES (1, 'a/b', 'tag-1'), (2, '', 'label-1')`
 // leaveRun brings events into every state, and kills outlog. Each aggregate is named after
 // the state of its first event.
 func leaveRun(in released.Installation) released.Left {
-	const logFile = "app.db.outlog/outlog.db"
 	r := released.NewReceiver(in.T, map[string]int{
 		"crm retrying-1": http.StatusInternalServerError, "crm sending-1": released.Hang, "erp dead-1": http.StatusBadRequest,
 		"bulk refused-1": http.StatusBadRequest, "bulk batched-1": released.Hang, "picky discarded-1": http.StatusBadRequest, "sync stuck-1": released.Hang})
@@ -195,6 +203,60 @@ func leaveRun(in released.Installation) released.Left {
 	return left
 }
 
+// leaveBusy kills outlog at a moment when the log lacks the last two successes of crm.
+func leaveBusy(in released.Installation) released.Left {
+	statuses := map[string]int{"crm tailed-1": released.Held, "crm tailed-3": released.Hang, "erp dead-1": http.StatusBadRequest}
+	for _, name := range released.Limited() {
+		statuses["picky "+name] = http.StatusTooManyRequests
+	}
+	r := released.NewReceiver(in.T, statuses)
+	in = in.Sending(r)
+	createTable(in)
+	in.Exec("app.db", `ALTER TABLE outbox ADD COLUMN headers TEXT;
+		CREATE TABLE links (id INTEGER PRIMARY KEY, url TEXT UNIQUE, name TEXT, private INTEGER);
+		INSERT INTO links (url, name, private) VALUES ('a/edited', 'edited-1', 0), ('a/renumbered', 'renumbered-1', 0),
+			('a/hidden', 'hidden-1', 0), ('a/shown', 'shown-1', 1), ('a/private', 'private-1', 1)`)
+	in.Write("outlog.yaml", released.BusyConfig)
+	s := in.Start("run")
+	left := released.Left{Secrets: map[string]string{}}
+	for _, target := range []string{"crm", "erp", "picky", "sync"} {
+		left.Secrets[target] = in.Do("secret " + target)
+	}
+	in.Until("the table is scanned", holds(in, logFile, `SELECT count(*) = 3 FROM capture_rows`))
+	in.Exec("app.db", `UPDATE links SET name = 'edited-2' WHERE name = 'edited-1'`)
+	in.Until("the change is delivered", r.Has("sync", "edited-2"))
+
+	in.Exec("app.db", `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers)
+		VALUES ('order', 'delayed', 'OrderPlaced', '{"name":"delayed-1"}', json_object('not_before', strftime('%Y-%m-%dT%H:%M:%SZ', 'now', '+1 hour')))`)
+	in.Emit("OrderPlaced", "delayed-2")
+	in.Emit("Invoiced", "dead-1")
+	in.Until("the incident is reported", holds(in, logFile, `SELECT count(*) > 0 FROM outlog_attempts WHERE outcome = 'notified'`))
+	in.Emit("Offered", released.Limited()...)
+	in.Until("picky is slowed", holds(in, logFile, `SELECT count(*) FROM outlog_progress WHERE consumer = 'picky' AND gap_us > 0`))
+	in.Emit("OrderPlaced", "tailed-1", "tailed-2", "tailed-3")
+	in.Until("the first request is sent", r.Has("crm", "tailed-1"))
+	left.Head = int64(len(strings.Split(in.Do("events --json --limit 1000"), "\n")))
+
+	// While this connection has the write lock, no checkpoint is stored. It stays open, because its
+	// close would empty the -wal file that the kill leaves.
+	db := in.Open(logFile)
+	db.SetMaxOpenConns(1)
+	in.T.Cleanup(func() { _ = db.Close() })
+	_, err := db.Exec(`BEGIN IMMEDIATE`)
+	require.NoError(in.T, err)
+	close(r.Release)
+	in.Until("the request that hangs is sent", r.Has("crm", "tailed-3"))
+	s.Kill()
+	_, err = db.Exec(`ROLLBACK`)
+	require.NoError(in.T, err)
+
+	in.Exec("app.db", `UPDATE links SET name = 'edited-3' WHERE name = 'edited-2';
+		UPDATE links SET id = 100 WHERE name = 'renumbered-1';
+		UPDATE links SET private = 1 - private WHERE name IN ('hidden-1', 'shown-1');
+		UPDATE links SET name = 'private-2' WHERE name = 'private-1'`)
+	return left
+}
+
 // leaveFleet stops headquarters after two events, and the site after two more.
 func leaveFleet(f released.Fleet) released.Left {
 	createTable(f.Installation)
@@ -204,13 +266,14 @@ func leaveFleet(f released.Fleet) released.Left {
 	f.Until("headquarters has delivered", f.Receiver.Has("webhook", "sale-2"))
 	hq.Stop()
 	f.Emit("OrderPlaced", "sale-3", "sale-4")
-	f.Until("the site has imported the rows", holds(f.Installation, "app.db.outlog/outlog.db", `SELECT count(*) = 4 FROM outbox`))
+	f.Until("the site has imported the rows", holds(f.Installation, logFile, `SELECT count(*) = 4 FROM outbox`))
 	site.Stop()
 	return released.Left{Head: 2, Secrets: map[string]string{"webhook": f.Do("secret webhook --dir hq")}}
 }
 
 // leaveHub kills headquarters after two events, and the site after two more. Of two other
-// sites, one has not used its token yet, and the other's token is revoked.
+// sites, one has not used its token yet, and the other's token is revoked. The site that runs has
+// been given a second token, which it has not used.
 func leaveHub(h released.Hub) released.Left {
 	createTable(h.Installation)
 	hq := h.StartHeadquarters()
@@ -221,9 +284,10 @@ func leaveHub(h released.Hub) released.Left {
 	site := h.Start("run --db app.db --join file:shop-1.token --http 127.0.0.1:0")
 	h.Emit("OrderPlaced", "sale-1", "sale-2")
 	h.Until("headquarters has delivered", holds(h.Installation, "hq/outlog.db", `SELECT count(*) = 2 FROM outlog_inbox`))
+	h.Write("shop-1.next.token", h.Do("sites add shop-1 --overlap --dir hq")+"\n")
 	hq.Kill()
 	h.Emit("OrderPlaced", "sale-3", "sale-4")
-	h.Until("the site has imported the rows", holds(h.Installation, "app.db.outlog/outlog.db", `SELECT count(*) = 4 FROM outbox`))
+	h.Until("the site has imported the rows", holds(h.Installation, logFile, `SELECT count(*) = 4 FROM outbox`))
 	site.Kill()
 	return released.Left{Head: 2, Secrets: map[string]string{"webhook": h.Do("secret webhook --dir hq")}}
 }

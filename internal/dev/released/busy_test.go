@@ -1,0 +1,103 @@
+package released
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// unpackBusy unpacks the installation "busy". Whatever the date is, its retries are due, and its
+// delayed event waits until the given time.
+func unpackBusy(t *testing.T, version string, delayedUntil time.Time) Installation {
+	in := today(t, unpack(t, version, "busy"))
+	db := in.Open(logFile)
+	defer db.Close()
+	var guard string
+	require.NoError(t, db.QueryRow(`SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`).Scan(&guard))
+	exec := func(statement string, args ...any) {
+		_, err := db.Exec(statement, args...)
+		require.NoError(t, err, statement)
+	}
+	exec(`DROP TRIGGER outbox_no_update`)
+	exec(`UPDATE outbox SET headers = json_set(headers, '$.not_before', ?) WHERE headers ->> 'not_before' IS NOT NULL`, delayedUntil.UTC().Format(time.RFC3339Nano))
+	exec(guard)
+	exec(`UPDATE outlog_parked SET next_attempt_at = ? WHERE state = 'delayed'`, delayedUntil.UnixMicro())
+	exec(`UPDATE outlog_parked SET next_attempt_at = min(next_attempt_at, ?) WHERE state = 'retrying'`, time.Now().UnixMicro())
+	return in
+}
+
+// TestBusyResumes upgrades an installation that was killed at work, in place and in another folder.
+func TestBusyResumes(t *testing.T) {
+	want := map[string]string{
+		"crm tailed": "3 4", // the tail file holds the successes of 1 and 2
+		"crm other":  "1",   // nothing of the aggregate "delayed" arrives
+		"erp dead":   "1",
+		// The key ignores a row's new rowid, and the condition leaves out the row "private".
+		"sync edited": "3", "sync hidden": "1", "sync shown": "1", "sync renumbered": "2",
+	}
+	for _, name := range Limited() {
+		want["picky "+strings.TrimSuffix(name, "-1")] = "1"
+	}
+	eachVersionWith(t, "busy", func(t *testing.T, version string) {
+		for _, place := range []string{"in place", "in another folder"} {
+			t.Run(place, func(t *testing.T) {
+				t.Parallel()
+				in := unpackBusy(t, version, time.Now().Add(time.Hour))
+				if place == "in place" {
+					stayInPlace(t, in)
+				}
+				arrivals, surface := ResumeBusy(in)
+				requireDelivered(t, record(t, version, "busy"), want, arrivals)
+				var states string
+				db := in.Open(logFile)
+				defer db.Close()
+				require.NoError(t, db.QueryRow(`SELECT group_concat(consumer || ' ' || state ORDER BY position) FROM outlog_parked`).Scan(&states))
+				require.Equal(t, "crm delayed,crm blocked,crm blocked", states)
+				if place == "in place" {
+					requireLines(t, version, "busy.txt", surface)
+				}
+			})
+		}
+	})
+}
+
+// sentToCRM runs an installation until an event has reached crm, and returns the events of that
+// aggregate in the order of their arrival.
+func sentToCRM(t *testing.T, in Installation, last string) (names []string) {
+	r := NewReceiver(t, nil)
+	s := in.Sending(r).Start("run")
+	in.Until(last+" is delivered", r.Has("crm", last))
+	s.Stop()
+	aggregate, _, _ := strings.Cut(last, "-")
+	for _, a := range r.Arrivals() {
+		if strings.HasPrefix(a.Name(), aggregate+"-") {
+			names = append(names, a.Name())
+		}
+	}
+	return names
+}
+
+// TestOnlyTheTailHasTheLastSuccesses shows that TestBusyResumes depends on reading the tail file.
+func TestOnlyTheTailHasTheLastSuccesses(t *testing.T) {
+	eachVersionWith(t, "busy", func(t *testing.T, version string) {
+		in := unpackBusy(t, version, time.Now().Add(time.Hour))
+		tails, err := filepath.Glob(filepath.Join(in.Dir, logFile+"-tail-*"))
+		require.NoError(t, err)
+		for _, tail := range tails {
+			require.NoError(t, os.Remove(tail))
+		}
+		require.Equal(t, []string{"tailed-1", "tailed-2", "tailed-3"}, sentToCRM(t, in, "tailed-3"))
+	})
+}
+
+// TestDelayedEventArrivesWhenDue: the event behind it follows.
+func TestDelayedEventArrivesWhenDue(t *testing.T) {
+	eachVersionWith(t, "busy", func(t *testing.T, version string) {
+		in := unpackBusy(t, version, time.Now())
+		require.Equal(t, []string{"delayed-1", "delayed-2"}, sentToCRM(t, in, "delayed-2"))
+	})
+}
