@@ -5,11 +5,11 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
@@ -40,11 +40,11 @@ type Event[T any] struct {
 // Route assigns a handler to the events of one type, or of several types with DoAny.
 // Create one with Apply, Do or DoAny.
 type Route struct {
-	eventType string          // of DoAny the types, joined with ", "
-	patterns  []string        // the types as they are stored; see routes
-	matches   *regexp.Regexp  // of DoAny: the types as one expression; else nil
-	external  bool            // of Do and DoAny: the handler runs outside of any transaction
-	target    dispatch.Target // of Dispatched
+	eventType string                      // of DoAny the types, joined with ", "
+	patterns  []string                    // the types as they are stored; see routes
+	matches   func(eventType string) bool // only of DoAny
+	external  bool                        // of Do and DoAny: the handler runs outside of any transaction
+	target    dispatch.Target             // of Dispatched
 	// handle decodes an event and calls the handler. tx is nil for an external one.
 	handle func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error
 }
@@ -69,7 +69,7 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 	if handler == nil {
 		return Route{eventType: eventType}
 	}
-	return Route{eventType: eventType, patterns: []string{literal.Replace(eventType)}, handle: func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error {
+	return Route{eventType: eventType, patterns: []string{typepattern.ExactGlob(eventType)}, handle: func(ctx context.Context, tx *store.Tx, r *outbox.Record, attempt int) error {
 		e, err := decode[T](r, attempt)
 		if err != nil {
 			return Permanent(err) // it never will decode
@@ -110,12 +110,10 @@ func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) er
 	}
 	r := Do(strings.Join(types, ", "), handler)
 	r.patterns = make([]string, len(types))
-	expressions := make([]string, len(types))
 	for i, t := range types {
-		r.patterns[i] = wild.Replace(t)
-		expressions[i] = strings.ReplaceAll(regexp.QuoteMeta(t), `\*`, `.*`)
+		r.patterns[i] = typepattern.Glob(t)
 	}
-	r.matches = regexp.MustCompile(`^(?s:` + strings.Join(expressions, "|") + `)$`)
+	r.matches = typepattern.Matcher(slices.Clone(types)...)
 	return r
 }
 
@@ -137,7 +135,7 @@ func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
 	for _, r := range all {
 		for _, p := range r.patterns {
 			if p == "" || slices.Contains(rs.patterns, p) {
-				return rs, invalidRoute(unescape(p))
+				return rs, invalidRoute(typepattern.FromGlob(p))
 			}
 			rs.patterns = append(rs.patterns, p)
 		}
@@ -187,7 +185,7 @@ func (rs *routes) of(eventType string) *Route {
 		return r
 	}
 	for _, r := range rs.any {
-		if r.matches.MatchString(eventType) {
+		if r.matches(eventType) {
 			return r
 		}
 	}
@@ -198,12 +196,6 @@ var noRoute Route
 
 // exists reports whether a route is more than the zero Route.
 func (r Route) exists() bool { return r.handle != nil }
-
-// GLOB has three special characters. Of those that people write, only * is one.
-var (
-	literal = strings.NewReplacer("*", "[*]", "?", "[?]", "[", "[[]")
-	wild    = strings.NewReplacer("?", "[?]", "[", "[[]")
-)
 
 // Takes returns an SQL condition that is true if a consumer has a route for an event's
 // type. Both arguments are SQL expressions. eventType yields the event's type, and types
@@ -243,7 +235,7 @@ func (c *Consumer) newTypes(ctx context.Context, patterns string) ([]newType, er
 // has passed over. Types of DoAny are never refused.
 func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []newType, position int64) error {
 	for _, t := range found {
-		name := unescape(t.pattern)
+		name := typepattern.FromGlob(t.pattern)
 		if _, one := c.routes.one[name]; one && c.opts.NewTypes != FromNow {
 			return c.refuse(name, position)
 		}
@@ -253,11 +245,6 @@ func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []newType, pos
 		c.opts.Logger.Info("consumer skips earlier events of a new type", "type", name, "through", position)
 	}
 	return nil
-}
-
-// unescape returns a stored type as its route has it.
-func unescape(pattern string) string {
-	return strings.NewReplacer("[*]", "*", "[?]", "?", "[[]", "[").Replace(pattern)
 }
 
 // refuse names only ways out that the consumer has.

@@ -9,11 +9,13 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/typepattern"
 	"outlog/store"
 )
 
 // Filter selects events. A field with its zero value matches all events.
 type Filter struct {
+	// Type selects the events of a type. In it, * matches any text, including none.
 	Type      string
 	Aggregate Aggregate
 	// Since selects the events that were appended at or after this time. It assumes that
@@ -23,7 +25,7 @@ type Filter struct {
 }
 
 func (f *Filter) match(r *Record) bool {
-	return (f.Type == "" || r.Type == f.Type) && !r.CreatedAt.Before(f.Since) &&
+	return (f.Type == "" || typepattern.Match(f.Type, r.Type)) && !r.CreatedAt.Before(f.Since) &&
 		(f.Aggregate == Aggregate{} || r.Aggregate() == f.Aggregate)
 }
 

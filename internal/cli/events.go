@@ -26,7 +26,7 @@ type eventsCmd struct {
 	Limit     *int          `placeholder:"N" help:"Show at most this many events; 0: all (100, with --follow all)."`
 	Aggregate *aggregateArg `placeholder:"TYPE/ID" xor:"which" help:"Only the events of this aggregate."`
 	ID        string        `name:"id" placeholder:"ID" xor:"which,follow" help:"Only the event with this id, or with this id of the application's."`
-	Type      string        `placeholder:"TYPE" help:"Only events of this type."`
+	Type      string        `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
 	Site      string        `placeholder:"NAME" help:"Only events from this site, at headquarters."`
 	Payload   bool          `help:"Show payloads."`
 	Follow    bool          `short:"f" xor:"follow" help:"Print new events as they are appended, until interrupted."`

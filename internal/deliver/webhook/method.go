@@ -5,10 +5,10 @@ import (
 	"errors"
 	"maps"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 
+	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/kind"
 )
 
@@ -19,8 +19,8 @@ const AnyType = "*"
 type methods []methodRule
 
 type methodRule struct {
-	types  *regexp.Regexp
-	method string
+	pattern string
+	method  string
 }
 
 // parseMethods reads methods by type pattern. A pattern without * is the most specific, and then the one with
@@ -36,20 +36,15 @@ func parseMethods(given map[string]string) (rules methods, err error) {
 		if !slices.Contains([]string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}, method) {
 			errs = append(errs, kind.Wrong("method", "%q is not POST, PUT, PATCH or DELETE", given[pattern]))
 		}
-		rules = append(rules, methodRule{typesOf(pattern), method})
+		rules = append(rules, methodRule{pattern, method})
 	}
 	return rules, errors.Join(errs...)
-}
-
-// typesOf returns the event types that a pattern stands for.
-func typesOf(pattern string) *regexp.Regexp {
-	return regexp.MustCompile(`(?s)^` + strings.ReplaceAll(regexp.QuoteMeta(strings.ToValidUTF8(pattern, "\uFFFD")), `\*`, `.*`) + `$`)
 }
 
 // of returns the method for an event type.
 func (m methods) of(eventType string) string {
 	for _, rule := range m {
-		if rule.types.MatchString(eventType) {
+		if typepattern.Match(rule.pattern, eventType) {
 			return rule.method
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"unicode"
 
 	"outlog/internal/base/observe"
+	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
@@ -283,7 +284,7 @@ func (w *Webhook) Doubts(types []string) (list []*kind.SettingError) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(w.Methods)) {
-		if len(types) > 0 && !strings.Contains(name, "*") && !slices.ContainsFunc(types, func(pattern string) bool { return typesOf(pattern).MatchString(name) }) {
+		if len(types) > 0 && !strings.Contains(name, "*") && !slices.ContainsFunc(types, func(pattern string) bool { return typepattern.Matcher(pattern)(name) }) {
 			warn("method", "the target's types leave out %q, so that entry has no effect; check its spelling", name)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math"
 	"time"
+
+	"outlog/internal/base/typepattern"
 )
 
 // Filter narrows a selection of deliveries. A zero field does not.
@@ -16,7 +18,7 @@ type Filter struct {
 
 // matches returns a Filter's condition on the event o and a column with a status. Its arguments are ?5 to ?9.
 func matches(status string) string {
-	return `(?5 = '' OR o.type = ?5 OR o.type GLOB ?5) AND o.created_at BETWEEN ?6 AND ?7 AND +` + status + ` BETWEEN ?8 AND ?9`
+	return `(?5 = '' OR o.type GLOB ?5) AND o.created_at BETWEEN ?6 AND ?7 AND +` + status + ` BETWEEN ?8 AND ?9`
 }
 
 func (f Filter) args() []any {
@@ -27,5 +29,5 @@ func (f Filter) args() []any {
 	if !f.Until.IsZero() {
 		until = f.Until.UnixMicro()
 	}
-	return []any{f.Type, since, until, cmp.Or(f.LowestStatus, math.MinInt32), cmp.Or(f.HighestStatus, math.MaxInt32)}
+	return []any{typepattern.Glob(f.Type), since, until, cmp.Or(f.LowestStatus, math.MinInt32), cmp.Or(f.HighestStatus, math.MaxInt32)}
 }

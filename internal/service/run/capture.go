@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 	"time"
 
+	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/health"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
@@ -49,7 +49,7 @@ func (c *Config) warnOfCapturedTypes(s capture.Spec) {
 	for _, t := range c.Targets {
 		for _, pattern := range t.Types {
 			matches := func(other capture.Spec) bool {
-				return slices.ContainsFunc(other.Types(), func(name string) bool { ok, err := path.Match(pattern, name); return ok || err != nil })
+				return slices.ContainsFunc(other.Types(), typepattern.Matcher(pattern))
 			}
 			if about := strings.HasPrefix(pattern, s.Table+".") || strings.HasPrefix(pattern, s.Name()+"."); about && !slices.ContainsFunc(c.Capture, matches) {
 				types := s.Types()

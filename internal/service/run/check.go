@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"outlog/consumer"
+	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
@@ -141,7 +142,7 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	case known:
 		r.Begins = fmt.Sprintf("continues after position %d", r.Position)
 		var err error
-		if r.LeftOut, err = countLeftOut(ctx, db, t.Name, matcher(t.Types...)); r.LeftOut > 0 {
+		if r.LeftOut, err = countLeftOut(ctx, db, t.Name, typepattern.Matcher(t.Types...)); r.LeftOut > 0 {
 			r.Begins += "; its new types leave out " + health.Count(r.LeftOut, "waiting event", "waiting events") + ", which it will not get"
 		}
 		return r, err
@@ -155,7 +156,7 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 		r.Begins = "is new and begins where `from` says"
 		return r, nil
 	}
-	takes := matcher(t.Types...)
+	takes := typepattern.Matcher(t.Types...)
 	err := db.Scan(ctx, `SELECT type FROM outbox`, nil, func(v []driver.Value) bool {
 		if eventType, _ := v[0].(string); takes(eventType) {
 			r.Missed++

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
 	"outlog/internal/engine/health"
 	"outlog/store"
@@ -57,7 +58,7 @@ func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, f
 	}
 	for _, t := range c.Targets {
 		if r.mayDropAType(ctx, t) {
-			warn(t.Name, matcher(t.Types...), "the new types of %s leave out %s; if that is a mistake, correct them, and see `outlog targets reset --help`")
+			warn(t.Name, typepattern.Matcher(t.Types...), "the new types of %s leave out %s; if that is a mistake, correct them, and see `outlog targets reset --help`")
 		}
 	}
 	for _, t := range r.targets.List() {

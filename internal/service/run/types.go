@@ -1,17 +1,15 @@
 package run
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
 	"maps"
-	"path"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 
+	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/service/settings"
 	"outlog/store"
@@ -41,9 +39,9 @@ func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []
 		return nil, err
 	}
 	for _, t := range targets {
-		skipped := slices.DeleteFunc(slices.Clone(recent), matcher(t.Types...))
+		skipped := slices.DeleteFunc(slices.Clone(recent), typepattern.Matcher(t.Types...))
 		for _, pattern := range t.Types {
-			if slices.ContainsFunc(recent, matcher(pattern)) {
+			if slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
 				continue
 			}
 			hint, advice := "check its spelling and case. Recent types include "+strings.Join(recent[:min(len(recent), 10)], ", "), ""
@@ -62,7 +60,7 @@ func misspelledMethods(t Target, recent []string) (list []unmatchedType) {
 	patterns := methodTypes(t)
 	for _, pattern := range patterns {
 		i := slices.IndexFunc(recent, func(name string) bool { return resembles(pattern, name) && !slices.Contains(patterns, name) })
-		if i >= 0 && !slices.ContainsFunc(recent, matcher(pattern)) {
+		if i >= 0 && !slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
 			list = append(list, unmatchedType{fmt.Sprintf("deliver.%s.method: %q matches no recent event; did you mean %q?", t.Name, pattern, recent[i]), misspelledMethodAdvice})
 		}
 	}
@@ -80,16 +78,6 @@ func methodTypes(t Target) []string {
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
 
-// matcher returns a function that reports whether a target with these types receives an event
-// type. Only * is a wildcard, and a target without types receives all.
-func matcher(types ...string) func(string) bool {
-	quoted := make([]string, len(types))
-	for i, t := range types {
-		quoted[i] = strings.ReplaceAll(regexp.QuoteMeta(t), `\*`, `.*`)
-	}
-	return regexp.MustCompile(`^(?s:` + cmp.Or(strings.Join(quoted, "|"), ".*") + `)$`).MatchString
-}
-
 // resembles reports whether a pattern differs from an event type only in case and punctuation,
 // or by a typing error.
 func resembles(pattern, name string) bool {
@@ -102,8 +90,7 @@ func resembles(pattern, name string) bool {
 		}, text)
 	}
 	pattern, name = plain(pattern), plain(name)
-	matches, _ := path.Match(pattern, name) // only * is left of its syntax
-	return matches || isSwapped(pattern, name) || settings.Distance(pattern, name) <= min(len(pattern)/5, 2)
+	return typepattern.Match(pattern, name) || isSwapped(pattern, name) || settings.Distance(pattern, name) <= min(len(pattern)/5, 2)
 }
 
 // isSwapped reports whether two texts are equal once two neighbouring letters change places.

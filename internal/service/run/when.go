@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"outlog/internal/base/mediatype"
+	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/source/intake"
@@ -60,7 +61,7 @@ func tryWhens(targets []Target, samples ...sample) (trials map[string]*jq.WhenTr
 		var trial jq.WhenTrial
 		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
 		for i := 0; i < len(samples) && trial.Tried == 0; i++ {
-			if trial, err = jq.TryWhen(t.When, samples[i](matcher(t.Types...)), deadline); err != nil {
+			if trial, err = jq.TryWhen(t.When, samples[i](typepattern.Matcher(t.Types...)), deadline); err != nil {
 				return nil, nil, fmt.Errorf("deliver.%s.when: %w", t.Name, err)
 			}
 		}

@@ -1,0 +1,53 @@
+// Package typepattern defines what a pattern of event types means, for settings, commands, routes
+// and SQL alike.
+//
+// In a pattern, * stands for any text, including none. Every other character stands for itself, and
+// case matters. So each event type, also one that contains *, is a pattern that matches it.
+package typepattern
+
+import (
+	"slices"
+	"strings"
+)
+
+// Match reports whether a pattern matches an event type.
+func Match(pattern, eventType string) bool {
+	prefix, pattern, wild := strings.Cut(pattern, "*")
+	if !wild {
+		return prefix == eventType
+	}
+	rest, ok := strings.CutPrefix(eventType, prefix)
+	for ok {
+		var part string
+		part, pattern, wild = strings.Cut(pattern, "*")
+		if !wild {
+			return strings.HasSuffix(rest, part)
+		}
+		_, rest, ok = strings.Cut(rest, part)
+	}
+	return false
+}
+
+// Matcher returns a function that reports whether one of the patterns matches an event type.
+// Without patterns, all types match.
+func Matcher(patterns ...string) func(eventType string) bool {
+	return func(eventType string) bool {
+		return len(patterns) == 0 || slices.ContainsFunc(patterns, func(p string) bool { return Match(p, eventType) })
+	}
+}
+
+// SQLite's GLOB has three special characters, and brackets make each of them ordinary.
+var (
+	toGlob    = strings.NewReplacer("?", "[?]", "[", "[[]")
+	exactGlob = strings.NewReplacer("*", "[*]", "?", "[?]", "[", "[[]")
+	fromGlob  = strings.NewReplacer("[*]", "*", "[?]", "?", "[[]", "[")
+)
+
+// Glob translates a pattern for SQLite's GLOB, which then agrees with Match.
+func Glob(pattern string) string { return toGlob.Replace(pattern) }
+
+// ExactGlob returns the GLOB pattern that matches one event type and no other.
+func ExactGlob(eventType string) string { return exactGlob.Replace(eventType) }
+
+// FromGlob undoes Glob and ExactGlob.
+func FromGlob(glob string) string { return fromGlob.Replace(glob) }
