@@ -37,7 +37,8 @@ const (
 var (
 	// Beginning starts with the oldest event in the log.
 	Beginning = Start{kind: startBeginning}
-	// Now starts with the first event appended after the consumer first ran.
+	// Now starts with the first event appended after node.Node.Handle was called, or, without a
+	// node, after Run has begun. The position is stored when the consumer first runs.
 	Now = Start{kind: startNow}
 )
 

@@ -20,7 +20,8 @@ type member struct {
 }
 
 // Handle adds a consumer. The consumer starts at once if the node is running, and
-// otherwise with Run.
+// otherwise with Run. A new consumer with consumer.Now gets every event that is appended
+// after Handle has returned.
 //
 // Handle returns consumer.ErrInvalidOption for invalid options, ErrInvalidOption for a
 // name that is already in use, and ErrClosed after Close or the end of Run.
@@ -40,6 +41,13 @@ func (n *Node) Handle(o consumer.Options) error {
 	o.DrainTimeout = cmp.Or(o.DrainTimeout, n.opts.DrainTimeout)
 	if o.Failpoint == nil {
 		o.Failpoint = n.opts.Failpoint
+	}
+	if o.Start == consumer.Now {
+		head, err := n.log.Head(context.Background())
+		if err != nil {
+			return fmt.Errorf("find where consumer %s starts: %w", o.Name, err)
+		}
+		o.Start = consumer.At(head)
 	}
 	m := &member{}
 	if n.relay != nil { // else it follows the log without a source

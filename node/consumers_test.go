@@ -10,6 +10,8 @@ import (
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
 )
 
 // TestConsumersComeAndGo: while the node runs, a consumer is added, stopped and
@@ -61,4 +63,19 @@ func TestStopConsumerWaitsForItsHandler(t *testing.T) {
 	close(leave)
 	require.Eventually(t, func() bool { return n.Handle(slow) == nil }, testkit.Limit, time.Millisecond)
 	waitApplied(t, n, "slow", e.Position) // close(entered) a second time would panic
+}
+
+// TestNowIsTheTimeOfHandle: a new consumer gets what is appended after Handle, even before it runs, and nothing earlier.
+func TestNowIsTheTimeOfHandle(t *testing.T) {
+	n, _ := start(t, node.Options{})
+	appendOne(t, n, "1", "Placed", 1)
+	late := recorder("late", "Placed")
+	late.Start = consumer.Now
+	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { // the consumer cannot register before this commits
+		require.NoError(t, n.Handle(late))
+		_, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Placed", Data: placed{2}})
+		return err
+	}))
+	waitApplied(t, n, "late", 2)
+	require.Equal(t, []string{"1/2"}, effects(t, n, "late"))
 }
