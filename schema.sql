@@ -224,7 +224,7 @@ CREATE TABLE outlog_inbox (
     consumer TEXT NOT NULL, -- the consumer that applied it
     event_id TEXT NOT NULL, -- the event
     position INTEGER NOT NULL, -- where it is in the log
-    applied_at INTEGER NOT NULL, -- when; 0 if the handler skipped the event
+    applied_at INTEGER NOT NULL, -- when; 0 if the handler skipped the event; -1 if its type was added after a newer event of its aggregate had been sent
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 

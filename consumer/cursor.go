@@ -4,11 +4,11 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"time"
 
-	"errors"
-
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -62,6 +62,9 @@ func (c *Consumer) reload(ctx context.Context) error {
 // begin reads the consumer's row, or makes it when the consumer runs for the first time, and
 // notes that it runs. Parked events that were running, or wait for a start, are due again.
 func (c *Consumer) begin(ctx context.Context) error {
+	if err := dispatch.Recover(ctx, c.db, c.queue, c.opts.Logger); err != nil {
+		return fmt.Errorf("store the last results of consumer %s: %w", c.opts.Name, err)
+	}
 	patterns := c.routes.stored()
 	found, err := c.newTypes(ctx, patterns)
 	if err != nil {
@@ -75,6 +78,7 @@ func (c *Consumer) begin(ctx context.Context) error {
 	}
 	c.pace.ProvenAt = c.journal.ProvenAt()
 	var s state
+	var leftOut overtaken
 	err = c.db.Update(ctx, func(tx *store.Tx) (err error) {
 		if s, _, err = c.readState(ctx, tx); err != nil {
 			return err
@@ -86,7 +90,7 @@ func (c *Consumer) begin(ctx context.Context) error {
 		if s.position, err = start.cursor(ctx, tx); err != nil {
 			return err
 		}
-		if err := c.admit(ctx, tx, found, s.position); err != nil {
+		if leftOut, err = c.admit(ctx, tx, patterns, found, c.leased()); err != nil {
 			return err
 		}
 		// The process died while the consumer ran; Recover may have noted that before.
@@ -111,6 +115,7 @@ func (c *Consumer) begin(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("register consumer %s: %w", c.opts.Name, err)
 	}
+	c.warnOfOvertaken(leftOut)
 	c.setState(s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -193,7 +198,8 @@ func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
 		}
 	}
 	if err == nil {
-		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position) WHERE start_position < ?1 AND position >= ?1`, r.Position)
+		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
+			WHERE start_position < ?1 AND max(position, ahead_through) >= ?1`, r.Position)
 	}
 	if err != nil {
 		return fmt.Errorf("tell consumers of a late event: %w", err)

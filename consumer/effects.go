@@ -79,7 +79,7 @@ func (x *effects) dispatcher(stop context.Context, died bool) *dispatch.Dispatch
 
 // configure is dispatch.Options.Configure. It removes the waiting events of types that a target no
 // longer wants.
-func (x *effects) configure(ctx context.Context, s *dispatch.Settings) (takes func(string) bool, err error) {
+func (x *effects) configure(ctx context.Context, s *dispatch.Settings, inFlight []string) (takes func(string) bool, err error) {
 	c, routes := x.c, x.c.routes
 	takes = func(eventType string) bool { return routes.of(eventType).external }
 	if c.opts.Routes[0].target == nil {
@@ -94,12 +94,11 @@ func (x *effects) configure(ctx context.Context, s *dispatch.Settings) (takes fu
 	}
 	q, onDead := c.queue, map[bool]OnDead{true: Skip}[s.SkipDead]
 	q.SkipDead = s.SkipDead
+	inFlight = append(inFlight, c.leased()...)
 	var dropped int64
-	err = c.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		state, _, err := c.readState(ctx, tx)
-		if err == nil {
-			err = c.admit(ctx, tx, found, state.position)
-		}
+	var leftOut overtaken
+	err = c.db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+		leftOut, err = c.admit(ctx, tx, routes.stored(), found, inFlight)
 		if err == nil {
 			err = c.storeRoutes(ctx, tx, routes.stored(), onDead)
 		}
@@ -114,10 +113,22 @@ func (x *effects) configure(ctx context.Context, s *dispatch.Settings) (takes fu
 	if err != nil {
 		return nil, fmt.Errorf("store the settings of %s: %w", c.opts.Name, err)
 	}
+	c.warnOfOvertaken(leftOut)
 	if dropped > 0 {
 		c.opts.Logger.Warn("events that were waiting are left out, because the target no longer takes their types", "events", dropped)
 	}
 	return takes, nil
+}
+
+// leased returns the ids of the events that the receiver has had since an earlier run.
+func (c *Consumer) leased() []string {
+	if c.effects == nil {
+		return nil
+	}
+	if leased := c.effects.Settings().Leased; leased != nil {
+		return leased()
+	}
+	return nil
 }
 
 // observed is a sender with spans, timing and a list of the calls under way.

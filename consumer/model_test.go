@@ -528,9 +528,9 @@ func (w *world) deadLetters(discard bool) {
 	w.mu.Lock()
 	e.discarded = true
 	w.mu.Unlock()
-	n, err := admin.Discard(context.Background(), w.db, s, "given up")
+	gone, err := admin.Discard(context.Background(), w.db, s, "given up")
 	require.NoError(w.t, err)
-	require.Equal(w.t, 1, n)
+	require.Equal(w.t, 1, gone.Count)
 }
 
 // prune removes events that are no longer needed, as retention does, or old inbox

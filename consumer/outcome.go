@@ -48,7 +48,7 @@ var outcomes = `
 SELECT c.name,
        CASE WHEN k.event_id IS NOT NULL THEN 'parked'
             WHEN EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = c.name AND h.event_id = ?1 AND h.outcome = 'discarded') THEN 'discarded'
-            WHEN i.applied_at = 0 THEN 'skipped'
+            WHEN i.applied_at IN (0, ` + parked.Overtaken + `) THEN 'skipped'
             WHEN i.event_id IS NOT NULL THEN 'applied'
             WHEN EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = c.name AND (s.type IN ('', ?3) OR ?3 GLOB s.type) AND ?2 > s.after_position AND ?2 <= s.through_position) THEN 'skipped'
             WHEN ?2 <= c.start_position OR NOT ` + Takes("?3", "c.types") + ` THEN 'passed_over'

@@ -18,11 +18,13 @@ import (
 // A reset moves a consumer's cursor. Only the program that handles the
 // consumer can undo its effects, so a reset is a row in outlog_requests that
 // the owner executes within Options.Poll, in one transaction: undo, inbox and
-// parked rows above the target go, cursor, generation + 1.
+// parked rows above the target go, cursor, generation + 1. While the request is
+// open, the dispatcher begins no call.
 
 // ResetRequest describes a reset, which moves a consumer's cursor.
 type ResetRequest struct {
-	// To is the new cursor: "beginning", "now" or a position.
+	// To is the new cursor: "beginning", "now" or a position. "now" skips the events that the
+	// log has when RequestReset is called, however much later the reset is executed.
 	To string `json:"to"`
 	// Force allows the reset even if the consumer's handlers append events. The events
 	// that they appended earlier stay in the log. A handler that produces the same events
@@ -33,6 +35,23 @@ type ResetRequest struct {
 	KeepDiscarded bool `json:"keep_discarded,omitempty"`
 	// Reason is an optional note that is stored in the history.
 	Reason string `json:"reason,omitempty"`
+}
+
+// storedRequest is outlog_requests.argument.
+type storedRequest struct {
+	ResetRequest
+	// Head is the log's head at the time of the request. Requests of earlier versions lack it.
+	Head *int64 `json:"head"`
+}
+
+// head returns the log's head at the time of the request with this id.
+func (q storedRequest) head(ctx context.Context, tx *store.Tx, id int64) (head int64, err error) {
+	if q.Head != nil {
+		return *q.Head, nil
+	}
+	err = tx.QueryRowContext(ctx, `SELECT coalesce((SELECT position FROM outbox WHERE created_at <= requested_at ORDER BY position DESC LIMIT 1), 0)
+		FROM outlog_requests WHERE id = ?`, id).Scan(&head)
+	return head, err
 }
 
 var (
@@ -95,42 +114,34 @@ const resetDrains = 6
 
 // reset executes one request, in one transaction.
 func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
-	var q ResetRequest
+	var q storedRequest
 	if err := json.Unmarshal([]byte(argument), &q); err != nil {
 		return fmt.Errorf("reset request %d: %w", id, err)
 	}
-	if c.dispatcher != nil {
-		resume, idle := c.dispatcher.Suspend(ctx, resetDrains*c.opts.DrainTimeout)
-		defer resume()
-		if !idle {
-			return ErrEffectsRunning
-		}
+	if c.dispatcher != nil && !c.dispatcher.AwaitIdle(ctx, resetDrains*c.opts.DrainTimeout) {
+		return ErrEffectsRunning
 	}
 	return c.db.Update(ctx, func(tx *store.Tx) error {
 		s, _, err := c.readState(ctx, tx)
 		if err != nil {
 			return err
 		}
-		head, err := Now.cursor(ctx, tx)
+		head, err := q.head(ctx, tx, id)
 		if err != nil {
 			return err
 		}
-		target, err := resolve(ctx, tx, q.To)
-		if err == nil && (target < s.position || target < s.ahead && c.opts.Clear != nil) {
-			err, s.ahead = c.undo(ctx, tx, target, q), min(s.ahead, target)
-		}
-		if err == nil && q.To == "beginning" && c.opts.Clear != nil {
-			err = c.takeKept(ctx, tx, q.KeepDiscarded)
-		}
-		if err == nil && q.To != "beginning" && (target > s.position || target == head) { // a backlog may be parked below a cursor at the head
-			err = c.skip(ctx, tx, s.position, target)
+		if q.To == "now" { // it only skips: what the consumer has done since the request stays done
+			err = c.skip(ctx, tx, s.position, head)
+			s.position = max(s.position, head)
+		} else {
+			s, err = c.moveCursor(ctx, tx, s, q.ResetRequest, head)
 		}
 		if err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET position = ?1, start_position = min(start_position, ?1), inbox_through = min(inbox_through, ?1),
 				unordered_through = min(unordered_through, ?1), ahead_through = ?5, generation = generation + 1, updated_at = ?2 WHERE name = ?3;
-			UPDATE outlog_requests SET argument = json_set(argument, '$.position', ?1) WHERE id = ?4`, target, tx.Now().UnixMicro(), c.opts.Name, id, s.ahead); err != nil {
+			UPDATE outlog_requests SET argument = json_set(argument, '$.position', ?1) WHERE id = ?4`, s.position, tx.Now().UnixMicro(), c.opts.Name, id, s.ahead); err != nil {
 			return err
 		}
 		if err := closeRequest(ctx, tx, id, ""); err != nil {
@@ -138,6 +149,30 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 		}
 		return c.hook("consumer.after-clear")
 	})
+}
+
+// moveCursor undoes or skips the events between the cursor and a position or the beginning, and returns
+// the new state. head is that of the log at the time of the request.
+func (c *Consumer) moveCursor(ctx context.Context, tx *store.Tx, s state, q ResetRequest, head int64) (state, error) {
+	target, err := resolve(ctx, tx, q.To)
+	if err != nil {
+		return s, err
+	}
+	canUndo := c.opts.Clear != nil
+	if target < s.position || (target < s.ahead && canUndo) {
+		if err := c.undo(ctx, tx, target, q); err != nil {
+			return s, err
+		}
+		s.ahead = min(s.ahead, target)
+	}
+	switch toBeginning := q.To == "beginning"; {
+	case toBeginning && canUndo:
+		err = c.takeKept(ctx, tx, q.KeepDiscarded)
+	case !toBeginning && (target > s.position || target == head): // a backlog may be parked below a cursor at the head
+		err = c.skip(ctx, tx, s.position, target)
+	}
+	s.position = target
+	return s, err
 }
 
 // skip leaves out the events after the cursor up to target. Without Apply routes, that includes the
@@ -160,13 +195,10 @@ func (c *Consumer) skip(ctx context.Context, tx *store.Tx, cursor, target int64)
 	return recordSkip(ctx, tx, c.opts.Name, "", cursor, target)
 }
 
-// resolve turns a target into a position.
+// resolve turns a target other than "now" into a position.
 func resolve(ctx context.Context, tx *store.Tx, to string) (int64, error) {
-	switch to {
-	case "beginning":
+	if to == "beginning" {
 		return Beginning.cursor(ctx, tx)
-	case "now":
-		return Now.cursor(ctx, tx)
 	}
 	p, err := strconv.ParseInt(to, 10, 64)
 	if err != nil {
@@ -243,7 +275,8 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, q ResetReq
 		return 0, err
 	}
 	found, err := store.Found(tx.QueryRowContext(ctx, `INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
-		SELECT name, 'reset', ?, ? FROM outlog_consumers WHERE name = ? RETURNING id`, string(argument), now.UnixMicro(), name), &id)
+		SELECT name, 'reset', json_set(?, '$.head', max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))), ?
+		FROM outlog_consumers, outlog_meta WHERE name = ? RETURNING id`, string(argument), now.UnixMicro(), name), &id)
 	if err == nil && !found {
 		err = fmt.Errorf("%w: %s", ErrUnknown, name)
 	}

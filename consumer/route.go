@@ -2,7 +2,6 @@ package consumer
 
 import (
 	"context"
-	"database/sql"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -208,51 +207,4 @@ func (r Route) exists() bool { return r.handle != nil }
 func Takes(eventType, types string) string {
 	return fmt.Sprintf(`(%[1]s IN (SELECT value FROM json_each(%[2]s)) OR substr(%[2]s, 2) GLOB '*[*?[]*'
 		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pattern FROM json_each(%[2]s)) WHERE %[1]s GLOB taken_pattern))`, eventType, types)
-}
-
-// newType is a type that a consumer has a route for now, and had none for when it last ran.
-type newType struct {
-	pattern string
-	first   int64 // position of the first of its events that was passed over, 0 if none was
-}
-
-// newTypes returns the new ones among patterns, a JSON array, whose events the consumer has
-// passed over. It may read the log up to the cursor, so call it outside of a write transaction.
-func (c *Consumer) newTypes(ctx context.Context, patterns string) ([]newType, error) {
-	found, err := store.All(ctx, c.db.Reader(), func(rows *sql.Rows, t *newType) error { return rows.Scan(&t.pattern, &t.first) }, `
-		SELECT p.value, coalesce((SELECT o.position FROM outbox o
-			WHERE o.position > c.start_position AND o.position <= c.position AND o.type GLOB p.value AND NOT `+Takes("o.type", "c.types")+`
-			  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = c.name AND event_id = o.event_id)
-			ORDER BY o.position LIMIT 1), 0)
-		  FROM outlog_consumers c, json_each(?2) p WHERE c.name = ?1 AND p.value NOT IN (SELECT value FROM json_each(c.types))`, c.opts.Name, patterns)
-	if err != nil {
-		return nil, fmt.Errorf("events of new types of consumer %s: %w", c.opts.Name, err)
-	}
-	return slices.DeleteFunc(found, func(t newType) bool { return t.first == 0 }), nil
-}
-
-// admit refuses new types, or notes that the consumer leaves out the events that it
-// has passed over. Types of DoAny are never refused.
-func (c *Consumer) admit(ctx context.Context, tx *store.Tx, found []newType, position int64) error {
-	for _, t := range found {
-		name := typepattern.FromGlob(t.pattern)
-		if _, one := c.routes.one[name]; one && c.opts.NewTypes != FromNow {
-			return c.refuse(name, position)
-		}
-		if err := recordSkip(ctx, tx, c.opts.Name, t.pattern, t.first-1, position); err != nil {
-			return err
-		}
-		c.opts.Logger.Info("consumer skips earlier events of a new type", "type", name, "through", position)
-	}
-	return nil
-}
-
-// refuse names only ways out that the consumer has.
-func (c *Consumer) refuse(eventType string, position int64) error {
-	reset := ""
-	if c.opts.Clear != nil {
-		reset = "reset it to handle them, "
-	}
-	return fmt.Errorf("%w: consumer %s has passed over events of type %s at or below its position %d: %sset NewTypes: FromNow to leave them out, or handle the type in a consumer of another name",
-		ErrNewTypes, c.opts.Name, eventType, position, reset)
 }

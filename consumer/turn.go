@@ -18,12 +18,14 @@ func (b *run) handleFresh(it *item) (passed bool, err error) {
 	if !it.route.exists() || b.applied[it.Position] {
 		return true, nil
 	}
-	wait := it.Wait(b.now)
+	left, err := b.c.queue.TimeLeft(b.ctx, b.tx, it.Record, b.now)
 	switch {
+	case err != nil:
+		return false, err
 	case b.waiting[it.Position] || b.line[it.Aggregate()]:
 		return true, b.setAside(it, parked.Wait{State: parked.Blocked, Reason: parked.WaitsInLine})
-	case wait > 0:
-		return true, b.setAside(it, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+	case left > 0:
+		return true, b.setAside(it, parked.ForTime(left))
 	case it.route.external:
 		return true, b.setAside(it, parked.Wait{State: parked.Retrying})
 	case b.mark:
@@ -126,8 +128,12 @@ func (b *run) due(it *item) (next string, err error) {
 	if err := b.c.queue.Load(b.ctx, b.tx, it.Record); err != nil {
 		return "", err
 	}
-	if wait := it.Wait(b.now); wait > 0 { // released early, or the clock was set back
-		return "", b.c.queue.Postpone(b.ctx, b.tx, it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+	left, err := b.c.queue.TimeLeft(b.ctx, b.tx, it.Record, b.now)
+	if err != nil {
+		return "", err
+	}
+	if left > 0 { // released early, or the clock was set back
+		return "", b.c.queue.Postpone(b.ctx, b.tx, it.Record, parked.ForTime(left))
 	}
 	if b.mark {
 		return "", b.start(it)

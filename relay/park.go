@@ -42,11 +42,14 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 	for i := range page {
 		e := &page[i]
 		finished, blocked := passed[e.Position]
-		wait := e.Wait(now)
+		wait, err := r.parked.TimeLeft(ctx, r.db.Reader(), e, now)
+		if err != nil {
+			return nil, nil, fmt.Errorf("look for an operator's retry: %w", err)
+		}
 		switch {
 		case finished:
 		case wait > 0 && !blocked:
-			asides = append(asides, aside{e, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime}})
+			asides = append(asides, aside{e, parked.ForTime(wait)})
 			waiting[e.Aggregate()] = true
 			r.checkParkedWithin(wait)
 		case blocked || len(waiting) > 0 && waiting[e.Aggregate()]:

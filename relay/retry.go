@@ -62,7 +62,10 @@ func (r *Relay) sendable(ctx context.Context, line []parked.Item, now time.Time,
 		if err != nil || len(e) == 0 {
 			return events, err
 		}
-		wait := e[0].Wait(now)
+		wait, err := r.parked.TimeLeft(ctx, r.db.Reader(), &e[0], now)
+		if err != nil {
+			return events, err
+		}
 		if i == 0 {
 			if kept, err := r.keepParked(ctx, &e[0], wait); kept || err != nil {
 				return nil, err
@@ -91,7 +94,7 @@ func (r *Relay) keepParked(ctx context.Context, e *outbox.Record, wait time.Dura
 	err = r.guarded(ctx, func(tx *store.Tx) (err error) {
 		kept, err = r.parked.Block(ctx, tx, e)
 		if err == nil && !kept && wait > 0 {
-			kept, err = true, r.parked.Postpone(ctx, tx, e, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+			kept, err = true, r.parked.Postpone(ctx, tx, e, parked.ForTime(wait))
 		}
 		return err
 	})

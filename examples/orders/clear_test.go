@@ -146,9 +146,9 @@ func TestResetOnANode(t *testing.T) {
 		require.NoError(t, testkit.Receive(t, stopped))
 		require.NoError(t, n.Close())
 	}()
-	count, err := admin.Discard(ctx, r.DB, admin.Selector{EventID: all[2].EventID}, "test")
+	gone, err := admin.Discard(ctx, r.DB, admin.Selector{EventID: all[2].EventID}, "test")
 	require.NoError(t, err)
-	require.Equal(t, 2, count)
+	require.Equal(t, 2, gone.Count)
 	caughtUp := func() bool {
 		return r.ask(`SELECT min(position) FROM outlog_consumers`) == events && r.ask(`SELECT count(*) FROM outlog_parked`) == 0
 	}

@@ -130,7 +130,7 @@ func TestReset(t *testing.T) {
 		got, err := r.reset("mail", consumer.ResetRequest{To: c.to})
 		require.NoError(t, err, c.to)
 		generation++
-		require.Equal(t, admin.ResetResult{Consumer: "mail", From: 4, To: c.want, Generation: generation}, got)
+		require.Equal(t, admin.ResetResult{Consumer: "mail", From: 4, To: c.want, Generation: generation, Reached: 4}, got)
 		r.eventually("4", `SELECT position FROM outlog_consumers`)
 		require.Equal(t, "a/1 b/1 a/2 c/1", r.effects("mail"), c.to)
 		r.verify()

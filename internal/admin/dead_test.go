@@ -101,7 +101,8 @@ func TestSelectors(t *testing.T) {
 				return admin.Redrive(ctx, r.op, s, "")
 			},
 			"discard": func(ctx context.Context, r *rig, s admin.Selector) (int, error) {
-				return admin.Discard(ctx, r.op, s, "not needed")
+				d, err := admin.Discard(ctx, r.op, s, "not needed")
+				return d.Count, err
 			},
 		} {
 			t.Run(verb+" "+c.name, func(t *testing.T) {
@@ -288,18 +289,18 @@ func TestDiscard(t *testing.T) {
 		_, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true}, reason)
 		require.ErrorIs(t, err, admin.ErrNoReason)
 	}
-	count, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/2")}, "it only waits")
+	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/2")}, "it only waits")
 	require.NoError(t, err)
-	require.Zero(t, count, "only dead events can be discarded")
+	require.Zero(t, gone.Count, "only dead events can be discarded")
 
-	count, err = admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "customer is gone")
+	gone, err = admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "customer is gone")
 	require.NoError(t, err)
-	require.Equal(t, 1, count)
+	require.Equal(t, 1, gone.Count)
 	r.eventually("0", `SELECT count(*) FROM outlog_parked`)
 	require.Equal(t, "b/1 a/2", r.effects("mail"))
 	require.Equal(t, "failed 1, discarded 1", r.history("mail", "a/1"))
 	r.verify()
-	count, err = admin.Redrive(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "")
+	count, err := admin.Redrive(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "")
 	require.NoError(t, err)
 	require.Zero(t, count, "it is discarded permanently")
 }
@@ -311,9 +312,9 @@ func TestDiscardAtTheRelay(t *testing.T) {
 	r.park("relay", "a/1 dead", "a/2 dead", "a/3 blocked")
 	r.verify()
 	discard := func(event string) {
-		n, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id(event)}, "too large")
+		gone, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id(event)}, "too large")
 		require.NoError(t, err)
-		require.Equal(t, 1, n)
+		require.Equal(t, 1, gone.Count)
 	}
 	discard("a/1")
 	require.Equal(t, "a/2 dead, a/3 blocked", r.parked("relay"), "a/3 still has a dead one before it")

@@ -54,6 +54,11 @@ type Publication struct {
 	Trouble
 }
 
+// IsDelayed reports whether the event is next in its aggregate, and waits for its time.
+func (p Publication) IsDelayed() bool {
+	return p.Parked != nil && p.Parked.State == parked.Delayed && p.Parked.LastError == outbox.WaitsForTime
+}
+
 // Fate is an event's state at a consumer.
 type Fate struct {
 	consumer.Outcome
@@ -64,6 +69,13 @@ type Fate struct {
 	Failing  bool   `json:"failing,omitempty"` // it was tried without success, and is not dead
 	// Filtered says that the state is skipped because the target's when did not accept the event.
 	Filtered bool `json:"filtered,omitempty"`
+	// Overtaken says that the state is skipped because a newer event of its aggregate had been sent
+	// when its type was added.
+	Overtaken bool `json:"-"`
+	// DelayedUntil is the event's not_before time, if it still waits for that.
+	DelayedUntil *time.Time `json:"-"`
+	// Interrupted says that the event is parked as running, but no process runs its consumer.
+	Interrupted bool `json:"-"`
 	// LeasedUntil is when the lease of the worker that holds the event ends.
 	LeasedUntil *time.Time `json:"leased_until,omitempty"`
 	// Responses are the successes, and the latest failures that did not count as attempts, as
@@ -108,7 +120,9 @@ func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation
 			if err != nil {
 				return err
 			}
-			x.readLeases(db)
+			if err := x.readWaits(ctx, db, q, &records[i]); err != nil {
+				return err
+			}
 			list = append(list, x)
 		}
 		return err
@@ -123,10 +137,37 @@ func ExplainEvent(ctx context.Context, db *store.DB, id string) (x Explanation, 
 		if err == nil {
 			x, err = explain(ctx, q, &r)
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return x.readWaits(ctx, db, q, &r)
 	})
-	x.readLeases(db)
 	return x, err
+}
+
+// readWaits sets the fields of each unfinished delivery that depend on the time or on other processes.
+func (x *Explanation) readWaits(ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record) error {
+	x.readLeases(db)
+	for i := range x.Consumers {
+		f := &x.Consumers[i]
+		if f.Is == delivery.Waiting {
+			left, err := parked.Queue{Consumer: f.Name}.TimeLeft(ctx, q, r, db.Now())
+			if err != nil {
+				return err
+			}
+			if left > 0 {
+				f.DelayedUntil = new(r.DueAt())
+			}
+		}
+		if f.Parked != nil && f.Parked.State == parked.Running {
+			runs, err := isRunning(ctx, db, q, f.Name)
+			if err != nil {
+				return err
+			}
+			f.Interrupted = !runs
+		}
+	}
+	return nil
 }
 
 func inSnapshot(ctx context.Context, db *store.DB, fn func(store.Querier) error) error {
@@ -301,7 +342,7 @@ func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, erro
 	list := make([]Fate, len(outcomes))
 	for i, o := range outcomes {
 		f := &list[i]
-		f.Outcome, f.Is, f.Failing, f.Filtered = o.Outcome, o.Is, o.Is == delivery.Failing, o.Filtered
+		*f = Fate{Outcome: o.Outcome, Is: o.Is, Failing: o.Is == delivery.Failing, Filtered: o.Filtered, Overtaken: o.Overtaken}
 		if err := q.QueryRowContext(ctx, `SELECT position, paused FROM outlog_consumers WHERE name = ?`, o.Name).Scan(&f.Position, &f.Paused); err != nil {
 			return nil, err
 		}

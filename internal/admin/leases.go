@@ -53,9 +53,10 @@ func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n i
 		return 0, err
 	}
 	note := parked.Note{Reason: strings.TrimSuffix(endsLease+": "+reason, ": ")}
-	return bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.Note, _ []selected) (int, error) {
+	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.Note, _ []selected) (int, error) {
 		return q.Recall(ctx, tx, note, s.EventID)
-	}}.run(ctx, db, []selected{{consumer: s.Consumer, eventID: s.EventID}})
+	}}
+	return b.run(ctx, db, []selected{{consumer: s.Consumer, eventID: s.EventID}})
 }
 
 // EndedLeases returns when an operator last asked to end a lease, for each running event of a

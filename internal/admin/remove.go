@@ -82,14 +82,21 @@ func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 // unused returns ErrInUse when a live owner runs the consumer. A consumer that starts between
 // this check and the removal ends with consumer.ErrRemoved.
 func unused(ctx context.Context, db *store.DB, name string) error {
-	var running bool
-	_, err := store.Found(db.Reader().QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &running)
-	if err != nil || !running {
+	runs, err := isRunning(ctx, db, db.Reader(), name)
+	if err != nil || !runs {
 		return err
 	}
-	owner, owned, err := platform.OwnerOf(db.Path())
-	if err == nil && owned {
-		err = fmt.Errorf("%w: %s is run by the owner of the database (pid %d); stop that, or take the consumer out of it", ErrInUse, name, owner.PID)
+	owner, _, _ := platform.OwnerOf(db.Path()) // only for the message
+	return fmt.Errorf("%w: %s is run by the owner of the database (pid %d); stop that, or take the consumer out of it", ErrInUse, name, owner.PID)
+}
+
+// isRunning reports whether a live process runs a consumer. The column alone stays set after a kill.
+func isRunning(ctx context.Context, db *store.DB, q store.Querier, name string) (bool, error) {
+	var running bool
+	_, err := store.Found(q.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &running)
+	if err != nil || !running {
+		return false, err
 	}
-	return err
+	_, owned, err := platform.OwnerOf(db.Path())
+	return owned, err
 }

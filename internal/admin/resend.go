@@ -51,8 +51,10 @@ func Resend(ctx context.Context, db *store.DB, name, eventID, reason string) (bo
 	return n == 1, err
 }
 
-// Finished reports whether the event was delivered, given up, or skipped by when.
-func (f *Fate) Finished() bool { return f.State == "applied" || f.State == "discarded" || f.Filtered }
+// Finished reports whether the event was delivered, given up, skipped by when, or overtaken.
+func (f *Fate) Finished() bool {
+	return f.State == "applied" || f.State == "discarded" || f.Filtered || f.Overtaken
+}
 
 func resend(ctx context.Context, db *store.DB, name string, positions []int64, reason string) (int, error) {
 	if len(reason) > MaxReasonBytes {
@@ -62,7 +64,7 @@ func resend(ctx context.Context, db *store.DB, name string, positions []int64, r
 	for i, p := range positions {
 		events[i] = selected{consumer: name, position: p}
 	}
-	n, err := bulk{outcome: "resent", note: parked.Note{Reason: reason}, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+	b := bulk{outcome: "resent", note: parked.Note{Reason: reason}, change: func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
 		if err := CheckKnown(ctx, tx, name); err != nil { // it may have been removed since
 			return 0, err
 		}
@@ -74,8 +76,9 @@ func resend(ctx context.Context, db *store.DB, name string, positions []int64, r
 		if err != nil {
 			return 0, err
 		}
-		return n, q.Nudge(ctx, tx)
-	}}.run(ctx, db, events)
+		return n, q.NudgeUnlessSlowed(ctx, tx)
+	}}
+	n, err := b.run(ctx, db, events)
 	if err != nil {
 		return n, fmt.Errorf("resend: %w", err)
 	}
@@ -116,7 +119,7 @@ func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
 		if !r.Shown.hasEvent(r.Consumer, e.Position) {
 			continue
 		}
-		if found.add(r.Consumer, e.Position); e.Filtered {
+		if found.add(r.Consumer, e.Position); e.Skipped {
 			found.Skipped++
 		}
 	}

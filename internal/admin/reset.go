@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 
 	"outlog/consumer"
 	"outlog/internal/base/platform"
@@ -19,6 +20,8 @@ type ResetResult struct {
 	To         int64  `json:"to"`         // and after
 	Generation int64  `json:"generation"` // of the consumer now
 	Skipped    int64  `json:"skipped"`    // events that were waiting or failing, and are left out now
+	// Reached is the highest position that the consumer had worked on, which may be after From.
+	Reached int64 `json:"-"`
 }
 
 // PendingReset is a reset that was asked for.
@@ -27,6 +30,7 @@ type PendingReset struct {
 	db      *store.DB
 	name    string
 	from    int64
+	reached int64
 	leftOut int64 // events that it had skipped before
 }
 
@@ -35,6 +39,12 @@ type PendingReset struct {
 //
 // Errors: consumer.ErrUnknown, or the store's.
 func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (*PendingReset, error) {
+	return RequestResetAsOf(ctx, db, name, q, math.MaxInt64)
+}
+
+// RequestResetAsOf is RequestReset for a request that was made when the log ended at head, such as
+// one whose effect was previewed.
+func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest, head int64) (*PendingReset, error) {
 	defer platform.AskOwner(db.Path())()
 	leftOut, err := delivery.CountLeftOut(ctx, db.Reader(), name)
 	if err != nil {
@@ -42,12 +52,16 @@ func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.Res
 	}
 	p := &PendingReset{db: db, name: name, leftOut: leftOut}
 	err = db.Update(ctx, func(tx *store.Tx) error {
-		known, err := store.Found(tx.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, name), &p.from)
+		known, err := store.Found(tx.QueryRowContext(ctx, `SELECT position, max(position, (SELECT ahead_through FROM outlog_consumers WHERE name = ?1))
+			FROM (SELECT position, 0 AS ahead_through FROM outlog_consumers WHERE name = ?1)`, name), &p.from, &p.reached) // an older log lacks ahead_through
 		if err == nil && !known {
 			err = unknown(name)
 		}
 		if err == nil {
 			p.ID, err = consumer.RequestReset(ctx, tx, name, q, tx.Now())
+		}
+		if err == nil {
+			_, err = tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.head', min(argument ->> 'head', ?)) WHERE id = ?`, head, p.ID)
 		}
 		if user := parked.Actor(ctx); err == nil && user != "" { // the history gets the argument when the reset is done
 			_, err = tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.user', ?) WHERE id = ?`, user, p.ID)
@@ -73,7 +87,7 @@ func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 			err = consumer.AwaitReset(late, p.db.Reader(), p.ID)
 		}
 	}
-	r := ResetResult{Consumer: p.name, From: p.from}
+	r := ResetResult{Consumer: p.name, From: p.from, Reached: p.reached}
 	if err == nil {
 		err = p.db.Reader().QueryRowContext(late, `SELECT q.argument ->> 'position', c.generation FROM outlog_requests q JOIN outlog_consumers c ON c.name = q.consumer WHERE q.id = ?`, p.ID).
 			Scan(&r.To, &r.Generation)

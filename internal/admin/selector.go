@@ -38,8 +38,8 @@ type States int
 // The states that an action can select.
 const (
 	Dead      States = 1 << iota // no further attempt is planned; also invalid rows
-	Retrying                     // it has failed, and waits for another attempt
-	Rerunning                    // it has failed, and another attempt is running
+	Retrying                     // it has failed, and waits for another attempt; by its id also a delayed event
+	Rerunning                    // it has failed, and another attempt is claimed or waits for its turn
 	postponed                    // it was put back without a failure, and may never have been sent
 )
 
@@ -47,7 +47,7 @@ const (
 type Shown struct {
 	positions map[string][]int64 // by consumer, sorted
 	rows      []string           // sorted
-	// Skipped is how many of the events of a replay were skipped by when, and not delivered.
+	// Skipped is how many of the events of a replay were skipped, and not delivered.
 	Skipped int
 	// Pruned is the time up to which pruning has taken events. It is zero if the period of a replay begins later.
 	Pruned time.Time
@@ -98,11 +98,12 @@ type selected struct {
 	consumer, eventID string
 	position          int64
 	dead              bool
+	delayed           *outbox.Record // the event, if it waits for its time and has not failed
 }
 
 // selection is everything that a selector matched.
 type selection struct {
-	events []selected // by consumer and position
+	events []selected // those of a consumer follow each other, by position
 	rows   []string   // event ids of invalid rows
 }
 
@@ -150,9 +151,14 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 	}
 	for _, e := range events {
 		if s.Shown.hasEvent(e.Consumer, e.Position) {
-			found.events = append(found.events, selected{e.Consumer, e.EventID, e.Position, e.Dead})
+			found.events = append(found.events, selected{consumer: e.Consumer, eventID: e.EventID, position: e.Position, dead: e.Dead})
 		}
 	}
+	delayed, err := s.delayed(ctx, db)
+	if err != nil {
+		return found, err
+	}
+	found.events = append(found.events, delayed...)
 	if s.States&Dead != 0 {
 		rows, err := s.invalidRows(ctx, db)
 		if err != nil {
@@ -197,10 +203,10 @@ func (s Selector) checkKnown(ctx context.Context, db *store.DB) error {
 
 // Preview is what an action would change.
 type Preview struct {
-	Dead, Retrying, Rows int64
-	Blocked              int64       // later events of their aggregates, or later rows, that wait for them
-	First                []Previewed // the first few of the events
-	Shown                *Shown      // makes the action change no others
+	Dead, Retrying, Delayed, Rows int64
+	Blocked                       int64       // later events of their aggregates, or later rows, that wait for them
+	First                         []Previewed // the first few of the events
+	Shown                         *Shown      // makes the action change no others
 }
 
 // Previewed is an event at a consumer.
@@ -213,7 +219,7 @@ type Previewed struct {
 const previewed = 5
 
 // Total returns how many deliveries and rows the action would change.
-func (p Preview) Total() int64 { return p.Dead + p.Retrying + p.Rows }
+func (p Preview) Total() int64 { return p.Dead + p.Retrying + p.Delayed + p.Rows }
 
 // Preview counts what a selector with States matches. Its cost grows with the
 // number of the matched events plus that of the blocked ones.
@@ -230,15 +236,31 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 	}
 	for _, e := range found.events {
 		p.Shown.add(e.consumer, e.position)
-		if e.dead {
+		switch {
+		case e.dead:
 			p.Dead++
-		} else {
+		case e.delayed != nil:
+			p.Delayed++
+		default:
 			p.Retrying++
 		}
 	}
-	failures, err := s.failures(ctx, db.Reader())
-	if err == nil {
-		p.Blocked, err = failures.CountBlocked(ctx, db.Reader())
-	}
+	p.Blocked, err = s.countBlocked(ctx, db.Reader(), found.events)
 	return p, err
+}
+
+// countBlocked counts the events that wait for the selected ones.
+func (s Selector) countBlocked(ctx context.Context, q store.Querier, events []selected) (n int64, err error) {
+	failures, err := s.failures(ctx, q)
+	if err == nil {
+		n, err = failures.CountBlocked(ctx, q)
+	}
+	for _, e := range events {
+		if err == nil && e.delayed != nil {
+			var behind int64
+			behind, _, err = delivery.BlockedBy(ctx, q, e.consumer, e.delayed, 0)
+			n += behind
+		}
+	}
+	return n, err
 }

@@ -73,12 +73,12 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 		return s, err
 	}
 	if s.Relay.Exists() {
-		if err := s.Relay.ReadLag(ctx, q, parked.Relay, s.Relay.Position, now, true); err != nil {
+		if err := readBacklog(ctx, q, &s.Relay.Backlog, parked.Relay, s.Relay.Position, now); err != nil {
 			return s, err
 		}
 	}
 	if s.Upstream != nil {
-		if err := s.Upstream.ReadLag(ctx, q, parked.Upstream, s.Upstream.Position, now, true); err != nil {
+		if err := readBacklog(ctx, q, &s.Upstream.Backlog, parked.Upstream, s.Upstream.Position, now); err != nil {
 			return s, err
 		}
 	}
@@ -117,9 +117,17 @@ func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, e
 	return float64(n) / span.Seconds(), err
 }
 
+// readBacklog completes the backlog of a consumer or relay, whose parked events are counted.
+func readBacklog(ctx context.Context, q store.Querier, b *delivery.Backlog, name string, cursor int64, now time.Time) error {
+	if err := b.ReadLag(ctx, q, name, cursor, now, true); err != nil {
+		return err
+	}
+	return b.ReadBehindLater(ctx, q, name)
+}
+
 // readProgress reads how far the consumer lags, and the ranges that it skipped.
 func readProgress(ctx context.Context, q store.Querier, c *health.Consumer, now time.Time) (err error) {
-	if err := c.ReadLag(ctx, q, c.Name, c.Position, now, true); err != nil {
+	if err := readBacklog(ctx, q, &c.Backlog, c.Name, c.Position, now); err != nil {
 		return err
 	}
 	c.Skipped, err = store.All(ctx, q, func(rows *sql.Rows, r *health.Range) error { return rows.Scan(&r.After, &r.Through, &r.Type) },

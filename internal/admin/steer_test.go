@@ -30,7 +30,7 @@ func (r *rig) failing() {
 }
 
 // TestWhatAnActionSelects: redrive includes retrying events; discard does only by id or when
-// asked to, and never takes a running, blocked or scheduled event.
+// asked to, and takes no event that has not failed. TestOperatorEndsADelay has the exception.
 func TestWhatAnActionSelects(t *testing.T) {
 	t.Parallel()
 	const before = "a/1 dead, b/1 retrying, b/2 blocked, c/1 running, d/1 delayed"
@@ -44,8 +44,7 @@ func TestWhatAnActionSelects(t *testing.T) {
 		{name: "all with retrying", states: admin.Dead | admin.Retrying, n: 2, after: "b/2 retrying, c/1 running, d/1 delayed"},
 		{name: "retrying by id", event: "b/1", n: 1, after: "a/1 dead, b/2 retrying, c/1 running, d/1 delayed"},
 		{name: "blocked", event: "b/2", after: before, why: "mail: waiting for the earlier event"},
-		{name: "running", event: "c/1", after: before, why: "mail: an attempt is running"},
-		{name: "scheduled", event: "d/1", after: before, why: "mail: scheduled for later"},
+		{name: "running", event: "c/1", after: before, why: "mail: its attempt was interrupted"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t)
@@ -57,15 +56,15 @@ func TestWhatAnActionSelects(t *testing.T) {
 			if c.event != "" {
 				s = admin.Selector{EventID: r.id(c.event)}
 			}
-			n, err := admin.Discard(t.Context(), r.op, s, "test order")
+			gone, err := admin.Discard(t.Context(), r.op, s, "test order")
 			require.NoError(t, err)
-			require.Equal(t, c.n, n)
+			require.Equal(t, c.n, gone.Count)
 			require.Equal(t, c.after, r.parked("mail"))
 			if c.why != "" {
 				why, err := admin.WhyUnchanged(t.Context(), r.op, s)
 				require.NoError(t, err)
 				require.Contains(t, why, c.why)
-				n, err = admin.Redrive(t.Context(), r.op, s, "")
+				n, err := admin.Redrive(t.Context(), r.op, s, "")
 				require.NoError(t, err)
 				require.Zero(t, n)
 			}
@@ -81,12 +80,12 @@ func TestGivingUpADeadEventSparesOtherTargets(t *testing.T) {
 	r.park("mail", "a/1 dead")
 	r.park("crm", "a/1 retrying")
 	r.failing()
-	n, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "no address")
+	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "no address")
 	require.NoError(t, err)
-	require.Equal(t, []any{1, "", "a/1 retrying"}, []any{n, r.parked("mail"), r.parked("crm")})
+	require.Equal(t, []any{1, "", "a/1 retrying"}, []any{gone.Count, r.parked("mail"), r.parked("crm")})
 	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{All: true})
 	require.NoError(t, err)
-	require.Contains(t, why, "1 is waiting for a retry; add --failing")
+	require.Contains(t, why, "1 is failing; add --failing")
 
 	resumed, retried, err := admin.Wake(t.Context(), r.op, "crm", "")
 	require.NoError(t, err)
@@ -106,9 +105,9 @@ func TestDiscardWaitsForARunningRetry(t *testing.T) {
 	r.exec(`UPDATE outlog_parked SET state = 'running' WHERE aggregate_id = 'b'`)
 	// The attempt ends in the transaction that gives up the other event, after the discard has seen it running.
 	r.exec(`CREATE TRIGGER attempt_ends AFTER UPDATE OF events ON outlog_attempts BEGIN UPDATE outlog_parked SET state = 'retrying'; END`)
-	n, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true, States: admin.Retrying}, "enough")
+	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true, States: admin.Retrying}, "enough")
 	require.NoError(t, err)
-	require.Equal(t, 2, n)
+	require.Equal(t, 2, gone.Count)
 	require.Equal(t, "2", r.ask(`SELECT group_concat(events) FROM outlog_attempts WHERE event_id = ''`))
 }
 
@@ -137,9 +136,9 @@ func TestActionOnWhatWasShown(t *testing.T) {
 
 	s.Shown = p.Shown
 	for _, want := range []int{shown, 0} {
-		n, err := admin.Discard(parked.WithActor(t.Context(), "ada"), r.op, s, "load test")
+		gone, err := admin.Discard(parked.WithActor(t.Context(), "ada"), r.op, s, "load test")
 		require.NoError(t, err)
-		require.Equal(t, want, n)
+		require.Equal(t, want, gone.Count)
 	}
 	require.Equal(t, "0/1 dead, 1/1 dead, 2/1 dead, 3/1 dead, 4/1 dead, 7/2 retrying, 7/3 blocked", r.parked("mail"))
 	list, err := health.ReadHistory(t.Context(), r.op, 0, 100)
@@ -238,8 +237,9 @@ func TestRandomSteering(t *testing.T) {
 			mu.Unlock()
 			_, err = admin.Redrive(ctx, r.op, s, "")
 		case 1:
-			var n int
-			n, err = admin.Discard(ctx, r.op, s, "enough")
+			var d admin.Discarded
+			d, err = admin.Discard(ctx, r.op, s, "enough")
+			n := d.Count
 			owed[name], done["discard"], reordered[name] = owed[name]-n, done["discard"]+n, reordered[name] || n > 0
 		default:
 			var ok bool
@@ -327,17 +327,17 @@ func TestDiscardSparesEventsThatNeverFailed(t *testing.T) {
 	require.NoError(t, err)
 	p, err := admin.Selector{Consumer: "jobs", States: admin.Retrying | admin.Rerunning}.Preview(ctx, r.op)
 	require.NoError(t, err)
-	n, err := admin.Discard(ctx, r.op, admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "give up what fails")
+	gone, err := admin.Discard(ctx, r.op, admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "give up what fails")
 	require.NoError(t, err)
-	require.Equal(t, []int{3, 3, 3}, []int{len(listed), int(p.Total()), n})
+	require.Equal(t, []int{3, 3, 3}, []int{len(listed), int(p.Total()), gone.Count})
 	require.Equal(t, "returned/1 retrying, postponed/1 retrying, due/1 retrying", r.parked("jobs"))
 
-	_, n, err = admin.Wake(ctx, r.op, "jobs", "")
+	_, n, err := admin.Wake(ctx, r.op, "jobs", "")
 	require.NoError(t, err)
 	require.Equal(t, 2, n)
 	require.Equal(t, "0", r.ask(`SELECT count(*) FROM outlog_parked WHERE next_attempt_at = 1 << 60`))
 
-	n, err = admin.Discard(ctx, r.op, admin.Selector{EventID: r.id("postponed/1")}, "a test order")
+	gone, err = admin.Discard(ctx, r.op, admin.Selector{EventID: r.id("postponed/1")}, "a test order")
 	require.NoError(t, err)
-	require.Equal(t, []any{1, "returned/1 retrying, due/1 retrying"}, []any{n, r.parked("jobs")})
+	require.Equal(t, []any{1, "returned/1 retrying, due/1 retrying"}, []any{gone.Count, r.parked("jobs")})
 }

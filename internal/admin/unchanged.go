@@ -18,7 +18,7 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 	if s.EventID != "" {
 		return whyNotEvent(ctx, db, s)
 	}
-	s.States, s.Shown = Dead|Retrying, nil // no event is dead, or it would have changed
+	s.States, s.Shown = Dead|Retrying|Rerunning, nil // no event is dead, or it would have changed
 	found, err := s.read(ctx, db)
 	switch {
 	case err != nil:
@@ -26,8 +26,8 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 	case len(found.rows) > 0 && len(found.events) == 0:
 		return "--all does not give up invalid rows; use --target " + parked.InvalidRows + " for those", nil
 	case len(found.events) > 0:
-		return fmt.Sprintf("no selected event is dead, but %s for a retry; add --failing to include them",
-			health.Count(int64(len(found.events)), "is waiting", "are waiting")), nil
+		return fmt.Sprintf("no selected event is dead, but %s; add --failing to include them",
+			health.Count(int64(len(found.events)), "is failing", "are failing")), nil
 	case s.Fingerprint != "":
 		return "no event with this error is dead or waiting for a retry; `outlog deliveries --group` shows the errors", nil
 	}
@@ -62,6 +62,10 @@ func whyNotEvent(ctx context.Context, db *store.DB, s Selector) (string, error) 
 // Describe says in a few words what the state of the delivery is.
 func (f *Fate) Describe() string {
 	switch p := f.Parked; {
+	case f.DelayedUntil != nil:
+		return "delayed until " + f.DelayedUntil.Format(time.RFC3339) + " by its not_before header"
+	case f.Overtaken:
+		return "skipped, because a newer event of its aggregate had been sent when its type was added"
 	case p == nil && f.State == "pending" && f.Paused:
 		return "not tried yet, because it is paused"
 	case f.Filtered:
@@ -72,12 +76,12 @@ func (f *Fate) Describe() string {
 		return "waiting for the earlier event " + f.WaitsFor.EventID + " of its aggregate"
 	case f.LeasedUntil != nil:
 		return "a worker holds it until " + f.LeasedUntil.Format(time.RFC3339) + ", or longer if it extends its lease"
+	case f.Interrupted:
+		return "its attempt was interrupted, and the next start repeats it"
 	case p.State == parked.Running:
-		return "an attempt is running; try again when it has ended"
+		return "an attempt is running or about to begin; try again when it has ended"
 	case p.State == parked.Dead:
 		return "dead"
-	case p.LastError == outbox.WaitsForTime:
-		return "scheduled for later by its not_before header"
 	case f.Failing:
 		return "waiting for a retry"
 	}

@@ -53,8 +53,8 @@ type commands struct {
 	History    historyCmd    `cmd:"" group:"See what happens:" help:"List incidents, starts, stops and operators' actions."`
 	Intake     intakeCmd     `cmd:"" group:"See what happens:" help:"List the application's invalid rows."`
 
-	Retry   retryCmd   `cmd:"" group:"Fix deliveries:" help:"Send failing and dead events now. An invalid row is read again."`
-	Discard discardCmd `cmd:"" group:"Fix deliveries:" help:"Give up dead or failing events. The target never gets them, and the later events of their aggregates continue. Events that are only waiting are never given up; \"outlog targets reset\" skips those."`
+	Retry   retryCmd   `cmd:"" group:"Fix deliveries:" help:"Send failing and dead events now. A delayed event is sent if you give its id. An invalid row is read again."`
+	Discard discardCmd `cmd:"" group:"Fix deliveries:" help:"Give up dead or failing events. The target never gets them, and the later events of their aggregates continue. A delayed event is cancelled if you give its id. Other events that are only waiting are never given up; \"outlog targets reset\" skips those."`
 	Resend  resendCmd  `cmd:"" group:"Fix deliveries:" help:"Send delivered events to a target again. They keep their ids. An event that is named by its id may also be one that was given up."`
 	Pause   pauseCmd   `cmd:"" group:"Fix deliveries:" help:"Stop sending to a target. Its events wait, and no request begins after this command has returned."`
 	Resume  resumeCmd  `cmd:"" group:"Fix deliveries:" help:"Continue sending to a target. Its failing events are retried now, at full speed and with fresh credentials."`

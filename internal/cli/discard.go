@@ -17,11 +17,6 @@ type discardCmd struct {
 	Reason  string `required:"" placeholder:"TEXT" help:"Your reason, which is kept with each event."`
 }
 
-// discardedDocument is the output of discard.
-type discardedDocument struct {
-	Discarded int `json:"discarded"`
-}
-
 // Run gives up the selected deliveries.
 func (c *discardCmd) Run(ctx context.Context, out output) error {
 	return c.run(ctx, out, checkOneTarget)
@@ -34,19 +29,24 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context, s admin.Selector) (int, error) {
+	var d admin.Discarded
+	_, err = c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context, s admin.Selector) (_ int, err error) {
 		if c.Failing {
 			s.States = admin.Dead | admin.Retrying
 		}
 		if err := check(ctx, db, s); err != nil {
 			return 0, err
 		}
-		return admin.Discard(ctx, db, s, c.Reason)
+		d, err = admin.Discard(ctx, db, s, c.Reason)
+		return d.Count + len(d.InFlight), err
 	})
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, discardedDocument{n}, "%d discarded\n", n)
+	if len(d.InFlight) > 0 {
+		fmt.Fprintln(c.notes(out).Err, "outlog:", printable(d.InFlightText()))
+	}
+	return c.say(out.Out, d, "%d discarded\n", d.Count)
 }
 
 // checkOneTarget refuses a fingerprint that selects events at several targets. Different receivers

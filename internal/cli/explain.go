@@ -189,7 +189,7 @@ func fateText(x *admin.Explanation, c *admin.Fate, run bool, rate float64) strin
 		}
 		return text
 	case delivery.Skipped:
-		if c.Filtered && run {
+		if (c.Filtered && run) || c.Overtaken {
 			return "not sent: " + c.Describe()
 		} else if run {
 			return "skipped, because a reset passed it or the target's types left it out"
@@ -209,7 +209,11 @@ func waitText(id string, c *admin.Fate, run bool, limit string) string {
 	switch {
 	case c.LeasedUntil != nil:
 		return "running: " + c.Describe() + c.LeaseAdvice(id)
-	case planned && c.Paused && p.LastError != outbox.WaitsForTime:
+	case c.DelayedUntil != nil:
+		return fmt.Sprintf("%s, %s; %s", outbox.WaitsForTime, stamp(*c.DelayedUntil), delayedAdvice(id, c.Name))
+	case c.Interrupted:
+		return "waiting: " + c.Describe()
+	case planned && c.Paused:
 		return fmt.Sprintf("waiting, because %s is paused; `outlog resume %s` continues", c.Name, shellWord(c.Name))
 	case planned && c.Failing && p.NextAttemptAt.Before(time.Now()):
 		return "failing, and its retry is due; " + cmp.Or(limit, "`outlog status` shows whether deliveries are stopped or stalled")
@@ -258,12 +262,12 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 		w := trouble.WaitsFor
 		return strings.TrimSuffix(fmt.Sprintf("waits for %s at position %d: %s", w.EventID, w.Position, retry.FirstLine(trouble.Why)), ": ")
 	case p.State == "running":
-		return "running: an attempt has begun, and has no result yet"
+		return "running: an attempt has begun or is about to, and has no result yet"
 	case p.State == "dead":
 		here := shellWord(id) + " --target " + shellWord(place) // elsewhere it may be dead for another reason
 		return fmt.Sprintf("dead at attempt %d; `outlog retry %s` tries again, `outlog discard %s --reason TEXT` gives it up", p.Attempts, here, here)
 	case p.State == "delayed" && p.LastError == outbox.WaitsForTime && p.NextAttemptAt != nil:
-		return fmt.Sprintf("%s, %s", p.LastError, stamp(*p.NextAttemptAt))
+		return fmt.Sprintf("%s, %s; %s", p.LastError, stamp(*p.NextAttemptAt), delayedAdvice(id, place))
 	case p.NextAttemptAt != nil && p.NextAttemptAt.Before(time.Now()):
 		return "waiting for its turn; `outlog status` shows whether deliveries are stalled"
 	case p.NextAttemptAt != nil && p.Attempts == 0:
@@ -274,6 +278,12 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 	default:
 		return p.State + ": " + retry.FirstLine(p.LastError)
 	}
+}
+
+// delayedAdvice names the commands that end the wait of a delayed event.
+func delayedAdvice(id, place string) string {
+	here := shellWord(id) + " --target " + shellWord(place)
+	return fmt.Sprintf("`outlog retry %s` sends it now, `outlog discard %s --reason TEXT` cancels it", here, here)
 }
 
 func printLinks(t io.Writer, what string, links []admin.Link) {

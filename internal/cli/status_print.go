@@ -242,6 +242,10 @@ func (d *statusDocument) printReasons(w io.Writer) error {
 		if r.LaterFrom != nil {
 			fmt.Fprintf(t, "\n%s: %s delayed until their time, the first until %s\n", r.name, health.Number(r.Later), second(*r.LaterFrom))
 		}
+		if b := r.BehindLater; b != nil {
+			fmt.Fprintf(t, "%s: %s behind a delayed event of the same aggregate, until %s; %s\n", r.name, health.Count(b.Events, "event waits", "events wait"), second(b.Until),
+				inDir(fmt.Sprintf("`outlog retry %[1]s` sends that one now, `outlog discard %[1]s --reason TEXT` cancels it", shellWord(b.EventID)), d.Dir))
+		}
 	}
 	return t.Flush()
 }

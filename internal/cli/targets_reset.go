@@ -18,7 +18,7 @@ import (
 
 type resetCmd struct {
 	oneTarget
-	To            resetPosition `required:"" placeholder:"POSITION" help:"beginning, now, or the position after which to continue."`
+	To            resetPosition `required:"" placeholder:"POSITION" help:"beginning, now, or the position after which to continue. now skips the events that are in the log when you run the command."`
 	Reason        string        `placeholder:"TEXT" help:"Your reason, for the history."`
 	Force         bool          `help:"Reset even a Go consumer that appends events."`
 	KeepDiscarded bool          `help:"Do not send the events that were given up."`
@@ -72,8 +72,8 @@ func (c *resetCmd) Run(ctx context.Context, out output) error {
 	if r.To >= r.From {
 		leftOut = "; " + health.Count(r.Skipped, "undelivered event was", "undelivered events were") + " skipped"
 	}
-	if r.To < r.From {
-		leftOut = fmt.Sprintf("; it gets the events at positions %d to %d again", r.To+1, r.From)
+	if c.To != "now" && r.To < r.Reached {
+		leftOut += fmt.Sprintf("; it gets the events at positions %d to %d again", r.To+1, r.Reached)
 	}
 	return c.say(out.Out, r, "%s continues after position %d; it was at %d%s\n", r.Consumer, r.To, r.From, leftOut)
 }

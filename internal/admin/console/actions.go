@@ -7,8 +7,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"time"
 
@@ -31,6 +33,7 @@ type action struct {
 	Group        string // or all with this fingerprint; neither: all of the consumer
 	State        string // "dead" or "failing"; "": the action's default
 	To           string // reset: beginning, now or a position; accept: the number of deletions
+	Head         string // reset: the log's head when the effect was shown
 	Since, Until string // replay
 	// Filters is the query of the list of all deliveries, if the action comes from there. Without
 	// Consumer, it is then for all consumers.
@@ -92,7 +95,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
 	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
-	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: field("state"), To: field("to"), Since: field("since"), Until: field("until"), Filters: field("filters"),
+	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: field("state"), To: field("to"), Head: field("head"), Since: field("since"), Until: field("until"), Filters: field("filters"),
 		Payload: field("payload"), Reason: strings.TrimSpace(field("reason")), Back: field("back"), Ticket: field("shown"), kind: kindOf(r.Context())}
 	user := cmp.Or(web.Caller(r), "console")
 	ctx, db := parked.WithActor(r.Context(), user), c.node.Store()
@@ -177,8 +180,7 @@ func (a action) run(ctx context.Context, db *store.DB) (result, error) {
 		n, err := admin.Redrive(ctx, db, a.selector(), a.Reason)
 		return a.changed(ctx, db, n, "Retrying %s now.", err)
 	case "discard":
-		n, err := admin.Discard(ctx, db, a.selector(), a.Reason)
-		return a.changed(ctx, db, n, "Gave up %s.", err)
+		return a.discard(ctx, db)
 	case "correct":
 		ok, err := admin.Correct(ctx, db, a.Event, a.Consumer, compact(a.Payload), a.Reason)
 		return a.changed(ctx, db, oneIf(ok), "Retrying %s with the corrected payload.", err)
@@ -210,6 +212,14 @@ func (a action) run(ctx context.Context, db *store.DB) (result, error) {
 		return a.runOnTable(ctx, db)
 	}
 	return a.reset(ctx, db)
+}
+
+func (a action) discard(ctx context.Context, db *store.DB) (result, error) {
+	d, err := admin.Discard(ctx, db, a.selector(), a.Reason)
+	if err != nil || len(d.InFlight) == 0 {
+		return a.changed(ctx, db, d.Count, "Gave up %s.", err)
+	}
+	return result{fmt.Sprintf("Gave up %s. %s", a.things(int64(d.Count)), d.InFlightText()), "warn"}, nil
 }
 
 func oneIf(ok bool) int {
@@ -267,7 +277,15 @@ const resetWithin = 20 * time.Second
 func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
 	ctx, cancel := context.WithTimeout(ctx, resetWithin)
 	defer cancel()
-	r, err := admin.Reset(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: a.Reason})
+	head, err := strconv.ParseInt(a.Head, 10, 64)
+	if err != nil { // nothing was shown
+		head = math.MaxInt64
+	}
+	p, err := admin.RequestResetAsOf(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: a.Reason}, head)
+	if err != nil {
+		return result{}, err
+	}
+	r, err := p.Wait(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("nothing changed: no running program has %s, or it is busy: %w", a.Consumer, err)
 	}

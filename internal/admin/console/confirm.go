@@ -120,6 +120,8 @@ func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
 		a.Question, a.Means = "Retry "+things+" now?", "Each is sent to its "+a.kind+" again, in order."
 	case a.Consumer == "":
 		a.Question, a.Means = "Give up "+things+"?", "No further attempt is made for them."
+	case a.Do == "redrive" && p.Delayed > 0:
+		a.Question, a.Means = "Send this event now?", a.Consumer+" will get it before its not_before time, but after the earlier events of its aggregate."
 	case a.Do == "redrive":
 		a.Question, a.Means = "Retry "+things+" now?", a.Consumer+" will get "+things+" again, in order."
 	default:
@@ -148,17 +150,17 @@ func (a action) currentPayload(ctx context.Context, db *store.DB) (string, error
 	return text(now), nil
 }
 
-// resetMeans describes a reset, and replaces "now" by the position that it has counted up to.
+// resetMeans describes a reset, and notes the position that it has counted up to.
 func (a *action) resetMeans(ctx context.Context, db *store.DB) (string, error) {
 	var head, to int64
 	err := db.Reader().QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)), pruned_through FROM outlog_meta`).Scan(&head, &to)
 	if err != nil {
 		return "", err
 	}
+	a.Head = strconv.FormatInt(head, 10)
 	if a.To == "now" {
-		a.To = strconv.FormatInt(head, 10)
-	}
-	if a.To != "beginning" {
+		to = head
+	} else if a.To != "beginning" {
 		if to, err = strconv.ParseInt(a.To, 10, 64); err != nil || to < 0 || to > head {
 			return "", web.Refuse("to", fmt.Sprintf("must be beginning, now or a position up to %d", head))
 		}

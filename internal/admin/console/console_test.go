@@ -151,3 +151,35 @@ func TestForeignPageCannotAct(t *testing.T) {
 	pages.ServeHTTP(w, r)
 	require.Equal(t, 403, w.Code)
 }
+
+// TestDelayedEventHasBothButtons: the pages that show a delayed event can send it now or give it up, and
+// the target's page says that others wait for it.
+func TestDelayedEventHasBothButtons(t *testing.T) {
+	n, pages, _, fixed := shop(t)
+	close(fixed)
+	var added []outbox.Appended
+	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) (err error) {
+		e := outbox.Event{AggregateType: "user", AggregateID: "1", Type: "Placed", Data: "tea"}
+		later := e
+		later.NotBefore = time.Now().Add(time.Hour)
+		added, err = n.Append(t.Context(), tx, later, later, e)
+		return err
+	}))
+	require.ErrorIs(t, n.WaitApplied(testkit.Limited(t), "stock & co", added[2].Position), consumer.ErrParked)
+	for _, page := range []string{"event/" + added[0].ID, "event/" + added[1].ID, "consumer/stock%20&%20co?state=waiting", "deliveries?state=waiting"} {
+		_, body := get(t, pages, "/status/"+page)
+		require.Contains(t, body, `value="redrive">Send now…</button> <button name="do" value="discard">Give up…`, page)
+	}
+	_, body := get(t, pages, "/status/consumer/stock%20&%20co")
+	require.Contains(t, body, "2 events wait")
+
+	for i, do := range []string{"discard", "redrive"} {
+		form := url.Values{"do": {do}, "consumer": {"stock & co"}, "event": {added[i].ID}, "reason": {"paid"}}
+		require.Contains(t, post(pages, form).Body.String(), []string{"2 later events", "Send this event now?"}[i])
+		form.Set("confirm", "yes")
+		require.Equal(t, 303, post(pages, form).Code)
+	}
+	for errors.Is(n.WaitApplied(testkit.Limited(t), "stock & co", added[2].Position), consumer.ErrParked) {
+		time.Sleep(time.Millisecond)
+	}
+}

@@ -36,10 +36,37 @@ type Backlog struct {
 	// the earliest of those times.
 	Later     int64      `json:"later,omitempty"`
 	LaterFrom *time.Time `json:"later_from,omitempty"`
+	// BehindLater describes the events that wait behind those, or is nil if none does. ReadBehindLater sets it.
+	BehindLater *BehindLater `json:"behind_later,omitempty"`
 	// Retried is the event that has been failing the longest, nil if there is none.
 	Retried *Failed `json:"-"`
 	// Passed counts the events after the cursor that are finished or parked. ReadLag sets it.
 	Passed int64 `json:"-"`
+}
+
+// BehindLater describes the events that wait behind a delayed event of their aggregate.
+type BehindLater struct {
+	Events  int64     `json:"events"`   // up to CountLimit+1
+	Until   time.Time `json:"until"`    // when the last of those delayed events is due
+	EventID string    `json:"event_id"` // of that one
+}
+
+// ReadBehindLater adds BehindLater to what ReadParked has counted. It costs a look-up for each delayed event.
+func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer string) error {
+	if b.Later == 0 || b.Later == b.Parked {
+		return nil
+	}
+	var behind BehindLater
+	var until int64
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT count(*), max(next_attempt_at), event_id FROM (SELECT d.next_attempt_at, d.event_id
+			FROM (SELECT * `+inState+`) d CROSS JOIN outlog_parked k INDEXED BY outlog_parked_aggregate
+			ON k.aggregate_id = d.aggregate_id AND k.aggregate_type = d.aggregate_type AND k.consumer = ?1 AND k.state = 'blocked' AND k.position > d.position
+			WHERE d.last_error = ?4 LIMIT ?3) HAVING count(*) > 0`, consumer, parked.Delayed, CountLimit+1, outbox.WaitsForTime), &behind.Events, &until, &behind.EventID)
+	if found {
+		behind.Until = instant(until)
+		b.BehindLater = &behind
+	}
+	return err
 }
 
 // Failed is an event that failed and was not applied yet.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -98,4 +99,12 @@ func Recalled(ctx context.Context, q store.Querier, target, reason string) (map[
 	}, `SELECT k.event_id, h.at FROM outlog_parked k CROSS JOIN outlog_attempts h ON h.consumer = k.consumer AND h.event_id = k.event_id
 		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1 ORDER BY h.id`, target, reason)
 	return asked, err
+}
+
+// IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at a
+// position. A relay counts only if it has parked the event. It requires records.
+func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (is bool, err error) {
+	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromLog+`o.position = ?2 AND `+isUnread+`) OR EXISTS (SELECT 1 FROM outlog_parked
+		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outbox WHERE position = ?2) AND (`+parked.IsUntried+`) IS TRUE)`, name, position).Scan(&is)
+	return is, err
 }

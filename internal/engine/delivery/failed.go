@@ -19,8 +19,9 @@ type Failures struct {
 	Filter    Filter // it requires records, unless it is zero
 }
 
-// IsRerunning selects failing events whose retry is running. It requires records.
-const IsRerunning = `state = 'running' AND failing_since > 0`
+// IsRerunning selects failing events whose retry is claimed, or waits for a resent event of their
+// aggregate. It requires records.
+const IsRerunning = `failing_since > 0 AND +state IN ('running', 'blocked')`
 
 // where returns the selection as a condition on outlog_parked for args.
 func (s Failures) where() string {

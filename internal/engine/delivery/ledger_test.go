@@ -108,9 +108,9 @@ func (h *history) step() {
 	case in(delivery.Waiting, delivery.Failing)(e) && (e.state == delivery.Waiting || n < 30):
 		h.attempt(e)
 	case in(delivery.Failing, delivery.Dead)(e):
-		given, err := admin.Discard(h.t.Context(), h.db, admin.Selector{EventID: e.EventID}, "test")
+		gone, err := admin.Discard(h.t.Context(), h.db, admin.Selector{EventID: e.EventID}, "test")
 		require.NoError(h.t, err)
-		require.Equal(h.t, 1, given)
+		require.Equal(h.t, 1, gone.Count)
 		e.state = delivery.GivenUp
 	case n < 25:
 		sent, err := admin.Resend(h.t.Context(), h.db, "crm", e.EventID, "")

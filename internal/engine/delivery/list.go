@@ -70,7 +70,7 @@ var deliveryQueries = map[string]string{
 // deliveredWithoutResponses is for consumers that apply events in the database, and for
 // deliveries of earlier versions.
 var deliveredWithoutResponses = `SELECT ` + eventColumns + `, '', 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), NULL, -o.created_at` +
-	fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + isFiltered + ` AND ` + matches("0") + ` ORDER BY o.position DESC` + onePage
+	fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + wasNotSent + ` AND ` + matches("0") + ` ORDER BY o.position DESC` + onePage
 
 // List returns the page: delivered events newest first, all others oldest first.
 func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
@@ -121,17 +121,17 @@ func (d Delivery) Scheduled() bool {
 	return d.Parked == parked.Delayed && d.Answer == outbox.WaitsForTime
 }
 
-// Offered is an event that was delivered, or skipped by when.
+// Offered is an event that was delivered, skipped by when, or overtaken.
 type Offered struct {
 	Position int64
-	Filtered bool // it was skipped
+	Skipped  bool // it was not delivered
 }
 
 // ListOffered returns those of a consumer's events at the positions from first and below beyond
 // that were appended in a period, given in microseconds. It requires records.
 func ListOffered(ctx context.Context, q store.Querier, name string, first, beyond, since, until int64) ([]Offered, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Filtered) },
-		`SELECT o.position, `+isFiltered+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+` ORDER BY o.position`,
+	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) },
+		`SELECT o.position, `+wasNotSent+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+` ORDER BY o.position`,
 		name, first, beyond, since, until)
 }
 
@@ -155,6 +155,15 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
 		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsPassed, name).Scan(&n)
 	return n, err
+}
+
+// CountOvertaken counts a consumer's overtaken events after a position (see Outcome.Overtaken), and
+// returns when the earliest was appended.
+func CountOvertaken(ctx context.Context, q store.Querier, name string, after int64) (n int64, since time.Time, err error) {
+	var at int64
+	err = q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(o.created_at), 0)`+fromLog+`o.position > ?2 AND o.position <= c.ahead_through AND `+isOvertaken,
+		name, after).Scan(&n, &at)
+	return n, instant(at), err
 }
 
 // CountReset returns how many events a reset to a position would skip, and how many it would

@@ -48,6 +48,8 @@ type Outcome struct {
 	Is string
 	// Filtered says that the target's when did not accept the event.
 	Filtered bool
+	// Overtaken says that its type was added after a newer event of its aggregate had been sent.
+	Overtaken bool
 }
 
 // unparked has the state for each state of a consumer.Outcome without a parked row.
@@ -68,7 +70,7 @@ func Outcomes(ctx context.Context, q store.Querier, eventID string, position int
 func (o *Outcome) refine(ctx context.Context, q store.Querier, eventID string) error {
 	switch {
 	case o.Is == Skipped:
-		return q.QueryRowContext(ctx, `SELECT `+isFiltered+` FROM (SELECT ?2 AS event_id) o`, o.Name, eventID).Scan(&o.Filtered)
+		return q.QueryRowContext(ctx, `SELECT `+isFiltered+`, `+isOvertaken+` FROM (SELECT ?2 AS event_id) o`, o.Name, eventID).Scan(&o.Filtered, &o.Overtaken)
 	case o.Parked == nil:
 		return nil
 	case o.Parked.State == parked.Dead:
@@ -94,8 +96,10 @@ func isFailing(records bool) string {
 
 // Conditions on the event o of the log, for consumer ?1.
 const (
-	isFiltered = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
-	inSkip     = `(s.type IN ('', o.type) OR o.type GLOB s.type) AND o.position > s.after_position AND o.position <= s.through_position`
+	isFiltered  = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
+	isOvertaken = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = ` + parked.Overtaken + `) > 0`
+	wasNotSent  = `(` + isFiltered + ` OR ` + isOvertaken + `)`
+	inSkip      = `(s.type IN ('', o.type) OR o.type GLOB s.type) AND o.position > s.after_position AND o.position <= s.through_position`
 
 	// WasHandled holds if a handler has succeeded for the event, as far as the inbox remembers.
 	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded
@@ -108,7 +112,7 @@ var (
 	takes = consumer.Takes("o.type", "c.types")
 	// isUnread holds for a waiting event that has no parked row.
 	isUnread = `o.position > c.position AND ` + takes + ` AND NOT ` + parked.IsPassed
-	// wasOffered holds for an event that was delivered, or skipped by when. An inbox row proves
+	// wasOffered holds for an event that was delivered, skipped by when, or overtaken. An inbox row proves
 	// that, also after the cursor and inside a skipped range. It requires records.
 	wasOffered = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through) AND ` + takes + `
 		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsPassed + `

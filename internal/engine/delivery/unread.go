@@ -124,7 +124,7 @@ func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64)
 	var n Recent
 	r, err := readerAt(ctx, q, name, cursor)
 	if err == nil {
-		err = q.QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE i.applied_at <> 0), count(*) FILTER (WHERE i.applied_at = 0)
+		err = q.QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE i.applied_at NOT IN (0, `+parked.Overtaken+`)), count(*) FILTER (WHERE i.applied_at = 0)
 			FROM (SELECT * FROM (SELECT event_id FROM outbox WHERE position <= ?2 ORDER BY position DESC LIMIT ?4)
 				UNION ALL SELECT * FROM (SELECT event_id FROM outbox WHERE position > ?2 AND position <= ?3 ORDER BY position LIMIT ?4)) o
 			CROSS JOIN outlog_inbox i ON i.consumer = ?1 AND i.event_id = o.event_id WHERE NOT `+parked.IsDiscarded, name, cursor, r.ahead, CountLimit).Scan(&n.Delivered, &n.Skipped)

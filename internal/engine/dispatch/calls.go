@@ -53,6 +53,16 @@ func (w *window) eachCall(yield func(*call) bool) {
 	}
 }
 
+// inFlight returns the ids of the events in flight.
+func (w *window) inFlight() (ids []string) {
+	for c := range w.eachCall {
+		for _, e := range c.entries {
+			ids = append(ids, e.EventID)
+		}
+	}
+	return ids
+}
+
 // rateInterval returns the time that an attempt takes from the rate.
 func (w *window) rateInterval() time.Duration {
 	if w.Rate == 0 {
@@ -254,11 +264,11 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 	probed := w.pace.Probing()
 	switch {
 	case r.Verdict == Unsent, r.Shared && c.number != w.started:
-		for i, e := range c.entries {
-			if r.Shared && len(w.alone) < maxAlone {
-				w.alone[e.EventID] = true
-			}
-			w.release(c.lines[i])
+		if r.Shared {
+			w.isolate(c)
+		}
+		for _, l := range c.lines {
+			w.release(l)
 		}
 	case r.OK():
 		o = w.succeed(now, c, r, n)
@@ -279,6 +289,17 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		w.releaseClaimed()
 	}
 	return o
+}
+
+// isolate has each event of a call sent alone from now on. A full set starts over, because it cannot
+// know which of its events have died or were discarded. The others return with their next failure.
+func (w *window) isolate(c *call) {
+	if len(w.alone) >= maxAlone {
+		clear(w.alone)
+	}
+	for _, e := range c.entries {
+		w.alone[e.EventID] = true
+	}
 }
 
 // releaseClaimed leaves the stored lines that are ready to their rows.

@@ -123,7 +123,7 @@ func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 			err = d.putBackOrphans(ctx, tx)
 		}
 		if p.claimed, p.resumed, p.oldest = nil, 0, false; err == nil {
-			err = d.claim(ctx, tx, p, row.Paused)
+			err = d.claim(ctx, tx, p, row.Held)
 		}
 		if err != nil {
 			return err
@@ -157,25 +157,12 @@ func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 // storeChanges writes what the window has decided.
 func (d *Dispatcher) storeChanges(ctx context.Context, tx *store.Tx, p *checkpoint) error {
 	q := d.o.Queue
-	var sent, skipped []int64
-	var rows []string
-	for _, e := range p.done {
-		if e.skipped {
-			skipped = append(skipped, e.position)
-		} else {
-			sent = append(sent, e.position)
-		}
-		if e.stored {
-			rows = append(rows, e.eventID)
-		}
-	}
 	err := q.ParkBehind(ctx, tx, p.blocked)
 	for i := 0; err == nil && i < len(p.delayed); i++ {
-		e := p.delayed[i]
-		err = q.Park(ctx, tx, &e.Record, parked.Wait{State: parked.Delayed, For: max(e.Wait(tx.Now()), 0), Reason: outbox.WaitsForTime})
+		err = q.ParkForTime(ctx, tx, &p.delayed[i].Record)
 	}
 	if err == nil {
-		err = errors.Join(q.Finish(ctx, tx, sent, skipped, rows), q.Release(ctx, tx, p.released), q.Reserve(ctx, tx, p.changes.reserved))
+		err = errors.Join(finish(ctx, tx, q, p.done), q.Release(ctx, tx, p.released), q.Reserve(ctx, tx, p.changes.reserved))
 	}
 	for i := 0; err == nil && i < len(p.failed); i++ {
 		if err = p.policy.Record(ctx, tx, q, d.o.Logger, p.failed[i]); err == nil && p.failed[i].Counts() {
@@ -186,6 +173,23 @@ func (d *Dispatcher) storeChanges(ctx context.Context, tx *store.Tx, p *checkpoi
 		_, err = q.Next(ctx, tx, p.changes.lines[i])
 	}
 	return err
+}
+
+// finish stores that events are finished.
+func finish(ctx context.Context, tx *store.Tx, q parked.Queue, events []done) error {
+	var sent, skipped []int64
+	var rows []string
+	for _, e := range events {
+		if e.skipped {
+			skipped = append(skipped, e.position)
+		} else {
+			sent = append(sent, e.position)
+		}
+		if e.stored {
+			rows = append(rows, e.eventID)
+		}
+	}
+	return q.Finish(ctx, tx, sent, skipped, rows)
 }
 
 // putBackOrphans makes the running rows due that belong to no line.
@@ -228,7 +232,7 @@ func (d *Dispatcher) committed(p *checkpoint) {
 		d.setDue(p.row)
 	})
 	d.row.Position, d.row.Ahead, d.row.AnyParked, d.row.Checkpoint = moved, p.row.Ahead, p.row.AnyParked, p.number
-	if p.row.Paused != d.row.Paused || p.row.Late != d.row.Late || d.o.Follows && moved != p.cursor {
+	if p.row.Held != d.row.Held || p.row.Late != d.row.Late || d.o.Follows && moved != p.cursor {
 		d.stale.Store(true)
 		d.nudge()
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // claim marks the rows as running that a checkpoint has asked for, and loads their events.
-func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, paused bool) error {
+func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, held bool) error {
 	q, bytes := d.o.Queue, p.bytes
 	take := func(items []parked.Item, err error) error {
 		for i := 0; err == nil && i < len(items) && bytes > 0; i++ {
@@ -27,7 +27,7 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 		}
 	}
 	left := func() int { return p.claims.lines - (len(p.claimed) - p.resumed) }
-	if p.resumed, bytes = len(p.claimed), p.bytes; paused || left() <= 0 {
+	if p.resumed, bytes = len(p.claimed), p.bytes; held || left() <= 0 {
 		return nil
 	}
 	for i := 0; i < len(p.first) && left() > 0; i++ {
@@ -60,12 +60,19 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 // claimLine returns a due event and those that wait only for it, or none if it is not its turn.
 func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint, it *parked.Item, bytes *int) (events []Event, err error) {
 	most := p.fits(p.claimed, &Event{Attempts: it.Attempts, FailedAt: it.FailedAt})
-	q, free := d.o.Queue, most > 0 && (it.State == parked.Retrying || it.State == parked.Delayed)
-	if d.locked(func() { free = free && d.w.yield(it.Aggregate()) }); !free {
+	if most <= 0 || (it.State != parked.Retrying && it.State != parked.Delayed) {
 		return nil, nil
 	}
+	// A row that cannot be claimed must not stay due, or checkpoints would follow each other without a
+	// pause. So it is blocked first. If only the window has what goes first, the next checkpoint stores that.
+	q := d.o.Queue
 	if blocked, err := q.Block(ctx, tx, &it.Record); err != nil || blocked {
 		return nil, err
+	}
+	var free bool
+	d.locked(func() { free = d.w.yield(it.Aggregate()) })
+	if !free {
+		return nil, nil
 	}
 	if it.Missing {
 		return nil, p.policy.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
@@ -78,8 +85,12 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if err := q.Load(ctx, tx, &it.Record); err != nil {
 		return nil, err
 	}
-	if wait := it.Wait(tx.Now()); wait > 0 { // released early, or the clock was set back
-		return nil, q.Postpone(ctx, tx, &it.Record, parked.Wait{State: parked.Delayed, For: wait, Reason: outbox.WaitsForTime})
+	left, err := q.TimeLeft(ctx, tx, &it.Record, tx.Now())
+	if err != nil {
+		return nil, err
+	}
+	if left > 0 { // released early, or the clock was set back
+		return nil, q.Postpone(ctx, tx, &it.Record, parked.ForTime(left))
 	}
 	events, *bytes = []Event{{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt}}, *bytes-sizeOf(&it.Record)
 	if most > 1 && *bytes > 0 {

@@ -30,9 +30,9 @@ type Options struct {
 	RowFirst bool
 	// Drops says that a parked event is finished if its type is no longer wanted, unless it was redriven.
 	Drops bool
-	// Configure stores the types and SkipDead of settings before their first use. It returns whether
-	// they include an event type.
-	Configure func(context.Context, *Settings) (takes func(eventType string) bool, err error)
+	// Configure stores the types and SkipDead of settings before their first use. It gets the ids of the
+	// events in flight, and returns whether the settings include an event type.
+	Configure func(ctx context.Context, s *Settings, inFlight []string) (takes func(eventType string) bool, err error)
 	// Stored is called when a checkpoint has committed, or the consumer's row has changed.
 	Stored func(Progress)
 	// Hook is called at the points where tests inject faults.
@@ -65,25 +65,24 @@ type Dispatcher struct {
 	leased     []string    // of Settings.Leased, not claimed yet
 	pending    *checkpoint // taken, and not known to be stored
 	orphans    bool        // rows may say running that the window does not have
-	searched   int64       // up to here, the log has only events of the aggregates that crowd the window
+	beyond     beyond      // what is known of the log after a full window
 	retryAt    time.Time   // before then, by the store's clock, no due row can be claimed
 
 	stale    atomic.Bool  // the consumer's row is known to have changed
 	trouble  retry.Outage // of the database
-	checked  atomic.Int64 // when a call last read that the consumer is not paused, since began
+	checked  atomic.Int64 // when a call last read that the consumer is not held, since began
 	began    time.Time
 	uncalled atomic.Int64 // calls that have started and not reached their sender
 	limits   atomic.Pointer[Limits]
 
-	mu          sync.Mutex
-	w           *window
-	tail        tail
-	paused      bool
-	stop        <-chan struct{} // of Run
-	stopping    bool
-	suspensions int           // callers of Suspend
-	wakesAt     time.Time     // when Run looks again by itself; zero during its turn
-	idle        chan struct{} // closed when nothing is in flight or unstored, if a caller waits for that
+	mu       sync.Mutex
+	w        *window
+	tail     tail
+	held     bool            // see parked.Queue.Held
+	stop     <-chan struct{} // of Run
+	stopping bool
+	wakesAt  time.Time     // when Run looks again by itself; zero during its turn
+	idle     chan struct{} // closed when nothing is in flight or unstored, if a caller waits for that
 }
 
 // New returns a dispatcher. It does no I/O.
@@ -227,26 +226,30 @@ func (d *Dispatcher) sync() {
 		d.w.configure(s)
 		d.nudge()
 	}
-	d.w.halt(d.paused || d.stopping || d.suspensions > 0 || s.Stopped || s != d.configured)
+	d.w.halt(d.held || d.stopping || s.Stopped || s != d.configured)
 	d.w.more = d.w.more && d.o.Follows
 }
 
 // configure stores new settings, once the calls under the old ones have rows.
 func (d *Dispatcher) configure(ctx context.Context) error {
 	var s *Settings
+	var inFlight []string
 	d.locked(func() {
-		if !d.w.dirty() && !d.stopping {
-			s = d.w.Settings
+		if d.w.Settings != d.configured && !d.w.dirty() && !d.stopping {
+			s, inFlight = d.w.Settings, d.w.inFlight()
 		}
 	})
-	if s == nil || s == d.configured {
+	if s == nil {
 		return nil
 	}
-	takes, err := d.o.Configure(ctx, s)
+	takes, err := d.o.Configure(ctx, s, inFlight)
 	if err != nil {
 		return err
 	}
-	if d.takes, d.o.Queue.SkipDead = takes, s.SkipDead; s.Leased != nil {
+	d.takes = takes
+	d.o.Queue.SkipDead = s.SkipDead
+	d.beyond = beyond{}
+	if s.Leased != nil {
 		d.leased = s.Leased()
 	}
 	d.locked(func() { d.configured, d.w.urgent = s, len(d.leased) > 0 })
@@ -262,12 +265,13 @@ func (d *Dispatcher) room() int {
 	return d.w.Room() - uncalled
 }
 
-// Suspend stops new calls, and waits at most for limit until those in flight have ended and are stored.
-// It reports whether they have. The caller must call resume in either case.
-func (d *Dispatcher) Suspend(ctx context.Context, limit time.Duration) (resume func(), ok bool) {
+// AwaitIdle waits at most for limit until the calls in flight have ended and are stored, and reports
+// whether they have. Call it while the consumer is held (see parked.Queue.Held), so that no others begin.
+func (d *Dispatcher) AwaitIdle(ctx context.Context, limit time.Duration) bool {
+	d.stale.Store(true)
 	var idle chan struct{}
 	d.locked(func() {
-		if d.suspensions++; d.idle == nil {
+		if d.idle == nil {
 			d.idle = make(chan struct{})
 		}
 		idle = d.idle
@@ -275,15 +279,11 @@ func (d *Dispatcher) Suspend(ctx context.Context, limit time.Duration) (resume f
 	d.nudge()
 	select {
 	case <-idle:
-		ok = true
+		return true
 	case <-time.After(limit):
 	case <-ctx.Done():
 	}
-	return func() {
-		d.stale.Store(true)
-		d.locked(func() { d.suspensions-- })
-		d.nudge()
-	}, ok
+	return false
 }
 
 // cutOff ends the calls in flight when the drain time is over, and reports whether it is worth

@@ -3,7 +3,6 @@ package dispatch
 import (
 	"context"
 	"database/sql/driver"
-	"maps"
 	"slices"
 
 	"outlog/internal/engine/parked"
@@ -16,9 +15,6 @@ const pageRows = 512
 // refresh takes over what others have done to the consumer's row and its parked events.
 func (d *Dispatcher) refresh(ctx context.Context) error {
 	row, err := d.o.Queue.Cursor(ctx, d.o.DB)
-	if err == nil && d.row.Generation == 0 && row.Generation != 0 {
-		row, err = d.recover(ctx, row)
-	}
 	if err != nil {
 		return err
 	}
@@ -30,18 +26,23 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 		case row.Generation != before.Generation:
 			w.reset(row.Position)
 			d.tail.begin(row)
-			d.orphans, d.searched = before.Generation != 0, 0
+			d.orphans = before.Generation != 0
+			d.beyond = beyond{}
 		case d.o.Follows && (row.Position != w.cursor || row.Late != before.Late): // a mirror's log also grows below its end
 			w.cursor = row.Position
 			w.rewind(row.Position)
+			d.beyond = beyond{}
 		}
-		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || before.Paused && !row.Paused {
+		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || before.Held && !row.Held {
 			w.pace.Release()
 			if resumed := d.o.Target.Settings().Resumed; resumed != nil && before.Generation != 0 {
 				resumed()
 			}
 		}
-		d.paused = row.Paused || row.Generation == 0
+		if row.AskedBackUntil != before.AskedBackUntil && row.AskedBackUntil > d.o.DB.Now().UnixMicro() {
+			w.releaseClaimed()
+		}
+		d.held = row.Held || row.Generation == 0
 		d.setDue(row)
 	})
 	if row.Position != before.Position || row.Generation != before.Generation {
@@ -57,36 +58,24 @@ func (d *Dispatcher) setDue(row parked.Cursor) {
 	}
 }
 
-// recover stores the successes in the tail of an earlier run, and returns the row after that.
-func (d *Dispatcher) recover(ctx context.Context, row parked.Cursor) (parked.Cursor, error) {
-	d.tail.begin(row)
-	c, err := d.tail.replay(ctx, d.o.DB)
-	if c.cursor = row.Position; err == nil && len(c.done) > 0 {
-		p := &checkpoint{changes: c, number: d.tail.number, from: row}
-		err = d.store(ctx, p)
-		row = p.row
-	}
-	if err == nil {
-		_ = d.tail.remove() // if the file cannot be written either, tailed reports that
-	}
-	return row, err
-}
-
 // read adds the next page of the log to the window, if that has room.
 func (d *Dispatcher) read(ctx context.Context) error {
 	var after int64
 	var rows, bytes, epoch int
-	var crowd []outbox.Aggregate
+	var crowded bool
 	d.locked(func() {
 		after, epoch = d.w.read, d.w.epoch
 		if rows, bytes = d.w.readable(); rows > 0 {
 			d.w.more = false
 		} else if d.w.isMonopolized(d.now()) {
-			crowd = slices.Collect(maps.Keys(d.w.lines))
+			crowded = true
 		}
 	})
+	if crowded {
+		return d.makeRoom(ctx, after)
+	}
 	if rows == 0 {
-		return d.makeRoom(ctx, crowd, after)
+		return nil
 	}
 	page, err := d.o.Log.Follow(ctx, after, outbox.Page{Rows: min(rows, pageRows), Bytes: bytes})
 	var events []arrival
@@ -124,23 +113,54 @@ func (d *Dispatcher) unfinished(ctx context.Context, page []outbox.Record) (even
 	return events, d.o.DB.Durable(last) // the world must not hear of an event that a power cut may take back
 }
 
-// makeRoom evicts a line if the aggregates that crowd the window keep an event of another one out.
-func (d *Dispatcher) makeRoom(ctx context.Context, crowd []outbox.Aggregate, read int64) error {
-	if crowd == nil {
-		return nil
-	}
-	var other bool
-	d.searched = max(d.searched, read)
-	err := d.o.DB.Scan(ctx, `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`, []any{d.searched}, func(v []driver.Value) bool {
-		text := func(i int) string { s, _ := v[i].(string); return s }
-		if other = d.takes(text(3)) && !slices.Contains(crowd, outbox.Aggregate{Type: text(1), ID: text(2)}); !other {
-			d.searched, _ = v[0].(int64)
+// beyond is what a search has found in the log after a full window.
+type beyond struct {
+	through int64                      // the last position that was searched
+	last    map[outbox.Aggregate]int64 // the position of each aggregate's last event there
+}
+
+// keptOut reports whether an aggregate with an event after position read has no line in the window.
+func (b *beyond) keptOut(w *window, read int64) bool {
+	for a, position := range b.last {
+		if position <= read {
+			delete(b.last, a)
+		} else if w.lines[a] == nil {
+			return true
 		}
-		return !other
-	})
+	}
+	return false
+}
+
+// makeRoom evicts a line if the aggregates that crowd the window keep an event of another one out. It
+// searches each event of the log once, because it remembers the aggregates that it has met.
+func (d *Dispatcher) makeRoom(ctx context.Context, read int64) (err error) {
+	b := &d.beyond
+	if b.through <= read {
+		*b = beyond{through: read, last: map[outbox.Aggregate]int64{}}
+	}
+	var found bool
+	d.locked(func() { found = b.keptOut(d.w, read) })
+	if !found {
+		err = d.o.DB.Scan(ctx, `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`, []any{b.through}, func(v []driver.Value) bool {
+			text := func(i int) string { s, _ := v[i].(string); return s }
+			b.through, _ = v[0].(int64)
+			if !d.takes(text(3)) {
+				return true
+			}
+			a := outbox.Aggregate{Type: text(1), ID: text(2)}
+			_, met := b.last[a]
+			b.last[a] = b.through
+			if !met {
+				d.locked(func() { found = b.keptOut(d.w, read) })
+			}
+			return !found
+		})
+	}
 	d.locked(func() {
-		if d.w.searched = !other; other {
+		if b.keptOut(d.w, read) {
 			d.w.evict()
+		} else {
+			d.w.searched = err == nil && !found
 		}
 	})
 	return err

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"log/slog"
 	"os"
 
 	"outlog/internal/engine/parked"
@@ -92,12 +93,41 @@ func (t *tail) checkpoint() (int64, error) {
 	return t.number, err
 }
 
-// replay returns the successes that an earlier run has not stored, as changes.
-func (t *tail) replay(ctx context.Context, db *store.DB) (c changes, err error) {
-	content, err := os.ReadFile(t.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return c, nil
+// Recover stores the successes that the consumer's last run has left in its tail, and deletes the file.
+// Call it before anything else relies on what the consumer has sent.
+func Recover(ctx context.Context, db *store.DB, q parked.Queue, log *slog.Logger) error {
+	row, err := q.Cursor(ctx, db)
+	if err != nil {
+		return err
 	}
+	t := tail{path: tailPath(db, q.Consumer)}
+	t.begin(row)
+	content, err := os.ReadFile(t.path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		log.Warn("the file with the last results of the previous run cannot be read, so some events may be sent again", "error", err)
+	}
+	c, err := t.replay(ctx, db, content)
+	if err == nil && len(c.done) > 0 {
+		err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
+			if err := finish(ctx, tx, q, c.done); err != nil {
+				return err
+			}
+			for _, a := range c.lines {
+				if _, err := q.Next(ctx, tx, a); err != nil {
+					return err
+				}
+			}
+			return q.Advance(ctx, tx, row.Position, max(row.Ahead, c.ahead), t.number)
+		})
+	}
+	if err == nil {
+		_ = t.remove() // if the file cannot be written either, noteTailWrite reports that
+	}
+	return err
+}
+
+// replay returns the successes in a tail's content that are not stored, as changes.
+func (t *tail) replay(ctx context.Context, db *store.DB, content []byte) (c changes, err error) {
 	for number := t.stored + 1; err == nil && number <= t.stored+tailSlots; number++ {
 		at := int(number%tailSlots) * recordSize
 		if at+recordSize > len(content) {
@@ -110,8 +140,11 @@ func (t *tail) replay(ctx context.Context, db *store.DB) (c changes, err error) 
 		if string(t.record(nil, number, d)) != string(b) {
 			break
 		}
-		if t.number = number; d.eventID != "" {
-			c.done, c.lines, c.ahead = append(c.done, d), append(c.lines, a), max(c.ahead, d.position)
+		t.number = number
+		if d.eventID != "" {
+			c.done = append(c.done, d)
+			c.lines = append(c.lines, a)
+			c.ahead = max(c.ahead, d.position)
 		}
 	}
 	return c, err

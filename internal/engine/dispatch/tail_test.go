@@ -42,7 +42,9 @@ func TestTailEndsAtTheFirstGap(t *testing.T) {
 	replay := func(row parked.Cursor) []done {
 		read := tail{path: written.path}
 		read.begin(row)
-		c, err := read.replay(t.Context(), db)
+		content, err := os.ReadFile(read.path)
+		require.NoError(t, err)
+		c, err := read.replay(t.Context(), db, content)
 		require.NoError(t, err)
 		return c.done
 	}

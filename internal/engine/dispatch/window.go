@@ -65,7 +65,7 @@ const (
 // changes is what a checkpoint stores.
 type changes struct {
 	blocked  []int64  // positions of events that get rows
-	delayed  []*Event // events that get rows and wait for their time
+	delayed  []*Event // events that wait for their time; blocked has those too that are behind another
 	done     []done   // in the order of their results
 	failed   []*Failure
 	released []string           // ids of running events that the window has let go
@@ -128,19 +128,24 @@ func (w *window) add(now Now, events []arrival, through int64) {
 	for _, a := range events {
 		l := w.lineOf(a.Aggregate())
 		e := &entry{Event: Event{Record: *a.Record}, line: l, size: sizeOf(a.Record)}
-		switch delayed := a.Wait(now.Stored) > 0; {
-		case delayed && !a.behind && !l.stored && len(l.entries) == 0:
-			w.park(l)
-			w.changes.delayed, w.changes.waiting = append(w.changes.delayed, &e.Event), w.changes.waiting+1
-		case delayed || a.behind || l.stored:
-			w.park(l)
-			w.changes.blocked, w.changes.waiting = append(w.changes.blocked, a.Position), w.changes.waiting+1
-		default:
-			l.entries, w.fresh = append(l.entries, e), append(w.fresh, e)
+		delayed := a.Wait(now.Stored) > 0
+		behindRows := a.behind || l.stored
+		if !delayed && !behindRows {
+			l.entries = append(l.entries, e)
+			w.fresh = append(w.fresh, e)
 			w.bytes[0] += e.size
 			w.settle(l)
 			continue
 		}
+		behind := behindRows || len(l.entries) > 0
+		w.park(l)
+		if behind {
+			w.changes.blocked = append(w.changes.blocked, a.Position)
+		}
+		if delayed {
+			w.changes.delayed = append(w.changes.delayed, &e.Event)
+		}
+		w.changes.waiting++
 		w.changes.ahead = max(w.changes.ahead, a.Position)
 	}
 	w.read, w.searched = through, false
@@ -176,6 +181,7 @@ func (w *window) settle(l *line) {
 	switch {
 	case len(l.entries) == 0 && !l.changed:
 		delete(w.lines, l.aggregate)
+		w.searched = false
 	case len(l.entries) == 0 || l.flying > 0:
 	case !l.stored:
 		queue = &w.ready[freshLines]
@@ -315,6 +321,7 @@ func (w *window) reset(cursor int64) {
 	}
 	w.flying.Init()
 	clear(w.lines)
+	clear(w.alone)
 	for i := range w.ready {
 		w.ready[i].Init()
 	}

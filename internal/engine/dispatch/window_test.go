@@ -374,3 +374,15 @@ func TestNewSettingsEndOldWaits(t *testing.T) {
 	w.configure(&Settings{Concurrency: 4, Batch: 1, Receiver: "another"})
 	require.Zero(t, w.interval())
 }
+
+// TestIsolationOutlastsDeadEvents: events are still sent alone after many others have left the window for good.
+func TestIsolationOutlastsDeadEvents(t *testing.T) {
+	w := newWindow(&Settings{Batch: 1})
+	for i := range 2*maxAlone + 1 {
+		e := &entry{}
+		e.EventID = fmt.Sprint(i)
+		w.isolate(&call{entries: []*entry{e}})
+		require.True(t, w.alone[e.EventID])
+		require.LessOrEqual(t, len(w.alone), maxAlone)
+	}
+}

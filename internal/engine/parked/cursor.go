@@ -3,6 +3,7 @@ package parked
 import (
 	"context"
 	"database/sql/driver"
+	"fmt"
 	"time"
 
 	"outlog/outbox"
@@ -32,34 +33,40 @@ type Cursor struct {
 	Checkpoint      int64
 	NudgedAt        int64 // a change ends a back-off
 	Late            int64 // changes when a mirror receives an event below others
-	Paused          bool
+	Held            bool  // see Queue.Held
 	AnyParked       bool
 	DueAt           time.Time // as of NextDue
+	AskedBackUntil  int64     // if it is in the future, a command waits for a running row; see AskBack
 }
 
 // Cursor reads the consumer's row.
 func (q Queue) Cursor(ctx context.Context, from Scanner) (c Cursor, err error) {
 	err = from.Scan(ctx, selectCursor, []any{q.Consumer, q.Types, q.Except}, func(v []driver.Value) bool {
-		c = Cursor{as[int64](v[0]), as[int64](v[1]), as[int64](v[2]), as[int64](v[3]), as[int64](v[4]), as[int64](v[5]), as[int64](v[6]),
-			v[7] != int64(0), v[8] != int64(0), q.dueTime(v[9])}
+		c = Cursor{Position: as[int64](v[0]), Ahead: as[int64](v[1]), Generation: as[int64](v[2]), CreatedAt: as[int64](v[3]),
+			Checkpoint: as[int64](v[4]), NudgedAt: as[int64](v[5]), Late: as[int64](v[6]), Held: v[7] != int64(0),
+			AnyParked: v[8] != int64(0), DueAt: q.dueTime(v[9]), AskedBackUntil: as[int64](v[10])}
 		return true
 	})
 	return c, err
 }
 
-var selectCursor = `SELECT position, ahead_through, generation, created_at, checkpoint, nudged_at, (SELECT max(id) FROM outlog_late), paused,
-	EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1), (` + selectNextDue + `) FROM outlog_consumers WHERE name = ?1`
+var selectCursor = `SELECT position, ahead_through, generation, created_at, checkpoint, nudged_at, (SELECT max(id) FROM outlog_late), ` + isHeld + `,
+	EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1), (` + selectNextDue + `),
+	(SELECT max(next_attempt_at) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') FROM outlog_consumers WHERE name = ?1`
+
+const isHeld = `(paused OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0))`
 
 // PauseTakes is the time after a pause has committed within which a call may still begin.
 const PauseTakes = 50 * time.Millisecond
 
-// Paused reports whether an operator has paused the consumer.
-func (q Queue) Paused(ctx context.Context, from Scanner) (paused bool, err error) {
-	err = from.Scan(ctx, `SELECT paused FROM outlog_consumers WHERE name = ?`, []any{q.Consumer}, func(v []driver.Value) bool {
-		paused = v[0] != int64(0)
+// Held reports whether no call may begin, because the consumer is paused or a reset of it is not
+// carried out yet.
+func (q Queue) Held(ctx context.Context, from Scanner) (held bool, err error) {
+	err = from.Scan(ctx, `SELECT `+isHeld+` FROM outlog_consumers WHERE name = ?1`, []any{q.Consumer}, func(v []driver.Value) bool {
+		held = v[0] != int64(0)
 		return true
 	})
-	return paused, err
+	return held, err
 }
 
 // Advance stores the cursor with the number of its checkpoint.
@@ -71,13 +78,15 @@ func (q Queue) Advance(ctx context.Context, tx *store.Tx, position, ahead, check
 
 // Conditions on the event o of the log, for consumer ?1. "> 0" keeps SQLite from making a join of an EXISTS.
 const (
-	InInbox     = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
-	isParked    = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+	InInbox  = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+	IsParked = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+	// WasAccepted holds for an inbox row of an event that was not skipped. A reset that keeps discards writes such rows too.
+	WasAccepted = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at NOT IN (0, ` + Overtaken + `)) > 0`
 	IsDiscarded = `EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded') > 0`
 )
 
 // IsPassed is the condition that consumer ?1 has finished or parked the event o of the log.
-const IsPassed = `(` + InInbox + ` OR ` + isParked + ` OR ` + IsDiscarded + `)`
+const IsPassed = `(` + InInbox + ` OR ` + IsParked + ` OR ` + IsDiscarded + `)`
 
 // PageNote is what the tables say about an event after the cursor.
 type PageNote struct {
@@ -106,7 +115,7 @@ func (q Queue) Notes(ctx context.Context, db *store.DB, c Cursor, first, last in
 }
 
 var selectNotes = forms(`SELECT * FROM (SELECT position, CASE
-		WHEN ` + InInbox + ` OR position <= ?4 AND (` + isParked + ` OR ` + IsDiscarded + `) THEN 1
+		WHEN ` + InInbox + ` OR position <= ?4 AND (` + IsParked + ` OR ` + IsDiscarded + `) THEN 1
 		WHEN ?5 AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 			WHERE consumer = ?1 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id AND state IN ('blocked', BLOCKING)) > 0 THEN 2 END AS note
 	FROM outbox o WHERE position BETWEEN ?2 AND ?3 LIMIT -1) WHERE note`)
@@ -134,15 +143,30 @@ func forList[T string | int64](ctx context.Context, tx *store.Tx, list []T, stat
 // Finish writes the inbox rows of the events at some positions, and deletes the parked rows of those
 // that had one. The caller must call Next or Reserve for the aggregates of these.
 func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, parkedIDs []string) error {
-	const insert = `INSERT OR FAIL INTO outlog_inbox (consumer, event_id, position, applied_at)
-		SELECT ?1, event_id, position, ?3 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true ON CONFLICT DO NOTHING`
-	if err := forList(ctx, tx, sent, insert, q.Consumer, tx.Now().UnixMicro()); err != nil {
+	if err := forList(ctx, tx, sent, insertInbox, q.Consumer, tx.Now().UnixMicro()); err != nil {
 		return err
 	}
-	if err := forList(ctx, tx, skipped, insert, q.Consumer, 0); err != nil {
+	if err := forList(ctx, tx, skipped, insertInbox, q.Consumer, 0); err != nil {
 		return err
 	}
 	return forList(ctx, tx, parkedIDs, `DELETE FROM outlog_parked WHERE `+listed, q.Consumer)
+}
+
+const insertInbox = `INSERT OR FAIL INTO outlog_inbox (consumer, event_id, position, applied_at)
+	SELECT ?1, event_id, position, ?3 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true ON CONFLICT DO NOTHING`
+
+// Overtaken is outlog_inbox.applied_at of an event that was left out, because its type was added
+// after a newer event of its aggregate had been sent.
+const Overtaken = "-1"
+
+// ResendAdvice says how to send the overtaken events of a consumer, of which the earliest was appended at since.
+func ResendAdvice(consumer string, since time.Time) string {
+	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order", consumer, since.UTC().Format(time.RFC3339))
+}
+
+// LeaveOut finishes the events at some positions as Overtaken.
+func (q Queue) LeaveOut(ctx context.Context, tx *store.Tx, positions []int64) error {
+	return forList(ctx, tx, positions, insertInbox, q.Consumer, Overtaken)
 }
 
 // Reserve marks blocked events as running, so that they and the events behind them stay as they are.
@@ -150,10 +174,12 @@ func (q Queue) Reserve(ctx context.Context, tx *store.Tx, eventIDs []string) err
 	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'running', last_error = iif(failed_at = 0, '', last_error) WHERE `+listed+` AND +state = 'blocked'`, q.Consumer)
 }
 
-// Release makes running events due. The caller must call Next for their aggregates.
+// Release makes running events due, or keeps the time that AskBack has set. The caller must call Next
+// for their aggregates.
 func (q Queue) Release(ctx context.Context, tx *store.Tx, eventIDs []string) error {
-	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0, alone = 0 WHERE `+listed+` AND +state = 'running'`,
-		q.Consumer, q.clock(tx.Now()).UnixMicro())
+	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'retrying', alone = 0,
+		next_attempt_at = iif(next_attempt_at > ?4, next_attempt_at, ?3), delay_us = iif(next_attempt_at > ?4, delay_us, 0)
+		WHERE `+listed+` AND +state = 'running'`, q.Consumer, q.clock(tx.Now()).UnixMicro(), tx.Now().UnixMicro())
 }
 
 // Running returns the events that are marked as running.

@@ -79,7 +79,7 @@ func (q Queue) clock(now time.Time) time.Time {
 const (
 	Retrying = "retrying" // due at a time: it failed, or was blocked before
 	Delayed  = "delayed"  // due at a time for another reason, or at the next start (Forever)
-	Running  = "running"  // its handler is at work, or was when the process died
+	Running  = "running"  // it is claimed: its call is in flight or queued, or was when the process died
 	Blocked  = "blocked"  // an earlier event of its aggregate is parked
 	Dead     = "dead"     // waits for a person
 )

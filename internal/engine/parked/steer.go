@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"time"
 
 	"outlog/outbox"
 	"outlog/store"
@@ -150,7 +151,14 @@ func (q Queue) Recall(ctx context.Context, tx *store.Tx, n Note, eventID string)
 	return count, err
 }
 
-// Discard gives up events that meet a condition (IsDead, AwaitsRetry, IsPostponed) for good, and
+// AskBack asks the dispatcher to release those of some running events that are only queued. They are
+// then not due for a time, in which a command can change them.
+func (q Queue) AskBack(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
+	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
+		WHERE `+listed+` AND +state = 'running' AND coalesce(next_attempt_at, 0) <= ?3`, q.Consumer, tx.Now().UnixMicro(), hold.Microseconds())
+}
+
+// Discard gives up events that meet a condition (such as IsDead or AwaitsRetry) for good, and
 // makes the next event of each aggregate due.
 func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n Note, eventIDs ...string) (int, error) {
 	ids, count, err := q.note(ctx, tx, eventIDs, condition, "discarded", n)
@@ -192,6 +200,16 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, n Note, positions ...in
 		return 0, err
 	}
 	return count, q.blockOutOfTurn(ctx, tx, ids)
+}
+
+// NudgeUnlessSlowed is Nudge for an action on events. It leaves a consumer alone that has slowed down
+// for a limit of its receiver, because that pace was learned from refusals.
+func (q Queue) NudgeUnlessSlowed(ctx context.Context, tx *store.Tx) error {
+	p, err := ReadProgress(ctx, tx, q.Consumer)
+	if err != nil || p.Gap > 0 {
+		return err
+	}
+	return q.Nudge(ctx, tx)
 }
 
 // Nudge ends the back-off of the whole consumer, also if another process runs it. It does

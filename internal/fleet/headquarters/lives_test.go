@@ -360,7 +360,7 @@ func (l *life) refuseEvent(b *business) {
 	})
 	eventually(l.t, "the event is dead, and is discarded", func() bool {
 		r, err := admin.Discard(l.t.Context(), b.node.Store(), admin.Selector{Consumer: "relay:upstream"}, "too long")
-		return err == nil && r > 0
+		return err == nil && r.Count > 0
 	})
 }
 

@@ -5,10 +5,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
+	"outlog/internal/base/retry"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -72,8 +76,60 @@ func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, f
 // mayDropAType reports whether a target lacks an entry of its stored types, or those cannot be read.
 // Otherwise its backlog need not be read.
 func (r *Runner) mayDropAType(ctx context.Context, t Target) bool {
-	stored, err := store.All(ctx, r.node.Store().Reader(), scanText, `SELECT value FROM outlog_consumers, json_each(types) WHERE name = ?`, t.Name)
+	stored, err := r.storedTypes(ctx, t.Name)
 	return len(t.Types) > 0 && (err != nil || slices.ContainsFunc(stored, func(pattern string) bool { return !slices.Contains(t.Types, pattern) }))
+}
+
+// storedTypes returns the sorted patterns with which a target last ran, or none for a new target.
+func (r *Runner) storedTypes(ctx context.Context, name string) ([]string, error) {
+	stored, err := store.All(ctx, r.node.Store().Reader(), scanText, `SELECT value FROM outlog_consumers, json_each(types) WHERE name = ?`, name)
+	for i := range stored {
+		stored[i] = typepattern.FromGlob(stored[i])
+	}
+	slices.Sort(stored)
+	return stored, err
+}
+
+// lacksTypes reports whether the log has other types for a target than its settings.
+func (r *Runner) lacksTypes(ctx context.Context, t Target) bool {
+	stored, err := r.storedTypes(ctx, t.Name)
+	wanted := slices.Sorted(slices.Values(t.Types))
+	if len(wanted) == 0 {
+		wanted = []string{"*"}
+	}
+	return err == nil && len(stored) > 0 && !slices.Equal(stored, wanted)
+}
+
+// retyped is a target whose types a reload changes, with its cursor before that.
+type retyped struct {
+	Target
+	cursor int64
+}
+
+// retypedBy returns the targets whose types a configuration changes.
+func (r *Runner) retypedBy(ctx context.Context, c *Config) (list []retyped) {
+	for _, t := range c.Targets {
+		if r.lacksTypes(ctx, t) {
+			list = append(list, retyped{t, r.live(t.Name).Position})
+		}
+	}
+	return list
+}
+
+// overtakenAt waits until targets have taken over their new types, or until ctx ends. It returns a warning
+// for each that leaves out events to keep the order. The targets also log that themselves.
+func (r *Runner) overtakenAt(ctx context.Context, targets []retyped) (warnings []string) {
+	for _, t := range targets {
+		for ctx.Err() == nil && r.lacksTypes(ctx, t.Target) {
+			retry.Pause(ctx, 5*time.Millisecond)
+		}
+		n, since, err := delivery.CountOvertaken(ctx, r.node.Store().Reader(), t.Name, t.cursor)
+		if err == nil && n > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s leaves out %s of its new types, because a newer event of the same aggregate was sent; %s",
+				t.Name, health.Count(n, "event", "events"), parked.ResendAdvice(t.Name, since)))
+		}
+	}
+	return warnings
 }
 
 // Target returns the target with this name.

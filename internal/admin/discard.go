@@ -1,0 +1,163 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// MaxReasonBytes bounds the reason of an action.
+const MaxReasonBytes = 1000
+
+// awaitAttempt is how long a discard waits for retries that are claimed. While a target is probed, one
+// of its events is in flight at almost any time.
+const awaitAttempt, awaitStep = 3 * time.Second, 30 * time.Millisecond
+
+// Discarded is the result of Discard.
+type Discarded struct {
+	Count int `json:"discarded"` // of deliveries and rows, each counted once
+	// InFlight lists the selected deliveries that were not given up, because their attempt did not end in time.
+	InFlight []Attempted `json:"in_flight,omitempty"`
+}
+
+// InFlightText says which deliveries were in flight, and what to do about them.
+func (d Discarded) InFlightText() string {
+	const most = 10
+	var names []string
+	for _, e := range d.InFlight[:min(len(d.InFlight), most)] {
+		names = append(names, e.EventID+" at "+e.Target)
+	}
+	if more := len(d.InFlight) - most; more > 0 {
+		names = append(names, fmt.Sprint(more, " more"))
+	}
+	return fmt.Sprintf("%s in flight and not given up: %s. Pause the target, and try again when its attempts have ended.",
+		health.Count(int64(len(d.InFlight)), "event was", "events were"), strings.Join(names, ", "))
+}
+
+// Attempted is an event that is being sent to a target.
+type Attempted struct {
+	Target  string `json:"target"`
+	EventID string `json:"event_id"`
+}
+
+// Discard gives up failed deliveries and invalid rows: the consumer never gets the event, the
+// reason stays in its history, and the next event of its aggregate continues. Resend or a
+// reset brings an event back.
+//
+// By default it selects dead events; All does not include invalid rows. An event that is named by its
+// id is also taken while it waits for a retry or for its time, unless it is dead at another selected
+// consumer: giving up there must not cost a delivery that may still succeed. It waits up to 3 s for
+// retries that are in flight.
+//
+// Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the
+// store's.
+func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (d Discarded, err error) {
+	reason = strings.TrimSpace(reason)
+	if reason == "" || len(reason) > MaxReasonBytes {
+		return d, ErrNoReason
+	}
+	s, found, err := selectForDiscard(ctx, db, s)
+	if err == nil {
+		d, err = discardEvents(ctx, db, s, found.events, reason)
+	}
+	if err == nil && len(found.rows) > 0 {
+		var rows int64
+		rows, err = intake.DiscardRows(ctx, db, found.rows, reason)
+		d.Count += int(rows)
+	}
+	if err != nil {
+		return d, fmt.Errorf("discard: %w", err)
+	}
+	return d, nil
+}
+
+// selectForDiscard returns the selector with the states that Discard takes, and what it matches.
+func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, selection, error) {
+	byID := s.States == 0 && s.EventID != ""
+	s.States = cmp.Or(s.States, Dead)
+	if s.States&Retrying != 0 {
+		s.States |= Rerunning
+	}
+	found, err := s.read(ctx, db)
+	if s.All { // a row that is given up cannot be brought back, so it must be asked for by name
+		found.rows = nil
+	}
+	noneDead := errors.Is(err, ErrNotFound) || (err == nil && len(found.events)+len(found.rows) == 0)
+	if byID && noneDead {
+		s.States = Dead | Retrying | Rerunning
+		found, err = s.read(ctx, db)
+	}
+	return s, found, err
+}
+
+// discardEvents gives up the events that are still in a selected state. A row that says running belongs
+// to the dispatcher, which releases it on request unless its call is in flight.
+func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selected, reason string) (d Discarded, err error) {
+	inState, err := s.condition(ctx, db.Reader())
+	if err != nil {
+		return d, err
+	}
+	records, err := parked.HasRecords(ctx, db.Reader())
+	if err != nil {
+		return d, err
+	}
+	var claimed []selected
+	b := bulk{outcome: "discarded", note: parked.Note{Reason: reason}}
+	b.change = func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+		runs, err := isRunning(ctx, db, tx, q.Consumer)
+		if err != nil {
+			return 0, err
+		}
+		condition := inState
+		if runs {
+			condition += ` AND state <> '` + parked.Running + `'`
+		}
+		failed, err := q.Discard(ctx, tx, condition, note, idsOf(part, hasFailed)...)
+		if err != nil {
+			return 0, err
+		}
+		delayed, err := cancelDelayed(ctx, tx, q, note, part)
+		if err == nil && records && s.States&Rerunning != 0 && failed+delayed < len(part) {
+			var busy []selected
+			busy, err = askBack(ctx, tx, q, part)
+			claimed = append(claimed, busy...)
+		}
+		return failed + delayed, err
+	}
+	for end := time.Now().Add(awaitAttempt); ; {
+		if d.Count, err = b.run(ctx, db, events); err != nil {
+			return d, err
+		}
+		events, claimed = slices.Compact(claimed), nil // a transaction may have run twice
+		if len(events) == 0 || time.Now().After(end) || !retry.Pause(ctx, awaitStep) {
+			break
+		}
+	}
+	for _, e := range events {
+		d.InFlight = append(d.InFlight, Attempted{Target: e.consumer, EventID: e.eventID})
+	}
+	return d, nil
+}
+
+// askBack returns those of one consumer's events whose retry is claimed, and asks the dispatcher for them.
+func askBack(ctx context.Context, tx *store.Tx, q parked.Queue, events []selected) ([]selected, error) {
+	running, err := delivery.Failures{Consumer: q.Consumer, Condition: delivery.IsRerunning}.Keys(ctx, tx)
+	if err != nil {
+		return nil, err
+	}
+	claimed := slices.DeleteFunc(slices.Clone(events), func(e selected) bool {
+		return !slices.ContainsFunc(running, func(k delivery.Key) bool { return k.EventID == e.eventID })
+	})
+	return claimed, q.AskBack(ctx, tx, awaitAttempt, idsOf(claimed, hasFailed)...)
+}

@@ -1,0 +1,157 @@
+package admin_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/parked"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// remind appends an event that is delayed until a time.
+func (r *rig) remind(aggregate string, until time.Time) {
+	r.t.Helper()
+	require.NoError(r.t, r.op.Update(context.Background(), func(tx *store.Tx) error {
+		_, err := r.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: aggregate, NotBefore: until})
+		return err
+	}))
+}
+
+// mailer returns the options of a consumer with a Do route that writes one effect per event.
+func (r *rig) mailer(name string) consumer.Options {
+	o := r.options(name)
+	o.Routes = []consumer.Route{consumer.Do("Placed", func(ctx context.Context, e consumer.Event[string]) error {
+		return r.op.Update(ctx, func(tx *store.Tx) error { return r.effect(name)(ctx, tx, e) })
+	})}
+	return o
+}
+
+// TestOperatorEndsADelay: retry sends a delayed event now and discard cancels it, at each kind of consumer
+// and at the relay, also behind another delayed event and before a paused consumer has read it. No
+// selection of several events takes one.
+func TestOperatorEndsADelay(t *testing.T) {
+	r, ctx := newRig(t), t.Context()
+	consumers := []string{"apply", "do", "paused apply", "paused do"}
+	n, _ := r.run(node.Options{}, r.options("apply"), r.mailer("do"), r.options("paused apply"), r.mailer("paused do"))
+	for _, name := range consumers {
+		r.waitApplied(n, name, 0)
+	}
+	for _, name := range consumers[2:] {
+		_, err := admin.Pause(ctx, r.op, name, "")
+		require.NoError(t, err)
+	}
+	until := time.Now().Add(14 * 24 * time.Hour).Truncate(time.Second).UTC()
+	r.remind("a", until)
+	r.remind("a", until)
+	r.remind("a", until)
+	r.append("a")
+	for _, name := range []string{"apply", "do", parked.Relay} {
+		r.eventually("4", `SELECT count(*) FROM outlog_parked WHERE consumer = ?`, name)
+	}
+	behind := r.consumers()[0].BehindLater
+	require.Equal(t, []any{int64(3), until, r.id("a/1")}, []any{behind.Events, behind.Until, behind.EventID})
+
+	for _, s := range []admin.Selector{{All: true}, {Consumer: "do"}, {Consumer: parked.Relay}} {
+		retried, err := admin.Redrive(ctx, r.op, s, "")
+		require.NoError(t, err)
+		s.States = admin.Dead | admin.Retrying
+		gone, err := admin.Discard(ctx, r.op, s, "enough")
+		require.NoError(t, err)
+		require.Zero(t, retried+gone.Count)
+	}
+
+	retry := func(event string) int {
+		n, err := admin.Redrive(ctx, r.op, admin.Selector{EventID: r.id(event)}, "")
+		require.NoError(t, err)
+		return n
+	}
+	discard := func(event string) int {
+		gone, err := admin.Discard(ctx, r.op, admin.Selector{EventID: r.id(event)}, "paid already")
+		require.NoError(t, err)
+		return gone.Count
+	}
+	require.Equal(t, []int{5, 0}, []int{retry("a/3"), retry("a/3")})
+	require.Equal(t, []int{5, 0}, []int{discard("a/2"), discard("a/2")})
+	require.Equal(t, "0", r.ask(`SELECT count(*) FROM effects`), "the order holds")
+	require.Equal(t, 5, retry("a/1"))
+	for _, name := range consumers {
+		_, err := admin.Resume(ctx, r.op, name, "")
+		require.NoError(t, err)
+		r.eventually("3", `SELECT count(*) FROM effects WHERE consumer = ?`, name)
+		require.Equal(t, "a/1 a/3 a/4", r.effects(name))
+	}
+	r.eventually("published skipped published published", `SELECT group_concat(state, ' ' ORDER BY position) FROM outbox_status`)
+	require.Nil(t, r.consumers()[0].BehindLater)
+}
+
+// TestDiscardTakesQueuedRetries: of the failing events, only those stay whose retry is in flight, and the
+// result names them.
+func TestDiscardTakesQueuedRetries(t *testing.T) {
+	r := newRig(t)
+	var failures atomic.Int64
+	var mu sync.Mutex
+	var inFlight []admin.Attempted
+	hanging, free := make(chan struct{}, 15), make(chan struct{})
+	o := r.options("crm")
+	o.Concurrency, o.BackoffMin, o.BackoffMax = 4, time.Hour, time.Hour
+	o.Routes = []consumer.Route{consumer.Do("Placed", func(_ context.Context, e consumer.Event[string]) error {
+		if failures.Add(1) <= 15 {
+			return errors.New("500")
+		}
+		mu.Lock()
+		inFlight = append(inFlight, admin.Attempted{Target: "crm", EventID: e.ID})
+		mu.Unlock()
+		hanging <- struct{}{}
+		<-free
+		return nil
+	})}
+	for i := range 15 {
+		r.append(fmt.Sprint(i))
+	}
+	r.run(node.Options{NoBroker: true}, o)
+	defer close(free)
+	r.eventually("15", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 1`)
+	_, err := admin.Redrive(t.Context(), r.op, admin.Selector{Consumer: "crm"}, "")
+	require.NoError(t, err)
+	for range 3 { // retries leave one slot free
+		testkit.Receive(t, hanging)
+	}
+	require.Equal(t, "15", r.ask(`SELECT count(*) FROM outlog_parked WHERE state = 'running'`))
+
+	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{Consumer: "crm", States: admin.Retrying}, "obsolete")
+	require.NoError(t, err)
+	require.Equal(t, 12, gone.Count)
+	mu.Lock()
+	defer mu.Unlock()
+	require.ElementsMatch(t, inFlight, gone.InFlight)
+	require.Equal(t, "12", r.ask(`SELECT events FROM outlog_attempts WHERE event_id = '' AND outcome = 'discarded'`))
+}
+
+// TestDiscardAfterAKill: a row that a dead process has left as running is not in flight, and neither is
+// a retry that waits for a resent event.
+func TestDiscardAfterAKill(t *testing.T) {
+	r := newRig(t)
+	r.append("a", "b", "b")
+	r.park("crm", "a/1 running", "b/1 retrying", "b/2 blocked")
+	r.exec(`UPDATE outlog_consumers SET running = 1`)
+	r.exec(`UPDATE outlog_parked SET failing_since = 1 WHERE state <> 'retrying'`)
+	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")})
+	require.NoError(t, err)
+	require.Contains(t, why, "interrupted")
+	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true, States: admin.Retrying}, "obsolete")
+	require.NoError(t, err)
+	require.Equal(t, admin.Discarded{Count: 2}, gone)
+	require.Equal(t, "b/1 retrying", r.parked("crm"))
+}
