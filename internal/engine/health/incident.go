@@ -67,7 +67,7 @@ func (k Key) awaitsDelivery(target Progress) bool {
 type Incident struct {
 	Key
 	Since  time.Time
-	Detail string // of the reason with which it opened
+	Detail string // of the reason with which it opened, without an aggregate id
 	// Present says that the last check has found its reason.
 	Present bool
 	// Acknowledged says that a person has paused the target, or a worker has postponed its oldest event.
@@ -166,7 +166,7 @@ func (t *Incidents) Update(now time.Time, list []Reason, targets map[string]Prog
 		first := cmp.Or(t.pending[k].first, *r.Since)
 		if t.pending[k] = (sighting{first, now}); now.Sub(first) >= troubleLasts {
 			delete(t.pending, k)
-			t.open[k] = &Incident{Key: k, Since: first, Detail: r.Detail, Present: true, success: targets[k.Component].Success}
+			t.open[k] = &Incident{Key: k, Since: first, Detail: cmp.Or(r.anonymous, r.Detail), Present: true, success: targets[k.Component].Success}
 			changes = append(changes, Change{Incident: *t.open[k]})
 		}
 	}

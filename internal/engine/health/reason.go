@@ -43,7 +43,8 @@ type Reason struct {
 	// last. Failing deliveries get it after five minutes.
 	Lasting bool `json:"lasting,omitempty"`
 
-	hung bool // outlog itself makes no progress
+	hung      bool   // outlog itself makes no progress
+	anonymous string // Detail without its aggregate id; "" if it has none
 }
 
 // String returns the reason as a sentence. The component comes first, unless the detail begins

@@ -227,7 +227,7 @@ func (l *reasons) setAside(part, queue string, b delivery.Backlog, runs bool) {
 		if !runs {
 			next = "; no attempt is made while it is not running"
 		}
-		l.add(part, Retried, Warning, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, aggregateOf(f), Printable(f.Error)),
+		l.addFailed(part, Retried, Warning, name+events, f,
 			"`outlog explain "+Word(f.EventID)+"` shows the error"+next)
 	}
 	if f := b.Oldest; b.Dead > 0 && f != nil {
@@ -235,9 +235,15 @@ func (l *reasons) setAside(part, queue string, b delivery.Backlog, runs bool) {
 		if b.Dead == 1 {
 			events = "1 dead event,"
 		}
-		l.add(part, Dead, Problem, f.Since, fmt.Sprintf("%s%s of %s: %s", name, events, aggregateOf(f), Printable(f.Error)),
+		l.addFailed(part, Dead, Problem, name+events, f,
 			fmt.Sprintf("`outlog explain %s` shows why; then use `outlog retry --target %s`, or see `outlog discard --help`", Word(f.EventID), Word(queue)))
 	}
+}
+
+// addFailed adds a reason that counts some events, and shows the aggregate and the error of one of them.
+func (l *reasons) addFailed(part, symptom, severity, events string, f *delivery.Failed, advice string) {
+	l.add(part, symptom, severity, f.Since, fmt.Sprintf("%s of %s: %s", events, aggregateOf(f), Printable(f.Error)), advice)
+	(*l)[len(*l)-1].anonymous = strings.TrimSuffix(events, ",") + ": " + Printable(f.Error)
 }
 
 // markLasting marks the warnings about failing deliveries that have lasted for failingLasts.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"math/rand/v2"
@@ -247,7 +248,12 @@ func TestNotify(t *testing.T) {
 				return err
 			}))
 		})
-		run(func(*node.Node) {})
+		run(func(n *node.Node) {
+			history, err := health.ReadHistory(t.Context(), n.Store(), 0, 100)
+			require.NoError(t, err)
+			require.Contains(t, fmt.Sprint(history), "mail has 1 dead event: ")
+			require.NotContains(t, fmt.Sprint(history), "order/1", "the history may outlive the aggregate")
+		})
 		require.Len(t, got, 1)
 		require.Contains(t, got[0], "There are dead events for mail.\n")
 		require.Contains(t, got[0], "\nhttps://outlog.example/status/target/mail\n")
