@@ -112,7 +112,8 @@ type Options struct {
 	// Forget is how long the log remembers an aggregate's version once retention has
 	// deleted all of the aggregate's events. After that time, the aggregate starts again
 	// at version 1. Forget is at least 1 minute. When MaxDisk is nearly used up, versions
-	// are forgotten earlier. If zero, versions are kept forever.
+	// are forgotten earlier. Forget also clears the errors and reasons in the history, which
+	// may quote an aggregate id. If zero, versions are kept forever.
 	Forget time.Duration
 	// MaxDisk limits the total bytes of the database, its write-ahead log and the stream.
 	// It is at least 64 MiB. Append returns ErrDiskBudget when only a sixteenth of

@@ -4,7 +4,7 @@
 //
 // outbox.Log.Prune checks, in the transaction that deletes, which events may be deleted at
 // all; this package chooses the expired ones and the pace. Start reading at Prune; loop.go
-// is the part of a running node.
+// is the part of a running node, and erase.go overwrites the remains of deleted rows.
 //
 // # The archive
 //

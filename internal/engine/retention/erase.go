@@ -2,38 +2,133 @@ package retention
 
 import (
 	"context"
+	"database/sql/driver"
+	"errors"
 	"fmt"
+	"math"
+	"time"
 
 	"outlog/internal/source/pages"
 	"outlog/store"
 )
 
-// SQLite overwrites a row that is deleted. But a deletion may also rearrange the neighbouring pages, and
-// then leaves old copies of their rows in the unused space. Those outlive the rows themselves.
+// SQLite overwrites a row that is deleted or changed. But when it moves rows between pages, it leaves
+// old copies in their unused space, which outlive the rows themselves. Erasure zeroes that space in
+// every page of the file, so it needs no list of the tables that hold personal data.
 
-// erase overwrites the unused space in the log's pages around some positions.
-func erase(ctx context.Context, tx *store.Tx, first, last int64) error {
-	var root uint32
-	if err := tx.QueryRowContext(ctx, `SELECT rootpage FROM sqlite_schema WHERE name = 'outbox'`).Scan(&root); err != nil {
+// blockPages is how many pages are read in a row, and rewritten in one transaction at most.
+const blockPages = 128
+
+// Erase overwrites what is left of deleted and changed rows in the whole file. It reads every page,
+// and writes those that have such remains.
+func Erase(ctx context.Context, db *store.DB) error {
+	e := eraser{db: db, pace: &pace{}, dirty: true}
+	return e.advance(ctx, math.MaxInt64)
+}
+
+// eraser goes round the file from its end to its beginning, because a file that shrinks moves its
+// last pages forward.
+type eraser struct {
+	db    *store.DB
+	pace  *pace
+	next  uint32 // the highest page of the next block; 0 stands for the last page of the file
+	dirty bool   // the file has changed since the last call of advance
+	left  int64  // pages to visit until each was seen after the last change
+}
+
+// pending reports whether a page may have changed since its last visit.
+func (e *eraser) pending() bool { return e.dirty || e.left > 0 }
+
+// advance visits the pending pages, up to about so many bytes.
+func (e *eraser) advance(ctx context.Context, bytes int64) error {
+	for bytes > 0 && e.pending() {
+		file, err := readFile(ctx, e.db)
+		if err != nil {
+			return err
+		}
+		if e.dirty {
+			e.dirty = false
+			e.left = int64(file.Pages)
+		}
+		if e.next == 0 || e.next > file.Pages {
+			e.next = file.Pages
+		}
+		count := min(e.next, blockPages)
+		if err := e.eraseBlock(ctx, file, e.next-count+1, e.next); err != nil {
+			return fmt.Errorf("erase the remains of deleted rows: %w", err)
+		}
+		e.next -= count
+		e.left -= int64(count)
+		bytes -= int64(count * file.PageSize)
+	}
+	return nil
+}
+
+// eraseBlock erases the pages from first to last. It blocks other writers only for those that need it.
+func (e *eraser) eraseBlock(ctx context.Context, file pages.File, first, last uint32) error {
+	var found []uint32
+	for number := first; number <= last; number++ {
+		data, err := readPage(ctx, e.db, number)
+		if err != nil {
+			return err
+		}
+		if file.Erase(number, data) {
+			found = append(found, number)
+		}
+	}
+	if len(found) == 0 {
+		return ctx.Err()
+	}
+	began := time.Now()
+	if err := e.db.UpdateLazy(ctx, func(tx *store.Tx) error { return erasePages(ctx, tx, found) }); err != nil {
 		return err
 	}
-	seen := map[uint32]bool{} // a damaged tree may have a cycle
-	for todo := []uint32{root}; len(todo) > 0; todo = todo[1:] {
-		if seen[todo[0]] {
+	return e.pace.pause(ctx, time.Since(began))
+}
+
+// erasePages reads some pages again, because they may have changed, and rewrites them.
+func erasePages(ctx context.Context, tx *store.Tx, numbers []uint32) error {
+	file, err := readFile(ctx, tx)
+	if err != nil {
+		return err
+	}
+	for _, number := range numbers {
+		data, err := readPage(ctx, tx, number)
+		if err != nil {
+			return err
+		}
+		if !file.Erase(number, data) {
 			continue
 		}
-		seen[todo[0]] = true
-		var data []byte
-		if err := tx.QueryRowContext(ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, todo[0]).Scan(&data); err != nil {
-			return fmt.Errorf("read page %d: %w", todo[0], err)
-		}
-		near, changed := pages.Erase(data, first, last)
-		if todo = append(todo, near...); !changed {
-			continue
-		}
-		if _, err := tx.ExecContext(ctx, `UPDATE sqlite_dbpage SET data = ? WHERE pgno = ?`, data, todo[0]); err != nil {
-			return fmt.Errorf("erase the unused space of page %d: %w", todo[0], err)
+		if _, err := tx.ExecContext(ctx, `UPDATE sqlite_dbpage SET data = ? WHERE pgno = ?`, data, number); err != nil {
+			return fmt.Errorf("write page %d: %w", number, err)
 		}
 	}
 	return nil
+}
+
+// scanner is a *store.DB or a *store.Tx.
+type scanner interface {
+	Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error
+}
+
+func readFile(ctx context.Context, from scanner) (pages.File, error) {
+	first, err := readPage(ctx, from, 1)
+	file := pages.FileOf(first)
+	if err == nil && file.Pages == 0 {
+		err = errors.New("the first page of the database does not give its size")
+	}
+	return file, err
+}
+
+// readPage returns no bytes for a page after the end of the file.
+func readPage(ctx context.Context, from scanner, number uint32) (data []byte, err error) {
+	err = from.Scan(ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, []any{int64(number)}, func(v []driver.Value) bool {
+		data, _ = v[0].([]byte)
+		return false
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read page %d: %w", number, err)
+	}
+	return data, nil
 }

@@ -84,31 +84,36 @@ type records struct {
 	old string
 	// event is the column that has a record's event id as bytes, which SQL cannot compare; else NULL.
 	event string
+	// clear has the assignments that remove the texts of a record that stays; "" if it is deleted.
+	clear string
 }
 
 // A skipped row has no event id. Its record stays, so that the row is never sent.
-var recordTables = []records{
-	{"outlog_aggregates", []string{"aggregate_type", "aggregate_id"},
-		`last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`, "NULL"},
-	{"intake_posted", []string{"key"},
-		`received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`, "NULL"},
-	{"intake_imported", []string{"key", "scope", "content"},
-		`event_id IS NOT NULL AND coalesce(read_s, (SELECT read_s FROM intake_undated)) <= ?2 / 1000000 + 1`, "event_id"},
-}
+var recordTables = []records{{
+	table: "outlog_aggregates", key: []string{"aggregate_type", "aggregate_id"}, event: "NULL",
+	old: `last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`,
+}, {
+	table: "intake_posted", key: []string{"key"}, event: "NULL",
+	old: `received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`,
+}, {
+	table: "intake_imported", key: []string{"key", "scope", "content"}, event: "event_id",
+	old: `event_id IS NOT NULL AND coalesce(read_s, (SELECT read_s FROM intake_undated)) <= ?2 / 1000000 + 1`,
+}}
 
-// forget deletes the records up to a mark, and returns how many.
-func forget(ctx context.Context, db *store.DB, m mark, p *pace) (n int64, err error) {
+// forget deletes the records up to a mark, and returns how many. It also clears the texts that are
+// about those events, or were written before a time.
+func forget(ctx context.Context, db *store.DB, m mark, written time.Time, p *pace) (n int64, err error) {
+	if err := forgetTexts(ctx, db, m, written, p); err != nil {
+		return 0, err
+	}
+	if m.through == 0 {
+		return 0, nil
+	}
 	for _, t := range recordTables {
-		has, err := hasTable(ctx, db.Reader(), t.table)
-		s := sweep{records: t, db: db, mark: m}
-		if has && t.event != "NULL" {
-			s.rows, err = readLedger(ctx, db)
-		}
-		if has && err == nil {
-			err = p.repeat(ctx, func() (bool, error) { return s.next(ctx) })
-		}
-		if n += s.deleted; err != nil {
-			return n, fmt.Errorf("forget old records in %s: %w", t.table, err)
+		deleted, err := t.forget(ctx, db, m, p)
+		n += deleted
+		if err != nil {
+			return n, err
 		}
 	}
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
@@ -119,6 +124,30 @@ func forget(ctx context.Context, db *store.DB, m mark, p *pace) (n int64, err er
 		return n, err
 	}
 	return n, giveBack(ctx, db, p)
+}
+
+// forget sweeps the table, if the log has it, and returns how many records were old.
+func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int64, error) {
+	has, err := hasTable(ctx, db.Reader(), t.table)
+	s := sweep{records: t, db: db, mark: m}
+	if has && t.event != "NULL" {
+		s.rows, err = readLedger(ctx, db)
+	}
+	if has && err == nil {
+		err = p.repeat(ctx, func() (bool, error) { return s.next(ctx) })
+	}
+	if err != nil {
+		return s.deleted, fmt.Errorf("forget old records in %s: %w", t.table, err)
+	}
+	return s.deleted, nil
+}
+
+// action returns the beginning of the statement that forgets a record r.
+func (t records) action() string {
+	if t.clear == "" {
+		return `DELETE FROM ` + t.table + ` AS r`
+	}
+	return `UPDATE ` + t.table + ` AS r SET ` + t.clear
 }
 
 // sweep goes through one table in the order of its key.
@@ -166,7 +195,7 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 	var deleted int64
 	err = s.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		deleted = 0
-		statement := fmt.Sprintf(`DELETE FROM %s AS r WHERE (%s) = (%s) AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`, s.table, key, values, s.old, len(s.key)+3)
+		statement := fmt.Sprintf(`%s WHERE (%s) = (%s) AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`, s.action(), key, values, s.old, len(s.key)+3)
 		for _, c := range old {
 			n, err := store.Affected(tx.ExecContext(ctx, statement, append(append([]any{s.through, s.newestAt}, c.key...), c.eventID)...))
 			if deleted += n; err != nil {

@@ -25,6 +25,11 @@ const (
 	// distrust for how long: time to see that events would go too early.
 	step     = time.Hour
 	distrust = time.Hour
+	// catchUp is the time to the first round if the last process lived too briefly for one. Otherwise
+	// that round waits like any other, so that a machine that has just started can set its clock.
+	catchUp = time.Second
+	// roundBytes is how much of the file a round erases. An SD card reads that in about a second.
+	roundBytes = 16 << 20
 )
 
 // LoopOptions says which rows a running node keeps.
@@ -45,30 +50,89 @@ type Loop struct {
 	opts   LoopOptions
 	memory memory
 
+	schedule
+	stored  schedule // as its file has it
+	eraser  eraser
+	commits <-chan struct{}
+
 	clock   clock
-	filed   time.Time // when an archive file was last written, or the loop began
 	trouble retry.Outage
 	blocker atomic.Pointer[Blocker]
 
-	forgotten mark      // up to here
-	forgotAt  time.Time // by the log's clock
+	forgotten mark // up to here
 }
 
 // NewLoop returns the loop of a node. It does no I/O.
 func NewLoop(db *store.DB, log *outbox.Log, o LoopOptions) *Loop {
-	return &Loop{db: db, log: log, opts: o, filed: time.Now(), memory: memory{mostKept: 20 * chunkRows}}
+	l := &Loop{db: db, log: log, opts: o, memory: memory{mostKept: 20 * chunkRows}}
+	l.eraser = eraser{db: db, pace: &l.memory.pace, dirty: true}
+	return l
 }
 
-// Run prunes every minute until ctx ends. It logs a failure and tries again. It writes
-// nothing when nothing has expired.
+// Run prunes every minute until ctx ends, and at each request of WithRequests. It logs a failure and
+// tries again. It writes nothing when nothing has changed or expired.
 func (l *Loop) Run(ctx context.Context) {
+	commits, stop := l.db.SubscribeAll()
+	defer stop()
+	l.commits = commits
 	l.clock = clock{wall: l.db.Now(), steady: time.Now()}
-	for between := min(every, cmp.Or(l.opts.OlderThan/6, every)); retry.Pause(ctx, between); {
-		began := time.Now()
-		err := errors.Join(l.events(ctx), l.records(ctx), l.inboxes(ctx), l.history(ctx))
-		l.memory.noteRound(time.Since(began), between)
-		l.trouble.Report(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
+	l.loadSchedule()
+	requests := requestsOf(ctx)
+	var early <-chan time.Time
+	if l.Brief && requests == nil {
+		early = time.After(catchUp)
 	}
+	l.Brief = true
+	l.saveSchedule()
+
+	between := min(every, cmp.Or(l.opts.OlderThan/6, every))
+	regular := time.NewTimer(between)
+	defer regular.Stop()
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-early:
+			l.round(ctx, roundBytes)
+		case <-regular.C:
+			began := time.Now()
+			l.round(ctx, roundBytes)
+			l.memory.noteRound(time.Since(began), between)
+			l.Brief = l.Brief && ctx.Err() != nil
+			regular.Reset(between)
+		case done := <-requests:
+			missed := max(1, int64(time.Since(l.ErasedAt)/every))
+			l.memory.hurry()
+			l.round(ctx, missed*roundBytes)
+			close(done)
+		}
+		l.saveSchedule()
+	}
+}
+
+// round does all periodic work once, and erases up to so many bytes of the file.
+func (l *Loop) round(ctx context.Context, erasedBytes int64) {
+	err := errors.Join(l.events(ctx), l.records(ctx), l.inboxes(ctx), l.history(ctx), l.erase(ctx, erasedBytes))
+	l.trouble.Report(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
+}
+
+// erase continues the erasure. It spares a Go program that neither prunes nor forgets, because the
+// file is then mostly that program's own, and keeps all its events anyway.
+func (l *Loop) erase(ctx context.Context, bytes int64) error {
+	if l.opts.Rule == (Rule{}) && l.opts.Forget == 0 {
+		if imports, err := hasTable(ctx, l.db.Reader(), "intake_sources"); err != nil || !imports {
+			return err
+		}
+	}
+	select {
+	case <-l.commits:
+		l.eraser.dirty = true
+	default:
+	}
+	if !l.eraser.pending() {
+		return nil
+	}
+	l.ErasedAt = time.Now()
+	return l.eraser.advance(ctx, bytes)
 }
 
 // Trouble returns since when pruning fails, and why; the zero time while it works. An event
@@ -86,13 +150,13 @@ func (l *Loop) events(ctx context.Context) error {
 	if o.Rule == (Rule{}) {
 		return nil
 	}
-	if time.Since(l.filed) < fileWithin {
+	if time.Since(l.FiledAt) < fileWithin {
 		o.MinArchive = fileEvents
 	}
 	r, err := prune(ctx, l.db, l.log, o, &l.memory)
 	l.noteHolder(r.Holders)
 	if len(r.Files) > 0 {
-		l.filed = time.Now()
+		l.FiledAt = time.Now()
 	}
 	if r.Events > 0 {
 		l.opts.Logger.Info("events pruned", "events", r.Events, "bytes", r.Bytes, "through", r.Through, "archived", len(r.Files))
@@ -145,10 +209,11 @@ func (l *Loop) records(ctx context.Context) error {
 	if age == 0 || l.clock.distrusted() {
 		return nil
 	}
-	if now.Sub(l.forgotAt).Abs() >= age/sweeps {
+	if now.Sub(l.ForgotAt).Abs() >= age/sweeps {
 		if err := l.forget(ctx, now, age); err != nil {
 			return err
 		}
+		l.ForgotAt = now
 	}
 	for age >= time.Second && l.opts.Narrow != nil && l.opts.Narrow(ctx) {
 		age /= 4
@@ -159,16 +224,19 @@ func (l *Loop) records(ctx context.Context) error {
 	return nil
 }
 
-// forget deletes the records that have an age, unless no further event has reached it. The records of
-// events that were kept until now wait for the next sweep.
+// forget deletes the records that have an age. For an age below Forget, it does nothing unless a
+// further event has reached that age.
 func (l *Loop) forget(ctx context.Context, now time.Time, age time.Duration) error {
 	m, err := markBefore(ctx, l.db.Reader(), now.Add(-age))
-	if err != nil || m.through == 0 || m.through <= l.forgotten.through && now.Sub(l.forgotAt) < 24*time.Hour {
+	if err != nil {
 		return err
 	}
-	n, err := forget(ctx, l.db, m, &l.memory.pace)
+	if age < l.opts.Forget && m.through <= l.forgotten.through {
+		return nil
+	}
+	n, err := forget(ctx, l.db, m, now.Add(-l.opts.Forget), &l.memory.pace)
 	if err == nil {
-		l.forgotten, l.forgotAt = m, now
+		l.forgotten = m
 	}
 	switch {
 	case n > 0 && age < l.opts.Forget:

@@ -27,6 +27,9 @@ func (p *pace) noteRound(took, between time.Duration) {
 	}
 }
 
+// hurry shortens the pauses until a round has ended in time.
+func (p *pace) hurry() { p.long = max(p.long, 2) }
+
 // pause waits after a transaction that took so long.
 func (p *pace) pause(ctx context.Context, took time.Duration) error {
 	rest := usualRest * took

@@ -82,18 +82,20 @@ type run struct {
 	began  time.Time // ages count up to here, so that a run ends on a busy log
 	rows   int       // of the next chunk
 	result Result
-	// The range of the positions that were deleted.
-	lowest, highest int64
 }
 
 // Prune removes the events that the rule lets go and that have no holder, the oldest
-// first. It can be ended at any time and goes on from there at the next call. Several
-// processes may prune the same log.
+// first, and then calls Erase. It can be ended at any time and continues from there at the next
+// call. Several processes may prune the same log.
 //
 // Errors: ErrNoRule, ErrNotStored, ErrConflict, ctx's, or the
 // store's. The Result is true in any case.
 func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Result, error) {
-	return prune(ctx, db, log, o, &memory{})
+	result, err := prune(ctx, db, log, o, &memory{})
+	if err != nil || o.DryRun {
+		return result, err
+	}
+	return result, Erase(ctx, db)
 }
 
 func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, m *memory) (Result, error) {
@@ -308,7 +310,6 @@ func (r *run) count(events []outbox.Extent) {
 			r.result.Kept++
 		} else {
 			r.result.Events, r.result.Bytes = r.result.Events+1, r.result.Bytes+e.Bytes
-			r.lowest, r.highest = min(cmp.Or(r.lowest, e.Position), e.Position), max(r.highest, e.Position)
 		}
 	}
 	if r.Progress != nil {
@@ -316,13 +317,10 @@ func (r *run) count(events []outbox.Extent) {
 	}
 }
 
-// shrink erases what is left of the run's events, and gives back the pages that it has freed.
+// shrink gives back the pages that the run has freed.
 func (r *run) shrink(ctx context.Context) error {
 	if r.result.Events == 0 || r.DryRun {
 		return nil
-	}
-	if err := r.db.UpdateLazy(ctx, func(tx *store.Tx) error { return erase(ctx, tx, r.lowest, r.highest) }); err != nil {
-		return err
 	}
 	return giveBack(ctx, r.db, &r.pace)
 }

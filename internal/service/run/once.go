@@ -10,9 +10,11 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
+	"outlog/internal/engine/retention"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
 )
@@ -59,11 +61,12 @@ func (c *Config) mayRunOnce() error {
 	return nil
 }
 
-// Once imports the rows that are committed, attempts each due delivery once, and stops. It opens
-// no port. The Runner must have been opened with Options.Once.
+// Once imports the rows that are committed, attempts each due delivery once, prunes, and stops. It
+// opens no port. The Runner must have been opened with Options.Once.
 func (r *Runner) Once(ctx context.Context) (Summary, error) {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
+	running, prune := retention.WithRequests(running)
 	ended := make(chan error, 1)
 	go func() {
 		ended <- r.node.Run(running)
@@ -71,6 +74,10 @@ func (r *Runner) Once(ctx context.Context) (Summary, error) {
 	}()
 	s, err := r.pass(running)
 	r.targets.Release() // leases outlast the run, as they outlast a stop
+	prune()
+	if err := platform.KeepReserve(r.node.Store().Path()); err != nil {
+		r.log.Debug("no reserve for a full disk", "error", err)
+	}
 	stop()
 	if failed := <-ended; failed != nil {
 		return s, failed

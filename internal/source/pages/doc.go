@@ -7,7 +7,7 @@
 // into spans without a gap, so a deleted row is always in the span of some leaf. The package only
 // raises suspicion: no value of an event comes from a page's bytes.
 //
-// Retention uses Erase, on the log's own file.
+// Retention uses File.Erase, on the log's own file.
 //
 // The README of package capture lists the rules, each with the test that fails without it.
 package pages

@@ -1,41 +1,60 @@
 package pages
 
-import (
-	"bytes"
-	"sort"
-)
+import "bytes"
 
-// siblings is how many pages on each side SQLite may rearrange together with one.
-const siblings = 2
+// File is what the first page says about a database.
+type File struct {
+	Pages    uint32
+	PageSize uint32
 
-// Erase zeroes the unused space of a leaf of a table with rowids, and reports whether that has changed it.
-// For an interior page, it returns the children that have the rowids from first to last, with their
-// siblings. It leaves a page alone that it does not understand.
-func Erase(data []byte, first, last int64) (near []uint32, changed bool) {
-	p, ok := parse(data)
-	if !ok || !p.hasRowid {
-		return nil, false
+	usable      uint32 // bytes of a page, without the reserved ones
+	pointerMaps bool
+}
+
+// FileOf reads the first page of a database. It returns a File without pages if that is too short.
+func FileOf(first []byte) File {
+	if len(first) < 512 {
+		return File{}
 	}
-	if p.last == 0 {
-		const header = 8
-		end := len(data)
-		if content := int(be.Uint16(data[5:])); content > 0 {
-			end = content
-		}
-		unused := data[min(header+2*len(p.cells), end):end]
-		changed = len(bytes.Trim(unused, "\x00")) > 0
-		clear(unused)
-		return nil, changed
+	size := uint32(len(first))
+	return File{Pages: be.Uint32(first[28:]), PageSize: size, usable: size - uint32(first[20]), pointerMaps: be.Uint32(first[52:]) != 0}
+}
+
+// Erase zeroes the unused space of a page of any table or index, and reports whether that has changed
+// it. It leaves every other page alone, and also one that it does not understand.
+func (f File) Erase(number uint32, data []byte) (changed bool) {
+	if len(data) != int(f.PageSize) || !f.isTree(number, data) {
+		return false
 	}
-	childOf := func(rowid int64) int {
-		return sort.Search(len(p.cells), func(i int) bool { return p.cells[i].rowid >= rowid })
+	p, ok := parse(data[:f.usable])
+	if !ok {
+		return false
 	}
-	for i := max(0, childOf(first)-siblings); i <= min(len(p.cells), childOf(last)+siblings); i++ {
-		if i == len(p.cells) {
-			near = append(near, p.last)
-		} else {
-			near = append(near, p.cells[i].child)
-		}
+	header := 8
+	if p.last != 0 {
+		header = 12
 	}
-	return near, false
+	end := int(be.Uint16(data[5:]))
+	if end == 0 {
+		end = 1 << 16
+	}
+	unused := data[min(header+2*len(p.cells), end):end]
+	changed = len(bytes.TrimLeft(unused, "\x00")) > 0
+	clear(unused)
+	return changed
+}
+
+// isTree reports whether a page that is in use must belong to a b-tree. Overflow pages and the trunks
+// of the free list begin with a page number, and pointer maps have fixed places.
+func (f File) isTree(number uint32, data []byte) bool {
+	return number > 1 && be.Uint32(data) > f.Pages && !f.isPointerMap(number)
+}
+
+func (f File) isPointerMap(number uint32) bool {
+	period := f.usable/5 + 1
+	place := (number-2)/period*period + 2
+	if lockPage := 1<<30/f.PageSize + 1; place == lockPage {
+		place++
+	}
+	return f.pointerMaps && number == place
 }
