@@ -124,7 +124,24 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		r.Advice = append(r.Advice, eventsAdvice(spec, m))
 	}
 	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
+	r.Advice = append(r.Advice, storedAdvice(m, known)...)
 	return r
+}
+
+// storedAdvice says where values of columns that are not captured are stored anyway.
+func storedAdvice(m capture.Measurement, known captured.Record) (advice []string) {
+	if m.Rowid != "" {
+		advice = append(advice, "the column "+m.Rowid+" is in no event, but outlog's copy and its backups have it, because it is the table's rowid")
+	}
+	if m.UnstoredKey != nil && known.Since != nil {
+		advice = append(advice, "if an earlier version of outlog has captured this table, its backups and outlog.db.before-migration-* have the values of "+
+			strings.Join(m.UnstoredKey, ", ")+", and so has the copy until the next scan")
+	}
+	if m.Unlisted != nil {
+		advice = append(advice, "these columns leave the copy with the next scan and its deletions, but stay in backups, and in earlier events until retention deletes them: "+
+			strings.Join(m.Unlisted, ", "))
+	}
+	return advice
 }
 
 // methodAdvice says how the changes of a table are found.

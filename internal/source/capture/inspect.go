@@ -41,6 +41,13 @@ type Measurement struct {
 	Others  []string      // that are not captured
 	Secret  []string      // captured columns that may hold secrets
 
+	// Rowid is a column that is not captured, but that the copy has as each row's position; or "".
+	Rowid string
+	// UnstoredKey has the columns of the table's order that are not captured. Older copies have them.
+	UnstoredKey []string
+	// Unlisted columns are no longer captured, but some rows of the copy still have them.
+	Unlisted []string
+
 	Method Method
 	Why    string        // the method is ByRows
 	Cost   time.Duration // of the scan after a small commit
@@ -85,6 +92,8 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 	sh := s.shape
 	p, w := sh.plan(r.Layouts, spec.Renamed), newWalk(sh)
 	m = Measurement{Columns: sh.live, Key: sh.Columns[:sh.Keys], Dropped: sh.dropped, Others: sh.others, Secret: sh.secrets(spec.Table), Ignored: p.ignored}
+	m.Rowid = sh.storedRowid
+	m.UnstoredKey = sh.unstoredKey
 	var sample *change
 	meter := startMeter()
 	err = w.all(ctx, &s.source, func(p *part) error {
@@ -156,8 +165,17 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan) error {
 		if err != nil {
 			return err
 		}
-		if m.Migrated = m.Migrated || used; used && pairing.lost != nil && pairing.gained != nil {
+		if !used {
+			continue
+		}
+		m.Migrated = true
+		if pairing.lost != nil && pairing.gained != nil {
 			m.Lost, m.Gained = pairing.lost, pairing.gained
+		}
+		for _, name := range p.layouts[i].Present() {
+			if indexOf(s.shape.others, name) >= 0 && indexOf(m.Unlisted, name) < 0 {
+				m.Unlisted = append(m.Unlisted, name)
+			}
 		}
 	}
 	gone, sh := copy.rows, s.shape

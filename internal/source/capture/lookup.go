@@ -104,6 +104,9 @@ func (s *source) lookUp(ctx context.Context, at appfile.Snapshot, sh *shape, c *
 			values = nil
 			_, err = l.run(ctx, at, state{}, nil, s.limits.lookupTime)
 		}
+		if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+			err = errors.New(withoutValues(err))
+		}
 		if err != nil {
 			return nil, fmt.Errorf("the lookup %s fails for row %s: %w", l.name, c.id, err)
 		}

@@ -135,7 +135,11 @@ func (s *scan) idCollisions(ctx context.Context, list []row, ids []string, copie
 	}
 	rivals := map[int]bool{}
 	for n, i := range doubtful {
-		rivals[i] = slices.Equal(owners[n].key(), keys[n]) && !slices.Equal(owners[n].position, list[i].position)
+		isOwner := slices.Equal(owners[n].position, list[i].position)
+		if s.shape.sharesPositions {
+			isOwner = isOwner && slices.Equal(owners[n].values, list[i].values)
+		}
+		rivals[i] = slices.Equal(owners[n].key(), keys[n]) && !isOwner
 	}
 	return rivals, nil
 }

@@ -51,6 +51,10 @@ type shape struct {
 	root      uint32
 	order     pages.Order
 	unordered string // why the pages are not in that order, or ""
+	// sharesPositions says that rows can have the same position, because it may contain NULL.
+	sharesPositions bool
+	storedRowid     string   // a column that is not captured, but is the rowid and so the position; or ""
+	unstoredKey     []string // the columns that order the table, but not the copy, because they are not captured
 
 	// The parts of selectSpan. A result has the Columns, then any other values of its position, and
 	// if filtered, a last one that is NULL unless the row is captured.
@@ -105,7 +109,7 @@ func (s *source) describe(ctx context.Context, q store.Querier) (*shape, error) 
 	if err := q.QueryRowContext(ctx, `PRAGMA encoding`).Scan(&sh.order.Encoding); err != nil {
 		return nil, err
 	}
-	sh.writeQueries(s.Table, key, sh.chooseOrder(keys[0], all), where)
+	sh.writeQueries(s.Table, key, sh.chooseOrder(keys, all), where)
 	// A generated column or a key may need a function or a collation that only the application has.
 	for query, arguments := range map[string]int{sh.selectAll + sh.orderBy: 0, sh.find: sh.Keys} {
 		if _, err := columnsOf(ctx, q, `EXPLAIN `+query, arguments); store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
@@ -168,22 +172,34 @@ func (s *source) chooseColumns(key, all []string) (*shape, error) {
 }
 
 // chooseOrder returns the columns that give a row its position: the rowid, or else the table's
-// first key. It notes if the pages have another order.
-func (s *shape) chooseOrder(first uniqueKey, all []string) uniqueKey {
-	if first.isRowid {
-		return first
+// first key. Positions are stored, so if that key has columns that are not captured, it returns a
+// unique index on the captured key instead. It notes if the pages have another order.
+func (s *shape) chooseOrder(keys []uniqueKey, all []string) uniqueKey {
+	order := keys[0]
+	if order.isRowid {
+		if !order.within(s.live) {
+			s.storedRowid = order.columns[0]
+		}
+		return order
 	}
 	for _, name := range []string{"_rowid_", "rowid", "oid"} {
-		if !first.clustered && indexOf(all, name) < 0 {
+		if !order.clustered && indexOf(all, name) < 0 {
 			return uniqueKey{columns: []string{name}, collations: []string{"BINARY"}}
 		}
 	}
-	if s.order.Collations = first.collations; !first.clustered {
+	switch {
+	case !order.within(s.live):
+		s.unstoredKey = slices.DeleteFunc(slices.Clone(order.columns), func(name string) bool { return indexOf(s.live, name) >= 0 })
+		s.unordered = "it is ordered by columns that are not captured, and outlog does not store those: " + strings.Join(s.unstoredKey, ", ")
+		order = keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.within(s.Columns[:s.Keys]) })]
+	case !order.clustered:
 		s.unordered = "its columns hide every name of the rowid"
-	} else if first.descending {
+	case order.descending:
 		s.unordered = "it has no rowid, and its primary key is descending"
 	}
-	return first
+	s.order.Collations = order.collations
+	s.sharesPositions = !order.clustered
+	return order
 }
 
 // writeQueries builds the statements. where is a condition in parentheses, or "".

@@ -186,11 +186,15 @@ func (tx transaction) Rows(s pages.Span) (count, size int, err error) {
 // partBytes limits a part of large rows.
 const partBytes = 2 << 20
 
-// following reads up to limit rows after a bound, and returns where it has stopped.
+// following reads about limit rows after a bound, and returns where it has stopped. It never stops
+// at a key with NULL, because SQL cannot select the rows after that.
 func (tx transaction) following(after pages.Bound, limit int) (pages.Bound, error) {
 	s, size := pages.Span{After: after, Through: pages.Bound{At: pages.End}}, 0
 	err := tx.scan(s, func(_ []byte, key []driver.Value, bytes int) bool {
-		if limit, size = limit-1, size+bytes; limit > 0 && size < partBytes {
+		limit--
+		size += bytes
+		hasRoom := limit > 0 && size < partBytes
+		if hasRoom || slices.Contains(key, nil) {
 			return true
 		}
 		s.Through = tx.shape.order.Bound(key)
@@ -230,7 +234,7 @@ func (tx transaction) explainWhereFailure(s pages.Span, passed int64, cause erro
 	err := tx.at.Scan(tx.ctx, query, slices.Concat(s.After.Key, s.Through.Key, []any{passed}), func(values []driver.Value) bool {
 		var one rows
 		one.pack(nil, values[:sh.Keys], sh.Keys)
-		explained = tx.source.unfit("cannot be filtered by where, which fails for row "+idOf(one.at(0).key())+": "+sqliteMessage(cause), "correct that row, or make where accept its values and restart")
+		explained = tx.source.unfit("cannot be filtered by where, which fails for row "+idOf(one.at(0).key())+": "+withoutValues(cause), "correct that row, or make where accept its values and restart")
 		return false
 	})
 	if err != nil {

@@ -119,3 +119,13 @@ var driverWords = regexp.MustCompile(`^SQL logic error: | in partial index WHERE
 
 // sqliteMessage returns SQLite's own words for a mistake in a statement.
 func sqliteMessage(err error) string { return driverWords.ReplaceAllString(err.Error(), "") }
+
+// withoutValues returns SQLite's words for a statement that has failed for some row, up to where they
+// may quote a value. That could be from a column that is not captured, and the text is stored.
+func withoutValues(err error) string {
+	text := sqliteMessage(err)
+	if at := strings.IndexAny(text, `:'"`); at >= 0 {
+		return strings.TrimSpace(text[:at])
+	}
+	return text
+}

@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/retention"
 	"outlog/store"
 )
 
@@ -72,8 +73,8 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 	})
 }
 
-// Remove deletes the copy of a table, in short transactions. No service may be scanning it. If
-// Remove is interrupted, the rest of the copy counts as an unfinished first scan.
+// Remove deletes the copy of a table, in short transactions, and erases its remains. No service may be
+// scanning it. If Remove is interrupted, the rest of the copy counts as an unfinished first scan.
 func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
 		err := act(ctx, db, table, func(tx *store.Tx, r Record) error {
@@ -90,7 +91,7 @@ func Remove(ctx context.Context, db *store.DB, table string) error {
 			return err
 		}
 	}
-	return nil
+	return retention.Erase(ctx, db)
 }
 
 // act runs an action on a table's record in one transaction.

@@ -1,0 +1,115 @@
+package capture
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/retention"
+	"outlog/internal/source/captured"
+	"outlog/store"
+)
+
+// logHas reports whether a text can be read in the log's file.
+func (r *rig) logHas(text string) bool {
+	_, err := r.db.Reader().Exec(`PRAGMA wal_checkpoint(TRUNCATE)`)
+	require.NoError(r.t, err)
+	data, err := os.ReadFile(r.db.Path())
+	require.NoError(r.t, err)
+	return strings.Contains(string(data), text)
+}
+
+const fillSecrets = `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)
+	INSERT INTO t (secret, a, b, v) SELECT 'hidden' || (i * 7919 % 1009), i % 7, 'k' || i, 0 FROM n`
+
+// TestUncapturedOrderIsNotStored, and every change is still found.
+func TestUncapturedOrderIsNotStored(t *testing.T) {
+	for name, table := range map[string]string{
+		"whole key":    `(secret PRIMARY KEY, a, b UNIQUE, v) WITHOUT ROWID`,
+		"part of key":  `(secret, a, b, v, PRIMARY KEY (a, secret), UNIQUE (b DESC, a)) WITHOUT ROWID`,
+		"collation":    `(secret PRIMARY KEY, a, b COLLATE NOCASE UNIQUE, v) WITHOUT ROWID`,
+		"hidden rowid": `(secret TEXT PRIMARY KEY, a, b UNIQUE, v, rowid, oid, _rowid_)`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, `CREATE TABLE t `+table, fillSecrets)
+			r.spec = Spec{Table: "t", Key: []string{"a", "b"}, Columns: []string{"v"}, Existing: Send}
+			require.Len(t, r.start(), 300)
+			require.Empty(t, r.changes(`UPDATE t SET secret = 'hidden' || b`))
+			require.ElementsMatch(t, []string{"updated 1/k8", "deleted 2/k9"}, r.changes(`UPDATE t SET v = 1 WHERE b = 'k8'; DELETE FROM t WHERE b = 'k9'`))
+			require.False(t, r.logHas("hidden"))
+		})
+	}
+}
+
+// TestNullKeysInTheOrder: a unique index allows many rows with NULL, which then have one position.
+// They hide no other row, and only one of them is captured.
+func TestNullKeysInTheOrder(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	r := newRig(t, `CREATE TABLE t (secret PRIMARY KEY, a, b, v, UNIQUE (a, b)) WITHOUT ROWID`, fillSecrets)
+	r.spec = Spec{Table: "t", Key: []string{"a", "b"}, Columns: []string{"v"}, Existing: Send, Deletions: Send}
+	r.start()
+	for range 10 {
+		column := []string{"a", "b"}[random.IntN(2)]
+		r.scan(fmt.Sprintf(`UPDATE t SET %s = NULL, v = substr(secret, 7) WHERE substr(secret, 7) %% 9 = %d`, column, random.IntN(9)))
+		var keys, rows int64
+		require.NoError(t, r.app.QueryRow(`SELECT count(*), sum(n) FROM (SELECT count(*) AS n FROM t GROUP BY a, b)`).Scan(&keys, &rows))
+		require.Equal(t, keys, r.stored().Rows)
+		require.Empty(t, r.start(), "nothing has changed")
+		require.Equal(t, rows-keys, r.status().Skipped)
+	}
+}
+
+// TestStoredSecretsLeaveTheCopy without events: positions that an earlier version has made of a
+// primary key, and a column that is no longer listed.
+func TestStoredSecretsLeaveTheCopy(t *testing.T) {
+	r := newRig(t, `CREATE TABLE t (secret PRIMARY KEY, a, b UNIQUE, v) WITHOUT ROWID`, fillSecrets, `UPDATE t SET v = 'private' || b`)
+	r.spec = Spec{Table: "t", Key: []string{"b"}, Columns: []string{"a", "v"}, Existing: Skip}
+	r.start()
+	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET position = CAST(char(2) || 'hidden' || (substr(id, 2) * 7919 % 1009) || char(0, 0) AS BLOB)`)
+		return err
+	}))
+	r.spec.Columns = []string{"a"}
+	require.True(t, r.logHas("hidden"))
+	require.Empty(t, r.start())
+	require.EqualValues(t, 300, r.stored().Rows)
+	require.NoError(t, retention.Erase(t.Context(), r.db))
+	require.False(t, r.logHas("hidden"))
+	require.False(t, r.logHas("private"))
+}
+
+// TestRemovedCopyIsErased from the whole file, because other tables may have taken over its pages.
+func TestRemovedCopyIsErased(t *testing.T) {
+	r := newRig(t, people(0))
+	r.start()
+	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4000)
+			INSERT INTO capture_rows SELECT 2, x'01', (i * 7919 % 4001) || iif(i % 3, 'kept', 'gone!'), 0, zeroblob(i % 90) FROM n;
+			DELETE FROM capture_rows WHERE id GLOB '*!'`)
+		return err
+	}))
+	r.stop()
+	require.True(t, r.logHas("gone!"))
+	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
+	require.False(t, r.logHas("gone!"))
+}
+
+// TestErrorsQuoteNoValue, because they are stored.
+func TestErrorsQuoteNoValue(t *testing.T) {
+	for _, spec := range []Spec{
+		{Where: `json_extract('{}', secret) IS NULL`},
+		{Lookup: map[string]string{"x": `SELECT json_extract('{}', secret) FROM t WHERE id = :id`}},
+	} {
+		r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, v, secret)`)
+		r.spec = Spec{Table: "t", Columns: []string{"v"}, Existing: Skip, Where: spec.Where, Lookup: spec.Lookup}
+		r.start()
+		r.exec(`INSERT INTO t VALUES (1, 2, 'hidden')`)
+		require.Contains(t, r.round().Reason, "bad JSON path")
+		require.False(t, r.logHas("hidden"))
+	}
+}
