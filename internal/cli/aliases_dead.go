@@ -93,7 +93,7 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 	states := admin.Dead
 	if c.Retrying {
 		states |= admin.Retrying | admin.Rerunning
-	} else if some, err := admin.ListFailed(ctx, db, c.Consumer, admin.Retrying, 1); err == nil && len(some) > 0 && !c.JSON {
+	} else if some, err := admin.ListFailed(ctx, db, c.Consumer, admin.Retrying, 1); err == nil && len(some) > 0 {
 		defer fmt.Fprintln(out.Err, "outlog: other events are waiting for a retry; --retrying lists them too")
 	}
 	if c.Group {

@@ -129,13 +129,18 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	case err != nil:
 		return usage(parser, err, len(args) == 0, out)
 	}
-	if name := command.Command(); name == "run" || name == "serve" {
+	var held heldRemarks
+	remarks := out.Err
+	switch name := command.Command(); {
+	case name == "run" || name == "serve":
 		q := &logQueue{out: out.Err}
 		defer q.flush()
-		out.Err = q
-		command.Bind(out)
+		out.Err, remarks = q, q
+	case holdsRemarks(command):
+		remarks = &held
 	}
-	noteOtherLogs(command, out.Err)
+	command.Bind(output{Out: out.Out, Err: remarks})
+	noteOtherLogs(command, remarks)
 	if err = applyServiceSettings(command); err == nil {
 		err = command.Run()
 	}
@@ -148,6 +153,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	case isPluginCall(args):
 		return pluginFailed(out.Out, errorLine(ctx, err))
 	case errors.Is(err, errReported):
+		held.printTo(out.Err)
 		return exitFailed
 	case isUsage(err):
 		parser.Stdout = out.Err

@@ -73,7 +73,7 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 	}
 	filter := delivery.Filter{Type: c.Type, Since: time.Time(c.Since), Until: time.Time(c.Until), LowestStatus: c.Status.lowest, HighestStatus: c.Status.highest}
 	if rows, err := admin.InvalidRows(ctx, db); err == nil && len(rows) > 0 {
-		defer c.note(out, c.Dir, health.Count(int64(len(rows)), "row", "rows")+" of the application cannot become events; `outlog intake list` says why")
+		defer out.note(c.Dir, health.Count(int64(len(rows)), "row", "rows")+" of the application cannot become events; `outlog intake list` says why")
 	}
 	if c.Group {
 		return c.showGroups(ctx, db, out, admin.Selector{Consumer: target, States: c.failedStates(), Filter: &filter})
@@ -91,10 +91,10 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 	}
 	if len(found) == page.Limit {
 		found = found[:c.Limit]
-		defer c.note(out, c.Dir, "there are more; --limit 0 shows all")
+		defer out.note(c.Dir, "there are more; --limit 0 shows all")
 	}
 	if len(found) == 0 && c.State == nil {
-		defer c.note(out, c.Dir, "this lists only dead and failing deliveries; add --state waiting or --state delivered for others")
+		defer out.note(c.Dir, "this lists only dead and failing deliveries; add --state waiting or --state delivered for others")
 	}
 	list := make([]deliveryDocument, len(found))
 	for i, d := range found {
@@ -167,7 +167,7 @@ func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, out output
 	}
 	if c.Limit > 0 && len(groups) > c.Limit {
 		groups = groups[:c.Limit]
-		defer c.note(out, c.Dir, "there are more; --limit 0 shows all")
+		defer out.note(c.Dir, "there are more; --limit 0 shows all")
 	}
 	list := make([]groupDocument, len(groups))
 	for i, g := range groups {

@@ -30,7 +30,7 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 	}
 	defer db.Close()
 	var d admin.Discarded
-	_, err = c.act(ctx, db, c.notes(out), c.Dir, func(ctx context.Context, s admin.Selector) (_ int, err error) {
+	_, err = c.act(ctx, db, out, c.Dir, func(ctx context.Context, s admin.Selector) (_ int, err error) {
 		if c.Failing {
 			s.States = admin.Dead | admin.Retrying
 		}
@@ -44,7 +44,7 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 		return err
 	}
 	if len(d.InFlight) > 0 {
-		fmt.Fprintln(c.notes(out).Err, "outlog:", printable(d.InFlightText()))
+		fmt.Fprintln(out.Err, "outlog:", printable(d.InFlightText()))
 	}
 	return c.say(out.Out, d, "%d discarded\n", d.Count)
 }

@@ -41,7 +41,7 @@ type sitesListCmd struct {
 
 // Run lists all sites.
 func (c *sitesListCmd) Run(ctx context.Context, out output) error {
-	d, err := c.sites(ctx, "", c.notes(out).Err)
+	d, err := c.sites(ctx, "", out.Err)
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ type sitesShowCmd struct {
 
 // Run shows one site.
 func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
-	d, err := c.sites(ctx, c.Name, c.notes(out).Err)
+	d, err := c.sites(ctx, c.Name, out.Err)
 	if err != nil {
 		return err
 	}

@@ -48,9 +48,9 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	case err != nil:
 		return err
 	}
-	fmt.Fprintf(c.notes(out).Err, "outlog: the token of %s is for %s\n", t.Site, printable(t.Way()))
+	fmt.Fprintf(out.Err, "outlog: the token of %s is for %s\n", t.Site, printable(t.Way()))
 	if len(before) == 1 && before[0].Overlap {
-		fmt.Fprintln(c.notes(out).Err, "outlog: the unused token of the last --overlap no longer works")
+		fmt.Fprintln(out.Err, "outlog: the unused token of the last --overlap no longer works")
 	}
 	return c.say(out.Out, tokenDocument{t.Site, t.URL, t.Pin != "", t.Reveal()}, "%s\n", t.Reveal())
 }

@@ -1,11 +1,16 @@
 package cli
 
 import (
+	"bytes"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"outlog/internal/cli/terminal"
 	"outlog/internal/engine/health"
@@ -24,18 +29,36 @@ func (f jsonFlag) write(w io.Writer, document any, print func(io.Writer) error) 
 	return print(w)
 }
 
-// notes returns the output for remarks to people. With --json it drops them, because scripts
-// take any text on stderr for an error.
-func (f jsonFlag) notes(out output) output {
-	if f.JSON {
-		out.Err = io.Discard
-	}
-	return out
+// heldRemarks is the stderr of a command with --json. Scripts take any text on stderr for an error, so
+// it is printed only if the command fails and has given the reason there.
+type heldRemarks struct {
+	mu   sync.Mutex
+	text bytes.Buffer
+}
+
+func (h *heldRemarks) Write(text []byte) (int, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.text.Write(text)
+}
+
+func (h *heldRemarks) printTo(w io.Writer) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	_, _ = h.text.WriteTo(w)
+}
+
+// holdsRemarks reports whether a command line has asked for JSON. The commands that run for minutes still
+// print their progress, and the seed with which to repeat them.
+func holdsRemarks(command *kong.Context) bool {
+	flag := findFlag(command.Selected(), "json")
+	isLong := slices.Contains([]string{"demo", "torture", "bench"}, command.Selected().Name)
+	return flag != nil && flag.Target.Bool() && !isLong
 }
 
 // note prints a remark for people on stderr, with dir added to the command lines in it.
-func (f jsonFlag) note(out output, dir, text string) {
-	fmt.Fprintln(f.notes(out).Err, "outlog:", inDir(text, dir))
+func (o output) note(dir, text string) {
+	fmt.Fprintln(o.Err, "outlog:", inDir(text, dir))
 }
 
 // say is write for a document whose text form is one sentence.

@@ -52,7 +52,7 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if dead, err := admin.ListDead(ctx, db, c.Name, 1); err == nil && len(dead) > 0 {
-		defer c.note(out, c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", printable(c.Name), shellWord(c.Name)))
+		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", printable(c.Name), shellWord(c.Name)))
 	}
 	what := map[bool]string{true: "resumed", false: "was not paused"}[changed]
 	if retried > 0 {

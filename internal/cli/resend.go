@@ -66,9 +66,9 @@ func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
 	done, err := admin.Resend(asUser(ctx), db, c.Target, id, c.Reason)
 	n := 0
 	if done {
-		n, err = 1, noteIdleTargets(ctx, db, c.notes(out), c.Dir, c.Target)
+		n, err = 1, noteIdleTargets(ctx, db, out, c.Dir, c.Target)
 	} else if err == nil {
-		err = noteWhyUnchanged(ctx, db, c.notes(out), c.Dir, admin.Selector{EventID: id, Consumer: c.Target})
+		err = noteWhyUnchanged(ctx, db, out, c.Dir, admin.Selector{EventID: id, Consumer: c.Target})
 	}
 	if err != nil {
 		return err
@@ -83,7 +83,7 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 		return err
 	}
 	if !r.Shown.Pruned.IsZero() {
-		c.note(out, c.Dir, "pruning has reached "+second(r.Shown.Pruned)+", and the events that it has deleted cannot be resent")
+		out.note(c.Dir, "pruning has reached "+second(r.Shown.Pruned)+", and the events that it has deleted cannot be resent")
 	}
 	result := resentDocument{Consumer: c.Target, Selected: r.Shown.Len(), Skipped: r.Shown.Skipped}
 	switch {
@@ -99,7 +99,7 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 	if result.Resent, err = r.Run(asUser(ctx), db, c.Reason); err != nil {
 		return fmt.Errorf("after %d of %d events: %w", result.Resent, result.Selected, err)
 	}
-	if err := noteIdleTargets(ctx, db, c.notes(out), c.Dir, c.Target); err != nil {
+	if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
 		return err
 	}
 	if result.Skipped > 0 {

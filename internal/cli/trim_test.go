@@ -49,5 +49,9 @@ func TestTrimObeysTheSettings(t *testing.T) {
 		var said bytes.Buffer
 		require.Zero(t, run(t.Context(), []string{"trim", "--file", config}, output{&said, &said}), said.String())
 		require.Contains(t, said.String(), c[1])
+
+		var remarks bytes.Buffer
+		require.Zero(t, run(t.Context(), []string{"trim", "--file", config, "--json"}, output{&said, &remarks}))
+		require.Empty(t, remarks.String())
 	}
 }
