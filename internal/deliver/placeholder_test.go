@@ -54,7 +54,7 @@ func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 		p := "{" + name + "}"
 		c := open(t, Spec{Body: ".payload.a", To: &webhook.Webhook{URL: origin + "/v1/{x y}/" + p + "/end?first=1&q=" + p + "&last={2}", Headers: map[string]string{"X-Value": p, "X-Json": `{"a":1}`}}})
 		sent := 0
-		for range 400 {
+		for range 500 {
 			var value string
 			for range 1 + random.IntN(4) {
 				value += pieces[random.IntN(len(pieces))]
@@ -73,8 +73,12 @@ func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 
 			e.Fields = nil
 			r := c.send(t.Context(), e)
+			if value == "" || strings.ContainsAny(value[:1]+value[len(value)-1:], `/\`) {
+				require.Equal(t, dispatch.Invalid, r.Verdict, "%q", value)
+				continue
+			}
 			if r.Verdict == dispatch.Invalid {
-				require.True(t, strings.Trim(value, `/\`) == "" || strings.Contains(value, "."), "%q is refused: %s", value, r.Status)
+				require.True(t, strings.Contains(value, "."), "%q is refused: %s", value, r.Status)
 				continue
 			}
 			require.NoError(t, r.Err(), "%q", value)
@@ -92,6 +96,60 @@ func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 			require.False(t, strings.ContainsAny(request.Header.Get("X-Value"), `",;`))
 		}
 		require.Greater(t, sent, 300)
+	}
+}
+
+func TestSlashesInAPath(t *testing.T) {
+	origin, got := recording(t)
+	for _, setting := range []string{"", webhook.EncodeSlashes, webhook.RefuseSlashes} {
+		hook := &webhook.Webhook{URL: origin + "/users/{aggregate_id}?next={type}", Slashes: setting}
+		require.Equal(t, setting == "", len(hook.Doubts(nil)) > 0)
+		c := open(t, Spec{To: hook})
+		for id, allowed := range map[string]bool{"bob": true, "a/keys": setting != "refuse", `a\keys`: setting != "refuse", "/bob": false, "bob/": false} {
+			e := withPayload(`{}`)
+			e.AggregateID, e.Type = id, "/in/a/query/"
+			r := c.send(t.Context(), e)
+			if !allowed {
+				require.Equal(t, dispatch.Invalid, r.Verdict, "%q with %q", id, setting)
+				continue
+			}
+			require.NoError(t, r.Err())
+			require.Equal(t, "/users/"+url.PathEscape(id), testkit.Receive(t, got).URL.EscapedPath())
+		}
+	}
+	require.Empty(t, got)
+	require.Empty(t, (&webhook.Webhook{URL: origin + "/{event_id}?id={aggregate_id}"}).Doubts(nil))
+}
+
+// TestHiddenPartsOfAURL cuts random URLs into a part from the file and a part from a variable. No word
+// of the latter is in the stored request, and the receiver's quote of the path or the query is masked.
+func TestHiddenPartsOfAURL(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, "Cannot POST "+r.URL.EscapedPath()+" with "+r.URL.RawQuery)
+	}))
+	defer srv.Close()
+	for range 300 {
+		word := func(i int) string {
+			return "QRSTUVW"[i:i+1] + strings.Repeat([]string{"z", "é", "%2C"}[random.IntN(3)], random.IntN(4))
+		}
+		pieces := []string{srv.URL, "/hooks/", word(0), "/", word(1), "/", word(2), "/{aggregate_id}", "?kind=", word(3), "&", word(4), "={type}"}
+		if random.IntN(2) == 0 {
+			pieces[7] = ""
+		}
+		from := random.IntN(len(pieces))
+		hidden := strings.Join(pieces[from:from+1+random.IntN(len(pieces)-from)], "")
+		hook := &webhook.Webhook{URL: strings.Join(pieces, ""), Hidden: []string{hidden}}
+		r := open(t, Spec{To: hook, Known: hook.Hidden}).send(t.Context(), withPayload(`{}`))
+		require.NoError(t, r.Err())
+		shown := strings.TrimPrefix(r.Request, "POST ")
+		for _, letter := range []string{"Q", "R", "S", "T", "U"} {
+			if strings.Contains(hidden, letter) {
+				require.NotContains(t, shown, letter, "%s in %s", hidden, hook.URL)
+				require.NotContains(t, strings.TrimPrefix(r.Answer, "Cannot POST"), letter, "%s in %s", hidden, hook.URL)
+			}
+		}
+		require.True(t, strings.HasSuffix(shown, "user.updated"), "the values of placeholders stay: %s", shown)
 	}
 }
 

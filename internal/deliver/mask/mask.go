@@ -70,10 +70,7 @@ func spellings(text string) *regexp.Regexp {
 func partsOf(secret string) (parts []string) {
 	if u, err := url.Parse(secret); err == nil && u.Scheme != "" && u.Host != "" {
 		parts = URLTokens(u, shortestPart) // scheme and host are shown anyway
-		if path := u.RequestURI(); len(path) >= shortestPart {
-			parts = append(parts, path)
-		}
-		return parts
+		return append(parts, atLeast(shortestPart, []string{u.RequestURI(), u.EscapedPath()})...)
 	}
 	if len(secret) >= shortestSecret {
 		parts = append(parts, secret)

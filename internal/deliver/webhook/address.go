@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
 	"outlog/internal/deliver/kind"
-	"outlog/internal/deliver/mask"
 	"outlog/internal/deliver/placeholder"
 )
 
@@ -19,6 +17,8 @@ type address struct {
 	origin url.URL // without path and query
 	// The parts are escaped as they are sent. Each parameter has its name and its value.
 	segments, parameters []part
+	// secrets are the stretches of the path and of the query that have a hidden word. A response may quote them.
+	secrets []string
 }
 
 // part is a segment of a path, or a parameter of a query.
@@ -27,11 +27,8 @@ type part struct {
 	shown placeholder.Template // without the text that may be a secret
 }
 
-// secretParameter matches a parameter whose value is a secret at any length.
-var secretParameter = regexp.MustCompile(`(?i)^[^=]*(auth|code|key|pass|pw|secret|sig|token)[^=]*=`)
-
 // parseAddress also returns the URL with a word in place of each placeholder, for its other checks.
-func parseAddress(text string) (a address, plain string, err error) {
+func parseAddress(text string, hidden hiddenWords) (a address, plain string, err error) {
 	whole, mark := placeholder.Parse(text), "x"+rand.Text() // package url would escape the braces
 	plain = strings.Join(whole.Texts, mark)
 	u, err := url.Parse(plain)
@@ -42,34 +39,44 @@ func parseAddress(text string) (a address, plain string, err error) {
 		return a, plain, kind.Wrong("webhook", "a placeholder is allowed only in the path and the query")
 	}
 	a.origin = url.URL{Scheme: u.Scheme, Host: u.Host, ForceQuery: u.ForceQuery}
-	take := func(text string, secretFrom int) (p part) {
-		p.Texts = strings.Split(text, mark)
-		p.Names, whole.Names = whole.Names[:len(p.Texts)-1], whole.Names[len(p.Texts)-1:]
-		p.shown = placeholder.Template{Texts: slices.Clone(p.Texts), Names: p.Names}
-		for i, fixed := range p.Texts {
-			if value := fixed[secretFrom:]; len(value) >= mask.ShortestToken || value != "" && secretParameter.MatchString(text) {
-				p.shown.Texts[i] = fixed[:secretFrom] + mask.Masked
-			}
-			secretFrom = 0
-		}
-		return p
+	take := func(text string) (t placeholder.Template) {
+		t.Texts = strings.Split(text, mark)
+		t.Names, whole.Names = whole.Names[:len(t.Texts)-1], whole.Names[len(t.Texts)-1:]
+		return t
 	}
 	for segment := range strings.SplitSeq(u.EscapedPath(), "/") {
-		a.segments = append(a.segments, take(segment, 0))
+		t := take(segment)
+		a.segments = append(a.segments, part{t, hidden.masked(t, false)})
 	}
 	for parameter := range strings.SplitSeq(u.RawQuery, "&") {
 		if name, _, _ := strings.Cut(parameter, "="); strings.Contains(name, mark) {
 			return a, plain, kind.Wrong("webhook", "a placeholder in the query must be a parameter's value, as in ?id={aggregate_id}")
 		}
-		a.parameters = append(a.parameters, take(parameter, strings.Index(parameter, "=")+1))
+		t := take(parameter)
+		a.parameters = append(a.parameters, part{t, hidden.maskedParameter(t)})
+	}
+	for stretch := range strings.SplitSeq(u.EscapedPath()+mark+u.RawQuery, mark) {
+		if hidden.in(stretch) {
+			a.secrets = append(a.secrets, stretch)
+		}
 	}
 	return a, plain, nil
 }
 
-// fill returns the URL for an event, and the same URL as people may see it.
-func (a address) fill(e kind.Event) (u *url.URL, shown string, err error) {
+// mayGetSlash reports whether the path has a placeholder whose value can contain a slash.
+func (a address) mayGetSlash() bool {
 	for _, segment := range a.segments {
-		if err := segment.checkInPath(e); err != nil {
+		if slices.ContainsFunc(segment.Names, func(name string) bool { return name != "event_id" }) {
+			return true
+		}
+	}
+	return false
+}
+
+// fill returns the URL for an event, and the same URL as people may see it.
+func (a address) fill(e kind.Event, slashes string) (u *url.URL, shown string, err error) {
+	for _, segment := range a.segments {
+		if err := segment.checkInPath(e, slashes); err != nil {
 			return nil, "", err
 		}
 	}
@@ -91,19 +98,28 @@ func join(parts []part, separator string, e kind.Event) (sent, shown string) {
 	return sent[len(separator):], shown[len(separator):]
 }
 
+// separators are what a server may take for the end of a path segment, also when it is encoded.
+const separators = `/\`
+
 // checkInPath refuses the values that would lead to another resource, however they are encoded. Servers
-// such as nginx decode a slash before they resolve the dots.
-func (p part) checkInPath(e kind.Event) error {
+// such as nginx decode a slash before they resolve the dots, and merge it with one next to it.
+func (p part) checkInPath(e kind.Event, slashes string) error {
 	if len(p.Names) == 0 {
 		return nil
 	}
 	for _, name := range p.Names {
-		if strings.Trim(placeholder.Value(e, name), `/\`) == "" {
+		value := placeholder.Value(e, name)
+		switch {
+		case strings.Trim(value, separators) == "":
 			return fmt.Errorf("%s is empty or only slashes, which would leave out a part of the path", name)
+		case strings.Trim(value, separators) != value:
+			return fmt.Errorf("%s begins or ends with a slash, so the receiver could take it for the value without that slash", name)
+		case slashes == RefuseSlashes && strings.ContainsAny(value, separators):
+			return fmt.Errorf("%s contains a slash, which the setting slashes refuses", name)
 		}
 	}
 	segment, _ := url.PathUnescape(p.Fill(e, placeholder.URL)) // fill reports the error
-	for piece := range strings.FieldsFuncSeq(segment, func(r rune) bool { return r == '/' || r == '\\' }) {
+	for piece := range strings.FieldsFuncSeq(segment, func(r rune) bool { return strings.ContainsRune(separators, r) }) {
 		if piece, _, _ = strings.Cut(piece, ";"); piece == "." || piece == ".." {
 			return fmt.Errorf("%s has . or .. as a segment, which would change the path", p.Names[0])
 		}

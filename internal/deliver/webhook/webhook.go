@@ -31,6 +31,11 @@ import (
 // Webhook sends each event to a URL, signed as Standard Webhooks specifies.
 type Webhook struct {
 	URL string // http or https; its path and query may have placeholders
+	// Hidden has the values that URL has from variables and secret files.
+	Hidden []string
+	// Slashes says what happens to a slash inside a value in the path. If it is empty, the slash is
+	// encoded, and Doubts warns of that.
+	Slashes string
 	// Methods maps patterns of event types to methods. An event that matches none is sent with POST.
 	Methods map[string]string
 	// Success is a jq expression over a response, which says whether the event is delivered.
@@ -45,6 +50,12 @@ type Webhook struct {
 	OAuth2 OAuth2
 	network.Network
 }
+
+// Values of Webhook.Slashes.
+const (
+	EncodeSlashes = "encode"
+	RefuseSlashes = "refuse"
+)
 
 // Describe implements kind.Target. It leaves out the path and the query, which often hold a token.
 func (w *Webhook) Describe(string) kind.Description {
@@ -93,6 +104,7 @@ func (w *Webhook) Placeholders() (names []string, varying string) {
 // hook is the sender of a Webhook.
 type hook struct {
 	address address
+	slashes string
 	methods methods
 	headers map[string]placeholder.Template // by canonical name
 	success *jq.Expression                  // nil if the status decides
@@ -103,10 +115,10 @@ type hook struct {
 
 // parse checks the settings and converts them.
 func (w *Webhook) parse() (*hook, error) {
-	h := &hook{}
+	h := &hook{slashes: w.Slashes}
 	var plainURL string
 	var errClient, errMethods, errHeaders, errSuccess, errTokens error
-	if h.address, plainURL, errClient = parseAddress(w.URL); errClient == nil {
+	if h.address, plainURL, errClient = parseAddress(w.URL, hiddenWordsOf(w.Hidden)); errClient == nil {
 		h.client, errClient = newHTTPClient("webhook", plainURL, w.Proxy, w.Network)
 	}
 	h.methods, errMethods = parseMethods(w.Methods)
@@ -173,7 +185,7 @@ func IsSecretHeader(name string) bool {
 
 // Secrets implements kind.Confidential.
 func (h *hook) Secrets() []string {
-	list := append(mask.URLTokens(h.client.url, mask.ShortestToken), h.client.Secrets()...)
+	list := slices.Concat(mask.URLTokens(h.client.url, mask.ShortestToken), h.address.secrets, h.client.Secrets())
 	if h.tokens != nil {
 		list = append(list, h.tokens.config.ClientSecret)
 	}
@@ -206,7 +218,7 @@ func (h *hook) DropCredentials() {
 
 // Send implements kind.Sender.
 func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
-	u, shown, err := h.address.fill(e)
+	u, shown, err := h.address.fill(e, h.slashes)
 	if err != nil {
 		return kind.Unfilled(err)
 	}
@@ -278,6 +290,10 @@ func (w *Webhook) Doubts(types []string) (list []*kind.SettingError) {
 		}
 	}
 	warnOfBraces("webhook", w.URL)
+	if a, _, _ := parseAddress(w.URL, nil); w.Slashes == "" && a.mayGetSlash() {
+		warn("webhook", "a slash in a placeholder's value is sent as %%2F, which Django and nginx decode, so an id such as alice/keys reaches another route; "+
+			"set `slashes: refuse`, or `slashes: encode` if your ids have slashes and the receiver expects them")
+	}
 	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
 		if !IsSecretHeader(name) {
 			warnOfBraces("headers."+name, w.Headers[name])

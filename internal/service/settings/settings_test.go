@@ -202,7 +202,7 @@ func TestSpellings(t *testing.T) {
 		{"? table\n: |-\n  a", "table: a"},
 		{"columns: { aggregate_type: { value: order } }", `columns: { aggregate_type: "'order'" }`},
 		{"deliver: { a: { pull: yes } }", "deliver: { a: { pull: true } }"},
-		{"deliver: { a: { pull: no, webhook: 'https://${HOST}', allow: [] } }", hook},
+		{"deliver: { a: { pull: no, webhook: 'https://${HOST}', allow: [] } }", "deliver: { a: { webhook: 'https://${HOST}' } }"},
 		{`deliver: { a: { command: 'sh -c "echo ${HOST} | cat" ""' } }`, "deliver: { a: { command: [sh, -c, 'echo ${HOST} | cat', ''] } }"},
 		{"x-shell: &sh sh\ndeliver: { a: { command: [*sh, &n 010, *n] } }", "deliver: { a: { command: [sh, '010', '010'] } }"},
 		{hook + "    headers: { A: !!str 010, B: &v 1.10, C: *v, D: env:HOST }", hook + "    headers: { A: '010', B: '1.10', C: '1.10', D: crm.example }"},

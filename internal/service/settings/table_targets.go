@@ -39,6 +39,9 @@ var (
 var targetTable = []Row{
 	{Key: "webhook", Type: Recipient, New: func(string) kind.Target { return &webhook.Webhook{} }, Target: func(t *deliver.Spec) any { return &webhookOf(t).URL },
 		Help: "URL that events are sent to. Its path and query may have placeholders, such as {aggregate_id} or {payload.team}."},
+	{Key: "slashes", Kinds: []string{"webhook"}, Type: Choice, Values: []string{webhook.EncodeSlashes, webhook.RefuseSlashes}, Otherwise: "encode, with a warning",
+		Target: func(t *deliver.Spec) any { return &webhookOf(t).Slashes },
+		Help:   "What happens to a slash inside a placeholder's value in the URL's path. With encode, it is sent as %2F. With refuse, the delivery is dead."},
 	{Key: "method", Kinds: []string{"webhook"}, Type: Methods, Otherwise: "POST", Target: func(t *deliver.Spec) any { return &webhookOf(t).Methods },
 		Help: "POST, PUT, PATCH or DELETE, or a mapping from event types to those. In a type, * matches any text, and the most specific entry wins."},
 	{Key: "success", Kinds: []string{"webhook"}, Type: Expression, Otherwise: "any 2xx", Target: func(t *deliver.Spec) any { return &webhookOf(t).Success },

@@ -137,7 +137,11 @@ func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	t.To = kinds[0].New(filepath.Dir(c.File))
 	d, rows := &reader{Config: c}, targetRows(kinds[0].Key)
 	for _, r := range rows {
+		earlier := len(c.secrets)
 		errs = append(errs, d.read(r, targetKey(name, r.Key), r.Target(&t)))
+		if r.Key == "webhook" {
+			webhookOf(&t).Hidden = append([]string(nil), c.secrets[earlier:]...)
+		}
 	}
 	for _, r := range targetTable {
 		key := targetKey(name, r.Key)

@@ -21,7 +21,7 @@ func TestConnectionKeys(t *testing.T) {
   iot: { mqtt: "mqtt://broker.example", topic: "shop/{type}", username: me, password: env:SECRET, client_id: env:ID, allow: 10.0.0.0/8 }
 `)
 	network := network.Network{Allow: []string{"10.0.0.0/8"}}
-	require.Equal(t, &webhook.Webhook{URL: "https://erp.example", Proxy: "http://me:hunter2@proxy.corp:3128", Network: network,
+	require.Equal(t, &webhook.Webhook{URL: "https://erp.example", Hidden: []string{"erp.example"}, Proxy: "http://me:hunter2@proxy.corp:3128", Network: network,
 		OAuth2: webhook.OAuth2{TokenURL: "https://id.example/token", ClientID: "shop", ClientSecret: "correct-horse", Scopes: []string{"a", "b"}, Audience: "erp"}}, c.Targets[0].To)
 	require.Equal(t, &mqtt.MQTT{URL: "mqtt://broker.example", Topic: "shop/{type}", Username: "me", Password: "correct-horse", ClientID: "shop", Network: network}, c.Targets[1].To)
 	require.Equal(t, "webhook at https://${ERP_HOST}", c.Targets[0].Describe().Text)
