@@ -97,6 +97,9 @@ func TestCaptureLives(t *testing.T) {
 					committed[row], table[key.ID.String()] = true, row
 				}
 				time.Sleep(time.Duration(l.random.IntN(60)) * time.Millisecond)
+				if l.random.IntN(15) == 0 {
+					l.replaceFile(app)
+				}
 				if l.random.IntN(6) == 0 {
 					l.service.kill()
 					l.start()

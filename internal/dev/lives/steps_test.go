@@ -32,6 +32,7 @@ var steps = []step{
 	{"explicit id", 2, (*life).explicitID},
 	{"post", 3, (*life).post},
 	{"application restarts", 3, func(l *life) { app := l.app(); app.close(); app.open() }},
+	{"application replaces its file", 4, func(l *life) { l.replaceFile(l.app()) }},
 	{"receiver fails", 7, func(l *life) { l.change(l.target(), failures[l.random.IntN(len(failures))]) }},
 	{"receiver recovers", 5, func(l *life) { l.change(l.target(), healthy) }},
 	{"settle", 3, (*life).settle},

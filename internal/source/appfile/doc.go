@@ -7,9 +7,10 @@
 //  1. Reads use a read-only connection, and are dropped if a program with other locks was
 //     writing meanwhile. Writes need proof of shared locks (proof.go; TestOtherLocks,
 //     TestApplicationInAVirtualMachine).
-//  2. A connection is closed after 100 ms without use or commit: as long as one is open, commits stay in
-//     the -wal file when the application stops, and a backup copied over the file is undone
-//     (TestBackupOverStoppedFile).
+//  2. Each read or removal has a connection of its own. While one is open, the application's last
+//     close leaves its -wal behind, and SQLite applies that to whichever file has the name next. If a
+//     close falls into a read, outlog tidies in its place, unless the file has been replaced
+//     (TestCloseAfterAUse, TestCloseDuringARead, TestReplacedDuringARead).
 //  3. Only the file's owner reads it: the first reader of a file in WAL mode creates
 //     -shm and -wal, and the application could not write those of another user
 //     (TestFileOfAnotherUser).

@@ -72,10 +72,3 @@ func Watches(folder string) bool {
 	path := platform.Resolve(filepath.Join(folder, "app.db"))
 	return slices.ContainsFunc(watcher.subscribers, func(n *notices) bool { return n.current(path) }) && slices.Contains(watcher.WatchList(), filepath.Dir(path))
 }
-
-// Connected reports whether the file's connection is open.
-func (f *File) Connected() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.db != nil
-}

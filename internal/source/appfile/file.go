@@ -24,15 +24,13 @@ type File struct {
 
 	mu       sync.Mutex // guards the rest, which a Reader shares
 	handles  handles
-	db       *sql.DB // nil while no connection is open
+	db       *sql.DB // nil except during a read or a write
 	conn     *sql.Conn
 	mode     string
-	opened   look      // the state of the files before the connection was opened
-	used     time.Time // when it was last used
-	table    *table    // as it was last checked, with
-	defined  string    // the definitions of the whole schema, and
-	schema   int64     // PRAGMA schema_version
-	checked  bool      // by the open connection
+	table    *table // as it was last checked, with
+	defined  string // the definitions of the whole schema, and
+	schema   int64  // PRAGMA schema_version
+	checked  bool   // by the open connection
 	isWAL    bool
 	appWrote time.Time // when the files were last changed by another program
 	ownWrite stamp     // what the last removal left behind
@@ -70,20 +68,14 @@ func (f *File) locate() error {
 	info, err := os.Stat(f.opts.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		err := f.shut()
 		f.handles.release()
-		return errors.Join(absent("there is no file %s", f.opts.Path), err)
+		return absent("there is no file %s", f.opts.Path)
 	case err != nil:
 		return err
 	case info.IsDir():
 		return fmt.Errorf("%w: %s is a directory; a container engine makes one when the file to mount is missing: remove it, and mount the directory of the database", ErrNoDatabase, f.opts.Path)
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("%w: %s", ErrNoDatabase, f.opts.Path)
-	case f.db != nil && f.handles.same(info):
-		return nil
-	}
-	if err := f.shut(); err != nil {
-		return err
 	}
 	path := platform.Resolve(f.opts.Path)
 	if !f.handles.same(info) { // an open file stays on its file system
@@ -114,49 +106,64 @@ const (
 	readWrite = "rw"
 )
 
-// sharesIndex reports whether a connection is open that learns of commits through -shm. A read
-// on any other connection to a file in WAL mode counts only if the files have not changed since it
-// was opened.
-func (f *File) sharesIndex() bool { return f.db != nil && f.isWAL && f.mode == readOnly }
+// sharesIndex reports whether the open connection learns of commits through -shm. A read on any
+// other connection to a file in WAL mode counts only if the files do not change meanwhile.
+func (f *File) sharesIndex() bool { return f.isWAL && f.mode == readOnly }
 
 // restTime is how old the file's last change must be for a read that no lock protects. It exceeds
 // the resolution of file times, so that a further change gives another time.
 const restTime = 20 * time.Millisecond
 
-// readMode chooses the mode of a new connection for reading the located file.
-func (f *File) readMode() (string, error) {
+// readMode chooses the mode of a connection for reading the located file. It also returns the state
+// of the files on which it has based that choice.
+func (f *File) readMode() (string, look, error) {
 	h := &f.handles
 	for waited := false; h.isWAL(); waited = true {
-		h.openIndex()
-		s, indexed := h.stamp(), h.index != nil
-		switch rests := s.unchangedFor(restTime); {
-		case h.othersConnected():
-			return readOnly, nil
-		case rests && s.walSize == 0:
-			return atRest, nil
+		l := h.look()
+		rests, joinable := l.unchangedFor(restTime), h.othersConnected()
+		// An application that has just closed the file may be about to open or replace it. A read
+		// at rest disturbs neither, so it is worth a wait.
+		justClosed := h.othersClose() || (!joinable && !rests && l.walSize == 0)
+		switch {
+		case justClosed && !waited:
+			h.awaitRest()
+		case joinable:
+			return readOnly, l, nil
+		case rests && l.walSize == 0:
+			return atRest, l, nil
 		case !h.readOnly && h.lockedWithin(sameBurst) && h.whyNotWritable() == nil:
-			return readOnly, nil
-		case indexed && s.walSize > 0:
-			return apart, nil
+			return readOnly, l, nil
+		case h.index != nil && l.walSize > 0:
+			return apart, l, nil
 		case rests: // there is no -shm to damage, and SQLite cannot read the -wal without creating one
-			return readOnly, nil
+			return readOnly, l, nil
 		case waited:
-			return "", errChanged
+			return "", l, errChanged
+		default:
+			h.awaitRest()
 		}
-		time.Sleep(restTime)
 	}
-	return readOnly, nil
+	return readOnly, h.look(), nil
+}
+
+// awaitRest returns when the files have not changed for restTime, or after twice that time. It
+// collects proof of shared locks meanwhile.
+func (h *handles) awaitRest() {
+	for end := time.Now().Add(2 * restTime); time.Now().Before(end); {
+		time.Sleep(lookSoon)
+		if h.look().unchangedFor(restTime) {
+			return
+		}
+	}
 }
 
 // readTimeout is how long a read waits for a lock.
 const readTimeout = time.Second
 
-// connect opens the connection to the located file, unless it is open.
+// connect opens a connection to the located file. SQLite opens the -wal and takes its locks only
+// with the first read. The caller must call shut, also after an error.
 func (f *File) connect(ctx context.Context, mode string) (err error) {
-	if f.used = time.Now(); f.db != nil {
-		return nil
-	}
-	f.opened, f.mode = f.handles.look(), mode
+	f.mode = mode
 	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
 		(&url.URL{Path: uriPath(f.handles.path)}).EscapedPath(), mode, readTimeout.Milliseconds())
 	if f.db, err = sql.Open("sqlite", dsn); err != nil {
@@ -193,35 +200,53 @@ func (f *File) shut() (err error) {
 	return err
 }
 
-// write runs do on a connection that may write. The caller has proof of shared locks.
+// write runs do on a connection that may write. The caller has proof of shared locks, which holds
+// only for the located file.
 func (f *File) write(ctx context.Context, do func() error) error {
-	if err := errors.Join(f.shut(), f.handles.checkForeignWriter()); err != nil {
+	h := &f.handles
+	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
 	err := f.connect(ctx, readWrite)
 	if err == nil {
+		err = h.checkInPlace()
+	}
+	if err == nil {
 		err = do()
 	}
 	err = errors.Join(err, f.shut())
-	f.handles.proof.stamp = f.handles.stamp()
+	h.proof.stamp = h.stamp()
 	return err
 }
 
-// detach closes the connection. While it was open, the application's last close could not move
-// the commits of the -wal into the file and remove it. So detach does that in its place, if it
-// has proof of shared locks and no other program is connected.
-func (f *File) detach() error {
+// tidy moves the commits of the -wal into the file and removes it, as the application's last close
+// would have done if it had not fallen into a read. It waits for a later call while another program
+// is connected, and does nothing without proof of shared locks.
+func (f *File) tidy() {
 	h := &f.handles
-	held := f.conn != nil && f.isWAL && f.mode != atRest && !h.readOnly
-	if err := f.shut(); err != nil || !held {
-		return err
+	if !h.mayOweTidy || h.othersConnected() {
+		return
 	}
-	if info, err := os.Stat(h.path); err != nil || !h.same(info) || h.whyNotWritable() != nil || h.othersConnected() {
-		return nil
+	h.mayOweTidy = false
+	if _, err := os.Stat(h.path + "-wal"); err != nil || h.whyNotWritable() != nil {
+		return
 	}
-	return unlessBusy(f.write(context.Background(), func() error {
+	ctx := context.Background()
+	err := f.write(ctx, func() error {
+		if _, err := f.lock(ctx, f.conn); err != nil {
+			return err
+		}
+		if h.stamp().walSize == 0 {
+			return nil
+		}
+		if err := h.checkInPlace(); err != nil {
+			return err
+		}
 		// The close would do this too, but would lock the application out until the disk has answered.
-		_, err := f.conn.ExecContext(context.Background(), `PRAGMA schema_version; PRAGMA wal_checkpoint(PASSIVE)`)
+		_, err := f.conn.ExecContext(ctx, `PRAGMA wal_checkpoint(PASSIVE)`)
 		return err
-	}))
+	})
+	if err != nil && !isBusy(err) && !errors.Is(err, errReplaced) {
+		f.opts.Logger.Warn("the application's file was not closed cleanly", "error", err)
+	}
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -75,7 +74,6 @@ func TestOtherSchemaAtTheSameVersion(t *testing.T) {
 	defer f.Close()
 	_, err := f.Follow(t.Context(), 1)
 	require.NoError(t, err)
-	f.Rest(t.Context(), 150*time.Millisecond)
 	content, err := os.ReadFile(other.path)
 	require.NoError(t, err)
 	own, err := os.ReadFile(r.path)

@@ -20,7 +20,7 @@ import (
 type application struct {
 	t     *testing.T
 	cmd   *exec.Cmd
-	in    io.Writer
+	in    io.WriteCloser
 	lines *bufio.Scanner
 }
 
@@ -35,6 +35,7 @@ import sqlite3, sys
 c = sqlite3.connect("file:" + sys.argv[1], uri=True, timeout=60, isolation_level=None)
 for line in sys.stdin:
     print(c.execute(line).fetchall(), flush=True)
+c.close()
 `, r.path+"?"+options)}
 	a.in, err = a.cmd.StdinPipe()
 	require.NoError(r.t, err)
@@ -55,6 +56,13 @@ func (a *application) exec(statements ...string) string {
 		require.True(a.t, a.lines.Scan(), s)
 	}
 	return a.lines.Text()
+}
+
+// close closes the connection, and ends the process.
+func (a *application) close() {
+	a.t.Helper()
+	require.NoError(a.t, a.in.Close())
+	require.NoError(a.t, a.cmd.Wait())
 }
 
 func (a *application) kill() {

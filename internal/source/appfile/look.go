@@ -62,6 +62,9 @@ type handles struct {
 	connected bool   // a connection that takes locks is open
 	readOnly  bool   // the file is on a read-only mount
 
+	// mayOweTidy says that a read may have kept the application's last close from removing the -wal.
+	mayOweTidy bool
+
 	file      *handle // claimed for this process, unless unclaimed
 	fileInfo  fs.FileInfo
 	index     *handle
@@ -104,6 +107,23 @@ func (h *handles) access() int {
 
 // same reports whether info describes the open file.
 func (h *handles) same(info fs.FileInfo) bool { return h.file != nil && os.SameFile(h.fileInfo, info) }
+
+// checkInPlace returns errReplaced unless the open file and its -shm still have their names. SQLite
+// finds the -wal by name, so a connection to a replaced file could use the -wal of its successor.
+// Call it while the connection is open.
+func (h *handles) checkInPlace() error {
+	indexReplaced := h.connected && h.index != nil && !leadsTo(h.path+"-shm", h.indexInfo)
+	if indexReplaced || !leadsTo(h.path, h.fileInfo) {
+		return errReplaced
+	}
+	return nil
+}
+
+// leadsTo reports whether a path leads to the file that info describes.
+func leadsTo(path string, info fs.FileInfo) bool {
+	now, err := os.Stat(path)
+	return err == nil && os.SameFile(now, info)
+}
 
 func (h *handles) stamp() stamp { return stampOf(h.path) }
 
@@ -161,4 +181,5 @@ func (h *handles) release() {
 	}
 	h.file, h.fileInfo, h.proof = nil, nil, proof{}
 	h.synced.file, h.synced.folder = nil, nil
+	h.mayOweTidy = false
 }

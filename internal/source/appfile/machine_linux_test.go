@@ -44,7 +44,7 @@ func TestApplicationInAVirtualMachine(t *testing.T) {
 			_, err := f.Follow(t.Context(), 1)
 			require.NoError(t, err)
 			host.kill()
-			f.Rest(t.Context(), 300*time.Millisecond)
+			require.NoError(t, f.Close())
 			require.NoFileExists(t, r.path+"-wal", "the host's program was proof")
 		}
 		for i := range 5 {
@@ -65,7 +65,6 @@ func TestApplicationInAVirtualMachine(t *testing.T) {
 			require.ErrorIs(t, err, intake.ErrUnshared)
 			_, err = f.Follow(t.Context(), 1)
 			require.NoError(t, err)
-			f.Rest(t.Context(), 150*time.Millisecond)
 			require.Equal(t, before, files())
 		}
 		require.NoError(t, f.Close())

@@ -32,6 +32,11 @@ const (
 // adds at most a tenth to the time that a slow commit has taken.
 const pollDivisor = 10
 
+// pauseFactor is the pause after a read, divided by the time for which its connection was open. Each
+// connection parses the whole schema, so without the pause a busy file with many tables would be
+// open nearly always. The pause is never longer than soon.
+const pauseFactor = 4
+
 // reportsEveryWrite says that a watched folder also reports the first writes to a new file.
 const reportsEveryWrite = platform.Linux
 
@@ -59,10 +64,16 @@ type pace struct {
 	stamp stamp     // the files at the last poll
 	wrote time.Time // the last write or read
 	began time.Time // the first of the writes that have followed each other closely since the last read
+
+	resume time.Time // the end of the pause after the last read
 }
 
-// followed notes a read of the file.
-func (p *pace) followed(now time.Time, early bool) { p.wrote, p.began, p.early = now, now, early }
+// followed notes a read of the file, whose connection was open from opened until now.
+func (p *pace) followed(opened, now time.Time, early bool) {
+	p.wrote, p.began = now, now
+	p.early = early
+	p.resume = now.Add(min(pauseFactor*now.Sub(opened), soon))
+}
 
 // written notes a write to the files.
 func (p *pace) written(now time.Time) {

@@ -18,6 +18,9 @@ import (
 // outlog misses some of its changes. Such a change counts if a lock was seen shortly before, and no
 // program has the -wal open without a lock.
 //
+// A change of the file itself that leaves a -wal behind, and no connection, ends the proof: a backup
+// may have been copied over the file, and that -wal must not be moved into it.
+//
 // outlog's own commands do not count. The proof is never stored, because the application may
 // have changed by the next start.
 
@@ -63,7 +66,10 @@ func (h *handles) noteOtherLocks() stamp {
 		p.lockAt = now
 	}
 	s := h.stamp() // after the locks, so that it includes the change that was made under them
+	fileChanged := s.size != p.stamp.size || s.modified != p.stamp.modified
 	switch {
+	case fileChanged && s.walSize > 0 && !locked:
+		p.known = false
 	case writing || p.writing: // what that writer did after the last look is its change too
 		p.known, p.gap = true, 0
 	case s != p.stamp:
@@ -120,9 +126,10 @@ const (
 		"If the application has crashed, remove the directory and start it again"
 	errJournal unsafeError = "it has an unfinished transaction that no process has locked. Either the application has crashed and must open the file first, " +
 		"or it is writing without SQLite's default locks"
-	errChanged unsafeError = "it changes during each read, and not under SQLite's default locks; outlog reads when the application pauses"
-	errNoIndex unsafeError = "it is on a read-only mount, where SQLite cannot create the -shm that its -wal needs; start the application, or mount the folder writable"
-	errLocked  unsafeError = "another program keeps it locked, in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"
+	errChanged  unsafeError = "it changes during each read, and not under SQLite's default locks; outlog reads when the application pauses"
+	errReplaced unsafeError = "it or its -shm was replaced while outlog had it open"
+	errNoIndex  unsafeError = "it is on a read-only mount, where SQLite cannot create the -shm that its -wal needs; start the application, or mount the folder writable"
+	errLocked   unsafeError = "another program keeps it locked, in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"
 )
 
 // checkForeignWriter returns an error if a program may be writing without the default locks, or has

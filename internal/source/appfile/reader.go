@@ -12,8 +12,8 @@ import (
 	"outlog/store"
 )
 
-// Reader reads any table of a File, under the same rules and through the same connection as the
-// outbox table. It serves one goroutine.
+// Reader reads any table of a File, under the same rules as the outbox table, and in turn with
+// its reads. It serves one goroutine.
 type Reader struct{ follower }
 
 // Reader returns a further reader of the file.

@@ -54,9 +54,6 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	case f.handles.readOnly:
 		return 0, 0, errReadOnly
 	case !f.opts.Trim:
-		if err := f.shut(); err != nil {
-			return 0, 0, err
-		}
 		if err := f.handles.whyNotWritable(); err != nil {
 			return 0, 0, err
 		}
@@ -70,6 +67,9 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	err = f.write(context.WithoutCancel(ctx), func() error {
 		remove, err := f.prepareRemoval(ctx)
 		for tries := removeTries; err == nil && done < len(rows); {
+			if err := f.handles.checkInPlace(); err != nil {
+				return err
+			}
 			var n, examined int
 			n, examined, err = remove(context.WithoutCancel(ctx), rows[done:min(done+removeRows, len(rows))])
 			if err == nil {

@@ -1,10 +1,12 @@
 package appfile
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"time"
 
 	sqlite3 "modernc.org/sqlite/lib"
 
@@ -18,26 +20,28 @@ type reading func(context.Context, *sql.Tx, moment) error
 
 // moment describes the file at the beginning of a read transaction.
 type moment struct {
-	look         // the state of the files before it
-	schema int64 // PRAGMA schema_version
+	look             // the state of the files before it
+	schema int64     // PRAGMA schema_version
+	opened time.Time // when its connection was opened
 }
 
 // readTries is how often a read is tried at once when the file changes during it.
 const readTries = 3
 
-// snapshot runs do in one read transaction on committed data. The caller holds f.mu.
+// snapshot runs do in one read transaction on committed data, on a connection of its own. The
+// caller holds f.mu.
 func (f *File) snapshot(ctx context.Context, do reading) (err error) {
 	ctx = context.WithoutCancel(ctx) // the read is short, and each statement that can be cancelled costs goroutines
 	for range readTries {
 		if err = f.locate(); err != nil {
-			return errors.Join(err, f.detach())
-		}
-		err = f.trySnapshot(ctx, do)
-		if err == nil || f.opts.Optional && errors.Is(err, intake.ErrAbsent) { // the connection is fine, and in use for other tables
 			return err
 		}
-		err = errors.Join(f.explain(err), f.detach()) // the connection's cache may hold uncommitted pages
-		if !errors.Is(err, errChanged) {
+		err = f.trySnapshot(ctx, do)
+		if err != nil {
+			err = f.explain(err)
+		}
+		f.tidy()
+		if !errors.Is(err, errChanged) && !errors.Is(err, errReplaced) {
 			break
 		}
 	}
@@ -51,25 +55,24 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
-	began, mode := h.look(), f.mode // a change from here on is seen after the read
-	if f.db != nil && mode != readOnly && began != f.opened {
-		if err := f.shut(); err != nil {
-			return err
-		}
-	}
-	if f.db == nil {
-		if mode, err = f.readMode(); err != nil {
-			return err
-		}
+	mode, began, err := f.readMode() // a change from here on is seen after the read
+	if err != nil {
+		return err
 	}
 	defer func() {
+		replaced := h.checkInPlace()
+		err = errors.Join(err, f.shut())
+		if mode != atRest && !h.readOnly && h.isWAL() {
+			h.mayOweTidy = true
+		}
 		// A torn read may fail in any way, or not at all.
-		if foreign := h.checkForeignWriter(); foreign != nil {
-			err = foreign
+		if unsafe := cmp.Or(replaced, h.checkForeignWriter()); unsafe != nil {
+			err = unsafe
 		} else if !isBusy(err) && f.mayBeTorn(began) {
 			err = errChanged
 		}
 	}()
+	opened := time.Now()
 	if err := f.connect(ctx, mode); err != nil {
 		return err
 	}
@@ -82,7 +85,8 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	if err != nil {
 		return err
 	}
-	return do(ctx, tx, moment{began, version})
+	h.look() // or the checkpoint of a close that the lock has waited for could be taken for a copied backup
+	return do(ctx, tx, moment{began, version, opened})
 }
 
 // mayBeTorn reports whether the files have changed during a read in a way that the connection's
@@ -92,11 +96,9 @@ func (f *File) mayBeTorn(began look) bool {
 	now := h.look()
 	switch {
 	case f.mode != readOnly:
-		return now.stamp != began.stamp || now.stamp != f.opened.stamp || f.mode == atRest && now.walSize > 0
-	case f.isWAL: // the connection learns of commits through -shm only, so it must not outlive any other change
-		if began = f.opened; now.index != began.index && h.lockedWithin(sameBurst) {
-			return false
-		}
+		return now.stamp != began.stamp || (f.mode == atRest && now.walSize > 0)
+	case f.isWAL && now.index != began.index && h.lockedWithin(sameBurst): // the connection learns of commits through -shm only
+		return false
 	}
 	return (now.stamp != began.stamp || now.counter != began.counter) && !h.lockedWithin(sameRequest)
 }
@@ -134,12 +136,4 @@ func (f *File) explain(err error) error {
 func isBusy(err error) bool {
 	code := store.Code(err) & 0xff
 	return code == sqlite3.SQLITE_BUSY || code == sqlite3.SQLITE_PROTOCOL
-}
-
-// unlessBusy ignores the error that the file was in use.
-func unlessBusy(err error) error {
-	if isBusy(err) {
-		return nil
-	}
-	return err
 }

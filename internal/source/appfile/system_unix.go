@@ -103,6 +103,12 @@ func (h *handles) othersConnected() bool {
 	return isLocked(h.file, getLock, unix.F_WRLCK, lockBytes, lockByteCount)
 }
 
+// othersClose reports whether another connection has the whole file locked. In WAL mode, the last
+// connection does that while it closes.
+func (h *handles) othersClose() bool {
+	return isLocked(h.file, getLock, unix.F_RDLCK, shared, sharedCount)
+}
+
 // othersRead reports whether another program reads a file with a rollback journal. Our own
 // connection must not be reading.
 func (h *handles) othersRead() bool {

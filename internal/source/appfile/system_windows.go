@@ -179,6 +179,10 @@ func (h *handles) seesLocks() bool { return !h.connected || !h.isWAL() }
 // has a file in WAL mode open. Without a -shm there is none, so the lock is not tried.
 func (h *handles) othersConnected() bool { return !h.connected && h.openIndex() && h.othersRead() }
 
+// othersClose reports whether another connection has the whole file locked. In WAL mode, the last
+// connection does that while it closes.
+func (h *handles) othersClose() bool { return h.file.refuses(sharedLock, shared, sharedCount, nil) }
+
 // othersRead reports whether another program has a read lock on the file. Our own connection must
 // not have one.
 func (h *handles) othersRead() bool { return h.file.refuses(exclusiveLock, shared, sharedCount, nil) }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/user"
 	"strconv"
+	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -32,13 +33,24 @@ func mayRead(path string, info fs.FileInfo) error {
 // onReadOnlyMount reports whether no user can write a file through this path.
 func onReadOnlyMount(path string) bool { return errors.Is(unix.Access(path, unix.W_OK), unix.EROFS) }
 
+// chownable has the users and groups to which mayChown has given a file.
+var chownable sync.Map
+
 // mayChown reports whether root has its usual right, which a container may lack.
 func mayChown(uid, gid int) bool {
+	owner := [2]int{uid, gid}
+	if _, known := chownable.Load(owner); known { // each read asks
+		return true
+	}
 	f, err := os.CreateTemp("", "outlog-owner-")
 	if err != nil {
 		return false
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
-	return f.Chown(uid, gid) == nil
+	if f.Chown(uid, gid) != nil {
+		return false
+	}
+	chownable.Store(owner, true)
+	return true
 }

@@ -103,24 +103,3 @@ func TestCommitAfterItsNotification(t *testing.T) {
 		})
 	}
 }
-
-// TestConnectionOpensBeforeTheCommit: a write to the -wal opens the connection, so that the read after
-// the commit need not wait for that.
-func TestConnectionOpensBeforeTheCommit(t *testing.T) {
-	t.Parallel()
-	r, app, f := following(t)
-	done := waiting(t, f)
-	r.eventually(func() bool { return !f.Connected() }, "the connection is closed")
-	app.exec(spill...)
-	for limit := testkit.Limited(t); !f.Connected(); time.Sleep(10 * time.Millisecond) {
-		app.exec(insertOf(`hex(zeroblob(5000))`))
-		require.NoError(t, limit.Err(), "the connection stays closed")
-	}
-	select {
-	case <-done:
-		t.Fatal("Wait has returned before the commit")
-	default:
-	}
-	app.exec(`COMMIT`)
-	endsSoon(t, done)
-}

@@ -117,7 +117,7 @@ func (c *Capture) Run(ctx context.Context) error {
 		}
 		next := c.save(ctx)
 		if rest := richest.debtTime(); rest > 0 {
-			c.file.Rest(ctx, max(rest, gather))
+			retry.Pause(ctx, max(rest, gather))
 		} else if c.unreadable == nil && c.file.Changed() {
 			retry.Pause(ctx, gather-time.Since(c.followedAt))
 		} else if c.wait(ctx, commits, next); !errors.Is(c.unreadable, intake.ErrAbsent) { // a new file is read at once; see arrival
@@ -136,7 +136,7 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 		s := t.status.Load()
 		return s.State == captured.Starting || s.State == captured.Waiting && !s.Absent
 	}
-	for end := time.Now().Add(beginLimit); ctx.Err() == nil && time.Now().Before(end); c.file.Rest(ctx, requestDelay) {
+	for end := time.Now().Add(beginLimit); ctx.Err() == nil && time.Now().Before(end); retry.Pause(ctx, requestDelay) {
 		if c.round(ctx, func(t *table, _ captured.Record) bool { return pending(t) }); !slices.ContainsFunc(c.tables, pending) {
 			break
 		}

@@ -8,28 +8,40 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 )
 
 // TestScanKeepsTheLocks of this process, which the system drops when any descriptor of a file is closed.
+// outlog needs those on -shm only during a read.
 func TestScanKeepsTheLocks(t *testing.T) {
 	r := newRig(t, people(300))
 	r.start()
-	var files []*os.File
+	file, err := os.Open(r.path)
+	require.NoError(t, err)
+	defer file.Close()
+	index, err := os.Open(r.path + "-shm")
+	require.NoError(t, err)
+	defer index.Close()
 	lock := unix.Flock_t{Type: unix.F_RDLCK, Start: 1 << 20, Len: 1}
-	for _, suffix := range []string{"", "-shm"} {
-		f, err := os.Open(r.path + suffix)
-		require.NoError(t, err)
-		defer f.Close()
-		require.NoError(t, unix.FcntlFlock(f.Fd(), unix.F_SETLK, &lock))
-		files = append(files, f)
-	}
-	require.Len(t, r.scan(`UPDATE t SET name = '' WHERE id = 1; PRAGMA wal_checkpoint(TRUNCATE); UPDATE t SET name = '' WHERE id = 300`), 2)
-	for _, f := range files {
+	requireLocked := func(f *os.File) {
 		probe := unix.Flock_t{Type: unix.F_WRLCK, Start: lock.Start, Len: 1}
 		require.NoError(t, unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &probe))
 		require.EqualValues(t, unix.F_RDLCK, probe.Type, f.Name())
 	}
+	require.NoError(t, unix.FcntlFlock(file.Fd(), unix.F_SETLK, &lock))
+	reads := 0
+	table := r.table()
+	readWAL := table.beforePages
+	table.beforePages = func(at appfile.Snapshot) error {
+		reads++
+		require.NoError(t, unix.FcntlFlock(index.Fd(), unix.F_SETLK, &lock))
+		defer requireLocked(index)
+		return readWAL(at)
+	}
+	require.Len(t, r.scan(`UPDATE t SET name = '' WHERE id = 1; PRAGMA wal_checkpoint(TRUNCATE); UPDATE t SET name = '' WHERE id = 300`), 2)
+	require.Positive(t, reads)
+	requireLocked(file)
 }
 
 // TestReadOnlyMount has a file whose application is stopped.

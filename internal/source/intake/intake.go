@@ -152,7 +152,7 @@ func (in *Intake) Run(ctx context.Context) error {
 			retry.Pause(ctx, 2*time.Since(began))
 		case err == nil:
 		case in.unused(err):
-			in.source.Rest(ctx, retryUnused)
+			retry.Pause(ctx, retryUnused)
 			if errors.Is(err, ErrAbsent) {
 				in.wait(ctx, -1)
 			}

@@ -27,8 +27,6 @@ type Source interface {
 	Changed() bool
 	// Wait returns when Changed is true, or ctx ends.
 	Wait(ctx context.Context)
-	// Rest returns after d, or when ctx ends. Like Wait, it lets go of the source meanwhile.
-	Rest(ctx context.Context, d time.Duration)
 	// Remove deletes those of the rows that are unchanged, as long as that harms no other
 	// program. It returns how many it has deleted, and how many from the start of the list
 	// it has dealt with. If those are not all, the error says why.
