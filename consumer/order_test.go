@@ -94,7 +94,8 @@ func TestRandomWiderTypes(t *testing.T) {
 			}
 			r.add(events...)
 			calls := rand.New(rand.NewPCG(seed, uint64(1000+n)))
-			s := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+			mayArriveUntil := map[int64]time.Time{} // the end of the latest call with each position
+			answer := func(call []dispatch.Event) (time.Duration, dispatch.Result) {
 				switch luck := calls.IntN(10); {
 				case slices.ContainsFunc(call, func(e dispatch.Event) bool { return e.AggregateID == "busy" }):
 					return 100 * time.Millisecond, delivered
@@ -104,6 +105,13 @@ func TestRandomWiderTypes(t *testing.T) {
 					return 2 * time.Second, delivered
 				}
 				return 50 * time.Millisecond, delivered
+			}
+			s := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+				took, result := answer(call)
+				for _, e := range call {
+					mayArriveUntil[e.Position] = time.Now().Add(took)
+				}
+				return took, result
 			}}
 			target := newReloadable(s, 1+2*(n%2), "Shipped")
 			_, stop := r.run(nil, target.options())
@@ -117,6 +125,13 @@ func TestRandomWiderTypes(t *testing.T) {
 			}
 			synctest.Wait()
 			sentBefore := s.positions()
+			s.mu.Lock()
+			for position, end := range mayArriveUntil {
+				if !end.Before(time.Now()) { // the target cannot know yet that this call will fail
+					sentBefore = append(sentBefore, position)
+				}
+			}
+			s.mu.Unlock()
 			time.Sleep(10 * time.Minute)
 
 			last := map[string]int64{}
@@ -158,6 +173,11 @@ func TestNewRouteAfterAKill(t *testing.T) {
 			got = append(got, e.Position)
 			return nil
 		}
+		handled := func() []int64 {
+			mu.Lock()
+			defer mu.Unlock()
+			return slices.Clone(got)
+		}
 		var stores atomic.Bool
 		o := polling(options("c", nil), time.Second)
 		o.Routes = []consumer.Route{consumer.Do("Shipped", handle)}
@@ -170,7 +190,7 @@ func TestNewRouteAfterAKill(t *testing.T) {
 		_, stop := r.run(nil, o)
 		time.Sleep(time.Second)
 		stop()
-		require.ElementsMatch(t, []int64{1, 3}, got)
+		require.ElementsMatch(t, []int64{1, 3}, handled())
 		require.Zero(t, r.count(`outlog_inbox`))
 
 		stores.Store(true)
@@ -181,7 +201,7 @@ func TestNewRouteAfterAKill(t *testing.T) {
 		o.NewTypes = consumer.FromNow
 		r.run(nil, o)
 		time.Sleep(time.Second)
-		require.ElementsMatch(t, []int64{1, 3, 4}, got)
+		require.ElementsMatch(t, []int64{1, 3, 4}, handled())
 	})
 }
 
