@@ -123,7 +123,7 @@ func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 			err = d.putBackOrphans(ctx, tx)
 		}
 		if p.claimed, p.resumed, p.oldest = nil, 0, false; err == nil {
-			err = d.claim(ctx, tx, p, row.Held)
+			err = d.claim(ctx, tx, p, row.Paused)
 		}
 		if err != nil {
 			return err
@@ -232,7 +232,7 @@ func (d *Dispatcher) committed(p *checkpoint) {
 		d.setDue(p.row)
 	})
 	d.row.Position, d.row.Ahead, d.row.AnyParked, d.row.Checkpoint = moved, p.row.Ahead, p.row.AnyParked, p.number
-	if p.row.Held != d.row.Held || p.row.Late != d.row.Late || d.o.Follows && moved != p.cursor {
+	if p.row.Paused != d.row.Paused || p.row.Late != d.row.Late || d.o.Follows && moved != p.cursor {
 		d.stale.Store(true)
 		d.nudge()
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // claim marks the rows as running that a checkpoint has asked for, and loads their events.
-func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, held bool) error {
+func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, paused bool) error {
 	q, bytes := d.o.Queue, p.bytes
 	take := func(items []parked.Item, err error) error {
 		for i := 0; err == nil && i < len(items) && bytes > 0; i++ {
@@ -27,7 +27,7 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, hel
 		}
 	}
 	left := func() int { return p.claims.lines - (len(p.claimed) - p.resumed) }
-	if p.resumed, bytes = len(p.claimed), p.bytes; held || left() <= 0 {
+	if p.resumed, bytes = len(p.claimed), p.bytes; paused || left() <= 0 {
 		return nil
 	}
 	for i := 0; i < len(p.first) && left() > 0; i++ {

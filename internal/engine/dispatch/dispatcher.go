@@ -70,7 +70,7 @@ type Dispatcher struct {
 
 	stale    atomic.Bool  // the consumer's row is known to have changed
 	trouble  retry.Outage // of the database
-	checked  atomic.Int64 // when a call last read that the consumer is not held, since began
+	checked  atomic.Int64 // when a call last read that the consumer is not paused, since began
 	began    time.Time
 	uncalled atomic.Int64 // calls that have started and not reached their sender
 	limits   atomic.Pointer[Limits]
@@ -78,7 +78,7 @@ type Dispatcher struct {
 	mu       sync.Mutex
 	w        *window
 	tail     tail
-	held     bool            // see parked.Queue.Held
+	paused   bool            // see parked.Queue.Paused
 	stop     <-chan struct{} // of Run
 	stopping bool
 	wakesAt  time.Time     // when Run looks again by itself; zero during its turn
@@ -226,7 +226,7 @@ func (d *Dispatcher) sync() {
 		d.w.configure(s)
 		d.nudge()
 	}
-	d.w.halt(d.held || d.stopping || s.Stopped || s != d.configured)
+	d.w.halt(d.paused || d.stopping || s.Stopped || s != d.configured)
 	d.w.more = d.w.more && d.o.Follows
 }
 
@@ -266,7 +266,7 @@ func (d *Dispatcher) room() int {
 }
 
 // AwaitIdle waits at most for limit until the calls in flight have ended and are stored, and reports
-// whether they have. Call it while the consumer is held (see parked.Queue.Held), so that no others begin.
+// whether they have. Call it while the consumer is paused (see parked.Queue.Paused), so that no others begin.
 func (d *Dispatcher) AwaitIdle(ctx context.Context, limit time.Duration) bool {
 	d.stale.Store(true)
 	var idle chan struct{}

@@ -33,7 +33,7 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 			w.rewind(row.Position)
 			d.beyond = beyond{}
 		}
-		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || before.Held && !row.Held {
+		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || before.Paused && !row.Paused {
 			w.pace.Release()
 			if resumed := d.o.Target.Settings().Resumed; resumed != nil && before.Generation != 0 {
 				resumed()
@@ -42,7 +42,7 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 		if row.AskedBackUntil != before.AskedBackUntil && row.AskedBackUntil > d.o.DB.Now().UnixMicro() {
 			w.releaseClaimed()
 		}
-		d.held = row.Held || row.Generation == 0
+		d.paused = row.Paused || row.Generation == 0
 		d.setDue(row)
 	})
 	if row.Position != before.Position || row.Generation != before.Generation {

@@ -46,7 +46,7 @@ func (d *Dispatcher) run(c *call) {
 	}
 }
 
-// send calls the sender, unless the consumer is held.
+// send calls the sender, unless the consumer is paused.
 func (d *Dispatcher) send(c *call) Result {
 	allowed := c.leased || d.mayCall()
 	if d.uncalled.Add(-1); !allowed {
@@ -68,16 +68,16 @@ func (d *Dispatcher) send(c *call) Result {
 	return r
 }
 
-// mayCall reports whether the consumer was not held a moment ago. A command that pauses waits
+// mayCall reports whether the consumer was not paused a moment ago. A command that pauses waits
 // longer than that moment, so no call begins after it has returned.
 func (d *Dispatcher) mayCall() bool {
 	now := time.Since(d.began)
 	if now-time.Duration(d.checked.Load()) < parked.PauseTakes/2 {
 		return true
 	}
-	held, err := d.o.Queue.Held(d.calls, d.o.DB)
-	if err == nil && held {
-		d.locked(func() { d.held = true })
+	paused, err := d.o.Queue.Paused(d.calls, d.o.DB)
+	if err == nil && paused {
+		d.locked(func() { d.paused = true })
 		d.stale.Store(true)
 		return false
 	}

@@ -33,7 +33,7 @@ type Cursor struct {
 	Checkpoint      int64
 	NudgedAt        int64 // a change ends a back-off
 	Late            int64 // changes when a mirror receives an event below others
-	Held            bool  // see Queue.Held
+	Paused          bool  // see Queue.Paused
 	AnyParked       bool
 	DueAt           time.Time // as of NextDue
 	AskedBackUntil  int64     // if it is in the future, a command waits for a running row; see AskBack
@@ -43,30 +43,30 @@ type Cursor struct {
 func (q Queue) Cursor(ctx context.Context, from Scanner) (c Cursor, err error) {
 	err = from.Scan(ctx, selectCursor, []any{q.Consumer, q.Types, q.Except}, func(v []driver.Value) bool {
 		c = Cursor{Position: as[int64](v[0]), Ahead: as[int64](v[1]), Generation: as[int64](v[2]), CreatedAt: as[int64](v[3]),
-			Checkpoint: as[int64](v[4]), NudgedAt: as[int64](v[5]), Late: as[int64](v[6]), Held: v[7] != int64(0),
+			Checkpoint: as[int64](v[4]), NudgedAt: as[int64](v[5]), Late: as[int64](v[6]), Paused: v[7] != int64(0),
 			AnyParked: v[8] != int64(0), DueAt: q.dueTime(v[9]), AskedBackUntil: as[int64](v[10])}
 		return true
 	})
 	return c, err
 }
 
-var selectCursor = `SELECT position, ahead_through, generation, created_at, checkpoint, nudged_at, (SELECT max(id) FROM outlog_late), ` + isHeld + `,
+var selectCursor = `SELECT position, ahead_through, generation, created_at, checkpoint, nudged_at, (SELECT max(id) FROM outlog_late), ` + isPaused + `,
 	EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1), (` + selectNextDue + `),
 	(SELECT max(next_attempt_at) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') FROM outlog_consumers WHERE name = ?1`
 
-const isHeld = `(paused OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0))`
+const isPaused = `(paused OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0))`
 
 // PauseTakes is the time after a pause has committed within which a call may still begin.
 const PauseTakes = 50 * time.Millisecond
 
-// Held reports whether no call may begin, because the consumer is paused or a reset of it is not
-// carried out yet.
-func (q Queue) Held(ctx context.Context, from Scanner) (held bool, err error) {
-	err = from.Scan(ctx, `SELECT `+isHeld+` FROM outlog_consumers WHERE name = ?1`, []any{q.Consumer}, func(v []driver.Value) bool {
-		held = v[0] != int64(0)
+// Paused reports whether no call may begin. An operator pauses a consumer, and so does a reset
+// until it is carried out.
+func (q Queue) Paused(ctx context.Context, from Scanner) (paused bool, err error) {
+	err = from.Scan(ctx, `SELECT `+isPaused+` FROM outlog_consumers WHERE name = ?1`, []any{q.Consumer}, func(v []driver.Value) bool {
+		paused = v[0] != int64(0)
 		return true
 	})
-	return held, err
+	return paused, err
 }
 
 // Advance stores the cursor with the number of its checkpoint.
