@@ -286,7 +286,9 @@ func (b *Broker) setUp() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.life, b.end = context.WithCancelCause(context.Background())
-	b.state.Up, b.state.Reason, b.state.Err = true, "", nil
+	b.state.Up = true
+	b.state.Reason = ""
+	b.state.Err = nil
 	close(b.came)
 	b.endTry()
 }
@@ -302,7 +304,9 @@ func (b *Broker) setDown(err error) {
 		b.end(asDown(err))
 		b.came = make(chan struct{})
 	}
-	b.state.Up, b.state.Reason, b.state.Err = false, err.Error(), err
+	b.state.Up = false
+	b.state.Reason = err.Error()
+	b.state.Err = err
 }
 
 // asDown wraps err as ErrDown, if it is not one.

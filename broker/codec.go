@@ -123,11 +123,9 @@ func decode(h nats.Header, data []byte) relay.Message {
 	if len(h[hdrSchema]) > 0 {
 		m.Record.SchemaVersion = int(r.number(hdrSchema, math.MinInt64))
 	}
-	switch v := h[hdrHeaders]; {
-	case len(v) == 0:
-	case v[0] == noHeaders:
+	if v := h[hdrHeaders]; len(v) > 0 && v[0] == noHeaders {
 		m.Record.RawHeaders = ""
-	default:
+	} else if len(v) > 0 {
 		m.Record.RawHeaders = unescape(v[0])
 	}
 	if r.damaged || m.LogID == "" || m.Record.EventID == "" {

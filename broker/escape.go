@@ -56,7 +56,7 @@ var jsonSafe = safeSet(func(c byte) bool { return c > ' ' && c < 0x7f && c != '%
 // tokenSafe are the bytes that stand for themselves in a subject token, a
 // consumer name or a segment of ce-source.
 var tokenSafe = safeSet(func(c byte) bool {
-	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_'
+	return ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || c == '-' || c == '_'
 })
 
 func safeSet(safe func(byte) bool) *[256]bool {

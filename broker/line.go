@@ -179,7 +179,8 @@ func (l *Line) open(ctx context.Context, address string) (_ *lineConn, reached b
 	c.conn, err = nats.Connect(address, append(l.options(c),
 		nats.SetCustomDialer(dialer(func(_, host string) (conn net.Conn, err error) {
 			conn, err = l.dial(c.over, host, isWebSocket(address))
-			reached, dialErr = reached || err == nil, err
+			reached = reached || err == nil
+			dialErr = err
 			return conn, err
 		})))...)
 	if errors.Is(err, nats.ErrNoServers) && dialErr != nil { // the client library hides a refused connection

@@ -47,7 +47,8 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 	defer r.stop()
 	for _, subject := range subjects {
 		sub, failed := c.conn.Subscribe(subject, func(m *nats.Msg) { r.receive(ctx, m) })
-		if err = cmp.Or(err, failed); failed == nil {
+		err = cmp.Or(err, failed)
+		if failed == nil {
 			defer func() { _ = sub.Unsubscribe() }() // fails if the connection has ended
 		}
 	}
@@ -112,7 +113,7 @@ func (r *responder) receive(ctx context.Context, m *nats.Msg) {
 // subjects, so a sender could otherwise make this connection publish anywhere. An external
 // server replaces the inbox by "_R_.…" when a request crosses accounts.
 func (l *Line) mayReply(sender, reply string) bool {
-	return strings.HasPrefix(reply, inboxPrefix(sender)+".") || l.hub == nil && strings.HasPrefix(reply, "_R_.")
+	return strings.HasPrefix(reply, inboxPrefix(sender)+".") || (l.hub == nil && strings.HasPrefix(reply, "_R_."))
 }
 
 func (r *responder) enter(sender string, size int64) bool {
@@ -131,7 +132,8 @@ func (r *responder) leave(sender string, size int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.bytes -= size
-	if r.senders[sender]--; r.senders[sender] == 0 {
+	r.senders[sender]--
+	if r.senders[sender] == 0 {
 		delete(r.senders, sender)
 	}
 }

@@ -68,7 +68,8 @@ func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte
 			err = fmt.Errorf("%w, because the connection ended: %w", ErrNoResponse, err)
 		}
 	case <-limited.Done():
-		if err = context.Cause(limited); ctx.Err() != nil {
+		err = context.Cause(limited)
+		if ctx.Err() != nil {
 			break
 		}
 		l.wait(2 * patience)

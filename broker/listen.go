@@ -37,7 +37,9 @@ func (b *Broker) access(o *server.Options) error {
 	if err != nil {
 		return err
 	}
-	o.DontListen, o.Host, o.Port = false, cmp.Or(host, "0.0.0.0"), cmp.Or(number, server.RANDOM_PORT)
+	o.DontListen = false
+	o.Host = cmp.Or(host, "0.0.0.0")
+	o.Port = cmp.Or(number, server.RANDOM_PORT)
 	clients, err := clientAccount(o, n.Subject)
 	if err != nil {
 		return fmt.Errorf("account of the clients: %w", err)

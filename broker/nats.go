@@ -146,7 +146,7 @@ func (n NATS) exposesSecret() bool {
 // localhost count as off loopback; the empty host is every interface.
 func loopback(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return strings.EqualFold(host, "localhost") || err == nil && ip.Unmap().IsLoopback()
+	return strings.EqualFold(host, "localhost") || (err == nil && ip.Unmap().IsLoopback())
 }
 
 // connectOptions returns the options of a connection to the server at URL.

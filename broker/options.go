@@ -84,8 +84,10 @@ func (o Options) withDefaults() (Options, error) {
 		platform.Option("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, forever),
 		platform.Option("BackoffMax", &o.BackoffMax, max(10*time.Second, o.BackoffMin), o.BackoffMin, forever),
 	)
+	if err != nil {
+		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
+	}
 	switch {
-	case err != nil:
 	case o.Dir == "" && o.NATS.URL == "":
 		err = fmt.Errorf("%s = %q, must be a directory", "Dir", o.Dir)
 	case !logIDForm.MatchString(o.LogID):

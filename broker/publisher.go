@@ -133,7 +133,8 @@ func (p *publisher) makeRoom(ctx context.Context, l *link, msgs []relay.Message)
 	for i := range msgs {
 		size += overhead + int64(len(msgs[i].Record.Payload))
 	}
-	if p.room -= size; p.room > size {
+	p.room -= size
+	if p.room > size {
 		return
 	}
 	p.room = math.MaxInt64 // until the next Tail: a server without space would be asked each time

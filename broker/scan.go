@@ -53,20 +53,23 @@ func (b *Broker) scan(ctx context.Context, seq, last uint64, retries int, fn fun
 		wait, cancel := context.WithTimeout(ctx, scanIdle)
 		msgs, err := r.next(wait, prefetch)
 		cancel()
-		switch {
-		case err == nil:
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case errors.Is(err, context.DeadlineExceeded):
-			if now, err := b.Tail(ctx); pending == 0 || err == nil && now.FirstSeq > last {
-				return nil
+		if err != nil {
+			switch {
+			case ctx.Err() != nil:
+				return ctx.Err()
+			case errors.Is(err, context.DeadlineExceeded):
+				now, err := b.Tail(ctx)
+				expired := err == nil && now.FirstSeq > last
+				if pending == 0 || expired {
+					return nil
+				}
+				return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, last)
+			case retries > 0 && !errors.Is(err, ErrDown):
+				retry.Pause(ctx, 100*time.Millisecond)
+				return b.scan(ctx, seq, last, retries-1, fn)
+			default:
+				return fmt.Errorf("scan: %w", err)
 			}
-			return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, last)
-		case retries > 0 && !errors.Is(err, ErrDown):
-			retry.Pause(ctx, 100*time.Millisecond)
-			return b.scan(ctx, seq, last, retries-1, fn)
-		default:
-			return fmt.Errorf("scan: %w", err)
 		}
 		for _, m := range msgs {
 			if seq, pending = sequence(m); seq > last {

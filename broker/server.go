@@ -134,7 +134,8 @@ func (b *Broker) start() (*server.Server, *serverLogger, error) {
 		}
 		// The start did not hang, so the marker is removed, unless so many starts have failed
 		// that the store must be at fault.
-		if b.refused++; b.refused%maxRefused != 0 {
+		b.refused++
+		if b.refused%maxRefused != 0 {
 			err = errors.Join(err, b.dir.unmark())
 		}
 		return nil, nil, err

@@ -151,7 +151,7 @@ func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 // ended reader still holds: the next acknowledgement would cover them.
 func (s *Source) hasUsableReader() bool {
 	r := s.reader.Load()
-	return r != nil && !s.skips && (r.life.Err() == nil || s.durable && len(r.messages) > 0)
+	return r != nil && !s.skips && (r.life.Err() == nil || (s.durable && len(r.messages) > 0))
 }
 
 // open opens the next reader.
@@ -207,10 +207,11 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 	want := jetstream.ConsumerConfig{Name: s.name, Durable: s.name, HeadersOnly: true, AckPolicy: jetstream.AckAllPolicy,
 		AckWait: s.broker.opts.AckWait, MaxDeliver: -1, MaxAckPending: maxLag}
 	c, err := js.Consumer(ctx, s.broker.stream, s.name)
-	switch {
-	case errors.Is(err, jetstream.ErrConsumerNotFound):
-	case err != nil, !s.skips && deliversAlike(c.CachedInfo().Config, want):
+	if err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 		return c, err
+	}
+	if err == nil && !s.skips && deliversAlike(c.CachedInfo().Config, want) {
+		return c, nil
 	}
 	from, err := s.start(ctx)
 	if err != nil {

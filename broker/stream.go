@@ -69,11 +69,19 @@ const markKey = "outlog-mark"
 // options, and none by which it loses messages that its limits would keep.
 func (b *Broker) wantedConfig(have *jetstream.StreamInfo, mark string) jetstream.StreamConfig {
 	want, ours := have.Config, b.streamConfig()
-	want.Subjects, want.MaxAge, want.Replicas = ours.Subjects, ours.MaxAge, ours.Replicas
+	want.Subjects = ours.Subjects
+	want.MaxAge = ours.MaxAge
+	want.Replicas = ours.Replicas
 	want.MaxBytes = b.sizeLimit(have.State.Bytes)
-	want.MaxMsgs, want.MaxMsgsPerSubject, want.MaxMsgSize = -1, -1, -1
-	want.Discard, want.DiscardNewPerSubject, want.DenyDelete = ours.Discard, false, true
-	want.NoAck, want.SubjectTransform, want.SubjectDeleteMarkerTTL = false, nil, 0
+	want.MaxMsgs = -1
+	want.MaxMsgsPerSubject = -1
+	want.MaxMsgSize = -1
+	want.Discard = ours.Discard
+	want.DiscardNewPerSubject = false
+	want.DenyDelete = true
+	want.NoAck = false
+	want.SubjectTransform = nil
+	want.SubjectDeleteMarkerTTL = 0
 	if unfit(want) == "" {
 		want.Retention = ours.Retention
 	}
@@ -166,7 +174,7 @@ func (b *Broker) replaceEmpty(ctx context.Context, l *link, config jetstream.Str
 func older(version string) bool {
 	var major, minor int
 	_, err := fmt.Sscanf(version, "%d.%d", &major, &minor)
-	return err == nil && (major < 2 || major == 2 && minor < 10)
+	return err == nil && (major < 2 || (major == 2 && minor < 10))
 }
 
 // deleteOtherLogs removes streams of other logs: the store belongs to one database, so they

@@ -183,7 +183,14 @@ func (b *run) handlePage() error {
 // in time before, and ending it here would forget the failure.
 func (b *run) mustEnd() bool {
 	done := b.progress.done
-	return b.progress.failure != nil || done > 0 && (done >= b.maxEvents() || b.failed == nil && !b.mark && time.Now().After(b.deadline) || b.ctx.Err() != nil)
+	if b.progress.failure != nil {
+		return true
+	}
+	if done <= 0 {
+		return false
+	}
+	outOfTime := b.failed == nil && !b.mark && time.Now().After(b.deadline)
+	return done >= b.maxEvents() || outOfTime || b.ctx.Err() != nil
 }
 
 // maxEvents is how many events the batch may handle. One that marks them takes all that an
@@ -225,7 +232,9 @@ func (b *run) handle(it *item) (ok bool, err error) {
 // park ends the batch with a failure, and parks the event unless the failure is an outage.
 func (b *run) park(it *item, f *failure) error {
 	p := &b.progress
-	p.failure, f.Attempt, f.FailedAt = f, it.attempts+1, it.failedAt
+	p.failure = f
+	f.Attempt = it.attempts + 1
+	f.FailedAt = it.failedAt
 	if f.IsOutage() {
 		return nil
 	}

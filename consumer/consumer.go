@@ -83,7 +83,8 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 	c := &Consumer{db: db, log: log, source: source, opts: o, routes: routes, tracer: observe.NewTracer(o.TracerProvider, "outlog/consumer"), moved: make(chan struct{}), nudged: make(chan struct{}, 1),
 		latency: observe.Durations(), handlers: observe.Durations()}
 	c.queue = parked.Queue{Consumer: o.Name, SkipDead: o.OnDead == Skip, Trusted: o.OutOfProcess, DueBy: o.DueBy, Types: routes.applied()}
-	if c.journal = dispatch.NewJournal(db, c.queue, o.Logger); routes.hasDo {
+	c.journal = dispatch.NewJournal(db, c.queue, o.Logger)
+	if routes.hasDo {
 		c.effects = newEffects(c)
 	}
 	c.status.Name = o.Name

@@ -51,7 +51,9 @@ func resultOf(f *failure, reported *Response) dispatch.Result {
 	}
 	if f != nil {
 		r := f.Result
-		r.Code, r.Group, r.Taken = reported.Status, strings.Clone(reported.Group), 1
+		r.Code = reported.Status
+		r.Group = strings.Clone(reported.Group)
+		r.Taken = 1
 		return r
 	}
 	r := dispatch.Result{Verdict: dispatch.Delivered, Code: reported.Status, Answer: reported.Text, Taken: 1 + len(reported.Followers), Left: map[int]bool{0: reported.Skipped}}

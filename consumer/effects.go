@@ -146,7 +146,8 @@ func (s observed) Send(ctx context.Context, events []dispatch.Event) dispatch.Re
 	within := ctx
 	for i := range events {
 		if traced, span := c.span(ctx, observe.Do, &item{Record: &events[i].Record, attempts: events[i].Attempts}, at.since); span != nil {
-			if spans = append(spans, handled{span: span, attempt: events[i].Attempts + 1}); i == 0 {
+			spans = append(spans, handled{span: span, attempt: events[i].Attempts + 1})
+			if i == 0 {
 				within = traced
 			}
 		}
@@ -160,9 +161,11 @@ func (s observed) Send(ctx context.Context, events []dispatch.Event) dispatch.Re
 	s.mu.Unlock()
 	c.handlers.Observe(int64(time.Since(at.since)))
 	for _, h := range spans {
-		if h.at = time.Now(); !r.OK() {
+		h.at = time.Now()
+		if !r.OK() {
 			h.failure = r.Text()
-			if h.outcome, _ = s.settings.AfterFailure(&dispatch.Failure{Result: r, Attempt: h.attempt}); ctx.Err() != nil || len(events) > 1 {
+			h.outcome, _ = s.settings.AfterFailure(&dispatch.Failure{Result: r, Attempt: h.attempt})
+			if ctx.Err() != nil || len(events) > 1 {
 				h.outcome = parked.Retrying
 			}
 		}

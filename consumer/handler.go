@@ -156,7 +156,7 @@ func (c *Consumer) applyTimeLimit() time.Duration {
 // isLeftBehind reports whether the goroutine of a failed apart is still at work.
 func isLeftBehind(err error) bool {
 	f, ok := errors.AsType[*failure](err)
-	return ok && f.left || errors.Is(err, ErrStuck) || errors.Is(err, errInterrupted)
+	return (ok && f.left) || errors.Is(err, ErrStuck) || errors.Is(err, errInterrupted)
 }
 
 // stuck gives up waiting for the handler at work.

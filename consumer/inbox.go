@@ -66,7 +66,8 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 		if err != nil {
 			return err
 		}
-		if more = full; full {
+		more = full
+		if full {
 			through = last
 		}
 		if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE consumer = ?1 AND event_id IN (

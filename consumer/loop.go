@@ -26,7 +26,9 @@ func (c *Consumer) loop(ctx context.Context, deliveries <-chan []Delivery) error
 	timer := time.NewTimer(0) // of parked events and pauses
 	defer timer.Stop()
 	for {
-		in, wake, stirred := deliveries, appended, committed
+		in := deliveries
+		wake := appended
+		stirred := committed
 		if len(c.waiting) >= fetchMax {
 			in = nil
 		}

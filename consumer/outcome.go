@@ -146,7 +146,7 @@ func (c *Consumer) isApplied(ctx context.Context, position int64) (bool, error) 
 		return false, err
 	case state == "":
 		return cursor >= position || passed, nil
-	case head == "running" || head == "retrying" && attempts == 0:
+	case head == "running", head == "retrying" && attempts == 0:
 		return false, nil // on its way
 	}
 	return false, fmt.Errorf("%w: position %d is %s at consumer %s: %s", ErrParked, position, state, c.opts.Name, retry.FirstLine(reason))

@@ -146,7 +146,8 @@ func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
 		default:
 			rs.one[r.eventType] = new(r.withUpcasters(reg))
 		}
-		rs.hasApply, rs.hasDo = rs.hasApply || !r.external, rs.hasDo || r.external
+		rs.hasApply = rs.hasApply || !r.external
+		rs.hasDo = rs.hasDo || r.external
 	}
 	slices.Sort(rs.patterns)
 	return rs, nil

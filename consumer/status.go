@@ -107,8 +107,13 @@ func (c *Consumer) Status() Status {
 	s.SourceSince, s.SourceError = c.sourceDown.Status()
 	s.SourceDown = !s.SourceSince.IsZero()
 	r := c.journal.Recent()
-	s.PausedSince, s.PausedReason, s.Down = r.Since, r.Reason, r.Down
-	s.LastSuccessAt, s.LastFailureAt, s.LastFailure, s.SameFailureSince = r.SucceededAt, r.FailedAt, r.Failure, r.SameSince
+	s.PausedSince = r.Since
+	s.PausedReason = r.Reason
+	s.Down = r.Down
+	s.LastSuccessAt = r.SucceededAt
+	s.LastFailureAt = r.FailedAt
+	s.LastFailure = r.Failure
+	s.SameFailureSince = r.SameSince
 	b, within := c.busy.Load(), holdsTooLong
 	if b != nil {
 		s.Running++
@@ -228,7 +233,8 @@ func (c *Consumer) setState(s state) {
 	if after, was := c.trouble.End(); was {
 		c.opts.Logger.Info("consumer resumed", "held_up_for", after)
 	}
-	restarted := s.generation != c.state.generation || c.state.paused && !s.paused
+	resumed := c.state.paused && !s.paused
+	restarted := s.generation != c.state.generation || resumed
 	if restarted || s.nudgedAt != c.state.nudgedAt {
 		c.pace.Release()
 		c.reportPace()

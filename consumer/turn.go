@@ -73,7 +73,8 @@ type aside struct {
 // writeAside parks the events that were set aside last.
 func (b *run) writeAside() error {
 	a := b.aside
-	if b.aside = (aside{}); a.first == 0 {
+	b.aside = aside{}
+	if a.first == 0 {
 		return nil
 	}
 	return b.c.queue.ParkRange(b.ctx, b.tx, a.first, a.last, a.wait)

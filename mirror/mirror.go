@@ -53,8 +53,10 @@ const fetchMax = 512
 func (m *Mirror) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		err := m.step(ctx)
+		if ctx.Err() != nil || (err == nil && m.refused) {
+			continue
+		}
 		switch {
-		case ctx.Err() != nil, err == nil && m.refused:
 		case err == nil:
 			if after, was := m.outage.End(); was {
 				m.opts.Logger.Info("the mirror resumed", "seq", m.place.Seq, "held_up_for", after)

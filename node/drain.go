@@ -37,12 +37,13 @@ func (n *Node) drain(ctx context.Context, commits <-chan struct{}) error {
 	reason := "it has just begun"
 	for {
 		busy, err := n.drained(ctx)
-		switch {
-		case ctx.Err() != nil: // whatever failed, failed because of that
-		case err == nil && busy == "":
-			return nil
-		case err != nil && !store.IsUnavailable(err):
-			return fmt.Errorf("drain: %w", err)
+		if ctx.Err() == nil { // otherwise, whatever failed has failed because of that
+			if err == nil && busy == "" {
+				return nil
+			}
+			if err != nil && !store.IsUnavailable(err) {
+				return fmt.Errorf("drain: %w", err)
+			}
 		}
 		if busy != "" {
 			reason = busy

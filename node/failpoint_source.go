@@ -15,7 +15,8 @@ type repeatingSource struct {
 }
 
 func (f *repeatingSource) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
-	if out, f.unacked = f.unacked, nil; out != nil {
+	out, f.unacked = f.unacked, nil
+	if out != nil {
 		return out, nil
 	}
 	got, err := f.Source.Fetch(ctx, max)

@@ -34,8 +34,11 @@ func (n *Node) checkIntegrity(ctx context.Context, atOnce bool) {
 		wait = 0
 	}
 	for ; retry.Pause(ctx, wait); wait = checkEvery {
-		switch damage, err := health.FindDamage(ctx, n.db.Reader()); {
-		case ctx.Err() != nil:
+		damage, err := health.FindDamage(ctx, n.db.Reader())
+		if ctx.Err() != nil {
+			return
+		}
+		switch {
 		case damage != nil:
 			n.damage.Store(&damage)
 		case err != nil:

@@ -118,9 +118,15 @@ func (o Options) relay(stream string) relay.Options {
 		}
 	}
 	r := o.Relay
-	r.Stream, r.MaxAge, r.External, r.Upstream = stream, o.StreamMaxAge, o.NATS.URL != "", false
+	r.Stream = stream
+	r.MaxAge = o.StreamMaxAge
+	r.External = o.NATS.URL != ""
+	r.Upstream = false
 	r.Private = o.Synchronous == "NORMAL" && o.NATS.URL == "" && o.NATS.Listen == ""
-	r.DrainTimeout, r.TracerProvider, r.Logger, r.Failpoint = o.DrainTimeout, o.TracerProvider, o.logger("relay"), o.Failpoint
+	r.DrainTimeout = o.DrainTimeout
+	r.TracerProvider = o.TracerProvider
+	r.Logger = o.logger("relay")
+	r.Failpoint = o.Failpoint
 	return r
 }
 

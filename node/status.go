@@ -31,7 +31,10 @@ func (n *Node) Status() Status {
 	var s Status
 	if n.broker != nil {
 		b := n.broker.State()
-		s.BrokerUp, s.BrokerReason, s.BrokerRestarts, s.BrokerQuarantines = b.Up, b.Reason, b.Restarts, b.Quarantines
+		s.BrokerUp = b.Up
+		s.BrokerReason = b.Reason
+		s.BrokerRestarts = b.Restarts
+		s.BrokerQuarantines = b.Quarantines
 	}
 	if n.relay != nil {
 		s.Relay = n.relay.Status()

@@ -156,9 +156,16 @@ func (o Options) upstreamLine() (*broker.Line, error) {
 
 func (o Options) upstreamRelay() relay.Options {
 	r := o.Relay
-	r.Stream, r.Upstream, r.BackoffMax = "headquarters", true, cmp.Or(r.BackoffMax, upstreamBackoff)
-	r.MaxAge, r.External, r.Private = 0, false, false
-	r.DrainTimeout, r.TracerProvider, r.Logger, r.Failpoint = o.DrainTimeout, o.TracerProvider, o.logger("upstream"), nil
+	r.Stream = "headquarters"
+	r.Upstream = true
+	r.BackoffMax = cmp.Or(r.BackoffMax, upstreamBackoff)
+	r.MaxAge = 0
+	r.External = false
+	r.Private = false
+	r.DrainTimeout = o.DrainTimeout
+	r.TracerProvider = o.TracerProvider
+	r.Logger = o.logger("upstream")
+	r.Failpoint = nil
 	return r
 }
 

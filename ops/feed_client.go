@@ -112,13 +112,10 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 			}
 			flushed = time.Now()
 		}
-		switch {
-		case c.done():
+		if c.done() || (!c.more && !c.query.follow) {
 			return nil
-		case c.more:
-		case !c.query.follow:
-			return nil
-		default:
+		}
+		if !c.more {
 			c.page = bytes.Buffer{} // it may wait a long time
 			wait(ctx, breath, nil)
 			wait(ctx, min(look, c.feed.beat), wake)

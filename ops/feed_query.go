@@ -72,7 +72,8 @@ func (q *query) parameters(now time.Time) map[string]func(string) error {
 func number[N int | int64](into *N) func(string) error {
 	return func(s string) error {
 		n, err := strconv.ParseInt(s, 10, 64)
-		if *into = N(n); err != nil || n < 0 {
+		*into = N(n)
+		if err != nil || n < 0 {
 			return fmt.Errorf("%q is not a number from 0", s)
 		}
 		return nil

@@ -79,7 +79,8 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 	if err == nil {
 		err = s.readRows(ctx, db)
 	}
-	if s.now = db.Now(); err == nil {
+	s.now = db.Now()
+	if err == nil {
 		s.sites, err = headquarters.Sites(ctx, db.Reader(), "", s.now)
 		s.sites = slices.DeleteFunc(s.sites, func(x headquarters.Site) bool { return !x.Expected() })
 	}

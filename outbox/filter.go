@@ -90,7 +90,9 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 		list, _ := json.Marshal(r.past[:min(len(r.past), readerRows)])
 		where, from = ` WHERE position IN (SELECT value FROM json_each(?)) ORDER BY position LIMIT ?`, string(list)
 	}
-	through, pruned, late := r.after, int64(-1), int64(0)
+	through := r.after
+	pruned := int64(-1)
+	late := int64(0)
 	found, _, err = r.scan(ctx, `SELECT `+columns+`, (SELECT pruned_through FROM outlog_meta), `+r.lastLate()+` FROM outbox`+where, []any{from, int64(readerScan)}, func(v []driver.Value) {
 		through, _ = v[0].(int64)
 		pruned, _ = v[12].(int64)

@@ -228,7 +228,8 @@ func (l *Log) insert(ctx context.Context, tx Execer, p prepared, now time.Time) 
 	}
 	query, args := insertUsual, []any{p.ID, p.AggregateType, p.AggregateID, last + 1, previous, p.Type, p.Payload, now.UnixMicro()}
 	if p.SchemaVersion != 1 || p.ContentType != jsonContentType || p.headers != "{}" {
-		query, args = insertAny, append(args, p.SchemaVersion, p.ContentType, p.headers)
+		query = insertAny
+		args = append(args, p.SchemaVersion, p.ContentType, p.headers)
 	}
 	r, err := tx.ExecContext(ctx, query, args...)
 	if err != nil && p.Version == 1 {

@@ -96,7 +96,10 @@ func (t *tail) add(after int64, rows []Record) {
 	defer t.mu.Unlock()
 	end := t.end()
 	if after > end && len(rows) > 0 { // what lies between was not read
-		t.after, t.rows, t.bytes, end = after, nil, 0, after
+		t.after = after
+		t.rows = nil
+		t.bytes = 0
+		end = after
 	}
 	if n := len(t.rows) + len(rows); n > cap(t.rows) { // append would copy them all four times as often
 		t.rows = append(make([]Record, 0, n+len(t.rows)), t.rows...)

@@ -157,7 +157,8 @@ func diff(want []expectation, got []outbox.Record) (lines []string, same bool) {
 		switch {
 		case i < len(want) && j < len(got) && want[i].matches(&got[j]) && common[i][j] == common[i+1][j+1]+1:
 			lines = append(lines, "    "+show(&got[j]))
-			i, j = i+1, j+1
+			i++
+			j++
 		case i < len(want) && (j == len(got) || common[i+1][j] >= common[i][j+1]):
 			lines = append(lines, "  - "+want[i].String())
 			i++

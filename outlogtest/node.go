@@ -147,8 +147,7 @@ func (n *Node) Drain(ctx context.Context) {
 	}
 	err := n.Node.Drain(ctx)
 	switch {
-	case err == nil:
-	case n.faults.crashed():
+	case err != nil && n.faults.crashed():
 		err = fmt.Errorf("the node has crashed before %s: Reopen it first", n.faults.crash.Load().point)
 	case errors.Is(err, node.ErrNotRunning):
 		<-n.ended

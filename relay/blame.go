@@ -43,18 +43,19 @@ func (b *blame) noteAppend(events []entry, n int, err error) {
 		}
 		*b = blame{flows: true, guilty: b.guilty}
 	}
-	switch {
-	case err == nil, isRefused(err): // a refusal proves nothing: the event may not even have been sent
-	case !errors.Is(err, ErrOutage):
-		b.dropEvidence()
-	default:
-		e := &events[n].Record
-		if b.last.event == nil || b.last.event.EventID != e.EventID {
-			b.alone, b.times = b.flows, 0
-		}
-		b.last, b.flows = failure{e, err}, false
-		b.times++
+	if err == nil || isRefused(err) { // a refusal proves nothing: the event may not even have been sent
+		return
 	}
+	if !errors.Is(err, ErrOutage) {
+		b.dropEvidence()
+		return
+	}
+	e := &events[n].Record
+	if b.last.event == nil || b.last.event.EventID != e.EventID {
+		b.alone, b.times = b.flows, 0
+	}
+	b.last, b.flows = failure{e, err}, false
+	b.times++
 }
 
 // dropEvidence drops the evidence against a single event, because the stream is at fault.

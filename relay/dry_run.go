@@ -118,5 +118,6 @@ func (r *Relay) describe(p plan, o observed) Plan {
 // isForbidden reports whether a plan would touch another database's stream, or delete messages on
 // an external server.
 func (r *Relay) isForbidden(p plan, o observed) bool {
-	return p.action == leave || r.opts.External && p.action == rebuild && o.tail.Msgs > 0
+	clearsExternalStream := r.opts.External && p.action == rebuild && o.tail.Msgs > 0
+	return p.action == leave || clearsExternalStream
 }

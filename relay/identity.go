@@ -37,7 +37,8 @@ func (r *Relay) ownsMark(ctx context.Context, mark string) (known bool, err erro
 // at the stream once more before it publishes.
 func (r *Relay) claimStream(ctx context.Context, t Tail) (done bool, err error) {
 	c, ok := r.pub.(Claimer)
-	if !ok || r.claimed && (r.mark == "" || t.Mark == r.mark) {
+	stillOurs := r.claimed && (r.mark == "" || t.Mark == r.mark)
+	if !ok || stillOurs {
 		return true, nil
 	}
 	if r.mark == "" && r.opts.External {
@@ -50,7 +51,9 @@ func (r *Relay) claimStream(ctx context.Context, t Tail) (done bool, err error) 
 	}
 	err = c.Claim(ctx, r.mark)
 	if errors.Is(err, ErrNoMark) {
-		r.mark, r.risk, err = "", fmt.Sprintf("a copy of this database could take it over: %v", err), nil
+		r.mark = ""
+		r.risk = fmt.Sprintf("a copy of this database could take it over: %v", err)
+		err = nil
 	}
 	r.claimed = err == nil
 	return false, err

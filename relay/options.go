@@ -99,8 +99,10 @@ func (o Options) withDefaults() (Options, error) {
 		platform.Option("RetryMin", &o.RetryMin, time.Second, time.Millisecond, 24*time.Hour),
 		platform.Option("RetryMax", &o.RetryMax, max(5*time.Minute, o.RetryMin), time.Millisecond, 24*time.Hour),
 	)
+	if err != nil {
+		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
+	}
 	switch {
-	case err != nil:
 	case o.RetryMax < o.RetryMin:
 		err = fmt.Errorf("RetryMax = %v, must be at least RetryMin, %v", o.RetryMax, o.RetryMin)
 	case o.OnDead != Block && o.OnDead != Skip:

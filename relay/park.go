@@ -46,13 +46,16 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 		if err != nil {
 			return nil, nil, fmt.Errorf("look for an operator's retry: %w", err)
 		}
+		if finished {
+			after = e.Position
+			continue
+		}
 		switch {
-		case finished:
 		case wait > 0 && !blocked:
 			asides = append(asides, aside{e, parked.ForTime(wait)})
 			waiting[e.Aggregate()] = true
 			r.checkParkedWithin(wait)
-		case blocked || len(waiting) > 0 && waiting[e.Aggregate()]:
+		case blocked, len(waiting) > 0 && waiting[e.Aggregate()]:
 			asides = append(asides, aside{e, parked.Wait{State: parked.Blocked, Reason: "waits for an earlier event of its aggregate"}})
 		default:
 			entries = append(entries, entry{Record: *e, after: after})

@@ -53,7 +53,9 @@ func (p *progress) add(e *entry, at time.Time) {
 		p.pubs = append(p.pubs, publication{firstPosition: e.Position, firstSeq: seq})
 	}
 	last := &p.pubs[len(p.pubs)-1]
-	last.lastPosition, last.lastSeq, last.at = e.Position, seq, at
+	last.lastPosition = e.Position
+	last.lastSeq = seq
+	last.at = at
 }
 
 // write stores the cursor and its publications, and removes the events among them that were

@@ -82,6 +82,7 @@ func reconcile(o observed) plan {
 	case m == nil && o.tail.FirstSeq <= o.tail.LastSeq:
 		return o.rebuild("its last message %d cannot be read", o.tail.LastSeq)
 	case m == nil:
+		return p
 	case m.LogID != o.logID || m.Record.EventID != p.cursor.EventID:
 		return o.rebuild("its message %d is %q, the log published %q", o.tail.LastSeq, m.Record.EventID, p.cursor.EventID)
 	case p.action == goOn:

@@ -69,7 +69,7 @@ func (r *Relay) carryOut(ctx context.Context, p plan, o observed) error {
 	}
 	err := r.guardedDurable(ctx, func(tx *store.Tx) error {
 		switch err := r.write(ctx, tx, &p.progress); {
-		case err != nil || p.action == advance || p.action == rebuild && o.tail.Kept:
+		case err != nil, p.action == advance, p.action == rebuild && o.tail.Kept:
 			return err
 		case p.action == rewind:
 			return r.cutAfterSeq(ctx, tx, p.cursor)

@@ -47,7 +47,8 @@ func (r *Relay) observeAhead(ctx context.Context, o *observed) (err error) {
 	for seq := max(first, o.tail.FirstSeq); seq < first+n; seq++ {
 		m, err := r.get(ctx, seq)
 		var found []parked.Item
-		if o.beyond[seq-first] = m; m != nil {
+		o.beyond[seq-first] = m
+		if m != nil {
 			found, err = r.parked.Get(ctx, r.db.Reader(), m.Record.EventID)
 		}
 		if err != nil {

@@ -39,7 +39,7 @@ func Retire(ctx context.Context, db *store.DB) error {
 func (w rows) register(ctx context.Context, db *store.DB) error {
 	var token int64
 	found, err := store.Found(db.Reader().QueryRowContext(ctx, w.in(`SELECT token FROM outlog_relay WHERE name = 'main'`)), &token)
-	if err != nil || found && token > 0 {
+	if err != nil || (found && token > 0) {
 		return err
 	}
 	return db.Update(ctx, func(tx *store.Tx) error {

@@ -128,7 +128,9 @@ func (r *Relay) Status() Status {
 	s := *r.status.Load()
 	s.Latency = r.latency.Snapshot()
 	if since, err := r.outage.Last(); err != nil {
-		s.OutageSince, s.LastError, s.NeedsPerson = since, err.Error(), needsPerson(err)
+		s.OutageSince = since
+		s.LastError = err.Error()
+		s.NeedsPerson = needsPerson(err)
 	}
 	return s
 }
@@ -141,7 +143,9 @@ func (r *Relay) Status() Status {
 // publish with an unknown result, Run compares the stream with the log before it
 // continues.
 func (r *Relay) Run(ctx context.Context) error {
-	r.owner, r.certain, r.draining = false, false, false
+	r.owner = false
+	r.certain = false
+	r.draining = false
 	wake, unsubscribe := r.db.Subscribe()
 	defer unsubscribe()
 	poll := time.NewTimer(r.opts.Poll)
@@ -249,7 +253,8 @@ func (r *Relay) step(ctx context.Context) (int, error) {
 	if len(late) > 0 && r.blame.failed(next) { // nothing after it would be stored
 		page, next = nil, nil
 	}
-	window, n := append(next, late...), 0
+	window := append(next, late...)
+	n := 0
 	if len(window) > 0 {
 		n, err = r.append(ctx, window)
 	}
@@ -387,7 +392,8 @@ func (r *Relay) drain(ctx context.Context) error {
 // trouble notes a failed try, logs the start of an outage, and returns how
 // long to wait.
 func (r *Relay) trouble(err error) time.Duration {
-	if r.failed++; r.failed == 1 && errors.Is(err, ErrConflict) {
+	r.failed++
+	if r.failed == 1 && errors.Is(err, ErrConflict) {
 		return 0 // reconcile at once, but not in a tight loop
 	}
 	_, before := r.outage.Last()

@@ -45,7 +45,8 @@ func (r *Relay) due(ctx context.Context) (late []entry, err error) {
 			events[i].again = again
 			size += len(events[i].Payload)
 		}
-		if late = append(late, events...); again && len(events) > 0 {
+		late = append(late, events...)
+		if again && len(events) > 0 {
 			break
 		}
 	}

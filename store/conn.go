@@ -53,7 +53,11 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	if c.role == roleWriter || c.role == roleSQL {
 		// After SQLite has ended a transaction by itself, later statements must not
 		// run in autocommit: invariant 3 of the package doc.
-		dc.(sqlite.HookRegisterer).RegisterRollbackHook(func() { k.dead, k.cause, k.rolledBack = k.inTx, nil, true })
+		dc.(sqlite.HookRegisterer).RegisterRollbackHook(func() {
+			k.dead = k.inTx
+			k.cause = nil
+			k.rolledBack = true
+		})
 	}
 	return k, nil
 }
@@ -145,14 +149,17 @@ func (k *conn) begin() error {
 	if err := k.control("BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
-	k.inTx, k.dead, k.undone = true, false, false
+	k.inTx = true
+	k.dead = false
+	k.undone = false
 	return nil
 }
 
 // end notes that a COMMIT or ROLLBACK follows: a rollback from here on is not SQLite's own.
 // It reports whether SQLite has ended the transaction before.
 func (k *conn) end() (dead bool) {
-	dead, k.inTx, k.dead = k.dead, false, false
+	dead = k.dead
+	k.inTx, k.dead = false, false
 	return dead
 }
 

@@ -35,7 +35,8 @@ func (db *DB) Durable(through int64) error {
 	if db.durable.covers(through) {
 		return nil
 	}
-	if db.Settle(); db.durable.covers(through) {
+	db.Settle()
+	if db.durable.covers(through) {
 		return nil
 	}
 	d := &db.durable

@@ -60,7 +60,8 @@ func (db *DB) Risks() (risks []error) {
 // checkName refuses the names that SQL drivers take for a database, unless there is
 // such a file.
 func checkName(path string) error {
-	if path != ":memory:" && !strings.HasPrefix(path, "file:") || platform.Links(path) > 0 {
+	isPlainPath := path != ":memory:" && !strings.HasPrefix(path, "file:")
+	if isPlainPath || platform.Links(path) > 0 {
 		return nil
 	}
 	return invalid("Path", fmt.Sprintf("%q", path), "the name of a file, and no data source name: settings are fields of Options, and a database in memory would lose events")
@@ -74,7 +75,7 @@ func checkName(path string) error {
 // immutable reports whether a file must be read without log and locks. If its shared memory
 // exists, another mount may have it in use, and SQLite reads it as usual.
 func immutable(path string) (bool, error) {
-	if _, err := os.Stat(path + "-shm"); err == nil || !fileSystem(path).ReadOnly && platform.Writable(path) {
+	if _, err := os.Stat(path + "-shm"); err == nil || (!fileSystem(path).ReadOnly && platform.Writable(path)) {
 		return false, nil
 	}
 	if wal, _ := walBytes(path); wal > 0 {

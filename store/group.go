@@ -84,7 +84,8 @@ func (w *writer) finish(c *call, savepoint bool, err error) error {
 func (w *writer) undoFailed(savepoint bool, err error) error {
 	var dead, wrote bool
 	undo := w.raw(func(k *conn) error {
-		dead, wrote, k.wrote = k.dead, k.wrote, false
+		dead, wrote = k.dead, k.wrote
+		k.wrote = false
 		if dead || !savepoint {
 			return nil
 		}
@@ -96,7 +97,7 @@ func (w *writer) undoFailed(savepoint bool, err error) error {
 	if undo != nil {
 		err = errors.Join(err, fmt.Errorf("undo: %w", undo))
 	}
-	if dead || undo != nil || wrote && !savepoint {
+	if dead || undo != nil || (wrote && !savepoint) {
 		if wrote && len(w.group) > 0 {
 			w.careful = carefulTurns
 		}
@@ -238,6 +239,8 @@ func (w *writer) rollback() {
 
 // ended notes that the open transaction is over.
 func (w *writer) ended() {
-	w.open, w.appended, w.freed = false, 0, time.Now()
+	w.open = false
+	w.appended = 0
+	w.freed = time.Now()
 	w.owed += w.freed.Sub(w.began) / (saturatedFor / gap)
 }

@@ -94,7 +94,8 @@ func (k *conn) dropTemporary() error {
 // For package consumer of this module.
 func (tx *Tx) Clean() error {
 	return tx.raw(func(k *conn) error {
-		if k.closeOpenRows(); k.dead {
+		k.closeOpenRows()
+		if k.dead {
 			return k.aborted()
 		}
 		return errors.Join(k.cleanUp(), k.err())

@@ -204,7 +204,7 @@ func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog
 	switch {
 	case migrated && has("outlog_meta") && has("outbox") && has("outlog_aggregates"):
 		return true, nil
-	case migrated || len(names) > 0 && !slices.Equal(names, []string{"outbox"}):
+	case migrated, len(names) > 0 && !slices.Equal(names, []string{"outbox"}):
 		return false, fmt.Errorf("%w: %s has only a part of the log's schema left (%s), as a tool leaves it that drops tables; restore a backup, or drop these to begin a new log",
 			ErrForeign, path, strings.Join(names, ", "))
 	case hasLog: // its first migration has not ended

@@ -78,8 +78,10 @@ func txChangeOf(query string) (c txChange) {
 	inTrigger := false // whose body has statements of its own, and an END
 	for statement := range strings.SplitSeq(strings.ToLower(quoted.ReplaceAllString(query, " ")), ";") {
 		words := strings.Fields(statement)
+		if len(words) == 0 {
+			continue
+		}
 		switch {
-		case len(words) == 0:
 		case inTrigger:
 			inTrigger = words[0] != "end"
 		case words[0] == "begin":
@@ -104,8 +106,10 @@ func (k *conn) beforeText(c txChange) {
 
 // afterText notes whether such a text, which ended with err, has left a transaction.
 func (k *conn) afterText(c txChange, err error) {
+	if !c.begins && !c.ends {
+		return
+	}
 	switch {
-	case !c.begins && !c.ends:
 	case err == nil:
 		k.inTx = !c.ends
 	case k.inTransaction(): // a script may fail at any of its statements

@@ -54,7 +54,7 @@ func (db *DB) Replaced() error {
 		switch {
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			continue
-		case err == nil && f.is(now) && (f.path != db.opts.Path || now.Size() > 0 && (db.wpool == nil || !db.overwritten())):
+		case err == nil && f.is(now) && (f.path != db.opts.Path || db.hasItsContent(now)):
 			continue
 		}
 		err = fmt.Errorf("%w: %s", ErrReplaced, f.path)
@@ -68,7 +68,15 @@ func (db *DB) Replaced() error {
 // its pages back by a checkpoint.
 func (db *DB) overwritten() bool {
 	b := bytesOf(db.opts.Path, writeVersion, db.landmark.Load())
-	return b != nil && (b[0] == isBackup || b[1] == 0 && !db.findLandmark())
+	if b == nil {
+		return false
+	}
+	return b[0] == isBackup || (b[1] == 0 && !db.findLandmark())
+}
+
+// hasItsContent reports whether the open file was neither emptied nor overwritten.
+func (db *DB) hasItsContent(file fs.FileInfo) bool {
+	return file.Size() > 0 && (db.wpool == nil || !db.overwritten())
 }
 
 // findLandmark notes where the file has the first byte of the table of migrations, and

@@ -144,7 +144,8 @@ func (k *conn) statement(ctx context.Context, query string) (*cachedStmt, error)
 		s.txChange = txChangeOf(query)
 	}
 	if _, taken := k.stmts[query]; !taken && len(query) <= maxCached/16 {
-		if k.cached += len(query); k.cached > maxCached {
+		k.cached += len(query)
+		if k.cached > maxCached {
 			k.forget()
 			k.cached = len(query)
 		}
@@ -157,7 +158,8 @@ func (k *conn) statement(ctx context.Context, query string) (*cachedStmt, error)
 // forget empties the cache of prepared statements. One in use is closed after it.
 func (k *conn) forget() {
 	for _, s := range k.stmts {
-		if s.kept = false; !s.busy {
+		s.kept = false
+		if !s.busy {
 			_ = s.stmt.Close()
 		}
 	}

@@ -113,7 +113,7 @@ func (o Options) inspectFile(ctx context.Context) (existed bool, err error) {
 	if err == nil && (fileSystem(o.Path).ReadOnly || fileSystem(filepath.Dir(o.Path)).ReadOnly) {
 		err = fmt.Errorf("%w: %s", ErrReadOnlyFS, o.Path)
 	}
-	if err != nil || !existed && !o.NoMigrate {
+	if err != nil || (!existed && !o.NoMigrate) {
 		return existed, err
 	}
 	db := openPool(o, roleReader, 1, nil)
@@ -181,7 +181,8 @@ func (o Options) checkFile() (existed bool, err error) {
 func openPool(o Options, r role, size int, of *DB, first ...pragma) *sql.DB {
 	c := &connector{path: o.Path, Connector: mustConnector(o.dsn()), role: r, pragma: append(first, o.pragmas(r)...)}
 	if of != nil {
-		if c.damage = &of.damage; r != roleWriter {
+		c.damage = &of.damage
+		if r != roleWriter {
 			c.readings = of.reads
 		}
 	}

@@ -64,7 +64,8 @@ func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]drive
 	columns := 0
 	err := tx.raw(func(k *conn) error {
 		return k.scan(query, args, func(values []driver.Value) bool {
-			all, columns = append(all, values...), len(values)
+			all = append(all, values...)
+			columns = len(values)
 			return true
 		})
 	})

@@ -50,7 +50,10 @@ func (db *DB) Run(ctx context.Context) error {
 		return err
 	}
 	var version, ownCommits int64
-	looked, tried, wrote, emptied := time.Now(), time.Now(), time.Now(), false
+	looked := time.Now()
+	tried := time.Now()
+	wrote := time.Now()
+	emptied := false
 	emptyBy := time.Now().Add(busyCheckpoint)
 	written, asked := newWritten(db.opts.Path), false
 	defer written.close()
@@ -63,7 +66,9 @@ func (db *DB) Run(ctx context.Context) error {
 			return nil
 		case <-timer.C:
 		case <-written.once: // its commit comes when it has synced
-			wait, wrote, asked = watchMin, time.Now(), false
+			wait = watchMin
+			wrote = time.Now()
+			asked = false
 		}
 		if err := db.writer.refused(); err != nil {
 			return err
@@ -82,10 +87,14 @@ func (db *DB) Run(ctx context.Context) error {
 		own := db.writer.commits.Load()
 		var v int64
 		if err := watch.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&v); err == nil && v != version {
-			if wait = watchMax; own == ownCommits {
+			wait = watchMax
+			if own == ownCommits {
 				wait = watchMin
 			}
-			version, ownCommits, wrote, emptied = v, own, time.Now(), false
+			version = v
+			ownCommits = own
+			wrote = time.Now()
+			emptied = false
 			db.signal.fire()
 			db.commits.fire()
 		} else {

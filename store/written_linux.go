@@ -35,7 +35,9 @@ func (w *written) ask() bool {
 		if err != nil {
 			return false
 		}
-		w.fd, w.events, w.ended = fd, os.NewFile(uintptr(fd), "inotify"), make(chan struct{})
+		w.fd = fd
+		w.events = os.NewFile(uintptr(fd), "inotify")
+		w.ended = make(chan struct{})
 		go w.read()
 	}
 	_, err := unix.InotifyAddWatch(w.fd, w.path+"-wal", unix.IN_MODIFY|lost)

@@ -80,7 +80,8 @@ func (b *Bus) join(group, topic string) (*feed, error) {
 func (b *Bus) leave(f *feed) error {
 	b.feeds.mu.Lock()
 	defer b.feeds.mu.Unlock()
-	if f.subscriptions--; f.subscriptions > 0 {
+	f.subscriptions--
+	if f.subscriptions > 0 {
 		return nil
 	}
 	close(f.over)

@@ -146,7 +146,8 @@ func checkID(field, text string) (int64, error) {
 // checkName accepts only names that never need quoting.
 func checkName(field, name string) error {
 	plain := strings.IndexFunc(name, func(r rune) bool {
-		return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)
+		allowed := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("-_.", r)
+		return r > unicode.MaxASCII || !allowed
 	}) < 0
 	if name == "" || len(name) > maxName || !plain || strings.Trim(name, ".") == "" {
 		return web.Refuse(field, fmt.Sprintf("must be 1 to %d of a-z, A-Z, 0-9, '-', '_' and '.'", maxName))

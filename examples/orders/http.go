@@ -150,7 +150,8 @@ func idempotencyKey(r *http.Request) (string, error) {
 func checkContentType(r *http.Request) error {
 	media, params, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
 	charset, given := params["charset"]
-	if err != nil || media != "application/json" || given && !strings.EqualFold(charset, "utf-8") {
+	otherCharset := given && !strings.EqualFold(charset, "utf-8")
+	if err != nil || media != "application/json" || otherCharset {
 		return &InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type", Reason: "must be application/json, in UTF-8"}
 	}
 	return nil

@@ -98,10 +98,15 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 	at := map[string]int{} // fingerprint of a row → its group
 	for _, r := range rows {
 		if _, known := at[r.Fingerprint]; !known {
-			at[r.Fingerprint], list = len(list), append(list, DeadGroup{Consumer: r.Consumer, Fingerprint: r.Fingerprint, First: r.FailedAt})
+			at[r.Fingerprint] = len(list)
+			list = append(list, DeadGroup{Consumer: r.Consumer, Fingerprint: r.Fingerprint, First: r.FailedAt})
 		}
 		g := &list[at[r.Fingerprint]]
-		g.Count, g.Last, g.SampleEventID, g.SampleError, g.Answer = g.Count+1, r.FailedAt, r.EventID, r.Error, r.Error
+		g.Count++
+		g.Last = r.FailedAt
+		g.SampleEventID = r.EventID
+		g.SampleError = r.Error
+		g.Answer = r.Error
 	}
 	return list, nil
 }
@@ -200,7 +205,8 @@ func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]
 		var corrected bool
 		var payload []byte
 		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected, &a.Status, &a.Milliseconds, &a.User, &a.Request)
-		if a.At = instant(at); corrected {
+		a.At = instant(at)
+		if corrected {
 			body := document.NewBody(payload)
 			a.Corrected = &body
 		}

@@ -197,7 +197,8 @@ func find(ctx context.Context, q store.Querier, what string, ids []string) (foun
 			return nil, 0, err
 		}
 		shown := min(len(records), MaxEvents)
-		found, more = append(found, records[:shown]...), more+len(records)-shown
+		found = append(found, records[:shown]...)
+		more = more + len(records) - shown
 	}
 	if len(found) > 0 {
 		return found, more, nil
@@ -419,7 +420,7 @@ func causes(ctx context.Context, q store.Querier, r *outbox.Record) ([]Link, err
 	for e := *r; len(list) < maxCauses; {
 		headers, _ := e.Headers() // damaged headers end the chain
 		cause, err := outbox.GetFrom(ctx, q, headers[outbox.CausationID])
-		if errors.Is(err, outbox.ErrNotFound) || err == nil && cause.Position >= e.Position {
+		if errors.Is(err, outbox.ErrNotFound) || (err == nil && cause.Position >= e.Position) {
 			break
 		}
 		if err != nil {

@@ -117,7 +117,7 @@ func firstAfter(ctx context.Context, q store.Querier, micros, lowest, beyond int
 		var position, at int64
 		err := q.QueryRowContext(ctx, `SELECT position, created_at FROM outbox WHERE position >= ? ORDER BY position LIMIT 1`, middle).Scan(&position, &at)
 		switch {
-		case errors.Is(err, sql.ErrNoRows) || err == nil && (at > micros || position >= beyond):
+		case errors.Is(err, sql.ErrNoRows), err == nil && (at > micros || position >= beyond):
 			beyond = middle
 		case err != nil:
 			return 0, err

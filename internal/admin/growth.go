@@ -97,10 +97,12 @@ func (g Growth) Forecast(u Usage) (f Forecast) {
 	}
 	// The sum of two parts that level off reaches the room when the slowest of these three does.
 	hours := max(room/(events.perHour+records.perHour), records.until(room-events.left), events.until(room-records.left))
-	if events.left+records.left <= room && room > 0 || !(hours < tenYears) {
+	fits := events.left+records.left <= room && room > 0
+	if fits || !(hours < tenYears) {
 		return f
 	}
-	if f.Estimate = max(1, time.Duration(hours*float64(time.Hour))); hours <= farsighted*g.Span.Hours() {
+	f.Estimate = max(1, time.Duration(hours*float64(time.Hour)))
+	if hours <= farsighted*g.Span.Hours() {
 		f.Full = f.Estimate
 	}
 	return f

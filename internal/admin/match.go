@@ -29,8 +29,9 @@ func holds(text, folded []byte) bool {
 func Unescaped(text []byte, all bool) []byte {
 	return escapes.ReplaceAllFunc(text, func(escaped []byte) []byte {
 		var decoded string
-		if json.Unmarshal(slices.Concat([]byte{'"'}, escaped, []byte{'"'}), &decoded) != nil ||
-			!all && strings.ContainsFunc(decoded, func(r rune) bool { return r == '"' || r == '\\' || r == utf8.RuneError || !unicode.IsGraphic(r) }) {
+		err := json.Unmarshal(slices.Concat([]byte{'"'}, escaped, []byte{'"'}), &decoded)
+		needsEscape := func(r rune) bool { return r == '"' || r == '\\' || r == utf8.RuneError || !unicode.IsGraphic(r) }
+		if err != nil || (!all && strings.ContainsFunc(decoded, needsEscape)) {
 			return escaped
 		}
 		return []byte(decoded)

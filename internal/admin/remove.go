@@ -23,7 +23,8 @@ type Removed struct {
 //
 // Errors: consumer.ErrUnknown, ErrInUse, or the store's.
 func Remove(ctx context.Context, db *store.DB, name string) (r Removed, err error) {
-	if r.Consumer = name; name == parked.Upstream {
+	r.Consumer = name
+	if name == parked.Upstream {
 		return removeUpstream(ctx, db)
 	}
 	if err := unused(ctx, db, name); err != nil {

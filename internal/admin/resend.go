@@ -119,7 +119,8 @@ func (r Replay) Preview(ctx context.Context, db *store.DB) (*Shown, error) {
 		if !r.Shown.hasEvent(r.Consumer, e.Position) {
 			continue
 		}
-		if found.add(r.Consumer, e.Position); e.Skipped {
+		found.add(r.Consumer, e.Position)
+		if e.Skipped {
 			found.Skipped++
 		}
 	}

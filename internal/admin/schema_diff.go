@@ -34,8 +34,10 @@ type SchemaChange struct {
 // CompareSchemas returns the differences, sorted by path, in words.
 func CompareSchemas(old, new Schema) []SchemaChange {
 	d := &diff{}
+	if reflect.DeepEqual(old, new) {
+		return d.changes
+	}
 	switch {
-	case reflect.DeepEqual(old, new):
 	case old.dialect != new.dialect:
 		d.breaking("", "$schema is %s now, it was %s: the same keywords may mean something else", new.dialect, old.dialect)
 	case old.unclear != "" || new.unclear != "":
@@ -131,7 +133,7 @@ func texts(list any) (out []string) {
 }
 
 func takes(types []string, t string) bool {
-	return slices.Contains(types, t) || t == "integer" && slices.Contains(types, "number")
+	return slices.Contains(types, t) || (t == "integer" && slices.Contains(types, "number"))
 }
 
 func (d *diff) types(path string, o, n map[string]any) {
@@ -261,7 +263,7 @@ func (d *diff) bound(path string, b limit, o, n map[string]any) {
 		d.breaking(path, "%s is %v now, there was none", b.keyword, n[b.keyword])
 	case has && after.Cmp(before)*b.sign < 0:
 		d.breaking(path, "%s is %v now, it was %v", b.keyword, n[b.keyword], o[b.keyword])
-	case had && !has || had && after.Cmp(before) != 0:
+	case had && (!has || after.Cmp(before) != 0):
 		d.harmless(path, "%s allows more now", b.keyword)
 	}
 }
@@ -296,12 +298,16 @@ func (d *diff) rest(path string, o, n map[string]any) {
 			_, number := keys[key].(json.Number) // of draft 4, exclusiveMinimum is not
 			return b.keyword == key && number
 		})
-		switch _, kept := n[key]; {
-		case bound, slices.Contains(understood, key) && !(key == "items" && (tuple(o) || tuple(n))), same(o[key], n[key]):
-		case key == "$ref" && o[key] == n[key] && slices.Contains(d.within, n[key].(string)): // compared already, further up
-		case !kept && slices.Contains(only, key):
+		isTuple := key == "items" && (tuple(o) || tuple(n))
+		if bound || (slices.Contains(understood, key) && !isTuple) || same(o[key], n[key]) {
+			continue
+		}
+		if key == "$ref" && o[key] == n[key] && slices.Contains(d.within, n[key].(string)) {
+			continue // compared already, further up
+		}
+		if _, kept := n[key]; !kept && slices.Contains(only, key) {
 			d.harmless(path, "%s is gone: more is allowed now", key)
-		default:
+		} else {
 			d.breaking(path, "%s differs: whether old events still match cannot be told, so this counts as breaking", key)
 		}
 	}

@@ -103,7 +103,8 @@ type expansion struct {
 
 // expand replaces references with their targets. A recursive reference stays.
 func (e *expansion) expand(schema any, through []string) (any, error) {
-	if e.nodes++; e.nodes > maxNodes {
+	e.nodes++
+	if e.nodes > maxNodes {
 		return nil, fmt.Errorf("its types refer to each other in too many ways: more than %d parts with the references put in", maxNodes)
 	}
 	in, ok := schema.(map[string]any)
@@ -121,7 +122,8 @@ func (e *expansion) expand(schema any, through []string) (any, error) {
 		if e.refAlone {
 			beside := n
 			maps.DeleteFunc(beside, func(key string, _ any) bool { return key == "$ref" || slices.Contains(silent, key) })
-			if n = map[string]any{"$ref": ref}; len(beside) > 0 {
+			n = map[string]any{"$ref": ref}
+			if len(beside) > 0 {
 				n["what stands beside $ref"] = beside
 			}
 		}
@@ -216,7 +218,7 @@ var together = [][]string{{"properties", "patternProperties", "additionalPropert
 func apart(a, b map[string]any) bool {
 	has := func(m map[string]any) func(string) bool { return func(key string) bool { _, ok := m[key]; return ok } }
 	for key := range b {
-		if strings.HasPrefix(key, "unevaluated") || has(a)(key) && !slices.Contains(silent, key) {
+		if strings.HasPrefix(key, "unevaluated") || (has(a)(key) && !slices.Contains(silent, key)) {
 			return false
 		}
 	}
@@ -225,13 +227,13 @@ func apart(a, b map[string]any) bool {
 			return false
 		}
 	}
-	return !has(a)("unevaluatedProperties") && !has(a)("unevaluatedItems") || len(b) == 0
+	return (!has(a)("unevaluatedProperties") && !has(a)("unevaluatedItems")) || len(b) == 0
 }
 
 // lookUp returns what a reference of the form #/a/b leads to.
 func lookUp(root any, ref string) (any, error) {
 	path, ok := strings.CutPrefix(ref, "#")
-	if !ok || path != "" && path[0] != '/' {
+	if !ok || (path != "" && path[0] != '/') {
 		return nil, fmt.Errorf("reference %q: only those of the form #/$defs/name are understood", ref)
 	}
 	node := root

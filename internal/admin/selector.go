@@ -119,7 +119,8 @@ func (s Selector) condition(ctx context.Context, q store.Querier) (string, error
 	if s.States&Retrying != 0 && records {
 		any = append(any, parked.AwaitsRetry)
 	}
-	if (s.States&postponed != 0 || s.States&Retrying != 0 && s.EventID != "") && records {
+	namesOne := s.States&Retrying != 0 && s.EventID != ""
+	if (s.States&postponed != 0 || namesOne) && records {
 		any = append(any, parked.IsPostponed)
 	}
 	if s.States&Rerunning != 0 && records {
@@ -176,13 +177,15 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 
 // invalidRows returns the selected rows that wait for an operator.
 func (s Selector) invalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
-	if s.Filter != nil || s.Consumer != "" && s.Consumer != parked.InvalidRows {
+	forOtherConsumer := s.Consumer != "" && s.Consumer != parked.InvalidRows
+	if s.Filter != nil || forOtherConsumer {
 		return nil, nil
 	}
 	rows, err := InvalidRows(ctx, db)
 	return slices.DeleteFunc(rows, func(h intake.Held) bool {
-		return h.State != parked.Dead || s.EventID != "" && h.EventID != s.EventID ||
-			s.Fingerprint != "" && retry.Fingerprint(0, h.Reason) != s.Fingerprint || !s.Shown.hasRow(h.EventID)
+		otherEvent := s.EventID != "" && h.EventID != s.EventID
+		otherError := s.Fingerprint != "" && retry.Fingerprint(0, h.Reason) != s.Fingerprint
+		return h.State != parked.Dead || otherEvent || otherError || !s.Shown.hasRow(h.EventID)
 	}), err
 }
 

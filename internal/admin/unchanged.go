@@ -100,14 +100,16 @@ var finishedStates = map[string]string{
 // WaitsForRate says that a rate, in attempts per second, limits how soon the delivery gets its
 // turn. It returns "" if there is no rate, or if the delivery is not due.
 func (f *Fate) WaitsForRate(rate float64, now time.Time) string {
-	due := f.State == "pending" || f.Parked != nil && f.Parked.NextAttemptAt != nil && !f.Parked.NextAttemptAt.After(now)
+	retryIsDue := f.Parked != nil && f.Parked.NextAttemptAt != nil && !f.Parked.NextAttemptAt.After(now)
+	due := f.State == "pending" || retryIsDue
 	if rate == 0 || f.Paused || f.LeasedUntil != nil || !due {
 		return ""
 	}
 	unit := "second"
 	for _, longer := range []string{"minute", "hour"} {
 		if rate < 0.9999 { // 1/m is not exact in binary
-			rate, unit = rate*60, longer
+			rate = rate * 60
+			unit = longer
 		}
 	}
 	return fmt.Sprintf("the `rate` of %s limits its attempts to %.7g per %s", f.Name, rate, unit)

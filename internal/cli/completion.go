@@ -79,11 +79,13 @@ func describeValues(app *kong.Application) {
 			continue
 		}
 		for _, r := range slices.Concat(settings.Rows(settings.Run), settings.Rows(settings.Serve)) {
-			switch f := findFlag(leaf, r.Flag); {
-			case f == nil:
-			case r.Type == settings.Path || r.Type == settings.File:
+			f := findFlag(leaf, r.Flag)
+			if f == nil {
+				continue
+			}
+			if r.Type == settings.Path || r.Type == settings.File {
 				f.Tag = findFlag(tags, map[bool]string{true: "dir", false: "file"}[r.Arg == "DIR"]).Tag
-			default:
+			} else {
 				f.Enum = strings.Join(r.Values, ",")
 			}
 		}

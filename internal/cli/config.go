@@ -27,7 +27,7 @@ func (c *configCmd) Run(out output) error {
 		return err
 	}
 	config, err := c.find()
-	if config == nil || isUsage(err) || err != nil && c.File != "" {
+	if config == nil || isUsage(err) || (err != nil && c.File != "") {
 		return err
 	}
 	if err != nil { // doctor sends people here to find the source of an invalid value

@@ -125,7 +125,8 @@ func printDeliveries(w io.Writer, list []deliveryDocument) error {
 	for _, d := range list {
 		next := "-"
 		if d.NextAttempt != nil {
-			if next = "due"; time.Until(*d.NextAttempt) > 0 {
+			next = "due"
+			if time.Until(*d.NextAttempt) > 0 {
 				next = "in " + ageText(time.Until(*d.NextAttempt))
 			}
 		}

@@ -60,7 +60,8 @@ func (d *statusDocument) storedFacts(now time.Time) health.Facts {
 func storedConsumers(ctx context.Context, db *store.DB, consumers []health.Consumer, started time.Time, config *runner.Config) ([]health.ConsumerFacts, error) {
 	list := make([]health.ConsumerFacts, len(consumers))
 	for i, c := range consumers {
-		if list[i].Consumer = c; c.Running {
+		list[i].Consumer = c
+		if c.Running {
 			list[i].Live = &consumer.Status{ActiveSince: started, Running: int(c.Executing)}
 			list[i].Limit = config.Limit(c.Name)
 			if err := list[i].ReadWaits(ctx, db.Reader(), db.Now()); err != nil {

@@ -77,7 +77,7 @@ func dirInstalled() string {
 // this user may not enter has none, as after `sudo -u` in root's home.
 func notHere(err error) bool {
 	_, closed := os.Stat(".")
-	return errors.Is(err, fs.ErrNotExist) || err != nil && closed != nil
+	return errors.Is(err, fs.ErrNotExist) || (err != nil && closed != nil)
 }
 
 // logsHere returns the data directories that are beside applications' files here.
@@ -90,7 +90,7 @@ func logsHere() []string {
 // line names none.
 func noteOtherLogs(command *kong.Context, w io.Writer) {
 	dir, file := findFlag(command.Selected(), "dir"), findFlag(command.Selected(), "file")
-	if dir == nil || dir.Default != usualDir || isGiven(command, dir) || file != nil && isGiven(command, file) {
+	if dir == nil || dir.Default != usualDir || isGiven(command, dir) || (file != nil && isGiven(command, file)) {
 		return
 	}
 	if others := logsHere(); len(others) > 0 {

@@ -55,7 +55,8 @@ func checkOneTarget(ctx context.Context, db *store.DB, s admin.Selector) error {
 	if s.Fingerprint == "" || s.Consumer != "" {
 		return nil
 	}
-	if s.States |= admin.Dead; s.States&admin.Retrying != 0 {
+	s.States |= admin.Dead
+	if s.States&admin.Retrying != 0 {
 		s.States |= admin.Rerunning
 	}
 	groups, err := s.Groups(ctx, db)

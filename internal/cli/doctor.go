@@ -52,7 +52,8 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	text, _ := c.config.Guarantee()
 	d := doctorDocument{Guarantee: text, Versions: readVersions(), Findings: c.examineSettings(invalid)}
 	if unstarted := unstartedSite(c.config); unstarted != nil {
-		d.Findings, c.isRun = append(d.Findings, unstarted...), true
+		d.Findings = append(d.Findings, unstarted...)
+		c.isRun = true
 	} else if err := c.examine(ctx, &d); err != nil {
 		symptom, advice := health.OfError(err)
 		if symptom == "" {
@@ -85,7 +86,9 @@ func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 			Detail: strings.ReplaceAll(invalid.Error(), "\n", "; "), Advice: "`outlog config` shows where each setting comes from"}
 		_, running, _ := platform.OwnerOf(c.data().database())
 		if errs := settings.Errors(invalid); running && len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable }) {
-			r.Symptom, r.Severity, r.Advice = health.Suspect, health.Warning, "ignore this if the service has its own variables or runs as another user; otherwise its next start fails"
+			r.Symptom = health.Suspect
+			r.Severity = health.Warning
+			r.Advice = "ignore this if the service has its own variables or runs as another user; otherwise its next start fails"
 		}
 		list = append(list, r)
 	}

@@ -59,7 +59,7 @@ func (s *sinceArg) UnmarshalText(text []byte) error {
 
 // Validate refuses flag values that no log can match.
 func (c *eventsCmd) Validate() error {
-	if c.After < 0 || c.Limit != nil && *c.Limit < 0 {
+	if c.After < 0 || (c.Limit != nil && *c.Limit < 0) {
 		return errors.New("--after and --limit are not negative")
 	}
 	return nil
@@ -96,7 +96,7 @@ func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w
 		r, err := log.Get(ctx, id)
 		if err == nil {
 			found = append(found, r)
-		} else if !errors.Is(err, outbox.ErrNotFound) || i == len(ids)-1 && found == nil { // some may have been pruned
+		} else if !errors.Is(err, outbox.ErrNotFound) || (i == len(ids)-1 && found == nil) { // some may have been pruned
 			return err
 		}
 	}
@@ -124,7 +124,9 @@ const followPoll = 100 * time.Millisecond
 // each calls show for every selected event, in log order. An interrupt is the
 // normal way to stop following.
 func (c *eventsCmd) each(ctx context.Context, db *store.DB, log *outbox.Log, show func(*outbox.Record) error) error {
-	reader, shown, limit := log.NewReader(c.After, c.filter()), 0, 100
+	reader := log.NewReader(c.After, c.filter())
+	shown := 0
+	limit := 100
 	switch {
 	case c.Limit != nil:
 		limit = *c.Limit
@@ -143,20 +145,21 @@ func (c *eventsCmd) each(ctx context.Context, db *store.DB, log *outbox.Log, sho
 			if err := show(&found[i]); err != nil {
 				return err
 			}
-			if shown++; shown == limit {
+			shown++
+			if shown == limit {
 				return nil
 			}
 		}
-		switch {
-		case more:
-		case !c.Follow:
-			return nil
-		default:
-			if err := db.Replaced(); err != nil {
-				return err
-			}
-			retry.Pause(ctx, followPoll)
+		if more {
+			continue
 		}
+		if !c.Follow {
+			return nil
+		}
+		if err := db.Replaced(); err != nil {
+			return err
+		}
+		retry.Pause(ctx, followPoll)
 	}
 	if c.Follow {
 		return nil

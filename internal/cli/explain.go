@@ -72,7 +72,8 @@ func rest(list []admin.Explanation) (commands []string) {
 	shown := map[string]int{}
 	for _, x := range list {
 		aggregate := x.AggregateType + "/" + x.AggregateID
-		if shown[aggregate]++; shown[aggregate] == admin.MaxEvents {
+		shown[aggregate]++
+		if shown[aggregate] == admin.MaxEvents {
 			commands = append(commands, fmt.Sprintf("`outlog events --aggregate %s --after %d` lists them", shellWord(aggregate), x.Position))
 		}
 	}

@@ -85,7 +85,8 @@ func addSettingFlags(app *kong.Application) {
 					leaf.Flags = append(leaf.Flags, f)
 				}
 				if variable := r.Variable(s); variable != "" && !slices.Contains(f.Envs, variable) {
-					f.Envs, f.Help = append(f.Envs, variable), f.Help+" ($"+variable+")"
+					f.Envs = append(f.Envs, variable)
+					f.Help = f.Help + " ($" + variable + ")"
 				}
 			}
 		}

@@ -23,7 +23,8 @@ func addLinkTrouble(ctx context.Context, config *runner.Config, report *runner.R
 		return
 	}
 	d := statusDocument{Owner: &owner}
-	if d.ask(ctx, config.Access.Token); d.Running == nil {
+	d.ask(ctx, config.Access.Token)
+	if d.Running == nil {
 		return
 	}
 	for _, r := range d.Running.Health {
@@ -37,7 +38,7 @@ func addLinkTrouble(ctx context.Context, config *runner.Config, report *runner.R
 
 // unstartedSite returns the reason for a site that has no log yet, and nil for any other node.
 func unstartedSite(config *settings.Config) []health.Reason {
-	if _, err := os.Stat(node.DatabasePath(config.Dir)); !errors.Is(err, fs.ErrNotExist) || config.Site == "" && config.Join == "" {
+	if _, err := os.Stat(node.DatabasePath(config.Dir)); !errors.Is(err, fs.ErrNotExist) || (config.Site == "" && config.Join == "") {
 		return nil
 	}
 	r := fleet.NotConnected("the site has not been started")

@@ -94,7 +94,7 @@ func printCommands(w io.Writer, app *kong.Application, all bool) error {
 // listed returns what the list of commands shows of a top-level command.
 func listed(command *kong.Node, all bool) []*kong.Node {
 	switch {
-	case command.Hidden || !all && !slices.Contains(mainCommands, command.Name):
+	case command.Hidden, !all && !slices.Contains(mainCommands, command.Name):
 		return nil
 	case all && len(command.Children) > 0:
 		return command.Leaves(true)

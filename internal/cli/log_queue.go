@@ -32,7 +32,8 @@ func (q *logQueue) Write(line []byte) (int, error) {
 		q.dropped++
 		return len(line), nil
 	}
-	if q.pending = append(q.pending, line...); q.flushed == nil {
+	q.pending = append(q.pending, line...)
+	if q.flushed == nil {
 		q.flushed = make(chan struct{})
 		go q.drain()
 	}
@@ -42,8 +43,11 @@ func (q *logQueue) Write(line []byte) (int, error) {
 func (q *logQueue) drain() {
 	for {
 		q.mu.Lock()
-		lines, dropped, report := q.pending, q.dropped, q.report
-		if q.pending, q.dropped = nil, 0; len(lines) == 0 {
+		lines := q.pending
+		dropped := q.dropped
+		report := q.report
+		q.pending, q.dropped = nil, 0
+		if len(lines) == 0 {
 			close(q.flushed)
 			q.flushed = nil
 			q.mu.Unlock()

@@ -27,7 +27,7 @@ func newLogger(w io.Writer, c *settings.Config, redact func(string) string) *slo
 		out = q.out
 	}
 	file, isFile := out.(*os.File)
-	if c.LogFormat == "text" || c.LogFormat == "auto" && isFile && isTerminal(file) {
+	if c.LogFormat == "text" || (c.LogFormat == "auto" && isFile && isTerminal(file)) {
 		return slog.New(slog.NewTextHandler(w, o))
 	}
 	return slog.New(slog.NewJSONHandler(w, o))

@@ -48,7 +48,7 @@ func otlpURL() (u *url.URL, given bool, err error) {
 	switch {
 	case endpoint == "":
 		err = nil
-	case err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https":
+	case err != nil, u.Host == "", u.Scheme != "http" && u.Scheme != "https":
 		err = fmt.Errorf("%w: %s must be an http or https URL", errTracingVariable, variable)
 	case variable == otlpTraces:
 		return u, true, nil
@@ -101,13 +101,13 @@ func parseHeaders(text string) (http.Header, bool) {
 	for entry := range strings.SplitSeq(text, ",") {
 		name, value, found := strings.Cut(entry, "=")
 		value, err := url.PathUnescape(strings.TrimSpace(value))
-		switch {
-		case strings.TrimSpace(entry) == "":
-		case !found || err != nil || strings.TrimSpace(name) == "":
-			return http.Header{}, false
-		default:
-			h.Set(strings.TrimSpace(name), value)
+		if strings.TrimSpace(entry) == "" {
+			continue
 		}
+		if !found || err != nil || strings.TrimSpace(name) == "" {
+			return http.Header{}, false
+		}
+		h.Set(strings.TrimSpace(name), value)
 	}
 	return h, true
 }

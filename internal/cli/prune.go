@@ -58,7 +58,7 @@ func (c *pruneCmd) Validate() error {
 // Run prunes whether or not a node is running. On a full disk it deletes the
 // reserve that the service keeps, because SQLite needs space to delete events.
 func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) error {
-	serviceArchives := runner.Archived(c.folder()) || config != nil && config.Given("archive")
+	serviceArchives := runner.Archived(c.folder()) || (config != nil && config.Given("archive"))
 	if c.NoArchive {
 		c.Archive = ""
 	} else if c.Archive == "" && !c.DryRun && serviceArchives {
@@ -162,10 +162,9 @@ func heldText(h outbox.Holder, s admin.Status, dir string, app *service.Plugin) 
 	switch c := s.Consumers[i]; {
 	case c.Paused:
 		text += "; it is paused until `outlog resume " + shellWord(h.Name) + "`"
-	case c.Running:
-	case s.Run:
+	case !c.Running && s.Run:
 		text += "; start `outlog run`, or use `outlog targets remove " + shellWord(h.Name) + "` if it is no longer in the configuration"
-	default:
+	case !c.Running:
 		return pruneBlockerText(h, dir, app)
 	}
 	return inDir(printable(text), dir)

@@ -22,7 +22,8 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	isRun, err := hasMigrations(ctx, db, intake.Migrations)
-	if _ = db.Close(); err != nil {
+	_ = db.Close()
+	if err != nil {
 		return err
 	}
 	if !isRun {

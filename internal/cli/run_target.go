@@ -83,7 +83,8 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 		return s, err
 	}
 	t, err := config.Target(c.Target)
-	if err != nil && (c.Target == runner.NotifyTarget || dir != "" && c.Target == "webhook") { // a flag may have added it
+	mayBeFromFlag := dir != "" && c.Target == "webhook"
+	if err != nil && (c.Target == runner.NotifyTarget || mayBeFromFlag) { // a flag may have added it
 		return made(config.Dir)
 	}
 	if err != nil {

@@ -73,7 +73,8 @@ func (r schemaReport) print(w io.Writer) error {
 		if c.Breaking {
 			kind = "BREAKING"
 		} else if c.Warning {
-			kind, c.Text = "WARNING", c.Text+"; the old schema allowed any value in it"
+			kind = "WARNING"
+			c.Text += "; the old schema allowed any value in it"
 			verdict = "compatible, unless old events already have a field marked WARNING with a value that the new schema refuses"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\n", kind, printable(cmp.Or(c.Path, "/")), printable(c.Text))

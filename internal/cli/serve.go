@@ -46,7 +46,9 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 	}
 	return asService(ctx, out, config, func(p process) error {
 		app, o := shop(c.Fault), config.Options
-		o.Migrations, o.Logger, o.TracerProvider = []store.Migrations{app.Migrations}, p.logger, p.traces
+		o.Migrations = []store.Migrations{app.Migrations}
+		o.Logger = p.logger
+		o.TracerProvider = p.traces
 		trial.Inject(c.Fault, &o)
 		n, err := service.Open(ctx, o, p.logger.With(component, "serve"))
 		if err != nil {

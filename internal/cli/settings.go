@@ -47,7 +47,7 @@ func (f *settingFlags) has(names ...string) bool {
 // isWholeService reports whether the command line describes a whole service. A file that happens to
 // be in the working directory must not add targets to such a start.
 func (f *settingFlags) isWholeService() bool {
-	return len(f.given["db"])+len(f.given["webhook"]) > 0 || f.has("dir") && f.has("site", "upstream", "collect")
+	return len(f.given["db"])+len(f.given["webhook"]) > 0 || (f.has("dir") && f.has("site", "upstream", "collect"))
 }
 
 // read returns the settings with which run starts in this directory.
@@ -84,7 +84,7 @@ func (f *runFlags) load() (*runner.Config, error) {
 // commands find. If some are invalid it returns both the settings and an error.
 func (f *runFlags) readService() (*runner.Config, error) {
 	db := f.given["db"]
-	if f.File != "" || f.has("db") && (len(db) == 0 || f.has("webhook")) || !f.isWholeService() && fileHere() != "" {
+	if f.File != "" || (f.has("db") && (len(db) == 0 || f.has("webhook"))) || (!f.isWholeService() && fileHere() != "") {
 		return f.load()
 	}
 	flags, dir := maps.Clone(f.given), cmp.Or(strings.Join(f.given["dir"], ""), os.Getenv("OUTLOG_DIR"))
@@ -220,7 +220,7 @@ func applyServiceSettings(line *kong.Context) error {
 		}
 		in.Flags = flags
 		c, err := loadRun(in)
-		if file == "" || c != nil && c.Dir != "" {
+		if file == "" || (c != nil && c.Dir != "") {
 			err = nil
 		}
 		return c, err

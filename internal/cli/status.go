@@ -109,7 +109,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		if err == nil && w == io.Writer(screen) {
 			err = screen.Show()
 		}
-		if !c.Watch || err != nil && ctx.Err() == nil {
+		if !c.Watch || (err != nil && ctx.Err() == nil) {
 			return err
 		}
 		if !retry.Pause(ctx, c.Interval) {
@@ -123,7 +123,9 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 }
 
 func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, err error) {
-	d.Dir, d.at, d.config = c.Dir, time.Now(), c.config
+	d.Dir = c.Dir
+	d.at = time.Now()
+	d.config = c.config
 	if d.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return d, err
 	}
@@ -159,7 +161,8 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 		return d, err
 	}
 	d.WAL, err = db.WAL(ctx)
-	if d.WAL.Oldest = nil; d.Running != nil { // not what this command reads
+	d.WAL.Oldest = nil
+	if d.Running != nil { // not what this command reads
 		d.WAL.Oldest = d.Running.OldestReading
 	}
 	err = errors.Join(err, d.noteUnconnected(ctx, db))

@@ -134,14 +134,15 @@ func (d *statusDocument) rows() (list []progressRow) {
 		}
 		list = append(list, row)
 	}
-	switch {
-	case !d.Relay.Exists():
-	case d.Relay.Mirror:
-		relay("mirror", "relay", d.Relay)
-	case d.Run:
-		relay("(NATS stream)", "relay", d.Relay)
-	default:
-		relay("relay", "relay", d.Relay)
+	if d.Relay.Exists() {
+		switch {
+		case d.Relay.Mirror:
+			relay("mirror", "relay", d.Relay)
+		case d.Run:
+			relay("(NATS stream)", "relay", d.Relay)
+		default:
+			relay("relay", "relay", d.Relay)
+		}
 	}
 	if d.Upstream != nil {
 		relay("headquarters", "headquarters", *d.Upstream)
@@ -205,7 +206,7 @@ func (d *statusDocument) printFilters(w io.Writer) error {
 	var lines string
 	for _, c := range d.Consumers {
 		hasWhen := d.config != nil && slices.ContainsFunc(d.config.Targets, func(t runner.Target) bool { return t.Name == c.Name && t.When != "" })
-		if r := c.Recent; r != nil && (r.Skipped > 0 || hasWhen && r.Delivered > 0) {
+		if r := c.Recent; r != nil && (r.Skipped > 0 || (hasWhen && r.Delivered > 0)) {
 			lines += fmt.Sprintf("%s: of %s, `when` passed %s and skipped %s\n", printable(c.Name),
 				health.Count(r.Delivered+r.Skipped, "recently finished event", "recently finished events"), health.Grouped(r.Delivered), health.Grouped(r.Skipped))
 		}
@@ -286,8 +287,10 @@ func (d *statusDocument) trend(r progressRow) string {
 
 func trendText(seconds float64, moved, lag, before int64) string {
 	text := rateText(max(0, float64(moved)/seconds)) + "/s"
+	if lag == 0 {
+		return text
+	}
 	switch falls := float64(before-lag) / seconds; {
-	case lag == 0:
 	case falls > 0:
 		text += ", caught up in " + ageText(time.Duration(float64(lag)/falls*float64(time.Second)))
 	case falls < 0:

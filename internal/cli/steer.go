@@ -45,7 +45,7 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 			continue
 		}
 		var command string
-		if p := f.Parked; p != nil && (p.State == parked.Dead || f.Failing && p.NextAttemptAt != nil) {
+		if p := f.Parked; p != nil && (p.State == parked.Dead || (f.Failing && p.NextAttemptAt != nil)) {
 			command = fmt.Sprintf("`outlog retry %s --target %s` sends it now", x.EventID, shellWord(f.Name))
 		} else if resendable, _ := admin.Resendable(ctx, db.Reader(), f.Name); resendable && f.Finished() {
 			command = fmt.Sprintf("`outlog resend --target %s %s` sends it again", shellWord(f.Name), x.EventID)
@@ -64,8 +64,10 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name string) error {
 	s, err := admin.ReadStatus(ctx, db)
 	for _, c := range s.Consumers {
+		if (name != "" && c.Name != name) || c.Retrying == 0 {
+			continue
+		}
 		switch {
-		case name != "" && c.Name != name, c.Retrying == 0:
 		case c.Paused:
 			fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", printable(c.Name), shellWord(c.Name)), dir))
 		case !c.Running:
@@ -138,7 +140,7 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 // deadElsewhere returns an error when --target has kept a command from finding what is dead at
 // other targets.
 func deadElsewhere(ctx context.Context, db *store.DB, s admin.Selector) error {
-	if s.Consumer == "" || s.EventID == "" && s.Fingerprint == "" {
+	if s.Consumer == "" || (s.EventID == "" && s.Fingerprint == "") {
 		return nil
 	}
 	names, err := admin.DeadAt(ctx, db, s.EventID, s.Fingerprint)

@@ -64,7 +64,9 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	config.Databases, config.Dir, config.RemoveRows = c.DB, c.Log, new(false)
+	config.Databases = c.DB
+	config.Dir = c.Log
+	config.RemoveRows = new(false)
 	config.Synchronous = "NORMAL" // the log is temporary
 	r, err := runner.Open(ctx, &runner.Config{Config: config}, runner.Options{From: intake.Beginning, Once: true, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {

@@ -61,7 +61,7 @@ func tracingOn() bool {
 	}
 	otlp, none, _ := exporters()
 	_, given, err := otlpURL()
-	return otlp || !none && given && err == nil
+	return otlp || (!none && given && err == nil)
 }
 
 // ignoredVariables returns an error for each variable of tracing that is ignored.

@@ -30,7 +30,7 @@ func (t trialRun) report(ctx context.Context, out output) error {
 	fmt.Fprintf(out.Err, "outlog %s: %s, directory %s\n", t.name, t.how, dir)
 	v, err := t.run(ctx, dir, out.Err)
 	kept := dir
-	if temporary && (err == nil && v.Kept() || ctx.Err() != nil) {
+	if temporary && ((err == nil && v.Kept()) || ctx.Err() != nil) {
 		err = errors.Join(err, os.RemoveAll(dir))
 		kept = ""
 	}

@@ -20,9 +20,11 @@ func batchOf(events []kind.Event) (request kind.Event) {
 	ids, separator := sha256.New(), byte('[')
 	for _, e := range events {
 		ids.Write([]byte(e.ID))
-		request.Body, separator = append(append(request.Body, separator), element(e)...), ','
+		request.Body = append(append(request.Body, separator), element(e)...)
+		separator = ','
 	}
-	request.ID, request.Body = "batch_"+hex.EncodeToString(ids.Sum(nil)[:16]), append(request.Body, ']')
+	request.ID = "batch_" + hex.EncodeToString(ids.Sum(nil)[:16])
+	request.Body = append(request.Body, ']')
 	return request
 }
 

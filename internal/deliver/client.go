@@ -74,7 +74,8 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 	taken, size := 0, 0
 	for ; taken < min(len(events), max(c.spec.Batch, 1)); taken++ {
 		e, instead := c.prepare(events[taken].Record)
-		if events[taken].Payload = nil; instead != nil && instead.Verdict == dispatch.Skipped {
+		events[taken].Payload = nil
+		if instead != nil && instead.Verdict == dispatch.Skipped {
 			if left == nil {
 				left = map[int]bool{}
 			}
@@ -86,7 +87,9 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 			return c.clean(*instead)
 		}
 		// A failure is blamed on the call's first event, so that one must be in the request.
-		if size += len(e.Body); instead != nil || taken > 0 && (size > batchBytes || len(list) == 0) {
+		size += len(e.Body)
+		complete := taken > 0 && (size > batchBytes || len(list) == 0)
+		if instead != nil || complete {
 			break
 		}
 		e.Attempts = events[taken].Attempts

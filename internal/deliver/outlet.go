@@ -137,7 +137,8 @@ func (o *outlet) leave(c *client) {
 	c.link.sending.Done()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.calls--; o.calls == 0 {
+	o.calls--
+	if o.calls == 0 {
 		o.idle.Broadcast()
 	}
 }
@@ -219,9 +220,15 @@ func (o *outlet) apply(c *client) error {
 	o.mu.Unlock()
 	if !keep {
 		s := c.spec.schedule()
-		if s.Sender, s.Receiver, s.Resumed = o, c.link, o.resumed; c.link.puller() != nil {
+		s.Sender = o
+		s.Receiver = c.link
+		s.Resumed = o.resumed
+		if c.link.puller() != nil {
 			p := c.link.puller()
-			s.Room, s.RoomMade, s.Leased, s.Bytes = p.Room, p.RoomMade(), p.Leased, 0 // a leased event costs no memory
+			s.Room = p.Room
+			s.RoomMade = p.RoomMade()
+			s.Leased = p.Leased
+			s.Bytes = 0 // a leased event costs no memory
 		}
 		o.setSettings(s)
 	}

@@ -92,7 +92,9 @@ func (s *Set) Apply(ctx context.Context, specs []Spec) (Changes, error) {
 // sameAs reports whether two targets deliver in the same way.
 func (s Spec) sameAs(other Spec) bool {
 	other.Start, other.Known = s.Start, s.Known
-	other.Reread, other.Redact, s.Reread, s.Redact = nil, nil, nil, nil // functions are never equal
+	// Functions are never equal.
+	other.Reread, other.Redact = nil, nil
+	s.Reread, s.Redact = nil, nil
 	return same(s, other)
 }
 

@@ -96,7 +96,8 @@ func (s shape) evaluate(e *kind.Event, document any) (instead *dispatch.Result) 
 
 // wrap returns the request for a batch, or else the result of an attempt that sends nothing.
 func (s shape) wrap(events []kind.Event) (request kind.Event, instead *dispatch.Result) {
-	if request = batchOf(events); s.batchBody == nil {
+	request = batchOf(events)
+	if s.batchBody == nil {
 		return request, nil
 	}
 	var err error

@@ -48,7 +48,9 @@ func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed
 	r := &u.reporter
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	changed, r.noticed, r.problems = state != r.noticed, state, append(stopping, others...)
+	changed = state != r.noticed
+	r.noticed = state
+	r.problems = append(stopping, others...)
 	return changed
 }
 
@@ -88,7 +90,8 @@ func (r *reporter) respondedTwice(first, second []byte) {
 		}
 		names = append(names, cmp.Or(a.By, "one with an older version"))
 	}
-	if slices.Sort(names); names[0] == names[1] { // its subjects overlap
+	slices.Sort(names)
+	if names[0] == names[1] { // its subjects overlap
 		return
 	}
 	r.mu.Lock()
@@ -115,7 +118,9 @@ func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error 
 	if err != nil {
 		return err
 	}
-	q.Head, q.Parked, q.Waits = b.Head, b.Parked, 0
+	q.Head = b.Head
+	q.Parked = b.Parked
+	q.Waits = 0
 	if b.Oldest != 0 {
 		q.Waits = max(1, (u.db.Now().UnixMicro()-b.Oldest)/1000)
 	}

@@ -46,7 +46,8 @@ func (s *size) failed(bytes int) {
 // paced records whether events were stored. After a failure the next request has one event, and
 // the following ones more and more, so that a headquarters without room costs little traffic.
 func (s *size) paced(ok bool) {
-	if s.pace = min(64*max(s.pace, 1), s.limit()*4/3); !ok { // most events compress
+	s.pace = min(64*max(s.pace, 1), s.limit()*4/3)
+	if !ok { // most events compress
 		s.pace = 0
 	}
 }
@@ -55,7 +56,8 @@ func (s *size) paced(ok bool) {
 func (s *size) batch(msgs []relay.Message) int {
 	bytes := 0
 	for i := range msgs {
-		if bytes += len(msgs[i].Record.Payload) + len(msgs[i].Record.RawHeaders); i > 0 && bytes > s.pace {
+		bytes += len(msgs[i].Record.Payload) + len(msgs[i].Record.RawHeaders)
+		if i > 0 && bytes > s.pace {
 			return i
 		}
 	}
@@ -85,7 +87,9 @@ func (u *Upstream) takeInPieces(ctx context.Context, q Question, cursor int64) (
 			u.upload.Offset, progress = a.Have, true
 		}
 	}
-	q.Do, q.Upload, q.Items[0].Payload = TakeParts, u.upload, nil
+	q.Do = TakeParts
+	q.Upload = u.upload
+	q.Items[0].Payload = nil
 	u.upload = Upload{} // after a failure, the response to the first piece says how much is there
 	return u.ask(ctx, q, cursor)
 }

@@ -70,7 +70,7 @@ func CheckURL(address string) error {
 	}
 	ip, _ := netip.ParseAddr(u.Hostname())
 	switch local := ip.IsLoopback() || u.Hostname() == "localhost"; {
-	case u.Hostname() == "" || ip.IsUnspecified() || strings.Contains(address, ",") || u.Scheme != "wss" && u.Scheme != "ws":
+	case u.Hostname() == "", ip.IsUnspecified(), strings.Contains(address, ","), u.Scheme != "wss" && u.Scheme != "ws":
 		return fmt.Errorf("%w %q; write the address at which sites reach the hub, such as wss://hq.example:8443", ErrURL, address)
 	case u.Scheme == "ws" && !local:
 		return fmt.Errorf("%w %q: ws:// would send the site's secret unencrypted; write wss://", ErrURL, address)

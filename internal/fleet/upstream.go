@@ -225,7 +225,9 @@ func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (Answer, e
 
 // encode completes a request with the site's identity and report.
 func (u *Upstream) encode(ctx context.Context, q *Question, cursor int64) ([]byte, error) {
-	q.Name, q.LogID, q.Host = u.name, u.logID, u.host
+	q.Name = u.name
+	q.LogID = u.logID
+	q.Host = u.host
 	if err := u.report(ctx, q, cursor); err != nil {
 		return nil, err
 	}

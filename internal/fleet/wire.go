@@ -258,7 +258,8 @@ func parseAnswer(data []byte) (_ Answer, ok bool) {
 // answer reads the response to q, and checks that it fits q.
 func (q *Question) answer(data []byte) (Answer, error) {
 	a, ok := parseAnswer(data)
-	if !ok || a.Stored < 0 || a.Stored > len(q.Items) || a.Error == "" && a.Stored < len(q.Items) || a.Have < 0 || a.Have > q.Upload.Size {
+	unexplained := a.Error == "" && a.Stored < len(q.Items)
+	if !ok || a.Stored < 0 || a.Stored > len(q.Items) || unexplained || a.Have < 0 || a.Have > q.Upload.Size {
 		return Answer{}, fmt.Errorf("the response %.100q is not from headquarters", data)
 	}
 	return a, nil

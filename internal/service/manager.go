@@ -39,7 +39,9 @@ func notifyManager(log *slog.Logger, state string) {
 // returns "" and ctx lasts. It returns at once unless the manager has a watchdog for this process.
 func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) string) {
 	micros, _ := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
-	if pid := os.Getenv("WATCHDOG_PID"); micros <= 0 || pid != "" && pid != strconv.Itoa(os.Getpid()) {
+	pid := os.Getenv("WATCHDOG_PID")
+	forOtherProcess := pid != "" && pid != strconv.Itoa(os.Getpid())
+	if micros <= 0 || forOtherProcess {
 		return
 	}
 	for retry.Pause(ctx, time.Duration(micros)*time.Microsecond/4) {

@@ -134,7 +134,8 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 			return web.Refuse("filters", "is not a query")
 		}
 		filter, err := filterIn(fields, db.Now())
-		if a.filter = &filter; err != nil {
+		a.filter = &filter
+		if err != nil {
 			return err
 		}
 	}
@@ -144,7 +145,7 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 	case a.isAboutTable():
 		_, err := captured.Find(ctx, db.Reader(), a.Consumer)
 		return err
-	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows || a.Consumer == "" && a.filter != nil):
+	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows || (a.Consumer == "" && a.filter != nil)):
 		return nil
 	}
 	return admin.CheckKnown(ctx, db.Reader(), a.Consumer)
@@ -154,9 +155,12 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 func (a action) selector() admin.Selector {
 	s := admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer, States: admin.Dead | admin.Retrying, Shown: a.shown,
 		Filter: a.filter, All: a.filter != nil && a.Consumer == ""}
+	anyState := a.filter != nil && a.State == ""
+	mayHaveDied := a.Event != "" || (a.State == delivery.Failing && a.shown != nil) // since it was shown
+	if anyState || mayHaveDied {
+		return s
+	}
 	switch {
-	case a.filter != nil && a.State == "":
-	case a.Event != "" || a.State == delivery.Failing && a.shown != nil: // it may have died since it was shown
 	case a.State == delivery.Failing:
 		s.States = admin.Retrying
 	case a.State == delivery.Dead || a.Do == "discard":

@@ -33,7 +33,9 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 		a.Question = fmt.Sprintf("Send %s of %s?", count(t.Rows, "row", "rows"), t.Name)
 		a.Means = "Each row becomes a new event " + t.As + ".snapshot, for every target that takes this type."
 	case t.Deletions == 0:
-		a.Question, a.Means, a.Nothing = "Nothing to do", "No deletions are waiting in "+t.Name+".", true
+		a.Question = "Nothing to do"
+		a.Means = "No deletions are waiting in " + t.Name + "."
+		a.Nothing = true
 	default:
 		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", count(t.Deletions, "row", "rows"), t.Name), strconv.FormatInt(t.Deletions, 10)
 		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. If the rows should still be there, cancel, and put them or the file back."

@@ -78,9 +78,12 @@ func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
 	sums, highest := make([]parked.Minute, p.bars), int64(0)
 	for _, m := range minutes {
 		s := &sums[min(max(int(m.Start.Sub(from)/p.bar), 0), p.bars-1)]
-		s.Delivered, s.Failed = s.Delivered+m.Delivered, s.Failed+m.Failed
+		s.Delivered += m.Delivered
+		s.Failed += m.Failed
 		s.Delay, c.Longest = max(s.Delay, m.Delay), max(c.Longest, m.Delay)
-		c.Delivered, c.Failed, highest = c.Delivered+m.Delivered, c.Failed+m.Failed, max(highest, s.Delivered+s.Failed)
+		c.Delivered += m.Delivered
+		c.Failed += m.Failed
+		highest = max(highest, s.Delivered+s.Failed)
 	}
 	c.Top = roundUp(highest)
 	c.drawDelays(sums, from, p)
@@ -116,7 +119,7 @@ func (c *chart) drawDelays(sums []parked.Minute, from time.Time, p period) {
 	x := func(i int) float64 { return (float64(i) + .5) * 100 / float64(p.bars) }
 	y := func(i int) float64 { return 100 - 100*float64(sums[i].Delay)/float64(c.TopDelay) }
 	for i := 1; i < len(sums); i++ {
-		if sums[i].Delay > 0 || sums[i-1].Delay > 0 && i < len(sums)-1 { // the current bar may not be measured yet
+		if sums[i].Delay > 0 || (sums[i-1].Delay > 0 && i < len(sums)-1) { // the current bar may not be measured yet
 			c.Delays = append(c.Delays, piece{x(i - 1), y(i - 1), x(i), y(i),
 				fmt.Sprintf("%s UTC: a delay of %s", from.Add(time.Duration(i)*p.bar).Format("Jan 2 15:04"), span(sums[i].Delay))})
 		}

@@ -107,7 +107,9 @@ func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
 	if err != nil {
 		return err
 	}
-	a.shown, a.First, a.Others = p.Shown, p.First, p.Total()-int64(len(p.First))
+	a.shown = p.Shown
+	a.First = p.First
+	a.Others = p.Total() - int64(len(p.First))
 	things, rows := a.things(p.Total()), a.Consumer == parked.InvalidRows
 	switch {
 	case p.Total() == 0:

@@ -49,7 +49,9 @@ func (p deliveriesPage) Failed() bool {
 }
 
 func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
-	ctx, db, p := r.Context(), c.node.Store(), deliveriesPage{Query: r.URL.Query()}
+	ctx := r.Context()
+	db := c.node.Store()
+	p := deliveriesPage{Query: r.URL.Query()}
 	var err error
 	if p.Targets, err = consumer.Names(ctx, db.Reader()); err != nil {
 		c.fail(w, r, err)
@@ -67,7 +69,8 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if len(p.List) == page.Limit {
-		if p.List = p.List[:page.Limit-1]; page.Offset < mostSkipped {
+		p.List = p.List[:page.Limit-1]
+		if page.Offset < mostSkipped {
 			p.Next = template.URL(p.Filters() + "&skip=" + strconv.Itoa(page.Offset+len(p.List)))
 		}
 	}

@@ -45,7 +45,9 @@ type fate struct {
 }
 
 func (c *console) event(w http.ResponseWriter, r *http.Request) {
-	ctx, db, id := r.Context(), c.node.Store(), r.PathValue("id")
+	ctx := r.Context()
+	db := c.node.Store()
+	id := r.PathValue("id")
 	x, err := admin.ExplainEvent(ctx, db, id)
 	if errors.Is(err, outbox.ErrNotFound) { // it may be an invalid row, or the application's own id
 		web.SeeOther(w, "../find?q="+url.QueryEscape(id))

@@ -38,7 +38,9 @@ func (f *finding) get(name string) string { return strings.TrimSpace(f.Query.Get
 func (f *finding) Text() string { return cmp.Or(f.get("q"), f.Query.Get("text")) }
 
 func (c *console) find(w http.ResponseWriter, r *http.Request) {
-	f, ctx, db := &finding{Query: r.URL.Query()}, r.Context(), c.node.Store()
+	f := &finding{Query: r.URL.Query()}
+	ctx := r.Context()
+	db := c.node.Store()
 	search := f.search
 	if f.get("q") != "" && f.get("type")+f.get("since")+f.get("until") == "" {
 		search = f.named
@@ -53,9 +55,13 @@ func (c *console) find(w http.ResponseWriter, r *http.Request) {
 	case err == nil:
 		f.Events, err = withStates(ctx, db, events)
 	case errors.Is(err, outbox.ErrNotFound):
-		status, f.Wrong, err = http.StatusNotFound, err.Error(), nil
+		status = http.StatusNotFound
+		f.Wrong = err.Error()
+		err = nil
 	case errors.As(err, new(*web.InputError)):
-		status, f.Wrong, err = http.StatusBadRequest, err.Error(), nil
+		status = http.StatusBadRequest
+		f.Wrong = err.Error()
+		err = nil
 	}
 	if err != nil {
 		c.fail(w, r, err)

@@ -74,7 +74,9 @@ func VerifyStream(ctx context.Context, n *node.Node) (node.StreamResult, error) 
 	awaitBroker(n)
 	r, err := n.VerifyStream(ctx)
 	if err != nil && ctx.Err() == nil {
-		r.OK, r.Detail, err = false, err.Error(), nil
+		r.OK = false
+		r.Detail = err.Error()
+		err = nil
 	}
 	return r, err
 }

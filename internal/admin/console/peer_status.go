@@ -77,7 +77,10 @@ func streamOf(ctx context.Context, n *node.Node) Stream {
 		s.Reason = err.Error()
 		return s
 	}
-	s.Exists, s.Messages, s.FirstSeq, s.LastSeq = tail.Exists, tail.Msgs, tail.FirstSeq, tail.LastSeq
+	s.Exists = tail.Exists
+	s.Messages = tail.Msgs
+	s.FirstSeq = tail.FirstSeq
+	s.LastSeq = tail.LastSeq
 	return s
 }
 

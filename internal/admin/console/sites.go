@@ -57,7 +57,8 @@ func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, 
 		c.fail(w, r, err)
 		return
 	}
-	if p.Hub = c.node.HubAddress() != ""; p.URL == "" {
+	p.Hub = c.node.HubAddress() != ""
+	if p.URL == "" {
 		p.URL, p.NoPin = last.URL, last.NoPin
 	}
 	c.show(w, r, status, "sites", "Sites – outlog", p)
@@ -70,7 +71,9 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
-	do, ctx, db := r.PostFormValue("do"), r.Context(), c.node.Store()
+	do := r.PostFormValue("do")
+	ctx := r.Context()
+	db := c.node.Store()
 	p := sitesPage{Site: strings.TrimSpace(r.PostFormValue("site")), URL: strings.TrimSpace(r.PostFormValue("url")), NoPin: r.PostFormValue("no_pin") != ""}
 	if a, ok := siteActions[do]; ok && r.PostFormValue("confirm") == "" {
 		sites, err := headquarters.Sites(ctx, db.Reader(), p.Site, db.Now())
@@ -78,7 +81,8 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 			c.fail(w, r, err)
 			return
 		}
-		if a.Do, a.Site = do, p.Site; len(sites) == 1 {
+		a.Do, a.Site = do, p.Site
+		if len(sites) == 1 {
 			a.NoPin, a.Overlap = sites[0].NoPin, sites[0].Overlap
 		}
 		c.show(w, r, http.StatusOK, "confirm-site", a.Button+"? – outlog", a)

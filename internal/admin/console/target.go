@@ -71,7 +71,8 @@ func readers(ctx context.Context, s admin.Status, reasons []health.Reason, strea
 		}
 		list = append(list, p)
 	}
-	if stream && !s.Relay.Mirror || s.Relay.Dead > 0 {
+	publishes := stream && !s.Relay.Mirror
+	if publishes || s.Relay.Dead > 0 {
 		relay(parked.Relay, "publishes to the stream", &s.Relay, "relay", "broker", "stream")
 	}
 	if s.Upstream != nil {
@@ -129,7 +130,10 @@ func (c *console) target(w http.ResponseWriter, r *http.Request) {
 }
 
 func (c *console) readTarget(r *http.Request) (*targetPage, error) {
-	ctx, db, name, query := r.Context(), c.node.Store(), r.PathValue("name"), r.URL.Query()
+	ctx := r.Context()
+	db := c.node.Store()
+	name := r.PathValue("name")
+	query := r.URL.Query()
 	s, err := admin.ReadStatus(ctx, db)
 	if err != nil {
 		return nil, err

@@ -36,7 +36,8 @@ func (f *failures) slow(r *http.Request) {
 	}
 	f.last, f.delay = now, min(max(2*f.delay, failureDelayMin), failureDelayMax)
 	delay := f.delay
-	if f.unlogged++; now.Sub(f.logged) >= failuresLogged {
+	f.unlogged++
+	if now.Sub(f.logged) >= failuresLogged {
 		f.log.Warn("login failed: wrong token", "from", r.RemoteAddr, "failures", f.unlogged)
 		f.logged, f.unlogged = now, 0
 	}

@@ -82,7 +82,8 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 	if g.Scoped != nil {
 		scoped = g.Scoped(r)
 	}
-	if g.Token == "" && scoped == "" || isLiveness(r) {
+	unguarded := g.Token == "" && scoped == ""
+	if unguarded || isLiveness(r) {
 		return caller{}, true
 	}
 	if name, token, sent := sentToken(r); sent {

@@ -72,7 +72,9 @@ func (g *guard) logout(w http.ResponseWriter, r *http.Request) {
 // login handles the submitted form, and redirects to the page that was first requested.
 func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
-	name, token, next := strings.TrimSpace(r.PostFormValue("name")), strings.TrimSpace(r.PostFormValue("token")), r.PostFormValue("next")
+	name := strings.TrimSpace(r.PostFormValue("name"))
+	token := strings.TrimSpace(r.PostFormValue("token"))
+	next := r.PostFormValue("next")
 	if len(name) > 240 { // the form allows 60 characters
 		loginForm(w, r, next, "That name is too long.")
 		return

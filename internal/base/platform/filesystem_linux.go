@@ -29,7 +29,7 @@ func FileSystemOf(path string) FileSystem {
 		return FileSystem{}
 	}
 	_, kind := mountOf(Absolute(Resolve(path)))
-	unsure := kind == "fuse" || strings.HasPrefix(kind, "fuse.") && !localFUSE[kind]
+	unsure := kind == "fuse" || (strings.HasPrefix(kind, "fuse.") && !localFUSE[kind])
 	return FileSystem{
 		Name:     kind,
 		Network:  unsure || networkTypes[kind],

@@ -28,7 +28,7 @@ func FragileLocks() error {
 // MayLook reports whether this process may open a database file beside SQLite and close it
 // again. Elsewhere that would end SQLite's locks.
 func MayLook() bool {
-	return runtime.GOOS == "windows" || Linux && sqlite.OFDLockingEnabled()
+	return runtime.GOOS == "windows" || (Linux && sqlite.OFDLockingEnabled())
 }
 
 // CreateFile makes an empty file that only its owner may read. It never opens one

@@ -20,7 +20,8 @@ type Outage struct {
 func (o *Outage) Fail(err error) (begins bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.failures++; o.failures == 1 {
+	o.failures++
+	if o.failures == 1 {
 		o.since = time.Now()
 	}
 	o.err = err
@@ -34,7 +35,9 @@ func (o *Outage) End() (after time.Duration, was bool) {
 	if was = o.failures > 0; was {
 		after = time.Since(o.since).Round(time.Millisecond)
 	}
-	o.since, o.err, o.failures = time.Time{}, nil, 0
+	o.since = time.Time{}
+	o.err = nil
+	o.failures = 0
 	return after, was
 }
 

@@ -121,7 +121,9 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 		e.Body = slices.Concat(e.Body, []byte("\n"))
 	}
 	cmd.Stdin = bytes.NewReader(e.Body)
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &output, &output, outputTime
+	cmd.Stdout = &output
+	cmd.Stderr = &output
+	cmd.WaitDelay = outputTime
 	stopped, err := runProcess(ctx, cmd)
 	r := dispatch.Result{Answer: output.String()}
 	switch state := cmd.ProcessState; {
@@ -132,7 +134,9 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	case state.Success():
 		r.Verdict, r.Status = dispatch.Delivered, state.String()
 	case state.ExitCode() == exitLater:
-		r.Verdict, r.Code, r.Status = dispatch.Outage, exitLater, state.String()+": try later"
+		r.Verdict = dispatch.Outage
+		r.Code = exitLater
+		r.Status = state.String() + ": try later"
 	default:
 		r.Code, r.Status = max(state.ExitCode(), 0), state.String()
 	}
@@ -145,7 +149,8 @@ type headAndTail struct{ first, last []byte }
 func (b *headAndTail) Write(p []byte) (int, error) {
 	const half = kind.ReadBytes / 2
 	n := min(len(p), half-len(b.first))
-	b.first, b.last = append(b.first, p[:n]...), append(b.last, p[n:]...)
+	b.first = append(b.first, p[:n]...)
+	b.last = append(b.last, p[n:]...)
 	if extra := len(b.last) - half; extra > 0 {
 		b.last = b.last[extra:]
 	}

@@ -62,7 +62,8 @@ type budget struct {
 }
 
 func (b *budget) Done() <-chan struct{} {
-	if b.steps++; b.steps == maxSteps {
+	b.steps++
+	if b.steps == maxSteps {
 		b.cancel(errSteps)
 	} else if b.steps%heapEvery == 0 && b.heap.exceeded() {
 		b.cancel(errMemory)

@@ -107,7 +107,8 @@ func guarded(query *gojq.Query) *gojq.Query {
 	visit = func(node any, assigned bool) {
 		q, _ := node.(*gojq.Query)
 		eachChild(node, func(child any) {
-			visit(child, assigned || q != nil && q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt && child == any(q.Left))
+			isAssigned := q != nil && q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt && child == any(q.Left)
+			visit(child, assigned || isAssigned)
 		})
 		if index, ok := node.(*gojq.Index); ok && assigned && index.Start != nil && !index.IsSlice {
 			index.Start = &gojq.Query{Left: index.Start, Op: gojq.OpPipe, Right: call("_indexes")}

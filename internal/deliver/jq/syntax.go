@@ -36,7 +36,7 @@ func isLiteral(q *gojq.Query) bool {
 	if t == nil || len(t.SuffixList) > 0 {
 		return false
 	}
-	return t.Type == gojq.TermTypeString || t.Type == gojq.TermTypeNumber || t.Type == gojq.TermTypeQuery && isLiteral(t.Query)
+	return t.Type == gojq.TermTypeString || t.Type == gojq.TermTypeNumber || (t.Type == gojq.TermTypeQuery && isLiteral(t.Query))
 }
 
 // firstOperator returns the operator of the first part of an expression that matches, or "".

@@ -55,7 +55,8 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 		if err == nil {
 			document, err = decode(text)
 		}
-		if size += len(text); err == nil && !t.try(document) || t.Tried == maxTrialEvents || size >= maxTrialBytes {
+		size += len(text)
+		if (err == nil && !t.try(document)) || t.Tried == maxTrialEvents || size >= maxTrialBytes {
 			break
 		}
 	}
@@ -113,11 +114,13 @@ func (t *trial) instrument(node any, optional bool) {
 			c := &comparison{path: cmp.Or(pathIn(n.Left), pathIn(n.Right)), op: n.Op}
 			t.comparisons = append(t.comparisons, c)
 			n.Term = t.function(func(_ any, args []any) any { return t.compare(c, args[0], args[1]) }, n.Left, n.Right)
-			n.Left, n.Right, n.Op = nil, nil, 0
+			n.Left = nil
+			n.Right = nil
+			n.Op = 0
 			eachChild(n.Term, func(child any) { t.instrument(child, optional) })
 			return
 		}
-		eachChild(n, func(child any) { t.instrument(child, optional || n.Op == gojq.OpAlt && child == any(n.Left)) })
+		eachChild(n, func(child any) { t.instrument(child, optional || (n.Op == gojq.OpAlt && child == any(n.Left))) })
 	case *gojq.Term:
 		optional = optional || n.Type == gojq.TermTypeTry || slices.ContainsFunc(n.SuffixList, func(s *gojq.Suffix) bool { return s.Optional })
 		eachChild(n, func(child any) { t.instrument(child, optional) })
@@ -163,7 +166,8 @@ func (t *trial) read(r *keyRead, input any, key string) {
 	if _, has := object[key]; has {
 		r.found = true
 	} else if ok && !t.assuming && r.lastSeen <= t.Tried {
-		r.missing, r.lastSeen = r.missing+1, t.Tried+1
+		r.missing++
+		r.lastSeen = t.Tried + 1
 	}
 }
 
@@ -177,12 +181,14 @@ func (t *trial) compare(c *comparison, left, right any) bool {
 		if t.assuming {
 			return c.assumed
 		}
-		if met = mixed; (c.op == gojq.OpEq || c.op == gojq.OpNe) && !isNumeral(left) && !isNumeral(right) {
+		met = mixed
+		if (c.op == gojq.OpEq || c.op == gojq.OpNe) && !isNumeral(left) && !isNumeral(right) {
 			met = unequal
 		}
 	}
 	if !t.assuming {
-		c.now, c.everAlike = c.now|met, c.everAlike || met == alike
+		c.now = c.now | met
+		c.everAlike = c.everAlike || met == alike
 	}
 	order := gojq.Compare(left, right)
 	switch c.op {
@@ -220,13 +226,14 @@ func (t *trial) try(document any) bool {
 	if !time.Now().Before(t.deadline) {
 		return false
 	}
-	if t.Tried++; err != nil {
+	t.Tried++
+	if err != nil {
 		t.Failed++
 	} else if passed {
 		t.Passed++
 	}
 	for _, r := range t.reads { // the evaluation may have ended before it came to the path
-		r.found = r.found || r.keys != nil && hasPath(document, r.keys)
+		r.found = r.found || (r.keys != nil && hasPath(document, r.keys))
 	}
 	suspects := slices.DeleteFunc(slices.Clone(t.comparisons), func(c *comparison) bool { return c.now&^alike == 0 })
 	news := slices.DeleteFunc(slices.Clone(suspects), func(c *comparison) bool { return c.now&^alike&^c.decided == 0 || t.testsBothKinds(c) })
@@ -282,7 +289,7 @@ func (t *trial) findings() (list []string) {
 		}
 	}
 	for _, c := range t.comparisons {
-		if path := cmp.Or(c.path, "."); (c.decided&mixed != 0 || c.decided&unequal != 0 && !c.everAlike) && !slices.Contains(compared, path) {
+		if path := cmp.Or(c.path, "."); (c.decided&mixed != 0 || (c.decided&unequal != 0 && !c.everAlike)) && !slices.Contains(compared, path) {
 			compared = append(compared, path)
 		}
 	}
@@ -292,11 +299,12 @@ func (t *trial) findings() (list []string) {
 	if len(compared) > 0 {
 		list = append(list, fmt.Sprintf("it compares text with a number at %s, and jq sorts all text above all numbers; convert the text with tonumber, or write a number without quotes", strings.Join(compared, " and ")))
 	}
-	switch {
-	case len(list) > 0 || t.Passed > 0 || t.Tried < manyEvents:
-	case t.Failed > 0:
+	if len(list) > 0 || t.Passed > 0 || t.Tried < manyEvents {
+		return list
+	}
+	if t.Failed > 0 {
 		list = append(list, "it passes none of the recent events, and fails for some or all of them; `outlog send-test NAME --payload JSON` shows the error")
-	default:
+	} else {
 		list = append(list, "it passes none of the recent events; compare it with one of them, which `outlog events --json --payload` shows")
 	}
 	return list

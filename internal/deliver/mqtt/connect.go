@@ -68,6 +68,7 @@ func (p *publisher) dial(ctx context.Context) (conn net.Conn, err error) {
 	config, err := p.settings.TLSConfig()
 	switch {
 	case err != nil:
+		return conn, network.PlainError(err)
 	case p.webSocket:
 		return p.dialWebSocket(ctx, config)
 	case p.plain:

@@ -241,7 +241,9 @@ func (s *session) lost() dispatch.Result {
 		if slices.Contains([]byte{0x81, 0x82, 0x87, 0x90, 0x95, 0x99}, d.ReasonCode) {
 			r.Verdict = dispatch.Failed
 		} else if d.ReasonCode == packets.DisconnectQuotaExceeded || d.ReasonCode == packets.DisconnectMessageRateTooHigh {
-			r.Verdict, r.Shared, r.After = dispatch.Throttled, false, kind.MinRetryAfter
+			r.Verdict = dispatch.Throttled
+			r.Shared = false
+			r.After = kind.MinRetryAfter
 		} else if d.ReasonCode == packets.DisconnectServerShuttingDown || d.ReasonCode == packets.DisconnectSessionTakenOver {
 			r.Shared = false // no message has caused it
 		}
@@ -281,7 +283,8 @@ func (p *publisher) session(ctx context.Context) (*session, dispatch.Result) {
 		}
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.current = s; p.closed {
+		p.current = s
+		if p.closed {
 			s.drop()
 		}
 		return s, nil
@@ -306,7 +309,8 @@ func (p *publisher) session(ctx context.Context) (*session, dispatch.Result) {
 func (p *publisher) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed = true; p.current != nil {
+	p.closed = true
+	if p.current != nil {
 		p.current.end()
 	}
 }

@@ -126,16 +126,17 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 		return nil, err
 	}
 	pair, err := tls.X509KeyPair(cert, key)
-	switch {
-	case err == nil:
-	case bytes.Contains(key, []byte("ENCRYPTED")):
-		return nil, kind.Wrong("key", "the private key has a passphrase; write it without one with `openssl pkey -in OLD -out NEW`, and let only outlog's user read that file")
-	case !bytes.Contains(cert, []byte("-----BEGIN")):
-		return nil, kind.Wrong("cert", "the file is not in PEM format; convert it with `openssl pkcs12 -in FILE.p12 -nodes -out cert.pem`, or `openssl x509 -in FILE.der -out cert.pem`")
-	case n.Key == "" && !bytes.Contains(key, []byte("PRIVATE KEY")):
-		return nil, kind.Wrong("cert", "a client certificate needs its private key; add key")
-	default:
-		return nil, kind.Wrong("cert", "%v", err)
+	if err != nil {
+		switch {
+		case bytes.Contains(key, []byte("ENCRYPTED")):
+			return nil, kind.Wrong("key", "the private key has a passphrase; write it without one with `openssl pkey -in OLD -out NEW`, and let only outlog's user read that file")
+		case !bytes.Contains(cert, []byte("-----BEGIN")):
+			return nil, kind.Wrong("cert", "the file is not in PEM format; convert it with `openssl pkcs12 -in FILE.p12 -nodes -out cert.pem`, or `openssl x509 -in FILE.der -out cert.pem`")
+		case n.Key == "" && !bytes.Contains(key, []byte("PRIVATE KEY")):
+			return nil, kind.Wrong("cert", "a client certificate needs its private key; add key")
+		default:
+			return nil, kind.Wrong("cert", "%v", err)
+		}
 	}
 	// Without the function, Go sends no certificate whose issuer is not among those that the server names.
 	config.Certificates = []tls.Certificate{pair}
@@ -170,7 +171,7 @@ const ConnectTimeout = 10 * time.Second
 // HasValidPort reports whether a URL has no port, or one from 1 to 65535.
 func HasValidPort(u *url.URL) bool {
 	port, err := strconv.ParseUint(u.Port(), 10, 16)
-	return u.Port() == "" || err == nil && port > 0
+	return u.Port() == "" || (err == nil && port > 0)
 }
 
 // PlainError removes the local port from a network error, so that equal failures have equal texts.

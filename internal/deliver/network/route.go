@@ -27,14 +27,18 @@ type Route struct {
 func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, err error) {
 	if proxy != "" {
 		p, err := url.Parse(proxy)
-		if key = "proxy"; err != nil || !slices.Contains([]string{"http", "https", "socks5"}, p.Scheme) || p.Hostname() == "" || !HasValidPort(p) {
+		key = "proxy"
+		if err != nil || !slices.Contains([]string{"http", "https", "socks5"}, p.Scheme) || p.Hostname() == "" || !HasValidPort(p) {
 			return r, kind.Wrong(key, "not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
 		}
 		// After a bare / ? or # in the password, a part of the credentials is read as the host.
-		if p.Path != "" && p.Path != "/" || p.RawQuery != "" || p.Fragment != "" {
+		hasPath := p.Path != "" && p.Path != "/"
+		if hasPath || p.RawQuery != "" || p.Fragment != "" {
 			return r, kind.Wrong(key, "a proxy URL ends after the port; percent-encode special characters in the password, such as %%2F for /")
 		}
-		r.Proxy, host, plain = p, p.Hostname(), p.Scheme != "https"
+		r.Proxy = p
+		host = p.Hostname()
+		plain = p.Scheme != "https"
 	}
 	g := n.Guard(host, plain)
 	if err := g.Precheck(); err != nil {

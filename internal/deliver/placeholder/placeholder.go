@@ -125,7 +125,9 @@ func URL(r rune, _ bool) bool {
 // Header is the Place of a header's value. A value can neither end a quoted string nor add an element to a
 // list, and keeps the spaces at its ends.
 func Header(r rune, edge bool) bool {
-	return r > ' ' && r <= '~' && !strings.ContainsRune(`%"\,;`, r) || r == ' ' && !edge
+	plain := r > ' ' && r <= '~' && !strings.ContainsRune(`%"\,;`, r)
+	innerSpace := r == ' ' && !edge
+	return plain || innerSpace
 }
 
 // Topic is the Place of a level of an MQTT topic. A value can neither add a level or a wildcard, nor select

@@ -38,7 +38,8 @@ func (b *book) remember(e entry) {
 	if b.answered == nil {
 		b.answered = map[string]string{}
 	}
-	b.answered[e.Receipt], b.order = e.Answer, append(b.order, e.Receipt)
+	b.answered[e.Receipt] = e.Answer
+	b.order = append(b.order, e.Receipt)
 	if len(b.order) > keptAnswers {
 		delete(b.answered, b.order[0])
 		b.order = b.order[1:]
@@ -83,7 +84,8 @@ func (b *book) rewrite(all map[string]*lease) {
 	}
 	err := platform.ReplaceFile(b.path, text)
 	b.file, _ = os.OpenFile(b.path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) // if it fails, the next write tries again
-	if b.size = len(text); err != nil {                                         // the old file continues, after a line that a kill may have cut off
+	b.size = len(text)
+	if err != nil { // the old file continues, after a line that a kill may have cut off
 		_, _ = b.file.Write(append([]byte("\n"), text...))
 	}
 }

@@ -193,7 +193,8 @@ func (q *queue) leaseToWorker(e kind.Event) *lease {
 	l := &lease{eventID: e.ID, receipt: rand.Text(), since: time.Now(), result: make(chan dispatch.Result, 1)}
 	q.begin(l, r.lease)
 	q.book.write(l.entry(), q.leases)
-	r.offers, r.bytes = append(r.offers, offer{l.receipt, e.Attempts + 1, e.Body}), r.bytes+len(e.Body)
+	r.offers = append(r.offers, offer{l.receipt, e.Attempts + 1, e.Body})
+	r.bytes += len(e.Body)
 	if len(r.offers) == 1 {
 		close(r.begun)
 	}

@@ -93,7 +93,8 @@ func (a address) fill(e kind.Event, slashes string) (u *url.URL, shown string, e
 
 func join(parts []part, separator string, e kind.Event) (sent, shown string) {
 	for _, p := range parts {
-		sent, shown = sent+separator+p.Fill(e, placeholder.URL), shown+separator+p.shown.Fill(e, placeholder.URL)
+		sent = sent + separator + p.Fill(e, placeholder.URL)
+		shown = shown + separator + p.shown.Fill(e, placeholder.URL)
 	}
 	return sent[len(separator):], shown[len(separator):]
 }

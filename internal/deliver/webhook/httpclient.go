@@ -70,7 +70,7 @@ func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, 
 	switch {
 	case err != nil:
 		return nil, kind.Wrong(key, "not a URL; write it like https://crm.example/hook or http://127.0.0.1:3000/hook")
-	case u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+	case u.Scheme != "http" && u.Scheme != "https", u.Hostname() == "":
 		return nil, kind.Wrong(key, "not an http or https URL; begin it with https://, or http:// on this machine")
 	case !network.HasValidPort(u):
 		return nil, kind.Wrong(key, "the port must be 1 to 65535")
@@ -131,7 +131,8 @@ func (c *httpClient) once(ctx context.Context, r *http.Request) (resp response, 
 		}
 		c.release(p, true, false)
 		alerted := alertOf(err) != nil // the handshake may come after the request
-		if err = network.PlainError(cmp.Or(context.Cause(ctx), err)); !connected.Load() || alerted {
+		err = network.PlainError(cmp.Or(context.Cause(ctx), err))
+		if !connected.Load() || alerted {
 			err = &unreachable{err}
 		}
 		return resp, old.Load() || demanded, err
@@ -192,10 +193,11 @@ func (c *httpClient) reconnect() {
 func (c *httpClient) release(p *pool, broken, succeeded bool) {
 	c.mu.Lock()
 	p.users--
-	if p.failures++; succeeded {
+	p.failures++
+	if succeeded {
 		p.failures = 0
 	}
-	if c.pool == p && (broken || p.failures >= failuresPerPool && time.Since(p.created) >= shortestPool) {
+	if c.pool == p && (broken || (p.failures >= failuresPerPool && time.Since(p.created) >= shortestPool)) {
 		c.pool = nil
 	}
 	unused := c.pool != p && p.users == 0

@@ -168,11 +168,12 @@ func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Tim
 	if t.current != used {
 		return r.Unauthorized, time.Time{}
 	}
-	t.untried = untried || t.untried && t.refusals > 0
-	if t.refusals++; !r.Unauthorized {
+	t.untried = untried || (t.untried && t.refusals > 0)
+	t.refusals++
+	if !r.Unauthorized {
 		t.refusals = 0
 	}
-	if !r.Unauthorized || r.Code == http.StatusForbidden && t.refusals < kind.RefusalsInRow {
+	if !r.Unauthorized || (r.Code == http.StatusForbidden && t.refusals < kind.RefusalsInRow) {
 		return false, time.Time{}
 	}
 	cost := earlyCost
@@ -215,7 +216,10 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if t.current, t.refusals, t.failure = nil, 0, nil; err == nil {
+		t.current = nil
+		t.refusals = 0
+		t.failure = nil
+		if err == nil {
 			t.current = &token{Token: fresh, issued: time.Now(), mask: mask.New([]string{fresh.AccessToken})}
 		} else if _, unanswered := errors.AsType[*url.Error](err); !unanswered {
 			t.failure, t.retryAt = err, retryTime(err, time.Now())
@@ -292,7 +296,8 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	id, secret, basic := r.BasicAuth()
-	if !basic || id == t.config.ClientID && secret == t.config.ClientSecret {
+	sameWhenEncoded := id == t.config.ClientID && secret == t.config.ClientSecret
+	if !basic || sameWhenEncoded {
 		return t.post(r, form)
 	}
 	if !t.verbatim.Load() {
@@ -353,7 +358,8 @@ func tokenFailure(err error) dispatch.Result {
 	} else if errors.Is(err, errUnfitToken) {
 		r.Status += err.Error()
 	} else {
-		r.Status, r.Answer = r.Status+"token_url gave no usable response", err.Error()
+		r.Status += "token_url gave no usable response"
+		r.Answer = err.Error()
 	}
 	return r
 }

@@ -21,7 +21,8 @@ import (
 func resultOf(resp response, now time.Time) dispatch.Result {
 	code := resp.StatusCode
 	r := dispatch.Result{Code: code, Answer: string(resp.body), Status: statusText(code)}
-	if r.Unauthorized = code == http.StatusUnauthorized || code == http.StatusForbidden; code == http.StatusForbidden && resp.unasked {
+	r.Unauthorized = code == http.StatusUnauthorized || code == http.StatusForbidden
+	if code == http.StatusForbidden && resp.unasked {
 		r.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, and outlog cannot send it later; " +
 			"have the server ask on all paths or use TLS 1.2, or use a command target with curl"
 	}
@@ -40,7 +41,8 @@ func resultOf(resp response, now time.Time) dispatch.Result {
 			r.Verdict, r.After = dispatch.Throttled, after
 		}
 	}
-	r.Busy = code == http.StatusTooManyRequests || code >= http.StatusBadGateway && code <= http.StatusGatewayTimeout
+	fromGateway := code >= http.StatusBadGateway && code <= http.StatusGatewayTimeout
+	r.Busy = code == http.StatusTooManyRequests || fromGateway
 	return r
 }
 
@@ -92,25 +94,32 @@ func applySuccess(x *jq.Expression, r *dispatch.Result, method string, resp resp
 	evaluate := func(body any) {
 		accepted, err = x.Confirms(map[string]any{"method": method, "status": resp.StatusCode, "headers": headers, "body": body})
 	}
-	switch {
-	case err != nil:
-	case len(resp.body) == 0:
-		evaluate(nil)
-	case len(resp.body) > maxSuccessBody || !json.Valid(resp.body) || jq.Decoded(resp.body, evaluate) != nil:
-		evaluate(r.Answer)
+	if err == nil {
+		switch {
+		case len(resp.body) == 0:
+			evaluate(nil)
+		case len(resp.body) > maxSuccessBody || !json.Valid(resp.body) || jq.Decoded(resp.body, evaluate) != nil:
+			evaluate(r.Answer)
+		}
 	}
 	switch wrong, mistyped := errors.AsType[jq.NotBoolean](err); {
 	case accepted:
 		*r = dispatch.Result{Verdict: dispatch.Delivered, Code: r.Code, Status: statusText(r.Code), Answer: r.Answer}
 	case r.Verdict != dispatch.Delivered:
+		return
 	case resp.broken != nil:
-		r.Verdict, r.Status = dispatch.Failed, r.Status+", but its body was cut off: "+network.PlainError(resp.broken).Error()
+		r.Verdict = dispatch.Failed
+		r.Status += ", but its body was cut off: " + network.PlainError(resp.broken).Error()
 	case mistyped:
-		r.Verdict, r.Status = dispatch.Failed, r.Status+", but the success expression "+wrong.Error()
+		r.Verdict = dispatch.Failed
+		r.Status += ", but the success expression " + wrong.Error()
 	case err != nil:
-		r.Verdict, r.Status, r.Answer = dispatch.Failed, r.Status+", but the success expression failed", err.Error()+"\n"+r.Answer
+		r.Verdict = dispatch.Failed
+		r.Status += ", but the success expression failed"
+		r.Answer = err.Error() + "\n" + r.Answer
 	default:
-		r.Verdict, r.Status = dispatch.Failed, r.Status+", which the success expression does not accept"
+		r.Verdict = dispatch.Failed
+		r.Status += ", which the success expression does not accept"
 	}
 }
 

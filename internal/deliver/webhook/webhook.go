@@ -87,7 +87,7 @@ func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
 
 // Placeholders implements kind.Templated.
 func (w *Webhook) Placeholders() (names []string, varying string) {
-	if len(w.Methods) > 1 || len(w.Methods) == 1 && w.Methods[AnyType] == "" {
+	if len(w.Methods) > 1 || (len(w.Methods) == 1 && w.Methods[AnyType] == "") {
 		varying = "the types from method"
 	}
 	if names = placeholder.Parse(w.URL).Names; names != nil {
@@ -95,7 +95,8 @@ func (w *Webhook) Placeholders() (names []string, varying string) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
 		if found := placeholder.Parse(w.Headers[name]).Names; found != nil {
-			names, varying = append(names, found...), "the placeholders from the header "+name
+			names = append(names, found...)
+			varying = "the placeholders from the header " + name
 		}
 	}
 	return names, varying
@@ -266,7 +267,8 @@ func (h *hook) request(ctx context.Context, method string, u *url.URL, e kind.Ev
 	for name, value := range h.headers {
 		r.Header[name] = []string{value.Fill(e, placeholder.Header)}
 	}
-	if r.Host = cmp.Or(r.Header.Get("Host"), u.Host); authorization != "" {
+	r.Host = cmp.Or(r.Header.Get("Host"), u.Host)
+	if authorization != "" {
 		r.Header.Set("Authorization", authorization)
 	}
 	now := time.Now()

@@ -139,7 +139,8 @@ func (a *arrivals) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer a.mu.Unlock()
 	if a.at[e.Payload.Seq].IsZero() {
 		a.at[e.Payload.Seq] = time.Now()
-		if a.left--; a.left == 0 {
+		a.left--
+		if a.left == 0 {
 			close(a.all)
 		}
 	}

@@ -53,7 +53,8 @@ type onLog struct {
 type besideShort struct{ rates, ratios []float64 }
 
 func (r *besideShort) add(long, short sample) {
-	r.rates, r.ratios = append(r.rates, long.rate()), append(r.ratios, long.rate()/short.rate())
+	r.rates = append(r.rates, long.rate())
+	r.ratios = append(r.ratios, long.rate()/short.rate())
 }
 
 // measureLog makes a long log and measures relay and consumer alone on one part of

@@ -89,7 +89,8 @@ func (c *clock) committed(batch []int) {
 		c.applied[i] = now
 	}
 	if c.left > 0 {
-		if c.left -= len(batch); c.left <= 0 {
+		c.left -= len(batch)
+		if c.left <= 0 {
 			close(c.done)
 		}
 	}

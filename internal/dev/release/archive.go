@@ -38,7 +38,8 @@ func (p *packed) addText(name, text string) {
 
 func (p *packed) addFile(name, source string, mode os.FileMode) {
 	data, err := os.ReadFile(source)
-	p.members, p.err = append(p.members, member{name, mode, data}), errors.Join(p.err, err)
+	p.members = append(p.members, member{name, mode, data})
+	p.err = errors.Join(p.err, err)
 }
 
 // addAll adds the files in dir that match the patterns, each with prefix before its name.

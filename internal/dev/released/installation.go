@@ -40,7 +40,9 @@ type Installation struct {
 
 func (in Installation) command(args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(in.T.Context(), in.Binary, args...)
-	cmd.Dir, cmd.Env, cmd.Stderr = in.Dir, append(os.Environ(), in.Env...), in.T.Output()
+	cmd.Dir = in.Dir
+	cmd.Env = append(os.Environ(), in.Env...)
+	cmd.Stderr = in.T.Output()
 	return cmd
 }
 

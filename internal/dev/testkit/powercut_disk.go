@@ -252,11 +252,12 @@ func (k *cut) write(n *node, path string) error {
 func (k *cut) content(n *node) []byte {
 	data := bytes.Clone(n.data)
 	for _, c := range n.pending {
-		switch {
-		case !k.keeps(&c):
-		case k.loss == LoseSectors && !c.truncate && k.random.IntN(2) == 0:
+		if !k.keeps(&c) {
+			continue
+		}
+		if k.loss == LoseSectors && !c.truncate && k.random.IntN(2) == 0 {
 			data = k.torn(&c, data)
-		default:
+		} else {
 			data = c.on(data)
 		}
 	}

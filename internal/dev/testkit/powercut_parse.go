@@ -126,6 +126,7 @@ func readCalls(f io.Reader) (calls []*call, lines int, err error) {
 				delete(open, thread)
 			}
 		case strings.HasPrefix(text, "+++"), strings.HasPrefix(text, "---"), strings.HasPrefix(text, "strace:"):
+			continue
 		default:
 			name, rest, ok := strings.Cut(text, "(")
 			if !ok {
@@ -190,14 +191,18 @@ func (r *Recording) add(c *call, positions map[string]int64) error {
 		positions[name] = at
 		return err
 	case c.name == "write":
-		s.kind, s.data, s.offset = stepWrite, c.written(), positions[name]
+		s.kind = stepWrite
+		s.data = c.written()
+		s.offset = positions[name]
 		positions[name] += int64(len(s.data))
 	case c.name == "pwrite64":
 		at, err := strconv.ParseInt(c.args[3], 10, 64)
 		if err != nil {
 			return err
 		}
-		s.kind, s.data, s.offset = stepWrite, c.written(), at
+		s.kind = stepWrite
+		s.data = c.written()
+		s.offset = at
 	case c.name == "ftruncate":
 		size, err := strconv.ParseInt(c.args[1], 10, 64)
 		if err != nil {
@@ -208,7 +213,9 @@ func (r *Recording) add(c *call, positions map[string]int64) error {
 		if c.ret == "" {
 			return nil
 		}
-		s.kind, s.at, s.until = stepSync, c.exit, c.entry
+		s.kind = stepSync
+		s.at = c.exit
+		s.until = c.entry
 	default:
 		return fmt.Errorf("%s of %s is not modelled", c.name, name)
 	}
@@ -261,7 +268,9 @@ func (r *Recording) addNamed(c *call) error {
 			continue
 		}
 		name, ok := r.below(join(dir, string(text(a))))
-		names, below, dir = append(names, name), append(below, ok), ""
+		names = append(names, name)
+		below = append(below, ok)
+		dir = ""
 	}
 	if !slices.Contains(below, true) {
 		return nil

@@ -235,7 +235,7 @@ func (f *facts) outOfOrder() (n int) {
 				continue
 			}
 			before, ok := applied[f.byVersion[e.order][e.version-1].id]
-			if !ok || at < before && before-at < clockJump.Microseconds()/2 {
+			if !ok || (at < before && before-at < clockJump.Microseconds()/2) {
 				n++
 			}
 		}

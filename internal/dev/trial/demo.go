@@ -39,10 +39,15 @@ func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error
 	}
 	load.http.CloseIdleConnections() // the server would wait for one that was never used
 	d.cleanStop = server.Stop(ctx)
-	d.Orders, d.Kills, d.Recovery = c.Orders, len(load.recoveries), milliseconds(load.recoveries)
+	d.Orders = c.Orders
+	d.Kills = len(load.recoveries)
+	d.Recovery = milliseconds(load.recoveries)
 	d.cancelled = load.cancelled()
 	v, err := audit(ctx, node.Options{Dir: dir}, load.list, nil)
-	d.violations, d.Events, d.Consumers, d.checks = v.violations, v.events, v.consumers, v.checks
+	d.violations = v.violations
+	d.Events = v.events
+	d.Consumers = v.consumers
+	d.checks = v.checks
 	d.OK = err == nil && v.kept() && d.cleanStop == nil
 	return d, err
 }

@@ -44,7 +44,9 @@ func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, er
 	}
 	d := &tortureDocument{Seed: c.Seed, left: t.impossible}
 	d.failed(t.run(ctx, c.For, terminal.NewProgress(bar, int(c.For/time.Second), "torture")))
-	d.Faults, d.Recovery, d.RSSMaxMB = t.counts, spread(t.recoveries), t.memory.Load()>>20
+	d.Faults = t.counts
+	d.Recovery = spread(t.recoveries)
+	d.RSSMaxMB = t.memory.Load() >> 20
 	if ctx.Err() != nil || len(d.Reasons) > 0 {
 		return d, ctx.Err()
 	}
@@ -70,7 +72,9 @@ func (d *tortureDocument) auditDirectory(ctx context.Context, dir string, t *fau
 		}
 	}
 	d.violations, d.Events = v.violations, v.events
-	d.Orders, d.Cancelled, d.RolledBack = len(e.orders), e.cancelled, len(e.gone)
+	d.Orders = len(e.orders)
+	d.Cancelled = e.cancelled
+	d.RolledBack = len(e.gone)
 	d.OK = v.kept() && len(d.Reasons) == 0
 	return nil
 }

@@ -111,7 +111,9 @@ func (t *faultInjector) flipBits(random *rand.Rand) error {
 		return err
 	}
 	for range 1 + random.IntN(8) {
-		at, bit, b := random.Int64N(size), byte(1)<<random.IntN(8), []byte{0}
+		at := random.Int64N(size)
+		bit := byte(1) << random.IntN(8)
+		b := []byte{0}
 		if _, err := f.ReadAt(b, at); err != nil {
 			return errors.Join(err, f.Close())
 		}

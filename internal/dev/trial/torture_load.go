@@ -140,7 +140,8 @@ func (l *tortureLoad) expected(restores []restore) (e expectation) {
 		if o.id == "" {
 			continue
 		}
-		if o.cancel = cancel; cancel {
+		o.cancel = cancel
+		if cancel {
 			e.cancelled++
 		}
 		e.orders = append(e.orders, o)

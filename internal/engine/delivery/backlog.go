@@ -91,7 +91,8 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 		if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 `+inState+`)`, consumer, state, CountLimit+1).Scan(&n); err != nil {
 			return nil, err
 		}
-		if counts[state] = n; state != parked.Dead {
+		counts[state] = n
+		if state != parked.Dead {
 			b.Parked += n
 		}
 	}
@@ -108,7 +109,8 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 			return nil, err
 		}
 	}
-	if b.Waiting = max(b.Parked-b.Failing, 0); b.Failing > CountLimit { // counts that have stopped cannot be subtracted
+	b.Waiting = max(b.Parked-b.Failing, 0)
+	if b.Failing > CountLimit { // counts that have stopped cannot be subtracted
 		if err := b.countWaiting(ctx, q, consumer, records); err != nil {
 			return nil, err
 		}

@@ -116,7 +116,9 @@ func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, err
 	return store.All(ctx, q, func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
 		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer)
-		g.First, g.Last, g.SampleError = instant(first), instant(last), retry.FirstLine(g.Answer)
+		g.First = instant(first)
+		g.Last = instant(last)
+		g.SampleError = retry.FirstLine(g.Answer)
 		return err
 	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error
 		FROM (SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last, max(failed_at || event_id) AS newest

@@ -88,7 +88,10 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 		var at, next sql.Null[int64]
 		err := rows.Scan(&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created, &d.Parked, &d.Attempts, &d.Status, &micros, &d.Answer, &at, &next, &d.order)
 		d.Consumer, d.State = s.Consumer, s.State
-		d.CreatedAt, d.Duration, d.At, d.NextAt = instant(created), time.Duration(micros)*time.Microsecond, optional(at), optional(next)
+		d.CreatedAt = instant(created)
+		d.Duration = time.Duration(micros) * time.Microsecond
+		d.At = optional(at)
+		d.NextAt = optional(next)
 		return err
 	}, query, append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.args()...)...)
 	if err != nil {

@@ -65,18 +65,21 @@ func (b *Backlog) ReadLag(ctx context.Context, q store.Querier, name string, cur
 		return err
 	}
 	t, err := r.tally(ctx, q, r.limit())
+	stoppedEarly := err == nil && t.rows >= r.limit()
 	switch {
-	case err != nil || t.rows < r.limit():
-	case t.unread == 0 && thorough:
+	case stoppedEarly && t.unread == 0 && thorough:
 		t, err = r.tally(ctx, q, -1)
-	default:
+	case stoppedEarly:
 		t.unread += int64(float64(t.head-t.last) * float64(t.taken) / float64(t.last-cursor))
 	}
-	b.LagEvents, b.Passed, b.Waiting, b.Due = t.unread, t.passed, b.Waiting+t.unread, t.unread+b.Parked-b.Later
+	b.LagEvents = t.unread
+	b.Passed = t.passed
+	b.Waiting += t.unread
+	b.Due = t.unread + b.Parked - b.Later
 	if t.oldest.Valid {
 		b.LagSeconds = max(0, now.Sub(instant(t.oldest.V)).Seconds()) // the writer's clock may have been ahead
 	}
-	if err != nil || b.Due == 0 && b.Parked == 0 {
+	if err != nil || (b.Due == 0 && b.Parked == 0) {
 		return err
 	}
 	delay, err := ReadDelay(ctx, q, name, cursor, now)

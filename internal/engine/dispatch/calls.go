@@ -101,7 +101,8 @@ func (w *window) allowed(now time.Time, interval time.Duration, most int) int {
 
 // freeSlots returns how many calls may begin now.
 func (w *window) freeSlots(now time.Time) int {
-	if w.halted || w.exclusive || w.voided > 0 || w.unstored >= maxUnstored || w.Bytes > 0 && w.flyingBytes >= w.Bytes {
+	outOfMemory := w.Bytes > 0 && w.flyingBytes >= w.Bytes
+	if w.halted || w.exclusive || w.voided > 0 || w.unstored >= maxUnstored || outOfMemory {
 		return 0
 	}
 	return w.allowed(now, w.interval(), max(w.Concurrency-w.flying.Len(), 0))
@@ -124,13 +125,20 @@ func (w *window) callSize() int {
 func (w *window) lineFor(now Now, free int) (*line, int) {
 	for i := range queues {
 		queue := (w.turn + 1 + i) % queues
-		switch front := w.ready[queue].Front(); {
-		case front == nil:
-		case queue == retryLines && w.retries >= max(1, w.Concurrency-1) && !w.pace.Probing():
-		case queue == freshLines && (!w.sendsWithoutRows() || free == 1 && w.turn == freshLines && w.claimed() == 0 && w.rowsDue(now)):
-		default:
-			return front.Value.(*line), queue
+		front := w.ready[queue].Front()
+		if front == nil {
+			continue
 		}
+		if queue == retryLines && w.retries >= max(1, w.Concurrency-1) && !w.pace.Probing() {
+			continue
+		}
+		if queue == freshLines {
+			lastSlotIsForRows := free == 1 && w.turn == freshLines && w.claimed() == 0 && w.rowsDue(now)
+			if !w.sendsWithoutRows() || lastSlotIsForRows {
+				continue
+			}
+		}
+		return front.Value.(*line), queue
 	}
 	return nil, 0
 }
@@ -166,7 +174,9 @@ func (w *window) next(now Now) *call {
 		return nil
 	}
 	c := &call{retry: queue == retryLines}
-	most, lines, size := w.callSize(), w.allowed(now.At, w.rateInterval(), w.batch), 0
+	most := w.callSize()
+	lines := w.allowed(now.At, w.rateInterval(), w.batch)
+	size := 0
 	if alone {
 		most = 1
 	} else if c.retry && w.retryMost > 0 {
@@ -194,7 +204,8 @@ func (w *window) fill(c *call, l *line, most, size *int) bool {
 		if len(c.entries) > 0 && (len(c.entries) >= limit || *size+e.size > batchBytes || w.alone[e.EventID]) {
 			return false
 		}
-		*most, *size = limit, *size+e.size
+		*most = limit
+		*size += e.size
 		w.join(c, l)
 	}
 	return len(c.entries) < *most
@@ -203,7 +214,9 @@ func (w *window) fill(c *call, l *line, most, size *int) bool {
 // join adds the next event of a line to a call.
 func (w *window) join(c *call, l *line) {
 	e := l.entries[l.flying]
-	c.entries, c.lines, c.events = append(c.entries, e), append(c.lines, l), append(c.events, e.Event)
+	c.entries = append(c.entries, e)
+	c.lines = append(c.lines, l)
+	c.events = append(c.events, e.Event)
 	*w.waitingBytes(l) -= e.size
 	w.flyingBytes += e.size
 	l.flying++
@@ -212,7 +225,8 @@ func (w *window) join(c *call, l *line) {
 
 // start notes that a call is in flight.
 func (w *window) start(now Now, c *call) *call {
-	if w.started++; w.flying.Len() == 0 {
+	w.started++
+	if w.flying.Len() == 0 {
 		c.number = w.started
 	}
 	if c.retry {
@@ -221,7 +235,9 @@ func (w *window) start(now Now, c *call) *call {
 	if len(c.entries) == 1 { // only a batch is sent again from memory
 		c.entries[0].Payload = nil
 	}
-	c.sender, c.began, c.place = w.Sender, now.At, w.flying.PushBack(c)
+	c.sender = w.Sender
+	c.began = now.At
+	c.place = w.flying.PushBack(c)
 	return c
 }
 
@@ -281,7 +297,8 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		if l.stored && len(l.entries) > 0 && (w.halted || !w.sendsWithoutRows()) {
 			w.release(l)
 		}
-		if w.settle(l); !r.OK() && l.queue != nil {
+		w.settle(l)
+		if !r.OK() && l.queue != nil {
 			l.queue.MoveToFront(l.place)
 		}
 	}
@@ -314,7 +331,8 @@ func (w *window) releaseClaimed() {
 // returnToLines puts the events of a call back at the front of their lines.
 func (w *window) returnToLines(c *call) {
 	w.flying.Remove(c.place)
-	if w.exclusive = false; c.retry {
+	w.exclusive = false
+	if c.retry {
 		w.retries--
 	}
 	for i, e := range c.entries {
@@ -329,25 +347,32 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 	for i, e := range c.entries[:n] {
 		l := c.lines[i]
 		d := done{e.Position, e.EventID, e.DueAt(), r.Verdict == Skipped || r.Left[i], l.stored}
-		if o.done = append(o.done, d); !d.skipped {
+		o.done = append(o.done, d)
+		if !d.skipped {
 			o.sent = append(o.sent, e)
 		}
 		*w.waitingBytes(l) -= e.size
-		l.entries[0], l.entries, e.line, e.Payload = nil, l.entries[1:], nil, nil
-		if delete(w.alone, e.EventID); l.stored {
+		l.entries[0] = nil
+		l.entries = l.entries[1:]
+		e.line = nil
+		e.Payload = nil
+		delete(w.alone, e.EventID)
+		if l.stored {
 			w.touch(l)
 			w.urgent = w.urgent || len(l.entries) == 0 // the aggregate's next row becomes due
 		}
 		w.changes.ahead = max(w.changes.ahead, e.Position)
 	}
-	w.changes.done, w.unstored = append(w.changes.done, o.done...), w.unstored+n
+	w.changes.done = append(w.changes.done, o.done...)
+	w.unstored += n
 	if len(o.sent) == 0 { // no call was made, so this proves nothing and uses up no rate
 		w.nextAt = w.nextAt.Add(-w.interval())
 		w.pace.ProbeAgain(now.At, c.began)
 		return o
 	}
 	probed, retried := w.pace.Probing(), slices.ContainsFunc(o.sent, func(e *entry) bool { return !e.FailedAt.IsZero() })
-	if o.recovered = w.pace.Succeed(now, c.began, retried); probed && w.pace.gap > 0 {
+	o.recovered = w.pace.Succeed(now, c.began, retried)
+	if probed && w.pace.gap > 0 {
 		w.nextAt = later(w.nextAt, c.began.Add(w.interval()))
 	}
 	w.grow(now.At, w.Batch, retried)
@@ -369,7 +394,8 @@ func (w *window) halve(now Now, c *call, r Result, n int) *Failure {
 	}
 	w.shrink(now.At, n)
 	f := failureOf(c, c.entries[0], r)
-	if w.pace.Weigh(f); r.Busy {
+	w.pace.Weigh(f)
+	if r.Busy {
 		w.pace.refuse(now.At, f)
 	}
 	if w.limited = w.pace.limitsCalls(now.At, r); w.limited || w.pace.storm { // smaller calls fail too
@@ -391,7 +417,8 @@ func failureOf(c *call, e *entry, r Result) *Failure {
 func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
 	whole := failureOf(c, c.entries[0], r)
 	whole.batched = n > 1
-	if w.pace.Weigh(whole); n > 1 && whole.Counts() { // no single event is to blame, and the pace does not hold the batch back yet
+	w.pace.Weigh(whole)
+	if n > 1 && whole.Counts() { // no single event is to blame, and the pace does not hold the batch back yet
 		whole.Verdict = Throttled
 	}
 	w.pace.Fail(now.At, whole)
@@ -408,10 +435,13 @@ func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
 			continue
 		}
 		f := failureOf(c, e, whole.Result)
-		f.own, f.excused, f.batched = whole.own, whole.excused, whole.batched
+		f.own = whole.own
+		f.excused = whole.excused
+		f.batched = whole.batched
 		w.park(l)
 		w.cut(l)
-		failed, w.urgent = append(failed, f), true
+		failed = append(failed, f)
+		w.urgent = true
 	}
 	w.changes.failed = append(w.changes.failed, failed...)
 	return failed

@@ -73,7 +73,8 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 	d.locked(func() {
 		now, room := d.now(), d.room()
 		wait, needed := d.w.untilCheckpoint(now, room)
-		due = needed && wait <= 0 || d.orphans && d.w.voided == 0
+		mayAdoptOrphans := d.orphans && d.w.voided == 0
+		due = (needed && wait <= 0) || mayAdoptOrphans
 		newest = d.w.pace.Probing() && d.w.pace.Newest() && d.w.linesToClaim(now, room) > 0
 	})
 	if !due {
@@ -122,7 +123,10 @@ func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 		if err == nil && d.orphans {
 			err = d.putBackOrphans(ctx, tx)
 		}
-		if p.claimed, p.resumed, p.oldest = nil, 0, false; err == nil {
+		p.claimed = nil
+		p.resumed = 0
+		p.oldest = false
+		if err == nil {
 			err = d.claim(ctx, tx, p, row.Paused)
 		}
 		if err != nil {
@@ -198,7 +202,8 @@ func (d *Dispatcher) putBackOrphans(ctx context.Context, tx *store.Tx) error {
 	d.locked(func() {
 		running = slices.DeleteFunc(running, func(i parked.Item) bool {
 			l := d.w.lines[i.Aggregate()]
-			return d.w.voided > 0 || l != nil && (len(l.entries) > 0 || l.changed)
+			inUse := l != nil && (len(l.entries) > 0 || l.changed)
+			return d.w.voided > 0 || inUse
 		})
 	})
 	for i := 0; err == nil && i < len(running); i++ {
@@ -213,7 +218,8 @@ func (d *Dispatcher) committed(p *checkpoint) {
 	d.locked(func() {
 		w, now := d.w, d.now()
 		w.committed(p.changes)
-		d.tail.stored, d.orphans = p.number, d.orphans && w.voided > 0
+		d.tail.stored = p.number
+		d.orphans = d.orphans && w.voided > 0
 		if p.probe && len(p.claimed) > p.resumed {
 			w.pace.Probed(now.At, p.oldest)
 		}
@@ -222,7 +228,7 @@ func (d *Dispatcher) committed(p *checkpoint) {
 			case i < p.resumed:
 				d.uncalled.Add(1)
 				go d.run(w.resume(now, l))
-			case w.epoch != p.epoch || w.pace.Probing() && !p.probe:
+			case w.epoch != p.epoch, w.pace.Probing() && !p.probe:
 				w.release(l)
 			}
 		}
@@ -231,8 +237,12 @@ func (d *Dispatcher) committed(p *checkpoint) {
 		}
 		d.setDue(p.row)
 	})
-	d.row.Position, d.row.Ahead, d.row.AnyParked, d.row.Checkpoint = moved, p.row.Ahead, p.row.AnyParked, p.number
-	if p.row.Paused != d.row.Paused || p.row.Late != d.row.Late || d.o.Follows && moved != p.cursor {
+	d.row.Position = moved
+	d.row.Ahead = p.row.Ahead
+	d.row.AnyParked = p.row.AnyParked
+	d.row.Checkpoint = p.number
+	cursorDiffers := d.o.Follows && moved != p.cursor
+	if p.row.Paused != d.row.Paused || p.row.Late != d.row.Late || cursorDiffers {
 		d.stale.Store(true)
 		d.nudge()
 	}

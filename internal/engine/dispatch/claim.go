@@ -27,7 +27,8 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 		}
 	}
 	left := func() int { return p.claims.lines - (len(p.claimed) - p.resumed) }
-	if p.resumed, bytes = len(p.claimed), p.bytes; paused || left() <= 0 {
+	p.resumed, bytes = len(p.claimed), p.bytes
+	if paused || left() <= 0 {
 		return nil
 	}
 	for i := 0; i < len(p.first) && left() > 0; i++ {
@@ -92,13 +93,15 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if left > 0 { // released early, or the clock was set back
 		return nil, q.Postpone(ctx, tx, &it.Record, parked.ForTime(left))
 	}
-	events, *bytes = []Event{{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt}}, *bytes-sizeOf(&it.Record)
+	events = []Event{{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt}}
+	*bytes -= sizeOf(&it.Record)
 	if most > 1 && *bytes > 0 {
 		err = q.Line(ctx, tx, &it.Record, most-1, func(r *outbox.Record) bool {
 			if r.Wait(tx.Now()) > 0 || !d.takes(r.Type) {
 				return false
 			}
-			events, *bytes = append(events, Event{Record: *r}), *bytes-sizeOf(r)
+			events = append(events, Event{Record: *r})
+			*bytes -= sizeOf(r)
 			return *bytes > 0
 		})
 	}

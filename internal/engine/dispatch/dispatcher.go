@@ -88,7 +88,9 @@ type Dispatcher struct {
 // New returns a dispatcher. It does no I/O.
 func New(o Options) *Dispatcher {
 	d := &Dispatcher{o: o, wake: make(chan struct{}, 1), w: newWindow(o.Target.Settings()), tail: tail{path: tailPath(o.DB, o.Queue.Consumer)}, began: time.Now()}
-	d.w.rowFirst, d.w.halted, d.w.pace.Once = o.RowFirst || !o.Follows, true, !o.Queue.DueBy.IsZero()
+	d.w.rowFirst = o.RowFirst || !o.Follows
+	d.w.halted = true
+	d.w.pace.Once = !o.Queue.DueBy.IsZero()
 	d.w.pace.ProvenAt = o.Journal.ProvenAt()
 	d.checked.Store(math.MinInt64 / 2)
 	d.limits.Store(&Limits{})
@@ -117,7 +119,9 @@ func (d *Dispatcher) Run(ctx context.Context) {
 	committed, unsubscribeAll := d.o.DB.SubscribeAll()
 	defer unsubscribeAll()
 	timer, poll := time.NewTimer(0), time.NewTimer(d.o.Poll)
-	stop, stale, more := ctx.Done(), true, true
+	stop := ctx.Done()
+	stale := true
+	more := true
 	var drained, roomMade = (<-chan time.Time)(nil), d.w.RoomMade
 	for {
 		before := d.configured
@@ -126,7 +130,8 @@ func (d *Dispatcher) Run(ctx context.Context) {
 			d.end(true)
 			return
 		}
-		if stale, more = d.trouble.Lasts(), false; d.configured != before {
+		stale, more = d.trouble.Lasts(), false
+		if d.configured != before {
 			roomMade = d.configured.RoomMade
 		}
 		timer.Reset(wait)
@@ -134,7 +139,8 @@ func (d *Dispatcher) Run(ctx context.Context) {
 		case <-stop:
 			stop, drained = nil, time.After(d.o.DrainTimeout)
 		case <-drained:
-			if drained = time.After(d.o.DrainTimeout); !d.cutOff() {
+			drained = time.After(d.o.DrainTimeout)
+			if !d.cutOff() {
 				d.end(false)
 				return
 			}
@@ -144,7 +150,8 @@ func (d *Dispatcher) Run(ctx context.Context) {
 			stale = true
 		case <-poll.C:
 			stale, more = true, true
-			if poll.Reset(d.o.Poll); !busy {
+			poll.Reset(d.o.Poll)
+			if !busy {
 				poll.Reset(idlePoll)
 			}
 			continue
@@ -165,19 +172,27 @@ func (d *Dispatcher) Run(ctx context.Context) {
 // turn does the work that is due. It returns the time until more is, whether any event is known to
 // be unfinished, and whether a stop is complete.
 func (d *Dispatcher) turn(ctx context.Context, stale, more bool) (wait time.Duration, busy, finished bool) {
-	d.locked(func() { d.w.more, d.w.searched, d.wakesAt = d.w.more || more, d.w.searched && !more, time.Time{} })
+	d.locked(func() {
+		d.w.more = d.w.more || more
+		d.w.searched = d.w.searched && !more
+		d.wakesAt = time.Time{}
+	})
 	err := d.work(ctx, stale)
 	d.trouble.Report(ctx, d.o.Logger, err, "deliveries are blocked by the database", "deliveries are stored again")
 	d.locked(func() {
 		now := d.now()
 		d.launch(d.startable(now))
-		if wait = d.w.tick(now, d.room()); err != nil {
+		wait = d.w.tick(now, d.room())
+		if err != nil {
 			wait = d.trouble.Delay(5*time.Millisecond, time.Second) + time.Millisecond
 		}
-		d.wakesAt, busy = now.At.Add(min(wait, time.Hour)), len(d.w.lines) > 0 || !d.w.dueAt.IsZero() && !d.w.halted
+		d.wakesAt = now.At.Add(min(wait, time.Hour))
+		awaitsRow := !d.w.dueAt.IsZero() && !d.w.halted
+		busy = len(d.w.lines) > 0 || awaitsRow
 		d.report(now)
 		idle := d.w.halted && d.w.flying.Len()+d.w.voided == 0 && d.pending == nil && !d.w.dirty()
-		if finished = idle && d.stopping; idle && d.idle != nil {
+		finished = idle && d.stopping
+		if idle && d.idle != nil {
 			close(d.idle)
 			d.idle = nil
 		}
@@ -296,7 +311,8 @@ func (d *Dispatcher) cutOff() (again bool) {
 		}
 	})
 	again = d.calls.Err() == nil && len(ids) > 0
-	switch d.cut(); {
+	d.cut()
+	switch {
 	case again:
 		d.o.Logger.Warn("external effects did not end in time; they are cut off and called again at the next start", "events", ids)
 	case len(ids) > 0:
@@ -309,7 +325,8 @@ func (d *Dispatcher) cutOff() (again bool) {
 func (d *Dispatcher) end(stored bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.w.reset(0); stored && d.row.Generation != 0 {
+	d.w.reset(0)
+	if stored && d.row.Generation != 0 {
 		_ = d.tail.remove() // its records are stored, so they do no harm
 	}
 	d.tail.close()

@@ -67,7 +67,8 @@ func (j *Journal) Load(ctx context.Context) error {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.unstored.Progress = p; !p.NextProbeAt.IsZero() || p.Gap != 0 { // that back-off has ended with its run
+	j.unstored.Progress = p
+	if !p.NextProbeAt.IsZero() || p.Gap != 0 { // that back-off has ended with its run
 		j.touch(true)
 	}
 	return nil
@@ -104,7 +105,8 @@ func (j *Journal) Failed(f *Failure, at time.Time) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if f.postpones() {
-		if j.failure = nil; j.unstored.Progress.Last.Failed { // or a restart would bring that failure back
+		j.failure = nil
+		if j.unstored.Progress.Last.Failed { // or a restart would bring that failure back
 			j.unstored.Progress.Last = parked.Response{Duration: f.Took, Answer: "an event was postponed", At: at}
 			j.touch(true)
 		}
@@ -132,7 +134,8 @@ func (j *Journal) Paced(side Side, s PaceState) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	before := j.paces[side]
-	if j.paces[side] = s; s != before {
+	j.paces[side] = s
+	if s != before {
 		j.touch(s.NextProbe != before.NextProbe || (s.Gap == 0) != (before.Gap == 0))
 	}
 	switch was, is := before.Gap > 0 || !before.Since.IsZero(), s.Gap > 0 || !s.Since.IsZero(); {
@@ -188,7 +191,8 @@ func (j *Journal) minute(at time.Time) *parked.Minute {
 // touch has the records stored, and soon if they have news. The caller holds j.mu.
 func (j *Journal) touch(news bool) {
 	j.dirty = true
-	if signal(j.changed); news {
+	signal(j.changed)
+	if news {
 		signal(j.news)
 	}
 }
@@ -215,8 +219,10 @@ func (j *Journal) Recent() Recent {
 	defer j.mu.Unlock()
 	r := Recent{PaceState: j.pace(), SucceededAt: j.unstored.Progress.SucceededAt}
 	if f := j.failure; f != nil {
-		r.FailedAt, r.Failure, r.SameSince = j.unstored.Progress.Last.At, f.Status, j.sameSince
-		r.Down = f.IsOutage() || r.Gap > 0 && !r.Since.IsZero()
+		r.FailedAt = j.unstored.Progress.Last.At
+		r.Failure = f.Status
+		r.SameSince = j.sameSince
+		r.Down = f.IsOutage() || (r.Gap > 0 && !r.Since.IsZero())
 	}
 	return r
 }
@@ -231,7 +237,8 @@ func (j *Journal) Keep(ctx context.Context) {
 			return
 		case <-j.changed:
 		}
-		if gap = min(2*gap, journalRarely); time.Since(storedAt) > journalRarely {
+		gap = min(2*gap, journalRarely)
+		if time.Since(storedAt) > journalRarely {
 			gap = journalSoon
 		}
 		select {
@@ -242,7 +249,8 @@ func (j *Journal) Keep(ctx context.Context) {
 		if !retry.Pause(ctx, journalSoon) {
 			return
 		}
-		if storedAt = time.Now(); j.flush(ctx) != nil {
+		storedAt = time.Now()
+		if j.flush(ctx) != nil {
 			retry.Pause(ctx, time.Second)
 		}
 	}
@@ -251,7 +259,8 @@ func (j *Journal) Keep(ctx context.Context) {
 // End stores the last records of a run, whose back-off ends with it.
 func (j *Journal) End(ctx context.Context) error {
 	j.mu.Lock()
-	j.dirty, j.paces = j.dirty || j.paces != [2]PaceState{}, [2]PaceState{}
+	j.dirty = j.dirty || j.paces != [2]PaceState{}
+	j.paces = [2]PaceState{}
 	j.mu.Unlock()
 	return j.flush(ctx)
 }
@@ -259,7 +268,9 @@ func (j *Journal) End(ctx context.Context) error {
 // flush stores what was collected. After an error it keeps that for the next call.
 func (j *Journal) flush(ctx context.Context) error {
 	j.mu.Lock()
-	r, dirty, pace := j.unstored, j.dirty, j.pace()
+	r := j.unstored
+	dirty := j.dirty
+	pace := j.pace()
 	j.unstored, j.dirty = parked.Records{Progress: r.Progress}, false
 	select {
 	case <-j.news:
@@ -269,7 +280,8 @@ func (j *Journal) flush(ctx context.Context) error {
 	if !dirty {
 		return nil
 	}
-	if r.Progress.NextProbeAt, r.Progress.Gap = (time.Time{}), pace.Gap; !pace.NextProbe.IsZero() {
+	r.Progress.NextProbeAt, r.Progress.Gap = time.Time{}, pace.Gap
+	if !pace.NextProbe.IsZero() {
 		r.Progress.NextProbeAt = j.db.Now().Add(time.Until(pace.NextProbe))
 	}
 	err := j.db.UpdateLazy(ctx, func(tx *store.Tx) error { return j.queue.Store(ctx, tx, r) })
@@ -277,7 +289,9 @@ func (j *Journal) flush(ctx context.Context) error {
 		j.mu.Lock()
 		defer j.mu.Unlock()
 		u := &j.unstored
-		u.Successes, u.Excused, u.Minutes = keep(r.Successes, u.Successes...), keep(r.Excused, u.Excused...), append(r.Minutes, u.Minutes...)
+		u.Successes = keep(r.Successes, u.Successes...)
+		u.Excused = keep(r.Excused, u.Excused...)
+		u.Minutes = append(r.Minutes, u.Minutes...)
 		j.touch(true)
 	}
 	return err

@@ -83,7 +83,8 @@ func (w *window) linesToClaim(now Now, room int) int {
 
 // waits reports whether an event waits for a claim.
 func (w *window) waits(now Now) bool {
-	return w.rowsDue(now) || !w.sendsWithoutRows() && w.ready[freshLines].Len() > 0
+	freshNeedRows := !w.sendsWithoutRows() && w.ready[freshLines].Len() > 0
+	return w.rowsDue(now) || freshNeedRows
 }
 
 // untilCheckpoint returns the time until a checkpoint is due, and false if none is needed.
@@ -107,7 +108,11 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.safeCursor() == w.read)
 	switch {
 	case c.lines > 0 && w.pacesBatches():
-		c.oneCall, c.lines, c.events, c.retryMost, c.bytes = true, w.batch, w.batch, w.retryMost, min(c.bytes, batchBytes)
+		c.oneCall = true
+		c.lines = w.batch
+		c.events = w.batch
+		c.retryMost = w.retryMost
+		c.bytes = min(c.bytes, batchBytes)
 	case w.sendsWithoutRows():
 		c.events = max(claimFollowing, w.batch)
 	case !w.rowFirst && w.Room == nil: // the aggregate continues at once if its probe succeeds
@@ -133,17 +138,19 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 		}
 	}
 	n := min(c.lines, fresh.Len())
-	switch {
-	case n == 0, !w.rowsDue(now):
-	case c.probe && (w.pace.gap > 0 || w.dueAt.Before(fresh.Front().Value.(*line).entries[0].CreatedAt)):
-		n = 0
-	case !c.probe && w.turn == freshLines:
-		n, w.turn = min(n, c.lines/2), storedLines
-	case !c.probe:
-		n, w.turn = min(n, (c.lines+1)/2), freshLines
+	if n != 0 && w.rowsDue(now) {
+		switch {
+		case c.probe && (w.pace.gap > 0 || w.dueAt.Before(fresh.Front().Value.(*line).entries[0].CreatedAt)):
+			n = 0
+		case !c.probe && w.turn == freshLines:
+			n, w.turn = min(n, c.lines/2), storedLines
+		case !c.probe:
+			n, w.turn = min(n, (c.lines+1)/2), freshLines
+		}
 	}
 	for range n {
-		c.first, c.frontFirst = append(c.first, w.parkFront()), true
+		c.first = append(c.first, w.parkFront())
+		c.frontFirst = true
 	}
 	return c
 }
@@ -167,7 +174,8 @@ func (w *window) parkNewest(e *outbox.Record) string {
 		return ""
 	}
 	w.park(w.lineOf(e.Aggregate()))
-	w.changes.blocked, w.changes.ahead = append(w.changes.blocked, e.Position), max(w.changes.ahead, e.Position)
+	w.changes.blocked = append(w.changes.blocked, e.Position)
+	w.changes.ahead = max(w.changes.ahead, e.Position)
 	return e.EventID
 }
 

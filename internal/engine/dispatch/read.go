@@ -33,7 +33,8 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 			w.rewind(row.Position)
 			d.beyond = beyond{}
 		}
-		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || before.Paused && !row.Paused {
+		resumed := before.Paused && !row.Paused
+		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || resumed {
 			w.pace.Release()
 			if resumed := d.o.Target.Settings().Resumed; resumed != nil && before.Generation != 0 {
 				resumed()
@@ -53,7 +54,8 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 
 // setDue tells the window when a row is due. The caller holds d.mu.
 func (d *Dispatcher) setDue(row parked.Cursor) {
-	if d.w.dueAt = row.DueAt; !row.DueAt.IsZero() && row.DueAt.Before(d.retryAt) {
+	d.w.dueAt = row.DueAt
+	if !row.DueAt.IsZero() && row.DueAt.Before(d.retryAt) {
 		d.w.dueAt = d.retryAt
 	}
 }
@@ -83,7 +85,8 @@ func (d *Dispatcher) read(ctx context.Context) error {
 		events, err = d.unfinished(ctx, page)
 	}
 	d.locked(func() {
-		if d.w.more = d.w.more || err != nil || len(page) > 0; err == nil && len(page) > 0 && d.w.epoch == epoch {
+		d.w.more = d.w.more || err != nil || len(page) > 0
+		if err == nil && len(page) > 0 && d.w.epoch == epoch {
 			d.w.add(d.now(), events, page[len(page)-1].Position)
 		}
 	})

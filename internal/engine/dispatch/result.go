@@ -93,7 +93,7 @@ func (r Result) IsOutage() bool {
 func (r Result) postpones() bool { return r.Verdict == Deferred || r.Verdict == Returned }
 
 // limited reports whether the call may have met a limit of the receiver.
-func (r Result) limited() bool { return r.Verdict == Throttled || r.Verdict == Failed && r.Busy }
+func (r Result) limited() bool { return r.Verdict == Throttled || (r.Verdict == Failed && r.Busy) }
 
 // tooMany reports whether the receiver has said that it gets too many calls.
 func (r Result) tooMany() bool { return r.Busy && r.Code == http.StatusTooManyRequests }

@@ -35,11 +35,13 @@ func (d *Dispatcher) run(c *call) {
 			d.finish(now, c, r)
 			next = d.startable(now)
 			at := now.At.Add(min(d.w.tick(now, d.room()), time.Hour))
-			if d.report(now); d.w.halted || at.Before(d.wakesAt) && !d.trouble.Lasts() {
+			d.report(now)
+			if d.w.halted || (at.Before(d.wakesAt) && !d.trouble.Lasts()) {
 				d.nudge()
 			}
 		})
-		if c = nil; len(next) > 0 {
+		c = nil
+		if len(next) > 0 {
 			c = next[0]
 			d.launch(next[1:])
 		}
@@ -49,7 +51,8 @@ func (d *Dispatcher) run(c *call) {
 // send calls the sender, unless the consumer is paused.
 func (d *Dispatcher) send(c *call) Result {
 	allowed := c.leased || d.mayCall()
-	if d.uncalled.Add(-1); !allowed {
+	d.uncalled.Add(-1)
+	if !allowed {
 		return Result{Verdict: Unsent}
 	}
 	began := time.Now()

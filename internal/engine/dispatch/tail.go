@@ -66,7 +66,8 @@ func (t *tail) record(b []byte, number int64, d done) []byte {
 // write adds records.
 func (t *tail) write(list []done) (err error) {
 	next := t.number + 1
-	if t.number += int64(len(list)); t.number-t.stored > tailSlots {
+	t.number += int64(len(list))
+	if t.number-t.stored > tailSlots {
 		return errTailFull
 	}
 	if t.file == nil && len(list) > 0 {
@@ -79,7 +80,8 @@ func (t *tail) write(list []done) (err error) {
 		n := min(len(list), int(tailSlots-slot))
 		b := make([]byte, 0, n*recordSize)
 		for _, d := range list[:n] {
-			b, next = t.record(b, next, d), next+1
+			b = t.record(b, next, d)
+			next++
 		}
 		_, err = t.file.WriteAt(b, slot*recordSize)
 		list = list[n:]

@@ -183,6 +183,7 @@ func (w *window) settle(l *line) {
 		delete(w.lines, l.aggregate)
 		w.searched = false
 	case len(l.entries) == 0 || l.flying > 0:
+		queue = nil // it has nothing to send now
 	case !l.stored:
 		queue = &w.ready[freshLines]
 	case l.entries[0].FailedAt.IsZero():
@@ -196,7 +197,8 @@ func (w *window) settle(l *line) {
 	if l.queue != nil {
 		l.queue.Remove(l.place)
 	}
-	if l.queue = queue; queue != nil {
+	l.queue = queue
+	if queue != nil {
 		l.place = queue.PushBack(l)
 	}
 }
@@ -210,11 +212,13 @@ func (w *window) touch(l *line) {
 
 // park gives the events of a fresh line rows, and keeps only those that are in flight.
 func (w *window) park(l *line) {
-	if w.touch(l); l.stored {
+	w.touch(l)
+	if l.stored {
 		return
 	}
 	for _, e := range l.entries {
-		w.changes.blocked, w.changes.ahead = append(w.changes.blocked, e.Position), max(w.changes.ahead, e.Position)
+		w.changes.blocked = append(w.changes.blocked, e.Position)
+		w.changes.ahead = max(w.changes.ahead, e.Position)
 		e.line = nil
 	}
 	w.changes.waiting += max(len(l.entries)-max(l.flying, 1), 0)
@@ -253,7 +257,7 @@ func (w *window) release(l *line) {
 // an operator has resent an earlier one, they get rows first.
 func (w *window) yield(a outbox.Aggregate) bool {
 	l := w.lines[a]
-	if l == nil || len(l.entries) == 0 && !l.changed {
+	if l == nil || (len(l.entries) == 0 && !l.changed) {
 		return true
 	}
 	w.release(l)
@@ -325,8 +329,19 @@ func (w *window) reset(cursor int64) {
 	for i := range w.ready {
 		w.ready[i].Init()
 	}
-	w.fresh, w.touched, w.changes, w.bytes, w.unstored, w.urgent, w.rewound = nil, nil, changes{}, [2]int{}, 0, false, false
-	w.cursor, w.read, w.more, w.retries, w.flyingBytes, w.exclusive = cursor, cursor, true, 0, 0, false
+	w.fresh = nil
+	w.touched = nil
+	w.changes = changes{}
+	w.bytes = [2]int{}
+	w.unstored = 0
+	w.urgent = false
+	w.rewound = false
+	w.cursor = cursor
+	w.read = cursor
+	w.more = true
+	w.retries = 0
+	w.flyingBytes = 0
+	w.exclusive = false
 	w.epoch++
 }
 
@@ -340,17 +355,24 @@ func (w *window) take(now time.Time) changes {
 	c := w.changes
 	c.cursor = w.safeCursor()
 	for _, l := range w.touched {
-		if c.lines, l.changed = append(c.lines, l.aggregate), false; len(l.entries) > 0 {
+		c.lines = append(c.lines, l.aggregate)
+		l.changed = false
+		if len(l.entries) > 0 {
 			c.reserved = append(c.reserved, l.entries[0].EventID)
 		}
 	}
-	w.changes, w.touched, w.urgent, w.rewound, w.storedAt = changes{}, nil, false, false, now
+	w.changes = changes{}
+	w.touched = nil
+	w.urgent = false
+	w.rewound = false
+	w.storedAt = now
 	return c
 }
 
 // committed notes that changes are stored.
 func (w *window) committed(c changes) {
-	w.cursor, w.unstored = c.cursor, w.unstored-len(c.done)
+	w.cursor = c.cursor
+	w.unstored -= len(c.done)
 	for _, a := range c.lines {
 		if l := w.lines[a]; l != nil {
 			w.settle(l)

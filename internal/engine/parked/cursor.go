@@ -236,7 +236,8 @@ func (q Queue) NewestAhead(ctx context.Context, from Scanner, cursor int64, take
 			SELECT o.position, o.previous_position, o.type, o.event_id, `+finished+` FROM line JOIN outbox o ON o.position = line.previous
 			 WHERE line.previous > ?2 AND line.previous < line.position)
 		SELECT * FROM line`, []any{q.Consumer, cursor, r.Position}, func(v []driver.Value) bool {
-		if previous = as[int64](v[1]); takes(as[string](v[2])) && v[4] == int64(0) {
+		previous = as[int64](v[1])
+		if takes(as[string](v[2])) && v[4] == int64(0) {
 			r.Position, r.EventID = as[int64](v[0]), as[string](v[3])
 		}
 		return true

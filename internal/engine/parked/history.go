@@ -29,7 +29,8 @@ func (q Queue) Drop(ctx context.Context, tx *store.Tx, condition string, args ..
 	first = math.MaxInt64
 	err = tx.Scan(ctx, `DELETE FROM outlog_parked AS k WHERE consumer = ?1 AND state IN ('retrying', 'delayed', 'blocked')
 		AND EXISTS (SELECT 1 FROM outbox o WHERE o.position = k.position AND `+condition+`) RETURNING position`, append([]any{q.Consumer}, args...), func(v []driver.Value) bool {
-		n, first = n+1, min(first, as[int64](v[0]))
+		n++
+		first = min(first, as[int64](v[0]))
 		return true
 	})
 	if err == nil && n > 0 {

@@ -170,9 +170,14 @@ type Failure struct {
 // Fail parks an event after a failure, and adds a failure that counts to its history.
 func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failure) error {
 	now, text := tx.Now(), retry.Shorten(f.Error)
-	state, cause, since, attempts := Retrying, cmp.Or(f.Cause, Failed), now.UnixMicro(), f.Attempt
+	state := Retrying
+	cause := cmp.Or(f.Cause, Failed)
+	since := now.UnixMicro()
+	attempts := f.Attempt
 	if f.Dead {
-		state, cause, since = Dead, "", 0
+		state = Dead
+		cause = ""
+		since = 0
 	} else if f.Retry == Forever {
 		state = Delayed
 	}

@@ -91,9 +91,13 @@ func (q Queue) note(ctx context.Context, tx *store.Tx, eventIDs []string, condit
 	if err != nil {
 		return "", 0, err
 	}
-	columns, values, args := "", "", []any{q.Consumer, jsonOf(eventIDs), outcome, n.Reason, tx.Now().UnixMicro(), n.Payload}
+	columns := ""
+	values := ""
+	args := []any{q.Consumer, jsonOf(eventIDs), outcome, n.Reason, tx.Now().UnixMicro(), n.Payload}
 	if records {
-		columns, values, args = ", actor, part_of", ", ?7, ?8", append(args, Actor(ctx), n.PartOf)
+		columns = ", actor, part_of"
+		values = ", ?7, ?8"
+		args = append(args, Actor(ctx), n.PartOf)
 	}
 	ids, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
 		`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload`+columns+`)

@@ -50,13 +50,13 @@ type Archive struct {
 // if it is not there. It may hold the archives of several logs.
 func OpenArchive(path, logID string, format Format) (*Archive, error) {
 	d := &Archive{path: path, logID: logID, ending: "ndjson.zst", encode: writeNDJSON}
-	switch {
-	case format == NDJSON:
-	case format != Parquet:
+	if format != NDJSON && format != Parquet {
 		return nil, fmt.Errorf("%w: %q", ErrFormat, format)
-	case errNoParquet != nil:
-		return nil, errNoParquet
-	default:
+	}
+	if format == Parquet {
+		if errNoParquet != nil {
+			return nil, errNoParquet
+		}
 		d.ending, d.encode = "parquet", writeParquet
 	}
 	if err := os.MkdirAll(path, 0o700); err != nil {

@@ -183,7 +183,8 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 		if id, ok := v[1].([]byte); ok {
 			c.eventID = ulid.ULID(id).String()
 		}
-		if s.after = c.key; v[0] == int64(1) && !s.rows.mayHave(c.eventID) {
+		s.after = c.key
+		if v[0] == int64(1) && !s.rows.mayHave(c.eventID) {
 			old = append(old, c)
 		}
 		seen++
@@ -198,7 +199,8 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 		statement := fmt.Sprintf(`%s WHERE (%s) = (%s) AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`, s.action(), key, values, s.old, len(s.key)+3)
 		for _, c := range old {
 			n, err := store.Affected(tx.ExecContext(ctx, statement, append(append([]any{s.through, s.newestAt}, c.key...), c.eventID)...))
-			if deleted += n; err != nil {
+			deleted += n
+			if err != nil {
 				return err
 			}
 		}
@@ -252,7 +254,8 @@ func MeasureRecords(ctx context.Context, q store.Querier) (bytes, events int64, 
 		if _, err := store.Found(q.QueryRowContext(ctx, `SELECT pgsize, ncell FROM dbstat WHERE name = ? AND aggregate = 1`, t.table), &size, &cells); err != nil {
 			return 0, 0, fmt.Errorf("measure %s: %w", t.table, err)
 		}
-		if bytes += size; i > 0 {
+		bytes += size
+		if i > 0 {
 			events += cells
 		}
 	}

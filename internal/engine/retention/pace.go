@@ -22,7 +22,8 @@ type pace struct {
 // noteRound records how long a round took. One long round may be a backlog. Two show that pruning is
 // barely as fast as the log grows, or slower.
 func (p *pace) noteRound(took, between time.Duration) {
-	if p.long++; took <= between {
+	p.long++
+	if took <= between {
 		p.long = 0
 	}
 }

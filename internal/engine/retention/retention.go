@@ -115,7 +115,8 @@ func (r *run) all(ctx context.Context) error {
 	if r.Needs.PassParked, err = PassesParked(ctx, r.db.Reader()); err == nil {
 		err = r.readLogStart(ctx)
 	}
-	if r.result.From = r.result.Through; err == nil {
+	r.result.From = r.result.Through
+	if err == nil {
 		err = r.revisitKept(ctx)
 	}
 	for err == nil {
@@ -162,7 +163,8 @@ func (r *run) revisitKept(ctx context.Context) error {
 		} else if err != nil {
 			return err
 		}
-		r.revisit, r.result.Kept = last, r.result.Kept+int64(len(page)-len(finished))
+		r.revisit = last
+		r.result.Kept += int64(len(page) - len(finished))
 	}
 	return nil
 }
@@ -309,7 +311,8 @@ func (r *run) count(events []outbox.Extent) {
 		if e.Kept {
 			r.result.Kept++
 		} else {
-			r.result.Events, r.result.Bytes = r.result.Events+1, r.result.Bytes+e.Bytes
+			r.result.Events++
+			r.result.Bytes += e.Bytes
 		}
 	}
 	if r.Progress != nil {

@@ -48,7 +48,8 @@ func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, e
 		if len(rows) == 0 || n+len(rows) > len(events) || rows[0].EventID != events[n].EventID {
 			return nil, outbox.ErrHorizonMoved // another process prunes the same events
 		}
-		after, n = rows[len(rows)-1].Position, n+len(rows)
+		after = rows[len(rows)-1].Position
+		n += len(rows)
 		return rows, nil
 	})
 }

@@ -176,6 +176,7 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 	var gap string
 	switch from := q.From; {
 	case continues || counted:
+		pruned = 0 // nothing lies in between, or it is recorded already
 	case f.number != 0:
 		pruned = from.Lost(f.lastSeq)
 	case from != nil && from.First > 0: // that log began after headquarters' backup
@@ -216,7 +217,7 @@ func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, 
 	forgotten := q.Seq > 1 && f.number == 0 // the node has sent in a log that headquarters does not have
 	var gap string
 	switch {
-	case err == nil && !found && f.number == 0 && (q.Copy || q.From != nil && q.From.First > 1):
+	case err == nil && !found && f.number == 0 && (q.Copy || (q.From != nil && q.From.First > 1)):
 		before, gap = l.number, EarlierGap
 	case !found, sameDirectory && !counts(q): // an older node does not say whether it is ahead
 		return err

@@ -49,7 +49,8 @@ func (h *Headquarters) receive(ctx context.Context, tx *store.Tx, l *siteLog, e 
 		if err != nil {
 			return false, "", err
 		}
-		if r.ID = id.String(); n == 1 {
+		r.ID = id.String()
+		if n == 1 {
 			receipt, err := h.log.Receive(ctx, tx, r)
 			switch {
 			case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
@@ -59,7 +60,8 @@ func (h *Headquarters) receive(ctx context.Context, tx *store.Tx, l *siteLog, e 
 				return false, "", err
 			case !receipt.Differs:
 				if renamed {
-					l.renamed, l.renamedAt = l.renamed+1, tx.Now().UnixMicro()
+					l.renamed++
+					l.renamedAt = tx.Now().UnixMicro()
 				}
 				return !receipt.Known, "", nil
 			}

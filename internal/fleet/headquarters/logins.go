@@ -75,9 +75,10 @@ func (h *Headquarters) login(ctx context.Context, name string, hash []byte, from
 			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2)
 		FROM fleet_tokens WHERE site = ?1`, name, hash), &valid, &next, &listed, &rejectedAt)
 	switch now := h.db.Now(); {
-	case err != nil:
+	case err != nil: // logged below
 	case valid || next:
-		if h.rejections.forget(name); next || listed {
+		h.rejections.forget(name)
+		if next || listed {
 			err = h.db.Update(ctx, func(tx *store.Tx) error { return loggedIn(ctx, tx, name, hash) })
 		}
 	case !rejectedAt.Valid:
@@ -143,7 +144,8 @@ func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
 	if found, err := store.Found(q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`), &opened, &restored, &confirmed); !found {
 		return a, err
 	}
-	if a.renewedAt = micros(max(opened, restored)); !confirmed {
+	a.renewedAt = micros(max(opened, restored))
+	if !confirmed {
 		a.RestoredAt = micros(restored)
 	}
 	a.Rejections, err = store.All(ctx, q, func(rows *sql.Rows, r *Rejection) error {

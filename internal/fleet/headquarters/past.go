@@ -21,7 +21,7 @@ func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 	if err == nil && (isBackup || file != last) {
 		err = h.db.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?1, restored_at = iif(?2, ?3, restored_at), confirmed = confirmed AND NOT ?2`,
-				file, isBackup || last != "" && file != "", tx.Now().UnixMicro())
+				file, isBackup || (last != "" && file != ""), tx.Now().UnixMicro())
 			return err
 		})
 	}

@@ -154,7 +154,8 @@ func exportIDs(out *json.Encoder, known *sql.Rows, order map[int64]int) error {
 			return err
 		}
 		l := line{Of: order[log], IDs: append(lines[log].IDs, id), Contents: append(lines[log].Contents, content)}
-		if lines[log] = l; len(l.IDs) == idsInLine {
+		lines[log] = l
+		if len(l.IDs) == idsInLine {
 			if err := out.Encode(l); err != nil {
 				return err
 			}
@@ -230,7 +231,8 @@ func importLog(ctx context.Context, tx *store.Tx, version int, log string) (numb
 	}
 	for _, c := range laterColumns {
 		if version >= c.version {
-			columns, values = append(columns, c.name), append(values, "coalesce(?1 ->> '"+c.name+"', "+c.otherwise+")")
+			columns = append(columns, c.name)
+			values = append(values, "coalesce(?1 ->> '"+c.name+"', "+c.otherwise+")")
 		}
 	}
 	for _, c := range columns {

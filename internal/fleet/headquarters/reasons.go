@@ -134,7 +134,9 @@ func perSite(sites []Site, state string, reason func(*Site) health.Reason) (list
 		r := reason(&sites[i])
 		r.Component = "site " + sites[i].Name
 		if i == maxPerSite {
-			r.Component, r.Detail, r.Advice = fleet.Component, health.Count(int64(len(sites)-i), "more site is", "more sites are")+" "+state, "`outlog sites` lists them"
+			r.Component = fleet.Component
+			r.Detail = health.Count(int64(len(sites)-i), "more site is", "more sites are") + " " + state
+			r.Advice = "`outlog sites` lists them"
 		}
 		list = append(list, r)
 	}

@@ -55,8 +55,10 @@ func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question
 	default:
 		return fleet.Answer{Error: fleet.Invalid, Reason: fmt.Sprintf("headquarters does not know the request %.40q; it may need a newer version", q.Do)}, nil
 	}
+	if ctx.Err() != nil || errors.Is(err, errBusy) {
+		return a, err
+	}
 	switch {
-	case ctx.Err() != nil, errors.Is(err, errBusy):
 	case isOwnTrouble(h.db, err), err == nil && a.Stored > 0:
 		h.stored(ctx, site, err)
 		h.doubts.noteFailure(site, nil)
@@ -103,13 +105,15 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 		}
 	case q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID), q.Copy && l.unheard:
 		// The node may be a copy, whose report says nothing about this log; it asks again once it agrees.
-		if a = l.answer(); q.Seq > l.lastSeq && !l.moved {
+		a = l.answer()
+		if q.Seq > l.lastSeq && !l.moved {
 			_ = h.noteBehind(ctx, &l) // the node itself reports a log that cannot be written
 			l.unheard = true
 		}
 		a.Unheard = q.Copy && l.unheard
 	default:
-		if a = l.answer(); q.Probe && counts(q) {
+		a = l.answer()
+		if q.Probe && counts(q) {
 			a.Reported = h.reported(&l, q)
 		}
 		if a.Reported == nil {
@@ -123,7 +127,8 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 // part keeps a piece of a large payload.
 func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	l, found, err := find(ctx, h.db.Reader(), site, q.Name)
-	switch a = l.answer(); {
+	a = l.answer()
+	switch {
 	case err != nil || l.moved:
 		return a, err
 	case !found:
@@ -147,7 +152,7 @@ func check(q *fleet.Question, site string) error {
 	switch inPieces := q.Do == fleet.Part || q.Do == fleet.TakeParts; {
 	case !fleet.SiteForm.MatchString(site):
 		return fleet.ErrSite
-	case len(q.Name) > 64 || q.Name == "" && q.Do != fleet.Look:
+	case len(q.Name) > 64, q.Name == "" && q.Do != fleet.Look:
 		return errors.New("the log has no name")
 	case len(q.LogID) > 64 || len(q.Host) > 4096:
 		return errors.New("a name is too long")

@@ -38,15 +38,20 @@ func sightingOf(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Quest
 	}
 	problems, _ := json.Marshal(append([]fleet.Problem{}, q.Report.Problems...)) // strings cannot fail
 	s.unsent, s.problems = q.Report.Unsent, string(problems)
-	s.namesFailure, s.failedID, s.failure = true, q.Report.FailedID, q.Report.Failure
+	s.namesFailure = true
+	s.failedID = q.Report.FailedID
+	s.failure = q.Report.Failure
 	if counts(q) {
-		s.backlog, s.backlogIDs, s.captures = q.Report.Backlog.Events, q.Report.Backlog.IDs, q.Report.Captures
+		s.backlog = q.Report.Backlog.Events
+		s.backlogIDs = q.Report.Backlog.IDs
+		s.captures = q.Report.Captures
 	} else if vanished := l.head - max(q.Head, l.through); vanished > 0 && l.unsent != "" { // the node runs on an older backup
 		var arrived bool
 		if arrived, err = hasArrived(ctx, r, l.site, l.lostIDs); arrived {
 			s.lost = 0
 		}
-		s.lost, s.lostIDs = s.lost+vanished, l.unsent
+		s.lost += vanished
+		s.lostIDs = l.unsent
 	}
 	return s, err
 }
@@ -65,9 +70,13 @@ func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 	h.mu.Lock()
 	s, ok := h.seen[l.number]
 	h.mu.Unlock()
-	waiting, unsent, head := l.waiting, l.unsent, l.head
+	waiting := l.waiting
+	unsent := l.unsent
+	head := l.head
 	if ok && s.seq == l.lastSeq {
-		waiting, unsent, head = s.backlog > 0 || s.waitsSince > 0, s.unsent, s.head
+		waiting = s.backlog > 0 || s.waitsSince > 0
+		unsent = s.unsent
+		head = s.head
 	}
 	switch {
 	case waiting && unsent != "":
@@ -96,7 +105,10 @@ func (h *Headquarters) storeSighting(ctx context.Context, tx *store.Tx, l *siteL
 		return err
 	}
 	if refusedID != "" && s.failedID == "" { // as the node is about to find out
-		s.parked, s.namesFailure, s.failedID, s.failure = max(s.parked, 1), true, refusedID, reason
+		s.parked = max(s.parked, 1)
+		s.namesFailure = true
+		s.failedID = refusedID
+		s.failure = reason
 		s.waitsSince = cmp.Or(s.waitsSince, s.at)
 	}
 	h.mu.Lock()

@@ -229,7 +229,10 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 			&l.unsent, &problems, &l.lost, &l.lostIDs, &l.dismissed, &l.Renamed, &renamed,
 			&l.pruned, &l.returned, &l.backlog.events, &l.backlog.counted, &l.backlogIDs, &l.Gap, &quiet)
 		l.quietFrom = micros(quiet)
-		l.BeganAt, l.LastSeen, l.renamedAt, l.Reports = micros(began), micros(seen), micros(renamed), problems != ""
+		l.BeganAt = micros(began)
+		l.LastSeen = micros(seen)
+		l.renamedAt = micros(renamed)
+		l.Reports = problems != ""
 		if waits != 0 && l.LagEvents > 0 {
 			l.waits = micros(waits)
 		}
@@ -263,11 +266,16 @@ func addTokens(ctx context.Context, q store.Querier, name string, version int, s
 		err := rows.Scan(&site, &valid, &changed, &url, &noPin, &overlap, &rejected, &from)
 		i, found := slices.BinarySearchFunc(sites[:known], site, byName)
 		if !found {
-			i, sites = len(sites), append(sites, Site{Name: site, Logs: []Log{}})
+			i = len(sites)
+			sites = append(sites, Site{Name: site, Logs: []Log{}})
 		}
 		s := &sites[i]
-		s.URL, s.NoPin, s.Overlap, s.tokenAt = url, noPin, overlap, micros(changed)
-		if s.Token = "valid"; !valid {
+		s.URL = url
+		s.NoPin = noPin
+		s.Overlap = overlap
+		s.tokenAt = micros(changed)
+		s.Token = "valid"
+		if !valid {
 			s.Token = Revoked
 		}
 		if rejected > 0 && now.Sub(micros(rejected)) < rejectedShown {
@@ -287,7 +295,9 @@ func (s *Site) deriveState(now, restored time.Time) {
 		s.Events += last.Events
 		s.MissingEvents += max(0, last.MissingEvents-last.dismissed)
 	}
-	s.LastSeen, s.LagEvents, s.Problems = last.LastSeen, last.LagEvents, last.problems
+	s.LastSeen = last.LastSeen
+	s.LagEvents = last.LagEvents
+	s.Problems = last.problems
 	if !last.waits.IsZero() {
 		s.LagSeconds = max(0, now.Sub(last.waits).Seconds())
 	}

@@ -77,7 +77,8 @@ func (h *Headquarters) begin(ctx context.Context, site string, q *fleet.Question
 	h.storeSightings(ctx) // the last report of the log before
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		l, found, err := find(ctx, tx, site, q.Name)
-		if a = l.answer(); err != nil || found { // the request came twice
+		a = l.answer()
+		if err != nil || found { // the request came twice
 			return err
 		}
 		if a, err = unknown(ctx, tx, site, fleet.Answer{}); err != nil || a.Error != "" {
@@ -129,7 +130,9 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 				return err
 			}
 		}
-		taken, reason, refusedID := l.taken, "", ""
+		taken := l.taken
+		reason := ""
+		refusedID := ""
 		var stored []int64 // l.takenRows after each event
 		for i := range q.Items {
 			if reason, err = h.takeEvent(ctx, tx, &l, &q.Items[i]); err != nil {
@@ -156,7 +159,8 @@ func (h *Headquarters) take(ctx context.Context, site string, q *fleet.Question)
 			return err
 		}
 		a = l.answer()
-		if a.Stored = len(stored); reason != "" {
+		a.Stored = len(stored)
+		if reason != "" {
 			a.Error, a.Reason = fleet.Refused, reason
 		}
 		return h.storeSighting(ctx, tx, &l, q, refusedID, reason)
@@ -179,7 +183,8 @@ func (h *Headquarters) takeEvent(ctx context.Context, tx *store.Tx, l *siteLog, 
 		return reason, err
 	}
 	if isNew {
-		if l.taken++; isRow(e) {
+		l.taken++
+		if isRow(e) {
 			l.takenRows++
 		}
 		l.parted = l.parted || l.before != "" // it lacks the last event of the log before
@@ -188,7 +193,9 @@ func (h *Headquarters) takeEvent(ctx context.Context, tx *store.Tx, l *siteLog, 
 		l.before = ""
 	}
 	l.lastSeq++
-	l.eventID, l.position, l.through = e.ID, e.Position, max(l.through, e.Position)
+	l.eventID = e.ID
+	l.position = e.Position
+	l.through = max(l.through, e.Position)
 	return "", nil
 }
 

@@ -69,7 +69,8 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 		var noPin bool
 		err := tx.QueryRowContext(ctx, `SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin) FROM fleet_hub h
 			LEFT JOIN fleet_tokens t ON t.site = ? AND t.url <> ''`, in.Site).Scan(&t.URL, &noPin)
-		if in.NoPin = in.NoPin || noPin; err != nil {
+		in.NoPin = in.NoPin || noPin
+		if err != nil {
 			return t, err
 		}
 	}
@@ -100,14 +101,15 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t
 	}
 	sum := sha256.Sum256([]byte(t.Secret))
 	hash, changed := sum[:], tx.Now().UnixMicro()
-	switch {
-	case current == nil:
-	case in.Overlap && version != migrated:
-		return ErrOld
-	case in.Overlap:
-		hash, changed = current, since
-	case !in.Replace:
-		return fmt.Errorf("%s: %w", in.Site, ErrHasToken)
+	if current != nil {
+		switch {
+		case in.Overlap && version != migrated:
+			return ErrOld
+		case in.Overlap:
+			hash, changed = current, since
+		case !in.Replace:
+			return fmt.Errorf("%s: %w", in.Site, ErrHasToken)
+		}
 	}
 	queries := []string{
 		`REPLACE INTO fleet_tokens (site, hash, changed_at, revision) VALUES (?1, ?2, ?3, ` + nextRevision + `)`,

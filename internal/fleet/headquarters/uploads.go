@@ -46,7 +46,8 @@ func (s *uploads) add(site string, d fleet.Upload, piece []byte) (have int, err 
 		if s.reserved()+d.Size > uploadRoom {
 			return 0, errBusy
 		}
-		if u = (&upload{sum: d.Sum, size: d.Size}); s.bySite == nil {
+		u = (&upload{sum: d.Sum, size: d.Size})
+		if s.bySite == nil {
 			s.bySite = map[string][]*upload{}
 		}
 		s.bySite[site] = append(slices.Clone(others), u)

@@ -180,7 +180,9 @@ func partlyCaptured(s capture.Status) []node.Reason {
 	var details, advice []string
 	severity := health.Warning
 	if len(s.Dropped) > 0 {
-		details, advice, severity = []string{"these listed columns have left the table: " + health.Printable(strings.Join(s.Dropped, ", "))}, []string{s.DroppedAdvice}, health.Problem
+		details = []string{"these listed columns have left the table: " + health.Printable(strings.Join(s.Dropped, ", "))}
+		advice = []string{s.DroppedAdvice}
+		severity = health.Problem
 	}
 	if len(s.NewColumns) > 0 {
 		details = append(details, "these columns were added after its first scan, and are not captured: "+health.Printable(strings.Join(s.NewColumns, ", ")))

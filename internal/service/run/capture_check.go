@@ -66,7 +66,8 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 		if t.Record.Since == nil && r.Columns != nil {
 			r.Advice = append(r.Advice, c.formerTables(known)...)
 		}
-		list, total = append(list, r), total+r.cost
+		list = append(list, r)
+		total += r.cost
 	}
 	for i := range list {
 		if r := &list[i]; r.Columns != nil {
@@ -103,7 +104,12 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		r.State, r.OK = err.Error(), false
 		return r
 	}
-	r.Rows, r.Columns, r.Key, r.ScanSeconds, r.Method, r.cost = m.Rows, m.Columns, m.Key, m.Took.Seconds(), m.Method, m.Cost
+	r.Rows = m.Rows
+	r.Columns = m.Columns
+	r.Key = m.Key
+	r.ScanSeconds = m.Took.Seconds()
+	r.Method = m.Method
+	r.cost = m.Cost
 	r.State = fmt.Sprintf("%s scanned in %s", health.Count(m.Rows, "row", "rows"), roundedDuration(m.Took))
 	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
 	if known.Since != nil {
@@ -120,7 +126,9 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Others, ", "))
 	}
 	if m.Migrated || m.Creations+m.Updates+m.Deletions+m.Forgotten > 0 {
-		r.Creations, r.Updates, r.Deletions = &m.Creations, &m.Updates, &m.Deletions
+		r.Creations = &m.Creations
+		r.Updates = &m.Updates
+		r.Deletions = &m.Deletions
 		r.Advice = append(r.Advice, eventsAdvice(spec, m))
 	}
 	r.Advice = append(r.Advice, renameAdvice(spec, m)...)

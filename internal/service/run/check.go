@@ -59,7 +59,8 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 	}
 	for _, path := range c.Databases {
 		s, ok := c.checkSource(ctx, path)
-		r.Sources, r.OK = append(r.Sources, s), r.OK && ok
+		r.Sources = append(r.Sources, s)
+		r.OK = r.OK && ok
 	}
 	db, err := store.OpenReader(ctx, node.DatabasePath(c.Dir))
 	if errors.Is(err, store.ErrMissing) {
@@ -88,7 +89,8 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 		if err != nil {
 			return r, err
 		}
-		r.Capture, r.OK = append(r.Capture, tables...), r.OK && !slices.ContainsFunc(tables, func(t CaptureReport) bool { return !t.OK })
+		r.Capture = append(r.Capture, tables...)
+		r.OK = r.OK && !slices.ContainsFunc(tables, func(t CaptureReport) bool { return !t.OK })
 	}
 	for _, t := range c.Targets {
 		report, err := reportTarget(ctx, t, db, places)

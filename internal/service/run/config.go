@@ -79,7 +79,7 @@ func FindDir(path string) (string, error) {
 		return "", fs.ErrNotExist
 	}
 	loaded, err := settings.Load(settings.Input{Service: settings.Run, File: path, Only: []string{"database", "dir"}})
-	if loaded == nil || err != nil && loaded.Dir == "" {
+	if loaded == nil || (err != nil && loaded.Dir == "") {
 		return "", err
 	}
 	c := &Config{Config: loaded}
@@ -255,12 +255,12 @@ func (c *Config) checkHeadquarters() error {
 	c.KeepIDs = c.CollectIDs == "keep"
 	switch {
 	case c.Collect != (broker.NATS{}):
+		return c.checkHub("collect", "--nats-url", c.Collect)
 	case c.Hub != "":
 		return nil
 	default:
 		return c.Errorf("collect", "the NATS servers are missing; run a hub here with --hub :8443, or name external servers with url (--nats-url)")
 	}
-	return c.checkHub("collect", "--nats-url", c.Collect)
 }
 
 // checkHub checks a connection to the NATS servers between sites and headquarters.

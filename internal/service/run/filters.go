@@ -59,8 +59,11 @@ func (r *Runner) watchFilters(ctx context.Context) {
 		r.mu.Unlock()
 		head, err := r.Head(ctx) // the node itself reports an unreadable log
 		began := time.Now()
-		if err == nil && (c != scanned || head != scannedHead && began.After(rested)) && r.scanFilters(ctx, c) == nil {
-			scanned, scannedHead, rested = c, head, time.Now().Add(filtersRest*time.Since(began))
+		hasNewEvents := head != scannedHead && began.After(rested)
+		if err == nil && (c != scanned || hasNewEvents) && r.scanFilters(ctx, c) == nil {
+			scanned = c
+			scannedHead = head
+			rested = time.Now().Add(filtersRest * time.Since(began))
 		}
 	}
 }

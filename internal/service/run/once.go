@@ -101,7 +101,8 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	uncaptured := false
 	for _, c := range r.captures {
 		complete, err := c.Drain(ctx)
-		if uncaptured = uncaptured || !complete; err != nil {
+		uncaptured = uncaptured || !complete
+		if err != nil {
 			return s, err
 		}
 	}
@@ -192,7 +193,10 @@ func (r *Runner) summarize(ctx context.Context) (s Summary, err error) {
 		t := TargetSummary{Name: spec.Name, Pulled: spec.Describe().Pulled, Finished: c.Applied, Skipped: r.targets.Skipped(spec.Name), LastError: retry.FirstLine(c.LastFailure)}
 		if i := slices.IndexFunc(status.Consumers, func(c health.Consumer) bool { return c.Name == t.Name }); i >= 0 {
 			left := status.Consumers[i]
-			if t.Waiting, t.Failing, t.Dead = left.Waiting, left.Failing, left.Dead; left.Paused {
+			t.Waiting = left.Waiting
+			t.Failing = left.Failing
+			t.Dead = left.Dead
+			if left.Paused {
 				t.Paused = cmp.Or(left.PausedReason, "no reason given")
 			}
 		}

@@ -21,7 +21,8 @@ func withReason(list []node.Reason, r node.Reason) []node.Reason {
 	if i < 0 {
 		return append(list, r)
 	}
-	if list[i].Detail += "; " + r.Detail; !strings.Contains(list[i].Advice, r.Advice) {
+	list[i].Detail += "; " + r.Detail
+	if !strings.Contains(list[i].Advice, r.Advice) {
 		list[i].Advice += "; " + r.Advice
 	}
 	return list

@@ -22,7 +22,8 @@ func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) (resu
 	defer r.mu.Unlock()
 	r.refused = nil
 	if err != nil {
-		if result.Error = r.config.Redact(err.Error()); c != nil {
+		result.Error = r.config.Redact(err.Error())
+		if c != nil {
 			result.Error = c.Redact(result.Error)
 		}
 		now := time.Now()

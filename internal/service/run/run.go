@@ -76,7 +76,9 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 		return nil, err
 	}
 	options, log := c.Options, o.Logger.With("component", "run")
-	options.NoBroker, options.Logger, options.TracerProvider = !c.Streams(), o.Logger, o.TracerProvider
+	options.NoBroker = !c.Streams()
+	options.Logger = o.Logger
+	options.TracerProvider = o.TracerProvider
 	options.Migrations = []store.Migrations{intake.Migrations}
 	ownDir := !isThere(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
 	restored := platform.IsBackup(node.DatabasePath(c.Dir))
@@ -135,7 +137,9 @@ func (r *Runner) redacted(reasons func(context.Context) []node.Reason) func(cont
 		list := slices.Clone(reasons(ctx))
 		for i := range list {
 			x := &list[i]
-			x.Component, x.Detail, x.Advice = c.Redact(x.Component), c.Redact(x.Detail), c.Redact(x.Advice)
+			x.Component = c.Redact(x.Component)
+			x.Detail = c.Redact(x.Detail)
+			x.Advice = c.Redact(x.Advice)
 		}
 		return list
 	}

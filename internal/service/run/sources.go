@@ -45,7 +45,7 @@ func (c *Config) warnOfLinks() {
 		}
 		// Links in the root folder, such as /var on macOS, belong to the system.
 		for p := path; p != filepath.Dir(p) && filepath.Dir(p) != filepath.VolumeName(p)+string(filepath.Separator); p = filepath.Dir(p) {
-			if _, err := os.Readlink(p); err == nil && (isNew || p == path && dir != realPath(path+appfile.DirSuffix)) {
+			if _, err := os.Readlink(p); err == nil && (isNew || (p == path && dir != realPath(path+appfile.DirSuffix))) {
 				c.Warnings = append(c.Warnings, c.Errorf("database", "the data directory depends on the target of a symbolic link, so switching that link begins an empty log at the next start; set dir to the directory to keep").Error())
 				return
 			}
@@ -126,7 +126,8 @@ func (r *Runner) openSources(ctx context.Context) error {
 		}
 		o.Room = c.MaxDisk / 2 / int64(len(c.Databases)) // the other half stays free for events
 		o.Optional = c.outboxOptional(path)
-		if files = append(files, source); c.readsOutbox(path) {
+		files = append(files, source)
+		if c.readsOutbox(path) {
 			in, err := intake.New(r.node.Store(), r.node.Log(), source, o)
 			if err == nil {
 				err = in.Check(ctx)

@@ -39,10 +39,9 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 	var unused bool // there is no outbox table, and none is needed
 	err := folderExists(path)
 	switch {
-	case err != nil:
-	case !c.readsOutbox(path):
+	case err == nil && !c.readsOutbox(path):
 		s.State, unused = "only its captured tables are read, because outbox is false", true
-	default:
+	case err == nil:
 		batch, err = c.firstRows(ctx, path)
 		s.State = fmt.Sprintf("can be read; %d rows in the outbox table", len(batch.Rows))
 		if len(batch.Rows) > 0 && batch.Rows[len(batch.Rows)-1].Number < batch.Last {
@@ -64,11 +63,11 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.State = err.Error()
 		return s, false
 	}
+	mayBeUnused := unused || (errors.Is(err, appfile.ErrOwned) && c.outboxOptional(path))
 	switch {
-	case unused, errors.Is(err, appfile.ErrOwned) && c.outboxOptional(path):
-	case c.RemoveRows != nil && !*c.RemoveRows:
+	case !mayBeUnused && c.RemoveRows != nil && !*c.RemoveRows:
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because remove_rows is false")
-	case c.RemoveRows == nil && batch.Shared != "":
+	case !mayBeUnused && c.RemoveRows == nil && batch.Shared != "":
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because "+batch.Shared+"; `remove_rows: true` lets outlog delete them")
 	}
 	if platform.Journal(path) == platform.RollbackJournal {

@@ -39,7 +39,8 @@ func (c *Config) warnOfSyntax() {
 		warn("deliver."+t.Name+".when", t.When)
 	}
 	before := len(c.Warnings)
-	if warn("notify_when", c.NotifyWhen); c.NotifyWhen != "" && len(c.Warnings) == before {
+	warn("notify_when", c.NotifyWhen)
+	if c.NotifyWhen != "" && len(c.Warnings) == before {
 		if doubt := c.tryNotifyWhen(); doubt != "" {
 			c.Warnings = append(c.Warnings, c.Errorf("notify_when", "%s", doubt).Error())
 		}
@@ -84,7 +85,7 @@ func recentEvents(ctx context.Context, db *store.DB) sample {
 				if !takes(e.Type) {
 					continue
 				}
-				if r, err := outbox.AtFrom(ctx, db.Reader(), e.Position); ctx.Err() != nil || err == nil && !yield(document.NewEvent(&r, true)) {
+				if r, err := outbox.AtFrom(ctx, db.Reader(), e.Position); ctx.Err() != nil || (err == nil && !yield(document.NewEvent(&r, true))) {
 					return
 				}
 			}
@@ -103,7 +104,8 @@ func (c *Config) waitingRows(ctx context.Context) sample {
 					e, valid := eventOf(row)
 					aggregate := outbox.Aggregate{Type: e.AggregateType, ID: e.AggregateID}
 					versions[aggregate]++
-					if e.AggregateVersion = versions[aggregate]; valid && takes(e.Type) && !yield(e) {
+					e.AggregateVersion = versions[aggregate]
+					if valid && takes(e.Type) && !yield(e) {
 						return
 					}
 				}

@@ -62,7 +62,8 @@ func (d *reader) tables(v *value) (specs []capture.Spec, err error) {
 				err = d.errorf(CaptureKey(p.key, "as"), "the events of table %s are named %s too; choose another name", other.Table, spec.Name())
 			}
 		}
-		if errs = append(errs, err); err == nil {
+		errs = append(errs, err)
+		if err == nil {
 			specs = append(specs, spec)
 		}
 	}

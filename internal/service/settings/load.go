@@ -130,8 +130,10 @@ func (c *Config) index(section string, v *value) (errs []error) {
 	valid := keysBelow(section)
 	for _, p := range v.pairs {
 		key := strings.TrimPrefix(section+"."+p.key, ".")
+		if section == "" && strings.HasPrefix(key, "x-") {
+			continue
+		}
 		switch {
-		case section == "" && strings.HasPrefix(key, "x-"):
 		case !slices.Contains(valid, p.key):
 			errs = append(errs, c.unknownKey(key, p, valid))
 		case !p.value.isEmpty():
@@ -221,7 +223,7 @@ func (c *Config) shareCredentials() {
 	listens := c.Given("nats.listen")
 	for _, field := range []string{"creds", "token", "ca", "cert", "key"} {
 		key := "nats." + field
-		if !c.overridden(key) || listens && field != "creds" { // these then protect the embedded server
+		if !c.overridden(key) || (listens && field != "creds") { // these then protect the embedded server
 			continue
 		}
 		g := c.given[key]

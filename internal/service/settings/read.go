@@ -208,10 +208,12 @@ func (r *Row) quantity(text string, inFile bool) (int64, error) {
 	}
 	least, noMin := r.number(r.Min)
 	most, noMax := r.number(r.Max)
-	if off, err := r.number(r.Off); err == nil && n == off || n == 0 && !inFile {
+	if off, err := r.number(r.Off); (err == nil && n == off) || (n == 0 && !inFile) {
 		return n, nil
 	}
-	if noMin == nil && n < least || noMax == nil && n > most {
+	tooSmall := noMin == nil && n < least
+	tooLarge := noMax == nil && n > most
+	if tooSmall || tooLarge {
 		return 0, fmt.Errorf("must be %s", r.Range())
 	}
 	return n, nil
@@ -345,6 +347,7 @@ func (d *reader) path(text string, mustExist bool) (string, error) {
 	case err != nil || exists(path):
 		return path, err
 	case d.service == Serve:
+		return path, nil
 	case notAPath.MatchString(text):
 		return "", errNotAPath
 	case mustExist:
@@ -425,7 +428,8 @@ func SplitWords(command string) (words []string, err error) {
 			word.WriteRune(r)
 			inWord = true
 		case inWord:
-			words, inWord = append(words, word.String()), false
+			words = append(words, word.String())
+			inWord = false
 			word.Reset()
 		}
 	}

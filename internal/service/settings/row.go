@@ -106,7 +106,7 @@ func Rows(s Service) []*Row {
 func (r *Row) Variable(s Service) string {
 	name := strings.ToUpper(strings.ReplaceAll(r.Flag, "-", "_"))
 	switch {
-	case r.Flag == "" || r.NoVariable || r.Only != "" && r.Only != s:
+	case r.Flag == "", r.NoVariable, r.Only != "" && r.Only != s:
 		return ""
 	case s == Serve || r.Shared:
 		return "OUTLOG_" + name

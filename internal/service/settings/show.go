@@ -104,6 +104,7 @@ func (r *Row) shown(v *value, inFile bool) any {
 func (r *Row) hide(text string, inFile bool) string {
 	switch {
 	case text == "":
+		return ""
 	case r.Type == Secret && !inFile:
 		return "(set)"
 	case r.Type == Servers:

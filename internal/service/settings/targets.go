@@ -152,7 +152,9 @@ func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	t.Known = slices.Clone(c.secrets)
 	t.Reread = func() (deliver.Spec, error) { // on a copy: other goroutines read c
 		again := &Config{origins: c.origins}
-		again.given, again.expanded, again.secrets = maps.Clone(c.given), maps.Clone(c.expanded), slices.Clone(c.secrets)
+		again.given = maps.Clone(c.given)
+		again.expanded = maps.Clone(c.expanded)
+		again.secrets = slices.Clone(c.secrets)
 		return again.readTarget(name)
 	}
 	if err := errors.Join(errs...); err != nil {

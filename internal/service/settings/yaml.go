@@ -126,7 +126,8 @@ func (d *document) convert(node ast.Node) (*value, error) {
 	case *ast.LiteralNode:
 		v.text, v.quoted = n.Value.Value, true
 	case *ast.NullNode:
-		if v.null = true; t.Type == token.NullType {
+		v.null = true
+		if t.Type == token.NullType {
 			v.text = t.Value
 		}
 	default:
@@ -188,7 +189,8 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 		case has[key.text]:
 			return nil, d.errorAt(key.position, fmt.Sprintf("mapping key %q is defined twice", key.text))
 		default:
-			v.pairs, has[key.text] = append(v.pairs, pair{key.position, key.text, below, false}), true
+			v.pairs = append(v.pairs, pair{key.position, key.text, below, false})
+			has[key.text] = true
 		}
 	}
 	for _, m := range merged {
@@ -196,8 +198,10 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 			return nil, d.errorAt(m.position, "<< can only merge mappings, as in <<: *defaults")
 		}
 		for _, p := range m.pairs {
-			if p.merged = true; !has[p.key] {
-				v.pairs, has[p.key] = append(v.pairs, p), true
+			p.merged = true
+			if !has[p.key] {
+				v.pairs = append(v.pairs, p)
+				has[p.key] = true
 			}
 		}
 	}
@@ -277,7 +281,7 @@ func (d *document) explain(err error, file []byte) error {
 	switch line := lines[max(0, min(t.Position.Line, len(lines))-1)]; {
 	case strings.Contains(text, "'\t'"):
 		text = "this line is indented with a tab; YAML allows only spaces"
-	case strings.Contains(text, "escape") || strings.Contains(text, "double-quoted") && bytes.Contains(line, []byte(`\`)):
+	case strings.Contains(text, "escape"), strings.Contains(text, "double-quoted") && bytes.Contains(line, []byte(`\`)):
 		text += "; " + backslashEscapes
 	case unquotedVariable.Match(line):
 		text = `inside { } or [ ], a value with ${NAME} needs quotes: "${NAME}"`

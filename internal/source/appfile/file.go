@@ -177,7 +177,8 @@ func (f *File) connect(ctx context.Context, mode string) (err error) {
 
 // uriPath returns an absolute path as it stands in a file: URI.
 func uriPath(path string) string {
-	switch path = filepath.ToSlash(strings.TrimPrefix(path, `\\?\`)); {
+	path = filepath.ToSlash(strings.TrimPrefix(path, `\\?\`))
+	switch {
 	case strings.HasPrefix(path, "//"): // a share, whose server must not be taken for the URI's host
 		return "//" + path
 	case !strings.HasPrefix(path, "/"): // C:/…
@@ -194,7 +195,9 @@ func (f *File) shut() (err error) {
 	if f.db != nil {
 		err = errors.Join(err, f.db.Close())
 	}
-	f.conn, f.db, f.checked = nil, nil, false
+	f.conn = nil
+	f.db = nil
+	f.checked = false
 	f.handles.connected = false
 	f.handles.closeIndex() // not before: the system would drop the connection's locks
 	return err

@@ -76,7 +76,8 @@ type handles struct {
 
 // open opens the file that info describes, and claims it for this process.
 func (h *handles) open(path string, info fs.FileInfo) error {
-	if h.path = path; h.same(info) {
+	h.path = path
+	if h.same(info) {
 		return nil
 	}
 	h.release()
@@ -179,7 +180,9 @@ func (h *handles) release() {
 	if h.file != nil {
 		_ = h.file.Close()
 	}
-	h.file, h.fileInfo, h.proof = nil, nil, proof{}
+	h.file = nil
+	h.fileInfo = nil
+	h.proof = proof{}
 	h.synced.file, h.synced.folder = nil, nil
 	h.mayOweTidy = false
 }

@@ -102,7 +102,8 @@ func (n *notices) channel() <-chan struct{} {
 func (n *notices) mute(on bool) error {
 	watcher.Lock()
 	defer watcher.Unlock()
-	if n.muted = on; on {
+	n.muted = on
+	if on {
 		unwatch(filepath.Dir(n.path))
 		return nil
 	}

@@ -90,7 +90,9 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 		p.written(now)
 	}
 	p.stamp = w.stamp
-	since, deaf, unsure := now.Sub(p.wrote), p.blind || p.missed, !w.visible || p.early
+	since := now.Sub(p.wrote)
+	deaf := p.blind || p.missed
+	unsure := !w.visible || p.early
 	longest := lookIdle
 	if p.late && w.indexed {
 		longest = lookLateWAL
@@ -106,7 +108,7 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 		return lookLater, false
 	case p.blind:
 		return lookBlind, false
-	case w.locked || since < later && unsure:
+	case w.locked || (since < later && unsure):
 		return min(max(since/pollDivisor, lookSoon), longest), false
 	}
 	return longest, false

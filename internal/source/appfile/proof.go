@@ -60,7 +60,8 @@ func (h *handles) noteOtherLocks() stamp {
 	writing := h.writeLocked()
 	locked := writing || h.othersConnected()
 	if locked && h.marked() {
-		writing, locked, p.writing = false, false, false
+		writing, locked = false, false
+		p.writing = false
 	}
 	if locked {
 		p.lockAt = now
@@ -82,7 +83,8 @@ func (h *handles) noteOtherLocks() stamp {
 // lockedWithin reports whether a lock was seen at most d before the latest change.
 func (h *handles) lockedWithin(d time.Duration) bool {
 	for range 2 { // a commit may fall between the two halves of a look
-		if h.look(); h.file != nil && h.proof.within(d) {
+		h.look()
+		if h.file != nil && h.proof.within(d) {
 			return true
 		}
 	}

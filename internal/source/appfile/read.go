@@ -138,7 +138,9 @@ func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) 
 			if err != nil {
 				return err
 			}
-			list, size, from = append(list, r), size+sizeOf(&r), r.Number+1
+			list = append(list, r)
+			size += sizeOf(&r)
+			from = r.Number + 1
 		}
 		return rows.Err()
 	}
@@ -151,7 +153,9 @@ func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) 
 		if err := q.QueryRowContext(ctx, `SELECT `+t.id+where+` LIMIT 1`, from, through).Scan(&r.Number); err != nil {
 			return nil, errors.Join(cause, err)
 		}
-		if list, from = append(list, r), r.Number+1; r.Number == through || len(list) >= maxRows {
+		list = append(list, r)
+		from = r.Number + 1
+		if r.Number == through || len(list) >= maxRows {
 			return list, nil
 		}
 	}

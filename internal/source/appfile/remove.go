@@ -73,7 +73,9 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 			var n, examined int
 			n, examined, err = remove(context.WithoutCancel(ctx), rows[done:min(done+removeRows, len(rows))])
 			if err == nil {
-				deleted, done, err = deleted+n, done+examined, ctx.Err()
+				deleted += n
+				done += examined
+				err = ctx.Err()
 			} else if tries--; (isBusy(err) || errors.Is(err, errReaders)) && tries > 0 && !f.opts.Trim {
 				err = nil
 				time.Sleep(removePause) // most reads are short
@@ -101,7 +103,10 @@ func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
 		return nil, err
 	}
 	f.handles.openIndex()
-	remove, timeout, synchronous, checkpoint := remover(f.removeAlone), time.Duration(0), "FULL", 0
+	remove := remover(f.removeAlone)
+	timeout := time.Duration(0)
+	synchronous := "FULL"
+	checkpoint := 0
 	if f.isWAL { // the deletion need not be synced: rows that come back are recognised
 		remove, synchronous = f.removeFromWAL, "NORMAL"
 	}
@@ -177,7 +182,8 @@ func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place
 	}
 	now, size := make(map[intake.Place]bool, len(found)), 0
 	for i := range found {
-		now[found[i].Place()], size = true, size+sizeOf(&found[i])
+		now[found[i].Place()] = true
+		size += sizeOf(&found[i])
 	}
 	if len(found) >= maxRows || size >= maxBytes {
 		last = found[len(found)-1].Number

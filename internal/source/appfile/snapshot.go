@@ -115,8 +115,10 @@ func (f *File) lock(ctx context.Context, q store.Querier) (version int64, err er
 // explain says in the operator's terms why a read has failed.
 func (f *File) explain(err error) error {
 	var unsafe unsafeError
+	if errors.As(err, &unsafe) {
+		return fmt.Errorf("%s %w: %w", f.opts.Path, intake.ErrBusy, unsafe)
+	}
 	switch code := store.Code(err); {
-	case errors.As(err, &unsafe):
 	case code == sqlite3.SQLITE_READONLY_ROLLBACK:
 		unsafe = errJournal
 	case isBusy(err):

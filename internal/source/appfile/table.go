@@ -156,12 +156,14 @@ func (t *table) selectColumns(ctx context.Context, q store.Querier, o Options, c
 		case isConstant && name == "event_id":
 			return o.unfit("cannot have a constant as its event_id", "name a column under columns:, if need be the table's key")
 		case isConstant:
-			selected, t.layout.Columns[name] = append(selected, "'"+strings.ReplaceAll(text, "'", "''")+"'"), own
+			selected = append(selected, "'"+strings.ReplaceAll(text, "'", "''")+"'")
+			t.layout.Columns[name] = own
 		case found && name == "event_id" && isFixed(c.def):
 			return o.unfit(fmt.Sprintf("gives all rows the same identity: the default of column %s is a constant", own),
 				"if a schema dump has made the table, drop it and use the migration that `outlog init` prints")
 		case found: // CASE also drops the declared type, which would make the driver convert the value
-			selected, t.layout.Columns[name] = append(selected, fmt.Sprintf("CASE WHEN octet_length(%[1]s) <= %[2]d THEN %[1]s END", quote(c.name), limit)), c.name
+			selected = append(selected, fmt.Sprintf("CASE WHEN octet_length(%[1]s) <= %[2]d THEN %[1]s END", quote(c.name), limit))
+			t.layout.Columns[name] = c.name
 			tooLarge += fmt.Sprintf(" WHEN octet_length(%[1]s) > %[2]d THEN '%[3]s has ' || octet_length(%[1]s)", quote(c.name), limit, name)
 		case name == "event_id":
 			return o.unfit("has no column "+own, "name a column that differs from row to row under columns:, if need be the table's key: event_id: "+strings.Trim(t.id, `"`))

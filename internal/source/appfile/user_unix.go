@@ -20,7 +20,11 @@ import (
 // mount it cannot create any.
 func mayRead(path string, info fs.FileInfo) error {
 	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok || int(st.Uid) == os.Geteuid() || os.Geteuid() == 0 && mayChown(int(st.Uid), int(st.Gid)) || onReadOnlyMount(path) {
+	if !ok || int(st.Uid) == os.Geteuid() {
+		return nil
+	}
+	actsAsOwner := os.Geteuid() == 0 && mayChown(int(st.Uid), int(st.Gid))
+	if actsAsOwner || onReadOnlyMount(path) {
 		return nil
 	}
 	owner := strconv.Itoa(int(st.Uid))

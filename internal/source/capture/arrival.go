@@ -52,7 +52,8 @@ func (a *arrival) watch(ctx context.Context, at appfile.Snapshot, table string, 
 	if err == nil && d.root != 0 {
 		var rows int64
 		rows, err = countUpTo(ctx, at, table, manyRows)
-		isNew = rows == 0 || rows < manyRows && at.Locked && at.Modified.After(a.missedAt.Add(-time.Second)) // file times are coarse
+		justWritten := at.Locked && at.Modified.After(a.missedAt.Add(-time.Second)) // file times are coarse
+		isNew = rows == 0 || (rows < manyRows && justWritten)
 	}
 	if err != nil { // the table's own scan reports it, and the other tables must continue
 		return

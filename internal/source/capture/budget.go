@@ -20,7 +20,8 @@ func shareTimeBudget(tables []*table, elapsed time.Duration) {
 	income := elapsed / share
 	for i, t := range slices.SortedFunc(slices.Values(tables), func(a, b *table) int { return cmp.Compare(b.credit, a.credit) }) {
 		paid := min(maxCredit-t.credit, income/time.Duration(len(tables)-i))
-		t.credit, income = t.credit+paid, income-paid
+		t.credit += paid
+		income -= paid
 	}
 }
 

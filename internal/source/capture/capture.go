@@ -56,7 +56,11 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 	for i, spec := range specs {
 		r := captured.RecordOf(records, spec.Table)
 		t := newTable(file, spec, log.Store(), r)
-		t.copy.log, t.peers, t.logger, t.restored, t.redact = log, c.tables, c.logger.With("table", spec.Table), o.Restored, o.Redact
+		t.copy.log = log
+		t.peers = c.tables
+		t.logger = c.logger.With("table", spec.Table)
+		t.restored = o.Restored
+		t.redact = o.Redact
 		if err := t.copy.count(ctx); err != nil {
 			return nil, err
 		}
@@ -120,8 +124,11 @@ func (c *Capture) Run(ctx context.Context) error {
 			retry.Pause(ctx, max(rest, gather))
 		} else if c.unreadable == nil && c.file.Changed() {
 			retry.Pause(ctx, gather-time.Since(c.followedAt))
-		} else if c.wait(ctx, commits, next); !errors.Is(c.unreadable, intake.ErrAbsent) { // a new file is read at once; see arrival
-			retry.Pause(ctx, gather)
+		} else {
+			c.wait(ctx, commits, next)
+			if !errors.Is(c.unreadable, intake.ErrAbsent) { // a new file is read at once; see arrival
+				retry.Pause(ctx, gather)
+			}
 		}
 	}
 	return c.Close()
@@ -134,10 +141,11 @@ func everyTable(*table, captured.Record) bool { return true }
 func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 	pending := func(t *table) bool {
 		s := t.status.Load()
-		return s.State == captured.Starting || s.State == captured.Waiting && !s.Absent
+		return s.State == captured.Starting || (s.State == captured.Waiting && !s.Absent)
 	}
 	for end := time.Now().Add(beginLimit); ctx.Err() == nil && time.Now().Before(end); retry.Pause(ctx, requestDelay) {
-		if c.round(ctx, func(t *table, _ captured.Record) bool { return pending(t) }); !slices.ContainsFunc(c.tables, pending) {
+		c.round(ctx, func(t *table, _ captured.Record) bool { return pending(t) })
+		if !slices.ContainsFunc(c.tables, pending) {
 			break
 		}
 	}
@@ -185,19 +193,23 @@ func (c *Capture) follow(ctx context.Context) {
 			return c.readLog(files)
 		})
 	})
-	if c.followedAt = (time.Time{}); c.unreadable == nil {
+	c.followedAt = time.Time{}
+	if c.unreadable == nil {
 		c.followedAt = time.Now()
 	}
 	cost := m.cost(0) / time.Duration(len(c.tables))
 	for _, t := range c.tables {
-		t.due, t.seen, t.credit = true, seen, t.credit-cost
+		t.due = true
+		t.seen = seen
+		t.credit -= cost
 	}
 }
 
 // readLog passes the changes in the write-ahead log to the next scan of each table.
 func (c *Capture) readLog(files appfile.Files) error {
 	changes, err := c.wal.Read(files.Path, files.Info, files.Index)
-	if c.index = files.Index; err != nil {
+	c.index = files.Index
+	if err != nil {
 		return err
 	}
 	for _, t := range c.tables {
@@ -223,13 +235,17 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 	records, unreadable := captured.ReadRecords(ctx, c.log.Store().Reader())
 	for _, t := range c.tables {
 		r, state := captured.RecordOf(records, t.Table), t.status.Load().State
-		requested := r.Accepted > 0 && state == captured.NeedsAccept || r.Resending && state == captured.Watching
-		if !chosen(t, r) || t.scan == nil && !t.due && !t.recounting && !requested && (t.retryAt.IsZero() || time.Now().Before(t.retryAt)) {
+		accepted := r.Accepted > 0 && state == captured.NeedsAccept
+		resending := r.Resending && state == captured.Watching
+		retrying := !t.retryAt.IsZero() && !time.Now().Before(t.retryAt)
+		hasWork := t.scan != nil || t.due || t.recounting || accepted || resending || retrying
+		if !chosen(t, r) || !hasWork {
 			continue
 		}
 		var unfinished bool
 		var err error
-		if t.importing = 0; t.scan == nil {
+		t.importing = 0
+		if t.scan == nil {
 			err = cmp.Or(unreadable, c.unreadable)
 		}
 		learning := t.learning
@@ -239,7 +255,10 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 			unfinished, err = t.work(ctx, r)
 		}
 		// Reading a whole table happens once for each start and definition, and must not delay its later changes.
-		if _, needsAccept := errors.AsType[needsAcceptError](err); !learning && !t.learning || err != nil && !needsAccept {
+		_, needsAccept := errors.AsType[needsAcceptError](err)
+		failed := err != nil && !needsAccept
+		routine := !learning && !t.learning
+		if routine || failed {
 			t.credit -= m.cost(t.importing)
 		}
 		if !unfinished {
@@ -273,7 +292,7 @@ func (c *Capture) adviseOnJournal(at appfile.Snapshot) {
 func (c *Capture) save(ctx context.Context) (next time.Time) {
 	for _, t := range c.tables {
 		scanAt := t.retryAt
-		if paid := time.Now().Add(t.debtTime()); t.due || t.credit < 0 && scanAt.Before(paid) {
+		if paid := time.Now().Add(t.debtTime()); t.due || (t.credit < 0 && scanAt.Before(paid)) {
 			scanAt = paid
 		}
 		for _, at := range []time.Time{t.save(ctx), scanAt} {

@@ -99,7 +99,8 @@ func (c *tableCopy) list(ctx context.Context, query, after string) (found []*cop
 	size := 0
 	err = c.db.Scan(ctx, query, []any{c.source, after}, func(v []driver.Value) bool {
 		r := copiedRowOf(v)
-		found, size = append(found, r), size+len(r.data)
+		found = append(found, r)
+		size += len(r.data)
 		return size < listBytes && len(found) < listRows
 	})
 	return found, err
@@ -186,7 +187,8 @@ func (c *tableCopy) store(ctx context.Context, edits []edit, events []outbox.Eve
 	rows, missing := c.rows, c.missing
 	count := func(r *copiedRow, n int64) {
 		if r != nil {
-			if rows += n; r.position == nowhere {
+			rows += n
+			if r.position == nowhere {
 				missing += n
 			}
 		}

@@ -24,7 +24,8 @@ func (e needsAcceptError) Error() string {
 	if e.emptied {
 		text += " along with most rows of the file"
 	}
-	if text += ", and their deletion has not been accepted"; e.added > 0 {
+	text += ", and their deletion has not been accepted"
+	if e.added > 0 {
 		text += "; its copy also has " + health.Count(e.added, "row with a new id", "rows with new ids")
 	}
 	return text
@@ -72,7 +73,9 @@ func (s *scan) guardDeletions(ctx context.Context, gone int64, fileID string) (e
 	case holds && gone >= captured.ManyDeletions:
 		return refusal
 	}
-	replaced := s.record.FirstScan == done && (s.copy.fileID != "" && fileID != s.copy.fileID || s.schema.version < s.record.Schema.Int64)
+	otherFile := s.copy.fileID != "" && fileID != s.copy.fileID
+	olderSchema := s.schema.version < s.record.Schema.Int64
+	replaced := s.record.FirstScan == done && (otherFile || olderSchema)
 	if !replaced && s.record.FirstScan == done && s.record.Deletions == 0 && gone >= rows {
 		if refusal.overwritten, err = s.mayBeOverwritten(ctx); err != nil {
 			return err
@@ -85,7 +88,9 @@ func (s *scan) guardDeletions(ctx context.Context, gone int64, fileID string) (e
 	if err != nil {
 		return err
 	}
-	if refusal.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions); refusal.emptied || holds && s.record.Deletions > 0 {
+	refusal.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions)
+	stillHeld := holds && s.record.Deletions > 0
+	if refusal.emptied || stillHeld {
 		return refusal
 	}
 	return nil
@@ -112,10 +117,12 @@ func (s *scan) mayBeOverwritten(ctx context.Context) (may bool, err error) {
 			} else if has, err := t.rowsUpTo(ctx, at, 1); has > 0 || err != nil {
 				return err
 			}
-			emptied, had = emptied+1, had+t.copy.before
+			emptied++
+			had += t.copy.before
 		}
 		err := at.QueryRowContext(ctx, `PRAGMA auto_vacuum`).Scan(&autoVacuum)
-		may = had >= fewRows && (!s.scanned || emptied > 1 || s.size < s.copy.size && sameSchema && autoVacuum == 0)
+		shrunk := s.size < s.copy.size && sameSchema && autoVacuum == 0
+		may = had >= fewRows && (!s.scanned || emptied > 1 || shrunk)
 		return err
 	})
 	return may, err
@@ -147,7 +154,8 @@ func (s *scan) lostOfFile(ctx context.Context, gone, rows int64) (lost, all int6
 			if err != nil {
 				return err
 			}
-			lost, all = lost+had-has, all+had
+			lost = lost + had - has
+			all += had
 		}
 		return nil
 	})

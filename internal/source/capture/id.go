@@ -29,7 +29,8 @@ func idOf(key []byte) string {
 		case []byte:
 			parts[i] = hex.EncodeToString(v)
 		case string:
-			if parts[i] = v; len(values) > 1 || !isPrintable(v) {
+			parts[i] = v
+			if len(values) > 1 || !isPrintable(v) {
 				parts[i] = escape(v)
 			}
 		}
@@ -50,7 +51,8 @@ func escape(s string) string {
 	var b strings.Builder
 	for len(s) > 0 {
 		r, n := utf8.DecodeRuneInString(s)
-		if r == '/' || r == '%' || unicode.IsControl(r) || r == utf8.RuneError && n == 1 {
+		invalid := r == utf8.RuneError && n == 1
+		if r == '/' || r == '%' || unicode.IsControl(r) || invalid {
 			for _, c := range []byte(s[:n]) {
 				fmt.Fprintf(&b, "%%%02X", c)
 			}

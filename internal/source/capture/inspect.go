@@ -97,14 +97,16 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 	var sample *change
 	meter := startMeter()
 	err = w.all(ctx, &s.source, func(p *part) error {
-		if m.Rows += int64(p.len()); sample == nil && p.len() > 0 {
+		m.Rows += int64(p.len())
+		if sample == nil && p.len() > 0 {
 			first := p.at(0)
 			first.values = slices.Clone(first.values)
 			sample = &change{id: idOf(first.key()), after: sh.stateOf(first, state{})}
 		}
 		return nil
 	})
-	if m.Took = meter.cost(0); err == nil && sample != nil {
+	m.Took = meter.cost(0)
+	if err == nil && sample != nil {
 		_, err = s.events(ctx, sh, []*change{sample}) // tries the lookups
 	}
 	if err != nil {
@@ -120,7 +122,8 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 			t = newTable(file, peer.Spec, db, peer.Record)
 		}
 		// A log that an older version has left knows only the number of rows.
-		if t.copy.rows, t.copy.before = peer.Record.Rows, peer.Record.Rows; peer.Record.FirstScan == done {
+		t.copy.rows, t.copy.before = peer.Record.Rows, peer.Record.Rows
+		if peer.Record.FirstScan == done {
 			if err := t.copy.count(ctx); err != nil && store.Code(err)&0xff != sqlite3.SQLITE_ERROR {
 				return m, err
 			}
@@ -142,7 +145,9 @@ const leastCost = time.Millisecond
 func (m *Measurement) rate(w *walk, file *appfile.Reader, logged bool) {
 	switch {
 	case w.tree == nil:
-		m.Method, m.Why, m.Cost = ByRows, w.why, 2*m.Took // the copy is read too
+		m.Method = ByRows
+		m.Why = w.why
+		m.Cost = 2 * m.Took // the copy is read too
 	case logged:
 		m.Method, m.Cost = ByLog, leastCost
 	default:
@@ -195,8 +200,10 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan) error {
 		}
 		rivals, err := s.idCollisions(ctx, list, ids, copied)
 		for i := 0; i < len(ids) && err == nil; i++ {
+			if rivals[i] {
+				continue
+			}
 			switch old := copied[ids[i]]; {
-			case rivals[i]:
 			case old == nil:
 				m.Creations++
 			case old.layout == p.current && bytes.Equal(old.data, list[i].values):
@@ -214,7 +221,8 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan) error {
 	if err != nil || gone <= 0 {
 		return err
 	}
-	if m.Deletions = gone; s.Deletions == Ignore {
+	m.Deletions = gone
+	if s.Deletions == Ignore {
 		m.Deletions, m.Forgotten = 0, gone
 	}
 	err = s.guardDeletions(ctx, gone, platform.FileID(s.file.Name()))

@@ -46,11 +46,17 @@ func uniqueKeys(ctx context.Context, q store.Querier, table string) (keys []uniq
 	}
 	const rowid, expression = -1, -2
 	for len(parts) > 0 {
-		k, index, plain := uniqueKey{primary: parts[0].primary, clustered: parts[0].primary}, parts[0].index, true
+		k := uniqueKey{primary: parts[0].primary, clustered: parts[0].primary}
+		index := parts[0].index
+		plain := true
 		for ; len(parts) > 0 && parts[0].index == index; parts = parts[1:] {
 			p := parts[0]
-			if plain, k.clustered = plain && p.column != expression, k.clustered && p.column != rowid; p.isKey {
-				k.columns, k.collations, k.descending = append(k.columns, p.name), append(k.collations, p.collation), k.descending || p.isDescending
+			plain = plain && p.column != expression
+			k.clustered = k.clustered && p.column != rowid
+			if p.isKey {
+				k.columns = append(k.columns, p.name)
+				k.collations = append(k.collations, p.collation)
+				k.descending = k.descending || p.isDescending
 			}
 		}
 		if plain && !slices.ContainsFunc(keys, func(other uniqueKey) bool { return other.is(k.columns) }) {
@@ -131,7 +137,8 @@ func keyOn(wanted []string, keys []uniqueKey, all []string) (k uniqueKey, proble
 			collation = keys[at].collations[own]
 		}
 		if indexOf(k.columns, name) < 0 {
-			k.columns, k.collations = append(k.columns, all[i]), append(k.collations, collation)
+			k.columns = append(k.columns, all[i])
+			k.collations = append(k.collations, collation)
 		}
 	}
 	return k, ""
@@ -145,13 +152,14 @@ func (s *source) renamesTo(ctx context.Context, q store.Querier, k uniqueKey, al
 	}
 	renames := map[string]string{}
 	for i, old := range s.known.Present()[:s.known.Keys] {
-		switch stated, _ := entryOf(s.Renamed, old); {
-		case captured.SameName(old, k.columns[i]), captured.SameName(stated, k.columns[i]):
-		case old == "" || indexOf(all, old) >= 0:
-			return nil, nil
-		default:
-			renames[old] = k.columns[i]
+		stated, _ := entryOf(s.Renamed, old)
+		if captured.SameName(old, k.columns[i]) || captured.SameName(stated, k.columns[i]) {
+			continue
 		}
+		if old == "" || indexOf(all, old) >= 0 {
+			return nil, nil
+		}
+		renames[old] = k.columns[i]
 	}
 	if len(renames) > 0 {
 		if same, err := s.hasCopiedKeys(ctx, q, k); !same {
@@ -176,5 +184,5 @@ func (s *source) hasCopiedKeys(ctx context.Context, q store.Querier, k uniqueKey
 			found++
 		}
 	}
-	return err == nil && (2*found > rows || rows == 0 && k.isRowid), err
+	return err == nil && (2*found > rows || (rows == 0 && k.isRowid)), err
 }

@@ -43,7 +43,8 @@ func (s *source) prepareLookups(ctx context.Context, q store.Querier, sh *shape)
 			} else if indexOf(sh.Columns, t[1:]) < 0 {
 				return nil, refuse(t + " is not a captured column")
 			}
-			tokens[i], l.parameters = "?", append(l.parameters, t[1:])
+			tokens[i] = "?"
+			l.parameters = append(l.parameters, t[1:])
 		}
 		from := ` FROM (` + strings.Join(tokens, "") + `)`
 		if l.columns, err = columnsOf(ctx, q, `SELECT *`+from+` LIMIT 0`, len(l.parameters)); store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
@@ -110,7 +111,8 @@ func (s *source) lookUp(ctx context.Context, at appfile.Snapshot, sh *shape, c *
 		if err != nil {
 			return nil, fmt.Errorf("the lookup %s fails for row %s: %w", l.name, c.id, err)
 		}
-		if b = append(append(b, quoted(l.name)...), ':'); values == nil {
+		b = append(append(b, quoted(l.name)...), ':')
+		if values == nil {
 			b = append(b, "null"...)
 		} else if len(values) == 1 {
 			b = appendFitting(b, values[0])
@@ -150,7 +152,8 @@ func (l lookup) run(ctx context.Context, at appfile.Snapshot, row state, live []
 		values = slices.Clone(v)
 		return false
 	})
-	if errors.Is(err, context.DeadlineExceeded) || err != nil && ctx.Err() != nil {
+	interrupted := err != nil && ctx.Err() != nil
+	if interrupted || errors.Is(err, context.DeadlineExceeded) {
 		return nil, fmt.Errorf("it takes more than %v; make it use an index, or remove it", limit)
 	}
 	return values, err

@@ -75,7 +75,8 @@ func (s Spec) event(c *change, columns []string, lookup []byte) outbox.Event {
 	for _, name := range c.changed {
 		b = append(append(b, quoted(name)...), ',')
 	}
-	if b = append(bytes.TrimSuffix(b, []byte(",")), ']'); lookup != nil {
+	b = append(bytes.TrimSuffix(b, []byte(",")), ']')
+	if lookup != nil {
 		b = append(append(b, `,"lookup":`...), lookup...)
 	}
 	return outbox.Event{AggregateType: s.Name(), AggregateID: c.id, Type: s.Name() + "." + c.kind, Payload: append(b, '}')}
@@ -89,7 +90,9 @@ func (s state) appendJSON(b []byte, columns []string) []byte {
 	}
 	b = append(b, '{')
 	for i, value := range s.fitted() {
-		if _, absent := s.values[i].(unknown); i < s.Keys || !absent && indexOf(columns, s.Present()[i]) >= 0 {
+		_, absent := s.values[i].(unknown)
+		isKey := i < s.Keys
+		if isKey || (!absent && indexOf(columns, s.Present()[i]) >= 0) {
 			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
 		}
 	}
@@ -101,7 +104,9 @@ const maxRow = outbox.MaxEventBytes/3 - 16<<10
 
 // fitted returns each value as JSON. If the row is too large, the largest values become digests.
 func (s state) fitted() [][]byte {
-	values, order, size := make([][]byte, len(s.values)), make([]int, len(s.values)), 0
+	values := make([][]byte, len(s.values))
+	order := make([]int, len(s.values))
+	size := 0
 	for i, v := range s.values {
 		values[i], order[i] = jsonOf(v), i
 		size += len(s.Columns[i]) + len(values[i]) + len(`"":,`)
@@ -112,7 +117,8 @@ func (s state) fitted() [][]byte {
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
 	for _, i := range order {
 		if short := jsonOf(omitted(s.values[i])); size > maxRow && len(short) < len(values[i]) {
-			size, values[i] = size-len(values[i])+len(short), short
+			size = size - len(values[i]) + len(short)
+			values[i] = short
 		}
 	}
 	return values

@@ -45,8 +45,7 @@ func (s *shape) pair(l captured.Layout) pairing {
 		switch at := indexOf(s.Columns, name); {
 		case at >= 0 && s.has(name):
 			p.earlier[at] = append(p.earlier[at], i)
-		case name == "" || s.has(name) || i < l.Keys:
-		default:
+		case name != "" && !s.has(name) && i >= l.Keys:
 			lost, p.lost = append(lost, i), append(p.lost, name)
 		}
 	}
@@ -57,7 +56,8 @@ func (s *shape) pair(l captured.Layout) pairing {
 		if at < s.Keys && indexOf(names[:l.Keys], name) < 0 {
 			p.earlier[at] = []int{newInKey}
 		} else if p.earlier[at] == nil {
-			p.earlier[at], p.gained = slices.Clone(lost), append(p.gained, name)
+			p.earlier[at] = slices.Clone(lost)
+			p.gained = append(p.gained, name)
 		}
 		// After a swap, the row's last event has another column's value under this name.
 		if i := indexOf(l.Columns, name); i >= 0 && !slices.Contains(p.earlier[at], i) {
@@ -122,16 +122,18 @@ func (p *plan) apply(s *shape, renamed, spent map[string]string) map[string]stri
 		known := slices.ContainsFunc(p.layouts, func(l captured.Layout) bool {
 			return indexOf(l.Present(), old) >= 0 || indexOf(l.Columns[:l.Keys], old) >= 0 // a key's rename may be noted already
 		})
-		switch earlier, ok := entryOf(spent, old); {
-		case ok && captured.SameName(earlier, name):
-		case known && (name == "" || s.has(name)):
+		if earlier, ok := entryOf(spent, old); ok && captured.SameName(earlier, name) {
+			continue
+		}
+		if known && (name == "" || s.has(name)) {
 			fresh[old] = name
-		default:
+		} else {
 			p.ignored = append(p.ignored, old+": "+cmp.Or(name, "null"))
 			delete(applied, old)
 		}
 	}
-	if isEmpty(renamed) && !isEmpty(spent) || len(fresh) > 0 {
+	withdrawn := isEmpty(renamed) && !isEmpty(spent)
+	if withdrawn || len(fresh) > 0 {
 		dropped := p.dropped(s, renamed, fresh)
 		for i := range p.layouts {
 			s.rename(&p.layouts[i], fresh, dropped)

@@ -78,14 +78,16 @@ func (s *scan) compare(ctx context.Context, p *part) (err error) {
 	seen := map[string]bool{}
 	for i, id := range ids {
 		if rivals[i] {
-			skips, s.skipped.id = skips+1, id
+			skips++
+			s.skipped.id = id
 			continue
 		}
 		e, err := s.observe(id, copied[id], differing[i])
 		if err != nil {
 			return err
 		}
-		if seen[id], copied[id] = true, e.now; e.old == nil || !e.old.equal(e.now) {
+		seen[id], copied[id] = true, e.now
+		if e.old == nil || !e.old.equal(e.now) {
 			edits = append(edits, e)
 		}
 	}
@@ -102,7 +104,8 @@ func (s *scan) compare(ctx context.Context, p *part) (err error) {
 		}
 	}
 	if whole = whole && stored == len(edits); whole && skips > 0 {
-		s.skipped.rows, s.skipped.spans = s.skipped.rows+skips, append(s.skipped.spans, p.spans...)
+		s.skipped.rows += skips
+		s.skipped.spans = append(s.skipped.spans, p.spans...)
 	}
 	return err
 }
@@ -126,7 +129,8 @@ func (s *scan) idCollisions(ctx context.Context, list []row, ids []string, copie
 			first[id] = key
 		}
 		if !slices.Equal(first[id], key) || slices.Contains(unpack(key), nil) {
-			doubtful, keys = append(doubtful, i), append(keys, first[id])
+			doubtful = append(doubtful, i)
+			keys = append(keys, first[id])
 		}
 	}
 	owners, err := s.find(ctx, s.shape, keys)
@@ -154,7 +158,8 @@ func (s *scan) observe(id string, old *copiedRow, r row) (e edit, err error) {
 			return e, err
 		}
 	}
-	if c.after = s.shape.stateOf(r, c.before); s.shape.dropped != nil {
+	c.after = s.shape.stateOf(r, c.before)
+	if s.shape.dropped != nil {
 		e.now.data = c.after.packed()
 	}
 	if old != nil {
@@ -200,7 +205,8 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 		edits = append(edits, e)
 	}
 	stored, err := s.commit(ctx, edits, began)
-	if s.confirmed = missing[len(missing)-1].id; err == nil && stored < len(edits) {
+	s.confirmed = missing[len(missing)-1].id
+	if err == nil && stored < len(edits) {
 		s.confirmed = edits[stored-1].old.id
 	}
 	return err

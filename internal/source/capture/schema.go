@@ -25,7 +25,8 @@ func (w *schemaWatch) observe(version int64, redefined bool, modified time.Time,
 		if w.restless.IsZero() {
 			w.restless = now
 		}
-		if w.changed = now.Add(-min(max(now.Sub(modified), 0), settle)); redefined {
+		w.changed = now.Add(-min(max(now.Sub(modified), 0), settle))
+		if redefined {
 			w.redefined = w.changed
 		}
 	}

@@ -55,15 +55,18 @@ func (s *shape) secrets(table string) (names []string) {
 	settings := LooksSecret(table) || settingsTable.MatchString(splitWords(table))
 	for i, column := range slices.Concat(s.Columns, s.others) {
 		name := splitWords(column)
-		named, settings = named || nameColumn.MatchString(name), settings || name == "key" || name == "k"
+		named = named || nameColumn.MatchString(name)
+		settings = settings || name == "key" || name == "k"
 		if i > 0 && !plainColumn.MatchString(name) {
 			rest++
 		}
 	}
 	for i, column := range s.Columns {
 		name := splitWords(column)
-		value := i >= s.Keys && (settings || (named || rest == 1) && valueColumn.MatchString(name))
-		if LooksSecret(column) || (value || carrierName.MatchString(name)) && !plainColumn.MatchString(name) {
+		namedValue := (named || rest == 1) && valueColumn.MatchString(name)
+		value := i >= s.Keys && (settings || namedValue)
+		mayCarrySecret := (value || carrierName.MatchString(name)) && !plainColumn.MatchString(name)
+		if LooksSecret(column) || mayCarrySecret {
 			names = append(names, column)
 		}
 	}

@@ -31,7 +31,9 @@ func definitionOf(ctx context.Context, at appfile.Snapshot, table string) (d def
 		if kind, _ := v[0].(string); kind == "index" {
 			d.indexes += v[1].(string)
 		} else {
-			d.kind, d.sql, d.root = kind, v[1].(string), v[2].(int64)
+			d.kind = kind
+			d.sql = v[1].(string)
+			d.root = v[2].(int64)
 		}
 		return true
 	})
@@ -153,12 +155,16 @@ func (s *source) chooseColumns(key, all []string) (*shape, error) {
 		wanted = followRenames(wanted, all, s.Renamed)
 	}
 	for _, name := range wanted {
+		if indexOf(sh.Columns, name) >= 0 {
+			continue
+		}
 		switch i, copied := indexOf(all, name), indexOf(s.known.Columns, name); {
-		case indexOf(sh.Columns, name) >= 0:
 		case i >= 0:
-			sh.Columns, sh.live = append(sh.Columns, all[i]), append(sh.live, all[i])
+			sh.Columns = append(sh.Columns, all[i])
+			sh.live = append(sh.live, all[i])
 		case copied >= 0:
-			sh.Columns, sh.dropped = append(sh.Columns, s.known.Columns[copied]), append(sh.dropped, s.known.Columns[copied])
+			sh.Columns = append(sh.Columns, s.known.Columns[copied])
+			sh.dropped = append(sh.dropped, s.known.Columns[copied])
 		default:
 			hidden := map[bool]string{true: ", and some that look secret"}[slices.ContainsFunc(all, LooksSecret)]
 			return nil, s.unfit("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, state any rename with the key renamed, and restart")
@@ -218,12 +224,15 @@ func (s *shape) writeQueries(table string, key, order uniqueKey, where string) {
 		}
 		collate := " COLLATE " + quote(order.collations[i])
 		s.orderAt = append(s.orderAt, slices.Index(selected, "+"+quote(name)))
-		sorted, position, marks = append(sorted, quote(name)+collate), append(position, quote(name)), append(marks, "?"+collate)
+		sorted = append(sorted, quote(name)+collate)
+		position = append(position, quote(name))
+		marks = append(marks, "?"+collate)
 	}
 	match := key.match()
 	if where != "" {
 		s.unfiltered = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quote(table)
-		selected, match = append(selected, `CASE WHEN `+where+` THEN 1 END`), match+` AND `+where
+		selected = append(selected, `CASE WHEN `+where+` THEN 1 END`)
+		match = match + ` AND ` + where
 	}
 	row, bound := `(`+strings.Join(position, ", ")+`)`, `(`+strings.Join(marks, ", ")+`)`
 	s.selectAll, s.orderBy = `SELECT `+strings.Join(selected, ", ")+` FROM `+quote(table), ` ORDER BY `+strings.Join(sorted, ", ")

@@ -67,10 +67,13 @@ func (s *scan) noteScan() {
 		s.logger.Warn("listed columns have left a captured table; its other columns are still captured", "columns", dropped, "advice", s.DroppedAdvice())
 	}
 	s.update(func(status *Status) {
-		status.ScannedAt, status.Took, status.Scans = time.Now(), s.took, status.Scans+1
+		status.ScannedAt = time.Now()
+		status.Took = s.took
+		status.Scans++
 		status.Skipped, status.SkippedID = s.skipped.rows, s.skipped.id
 		status.Dropped, status.DroppedAdvice = s.shape.dropped, s.DroppedAdvice()
-		if status.NewColumns = nil; s.All {
+		status.NewColumns = nil
+		if s.All {
 			status.NewColumns = s.shape.others
 		}
 	})
@@ -107,10 +110,14 @@ func (t *table) report(err error) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
 		}
-		s.Reason, s.Absent, s.Full = reason, errors.Is(err, intake.ErrAbsent), errors.Is(err, store.ErrUnavailable)
+		s.Reason = reason
+		s.Absent = errors.Is(err, intake.ErrAbsent)
+		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
+	if state == before.State && (state != captured.Waiting || reason == before.Reason) {
+		return
+	}
 	switch {
-	case state == before.State && (state != captured.Waiting || reason == before.Reason):
 	case state == captured.Watching:
 		t.logger.Info("a table is captured")
 	case settling:

@@ -84,11 +84,13 @@ func (t *table) work(ctx context.Context, r captured.Record) (more bool, err err
 	}
 	s := t.scan
 	for more = true; more && err == nil; {
-		if more, err = s.step(ctx); time.Since(began) >= turnTime {
+		more, err = s.step(ctx)
+		if time.Since(began) >= turnTime {
 			break
 		}
 	}
-	if s.took += time.Since(began); more && err == nil {
+	s.took += time.Since(began)
+	if more && err == nil {
 		return true, nil
 	}
 	t.scan = nil
@@ -119,7 +121,8 @@ func (t *table) begin(ctx context.Context, r captured.Record) (s *scan, err erro
 			return nil, err
 		}
 	}
-	if t.copy.layouts, t.known = s.plan.layouts, t.shape.Layout; t.walk == nil || t.walk.shape != t.shape {
+	t.copy.layouts, t.known = s.plan.layouts, t.shape.Layout
+	if t.walk == nil || t.walk.shape != t.shape {
 		t.walk, t.learning = newWalk(t.shape), true
 	}
 	if s.plan.ignored != nil && !t.warned {
@@ -141,7 +144,8 @@ func (s *scan) end(ctx context.Context, err error) error {
 		s.schema.scanned(s.limits.settle)
 	}
 	refusal, needsAccept := errors.AsType[needsAcceptError](err)
-	if s.learning = s.learning && s.walk.pending(); err != nil && !needsAccept {
+	s.learning = s.learning && s.walk.pending()
+	if err != nil && !needsAccept {
 		return err
 	}
 	var unstored error
@@ -158,8 +162,11 @@ func (s *scan) end(ctx context.Context, err error) error {
 	if unstored != nil {
 		return unstored
 	}
-	if s.scanned = true; !needsAccept {
-		s.copy.before, s.copy.fileID, s.copy.size = s.copy.rows, s.fileID, s.size
+	s.scanned = true
+	if !needsAccept {
+		s.copy.before = s.copy.rows
+		s.copy.fileID = s.fileID
+		s.copy.size = s.size
 	}
 	s.noteScan()
 	return err
@@ -216,15 +223,19 @@ func (t *table) retryAfter(err error) {
 	settling, isSettling := errors.AsType[settlingError](err)
 	_, needsAccept := errors.AsType[needsAcceptError](err)
 	t.failed, t.retryAt = err != nil && !needsAccept, time.Time{}
+	if !t.failed {
+		return
+	}
 	switch {
-	case !t.failed:
 	case isSettling:
 		t.retryAt = time.Now().Add(settling.wait)
 	case errors.Is(err, intake.ErrAbsent):
-		if t.arrival.miss(); !t.schema.known { // there is no file; the application will begin with its migrations
+		t.arrival.miss()
+		if !t.schema.known { // there is no file; the application will begin with its migrations
 			t.schema = schemaWatch{known: true, version: -1}
 		}
 	case errors.Is(err, appfile.ErrTable):
+		return // only a migration can mend it
 	case errors.Is(err, intake.ErrBusy), errors.Is(err, store.ErrUnavailable):
 		t.retryAt = time.Now().Add(retrySoon)
 	default:

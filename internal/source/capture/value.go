@@ -68,7 +68,8 @@ func unpack(b []byte) (values []any) {
 		if n < 0 {
 			break
 		}
-		values, b = append(values, v), b[1+n:]
+		values = append(values, v)
+		b = b[1+n:]
 	}
 	return values
 }
@@ -84,11 +85,13 @@ func unpackOne(kind byte, b []byte) (v any, n int) {
 	case kind == isReal && len(b) >= 8:
 		return math.Float64frombits(binary.BigEndian.Uint64(b)), 8
 	case head <= 0:
+		return nil, -1
 	case kind == isInteger:
 		return binary.Varint(b)
 	case kind == isDigest && len(b) >= head+sha256.Size:
 		return digest{int(size), [sha256.Size]byte(b[head:])}, head + sha256.Size
 	case size > uint64(len(b)-head):
+		return nil, -1
 	case kind == isText:
 		return string(b[head:][:size]), head + int(size)
 	case kind == isBlob:
@@ -137,7 +140,8 @@ func (l *rows) pack(position []byte, values []driver.Value, keys int) {
 	l.buffer = append(l.buffer, position...)
 	end := rowEnd{position: len(l.buffer)}
 	for i, v := range values {
-		if l.buffer = pack(l.buffer, v, i < keys); i < keys {
+		l.buffer = pack(l.buffer, v, i < keys)
+		if i < keys {
 			end.key = len(l.buffer)
 		}
 	}

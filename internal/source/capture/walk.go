@@ -60,7 +60,8 @@ func newWalk(sh *shape) *walk {
 
 // suspect begins a scan.
 func (w *walk) suspect(c pages.Changes) {
-	if w.cursor = (pages.Bound{}); w.tree != nil {
+	w.cursor = pages.Bound{}
+	if w.tree != nil {
 		w.tree.Suspect(c)
 	}
 }
@@ -93,7 +94,8 @@ func (w *walk) repeat(p *part) {
 // or in none.
 func (w *walk) next(ctx context.Context, s *source, into *part) error {
 	into.reset()
-	if into.spans = into.spans[:0]; w.tree != nil && w.tree.Sweeping() {
+	into.spans = into.spans[:0]
+	if w.tree != nil && w.tree.Sweeping() {
 		w.tree.Sweep(s.file)
 		return ctx.Err()
 	}
@@ -113,7 +115,10 @@ func (w *walk) next(ctx context.Context, s *source, into *part) error {
 		next.tree, err = w.tree.Next(tx, s.limits.partRows)
 		if unclear := errors.Is(err, pages.ErrUnclear); unclear || errors.Is(err, pages.ErrCostly) {
 			into.reset()
-			if next, into.spans, err = (walk{shape: w.shape, why: err.Error()}), nil, nil; unclear {
+			next = walk{shape: w.shape, why: err.Error()}
+			into.spans = nil
+			err = nil
+			if unclear {
 				err = checkIntegrity(ctx, at, s.Table)
 			}
 		}
@@ -174,10 +179,13 @@ func (tx transaction) Rows(s pages.Span) (count, size int, err error) {
 	last, inOrder := []byte(s.After.At), true
 	err = tx.scan(s, func(position []byte, _ []driver.Value, bytes int) bool {
 		inOrder = string(last) < string(position) && string(position) <= string(s.Through.At)
-		last, count, size = append(last[:0], position...), count+1, size+bytes
+		last = append(last[:0], position...)
+		count++
+		size += bytes
 		return inOrder
 	})
-	if tx.into.addSpan(s); err == nil && !inOrder {
+	tx.into.addSpan(s)
+	if err == nil && !inOrder {
 		err = fmt.Errorf("%w: its rows are not in the order of their keys", pages.ErrUnclear)
 	}
 	return count, size, err
@@ -200,7 +208,8 @@ func (tx transaction) following(after pages.Bound, limit int) (pages.Bound, erro
 		s.Through = tx.shape.order.Bound(key)
 		return false
 	})
-	if tx.into.addSpan(s); err == nil && s.Through.At == after.At {
+	tx.into.addSpan(s)
+	if err == nil && s.Through.At == after.At {
 		err = errors.New("a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
 	}
 	return s.Through, err
@@ -214,8 +223,10 @@ func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver
 	var position []byte
 	var passed int64
 	err := tx.at.Scan(tx.ctx, sh.selectSpan(s), slices.Concat(s.After.Key, s.Through.Key), func(values []driver.Value) bool {
-		key, passed = sh.orderOf(key[:0], values), passed+1
-		if position = sh.order.Append(position[:0], key); sh.unfiltered == "" || values[len(values)-1] != nil {
+		key = sh.orderOf(key[:0], values)
+		passed++
+		position = sh.order.Append(position[:0], key)
+		if sh.unfiltered == "" || values[len(values)-1] != nil {
 			tx.into.pack(position, values[:len(sh.Columns)], sh.Keys)
 		}
 		return more(position, key, sizeOf(values))

@@ -35,7 +35,8 @@ func tokensOf(text string) (tokens []string, err error) {
 		case t == ")":
 			depth--
 		}
-		if tokens = append(tokens, t); depth < 0 {
+		tokens = append(tokens, t)
+		if depth < 0 {
 			break
 		}
 	}
@@ -58,7 +59,8 @@ func readsClock(tokens []string) bool {
 			continue
 		}
 		timed := false
-		for j, depth, argument := i+1, 1, 0; depth > 0; j++ { // the parentheses match
+		depth, argument := 1, 0
+		for j := i + 1; depth > 0; j++ { // the parentheses match
 			switch t := strings.ToLower(tokens[j]); {
 			case t == "'now'", t == "'localtime'", t == "'utc'":
 				return true

@@ -50,7 +50,8 @@ const All = math.MaxInt64
 // was shown. It returns how many.
 func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason string) (n int64, err error) {
 	err = act(ctx, db, table, func(tx *store.Tx, r Record) error {
-		switch n = min(r.Deletions, shown); {
+		n = min(r.Deletions, shown)
+		switch {
 		case n <= 0:
 			return fmt.Errorf("%w in table %s", ErrNothingToAccept, r.Name)
 		case r.Deletions-n >= ManyDeletions:

@@ -115,7 +115,8 @@ func (in *Intake) auditNext(ctx context.Context) error {
 	if err := in.record.forget(ctx, in.db, slices.Collect(maps.Keys(entries))); err != nil {
 		return err
 	}
-	if a.next = through + 1; through < cursor {
+	a.next = through + 1
+	if through < cursor {
 		return nil
 	}
 	return in.endAudit(ctx, b.Last)

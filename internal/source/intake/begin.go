@@ -53,8 +53,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	fresh := s.id == 0 || s.awaitedAt != 0
 	var skipped *Row // the last one
 	switch {
-	case !fresh:
-	case unread == nil:
+	case fresh && unread == nil:
 		skipped, err = in.start(ctx, s, b)
 		if errors.Is(err, ErrFrom) && in.record.awaitedAt > 0 {
 			err = errors.Join(err, in.change(ctx, func(tx *store.Tx, s *record) error {
@@ -66,16 +65,17 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 			return err
 		}
 		s.awaitedAt = 0
-	case errors.Is(unread, ErrAbsent) || in.opts.From == Now:
+	case fresh && (errors.Is(unread, ErrAbsent) || in.opts.From == Now):
 		s.awaitedAt = cmp.Or(s.awaitedAt, time.Now().UnixMicro())
-	default:
+	case fresh:
 		return unread
 	}
-	if registered := in.record.id != 0 && in.record.id == s.id; !write || unread != nil && registered {
+	if registered := in.record.id != 0 && in.record.id == s.id; !write || (unread != nil && registered) {
 		return unread
 	}
 	logFile := platform.FileID(in.db.Path())
-	copied := !fresh && (in.opts.Restored || s.logFile != "" && s.logFile != logFile)
+	otherLogFile := s.logFile != "" && s.logFile != logFile
+	copied := !fresh && (in.opts.Restored || otherLogFile)
 	var used bool // the log has events, so the data directory is not new
 	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
 		return err
@@ -109,7 +109,8 @@ func (in *Intake) findRecord(ctx context.Context, all []record, readable bool) (
 	}); i >= 0 {
 		here = all[i]
 	}
-	if here.id != 0 && here.awaitedAt == 0 || !readable {
+	started := here.id != 0 && here.awaitedAt == 0
+	if started || !readable {
 		return here, nil
 	}
 	file := platform.FileID(in.source.Name())
@@ -140,7 +141,8 @@ func (in *Intake) recognises(ctx context.Context, s record, sameFile bool) (bool
 	if _, global := canonical(r.KeyText); global || sameFile {
 		return true, nil
 	}
-	if s.staysElsewhere(in.db, in.source.Name()) || !r.timed() && r.IDTime.IsZero() {
+	undated := !r.timed() && r.IDTime.IsZero()
+	if s.staysElsewhere(in.db, in.source.Name()) || undated {
 		return false, nil
 	}
 	// Format 1 did not record which file a row came from.
@@ -177,7 +179,7 @@ func (in *Intake) start(ctx context.Context, s record, b Batch) (*Row, error) {
 		return nil, err
 	}
 	var ask error
-	if len(b.Rows) > manyRows || b.more() && b.Last-b.Rows[0].Number > manyRows {
+	if len(b.Rows) > manyRows || (b.more() && b.Last-b.Rows[0].Number > manyRows) {
 		ask = &FromError{Source: in.source.Name(), Rows: len(b.Rows)}
 	}
 	awaited, waited := time.UnixMicro(s.awaitedAt), in.record.id != 0 // by this process
@@ -238,7 +240,10 @@ func (in *Intake) register(ctx context.Context, found record, logFile string, sk
 		if err != nil {
 			return err
 		}
-		s.path, s.relative, s.logFile, s.listed = path, relativeTo(in.db, path), logFile, true
+		s.path = path
+		s.relative = relativeTo(in.db, path)
+		s.logFile = logFile
+		s.listed = true
 		s.file = cmp.Or(platform.FileID(path), s.file)
 		s.keep = in.opts.Remove != nil && !*in.opts.Remove
 		// Two sources must not make the same ids.
@@ -323,7 +328,9 @@ func (in *Intake) resume(ctx context.Context) error {
 	if err := in.resumeHeld(ctx); err != nil {
 		return err
 	}
-	in.begun, in.behind, in.decided = true, true, true
+	in.begun = true
+	in.behind = true
+	in.decided = true
 	in.audit.wanted, in.removal.wanted = true, true
 	in.update(func(s *Status) { s.Number, s.Read = in.record.cursor, true })
 	return nil

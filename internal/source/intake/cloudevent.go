@@ -64,7 +64,9 @@ func batch(body []byte) ([]Posted, error) {
 		if err != nil {
 			return nil, fmt.Errorf("event %d of %d: %w", i+1, len(list), err)
 		}
-		if events, attributes = append(events, e), attributes+len(e.Headers); attributes > maxBatchAttributes {
+		events = append(events, e)
+		attributes += len(e.Headers)
+		if attributes > maxBatchAttributes {
 			return nil, web.Refuse("body", fmt.Sprintf("has more than %d attributes in all; send fewer events at a time", maxBatchAttributes))
 		}
 	}
@@ -82,6 +84,7 @@ func countParts(text []byte) (n int) {
 		case c == '"':
 			inString = !inString
 		case inString:
+			continue
 		case c == '[' || c == '{':
 			depth++
 		case c == ']' || c == '}':

@@ -105,7 +105,9 @@ func idOfKey(key string, at time.Time) ulid.ULID {
 // idOfContent returns the event id for a row whose key alone does not identify it. It depends
 // only on the row and the file's name, so it is the same after a lost data directory.
 func (s *record) idOfContent(r *Row) ulid.ULID {
-	file, number, at := s.label, "", time.Time{}
+	file := s.label
+	number := ""
+	at := time.Time{}
 	key, global := canonical(r.KeyText)
 	switch {
 	case global: // reused; a copy of the file has the same event

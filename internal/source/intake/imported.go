@@ -58,8 +58,10 @@ func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID
 	if err == nil && found && !at.Valid {
 		_, err = store.Found(t.tx.QueryRowContext(ctx, `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`, outbox.OccurredAt, firstID), &logged)
 	}
+	if err != nil || !found {
+		return t.record.identify(r, content), err
+	}
 	switch {
-	case err != nil || !found:
 	case eventID != "" && firstID != "":
 		r.again = eventID != firstID
 	case at.V != 0:
@@ -69,7 +71,7 @@ func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID
 	default: // the first row's time is lost, but it was imported before timedSince
 		r.again = t.record.timedSince != 0 && first.time > t.record.timedSince
 	}
-	return t.record.identify(r, content), err
+	return t.record.identify(r, content), nil
 }
 
 // remember records that a row belongs to an event, or was skipped if eventID is "".

@@ -151,6 +151,7 @@ func (in *Intake) Run(ctx context.Context) error {
 		case err == nil && in.behind && in.targetsCatchUp(ctx):
 			retry.Pause(ctx, 2*time.Since(began))
 		case err == nil:
+			continue
 		case in.unused(err):
 			retry.Pause(ctx, retryUnused)
 			if errors.Is(err, ErrAbsent) {
@@ -236,7 +237,8 @@ func (in *Intake) waitForWork(ctx context.Context, limit time.Duration, commits 
 		}
 	}()
 	in.wait(ctx, limit)
-	if cancel(); <-committed {
+	cancel()
+	if <-committed {
 		in.logChanged()
 	}
 }

@@ -72,7 +72,7 @@ func (in *Intake) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who ide
 	var e outbox.Event
 	logged, err := store.Found(tx.QueryRowContext(ctx, `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`, id.String()),
 		&e.AggregateType, &e.AggregateID, &e.Type, &e.Payload)
-	if err != nil || logged && contentOf(&e) == who.content {
+	if err != nil || (logged && contentOf(&e) == who.content) {
 		return id.String(), err == nil, err
 	}
 	var claimed, held bool // by an earlier row with this key; as an invalid or waiting row
@@ -86,7 +86,8 @@ func (in *Intake) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who ide
 	case held:
 		return id.String(), true, nil
 	}
-	return "", passed || who.scope == 0 || r.Key == "" || id == own && id.Time() != 0, nil
+	timedByKey := id == own && id.Time() != 0
+	return "", passed || who.scope == 0 || r.Key == "" || timedByKey, nil
 }
 
 // isLegacy reports whether format 1 gave out an id.

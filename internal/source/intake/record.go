@@ -120,7 +120,7 @@ func (l Layout) equal(other Layout) bool {
 // isAt reports whether the source was last seen at a path, or at the same place relative to the
 // data directory.
 func (s *record) isAt(db *store.DB, path string) bool {
-	return s.path == path || s.relative == relativeTo(db, path) || s.relative == "" && s.path == platform.Resolve(path)
+	return s.path == path || s.relative == relativeTo(db, path) || (s.relative == "" && s.path == platform.Resolve(path))
 }
 
 // movedTo reports whether a file with the source's name is at path, and none where it was.
@@ -143,7 +143,7 @@ func (s *record) staysElsewhere(db *store.DB, path string) bool {
 		_, err := os.Stat(place)
 		return !os.IsNotExist(err)
 	}
-	return !s.isAt(db, path) && (taken(s.path) || s.relative != "" && taken(s.place(db)))
+	return !s.isAt(db, path) && (taken(s.path) || (s.relative != "" && taken(s.place(db))))
 }
 
 // relativeTo returns a file's path as seen from the data directory.

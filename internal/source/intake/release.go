@@ -102,7 +102,8 @@ func (in *Intake) dueRows(ctx context.Context) (list []heldRow, err error) {
 	}
 	var size int64
 	for i := range list {
-		if size += list[i].size; size > releaseBytes {
+		size += list[i].size
+		if size > releaseBytes {
 			return list[:i+1], err
 		}
 	}

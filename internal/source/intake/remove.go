@@ -76,7 +76,7 @@ func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) (list []P
 		}
 		w.next = number + 1
 		aggregate := hash64(aggregateType, aggregateID)
-		if _, behind := w.unfinished[aggregate]; parked || behind && aggregateID != "" {
+		if _, behind := w.unfinished[aggregate]; parked || (behind && aggregateID != "") {
 			w.unfinished[aggregate], w.waiting = struct{}{}, true
 			continue
 		}
@@ -115,7 +115,8 @@ func Trim(ctx context.Context, db *store.DB, k Known, source Source) (n int64, e
 			return n, fmt.Errorf("find finished rows: %w", err)
 		}
 		deleted, err := k.record.remove(ctx, db, source, rows)
-		if n += deleted; err != nil {
+		n += deleted
+		if err != nil {
 			return n, err
 		}
 	}
@@ -134,7 +135,8 @@ func (k Known) Remaining(ctx context.Context, db *store.DB) (unfinished, unoffer
 // Tidy deletes the finished rows now, and releases the source. It returns how many finished rows
 // stay although the operator has not asked for that, and why. Call it after Drain.
 func (in *Intake) Tidy(ctx context.Context) (kept int, why string, err error) {
-	if !in.begun || in.opts.Remove != nil && !*in.opts.Remove {
+	keepsRows := in.opts.Remove != nil && !*in.opts.Remove
+	if !in.begun || keepsRows {
 		return 0, "", nil
 	}
 	defer func() { err = errors.Join(err, in.source.Close()) }()
@@ -169,7 +171,8 @@ type removal struct {
 
 // count notes imported or deleted rows, and hurries the next pass once they are many.
 func (r *removal) count(rows int64) {
-	if r.rows += rows; r.rows >= worthAPass {
+	r.rows += rows
+	if r.rows >= worthAPass {
 		r.resetDelay()
 	}
 }
@@ -212,10 +215,9 @@ func (in *Intake) removeNext(ctx context.Context) error {
 	in.update(func(s *Status) {
 		s.Removed += deleted
 		switch {
-		case deleted > 0 || blocked == nil && r.sweep.done:
+		case deleted > 0, blocked == nil && r.sweep.done: // before the end of a pass, a later step may still be blocked
 			s.Stuck = nil
-		case blocked == nil: // a later step of the pass may still be blocked
-		default:
+		case blocked != nil:
 			since := cmp.Or(s.Stuck, &Stuck{Since: time.Now()}).Since
 			s.Stuck = &Stuck{Since: since, Rows: len(rows), Reason: blocked.Error(), Unshared: errors.Is(blocked, ErrUnshared)}
 		}
@@ -250,7 +252,8 @@ func (in *Intake) checkBacklog(ctx context.Context) error {
 		return err
 	}
 	in.removal.sweep.waiting = in.removal.sweep.waiting || waits
-	if in.update(func(s *Status) { s.Unprotected = waits }); waits {
+	in.update(func(s *Status) { s.Unprotected = waits })
+	if waits {
 		return nil
 	}
 	return in.change(ctx, func(tx *store.Tx, s *record) error {

@@ -56,9 +56,12 @@ func (in *Intake) observe(ctx context.Context, b Batch) error {
 	if !b.Modified.Equal(in.modified) || in.shared != b.Shared {
 		in.audit.wanted, in.removal.wanted = true, true
 	}
-	in.file, in.modified, in.shared = b.File, b.Modified, b.Shared
+	in.file = b.File
+	in.modified = b.Modified
+	in.shared = b.Shared
 	in.update(func(s *Status) {
-		if s.Last, s.Removes = b.Last, in.removes(); in.opts.Remove == nil {
+		s.Last, s.Removes = b.Last, in.removes()
+		if in.opts.Remove == nil {
 			s.Shared = b.Shared
 		}
 	})
@@ -82,13 +85,18 @@ func (in *Intake) change(ctx context.Context, do func(*store.Tx, *record) error)
 func (in *Intake) readAgain(ctx context.Context, last int64) error {
 	lost := in.record.cursor
 	err := in.change(ctx, func(tx *store.Tx, s *record) error {
-		s.cursor, s.skipThrough, s.legacyThrough = 0, 0, 0 // those numbers may now belong to new rows
+		// Those numbers may now belong to new rows.
+		s.cursor = 0
+		s.skipThrough = 0
+		s.legacyThrough = 0
 		return s.save(ctx, tx)
 	})
 	if err != nil {
 		return err
 	}
-	in.behind, in.rereadThrough, in.audit = true, last, pass{wanted: true}
+	in.behind = true
+	in.rereadThrough = last
+	in.audit = pass{wanted: true}
 	in.notice(Reread, in.record.whyReread(lost))
 	return nil
 }
@@ -131,7 +139,11 @@ func (in *Intake) transact(ctx context.Context, how arrival, do func(*importing)
 	for _, n := range t.notices {
 		in.notice(n.Kind, n.Text)
 	}
-	in.update(func(s *Status) { s.Taken, s.Known, s.Held = s.Taken+t.events, s.Known+t.known, t.held.rows })
+	in.update(func(s *Status) {
+		s.Taken += t.events
+		s.Known += t.known
+		s.Held = t.held.rows
+	})
 	return nil
 }
 
@@ -193,7 +205,7 @@ func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
 	switch {
 	case r.again:
 		t.note(Reused, "row %d has the event_id and the content of an earlier row but another created_at, so it became an event of its own, %s", r.Number, eventID)
-	case v.reused && r.Key != "" || eventID != id.String():
+	case v.reused && r.Key != "", eventID != id.String():
 		t.note(Reused, "row %d has the event_id of an earlier row but other content, so it became an event of its own, %s", r.Number, eventID)
 	case t.how == auditing:
 		t.note(Late, "row %d appeared or changed after later rows were imported, so its event %s is delivered after theirs", r.Number, eventID)

@@ -90,10 +90,12 @@ func (d *descent) visit(old *node, number uint32, span Span, depth int) (*node, 
 	if !ok || depth > maxDepth || p.hasRowid != (d.order.Collations == nil) {
 		return nil, unclear(number)
 	}
-	if n.sum = sumOf(data); p.last != 0 {
+	n.sum = sumOf(data)
+	if p.last != 0 {
 		return n, d.interior(n, old, p, span, depth)
 	}
-	if d.budget--; n.sum == old.sum && bounds == old.bounds && old.overflow == nil {
+	d.budget--
+	if n.sum == old.sum && bounds == old.bounds && old.overflow == nil {
 		n.excess = old.excess
 		return n, nil
 	}
@@ -124,7 +126,8 @@ func (d *descent) leaf(n, old *node, p page, span Span) error {
 	}
 	d.budget -= max(count, size/(2*rowBytes))
 	n.excess = p.spilled() - int64(2*size+count*rowBytes)
-	if d.excess += n.excess - old.excess; d.excess > maxExcess {
+	d.excess += n.excess - old.excess
+	if d.excess > maxExcess {
 		return ErrCostly
 	}
 	for i := 0; i < len(p.cells) && err == nil; i++ {
@@ -149,7 +152,8 @@ func (d *descent) watchOverflow(n *node, c cell, whole bool) (record []byte, err
 			return nil, err
 		}
 		n.overflow = append(n.overflow, watched{next, sumOf(data)})
-		if next = be.Uint32(data); whole {
+		next = be.Uint32(data)
+		if whole {
 			record = append(record, data[4:d.usable]...)
 		}
 	}
@@ -168,7 +172,8 @@ func (d *descent) interior(n, old *node, p page, span Span, depth int) error {
 	part := Span{After: span.After}
 	for i := range n.children {
 		number := p.last
-		if part.Through = span.Through; i < len(p.cells) {
+		part.Through = span.Through
+		if i < len(p.cells) {
 			bound, err := d.boundOf(n, p.cells[i])
 			if err != nil {
 				return err
@@ -182,7 +187,10 @@ func (d *descent) interior(n, old *node, p page, span Span, depth int) error {
 		if err != nil {
 			return err
 		}
-		n.children[i], n.wanted, n.excess, part.After = child, n.wanted || child.wanted, n.excess+child.excess, part.Through
+		n.children[i] = child
+		n.wanted = n.wanted || child.wanted
+		n.excess += child.excess
+		part.After = part.Through
 	}
 	return nil
 }

@@ -43,7 +43,8 @@ func (in *input) number(n int64) (v int64) {
 func (in *input) varint() (v int64) {
 	for range 8 {
 		c := in.number(1)
-		if v = v<<7 | c&127; c < 128 {
+		v = v<<7 | c&127
+		if c < 128 {
 			return v
 		}
 	}
@@ -70,11 +71,17 @@ type cell struct {
 // area is accounted for, because SQLite itself reads a damaged page as one with fewer rows.
 func parse(data []byte) (p page, ok bool) {
 	head := input{rest: data}
-	kind, free, count, content, used := head.number(1), head.number(2), head.number(2), head.number(2), head.number(1)
-	if kind != 2 && kind != 5 && kind != 10 && kind != 13 || 2*count > int64(len(data)) {
+	kind := head.number(1)
+	free := head.number(2)
+	count := head.number(2)
+	content := head.number(2)
+	used := head.number(1)
+	isTreePage := kind == 2 || kind == 5 || kind == 10 || kind == 13
+	if !isTreePage || 2*count > int64(len(data)) {
 		return p, false
 	}
-	if p.hasRowid = kind&1 != 0; kind&8 == 0 {
+	p.hasRowid = kind&1 != 0
+	if kind&8 == 0 {
 		if p.last = uint32(head.number(4)); p.last == 0 {
 			return p, false
 		}
@@ -86,7 +93,8 @@ func parse(data []byte) (p page, ok bool) {
 	for i := range p.cells {
 		at := head.number(2)
 		in := inputAt(data, int(at))
-		if p.cells[i] = p.cell(&in, int64(len(data))); in.short || at < content {
+		p.cells[i] = p.cell(&in, int64(len(data)))
+		if in.short || at < content {
 			return p, false
 		}
 		used += max(4, int64(len(data)-len(in.rest))-at)
@@ -94,22 +102,27 @@ func parse(data []byte) (p page, ok bool) {
 	for free != 0 {
 		in := inputAt(data, int(free))
 		next, size := in.number(2), in.number(2)
-		if in.short || next != 0 && next <= free {
+		leadsBack := next != 0 && next <= free
+		if in.short || leadsBack {
 			return p, false
 		}
-		free, used = next, used+size
+		free = next
+		used += size
 	}
 	return p, !head.short && content+used == int64(len(data))
 }
 
 func (p *page) cell(in *input, usable int64) (c cell) {
 	if p.last != 0 {
-		if c.child = uint32(in.number(4)); p.hasRowid {
+		c.child = uint32(in.number(4))
+		if p.hasRowid {
 			c.rowid = in.varint()
 			return c
 		}
 	}
-	size, most, least := in.varint(), (usable-12)*64/255-23, (usable-12)*32/255-23
+	size := in.varint()
+	most := (usable-12)*64/255 - 23
+	least := (usable-12)*32/255 - 23
 	if p.hasRowid {
 		c.rowid, most = in.varint(), usable-35
 	}
@@ -119,7 +132,8 @@ func (p *page) cell(in *input, usable int64) (c cell) {
 			local = least
 		}
 	}
-	if c.payload, c.spilled = in.take(local), size-local; c.spilled > 0 {
+	c.payload, c.spilled = in.take(local), size-local
+	if c.spilled > 0 {
 		c.overflow = uint32(in.number(4))
 	}
 	return c

@@ -20,7 +20,8 @@ type Changes struct {
 
 // Add includes later changes.
 func (c *Changes) Add(later Changes) {
-	if c.Gap = c.Gap || later.Gap; c.pages == nil {
+	c.Gap = c.Gap || later.Gap
+	if c.pages == nil {
 		c.pages = map[uint32]bool{}
 	}
 	maps.Copy(c.pages, later.pages)
@@ -73,7 +74,8 @@ func (l *Log) read(wal io.ReaderAt, file fs.FileInfo, index []byte) (Changes, er
 	} else {
 		old.frames = 0
 	}
-	if now.last = w.at(now.frames); w.suspect(old.frames, now.frames, salt) && w.err == nil {
+	now.last = w.at(now.frames)
+	if w.suspect(old.frames, now.frames, salt) && w.err == nil {
 		*l = now
 	} else {
 		w.found.Gap = true

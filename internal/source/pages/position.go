@@ -46,7 +46,8 @@ func (o Order) Append(b []byte, key []driver.Value) []byte {
 		switch v := v.(type) {
 		case int64:
 			rounded := float64(v)
-			if b = appendNumber(b, rounded); math.Abs(rounded) < 1<<53 {
+			b = appendNumber(b, rounded)
+			if math.Abs(rounded) < 1<<53 {
 				b = be.AppendUint16(b, 1<<15)
 			} else { // in halves, because the float may be 2^63
 				b = be.AppendUint16(b, uint16(1<<15+v-int64(rounded/2)-int64(rounded/2)))
@@ -88,7 +89,8 @@ func appendNumber(b []byte, v float64) []byte {
 // appendEscaped appends bytes with an end mark that sorts before any further byte.
 func appendEscaped(b, v []byte) []byte {
 	for _, c := range v {
-		if b = append(b, c); c == 0 {
+		b = append(b, c)
+		if c == 0 {
 			b = append(b, 0xff)
 		}
 	}

@@ -114,7 +114,8 @@ func (t *Tree) Sweep(file io.ReaderAt) {
 				differing[w.page] = true
 			}
 		}
-		t.queue, left = t.queue[n:], left-n*t.pageSize
+		t.queue = t.queue[n:]
+		left -= n * t.pageSize
 	}
 	if !t.Sweeping() {
 		t.queue = nil // frees its array

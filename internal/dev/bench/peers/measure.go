@@ -102,6 +102,7 @@ func (o options) latency(ctx context.Context, s system, r *result) error {
 	for i := range n {
 		_ = h.RecordValue(max(1, applied[i].Sub(committed[i]).Microseconds()))
 	}
-	r.p50, r.p99 = append(r.p50, quantile(h, 50)), append(r.p99, quantile(h, 99))
+	r.p50 = append(r.p50, quantile(h, 50))
+	r.p99 = append(r.p99, quantile(h, 99))
 	return nil
 }

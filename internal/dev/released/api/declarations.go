@@ -82,7 +82,7 @@ func file(path string, declared map[string]string) ([]byte, error) {
 				return m[2]
 			}
 			as := identifier(m[1])
-			for declared[as] != "" || paths[as] != "" && paths[as] != m[1] {
+			for declared[as] != "" || (paths[as] != "" && paths[as] != m[1]) {
 				as += "_"
 			}
 			if paths[as] == "" {
