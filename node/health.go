@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	"outlog/store"
@@ -67,7 +68,7 @@ func (n *Node) adviceDir() string {
 func inDir(list []Reason, dir string) []Reason {
 	list = slices.Clone(list)
 	for i := range list {
-		list[i].Advice = health.InDir(list[i].Advice, dir)
+		list[i].Advice = human.InDir(list[i].Advice, dir)
 	}
 	return list
 }

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -42,7 +42,7 @@ func (d Discarded) InFlightText() string {
 		names = append(names, fmt.Sprint(more, " more"))
 	}
 	return fmt.Sprintf("%s in flight and not given up: %s. Pause the target, and try again when its attempts have ended.",
-		health.Count(int64(len(d.InFlight)), "event was", "events were"), strings.Join(names, ", "))
+		human.Count(int64(len(d.InFlight)), "event was", "events were"), strings.Join(names, ", "))
 }
 
 // Attempted is an event that is being sent to a target.

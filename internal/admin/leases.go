@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -70,5 +70,5 @@ func (f *Fate) LeaseAdvice(eventID string) string {
 	if f.LeasedUntil == nil {
 		return ""
 	}
-	return fmt.Sprintf("; if that worker has died, `outlog retry %s --target %s` ends the lease", health.Word(eventID), health.Word(f.Name))
+	return fmt.Sprintf("; if that worker has died, `outlog retry %s --target %s` ends the lease", human.Word(eventID), human.Word(f.Name))
 }

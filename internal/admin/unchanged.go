@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -27,7 +27,7 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 		return "--all does not give up invalid rows; use --target " + parked.InvalidRows + " for those", nil
 	case len(found.events) > 0:
 		return fmt.Sprintf("no selected event is dead, but %s; add --failing to include them",
-			health.Count(int64(len(found.events)), "is failing", "are failing")), nil
+			human.Count(int64(len(found.events)), "is failing", "are failing")), nil
 	case s.Fingerprint != "":
 		return "no event with this error is dead or waiting for a retry; `outlog deliveries --group` shows the errors", nil
 	}

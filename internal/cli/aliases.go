@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 )
 
@@ -82,12 +83,12 @@ func printConsumers(w io.Writer, list []health.Consumer) error {
 	for _, c := range list {
 		skipped := make([]string, len(c.Skipped))
 		for i, r := range c.Skipped {
-			skipped[i] = strings.TrimSuffix(fmt.Sprintf("%d-%d:%s", r.After+1, r.Through, printable(r.Type)), ":")
+			skipped[i] = strings.TrimSuffix(fmt.Sprintf("%d-%d:%s", r.After+1, r.Through, human.Printable(r.Type)), ":")
 		}
 		if r := c.Recent; r != nil && r.Skipped > 0 {
 			skipped = append(skipped, fmt.Sprintf("%d of the latest %d by when", r.Skipped, r.Skipped+r.Delivered))
 		}
-		fmt.Fprintf(t, "%s\t%d\t%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%s\n", printable(c.Name), c.Position, c.LagEvents, oldestText(c.Backlog),
+		fmt.Fprintf(t, "%s\t%d\t%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%s\n", human.Printable(c.Name), c.Position, c.LagEvents, oldestText(c.Backlog),
 			c.State(), c.Dead, c.Retrying+c.Executing, c.Blocked, c.Delayed, c.OnDead, c.Generation, strings.Join(skipped, " "))
 	}
 	return t.Flush()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -122,8 +123,8 @@ func printDead(w io.Writer, letters []admin.DeadLetter) error {
 	t := newList(w)
 	fmt.Fprintln(t, "ID\tCONSUMER\tERROR\tSTATE\tPOSITION\tATTEMPTS\tWAITING\tFAILED\tTYPE\tVERSION\tAGGREGATE")
 	for _, d := range letters {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s/%s\n", printable(d.EventID), printable(d.Consumer), brief(w, d.Error),
-			map[bool]string{true: "retrying", false: "dead"}[d.Retrying], d.Position, d.Attempts, d.Waiting, failureTime(d.FailedAt), printable(d.Type), d.AggregateVersion, printable(d.AggregateType), printable(d.AggregateID))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s/%s\n", human.Printable(d.EventID), human.Printable(d.Consumer), brief(w, d.Error),
+			map[bool]string{true: "retrying", false: "dead"}[d.Retrying], d.Position, d.Attempts, d.Waiting, failureTime(d.FailedAt), human.Printable(d.Type), d.AggregateVersion, human.Printable(d.AggregateType), human.Printable(d.AggregateID))
 	}
 	return t.Flush()
 }
@@ -140,8 +141,8 @@ func printDeadGroups(w io.Writer, groups []admin.DeadGroup) error {
 	t := newList(w)
 	fmt.Fprintln(t, "FINGERPRINT\tCONSUMER\tCOUNT\tERROR\tFIRST\tLAST\tSAMPLE")
 	for _, g := range groups {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", printable(g.Fingerprint), printable(g.Consumer), g.Count, brief(w, g.SampleError),
-			failureTime(g.First), failureTime(g.Last), printable(g.SampleEventID))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Consumer), g.Count, brief(w, g.SampleError),
+			failureTime(g.First), failureTime(g.Last), human.Printable(g.SampleEventID))
 	}
 	return t.Flush()
 }
@@ -178,11 +179,11 @@ func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Confi
 
 func printRow(w io.Writer, h *intake.Held, service *runner.Config) error {
 	t := newTable(w)
-	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, printable(hideVariables(service, h.Source)), h.State)
-	fmt.Fprintf(t, "type\t%s\n", printable(h.Type))
-	fmt.Fprintf(t, "aggregate\t%s/%s\n", printable(h.AggregateType), printable(h.AggregateID))
-	fmt.Fprintf(t, "payload\t%s\n", printable(h.Payload))
-	fmt.Fprintf(t, "reason\t%s\n", printable(h.Reason))
+	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, human.Printable(hideVariables(service, h.Source)), h.State)
+	fmt.Fprintf(t, "type\t%s\n", human.Printable(h.Type))
+	fmt.Fprintf(t, "aggregate\t%s/%s\n", human.Printable(h.AggregateType), human.Printable(h.AggregateID))
+	fmt.Fprintf(t, "payload\t%s\n", human.Printable(h.Payload))
+	fmt.Fprintf(t, "reason\t%s\n", human.Printable(h.Reason))
 	fmt.Fprintf(t, "blocks\t%d later rows\n", h.Waiting)
 	return t.Flush()
 }
@@ -197,13 +198,13 @@ func printParked(w io.Writer, p *admin.Parked) error {
 }
 
 func printPlace(t io.Writer, p admin.Place) {
-	fmt.Fprintf(t, "\nconsumer\t%s: %s\n", printable(p.Consumer), cmp.Or(p.State, "not parked any more"))
+	fmt.Fprintf(t, "\nconsumer\t%s: %s\n", human.Printable(p.Consumer), cmp.Or(p.State, "not parked any more"))
 	for _, a := range p.History {
 		fmt.Fprintf(t, "%s\t%s\n", stamp(a.At), attemptText(&a))
 		printDetails(t, &a)
 	}
 	for _, b := range p.Blocked {
-		fmt.Fprintf(t, "waits\t%s at position %d, %s, version %d\n", printable(b.EventID), b.Position, printable(b.Type), b.AggregateVersion)
+		fmt.Fprintf(t, "waits\t%s at position %d, %s, version %d\n", human.Printable(b.EventID), b.Position, human.Printable(b.Type), b.AggregateVersion)
 	}
 	if more := p.Waiting - int64(len(p.Blocked)); more > 0 {
 		fmt.Fprintf(t, "waits\tand %d more\n", more)

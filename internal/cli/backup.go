@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/webhook"
 	runner "outlog/internal/service/run"
@@ -71,14 +72,14 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 	}
 	next, err := c.nextStep(ctx, db)
 	if err == nil {
-		_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %.1f s\n%s\n", c.To, bytesText(d.Bytes), d.LogID, d.Head, len(d.Checks), d.Seconds, next)
+		_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %s\n%s\n", c.To, human.Size(d.Bytes), d.LogID, d.Head, len(d.Checks), human.Duration(time.Duration(d.Seconds*float64(time.Second))), next)
 	}
 	return err
 }
 
 // nextStep says how to start from the copy of db.
 func (c *backupCmd) nextStep(ctx context.Context, db *store.DB) (string, error) {
-	to := shellWord(c.To)
+	to := human.Word(c.To)
 	next := "`outlog serve --dir " + to + "` starts from it"
 	other, err := program(ctx, db)
 	if err != nil {
@@ -87,9 +88,9 @@ func (c *backupCmd) nextStep(ctx context.Context, db *store.DB) (string, error) 
 	beside, err := hasMigrations(ctx, db, intake.Migrations)
 	switch {
 	case beside:
-		next = "to restore it, stop outlog and replace the directory " + shellWord(c.folder()) + " with a copy of it"
+		next = "to restore it, stop outlog and replace the directory " + human.Word(c.folder()) + " with a copy of it"
 	case other != "":
-		next = fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(c.To), printable(other))
+		next = fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(c.To), human.Printable(other))
 	}
 	if c.publishesOutside(ctx) {
 		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if both will run", to)
@@ -107,7 +108,7 @@ func (c *backupCmd) prepare(ctx context.Context, db *store.DB) error {
 		return err
 	}
 	if room, err := platform.SpaceOf(c.To); err == nil && room.Free < need {
-		return fmt.Errorf("%s has %s free, the backup needs %s", c.To, bytesText(room.Free), bytesText(need))
+		return fmt.Errorf("%s has %s free, the backup needs %s", c.To, human.Size(room.Free), human.Size(need))
 	}
 	return nil
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"outlog/internal/admin/console"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
@@ -65,9 +65,9 @@ func printCaptured(w io.Writer, tables []captured.Table, running bool, now time.
 	for _, table := range tables {
 		state, last := table.Label(running), "-"
 		if table.ScannedAt != nil {
-			last = ageText(max(0, now.Sub(*table.ScannedAt))) + " ago"
+			last = human.Duration(max(0, now.Sub(*table.ScannedAt))) + " ago"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n", printable(table.Name), state, health.Grouped(table.Rows), last, printable(table.Note()),
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n", human.Printable(table.Name), state, human.Number(table.Rows), last, human.Printable(table.Note()),
 			alarmIf(state == string(captured.NeedsAccept) || state == string(captured.Failing)))
 	}
 	return t.Flush()
@@ -100,7 +100,7 @@ func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Cont
 		return err
 	}
 	return c.write(out.Out, map[string]any{"table": t.Name, "rows": rows}, func(w io.Writer) error {
-		_, err := fmt.Fprintln(w, printable(text))
+		_, err := fmt.Fprintln(w, human.Printable(text))
 		return err
 	})
 }
@@ -121,7 +121,7 @@ type captureAcceptCmd struct {
 func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
 	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
 		n, err := captured.Accept(ctx, db, t.Name, captured.All, c.Reason)
-		return fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", health.Grouped(n), t.Name, whenSent(running)), n, err
+		return fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(n), t.Name, whenSent(running)), n, err
 	})
 }
 

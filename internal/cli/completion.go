@@ -13,7 +13,7 @@ import (
 	"github.com/willabides/kongplete"
 
 	"outlog/consumer"
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	"outlog/internal/service/settings"
 )
 
@@ -44,10 +44,10 @@ func (c *completionCmd) Run(out output) error {
 	if err != nil {
 		return err
 	}
-	once := health.UnixWord(program)
+	once := human.UnixWord(program)
 	script := map[string]string{
-		"bash": fmt.Sprintf(bashCompletion, health.UnixWord(once)),
-		"zsh":  fmt.Sprintf(zshCompletion, health.UnixWord(once)),
+		"bash": fmt.Sprintf(bashCompletion, human.UnixWord(once)),
+		"zsh":  fmt.Sprintf(zshCompletion, human.UnixWord(once)),
 		"fish": fmt.Sprintf(fishCompletion, once),
 	}[c.Shell]
 	_, err = io.WriteString(out.Out, script)

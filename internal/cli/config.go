@@ -5,6 +5,7 @@ import (
 	"io"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/service/settings"
 )
 
@@ -31,7 +32,7 @@ func (c *configCmd) Run(out output) error {
 		return err
 	}
 	if err != nil { // doctor sends people here to find the source of an invalid value
-		fmt.Fprintf(out.Err, "outlog: warning: %s\n", printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
+		fmt.Fprintf(out.Err, "outlog: warning: %s\n", human.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	list := config.Settings()
 	if c.JSON {

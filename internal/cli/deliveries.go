@@ -11,9 +11,9 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -73,7 +73,7 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 	}
 	filter := delivery.Filter{Type: c.Type, Since: time.Time(c.Since), Until: time.Time(c.Until), LowestStatus: c.Status.lowest, HighestStatus: c.Status.highest}
 	if rows, err := admin.InvalidRows(ctx, db); err == nil && len(rows) > 0 {
-		defer out.note(c.Dir, health.Count(int64(len(rows)), "row", "rows")+" of the application cannot become events; `outlog intake list` says why")
+		defer out.note(c.Dir, human.Count(int64(len(rows)), "row", "rows")+" of the application cannot become events; `outlog intake list` says why")
 	}
 	if c.Group {
 		return c.showGroups(ctx, db, out, admin.Selector{Consumer: target, States: c.failedStates(), Filter: &filter})
@@ -127,11 +127,11 @@ func printDeliveries(w io.Writer, list []deliveryDocument) error {
 		if d.NextAttempt != nil {
 			next = "due"
 			if time.Until(*d.NextAttempt) > 0 {
-				next = "in " + ageText(time.Until(*d.NextAttempt))
+				next = "in " + human.Duration(time.Until(*d.NextAttempt))
 			}
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s/%s\t%s\t%d\t%s\t%s\n", printable(d.EventID), printable(d.Target), d.State,
-			printable(d.AggregateType), printable(d.AggregateID), printable(d.Type), d.Attempts, next, brief(w, responseLine(d.Status, d.Response)))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s/%s\t%s\t%d\t%s\t%s\n", human.Printable(d.EventID), human.Printable(d.Target), d.State,
+			human.Printable(d.AggregateType), human.Printable(d.AggregateID), human.Printable(d.Type), d.Attempts, next, brief(w, responseLine(d.Status, d.Response)))
 	}
 	return t.Flush()
 }
@@ -181,7 +181,7 @@ func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, out output
 		t := newList(w)
 		fmt.Fprintln(t, "FINGERPRINT\tTARGET\tCOUNT\tLATEST EVENT\tRESPONSE")
 		for _, g := range list {
-			fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", printable(g.Fingerprint), printable(g.Target), g.Count, printable(g.EventID), brief(w, responseLine(0, g.Response)))
+			fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Target), g.Count, human.Printable(g.EventID), brief(w, responseLine(0, g.Response)))
 		}
 		return t.Flush()
 	})
@@ -206,7 +206,7 @@ func storedName(ctx context.Context, db *store.DB, name string) (string, error) 
 const briefError = 60
 
 func brief(w io.Writer, text string) string {
-	text = printable(text)
+	text = human.Printable(text)
 	if r := []rune(text); terminal.NewScreen(w) != nil && len(r) > briefError {
 		return string(r[:briefError-1]) + "…"
 	}

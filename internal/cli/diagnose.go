@@ -9,6 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
@@ -84,7 +85,7 @@ func diagnose(s statusDocument, f admin.Forecast, program string) []health.Reaso
 		if s.Run {
 			advice = "start it again with outlog run, or with `" + platform.BySystem("systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog") + "`"
 		} else if program != "" {
-			advice = "start " + printable(program)
+			advice = "start " + human.Printable(program)
 		}
 		add(health.Stopped, health.Warning, advice, "outlog is not running, so nothing is delivered; stored events are safe")
 	case s.Owner.Address == "":
@@ -106,7 +107,7 @@ func abandoned(consumers []health.Consumer) (list []health.Reason) {
 		if !c.Running && c.LagEvents > 0 {
 			list = append(list, health.Reason{Component: health.Component(c.Name), Symptom: health.Pruning, Severity: health.Warning,
 				Detail: fmt.Sprintf("the running program does not have it, and events after position %d are kept for it", c.Position),
-				Advice: "`outlog targets remove " + shellWord(c.Name) + "`, unless a program will have it again"})
+				Advice: "`outlog targets remove " + human.Word(c.Name) + "`, unless a program will have it again"})
 		}
 	}
 	return list
@@ -118,13 +119,13 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 		list = append(list, health.Reason{Component: "disk", Symptom: symptom, Severity: severity, Detail: detail, Advice: advice})
 	}
 	if d.Bytes.WAL > largeWAL {
-		detail := "the write-ahead log has " + bytesText(d.Bytes.WAL)
+		detail := "the write-ahead log has " + human.Size(d.Bytes.WAL)
 		if r := d.WAL.Oldest; r != nil {
 			detail += ", kept for a read since " + second(r.Since) + ": " + r.Query
 		}
-		add(health.WAL, health.Warning, detail, health.OpenedBy+" shows the programs that have "+shellWord(dataDir{d.Dir}.database())+" open")
+		add(health.WAL, health.Warning, detail, health.OpenedBy+" shows the programs that have "+human.Word(dataDir{d.Dir}.database())+" open")
 	}
-	room := fmt.Sprintf("%s free; %s", bytesText(d.Bytes.Free), forecastText(f))
+	room := fmt.Sprintf("%s free; %s", human.Size(d.Bytes.Free), forecastText(f))
 	switch {
 	case f.Full > 0 && f.Full < fullSoon:
 		add(health.Filling, health.Problem, room, "`outlog prune --help` shows how to remove old events")
@@ -132,7 +133,7 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 		add(health.Filling, health.Warning, room, "set retention and forget; see docs/reference/retention.md")
 	}
 	if bad := (dataDir{d.Dir}).stream() + ".bad"; d.Bytes.Quarantine > 0 {
-		add(health.Quarantine, health.Warning, bytesText(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+shellWord(bad)+"` after you have examined it")
+		add(health.Quarantine, health.Warning, human.Size(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.Word(bad)+"` after you have examined it")
 	}
 	return list
 }

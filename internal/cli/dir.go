@@ -15,6 +15,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
@@ -94,7 +95,7 @@ func noteOtherLogs(command *kong.Context, w io.Writer) {
 		return
 	}
 	if others := logsHere(); len(others) > 0 {
-		fmt.Fprintf(w, "outlog: using %s; --dir names another log, such as %s\n", usualDir, printable(strings.Join(others, " or ")))
+		fmt.Fprintf(w, "outlog: using %s; --dir names another log, such as %s\n", usualDir, human.Printable(strings.Join(others, " or ")))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/store"
 )
 
@@ -44,7 +45,7 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 		return err
 	}
 	if len(d.InFlight) > 0 {
-		fmt.Fprintln(out.Err, "outlog:", printable(d.InFlightText()))
+		fmt.Fprintln(out.Err, "outlog:", human.Printable(d.InFlightText()))
 	}
 	return c.say(out.Out, d, "%d discarded\n", d.Count)
 }

@@ -15,6 +15,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/retention"
@@ -180,7 +181,7 @@ func unofferedRows(ctx context.Context, db *store.DB) (list []health.Reason, err
 		var n int64
 		if _, n, err = files[i].Remaining(ctx, db); n > 0 && !files[i].Keep {
 			list = append(list, health.Reason{Component: "source " + files[i].Path, Symptom: health.Kept, Severity: health.Warning,
-				Detail: health.Count(n, "row stays", "rows stay") + ", because no target was offered the events",
+				Detail: human.Count(n, "row stays", "rows stay") + ", because no target was offered the events",
 				Advice: "a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"})
 		}
 	}
@@ -226,7 +227,7 @@ func (c *doctorCmd) checkClock(ctx context.Context, db *store.DB) (*health.Reaso
 		return nil, err
 	}
 	return &health.Reason{Component: "clock", Symptom: health.Clock, Severity: health.Warning,
-		Detail: fmt.Sprintf("the last event was committed %s in the future", ageText(time.Duration(ahead)*time.Microsecond)), Advice: platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`") + " shows whether the clock is synchronised"}, nil
+		Detail: fmt.Sprintf("the last event was committed %s in the future", human.Duration(time.Duration(ahead)*time.Microsecond)), Advice: platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`") + " shows whether the clock is synchronised"}, nil
 }
 
 // checkModes reports a directory that other users may enter.
@@ -237,7 +238,7 @@ func (c *doctorCmd) checkModes(context.Context, *store.DB) (*health.Reason, erro
 		return nil, err
 	}
 	return &health.Reason{Component: "directory", Symptom: health.Modes, Severity: health.Warning,
-		Detail: fmt.Sprintf("%s has mode %#o", dir, info.Mode().Perm()), Advice: "`chmod 700 " + shellWord(dir) + "`"}, nil
+		Detail: fmt.Sprintf("%s has mode %#o", dir, info.Mode().Perm()), Advice: "`chmod 700 " + human.Word(dir) + "`"}, nil
 }
 
 func (d *doctorDocument) print(w io.Writer, isRun bool) error {
@@ -254,7 +255,7 @@ func (d *doctorDocument) print(w io.Writer, isRun bool) error {
 		if isRun {
 			text = admin.ByName(f.Component, text)
 		}
-		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", label(f), printable(text), f.Advice, f.Symptom)
+		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", label(f), human.Printable(text), f.Advice, f.Symptom)
 	}
 	if len(d.Findings) == 0 {
 		fmt.Fprint(t, "\nhealthy\tnothing to do\n")
@@ -263,7 +264,7 @@ func (d *doctorDocument) print(w io.Writer, isRun bool) error {
 }
 
 func forecastText(f admin.Forecast) string {
-	rate, full := bytesText(f.BytesPerHour), "the disk is full"
+	rate, full := human.Size(f.BytesPerHour), "the disk is full"
 	if f.MaxDisk {
 		full = "max_disk is reached"
 	}
@@ -271,9 +272,9 @@ func forecastText(f admin.Forecast) string {
 	case f.Estimate > 0 && f.Estimate < time.Second:
 		return full
 	case f.Full > 0:
-		return fmt.Sprintf("at %s/h %s in %s", rate, full, ageText(f.Full))
+		return fmt.Sprintf("at %s/h %s in %s", rate, full, human.Duration(f.Full))
 	case f.Estimate > 0:
-		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short time lasts", rate, full, ageText(f.Estimate))
+		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short time lasts", rate, full, human.Duration(f.Estimate))
 	case f.BytesPerHour == 0:
 		return "too few recent events to predict when it will be full"
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/deliver/document"
@@ -188,9 +189,9 @@ func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
 	return func(r *outbox.Record) error {
 		payload := ""
 		if c.Payload {
-			payload = printable(string(r.Payload))
+			payload = human.Printable(string(r.Payload))
 		}
-		return line(r.Position, second(r.CreatedAt), printable(r.Type), r.AggregateVersion,
-			printable(r.AggregateType)+"/"+printable(r.AggregateID), printable(r.EventID), payload)
+		return line(r.Position, second(r.CreatedAt), human.Printable(r.Type), r.AggregateVersion,
+			human.Printable(r.AggregateType)+"/"+human.Printable(r.AggregateID), human.Printable(r.EventID), payload)
 	}
 }

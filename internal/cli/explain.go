@@ -13,6 +13,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
@@ -44,7 +45,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		return errors.New(held)
 	}
 	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, db.Reader(), c.What) == nil {
-		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", printable(c.What), shellWord(c.What))
+		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", human.Printable(c.What), human.Word(c.What))
 	}
 	if held != "" {
 		fmt.Fprintln(out.Err, "outlog:", inDir(held, c.Dir))
@@ -74,7 +75,7 @@ func rest(list []admin.Explanation) (commands []string) {
 		aggregate := x.AggregateType + "/" + x.AggregateID
 		shown[aggregate]++
 		if shown[aggregate] == admin.MaxEvents {
-			commands = append(commands, fmt.Sprintf("`outlog events --aggregate %s --after %d` lists them", shellWord(aggregate), x.Position))
+			commands = append(commands, fmt.Sprintf("`outlog events --aggregate %s --after %d` lists them", human.Word(aggregate), x.Position))
 		}
 	}
 	return commands
@@ -87,7 +88,7 @@ func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.
 	if !found {
 		return "", err
 	}
-	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", h.Number, printable(hideVariables(service, h.Source)), h.State, printable(h.Reason)), err
+	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", h.Number, human.Printable(hideVariables(service, h.Source)), h.State, human.Printable(h.Reason)), err
 }
 
 // noteOtherPosition points out that a number was read as an aggregate id, if a
@@ -102,7 +103,7 @@ func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list [
 		return nil
 	}
 	if err == nil {
-		_, err = fmt.Fprintln(w, inDir(fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, shellWord(r.EventID)), c.Dir))
+		_, err = fmt.Fprintln(w, inDir(fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, human.Word(r.EventID)), c.Dir))
 	}
 	return err
 }
@@ -127,7 +128,7 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 		fmt.Fprintf(t, "trace\t%s\n", x.TraceID)
 	}
 	if from, ok := headquarters.OriginOf(x.Headers); ok {
-		fmt.Fprintf(t, "from\t%s, its position %s\n", printable(from.Site), printable(from.Position))
+		fmt.Fprintf(t, "from\t%s, its position %s\n", human.Printable(from.Site), human.Printable(from.Position))
 	}
 	printLinks(t, "caused by", x.Causes)
 	switch began, own := x.Began(); {
@@ -215,7 +216,7 @@ func waitText(id string, c *admin.Fate, run bool, limit string) string {
 	case c.Interrupted:
 		return "waiting: " + c.Describe()
 	case planned && c.Paused:
-		return fmt.Sprintf("waiting, because %s is paused; `outlog resume %s` continues", c.Name, shellWord(c.Name))
+		return fmt.Sprintf("waiting, because %s is paused; `outlog resume %s` continues", c.Name, human.Word(c.Name))
 	case planned && c.Failing && p.NextAttemptAt.Before(time.Now()):
 		return "failing, and its retry is due; " + cmp.Or(limit, "`outlog status` shows whether deliveries are stopped or stalled")
 	case limit != "":
@@ -236,7 +237,7 @@ func waitText(id string, c *admin.Fate, run bool, limit string) string {
 func later(x *admin.Explanation, at time.Time) string {
 	began, _ := x.Began()
 	if d := at.Sub(began); d >= 0 {
-		return fmt.Sprintf(", %s later", ageText(d))
+		return fmt.Sprintf(", %s later", human.Duration(d))
 	}
 	return ""
 }
@@ -246,7 +247,7 @@ func printFate(t io.Writer, id, name, fate string, parked *consumer.Parked, trou
 	if parked != nil {
 		fate = inDir(parkedText(id, name, parked, trouble), dir)
 	}
-	fmt.Fprintf(t, "%s\t%s\n", printable(name), printable(fate))
+	fmt.Fprintf(t, "%s\t%s\n", human.Printable(name), human.Printable(fate))
 	for _, a := range trouble.History {
 		a.Outcome = todaysWord(a.Outcome)
 		fmt.Fprintf(t, "\t  %s %s\n", stamp(a.At), attemptText(&a))
@@ -265,7 +266,7 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 	case p.State == "running":
 		return "running: an attempt has begun or is about to, and has no result yet"
 	case p.State == "dead":
-		here := shellWord(id) + " --target " + shellWord(place) // elsewhere it may be dead for another reason
+		here := human.Word(id) + " --target " + human.Word(place) // elsewhere it may be dead for another reason
 		return fmt.Sprintf("dead at attempt %d; `outlog retry %s` tries again, `outlog discard %s --reason TEXT` gives it up", p.Attempts, here, here)
 	case p.State == "delayed" && p.LastError == outbox.WaitsForTime && p.NextAttemptAt != nil:
 		return fmt.Sprintf("%s, %s; %s", p.LastError, stamp(*p.NextAttemptAt), delayedAdvice(id, place))
@@ -275,7 +276,7 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 		return strings.TrimSuffix(fmt.Sprintf("waiting, next attempt %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError)), ": ")
 	case p.NextAttemptAt != nil:
 		return fmt.Sprintf("%s after attempt %d, next one %s; `outlog retry %s --target %s` sends it now",
-			p.State, p.Attempts, stamp(*p.NextAttemptAt), shellWord(id), shellWord(place))
+			p.State, p.Attempts, stamp(*p.NextAttemptAt), human.Word(id), human.Word(place))
 	default:
 		return p.State + ": " + retry.FirstLine(p.LastError)
 	}
@@ -283,12 +284,12 @@ func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) st
 
 // delayedAdvice names the commands that end the wait of a delayed event.
 func delayedAdvice(id, place string) string {
-	here := shellWord(id) + " --target " + shellWord(place)
+	here := human.Word(id) + " --target " + human.Word(place)
 	return fmt.Sprintf("`outlog retry %s` sends it now, `outlog discard %s --reason TEXT` cancels it", here, here)
 }
 
 func printLinks(t io.Writer, what string, links []admin.Link) {
 	for _, l := range links {
-		fmt.Fprintf(t, "%s\t%s %s of %s/%s\n", what, printable(l.EventID), printable(l.Type), printable(l.AggregateType), printable(l.AggregateID))
+		fmt.Fprintf(t, "%s\t%s %s of %s/%s\n", what, human.Printable(l.EventID), human.Printable(l.Type), human.Printable(l.AggregateType), human.Printable(l.AggregateID))
 	}
 }

@@ -10,34 +10,35 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/deliver/document"
 	"outlog/internal/engine/parked"
 )
 
 func printEvent(t io.Writer, e *document.Event) {
-	fmt.Fprintf(t, "event\t%s at position %d\n", printable(e.EventID), e.Position)
-	fmt.Fprintf(t, "type\t%s, schema version %d\n", printable(e.Type), e.SchemaVersion)
-	fmt.Fprintf(t, "aggregate\t%s/%s at version %d\n", printable(e.AggregateType), printable(e.AggregateID), e.AggregateVersion)
+	fmt.Fprintf(t, "event\t%s at position %d\n", human.Printable(e.EventID), e.Position)
+	fmt.Fprintf(t, "type\t%s, schema version %d\n", human.Printable(e.Type), e.SchemaVersion)
+	fmt.Fprintf(t, "aggregate\t%s/%s at version %d\n", human.Printable(e.AggregateType), human.Printable(e.AggregateID), e.AggregateVersion)
 	for _, name := range slices.Sorted(maps.Keys(e.Headers)) {
-		fmt.Fprintf(t, "header\t%s: %s\n", printable(name), printable(e.Headers[name]))
+		fmt.Fprintf(t, "header\t%s: %s\n", human.Printable(name), human.Printable(e.Headers[name]))
 	}
 	fmt.Fprintf(t, "payload\t%s\n", payloadText(&e.Body))
 }
 
 func payloadText(b *document.Body) string {
-	return printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64)))) // the second is not JSON: often that is why the event is dead
+	return human.Printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64)))) // the second is not JSON: often that is why the event is dead
 }
 
 // printDetails prints where an attempt went, the corrected payload of a retry, and the stack of a panic.
 func printDetails(t io.Writer, a *admin.Attempt) {
 	if a.Request != "" {
-		fmt.Fprintf(t, "\t    %s\n", printable(a.Request))
+		fmt.Fprintf(t, "\t    %s\n", human.Printable(a.Request))
 	}
 	if a.Corrected != nil {
 		fmt.Fprintf(t, "\t  with the corrected payload %s\n", payloadText(a.Corrected))
 	}
 	for line := range strings.Lines(a.Stack) {
-		fmt.Fprintf(t, "\t    %s\n", printable(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    ")))
+		fmt.Fprintf(t, "\t    %s\n", human.Printable(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    ")))
 	}
 }
 
@@ -53,10 +54,10 @@ func attemptText(a *admin.Attempt) string {
 		text = a.Outcome
 	}
 	if a.Milliseconds > 0 {
-		text += " after " + ageText(time.Duration(a.Milliseconds*float64(time.Millisecond)))
+		text += " after " + human.Duration(time.Duration(a.Milliseconds*float64(time.Millisecond)))
 	}
 	if a.User != "" {
-		text += " by " + printable(a.User)
+		text += " by " + human.Printable(a.User)
 	}
-	return strings.TrimSuffix(text+": "+printable(admin.WithStatus(a.Status, said)), ": ")
+	return strings.TrimSuffix(text+": "+human.Printable(admin.WithStatus(a.Status, said)), ": ")
 }

@@ -110,7 +110,7 @@ func TestBackupNeedsRoom(t *testing.T) {
 	mountSmall(t, to, "size=32k")
 	var said bytes.Buffer
 	require.Equal(t, exitFailed, run(t.Context(), []string{"backup", to, "--dir", dir}, output{t.Output(), &said}))
-	require.Regexp(t, `small has 32\.0 KiB free, the backup needs \d+\.\d KiB`, said.String())
+	require.Regexp(t, `small has 32\.0 KiB free, the backup needs \d+ KiB`, said.String())
 	left, err := os.ReadDir(to)
 	require.NoError(t, err)
 	require.Empty(t, left)

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/fleet/headquarters"
@@ -59,7 +60,7 @@ func (c *sitesListCmd) Run(ctx context.Context, out output) error {
 		gap := "\n"
 		for _, s := range sites {
 			for _, note := range s.Notes() {
-				fmt.Fprintf(w, "%s%s: %s\n", gap, s.Name, printable(note))
+				fmt.Fprintf(w, "%s%s: %s\n", gap, s.Name, human.Printable(note))
 				gap = ""
 			}
 		}
@@ -99,10 +100,10 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 			fmt.Fprintf(w, "its token is %s\n", s.Token)
 		}
 		if s.URL != "" {
-			fmt.Fprintf(w, "its address is %s\n", printable(s.URL))
+			fmt.Fprintf(w, "its address is %s\n", human.Printable(s.URL))
 		}
 		for _, note := range s.Notes() {
-			fmt.Fprintln(w, printable(note))
+			fmt.Fprintln(w, human.Printable(note))
 		}
 		for i := range s.Logs {
 			if err := printSiteLog(w, &s.Logs[i], len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Parted && l.LogID == s.Logs[i].LogID })); err != nil {
@@ -116,7 +117,7 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 // printSiteLog prints one log of a site. diverged says that it and a copy of it have different
 // events; headquarters cannot tell which of the two is the original.
 func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
-	fmt.Fprintf(w, "\nlog %s of %s\n", printable(l.Name), printable(l.Host))
+	fmt.Fprintf(w, "\nlog %s of %s\n", human.Printable(l.Name), human.Printable(l.Host))
 	t := newTable(w)
 	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%d events, up to position %d, %d unsent\n", second(l.BeganAt), second(l.LastSeen), l.Events, l.Position, l.LagEvents)
 	if diverged {
@@ -129,7 +130,7 @@ func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
 		fmt.Fprintf(t, "  missing\tup to %d events, which no running node has\n", l.MissingEvents)
 	}
 	if l.RefusedID != "" {
-		fmt.Fprintf(t, "  refused\t%s: %s\n\tat the site, the command explain shows its attempts\n", printable(l.RefusedID), printable(l.Refused))
+		fmt.Fprintf(t, "  refused\t%s: %s\n\tat the site, the command explain shows its attempts\n", human.Printable(l.RefusedID), human.Printable(l.Refused))
 	}
 	if l.Renamed > 0 {
 		fmt.Fprintf(t, "  new ids\t%d events; their header %s has the id that the site gave them\n", l.Renamed, headquarters.IDHeader)
@@ -184,7 +185,7 @@ func (c *sitesSplitCmd) Run(ctx context.Context, out output) error {
 	defer db.Close()
 	err = headquarters.Split(ctx, db, c.Name, c.Log, c.As)
 	if errors.Is(err, headquarters.ErrUnknown) {
-		err = fmt.Errorf("%w; `outlog sites show %s` lists the logs", err, shellWord(c.Name))
+		err = fmt.Errorf("%w; `outlog sites show %s` lists the logs", err, human.Word(c.Name))
 	}
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"outlog/broker"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	"outlog/internal/service"
@@ -42,7 +43,7 @@ func errorLine(ctx context.Context, err error) string {
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return "interrupted"
 	}
-	line := printable(fleet.HideTokens(strings.ReplaceAll(err.Error(), "\n", "; ")))
+	line := human.Printable(fleet.HideTokens(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	for _, h := range hints {
 		if h.fits(err) {
 			return fmt.Sprintf("%s; %s", line, h.hint)
@@ -54,13 +55,13 @@ func errorLine(ctx context.Context, err error) string {
 	return line
 }
 
-// inDir is health.InDir for a directory that has to be named on the command line. For
+// inDir is human.InDir for a directory that has to be named on the command line. For
 // `outlog run`, dir is "" when it follows from the application's file.
 func inDir(text, dir string) string {
 	if dir == "" || dir == defaultDir() {
 		return text
 	}
-	return health.InDir(text, dir)
+	return human.InDir(text, dir)
 }
 
 // usageHints give the next step for command lines that similar programs accept.

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 )
 
@@ -53,7 +54,7 @@ func printHistory(w io.Writer, list []health.Happening) error {
 		if h.Events > 0 {
 			h.What += fmt.Sprint(" ", h.Events)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.What, cmp.Or(printable(h.Consumer), "-"), cmp.Or(printable(h.User), "-"), cmp.Or(brief(w, h.Detail), "-"), cmp.Or(printable(h.EventID), "-"))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.What, cmp.Or(human.Printable(h.Consumer), "-"), cmp.Or(human.Printable(h.User), "-"), cmp.Or(brief(w, h.Detail), "-"), cmp.Or(human.Printable(h.EventID), "-"))
 	}
 	return t.Flush()
 }

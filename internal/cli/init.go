@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -46,7 +47,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 		case err != nil:
 			return err
 		case ready:
-			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n", c.DB, shellWord(c.DB))
+			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n", c.DB, human.Word(c.DB))
 			return nil
 		}
 	}
@@ -55,7 +56,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if advice != "" {
-		fmt.Fprintln(out.Err, printable(advice))
+		fmt.Fprintln(out.Err, human.Printable(advice))
 		if c.For == "sql" {
 			text = strings.ReplaceAll(text, " outbox (", " "+otherTable+" (")
 		}

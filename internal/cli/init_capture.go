@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
 )
@@ -47,10 +47,10 @@ func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 func writeCandidate(b *strings.Builder, t capture.Candidate) {
 	name := yamlText(t.Name)
 	if t.Problem != "" {
-		fmt.Fprintf(b, "  # %s cannot be captured: it %s\n", name, printable(t.Problem))
+		fmt.Fprintf(b, "  # %s cannot be captured: it %s\n", name, human.Printable(t.Problem))
 		return
 	}
-	off, note := "# ", health.Grouped(t.Rows)+map[bool]string{true: " row", false: " rows"}[t.Rows == 1]
+	off, note := "# ", human.Number(t.Rows)+map[bool]string{true: " row", false: " rows"}[t.Rows == 1]
 	secret := func(column string) bool { return slices.Contains(t.Secret, column) }
 	switch {
 	case slices.ContainsFunc(t.Key, secret):

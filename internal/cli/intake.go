@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 
+	"outlog/internal/base/human"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -42,7 +43,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 		t := newTable(w)
 		for _, h := range held {
 			fmt.Fprintf(t, "%s\t%s\t%s/%s\trow %d of %s\t%d waiting\t%s\n", h.EventID, h.State,
-				printable(h.AggregateType), printable(h.AggregateID), h.Number, printable(hideVariables(service, h.Source)), h.Waiting, printable(h.Reason))
+				human.Printable(h.AggregateType), human.Printable(h.AggregateID), h.Number, human.Printable(hideVariables(service, h.Source)), h.Waiting, human.Printable(h.Reason))
 		}
 		return t.Flush()
 	})

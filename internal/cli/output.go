@@ -13,7 +13,6 @@ import (
 	"github.com/alecthomas/kong"
 
 	"outlog/internal/cli/terminal"
-	"outlog/internal/engine/health"
 )
 
 // jsonFlag is the flag of all commands that can print JSON.
@@ -78,8 +77,6 @@ var (
 	newBytes    = terminal.NewBytes
 	newSpinner  = terminal.NewSpinner
 	isTerminal  = terminal.Is
-	printable   = health.Printable
-	shellWord   = health.Word
 )
 
 // stamp writes a time as people read it.
@@ -88,44 +85,12 @@ func stamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z
 // second is stamp without fractions, for lists.
 func second(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// ageText writes a duration as people read it.
-func ageText(d time.Duration) string {
-	switch {
-	case d < time.Second:
-		return fmt.Sprintf("%d ms", d.Milliseconds())
-	case d < 2*time.Minute:
-		return fmt.Sprintf("%.1f s", d.Seconds())
-	case d < 2*time.Hour:
-		return fmt.Sprintf("%d min", int(d.Minutes()))
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%d h", int(d.Hours()))
-	default:
-		return fmt.Sprintf("%d d", int(d.Hours()/24))
-	}
-}
-
 // rateText writes a number per second as people read it.
 func rateText(rate float64) string {
 	if rate < 10 {
 		return strconv.FormatFloat(rate, 'f', 2, 64)
 	}
 	return strconv.FormatFloat(rate, 'f', 0, 64)
-}
-
-// bytesText writes a size as people read it.
-func bytesText(n int64) string {
-	switch {
-	case n < 0:
-		return "unknown"
-	case n < 1<<10:
-		return fmt.Sprintf("%d B", n)
-	case n < 1<<20:
-		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
-	case n < 1<<30:
-		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
-	default:
-		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
-	}
 }
 
 // show is jsonFlag.write for a list: each document is a line of JSON.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"outlog/internal/admin"
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 )
 
 type pauseCmd struct {
@@ -52,11 +52,11 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if dead, err := admin.ListDead(ctx, db, c.Name, 1); err == nil && len(dead) > 0 {
-		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", printable(c.Name), shellWord(c.Name)))
+		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", human.Printable(c.Name), human.Word(c.Name)))
 	}
 	what := map[bool]string{true: "resumed", false: "was not paused"}[changed]
 	if retried > 0 {
-		what += "; " + health.Count(int64(retried), "event is", "events are") + " retried now"
+		what += "; " + human.Count(int64(retried), "event is", "events are") + " retried now"
 	} else if !changed {
 		what += ", and no event is waiting for a retry"
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	"outlog/internal/service/settings"
@@ -49,7 +50,7 @@ func diagnosePlaces(list []place) (found []health.Reason) {
 		if p.Refused != "" {
 			found = append(found, health.Reason{Component: "directory", Symptom: health.ReadOnly, Severity: health.Problem, Detail: p.Refused,
 				Advice: fmt.Sprintf(platform.BySystem("`ls -ld %s` shows whose it is, `findmnt -T %[1]s` how it is mounted",
-					"`ls -ld %s` shows whose it is, `mount` how it is mounted", "`icacls %s` shows who may use it"), shellWord(p.Dir))})
+					"`ls -ld %s` shows whose it is, `mount` how it is mounted", "`icacls %s` shows who may use it"), human.Word(p.Dir))})
 		}
 		if p.Memory {
 			found = append(found, health.Reason{Component: "directory", Symptom: health.Memory, Severity: health.Warning, Detail: p.Dir + " is on " + p.Name,

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/retention"
@@ -132,7 +133,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 	if r.DryRun {
 		what = "would be pruned"
 	}
-	fmt.Fprintf(t, "%s\t%d events through position %d, %s of payloads and headers\n", what, r.Events, r.Through, bytesText(r.Bytes))
+	fmt.Fprintf(t, "%s\t%d events through position %d, %s of payloads and headers\n", what, r.Events, r.Through, human.Size(r.Bytes))
 	for _, f := range r.Files {
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
@@ -161,18 +162,18 @@ func heldText(h outbox.Holder, s admin.Status, dir string, app *service.Plugin) 
 	}
 	switch c := s.Consumers[i]; {
 	case c.Paused:
-		text += "; it is paused until `outlog resume " + shellWord(h.Name) + "`"
+		text += "; it is paused until `outlog resume " + human.Word(h.Name) + "`"
 	case !c.Running && s.Run:
-		text += "; start `outlog run`, or use `outlog targets remove " + shellWord(h.Name) + "` if it is no longer in the configuration"
+		text += "; start `outlog run`, or use `outlog targets remove " + human.Word(h.Name) + "` if it is no longer in the configuration"
 	case !c.Running:
 		return pruneBlockerText(h, dir, app)
 	}
-	return inDir(printable(text), dir)
+	return inDir(human.Printable(text), dir)
 }
 
 // pruneBlockerText says why events cannot be pruned, and what to do about it.
 func pruneBlockerText(h outbox.Holder, dir string, app *service.Plugin) string {
-	text, name := printable(h.String()), shellWord(h.Name)
+	text, name := human.Printable(h.String()), human.Word(h.Name)
 	_, builtIn := app.Consumer(h.Name)
 	switch {
 	case h.Kind == "consumer" && builtIn:

@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"outlog/internal/admin/console"
+	"outlog/internal/base/human"
 	"outlog/node"
 	"outlog/relay"
 )
@@ -51,11 +52,11 @@ func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 
 func (d reconcileDocument) print(w io.Writer) error {
 	t := newTable(w)
-	fmt.Fprintf(t, "stream\t%s\n", printable(d.Stream))
+	fmt.Fprintf(t, "stream\t%s\n", human.Printable(d.Stream))
 	fmt.Fprintf(t, "holds\t%d messages, sequences %d to %d\n", d.Messages, d.FirstSeq, d.LastSeq)
 	if d.Reason != "" {
-		fmt.Fprintf(t, "because\t%s\n", printable(d.Reason))
+		fmt.Fprintf(t, "because\t%s\n", human.Printable(d.Reason))
 	}
-	fmt.Fprintf(t, "%s\t%s\n", map[bool]string{true: "to do", false: "done"}[d.DryRun], printable(d.Words))
+	fmt.Fprintf(t, "%s\t%s\n", map[bool]string{true: "to do", false: "done"}[d.DryRun], human.Printable(d.Words))
 	return t.Flush()
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"outlog/internal/base/human"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/intake"
 )
@@ -39,7 +40,7 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 		return writeJSON(out.Out, result)
 	}
 	for _, warning := range result.Warnings {
-		fmt.Fprintf(out.Err, "outlog: warning: %s\n", printable(warning))
+		fmt.Fprintf(out.Err, "outlog: warning: %s\n", human.Printable(warning))
 	}
 	text := "the configuration was reloaded"
 	for _, list := range []struct {
@@ -47,7 +48,7 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 		targets []string
 	}{{"added", result.Added}, {"changed", result.Changed}, {"removed", result.Removed}, {"unchanged", result.Unchanged}} {
 		if len(list.targets) > 0 {
-			text += "\n" + list.verb + ": " + printable(strings.Join(list.targets, ", "))
+			text += "\n" + list.verb + ": " + human.Printable(strings.Join(list.targets, ", "))
 		}
 	}
 	_, err = fmt.Fprintln(out.Out, text)

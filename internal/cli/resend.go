@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	"outlog/store"
 )
 
@@ -91,10 +91,10 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 		return c.say(out.Out, result, "nothing to resend: the log has no event of that period that was delivered to %s\n", c.Target)
 	case !c.Yes && result.Skipped > 0:
 		return c.say(out.Out, result, "%s and %s since %s would be offered to %s again, and sent if `when` passes them; add --yes to resend them\n",
-			health.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"), health.Count(int64(result.Skipped), "skipped event", "skipped events"), second(r.Since), c.Target)
+			human.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"), human.Count(int64(result.Skipped), "skipped event", "skipped events"), second(r.Since), c.Target)
 	case !c.Yes:
 		return c.say(out.Out, result, "%s since %s would be sent to %s again; add --yes to send them\n",
-			health.Count(int64(result.Selected), "delivered event", "delivered events"), second(r.Since), c.Target)
+			human.Count(int64(result.Selected), "delivered event", "delivered events"), second(r.Since), c.Target)
 	}
 	if result.Resent, err = r.Run(asUser(ctx), db, c.Reason); err != nil {
 		return fmt.Errorf("after %d of %d events: %w", result.Resent, result.Selected, err)

@@ -8,8 +8,8 @@ import (
 	"io"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/deliver/jq"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
@@ -30,7 +30,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	config, err := read()
 	if _, inFile := errors.AsType[*settings.Error](err); inFile && !isUsage(err) { // a line for each, as editors read them
 		for line := range strings.Lines(fleet.HideTokens(err.Error())) {
-			fmt.Fprintf(out.Err, "outlog: %s\n", printable(strings.TrimSuffix(line, "\n")))
+			fmt.Fprintf(out.Err, "outlog: %s\n", human.Printable(strings.TrimSuffix(line, "\n")))
 		}
 		return errReported
 	}
@@ -65,15 +65,15 @@ func printReport(w io.Writer, r runner.Report) error {
 	fmt.Fprintf(w, "%s %s be used; the log is in %s\n\n", cmp.Or(r.File, "These settings"), verdict, r.Dir)
 	t := newTable(w)
 	for _, s := range r.Sources {
-		fmt.Fprintf(t, "from\t%s\t%s\n", s.Path, printable(s.State))
+		fmt.Fprintf(t, "from\t%s\t%s\n", s.Path, human.Printable(s.State))
 		for _, advice := range s.Advice {
-			fmt.Fprintf(t, "\t\t%s\n", printable(advice))
+			fmt.Fprintf(t, "\t\t%s\n", human.Printable(advice))
 		}
 	}
 	for _, table := range r.Capture {
-		fmt.Fprintf(t, "capture\t%s\t%s\n", printable(table.Table), printable(table.State))
+		fmt.Fprintf(t, "capture\t%s\t%s\n", human.Printable(table.Table), human.Printable(table.State))
 		for _, advice := range table.Advice {
-			fmt.Fprintf(t, "\t\t%s\n", printable(advice))
+			fmt.Fprintf(t, "\t\t%s\n", human.Printable(advice))
 		}
 	}
 	for _, target := range r.Targets {
@@ -81,14 +81,14 @@ func printReport(w io.Writer, r runner.Report) error {
 		if len(target.Types) > 0 {
 			types = strings.Join(target.Types, ", ")
 		}
-		fmt.Fprintf(t, "to\t%s\t%s, %s\n", printable(target.Name), printable(target.To), printable(types))
+		fmt.Fprintf(t, "to\t%s\t%s, %s\n", human.Printable(target.Name), human.Printable(target.To), human.Printable(types))
 		fmt.Fprintf(t, "\t\t%s\n", target.Begins)
 		if target.When != nil {
 			fmt.Fprintf(t, "\t\t%s\n", trialText(*target.When))
 		}
 	}
 	if r.NotConnected != "" {
-		fmt.Fprintf(t, "to\theadquarters\t%s%s\n", fleet.NotConnectedYet, printable(r.NotConnected))
+		fmt.Fprintf(t, "to\theadquarters\t%s%s\n", fleet.NotConnectedYet, human.Printable(r.NotConnected))
 	} else if r.IsSite {
 		fmt.Fprintln(t, "to\theadquarters\tall types")
 	} else if len(r.Targets) == 0 {
@@ -96,16 +96,16 @@ func printReport(w io.Writer, r runner.Report) error {
 	}
 	for _, name := range r.TakenOut {
 		if r.File == "" {
-			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; if it is in a configuration file, add --file\n", printable(name))
+			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; if it is in a configuration file, add --file\n", human.Printable(name))
 			continue
 		}
-		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog targets remove %s` releases them\n", printable(name), shellWord(name))
+		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog targets remove %s` releases them\n", human.Printable(name), human.Word(name))
 	}
 	if err := t.Flush(); err != nil {
 		return err
 	}
 	for _, warning := range r.Warnings {
-		fmt.Fprintf(w, "\nwarning: %s\n", printable(warning))
+		fmt.Fprintf(w, "\nwarning: %s\n", human.Printable(warning))
 	}
 	return nil
 }
@@ -115,9 +115,9 @@ func trialText(t jq.WhenTrial) string {
 	if t.Tried == 0 {
 		return "`when` was not tried on any event; `outlog send-test NAME --payload JSON` tries it on one"
 	}
-	text := fmt.Sprintf("`when` passes %s of %s", health.Grouped(t.Passed), health.Count(t.Tried, "recent event", "recent events"))
+	text := fmt.Sprintf("`when` passes %s of %s", human.Number(t.Passed), human.Count(t.Tried, "recent event", "recent events"))
 	if t.Failed > 0 {
-		text += fmt.Sprintf(", and fails for %s, whose delivery would be dead", health.Grouped(t.Failed))
+		text += fmt.Sprintf(", and fails for %s, whose delivery would be dead", human.Number(t.Failed))
 	}
 	return text
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
@@ -33,13 +34,13 @@ func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err er
 		} else if t.Paused != "" {
 			note = "paused: " + t.Paused
 		}
-		fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n", t.Name, t.Finished, health.Number(t.Failing), health.Number(t.Dead), health.Number(t.Waiting), t.Skipped, health.Printable(note))
+		fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n", t.Name, t.Finished, health.Number(t.Failing), health.Number(t.Dead), health.Number(t.Waiting), t.Skipped, human.Printable(note))
 	}
 	if err := table.Flush(); err != nil {
 		return false, err
 	}
 	for _, kept := range s.Kept {
-		fmt.Fprintln(out.Out, health.Printable(kept))
+		fmt.Fprintln(out.Out, human.Printable(kept))
 	}
 	return s.OK(), s.Unread
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
@@ -50,7 +51,7 @@ func (c *secretCmd) Run(out output) error {
 // warnOfOtherSecret warns if the generated secret that a command uses is not the one that the service has signed with.
 func warnOfOtherSecret(out output, dir, name string) {
 	if err := runner.CheckSecret(dir, name); err != nil {
-		fmt.Fprintf(out.Err, "outlog: warning: %s, so this command uses a new one; %s\n", printable(err.Error()), runner.SecretAdvice)
+		fmt.Fprintf(out.Err, "outlog: warning: %s, so this command uses a new one; %s\n", human.Printable(err.Error()), runner.SecretAdvice)
 	}
 }
 
@@ -155,7 +156,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 			}
 		}
 		for line := range strings.Lines(text) {
-			if _, err := fmt.Fprintln(w, printable(strings.TrimRight(line, "\r\n"))); err != nil {
+			if _, err := fmt.Fprintln(w, human.Printable(strings.TrimRight(line, "\r\n"))); err != nil {
 				return err
 			}
 		}

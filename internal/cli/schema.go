@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 )
 
 type schemaCmd struct {
@@ -77,7 +78,7 @@ func (r schemaReport) print(w io.Writer) error {
 			c.Text += "; the old schema allowed any value in it"
 			verdict = "compatible, unless old events already have a field marked WARNING with a value that the new schema refuses"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\n", kind, printable(cmp.Or(c.Path, "/")), printable(c.Text))
+		fmt.Fprintf(t, "%s\t%s\t%s\n", kind, human.Printable(cmp.Or(c.Path, "/")), human.Printable(c.Text))
 	}
 	if err := t.Flush(); err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"net/http"
 
 	"outlog/examples/orders"
+	"outlog/internal/base/human"
 	"outlog/internal/dev/trial"
 	"outlog/internal/service"
 	runner "outlog/internal/service/run"
@@ -90,7 +91,7 @@ func mayServe(ctx context.Context, dir string) error {
 	defer db.Close()
 	other, err := program(ctx, db)
 	if err == nil && other != "" {
-		err = fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, printable(other))
+		err = fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, human.Printable(other))
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 	"outlog/store"
 )
@@ -65,7 +66,7 @@ func pluginError(ctx context.Context, w io.Writer, err error) error {
 
 // pluginResult prints the line, and returns the exit status as an error unless it is exitOK.
 func pluginResult(w io.Writer, status int, text string) error {
-	text = strings.ReplaceAll(printable(text), "|", "/") // a bar would begin performance data
+	text = strings.ReplaceAll(human.Printable(text), "|", "/") // a bar would begin performance data
 	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[status], text); err != nil || status == exitOK {
 		return err
 	}

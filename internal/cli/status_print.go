@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/health"
@@ -54,10 +55,10 @@ func (d *statusDocument) printNode(t io.Writer) {
 	}
 	fmt.Fprintf(t, "node\tpid %d%s since %s\n", d.Owner.PID, at, second(d.Owner.StartedAt))
 	if d.Running == nil {
-		fmt.Fprintf(t, "\tnot asked: %s\n", printable(d.RunningError))
+		fmt.Fprintf(t, "\tnot asked: %s\n", human.Printable(d.RunningError))
 		return
 	}
-	fmt.Fprintf(t, "health\t%s%s\n", printable(d.Headline(d.Health)), alarmIf(health.LevelOf(d.Health) != health.OK))
+	fmt.Fprintf(t, "health\t%s%s\n", human.Printable(d.Headline(d.Health)), alarmIf(health.LevelOf(d.Health) != health.OK))
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Running.Guarantee)
 }
 
@@ -68,7 +69,7 @@ func (d *statusDocument) printEvents(t io.Writer) {
 		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, pruneBlockerText(*d.HeldBy, d.Dir, d.app))
 	}
 	if d.Running != nil && d.Running.Stream.Name != "" {
-		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
+		fmt.Fprintf(t, "stream\t%s\n", human.Printable(d.Running.Stream.String()))
 	}
 }
 
@@ -76,36 +77,36 @@ func (d *statusDocument) printEvents(t io.Writer) {
 func (d *statusDocument) printLog(t io.Writer) {
 	fmt.Fprintf(t, "log\t%s, head %d, pruned through %d, %s events/s\n", d.LogID, d.Head, d.PrunedThrough, rateText(d.AppendRate))
 	if d.Running != nil {
-		fmt.Fprintf(t, "stream\t%s\n", printable(d.Running.Stream.String()))
+		fmt.Fprintf(t, "stream\t%s\n", human.Printable(d.Running.Stream.String()))
 	}
 	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // this clears within a minute
 		text := pruneBlockerText(*d.HeldBy, d.Dir, d.app)
 		if slices.ContainsFunc(d.Consumers, func(c health.Consumer) bool {
 			return d.HeldBy.Kind == "consumer" && c.Name == d.HeldBy.Name && c.Running
 		}) {
-			text = printable(d.HeldBy.String()) // it needs time, not removal
+			text = human.Printable(d.HeldBy.String()) // it needs time, not removal
 		}
 		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, text)
 	}
 }
 
 func (d *statusDocument) printDisk(t io.Writer) {
-	fmt.Fprintf(t, "on disk\tdatabase %s, WAL %s", bytesText(d.Bytes.Database), bytesText(d.Bytes.WAL))
+	fmt.Fprintf(t, "on disk\tdatabase %s, WAL %s", human.Size(d.Bytes.Database), human.Size(d.Bytes.WAL))
 	if !d.Run || d.Bytes.Stream > 0 {
-		fmt.Fprintf(t, ", stream %s", bytesText(d.Bytes.Stream))
+		fmt.Fprintf(t, ", stream %s", human.Size(d.Bytes.Stream))
 	}
 	if d.Bytes.Free >= 0 {
-		fmt.Fprintf(t, "; %s free", bytesText(d.Bytes.Free))
+		fmt.Fprintf(t, "; %s free", human.Size(d.Bytes.Free))
 	}
 	fmt.Fprintln(t)
 	if d.WAL.Pending >= 0 && !d.Run {
-		fmt.Fprintf(t, "WAL\t%s not yet in the database, checkpointed %s\n", bytesText(d.WAL.Pending), second(d.WAL.CheckpointedAt))
+		fmt.Fprintf(t, "WAL\t%s not yet in the database, checkpointed %s\n", human.Size(d.WAL.Pending), second(d.WAL.CheckpointedAt))
 	}
 	if r := d.WAL.Oldest; r != nil && time.Since(r.Since) > longRead {
-		fmt.Fprintf(t, "\tthe WAL grows during a read that began at %s: %s\n", second(r.Since), printable(r.Query))
+		fmt.Fprintf(t, "\tthe WAL grows during a read that began at %s: %s\n", second(r.Since), human.Printable(r.Query))
 	}
 	if d.Bytes.Quarantine > 0 {
-		fmt.Fprintf(t, "quarantine\t%s in jetstream.bad: the broker could not start on it; delete it after you have examined it\n", bytesText(d.Bytes.Quarantine))
+		fmt.Fprintf(t, "quarantine\t%s in jetstream.bad: the broker could not start on it; delete it after you have examined it\n", human.Size(d.Bytes.Quarantine))
 	}
 }
 
@@ -149,7 +150,7 @@ func (d *statusDocument) rows() (list []progressRow) {
 	}
 	for _, c := range d.Consumers {
 		v := health.Of(d.Health, c.Name)
-		list = append(list, progressRow{printable(c.Name), d.stateOf(c, v), c.Position, c.Backlog, c.LastSuccess, v.Level != health.OK})
+		list = append(list, progressRow{human.Printable(c.Name), d.stateOf(c, v), c.Position, c.Backlog, c.LastSuccess, v.Level != health.OK})
 	}
 	return list
 }
@@ -179,10 +180,10 @@ func (d *statusDocument) printTargets(w io.Writer) error {
 	for _, r := range rows {
 		delay, last := "-", "-"
 		if r.DelaySeconds > 0 {
-			delay = ageText(time.Duration(r.DelaySeconds * float64(time.Second)))
+			delay = human.Duration(time.Duration(r.DelaySeconds * float64(time.Second)))
 		}
 		if r.lastSuccess != nil {
-			last = ageText(max(0, d.at.Sub(*r.lastSuccess))) + " ago"
+			last = human.Duration(max(0, d.at.Sub(*r.lastSuccess))) + " ago"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s%s\n", r.name, r.state, health.Number(r.Waiting), health.Number(r.Failing), health.Number(r.Dead), delay, last, d.trend(r), alarmIf(r.alarm))
 	}
@@ -193,7 +194,7 @@ func (d *statusDocument) printTargets(w io.Writer) error {
 func (d *statusDocument) printPaces(w io.Writer) error {
 	for _, c := range d.Consumers {
 		if pace := c.PaceText(); pace != "" {
-			if _, err := fmt.Fprintf(w, "\n%s: slowed to %s by a limit of its receiver\n", printable(c.Name), pace); err != nil {
+			if _, err := fmt.Fprintf(w, "\n%s: slowed to %s by a limit of its receiver\n", human.Printable(c.Name), pace); err != nil {
 				return err
 			}
 		}
@@ -207,8 +208,8 @@ func (d *statusDocument) printFilters(w io.Writer) error {
 	for _, c := range d.Consumers {
 		hasWhen := d.config != nil && slices.ContainsFunc(d.config.Targets, func(t runner.Target) bool { return t.Name == c.Name && t.When != "" })
 		if r := c.Recent; r != nil && (r.Skipped > 0 || (hasWhen && r.Delivered > 0)) {
-			lines += fmt.Sprintf("%s: of %s, `when` passed %s and skipped %s\n", printable(c.Name),
-				health.Count(r.Delivered+r.Skipped, "recently finished event", "recently finished events"), health.Grouped(r.Delivered), health.Grouped(r.Skipped))
+			lines += fmt.Sprintf("%s: of %s, `when` passed %s and skipped %s\n", human.Printable(c.Name),
+				human.Count(r.Delivered+r.Skipped, "recently finished event", "recently finished events"), human.Number(r.Delivered), human.Number(r.Skipped))
 		}
 	}
 	if lines == "" {
@@ -233,7 +234,7 @@ func (d *statusDocument) printCursors(w io.Writer) error {
 func (d *statusDocument) printReasons(w io.Writer) error {
 	t := newTable(terminal.Paint(w))
 	for _, r := range d.Health {
-		fmt.Fprintf(t, "\n%s\t%s%s\n", label(r), printable(r.String()), alarmIf(r.Level() != health.OK))
+		fmt.Fprintf(t, "\n%s\t%s%s\n", label(r), human.Printable(r.String()), alarmIf(r.Level() != health.OK))
 		if r.Since != nil && !r.NotReady {
 			fmt.Fprintf(t, "\tsince %s\n", second(*r.Since))
 		}
@@ -244,8 +245,8 @@ func (d *statusDocument) printReasons(w io.Writer) error {
 			fmt.Fprintf(t, "\n%s: %s delayed until their time, the first until %s\n", r.name, health.Number(r.Later), second(*r.LaterFrom))
 		}
 		if b := r.BehindLater; b != nil {
-			fmt.Fprintf(t, "%s: %s behind a delayed event of the same aggregate, until %s; %s\n", r.name, health.Count(b.Events, "event waits", "events wait"), second(b.Until),
-				inDir(fmt.Sprintf("`outlog retry %[1]s` sends that one now, `outlog discard %[1]s --reason TEXT` cancels it", shellWord(b.EventID)), d.Dir))
+			fmt.Fprintf(t, "%s: %s behind a delayed event of the same aggregate, until %s; %s\n", r.name, human.Count(b.Events, "event waits", "events wait"), second(b.Until),
+				inDir(fmt.Sprintf("`outlog retry %[1]s` sends that one now, `outlog discard %[1]s --reason TEXT` cancels it", human.Word(b.EventID)), d.Dir))
 		}
 	}
 	return t.Flush()
@@ -292,7 +293,7 @@ func trendText(seconds float64, moved, lag, before int64) string {
 	}
 	switch falls := float64(before-lag) / seconds; {
 	case falls > 0:
-		text += ", caught up in " + ageText(time.Duration(float64(lag)/falls*float64(time.Second)))
+		text += ", caught up in " + human.Duration(time.Duration(float64(lag)/falls*float64(time.Second)))
 	case falls < 0:
 		text += ", falls behind"
 	}
@@ -304,5 +305,5 @@ func oldestText(b delivery.Backlog) string {
 	if b.LagEvents == 0 {
 		return "-"
 	}
-	return ageText(time.Duration(b.LagSeconds * float64(time.Second)))
+	return human.Duration(time.Duration(b.LagSeconds * float64(time.Second)))
 }

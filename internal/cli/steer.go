@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -35,7 +36,7 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(out.Err, "outlog: nothing changed:", inDir(printable(why), dir))
+	fmt.Fprintln(out.Err, "outlog: nothing changed:", inDir(human.Printable(why), dir))
 	x, err := admin.ExplainEvent(ctx, db, s.EventID)
 	if err != nil { // the selection is not one event of the log
 		return nil
@@ -46,12 +47,12 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 		}
 		var command string
 		if p := f.Parked; p != nil && (p.State == parked.Dead || (f.Failing && p.NextAttemptAt != nil)) {
-			command = fmt.Sprintf("`outlog retry %s --target %s` sends it now", x.EventID, shellWord(f.Name))
+			command = fmt.Sprintf("`outlog retry %s --target %s` sends it now", x.EventID, human.Word(f.Name))
 		} else if resendable, _ := admin.Resendable(ctx, db.Reader(), f.Name); resendable && f.Finished() {
-			command = fmt.Sprintf("`outlog resend --target %s %s` sends it again", shellWord(f.Name), x.EventID)
+			command = fmt.Sprintf("`outlog resend --target %s %s` sends it again", human.Word(f.Name), x.EventID)
 		} else if resendable && s.Consumer != "" && (f.State == "skipped" || f.State == "passed_over") {
 			command = fmt.Sprintf("if the types of %s include %s, `outlog targets reset %s --to %d` sends it, and all later events again",
-				printable(f.Name), printable(x.Type), shellWord(f.Name), x.Position-1)
+				human.Printable(f.Name), human.Printable(x.Type), human.Word(f.Name), x.Position-1)
 		}
 		if command != "" {
 			fmt.Fprintln(out.Err, "outlog:", inDir(command, dir))
@@ -69,9 +70,9 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 		}
 		switch {
 		case c.Paused:
-			fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", printable(c.Name), shellWord(c.Name)), dir))
+			fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.Word(c.Name)), dir))
 		case !c.Running:
-			fmt.Fprintf(out.Err, "outlog: %s is not running, so nothing is sent before its next start\n", printable(c.Name))
+			fmt.Fprintf(out.Err, "outlog: %s is not running, so nothing is sent before its next start\n", human.Printable(c.Name))
 		}
 	}
 	return err
@@ -125,9 +126,9 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 	n, err = do(asUser(ctx), chosen)
 	switch missing := errors.Is(err, admin.ErrNotFound); {
 	case missing && admin.CheckKnown(ctx, db.Reader(), typed) == nil:
-		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", printable(typed), shellWord(typed))
+		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.Word(typed))
 	case missing && strings.Contains(typed, "/"):
-		return 0, fmt.Errorf("%s is not the id of an event; `outlog explain %s` shows the ids of an aggregate's events", printable(typed), shellWord(typed))
+		return 0, fmt.Errorf("%s is not the id of an event; `outlog explain %s` shows the ids of an aggregate's events", human.Printable(typed), human.Word(typed))
 	case err != nil || n > 0:
 		return n, err
 	}

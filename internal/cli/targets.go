@@ -5,6 +5,7 @@ import (
 	"io"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
 )
@@ -53,7 +54,7 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 	}
 	rows := d.rows()
 	if health.LevelOf(d.Health) != health.OK { // also for trouble of a source, which no row shows
-		defer out.note(c.Dir, printable(d.Headline(d.Health))+" `outlog status` says why, and what to do.")
+		defer out.note(c.Dir, human.Printable(d.Headline(d.Health))+" `outlog status` says why, and what to do.")
 	}
 	var list []targetDocument
 	for _, r := range rows {

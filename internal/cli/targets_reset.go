@@ -9,8 +9,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/node"
 	"outlog/store"
@@ -70,7 +70,7 @@ func (c *resetCmd) Run(ctx context.Context, out output) error {
 	}
 	leftOut := ""
 	if r.To >= r.From {
-		leftOut = "; " + health.Count(r.Skipped, "undelivered event was", "undelivered events were") + " skipped"
+		leftOut = "; " + human.Count(r.Skipped, "undelivered event was", "undelivered events were") + " skipped"
 	}
 	if c.To != "now" && r.To < r.Reached {
 		leftOut += fmt.Sprintf("; it gets the events at positions %d to %d again", r.To+1, r.Reached)
@@ -182,10 +182,10 @@ func (c *removeCmd) Run(ctx context.Context, out output) error {
 	}
 	r, err := admin.Remove(asUser(ctx), db, c.Name)
 	if isTarget && errors.Is(err, admin.ErrInUse) {
-		return fmt.Errorf("%s is still in use; delete it from outlog.yaml and run `outlog reload` first", printable(c.Name))
+		return fmt.Errorf("%s is still in use; delete it from outlog.yaml and run `outlog reload` first", human.Printable(c.Name))
 	}
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, r, "%s removed; %s given up. %s\n", r.Consumer, health.Count(r.Undelivered, "undelivered event was", "undelivered events were"), later)
+	return c.say(out.Out, r, "%s removed; %s given up. %s\n", r.Consumer, human.Count(r.Undelivered, "undelivered event was", "undelivered events were"), later)
 }

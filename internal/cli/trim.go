@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -44,7 +44,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 			return fmt.Errorf("%s: %d rows removed, then: %w", k.Path, n, err)
 		}
 		if skipped != "" {
-			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", printable(k.Path), printable(skipped))
+			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", human.Printable(k.Path), human.Printable(skipped))
 			continue
 		}
 		unfinished, unoffered, err := k.Remaining(ctx, db)
@@ -60,14 +60,14 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 		fmt.Fprintln(out.Out, "no application's table is known to this data directory")
 	}
 	for _, f := range trimmed {
-		fmt.Fprintf(out.Out, "%s: %d rows removed\n", printable(f.File), f.Rows)
+		fmt.Fprintf(out.Out, "%s: %d rows removed\n", human.Printable(f.File), f.Rows)
 		if f.unfinished > 0 {
 			fmt.Fprintf(out.Out, "%s: %s, because a target has yet to finish the same or an earlier event; `outlog status` shows what waits, and a delivery may take a few seconds to count\n",
-				printable(f.File), health.Count(f.unfinished, "row stays", "rows stay"))
+				human.Printable(f.File), human.Count(f.unfinished, "row stays", "rows stay"))
 		}
 		if f.unoffered > 0 {
 			fmt.Fprintf(out.Out, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",
-				printable(f.File), health.Count(f.unoffered, "row stays", "rows stay"))
+				human.Printable(f.File), human.Count(f.unoffered, "row stays", "rows stay"))
 		}
 	}
 	return nil

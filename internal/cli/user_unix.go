@@ -8,6 +8,8 @@ import (
 	"os/user"
 	"strconv"
 	"syscall"
+
+	"outlog/internal/base/human"
 )
 
 // refuseRoot refuses root where the database is another user's.
@@ -24,5 +26,5 @@ func refuseRoot(database string) error {
 	if u, err := user.LookupId(name[1:]); err == nil {
 		name = u.Username
 	}
-	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; use `sudo -u %s outlog …`", database, shellWord(name))
+	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; use `sudo -u %s outlog …`", database, human.Word(name))
 }

@@ -10,6 +10,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/console"
+	"outlog/internal/base/human"
 	"outlog/node"
 	"outlog/store"
 )
@@ -77,9 +78,9 @@ func (d verifyDocument) print(w io.Writer) error {
 		if !r.OK {
 			verdict = "FAILED"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\n", verdict, r.Name, printable(r.Detail))
+		fmt.Fprintf(t, "%s\t%s\t%s\n", verdict, r.Name, human.Printable(r.Detail))
 		for _, f := range r.Faults {
-			fmt.Fprintf(t, "\t  %s\t%s\n", f.Kind, printable(f.Detail))
+			fmt.Fprintf(t, "\t  %s\t%s\n", f.Kind, human.Printable(f.Detail))
 		}
 	}
 	return t.Flush()

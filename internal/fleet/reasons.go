@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/broker"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 )
 
@@ -39,6 +40,6 @@ func NotConnected(cause string) health.Reason {
 // Rivalry returns the reason for a site that gets responses from the two headquarters of names.
 func Rivalry(site string, names []string) health.Reason {
 	return health.Reason{Component: Component, Symptom: health.Rivals, Severity: health.Problem,
-		Detail: fmt.Sprintf("two headquarters respond to site %s: %s", site, health.Printable(strings.Join(names, " and "))),
+		Detail: fmt.Sprintf("two headquarters respond to site %s: %s", site, human.Printable(strings.Join(names, " and "))),
 		Advice: "stop one of them, or give each its own `collect.subject`; until then events may be delivered twice, or reach only one"}
 }

@@ -17,6 +17,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/web"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/captured"
@@ -254,12 +255,12 @@ func (a action) changed(ctx context.Context, db *store.DB, n int, format string,
 // things counts events, or rows.
 func (a action) things(n int64) string {
 	if a.Consumer == parked.InvalidRows {
-		return count(n, "row", "rows")
+		return human.Count(n, "row", "rows")
 	}
 	if a.Consumer == "" {
-		return count(n, "delivery", "deliveries")
+		return human.Count(n, "delivery", "deliveries")
 	}
-	return count(n, "event", "events")
+	return human.Count(n, "event", "events")
 }
 
 func (a action) sendTest(ctx context.Context) (result, error) {
@@ -293,7 +294,7 @@ func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("nothing changed: no running program has %s, or it is busy: %w", a.Consumer, err)
 	}
-	return done("%s continues after position %s.", a.Consumer, number(r.To)), err
+	return done("%s continues after position %s.", a.Consumer, human.Number(r.To)), err
 }
 
 // compact undoes the layout that the form gave to JSON.

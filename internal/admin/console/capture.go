@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"outlog/internal/admin/web"
+	"outlog/internal/base/human"
 	"outlog/internal/source/captured"
 	"outlog/store"
 )
@@ -30,14 +31,14 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 	t, err := captured.Find(ctx, db.Reader(), a.Consumer)
 	switch {
 	case a.Do == "snapshot":
-		a.Question = fmt.Sprintf("Send %s of %s?", count(t.Rows, "row", "rows"), t.Name)
+		a.Question = fmt.Sprintf("Send %s of %s?", human.Count(t.Rows, "row", "rows"), t.Name)
 		a.Means = "Each row becomes a new event " + t.As + ".snapshot, for every target that takes this type."
 	case t.Deletions == 0:
 		a.Question = "Nothing to do"
 		a.Means = "No deletions are waiting in " + t.Name + "."
 		a.Nothing = true
 	default:
-		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", count(t.Deletions, "row", "rows"), t.Name), strconv.FormatInt(t.Deletions, 10)
+		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", human.Count(t.Deletions, "row", "rows"), t.Name), strconv.FormatInt(t.Deletions, 10)
 		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. If the rows should still be there, cancel, and put them or the file back."
 	}
 	return err
@@ -57,5 +58,5 @@ func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 	} else if errors.Is(err, captured.ErrMore) {
 		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil
 	}
-	return done("Accepted the deletion of %s.", count(n, "row", "rows")), err
+	return done("Accepted the deletion of %s.", human.Count(n, "row", "rows")), err
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -101,7 +102,7 @@ func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
 		if s.Delivered+s.Failed > 0 {
 			ok, failed := height(s.Delivered), height(s.Failed)
 			c.Bars = append(c.Bars, bar{(float64(i) + .1) * step, 100 - ok, ok, 100 - ok - failed, failed,
-				fmt.Sprintf("%s UTC: %s delivered, %s failed", start.Format("Jan 2 15:04"), number(s.Delivered), number(s.Failed))})
+				fmt.Sprintf("%s UTC: %s delivered, %s failed", start.Format("Jan 2 15:04"), human.Number(s.Delivered), human.Number(s.Failed))})
 		}
 	}
 	return c
@@ -121,7 +122,7 @@ func (c *chart) drawDelays(sums []parked.Minute, from time.Time, p period) {
 	for i := 1; i < len(sums); i++ {
 		if sums[i].Delay > 0 || (sums[i-1].Delay > 0 && i < len(sums)-1) { // the current bar may not be measured yet
 			c.Delays = append(c.Delays, piece{x(i - 1), y(i - 1), x(i), y(i),
-				fmt.Sprintf("%s UTC: a delay of %s", from.Add(time.Duration(i)*p.bar).Format("Jan 2 15:04"), span(sums[i].Delay))})
+				fmt.Sprintf("%s UTC: a delay of %s", from.Add(time.Duration(i)*p.bar).Format("Jan 2 15:04"), human.Duration(sums[i].Delay))})
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/admin/web"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -77,7 +78,7 @@ func (a *action) ask(ctx context.Context, db *store.DB) (err error) {
 		a.Means = "These are the events " + period + " that were already delivered." + sameID
 		if skipped := int64(a.shown.Skipped); skipped > 0 {
 			a.Means = fmt.Sprintf("Of these events %s, %s delivered and %s skipped. Only those that the target's when passes now are sent.%s",
-				period, count(int64(a.shown.Len())-skipped, "was", "were"), count(skipped, "was", "were"), sameID)
+				period, human.Count(int64(a.shown.Len())-skipped, "was", "were"), human.Count(skipped, "was", "were"), sameID)
 		}
 		if a.shown.Len() == 0 {
 			a.Question, a.Means = "Nothing to resend", "No event "+period+" was delivered to "+a.Consumer+"."
@@ -130,7 +131,7 @@ func (a *action) askAboutFailed(ctx context.Context, db *store.DB) error {
 		a.Question, a.Means = "Give up "+things+"?", a.Consumer+" will not get "+map[bool]string{true: "it", false: "them"}[p.Total() == 1]+"."
 	}
 	if p.Blocked > 0 {
-		a.Means += " " + count(p.Blocked, "later event of the same aggregate is waiting, and is sent next.", "later events of the same aggregates are waiting, and are sent next.")
+		a.Means += " " + human.Count(p.Blocked, "later event of the same aggregate is waiting, and is sent next.", "later events of the same aggregates are waiting, and are sent next.")
 	}
 	return nil
 }
@@ -183,5 +184,5 @@ func (a *action) resetMeans(ctx context.Context, db *store.DB) (string, error) {
 		return fmt.Sprintf("%s will get %s again, including any that were given up.%s", a.Consumer, a.things(n), sameID), err
 	}
 	return fmt.Sprintf("%s runs its Clear function for the events after position %s, and then handles %s again. Without a Clear function the reset is refused.",
-		a.Consumer, number(to), a.things(n)), err
+		a.Consumer, human.Number(to), a.things(n)), err
 }

@@ -27,6 +27,7 @@ func TestSortPast(t *testing.T) {
 
 // TestSizes: numbers are written as people read them.
 func TestSizes(t *testing.T) {
+	number, size := functions["number"].(func(any) string), functions["bytes"].(func(int64) string)
 	require.Equal(t, []string{"0", "999", "1,000", "-12,345", "1,234,567"}, []string{number(0), number(999), number(int64(1000)), number(-12345), number(uint64(1234567))})
-	require.Equal(t, []string{"?", "0\u00a0B", "1.5\u00a0KiB", "150\u00a0MiB", "2.0\u00a0TiB"}, []string{size(-1), size(0), size(1536), size(150 << 20), size(2 << 40)})
+	require.Equal(t, []string{"unknown", "0\u00a0B", "1.5\u00a0KiB", "150\u00a0MiB", "2.0\u00a0TiB"}, []string{size(-1), size(0), size(1536), size(150 << 20), size(2 << 40)})
 }

@@ -15,6 +15,7 @@ import (
 	"unicode"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
 	"outlog/internal/engine/delivery"
@@ -24,20 +25,20 @@ import (
 
 // functions format values in the templates.
 var functions = template.FuncMap{
-	"age":            func(seconds float64) string { return span(time.Duration(seconds * float64(time.Second))) },
-	"span":           span,
-	"since":          func(now, t time.Time) string { return span(now.Sub(t)) },
+	"age":            func(seconds float64) string { return human.Duration(time.Duration(seconds * float64(time.Second))) },
+	"span":           human.Duration,
+	"since":          func(now, t time.Time) string { return human.Duration(now.Sub(t)) },
 	"when":           when,
 	"utc":            utc,
 	"clock":          clock,
-	"took":           took,
-	"tookMs":         func(ms float64) string { return took(time.Duration(ms * float64(time.Millisecond))) },
-	"number":         number,
+	"took":           human.Duration,
+	"tookMs":         func(ms float64) string { return human.Duration(time.Duration(ms * float64(time.Millisecond))) },
+	"number":         func(n any) string { return human.Number(integer(n)) },
 	"tableMood":      tableMood,
 	"atLeast":        health.Number,
-	"count":          func(n any, one, many string) string { return count(reflect.ValueOf(n).Int(), one, many) },
+	"count":          func(n any, one, many string) string { return human.Count(integer(n), one, many) },
 	"percent":        func(v float64) string { return strconv.FormatFloat(v, 'f', 2, 64) + "%" },
-	"bytes":          size,
+	"bytes":          func(n int64) string { return strings.ReplaceAll(human.Size(n), " ", "\u00a0") },
 	"path":           url.PathEscape,
 	"prose":          prose,
 	"join":           strings.Join,
@@ -73,33 +74,21 @@ func response(status int, answer string) string {
 	return admin.WithStatus(status, retry.FirstLine(answer))
 }
 
-func count(n int64, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return number(n) + " " + many
-}
+// integer converts a template's number of any integer type.
+func integer(n any) int64 { return reflect.ValueOf(n).Convert(reflect.TypeFor[int64]()).Int() }
 
 func utc(t time.Time) string { return t.UTC().Format(time.DateTime) }
 
 // when formats a time relative to now, with the exact time as its tooltip.
 func when(now, t time.Time) template.HTML {
-	text := span(now.Sub(t)) + " ago"
+	text := human.Duration(now.Sub(t)) + " ago"
 	switch d := t.Sub(now); {
 	case d > 0:
-		text = "in " + span(max(d, time.Second))
+		text = "in " + human.Duration(max(d, time.Second))
 	case d > -time.Second:
 		text = "just now"
 	}
 	return template.HTML(fmt.Sprintf(`<time datetime="%s" title="%s UTC">%s</time>`, t.UTC().Format(time.RFC3339), utc(t), text))
-}
-
-// took formats the duration of an attempt.
-func took(d time.Duration) string {
-	if d < time.Second {
-		return fmt.Sprintf("%d\u00a0ms", max(d.Milliseconds(), 1))
-	}
-	return fmt.Sprintf("%.1f\u00a0s", d.Seconds())
 }
 
 // revealDirection replaces the characters that change the direction of text by their escapes,
@@ -126,50 +115,12 @@ func revealDirection(page string) string {
 	return b.String()
 }
 
-// span formats a duration for people, with at most two units.
-func span(d time.Duration) string {
-	switch {
-	case d < time.Minute:
-		return fmt.Sprintf("%ds", int(d.Seconds()))
-	case d < time.Hour:
-		return fmt.Sprintf("%dm", int(d.Minutes()))
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%dh%02dm", int(d.Hours()), int(d.Minutes())%60)
-	}
-	return fmt.Sprintf("%dd", int(d.Hours()/24))
-}
-
 // clock is a time of the last day without its date.
 func clock(now, t time.Time) string {
 	if now.Sub(t) < 24*time.Hour {
 		return t.UTC().Format("15:04:05")
 	}
 	return t.UTC().Format("2006-01-02 15:04")
-}
-
-// number groups the digits of an integer by thousands.
-func number(n any) string {
-	digits := fmt.Sprint(n)
-	for i := len(digits) - 3; i > 0 && digits[i-1] != '-'; i -= 3 {
-		digits = digits[:i] + "," + digits[i:]
-	}
-	return digits
-}
-
-// size is a number of bytes to two places at least, -1 for one that is not known.
-func size(n int64) string {
-	if n < 0 {
-		return "?"
-	}
-	value, unit := float64(n), 0
-	for ; value >= 1024 && unit < 4; unit++ {
-		value /= 1024
-	}
-	places := 1
-	if value >= 100 || unit == 0 {
-		places = 0
-	}
-	return strconv.FormatFloat(value, 'f', places, 64) + "\u00a0" + []string{"B", "KiB", "MiB", "GiB", "TiB"}[unit]
 }
 
 // prose renders text between backticks as code.

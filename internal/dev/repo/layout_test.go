@@ -21,7 +21,7 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/source/pages"},
+	{"internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/source/pages"},
 	{"internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/admin/web"},
 	{"store"},
 	{"outbox"},

@@ -5,8 +5,8 @@ import (
 	"io"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/engine/health"
 	"outlog/store"
 )
 
@@ -84,7 +84,7 @@ func (p violations) print(t io.Writer) {
 func printFailed(t io.Writer, checks []store.Result) {
 	for _, c := range checks {
 		if !c.OK {
-			fmt.Fprintf(t, "verify\tFAILED\t%s: %s\n", c.Name, health.Printable(c.Detail))
+			fmt.Fprintf(t, "verify\tFAILED\t%s: %s\n", c.Name, human.Printable(c.Detail))
 		}
 	}
 }

@@ -5,11 +5,14 @@ import (
 	"database/sql"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/delivery"
 	"outlog/store"
 )
 
-func aggregateOf(f *delivery.Failed) string { return Printable(f.AggregateType + "/" + f.AggregateID) }
+func aggregateOf(f *delivery.Failed) string {
+	return human.Printable(f.AggregateType + "/" + f.AggregateID)
+}
 
 // OldestPending returns the age of the first event after a cursor, 0 if there is none or the
 // database cannot be read. Cost: one row.

@@ -2,8 +2,9 @@ package health
 
 import (
 	"fmt"
-	"strings"
 	"time"
+
+	"outlog/internal/base/human"
 )
 
 // DefaultMaxDelay is how old a target's oldest undelivered event may be, unless max_delay is set.
@@ -58,8 +59,8 @@ func (l *reasons) behind(c *ConsumerFacts) {
 	}
 	cause, advice := c.whyLate()
 	trend := [...]string{catchingUp: " and is catching up", notCatchingUp: " and is not catching up"}[c.Trend]
-	l.add(part, Behind, Problem, time.Time{}, fmt.Sprintf("%s is %s behind%s: %s%s", Printable(c.Name), Span(delay.Age), trend, cause, c.waiting()),
-		advice+"; if a delay above "+Span(c.MaxDelay)+" is acceptable, raise the target's max_delay")
+	l.add(part, Behind, Problem, time.Time{}, fmt.Sprintf("%s is %s behind%s: %s%s", human.Printable(c.Name), human.Duration(delay.Age), trend, cause, c.waiting()),
+		advice+"; if a delay above "+human.Duration(c.MaxDelay)+" is acceptable, raise the target's max_delay")
 }
 
 // whyLate returns the cause of a delay, and what to do about it.
@@ -72,25 +73,11 @@ func (c *ConsumerFacts) whyLate() (cause, advice string) {
 	case s.NoRoom && s.Running == 0:
 		return "no worker is asking for events", "start a worker, or more of them"
 	case delay.Error != "":
-		return "its oldest event is failing (" + Printable(delay.Error) + ")", c.adviceFailing()
+		return "its oldest event is failing (" + human.Printable(delay.Error) + ")", c.adviceFailing()
 	case delay.Postponed:
 		return "a worker has postponed its oldest event", "find out what the worker is waiting for"
 	case last.Duration > 0:
 		return "its last attempt took " + last.Duration.Round(time.Millisecond).String(), "make the receiver faster, or raise the target's concurrency or batch"
 	}
 	return "no attempt has ended yet", "check that the receiver is working"
-}
-
-// Span writes a duration with its two largest units, such as 3h5m.
-func Span(d time.Duration) string {
-	const day = 24 * time.Hour
-	switch {
-	case d >= 2*day:
-		return strings.TrimSuffix(fmt.Sprintf("%dd %dh", d/day, d%day/time.Hour), " 0h")
-	case d >= time.Hour:
-		return strings.TrimSuffix(fmt.Sprintf("%dh %dm", d/time.Hour, d%time.Hour/time.Minute), " 0m")
-	case d >= time.Minute:
-		return strings.TrimSuffix(fmt.Sprintf("%dm %ds", d/time.Minute, d%time.Minute/time.Second), " 0s")
-	}
-	return fmt.Sprintf("%ds", d/time.Second)
 }

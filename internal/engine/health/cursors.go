@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -74,7 +75,7 @@ func (c Consumer) PaceText() string {
 	case c.Pace < 10:
 		return fmt.Sprintf("%.2g requests per second", c.Pace)
 	}
-	return Grouped(int64(math.Round(c.Pace))) + " requests per second"
+	return human.Number(int64(math.Round(c.Pace))) + " requests per second"
 }
 
 // State returns "running", or the reasons why the consumer is not.

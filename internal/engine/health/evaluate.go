@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
 )
@@ -30,7 +31,7 @@ func Evaluate(f Facts) []Reason {
 	l.database(f)
 	writes := len(l) == 0 // otherwise stalled parts only wait for the database
 	if err := f.Database.Damaged; err != nil {
-		l.notReady("database", Damaged, time.Time{}, "it is damaged: "+Printable(err.Error()), AdviceDamaged)
+		l.notReady("database", Damaged, time.Time{}, "it is damaged: "+human.Printable(err.Error()), AdviceDamaged)
 	}
 	l.disk(f)
 	l.stream(f, writes)
@@ -45,7 +46,7 @@ func Evaluate(f Facts) []Reason {
 		l.add("pruning", Pruning, Problem, f.Pruning.Since, "old events cannot be deleted: "+f.Pruning.Why, "make sure that the archive and the database are writable; no event is lost")
 	}
 	if f.Unpruned.lasts(f.Now, 0) {
-		l.add("pruning", Pruning, Warning, f.Unpruned.Since, "retention cannot delete expired events, because "+Printable(f.Unpruned.Why), f.UnprunedAdvice)
+		l.add("pruning", Pruning, Warning, f.Unpruned.Since, "retention cannot delete expired events, because "+human.Printable(f.Unpruned.Why), f.UnprunedAdvice)
 	}
 	if f.Deaths >= manyDeaths {
 		l.add("node", Killed, Warning, time.Time{}, fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths), "`outlog history` shows when; check the service's log and "+systemLog)
@@ -84,7 +85,7 @@ func (l *reasons) database(f Facts) {
 	}
 	if r := d.WAL.Oldest; r != nil && d.WAL.Bytes >= pinnedBytes && f.Now.Sub(r.Since) >= pinnedAfter {
 		l.notReady("database", WAL, r.Since, fmt.Sprintf("its write-ahead log has %d MiB, pinned by a read that has run for %v: %s",
-			d.WAL.Bytes>>20, f.Now.Sub(r.Since).Round(time.Second), Printable(r.Query)), "end that read, or restart the program")
+			d.WAL.Bytes>>20, f.Now.Sub(r.Since).Round(time.Second), human.Printable(r.Query)), "end that read, or restart the program")
 	}
 }
 

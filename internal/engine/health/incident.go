@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"outlog/internal/base/human"
 )
 
 // An incident is trouble of one component that needs attention, from its beginning until its cause
@@ -217,7 +219,7 @@ func (t *Incidents) Unproven(now time.Time, list []Reason, targets map[string]Pr
 		if target.stopped && i.awaitsDelivery(target) {
 			more = append(more, Reason{Component: i.Component, Symptom: Unproven, Severity: Warning, Lasting: !target.Acknowledged, Since: timeOrNil(i.Since),
 				Detail: name + " is not running, and has not recovered from the trouble that began at " + clock(i.Since, now),
-				Advice: "configure it again, or give up its events with `outlog targets remove " + Word(name) + "`"})
+				Advice: "configure it again, or give up its events with `outlog targets remove " + human.Word(name) + "`"})
 			continue
 		}
 		if i.Kind == Dead && target.redriven && !slices.ContainsFunc(list, func(r Reason) bool { return r.Key() == i.Key }) {

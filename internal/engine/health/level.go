@@ -1,6 +1,10 @@
 package health
 
-import "slices"
+import (
+	"slices"
+
+	"outlog/internal/base/human"
+)
 
 // Level says how urgent a list of reasons is. Its value is the exit status of
 // `outlog status --check`, and decides the colour of a page.
@@ -78,6 +82,6 @@ func Of(list []Reason, name string) Verdict {
 }
 
 // Component returns the Reason.Component of a target or consumer.
-func Component(name string) string { return consumerPrefix + Printable(name) }
+func Component(name string) string { return consumerPrefix + human.Printable(name) }
 
 const consumerPrefix = "consumer "

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/delivery"
 )
@@ -97,7 +98,7 @@ func (c *ConsumerFacts) failedBeforeStart() bool {
 // consumer adds the reasons of one target or consumer. Unless the database accepts writes, the
 // consumer only waits for it, and is not to blame.
 func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
-	part, name := Component(c.Name), Printable(c.Name)
+	part, name := Component(c.Name), human.Printable(c.Name)
 	switch s := c.Live; {
 	case s == nil:
 	case !writes:
@@ -121,12 +122,12 @@ func (l *reasons) consumer(now time.Time, c ConsumerFacts, writes bool) {
 const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
 
 func hanging(name string, s *consumer.Status) string {
-	return fmt.Sprintf("%s has been handling %s for %v", name, Printable(s.Handling), s.HandlingFor.Round(time.Second))
+	return fmt.Sprintf("%s has been handling %s for %v", name, human.Printable(s.Handling), s.HandlingFor.Round(time.Second))
 }
 
 // stall reports a consumer that is stalled, with the cause.
 func (l *reasons) stall(now time.Time, c *ConsumerFacts) {
-	part, name, s := Component(c.Name), Printable(c.Name), c.Live
+	part, name, s := Component(c.Name), human.Printable(c.Name), c.Live
 	since := c.stalledSince(now)
 	switch failure := c.lastFailure(); {
 	case since.IsZero() && s.Overdue:
@@ -140,7 +141,7 @@ func (l *reasons) stall(now time.Time, c *ConsumerFacts) {
 	case failure != "":
 		l.notReady(part, Still, since, name+" "+c.failures(failure, since, now)+c.waiting(), c.adviceFailing())
 	case c.Retried != nil && len(c.Waits.Recent) > 0:
-		l.notReady(part, Still, since, fmt.Sprintf("%s has received nothing since %s (%s)%s", name, clock(since, now), Printable(c.Retried.Error), c.waiting()), c.adviceFailing())
+		l.notReady(part, Still, since, fmt.Sprintf("%s has received nothing since %s (%s)%s", name, clock(since, now), human.Printable(c.Retried.Error), c.waiting()), c.adviceFailing())
 	default:
 		l.hang(part, Still, since, fmt.Sprintf("%s has received nothing since %s%s", name, clock(since, now), c.waiting()), "restart the service; no event is lost by that")
 	}
@@ -155,15 +156,15 @@ func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
 	// After a restart the answer is only known to be the same since the start.
 	answer, answered := strings.CutPrefix(text, "answered ")
 	if answered && !same.IsZero() && same.Sub(since) < Patience && !strings.Contains(answer, ";") {
-		return fmt.Sprintf("has answered %s to every request since %s", Printable(answer), clock(same, now))
+		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(answer), clock(same, now))
 	}
-	return fmt.Sprintf("has failed every attempt since %s (%s)", clock(since, now), Printable(text))
+	return fmt.Sprintf("has failed every attempt since %s (%s)", clock(since, now), human.Printable(text))
 }
 
 func (c *ConsumerFacts) adviceFailing() string {
-	advice := "fix the cause, then `outlog retry --target " + Word(c.Name) + "` sends the failing events at once"
+	advice := "fix the cause, then `outlog retry --target " + human.Word(c.Name) + "` sends the failing events at once"
 	if c.Retried != nil {
-		advice += "; `outlog explain " + Word(c.Retried.EventID) + "` shows a whole response"
+		advice += "; `outlog explain " + human.Word(c.Retried.EventID) + "` shows a whole response"
 	}
 	return advice
 }
@@ -190,7 +191,7 @@ func (c *ConsumerFacts) waiting() string {
 // pause reports a paused consumer. A pause by a person is a warning. A pause that the receiver
 // caused is a stall that never ends by itself, so it is reported without delay.
 func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
-	part, name, resume := Component(c.Name), Printable(c.Name), "`outlog resume "+Word(c.Name)+"`"
+	part, name, resume := Component(c.Name), human.Printable(c.Name), "`outlog resume "+human.Word(c.Name)+"`"
 	var since time.Time
 	if c.PausedSince != nil {
 		since = *c.PausedSince
@@ -199,14 +200,14 @@ func (l *reasons) pause(now time.Time, c *ConsumerFacts) {
 		advice := "correct the URL or the receiver, then " + resume
 		if f := c.Retried; f != nil && f.Error == GoneReason {
 			advice += fmt.Sprintf("; if the receiver refuses only the event of %s, first give that up with `outlog discard %s --target %s --reason TEXT`",
-				aggregateOf(f), Word(f.EventID), Word(c.Name))
+				aggregateOf(f), human.Word(f.EventID), human.Word(c.Name))
 		}
 		l.notReady(part, Gone, since, fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting()), advice)
 		return
 	}
 	detail := name + " was paused by a person"
 	if c.PausedReason != "" {
-		detail += ": " + Printable(c.PausedReason)
+		detail += ": " + human.Printable(c.PausedReason)
 	}
 	l.add(part, Still, Warning, since, detail, resume)
 }
@@ -228,7 +229,7 @@ func (l *reasons) setAside(part, queue string, b delivery.Backlog, runs bool) {
 			next = "; no attempt is made while it is not running"
 		}
 		l.addFailed(part, Retried, Warning, name+events, f,
-			"`outlog explain "+Word(f.EventID)+"` shows the error"+next)
+			"`outlog explain "+human.Word(f.EventID)+"` shows the error"+next)
 	}
 	if f := b.Oldest; b.Dead > 0 && f != nil {
 		events := Number(b.Dead) + " dead events, the first"
@@ -236,14 +237,14 @@ func (l *reasons) setAside(part, queue string, b delivery.Backlog, runs bool) {
 			events = "1 dead event,"
 		}
 		l.addFailed(part, Dead, Problem, name+events, f,
-			fmt.Sprintf("`outlog explain %s` shows why; then use `outlog retry --target %s`, or see `outlog discard --help`", Word(f.EventID), Word(queue)))
+			fmt.Sprintf("`outlog explain %s` shows why; then use `outlog retry --target %s`, or see `outlog discard --help`", human.Word(f.EventID), human.Word(queue)))
 	}
 }
 
 // addFailed adds a reason that counts some events, and shows the aggregate and the error of one of them.
 func (l *reasons) addFailed(part, symptom, severity, events string, f *delivery.Failed, advice string) {
-	l.add(part, symptom, severity, f.Since, fmt.Sprintf("%s of %s: %s", events, aggregateOf(f), Printable(f.Error)), advice)
-	(*l)[len(*l)-1].anonymous = strings.TrimSuffix(events, ",") + ": " + Printable(f.Error)
+	l.add(part, symptom, severity, f.Since, fmt.Sprintf("%s of %s: %s", events, aggregateOf(f), human.Printable(f.Error)), advice)
+	(*l)[len(*l)-1].anonymous = strings.TrimSuffix(events, ",") + ": " + human.Printable(f.Error)
 }
 
 // markLasting marks the warnings about failing deliveries that have lasted for failingLasts.

@@ -72,7 +72,6 @@ func TestCostIsBounded(t *testing.T) {
 
 func TestNumber(t *testing.T) {
 	require.Equal(t, []string{"0", "999", "1,000", "10,000", "10,000+"}, []string{Number(0), Number(999), Number(1000), Number(10_000), Number(10_001)})
-	require.Equal(t, "1,234,567 rows", Count(1_234_567, "row", "rows"))
 }
 
 func TestPaceText(t *testing.T) {

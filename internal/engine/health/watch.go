@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"outlog/internal/base/human"
 )
 
 // Watch is what a node remembers from one health check to the next. The zero value is ready, and
@@ -135,7 +137,7 @@ func (w *Watch) Hung(now time.Time) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if at := w.latest.At; !at.IsZero() && now.Sub(at) >= HungAfter {
-		return "no health check has ended for " + Span(now.Sub(at))
+		return "no health check has ended for " + human.Duration(now.Sub(at))
 	}
 	for _, r := range w.latest.Reasons {
 		if r.hung && now.Sub(*r.Since) >= HungAfter {

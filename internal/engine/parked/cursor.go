@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -161,7 +162,7 @@ const Overtaken = "-1"
 
 // ResendAdvice says how to send the overtaken events of a consumer, of which the earliest was appended at since.
 func ResendAdvice(consumer string, since time.Time) string {
-	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order", consumer, since.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order", human.Word(consumer), since.UTC().Format(time.RFC3339))
 }
 
 // LeaveOut finishes the events at some positions as Overtaken.

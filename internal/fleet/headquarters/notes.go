@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 )
 
 // Notes returns what an operator should know about a site beyond its state, one sentence each.
@@ -17,7 +17,7 @@ func (s *Site) Losses() (notes []string) {
 	for i := range s.Logs {
 		l := &s.Logs[i]
 		if l.MissingEvents > l.dismissed {
-			notes = append(notes, fmt.Sprintf("headquarters lacks up to %s of log %s", health.Count(l.MissingEvents-l.dismissed, "event", "events"), l.Name))
+			notes = append(notes, fmt.Sprintf("headquarters lacks up to %s of log %s", human.Count(l.MissingEvents-l.dismissed, "event", "events"), l.Name))
 		}
 		if l.Gap != "" {
 			notes = append(notes, l.gapNote())
@@ -42,7 +42,7 @@ func (s *Site) Remarks() (notes []string) {
 			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s", l.RefusedID, l.Refused))
 		}
 		if l.renamedAt.Unix() > 0 {
-			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id", health.Count(l.Renamed, "event", "events"), l.Name))
+			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id", human.Count(l.Renamed, "event", "events"), l.Name))
 		}
 	}
 	if s.copied {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	"outlog/store"
@@ -39,7 +40,7 @@ func (h *Headquarters) Reasons(ctx context.Context) (list []health.Reason) {
 	}
 	if sites, d := h.doubts.current(&h.doubts.failures, failuresShown); len(sites) > 0 {
 		list = append(list, health.Reason{Component: fleet.Component, Symptom: health.Apart, Severity: health.Warning, Since: &d.since,
-			Detail: fmt.Sprintf("the requests of site %s%s keep failing: %s", sites[0], andMore(len(sites)), health.Printable(d.err.Error())),
+			Detail: fmt.Sprintf("the requests of site %s%s keep failing: %s", sites[0], andMore(len(sites)), human.Printable(d.err.Error())),
 			Advice: "run `outlog status` at the site; if it runs an older version, check that no other process collects the same subject"})
 	}
 	now := h.db.Now()
@@ -114,10 +115,10 @@ func losses(sites []Site) []health.Reason {
 	return perSite(sites, "incomplete", func(s *Site) health.Reason {
 		var parts []string
 		if s.MissingEvents > 0 {
-			parts = append(parts, "headquarters lacks up to "+health.Count(s.MissingEvents, "event", "events")+" of "+s.Name)
+			parts = append(parts, "headquarters lacks up to "+human.Count(s.MissingEvents, "event", "events")+" of "+s.Name)
 		}
 		if l := s.uncounted(); l != nil {
-			parts = append(parts, health.Printable(l.gapNote()))
+			parts = append(parts, human.Printable(l.gapNote()))
 		}
 		return health.Reason{Symptom: health.Apart, Severity: health.Warning, Lasting: true, Detail: strings.Join(parts, "; "),
 			Advice: "compare the site's data with headquarters' copy of it, restore what you can at the site, and accept the rest with `outlog sites dismiss " + s.Name + "`"}
@@ -135,7 +136,7 @@ func perSite(sites []Site, state string, reason func(*Site) health.Reason) (list
 		r.Component = "site " + sites[i].Name
 		if i == maxPerSite {
 			r.Component = fleet.Component
-			r.Detail = health.Count(int64(len(sites)-i), "more site is", "more sites are") + " " + state
+			r.Detail = human.Count(int64(len(sites)-i), "more site is", "more sites are") + " " + state
 			r.Advice = "`outlog sites` lists them"
 		}
 		list = append(list, r)
@@ -164,7 +165,7 @@ var siteWarnings = []struct {
 		func(*Site) string { return "an event is refused, or cannot be sent" },
 		"`outlog sites show %s` shows the event and the reason"},
 	{health.Apart, func(s *Site, _ time.Time) bool { return s.stopped() != "" },
-		func(s *Site) string { return health.Printable(s.stopped()) },
+		func(s *Site) string { return human.Printable(s.stopped()) },
 		"`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"},
 	{health.Copied, func(s *Site, _ time.Time) bool { return s.copied },
 		func(*Site) string { return "two nodes run under this name" },

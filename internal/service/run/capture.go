@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/health"
 	"outlog/internal/service/settings"
@@ -144,8 +145,8 @@ func (r *Runner) captureReasons(ctx context.Context) (list []node.Reason) {
 	known, _ := captured.List(ctx, r.node.Store().Reader()) // the node itself reports an unreadable log
 	for _, t := range known {
 		if !t.Listed && t.Rows > 0 {
-			add(t.Name, []node.Reason{{Symptom: health.Copy, Severity: health.Warning, Detail: "it is no longer listed under capture, but the copy of its " + health.Count(t.Rows, "row", "rows") + " is kept",
-				Advice: "`outlog capture remove " + health.Word(t.Name) + "` deletes the copy; if you list the table again instead, the changes in between become events"}})
+			add(t.Name, []node.Reason{{Symptom: health.Copy, Severity: health.Warning, Detail: "it is no longer listed under capture, but the copy of its " + human.Count(t.Rows, "row", "rows") + " is kept",
+				Advice: "`outlog capture remove " + human.Word(t.Name) + "` deletes the copy; if you list the table again instead, the changes in between become events"}})
 		}
 	}
 	return list
@@ -159,9 +160,9 @@ func uncaptured(s capture.Status) []node.Reason {
 	switch {
 	case s.State == captured.NeedsAccept:
 		reason.Symptom = health.Emptied
-		reason.Advice = "if that was intended, `outlog capture accept " + health.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
+		reason.Advice = "if that was intended, `outlog capture accept " + human.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
 	case s.State == captured.Waiting && s.Absent:
-		reason.Advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + health.Printable(s.As) + "`, and restart"
+		reason.Advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(s.As) + "`, and restart"
 		if brief {
 			reason.Severity, reason.NotReady = health.Warning, false
 		}
@@ -180,16 +181,16 @@ func partlyCaptured(s capture.Status) []node.Reason {
 	var details, advice []string
 	severity := health.Warning
 	if len(s.Dropped) > 0 {
-		details = []string{"these listed columns have left the table: " + health.Printable(strings.Join(s.Dropped, ", "))}
+		details = []string{"these listed columns have left the table: " + human.Printable(strings.Join(s.Dropped, ", "))}
 		advice = []string{s.DroppedAdvice}
 		severity = health.Problem
 	}
 	if len(s.NewColumns) > 0 {
-		details = append(details, "these columns were added after its first scan, and are not captured: "+health.Printable(strings.Join(s.NewColumns, ", ")))
+		details = append(details, "these columns were added after its first scan, and are not captured: "+human.Printable(strings.Join(s.NewColumns, ", ")))
 		advice = append(advice, "replace `columns: all` by a list, with or without the new columns, and restart")
 	}
 	if s.Skipped > 0 {
-		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", health.Count(s.Skipped, "row makes", "rows make"), s.SkippedID))
+		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", human.Count(s.Skipped, "row makes", "rows make"), s.SkippedID))
 		advice = append(advice, "give each row a key of its own")
 	}
 	if len(details) == 0 {
@@ -204,7 +205,7 @@ func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
 	if len(all) == 0 {
 		return nil
 	}
-	component, table := captured.Component(all[0].Table), health.Word(all[0].Table)
+	component, table := captured.Component(all[0].Table), human.Word(all[0].Table)
 	if len(all) > 1 {
 		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
@@ -73,7 +73,7 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 		if r := &list[i]; r.Columns != nil {
 			idle, busy := capture.Delays(r.cost, total, len(list))
 			r.IdleDelaySeconds, r.BusyDelaySeconds = idle.Seconds(), busy.Seconds()
-			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", roundedDuration(idle), roundedDuration(busy))
+			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", human.Duration(idle), human.Duration(busy))
 		}
 	}
 	return list, reader.Close()
@@ -110,7 +110,7 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 	r.ScanSeconds = m.Took.Seconds()
 	r.Method = m.Method
 	r.cost = m.Cost
-	r.State = fmt.Sprintf("%s scanned in %s", health.Count(m.Rows, "row", "rows"), roundedDuration(m.Took))
+	r.State = fmt.Sprintf("%s scanned in %s", human.Count(m.Rows, "row", "rows"), human.Duration(m.Took))
 	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
 	if known.Since != nil {
 		first = ""
@@ -166,16 +166,16 @@ func methodAdvice(m capture.Measurement) string {
 // eventsAdvice says how many events the next scan makes.
 func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
 	verb := map[bool]string{false: "sends", true: "finds"}[m.NeedsAccept]
-	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, health.Count(m.Updates, "update", "updates"),
-		health.Count(m.Creations, "creation", "creations"), health.Count(m.Deletions, "deletion", "deletions"))
+	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, human.Count(m.Updates, "update", "updates"),
+		human.Count(m.Creations, "creation", "creations"), human.Count(m.Deletions, "deletion", "deletions"))
 	if m.Migrated {
 		text = "the captured columns or the key have changed, and " + text
 	}
 	if m.Forgotten > 0 {
-		text += "; " + health.Count(m.Forgotten, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
+		text += "; " + human.Count(m.Forgotten, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
 	}
 	if m.NeedsAccept {
-		text += "; the deletions wait for `outlog capture accept " + health.Word(spec.Table) + "`"
+		text += "; the deletions wait for `outlog capture accept " + human.Word(spec.Table) + "`"
 	}
 	return text
 }
@@ -195,12 +195,4 @@ func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
 		advice = append(advice, doubt)
 	}
 	return advice
-}
-
-// roundedDuration writes a duration with about two digits.
-func roundedDuration(d time.Duration) string {
-	if d < time.Second {
-		return fmt.Sprintf("%d ms", max(d.Milliseconds(), 1))
-	}
-	return fmt.Sprintf("%.1f s", d.Seconds())
 }

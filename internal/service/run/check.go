@@ -9,10 +9,10 @@ import (
 	"slices"
 
 	"outlog/consumer"
+	"outlog/internal/base/human"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/node"
 	"outlog/store"
 )
@@ -145,7 +145,7 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 		r.Begins = fmt.Sprintf("continues after position %d", r.Position)
 		var err error
 		if r.LeftOut, err = countLeftOut(ctx, db, t.Name, typepattern.Matcher(t.Types...)); r.LeftOut > 0 {
-			r.Begins += "; its new types leave out " + health.Count(r.LeftOut, "waiting event", "waiting events") + ", which it will not get"
+			r.Begins += "; its new types leave out " + human.Count(r.LeftOut, "waiting event", "waiting events") + ", which it will not get"
 		}
 		return r, err
 	case start == consumer.Beginning:

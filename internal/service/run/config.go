@@ -12,10 +12,10 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/admin/web"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/settings"
@@ -222,7 +222,7 @@ func (c *Config) checkJoin() error {
 	case err != nil:
 		return c.Errorf("join", "%v; for a file, write file:PATH", err)
 	case c.Site != "" && c.Site != t.Site:
-		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", t.Site, health.Printable(c.Site))
+		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", t.Site, human.Printable(c.Site))
 	case u.Creds != "" || u.Token != "":
 		return c.Errorf("join", "the token is the site's login; remove creds and token from upstream")
 	case u.URL != "" && fleet.CheckURL(u.URL) != nil:

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
@@ -57,7 +58,7 @@ func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, f
 		if n, err := countLeftOut(ctx, r.node.Store(), name, takes); err != nil {
 			failed = fmt.Errorf("could not count the waiting events of %s: %w", name, err)
 		} else if n > 0 {
-			warnings = append(warnings, fmt.Sprintf(format, name, health.Count(n, "waiting event", "waiting events")))
+			warnings = append(warnings, fmt.Sprintf(format, name, human.Count(n, "waiting event", "waiting events")))
 		}
 	}
 	for _, t := range c.Targets {
@@ -126,7 +127,7 @@ func (r *Runner) overtakenAt(ctx context.Context, targets []retyped) (warnings [
 		n, since, err := delivery.CountOvertaken(ctx, r.node.Store().Reader(), t.Name, t.cursor)
 		if err == nil && n > 0 {
 			warnings = append(warnings, fmt.Sprintf("%s leaves out %s of its new types, because a newer event of the same aggregate was sent; %s",
-				t.Name, health.Count(n, "event", "events"), parked.ResendAdvice(t.Name, since)))
+				t.Name, human.Count(n, "event", "events"), parked.ResendAdvice(t.Name, since)))
 		}
 	}
 	return warnings

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/health"
@@ -30,7 +31,7 @@ func sendHeartbeats(ctx context.Context, n *node.Node, url string) {
 			return nil
 		}
 		return []node.Reason{{Component: heartbeatKey, Symptom: health.Unheard, Severity: health.Warning,
-			Detail: "the last request failed: " + health.Printable(*why), Advice: "check the URL and this machine's connection; outlog tries again each minute"}}
+			Detail: "the last request failed: " + human.Printable(*why), Advice: "check the URL and this machine's connection; outlog tries again each minute"}}
 	})
 	var last time.Time
 	for check, ok := n.Watch().Next(ctx); ok; check, ok = n.Watch().Next(ctx) {

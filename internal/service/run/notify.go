@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
@@ -165,7 +166,7 @@ func (f *sendFailure) reasons(recipient string) []node.Reason {
 		return nil
 	}
 	r := node.Reason{Component: notifyComponent, Symptom: health.Unnotified, Severity: health.Warning,
-		Detail: fmt.Sprintf("the last notification to %s failed: %s", health.Printable(recipient), health.Printable(f.text)),
+		Detail: fmt.Sprintf("the last notification to %s failed: %s", human.Printable(recipient), human.Printable(f.text)),
 		Advice: "fix the webhook or command that receives notifications; alarms do not reach you until then"}
 	for _, key := range []string{"when", "body"} {
 		if strings.HasPrefix(f.text, "the "+key+" expression failed") {

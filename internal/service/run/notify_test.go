@@ -25,6 +25,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
@@ -280,7 +281,7 @@ func TestAlarmHasAnAbsoluteDirectory(t *testing.T) {
 		b.place(1, nil)
 		_, messages := b.after(time.Minute)
 		require.Equal(t, 1, messages)
-		require.Contains(t, b.sent[0], "--dir "+health.Word(platform.Absolute("data"))+"`")
+		require.Contains(t, b.sent[0], "--dir "+human.Word(platform.Absolute("data"))+"`")
 	})
 }
 

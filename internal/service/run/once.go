@@ -10,6 +10,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/delivery"
@@ -135,7 +136,7 @@ func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
 		}
 		if rows > 0 {
 			kept = append(kept, r.config.Redact(fmt.Sprintf("%s: %s in the table, because %s. %s.",
-				relativePath(in.Status().Source), health.Count(int64(rows), "delivered row stays", "delivered rows stay"), why, trimAdvice)))
+				relativePath(in.Status().Source), human.Count(int64(rows), "delivered row stays", "delivered rows stay"), why, trimAdvice)))
 		}
 	}
 	return kept, nil

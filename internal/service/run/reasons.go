@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/human"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/health"
@@ -51,8 +52,8 @@ func (r *Runner) fileReasons() (list []node.Reason) {
 	for _, t := range targets {
 		warn := func(errs []*kind.SettingError, advice string) {
 			for _, e := range errs {
-				list = withReason(list, node.Reason{Component: health.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
-					Detail: health.Printable(e.Text), Advice: advice})
+				list = withReason(list, node.Reason{Component: human.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
+					Detail: human.Printable(e.Text), Advice: advice})
 			}
 		}
 		warn(kind.SettingErrors(t.To.Check()), "put the file back; outlog may still work with what it has read, but its next start fails")
@@ -70,8 +71,8 @@ func (r *Runner) reasons(ctx context.Context) (list []node.Reason) {
 	for _, name := range names {
 		if !r.targets.Has(name) {
 			list = append(list, node.Reason{Component: health.Component(name), Symptom: health.Pruning, Severity: health.Warning,
-				Detail: health.Printable(name) + " is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
-				Advice: "`outlog targets remove " + health.Word(name) + "` forgets it; if you configure it again instead, it resumes where it stopped"})
+				Detail: human.Printable(name) + " is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
+				Advice: "`outlog targets remove " + human.Word(name) + "` forgets it; if you configure it again instead, it resumes where it stopped"})
 		}
 	}
 	return list

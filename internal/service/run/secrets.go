@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/targetfile"
@@ -94,7 +95,7 @@ func (k *keyring) record(name string) {
 func (k *keyring) reasons(key, name string) []node.Reason {
 	k.record(name)
 	if err := CheckSecret(k.dir, name); err != nil {
-		return []node.Reason{{Component: health.Printable(key + ".secrets"), Symptom: health.Suspect, Severity: health.Warning, Detail: health.Printable(err.Error()), Advice: SecretAdvice}}
+		return []node.Reason{{Component: human.Printable(key + ".secrets"), Symptom: health.Suspect, Severity: health.Warning, Detail: human.Printable(err.Error()), Advice: SecretAdvice}}
 	}
 	return nil
 }

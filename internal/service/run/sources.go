@@ -10,8 +10,8 @@ import (
 	"slices"
 	"sync"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/node"
@@ -139,7 +139,7 @@ func (r *Runner) openSources(ctx context.Context) error {
 		}
 		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
 			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
-				"advice", "before you run outlog as that user: `chown -R "+health.Word(owner)+" "+health.Word(c.Dir)+"`")
+				"advice", "before you run outlog as that user: `chown -R "+human.Word(owner)+" "+human.Word(c.Dir)+"`")
 		}
 	}
 	return r.openCaptures(ctx, files)

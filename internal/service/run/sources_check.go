@@ -7,8 +7,8 @@ import (
 	"math"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/node"
@@ -71,7 +71,7 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because "+batch.Shared+"; `remove_rows: true` lets outlog delete them")
 	}
 	if platform.Journal(path) == platform.RollbackJournal {
-		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd "+health.Word(".timeout 5000")+" "+health.Word(path)+" "+health.Word("PRAGMA journal_mode=wal")+"` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
+		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd "+human.Word(".timeout 5000")+" "+human.Word(path)+" "+human.Word("PRAGMA journal_mode=wal")+"` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
 }

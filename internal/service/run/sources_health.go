@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -75,7 +76,7 @@ func hungImport(since *time.Time) []node.Reason {
 	if since == nil || time.Since(*since) < time.Minute {
 		return nil
 	}
-	return []node.Reason{health.Hung("", health.Unread, *since, "one step of the import has been running for "+health.Span(time.Since(*since)),
+	return []node.Reason{health.Hung("", health.Unread, *since, "one step of the import has been running for "+human.Duration(time.Since(*since)),
 		"check the disk that the file is on; restarting loses nothing")}
 }
 
@@ -84,9 +85,9 @@ func invalidRows(s intake.Status, held intake.HeldCount) []node.Reason {
 	if held.Dead == 0 {
 		return nil
 	}
-	detail := health.Count(held.Dead, "row cannot become an event", "rows cannot become events")
+	detail := human.Count(held.Dead, "row cannot become an event", "rows cannot become events")
 	if later := s.Held - held.Dead; later > 0 {
-		detail += ", and " + health.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
+		detail += ", and " + human.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}
 	return []node.Reason{{Symptom: health.Rows, Severity: health.Problem, Since: &held.Since, Detail: detail,
 		Advice: "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog retry ID`"}}
@@ -123,7 +124,7 @@ func noticeReasons(s intake.Status) (list []node.Reason) {
 func keptRows(s intake.Status) []node.Reason {
 	switch {
 	case s.Shared != "" && s.Shared != appfile.SharedBySettings:
-		return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Detail: "delivered rows are not deleted, because " + health.Printable(s.Shared),
+		return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Detail: "delivered rows are not deleted, because " + human.Printable(s.Shared),
 			Advice: "if no other program needs the rows, set `remove_rows: true` and restart; `remove_rows: false` keeps them without this warning"}}
 	case s.Stuck != nil && s.Stuck.Unshared:
 		return []node.Reason{{Symptom: health.Kept, Severity: health.Warning, Since: &s.Stuck.Since, Detail: "delivered rows cannot be deleted: " + s.Stuck.Reason,

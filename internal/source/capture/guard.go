@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 )
@@ -20,13 +20,13 @@ type needsAcceptError struct {
 }
 
 func (e needsAcceptError) Error() string {
-	text := fmt.Sprintf("%s of its %s rows are gone", health.Grouped(e.gone), health.Grouped(max(e.gone, e.rows)))
+	text := fmt.Sprintf("%s of its %s rows are gone", human.Number(e.gone), human.Number(max(e.gone, e.rows)))
 	if e.emptied {
 		text += " along with most rows of the file"
 	}
 	text += ", and their deletion has not been accepted"
 	if e.added > 0 {
-		text += "; its copy also has " + health.Count(e.added, "row with a new id", "rows with new ids")
+		text += "; its copy also has " + human.Count(e.added, "row with a new id", "rows with new ids")
 	}
 	return text
 }

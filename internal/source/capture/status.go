@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
@@ -58,7 +58,7 @@ func (t *table) update(change func(*Status)) {
 
 func (t *table) noteGap(gap Gap) {
 	t.update(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
-	t.logger.Warn("some changes of a captured table are unknown", "reason", gap, "advice", "`outlog capture resend "+health.Word(t.Table)+"` sends every row as it is now")
+	t.logger.Warn("some changes of a captured table are unknown", "reason", gap, "advice", "`outlog capture resend "+human.Word(t.Table)+"` sends every row as it is now")
 }
 
 // noteScan records a complete scan.

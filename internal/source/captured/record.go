@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/health"
 	"outlog/store"
 )
@@ -66,7 +67,7 @@ func (t Table) Label(running bool) string {
 func (t Table) Note() string {
 	switch {
 	case t.Accepted > 0 && (t.State == NeedsAccept || t.Reason == ""):
-		return "the deletion of " + health.Count(t.Accepted, "row", "rows") + " is accepted, and not yet sent in full"
+		return "the deletion of " + human.Count(t.Accepted, "row", "rows") + " is accepted, and not yet sent in full"
 	case t.Resending && t.Reason == "":
 		return "a snapshot is requested, and not yet sent in full"
 	}
@@ -90,7 +91,7 @@ func Correct(tables []Table, reasons []health.Reason) {
 const Unstored = "its changes cannot be stored"
 
 // Component returns what the reasons of health call a table.
-func Component(table string) string { return "table " + health.Printable(table) }
+func Component(table string) string { return "table " + human.Printable(table) }
 
 // Record is a table's row in capture_tables; schema.sql explains each column.
 type Record struct {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"math"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/retention"
 	"outlog/store"
@@ -58,7 +58,7 @@ func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason
 			return ErrMore
 		}
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, n, r.ID)
-		return errors.Join(err, note(ctx, tx, r, "resumed", "accepted the deletion of "+health.Count(n, "row", "rows"), reason))
+		return errors.Join(err, note(ctx, tx, r, "resumed", "accepted the deletion of "+human.Count(n, "row", "rows"), reason))
 	})
 	return n, err
 }
