@@ -693,7 +693,7 @@ CREATE TABLE capture_tables (
 -- The copy: each row as its last event described it. It changes in that event's transaction.
 CREATE TABLE capture_rows (
     source INTEGER NOT NULL, -- capture_tables.id
-    position BLOB NOT NULL, -- where the row was last seen, in the table's order; see internal/source/pages/position.go. Empty if it is missing there, and must be looked up by its key
+    position BLOB NOT NULL, -- where the row was last seen, in the table's order; see internal/base/pages/position.go. Empty if it is missing there, and must be looked up by its key
     id TEXT NOT NULL, -- the key as text: the aggregate id
     layout INTEGER NOT NULL, -- which of capture_tables.layouts names the values, from 0
     data BLOB NOT NULL, -- the values with their types; see internal/source/capture/value.go

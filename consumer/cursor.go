@@ -209,7 +209,7 @@ func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
 
 // Names returns the sorted names of the consumers that have run on this database.
 //
-// For packages internal/cli, internal/engine/retention and internal/service/run of this module.
+// For packages internal/cli, internal/upkeep/retention and internal/service/run of this module.
 func Names(ctx context.Context, db *sql.DB) (names []string, err error) {
 	names, err = store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers ORDER BY name`)
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/fault"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
 )

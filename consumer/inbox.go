@@ -23,7 +23,7 @@ import (
 // after < position <= through. Call Forget before outbox.Log.Prune deletes these events,
 // in the same transaction.
 //
-// For package internal/engine/retention of this module.
+// For package internal/upkeep/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
 	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE (consumer, event_id) IN (
 		SELECT c.name, o.event_id FROM outlog_consumers c CROSS JOIN outbox o
@@ -48,7 +48,7 @@ const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_throug
 // an earlier event is still unfinished, the window ends at that event instead. TrimInbox
 // does nothing until at least limit positions can be trimmed.
 //
-// For package internal/engine/retention of this module.
+// For package internal/upkeep/retention of this module.
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
 	var from, through int64
 	found, err := store.Found(db.Reader().QueryRowContext(ctx, inboxSpan, name, window), &from, &through)
@@ -86,7 +86,7 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 // reports whether there may be more. It keeps the records of events that are still
 // unfinished or were discarded.
 //
-// For package internal/engine/retention of this module.
+// For package internal/upkeep/retention of this module.
 func TrimAttempts(ctx context.Context, db *store.DB, age time.Duration, limit int) (more bool, err error) {
 	return parked.TrimHistory(ctx, db, age, limit)
 }

@@ -12,7 +12,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -17,7 +17,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/mirror"
 	"outlog/node"
 	"outlog/outbox"

@@ -14,7 +14,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

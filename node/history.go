@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 // Sample records the progress of the relay and the consumers at one moment.

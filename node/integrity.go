@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 // The whole log is checked once a day. The first check comes sooner, so that a machine that is

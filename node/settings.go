@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/broker"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/relay"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/outbox"
 )
 

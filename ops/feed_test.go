@@ -18,8 +18,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin/web"
 	"outlog/internal/base/fault"
+	"outlog/internal/base/web"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"

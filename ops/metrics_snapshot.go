@@ -9,11 +9,11 @@ import (
 
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	queue "outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -7,9 +7,9 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/observe"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/health"
 )
 
 func counter(name, help string, read func(*snapshot) float64) metric {

@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"outlog/internal/admin/console"
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/service"
 	"outlog/node"
 )

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

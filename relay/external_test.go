@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/relay"
 )
 

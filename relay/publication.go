@@ -124,7 +124,7 @@ func (r *Relay) cutAfterPosition(ctx context.Context, tx *store.Tx, c Cursor) er
 // only when its whole range is covered. Call Forget in the transaction that prunes the
 // events.
 //
-// For package internal/engine/retention of this module.
+// For package internal/upkeep/retention of this module.
 func Forget(ctx context.Context, tx *store.Tx, through int64) error {
 	for _, w := range []rows{ofStream, ofHeadquarters} {
 		err := w.exec(ctx, tx, "forget publications", []any{through},

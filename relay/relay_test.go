@@ -14,7 +14,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"

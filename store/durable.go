@@ -64,7 +64,7 @@ func (db *DB) Settle() {
 // Sync flushes all commits so far to disk, including those of other processes. It may
 // return ErrNotSynced or ErrReplaced.
 //
-// For packages internal/source/intake, internal/engine/retention, internal/service/run and relay of this module.
+// For packages internal/source/intake, internal/upkeep/retention, internal/service/run and relay of this module.
 func (db *DB) Sync() error { return db.sync(0) }
 
 // sync is Sync that also notes the events up to a position, which must be committed, as durable.
@@ -107,7 +107,7 @@ func syncFile(path string, mode int) error {
 // SyncDir flushes a directory to disk, so that the names of new files in it survive a
 // power loss. It does nothing on Windows, which does not need it.
 //
-// For packages internal/cli, internal/engine/retention, internal/service/run and node of this module.
+// For packages internal/cli, internal/upkeep/retention, internal/service/run and node of this module.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil

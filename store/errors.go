@@ -111,7 +111,7 @@ func markUnavailable(err error) error {
 
 // Code returns the extended SQLite result code of err, 0 if it has none.
 //
-// For packages consumer, internal/source/appfile, internal/cli and internal/engine/health of this module.
+// For packages consumer, internal/source/appfile, internal/cli and internal/upkeep/health of this module.
 func Code(err error) int {
 	if e, ok := errors.AsType[*sqlite.Error](err); ok {
 		return e.Code()
@@ -145,19 +145,19 @@ func IsFull(err error) bool {
 
 // IsDamaged reports whether err says that the database file is corrupt.
 //
-// For package internal/engine/health of this module.
+// For package internal/upkeep/health of this module.
 func IsDamaged(err error) bool { return Code(err)&0xff == sqlite3.SQLITE_CORRUPT }
 
 // IsRefused reports whether err says that the operating system did not let SQLite
 // open one of its files.
 //
-// For package internal/engine/health of this module.
+// For package internal/upkeep/health of this module.
 func IsRefused(err error) bool { return Code(err)&0xff == sqlite3.SQLITE_CANTOPEN }
 
 // IsReadOnly reports whether err says that the file, or its file system, cannot
 // be written.
 //
-// For package internal/engine/health of this module.
+// For package internal/upkeep/health of this module.
 func IsReadOnly(err error) bool {
 	return Code(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, ErrReadOnlyFS)
 }

@@ -18,7 +18,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/node"
 	"outlog/store"
 )

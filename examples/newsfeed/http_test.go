@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/dev/testkit"
 )
 

@@ -3,7 +3,7 @@ package orders
 import (
 	"errors"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 )
 
 var (

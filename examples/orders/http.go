@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"strings"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/node"
 	"outlog/store"
 )

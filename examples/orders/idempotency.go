@@ -10,7 +10,7 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/store"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"unicode/utf8"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 )
 
 // A request's body is read token by token, because encoding/json cannot name

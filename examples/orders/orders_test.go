@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 )
 
 // maxWait bounds GET /orders/{id}?wait=.

@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"outlog/consumer"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"outlog/consumer"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

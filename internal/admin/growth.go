@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 

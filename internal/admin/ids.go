@@ -7,8 +7,8 @@ import (
 	"regexp"
 	"strings"
 
-	"outlog/internal/engine/delivery"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

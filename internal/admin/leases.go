@@ -9,16 +9,13 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/deliver/targetfile"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 
 // outlog cannot see that a worker has died, so an operator can end its lease. The request is an
 // entry in the event's history, which the process that runs the target reads.
-
-// endsLease begins the text of that entry.
-const endsLease = "ended the worker's lease"
 
 // leasedUntil returns when a worker's lease on an event ends, or nil if it has none or the
 // leases cannot be read.
@@ -52,17 +49,11 @@ func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n i
 	if records, err := parked.HasRecords(ctx, db.Reader()); err != nil || !records { // an older service reads no such request
 		return 0, err
 	}
-	note := parked.Note{Reason: strings.TrimSuffix(endsLease+": "+reason, ": ")}
+	note := parked.Note{Reason: strings.TrimSuffix(delivery.EndsLease+": "+reason, ": ")}
 	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.Note, _ []selected) (int, error) {
 		return q.Recall(ctx, tx, note, s.EventID)
 	}}
 	return b.run(ctx, db, []selected{{consumer: s.Consumer, eventID: s.EventID}})
-}
-
-// EndedLeases returns when an operator last asked to end a lease, for each running event of a
-// target that has such a request.
-func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
-	return delivery.Recalled(ctx, q, target, endsLease)
 }
 
 // LeaseAdvice continues Describe with the command that ends a lease. It is "" without a lease.

@@ -21,9 +21,6 @@ func ParseAggregate(text string) (a outbox.Aggregate, err error) {
 	return a, nil
 }
 
-// ParseDuration reads a duration such as 90s, 30d or 2 weeks.
-func ParseDuration(text string) (time.Duration, error) { return units.ParseDuration(text) }
-
 // timeLayouts are the forms of a time that ParseSince accepts. Those without a zone are UTC,
 // as all times are that outlog prints.
 var timeLayouts = []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly}
@@ -32,7 +29,7 @@ var timeLayouts = []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T1
 // last 24 hours, or a duration before now.
 func ParseSince(text string, now time.Time) (time.Time, error) {
 	plain := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSpace(text), " UTC"), " ago")
-	if d, err := ParseDuration(plain); err == nil && d >= 0 {
+	if d, err := units.ParseDuration(plain); err == nil && d >= 0 {
 		return now.Add(-d), nil
 	}
 	for _, layout := range timeLayouts {

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
@@ -20,8 +19,7 @@ func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool
 	if len(reason) > MaxReasonBytes {
 		return false, ErrNoReason
 	}
-	changed, err = setPaused(ctx, db, name, false, `UPDATE outlog_consumers SET paused = 1, paused_at = ?1, paused_reason = ?3, updated_at = ?1
-		WHERE name = ?2 AND paused = 0`, reason)
+	changed, err = setPaused(ctx, db, name, true, reason)
 	if changed {
 		retry.Pause(ctx, parked.PauseTakes)
 	}
@@ -33,8 +31,7 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 	if len(reason) > MaxReasonBytes {
 		return false, ErrNoReason
 	}
-	return setPaused(ctx, db, name, true, `UPDATE outlog_consumers SET paused = 0, paused_at = 0, paused_reason = ?3, updated_at = ?1
-		WHERE name = ?2 AND paused = 1`, reason)
+	return setPaused(ctx, db, name, false, reason)
 }
 
 // Wake resumes a consumer if it is paused, ends its back-off, and sends the events that wait
@@ -51,19 +48,10 @@ func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool,
 	return resumed, retried, err
 }
 
-// setPaused writes only columns that a batch does not write, so it and a concurrent
-// batch cannot overwrite each other.
-func setPaused(ctx context.Context, db *store.DB, name string, nudge bool, update, reason string) (changed bool, err error) {
+func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reason string) (changed bool, err error) {
 	defer platform.AskOwner(db.Path())()
-	err = db.Update(ctx, func(tx *store.Tx) error {
-		n, err := store.Affected(tx.ExecContext(ctx, update, tx.Now().UnixMicro(), name, reason))
-		if changed = n == 1; err == nil && changed { // the history has the reason of a resume
-			_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = '' WHERE name = ? AND paused = 0`, name)
-			err = errors.Join(err, parked.Queue{Consumer: name}.Sign(ctx, tx, "paused", "resumed"))
-		}
-		if err == nil && nudge {
-			err = parked.Queue{Consumer: name}.Nudge(ctx, tx)
-		}
+	err = db.Update(ctx, func(tx *store.Tx) (err error) {
+		changed, err = parked.Queue{Consumer: name}.SetPaused(ctx, tx, paused, reason)
 		if err != nil || changed {
 			return err
 		}

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"outlog/consumer"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

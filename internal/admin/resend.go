@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

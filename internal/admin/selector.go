@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/retention"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
 )

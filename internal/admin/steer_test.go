@@ -18,8 +18,8 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 )

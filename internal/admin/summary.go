@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 // Well is the summary of a log in which nothing needs attention.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 
 	"github.com/stretchr/testify/require"
 )

@@ -8,7 +8,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 // This file has the released spellings of commands, which help does not list. Each keeps its

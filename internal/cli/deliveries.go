@@ -13,8 +13,8 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

@@ -11,8 +11,8 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

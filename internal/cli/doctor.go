@@ -17,11 +17,11 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
-	"outlog/internal/engine/retention"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 

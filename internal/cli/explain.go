@@ -15,10 +15,10 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	runner "outlog/internal/service/run"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

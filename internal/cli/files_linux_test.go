@@ -20,7 +20,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/trial"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

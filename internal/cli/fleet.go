@@ -11,8 +11,8 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/upkeep/delivery"
 	"outlog/node"
 	"outlog/store"
 )

@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

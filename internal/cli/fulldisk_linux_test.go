@@ -15,7 +15,7 @@ import (
 
 	"outlog/internal/dev/testkit"
 	"outlog/internal/dev/trial"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 
 	"github.com/stretchr/testify/require"
 )

@@ -10,9 +10,9 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	"outlog/internal/service"
+	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -11,7 +11,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 type historyCmd struct {

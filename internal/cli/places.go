@@ -10,8 +10,8 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	"outlog/internal/service/settings"
+	"outlog/internal/upkeep/health"
 )
 
 // place is a directory that the service writes to.

@@ -11,10 +11,10 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
-	"outlog/internal/engine/retention"
 	"outlog/internal/service"
 	runner "outlog/internal/service/run"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/store"
 )

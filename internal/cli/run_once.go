@@ -7,8 +7,8 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
+	"outlog/internal/upkeep/health"
 )
 
 // runOnce makes one pass and prints its summary. ok is false if events are failing, dead or invalid.

@@ -6,7 +6,7 @@ import (
 	"io"
 	"os"
 
-	"outlog/internal/admin"
+	"outlog/internal/admin/schemadiff"
 	"outlog/internal/base/human"
 )
 
@@ -19,7 +19,7 @@ type schemaCheckCmd struct {
 	Old string `arg:"" help:"File with the JSON Schema of the old version."`
 	New string `arg:"" help:"File with the JSON Schema of the new version."`
 
-	old, new admin.Schema
+	old, new schemadiff.Schema
 }
 
 // AfterApply reads the files: an invalid schema is wrong usage.
@@ -30,12 +30,12 @@ func (c *schemaCheckCmd) AfterApply() (err error) {
 	return err
 }
 
-func readSchema(path string) (admin.Schema, error) {
+func readSchema(path string) (schemadiff.Schema, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return admin.Schema{}, err
+		return schemadiff.Schema{}, err
 	}
-	s, err := admin.ParseSchema(text)
+	s, err := schemadiff.Parse(text)
 	if err != nil {
 		err = fmt.Errorf("%s is not a JSON Schema: %w", path, err)
 	}
@@ -44,15 +44,15 @@ func readSchema(path string) (admin.Schema, error) {
 
 // schemaReport is the document of schema check.
 type schemaReport struct {
-	Compatible bool                 `json:"compatible"`
-	Breaking   int                  `json:"breaking"`
-	Changes    []admin.SchemaChange `json:"changes"`
+	Compatible bool                `json:"compatible"`
+	Breaking   int                 `json:"breaking"`
+	Changes    []schemadiff.Change `json:"changes"`
 }
 
 // Run prints the differences and fails when one is breaking.
 func (c *schemaCheckCmd) Run(out output) error {
-	r := schemaReport{Changes: []admin.SchemaChange{}}
-	for _, change := range admin.CompareSchemas(c.old, c.new) {
+	r := schemaReport{Changes: []schemadiff.Change{}}
+	for _, change := range schemadiff.Compare(c.old, c.new) {
 		r.Changes = append(r.Changes, change)
 		if change.Breaking {
 			r.Breaking++

@@ -14,8 +14,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/admin/web"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/web"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 )

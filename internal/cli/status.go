@@ -14,11 +14,11 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/engine/health"
-	"outlog/internal/engine/retention"
 	"outlog/internal/service"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -9,9 +9,9 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	runner "outlog/internal/service/run"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 )
 
 // longRead is how long a read may take before the status mentions it.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -11,11 +11,12 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
+	"outlog/internal/base/retry"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/engine/health"
+	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -111,7 +112,7 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 		o.log.Debug("delivery", "event", e.EventID, "type", e.Type, "attempt", e.Attempts+1, "result", verdict.String(), "status", r.Status, "took", r.Took.Round(time.Microsecond))
 	}
 	if r.Verdict == dispatch.Gone {
-		if _, err := admin.Pause(ctx, o.set.node.Store(), o.env.Name, health.GoneReason); err != nil {
+		if err := o.pause(ctx, health.GoneReason); err != nil {
 			r.Status += "; the target could not be paused: " + err.Error()
 		}
 	}
@@ -266,3 +267,16 @@ func (o *outlet) remove() (busy bool) {
 }
 
 func same[T any](a, b T) bool { return reflect.DeepEqual(a, b) }
+
+// pause pauses the target. No call begins after it has returned.
+func (o *outlet) pause(ctx context.Context, reason string) error {
+	var changed bool
+	err := o.set.node.Store().Update(ctx, func(tx *store.Tx) (err error) {
+		changed, err = parked.Queue{Consumer: o.env.Name}.SetPaused(ctx, tx, true, reason)
+		return err
+	})
+	if err == nil && changed {
+		retry.Pause(ctx, parked.PauseTakes)
+	}
+	return err
+}

@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
+
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/upkeep/delivery"
 	"outlog/node"
 )
 
@@ -137,7 +137,7 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 	} else {
 		env := kind.Env{Name: spec.Name, Dir: s.dir, Secret: s.Secret, Backlog: func(ctx context.Context, leased int) bool { return s.backlog(ctx, spec.Name, leased) }}
 		env.EndedLeases = func() map[string]time.Time {
-			asked, _ := admin.EndedLeases(context.Background(), s.node.Store().Reader(), spec.Name) // the next poll tries again
+			asked, _ := delivery.EndedLeases(context.Background(), s.node.Store().Reader(), spec.Name) // the next poll tries again
 			return asked
 		}
 		p.outlet = newOutlet(s, env)

@@ -24,7 +24,7 @@ import (
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

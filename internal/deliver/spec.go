@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
+	"outlog/internal/base/units"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/deliver/network"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -142,7 +142,7 @@ func ParseRate(text string) (float64, error) {
 	count, unit, _ := strings.Cut(strings.ReplaceAll(text, " ", ""), "/")
 	period, known := rateUnits[unit]
 	if !known {
-		period, _ = admin.ParseDuration(unit)
+		period, _ = units.ParseDuration(unit)
 	}
 	n, err := strconv.ParseFloat(count, 64)
 	rate := n / period.Seconds()
@@ -162,8 +162,8 @@ func ParseBackoff(text string) (first, longest time.Duration, err error) {
 	if !ranged {
 		to = from
 	}
-	first, errFirst := admin.ParseDuration(strings.TrimSpace(from))
-	longest, errLongest := admin.ParseDuration(strings.TrimSpace(to))
+	first, errFirst := units.ParseDuration(strings.TrimSpace(from))
+	longest, errLongest := units.ParseDuration(strings.TrimSpace(to))
 	if errFirst != nil || errLongest != nil || first < time.Millisecond || first > time.Hour || longest < first || longest > 24*time.Hour {
 		return 0, 0, fmt.Errorf("invalid backoff %q; write the first delay (1ms to 1h) and the longest (up to 24h), such as 10s..6h, or one constant delay, such as 200ms", text)
 	}

@@ -7,7 +7,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 // expiryShown is how long before credentials expire a warning says so.

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/node"
 )
 

@@ -18,9 +18,9 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/admin/web"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
+	"outlog/internal/base/web"
 	"outlog/node"
 	"outlog/store"
 )

@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin/web"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/web"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 )

@@ -16,11 +16,11 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/admin/web"
 	"outlog/internal/base/human"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/base/web"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

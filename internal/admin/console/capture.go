@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strconv"
 
-	"outlog/internal/admin/web"
 	"outlog/internal/base/human"
+	"outlog/internal/base/web"
 	"outlog/internal/source/captured"
 	"outlog/store"
 )

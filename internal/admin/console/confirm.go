@@ -7,10 +7,10 @@ import (
 	"strconv"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/web"
 	"outlog/internal/base/human"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/base/web"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

@@ -34,11 +34,11 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/admin/web"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/base/web"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/delivery"
 	"outlog/node"
 	"outlog/outbox"
 )

@@ -10,8 +10,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/admin/web"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/base/web"
+	"outlog/internal/upkeep/delivery"
 )
 
 // deliveriesPage lists the deliveries of all targets.

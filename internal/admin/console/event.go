@@ -14,9 +14,9 @@ import (
 	"unicode/utf8"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver/document"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver/document"
 	"outlog/internal/source/intake"
 	"outlog/outbox"

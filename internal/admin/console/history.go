@@ -12,7 +12,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 // entries is how much of the history is read for the page.

@@ -9,8 +9,8 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"time"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/node"
 	"outlog/relay"
 )

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

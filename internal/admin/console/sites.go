@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"strings"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
 )

@@ -11,9 +11,9 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -18,9 +18,9 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 )
 
 // functions format values in the templates.

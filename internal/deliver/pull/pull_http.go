@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/dispatch"
 )

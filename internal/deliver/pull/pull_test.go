@@ -21,7 +21,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/dispatch"
 )

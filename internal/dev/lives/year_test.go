@@ -25,7 +25,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -21,16 +21,16 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/source/pages"},
-	{"internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/admin/web"},
+	{"internal/admin/schemadiff", "internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/base/pages"},
+	{"internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/base/web"},
 	{"store"},
 	{"outbox"},
 	{"internal/engine/parked", "internal/deliver/document", "internal/deliver/mask"},
 	{"internal/engine/dispatch", "internal/deliver/jq"},
 	{"relay", "consumer"},
-	{"internal/engine/delivery"},
+	{"internal/upkeep/delivery"},
 	{"internal/source/intake"},
-	{"mirror", "event", "internal/deliver/kind", "internal/source/appfile", "internal/engine/health", "internal/engine/retention"},
+	{"mirror", "event", "internal/deliver/kind", "internal/source/appfile", "internal/upkeep/health", "internal/upkeep/retention"},
 	{"broker", "internal/source/captured", "internal/deliver/network", "internal/deliver/placeholder"},
 	{"internal/deliver/webhook", "internal/deliver/command", "internal/deliver/pull", "internal/deliver/mqtt"},
 	{"internal/fleet", "internal/source/capture"},
@@ -43,6 +43,15 @@ var layers = [][]string{
 	{"internal/cli"},
 	{"internal/dev/guide", "internal/dev/lives", "internal/dev/repo"},
 	{""}, // main
+}
+
+// folders are the folders of internal/, from the lowest to the highest. Imports between them run
+// one way. internal/dev is not a part of the product, and has no place here.
+var folders = []string{"base", "engine", "upkeep", "source", "fleet", "deliver", "admin", "service", "cli"}
+
+// folderOf returns the place of a package's folder in folders, or -1.
+func folderOf(name string) int {
+	return slices.IndexFunc(folders, func(folder string) bool { return strings.HasPrefix(name+"/", "internal/"+folder+"/") })
 }
 
 // natsImporters are the only packages that know the broker's libraries.
@@ -134,6 +143,9 @@ func TestImports(t *testing.T) {
 		if strings.HasPrefix(from, "internal/") && !strings.HasPrefix(from, "internal/dev/released") {
 			require.GreaterOrEqual(t, layerOf(from), 0, "%q has no place in layers: does its code belong to a package that has one?", from)
 		}
+		if strings.HasPrefix(from, "internal/") && !strings.HasPrefix(from, "internal/dev/") {
+			require.GreaterOrEqual(t, folderOf(from), 0, "the folder of %q has no place in folders", from)
+		}
 		for _, imported := range p.Imports {
 			if isNATS(imported) {
 				require.Contains(t, natsImporters, from, "%q must not import %s", from, imported)
@@ -146,6 +158,9 @@ func TestImports(t *testing.T) {
 			if layer := layerOf(from); layer >= 0 {
 				require.GreaterOrEqual(t, layerOf(to), 0, "%q imports %q, which has no place in layers", from, to)
 				require.Less(t, layerOf(to), layer, "%q must not import %q", from, to)
+			}
+			if folderOf(from) >= 0 {
+				require.LessOrEqual(t, folderOf(to), folderOf(from), "%q must not import %q, whose folder is higher", from, to)
 			}
 			if isExample(to) {
 				require.True(t, slices.Contains(serviceImporters, from) || isExample(from), "%q must not import %q: the core knows no example", from, to)
@@ -170,7 +185,7 @@ var deliveryTables = regexp.MustCompile(`\boutlog_(parked|inbox)\b`)
 // mayNameDeliveryTables has the folders and files that may name those tables, each with its reason.
 var mayNameDeliveryTables = map[string]string{
 	"internal/engine/parked/":   "it changes them",
-	"internal/engine/delivery/": "it reads them for all other packages",
+	"internal/upkeep/delivery/": "it reads them for all other packages",
 	"consumer/":                 "it writes an inbox row in the transaction of a handler, and has the released Outcomes and Checks",
 	"outbox/prune_holders.go":   "pruning checks its holders in the transaction that deletes, and outbox is below parked",
 	"examples/":                 "they stand for users' programs, which cannot import internal packages",
@@ -195,7 +210,7 @@ func TestOneReaderOfDeliveryState(t *testing.T) {
 				return nil
 			}
 		}
-		t.Errorf("%s names %s; ask internal/engine/delivery instead", path, deliveryTables.Find(text))
+		t.Errorf("%s names %s; ask internal/upkeep/delivery instead", path, deliveryTables.Find(text))
 		return nil
 	}))
 	require.Len(t, used, len(mayNameDeliveryTables), "an exception is no longer needed")

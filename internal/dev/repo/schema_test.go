@@ -14,9 +14,9 @@ import (
 
 	"outlog/examples/orders"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"outlog/examples/orders"
-	"outlog/internal/admin/web"
 	"outlog/internal/base/retry"
+	"outlog/internal/base/web"
 )
 
 // order is an order that a client places, with the ids from the answer.

@@ -3,6 +3,7 @@ package parked
 import (
 	"context"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"time"
 
@@ -59,6 +60,22 @@ const isPaused = `(paused OR EXISTS (SELECT 1 FROM outlog_requests WHERE consume
 
 // PauseTakes is the time after a pause has committed within which a call may still begin.
 const PauseTakes = 50 * time.Millisecond
+
+// SetPaused pauses or resumes the consumer, and reports whether that is a change. A resume also ends
+// a back-off. It writes only columns that a batch does not write, so neither overwrites the other.
+func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason string) (changed bool, err error) {
+	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused = ?4, paused_at = iif(?4, ?1, 0), paused_reason = ?3, updated_at = ?1
+		WHERE name = ?2 AND paused <> ?4`, tx.Now().UnixMicro(), q.Consumer, reason, paused))
+	changed = n == 1
+	if err == nil && changed { // the history has the reason of a resume
+		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = '' WHERE name = ? AND paused = 0`, q.Consumer)
+		err = errors.Join(err, q.Sign(ctx, tx, "paused", "resumed"))
+	}
+	if err == nil && !paused {
+		err = q.Nudge(ctx, tx)
+	}
+	return changed, err
+}
 
 // Paused reports whether no call may begin. An operator pauses a consumer, and so does a reset
 // until it is carried out.

@@ -16,8 +16,8 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/retention"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/upkeep/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -10,8 +10,8 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -12,9 +12,9 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -15,9 +15,9 @@ import (
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

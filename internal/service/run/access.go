@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/admin/console"
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/engine/dispatch"
 )

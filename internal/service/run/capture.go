@@ -10,11 +10,11 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/typepattern"
-	"outlog/internal/engine/health"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -15,10 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

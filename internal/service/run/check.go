@@ -12,7 +12,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/jq"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 	"outlog/node"
 	"outlog/store"
 )

@@ -11,9 +11,9 @@ import (
 	"syscall"
 
 	"outlog/broker"
-	"outlog/internal/admin/web"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/fleet"

@@ -20,9 +20,9 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -7,7 +7,7 @@ import (
 
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/jq"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

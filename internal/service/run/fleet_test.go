@@ -14,10 +14,10 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/engine/health"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/settings"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -10,7 +10,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

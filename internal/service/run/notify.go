@@ -15,9 +15,9 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/health"
 	"outlog/internal/engine/parked"
 	"outlog/internal/service"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 )
 
 const (

@@ -31,7 +31,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

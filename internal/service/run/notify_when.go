@@ -10,7 +10,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/jq"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

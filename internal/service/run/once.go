@@ -13,11 +13,11 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
-	"outlog/internal/engine/retention"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/retention"
 )
 
 // Summary is the result of Runner.Once.

@@ -9,8 +9,8 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/delivery"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
 )
 
 // TestPatternsCountLikeExactTypes wherever waiting events are counted, listed or kept.

@@ -11,7 +11,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

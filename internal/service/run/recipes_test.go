@@ -26,7 +26,7 @@ import (
 	"outlog/internal/deliver/mqtt"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

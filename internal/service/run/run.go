@@ -13,8 +13,8 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"outlog/internal/admin/web"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/service"

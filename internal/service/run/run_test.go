@@ -26,8 +26,8 @@ import (
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
 	"outlog/internal/service/settings"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 )

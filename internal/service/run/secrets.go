@@ -14,7 +14,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

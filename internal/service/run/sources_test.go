@@ -13,8 +13,8 @@ import (
 
 	"outlog/internal/deliver/document"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"outlog/internal/deliver/document"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -15,7 +15,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

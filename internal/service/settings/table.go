@@ -3,7 +3,7 @@ package settings
 import (
 	"time"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/source/capture"
 	"outlog/node"

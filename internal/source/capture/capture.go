@@ -10,12 +10,12 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
-	"outlog/internal/source/pages"
 )
 
 // Options configures a Capture.

@@ -8,8 +8,8 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/source/captured"
-	"outlog/internal/source/pages"
 	"outlog/outbox"
 	"outlog/store"
 )

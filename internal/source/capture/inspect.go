@@ -11,11 +11,11 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
-	"outlog/internal/source/pages"
 	"outlog/store"
 )
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/source/captured"
-	"outlog/internal/source/pages"
 	"outlog/store"
 )
 

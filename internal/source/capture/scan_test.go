@@ -14,10 +14,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
-	"outlog/internal/source/pages"
 	"outlog/store"
 )
 

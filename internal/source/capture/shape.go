@@ -11,10 +11,10 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
-	"outlog/internal/source/pages"
 	"outlog/store"
 )
 

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
-	"outlog/internal/source/pages"
 	"outlog/store"
 )
 

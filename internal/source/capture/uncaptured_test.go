@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/retention"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/pages"
 	"outlog/store"
 )
 

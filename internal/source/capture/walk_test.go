@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/pages"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/captured"
-	"outlog/internal/source/pages"
 )
 
 // TestOnlyChangedPagesAreRead counts the transactions of a scan, of which a whole table needs 100.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/engine/health"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

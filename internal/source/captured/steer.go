@@ -8,7 +8,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 

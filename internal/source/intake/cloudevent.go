@@ -15,7 +15,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/outbox"
 )
 

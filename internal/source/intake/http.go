@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"outlog/internal/admin/web"
+	"outlog/internal/base/web"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

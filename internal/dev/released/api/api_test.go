@@ -96,8 +96,11 @@ func changes(t *testing.T, archive []byte, today clone) (incompatible, compatibl
 var moved = strings.NewReplacer(
 	"outlog/internal/histogram", "outlog/internal/base/observe",
 	"outlog/internal/observe", "outlog/internal/base/observe",
-	"outlog/internal/health", "outlog/internal/engine/health",
-	"outlog/internal/web", "outlog/internal/admin/web",
+	"outlog/internal/health", "outlog/internal/upkeep/health",
+	"outlog/internal/web", "outlog/internal/base/web",
+	"outlog/internal/admin/web", "outlog/internal/base/web",
+	"outlog/internal/engine/delivery", "outlog/internal/upkeep/delivery",
+	"outlog/internal/engine/health", "outlog/internal/upkeep/health",
 )
 
 // TestProgramsStillCompile compares today's packages with those of each released version.

@@ -8,7 +8,7 @@ import (
 	"math"
 	"time"
 
-	"outlog/internal/source/pages"
+	"outlog/internal/base/pages"
 	"outlog/store"
 )
 

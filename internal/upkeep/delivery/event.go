@@ -87,9 +87,12 @@ func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) (
 		WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT ?2`, prefix, limit)
 }
 
-// Recalled returns when an operator last asked for a retry of each running event of a target,
-// with a reason that begins with the given text.
-func Recalled(ctx context.Context, q store.Querier, target, reason string) (map[string]time.Time, error) {
+// EndsLease begins the entry in an event's history with which an operator ends a worker's lease.
+const EndsLease = "ended the worker's lease"
+
+// EndedLeases returns when an operator last asked to end a lease, for each running event of a
+// target that has such a request.
+func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
 	asked := map[string]time.Time{}
 	_, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error {
 		var at int64
@@ -97,7 +100,7 @@ func Recalled(ctx context.Context, q store.Querier, target, reason string) (map[
 		asked[*id] = instant(at)
 		return err
 	}, `SELECT k.event_id, h.at FROM outlog_parked k CROSS JOIN outlog_attempts h ON h.consumer = k.consumer AND h.event_id = k.event_id
-		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1 ORDER BY h.id`, target, reason)
+		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1 ORDER BY h.id`, target, EndsLease)
 	return asked, err
 }
 

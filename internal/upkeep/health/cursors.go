@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

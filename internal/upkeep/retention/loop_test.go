@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 )
 
 // logGoesOn is expected both present and absent, so a changed message fails a test.

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 )
 
 // TestStallRule has a row for each clause of the rule and for each cause that a message reports.

@@ -1,4 +1,15 @@
-package admin
+// Package schemadiff finds the breaking changes between two versions of a JSON Schema.
+//
+// A change is breaking when the new schema may reject a payload that the old one
+// accepted, or when it removes a field that readers may use. A difference that the
+// comparison does not understand is also reported as breaking, and a person
+// decides. A field that the old schema does not describe is assumed to be absent
+// from old payloads; otherwise no field could ever be added. Such a change is marked as a
+// warning if the old schema allowed other fields.
+//
+// TestValidatorAgrees checks this: no payload of a random schema is refused by a changed
+// one that Compare calls compatible. schema_resolve.go expands references.
+package schemadiff
 
 import (
 	"cmp"
@@ -11,28 +22,16 @@ import (
 	"strings"
 )
 
-// This file finds the breaking changes between two versions of a JSON Schema.
-//
-// A change is breaking when the new schema may reject a payload that the old one
-// accepted, or when it removes a field that readers may use. A difference that the
-// comparison does not understand is also reported as breaking, and a person
-// decides. A field that the old schema does not describe is assumed to be absent
-// from old payloads; otherwise no field could ever be added. Such a change is marked as a
-// warning if the old schema allowed other fields.
-//
-// TestValidatorAgrees checks this: no payload of a random schema is refused by a changed
-// one that CompareSchemas calls compatible. schema_resolve.go expands references.
-
-// SchemaChange is one difference between two schemas.
-type SchemaChange struct {
+// Change is one difference between two schemas.
+type Change struct {
 	Path     string `json:"path"` // of the field in a payload: a JSON Pointer with * for each element; "" is all of it
 	Breaking bool   `json:"breaking"`
 	Warning  bool   `json:"warning,omitempty"` // compatible only if old payloads have no undescribed field here
 	Text     string `json:"text"`
 }
 
-// CompareSchemas returns the differences, sorted by path, in words.
-func CompareSchemas(old, new Schema) []SchemaChange {
+// Compare returns the differences, sorted by path, in words.
+func Compare(old, new Schema) []Change {
 	d := &diff{}
 	if reflect.DeepEqual(old, new) {
 		return d.changes
@@ -45,21 +44,21 @@ func CompareSchemas(old, new Schema) []SchemaChange {
 	default:
 		d.schema("", old.root, new.root)
 	}
-	slices.SortStableFunc(d.changes, func(a, b SchemaChange) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortStableFunc(d.changes, func(a, b Change) int { return strings.Compare(a.Path, b.Path) })
 	return d.changes
 }
 
 type diff struct {
-	changes []SchemaChange
+	changes []Change
 	within  []string // references whose targets, old and new, are being compared
 }
 
 func (d *diff) breaking(path, format string, args ...any) {
-	d.changes = append(d.changes, SchemaChange{Path: path, Breaking: true, Text: fmt.Sprintf(format, args...)})
+	d.changes = append(d.changes, Change{Path: path, Breaking: true, Text: fmt.Sprintf(format, args...)})
 }
 
 func (d *diff) harmless(path, format string, args ...any) {
-	d.changes = append(d.changes, SchemaChange{Path: path, Text: fmt.Sprintf(format, args...)})
+	d.changes = append(d.changes, Change{Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
 // schema compares two schemas of the same place.

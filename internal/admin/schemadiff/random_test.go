@@ -1,4 +1,4 @@
-package admin_test
+package schemadiff_test
 
 import (
 	"encoding/json"
@@ -11,7 +11,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin"
+	"outlog/internal/admin/schemadiff"
 )
 
 type object = map[string]any
@@ -168,7 +168,7 @@ func refuses(s *jsonschema.Schema, payload any) (refuses, known bool) {
 }
 
 // TestValidatorAgrees: if Append's validator accepts a payload under one schema and rejects
-// it under a changed one, CompareSchemas reports something breaking. Fields that are added
+// it under a changed one, Compare reports something breaking. Fields that are added
 // are left out: old payloads are assumed not to have them.
 func TestValidatorAgrees(t *testing.T) {
 	t.Parallel()
@@ -190,17 +190,17 @@ func TestValidatorAgrees(t *testing.T) {
 		if err != nil {
 			continue
 		}
-		a, err := admin.ParseSchema(before)
+		a, err := schemadiff.Parse(before)
 		if err != nil {
 			continue
 		}
-		b, err := admin.ParseSchema(after)
+		b, err := schemadiff.Parse(after)
 		if err != nil {
 			continue
 		}
 		compared++
-		changes := admin.CompareSchemas(a, b)
-		if slices.ContainsFunc(changes, func(c admin.SchemaChange) bool { return c.Breaking || c.Text == "optional field is added" }) {
+		changes := schemadiff.Compare(a, b)
+		if slices.ContainsFunc(changes, func(c schemadiff.Change) bool { return c.Breaking || c.Text == "optional field is added" }) {
 			continue
 		}
 		compatible++

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 )
 
 // live runs the loop of a process for some time.

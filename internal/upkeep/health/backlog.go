@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 )
 
@@ -189,7 +189,7 @@ func TestBuildTagLeavesParquetOut(t *testing.T) {
 	deps, err := exec.Command("go", "list", "-tags", "noparquet", "-deps", "outlog/node").Output()
 	require.NoError(t, err)
 	require.NotContains(t, string(deps), "parquet")
-	out, err := exec.Command("go", "build", "-tags", "noparquet", "outlog/internal/engine/retention").CombinedOutput()
+	out, err := exec.Command("go", "build", "-tags", "noparquet", "outlog/internal/upkeep/retention").CombinedOutput()
 	require.NoError(t, err, string(out))
 }
 

@@ -9,7 +9,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 )
 
 // The rule for targets and consumers.

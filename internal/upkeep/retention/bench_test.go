@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -17,7 +17,7 @@ import (
 // BenchmarkAppendWhilePruning measures what an append takes with nothing
 // beside it, and while a million expired events are pruned, for 16 callers as
 // fast as they can. The two take turns of three seconds, so that both meet the
-// same machine. go test ./internal/engine/retention -run '^$' -bench . -benchtime 1x
+// same machine. go test ./internal/upkeep/retention -run '^$' -bench . -benchtime 1x
 func BenchmarkAppendWhilePruning(b *testing.B) {
 	expired := int64(1_000_000)
 	if testing.Short() {

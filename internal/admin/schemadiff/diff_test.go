@@ -1,4 +1,4 @@
-package admin_test
+package schemadiff_test
 
 import (
 	"encoding/json"
@@ -7,11 +7,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin"
+	"outlog/internal/admin/schemadiff"
 )
 
-func parse(t *testing.T, text string) admin.Schema {
-	s, err := admin.ParseSchema([]byte(text))
+func parse(t *testing.T, text string) schemadiff.Schema {
+	s, err := schemadiff.Parse([]byte(text))
 	require.NoError(t, err, text)
 	return s
 }
@@ -63,9 +63,9 @@ func TestCompare(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			old, new := parse(t, c.old), parse(t, c.new)
 			for _, way := range []struct {
-				changes []admin.SchemaChange
+				changes []schemadiff.Change
 				want    string
-			}{{admin.CompareSchemas(old, new), c.there}, {admin.CompareSchemas(new, old), c.back}} {
+			}{{schemadiff.Compare(old, new), c.there}, {schemadiff.Compare(new, old), c.back}} {
 				if way.want == "" {
 					require.Empty(t, way.changes)
 					continue
@@ -84,7 +84,7 @@ func TestCompare(t *testing.T) {
 
 func TestParseRefuses(t *testing.T) {
 	for _, text := range []string{`{`, `[]`, `{"type":"text"}`, `{"$ref":"http://example.com/x"}`, `{"$ref":"#/$defs/none"}`} {
-		_, err := admin.ParseSchema([]byte(text))
+		_, err := schemadiff.Parse([]byte(text))
 		require.Error(t, err, text)
 	}
 }
@@ -102,6 +102,6 @@ func TestTypesThatNameEachOther(t *testing.T) {
 	}
 	text, err := json.Marshal(map[string]any{"$defs": defs, "$ref": "#/$defs/t0"})
 	require.NoError(t, err)
-	_, err = admin.ParseSchema(text)
+	_, err = schemadiff.Parse(text)
 	require.ErrorContains(t, err, "refer to each other in too many ways")
 }

@@ -2,7 +2,7 @@ package health
 
 import (
 	"outlog/internal/base/human"
-	"outlog/internal/engine/delivery"
+	"outlog/internal/upkeep/delivery"
 )
 
 // Number formats a count that may have stopped just above delivery.CountLimit: "9,999", "10,000+".

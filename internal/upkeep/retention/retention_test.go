@@ -17,7 +17,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/retention"
+	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"

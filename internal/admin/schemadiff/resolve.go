@@ -1,4 +1,4 @@
-package admin
+package schemadiff
 
 import (
 	"bytes"
@@ -20,9 +20,9 @@ type Schema struct {
 	unclear string // a keyword that changes where references lead, if there is one
 }
 
-// ParseSchema reads a JSON Schema. It returns an error when it is not one, or refers
+// Parse reads a JSON Schema. It returns an error when it is not one, or refers
 // to something outside it.
-func ParseSchema(document []byte) (Schema, error) {
+func Parse(document []byte) (Schema, error) {
 	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(document))
 	if err != nil {
 		return Schema{}, err
