@@ -22,22 +22,23 @@ import (
 // newType is a type that a consumer has a route for now, and had none for when it last ran.
 type newType struct {
 	pattern string
-	first   int64 // position of the first of its events that was passed over, 0 if none was
+	first   int64 // position of the first of its events that was passed over
+	events  int64 // how many were
 }
 
 // newTypes returns the new ones among patterns, a JSON array, whose events the consumer has
 // passed over. It may read the log up to the cursor, so call it outside of a write transaction.
 func (c *Consumer) newTypes(ctx context.Context, patterns string) ([]newType, error) {
-	found, err := store.All(ctx, c.db.Reader(), func(rows *sql.Rows, t *newType) error { return rows.Scan(&t.pattern, &t.first) }, `
-		SELECT p.value, coalesce((SELECT o.position FROM outbox o
-			WHERE o.position > c.start_position AND o.position <= c.position AND o.type GLOB p.value AND NOT `+Takes("o.type", "c.types")+`
-			  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = c.name AND event_id = o.event_id)
-			ORDER BY o.position LIMIT 1), 0)
-		  FROM outlog_consumers c, json_each(?2) p WHERE c.name = ?1 AND p.value NOT IN (SELECT value FROM json_each(c.types))`, c.opts.Name, patterns)
+	found, err := store.All(ctx, c.db.Reader(), func(rows *sql.Rows, t *newType) error { return rows.Scan(&t.pattern, &t.first, &t.events) }, `
+		SELECT p.value, min(o.position), count(*) FROM outlog_consumers c CROSS JOIN json_each(?2) p CROSS JOIN outbox o
+		WHERE c.name = ?1 AND p.value NOT IN (SELECT value FROM json_each(c.types))
+		  AND o.position > c.start_position AND o.position <= c.position AND o.type GLOB p.value AND NOT `+Takes("o.type", "c.types")+`
+		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = c.name AND event_id = o.event_id)
+		GROUP BY p.key ORDER BY p.key`, c.opts.Name, patterns)
 	if err != nil {
 		return nil, fmt.Errorf("events of new types of consumer %s: %w", c.opts.Name, err)
 	}
-	return slices.DeleteFunc(found, func(t newType) bool { return t.first == 0 }), nil
+	return found, nil
 }
 
 // admit refuses new types, or notes that the consumer leaves out the events that it has passed over.
@@ -55,7 +56,12 @@ func (c *Consumer) admit(ctx context.Context, tx *store.Tx, patterns string, fou
 		if err := recordSkip(ctx, tx, c.opts.Name, t.pattern, t.first-1, s.position); err != nil {
 			return overtaken{}, err
 		}
-		c.opts.Logger.Info("consumer skips earlier events of a new type", "type", name, "through", s.position)
+		if c.opts.Routes[0].target == nil {
+			c.opts.Logger.Info("consumer skips earlier events of a new type", "type", name, "events", t.events, "through", s.position)
+		} else {
+			c.opts.Logger.Warn("earlier events of a new type are left out, because the target had already passed them",
+				"type", name, "events", t.events, "advice", parked.ResetAdvice(c.opts.Name, t.first))
+		}
 	}
 	return c.admitAhead(ctx, tx, patterns, inFlight)
 }

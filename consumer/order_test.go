@@ -153,6 +153,9 @@ func TestRandomWiderTypes(t *testing.T) {
 			counted, _, err := delivery.CountOvertaken(t.Context(), r.db.Reader(), "c", 0)
 			require.NoError(t, err)
 			require.Equal(t, leftOut, counted)
+			passedOver, _, err := delivery.CountPassedOver(t.Context(), r.db.Reader(), "c", `["Shipped"]`)
+			require.NoError(t, err)
+			require.EqualValues(t, len(events)-len(s.positions()), passedOver+counted, "history %d: each event is sent or counted", n)
 			leftOutInAll += leftOut
 		})
 	}
@@ -256,6 +259,66 @@ func TestResetToNowIsAsOfTheRequest(t *testing.T) {
 			require.ElementsMatch(t, want, s.positions(), how)
 		})
 	}
+}
+
+// TestResetSparesWhatIsAskedForLater: a reset that waits for the next start skips a retry or a resend
+// only if that came before the request.
+func TestResetSparesWhatIsAskedForLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		refusing := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+			if call[0].Type == "Refused" {
+				return 0, dispatch.Result{Status: "answered 500"}
+			}
+			return 0, delivered
+		}}
+		events := r.add(orderEvent("a", "Refused"), orderEvent("b", "Placed"), orderEvent("c", "Refused"), orderEvent("d", "Placed"))
+		_, stop := r.run(nil, sendingUpTo(1, refusing, 1))
+		time.Sleep(time.Second)
+		stop()
+		askFor := func(dead, sent outbox.Appended) {
+			n, err := admin.Redrive(t.Context(), r.db, admin.Selector{EventID: dead.ID}, "")
+			require.NoError(t, err)
+			require.Equal(t, 1, n)
+			resent, err := admin.Resend(t.Context(), r.db, "c", sent.ID, "")
+			require.NoError(t, err)
+			require.True(t, resent)
+		}
+		askFor(events[0], events[1])
+		_, err := admin.RequestReset(t.Context(), r.db, "c", consumer.ResetRequest{To: "now"})
+		require.NoError(t, err)
+		askFor(events[2], events[3])
+
+		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, delivered }}
+		r.run(nil, sending(s, 1))
+		time.Sleep(time.Minute)
+		require.ElementsMatch(t, []int64{3, 4}, s.positions())
+	})
+}
+
+// TestDiscardUndoesARetry: giving up failing events takes dead ones that were retried, and none that has only waited.
+func TestDiscardUndoesARetry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		refusing := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) {
+			return 0, dispatch.Result{Status: "answered 500"}
+		}}
+		r.append("a", "b", "a")
+		_, stop := r.run(nil, sendingUpTo(1, refusing, 1))
+		time.Sleep(time.Second)
+		stop()
+		n, err := admin.Redrive(t.Context(), r.db, admin.Selector{All: true}, "")
+		require.NoError(t, err)
+		require.Equal(t, 2, n)
+		discarded, err := admin.Discard(t.Context(), r.db, admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "a mistake")
+		require.NoError(t, err)
+		require.Equal(t, 2, discarded.Count)
+
+		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, delivered }}
+		r.run(nil, sending(s, 1))
+		time.Sleep(time.Minute)
+		require.Equal(t, []int64{3}, s.positions())
+	})
 }
 
 // TestResetToNowUndoesNothing: a consumer that has passed the position of the request stays where it is.

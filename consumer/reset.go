@@ -42,6 +42,8 @@ type storedRequest struct {
 	ResetRequest
 	// Head is the log's head at the time of the request. Requests of earlier versions lack it.
 	Head *int64 `json:"head"`
+	// History is the id of the newest row of outlog_attempts at that time. Earlier versions lack it too.
+	History *int64 `json:"history"`
 }
 
 // head returns the log's head at the time of the request with this id.
@@ -131,10 +133,10 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 			return err
 		}
 		if q.To == "now" { // it only skips: what the consumer has done since the request stays done
-			err = c.skip(ctx, tx, s.position, head)
+			err = c.skip(ctx, tx, q, s.position, head)
 			s.position = max(s.position, head)
 		} else {
-			s, err = c.moveCursor(ctx, tx, s, q.ResetRequest, head)
+			s, err = c.moveCursor(ctx, tx, s, q, head)
 		}
 		if err != nil {
 			return err
@@ -153,14 +155,14 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 
 // moveCursor undoes or skips the events between the cursor and a position or the beginning, and returns
 // the new state. head is that of the log at the time of the request.
-func (c *Consumer) moveCursor(ctx context.Context, tx *store.Tx, s state, q ResetRequest, head int64) (state, error) {
+func (c *Consumer) moveCursor(ctx context.Context, tx *store.Tx, s state, q storedRequest, head int64) (state, error) {
 	target, err := resolve(ctx, tx, q.To)
 	if err != nil {
 		return s, err
 	}
 	canUndo := c.opts.Clear != nil
 	if target < s.position || (target < s.ahead && canUndo) {
-		if err := c.undo(ctx, tx, target, q); err != nil {
+		if err := c.undo(ctx, tx, target, q.ResetRequest); err != nil {
 			return s, err
 		}
 		s.ahead = min(s.ahead, target)
@@ -169,21 +171,23 @@ func (c *Consumer) moveCursor(ctx context.Context, tx *store.Tx, s state, q Rese
 	case toBeginning && canUndo:
 		err = c.takeKept(ctx, tx, q.KeepDiscarded)
 	case !toBeginning && (target > s.position || target == head): // a backlog may be parked below a cursor at the head
-		err = c.skip(ctx, tx, s.position, target)
+		err = c.skip(ctx, tx, q, s.position, target)
 	}
 	s.position = target
 	return s, err
 }
 
 // skip leaves out the events after the cursor up to target. Without Apply routes, that includes the
-// waiting and failing events before them, because a backlog may be parked.
-func (c *Consumer) skip(ctx context.Context, tx *store.Tx, cursor, target int64) error {
+// waiting and failing events before them, because a backlog may be parked. An event stays if an
+// operator has asked for it since the request.
+func (c *Consumer) skip(ctx context.Context, tx *store.Tx, request storedRequest, cursor, target int64) error {
 	if !c.routes.hasApply {
 		q, err := parked.Of(ctx, tx, c.opts.Name)
 		if err != nil {
 			return err
 		}
-		_, first, err := q.Drop(ctx, tx, `o.position <= ?2`, target)
+		_, first, err := q.Drop(ctx, tx, `o.position <= ?2 AND NOT EXISTS (SELECT 1 FROM outlog_attempts
+			WHERE consumer = ?1 AND event_id = o.event_id AND +id > ?3 AND outcome IN ('redriven', 'retried', 'resent'))`, target, request.History)
 		if err != nil {
 			return err
 		}
@@ -275,7 +279,8 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, q ResetReq
 		return 0, err
 	}
 	found, err := store.Found(tx.QueryRowContext(ctx, `INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
-		SELECT name, 'reset', json_set(?, '$.head', max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))), ?
+		SELECT name, 'reset', json_set(?, '$.head', max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
+			'$.history', coalesce((SELECT max(id) FROM outlog_attempts), 0)), ?
 		FROM outlog_consumers, outlog_meta WHERE name = ? RETURNING id`, string(argument), now.UnixMicro(), name), &id)
 	if err == nil && !found {
 		err = fmt.Errorf("%w: %s", ErrUnknown, name)

@@ -30,7 +30,7 @@ func withNotBefore(e *Event, now time.Time) (map[string]string, error) {
 	case at.IsZero():
 		var err error
 		if at, err = time.Parse(time.RFC3339Nano, given); err != nil {
-			return nil, refuse("Headers", given, "is not an RFC 3339 time, as %s needs; set NotBefore instead", NotBefore)
+			return nil, refuse("Headers", given, "is not an RFC 3339 time, as %s needs; write it like 2027-01-31T10:00:00Z", NotBefore)
 		}
 	case has:
 		return nil, refuse("Headers", given, "is given for %s, beside NotBefore", NotBefore)

@@ -103,7 +103,7 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 		return err
 	}
 	if result.Skipped > 0 {
-		return c.say(out.Out, result, "%d offered again, of which `when` had skipped %d; it decides again for each\n", result.Resent, result.Skipped)
+		return c.say(out.Out, result, "%d offered again, of which %d had been skipped; the target's `when`, if it has one, decides again for each\n", result.Resent, result.Skipped)
 	}
 	return c.say(out.Out, result, "%d resent\n", result.Resent)
 }

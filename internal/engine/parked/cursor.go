@@ -182,6 +182,11 @@ func ResendAdvice(consumer string, since time.Time) string {
 	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order", human.Word(consumer), since.UTC().Format(time.RFC3339))
 }
 
+// ResetAdvice says how to send a target the events that it has passed over, of which the first has this position.
+func ResetAdvice(target string, first int64) string {
+	return fmt.Sprintf("`outlog targets reset %s --to %d` sends them, and all later events again, in order", human.Word(target), first-1)
+}
+
 // LeaveOut finishes the events at some positions as Overtaken.
 func (q Queue) LeaveOut(ctx context.Context, tx *store.Tx, positions []int64) error {
 	return forList(ctx, tx, positions, insertInbox, q.Consumer, Overtaken)

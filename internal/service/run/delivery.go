@@ -101,28 +101,38 @@ func (r *Runner) lacksTypes(ctx context.Context, t Target) bool {
 	return err == nil && len(stored) > 0 && !slices.Equal(stored, wanted)
 }
 
-// retyped is a target whose types a reload changes, with its cursor before that.
+// retyped is a target whose types a reload changes, with its cursor and stored patterns before that.
 type retyped struct {
 	Target
-	cursor int64
+	cursor   int64
+	patterns string
 }
 
 // retypedBy returns the targets whose types a configuration changes.
 func (r *Runner) retypedBy(ctx context.Context, c *Config) (list []retyped) {
 	for _, t := range c.Targets {
-		if r.lacksTypes(ctx, t) {
-			list = append(list, retyped{t, r.live(t.Name).Position})
+		if !r.lacksTypes(ctx, t) {
+			continue
 		}
+		before := retyped{Target: t, cursor: r.live(t.Name).Position, patterns: "[]"}
+		// Without the patterns, the warning counts more events, and not fewer.
+		_ = r.node.Store().Reader().QueryRowContext(ctx, `SELECT types FROM outlog_consumers WHERE name = ?`, t.Name).Scan(&before.patterns)
+		list = append(list, before)
 	}
 	return list
 }
 
-// overtakenAt waits until targets have taken over their new types, or until ctx ends. It returns a warning
-// for each that leaves out events to keep the order. The targets also log that themselves.
-func (r *Runner) overtakenAt(ctx context.Context, targets []retyped) (warnings []string) {
+// leftOutOfNewTypes waits until targets have taken over their new types, or until ctx ends. It returns
+// warnings about the events of those types that they leave out. The targets also log that themselves.
+func (r *Runner) leftOutOfNewTypes(ctx context.Context, targets []retyped) (warnings []string) {
 	for _, t := range targets {
 		for ctx.Err() == nil && r.lacksTypes(ctx, t.Target) {
 			retry.Pause(ctx, 5*time.Millisecond)
+		}
+		n, first, err := delivery.CountPassedOver(ctx, r.node.Store().Reader(), t.Name, t.patterns)
+		if err == nil && n > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s leaves out %s of its new types, which it had already passed; %s",
+				t.Name, human.Count(n, "earlier event", "earlier events"), parked.ResetAdvice(t.Name, first)))
 		}
 		n, since, err := delivery.CountOvertaken(ctx, r.node.Store().Reader(), t.Name, t.cursor)
 		if err == nil && n > 0 {

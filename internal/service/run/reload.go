@@ -64,7 +64,7 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 	for _, name := range changes.Added {
 		_ = r.node.WaitApplied(ctx, name, 0) // the node's health reports a target that cannot start
 	}
-	leftOut = append(leftOut, r.overtakenAt(ctx, retyped)...)
+	leftOut = append(leftOut, r.leftOutOfNewTypes(ctx, retyped)...)
 	r.log.Info("configuration read again", "added", changes.Added, "changed", changes.Changed, "removed", changes.Removed, "unchanged", changes.Unchanged)
 	edited := slices.DeleteFunc(slices.Clone(c.Targets), func(t Target) bool { return slices.Contains(changes.Unchanged, t.Name) })
 	suspect, _ := SuspectFilters(ctx, r.node.Store(), edited) // the node itself reports an unreadable log

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"outlog/internal/deliver/placeholder"
 )
 
 // Error describes one invalid setting.
@@ -48,7 +50,7 @@ func Errors(err error) (list []*Error) {
 func (c *Config) Errorf(key, format string, args ...any) error { return c.errorf(key, format, args...) }
 
 func (c *Config) errorf(key, format string, args ...any) *Error {
-	e := &Error{File: c.File, Key: key, Text: c.Redact(fmt.Sprintf(format, args...))}
+	e := &Error{File: c.File, Key: key, Text: c.hideBraces(c.Redact(fmt.Sprintf(format, args...)))}
 	g := c.given[key]
 	if g != nil && g.by != "" {
 		e.File = g.by
@@ -144,4 +146,14 @@ func Distance(a, b string) int {
 		}
 	}
 	return row[len(b)]
+}
+
+// hideBraces masks the parts of secrets that a message may quote as unknown placeholders.
+func (c *Config) hideBraces(text string) string {
+	for _, secret := range c.secrets {
+		if part := placeholder.Unknown(secret); part != "" {
+			text = strings.ReplaceAll(text, part, "{…} from a variable or a file")
+		}
+	}
+	return text
 }

@@ -278,6 +278,28 @@ func TestRereadSeesANewSecret(t *testing.T) {
 	require.ErrorContains(t, err, "larger than 1 MiB")
 }
 
+// TestBracesOfASecretAreNotQuoted in the warning or the error about an unknown placeholder.
+func TestBracesOfASecretAreNotQuoted(t *testing.T) {
+	t.Setenv("ADDRESS", "https://a.example/{private}")
+	t.Setenv("KEY", "ab{private}cd")
+	for _, target := range []string{
+		"webhook: env:ADDRESS",
+		"webhook: 'https://a.example/?key=${KEY}'",
+		"webhook: 'https://a.example', headers: { X-Shop: env:KEY }",
+		"mqtt: 'mqtts://a.example', topic: '${KEY}'",
+	} {
+		path := filepath.Join(t.TempDir(), "outlog.yaml")
+		require.NoError(t, os.WriteFile(path, []byte("database: app.db\ndeliver: { a: { "+target+" } }"), 0o600))
+		c, err := Load(Input{Service: Run, File: path})
+		said := fmt.Sprint(err)
+		if err == nil {
+			said = strings.Join(c.Warnings, "\n")
+		}
+		require.Contains(t, said, "placeholder", target)
+		require.NotContains(t, said, "private", target)
+	}
+}
+
 func TestWarnings(t *testing.T) {
 	t.Setenv("A", "one-token")
 	t.Setenv("B", "another-token")

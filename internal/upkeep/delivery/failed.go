@@ -19,9 +19,12 @@ type Failures struct {
 	Filter    Filter // it requires records, unless it is zero
 }
 
-// IsRerunning selects failing events whose retry is claimed, or waits for a resent event of their
-// aggregate. It requires records.
-const IsRerunning = `failing_since > 0 AND +state IN ('running', 'blocked')`
+// IsRerunning selects events that have failed, and whose next attempt is claimed or waits for its
+// turn: failing events, and dead ones that an operator has retried. It requires records.
+const IsRerunning = `(failing_since > 0 AND +state IN ('running', 'blocked') OR ` + wasDead + `)`
+
+// wasDead selects retried events that have not failed again. Only a death empties the cause of a failure.
+const wasDead = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'running', 'blocked'))`
 
 // where returns the selection as a condition on outlog_parked for args.
 func (s Failures) where() string {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/consumer"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -158,6 +159,15 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
 		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsPassed, name).Scan(&n)
 	return n, err
+}
+
+// CountPassedOver counts the events up to a consumer's cursor that it takes now, and that it has
+// skipped because its earlier patterns (a JSON array) lacked their type. It also returns the first position.
+func CountPassedOver(ctx context.Context, q store.Querier, name, earlier string) (n, first int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position), coalesce(min(o.position), 0) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+consumer.Takes("o.type", "?2")+` AND NOT `+parked.IsPassed,
+		name, earlier).Scan(&n, &first)
+	return n, first, err
 }
 
 // CountOvertaken counts a consumer's overtaken events after a position (see Outcome.Overtaken), and
