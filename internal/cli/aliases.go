@@ -62,7 +62,7 @@ type consumersListCmd struct {
 
 // Run prints the consumers.
 func (c *consumersListCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}

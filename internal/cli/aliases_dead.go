@@ -86,7 +86,7 @@ func (c *deadListCmd) Validate() error {
 
 // Run prints dead letters or their groups.
 func (c *deadListCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ type deadShowCmd struct {
 
 // Run prints one event and its history.
 func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}

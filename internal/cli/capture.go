@@ -32,7 +32,7 @@ type captureListCmd struct {
 }
 
 func (c *captureListCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ type oneTable struct {
 
 // act runs an action, and prints its result. running says whether a service has the log.
 func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Context, db *store.DB, t captured.Table, running bool) (text string, rows int64, err error)) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"outlog/internal/service/locate"
+	"outlog/internal/service/process"
 	"outlog/internal/service/settings"
 )
 
@@ -133,8 +135,8 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	remarks := out.Err
 	switch name := command.Command(); {
 	case name == "run" || name == "serve":
-		q := &logQueue{out: out.Err}
-		defer q.flush()
+		q := process.NewLogQueue(out.Err)
+		defer q.Flush()
 		out.Err, remarks = q, q
 	case holdsRemarks(command):
 		remarks = &held
@@ -184,7 +186,7 @@ func newParser(ctx context.Context, out output, exit func(int), more ...kong.Opt
 		kong.Writers(out.Out, out.Err),
 		kong.Exit(exit),
 		kong.DefaultEnvars("OUTLOG"),
-		kong.Vars{"dir": findDir()},
+		kong.Vars{"dir": locate.FindDir()},
 		durations,
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.BindTo(ctx, (*context.Context)(nil)),

@@ -14,6 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/human"
+	"outlog/internal/service/locate"
 	"outlog/internal/service/settings"
 )
 
@@ -95,7 +96,7 @@ func describeValues(app *kong.Application) {
 // consumerNames returns the consumers in the directory that a command line refers
 // to. It ignores errors: completion cannot show them.
 func consumerNames(ctx context.Context, a complete.Args) []string {
-	dir := dataDir{defaultDir()}
+	dir := dataDir{locate.DefaultDir()}
 	for i, word := range a.Completed {
 		if d, ok := strings.CutPrefix(word, "--dir="); ok {
 			dir.Dir = d
@@ -103,7 +104,7 @@ func consumerNames(ctx context.Context, a complete.Args) []string {
 			dir.Dir = a.Completed[i+1]
 		}
 	}
-	db, err := dir.openReader(ctx)
+	db, err := dir.log().OpenReader(ctx)
 	if err != nil {
 		return nil
 	}

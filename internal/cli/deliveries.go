@@ -62,7 +62,7 @@ func (c *deliveriesCmd) failedStates() admin.States {
 
 // Run prints the deliveries, or their groups.
 func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/service/locate"
 	runner "outlog/internal/service/run"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
@@ -123,7 +124,7 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 		if r := d.WAL.Oldest; r != nil {
 			detail += ", kept for a read since " + second(r.Since) + ": " + r.Query
 		}
-		add(health.WAL, health.Warning, detail, health.OpenedBy+" shows the programs that have "+human.Word(dataDir{d.Dir}.database())+" open")
+		add(health.WAL, health.Warning, detail, health.OpenedBy+" shows the programs that have "+human.Word(locate.Log(d.Dir).Database())+" open")
 	}
 	room := fmt.Sprintf("%s free; %s", human.Size(d.Bytes.Free), forecastText(f))
 	switch {
@@ -132,7 +133,7 @@ func (d *statusDocument) diagnoseDisk(f admin.Forecast) (list []health.Reason) {
 	case f.Full > 0 && f.Full < fullLater:
 		add(health.Filling, health.Warning, room, "set retention and forget; see docs/reference/retention.md")
 	}
-	if bad := (dataDir{d.Dir}).stream() + ".bad"; d.Bytes.Quarantine > 0 {
+	if bad := locate.Log(d.Dir).Stream() + ".bad"; d.Bytes.Quarantine > 0 {
 		add(health.Quarantine, health.Warning, human.Size(d.Bytes.Quarantine)+" in "+filepath.Base(bad), "`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.Word(bad)+"` after you have examined it")
 	}
 	return list

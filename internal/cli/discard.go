@@ -25,7 +25,7 @@ func (c *discardCmd) Run(ctx context.Context, out output) error {
 
 // run gives up the selection if check accepts it.
 func (c *discardCmd) run(ctx context.Context, out output, check func(context.Context, *store.DB, admin.Selector) error) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

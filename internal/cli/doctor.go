@@ -17,6 +17,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/service/process"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/intake"
@@ -85,7 +86,7 @@ func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 	if invalid != nil {
 		r := health.Reason{Component: "settings", Symptom: health.Settings, Severity: health.Problem,
 			Detail: strings.ReplaceAll(invalid.Error(), "\n", "; "), Advice: "`outlog config` shows where each setting comes from"}
-		_, running, _ := platform.OwnerOf(c.data().database())
+		_, running, _ := platform.OwnerOf(c.data().log().Database())
 		if errs := settings.Errors(invalid); running && len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable }) {
 			r.Symptom = health.Suspect
 			r.Severity = health.Warning
@@ -94,7 +95,7 @@ func (c *doctorCmd) examineSettings(invalid error) []health.Reason {
 		list = append(list, r)
 	}
 	list = append(list, suspectSettings(c.config.Warnings)...)
-	if err := ignoredVariables(); err != nil {
+	if err := process.IgnoredVariables(); err != nil {
 		list = append(list, health.Reason{Component: "settings", Symptom: health.Ignored, Severity: health.Warning,
 			Detail: strings.ReplaceAll(err.Error(), "\n", "; "), Advice: "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"})
 	}
@@ -110,7 +111,7 @@ func suspectSettings(warnings []string) (list []health.Reason) {
 
 // examine completes the document with what directory and node say.
 func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
-	db, err := c.data().openReader(ctx)
+	db, err := c.data().log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
@@ -232,7 +233,7 @@ func (c *doctorCmd) checkClock(ctx context.Context, db *store.DB) (*health.Reaso
 
 // checkModes reports a directory that other users may enter.
 func (c *doctorCmd) checkModes(context.Context, *store.DB) (*health.Reason, error) {
-	dir := c.data().folder()
+	dir := c.data().log().Folder()
 	info, err := os.Stat(dir)
 	if err != nil || runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0 {
 		return nil, err

@@ -68,7 +68,7 @@ func (c *eventsCmd) Validate() error {
 
 // Run prints the events that the flags select, in log order.
 func (c *eventsCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}

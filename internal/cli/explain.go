@@ -31,7 +31,7 @@ type explainCmd struct {
 
 // Run prints the history of one event, or of each event of an aggregate.
 func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}

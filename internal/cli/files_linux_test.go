@@ -123,7 +123,7 @@ func TestWritersLeaveCheckpointsToTheService(t *testing.T) {
 	d := dataDir{dir}
 	used(t, dir, func(string) {})
 	written := func() int64 {
-		db, err := d.openWriter(t.Context())
+		db, err := d.log().OpenWriter(t.Context())
 		require.NoError(t, err)
 		defer db.Close()
 		for range 20 {
@@ -141,7 +141,7 @@ func TestWritersLeaveCheckpointsToTheService(t *testing.T) {
 	}
 	const all = 20 * 500_000
 	require.Less(t, written(), int64(all), "alone it does what it must")
-	l, err := platform.Own(d.database())
+	l, err := platform.Own(d.log().Database())
 	require.NoError(t, err)
 	defer l.Release()
 	require.GreaterOrEqual(t, written(), int64(all))

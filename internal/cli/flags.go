@@ -8,6 +8,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"outlog/internal/service/locate"
 	"outlog/internal/service/settings"
 )
 
@@ -131,7 +132,7 @@ func findFlag(command *kong.Node, name string) *kong.Flag {
 
 // worksOnDir reports whether a command embeds dataDir.
 func worksOnDir(command *kong.Node) bool {
-	_, ok := command.Target.Addr().Interface().(interface{ database() string })
+	_, ok := command.Target.Addr().Interface().(interface{ log() locate.Log })
 	return ok
 }
 

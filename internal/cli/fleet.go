@@ -12,6 +12,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/service/locate"
 	"outlog/internal/upkeep/delivery"
 	"outlog/node"
 	"outlog/store"
@@ -242,7 +243,7 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 // headquarters is running in a folder of the working directory. A folder without a running
 // process may be a backup, so it is never chosen.
 func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
-	if d.Dir != findDir() || d.collects(ctx) {
+	if d.Dir != locate.FindDir() || d.collects(ctx) {
 		return d
 	}
 	files, _ := filepath.Glob(node.DatabasePath("*")) // fails for a bad pattern
@@ -258,7 +259,7 @@ func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
 
 // collects reports whether the directory is that of a headquarters.
 func (d dataDir) collects(ctx context.Context) bool {
-	db, err := d.openReader(ctx)
+	db, err := d.log().OpenReader(ctx)
 	if err != nil {
 		return false
 	}
@@ -270,7 +271,7 @@ func (d dataDir) collects(ctx context.Context) bool {
 // openHeadquarters opens a headquarters' log to change something, whether or not its node is running.
 func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	d = d.orHeadquartersHere(ctx)
-	db, err := d.openWriter(ctx)
+	db, err := d.log().OpenWriter(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -288,7 +289,7 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 // the states would then blame the sites for their silence.
 func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (sitesDocument, error) {
 	d = d.orHeadquartersHere(ctx)
-	db, err := d.openReader(ctx)
+	db, err := d.log().OpenReader(ctx)
 	if err != nil {
 		return sitesDocument{}, err
 	}
@@ -298,7 +299,7 @@ func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (si
 		return sitesDocument{}, err
 	}
 	sites, err := headquarters.Sites(ctx, db.Reader(), name, db.Now())
-	if _, running, unknown := platform.OwnerOf(platform.Resolve(d.database())); len(sites) > 0 && unknown == nil && !running {
+	if _, running, unknown := platform.OwnerOf(platform.Resolve(d.log().Database())); len(sites) > 0 && unknown == nil && !running {
 		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
 	}
 	return sitesDocument{append([]headquarters.Site{}, sites...), access}, err

@@ -12,6 +12,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/fleet"
 	"outlog/internal/service"
+	"outlog/internal/service/locate"
 	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
@@ -58,7 +59,7 @@ func errorLine(ctx context.Context, err error) string {
 // inDir is human.InDir for a directory that has to be named on the command line. For
 // `outlog run`, dir is "" when it follows from the application's file.
 func inDir(text, dir string) string {
-	if dir == "" || dir == defaultDir() {
+	if dir == "" || dir == locate.DefaultDir() {
 		return text
 	}
 	return human.InDir(text, dir)

@@ -30,7 +30,7 @@ func (c *historyCmd) Validate() error {
 
 // Run prints what people and processes did to the log.
 func (c *historyCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}

@@ -33,7 +33,7 @@ type identityDocument struct {
 
 // Run accepts the stream that the relay has refused.
 func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
@@ -50,12 +50,12 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 
 // Run gives the log another id. A running node would keep the old one.
 func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
-	db, err := c.openWriter(ctx) // a missing directory must not be created
+	db, err := c.log().OpenWriter(ctx) // a missing directory must not be created
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	owner, err := platform.Own(c.database())
+	owner, err := platform.Own(c.log().Database())
 	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
 		return fmt.Errorf("the service (pid %d) would keep the old id; stop it first", owned.Owner.PID)
 	}

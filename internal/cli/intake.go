@@ -26,7 +26,7 @@ type intakeListCmd struct {
 }
 
 func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (c *intakeDiscardCmd) Run(ctx context.Context, out output) error {
 
 // decide records a decision, which the running intake carries out.
 func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, verb string, do func(*store.DB) (int64, error)) error {
-	db, err := d.openWriter(ctx)
+	db, err := d.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

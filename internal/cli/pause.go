@@ -28,7 +28,7 @@ type pausedDocument struct {
 
 // Run pauses a target.
 func (c *pauseCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
@@ -42,7 +42,7 @@ func (c *pauseCmd) Run(ctx context.Context, out output) error {
 
 // Run resumes a target, and makes its retries due.
 func (c *resumeCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

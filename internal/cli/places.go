@@ -24,9 +24,9 @@ type place struct {
 // placesOf returns the existing directories that a service writes to.
 func placesOf(c *settings.Config) (list []place) {
 	data := dataDir{c.Dir}
-	dirs := []string{data.folder()}
+	dirs := []string{data.log().Folder()}
 	if c.NATS.URL == "" {
-		dirs = append(dirs, data.stream())
+		dirs = append(dirs, data.log().Stream())
 	}
 	if c.Archive != "" {
 		dirs = append(dirs, c.Archive)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/service/locate"
 	"outlog/node"
 )
 
@@ -43,9 +44,9 @@ func TestWhichSettingsACommandFinds(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			atWork(t, nil)
-			installed := installedConfig
-			t.Cleanup(func() { installedConfig = installed })
-			installedConfig = platform.Absolute("etc/outlog.yaml")
+			installed := locate.InstalledFile
+			t.Cleanup(func() { locate.InstalledFile = installed })
+			locate.InstalledFile = platform.Absolute("etc/outlog.yaml")
 			require.NoError(t, os.WriteFile("app.db", nil, 0o600))
 			for entry := range strings.FieldsSeq(c.files) {
 				name, place, _ := strings.Cut(entry, "=")

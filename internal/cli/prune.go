@@ -59,7 +59,7 @@ func (c *pruneCmd) Validate() error {
 // Run prunes whether or not a node is running. On a full disk it deletes the
 // reserve that the service keeps, because SQLite needs space to delete events.
 func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) error {
-	serviceArchives := runner.Archived(c.folder()) || (config != nil && config.Given("archive"))
+	serviceArchives := runner.Archived(c.log().Folder()) || (config != nil && config.Given("archive"))
 	if c.NoArchive {
 		c.Archive = ""
 	} else if c.Archive == "" && !c.DryRun && serviceArchives {
@@ -70,7 +70,7 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 	if !store.IsFull(err) {
 		return err
 	}
-	given, failed := platform.GiveUpReserve(c.database())
+	given, failed := platform.GiveUpReserve(c.log().Database())
 	if !given {
 		return errors.Join(err, failed)
 	}
@@ -81,7 +81,7 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 // prune deletes in several transactions, each of which checks again which events
 // are still needed.
 func (c *pruneCmd) prune(ctx context.Context, out output) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

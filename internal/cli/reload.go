@@ -18,7 +18,7 @@ type reloadCmd struct {
 
 // Run waits for the service's result. The service reads the file, with its own variables and rights.
 func (c *reloadCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
@@ -28,9 +28,9 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if !isRun {
-		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.folder())
+		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.log().Folder())
 	}
-	result, err := runner.RequestReload(ctx, c.folder())
+	result, err := runner.RequestReload(ctx, c.log().Folder())
 	switch {
 	case err != nil:
 		return err

@@ -50,7 +50,7 @@ func (c *resendCmd) Run(ctx context.Context, out output) error {
 }
 
 func (c *resendCmd) withLog(ctx context.Context, out output, do func(context.Context, *store.DB, output) error) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

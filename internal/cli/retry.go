@@ -32,7 +32,7 @@ func (c *retryCmd) Run(ctx context.Context, out output) error { return c.run(ctx
 
 // run reports the number of deliveries with a verb, which is also its JSON key.
 func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,8 @@ import (
 	"syscall"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/service/locate"
+	"outlog/internal/service/process"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/intake"
@@ -41,15 +43,15 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	reloads := make(chan os.Signal, 1)
 	signal.Notify(reloads, syscall.SIGHUP) // before the start, which the signal would otherwise kill
 	defer signal.Stop(reloads)
-	defer releaseIdleMemory()()
+	defer process.ReleaseIdleMemory()()
 	config, err := c.read()
 	if err != nil {
 		return err
 	}
 	if config.Streams() {
-		collectEarly()
+		process.CollectEarly()
 	}
-	return asService(ctx, out, config.Config, func(p process) error {
+	return asService(ctx, out, config.Config, func(p environment) error {
 		if err := mayRun(ctx, config.Dir); err != nil {
 			return err
 		}
@@ -82,7 +84,7 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 
 // runAndPrint runs the service, and prints the events that enter the log from now on. Printing is
 // not a target: it keeps no cursor, and delivery continues if stdout is closed or slow.
-func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p process, out output) error {
+func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environment, out output) error {
 	head, err := r.Head(ctx)
 	if err != nil {
 		return err
@@ -105,7 +107,7 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p process, o
 
 // mayRun refuses the log of a built-in application, whose events it would begin to deliver.
 func mayRun(ctx context.Context, dir string) error {
-	db, err := dataDir{dir}.openReader(ctx)
+	db, err := locate.Log(dir).OpenReader(ctx)
 	if err != nil {
 		return nil // the node reports this error more precisely
 	}

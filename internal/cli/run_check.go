@@ -11,6 +11,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/fleet"
+	"outlog/internal/service/locate"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 )
@@ -24,7 +25,7 @@ type checkCmd struct {
 // Run shows what the configuration would do, and fails if it cannot be used.
 func (c *checkCmd) Run(ctx context.Context, out output) error {
 	read := c.readService
-	if c.isWholeService() { // it checks what run would do with the same flags
+	if c.request(locate.Check).IsWholeService() { // it checks what run would do with the same flags
 		read = c.read
 	}
 	config, err := read()

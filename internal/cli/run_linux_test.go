@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/locate"
 	runner "outlog/internal/service/run"
 	"outlog/node"
 )
@@ -27,26 +28,26 @@ import (
 func TestInstalledServiceIsFound(t *testing.T) {
 	atWork(t, nil)
 	at := t.TempDir()
-	installed := installedConfig
-	t.Cleanup(func() { installedConfig = installed })
-	installedConfig = filepath.Join(at, "outlog.yaml")
-	require.NoError(t, os.WriteFile(installedConfig, []byte("dir: events\n"), 0o600))
-	require.Equal(t, usualDir, defaultDir(), "the service has not run yet")
+	installed := locate.InstalledFile
+	t.Cleanup(func() { locate.InstalledFile = installed })
+	locate.InstalledFile = filepath.Join(at, "outlog.yaml")
+	require.NoError(t, os.WriteFile(locate.InstalledFile, []byte("dir: events\n"), 0o600))
+	require.Equal(t, locate.UsualDir, locate.DefaultDir(), "the service has not run yet")
 
 	n, err := node.Open(t.Context(), node.Options{Dir: filepath.Join(at, "events")})
 	require.NoError(t, err)
 	require.NoError(t, n.Close())
 	require.Contains(t, call(t, t.Context(), "status").stdout, filepath.Join(at, "events"))
-	require.Contains(t, call(t, t.Context(), "check").stdout, installedConfig)
-	require.Contains(t, call(t, t.Context(), "serve --help").stdout, usualDir)
+	require.Contains(t, call(t, t.Context(), "check").stdout, locate.InstalledFile)
+	require.Contains(t, call(t, t.Context(), "serve --help").stdout, locate.UsualDir)
 	closed(t, at, func() {
-		require.Equal(t, filepath.Join(at, "events"), defaultDir())
+		require.Equal(t, filepath.Join(at, "events"), locate.DefaultDir())
 		config, err := (&runFlags{}).readService()
 		require.NoError(t, err)
-		require.Equal(t, installedConfig, config.File)
+		require.Equal(t, locate.InstalledFile, config.File)
 	})
 	require.NoError(t, os.WriteFile(runner.FileName, []byte("dir: mine\n"), 0o600))
-	require.Equal(t, "mine", defaultDir(), "the configuration here comes first")
+	require.Equal(t, "mine", locate.DefaultDir(), "the configuration here comes first")
 }
 
 // closed calls fn as a user who may read the folder open, and may not enter the working directory.
@@ -89,11 +90,11 @@ func TestRunSaysWhenItIsReady(t *testing.T) {
 		if ready.Dir != "other" {
 			require.Equal(t, "events", ready.Dir)
 			require.Eventually(t, func() bool { return strings.Contains(call(t, t.Context(), "status").stdout, "reports") }, testkit.Limit, 10*time.Millisecond)
-			require.Equal(t, "events", defaultDir())
+			require.Equal(t, "events", locate.DefaultDir())
 			require.NoError(t, os.Rename("outlog.yaml", "other.yaml"))
-			require.Equal(t, usualDir, defaultDir())
+			require.Equal(t, locate.UsualDir, locate.DefaultDir())
 			require.NoError(t, os.Symlink("events", "app.db.outlog"))
-			require.Equal(t, "app.db.outlog", defaultDir(), "after `outlog run --db app.db`")
+			require.Equal(t, "app.db.outlog", locate.DefaultDir(), "after `outlog run --db app.db`")
 
 			require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\ndeliver: { reports: { pul: true } }\n"), 0o600))
 			require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGHUP))

@@ -17,6 +17,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/service/locate"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 )
@@ -62,16 +63,16 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	}
 	var dir string
 	if c.DB != "" {
-		if _, err := os.Stat(c.DB); err != nil && !isLog(appfile.Dir(c.DB)) {
+		if _, err := os.Stat(c.DB); err != nil && !locate.IsLog(appfile.Dir(c.DB)) {
 			return s, fmt.Errorf("%w; --db names the application's SQLite file", err)
 		}
 		dir = appfile.Dir(c.DB)
 	} else if c.Dir != "" {
-		dir = cmp.Or(dataDir{c.Dir}.options().Dir, appfile.Dir(c.Dir))
+		dir = cmp.Or(locate.Log(c.Dir).Options().Dir, appfile.Dir(c.Dir))
 	}
 	flags := &runFlags{configFile: c.configFile}
 	if dir != "" {
-		if in, _ := findRun(dir); c.File == "" {
+		if in, _ := locate.Find(locate.Request{Purpose: locate.Operate, Flags: map[string][]string{"dir": {dir}}}); c.File == "" {
 			flags.File = in.File
 		}
 		if flags.File == "" { // only a file can set a secret

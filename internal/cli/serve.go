@@ -11,6 +11,8 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/dev/trial"
 	"outlog/internal/service"
+	"outlog/internal/service/locate"
+	"outlog/internal/service/process"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/node"
@@ -36,8 +38,8 @@ type serveCmd struct {
 
 // Run runs the order service until the first signal, then stops gracefully.
 func (c *serveCmd) Run(ctx context.Context, out output) error {
-	collectEarly()
-	defer releaseIdleMemory()()
+	process.CollectEarly()
+	defer process.ReleaseIdleMemory()()
 	config, err := loadServe(c.given)
 	if err != nil {
 		return err
@@ -45,7 +47,7 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 	if err := mayServe(ctx, config.Dir); err != nil {
 		return err
 	}
-	return asService(ctx, out, config, func(p process) error {
+	return asService(ctx, out, config, func(p environment) error {
 		app, o := shop(c.Fault), config.Options
 		o.Migrations = []store.Migrations{app.Migrations}
 		o.Logger = p.logger
@@ -60,7 +62,7 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 }
 
 // serve runs a plug-in on an open node.
-func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.Config, p process) error {
+func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.Config, p environment) error {
 	for _, o := range app.Consumers() {
 		if err := n.Handle(o); err != nil {
 			return err
@@ -74,7 +76,7 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 }
 
 // pluginHTTP returns the server for a plug-in's clients and for operators.
-func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, p process) service.HTTP {
+func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, p environment) service.HTTP {
 	return service.HTTP{Access: c.Access, Drain: c.DrainTimeout, Logger: p.logger.With(component, "http"), Traces: p.traces, Routes: func(mux *http.ServeMux) {
 		app.Routes(mux, n, p.logger)
 		ops.Routes(mux, n)
@@ -84,7 +86,7 @@ func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, p process
 // mayServe refuses the log of another program, to which the order service would add its tables
 // and consumers. The node reports any other problem with the log.
 func mayServe(ctx context.Context, dir string) error {
-	db, err := dataDir{dir}.openReader(ctx)
+	db, err := locate.Log(dir).OpenReader(ctx)
 	if err != nil {
 		return nil
 	}

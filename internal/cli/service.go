@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/service"
+	"outlog/internal/service/process"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/store"
@@ -25,8 +26,8 @@ type readyDocument struct {
 
 const readyEvent = "ready"
 
-// process is what run and serve get from the command line, besides their settings.
-type process struct {
+// environment is what run and serve get from the command line, besides their settings.
+type environment struct {
 	logger *slog.Logger
 	traces trace.TracerProvider
 	ready  func(address string) error
@@ -35,7 +36,7 @@ type process struct {
 
 // use logs the warnings of a configuration that has just been read, and hides its variables in
 // the log from now on.
-func (p process) use(c *settings.Config) {
+func (p environment) use(c *settings.Config) {
 	p.latest.Store(c)
 	for _, warning := range c.Warnings {
 		p.logger.Warn("a setting may not do what you expect", component, string(c.Service()), "detail", warning)
@@ -44,23 +45,23 @@ func (p process) use(c *settings.Config) {
 
 // asService sets up logging and tracing, and calls run. A signal that arrives before the service
 // is ready, for example during --standby, is a normal stop.
-func asService(ctx context.Context, out output, c *settings.Config, run func(process) error) error {
-	p := process{latest: new(atomic.Pointer[settings.Config]), ready: func(address string) error {
+func asService(ctx context.Context, out output, c *settings.Config, run func(environment) error) error {
+	p := environment{latest: new(atomic.Pointer[settings.Config]), ready: func(address string) error {
 		if err := writeJSON(out.Out, readyDocument{readyEvent, address, c.Dir}); err != nil {
 			return fmt.Errorf("print the ready line on stdout: %w", err)
 		}
 		return nil
 	}}
-	p.logger = newLogger(out.Err, c, func(text string) string { return c.Redact(p.latest.Load().Redact(text)) })
-	if q, ok := out.Err.(*logQueue); ok {
-		q.onDrop(func(lines int) {
+	p.logger = process.NewLogger(out.Err, c, func(text string) string { return c.Redact(p.latest.Load().Redact(text)) })
+	if q, ok := out.Err.(*process.LogQueue); ok {
+		q.OnDrop(func(lines int) {
 			p.logger.Warn("log lines were dropped, because stderr was not read", component, string(c.Service()), "lines", lines)
 		})
 	}
 	p.use(c)
 	var stopTracing func()
 	var err error
-	if p.traces, stopTracing, err = startTracing(ctx, p.logger.With(component, "tracing"), c.DrainTimeout); err != nil {
+	if p.traces, stopTracing, err = process.StartTracing(ctx, p.logger.With(component, "tracing"), readVersions().Version, c.DrainTimeout); err != nil {
 		return err
 	}
 	defer stopTracing()
@@ -114,3 +115,6 @@ func pluginOf(ctx context.Context, db *store.DB) (*service.Plugin, error) {
 	}
 	return nil, nil
 }
+
+// component names the part of the program that logs.
+const component = "component"

@@ -3,10 +3,7 @@ package cli
 import (
 	"cmp"
 	"errors"
-	"fmt"
-	"io/fs"
 	"maps"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -14,95 +11,31 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
+	"outlog/internal/service/locate"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 )
 
-// This file decides which settings a command sees.
+// This file passes a command line to package locate, which decides which settings it means.
 
-// installedConfig is the configuration of the service that the Linux packages install.
-var installedConfig = "/etc/outlog.yaml"
-
-var errNoConfiguration = fmt.Errorf("there is no %s in this directory; name the file with --file, or the application's database with --db", runner.FileName)
-
-// fileHere returns the configuration file in the working directory, or "".
-func fileHere() string {
-	for _, name := range []string{runner.FileName, "outlog.yml"} {
-		if _, err := os.Stat(name); !notHere(err) {
-			return name
-		}
-	}
-	return ""
-}
-
-// has reports whether a flag of run, or its variable, is set.
-func (f *settingFlags) has(names ...string) bool {
-	return slices.ContainsFunc(settings.Rows(settings.Run), func(r *settings.Row) bool {
-		return slices.Contains(names, r.Flag) && strings.Join(f.given[r.Flag], "")+os.Getenv(r.Variable(settings.Run)) != ""
-	})
-}
-
-// isWholeService reports whether the command line describes a whole service. A file that happens to
-// be in the working directory must not add targets to such a start.
-func (f *settingFlags) isWholeService() bool {
-	return len(f.given["db"])+len(f.given["webhook"]) > 0 || (f.has("dir") && f.has("site", "upstream", "collect"))
+// request returns the command line for package locate.
+func (f *runFlags) request(purpose locate.Purpose) locate.Request {
+	return locate.Request{Purpose: purpose, File: f.File, Flags: f.given}
 }
 
 // read returns the settings with which run starts in this directory.
 func (f *runFlags) read() (*runner.Config, error) {
-	c, err := f.load()
+	c, err := locate.Load(f.request(locate.Start))
 	if err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-// load is like read, but may return the valid settings together with an error.
-func (f *runFlags) load() (*runner.Config, error) {
-	file := f.File
-	if file == "" && !f.isWholeService() {
-		if file = fileHere(); file == "" && !f.has("db", "dir") {
-			return nil, errNoConfiguration
-		}
-	}
-	c, err := loadRun(settings.Input{File: file, Flags: f.given})
-	if err != nil {
-		return c, err
-	}
-	if here := fileHere(); file == "" && here != "" {
-		c.Warnings = append(c.Warnings, fmt.Sprintf("%s is not read, because the flags describe the service; add --file %[1]s to combine both", here))
-	} else if _, err := os.Stat("outlog.yml"); f.File == "" && file == runner.FileName && err == nil {
-		c.Warnings = append(c.Warnings, "outlog.yml is not read, because outlog.yaml exists; remove one of them")
-	}
-	return c, nil
-}
-
-// readService returns the settings for check, send-test and secret. If the command line and the
-// working directory do not describe a whole service, they are those of the service that the other
-// commands find. If some are invalid it returns both the settings and an error.
-func (f *runFlags) readService() (*runner.Config, error) {
-	db := f.given["db"]
-	if f.File != "" || (f.has("db") && (len(db) == 0 || f.has("webhook"))) || (!f.isWholeService() && fileHere() != "") {
-		return f.load()
-	}
-	flags, dir := maps.Clone(f.given), cmp.Or(strings.Join(f.given["dir"], ""), os.Getenv("OUTLOG_DIR"))
-	if dir == "" && len(db) > 0 {
-		dir = db[0]
-	} else if dir != "" {
-		flags["dir"] = []string{cmp.Or(dataDir{dir}.options().Dir, dir)}
-	}
-	if in, found := findRun(dir); found {
-		in.Flags = flags
-		return loadRun(in)
-	}
-	c, err := f.load()
-	if _, missing := os.Stat(installedConfig); errors.Is(err, errNoConfiguration) && !errors.Is(missing, fs.ErrNotExist) {
-		return loadRun(settings.Input{File: installedConfig, Flags: f.given})
-	}
-	return c, err
-}
+// readService returns the settings for check, send-test and secret. If some are invalid it returns
+// both the settings and an error.
+func (f *runFlags) readService() (*runner.Config, error) { return locate.Load(f.request(locate.Check)) }
 
 // readFor is readService for a command that uses only some keys, and those below them. It accepts
 // other keys whose variables or files only the service can read.
@@ -121,66 +54,24 @@ func (f *runFlags) readFor(keys ...string) (*runner.Config, error) {
 	return c, errors.Join(errs...)
 }
 
-// loadRun is run.Load, with advice if the file is missing.
-func loadRun(in settings.Input) (*runner.Config, error) {
-	c, err := runner.Load(in)
-	if c == nil && errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("%w; --file names the configuration, which is %s by default", err, runner.FileName)
-	}
-	return c, err
-}
-
 // loadServe returns the settings of serve. They are usable for inspection even with an error.
 func loadServe(flags map[string][]string) (*settings.Config, error) {
 	c, err := settings.Load(settings.Input{Service: settings.Serve, Flags: flags})
 	return c, errors.Join(web.CheckListen(c.Access.Addr, c.Access.Token), err, c.Check())
 }
 
-// findRun returns the source of the settings of the `outlog run` that a data directory belongs to.
-// If dir is "", it is the directory that commands use by default.
-func findRun(dir string) (in settings.Input, found bool) {
-	named, here := dir != "", fileHere()
-	data := dataDir{cmp.Or(dir, findDir())}
-	if dir = data.options().Dir; dir == "" {
-		return in, false
-	}
-	started, recorded := runner.Started(dir)
-	if _, running, _ := platform.OwnerOf(data.database()); recorded && running {
-		return started, true
-	}
-	for _, file := range []string{here, installedConfig} {
-		if runner.Describes(file, dir) {
-			return settings.Input{File: file}, true
-		}
-	}
-	if here != "" && !named && !isLog(dir) { // before the first start
-		return settings.Input{File: here}, true
-	}
-	if file := runner.FileNextTo(dir); !recorded && file != "" { // the folder was moved or copied
-		return settings.Input{File: file}, true
-	}
-	return started, recorded
-}
-
 // find returns the settings of the service that the command line refers to. If some are invalid
 // it returns both the settings and an error.
 func (f *anyServiceFlags) find() (*settings.Config, error) {
-	in, isRun := settings.Input{File: f.File}, f.File != "" || f.has("db", "webhook", "collect")
-	flags, dir := maps.Clone(f.given), cmp.Or(strings.Join(f.given["dir"], ""), os.Getenv("OUTLOG_DIR"))
-	if !isRun {
-		in, isRun = findRun(dir)
-	}
-	if !isRun {
-		if found := findDir(); dir == "" && found != usualDir {
+	request := locate.Request{Purpose: locate.Examine, File: f.File, Flags: f.given}
+	c, err := locate.Load(request)
+	if errors.Is(err, locate.ErrNoSettings) {
+		flags := maps.Clone(f.given)
+		if found := locate.FindDir(); request.NamedDir() == "" && found != locate.UsualDir {
 			flags["dir"] = []string{found}
 		}
 		return loadServe(flags)
 	}
-	if dir != "" {
-		flags["dir"] = []string{cmp.Or(dataDir{dir}.options().Dir, dir)}
-	}
-	in.Flags = flags
-	c, err := loadRun(in)
 	if c == nil {
 		return nil, err
 	}
@@ -205,21 +96,13 @@ func applyServiceSettings(line *kong.Context) error {
 	}
 	dir, file := findFlag(command, "dir"), findFlag(command, "file").Target.String()
 	var named string
-	flags := map[string][]string{}
+	request := locate.Request{Purpose: locate.Operate, File: file}
 	if isGiven(line, dir) {
 		named = dir.Target.String()
-		flags["dir"] = []string{cmp.Or(dataDir{named}.options().Dir, named)}
+		request.Flags = map[string][]string{"dir": {named}}
 	}
 	load := sync.OnceValues(func() (*runner.Config, error) {
-		in, found := settings.Input{File: file}, file != ""
-		if !found {
-			in, found = findRun(named)
-		}
-		if !found {
-			return nil, nil
-		}
-		in.Flags = flags
-		c, err := loadRun(in)
+		c, err := locate.Load(request)
 		if file == "" || (c != nil && c.Dir != "") {
 			err = nil
 		}

@@ -81,7 +81,7 @@ type sizes struct {
 // Run prints the status, once or repeatedly.
 func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	c.config = config
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		if c.Check {
 			return pluginError(ctx, out.Out, err)
@@ -129,7 +129,7 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.Status, err = admin.ReadStatus(ctx, db); err != nil {
 		return d, err
 	}
-	if d.Run && !runner.Archived(c.folder()) {
+	if d.Run && !runner.Archived(c.log().Folder()) {
 		h, err := retention.Unoffered(ctx, db.Reader())
 		if err != nil {
 			return d, err
@@ -141,7 +141,7 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.app, err = pluginOf(ctx, db); err != nil {
 		return d, err
 	}
-	owner, owned, err := platform.OwnerOf(c.database())
+	owner, owned, err := platform.OwnerOf(c.log().Database())
 	if err != nil {
 		return d, err
 	}
@@ -210,10 +210,10 @@ func (c *statusCmd) sizes() (s sizes, err error) {
 		path string
 		size *int64
 	}{
-		{c.database(), &s.Database},
-		{c.database() + "-wal", &s.WAL},
-		{c.stream(), &s.Stream},
-		{c.stream() + ".bad", &s.Quarantine},
+		{c.log().Database(), &s.Database},
+		{c.log().Database() + "-wal", &s.WAL},
+		{c.log().Stream(), &s.Stream},
+		{c.log().Stream() + ".bad", &s.Quarantine},
 	} {
 		if *f.size, err = platform.Used(f.path); errors.Is(err, fs.ErrPermission) {
 			*f.size = -1
@@ -222,7 +222,7 @@ func (c *statusCmd) sizes() (s sizes, err error) {
 		}
 	}
 	s.Free = -1
-	if room, err := platform.SpaceOf(c.folder()); err == nil {
+	if room, err := platform.SpaceOf(c.log().Folder()); err == nil {
 		s.Free = room.Free
 	}
 	return s, nil

@@ -23,7 +23,7 @@ type tokenFlag struct {
 // It asks a running owner at its address; without one, this process becomes the
 // owner briefly.
 func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(console.Peer) error) error {
-	owner, owned, err := platform.OwnerOf(dir.database())
+	owner, owned, err := platform.OwnerOf(dir.log().Database())
 	if err != nil {
 		return err
 	}
@@ -45,16 +45,16 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 // writes files. Under root they would belong to root, and the service could no
 // longer open the stream.
 func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*node.Node) error) (err error) {
-	if err := store.Look(ctx, store.Options{Path: dir.database(), NoMigrate: true}); err != nil {
+	if err := store.Look(ctx, store.Options{Path: dir.log().Database(), NoMigrate: true}); err != nil {
 		return err // node.Open would make or migrate it
 	}
-	if err := refuseRoot(dir.database()); err != nil {
+	if err := refuseRoot(dir.log().Database()); err != nil {
 		return err
 	}
-	if _, err := os.Stat(dir.stream()); nats.URL == "" && errors.Is(err, fs.ErrNotExist) && dir.publishesOutside(ctx) {
+	if _, err := os.Stat(dir.log().Stream()); nats.URL == "" && errors.Is(err, fs.ErrNotExist) && dir.publishesOutside(ctx) {
 		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service", dir.Dir) // an embedded one would move the cursor
 	}
-	o := dir.options()
+	o := dir.log().Options()
 	o.NATS = nats
 	return console.AsOwner(ctx, o, fn)
 }
@@ -62,7 +62,7 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 // publishesOutside reports whether the log has been published to an external NATS server: only
 // then does the relay keep a mark.
 func (d dataDir) publishesOutside(ctx context.Context) (marked bool) {
-	if db, err := d.openReader(ctx); err == nil {
+	if db, err := d.log().OpenReader(ctx); err == nil {
 		defer db.Close()
 		_ = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&marked) // an older log has no marks
 	}

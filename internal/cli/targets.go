@@ -43,7 +43,7 @@ type targetDocument struct {
 
 // Run prints the table of targets that status has.
 func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Config) error {
-	db, err := c.openReader(ctx)
+	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}

@@ -79,7 +79,7 @@ func (c *resetCmd) Run(ctx context.Context, out output) error {
 }
 
 func (c *resetCmd) leaveRequest(ctx context.Context, out output) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
@@ -92,7 +92,7 @@ func (c *resetCmd) leaveRequest(ctx context.Context, out output) error {
 }
 
 func (c *resetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
-	_, owned, err := platform.OwnerOf(c.database())
+	_, owned, err := platform.OwnerOf(c.log().Database())
 	if err != nil {
 		return r, err
 	}
@@ -102,7 +102,7 @@ func (c *resetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
 			return r, err
 		}
 	}
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return r, err
 	}
@@ -113,7 +113,7 @@ func (c *resetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
 // resetAsOwner runs the one consumer, without a broker, until it is reset. The
 // consumer may apply some events after the reset before it is stopped.
 func (c *resetCmd) resetAsOwner(ctx context.Context) (r admin.ResetResult, err error) {
-	db, err := c.openWriter(ctx) // a missing directory must not be created
+	db, err := c.log().OpenWriter(ctx) // a missing directory must not be created
 	if err != nil {
 		return r, err
 	}
@@ -160,7 +160,7 @@ type removeCmd struct {
 
 // Run removes a consumer.
 func (c *removeCmd) Run(ctx context.Context, out output) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ type trimCmd struct {
 
 // Run works whether or not the service is running.
 func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	db, err := c.openWriter(ctx)
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}

@@ -88,7 +88,7 @@ func (d verifyDocument) print(w io.Writer) error {
 
 // verifyDatabase runs the checks that need nothing but the database.
 func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
-	db, err := dir.openReader(ctx)
+	db, err := dir.log().OpenReader(ctx)
 	if err != nil {
 		return nil, err
 	}

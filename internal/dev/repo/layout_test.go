@@ -40,6 +40,7 @@ var layers = [][]string{
 	{"target", "internal/admin/console", "internal/service", "internal/service/settings"},
 	{"ops", "internal/cli/terminal"},
 	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},
+	{"internal/service/locate", "internal/service/process", "internal/service/backup"},
 	{"internal/cli"},
 	{"internal/dev/guide", "internal/dev/lives", "internal/dev/repo"},
 	{""}, // main
@@ -59,7 +60,7 @@ var natsImporters = []string{"broker", "internal/dev/bench", "internal/dev/trial
 
 // sdkImporters are the only packages that record and send spans; all others
 // know the API of OpenTelemetry only.
-var sdkImporters = []string{"internal/cli", ""}
+var sdkImporters = []string{"internal/service/process", "internal/cli", ""}
 
 // serviceImporters are the only packages that know the order service: the command
 // that runs it, the trials that it has to stand, and the test of released versions.

@@ -1,4 +1,4 @@
-package cli
+package process
 
 import (
 	"bufio"
@@ -16,14 +16,14 @@ import (
 func TestLogQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
-		q := &logQueue{out: w}
-		q.onDrop(func(lines int) { fmt.Fprintln(q, "dropped", lines) })
+		q := NewLogQueue(w)
+		q.OnDrop(func(lines int) { fmt.Fprintln(q, "dropped", lines) })
 		const written = 3000
 		for i := range written {
 			fmt.Fprintln(q, i, strings.Repeat("x", 1000))
 			synctest.Wait()
 		}
-		q.flush()
+		q.Flush()
 		lines, n := bufio.NewScanner(r), 0
 		for ; lines.Scan() && strings.HasPrefix(lines.Text(), fmt.Sprint(n, " ")); n++ {
 		}

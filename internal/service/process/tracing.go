@@ -1,4 +1,4 @@
-package cli
+package process
 
 import (
 	"context"
@@ -21,7 +21,7 @@ import (
 	"outlog/internal/service/settings"
 )
 
-const logTraceTrouble = "trouble with traces"
+const LogTraceTrouble = "trouble with traces"
 
 // serve traces when the standard variables of OpenTelemetry say so: where an endpoint for OTLP
 // is set, or OTEL_TRACES_EXPORTER=otlp. otlp.go reads the exporter's variables; the SDK reads
@@ -64,8 +64,8 @@ func tracingOn() bool {
 	return otlp || (!none && given && err == nil)
 }
 
-// ignoredVariables returns an error for each variable of tracing that is ignored.
-func ignoredVariables() error {
+// IgnoredVariables returns an error for each variable of tracing that is ignored.
+func IgnoredVariables() error {
 	if strings.EqualFold(os.Getenv(otelDisabled), "true") {
 		return nil
 	}
@@ -82,26 +82,26 @@ func ignoredVariables() error {
 	return errors.Join(unknown, err)
 }
 
-// startTracing returns the provider of spans, nil if none are asked for, and a stop
+// StartTracing returns the provider of spans, nil if none are asked for, and a stop
 // function that sends the remaining spans within limit.
-func startTracing(ctx context.Context, log *slog.Logger, limit time.Duration) (trace.TracerProvider, func(), error) {
-	if err := ignoredVariables(); err != nil {
+func StartTracing(ctx context.Context, log *slog.Logger, version string, limit time.Duration) (trace.TracerProvider, func(), error) {
+	if err := IgnoredVariables(); err != nil {
 		log.Warn("variables of OpenTelemetry are ignored", "error", err)
 	}
 	if !tracingOn() {
 		return nil, func() {}, nil
 	}
 	otel.SetLogger(logr.FromSlogHandler(log.Handler()))
-	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn(logTraceTrouble, "error", err) }))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn(LogTraceTrouble, "error", err) }))
 	client, _ := newOTLP() // the error is logged
 	otlp, err := otlptrace.New(ctx, client)
 	if err != nil {
 		return nil, nil, fmt.Errorf("export traces: %w", err)
 	}
 	res, err := resource.New(ctx, resource.WithTelemetrySDK(),
-		resource.WithAttributes(semconv.ServiceName("outlog"), semconv.ServiceVersion(readVersions().Version)), resource.WithFromEnv())
+		resource.WithAttributes(semconv.ServiceName("outlog"), semconv.ServiceVersion(version)), resource.WithFromEnv())
 	if err != nil { // it holds the attributes that could be read
-		log.Warn(logTraceTrouble, "error", err)
+		log.Warn(LogTraceTrouble, "error", err)
 	}
 	provider := sdk.NewTracerProvider(sdk.WithBatcher(&exporter{SpanExporter: otlp, log: log}), sdk.WithResource(res))
 	log.Info("traces are exported", "endpoint", settings.Hosts(client.url))

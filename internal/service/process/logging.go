@@ -1,4 +1,6 @@
-package cli
+// Package process sets up what a long-running process needs besides its work: its log, the export
+// of traces, and the return of idle memory.
+package process
 
 import (
 	"fmt"
@@ -7,12 +9,14 @@ import (
 	"os"
 	"time"
 
+	"github.com/mattn/go-isatty"
+
 	"outlog/internal/service/settings"
 )
 
-// newLogger returns the logger of a service. It passes every text and error through redact.
+// NewLogger returns the logger of a service. It passes every text and error through redact.
 // Each part of the program adds its component.
-func newLogger(w io.Writer, c *settings.Config, redact func(string) string) *slog.Logger {
+func NewLogger(w io.Writer, c *settings.Config, redact func(string) string) *slog.Logger {
 	o := &slog.HandlerOptions{Level: c.Level(), ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		switch v := a.Value.Any().(type) {
 		case time.Duration:
@@ -23,7 +27,7 @@ func newLogger(w io.Writer, c *settings.Config, redact func(string) string) *slo
 		return a
 	}}
 	out := w
-	if q, ok := w.(*logQueue); ok {
+	if q, ok := w.(*LogQueue); ok {
 		out = q.out
 	}
 	file, isFile := out.(*os.File)
@@ -43,5 +47,6 @@ func readableDuration(d time.Duration) string {
 	return d.Round(unit).String()
 }
 
-// component names the part of the program that logs.
-const component = "component"
+func isTerminal(f *os.File) bool {
+	return isatty.IsTerminal(f.Fd()) || isatty.IsCygwinTerminal(f.Fd())
+}

@@ -1,4 +1,4 @@
-package cli
+package process
 
 import (
 	"runtime/debug"
@@ -34,12 +34,12 @@ func TestGarbageIsLimitedUnlessGOGCIsSet(t *testing.T) {
 	percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 
 	t.Setenv("GOGC", "300")
-	collectEarly()
+	CollectEarly()
 	metrics.Read(percent)
 	require.Equal(t, uint64(300), percent[0].Value.Uint64())
 
 	t.Setenv("GOGC", "")
-	collectEarly()
+	CollectEarly()
 	metrics.Read(percent)
 	require.Equal(t, uint64(40), percent[0].Value.Uint64())
 }

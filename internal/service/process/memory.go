@@ -1,4 +1,4 @@
-package cli
+package process
 
 import (
 	"os"
@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// collectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set.
+// CollectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set.
 // It is for a service with a stream. Under load, half of that service's heap is the stream's
 // blocks, so Go's default of 100 % costs 30 MiB more for a tenth more speed.
-func collectEarly() {
+func CollectEarly() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(40)
 	}
@@ -25,10 +25,10 @@ const (
 	workFrom  = 4 << 20
 )
 
-// releaseIdleMemory returns memory to the system whenever this process becomes idle, until stop is
+// ReleaseIdleMemory returns memory to the system whenever this process becomes idle, until stop is
 // called. Without it, Go keeps the heap of the last burst for minutes. Only a main program
 // should call it; a library must leave this decision to its host.
-func releaseIdleMemory() (stop func()) {
+func ReleaseIdleMemory() (stop func()) {
 	runtime.MemProfileRate = 0 // no command reads that profile, and its table grows to 1.4 MiB
 	stopped := make(chan struct{})
 	go afterWork(stopped, allocated, giveBack)

@@ -1,4 +1,4 @@
-package cli
+package process
 
 import (
 	"io"
@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// logQueue passes writes on to a service's stderr from a goroutine of its own, so that no part of the
+// LogQueue passes writes on to a service's stderr from a goroutine of its own, so that no part of the
 // service waits for a pipe that is not read. Lines that do not fit are dropped and counted.
-type logQueue struct {
+type LogQueue struct {
 	out io.Writer
 
 	mu      sync.Mutex
@@ -24,8 +24,11 @@ const (
 	flushWithin = time.Second
 )
 
+// NewLogQueue returns a queue in front of out.
+func NewLogQueue(out io.Writer) *LogQueue { return &LogQueue{out: out} }
+
 // Write never blocks or fails.
-func (q *logQueue) Write(line []byte) (int, error) {
+func (q *LogQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.pending) > 0 && len(q.pending)+len(line) > logQueueBytes {
@@ -40,7 +43,7 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (q *logQueue) drain() {
+func (q *LogQueue) drain() {
 	for {
 		q.mu.Lock()
 		lines := q.pending
@@ -61,15 +64,15 @@ func (q *logQueue) drain() {
 	}
 }
 
-// onDrop makes the queue call report once it has room again after it has dropped lines.
-func (q *logQueue) onDrop(report func(dropped int)) {
+// OnDrop makes the queue call report once it has room again after it has dropped lines.
+func (q *LogQueue) OnDrop(report func(dropped int)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.report = report
 }
 
-// flush waits until all lines are written, but no longer than flushWithin.
-func (q *logQueue) flush() {
+// Flush waits until all lines are written, but no longer than flushWithin.
+func (q *LogQueue) Flush() {
 	q.mu.Lock()
 	flushed := q.flushed
 	q.mu.Unlock()

@@ -1,0 +1,118 @@
+// Package backup copies a log into a new data directory, whether or not its service is running.
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"outlog/internal/admin"
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/service/run"
+	"outlog/node"
+	"outlog/store"
+)
+
+// Result describes a backup.
+type Result struct {
+	Dir     string         `json:"dir"`
+	LogID   string         `json:"log_id"`
+	Head    int64          `json:"head"` // position of the last event in it
+	Bytes   int64          `json:"bytes"`
+	Seconds float64        `json:"seconds"`
+	Checks  []store.Result `json:"checks"`
+}
+
+// Options are the application's part in a backup, and the caller's view of its progress.
+type Options struct {
+	Checks []store.Check // those of the application
+	// Copying is called about ten times a second, with the bytes so far and an estimate of all.
+	Copying func(done, total int64)
+	// Checking is called when the copy is complete, and its checks begin.
+	Checking func()
+}
+
+// Take copies the database into an empty directory, checks the copy, and only then gives it its
+// final name. It adds the secrets and the record of the last start. The stream is left out: it is rebuilt.
+func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, error) {
+	size, err := copySize(ctx, db)
+	if err != nil {
+		return Result{}, err
+	}
+	if room, err := platform.SpaceOf(dir); err == nil && room.Free < size {
+		return Result{}, fmt.Errorf("%s has %s free, the backup needs %s", dir, human.Size(room.Free), human.Size(size))
+	}
+	from := filepath.Dir(db.Path())
+	final := node.DatabasePath(dir)
+	partial := final + ".partial"
+	began := time.Now()
+	r := Result{Dir: dir}
+	err = copyDatabase(ctx, db, partial, func(done int64) { o.Copying(min(done, size), size) })
+	if err == nil {
+		o.Checking()
+		err = r.check(ctx, partial, o.Checks)
+	}
+	if err == nil {
+		err = errors.Join(webhook.CopySecrets(from, dir), run.CopyRecord(from, dir))
+	}
+	if err == nil {
+		err = errors.Join(platform.Rename(partial, final), store.SyncDir(dir), store.SyncDir(filepath.Dir(dir)))
+	}
+	if err != nil {
+		_ = os.Remove(partial)
+		return Result{}, fmt.Errorf("backup to %s: %w", dir, err)
+	}
+	r.Seconds = time.Since(began).Seconds()
+	r.Bytes, err = platform.Used(final)
+	return r, err
+}
+
+// copySize is about how large a copy will be.
+func copySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&bytes)
+	return bytes, err
+}
+
+// copyDatabase copies, and reports the size of the copy meanwhile.
+func copyDatabase(ctx context.Context, db *store.DB, to string, progress func(bytes int64)) error {
+	progress(0)
+	done := make(chan error, 1)
+	go func() { done <- db.Backup(ctx, to) }()
+	look := time.NewTicker(100 * time.Millisecond)
+	defer look.Stop()
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-look.C:
+			if now, err := platform.Used(to); err == nil {
+				progress(now)
+			}
+		}
+	}
+}
+
+// check runs all checks on a copy, and notes what is in it.
+func (r *Result) check(ctx context.Context, path string, application []store.Check) error {
+	db, err := store.OpenReader(ctx, path)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	if r.Checks, err = admin.Verify(ctx, db, application...); err != nil {
+		return err
+	}
+	for _, c := range r.Checks {
+		if !c.OK {
+			return fmt.Errorf("the copy does not pass %q: %s; `outlog verify` shows whether the database does", c.Name, c.Detail)
+		}
+	}
+	s, err := admin.ReadStatus(ctx, db)
+	r.LogID, r.Head = s.LogID, s.Head
+	return err
+}

@@ -1,0 +1,134 @@
+package locate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/service/run"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/appfile"
+	"outlog/node"
+	"outlog/store"
+)
+
+// Log is what a user gives for a log: a data directory, the application's database, or the database
+// of a program that embeds outlog.
+type Log string
+
+// Options returns the options of a node on the directory, or on the database file that
+// was named instead. A file with a stream next to it belongs to a data directory; a
+// file with a data directory next to it belongs to an application.
+func (l Log) Options() node.Options {
+	if info, err := os.Stat(string(l)); err != nil || !info.Mode().IsRegular() {
+		return node.Options{Dir: string(l)}
+	}
+	file := platform.Resolve(string(l))
+	if beside := appfile.Dir(file); IsLog(beside) {
+		return node.Options{Dir: beside}
+	}
+	o := node.Options{Dir: filepath.Dir(file)}
+	database, stream := o.Paths()
+	if _, err := os.Stat(stream); err == nil && database == file {
+		return o
+	}
+	return node.Options{DB: file}
+}
+
+// Database is the path of the log's database.
+func (l Log) Database() string {
+	database, _ := l.Options().Paths()
+	return platform.Resolve(database) // beside which its other files are
+}
+
+// Stream is the directory of its stream.
+func (l Log) Stream() string {
+	_, stream := l.Options().Paths()
+	return stream
+}
+
+// Folder is the directory that the database is in.
+func (l Log) Folder() string { return filepath.Dir(l.Database()) }
+
+// OpenReader opens the directory's database for reading, whether or not a node is running.
+func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*store.DB, error) {
+	return store.OpenReader(ctx, l.Database(), migrations...)
+}
+
+// databaseWait is how long a command waits for the database: longer than the service takes to
+// interrupt a handler that hangs (platform.AskOwner).
+const databaseWait = 15 * time.Second
+
+// OpenWriter opens the directory's database for writing, whether or not a node is
+// running. The database must be at this program's version.
+func (l Log) OpenWriter(ctx context.Context) (*store.DB, error) {
+	// While a service runs, checkpoints are left to it or to its external checkpointer.
+	_, beside, err := platform.OwnerOf(l.Database())
+	return store.Open(ctx, store.Options{Path: l.Database(), NoMigrate: true, Readers: 2, CacheMiB: 8, ExternalCheckpoint: beside || err != nil,
+		BusyTimeout: databaseWait})
+}
+
+const dirVariable = "OUTLOG_DIR"
+
+// UsualDir is the data directory if none is configured.
+const UsualDir = settings.ServeDir
+
+// DefaultDir is the data directory of a command line that does not name it.
+func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
+
+// FindDir finds the log if no directory is given: first here, then that of the installed
+// service.
+func FindDir() string {
+	dir := dirHere()
+	if dir == "" && fileHere() == "" && !IsLog(UsualDir) {
+		dir = dirInstalled()
+	} else if dir == "" && !IsLog(UsualDir) { // then an error names the log that outlog.yaml means
+		dir, _ = run.FindDir(fileHere())
+	}
+	return cmp.Or(dir, UsualDir)
+}
+
+// dirHere returns the data directory of the configuration in the working directory. If there is
+// no readable configuration, it returns the only data directory next to a database here. It
+// returns "" if there is no such log.
+func dirHere() string {
+	dir, err := run.FindDir(fileHere())
+	if err == nil && IsLog(dir) {
+		return dir
+	}
+	if dirs := LogsHere(); err != nil && !IsLog(UsualDir) && len(dirs) == 1 {
+		return dirs[0]
+	}
+	return ""
+}
+
+// dirInstalled returns the data directory of the installed service, or "". If this user cannot
+// access it, the command reports that.
+func dirInstalled() string {
+	dir, err := run.FindDir(InstalledFile)
+	if err == nil {
+		_, err = os.Stat(node.DatabasePath(dir))
+	}
+	if errors.Is(err, fs.ErrPermission) || err == nil {
+		return dir
+	}
+	return ""
+}
+
+// LogsHere returns the data directories that are beside applications' files here.
+func LogsHere() []string {
+	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // fails for a bad pattern
+	return slices.DeleteFunc(dirs, func(dir string) bool { return !IsLog(dir) })
+}
+
+// IsLog reports whether a data directory has a log.
+func IsLog(dir string) bool {
+	_, err := os.Stat(node.DatabasePath(dir))
+	return err == nil
+}
