@@ -1,5 +1,5 @@
 // Package cli is the command line: one file per command. flags.go adds the flags of the
-// settings table, settings.go decides which settings a command sees, and help.go what help
+// settings table, package locate decides which settings a command sees, and help.go what help
 // shows. aliases.go has the released spellings of commands, which no advice may use.
 //
 // Rules for every command: exit status 0 is ok, 1 a failed check or a directory

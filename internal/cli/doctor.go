@@ -17,6 +17,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/service/check"
 	"outlog/internal/service/process"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
@@ -147,7 +148,7 @@ func (c *doctorCmd) examine(ctx context.Context, d *doctorDocument) error {
 		return err
 	}
 	d.Findings = append(d.Findings, rows...)
-	unmatched, err := runner.SuspectFilters(ctx, db, c.config.Targets)
+	unmatched, err := check.SuspectFilters(ctx, db, c.config.Targets)
 	if err != nil {
 		return err
 	}

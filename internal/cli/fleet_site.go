@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/fleet"
+	"outlog/internal/service/check"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/upkeep/health"
@@ -17,7 +18,7 @@ import (
 )
 
 // addLinkTrouble asks a running site why it does not reach headquarters, and adds that to a report.
-func addLinkTrouble(ctx context.Context, config *runner.Config, report *runner.Report) {
+func addLinkTrouble(ctx context.Context, config *runner.Config, report *check.Report) {
 	owner, running, err := platform.OwnerOf(node.DatabasePath(config.Dir))
 	if err != nil || !running {
 		return

@@ -11,8 +11,8 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/fleet"
+	"outlog/internal/service/check"
 	"outlog/internal/service/locate"
-	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 )
 
@@ -38,7 +38,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	report, err := config.Check(ctx)
+	report, err := check.Config(ctx, config.Config)
 	if err != nil {
 		return redact(config.Config, err)
 	}
@@ -58,7 +58,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	return nil
 }
 
-func printReport(w io.Writer, r runner.Report) error {
+func printReport(w io.Writer, r check.Report) error {
 	verdict := "can"
 	if !r.OK {
 		verdict = "cannot"

@@ -54,3 +54,9 @@ func FromDir(dir, path string) string {
 	}
 	return filepath.Join(dir, path)
 }
+
+// Exists reports whether there may be a file at a path: it is false only if the system says that there is none.
+func Exists(path string) bool {
+	_, err := os.Stat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}

@@ -60,31 +60,6 @@ func (c *Config) warnOfCapturedTypes(s capture.Spec) {
 	}
 }
 
-// captured returns the captured tables of an application's file.
-func (c *Config) captured(path string) []capture.Spec {
-	return slices.DeleteFunc(slices.Clone(c.Capture), func(s capture.Spec) bool { return s.Database != path })
-}
-
-// outboxOptional reports whether a file may be without an outbox table, unless that was read before.
-func (c *Config) outboxOptional(path string) bool {
-	return len(c.captured(path)) > 0 && c.Table == "" && len(c.Columns) == 0
-}
-
-// readsOutbox reports whether a file's outbox table is read at all.
-func (c *Config) readsOutbox(path string) bool {
-	return c.Outbox == nil || *c.Outbox || len(c.captured(path)) == 0
-}
-
-// withoutOutbox adds to the error about a file's outbox table how to do without it.
-func (c *Config) withoutOutbox(path string, err error) error {
-	if errors.Is(err, appfile.ErrTable) && len(c.captured(path)) > 0 {
-		return fmt.Errorf("%w. %s", err, onlyCapture)
-	}
-	return err
-}
-
-const onlyCapture = "If you use only capture, set `outbox: false`"
-
 // mayCapture refuses a table that was never captured and cannot be. Trouble with a known table
 // does not prevent a start, because the other tables and the deliveries must continue.
 func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, known []captured.Table) (err error) {
@@ -110,14 +85,14 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 	c, db := r.config, r.node.Store()
 	known, err := captured.List(ctx, db.Reader())
 	for i := 0; i < len(files) && err == nil; i++ {
-		err = mayCapture(ctx, files[i], c.captured(c.Databases[i]), known)
+		err = mayCapture(ctx, files[i], c.Captured(c.Databases[i]), known)
 	}
 	if err == nil {
 		err = capture.Register(ctx, db, c.Capture)
 	}
 	o := capture.Options{Restored: r.restored, Redact: c.Redact, Logger: r.o.Logger.With("component", "capture")}
 	for i := 0; i < len(files) && err == nil; i++ {
-		if specs := c.captured(c.Databases[i]); len(specs) > 0 {
+		if specs := c.Captured(c.Databases[i]); len(specs) > 0 {
 			var next *capture.Capture
 			next, err = capture.New(ctx, r.node, files[i].Reader(), specs, o)
 			r.captures = append(r.captures, next)

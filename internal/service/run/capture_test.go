@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/check"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
@@ -73,7 +74,7 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	require.Contains(t, s.has(health.Fresh).Detail, "earlier changes are unknown")
 	require.Zero(t, s.logged.With("rows cannot be imported"))
 
-	report, err := c.Check(t.Context())
+	report, err := check.Config(t.Context(), c.Config)
 	require.NoError(t, err)
 	require.True(t, report.OK && report.Capture[0].Rows == 150, "check works while the service runs: %+v", report)
 
@@ -151,7 +152,7 @@ func TestCheckAnnouncesUpdates(t *testing.T) {
 		"{ name: active }": {150, "the next scan sends 150 updates"},
 		"{ nmae: null }":   {150, "renamed: { nmae: null } is ignored"},
 	} {
-		report, err := a.config("capture:\n  people:\n    as: users\n    columns: active\n    renamed: " + renamed + "\n").Check(t.Context())
+		report, err := check.Config(t.Context(), a.config("capture:\n  people:\n    as: users\n    columns: active\n    renamed: "+renamed+"\n").Config)
 		require.NoError(t, err)
 		require.Equal(t, &want.updates, report.Capture[0].Updates, renamed)
 		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), want.advice)
@@ -179,7 +180,7 @@ func TestDefinedRow(t *testing.T) {
 		`key: name, where: "id < 100"`:         "sends 0 updates, 9 creations and 51 deletions",
 		`key: id, where: "id > 10"`:            "139 creations and 139 deletions; the deletions wait for `outlog capture accept users`",
 	} {
-		report, err := config(settings).Check(t.Context())
+		report, err := check.Config(t.Context(), config(settings).Config)
 		require.NoError(t, err)
 		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), want)
 	}
@@ -197,7 +198,7 @@ func TestCheckForeseesTheScan(t *testing.T) {
 		{`DELETE FROM users WHERE id > 1; DELETE FROM others`, "59 deletions; the deletions wait for"},
 	} {
 		a.exec(step[0])
-		report, err := c.Check(t.Context())
+		report, err := check.Config(t.Context(), c.Config)
 		require.NoError(t, err)
 		require.Contains(t, strings.Join(report.Capture[0].Advice, "\n"), step[1])
 	}
@@ -295,7 +296,7 @@ func TestCheckHintsAtRenamedTable(t *testing.T) {
 		"people: { columns: [name], as: users }":                  false,
 		"people: { columns: [name] }, users: { columns: [name] }": false,
 	} {
-		r, err := a.config("capture: { " + tables + " }\n").Check(t.Context())
+		r, err := check.Config(t.Context(), a.config("capture: { "+tables+" }\n").Config)
 		require.NoError(t, err)
 		require.Equal(t, want, strings.Contains(strings.Join(r.Capture[0].Advice, "\n"), "add `as: users`"), tables)
 	}

@@ -8,13 +8,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 
 	"outlog/broker"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
 	"outlog/internal/deliver"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
@@ -173,22 +173,6 @@ func (c *Config) checkArchive() error {
 	return nil
 }
 
-// mayArchive returns an error if this user can neither write to the archive's directory nor create it.
-// A full disk is no reason to refuse a start.
-func (c *Config) mayArchive() error {
-	if c.Archive == "" {
-		return nil
-	}
-	dir := platform.Absolute(c.Archive)
-	for !isThere(dir) && dir != filepath.Dir(dir) {
-		dir = filepath.Dir(dir)
-	}
-	if err := platform.TryWrite(dir); errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
-		return c.Errorf("archive", "%s cannot be written by this user; name a directory that can, such as one next to the data directory", c.Redact(dir))
-	}
-	return nil
-}
-
 // checkStream checks the settings of the stream as the broker does at a start.
 func (c *Config) checkStream() error {
 	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil { // New does no I/O
@@ -276,11 +260,6 @@ func (c *Config) checkHub(key, flag string, n broker.NATS) error {
 
 func realPath(path string) string { return platform.Resolve(platform.Absolute(path)) }
 
-func isThere(path string) bool {
-	_, err := os.Stat(path)
-	return !errors.Is(err, fs.ErrNotExist)
-}
-
 // relativePath returns a path relative to the working directory, if it is below it.
 func relativePath(path string) string {
 	here, err := os.Getwd()
@@ -292,4 +271,29 @@ func relativePath(path string) string {
 		return path
 	}
 	return below
+}
+
+// warnOfSyntax adds a warning for each filter that has an assignment or a constant where it probably
+// meant to compare. It also tries notify_when, which needs no events.
+func (c *Config) warnOfSyntax() {
+	warn := func(key, when string) {
+		if operator := jq.Assignment(when); operator != "" {
+			c.Warnings = append(c.Warnings, c.Errorf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator).Error())
+		}
+		if jq.IsConstant(when) {
+			c.Warnings = append(c.Warnings, c.Errorf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it").Error())
+		} else if operator := jq.ConstantOperand(when); operator != "" {
+			c.Warnings = append(c.Warnings, c.Errorf(key, `an operand of %[1]s is a constant, which always counts as true; write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator).Error())
+		}
+	}
+	for _, t := range c.Targets {
+		warn("deliver."+t.Name+".when", t.When)
+	}
+	before := len(c.Warnings)
+	warn("notify_when", c.NotifyWhen)
+	if c.NotifyWhen != "" && len(c.Warnings) == before {
+		if doubt := c.tryNotifyWhen(); doubt != "" {
+			c.Warnings = append(c.Warnings, c.Errorf("notify_when", "%s", doubt).Error())
+		}
+	}
 }

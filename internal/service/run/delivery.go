@@ -3,6 +3,7 @@ package run
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"fmt"
 	"slices"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
 	"outlog/internal/engine/parked"
+	"outlog/internal/service/check"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
@@ -55,7 +57,7 @@ func (r *Runner) applyTargets(ctx context.Context, c *Config, leftOut []string) 
 // send. After an error, it still returns the warnings about the other targets.
 func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, failed error) {
 	warn := func(name string, takes func(string) bool, format string) {
-		if n, err := countLeftOut(ctx, r.node.Store(), name, takes); err != nil {
+		if n, err := check.CountLeftOut(ctx, r.node.Store(), name, takes); err != nil {
 			failed = fmt.Errorf("could not count the waiting events of %s: %w", name, err)
 		} else if n > 0 {
 			warnings = append(warnings, fmt.Sprintf(format, name, human.Count(n, "waiting event", "waiting events")))
@@ -164,3 +166,5 @@ func (c *Config) Limit(name string) health.Limit {
 	}
 	return health.Limit{}
 }
+
+func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }

@@ -20,6 +20,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/check"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
@@ -161,13 +162,9 @@ func TestCheckSaysWhatStays(t *testing.T) {
 		return a.config("capture:\n  cards: { key: name, columns: [" + columns + "] }\n  logins: { key: name, columns: [owner] }\n")
 	}
 	once(t, config("owner, phone"))
-	c := config("owner")
-	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(c.Dir)})
+	report, err := check.Config(t.Context(), config("owner").Config)
 	require.NoError(t, err)
-	defer db.Close()
-	reports, err := c.checkCaptured(t.Context(), c.Capture[0].Database, db)
-	require.NoError(t, err)
-	advice := fmt.Sprint(reports[0].Advice, reports[1].Advice)
+	advice := fmt.Sprint(report.Capture[0].Advice, report.Capture[1].Advice)
 	require.Contains(t, advice, "the column number is in no event, but outlog's copy")
 	require.Contains(t, advice, "until retention deletes them: phone")
 	require.Contains(t, advice, "before-migration-* have the values of token")

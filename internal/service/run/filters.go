@@ -6,39 +6,12 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
-	"outlog/internal/deliver/jq"
+	"outlog/internal/service/check"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
-	"outlog/store"
 )
 
 // This file reports filters, which are a target's types and when, that do not fit the recent events.
-
-// recentLimit is how many of a log's latest events count as recent.
-const recentLimit = 10_000
-
-// SuspectFilters returns the warnings about the filters of some targets.
-func SuspectFilters(ctx context.Context, db *store.DB, targets []Target) (warnings []string, err error) {
-	_, warnings, err = checkFilters(ctx, db, targets)
-	return warnings, err
-}
-
-// checkFilters is SuspectFilters, and also returns the trial of each when. If the log has no event
-// for a target, its when is tried on the other samples. db is nil before the first start.
-func checkFilters(ctx context.Context, db *store.DB, targets []Target, samples ...sample) (trials map[string]*jq.WhenTrial, warnings []string, err error) {
-	if db != nil {
-		unmatched, err := findUnmatched(ctx, db, targets)
-		if err != nil {
-			return nil, nil, err
-		}
-		for _, u := range unmatched {
-			warnings = append(warnings, u.warning)
-		}
-		samples = append([]sample{recentEvents(ctx, db)}, samples...)
-	}
-	trials, doubts, err := tryWhens(targets, samples...)
-	return trials, append(warnings, doubts...), err
-}
 
 const (
 	// filtersInterval is how often a running service compares the filters with the log.
@@ -72,11 +45,11 @@ func (r *Runner) watchFilters(ctx context.Context) {
 // is left to check and doctor: its events may just be rare, and the warning would never end.
 func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	db := r.node.Store()
-	unmatched, err := findUnmatched(ctx, db, c.Targets)
+	unmatched, err := check.FindUnmatched(ctx, db, c.Targets)
 	if err != nil {
 		return err
 	}
-	_, doubts, err := tryWhens(c.Targets, recentEvents(ctx, db))
+	doubts, err := check.DoubtfulWhens(ctx, db, c.Targets)
 	if err != nil {
 		return err
 	}
@@ -85,8 +58,8 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 		reasons = withReason(reasons, node.Reason{Component: "settings", Symptom: health.Suspect, Severity: health.Warning, Detail: detail, Advice: advice})
 	}
 	for _, u := range unmatched {
-		if u.advice != "" {
-			warn(u.warning, u.advice)
+		if u.Advice != "" {
+			warn(u.Warning, u.Advice)
 		}
 	}
 	for _, doubt := range doubts {

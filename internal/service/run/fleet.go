@@ -1,13 +1,10 @@
 package run
 
 import (
-	"cmp"
 	"context"
 
-	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
 	"outlog/node"
-	"outlog/store"
 )
 
 // openFleet lets a site read its token again, and a headquarters report silent sites.
@@ -24,25 +21,4 @@ func (c *Config) requireSameSite(next *Config) error {
 		return nil
 	}
 	return next.Errorf("join", "the token is for %s, but this site is %s; install its own token, or restart it to change its name", next.Site, c.Site)
-}
-
-func (c *Config) isSite() bool { return c.Site != "" || c.Join != "" }
-
-// notConnected returns Report.NotConnected as far as the log knows it. db is nil before the
-// first start.
-func (c *Config) notConnected(ctx context.Context, db *store.DB) (string, error) {
-	if !c.isSite() {
-		return "", nil
-	}
-	if db == nil {
-		return "the site has not been started", nil
-	}
-	var peer string // any, if the token is hidden from this command
-	if t, err := fleet.ParseToken(c.Join); err == nil || c.Join == "" {
-		peer = fleet.PeerOf(c.Site, cmp.Or(c.Upstream.URL, t.URL))
-	}
-	if has, err := fleet.HasConnected(ctx, db.Reader(), peer); has || err != nil {
-		return "", err
-	}
-	return "no response has arrived with these settings", nil
 }

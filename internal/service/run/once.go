@@ -56,7 +56,7 @@ func (s Summary) OK() bool {
 
 // mayRunOnce refuses settings that need a lasting process.
 func (c *Config) mayRunOnce() error {
-	if c.Streams() || c.isSite() || c.Hub != "" || c.Given("collect") {
+	if c.Streams() || c.IsSite() || c.Hub != "" || c.Given("collect") {
 		return errors.New("--once only delivers to targets, and cannot serve a stream or take part in a fleet; run it with a configuration without nats, upstream, join, hub and collect")
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/check"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
 )
@@ -26,7 +27,7 @@ func TestPatternsCountLikeExactTypes(t *testing.T) {
 			}
 			require.EqualValues(t, 3, once(t, a.config(config)).Targets[0].Waiting, "run --once")
 
-			report, err := a.config(config + "  new: { pull: true, types: " + types + " }\n").Check(ctx)
+			report, err := check.Config(ctx, a.config(config+"  new: { pull: true, types: "+types+" }\n").Config)
 			require.NoError(t, err)
 			require.EqualValues(t, 3, report.Targets[1].Missed, "check")
 

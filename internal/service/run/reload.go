@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/service/check"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
@@ -67,7 +68,7 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 	leftOut = append(leftOut, r.leftOutOfNewTypes(ctx, retyped)...)
 	r.log.Info("configuration read again", "added", changes.Added, "changed", changes.Changed, "removed", changes.Removed, "unchanged", changes.Unchanged)
 	edited := slices.DeleteFunc(slices.Clone(c.Targets), func(t Target) bool { return slices.Contains(changes.Unchanged, t.Name) })
-	suspect, _ := SuspectFilters(ctx, r.node.Store(), edited) // the node itself reports an unreadable log
+	suspect, _ := check.SuspectFilters(ctx, r.node.Store(), edited) // the node itself reports an unreadable log
 	shown := func(texts []string) []string {
 		list := []string{} // not null in JSON
 		for _, text := range texts {

@@ -44,7 +44,7 @@ type Reloaded struct {
 // requested reports whether the service's own user or root has asked for a reload.
 func requested(dir string) bool {
 	path := filepath.Join(dir, requestName)
-	return isThere(path) && isTrusted(path)
+	return platform.Exists(path) && isTrusted(path)
 }
 
 // watchRequests treats each request like a SIGHUP, until ctx ends.
@@ -96,7 +96,7 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 		return result, fmt.Errorf("ask for a reload: %w", err)
 	}
 	for began, accepted := time.Now(), false; ; {
-		if accepted = accepted || !isThere(request); accepted {
+		if accepted = accepted || !platform.Exists(request); accepted {
 			if text, err := os.ReadFile(filepath.Join(dir, resultName)); err == nil {
 				err = json.Unmarshal(text, &result)
 				return result, err

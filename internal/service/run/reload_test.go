@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/check"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
@@ -35,7 +36,7 @@ func TestRefusedReloadShows(t *testing.T) {
 	require.Contains(t, refusal(), "the environment has no CRM_URL")
 
 	beyond := a.config(crm + "  audit: { pull: true, from: 5000 }\n")
-	_, err = beyond.Check(t.Context())
+	_, err = check.Config(t.Context(), beyond.Config)
 	require.ErrorContains(t, err, "deliver.audit.from")
 	require.ErrorContains(t, s.reloadTo(beyond), "deliver.audit.from")
 	require.Contains(t, refusal(), "deliver.audit.from")

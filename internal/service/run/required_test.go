@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/document"
+	"outlog/internal/service/check"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -47,7 +48,7 @@ func TestOutboxStaysRequired(t *testing.T) {
 			a.exec(`DROP TABLE outbox`)
 			a.exec(c.table)
 			for range 2 {
-				report, err := a.config(usersCaptured).Check(t.Context())
+				report, err := check.Config(t.Context(), a.config(usersCaptured).Config)
 				require.NoError(t, err)
 				require.Equal(t, c.want != nil, strings.Contains(report.Sources[0].State, "outbox: false"), report.Sources[0].State)
 				r, err := Open(t.Context(), a.config(usersCaptured), Options{Once: true, Logger: slog.New(slog.DiscardHandler)})

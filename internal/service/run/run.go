@@ -80,7 +80,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	options.Logger = o.Logger
 	options.TracerProvider = o.TracerProvider
 	options.Migrations = []store.Migrations{intake.Migrations}
-	ownDir := !isThere(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
+	ownDir := !platform.Exists(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
 	restored := platform.IsBackup(node.DatabasePath(c.Dir))
 	n, err := service.Open(ctx, options, log)
 	if err != nil {

@@ -26,6 +26,7 @@ import (
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/check"
 	"outlog/internal/service/settings"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
@@ -177,7 +178,7 @@ func TestFirstTargetsBeginWithTheOldestEvent(t *testing.T) {
 	s.stop()
 
 	c := a.config("deliver: { first: { webhook: " + first.url + " }, later: { webhook: " + later.url + " }, all: { webhook: " + later.url + "/all, from: beginning } }\n")
-	report, err := c.Check(t.Context())
+	report, err := check.Config(t.Context(), c.Config)
 	require.NoError(t, err)
 	require.True(t, report.OK)
 	require.Equal(t, []int64{0, 0, 2}, []int64{report.Targets[0].Missed, report.Targets[1].Missed, report.Targets[2].Missed})
@@ -188,7 +189,7 @@ func TestFirstTargetsBeginWithTheOldestEvent(t *testing.T) {
 	require.Equal(t, []string{"3", "3"}, later.next(t, 2))
 	s.stop()
 
-	report, err = a.config("").Check(t.Context())
+	report, err = check.Config(t.Context(), a.config("").Config)
 	require.NoError(t, err)
 	require.Equal(t, []string{"all", "first", "later"}, report.TakenOut)
 }
@@ -447,7 +448,7 @@ func TestCheckAgreesWithTheStart(t *testing.T) {
 	for _, name := range []string{"missing/app.db", FileName, "app.db"} {
 		c, err := Load(settings.Input{Flags: map[string][]string{"db": {filepath.Join(a.dir, name)}}})
 		require.NoError(t, err)
-		report, err := c.Check(t.Context())
+		report, err := check.Config(t.Context(), c.Config)
 		require.NoError(t, err)
 		require.False(t, report.OK, name)
 		_, err = Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})

@@ -61,7 +61,7 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 	if s, ok := k.inUse.Load(name); ok {
 		return s.(webhook.Secret), nil
 	}
-	isNew := !isThere(targetfile.Path(k.dir, targetfile.Secret, name))
+	isNew := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
 	lost := isNew && admin.CheckKnown(context.Background(), k.node.Store().Reader(), name) == nil // the record may be lost too
 	s, err := webhook.MadeSecret(k.dir, name)
 	if err != nil {

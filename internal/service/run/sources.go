@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/service/check"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/node"
@@ -22,7 +22,7 @@ import (
 func dataDirOf(databases []string) (string, error) {
 	var logs []string
 	for _, path := range databases {
-		if dir := appfile.Dir(platform.Absolute(path)); isThere(node.DatabasePath(dir)) && !slices.Contains(logs, dir) {
+		if dir := appfile.Dir(platform.Absolute(path)); platform.Exists(node.DatabasePath(dir)) && !slices.Contains(logs, dir) {
 			logs = append(logs, dir)
 		}
 	}
@@ -38,7 +38,7 @@ func dataDirOf(databases []string) (string, error) {
 // warnOfLinks warns if switching a symbolic link would change the default data directory. A link to
 // a folder is rarely switched, so it is reported only when a new log is about to begin behind it.
 func (c *Config) warnOfLinks() {
-	dir, isNew := realPath(c.Dir), !isThere(node.DatabasePath(c.Dir))
+	dir, isNew := realPath(c.Dir), !platform.Exists(node.DatabasePath(c.Dir))
 	for _, path := range c.Databases {
 		if dir != realPath(realPath(path)+appfile.DirSuffix) {
 			continue
@@ -53,21 +53,6 @@ func (c *Config) warnOfLinks() {
 	}
 }
 
-// source returns the reader of an application's file.
-func (c *Config) source(path string, log *slog.Logger) (*appfile.File, error) {
-	return appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, Optional: c.outboxOptional(path), AllowNetworkFS: c.AllowNetworkFS, Logger: log})
-}
-
-// folderExists returns an error if the folder of an application's file is missing. The
-// file may come later, but a folder made for outlog's own files would be inaccessible
-// to an application that runs as another user.
-func folderExists(path string) error {
-	if folder := filepath.Dir(path); !isThere(folder) {
-		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
-	}
-	return nil
-}
-
 // mayStart refuses an unusable application's file before the first start makes a data
 // directory. Other commands would find that directory, and it may have the wrong owner. It
 // also refuses root in the data directory of another user.
@@ -75,25 +60,25 @@ func (c *Config) mayStart(ctx context.Context) error {
 	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" {
 		return fmt.Errorf("the log in %s belongs to %s, who could not open the files that root would add; run outlog as that user", c.Dir, owner)
 	}
-	if err := c.mayArchive(); err != nil {
+	if err := check.MayArchive(c.Config); err != nil {
 		return err
 	}
 	if err := c.refuseEmptiedLog(); err != nil {
 		return err
 	}
-	first := !isThere(node.DatabasePath(c.Dir))
+	first := !platform.Exists(node.DatabasePath(c.Dir))
 	for _, path := range c.Databases {
-		err := folderExists(path)
-		if err == nil && first && c.readsOutbox(path) {
-			_, err = c.firstRows(ctx, path)
+		err := check.FolderExists(path)
+		if err == nil && first && c.ReadsOutbox(path) {
+			_, err = check.FirstRows(ctx, c.Config, path)
 		}
 		if err != nil && !errors.Is(err, intake.ErrAbsent) && !errors.Is(err, intake.ErrBusy) {
 			return err
 		}
 		if first {
-			file, err := c.source(path, nil)
+			file, err := c.Source(path, nil)
 			if err == nil {
-				err = mayCapture(ctx, file, c.captured(path), nil)
+				err = mayCapture(ctx, file, c.Captured(path), nil)
 			}
 			if err != nil {
 				return err
@@ -106,7 +91,7 @@ func (c *Config) mayStart(ctx context.Context) error {
 // outboxFiles returns the absolute paths of the files whose outbox table is read.
 func (c *Config) outboxFiles() (files []string) {
 	for _, path := range c.Databases {
-		if c.readsOutbox(path) {
+		if c.ReadsOutbox(path) {
 			files = append(files, platform.Absolute(path))
 		}
 	}
@@ -120,20 +105,20 @@ func (r *Runner) openSources(ctx context.Context) error {
 	o.Files = c.outboxFiles()
 	var files []*appfile.File
 	for _, path := range c.Databases {
-		source, err := c.source(path, log)
+		source, err := c.Source(path, log)
 		if err != nil {
 			return err
 		}
 		o.Room = c.MaxDisk / 2 / int64(len(c.Databases)) // the other half stays free for events
-		o.Optional = c.outboxOptional(path)
+		o.Optional = c.OutboxOptional(path)
 		files = append(files, source)
-		if c.readsOutbox(path) {
+		if c.ReadsOutbox(path) {
 			in, err := intake.New(r.node.Store(), r.node.Log(), source, o)
 			if err == nil {
 				err = in.Check(ctx)
 			}
 			if err != nil {
-				return c.withoutOutbox(path, err)
+				return c.WithoutOutbox(path, err)
 			}
 			r.intakes = append(r.intakes, in)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
@@ -58,7 +59,7 @@ func unread(s intake.Status) []node.Reason {
 	case s.State == intake.Waiting && (s.Read || s.Optional):
 		reason.Advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
 		if s.Optional {
-			reason.Advice += ". " + onlyCapture + " and restart"
+			reason.Advice += ". " + settings.OnlyCapture + " and restart"
 		}
 	case s.State == intake.Waiting:
 		reason.Detail, reason.Advice = "waiting for the application: "+s.Reason, "start the application, or run its migrations"

@@ -10,21 +10,10 @@ import (
 
 	"outlog/internal/deliver/document"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/check"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
-
-func TestResembles(t *testing.T) {
-	for pattern, want := range map[string]bool{
-		"orderplaced": true, "order.placed": true, "OrderPlace": true, "OrderPlcaed": true, "order*": true,
-		"OrderPaid": false, "OrderCancelled": false, "Invoice*": false, "A": false,
-	} {
-		require.Equal(t, want, resembles(pattern, "OrderPlaced"), pattern)
-	}
-	for _, pattern := range []string{"OrderPiad", "rOderPaid", "OrderPadi"} {
-		require.True(t, resembles(pattern, "OrderPaid"), pattern)
-	}
-}
 
 // TestMisspelledTypeShows in the health of a running service, and a type that is only rare does not.
 func TestMisspelledTypeShows(t *testing.T) {
@@ -56,7 +45,7 @@ func TestCheckCountsWhatNarrowerTypesLeaveOut(t *testing.T) {
 	a.emit("2", "Invoice", "5")
 	once(t, config(`"Order*"`))
 	for types, want := range map[string][]int64{"OrderPlaced": {2, 3}, "Invoice": {3, 4}, `"Order*"`: {0, 0}, `"*"`: {0, 0}} {
-		report, err := config(types).Check(t.Context())
+		report, err := check.Config(t.Context(), config(types).Config)
 		require.NoError(t, err)
 		require.Equal(t, want, []int64{report.Targets[0].LeftOut, report.Targets[1].LeftOut}, types)
 		require.Equal(t, want[0] > 0, strings.Contains(report.Targets[0].Begins, "waiting events"), report.Targets[0].Begins)

@@ -15,6 +15,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/check"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
@@ -71,7 +72,7 @@ func TestCheckTriesWhen(t *testing.T) {
 `)
 	check := func() {
 		t.Helper()
-		r, err := c.Check(t.Context())
+		r, err := check.Config(t.Context(), c.Config)
 		require.NoError(t, err)
 		require.True(t, r.OK)
 		for i, want := range [][]int64{{10, 30}, {0, 35}, {3, 35}} {

@@ -1,4 +1,6 @@
-package run
+// Package check compares the settings of `outlog run` with the files and the log that they refer to,
+// and changes nothing. `outlog check` prints its whole report, and the service uses parts of it.
+package check
 
 import (
 	"cmp"
@@ -6,7 +8,15 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"io/fs"
+	"path/filepath"
 	"slices"
+	"syscall"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver"
+	"outlog/internal/fleet"
+	"outlog/internal/service/settings"
 
 	"outlog/consumer"
 	"outlog/internal/base/human"
@@ -51,14 +61,14 @@ type TargetReport struct {
 	When *jq.WhenTrial `json:"when,omitempty"`
 }
 
-// Check inspects everything that a configuration refers to, and changes nothing.
-func (c *Config) Check(ctx context.Context) (Report, error) {
-	r := Report{OK: true, File: c.File, Dir: c.Dir, IsSite: c.isSite(), Warnings: c.Warnings}
-	if err := c.mayArchive(); err != nil {
+// Config inspects everything that a configuration refers to, and changes nothing.
+func Config(ctx context.Context, c *settings.Config) (Report, error) {
+	r := Report{OK: true, File: c.File, Dir: c.Dir, IsSite: c.IsSite(), Warnings: c.Warnings}
+	if err := MayArchive(c); err != nil {
 		return r, err
 	}
 	for _, path := range c.Databases {
-		s, ok := c.checkSource(ctx, path)
+		s, ok := checkSource(ctx, c, path)
 		r.Sources = append(r.Sources, s)
 		r.OK = r.OK && ok
 	}
@@ -76,16 +86,16 @@ func (c *Config) Check(ctx context.Context) (Report, error) {
 			return r, err
 		}
 	}
-	if r.NotConnected, err = c.notConnected(ctx, db); err != nil {
+	if r.NotConnected, err = notConnected(ctx, c, db); err != nil {
 		return r, err
 	}
-	trials, warnings, err := checkFilters(ctx, db, c.Targets, c.waitingRows(ctx))
+	trials, warnings, err := checkFilters(ctx, db, c.Targets, waitingRows(ctx, c))
 	if err != nil {
 		return r, err
 	}
 	r.Warnings = slices.Concat(r.Warnings, warnings)
 	for _, path := range c.Databases {
-		tables, err := c.checkCaptured(ctx, path, db)
+		tables, err := checkCaptured(ctx, c, path, db)
 		if err != nil {
 			return r, err
 		}
@@ -128,7 +138,7 @@ func readPlaces(ctx context.Context, db *store.DB) (map[string]int64, error) {
 }
 
 // reportTarget says where a target begins. db is nil before the first start.
-func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string]int64) (TargetReport, error) {
+func reportTarget(ctx context.Context, t deliver.Spec, db *store.DB, places map[string]int64) (TargetReport, error) {
 	r := TargetReport{Name: t.Name, To: t.Describe().Text, Types: t.Types}
 	var known bool
 	r.Position, known = places[t.Name]
@@ -144,7 +154,7 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	case known:
 		r.Begins = fmt.Sprintf("continues after position %d", r.Position)
 		var err error
-		if r.LeftOut, err = countLeftOut(ctx, db, t.Name, typepattern.Matcher(t.Types...)); r.LeftOut > 0 {
+		if r.LeftOut, err = CountLeftOut(ctx, db, t.Name, typepattern.Matcher(t.Types...)); r.LeftOut > 0 {
 			r.Begins += "; its new types leave out " + human.Count(r.LeftOut, "waiting event", "waiting events") + ", which it will not get"
 		}
 		return r, err
@@ -169,9 +179,9 @@ func reportTarget(ctx context.Context, t Target, db *store.DB, places map[string
 	return r, cmp.Or(err, ctx.Err())
 }
 
-// countLeftOut counts the events that wait for a known target under its stored types, and that takes
+// CountLeftOut counts the events that wait for a known target under its stored types, and that takes
 // does not match.
-func countLeftOut(ctx context.Context, db *store.DB, name string, takes func(eventType string) bool) (n int64, err error) {
+func CountLeftOut(ctx context.Context, db *store.DB, name string, takes func(eventType string) bool) (n int64, err error) {
 	counts, err := delivery.CountUndelivered(ctx, db.Reader(), name)
 	for _, c := range counts {
 		if !takes(c.Type) {
@@ -179,4 +189,39 @@ func countLeftOut(ctx context.Context, db *store.DB, name string, takes func(eve
 		}
 	}
 	return n, err
+}
+
+// MayArchive returns an error if this user can neither write to the archive's directory nor create it.
+// A full disk is no reason to refuse a start.
+func MayArchive(c *settings.Config) error {
+	if c.Archive == "" {
+		return nil
+	}
+	dir := platform.Absolute(c.Archive)
+	for !platform.Exists(dir) && dir != filepath.Dir(dir) {
+		dir = filepath.Dir(dir)
+	}
+	if err := platform.TryWrite(dir); errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
+		return c.Errorf("archive", "%s cannot be written by this user; name a directory that can, such as one next to the data directory", c.Redact(dir))
+	}
+	return nil
+}
+
+// notConnected returns Report.NotConnected as far as the log knows it. db is nil before the
+// first start.
+func notConnected(ctx context.Context, c *settings.Config, db *store.DB) (string, error) {
+	if !c.IsSite() {
+		return "", nil
+	}
+	if db == nil {
+		return "the site has not been started", nil
+	}
+	var peer string // any, if the token is hidden from this command
+	if t, err := fleet.ParseToken(c.Join); err == nil || c.Join == "" {
+		peer = fleet.PeerOf(c.Site, cmp.Or(c.Upstream.URL, t.URL))
+	}
+	if has, err := fleet.HasConnected(ctx, db.Reader(), peer); has || err != nil {
+		return "", err
+	}
+	return "no response has arrived with these settings", nil
 }

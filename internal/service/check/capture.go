@@ -1,4 +1,4 @@
-package run
+package check
 
 import (
 	"context"
@@ -8,8 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/base/human"
 	"outlog/internal/service/settings"
+
+	"outlog/internal/base/human"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
@@ -44,7 +45,7 @@ type CaptureReport struct {
 
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
 // the file, so it also works while the service runs. db is nil before the first start.
-func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (list []CaptureReport, err error) {
+func checkCaptured(ctx context.Context, c *settings.Config, path string, db *store.DB) (list []CaptureReport, err error) {
 	var known []captured.Record
 	if db != nil {
 		if known, err = captured.RecordsIfAny(ctx, db.Reader()); err != nil {
@@ -58,13 +59,13 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 	reader := file.Reader()
 	var total time.Duration
 	var tables []capture.Peer
-	for _, spec := range c.captured(path) {
+	for _, spec := range c.Captured(path) {
 		tables = append(tables, capture.Peer{Spec: spec, Record: capture.RecordFor(known, c.Capture, spec)})
 	}
 	for i, t := range tables {
 		r := checkTable(ctx, reader, t.Spec, db, t.Record, slices.Concat(tables[:i], tables[i+1:]))
 		if t.Record.Since == nil && r.Columns != nil {
-			r.Advice = append(r.Advice, c.formerTables(known)...)
+			r.Advice = append(r.Advice, formerTables(c, known)...)
 		}
 		list = append(list, r)
 		total += r.cost
@@ -80,7 +81,7 @@ func (c *Config) checkCaptured(ctx context.Context, path string, db *store.DB) (
 }
 
 // formerTables tells how a new table continues with each copy that has rows and is no longer used.
-func (c *Config) formerTables(known []captured.Record) (advice []string) {
+func formerTables(c *settings.Config, known []captured.Record) (advice []string) {
 	for _, r := range known {
 		if r.Rows > 0 && !slices.ContainsFunc(c.Capture, func(s capture.Spec) bool { return capture.RecordFor(known, c.Capture, s).ID == r.ID }) {
 			advice = append(advice, fmt.Sprintf("if this is the table %s under a new name, add `as: %s` before the start; otherwise its changes since the last scan are not sent", r.Name, r.As))

@@ -1,4 +1,4 @@
-package run
+package check
 
 import (
 	"context"
@@ -9,18 +9,20 @@ import (
 	"strings"
 	"unicode"
 
+	"outlog/internal/deliver"
+	"outlog/internal/service/settings"
+
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/service/settings"
 	"outlog/store"
 )
 
 // This file finds entries of a target's types and method that match no event.
 
-// unmatchedType is such an entry.
-type unmatchedType struct {
-	warning string
-	advice  string // for a running service; "" unless a recent type is spelled almost the same
+// UnmatchedType is such an entry.
+type UnmatchedType struct {
+	Warning string
+	Advice  string // for a running service; "" unless a recent type is spelled almost the same
 }
 
 const (
@@ -28,13 +30,14 @@ const (
 	misspelledMethodAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right method"
 )
 
-// findUnmatched returns each entry of a target's types that matches none of the recent events, and
+// FindUnmatched returns each entry of a target's types that matches none of the recent events, and
 // each misspelled entry of its method. An empty log causes no warning.
-func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []unmatchedType, err error) {
-	if !slices.ContainsFunc(targets, func(t Target) bool { return len(t.Types)+len(methodTypes(t)) > 0 }) {
+func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (list []UnmatchedType, err error) {
+	if !slices.ContainsFunc(targets, func(t deliver.Spec) bool { return len(t.Types)+len(methodTypes(t)) > 0 }) {
 		return nil, nil
 	}
-	recent, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?) ORDER BY type`, recentLimit)
+	recent, err := store.All(ctx, db.Reader(), func(r *sql.Rows, s *string) error { return r.Scan(s) },
+		`SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?) ORDER BY type`, recentLimit)
 	if err != nil || len(recent) == 0 {
 		return nil, err
 	}
@@ -48,7 +51,7 @@ func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []
 			if i := slices.IndexFunc(skipped, func(name string) bool { return resembles(pattern, name) }); i >= 0 {
 				hint, advice = fmt.Sprintf("did you mean %q?", skipped[i]), misspelledTypeAdvice
 			}
-			list = append(list, unmatchedType{fmt.Sprintf("deliver.%s.types: %q matches no recent event; %s", t.Name, pattern, hint), advice})
+			list = append(list, UnmatchedType{fmt.Sprintf("deliver.%s.types: %q matches no recent event; %s", t.Name, pattern, hint), advice})
 		}
 		list = append(list, misspelledMethods(t, recent)...)
 	}
@@ -56,27 +59,25 @@ func findUnmatched(ctx context.Context, db *store.DB, targets []Target) (list []
 }
 
 // misspelledMethods returns the entries of a target's method that match no recent type, but resemble one.
-func misspelledMethods(t Target, recent []string) (list []unmatchedType) {
+func misspelledMethods(t deliver.Spec, recent []string) (list []UnmatchedType) {
 	patterns := methodTypes(t)
 	for _, pattern := range patterns {
 		i := slices.IndexFunc(recent, func(name string) bool { return resembles(pattern, name) && !slices.Contains(patterns, name) })
 		if i >= 0 && !slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
-			list = append(list, unmatchedType{fmt.Sprintf("deliver.%s.method: %q matches no recent event; did you mean %q?", t.Name, pattern, recent[i]), misspelledMethodAdvice})
+			list = append(list, UnmatchedType{fmt.Sprintf("deliver.%s.method: %q matches no recent event; did you mean %q?", t.Name, pattern, recent[i]), misspelledMethodAdvice})
 		}
 	}
 	return list
 }
 
 // methodTypes returns the patterns of the types for which a target has a method of their own.
-func methodTypes(t Target) []string {
+func methodTypes(t deliver.Spec) []string {
 	hook, ok := t.To.(*webhook.Webhook)
 	if !ok {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(hook.Methods)), func(pattern string) bool { return pattern == webhook.AnyType })
 }
-
-func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
 
 // resembles reports whether a pattern differs from an event type only in case and punctuation,
 // or by a typing error.

@@ -1,14 +1,17 @@
-package run
+package check
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"math"
+	"path/filepath"
 	"strings"
 
-	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/service/settings"
+
+	"outlog/internal/base/human"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/node"
@@ -22,27 +25,27 @@ type SourceReport struct {
 	Advice []string `json:"advice,omitempty"`
 }
 
-// firstRows reads the oldest rows of an application's file, and closes it.
-func (c *Config) firstRows(ctx context.Context, path string) (intake.Batch, error) {
-	source, err := c.source(path, nil)
+// FirstRows reads the oldest rows of an application's file, and closes it.
+func FirstRows(ctx context.Context, c *settings.Config, path string) (intake.Batch, error) {
+	source, err := c.Source(path, nil)
 	if err != nil {
 		return intake.Batch{}, err
 	}
 	batch, err := source.Read(ctx, math.MinInt64)
-	return batch, errors.Join(c.withoutOutbox(path, err), source.Close())
+	return batch, errors.Join(c.WithoutOutbox(path, err), source.Close())
 }
 
 // checkSource reads a file once, as a start would.
-func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bool) {
+func checkSource(ctx context.Context, c *settings.Config, path string) (SourceReport, bool) {
 	s := SourceReport{Path: path}
 	var batch intake.Batch
 	var unused bool // there is no outbox table, and none is needed
-	err := folderExists(path)
+	err := FolderExists(path)
 	switch {
-	case err == nil && !c.readsOutbox(path):
+	case err == nil && !c.ReadsOutbox(path):
 		s.State, unused = "only its captured tables are read, because outbox is false", true
 	case err == nil:
-		batch, err = c.firstRows(ctx, path)
+		batch, err = FirstRows(ctx, c, path)
 		s.State = fmt.Sprintf("can be read; %d rows in the outbox table", len(batch.Rows))
 		if len(batch.Rows) > 0 && batch.Rows[len(batch.Rows)-1].Number < batch.Last {
 			s.State = fmt.Sprintf("can be read; more than %d rows in the outbox table", len(batch.Rows))
@@ -51,10 +54,10 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 	switch {
 	case errors.Is(err, appfile.ErrOwned):
 		s.State = "is being read by a running outlog"
-	case errors.Is(err, intake.ErrAbsent) && c.outboxOptional(path) && isThere(path) && c.outboxWasRead(ctx, path):
-		s.State = withoutAdvice(err) + "; outlog has read that table before, and waits for it. " + onlyCapture
+	case errors.Is(err, intake.ErrAbsent) && c.OutboxOptional(path) && platform.Exists(path) && outboxWasRead(ctx, c, path):
+		s.State = withoutAdvice(err) + "; outlog has read that table before, and waits for it. " + settings.OnlyCapture
 		return s, true
-	case errors.Is(err, intake.ErrAbsent) && c.outboxOptional(path) && isThere(path):
+	case errors.Is(err, intake.ErrAbsent) && c.OutboxOptional(path) && platform.Exists(path):
 		s.State, unused = "only its captured tables are read, because "+withoutAdvice(err), true
 	case errors.Is(err, intake.ErrAbsent):
 		s.State = err.Error() + "; outlog waits for it"
@@ -63,7 +66,7 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 		s.State = err.Error()
 		return s, false
 	}
-	mayBeUnused := unused || (errors.Is(err, appfile.ErrOwned) && c.outboxOptional(path))
+	mayBeUnused := unused || (errors.Is(err, appfile.ErrOwned) && c.OutboxOptional(path))
 	switch {
 	case !mayBeUnused && c.RemoveRows != nil && !*c.RemoveRows:
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because remove_rows is false")
@@ -77,9 +80,9 @@ func (c *Config) checkSource(ctx context.Context, path string) (SourceReport, bo
 }
 
 // outboxWasRead reports whether the log expects a file to have an outbox table.
-func (c *Config) outboxWasRead(ctx context.Context, path string) bool {
+func outboxWasRead(ctx context.Context, c *settings.Config, path string) bool {
 	db, err := store.OpenReader(ctx, node.DatabasePath(c.Dir))
-	if err != nil { // Check reports that
+	if err != nil { // Config reports that
 		return false
 	}
 	defer db.Close()
@@ -91,4 +94,14 @@ func (c *Config) outboxWasRead(ctx context.Context, path string) bool {
 func withoutAdvice(err error) string {
 	text, _, _ := strings.Cut(err.Error(), "; ")
 	return text
+}
+
+// FolderExists returns an error if the folder of an application's file is missing. The
+// file may come later, but a folder made for outlog's own files would be inaccessible
+// to an application that runs as another user.
+func FolderExists(path string) error {
+	if folder := filepath.Dir(path); !platform.Exists(folder) {
+		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
+	}
+	return nil
 }

@@ -1,4 +1,4 @@
-package run
+package check
 
 import (
 	"cmp"
@@ -11,6 +11,9 @@ import (
 	"strconv"
 	"time"
 
+	"outlog/internal/deliver"
+	"outlog/internal/service/settings"
+
 	"outlog/internal/base/mediatype"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/document"
@@ -22,31 +25,6 @@ import (
 
 // This file checks the effect of each target's when.
 
-// warnOfSyntax adds a warning for each filter that has an assignment or a constant where it probably
-// meant to compare. It also tries notify_when, which needs no events.
-func (c *Config) warnOfSyntax() {
-	warn := func(key, when string) {
-		if operator := jq.Assignment(when); operator != "" {
-			c.Warnings = append(c.Warnings, c.Errorf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator).Error())
-		}
-		if jq.IsConstant(when) {
-			c.Warnings = append(c.Warnings, c.Errorf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it").Error())
-		} else if operator := jq.ConstantOperand(when); operator != "" {
-			c.Warnings = append(c.Warnings, c.Errorf(key, `an operand of %[1]s is a constant, which always counts as true; write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator).Error())
-		}
-	}
-	for _, t := range c.Targets {
-		warn("deliver."+t.Name+".when", t.When)
-	}
-	before := len(c.Warnings)
-	warn("notify_when", c.NotifyWhen)
-	if c.NotifyWhen != "" && len(c.Warnings) == before {
-		if doubt := c.tryNotifyWhen(); doubt != "" {
-			c.Warnings = append(c.Warnings, c.Errorf("notify_when", "%s", doubt).Error())
-		}
-	}
-}
-
 // trialTime limits the trials of all targets together. Each gets an equal share.
 const trialTime = 4 * time.Second
 
@@ -55,9 +33,9 @@ type sample func(takes func(string) bool) iter.Seq[document.Event]
 
 // tryWhens tries each target's when on the first of the samples that has events for it. It returns
 // the trials by the target's name, and their warnings.
-func tryWhens(targets []Target, samples ...sample) (trials map[string]*jq.WhenTrial, warnings []string, err error) {
+func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.WhenTrial, warnings []string, err error) {
 	trials = map[string]*jq.WhenTrial{}
-	filtered := slices.DeleteFunc(slices.Clone(targets), func(t Target) bool { return t.When == "" })
+	filtered := slices.DeleteFunc(slices.Clone(targets), func(t deliver.Spec) bool { return t.When == "" })
 	for _, t := range filtered {
 		var trial jq.WhenTrial
 		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
@@ -94,12 +72,12 @@ func recentEvents(ctx context.Context, db *store.DB) sample {
 }
 
 // waitingRows is the first rows of each application's table, as the events that they would become.
-func (c *Config) waitingRows(ctx context.Context) sample {
+func waitingRows(ctx context.Context, c *settings.Config) sample {
 	return func(takes func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
 			versions := map[outbox.Aggregate]int64{}
 			for _, path := range c.Databases {
-				batch, _ := c.firstRows(ctx, path) // checkSource reports a file that cannot be read
+				batch, _ := FirstRows(ctx, c, path) // checkSource reports a file that cannot be read
 				for _, row := range batch.Rows {
 					e, valid := eventOf(row)
 					aggregate := outbox.Aggregate{Type: e.AggregateType, ID: e.AggregateID}
@@ -129,4 +107,10 @@ func eventOf(row intake.Row) (e document.Event, valid bool) {
 	}
 	maps.Copy(e.Headers, from.Headers)
 	return e, row.Invalid == "" && (e.Payload != nil || !mediatype.IsJSON(e.ContentType))
+}
+
+// DoubtfulWhens returns warnings about each target's when, from a trial on recent events.
+func DoubtfulWhens(ctx context.Context, db *store.DB, targets []deliver.Spec) ([]string, error) {
+	_, doubts, err := tryWhens(targets, recentEvents(ctx, db))
+	return doubts, err
 }

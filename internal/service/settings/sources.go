@@ -1,0 +1,45 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/capture"
+)
+
+// This file says what the settings mean for each of the application's files.
+
+func (c *Config) IsSite() bool { return c.Site != "" || c.Join != "" }
+
+// Source returns the reader of an application's file.
+func (c *Config) Source(path string, log *slog.Logger) (*appfile.File, error) {
+	return appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, Optional: c.OutboxOptional(path), AllowNetworkFS: c.AllowNetworkFS, Logger: log})
+}
+
+// Captured returns the captured tables of an application's file.
+func (c *Config) Captured(path string) []capture.Spec {
+	return slices.DeleteFunc(slices.Clone(c.Capture), func(s capture.Spec) bool { return s.Database != path })
+}
+
+// ReadsOutbox reports whether a file's outbox table is read at all.
+func (c *Config) ReadsOutbox(path string) bool {
+	return c.Outbox == nil || *c.Outbox || len(c.Captured(path)) == 0
+}
+
+// OutboxOptional reports whether a file may be without an outbox table, unless that was read before.
+func (c *Config) OutboxOptional(path string) bool {
+	return len(c.Captured(path)) > 0 && c.Table == "" && len(c.Columns) == 0
+}
+
+const OnlyCapture = "If you use only capture, set `outbox: false`"
+
+// WithoutOutbox adds to the error about a file's outbox table how to do without it.
+func (c *Config) WithoutOutbox(path string, err error) error {
+	if errors.Is(err, appfile.ErrTable) && len(c.Captured(path)) > 0 {
+		return fmt.Errorf("%w. %s", err, OnlyCapture)
+	}
+	return err
+}
