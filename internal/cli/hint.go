@@ -23,7 +23,8 @@ var hints = []struct {
 	fits func(error) bool
 	hint string
 }{
-	{is(store.ErrMissing), "`outlog run` or `outlog serve` creates one, and --dir selects another directory"},
+	{is(locate.ErrNothingHere), "`outlog init` sets outlog up for an application's database, and --dir selects a data directory elsewhere"},
+	{is(store.ErrMissing), "`outlog run` creates one, and --dir selects another directory"},
 	{is(outbox.ErrNotFound), "`outlog events` lists the events in the log"},
 	{is(broker.ErrInsecure), "set the token with --nats-token or its variable, and the certificate with --nats-cert and --nats-key"},
 	{is(syscall.ENOTDIR), "--dir selects another directory"},

@@ -21,7 +21,7 @@ import (
 func TestErrorLine(t *testing.T) {
 	wrap := func(err error) error { return fmt.Errorf("open it: %w", err) }
 	for want, err := range map[string]error{
-		"open it: no database here; `outlog run` or `outlog serve` creates one, and --dir selects another directory": wrap(store.ErrMissing),
+		"open it: no database here; `outlog run` creates one, and --dir selects another directory": wrap(store.ErrMissing),
 		"open it: not an outlog database":                                     wrap(store.ErrForeign), // those say it themselves
 		"open it: no such event; `outlog events` lists the events in the log": wrap(outbox.ErrNotFound),
 		"open it: database unavailable; " + health.AdviceDisk:                 wrap(store.ErrUnavailable),

@@ -58,7 +58,18 @@ func (l Log) Folder() string { return filepath.Dir(l.Database()) }
 
 // OpenReader opens the directory's database for reading, whether or not a node is running.
 func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*store.DB, error) {
-	return store.OpenReader(ctx, l.Database(), migrations...)
+	return l.opened(store.OpenReader(ctx, l.Database(), migrations...))
+}
+
+// ErrNothingHere says that the command line names no log, and that the working directory has none.
+var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no log")
+
+// opened leaves UsualDir out of an error: it is only the last place to look, and nobody has named it.
+func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
+	if errors.Is(err, store.ErrMissing) && l == UsualDir && fileHere() == "" && len(LogsHere()) == 0 {
+		return nil, ErrNothingHere
+	}
+	return db, err
 }
 
 // databaseWait is how long a command waits for the database: longer than the service takes to
@@ -70,8 +81,8 @@ const databaseWait = 15 * time.Second
 func (l Log) OpenWriter(ctx context.Context) (*store.DB, error) {
 	// While a service runs, checkpoints are left to it or to its external checkpointer.
 	_, beside, err := platform.OwnerOf(l.Database())
-	return store.Open(ctx, store.Options{Path: l.Database(), NoMigrate: true, Readers: 2, CacheMiB: 8, ExternalCheckpoint: beside || err != nil,
-		BusyTimeout: databaseWait})
+	return l.opened(store.Open(ctx, store.Options{Path: l.Database(), NoMigrate: true, Readers: 2, CacheMiB: 8,
+		ExternalCheckpoint: beside || err != nil, BusyTimeout: databaseWait}))
 }
 
 const dirVariable = "OUTLOG_DIR"
