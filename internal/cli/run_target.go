@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/service/locate"
+	"outlog/internal/service/notify"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 )
@@ -86,7 +87,7 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	}
 	t, err := config.Target(c.Target)
 	mayBeFromFlag := dir != "" && c.Target == "webhook"
-	if err != nil && (c.Target == runner.NotifyTarget || mayBeFromFlag) { // a flag may have added it
+	if err != nil && (c.Target == notify.RecipientKey || mayBeFromFlag) { // a flag may have added it
 		return made(config.Dir)
 	}
 	if err != nil {
@@ -126,7 +127,7 @@ type sendTestDocument struct {
 // Run sends one event as a running node would, and shows the request and the response.
 func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	keys := []string{"deliver." + c.Target}
-	if c.Target == runner.NotifyTarget {
+	if c.Target == notify.RecipientKey {
 		keys = append(keys, "notify")
 	}
 	config, err := c.readFor(keys...)
@@ -173,9 +174,9 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (r deliver.Sending, err error) {
 	t, err := config.Target(c.Target)
 	switch {
-	case err != nil && c.Target == runner.NotifyTarget && config.Recorded("notify"), config.Recorded("deliver." + c.Target + ".webhook"):
+	case err != nil && c.Target == notify.RecipientKey && config.Recorded("notify"), config.Recorded("deliver." + c.Target + ".webhook"):
 		return r, fmt.Errorf("the service was started with --%s, whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
-	case err != nil && c.Target == runner.NotifyTarget:
+	case err != nil && c.Target == notify.RecipientKey:
 		return sendTestNotification(ctx, out, config)
 	case err != nil:
 		return r, err
@@ -208,10 +209,10 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 		return r, err
 	}
 	if to.Signs {
-		warnOfOtherSecret(out, config.Dir, runner.NotifyTarget)
+		warnOfOtherSecret(out, config.Dir, notify.RecipientKey)
 	}
 	began := time.Now()
-	if err := to.Test(ctx); err != nil {
+	if err := runner.SendTestNotification(ctx, to); err != nil {
 		r.Status, r.Answer, _ = strings.Cut(err.Error(), "\n")
 	} else {
 		r.Verdict = dispatch.Delivered

@@ -55,7 +55,7 @@ var skipped = dispatch.Result{Verdict: dispatch.Skipped, Status: "skipped, becau
 // failed returns the result for an expression that has failed. Its error may quote the payload, so it goes
 // into Answer, which is never logged.
 func failed(key string, err error) *dispatch.Result {
-	return &dispatch.Result{Verdict: dispatch.Invalid, Status: "the " + key + " expression failed", Answer: err.Error()}
+	return &dispatch.Result{Verdict: dispatch.Invalid, Status: "the " + key + " expression failed", Answer: err.Error(), Expression: key}
 }
 
 // apply returns the event to send, or else the result of a delivery that sends nothing.

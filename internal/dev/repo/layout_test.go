@@ -38,7 +38,7 @@ var layers = [][]string{
 	{"node", "internal/admin"},
 	{"outlogtest", "examples/orders", "internal/deliver"},
 	{"target", "internal/admin/console", "internal/service", "internal/service/settings"},
-	{"ops", "internal/service/check", "internal/cli/terminal"},
+	{"ops", "internal/service/check", "internal/service/notify", "internal/cli/terminal"},
 	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},
 	{"internal/service/locate", "internal/service/process", "internal/service/backup"},
 	{"internal/cli"},

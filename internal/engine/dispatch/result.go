@@ -22,6 +22,8 @@ type Result struct {
 	Request string
 	// Group tells failures apart if Status does not.
 	Group string
+	// Expression is the key of the target's expression that has failed, such as "when", or "".
+	Expression string
 	// Stack is that of a handler's panic.
 	Stack string
 	// After is the delay that was asked for, with Abandoned, Throttled and Deferred.

@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/service/notify"
 	"outlog/internal/service/settings"
 )
 
@@ -143,12 +144,23 @@ func (c *Config) checkAccess() error {
 	return nil
 }
 
-// notifyPrefix matches how an error of parseRecipient names the setting, which Errorf names itself.
+// notifyPrefix matches how an error of notify.ParseRecipient names the setting, which Errorf names itself.
 var notifyPrefix = regexp.MustCompile(`^notify( \S*: webhook)?: `)
 
 func (c *Config) checkNotify() error {
-	if _, err := parseRecipient(c.Notify, webhook.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil && !c.Recorded("notify") {
+	if _, err := notify.ParseRecipient(c.Notify, webhook.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil && !c.Recorded("notify") {
 		return c.Errorf("notify", "%s", notifyPrefix.ReplaceAllString(err.Error(), ""))
+	}
+	return nil
+}
+
+func (c *Config) checkHeartbeat() error {
+	if c.Heartbeat == "" || c.Recorded(notify.MonitorKey) {
+		return nil
+	}
+	monitor := notify.Monitor{URL: c.Heartbeat}
+	if err := monitor.Check(); err != nil {
+		return c.Errorf(notify.MonitorKey, "%v", err)
 	}
 	return nil
 }

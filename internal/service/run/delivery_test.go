@@ -12,6 +12,7 @@ import (
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/notify"
 )
 
 // warningsOfRun runs a configuration once, and returns the warnings in its log.
@@ -50,7 +51,7 @@ func TestLostSigningSecretIsReported(t *testing.T) {
 	for range 2 {
 		require.NotContains(t, start(), replaced)
 	}
-	for _, name := range []string{"crm", NotifyTarget} {
+	for _, name := range []string{"crm", notify.RecipientKey} {
 		for _, byCommand := range []bool{false, true} {
 			require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, name)))
 			if byCommand {
@@ -97,7 +98,7 @@ func TestLostSecretOfNotifyIsInTheHealth(t *testing.T) {
 	defer r.Close()
 	_, err = Notifications(r.node, c.Config, false)
 	require.NoError(t, err)
-	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, NotifyTarget)))
+	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, notify.RecipientKey)))
 	require.Contains(t, fmt.Sprint(r.node.Health(t.Context())), "no longer has the signing secret that outlog has used for notify")
 }
 

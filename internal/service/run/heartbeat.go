@@ -3,34 +3,31 @@ package run
 import (
 	"context"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
-	"outlog/internal/deliver/webhook"
+	"outlog/internal/service/notify"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 
 const (
-	heartbeatKey = "heartbeat"
 	// A heartbeat follows the first health check after beatEvery, so one is sent each minute.
-	beatEvery  = 58 * time.Second
-	beatWithin = 10 * time.Second
+	beatEvery = 58 * time.Second
 )
 
 // sendHeartbeats requests a URL once a minute until ctx ends. It is driven by the node's health checks, so it
 // stops when they hang, and it leaves out the minutes in which the node is critical.
-func sendHeartbeats(ctx context.Context, n *node.Node, url string) {
+func sendHeartbeats(ctx context.Context, n *node.Node, monitor *notify.Monitor) {
 	var failed atomic.Pointer[string]
 	n.AddReasons(func(context.Context) []node.Reason {
 		why := failed.Load()
 		if why == nil {
 			return nil
 		}
-		return []node.Reason{{Component: heartbeatKey, Symptom: health.Unheard, Severity: health.Warning,
+		return []node.Reason{{Component: notify.MonitorKey, Symptom: health.Unheard, Severity: health.Warning,
 			Detail: "the last request failed: " + human.Printable(*why), Advice: "check the URL and this machine's connection; outlog tries again each minute"}}
 	})
 	var last time.Time
@@ -39,9 +36,7 @@ func sendHeartbeats(ctx context.Context, n *node.Node, url string) {
 			continue
 		}
 		last = check.At
-		within, cancel := context.WithTimeout(ctx, beatWithin)
-		err := withoutAllow(webhook.Ping(within, heartbeatKey, url))
-		cancel()
+		err := monitor.Ping(ctx)
 		if failed.Store(nil); err != nil {
 			failed.Store(new(retry.FirstLine(err.Error())))
 		}
@@ -53,12 +48,4 @@ func sendHeartbeats(ctx context.Context, n *node.Node, url string) {
 func isCritical(check health.Check) bool {
 	return health.LevelOf(check.Reasons) == health.Critical ||
 		slices.ContainsFunc(check.Incidents, func(i health.Incident) bool { return i.Level == health.Critical && i.Restored && !i.Acknowledged })
-}
-
-func (c *Config) checkHeartbeat() error {
-	if err := webhook.CheckPing(heartbeatKey, c.Heartbeat); c.Heartbeat != "" && err != nil && !c.Recorded(heartbeatKey) {
-		text, _, _ := strings.Cut(withoutAllow(err).Error(), ", and write headers")
-		return c.Errorf(heartbeatKey, "%s", strings.TrimPrefix(text, heartbeatKey+": "))
-	}
-	return nil
 }

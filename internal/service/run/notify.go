@@ -3,10 +3,12 @@ package run
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -17,6 +19,7 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/internal/service"
+	"outlog/internal/service/notify"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
@@ -45,10 +48,10 @@ const (
 
 // Notify sends n's incidents to the recipient until ctx ends. host is the console's public name, or "".
 // restored says that the log is a backup, which knows nothing of the alarm that has led to its restore.
-func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, restored bool, log *slog.Logger) {
+func Notify(ctx context.Context, n *node.Node, to *notify.Recipient, host string, restored bool, log *slog.Logger) {
 	defer sendLastAlarm(ctx, n.Store(), to, log)
 	var failed atomic.Pointer[sendFailure]
-	n.AddReasons(func(context.Context) []node.Reason { return failed.Load().reasons(to.name) })
+	n.AddReasons(func(context.Context) []node.Reason { return failed.Load().reasons(to.Name) })
 	p := newPace(restored || lastMessage(ctx, n.Store()) != admin.Well, time.Now())
 	unstored := "" // the summary of the last message, until the history has it
 	for c, ok := n.Watch().Next(ctx); ok; c, ok = n.Watch().Next(ctx) {
@@ -56,27 +59,27 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, resto
 		c.Incidents = slices.DeleteFunc(slices.Clone(c.Incidents), func(i health.Incident) bool { return i.Component == notifyComponent })
 		if what := p.due(c); p.allows(c.At, what) {
 			m := report(ctx, n.Store(), c, what, host)
-			err := to.post(ctx, m)
+			err := post(ctx, to, m)
 			if ctx.Err() != nil && err != nil {
 				return
 			}
-			if errors.Is(err, errSkipped) { // it stays out of the history, so the next start offers it again
+			if errors.Is(err, notify.ErrSkipped) { // it stays out of the history, so the next start offers it again
 				p.tried(c, what, true)
-				log.Info("notification skipped", "to", to.name, "summary", m.Summary, "reason", err)
+				log.Info("notification skipped", "to", to.Name, "summary", m.Summary, "reason", err)
 				continue
 			}
 			if p.tried(c, what, err == nil); err != nil {
-				log.Warn("notification not sent, trying again", "to", to.name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
-				failed.Store(&sendFailure{at: time.Now(), text: retry.FirstLine(err.Error()), pending: true})
+				log.Warn("notification not sent, trying again", "to", to.Name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
+				failed.Store(&sendFailure{at: time.Now(), err: err, pending: true})
 				continue
 			}
-			log.Info("notification sent", "to", to.name, "summary", m.Summary)
+			log.Info("notification sent", "to", to.Name, "summary", m.Summary)
 			failed.Store(nil)
 			if unstored = m.Summary; m.Well {
 				unstored = admin.Well
 			}
 		} else if f := failed.Load(); f != nil && what == nothing {
-			failed.Store(&sendFailure{at: f.at, text: f.text})
+			failed.Store(&sendFailure{at: f.at, err: f.err})
 		}
 		if unstored != "" && remember(ctx, n.Store(), unstored) == nil { // the database itself may have been the problem
 			unstored = ""
@@ -86,7 +89,7 @@ func Notify(ctx context.Context, n *node.Node, to *Recipient, host string, resto
 
 // sendLastAlarm sends an alarm if ctx has ended because the log is lost. The process then exits before
 // an incident can open. The message has no link, because the console ends too.
-func sendLastAlarm(ctx context.Context, db *store.DB, to *Recipient, log *slog.Logger) {
+func sendLastAlarm(ctx context.Context, db *store.DB, to *notify.Recipient, log *slog.Logger) {
 	cause := context.Cause(ctx)
 	if !service.LogIsLost(cause) {
 		return
@@ -97,13 +100,13 @@ func sendLastAlarm(ctx context.Context, db *store.DB, to *Recipient, log *slog.L
 	reasons := health.Evaluate(health.Facts{Now: time.Now(), Database: health.Database{Since: since, Unwritable: cmp.Or(trouble, cause)}})
 	m := report(ctx, db, health.Check{Reasons: reasons}, alarm, "")
 	m.Text = "outlog is exiting. " + m.Text
-	switch err := to.post(ctx, m); {
-	case errors.Is(err, errSkipped):
-		log.Info("notification skipped", "to", to.name, "summary", m.Summary, "reason", err)
+	switch err := post(ctx, to, m); {
+	case errors.Is(err, notify.ErrSkipped):
+		log.Info("notification skipped", "to", to.Name, "summary", m.Summary, "reason", err)
 	case err != nil:
-		log.Warn("notification not sent", "to", to.name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
+		log.Warn("notification not sent", "to", to.Name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
 	default:
-		log.Info("notification sent", "to", to.name, "summary", m.Summary)
+		log.Info("notification sent", "to", to.Name, "summary", m.Summary)
 	}
 }
 
@@ -155,7 +158,7 @@ func lastResponse(ctx context.Context, db *store.DB, name string) string {
 // sendFailure is the latest attempt to send a notification, if that attempt failed.
 type sendFailure struct {
 	at      time.Time
-	text    string
+	err     error
 	pending bool // the message will be sent again
 }
 
@@ -166,11 +169,11 @@ func (f *sendFailure) reasons(recipient string) []node.Reason {
 		return nil
 	}
 	r := node.Reason{Component: notifyComponent, Symptom: health.Unnotified, Severity: health.Warning,
-		Detail: fmt.Sprintf("the last notification to %s failed: %s", human.Printable(recipient), human.Printable(f.text)),
+		Detail: fmt.Sprintf("the last notification to %s failed: %s", human.Printable(recipient), human.Printable(retry.FirstLine(f.err.Error()))),
 		Advice: "fix the webhook or command that receives notifications; alarms do not reach you until then"}
-	for _, key := range []string{"when", "body"} {
-		if strings.HasPrefix(f.text, "the "+key+" expression failed") {
-			r.Advice = "correct notify_" + key + " and restart; alarms do not reach you until then"
+	for key, failure := range map[string]error{"notify_when": notify.ErrWhen, "notify_body": notify.ErrBody} {
+		if errors.Is(f.err, failure) {
+			r.Advice = "correct " + key + " and restart; alarms do not reach you until then"
 		}
 	}
 	if f.pending {
@@ -200,4 +203,39 @@ func remember(ctx context.Context, db *store.DB, summary string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	return db.UpdateLazy(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, tx.Now(), notified, summary) })
+}
+
+// message is the JSON document of a notification.
+type message struct {
+	Text    string        `json:"text"` // the summary, then a line for each reason
+	Summary string        `json:"summary"`
+	Well    bool          `json:"well"`
+	Alarm   bool          `json:"alarm"`         // it reports new trouble
+	URL     string        `json:"url,omitempty"` // the console's page for the worst reason
+	At      time.Time     `json:"at"`
+	Host    string        `json:"host"`
+	Log     string        `json:"log"` // path of the database
+	Health  []node.Reason `json:"health"`
+	Test    bool          `json:"test,omitempty"`
+}
+
+// post adds the time and the origin to a message, and sends it.
+func post(ctx context.Context, to *notify.Recipient, m message) error {
+	m.At = time.Now().UTC()
+	m.Host, _ = os.Hostname() // the message is useful without it
+	m.Text += "\n" + strings.Trim(m.Host+", "+m.Log, ", ")
+	if m.Health == nil {
+		m.Health = []node.Reason{}
+	}
+	body, err := json.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return to.Send(ctx, notify.Document{JSON: body, Text: m.Text, Test: m.Test})
+}
+
+// SendTestNotification sends a notification that is marked as a test, and returns the recipient's error.
+func SendTestNotification(ctx context.Context, to *notify.Recipient) error {
+	const text = "This is a test notification from outlog."
+	return post(ctx, to, message{Text: text, Summary: text, Well: true, Test: true})
 }

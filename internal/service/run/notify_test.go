@@ -1,19 +1,16 @@
 package run
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -28,9 +25,9 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver"
-	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/notify"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
@@ -162,7 +159,7 @@ func TestFailedNotificationShows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken, refuse atomic.Bool
 		var sent atomic.Int64
-		to := &Recipient{name: "pager", send: func(context.Context, kind.Event, string) error {
+		to := &notify.Recipient{Name: "pager", Send: func(context.Context, notify.Document) error {
 			if refuse.Load() {
 				return errors.New("answered 400 Bad Request\nthe body")
 			}
@@ -214,15 +211,15 @@ func TestNotify(t *testing.T) {
 		var mu sync.Mutex
 		var got []string
 		refuse := true
-		to := &Recipient{name: "test", send: func(_ context.Context, e kind.Event, text string) error {
+		to := &notify.Recipient{Name: "test", Send: func(_ context.Context, d notify.Document) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if refuse {
 				refuse = false
 				return errors.New("busy")
 			}
-			require.Contains(t, string(e.Body), `"log":`)
-			got = append(got, text)
+			require.Contains(t, string(d.JSON), `"log":`)
+			got = append(got, d.Text)
 			return nil
 		}}
 		dir := t.TempDir()
@@ -312,63 +309,12 @@ func TestLastAlarm(t *testing.T) {
 	require.NoDirExists(t, c.Dir)
 }
 
-// TestParse: a target is a webhook that keeps to the rules for addresses, or a command that
-// is there.
-func TestParse(t *testing.T) {
-	for text, want := range map[string]string{
-		"": "give an http or https URL", "no-such-program-here": "neither", "http://example.com/x": "plain http",
-		"https://me:secret@example.com/": "not allowed in the URL", "ftp://example.com": "typing errors",
-		"htps://example.com/secret": "typing errors", "https://example.com/%secret": "typing errors", "example.com/secret": "neither",
-		"http://ntfy.shop/x":       "use https; for a receiver on a private network, use its IP address",
-		"https://example.com/hook": "", "go version": "",
-	} {
-		to, err := parseRecipient(text, webhook.NewSecret(), deliver.Spec{})
-		if want == "" {
-			require.NoError(t, err)
-			require.NotContains(t, to.name, "hook", "the path may be a secret")
-			continue
-		}
-		require.ErrorContains(t, err, want)
-		require.NotContains(t, err.Error(), "secret")
-	}
-}
-
-// TestTargets: a webhook and a command get the same document, which the webhook can verify.
-func TestTargets(t *testing.T) {
-	got := make(chan *http.Request, 1)
-	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		r.Body = io.NopCloser(bytes.NewReader(body))
-		got <- r
-	}))
-	defer server.Close()
-	e := kind.Event{ID: "1", Type: "outlog.health", Body: []byte(`{"well":true}`)}
-	hook, err := parseRecipient(server.URL+"/hook", webhook.NewSecret(), deliver.Spec{})
-	require.NoError(t, err)
-	require.NoError(t, hook.send(t.Context(), e, "text"))
-	r := testkit.Receive(t, got)
-	body, err := io.ReadAll(r.Body)
-	require.NoError(t, err)
-	require.Equal(t, string(e.Body), string(body))
-	require.Regexp(t, "^v1,", r.Header.Get("Webhook-Signature"))
-
-	file := filepath.Join(t.TempDir(), "message")
-	command, err := parseRecipient("tee "+file, webhook.Secret{}, deliver.Spec{})
-	if err != nil {
-		t.Skip("no tee here")
-	}
-	require.NoError(t, command.send(t.Context(), e, "text"))
-	written, err := os.ReadFile(file)
-	require.NoError(t, err)
-	require.JSONEq(t, string(e.Body), string(written))
-}
-
 // TestSkippedAlarmIsNotSent: an alarm that notify_when drops is offered once, and again after a restart.
 func TestSkippedAlarmIsNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		for range 2 {
-			to, err := parseRecipient("go version", webhook.Secret{}, deliver.Spec{When: ".alarms"})
+			to, err := notify.ParseRecipient("go version", webhook.Secret{}, deliver.Spec{When: ".alarms"})
 			require.NoError(t, err)
 			n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
 			require.NoError(t, err)
@@ -408,10 +354,10 @@ func TestNotifyWhenIsTried(t *testing.T) {
 
 func TestAdviceNamesTheFailedExpression(t *testing.T) {
 	for key, spec := range map[string]deliver.Spec{"notify_when": {When: "error"}, "notify_body": {Body: "error"}} {
-		to, err := parseRecipient("go version", webhook.Secret{}, spec)
+		to, err := notify.ParseRecipient("go version", webhook.Secret{}, spec)
 		require.NoError(t, err)
-		err = to.post(t.Context(), message{})
+		err = post(t.Context(), to, message{})
 		require.Error(t, err)
-		require.Contains(t, (&sendFailure{at: time.Now(), text: err.Error()}).reasons(to.name)[0].Advice, key)
+		require.Contains(t, (&sendFailure{at: time.Now(), err: err}).reasons(to.Name)[0].Advice, key)
 	}
 }

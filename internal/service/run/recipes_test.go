@@ -26,6 +26,7 @@ import (
 	"outlog/internal/deliver/mqtt"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/service/notify"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
@@ -69,8 +70,8 @@ func TestExamplesOfExpressions(t *testing.T) {
 
 	to, err := Notifier(list[1].Config)
 	require.NoError(t, err)
-	require.ErrorIs(t, to.post(t.Context(), message{Text: "all clear", Well: true}), errSkipped)
-	require.NoError(t, to.post(t.Context(), message{Text: "alarm"}))
+	require.ErrorIs(t, post(t.Context(), to, message{Text: "all clear", Well: true}), notify.ErrSkipped)
+	require.NoError(t, post(t.Context(), to, message{Text: "alarm"}))
 	require.Contains(t, testkit.Receive(t, got), `{"allowed_mentions":{"parse":[]},"content":"alarm\n`)
 }
 

@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/service"
+	"outlog/internal/service/notify"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
@@ -180,7 +181,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 // Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.
 func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []func(context.Context), err error) {
 	if c.Heartbeat != "" {
-		tasks = append(tasks, func(ctx context.Context) { sendHeartbeats(ctx, n, c.Heartbeat) })
+		tasks = append(tasks, func(ctx context.Context) { sendHeartbeats(ctx, n, &notify.Monitor{URL: c.Heartbeat}) })
 	}
 	if c.Notify == "" {
 		return tasks, nil
@@ -188,25 +189,22 @@ func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []fun
 	keys := &keyring{node: n, dir: c.Dir}
 	to, err := notifier(c, keys.secret)
 	if err == nil && to.Signs {
-		n.AddReasons(everyMinute(func() []node.Reason { return keys.reasons("notify", NotifyTarget) }))
+		n.AddReasons(everyMinute(func() []node.Reason { return keys.reasons("notify", notify.RecipientKey) }))
 	}
 	return append(tasks, func(ctx context.Context) { Notify(ctx, n, to, c.Access.PublicHost, restored, n.Logger("notify")) }), err
 }
 
-// NotifyTarget is the name under which the signing secret of notifications is kept.
-const NotifyTarget = "notify"
-
 // Notifier returns the recipient of notifications, with the signing secret that outlog keeps for it.
-func Notifier(c *settings.Config) (*Recipient, error) {
+func Notifier(c *settings.Config) (*notify.Recipient, error) {
 	return notifier(c, func(name string) (webhook.Secret, error) { return webhook.MadeSecret(c.Dir, name) })
 }
 
-func notifier(c *settings.Config, secretOf func(name string) (webhook.Secret, error)) (*Recipient, error) {
-	secret, err := secretOf(NotifyTarget)
+func notifier(c *settings.Config, secretOf func(name string) (webhook.Secret, error)) (*notify.Recipient, error) {
+	secret, err := secretOf(notify.RecipientKey)
 	if err != nil {
 		return nil, err
 	}
-	return parseRecipient(c.Notify, secret, deliver.Spec{When: c.NotifyWhen, Body: c.NotifyBody, Known: c.Secrets()})
+	return notify.ParseRecipient(c.Notify, secret, deliver.Spec{When: c.NotifyWhen, Body: c.NotifyBody, Known: c.Secrets()})
 }
 
 // begin waits until each target has its cursor in the log, and then lets the sources begin. No

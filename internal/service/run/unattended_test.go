@@ -16,8 +16,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/parked"
+	"outlog/internal/service/notify"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
@@ -67,10 +67,10 @@ func (b *box) start() {
 	var parts sync.WaitGroup
 	parts.Go(func() { _ = n.Run(ctx) })
 	parts.Go(func() {
-		Notify(ctx, n, &Recipient{name: "pager", send: func(_ context.Context, _ kind.Event, text string) error {
+		Notify(ctx, n, &notify.Recipient{Name: "pager", Send: func(_ context.Context, d notify.Document) error {
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			b.sent = append(b.sent, text)
+			b.sent = append(b.sent, d.Text)
 			return nil
 		}}, "", false, slog.New(slog.DiscardHandler))
 	})
