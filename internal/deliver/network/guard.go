@@ -124,7 +124,7 @@ func (g Guard) check(ip netip.Addr) error {
 	case r == public, ip == g.typed, within(g.allow, ip), g.local && r != closed:
 		return nil
 	}
-	return fmt.Errorf("%w; if %s is the right address, add it to the target's allow list", errAddress, ip)
+	return fmt.Errorf("%w; if %s is the right address, list it in this receiver's allow key in outlog.yaml", errAddress, ip)
 }
 
 // Precheck returns an error if the guard will refuse every connection, as far as that is
@@ -134,7 +134,7 @@ func (g Guard) Precheck() error {
 	case g.typed.IsValid():
 		return g.check(g.typed)
 	case g.plain && !g.local && len(g.allow) == 0:
-		return fmt.Errorf("%w, or, if the name belongs to a private network, list that network in the target's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlain)
+		return fmt.Errorf("%w, or, if the name belongs to a private network, list that network in this receiver's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlain)
 	}
 	return nil
 }
