@@ -19,7 +19,7 @@ var mainCommands = []string{"init", "check", "run", "reload", "send-test", "stat
 var mainSettings = map[string][]string{
 	"run":       {"db", "webhook", "table", "from", "dir", "http", "token", "join", "hub", "log-level"},
 	"check":     {"db", "webhook", "table", "from", "dir"},
-	"send-test": {"db", "webhook", "dir", "notify"},
+	"send-test": {"db", "webhook", "dir", "notify", "heartbeat"},
 	"secret":    {"db", "dir"},
 	"config":    {"db", "dir"},
 	"doctor":    {"db", "dir", "token"},

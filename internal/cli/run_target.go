@@ -107,7 +107,7 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 type sendTestCmd struct {
 	runFlags
 	jsonFlag
-	Target  string `arg:"" help:"Name of a target, or notify."`
+	Target  string `arg:"" help:"Name of a target, or notify or heartbeat."`
 	Type    string `default:"OutlogTest" placeholder:"TYPE" help:"Type of the event (${default})."`
 	Payload string `placeholder:"JSON" help:"Payload of the event. With it, the target's when expression applies."`
 }
@@ -126,11 +126,7 @@ type sendTestDocument struct {
 
 // Run sends one event as a running node would, and shows the request and the response.
 func (c *sendTestCmd) Run(ctx context.Context, out output) error {
-	keys := []string{"deliver." + c.Target}
-	if c.Target == notify.RecipientKey {
-		keys = append(keys, "notify")
-	}
-	config, err := c.readFor(keys...)
+	config, err := c.readSettings()
 	if err != nil {
 		return err
 	}
@@ -170,14 +166,36 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	return err
 }
 
+// readSettings returns the settings, of whose secrets only those of the tested receiver must be available.
+func (c *sendTestCmd) readSettings() (*runner.Config, error) {
+	config, err := c.readService()
+	if config == nil {
+		return nil, err
+	}
+	if c.testsSetting(config) {
+		return config, errorsFor(err, c.Target)
+	}
+	return config, errorsFor(err, "deliver."+c.Target)
+}
+
+// testsSetting reports whether the argument means the setting notify or heartbeat. A target with that name wins.
+func (c *sendTestCmd) testsSetting(config *runner.Config) bool {
+	isSetting := c.Target == notify.RecipientKey || c.Target == notify.MonitorKey
+	_, noTarget := config.Target(c.Target)
+	return isSetting && noTarget != nil
+}
+
 // send makes the attempt. Its error says why none could be made.
 func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (r deliver.Sending, err error) {
 	t, err := config.Target(c.Target)
+	isSetting := c.testsSetting(config)
 	switch {
-	case err != nil && c.Target == notify.RecipientKey && config.Recorded("notify"), config.Recorded("deliver." + c.Target + ".webhook"):
+	case isSetting && config.Recorded(c.Target), config.Recorded("deliver." + c.Target + ".webhook"):
 		return r, fmt.Errorf("the service was started with --%s, whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
-	case err != nil && c.Target == notify.RecipientKey:
+	case isSetting && c.Target == notify.RecipientKey:
 		return sendTestNotification(ctx, out, config)
+	case isSetting:
+		return sendTestHeartbeat(ctx, config)
 	case err != nil:
 		return r, err
 	case t.Describe().Pulled:
@@ -201,7 +219,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 }
 
 func sendTestNotification(ctx context.Context, out output, config *runner.Config) (r deliver.Sending, err error) {
-	if config.Notify == "" {
+	if config.Notify == nil {
 		return r, errors.New("no recipient of notifications is set; set the key notify, or use --notify")
 	}
 	to, err := runner.Notifier(config.Config)
@@ -212,11 +230,27 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 		warnOfOtherSecret(out, config.Dir, notify.RecipientKey)
 	}
 	began := time.Now()
-	if err := runner.SendTestNotification(ctx, to); err != nil {
-		r.Status, r.Answer, _ = strings.Cut(err.Error(), "\n")
-	} else {
-		r.Verdict = dispatch.Delivered
+	err = runner.SendTestNotification(ctx, to)
+	return sendingOf(err, time.Since(began)), nil
+}
+
+func sendTestHeartbeat(ctx context.Context, config *runner.Config) (r deliver.Sending, err error) {
+	monitor := notify.NewMonitor(config.Config)
+	if monitor == nil {
+		return r, errors.New("no heartbeat is set; set the key heartbeat, or use --heartbeat")
 	}
-	r.Took = time.Since(began)
-	return r, nil
+	began := time.Now()
+	err = monitor.Ping(ctx)
+	return sendingOf(err, time.Since(began)), nil
+}
+
+// sendingOf describes a notification or a heartbeat. It leaves out the request, whose URL is a secret.
+func sendingOf(err error, took time.Duration) (r deliver.Sending) {
+	r.Took = took
+	if err == nil {
+		r.Verdict = dispatch.Delivered
+		return r
+	}
+	r.Status, r.Answer, _ = strings.Cut(err.Error(), "\n")
+	return r
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -35,4 +36,32 @@ func TestCommandsWarnOfAnotherSecret(t *testing.T) {
 	}
 	require.Contains(t, stderr("run", "--once"), "signing secret was replaced")
 	require.Empty(t, stderr("secret", "crm"))
+}
+
+func TestSendTestOfHeartbeat(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/deleted" {
+			fmt.Fprint(w, "OK (not found)")
+		}
+	}))
+	defer srv.Close()
+	for _, c := range []struct {
+		settings, want string
+		status         int
+	}{
+		{"heartbeat: URL/known", "heartbeat: accepted", 0},
+		{"heartbeat: URL/deleted", "the monitor has no check with this URL", 1},
+		{"", "no heartbeat is set", 1},
+		{"heartbeat: { webhook: 'env:NOT_SET' }", "NOT_SET is not set", 1},
+		{"heartbeat: URL/known\nnotify: { webhook: 'env:NOT_SET' }", "heartbeat: accepted", 0},
+		{"heartbeat: env:NOT_SET\ndeliver: { heartbeat: { webhook: URL/target } }", "request: POST " + srv.URL + "/target", 0},
+	} {
+		file := filepath.Join(t.TempDir(), "outlog.yaml")
+		require.NoError(t, os.WriteFile(file, []byte("dir: data\n"+strings.ReplaceAll(c.settings, "URL", srv.URL)), 0o600))
+		var out strings.Builder
+		status := Main([]string{"send-test", "heartbeat", "--file", file}, &out, &out)
+		require.Contains(t, out.String(), c.want, c.settings)
+		require.Equal(t, c.status, status, c.settings)
+		require.NotRegexp(t, "/known|/deleted", out.String())
+	}
 }

@@ -44,6 +44,11 @@ func (f *runFlags) readFor(keys ...string) (*runner.Config, error) {
 	if c == nil {
 		return nil, err
 	}
+	return c, errorsFor(err, keys...)
+}
+
+// errorsFor returns the errors of the settings, without those about unavailable secrets of other keys.
+func errorsFor(err error, keys ...string) error {
 	keys = append(keys, "dir", "database")
 	var errs []error
 	for _, e := range settings.Errors(err) {
@@ -51,7 +56,7 @@ func (f *runFlags) readFor(keys ...string) (*runner.Config, error) {
 			errs = append(errs, e)
 		}
 	}
-	return c, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
 // loadServe returns the settings of serve. They are usable for inspection even with an error.

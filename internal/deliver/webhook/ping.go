@@ -2,31 +2,37 @@ package webhook
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 
-	"outlog/internal/deliver/network"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/engine/dispatch"
 )
 
-// CheckPing returns an error if Ping would refuse the address without connecting.
-func CheckPing(key, address string) error {
-	_, err := newHTTPClient(key, address, "", network.Network{})
-	return err
+// Ping is a target that requests a Webhook's URL with GET, without a body or a signature. It uses the
+// Webhook's headers, proxy, certificates and address rules.
+type Ping struct{ *Webhook }
+
+// Open implements kind.Target.
+func (p Ping) Open(kind.Env) (kind.Sender, error) {
+	h, err := p.parse()
+	if err != nil {
+		return nil, err
+	}
+	return pinger{h}, nil
 }
 
-// Ping sends one GET under the address rules, and returns an error unless the answer is 2xx. key names
-// the setting that has the address. Errors quote neither the path nor the response.
-func Ping(ctx context.Context, key, address string) error {
-	c, err := newHTTPClient(key, address, "", network.Network{})
+// pinger is the sender of a Ping.
+type pinger struct{ *hook }
+
+// Send implements kind.Sender. The event only fills in placeholders.
+func (p pinger) Send(ctx context.Context, e kind.Event) dispatch.Result {
+	u, _, err := p.address.fill(e, p.slashes)
 	if err != nil {
-		return err
+		return kind.Unfilled(err)
 	}
-	defer c.close()
-	resp, err := c.do(ctx, func() *http.Request {
-		return &http.Request{Method: http.MethodGet, URL: c.url, Header: http.Header{"User-Agent": {"outlog"}}}
+	return p.exchange(ctx, http.MethodGet, func() *http.Request {
+		r := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{}}
+		p.setHeaders(r, e)
+		return r
 	})
-	if err == nil && resp.StatusCode/100 != 2 {
-		err = fmt.Errorf("answered %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
-	}
-	return err
 }

@@ -264,10 +264,7 @@ func (h *hook) request(ctx context.Context, method string, u *url.URL, e kind.Ev
 	if len(e.Body) > 0 || method != http.MethodDelete {
 		r.Header.Set("Content-Type", e.ContentType())
 	}
-	for name, value := range h.headers {
-		r.Header[name] = []string{value.Fill(e, placeholder.Header)}
-	}
-	r.Host = cmp.Or(r.Header.Get("Host"), u.Host)
+	h.setHeaders(r, e)
 	if authorization != "" {
 		r.Header.Set("Authorization", authorization)
 	}
@@ -279,6 +276,14 @@ func (h *hook) request(ctx context.Context, method string, u *url.URL, e kind.Ev
 		r.Header.Set(observe.TraceHeader, parent)
 	}
 	return r
+}
+
+// setHeaders adds the configured headers to a request.
+func (h *hook) setHeaders(r *http.Request, e kind.Event) {
+	for name, value := range h.headers {
+		r.Header[name] = []string{value.Fill(e, placeholder.Header)}
+	}
+	r.Host = cmp.Or(r.Header.Get("Host"), r.URL.Host)
 }
 
 // Doubts returns warnings about settings that are valid, but probably not what was meant. types are the target's.

@@ -3,10 +3,16 @@ package notify
 import (
 	"context"
 	"errors"
+	"net/http"
 	"strings"
 	"time"
 
+	"github.com/oklog/ulid/v2"
+
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/service/settings"
 )
 
 // MonitorKey is the setting of the monitor.
@@ -15,24 +21,46 @@ const MonitorKey = "heartbeat"
 // pingWithin bounds one heartbeat.
 const pingWithin = 10 * time.Second
 
+// Errors of Monitor.Ping, for errors.Is.
+var (
+	// ErrUnknownCheck says that nothing watches for the heartbeats.
+	ErrUnknownCheck = errors.New(`answered "OK (not found)", so the monitor has no check with this URL`)
+	// ErrRateLimited says that the monitor has ignored this heartbeat.
+	ErrRateLimited = errors.New(`answered "OK (rate limited)", so the monitor has ignored the request`)
+)
+
+// refusals are the bodies with which Healthchecks refuses a request under the status 200; see
+// https://healthchecks.io/docs/http_api/. Uptime Kuma refuses with an error status.
+var refusals = map[string]error{
+	"OK (not found)":    ErrUnknownCheck,
+	"OK (rate limited)": ErrRateLimited,
+}
+
 // Monitor is the receiver of heartbeats. It raises an alarm of its own when they stop.
 type Monitor struct {
-	URL string
+	spec deliver.Spec
 }
 
-// Check returns an error if Ping would refuse the monitor without connecting.
-func (m *Monitor) Check() error {
-	err := webhook.CheckPing(MonitorKey, m.URL)
-	if err == nil {
+// NewMonitor returns the monitor of the setting heartbeat, or nil if that is not set.
+func NewMonitor(c *settings.Config) *Monitor {
+	hook, ok := c.Heartbeat.(*webhook.Webhook)
+	if !ok {
 		return nil
 	}
-	text, _, _ := strings.Cut(withoutAllow(err).Error(), ", and write headers")
-	return errors.New(strings.TrimPrefix(text, MonitorKey+": "))
+	known := append(c.Secrets(), hook.URL)
+	return &Monitor{deliver.Spec{Name: MonitorKey, To: webhook.Ping{Webhook: hook}, Timeout: pingWithin, Known: known}}
 }
 
-// Ping sends one heartbeat. Only the first line of its error may be logged.
+// Ping sends one heartbeat. Only the first line of its error may be logged, because the others
+// quote the monitor.
 func (m *Monitor) Ping(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, pingWithin)
-	defer cancel()
-	return withoutAllow(webhook.Ping(ctx, MonitorKey, m.URL))
+	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.heartbeat"}
+	r, err := deliver.SendOnce(ctx, m.spec, "", e)
+	if err != nil {
+		return err
+	}
+	if r.Code == http.StatusOK {
+		return refusals[strings.TrimSpace(r.Answer)]
+	}
+	return r.Err()
 }

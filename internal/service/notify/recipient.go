@@ -4,10 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
-	"os/exec"
-	"regexp"
-	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -17,6 +13,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/service/settings"
 )
 
 // sendWithin bounds one attempt to send a notification.
@@ -51,55 +48,32 @@ type Recipient struct {
 	Send func(ctx context.Context, d Document) error
 }
 
-// ParseRecipient reads an http or https URL, or a command with arguments that are separated by
-// spaces. The command runs without a shell, and the webhook follows the same address rules as
-// a target. Errors never quote text, because a mistyped URL still contains its secret.
-// spec has the other settings.
-func ParseRecipient(text string, secret webhook.Secret, spec deliver.Spec) (*Recipient, error) {
-	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
-		if err := (&webhook.Webhook{URL: text}).Check(); err != nil {
-			return nil, fmt.Errorf("notify %s: %w", u.Host, withoutAllow(err))
+// NewRecipient returns the recipient of the setting notify, or nil if that is not set. A webhook's
+// requests are signed with secret.
+func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
+	spec := deliver.Spec{Name: RecipientKey, When: c.NotifyWhen, Body: c.NotifyBody, Timeout: sendWithin, Known: c.Secrets()}
+	switch to := c.Notify.(type) {
+	case *webhook.Webhook:
+		signed := *to
+		signed.Secrets = []string{secret.Reveal()}
+		spec.Known = append(spec.Known, to.URL)
+		send := func(ctx context.Context, d Document) error {
+			return sendOnce(ctx, spec, &signed, d)
 		}
-		hook := &webhook.Webhook{URL: text, Secrets: []string{secret.Reveal()}}
-		return &Recipient{Name: u.Host, Signs: true, Send: func(ctx context.Context, d Document) error {
-			return withoutAllow(sendOnce(ctx, spec, hook, d))
-		}}, nil
-	}
-	words := strings.Fields(text)
-	switch {
-	case len(words) == 0:
-		return nil, errors.New("notify: give an http or https URL, or a command")
-	case strings.Contains(words[0], ":/") && strings.Index(words[0], ":") > 1: // not a Windows drive
-		return nil, errors.New("notify: not a valid http or https URL; check it for typing errors")
-	}
-	path, err := exec.LookPath(words[0])
-	if err != nil {
-		for errors.Unwrap(err) != nil { // the outer errors quote the text
-			err = errors.Unwrap(err)
+		return &Recipient{Name: c.Redact(to.Describe(RecipientKey).Host), Signs: true, Send: send}
+	case *command.Command:
+		send := func(ctx context.Context, d Document) error {
+			withText := *to
+			withText.Env = []string{"EVENT_TEXT=" + d.Text}
+			return sendOnce(ctx, spec, &withText, d)
 		}
-		return nil, fmt.Errorf("notify: neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
+		return &Recipient{Name: c.Redact(to.Args[0]), Send: send}
 	}
-	return &Recipient{Name: words[0], Send: func(ctx context.Context, d Document) error {
-		return sendOnce(ctx, spec, &command.Command{Args: append([]string{path}, words[1:]...), Env: []string{"EVENT_TEXT=" + d.Text}}, d)
-	}}, nil
-}
-
-// allowAdvice matches the end of a webhook's error that recommends a target's key allow.
-var allowAdvice = regexp.MustCompile(`(;|, or,) if [^;]* the target's allow .*`)
-
-// withoutAllow replaces advice that works only for targets, because notify has no key allow.
-func withoutAllow(err error) error {
-	if err == nil || !allowAdvice.MatchString(err.Error()) {
-		return err
-	}
-	return errors.New(allowAdvice.ReplaceAllString(err.Error(), "; for a receiver on a private network, use its IP address, or a command such as curl"))
+	return nil
 }
 
 // sendOnce makes one attempt to deliver a notification.
 func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document) error {
-	ctx, cancel := context.WithTimeout(ctx, sendWithin)
-	defer cancel()
-	spec.Name = RecipientKey
 	spec.To = to
 	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: d.JSON, Unconditional: d.Test}
 	r, err := deliver.SendOnce(ctx, spec, "", e)

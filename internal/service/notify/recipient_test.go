@@ -1,68 +1,78 @@
 package notify
 
 import (
-	"bytes"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/settings"
 )
 
-// TestParse: a target is a webhook that keeps to the rules for addresses, or a command that
-// is there.
-func TestParse(t *testing.T) {
-	for text, want := range map[string]string{
-		"": "give an http or https URL", "no-such-program-here": "neither", "http://example.com/x": "plain http",
-		"https://me:secret@example.com/": "not allowed in the URL", "ftp://example.com": "typing errors",
-		"htps://example.com/secret": "typing errors", "https://example.com/%secret": "typing errors", "example.com/secret": "neither",
-		"http://ntfy.shop/x":       "use https; for a receiver on a private network, use its IP address",
-		"https://example.com/hook": "", "go version": "",
-	} {
-		to, err := ParseRecipient(text, webhook.NewSecret(), deliver.Spec{})
-		if want == "" {
-			require.NoError(t, err)
-			require.NotContains(t, to.Name, "hook", "the path may be a secret")
-			continue
-		}
-		require.ErrorContains(t, err, want)
-		require.NotContains(t, err.Error(), "secret")
-	}
+// configOf returns the settings of an outlog.yaml.
+func configOf(t *testing.T, format string, args ...any) *settings.Config {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "outlog.yaml")
+	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, format, args...), 0o600))
+	c, err := settings.Load(settings.Input{Service: settings.Run, File: file})
+	require.NoError(t, err)
+	return c
 }
 
-// TestTargets: a webhook and a command get the same document, which the webhook can verify.
-func TestTargets(t *testing.T) {
-	got := make(chan *http.Request, 1)
-	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		r.Body = io.NopCloser(bytes.NewReader(body))
-		got <- r
-	}))
-	defer server.Close()
-	d := Document{JSON: []byte(`{"well":true}`), Text: "text"}
-	hook, err := ParseRecipient(server.URL+"/hook", webhook.NewSecret(), deliver.Spec{})
-	require.NoError(t, err)
-	require.NoError(t, hook.Send(t.Context(), d))
-	r := testkit.Receive(t, got)
-	body, err := io.ReadAll(r.Body)
-	require.NoError(t, err)
-	require.Equal(t, string(d.JSON), string(body))
-	require.Regexp(t, "^v1,", r.Header.Get("Webhook-Signature"))
+// received is a request with its body.
+type received struct {
+	*http.Request
+	body string
+}
 
-	file := filepath.Join(t.TempDir(), "message")
-	command, err := ParseRecipient("tee "+file, webhook.Secret{}, deliver.Spec{})
-	if err != nil {
-		t.Skip("no tee here")
+// recorder returns a handler that accepts every request, and the requests.
+func recorder() (http.Handler, <-chan received) {
+	got := make(chan received, 10)
+	return http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		got <- received{r, string(body)}
+	}), got
+}
+
+var allClear = Document{JSON: []byte(`{"well":true}`), Text: "All is well."}
+
+func TestWebhookGetsTheSignedDocument(t *testing.T) {
+	handler, got := recorder()
+	server := httptest.NewServer(handler)
+	defer server.Close()
+	to := NewRecipient(configOf(t, "notify: %s/hook", server.URL), webhook.NewSecret())
+	require.True(t, to.Signs)
+	require.Equal(t, server.Listener.Addr().String(), to.Name, "the path may be a secret")
+	require.NoError(t, to.Send(t.Context(), allClear))
+	r := testkit.Receive(t, got)
+	require.Equal(t, string(allClear.JSON), r.body)
+	require.Regexp(t, "^v1,", r.Header.Get("Webhook-Signature"))
+}
+
+func TestCommandGetsTheDocumentAndItsText(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("it needs sh")
 	}
-	require.NoError(t, command.Send(t.Context(), d))
-	written, err := os.ReadFile(file)
+	c := configOf(t, `notify: [sh, -c, 'cat > got; echo "$EVENT_TEXT" >> got']`)
+	to := NewRecipient(c, webhook.Secret{})
+	require.False(t, to.Signs)
+	require.NoError(t, to.Send(t.Context(), allClear))
+	written, err := os.ReadFile(filepath.Join(filepath.Dir(c.File), "got"))
 	require.NoError(t, err)
-	require.JSONEq(t, string(d.JSON), string(written))
+	require.Equal(t, "{\"well\":true}\nAll is well.\n", string(written))
+}
+
+func TestErrorsOfExpressions(t *testing.T) {
+	for setting, want := range map[string]error{"notify_when: .alarm": ErrSkipped, "notify_when: error": ErrWhen, "notify_body: error": ErrBody} {
+		to := NewRecipient(configOf(t, "notify: go version\n%s", setting), webhook.Secret{})
+		require.ErrorIs(t, to.Send(t.Context(), allClear), want, setting)
+	}
 }

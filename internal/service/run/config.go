@@ -5,7 +5,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -13,12 +12,9 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
-	"outlog/internal/deliver"
 	"outlog/internal/deliver/jq"
-	"outlog/internal/deliver/webhook"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/service/notify"
 	"outlog/internal/service/settings"
 )
 
@@ -58,8 +54,6 @@ func Load(in settings.Input) (*Config, error) {
 		{[]string{"database", "dir"}, c.findDir},
 		{[]string{"database", "capture"}, c.checkCapture},
 		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
-		{[]string{"notify"}, c.checkNotify},
-		{[]string{"heartbeat"}, c.checkHeartbeat},
 		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
 		{[]string{"archive"}, c.checkArchive},
 		{[]string{"nats"}, c.checkStream},
@@ -140,27 +134,6 @@ func (c *Config) checkAccess() error {
 	}
 	if a.ReadToken != "" && a.Token == "" {
 		return c.Errorf("read_token", "without token, every client may make changes; set token, too")
-	}
-	return nil
-}
-
-// notifyPrefix matches how an error of notify.ParseRecipient names the setting, which Errorf names itself.
-var notifyPrefix = regexp.MustCompile(`^notify( \S*: webhook)?: `)
-
-func (c *Config) checkNotify() error {
-	if _, err := notify.ParseRecipient(c.Notify, webhook.Secret{}, deliver.Spec{}); c.Notify != "" && err != nil && !c.Recorded("notify") {
-		return c.Errorf("notify", "%s", notifyPrefix.ReplaceAllString(err.Error(), ""))
-	}
-	return nil
-}
-
-func (c *Config) checkHeartbeat() error {
-	if c.Heartbeat == "" || c.Recorded(notify.MonitorKey) {
-		return nil
-	}
-	monitor := notify.Monitor{URL: c.Heartbeat}
-	if err := monitor.Check(); err != nil {
-		return c.Errorf(notify.MonitorKey, "%v", err)
 	}
 	return nil
 }

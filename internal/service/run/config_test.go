@@ -227,7 +227,10 @@ func TestSchema(t *testing.T) {
 		}
 		return schema.Validate(v)
 	}
-	for _, text := range []string{example, everything} {
+	destinations := "dir: data\nnotify: [go, version]\nheartbeat: { webhook: 'http://monitor.shop', allow: [10.0.0.0/8], headers: { X-Shop: tea } }\n"
+	require.Error(t, validate("heartbeat: { command: go }"))
+	require.Error(t, validate("notify: { command: go, attempts: 3 }"))
+	for _, text := range []string{example, everything, destinations} {
 		require.NoError(t, validate(text))
 		_, err := Read(write(t, text))
 		require.NoError(t, err)

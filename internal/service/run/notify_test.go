@@ -24,10 +24,11 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/deliver"
+	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/service/notify"
+	"outlog/internal/service/settings"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
@@ -309,13 +310,15 @@ func TestLastAlarm(t *testing.T) {
 	require.NoDirExists(t, c.Dir)
 }
 
+// goVersion is a command that exists wherever the tests run.
+var goVersion = &command.Command{Args: []string{"go", "version"}}
+
 // TestSkippedAlarmIsNotSent: an alarm that notify_when drops is offered once, and again after a restart.
 func TestSkippedAlarmIsNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		for range 2 {
-			to, err := notify.ParseRecipient("go version", webhook.Secret{}, deliver.Spec{When: ".alarms"})
-			require.NoError(t, err)
+			to := notify.NewRecipient(&settings.Config{Notify: goVersion, NotifyWhen: ".alarms"}, webhook.Secret{})
 			n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
 			require.NoError(t, err)
 			n.AddReasons(func(context.Context) []node.Reason {
@@ -353,10 +356,10 @@ func TestNotifyWhenIsTried(t *testing.T) {
 }
 
 func TestAdviceNamesTheFailedExpression(t *testing.T) {
-	for key, spec := range map[string]deliver.Spec{"notify_when": {When: "error"}, "notify_body": {Body: "error"}} {
-		to, err := notify.ParseRecipient("go version", webhook.Secret{}, spec)
-		require.NoError(t, err)
-		err = post(t.Context(), to, message{})
+	for key, c := range map[string]*settings.Config{"notify_when": {NotifyWhen: "error"}, "notify_body": {NotifyBody: "error"}} {
+		c.Notify = goVersion
+		to := notify.NewRecipient(c, webhook.Secret{})
+		err := post(t.Context(), to, message{})
 		require.Error(t, err)
 		require.Contains(t, (&sendFailure{at: time.Now(), err: err}).reasons(to.Name)[0].Advice, key)
 	}

@@ -44,23 +44,29 @@ func everyMinute(read func() []node.Reason) func(context.Context) []node.Reason 
 	}
 }
 
-// fileReasons reports the targets' files that are gone, broken or about to expire.
+// fileReasons reports the files of targets, notify and heartbeat that are gone, broken or about to expire.
 func (r *Runner) fileReasons() (list []node.Reason) {
 	r.mu.Lock()
-	targets := r.config.Targets
+	c := r.config
 	r.mu.Unlock()
-	for _, t := range targets {
+	checkFiles := func(section string, t deliver.Spec) {
 		warn := func(errs []*kind.SettingError, advice string) {
 			for _, e := range errs {
-				list = withReason(list, node.Reason{Component: human.Printable("deliver." + t.Name + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
+				list = withReason(list, node.Reason{Component: human.Printable(section + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
 					Detail: human.Printable(e.Text), Advice: advice})
 			}
 		}
 		warn(kind.SettingErrors(t.To.Check()), "put the file back; outlog may still work with what it has read, but its next start fails")
 		warn(t.Expiring(time.Now()), deliver.RenewalAdvice)
+	}
+	for _, t := range c.Targets {
+		checkFiles("deliver."+t.Name, t)
 		if HasMadeSecret(t) {
 			list = append(list, r.keys.reasons("deliver."+t.Name, t.Name)...)
 		}
+	}
+	for _, t := range c.Destinations() {
+		checkFiles(t.Name, t)
 	}
 	return list
 }

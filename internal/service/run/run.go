@@ -180,10 +180,10 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 
 // Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.
 func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []func(context.Context), err error) {
-	if c.Heartbeat != "" {
-		tasks = append(tasks, func(ctx context.Context) { sendHeartbeats(ctx, n, &notify.Monitor{URL: c.Heartbeat}) })
+	if monitor := notify.NewMonitor(c); monitor != nil {
+		tasks = append(tasks, func(ctx context.Context) { sendHeartbeats(ctx, n, monitor) })
 	}
-	if c.Notify == "" {
+	if c.Notify == nil {
 		return tasks, nil
 	}
 	keys := &keyring{node: n, dir: c.Dir}
@@ -204,7 +204,7 @@ func notifier(c *settings.Config, secretOf func(name string) (webhook.Secret, er
 	if err != nil {
 		return nil, err
 	}
-	return notify.ParseRecipient(c.Notify, secret, deliver.Spec{When: c.NotifyWhen, Body: c.NotifyBody, Known: c.Secrets()})
+	return notify.NewRecipient(c, secret), nil
 }
 
 // begin waits until each target has its cursor in the log, and then lets the sources begin. No

@@ -17,6 +17,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/units"
 	"outlog/internal/deliver/jq"
+	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/placeholder"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/source/appfile"
@@ -54,6 +55,9 @@ func (d *reader) read(r *Row, key string, field any) error {
 		g = &given{by: "default", value: &value{text: r.Default}}
 	}
 	d.inFile = g.by == ""
+	if r.Type == Destination {
+		return d.destination(r, g.value, field.(*kind.Target))
+	}
 	used := len(d.secrets)
 	var parsed any
 	var err error
@@ -131,7 +135,7 @@ func store(field, parsed any) error {
 }
 
 func (d *reader) scalar(r *Row, v *value) (any, error) {
-	if v.shape == mapping && len(v.pairs) == 1 && isReference(v.pairs[0].key+":") {
+	if isSplitReference(v) {
 		return nil, errors.New(spaceAfterColon)
 	}
 	if v.shape != scalar && r.Type == Expression {
@@ -179,6 +183,11 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 		return r.quantity(text, d.inFile)
 	}
 	return text, nil
+}
+
+// isSplitReference reports whether a value is "env: NAME" or "file: PATH", which YAML reads as a mapping.
+func isSplitReference(v *value) bool {
+	return v.shape == mapping && len(v.pairs) == 1 && isReference(v.pairs[0].key+":")
 }
 
 // notScalar returns the error for a mapping or a list in place of a text.

@@ -30,6 +30,13 @@ func Reference() string {
 		}
 		writeRow(&b, r, code(r.Key), kinds)
 	}
+	b.WriteString("\n## Notify and heartbeat\n\nIn the file, each may be a mapping with these keys of a [target](#targets); see [Notifications](notifications.md#connection-settings). " +
+		"Changing them requires a restart.\n\n| below | keys |\n|---|---|\n")
+	for _, r := range Rows(Run) {
+		if r.Type == Destination {
+			fmt.Fprintf(&b, "| %s | %s |\n", code(r.Key), code(strings.Join(r.TargetKeys, "`, `")))
+		}
+	}
 	b.WriteString("\n## outlog serve\n\nThe example order service reads no file.\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n")
 	for _, r := range Rows(Serve) {
 		if r.Flag != "" {

@@ -25,27 +25,28 @@ type Type int
 
 // The types, each with the Go type of its field.
 const (
-	Text       Type = iota // string
-	Literal                // string
-	Expression             // string; a jq expression
-	Path                   // string; in the file, relative to the file's directory
-	File                   // string; a Path that must exist
-	Servers                // string; URLs of NATS servers, separated by commas
-	Recipient              // string; a URL (or for notify a command), env:NAME or file:PATH
-	Referable              // string; any text, env:NAME or file:PATH
-	Secret                 // string; in the file only env:NAME, file:PATH or ${NAME}
-	Choice                 // string; one of Values
-	Bool                   // bool, or *bool where "not set" matters
-	Int                    // int or int64
-	Size                   // int64
-	Duration               // time.Duration
-	Command                // []string; a list, or one string that is split into words
-	Headers                // map[string]string
-	Methods                // map[string]string; a single value is the entry "*"
-	Columns                // map[string]string
-	Renames                // map[string]string
-	Queries                // map[string]string
-	Tables                 // []capture.Spec
+	Text        Type = iota // string
+	Literal                 // string
+	Expression              // string; a jq expression
+	Path                    // string; in the file, relative to the file's directory
+	File                    // string; a Path that must exist
+	Servers                 // string; URLs of NATS servers, separated by commas
+	Recipient               // string; a URL, env:NAME or file:PATH
+	Destination             // kind.Target; like Recipient, or a mapping with TargetKeys, or a command if that is one of them
+	Referable               // string; any text, env:NAME or file:PATH
+	Secret                  // string; in the file only env:NAME, file:PATH or ${NAME}
+	Choice                  // string; one of Values
+	Bool                    // bool, or *bool where "not set" matters
+	Int                     // int or int64
+	Size                    // int64
+	Duration                // time.Duration
+	Command                 // []string; a list, or one string that is split into words
+	Headers                 // map[string]string
+	Methods                 // map[string]string; a single value is the entry "*"
+	Columns                 // map[string]string
+	Renames                 // map[string]string
+	Queries                 // map[string]string
+	Tables                  // []capture.Spec
 )
 
 // Row describes one setting.
@@ -70,6 +71,9 @@ type Row struct {
 	Values   []string // of a Choice
 	Min, Max string   // written like a value; "" for no limit
 	Off      string   // a value outside the range that turns the feature off
+
+	// TargetKeys are the keys of a target that a Destination takes.
+	TargetKeys []string
 
 	Default   string // written like a value, and stored in the field
 	Otherwise string // describes what applies if there is no Default and the field stays zero
@@ -173,6 +177,9 @@ func Keys() (keys []string) {
 	for _, r := range Rows(Run) {
 		if r.Key != "" {
 			keys = append(keys, r.Key)
+		}
+		for _, key := range r.TargetKeys {
+			keys = append(keys, keyBelow(r.Key, key))
 		}
 	}
 	for _, key := range captureKeys() {

@@ -2,6 +2,7 @@ package settings
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 )
 
@@ -34,7 +35,7 @@ func Schema() string {
 	root["description"] = "Where `outlog run` reads events from, and where it delivers them to."
 	root["type"] = "object"
 	root["patternProperties"] = object{"^x-": true}
-	root["$defs"] = object{"target": targetSchema()}
+	root["$defs"] = object{"target": targetSchema(targetKeys())}
 	text, _ := json.MarshalIndent(root, "", "  ") // maps, lists, strings and numbers cannot fail
 	return string(text) + "\n"
 }
@@ -43,11 +44,15 @@ func section() object {
 	return object{"type": []string{"object", "null"}, "additionalProperties": false, "properties": object{}}
 }
 
-func targetSchema() object {
+// targetSchema describes a mapping that has these keys of a target.
+func targetSchema(keys []string) object {
 	target := section()
 	var kinds []object
 	for i := range targetTable {
 		r := &targetTable[i]
+		if !slices.Contains(keys, r.Key) {
+			continue
+		}
 		if properties := target["properties"].(object); properties[r.Key] == nil {
 			properties[r.Key] = r.schema()
 		}
@@ -65,6 +70,7 @@ func (r *Row) schema() object {
 	text := object{"type": []string{"string", "number", "boolean"}}
 	pattern := func(p string) object { return object{"type": "string", "pattern": p} }
 	variable := pattern(`\$\{`)
+	words := object{"type": "array", "minItems": 1, "items": object{"type": []string{"string", "number", "boolean", "null"}}}
 	var forms []object
 	switch r.Type {
 	case Secret:
@@ -84,7 +90,12 @@ func (r *Row) schema() object {
 	case Size, Duration:
 		forms = []object{{"type": "number"}, pattern(`^[-+]?[\d.]`), variable}
 	case Command:
-		forms = []object{text, {"type": "array", "minItems": 1, "items": object{"type": []string{"string", "number", "boolean", "null"}}}}
+		forms = []object{text, words}
+	case Destination:
+		forms = []object{text, targetSchema(r.TargetKeys)}
+		if r.takesCommand() {
+			forms = append(forms, words)
+		}
 	case Headers, Renames, Queries:
 		forms = []object{{"type": "object", "additionalProperties": object{"type": []string{"string", "number", "boolean", "null"}}}}
 	case Methods:

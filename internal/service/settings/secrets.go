@@ -140,6 +140,9 @@ const shortestSecret = 6
 // Secrets returns every value that came from a variable or a secret file.
 func (c *Config) Secrets() []string { return slices.Clone(c.secrets) }
 
+// secretsAfter returns the values that were read after the first n, or nil.
+func (c *Config) secretsAfter(n int) []string { return append([]string(nil), c.secrets[n:]...) }
+
 // Redact replaces the value of each ${NAME} that the file uses by ${NAME}.
 func (c *Config) Redact(text string) string {
 	if len(c.expanded) == 0 {

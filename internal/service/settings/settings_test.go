@@ -66,7 +66,7 @@ func sample(t *testing.T, r *Row) string {
 		return ".sample"
 	case r.Type == File:
 		return os.Args[0]
-	case r.Type == Recipient:
+	case r.Type == Recipient, r.Type == Destination:
 		return "https://example.com/sample"
 	}
 	return "/sample"
@@ -241,7 +241,7 @@ deliver:
   a: { webhook: "https://a.example/hunter2?key=hunter2", headers: { Authorization: "Bearer ${PRIVATE}" } }
   b: { webhook: "https://b.example/bot${PRIVATE}/hunter2" }
   c: { webhook: "https://c.example/hunter2@hunter2" }
-`, "webhook=https://d.example/hunter2", "notify=mail --password hunter2", "upstream=nats://me:hunter2@hub")
+`, "webhook=https://d.example/hunter2", "notify=go --password hunter2", "upstream=nats://me:hunter2@hub")
 	shown, err := json.Marshal([]any{c.Settings(), c.Overrides(), c.Redact(c.Redact("in " + c.Dir))})
 	require.NoError(t, err)
 	require.NotContains(t, string(shown), "hunter2")

@@ -7,6 +7,8 @@ import (
 	"reflect"
 	"strings"
 	"time"
+
+	"outlog/internal/deliver/kind"
 )
 
 // Setting is a value that is in force, and where it comes from. It never holds a secret.
@@ -28,16 +30,29 @@ func (c *Config) Settings() (list []Setting) {
 			s.Name, s.Value = r.Flag, c.parsed(r)
 		case c.service == Serve || r.Key == "" || !set:
 			continue
+		case r.Type == Destination && c.given[r.Key].value.shape != scalar:
+			list = append(list, c.targetSettings(r.Key, r.TargetKeys)...)
+			continue
 		case r.Key == "dir" && s.Source == "default":
 			s.Value = c.Redact(c.Dir)
 		}
 		list = append(list, s)
 	}
 	for _, t := range c.Targets {
-		for _, r := range targetRows(c.kindsOf(t.Name)[0].Key) {
-			if s, set := c.setting(r, targetKey(t.Name, r.Key)); set {
-				list = append(list, s)
-			}
+		list = append(list, c.targetSettings(targetKey(t.Name, ""), targetKeys())...)
+	}
+	return list
+}
+
+// targetSettings lists the settings of a section that has the keys of a target.
+func (c *Config) targetSettings(section string, keys []string) (list []Setting) {
+	kinds := c.kindsOf(section)
+	if len(kinds) != 1 {
+		return nil
+	}
+	for _, r := range targetRows(kinds[0].Key, keys) {
+		if s, set := c.setting(r, keyBelow(section, r.Key)); set {
+			list = append(list, s)
 		}
 	}
 	return list
@@ -109,7 +124,7 @@ func (r *Row) hide(text string, inFile bool) string {
 		return "(set)"
 	case r.Type == Servers:
 		return Hosts(text)
-	case r.Type == Recipient:
+	case r.Type == Recipient, r.Type == Destination:
 		if short, ok := shorten(text); ok {
 			return short
 		}
@@ -142,6 +157,9 @@ func (c *Config) parsed(r *Row) any {
 	switch field := r.Field(c).(type) {
 	case *time.Duration:
 		return field.String()
+	case *kind.Target:
+		s, _ := c.setting(r, r.Key)
+		return s.Value
 	case *string:
 		if r.Type == Choice {
 			return strings.ToLower(*field)

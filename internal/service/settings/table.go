@@ -5,6 +5,7 @@ import (
 
 	"outlog/internal/base/web"
 	"outlog/internal/deliver"
+	"outlog/internal/deliver/kind"
 	"outlog/internal/source/capture"
 	"outlog/node"
 )
@@ -14,10 +15,10 @@ type Config struct {
 	node.Options
 	Access    web.Access
 	PostToken string
-	Notify    string
+	// Notify is a webhook or a command, and Heartbeat a webhook. Each is nil if it is not set, or is Recorded.
+	Notify, Heartbeat kind.Target
 	// NotifyWhen and NotifyBody are jq expressions over a notification.
 	NotifyWhen, NotifyBody string
-	Heartbeat              string
 
 	Databases  []string
 	Outbox     *bool // nil if it is not set
@@ -82,14 +83,16 @@ var table = []Row{
 		Help: "Token that allows only POST /events."},
 	{Key: "public_host", Flag: "public-host", Arg: "NAME", Field: func(c *Config) any { return &c.Access.PublicHost },
 		Help: "Host name of a reverse proxy on this machine that forwards the Host header."},
-	{Key: "notify", Flag: "notify", Arg: "URL|COMMAND", Shared: true, Type: Recipient, Field: func(c *Config) any { return &c.Notify },
-		Help: "Webhook or command to notify when a problem begins and when it ends."},
+	{Key: "notify", Flag: "notify", Arg: "URL|COMMAND", Shared: true, Type: Destination, Field: func(c *Config) any { return &c.Notify },
+		TargetKeys: append([]string{"webhook", "command"}, connectionKeys...),
+		Help:       "Webhook or command to notify when a problem begins and when it ends."},
 	{Key: "notify_when", Only: Run, Type: Expression, Field: func(c *Config) any { return &c.NotifyWhen },
 		Help: "A jq expression that selects the notifications to send."},
 	{Key: "notify_body", Only: Run, Type: Expression, Field: func(c *Config) any { return &c.NotifyBody },
 		Help: "A jq expression that yields what is sent as a notification."},
-	{Key: "heartbeat", Flag: "heartbeat", Arg: "URL", Only: Run, Type: Recipient, Field: func(c *Config) any { return &c.Heartbeat },
-		Help: "URL to request once a minute while outlog is not critical, for a dead man's switch."},
+	{Key: "heartbeat", Flag: "heartbeat", Arg: "URL", Only: Run, Type: Destination, Field: func(c *Config) any { return &c.Heartbeat },
+		TargetKeys: append([]string{"webhook"}, connectionKeys...),
+		Help:       "URL to request once a minute while outlog is not critical, for a dead man's switch."},
 
 	// Disk space.
 	{Key: "retention", Flag: "retention", Arg: "DURATION", Type: Duration, Min: "1m", Off: "0s", Otherwise: "keep for ever", Field: func(c *Config) any { return &c.Retention },

@@ -24,7 +24,12 @@ const (
 )
 
 func targetKey(name, key string) string {
-	return strings.TrimSuffix(deliverKey+"."+name+"."+key, ".")
+	return keyBelow(deliverKey+"."+name, key)
+}
+
+// keyBelow returns the full name of a key in a section. The key "" is the section itself.
+func keyBelow(section, key string) string {
+	return strings.TrimSuffix(section+"."+key, ".")
 }
 
 // targetKeys returns the keys of all kinds of targets.
@@ -37,10 +42,10 @@ func targetKeys() (keys []string) {
 	return keys
 }
 
-// targetRows returns the rows of one kind of target.
-func targetRows(kind string) (rows []*Row) {
+// targetRows returns the rows of one kind of target that have one of the keys.
+func targetRows(kind string, keys []string) (rows []*Row) {
 	for i := range targetTable {
-		if targetTable[i].appliesTo(kind) {
+		if targetTable[i].appliesTo(kind) && slices.Contains(keys, targetTable[i].Key) {
 			rows = append(rows, &targetTable[i])
 		}
 	}
@@ -70,8 +75,8 @@ func (c *Config) readTargets(entries []pair) error {
 		if t.To != nil {
 			c.Targets = append(c.Targets, t)
 			c.warnOfTypes(t)
-			c.warnOfLiterals(t)
-			c.warnOfRequests(t)
+			c.warnOfLiterals(targetKey(name, ""), t)
+			c.warnOfRequests(targetKey(name, ""), t)
 		}
 		errs = append(errs, err)
 	}
@@ -86,12 +91,17 @@ func (c *Config) indexTarget(name string, v *value) error {
 	if v.shape != mapping && !v.isEmpty() {
 		return c.notATarget(name)
 	}
+	return c.indexKeys(targetKey(name, ""), v, targetKeys())
+}
+
+// indexKeys records the keys of a target that a section has, and refuses those that are not valid there.
+func (c *Config) indexKeys(section string, v *value, valid []string) error {
 	var errs []error
 	for _, p := range v.pairs {
-		key := targetKey(name, p.key)
+		key := keyBelow(section, p.key)
 		switch {
-		case !slices.Contains(targetKeys(), p.key):
-			errs = append(errs, c.unknownKey(key, p, targetKeys()))
+		case !slices.Contains(valid, p.key):
+			errs = append(errs, c.unknownKey(key, p, valid))
 		case p.key == "types" && p.value.text == "" && len(p.value.items)+len(p.value.pairs) == 0:
 			c.given[key] = &given{position: p.position, value: p.value}
 			errs = append(errs, c.errorf(key, "the list is empty; list event types, or remove the key to deliver all"))
@@ -102,11 +112,11 @@ func (c *Config) indexTarget(name string, v *value) error {
 	return errors.Join(errs...)
 }
 
-// kindsOf returns the rows of the kinds that a target selects. A valid target selects one.
-func (c *Config) kindsOf(name string) (kinds []*Row) {
+// kindsOf returns the rows of the kinds that a section selects. A valid one selects exactly one.
+func (c *Config) kindsOf(section string) (kinds []*Row) {
 	for i := range targetTable {
 		r := &targetTable[i]
-		g := c.given[targetKey(name, r.Key)]
+		g := c.given[keyBelow(section, r.Key)]
 		if r.New == nil || g == nil {
 			continue
 		}
@@ -120,34 +130,13 @@ func (c *Config) kindsOf(name string) (kinds []*Row) {
 // readTarget converts the keys of a target. To is nil if its kind is not known.
 func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	t := deliver.Spec{Name: name}
-	kinds := c.kindsOf(name)
-	if len(kinds) != 1 {
-		var all []string
-		for _, r := range targetTable {
-			if r.New != nil {
-				all = append(all, r.Key)
-			}
-		}
-		return t, c.errorf(targetKey(name, ""), "needs exactly one of the keys %s", either(all))
+	section := targetKey(name, "")
+	err := c.readKeys(&t, section, targetKeys())
+	if t.To == nil {
+		return t, err
 	}
-	var errs []error
 	if !parked.IsConsumer(name) {
-		errs = append(errs, c.errorf(targetKey(name, ""), "a target's name has 1 to 64 printable characters, and is not relay"))
-	}
-	t.To = kinds[0].New(filepath.Dir(c.File))
-	d, rows := &reader{Config: c}, targetRows(kinds[0].Key)
-	for _, r := range rows {
-		earlier := len(c.secrets)
-		errs = append(errs, d.read(r, targetKey(name, r.Key), r.Target(&t)))
-		if r.Key == "webhook" {
-			webhookOf(&t).Hidden = append([]string(nil), c.secrets[earlier:]...)
-		}
-	}
-	for _, r := range targetTable {
-		key := targetKey(name, r.Key)
-		if r.New == nil && c.given[key] != nil && !slices.ContainsFunc(rows, func(own *Row) bool { return own.Key == r.Key }) {
-			errs = append(errs, c.errorf(key, "only a %s target has this key", either(r.Kinds)))
-		}
+		err = errors.Join(c.errorf(section, "a target's name has 1 to 64 printable characters, and is not relay"), err)
 	}
 	t.Known = slices.Clone(c.secrets)
 	t.Reread = func() (deliver.Spec, error) { // on a copy: other goroutines read c
@@ -157,13 +146,59 @@ func (c *Config) readTarget(name string) (deliver.Spec, error) {
 		again.secrets = slices.Clone(c.secrets)
 		return again.readTarget(name)
 	}
-	if err := errors.Join(errs...); err != nil {
+	if err != nil {
 		return t, err
 	}
-	for _, e := range kind.SettingErrors(t.Check()) {
-		errs = append(errs, c.errorf(targetKey(name, e.Key), "%s", e.Text))
+	return t, c.checkTarget(section, t)
+}
+
+// readKeys converts the valid keys of a section into t. To stays nil if the kind is not known.
+func (c *Config) readKeys(t *deliver.Spec, section string, valid []string) error {
+	kinds := c.kindsOf(section)
+	if len(kinds) != 1 {
+		return c.noKind(section, valid)
 	}
-	return t, errors.Join(errs...)
+	t.To = kinds[0].New(filepath.Dir(c.File))
+	d := &reader{Config: c}
+	rows := targetRows(kinds[0].Key, valid)
+	var errs []error
+	for _, r := range rows {
+		earlier := len(c.secrets)
+		errs = append(errs, d.read(r, keyBelow(section, r.Key), r.Target(t)))
+		if r.Key == "webhook" {
+			webhookOf(t).Hidden = c.secretsAfter(earlier)
+		}
+	}
+	for _, r := range targetTable {
+		key := keyBelow(section, r.Key)
+		if r.New == nil && c.given[key] != nil && !slices.ContainsFunc(rows, func(own *Row) bool { return own.Key == r.Key }) {
+			errs = append(errs, c.errorf(key, "only a %s target has this key", either(r.Kinds)))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// noKind returns the error for a section that selects no kind of target, or several.
+func (c *Config) noKind(section string, valid []string) error {
+	var kinds []string
+	for _, r := range targetTable {
+		if r.New != nil && slices.Contains(valid, r.Key) {
+			kinds = append(kinds, r.Key)
+		}
+	}
+	if len(kinds) == 1 {
+		return c.errorf(section, "needs the key %s", kinds[0])
+	}
+	return c.errorf(section, "needs exactly one of the keys %s", either(kinds))
+}
+
+// checkTarget returns an error for each key of a section that the target's kind refuses.
+func (c *Config) checkTarget(section string, t deliver.Spec) error {
+	var errs []error
+	for _, e := range kind.SettingErrors(t.Check()) {
+		errs = append(errs, c.errorf(keyBelow(section, e.Key), "%s", e.Text))
+	}
+	return errors.Join(errs...)
 }
 
 // warnOfTypes warns of a pattern that was probably meant as a list, or as "every type".
@@ -180,14 +215,14 @@ func (c *Config) warnOfTypes(t deliver.Spec) {
 }
 
 // warnOfRequests warns of a webhook's likely mistakes, and of certificates that expire.
-func (c *Config) warnOfRequests(t deliver.Spec) {
+func (c *Config) warnOfRequests(section string, t deliver.Spec) {
 	if hook, ok := t.To.(*webhook.Webhook); ok {
 		for _, e := range hook.Doubts(t.Types) {
-			c.warnf(targetKey(t.Name, e.Key), "%s", e.Text)
+			c.warnf(keyBelow(section, e.Key), "%s", e.Text)
 		}
 	}
 	for _, e := range t.Expiring(time.Now()) {
-		c.warnf(targetKey(t.Name, e.Key), "%s; %s", e.Text, deliver.RenewalAdvice)
+		c.warnf(keyBelow(section, e.Key), "%s; %s", e.Text, deliver.RenewalAdvice)
 	}
 }
 
@@ -198,23 +233,23 @@ var (
 )
 
 // warnOfLiterals warns of text that looks like a variable or a reference, but is used as typed.
-func (c *Config) warnOfLiterals(t deliver.Spec) {
+func (c *Config) warnOfLiterals(section string, t deliver.Spec) {
 	if bracedVariable.MatchString(t.Name) {
-		c.warnf(targetKey(t.Name, ""), "variables are not expanded in a target's name")
+		c.warnf(section, "variables are not expanded in a target's name")
 	}
 	if slices.ContainsFunc(t.Types, bracedVariable.MatchString) {
-		c.warnf(targetKey(t.Name, "types"), "variables are not expanded in types; write the event types themselves")
+		c.warnf(keyBelow(section, "types"), "variables are not expanded in types; write the event types themselves")
 	}
 	if command, ok := t.To.(*command.Command); ok && len(command.Args) > 1 {
 		isScript := slices.ContainsFunc(command.Args, scriptOption.MatchString)
 		if !isScript && slices.ContainsFunc(command.Args[1:], bracedVariable.MatchString) {
-			c.warnf(targetKey(t.Name, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write %s", throughShell)
+			c.warnf(keyBelow(section, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write %s", throughShell)
 		}
 	}
-	if g := c.given[targetKey(t.Name, "headers")]; g != nil {
+	if g := c.given[keyBelow(section, "headers")]; g != nil {
 		for _, p := range g.value.pairs {
 			if !webhook.IsSecretHeader(p.key) && (shellVariable.MatchString(p.value.text) || prefixedReference.MatchString(p.value.text)) {
-				c.warnf(targetKey(t.Name, "headers."+p.key), "this value is sent as typed; write ${NAME} for a variable, or env:NAME or file:PATH as the whole value")
+				c.warnf(keyBelow(section, "headers."+p.key), "this value is sent as typed; write ${NAME} for a variable, or env:NAME or file:PATH as the whole value")
 			}
 		}
 	}
