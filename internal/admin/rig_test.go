@@ -202,7 +202,8 @@ func (r *rig) park(name string, events ...string) {
 	for _, e := range events {
 		event, state, _ := strings.Cut(e, " ")
 		r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, next_attempt_at, last_error, fingerprint, failed_at, parked_at)
-			SELECT ?1, event_id, position, aggregate_type, aggregate_id, ?2, CASE ?2 WHEN 'blocked' THEN 0 ELSE 10 END, 0, 'no such host ' || position, 'f00', position, 0
+			SELECT ?1, event_id, position, aggregate_type, aggregate_id, ?2, CASE ?2 WHEN 'blocked' THEN 0 ELSE 10 END, 0, 'no such host ' || position, 'f00',
+			       iif(?2 IN ('dead', 'retrying'), position, 0), 0
 			  FROM outbox WHERE event_id = ?3`, name, state, r.id(event))
 		r.exec(`DELETE FROM outlog_inbox WHERE consumer = ? AND event_id = ?`, name, r.id(event))
 	}

@@ -319,7 +319,7 @@ func TestDiscardSparesEventsThatNeverFailed(t *testing.T) {
 		"failedBefore": `attempts = 1, cause = 'later'`,
 		"returned":     `attempts = 0, cause = 'later'`,
 		"postponed":    `attempts = 0, cause = 'later', next_attempt_at = 1 << 60`,
-		"due":          `attempts = 0`,
+		"due":          `attempts = 0, failed_at = 0`,
 	} {
 		r.exec(`UPDATE outlog_parked SET `+set+` WHERE aggregate_id = ?`, aggregate)
 	}

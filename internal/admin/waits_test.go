@@ -146,7 +146,8 @@ func TestDiscardAfterAKill(t *testing.T) {
 	r.append("a", "b", "b")
 	r.park("crm", "a/1 running", "b/1 retrying", "b/2 blocked")
 	r.exec(`UPDATE outlog_consumers SET running = 1`)
-	r.exec(`UPDATE outlog_parked SET failing_since = 1 WHERE state <> 'retrying'`)
+	r.exec(`UPDATE outlog_parked SET failing_since = 1, failed_at = 1, cause = 'failed' WHERE state <> 'retrying'`)
+	r.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0 WHERE state = 'retrying'`) // the resent event
 	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")})
 	require.NoError(t, err)
 	require.Contains(t, why, "interrupted")

@@ -324,8 +324,8 @@ var unfit = map[string]struct {
 	hint  string
 	makes bool // serve takes it
 }{
-	"missing": {nil, "`outlog serve --dir data` creates one, and --dir selects another directory", true},
-	"empty":   {func(*testing.T, string) {}, "`outlog serve --dir data` creates one, and --dir selects another directory", true},
+	"missing": {nil, "`outlog run --dir data` creates one, and --dir selects another directory", true},
+	"empty":   {func(*testing.T, string) {}, "`outlog run --dir data` creates one, and --dir selects another directory", true},
 	"a file": {func(t *testing.T, dir string) {
 		require.NoError(t, errors.Join(os.Remove(dir), os.WriteFile(dir, []byte("data"), 0o600)))
 	}, "not an outlog database: .*; use another|not a directory; (--dir selects another directory|name the application's file with --db)", false},

@@ -76,7 +76,6 @@ var (
 	newProgress = terminal.NewProgress
 	newBytes    = terminal.NewBytes
 	newSpinner  = terminal.NewSpinner
-	isTerminal  = terminal.Is
 )
 
 // stamp writes a time as people read it.

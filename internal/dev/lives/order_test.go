@@ -181,12 +181,24 @@ func (s *steered) widen() {
 	s.drain()
 	s.checkOrder()
 
-	var leftOut []int
+	var leftOut, passedOver []int
 	got := s.crm.got()
 	for n := first; n < len(s.ledger); n++ {
-		if _, arrived := got[n]; !arrived && !s.withheld[n] {
+		if _, arrived := got[n]; !arrived && s.withheld[n] {
+			passedOver = append(passedOver, n)
+		} else if !arrived {
 			leftOut = append(leftOut, n)
 		}
+	}
+	if len(passedOver) > 0 {
+		at := slices.IndexFunc(reloaded.Warnings, func(w string) bool { return strings.Contains(w, "`outlog targets reset") })
+		require.GreaterOrEqual(s.t, at, 0, "no warning counts the events that the cursor had passed")
+		var counted int
+		_, err := fmt.Sscanf(reloaded.Warnings[at], "crm leaves out %d earlier", &counted)
+		require.NoError(s.t, err)
+		require.GreaterOrEqual(s.t, counted, len(passedOver))
+		require.LessOrEqual(s.t, counted, len(s.ledger)-len(got), "it may count what earlier steps have left out, but nothing that has arrived")
+		reloaded.Warnings = slices.Delete(reloaded.Warnings, at, at+1)
 	}
 	if len(leftOut) == 0 {
 		require.Empty(s.t, reloaded.Warnings)
