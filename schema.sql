@@ -248,7 +248,7 @@ CREATE TABLE outlog_parked (
     next_attempt_at INTEGER, -- when it is due (retrying, delayed); meaningless in other states
     delay_us INTEGER NOT NULL DEFAULT 0, -- the delay that led to next_attempt_at: if that lies further ahead than this, the clock was set back, and it is due now
     last_error TEXT NOT NULL DEFAULT '', -- why the last attempt failed
-    fingerprint TEXT NOT NULL DEFAULT '', -- the same for errors that differ only in numbers, ids and quoted text
+    fingerprint TEXT NOT NULL DEFAULT '', -- the same for errors whose summaries differ only in numbers, ids and quoted text
     failed_at INTEGER NOT NULL DEFAULT 0, -- when the last attempt failed
     parked_at INTEGER NOT NULL, -- when it was set aside; once it has failed, when it first did
     deaths INTEGER NOT NULL DEFAULT 0, -- how often the process died while it was running; from 3 on only deaths with alone = 1 count, and 6 make it dead

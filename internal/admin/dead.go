@@ -96,12 +96,16 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 		return nil, fmt.Errorf("group dead letters: %w", err)
 	}
 	at := map[string]int{} // fingerprint of a row → its group
+	labels := map[string]*parked.Label{}
 	for _, r := range rows {
 		if _, known := at[r.Fingerprint]; !known {
 			at[r.Fingerprint] = len(list)
+			labels[r.Fingerprint] = &parked.Label{}
 			list = append(list, DeadGroup{Consumer: r.Consumer, Fingerprint: r.Fingerprint, First: r.FailedAt})
 		}
 		g := &list[at[r.Fingerprint]]
+		labels[r.Fingerprint].Add(r.Error)
+		g.Label = labels[r.Fingerprint].String()
 		g.Count++
 		g.Last = r.FailedAt
 		g.SampleEventID = r.EventID

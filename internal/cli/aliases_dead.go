@@ -141,7 +141,7 @@ func printDeadGroups(w io.Writer, groups []admin.DeadGroup) error {
 	t := newList(w)
 	fmt.Fprintln(t, "FINGERPRINT\tCONSUMER\tCOUNT\tERROR\tFIRST\tLAST\tSAMPLE")
 	for _, g := range groups {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Consumer), g.Count, brief(w, g.SampleError),
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Consumer), g.Count, brief(w, g.Label),
 			failureTime(g.First), failureTime(g.Last), human.Printable(g.SampleEventID))
 	}
 	return t.Flush()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"strings"
 	"time"
 
 	"outlog/consumer"
@@ -98,7 +97,7 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 	}
 	list := make([]deliveryDocument, len(found))
 	for i, d := range found {
-		list[i] = deliveryDocument{d.Link, d.Consumer, d.State, d.Attempts, d.Status, d.Answer, d.At, d.NextAt}
+		list[i] = deliveryDocument{d.Link, d.Consumer, d.State, d.Attempts, d.Status, d.Answer, d.At, d.NextAt, d.Summary()}
 	}
 	return show(out.Out, c.JSON, list, printDeliveries)
 }
@@ -113,6 +112,8 @@ type deliveryDocument struct {
 	Response    string     `json:"response,omitempty"` // or the error, or why the event waits
 	LastAttempt *time.Time `json:"last_attempt"`
 	NextAttempt *time.Time `json:"next_attempt"`
+
+	summary string // Response as one line
 }
 
 func printDeliveries(w io.Writer, list []deliveryDocument) error {
@@ -131,23 +132,9 @@ func printDeliveries(w io.Writer, list []deliveryDocument) error {
 			}
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s/%s\t%s\t%d\t%s\t%s\n", human.Printable(d.EventID), human.Printable(d.Target), d.State,
-			human.Printable(d.AggregateType), human.Printable(d.AggregateID), human.Printable(d.Type), d.Attempts, next, brief(w, responseLine(d.Status, d.Response)))
+			human.Printable(d.AggregateType), human.Printable(d.AggregateID), human.Printable(d.Type), d.Attempts, next, brief(w, admin.WithStatus(d.Status, d.summary)))
 	}
 	return t.Flush()
-}
-
-// responseLine returns the outcome of an attempt and the beginning of the receiver's own text, in one line.
-func responseLine(status int, response string) string {
-	line, rest, _ := strings.Cut(response, "\n")
-	line = admin.WithStatus(status, line)
-	own := []rune(strings.Join(strings.Fields(rest), " "))
-	if len(own) == 0 {
-		return line
-	}
-	if len(own) > briefError {
-		own = append(own[:briefError-1], '…')
-	}
-	return line + ": " + string(own)
 }
 
 // groupDocument is a line of deliveries --group --json.
@@ -155,6 +142,7 @@ type groupDocument struct {
 	Fingerprint string    `json:"fingerprint"`
 	Target      string    `json:"target"`
 	Count       int64     `json:"count"`
+	Label       string    `json:"label"`    // true of all of them
 	Response    string    `json:"response"` // of the latest one
 	EventID     string    `json:"event_id"`
 	First       time.Time `json:"first"`
@@ -172,7 +160,7 @@ func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, out output
 	}
 	list := make([]groupDocument, len(groups))
 	for i, g := range groups {
-		list[i] = groupDocument{g.Fingerprint, g.Consumer, g.Count, g.Answer, g.SampleEventID, g.First, g.Last}
+		list[i] = groupDocument{g.Fingerprint, g.Consumer, g.Count, g.Label, g.Answer, g.SampleEventID, g.First, g.Last}
 	}
 	return show(out.Out, c.JSON, list, func(w io.Writer, list []groupDocument) error {
 		if len(list) == 0 {
@@ -181,7 +169,7 @@ func (c *deliveriesCmd) showGroups(ctx context.Context, db *store.DB, out output
 		t := newList(w)
 		fmt.Fprintln(t, "FINGERPRINT\tTARGET\tCOUNT\tLATEST EVENT\tRESPONSE")
 		for _, g := range list {
-			fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Target), g.Count, human.Printable(g.EventID), brief(w, responseLine(0, g.Response)))
+			fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Target), g.Count, human.Printable(g.EventID), brief(w, g.Label))
 		}
 		return t.Flush()
 	})

@@ -35,3 +35,15 @@ func Fingerprint(status int, err string) string {
 	sum := sha256.Sum256([]byte(key))
 	return hex.EncodeToString(sum[:6])
 }
+
+// Pattern returns a line with * for all that Fingerprint ignores. The first mention of the status stays.
+func Pattern(status int, line string) string {
+	kept := status == 0
+	return variable.ReplaceAllStringFunc(line, func(found string) string {
+		if kept || found != strconv.Itoa(status) {
+			return "*"
+		}
+		kept = true
+		return found
+	})
+}

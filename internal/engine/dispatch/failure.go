@@ -100,7 +100,7 @@ func (p Policy) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *s
 		log.Warn("event failed and is parked", "attempt", f.Attempt, "error", retry.FirstLine(text), "next_in", delay.Round(time.Millisecond))
 	}
 	return q.Fail(ctx, tx, e, parked.Failure{Attempt: f.Attempt, Excused: !f.Counts(), Dead: state == parked.Dead, Retry: delay, Cause: f.cause(),
-		Error: text, Stack: f.Stack, Status: f.Code, Group: f.Group, Request: f.Request, Duration: f.Took})
+		Error: text, Stack: f.Stack, Status: f.Code, Group: f.Group, Answered: f.Answer != "", Request: f.Request, Duration: f.Took})
 }
 
 // Missing is the result for a parked event that the log does not hold.

@@ -164,7 +164,18 @@ type Failure struct {
 	Status   int    // HTTP or exit status, 0 if there is none
 	Request  string // where the call went
 	Group    string // replaces Error in the fingerprint, if it is not empty
+	Answered bool   // the lines of Error after the first are a receiver's response
 	Duration time.Duration
+}
+
+// fingerprints returns the fingerprint of a failure whose stored error is text, and the one that earlier
+// versions gave it, which ignores the response.
+func (f Failure) fingerprints(text string) (current, former string) {
+	former = retry.Fingerprint(f.Status, cmp.Or(f.Group, text))
+	if f.Group != "" || !f.Answered {
+		return former, former
+	}
+	return responseFingerprint(f.Status, text), former
 }
 
 // Fail parks an event after a failure, and adds a failure that counts to its history.
@@ -184,9 +195,10 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failu
 	if f.Excused {
 		attempts--
 	}
+	fingerprint, former := f.fingerprints(text)
 	if _, err := tx.ExecContext(ctx, upsertFailed, q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, state, attempts,
-		dueAt(now, f.Retry), max(f.Retry, 0).Microseconds(), text, retry.Fingerprint(f.Status, cmp.Or(f.Group, text)), now.UnixMicro(),
-		since, cause, f.Status, f.Duration.Microseconds()); err != nil {
+		dueAt(now, f.Retry), max(f.Retry, 0).Microseconds(), text, fingerprint, now.UnixMicro(),
+		since, cause, f.Status, f.Duration.Microseconds(), former); err != nil {
 		return err
 	}
 	if !f.Excused {
@@ -204,11 +216,15 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failu
 }
 
 // upsertFailed moves parked_at to the first failure, because until then the event only waited.
+//
+// An event with a response and the former fingerprint (?17) was parked by an earlier version. It keeps that
+// fingerprint as long as that version would have, because an operator may have noted it.
 const upsertFailed = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, next_attempt_at, delay_us,
 		last_error, fingerprint, failed_at, parked_at, failing_since, cause, status, duration_us)
 	VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?12, ?13, ?14, ?15, ?16)
 	ON CONFLICT (consumer, event_id) DO UPDATE SET state = ?6, attempts = ?7, next_attempt_at = ?8, delay_us = ?9, last_error = ?10,
-		fingerprint = ?11, failed_at = ?12, cause = ?14, status = ?15, duration_us = ?16, deaths = 0, alone = 0,
+		fingerprint = iif(fingerprint = ?17 AND instr(last_error, char(10)) > 0, ?17, ?11),
+		failed_at = ?12, cause = ?14, status = ?15, duration_us = ?16, deaths = 0, alone = 0,
 		parked_at = iif(attempts = 0 AND failing_since = 0, ?12, parked_at), failing_since = iif(failing_since = 0 OR ?13 = 0, ?13, failing_since)`
 
 // Start marks a parked event as running, a suspect as running alone.

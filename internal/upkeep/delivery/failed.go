@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -101,29 +102,79 @@ func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadL
 		LEFT JOIN outbox o ON o.position = k.position ORDER BY k.consumer, k.position`, s.limited(limit)...)
 }
 
-// DeadGroup holds the dead letters of one consumer whose errors differ only in
-// numbers and names.
+// DeadGroup holds the dead letters of one consumer that have the same fingerprint.
 type DeadGroup struct {
 	Consumer      string    `json:"consumer"`
 	Fingerprint   string    `json:"fingerprint"`
+	Label         string    `json:"label"` // true of all of them; see parked.Label
 	Count         int64     `json:"count"`
 	First         time.Time `json:"first"` // when the earliest of them died
 	Last          time.Time `json:"last"`
 	SampleEventID string    `json:"sample_event_id"` // the last of them
 	SampleError   string    `json:"sample_error"`    // its first line
 	Answer        string    `json:"-"`               // its whole error
+	Status        int       `json:"-"`               // its HTTP or exit status, 0 if there is none
 }
 
 // Groups returns the selected events grouped by their error: by consumer, the largest first.
 func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
+	groups, err := s.countGroups(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	return groups, s.labelGroups(ctx, q, groups)
+}
+
+// comparedErrors bounds how many errors are read for the labels of one list. The label of a group that
+// has more members shows only what its fingerprint guarantees.
+const comparedErrors = 1000
+
+// labelGroups sets the label of each group.
+func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []DeadGroup) error {
+	type key struct{ consumer, fingerprint string }
+	errorsOf := map[key][]string{}
+	_, err := store.All(ctx, q, func(rows *sql.Rows, k *key) error {
+		var text string
+		err := rows.Scan(&k.consumer, &k.fingerprint, &text)
+		errorsOf[*k] = append(errorsOf[*k], text)
+		return err
+	}, `SELECT consumer, fingerprint, last_error FROM outlog_parked WHERE `+s.where()+` LIMIT ?4`, s.limited(comparedErrors)...)
+	if err != nil {
+		return err
+	}
+	for i, g := range groups {
+		var label parked.Label
+		label.Add(g.Answer)
+		read := errorsOf[key{g.Consumer, g.Fingerprint}]
+		for _, text := range read {
+			label.Add(text)
+		}
+		if g.Count > max(int64(len(read)), 1) {
+			label.AddAlike(g.Answer, g.Status, g.Fingerprint)
+		}
+		groups[i].Label = label.String()
+	}
+	return nil
+}
+
+// countGroups is Groups without the labels.
+func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
+	records, err := parked.HasRecords(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	status := "0"
+	if records {
+		status = "k.status"
+	}
 	return store.All(ctx, q, func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
-		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer)
+		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer, &g.Status)
 		g.First = instant(first)
 		g.Last = instant(last)
 		g.SampleError = retry.FirstLine(g.Answer)
 		return err
-	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error
+	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error, `+status+`
 		FROM (SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last, max(failed_at || event_id) AS newest
 		        FROM outlog_parked WHERE `+s.where()+` GROUP BY consumer, fingerprint) g
 		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)

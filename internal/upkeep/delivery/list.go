@@ -34,6 +34,14 @@ type Delivery struct {
 	order int64 // within its state
 }
 
+// Summary returns Answer as one line.
+func (d Delivery) Summary() string {
+	if d.State == Delivered { // a success is stored without a first line of outlog's own
+		return parked.Summary("\n" + d.Answer)
+	}
+	return parked.Summary(d.Answer)
+}
+
 // Page selects a page of one consumer's deliveries, in a log with records.
 type Page struct {
 	Consumer    string

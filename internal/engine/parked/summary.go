@@ -1,0 +1,175 @@
+package parked
+
+import (
+	"encoding/json"
+	"html"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"outlog/internal/base/retry"
+)
+
+// Lists show an error by its Summary. Failures with a response are grouped by that same line, apart from
+// the ids in it, and a group's Label is what the summaries of its members have in common.
+
+// Limits of what a summary has of a response. The limit in words usually applies first, so the length of an
+// id does not move the end.
+const (
+	summaryWords = 20
+	summaryRunes = 200
+)
+
+// Summary returns a stored error as one line: its first line, and then what the response below that says.
+func Summary(text string) string {
+	outcome, response, _ := strings.Cut(text, "\n")
+	words := strings.Fields(messageOf(strings.TrimSpace(response)))
+	if len(words) == 0 {
+		return outcome
+	}
+	message := []rune(strings.Join(words[:min(len(words), summaryWords)], " "))
+	if len(words) > summaryWords || len(message) > summaryRunes {
+		message = append(message[:min(len(message), summaryRunes)], '…')
+	}
+	if outcome == "" {
+		return string(message)
+	}
+	return outcome + ": " + string(message)
+}
+
+// messageOf returns the part of a response that names the error, or all of it if its format has no such part.
+func messageOf(response string) string {
+	switch {
+	case strings.HasPrefix(response, "<"):
+		return titleOf(response)
+	case strings.HasPrefix(response, "{"), strings.HasPrefix(response, "["):
+		return jsonMessageOf(response)
+	case strings.Contains(response, "Traceback (most recent call last):"): // Python names the exception last
+		return response[strings.LastIndexByte(response, '\n')+1:]
+	}
+	return response
+}
+
+var (
+	titles   = []*regexp.Regexp{regexp.MustCompile(`(?i)<title[^>]*>([^<]*)</title`), regexp.MustCompile(`(?i)<h1[^>]*>([^<]*)</h1`)}
+	htmlPage = regexp.MustCompile(`(?i)^<(!doctype html|html)`)
+)
+
+// titleOf returns the title of an HTML page, or else its heading.
+func titleOf(markup string) string {
+	for _, title := range titles {
+		found := title.FindStringSubmatch(markup)
+		if found != nil && strings.TrimSpace(found[1]) != "" {
+			return html.UnescapeString(found[1])
+		}
+	}
+	if htmlPage.MatchString(markup) {
+		return "an HTML page"
+	}
+	return markup
+}
+
+// jsonMessages match the members in which APIs describe an error, the most specific first.
+var jsonMessages = []*regexp.Regexp{member("msg"), member("message"), member("detail"), member("error_description"), member("error"), member("title")}
+
+// member matches a JSON member whose value is a string that is not empty.
+func member(key string) *regexp.Regexp {
+	return regexp.MustCompile(`"` + key + `"\s*:\s*("(?:[^"\\]|\\.)+")`)
+}
+
+// jsonMessageOf returns the message of a JSON document. It does not parse the document, because a long one
+// is stored without its middle.
+func jsonMessageOf(document string) string {
+	for _, pattern := range jsonMessages {
+		found := pattern.FindStringSubmatch(document)
+		var message string
+		if found != nil && json.Unmarshal([]byte(found[1]), &message) == nil {
+			return message
+		}
+	}
+	return document
+}
+
+var mailAddress = regexp.MustCompile(`[\pL\pN._+-]+@[\pL\pN.-]+`)
+
+// responseFingerprint returns the fingerprint of an error that has a response. A mail address counts as an id.
+func responseFingerprint(status int, text string) string {
+	return retry.Fingerprint(status, mailAddress.ReplaceAllString(Summary(text), "0"))
+}
+
+// differs stands for the text in which the members of a group differ.
+const differs = "*"
+
+// Label describes a group of errors. The zero value has no members.
+type Label struct {
+	parts []string
+}
+
+// Add adds a stored error to the group.
+func (l *Label) Add(text string) { l.addLine(Summary(text)) }
+
+// AddAlike adds all errors that may have the same fingerprint as a stored one, for members that were not read.
+func (l *Label) AddAlike(text string, status int, fingerprint string) {
+	line := Summary(text)
+	if fingerprint != responseFingerprint(status, text) { // the fingerprint ignores the response
+		line = Summary(retry.FirstLine(text) + "\n" + differs)
+	}
+	l.addLine(retry.Pattern(status, mailAddress.ReplaceAllString(line, differs)))
+}
+
+func (l *Label) addLine(line string) {
+	if l.parts == nil {
+		l.parts = split(line)
+		return
+	}
+	l.parts = common(l.parts, split(line))
+}
+
+// String returns the members' summary, with * wherever they differ.
+func (l *Label) String() string { return strings.Join(l.parts, "") }
+
+// common returns the parts that two lines share. It compares them one by one if the lines have equally many, and
+// otherwise keeps their common beginning and end.
+func common(a, b []string) []string {
+	if len(a) == len(b) {
+		for i := range a {
+			if a[i] != b[i] {
+				a[i] = differs
+			}
+		}
+		return a
+	}
+	shorter := min(len(a), len(b))
+	head := 0
+	for head < shorter && a[head] == b[head] {
+		head++
+	}
+	tail := 0
+	for head+tail < shorter && a[len(a)-1-tail] == b[len(b)-1-tail] {
+		tail++
+	}
+	return slices.Concat(a[:head], []string{differs}, a[len(a)-tail:])
+}
+
+// split returns the words of a line, and each character between them.
+func split(line string) []string {
+	parts := []string{}
+	for line != "" {
+		end := strings.IndexFunc(line, separatesWords)
+		switch end {
+		case -1:
+			end = len(line)
+		case 0:
+			_, end = utf8.DecodeRuneInString(line)
+		}
+		parts = append(parts, line[:end])
+		line = line[end:]
+	}
+	return parts
+}
+
+func separatesWords(r rune) bool {
+	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.@", r)
+}
