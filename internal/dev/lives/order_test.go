@@ -190,9 +190,9 @@ func (s *steered) widen() {
 			leftOut = append(leftOut, n)
 		}
 	}
-	if len(passedOver) > 0 {
-		at := slices.IndexFunc(reloaded.Warnings, func(w string) bool { return strings.Contains(w, "`outlog targets reset") })
-		require.GreaterOrEqual(s.t, at, 0, "no warning counts the events that the cursor had passed")
+	if at := slices.IndexFunc(reloaded.Warnings, func(w string) bool { return strings.Contains(w, "`outlog targets reset") }); at < 0 {
+		require.Empty(s.t, passedOver, "no warning counts the events that the cursor had passed")
+	} else {
 		var counted int
 		_, err := fmt.Sscanf(reloaded.Warnings[at], "crm leaves out %d earlier", &counted)
 		require.NoError(s.t, err)
