@@ -1,0 +1,193 @@
+package rules
+
+import "time"
+
+// Look is the result of one check.
+type Look struct {
+	// Stages has the facts of each stage, or nil if the check could not look at it.
+	Stages map[string]*Facts
+	// Complete says that a stage which is not in Stages no longer exists. Otherwise it counts as not looked at.
+	Complete bool
+	// Elapsed is the time since the last check, by a monotonic clock. With 0, no timer advances.
+	Elapsed time.Duration
+	At      time.Time // only for people
+}
+
+// Sees reports whether the check knows the state of a stage.
+func (l Look) Sees(stage string) bool {
+	f, listed := l.Stages[stage]
+	if !listed {
+		return l.Complete
+	}
+	return f != nil
+}
+
+// Judge returns the state after a check.
+func (s State) Judge(l Look) State {
+	l.Elapsed = min(l.Elapsed, 2*Check) // a process that was suspended has seen nothing meanwhile
+	next := s
+	next.Timers = s.advanceTimers(l)
+	next.Incidents = map[Key]Incident{}
+	worst := s.worstCauses(next.Timers)
+	for k := range keysOf(s.Incidents, s.Told, worst) {
+		i := s.Incidents[k]
+		if l.Sees(k.Stage) {
+			i = i.follow(Topic(k.Name), worst[k], l.Stages[k.Stage], l.Elapsed, s.Serial+1)
+		}
+		if _, told := s.Told[k]; told || i.Open || i.Rises > 0 {
+			next.Incidents[k] = i
+			next.Serial = max(next.Serial, i.Serial)
+		}
+	}
+	next.Silent, next.Gathered = 0, 0
+	if len(s.Told) > 0 {
+		next.Silent = s.Silent + l.Elapsed
+	}
+	if len(s.news()) > 0 {
+		next.Gathered = s.Gathered + l.Elapsed
+	}
+	return next
+}
+
+// advanceTimers returns a timer for each cause that holds, and keeps those of the stages that were not looked at.
+func (s State) advanceTimers(l Look) map[Key]Timer {
+	timers := map[Key]Timer{}
+	for k, t := range s.Timers {
+		if !l.Sees(k.Stage) {
+			timers[k] = t
+		}
+	}
+	for stage, f := range l.Stages {
+		if f == nil {
+			continue
+		}
+		for _, c := range f.Causes() {
+			k := Key{stage, c.Name}
+			t := Timer{Cause: c, Done: f.Done, Waiting: f.Waiting, Since: l.At}
+			if before, ran := s.Timers[k]; ran && !before.restarts(f) {
+				t.Held = before.Held + l.Elapsed
+				t.Since = before.Since
+			}
+			if c.After > 0 {
+				t.Grace = f.Grace
+			}
+			timers[k] = t
+		}
+	}
+	return timers
+}
+
+// restarts reports whether a stage has made progress that the timer's cause denies. Work may
+// move on without a success: a filter skips it, or a worker postpones it.
+func (t Timer) restarts(f *Facts) bool {
+	succeeded := f.Done != t.Done
+	movedOn := f.Waiting != t.Waiting && f.Fresh == 0 && !f.Refused
+	return (t.Cause.Proof && succeeded) || (t.Cause == Stalled && movedOn)
+}
+
+// worstCauses returns, for each stage and topic, the timer of the worst cause that opens or keeps an
+// incident. To keep one, a cause need not be confirmed again.
+func (s State) worstCauses(timers map[Key]Timer) map[Key]*Timer {
+	worst := map[Key]*Timer{}
+	for timed, t := range timers {
+		k := Key{timed.Stage, string(t.Cause.Topic)}
+		keeps := t.Shows() && t.Cause.Level <= s.Incidents[k].Level
+		confirmed := t.untilConfirmed() <= 0
+		if t.counts() && (keeps || confirmed) && t.isWorseThan(worst[k]) {
+			worst[k] = &t
+		}
+	}
+	return worst
+}
+
+// isWorseThan orders timers by level, and then by age and name, so that the result is repeatable.
+func (t Timer) isWorseThan(other *Timer) bool {
+	switch {
+	case other == nil:
+		return true
+	case t.Cause.Level != other.Cause.Level:
+		return t.Cause.Level > other.Cause.Level
+	case t.Held != other.Held:
+		return t.Held > other.Held
+	}
+	return t.Cause.Name > other.Cause.Name
+}
+
+// follow returns the incident after a check. t has the worst cause of its topic, or is nil. f is nil
+// for a stage that no longer exists, which owes nothing. serial is that of a rise.
+func (i Incident) follow(topic Topic, t *Timer, f *Facts, elapsed time.Duration, serial int64) Incident {
+	if f == nil {
+		f = &Facts{}
+		i.NeedsProof = false
+	}
+	before, found := i.Level, OK
+	if t != nil {
+		found = t.Cause.Level
+		i.note(t.Cause, f)
+	}
+	i.Mark = min(i.Mark, f.Head) // the log may have been restored
+	i.Present = t != nil && found >= before
+	i.Owed = i.Open && (topic == Flow || topic == SetAside) && f.Floor != 0 && f.Floor <= i.Mark
+	if topic == SetAside {
+		i.Count = f.Aside
+	}
+	proven := !i.NeedsProof || f.Done != i.Done
+	caughtUp := !i.NeedsProof || f.Done-i.Done >= max(1, i.Backlog)
+	i.Steady += elapsed
+	i.Calm += elapsed
+	if found >= before || !caughtUp {
+		i.Calm = 0
+	}
+
+	switch {
+	case found > before:
+		i.Level = found
+		i.Since = t.Since
+		i.Serial = serial
+		i.Rises++
+	case t == nil && !i.Owed && proven:
+		i.Open = false
+		i.Level = OK
+		i.NeedsProof = false
+	case f.Paused:
+		i.Level = found
+	case f.Removed, i.Calm >= Settle:
+		i.Level = max(found, min(before, Degraded))
+	}
+
+	if t != nil && found >= i.Level {
+		i.Cause = t.Cause.Name
+	}
+	if i.Level != before {
+		i.Steady, i.Calm = 0, 0
+	}
+	if i.Steady >= FlapQuiet {
+		i.Rises = 0
+	}
+	return i
+}
+
+// note records the work that a cause holds up.
+func (i *Incident) note(c Cause, f *Facts) {
+	i.Open = true
+	i.Mark = f.Head
+	if c.Proof {
+		i.NeedsProof = true
+		i.Done = f.Done
+		i.Backlog = f.Backlog
+	}
+}
+
+func keysOf(incidents, told map[Key]Incident, worst map[Key]*Timer) map[Key]bool {
+	keys := map[Key]bool{}
+	for k := range incidents {
+		keys[k] = true
+	}
+	for k := range told {
+		keys[k] = true
+	}
+	for k := range worst {
+		keys[k] = true
+	}
+	return keys
+}

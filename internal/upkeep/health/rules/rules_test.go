@@ -1,0 +1,298 @@
+package rules
+
+import (
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+)
+
+const (
+	stall    = "alarm: crm stalled"
+	dead     = "alarm: crm aside"
+	failing  = "alarm: crm failing"
+	update   = "update"
+	remind   = "reminder"
+	allClear = "all-clear"
+)
+
+type stages = map[string]*queue
+
+func crm(q queue) stages { return stages{"crm": &q} }
+
+func site() stages { return stages{"link": {every: 30 * second, patient: true, maxDelay: -1}} }
+
+// TestScenarios asserts the exact messages of each story.
+func TestScenarios(t *testing.T) {
+	poison := only("fail", at(3))
+	for _, c := range []struct {
+		name   string
+		stages stages
+		play   func(w *world)
+		want   []string
+	}{
+		{"idle system", crm(queue{idle: true}), func(w *world) { w.run(day).shows(OK, beating).wroteNothing() }, nil},
+		{"healthy traffic, restarts, clock steps", crm(queue{}), func(w *world) {
+			w.run(10 * minute).kill().clock(30 * day).run(10 * minute).restart().clock(-day).run(10 * minute).wroteNothing()
+		}, nil},
+		{"receiver away for 20 s", crm(queue{}), func(w *world) { w.down("down", 20*second).is("ok").run(5 * minute) }, nil},
+		{"receiver down, kill, restart, back", crm(queue{}), func(w *world) {
+			w.down("down", 2*minute).shows(Critical, silent).kill().run(90*second).restart().run(90*second).is("ok").run(90*second).shows(OK, beating)
+		}, []string{stall, allClear}},
+		{"outage of nine hours", crm(queue{every: minute}), func(w *world) { w.down("down", 9*hour).is("ok").run(5 * minute) }, []string{stall, remind, remind, allClear}},
+		{"long catch-up", crm(queue{speed: 3}), func(w *world) {
+			w.down("down", hour).is("ok").run(minute).shows(Degraded, silent).run(hour)
+		}, []string{stall, update, allClear}},
+		{"jobs of ten minutes", crm(queue{every: 5 * minute, takes: 10 * minute}), func(w *world) { w.run(2*hour).shows(OK, beating).wroteNothing() }, nil},
+		{"a restart during a job of ten minutes", crm(queue{idle: true, takes: 10 * minute, maxDelay: -1}), func(w *world) {
+			w.add(1).run(5 * minute).restart().do(func() { w.q.running = 0 }).run(hour)
+		}, nil},
+		{"a filter skips a long backlog", crm(queue{speed: 2, answer: always("skip")}), func(w *world) { w.add(100).run(hour).wroteNothing() }, nil},
+		{"a filter skips some events during an outage", crm(queue{speed: 1}), func(w *world) {
+			w.add(100).answers(func(p int64, _ time.Duration) string { return []string{"skip", "fail"}[p%2] }).run(minute)
+		}, []string{stall}},
+		{"receiver hangs until a timeout of 40 s", crm(queue{takes: 40 * second}), func(w *world) { w.is("fail").run(55 * second) }, []string{stall}},
+		{"the only worker dies", crm(queue{aggregates: 1}), func(w *world) { w.down("absent", 45*second) }, []string{stall}},
+		{"three aggregates get 500", crm(queue{aggregates: 3}), func(w *world) { w.down("fail", 50*second) }, []string{stall}},
+		{"poison event among healthy traffic", crm(queue{answer: poison}), func(w *world) { w.run(hour).shows(Degraded, beating) }, []string{failing}},
+		{"poison event, no other traffic", crm(queue{idle: true}), func(w *world) { w.is("fail").add(1).run(3*hour).shows(Degraded, beating) }, []string{failing}},
+		{"a broken tenant, sparse traffic", crm(queue{every: 10 * minute, answer: only("fail", func(p int64) bool { return p <= 24 && p%2 == 1 })}),
+			func(w *world) { w.add(24).run(6 * hour) }, []string{failing}},
+		{"poison event, then an outage now and then", crm(queue{every: 10 * second, answer: poison}), func(w *world) {
+			w.run(10*minute).repeat(3, func() { w.is("down").run(2 * minute).answers(poison).run(2 * hour) })
+		}, []string{failing, "worse: crm stalled", update, "worse: crm stalled", update, "worse: crm stalled", update}},
+		{"one aggregate only, wrong key", crm(queue{aggregates: 1}), func(w *world) {
+			w.down("fail", 10*minute).shows(Critical, silent)
+		}, []string{failing, "worse: crm shut out"}},
+		{"low rate, one blip", crm(queue{idle: true, rate: 345 * second}), func(w *world) {
+			w.is("down").add(1).run(Check).is("ok").run(200*second).shows(OK, beating).run(10 * minute)
+		}, nil},
+		{"low rate, receiver down", crm(queue{idle: true, rate: 345 * second}), func(w *world) { w.is("down").add(1).run(hour) }, []string{stall}},
+		{"rate too low", crm(queue{every: 30 * second, rate: minute}), func(w *world) { w.run(2*hour).shows(Degraded, beating) }, []string{"alarm: crm late"}},
+		{"per-minute quota with a backlog", crm(queue{idle: true, answer: quota(30, minute)}), func(w *world) { w.add(300).run(15 * minute) }, []string{stall, allClear}},
+		{"hourly quota with a backlog", crm(queue{idle: true, speed: 5, answer: quota(100, hour)}), func(w *world) { w.add(330).run(4 * hour) }, []string{stall, allClear}},
+		{"one success among 40 failures", crm(queue{idle: true}), func(w *world) {
+			w.is("fail").add(40).run(minute).answers(only("fail", func(p int64) bool { return p != 1 })).run(hour).shows(Degraded, silent)
+		}, []string{stall}},
+		{"back, but the outage's events still fail", crm(queue{}), func(w *world) {
+			w.down("fail", 50*second).answers(only("fail", upTo(22))).run(hour).shows(Degraded, beating).is("ok").retry().run(90 * second)
+		}, []string{stall, update, allClear}},
+		{"all events given up, receiver still down", crm(queue{idle: true}), func(w *world) {
+			w.is("down").add(5).run(minute).do(func() { w.q.items = nil }).run(5*hour).shows(OK, beating)
+		}, []string{stall}},
+		{"410, resumed too early", crm(queue{}), func(w *world) {
+			w.down("gone", minute).is("ok").is("gone").run(2 * minute).is("ok").run(90 * second)
+		}, []string{"alarm: crm gone", allClear}},
+		{"nightly worker", crm(queue{every: 10 * minute, patient: true, maxDelay: 26 * hour}), func(w *world) {
+			w.repeat(2, func() { w.is("ok").run(minute).is("absent").run(day - minute) }).wroteNothing()
+		}, nil},
+		{"nightly worker misses a night", crm(queue{every: 30 * minute, patient: true, maxDelay: 26 * hour}), func(w *world) {
+			w.is("absent").run(2 * day).is("ok").run(90 * second)
+		}, []string{"alarm: crm late", allClear}},
+		{"pause of a healthy target", crm(queue{every: 5 * minute}), func(w *world) {
+			w.pause(true).run(5*hour).shows(OK, beating).pause(false).run(5 * minute)
+		}, nil},
+		{"pause in an outage, repair, resume", crm(queue{every: minute}), func(w *world) {
+			w.down("down", 2*minute).pause(true).run(5*hour).shows(OK, beating).is("ok").pause(false).run(5 * minute)
+		}, []string{stall, allClear}},
+		{"pause in an outage, resume unrepaired", crm(queue{}), func(w *world) {
+			w.down("down", 2*minute).pause(true).run(hour).pause(false).run(2 * minute)
+		}, []string{stall, stall}},
+		{"pause in an outage, slow catch-up", crm(queue{speed: 3}), func(w *world) {
+			w.down("down", 2*minute).pause(true).run(hour).is("ok").pause(false).run(hour)
+		}, []string{stall, update, allClear}},
+		{"stalled target is unconfigured, then removed", stages{"crm": {}, "mail": {}}, func(w *world) {
+			w.is("down").run(minute).do(func() { w.q.removed = true }).run(10*minute).shows(Degraded, beating)
+			w.do(func() { delete(w.queues, "crm") }).run(90 * second)
+		}, []string{stall, update, allClear}},
+		{"flapping receiver", crm(queue{}), func(w *world) {
+			w.repeat(100, func() { w.is("down").run(50 * second).is("ok").run(15 * second) }).run(2 * hour)
+		}, []string{stall, stall, "flapping: crm stalled", allClear}},
+		{"slow flapping, then down for good", crm(queue{}), func(w *world) {
+			w.repeat(9, func() { w.is("down").run(2 * minute).is("ok").run(5 * minute) }).is("down").run(hour)
+		}, []string{stall, allClear, stall, allClear, "flapping: crm stalled", stall}},
+		{"dead event for a day, retried in vain", crm(queue{every: 5 * minute, answer: only("dead", at(1))}), func(w *world) {
+			w.run(day + hour).answers(only("fail", at(1))).retry().run(200 * second).is("ok").retry().run(90 * second)
+		}, []string{dead, remind, allClear}},
+		{"old dead event, then total failure", crm(queue{answer: only("dead", at(1))}), func(w *world) {
+			w.run(hour).is("dead").run(hour).shows(Critical, silent)
+		}, []string{dead, "worse: crm aside", "alarm: crm shut out"}},
+		{"old dead event, then 40 more", crm(queue{answer: only("dead", at(1))}), func(w *world) {
+			w.run(20 * second).answers(only("dead", upTo(44))).add(40).run(hour)
+		}, []string{dead, "worse: crm aside"}},
+		{"old dead event, then too slow", crm(queue{speed: 1, answer: only("dead", at(1))}), func(w *world) {
+			w.run(10 * minute).add(400).run(hour)
+		}, []string{dead, "alarm: crm late"}},
+		{"bad deploy, then fix", stages{"rows": {}}, func(w *world) {
+			w.down("dead", 10*minute).is("ok").run(5*minute).shows(Degraded, beating).retry().run(90 * second)
+		}, []string{"alarm: rows aside", "worse: rows aside", "alarm: rows shut out", update, allClear}},
+		{"two troubles 5 s apart", stages{"rows": {idle: true}, "crm": {idle: true}}, func(w *world) {
+			w.on("rows").is("dead").add(1).run(Check).on("crm").is("dead").add(1).run(5 * minute)
+		}, []string{"alarm: crm aside, rows aside"}},
+		{"three receivers go down within 10 s", stages{"a": {}, "b": {}, "c": {}}, func(w *world) {
+			w.on("a").is("down").run(Check).on("b").is("down").run(Check).on("c").is("down").run(minute)
+		}, []string{"alarm: a stalled, b stalled, c stalled"}},
+		{"events die during an outage", crm(queue{}), func(w *world) {
+			w.down("fail", minute).is("dead").run(2 * minute).is("ok").retry().run(90 * second)
+		}, []string{stall, allClear}},
+		{"two outages end one by one", stages{"crm": {}, "rows": {}}, func(w *world) {
+			w.is("down").run(90 * second).on("rows").is("unreadable").run(90 * second)
+			w.on("crm").is("ok").run(90 * second).on("rows").is("ok").run(90 * second)
+		}, []string{stall, "alarm: rows unreadable", update, allClear}},
+		{"crash loop", crm(queue{}), func(w *world) {
+			w.repeat(40, func() { w.run(Check).kill() }).run(Check).shows(Degraded, silent).run(3*minute).shows(OK, beating)
+		}, []string{"alarm: process crashing", allClear}},
+		{"clean restarts every 10 s, receiver down", crm(queue{}), func(w *world) {
+			w.is("down").repeat(20, func() { w.run(10 * second).restart() })
+		}, []string{stall}},
+		{"clock set back in a stall, next stall", crm(queue{}), func(w *world) {
+			w.down("down", 2*minute).restart().clock(-day).is("ok").run(15*second).shows(OK, beating).is("fail").run(minute)
+		}, []string{stall, stall}},
+		{"slow checks for 45 s", crm(queue{answer: only("dead", at(1))}), func(w *world) {
+			w.run(minute).repeat(9, func() { w.busy(true).run(45*second).shows(Degraded, beating).busy(false).run(Check) })
+		}, []string{dead}},
+		{"slow checks for ten minutes", crm(queue{}), func(w *world) {
+			w.busy(true).run(10 * minute).busy(false).run(90 * second)
+		}, []string{"alarm: process slow", allClear}},
+		{"site offline for six hours", site(), func(w *world) { w.is("offline").run(6*hour).shows(OK, beating).is("ok").run(5 * minute) }, nil},
+		{"site locked out, then offline", site(), func(w *world) {
+			w.is("locked out").run(2*minute).is("offline").restart().run(hour).shows(Degraded, beating).is("ok").run(90 * second)
+		}, []string{"alarm: link locked out", allClear}},
+		{"idle site locked out, then offline", stages{"link": {idle: true, patient: true}}, func(w *world) {
+			w.has("locked out").run(minute).has("offline").restart().run(hour)
+		}, []string{"alarm: link locked out"}},
+		{"live site cannot read its table", stages{"shop": {idle: true}}, func(w *world) {
+			w.has("site stopped").run(10 * minute).has("").run(90 * second)
+		}, []string{"alarm: shop site stopped", allClear}},
+		{"forgotten pause fills the disk", stages{"crm": {}, "old": {paused: true, maxDelay: -1}}, func(w *world) {
+			w.do(func() { w.room = 500 }).run(hour).shows(Critical, silent).on("old").pause(false).run(5 * minute)
+		}, []string{"alarm: storage filling", "worse: storage full", allClear}},
+		{"disk refuses writes, five targets", stages{"a": {}, "b": {}, "c": {}, "d": {}, "e": {}}, func(w *world) {
+			w.run(minute).writable(false).run(10 * minute).writable(true).run(90 * second)
+		}, []string{"alarm: storage full", allClear}},
+		{"disk refuses writes during a stall", crm(queue{}), func(w *world) {
+			w.down("down", 2*minute).writable(false).run(10 * minute).writable(true).run(2 * minute).is("ok").run(90 * second)
+		}, []string{stall, "alarm: storage full", update, allClear}},
+		{"expiring certificate hides no outage", crm(queue{every: 20 * second}), func(w *world) {
+			w.has("expiring").run(day + minute).is("down").run(2 * minute).is("ok").has("").run(90 * second)
+		}, []string{"alarm: crm expiring", remind, stall, allClear}},
+		{"one fault follows another of its topic", crm(queue{idle: true}), func(w *world) {
+			w.has("full").run(minute).has("filling").run(Check).has("full").run(minute).has("").run(90 * second)
+		}, []string{"alarm: crm full", allClear}},
+		{"pager down for the alarm and the all-clear", crm(queue{}), func(w *world) {
+			w.pager(false).is("down").run(5 * minute).kill().pager(true).run(minute)
+			w.pager(false).is("ok").run(2 * hour).kill().pager(true).run(90 * second)
+		}, []string{stall, allClear}},
+		{"pager down for a whole outage", crm(queue{}), func(w *world) {
+			w.pager(false).is("down").run(5 * minute).is("ok").run(10 * second).pager(true).run(5 * minute)
+		}, nil},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newWorld(t, c.stages)
+			c.play(w)
+			var got []string
+			for _, m := range w.messages {
+				got = append(got, m.text)
+			}
+			require.Equal(t, c.want, got, "%v", w.messages)
+		})
+	}
+}
+
+// TestBlindCheckChangesNothing, whether one stage or the whole check could not look.
+func TestBlindCheckChangesNothing(t *testing.T) {
+	w := newWorld(t, crm(queue{answer: only("dead", at(1))})).down("down", 2*minute)
+	require.Len(t, w.state.Incidents, 2)
+	for _, l := range []Look{{Elapsed: Check}, {Elapsed: Check, Complete: true, Stages: map[string]*Facts{"crm": nil}}} {
+		after := w.state.Judge(l)
+		require.Equal(t, w.state.Timers, after.Timers)
+		require.Equal(t, w.state.Incidents, after.Incidents)
+	}
+}
+
+// TestSuspendedProcessSawNothing: a long gap between two checks confirms no more than a short one.
+func TestSuspendedProcessSawNothing(t *testing.T) {
+	l := Look{Stages: map[string]*Facts{"crm": {Waiting: 1}}, Complete: true, Elapsed: day}
+	require.Equal(t, OK, State{}.Judge(l).Judge(l).Level())
+}
+
+// TestRandomDays has outages, kills, clock steps and slow checks, and compares the messages with the outages.
+func TestRandomDays(t *testing.T) {
+	for n := range uint64(6) {
+		d := randomDay{world: newWorld(t, crm(queue{})), random: rand.New(rand.NewPCG(testkit.Seed(t), n))}
+		scale := []time.Duration{minute, 10 * minute, hour}[n%3]
+		for d.now < day {
+			d.outage(d.about(scale / 2))
+			d.live(d.about(scale))
+		}
+		require.LessOrEqual(t, len(d.messages), 2*Flaps*int(d.now/FlapQuiet))
+		d.retry().busy(false).run(2*hour+10*minute).shows(OK, beating)
+		require.Equal(t, allClear, d.messages[len(d.messages)-1].text)
+		d.writes = 0
+		d.run(hour).wroteNothing()
+	}
+}
+
+type randomDay struct {
+	*world
+	random *rand.Rand
+	owed   int64 // the last item of the last lasting outage
+}
+
+func (d *randomDay) about(mean time.Duration) time.Duration {
+	return time.Duration(d.random.ExpFloat64() * float64(mean))
+}
+
+// live runs with accidents, and checks that no all-clear comes while an outage's work is unfinished.
+func (d *randomDay) live(length time.Duration) {
+	for range length / Check {
+		roll, before := d.random.Float64(), len(d.messages)
+		d.busy(roll < 0.02)
+		if roll > 0.998 {
+			[]func() *world{d.kill, d.restart}[d.random.IntN(2)]()
+			if len(d.q.items) == 0 || d.random.IntN(5) == 0 {
+				d.clock(time.Duration(d.random.Int64N(int64(2*day))) - day)
+			}
+		}
+		d.step()
+		if len(d.messages) > before && d.messages[before].text == allClear && len(d.q.items) > 0 {
+			require.Greater(d.t, d.q.items[0].position, d.owed, "an all-clear at %v with unfinished work", d.now)
+		}
+	}
+}
+
+func (d *randomDay) outage(length time.Duration) {
+	const lasting = 2 * minute
+	flow, before := d.state.Incidents[Key{"crm", string(Flow)}], len(d.messages)
+	d.is([]string{"down", "fail", "absent"}[d.random.IntN(3)])
+	d.live(min(length, lasting))
+	if length >= lasting {
+		require.NotEmpty(d.t, d.messages, "silence at %v", d.now)
+		require.NotEqual(d.t, allClear, d.messages[len(d.messages)-1].text, "silence at %v", d.now)
+		require.NotEqual(d.t, d.now, d.lastBeat, "a heartbeat at %v", d.now)
+		d.live(length - lasting)
+		d.owed = d.q.head
+	}
+	alarms := 0
+	for _, m := range d.messages[before:] {
+		if strings.Contains(m.text, Stalled.Name) || strings.Contains(m.text, ShutOut.Name) {
+			alarms++
+		}
+	}
+	require.LessOrEqual(d.t, alarms, 1, "%v", d.messages[before:])
+	mustAlarmAfter := lasting
+	if flow.Rises >= Flaps {
+		mustAlarmAfter += FlapLasts
+	}
+	if !flow.Open && length >= mustAlarmAfter {
+		require.Equal(d.t, 1, alarms, "for the outage that ended at %v", d.now)
+	}
+	d.is("ok")
+	if d.random.IntN(10) < 7 {
+		d.retry()
+	}
+}
