@@ -335,8 +335,15 @@ CREATE TABLE outlog_progress (
     last_duration_us INTEGER NOT NULL, -- how long it took
     last_answer TEXT NOT NULL, -- the receiver's response, or the error
     next_probe_at INTEGER NOT NULL, -- while the consumer backs off as a whole, when it tries again; otherwise 0
-    gap_us INTEGER NOT NULL DEFAULT 0 -- while a limit of the receiver slows the consumer down, the time between its calls; otherwise 0
+    gap_us INTEGER NOT NULL DEFAULT 0, -- while a limit of the receiver slows the consumer down, the time between its calls; otherwise 0
+    done INTEGER NOT NULL DEFAULT 0 -- successes since this column exists; an outage ends only when it grows
 ) STRICT, WITHOUT ROWID;
+
+-- What the health checks remember across a restart. It has no sentences, and no ids of events or aggregates.
+CREATE TABLE outlog_health (
+    id INTEGER PRIMARY KEY CONSTRAINT outlog_health_id CHECK (id = 1), -- there is one row at most
+    state TEXT NOT NULL -- JSON: the timers, the incidents, and what notify was told
+) STRICT;
 
 -- Successes, failures and delay per minute, kept for 7 days.
 CREATE TABLE outlog_minutes (
@@ -573,7 +580,9 @@ CREATE TABLE intake_sources (
     legacy_head INTEGER NOT NULL DEFAULT 0, -- the last position that format 1 wrote, whose rows may be gone; 0 once those events are finished
     listed INTEGER NOT NULL DEFAULT 1, -- 0: a start has not listed the file, so another file may have taken its place
     timed_since INTEGER NOT NULL DEFAULT 0, -- in ms since 1970: rows imported before then may have no usable intake_imported.created_at
-    file TEXT NOT NULL DEFAULT '' -- identifies the application's file as of the last start that read it, also after a rename; '' if that is unknown
+    file TEXT NOT NULL DEFAULT '', -- identifies the application's file as of the last start that read it, also after a rename; '' if that is unknown
+    done INTEGER NOT NULL DEFAULT 0, -- rows that have become events since this column exists
+    stuck INTEGER NOT NULL DEFAULT 0 -- rows that were held since the last of those
 ) STRICT, WITHOUT ROWID;
 
 -- Every row that was read, also if the row is deleted and its event pruned, until forget deletes

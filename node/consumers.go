@@ -14,6 +14,7 @@ import (
 // member is one of the node's consumers.
 type member struct {
 	*consumer.Consumer
+	rate   float64            // Options.Rate
 	source consumer.Source    // its branch of Node.shared, nil without a stream
 	cancel context.CancelFunc // ends the consumer; nil before it began
 	ended  chan struct{}      // closed when the consumer has ended
@@ -49,7 +50,7 @@ func (n *Node) Handle(o consumer.Options) error {
 		}
 		o.Start = consumer.At(head)
 	}
-	m := &member{}
+	m := &member{rate: o.Rate}
 	if n.relay != nil { // else it follows the log without a source
 		if n.source == nil {
 			n.source = n.broker.Hints(n.startSeq)

@@ -8,6 +8,7 @@ import (
 	"outlog/broker"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -28,7 +29,7 @@ func (n *Node) openHeadquarters(ctx context.Context, isBackup bool) (err error) 
 	if tokens, err := headquarters.HasTokens(ctx, n.db.Reader()); err != nil {
 		return err
 	} else if tokens && o.Hub == "" {
-		n.AddReasons(func(ctx context.Context) []Reason { return headquarters.WithoutHub(ctx, n.db.Reader()) })
+		health.Register(&n.watch, headquarters.WithoutHub(n.db))
 	}
 	if !o.collects() {
 		return nil
@@ -40,7 +41,7 @@ func (n *Node) openHeadquarters(ctx context.Context, isBackup bool) (err error) 
 		}
 	}
 	n.headquarters = headquarters.New(n.db, n.log, line, headquarters.Options{Subjects: o.CollectSubjects, KeepIDs: o.KeepIDs, Logger: log})
-	n.AddReasons(n.headquarters.Reasons)
+	health.Register(&n.watch, n.headquarters.Report)
 	if err := n.headquarters.NoteStart(ctx, isBackup); err != nil || o.Hub == "" {
 		return err
 	}

@@ -37,25 +37,19 @@ func (n *Node) NotReady(ctx context.Context) []string { return health.Sentences(
 
 // Health returns all current problems and warnings, starting with those that block
 // events. GET /readyz, the outlog command, the status page, the metrics and the node's
-// log show the same reasons. It takes two seconds at most.
+// log show the same reasons. It takes two seconds at most; if that is not enough, it
+// repeats the reasons of an earlier check, and says so.
 func (n *Node) Health(ctx context.Context) []Reason {
-	_, list := n.check(ctx)
-	return inDir(list, n.adviceDir())
+	return inDir(n.watch.DatedReasons(n.check(ctx, healthWithin)), n.adviceDir())
 }
 
-// check returns the node's facts, and the reasons that follow from them.
-func (n *Node) check(ctx context.Context) (health.Facts, []Reason) {
-	ctx, cancel := context.WithTimeout(ctx, healthWithin)
+// check returns the node's facts, and the reasons of its other stages.
+func (n *Node) check(ctx context.Context, within time.Duration) (health.Facts, []Reason) {
+	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	f := n.facts(ctx, time.Now())
-	n.mu.Lock()
-	others := n.reasons
-	n.mu.Unlock()
-	var list []Reason
-	for _, more := range others {
-		list = append(list, more(ctx)...)
-	}
-	return f, n.watch.DatedReasons(f, list)
+	others := health.Gather(ctx, &n.watch, &f)
+	return f, others
 }
 
 // adviceDir returns the data directory as the program has named it.
@@ -83,9 +77,10 @@ func (n *Node) Watch() *health.Watch { return &n.watch }
 //
 // For package internal/service/run of this module.
 func (n *Node) AddReasons(f func(ctx context.Context) []Reason) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.reasons = append(n.reasons, f)
+	health.Register(&n.watch, func(ctx context.Context, r *health.Report) error {
+		r.Add(f(ctx)...)
+		return nil
+	})
 }
 
 // facts gathers the live and the stored state of the node's parts.
@@ -119,6 +114,7 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	}
 	f.Disk.Records = n.budget.last().records
 	f.Pruning.Since, f.Pruning.Why = n.pruner.Trouble()
+	f.PruningUntried = !n.pruner.HasRun()
 	switch s := n.budget.last(); s.level {
 	case budgetSpent:
 		f.Disk.Spent = s.text
@@ -131,21 +127,26 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	if n.broker != nil && !s.BrokerUp {
 		f.Broker = cmp.Or(s.BrokerReason, "it is down")
 	}
-	stored, consumers, err := n.stored(ctx, now, s.Consumers)
-	f.Relay.Relay, f.Consumers, f.Database.Unreadable = stored.Relay, consumers, err
+	stored, err := n.readStored(ctx, &f, s.Consumers)
+	f.Relay.Relay, f.Database.Unreadable = stored.Relay, err
 	if u := stored.Upstream; u != nil {
 		f.Upstream.Relay, f.Upstream.Gone = *u, n.up == nil
-		if n.up != nil && n.upstream.Connected(ctx) { // otherwise upstreamReasons reports the cause
+		if n.up != nil && n.upstream.Connected(ctx) { // otherwise reportUpstream has the cause
 			f.Upstream.Outage = health.Spell{Since: s.Upstream.OutageSince, Why: s.Upstream.LastError}
 			f.Upstream.NeedsPerson = n.upstream.Line().TokenRejected()
+			f.Upstream.Answers = n.upstream.Answers()
 		}
 	}
-	f.Deaths, _ = health.Deaths(ctx, n.db, n.db.Now().Add(-time.Hour), true)
+	f.Deaths, _ = health.Deaths(ctx, n.db, n.db.Now().Add(-time.Hour), true) // it is only a note
 	switch {
 	case n.relay != nil:
 		f.Relay.Outage = health.Spell{Since: s.Relay.OutageSince, Why: s.Relay.LastError}
 		f.Relay.NeedsPerson, f.Relay.Risk = s.Relay.NeedsPerson, s.Relay.Risk
-		f.Relay.Stands = n.relayStall(ctx, now, s.Relay.MovedAt, s.Relay.Position)
+		if !s.Relay.MovedAt.IsZero() { // it has run
+			f.Relay.Position = s.Relay.Position
+			f.Relay.Still = now.Sub(s.Relay.MovedAt)
+			f.Relay.Waits = health.OldestPending(ctx, n.db.Reader(), s.Relay.Position, n.db.Now())
+		}
 	case n.mirror != nil:
 		f.Relay.Outage = health.Spell{Since: s.Mirror.OutageSince, Why: s.Mirror.LastError}
 	}
@@ -174,7 +175,7 @@ func consumerFacts(stored []health.Consumer, live []consumer.Status) (list []hea
 	for i := range live {
 		s := &live[i]
 		at := slices.IndexFunc(list, func(c health.ConsumerFacts) bool { return c.Name == s.Name })
-		if at < 0 { // the database could not be read, or does not know it yet
+		if at < 0 { // the database does not know it yet
 			at = len(list)
 			list = append(list, health.ConsumerFacts{Consumer: health.Consumer{Name: s.Name, Paused: s.Paused}})
 		}
@@ -183,34 +184,38 @@ func consumerFacts(stored []health.Consumer, live []consumer.Status) (list []hea
 	return list
 }
 
-// relayStall returns for how long a relay has made no progress, and how long the first event after
-// its cursor has waited. That finds a loop that hangs, whatever the cause.
-func (n *Node) relayStall(ctx context.Context, now, moved time.Time, cursor int64) (s health.Stands) {
-	if moved.IsZero() { // it has never run
-		return s
-	}
-	if s.Still = now.Sub(moved); s.Still > health.Patience {
-		s.Waits = health.OldestPending(ctx, n.db.Reader(), cursor, n.db.Now())
-	}
-	return s
-}
-
-// stored reads the stored state of relays and consumers in one snapshot, and joins it with the
-// live state of the consumers. After an error it still returns the live state.
-func (n *Node) stored(ctx context.Context, now time.Time, live []consumer.Status) (health.Cursors, []health.ConsumerFacts, error) {
+// readStored reads the state of relays and consumers in one snapshot, and joins it with the live
+// state of the consumers.
+func (n *Node) readStored(ctx context.Context, f *health.Facts, live []consumer.Status) (health.Cursors, error) {
 	tx, err := n.db.Reader().BeginTx(ctx, nil)
 	if err != nil {
-		return health.Cursors{}, consumerFacts(nil, live), err
+		return health.Cursors{}, err
 	}
 	defer tx.Rollback()
 	cursors, err := health.ReadCursors(ctx, tx, true)
-	list := consumerFacts(cursors.Consumers, live)
-	for i := range list {
-		// A consumer that has never been active is not running yet.
-		if c := &list[i]; err == nil && c.Live != nil && !c.Live.ActiveSince.IsZero() {
-			c.Limit = n.watch.Limit(c.Name)
-			err = c.ReadWaits(ctx, tx, now)
+	if err != nil {
+		return cursors, err
+	}
+	if f.Head, err = health.ReadHead(ctx, tx); err != nil {
+		return cursors, err
+	}
+	f.Consumers = consumerFacts(cursors.Consumers, live)
+	for i := range f.Consumers {
+		c := &f.Consumers[i]
+		c.Limit, c.Interval = n.watch.Limit(c.Name), n.intervalOf(c.Name)
+		if err := c.ReadWaits(ctx, tx, f.Now); err != nil {
+			return cursors, err
 		}
 	}
-	return cursors, list, err
+	return cursors, nil
+}
+
+// intervalOf returns the time that a consumer's rate puts between its calls, or 0.
+func (n *Node) intervalOf(name string) time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if m := n.member(name); m != nil && m.rate > 0 {
+		return time.Duration(float64(time.Second) / m.rate)
+	}
+	return 0
 }

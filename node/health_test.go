@@ -16,6 +16,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"
@@ -64,7 +65,7 @@ func TestReadinessNamesAnOutage(t *testing.T) {
 		appendOne(t, n, "1", "Placed", 3)
 		time.Sleep(29 * time.Second)
 		require.Empty(t, n.NotReady(t.Context()))
-		time.Sleep(2 * time.Second)
+		time.Sleep(2*time.Second + rules.Check)
 		require.Equal(t, []string{"a has failed every attempt since 00:00 UTC (warehouse does not answer); 1 event is waiting"}, n.NotReady(t.Context()))
 		down.Store(false)
 		require.NoError(t, n.Drain(t.Context()))
@@ -72,9 +73,9 @@ func TestReadinessNamesAnOutage(t *testing.T) {
 	})
 }
 
-// TestReadyWhenAllIsDead: when every event has died, none is waiting, so nothing is stalled. The
-// dead events are the problem.
-func TestReadyWhenAllIsDead(t *testing.T) {
+// TestAllIsDead: when every event has died, none is waiting, so nothing is stalled. But if nothing gets
+// through for five minutes, the consumer is shut out.
+func TestAllIsDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := recorder("a", "Placed")
 		o.MaxAttempts = 1
@@ -90,6 +91,9 @@ func TestReadyWhenAllIsDead(t *testing.T) {
 		require.Len(t, list, 1)
 		require.Equal(t, "a has 20 dead events, the first of order/0: poison", list[0].String())
 		require.False(t, list[0].NotReady)
+
+		time.Sleep(rules.Long)
+		require.Equal(t, []string{"a has accepted none of its last 10 events or more (the last attempt: poison)"}, n.NotReady(t.Context()))
 	})
 }
 

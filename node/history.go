@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 )
 
 // Sample records the progress of the relay and the consumers at one moment.
@@ -29,7 +30,7 @@ type PartSample struct {
 
 const (
 	sampleEvery = 3 // health checks
-	samplesKept = int(time.Hour/(sampleEvery*healthEvery)) + 1
+	samplesKept = int(time.Hour/(sampleEvery*rules.Check)) + 1
 )
 
 // history keeps the samples of the last hour in memory.

@@ -52,7 +52,6 @@ type Node struct {
 	watch   health.Watch
 	damage  atomic.Pointer[error] // what the daily check has found
 	history history
-	reasons []func(context.Context) []Reason // of AddReasons
 
 	relayOptions relay.Options
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -53,7 +54,7 @@ func TestNoteDoesNotWaitForItsGroup(t *testing.T) {
 		synctest.Wait()
 		time.AfterFunc(time.Millisecond, func() { hold(time.Hour) })
 		began := time.Now()
-		n.note(t.Context(), "started")
-		require.Equal(t, noteWithin, time.Since(began))
+		require.ErrorIs(t, health.Write(t.Context(), n.db, func(context.Context, *store.Tx) error { return nil }), context.DeadlineExceeded)
+		require.Equal(t, time.Second, time.Since(began))
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -35,6 +36,9 @@ type receiverLedger struct {
 	success time.Time // of the last delivery
 	active  time.Time // of the last start or resume
 	paused  bool
+
+	surely, possibly time.Time // since when the condition of a stall has held
+	heldAt           time.Time
 }
 
 // ledgerEvent is an event that has not been delivered.
@@ -85,46 +89,64 @@ func (l *receiverLedger) answer(ctx context.Context, e consumer.Event[placed]) e
 	return errors.New("answered 401 Unauthorized")
 }
 
+// look notes, once a second, since when the manual's condition for a stall has held. It does so twice, where
+// the manual leaves room: Retry-After may mean that the receiver limits all requests, a due retry may wait
+// for its turn, and a check does not see a gap that is shorter than itself.
+func (l *receiverLedger) look(now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var untried, failing, fresh int
+	for _, queue := range l.queues {
+		switch {
+		case len(queue) == 0 || queue[0].due.After(now):
+		case queue[0].failed.IsZero():
+			untried++
+		case queue[0].failed.After(l.success):
+			fresh++
+			fallthrough
+		default:
+			failing++
+		}
+	}
+	working := l.running > 0 && l.last != "down" && l.last != "refuse" && l.last != "retry-after"
+	holds := untried > 0 || fresh >= 2 || (l.last == "down" && failing > 0)
+	if l.paused || working || !holds || l.last == "after" { // postponed events make way for others
+		l.surely = now
+	}
+	if holds || (l.last == "retry-after" && failing > 0) {
+		l.heldAt = now
+	}
+	if l.paused || now.Sub(l.heldAt) > rules.Check {
+		l.possibly = now
+	}
+}
+
 // expect returns whether the target must be reported as stalled, whether it may be, and since
-// when its oldest event has been failing. The two differ where the rule leaves room: a wait may be
-// counted from when the event was due or from its first failure, and Retry-After may mean an outage.
+// when its oldest event has been failing.
 func (l *receiverLedger) expect(now time.Time) (must, may bool, failing time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	waited := func(times ...time.Time) bool {
-		return now.Sub(slices.MaxFunc(append(times, l.success), time.Time.Compare)) >= 30*time.Second
-	}
-	var surely, possibly int // aggregates that began to fail after the last success, and have waited
-	for _, queue := range l.queues {
-		if len(queue) == 0 {
-			continue
-		}
-		e := queue[0]
-		if e.failed.IsZero() {
-			must = must || waited(e.due.Add(2*time.Second), l.active.Add(2*time.Second))
-			may = may || waited(e.due)
-			continue
-		}
-		if failing.IsZero() || e.failed.Before(failing) {
-			failing = e.failed
-		}
-		must = must || l.last == "down" && waited(e.failed, l.active)
-		may = may || (l.last == "down" || l.last == "retry-after") && waited(e.due)
-		if e.failed.After(l.success) && waited(e.failed) {
-			surely++
-		}
-		if !e.failed.Before(l.success) && waited(e.due) {
-			possibly++
-		}
-	}
-	lastFailed := l.last == "down" || l.last == "refuse" || l.last == "retry-after"
 	if l.paused { // nothing is attempted, so nothing is reported as failing
 		return false, false, time.Time{}
 	}
-	if l.running > 0 && !lastFailed {
-		return false, false, failing
+	for _, queue := range l.queues {
+		if len(queue) > 0 && !queue[0].failed.IsZero() && (failing.IsZero() || queue[0].failed.Before(failing)) {
+			failing = queue[0].failed
+		}
 	}
-	return must || surely > 1, may || possibly > 1, failing
+	since := func(times ...time.Time) time.Duration { return now.Sub(slices.MaxFunc(times, time.Time.Compare)) }
+	must = since(l.surely, l.success, l.active) > rules.Patience+2*rules.Check
+	may = since(l.possibly, l.success) >= rules.Patience
+	return must, may, failing
+}
+
+func (l *receiverLedger) unfinished() (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, queue := range l.queues {
+		n += len(queue)
+	}
+	return n
 }
 
 func (l *receiverLedger) change(f func()) {
@@ -137,7 +159,7 @@ func (l *receiverLedger) change(f func()) {
 // and compares the node's health with the ledger every few seconds.
 func TestStallRuleRandom(t *testing.T) {
 	seen := map[string]int{}
-	for history := range uint64(5) {
+	for history := range uint64(6) {
 		synctest.Test(t, func(t *testing.T) {
 			stallHistory(t, rand.New(rand.NewPCG(testkit.Seed(t), history)), seen)
 		})
@@ -150,7 +172,7 @@ func TestStallRuleRandom(t *testing.T) {
 
 func stallHistory(t *testing.T, random *rand.Rand, seen map[string]int) {
 	ctx := t.Context()
-	l := &receiverLedger{mode: "ok", poison: map[string]bool{}, queues: map[string][]*ledgerEvent{}, active: time.Now()}
+	l := &receiverLedger{mode: "ok", poison: map[string]bool{}, queues: map[string][]*ledgerEvent{}, active: time.Now(), possibly: time.Now()}
 	o := node.Options{Dir: t.TempDir(), NoBroker: true, DrainTimeout: time.Second, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)}
 	target := consumer.Options{Name: "crm", Start: consumer.Beginning, Concurrency: 1 + random.IntN(4), MaxAttempts: 1000, OutOfProcess: true, Poll: 10 * time.Second,
 		BackoffMin: 10 * time.Second, BackoffMax: 5 * time.Minute, HandlerTimeout: 2 * time.Minute, Routes: []consumer.Route{consumer.Do("Placed", l.answer)}}
@@ -208,18 +230,23 @@ func stallHistory(t *testing.T, random *rand.Rand, seen map[string]int) {
 			l.change(func() { l.mode = step })
 		}
 		for range 1 + random.IntN(4) {
-			time.Sleep(time.Duration(1000+random.IntN(25_000)) * time.Millisecond)
-			synctest.Wait()
+			for range 1 + random.IntN(25) {
+				time.Sleep(time.Second)
+				synctest.Wait()
+				l.look(time.Now())
+			}
 			now, v := time.Now(), health.Of(n.Health(ctx), "crm")
 			must, may, failing := l.expect(now)
 			about := fmt.Sprintf("at %s after %q: %v", now.UTC().Format("15:04:05"), story, v)
 			stalled := v.Level == health.Critical
+			shutOut := slices.ContainsFunc(v.Reasons, health.TargetShutOut.Is)
+			require.False(t, shutOut && l.unfinished() < rules.Many, "too few events are shut out %s", about)
 			require.False(t, must && !stalled, "a stall is not reported %s", about)
-			require.False(t, stalled && !may, "a stall is invented %s", about)
+			require.False(t, stalled && !may && !shutOut, "a stall is invented %s", about)
 			if !stalled {
 				warned := slices.ContainsFunc(v.Reasons, func(r node.Reason) bool { return r.Symptom == health.Retried })
 				require.Equal(t, !failing.IsZero(), warned, "warning about failing events %s", about)
-				if warned && now.Sub(failing) >= 5*time.Minute {
+				if warned && now.Sub(failing) > rules.Long+2*rules.Check && now.Sub(l.active) > rules.Long+2*rules.Check && l.running == 0 {
 					require.Equal(t, health.Degraded, v.Level, about)
 					seen["failing for long"]++
 				}
@@ -250,7 +277,7 @@ func TestStallNamesTheCause(t *testing.T) {
 			appendOne(t, n, "4", "Other", 1)
 		}
 		require.Empty(t, n.NotReady(t.Context()))
-		time.Sleep(2 * time.Second)
+		time.Sleep(2*time.Second + rules.Check)
 		require.Equal(t, []string{"crm has answered 401 Unauthorized to every request since 00:00 UTC; 3 events are failing"}, n.NotReady(t.Context()))
 
 		stop()

@@ -32,7 +32,7 @@ func (n *Node) openUpstream(ctx context.Context) (err error) {
 	if err := n.connectUpstream(n.opts); err != nil {
 		return err
 	}
-	n.AddReasons(n.upstreamReasons)
+	n.AddReasons(n.reportUpstream)
 	n.up, err = relay.New(n.db, n.log, n.upstream, n.opts.upstreamRelay())
 	return err
 }
@@ -46,7 +46,8 @@ func (n *Node) connectUpstream(o Options) error {
 	return err
 }
 
-func (n *Node) upstreamReasons(ctx context.Context) []Reason {
+// reportUpstream returns the trouble of the link that its relay does not know.
+func (n *Node) reportUpstream(ctx context.Context) []Reason {
 	list := fleet.Expiry(n.upstream.Line(), time.Now())
 	if names := n.upstream.Rivals(); names != nil {
 		list = append(list, fleet.Rivalry(n.opts.Site, names))

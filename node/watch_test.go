@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -32,8 +33,8 @@ func TestPeopleAndDeathsLeaveATrace(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.Equal(t, 1, lines.With(`msg="operator action by command" component=health what=paused consumer=a event="" detail=stocktaking`))
 		require.Equal(t, 1, lines.With(`reason="a was paused by a person: stocktaking"`))
-		for range 3 { // the state that killed processes leave
-			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return health.Note(t.Context(), tx, tx.Now(), "started", "") }))
+		for pid := range 3 { // the state that killed processes leave
+			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return health.Note(t.Context(), tx, tx.Now(), "started", fmt.Sprint(pid)) }))
 		}
 		require.True(t, slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Component == "node" }))
 		stop()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/admin"
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	queue "outlog/internal/engine/parked"
@@ -86,7 +87,7 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 	}
 	if err == nil {
 		s.tables, err = captured.List(ctx, db.Reader())
-		captured.Correct(s.tables, s.health)
+		s.tables = admin.TablesWith(s.tables, s.health)
 	}
 	s.readable = err == nil
 	return s

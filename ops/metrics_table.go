@@ -89,12 +89,12 @@ func flag(b bool) float64 {
 var table = []metric{
 	gauge("outlog_start_time_seconds", "When the process started, as Unix time.", func(*snapshot) float64 { return float64(started.UnixMilli()) / 1000 }),
 	gauge("outlog_not_ready_reasons", "Number of reasons for which GET /readyz answers 503; 0 when it answers 200.", func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
-	{"outlog_health", "gauge", []string{"component", "symptom", "severity"}, "1 for each problem or warning. The symptom is a heading of docs/reference/troubleshooting.md.", func(s *snapshot, add adder) {
+	{"outlog_health", "gauge", []string{"component", "symptom", "severity"}, "1 for each note, warning or critical reason. The symptom is a heading of docs/reference/troubleshooting.md.", func(s *snapshot, add adder) {
 		for _, r := range s.health {
 			add(1, r.Component, r.Symptom, r.Severity)
 		}
 	}},
-	{"outlog_health_level", "gauge", []string{"component", "symptom"}, "How urgent each of them is, as the exit status of outlog status --check: 0 needs no attention yet, 1 degraded, 2 stalled.", func(s *snapshot, add adder) {
+	{"outlog_health_level", "gauge", []string{"component", "symptom"}, "How urgent each of them is, as the exit status of outlog status --check: 0 is a note, 1 a warning, and 2 critical.", func(s *snapshot, add adder) {
 		for _, r := range s.health {
 			add(float64(r.Level()), r.Component, r.Symptom)
 		}

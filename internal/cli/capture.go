@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/admin"
 	"outlog/internal/admin/console"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
@@ -47,7 +48,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	}
 	if running && owner.Address != "" {
 		live, _ := console.Peer{Address: owner.Address, Token: c.Token}.Status(ctx) // without a response, the stored states have to do
-		captured.Correct(tables, live.Health)
+		tables = admin.TablesWith(tables, live.Health)
 	}
 	return c.write(out.Out, map[string]any{"tables": append([]captured.Table{}, tables...), "running": running}, func(w io.Writer) error {
 		if len(tables) == 0 {

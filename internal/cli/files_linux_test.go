@@ -20,6 +20,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/trial"
+	"outlog/internal/service/status"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
@@ -165,7 +166,7 @@ func TestFilesOfAnotherUser(t *testing.T) {
 	defer runtime.UnlockOSThread()
 	_, err := unix.SetfsuidRetUid(nobody) // of this thread
 	require.NoError(t, err)
-	s, err := (&statusCmd{dataDir: dataDir{"data"}}).sizes()
+	s, err := status.SizesOf("data")
 	_, back := unix.SetfsuidRetUid(0)
 	require.NoError(t, errors.Join(err, back))
 	require.Positive(t, s.Database)

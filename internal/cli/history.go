@@ -9,7 +9,6 @@ import (
 	"math"
 	"strings"
 
-	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/upkeep/health"
 )
@@ -49,7 +48,7 @@ func printHistory(w io.Writer, list []health.Happening) error {
 		h.What = todaysWord(h.What)
 		if h.What == "trouble" || h.What == "recovered" {
 			part, _, _ := strings.Cut(h.Detail, ": ") // entries of earlier formats have no incident
-			h.Detail = admin.ByName(cmp.Or(h.Incident, &health.Key{Component: part}).Component, h.Detail)
+			h.Detail = health.ByName(cmp.Or(h.Incident, &health.Key{Component: part}).Component, h.Detail)
 		}
 		if h.Events > 0 {
 			h.What += fmt.Sprint(" ", h.Events)

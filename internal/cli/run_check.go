@@ -89,7 +89,7 @@ func printReport(w io.Writer, r check.Report) error {
 		}
 	}
 	if r.NotConnected != "" {
-		fmt.Fprintf(t, "to\theadquarters\t%s%s\n", fleet.NotConnectedYet, human.Printable(r.NotConnected))
+		fmt.Fprintf(t, "to\theadquarters\t%s\n", human.Printable(r.NotConnected))
 	} else if r.IsSite {
 		fmt.Fprintln(t, "to\theadquarters\tall types")
 	} else if len(r.Targets) == 0 {

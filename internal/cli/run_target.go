@@ -230,7 +230,7 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 		warnOfOtherSecret(out, config.Dir, notify.RecipientKey)
 	}
 	began := time.Now()
-	err = runner.SendTestNotification(ctx, to)
+	err = to.Test(ctx)
 	return sendingOf(err, time.Since(began)), nil
 }
 

@@ -39,12 +39,12 @@ func (d *statusDocument) verdict() (status int, text string) {
 	switch {
 	case d.Owner == nil:
 		return exitCritical, "outlog is not running."
-	case d.silent:
+	case d.Silent:
 		return exitCritical, d.RunningError
 	case d.Running == nil:
 		return exitUnknown, "The node was not asked: " + d.RunningError
 	case len(d.Health) == 0:
-		return exitOK, d.Headline(nil)
+		return exitOK, d.Headline()
 	}
 	var sentences []string
 	for _, r := range d.Health[:min(len(d.Health), reasonsInLine)] { // the worst come first
@@ -53,7 +53,7 @@ func (d *statusDocument) verdict() (status int, text string) {
 	if more := len(d.Health) - len(sentences); more > 0 {
 		sentences = append(sentences, fmt.Sprintf("outlog status shows %d more.", more))
 	}
-	return int(health.LevelOf(d.Health)), strings.Join(sentences, " ")
+	return int(d.Level()), strings.Join(sentences, " ")
 }
 
 // pluginError reports a log that cannot be read. Damage is the service's own trouble.
@@ -67,7 +67,7 @@ func pluginError(ctx context.Context, w io.Writer, err error) error {
 // pluginResult prints the line, and returns the exit status as an error unless it is exitOK.
 func pluginResult(w io.Writer, status int, text string) error {
 	text = strings.ReplaceAll(human.Printable(text), "|", "/") // a bar would begin performance data
-	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[status], text); err != nil || status == exitOK {
+	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", health.Word(health.Degraded), health.Word(health.Critical), "UNKNOWN"}[status], text); err != nil || status == exitOK {
 		return err
 	}
 	return exitError(status)

@@ -7,8 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
+	"outlog/internal/engine/parked"
 	runner "outlog/internal/service/run"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
@@ -39,7 +41,7 @@ func (d *statusDocument) printCaptured(w io.Writer) error {
 	if len(d.Capture) == 0 {
 		return nil
 	}
-	err := printCaptured(w, d.Capture, d.Owner != nil, d.at)
+	err := printCaptured(w, d.Capture, d.Owner != nil, d.At)
 	fmt.Fprintln(w)
 	return err
 }
@@ -58,14 +60,14 @@ func (d *statusDocument) printNode(t io.Writer) {
 		fmt.Fprintf(t, "\tnot asked: %s\n", human.Printable(d.RunningError))
 		return
 	}
-	fmt.Fprintf(t, "health\t%s%s\n", human.Printable(d.Headline(d.Health)), alarmIf(health.LevelOf(d.Health) != health.OK))
+	fmt.Fprintf(t, "health\t%s%s\n", human.Printable(d.Headline()), alarmIf(d.Level() != health.OK))
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Running.Guarantee)
 }
 
 // printEvents describes the log of `outlog run`.
 func (d *statusDocument) printEvents(t io.Writer) {
 	fmt.Fprintf(t, "events\tup to position %d, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
-	if d.awaitsTarget() {
+	if d.AwaitsTarget() {
 		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, pruneBlockerText(*d.HeldBy, d.Dir, d.app))
 	}
 	if d.Running != nil && d.Running.Stream.Name != "" {
@@ -119,53 +121,44 @@ type progressRow struct {
 	alarm       bool
 }
 
-// rows returns the relays that exist, and then the consumers.
+// rows returns the rows of the snapshot, with the names and states that `outlog targets --json` has.
 func (d *statusDocument) rows() (list []progressRow) {
-	relay := func(name, component string, r health.Relay) {
-		row := progressRow{name: name, state: "running", position: r.Position, Backlog: r.Backlog, alarm: r.Dead > 0}
-		switch {
-		case d.Owner == nil:
-			row.state = "stopped"
-		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Component == component && r.Symptom == health.Unconnected }):
-			row.state, row.alarm = "not connected yet", true
-		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Component == component && r.Symptom == health.Apart }):
-			row.state = "offline"
-		case slices.ContainsFunc(d.Health, func(r health.Reason) bool { return r.Symptom == health.Unstreamed && component == "relay" }):
-			row.state, row.alarm = "stalled", true
-		}
-		list = append(list, row)
-	}
-	if d.Relay.Exists() {
-		switch {
-		case d.Relay.Mirror:
-			relay("mirror", "relay", d.Relay)
-		case d.Run:
-			relay("(NATS stream)", "relay", d.Relay)
-		default:
-			relay("relay", "relay", d.Relay)
-		}
-	}
-	if d.Upstream != nil {
-		relay("headquarters", "headquarters", *d.Upstream)
-	}
-	for _, c := range d.Consumers {
-		v := health.Of(d.Health, c.Name)
-		list = append(list, progressRow{human.Printable(c.Name), d.stateOf(c, v), c.Position, c.Backlog, c.LastSuccess, v.Level != health.OK})
+	for _, r := range d.Rows() {
+		list = append(list, progressRow{d.nameOf(r), d.stateOf(r), r.Position, r.Backlog, r.LastSuccess, r.Verdict.Level != health.OK})
 	}
 	return list
 }
 
-// stateOf returns the cell STATE of a target or consumer.
-func (d *statusDocument) stateOf(c health.Consumer, v health.Verdict) string {
+func (d *statusDocument) nameOf(r admin.Row) string {
 	switch {
-	case d.Run && !c.Running && d.Owner != nil:
-		return "removed"
-	case d.Run && c.Running:
-		return v.State
-	case v.State == "stalled" || v.State == "failing":
-		return c.State() + ", " + v.State
+	case r.Name == parked.Upstream:
+		return "headquarters"
+	case r.IsRelay() && d.Relay.Mirror:
+		return "mirror"
+	case r.IsRelay() && d.Run:
+		return "(NATS stream)"
 	}
-	return c.State()
+	return human.Printable(r.Name)
+}
+
+// stateOf returns the cell STATE. For relays and Go consumers it says "running" unless they are in real trouble.
+func (d *statusDocument) stateOf(r admin.Row) string {
+	state := r.Verdict.State
+	switch {
+	case r.IsRelay() && d.Owner == nil:
+		return "stopped"
+	case r.IsRelay() && slices.Contains([]string{health.Stalled, health.Offline, health.NotConnected}, state):
+		return state
+	case r.IsRelay():
+		return "running"
+	case d.Run && r.Running:
+		return state
+	case d.Run && d.Owner != nil:
+		return "removed"
+	case state == health.Stalled || state == health.Failing:
+		return r.State() + ", " + state
+	}
+	return r.State()
 }
 
 // printTargets writes the deliveries of each target of `outlog run`.
@@ -183,7 +176,7 @@ func (d *statusDocument) printTargets(w io.Writer) error {
 			delay = human.Duration(time.Duration(r.DelaySeconds * float64(time.Second)))
 		}
 		if r.lastSuccess != nil {
-			last = human.Duration(max(0, d.at.Sub(*r.lastSuccess))) + " ago"
+			last = human.Duration(max(0, d.At.Sub(*r.lastSuccess))) + " ago"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s%s\n", r.name, r.state, health.Number(r.Waiting), health.Number(r.Failing), health.Number(r.Dead), delay, last, d.trend(r), alarmIf(r.alarm))
 	}
@@ -234,7 +227,7 @@ func (d *statusDocument) printCursors(w io.Writer) error {
 func (d *statusDocument) printReasons(w io.Writer) error {
 	t := newTable(terminal.Paint(w))
 	for _, r := range d.Health {
-		fmt.Fprintf(t, "\n%s\t%s%s\n", label(r), human.Printable(r.String()), alarmIf(r.Level() != health.OK))
+		fmt.Fprintf(t, "\n%s\t%s%s\n", health.Word(r.Level()), human.Printable(r.String()), alarmIf(r.Level() != health.OK))
 		if r.Since != nil && !r.NotReady {
 			fmt.Fprintf(t, "\tsince %s\n", second(*r.Since))
 		}
@@ -250,11 +243,6 @@ func (d *statusDocument) printReasons(w io.Writer) error {
 		}
 	}
 	return t.Flush()
-}
-
-// label returns the word that introduces a reason in status and doctor.
-func label(r health.Reason) string {
-	return [...]string{health.OK: "WARNING", health.Degraded: "PROBLEM", health.Critical: "CRITICAL"}[r.Level()]
 }
 
 func alarmIf(is bool) string {
@@ -283,7 +271,7 @@ func (d *statusDocument) trend(r progressRow) string {
 	}
 	// The cursor also passes events that fail, so those that were parked meanwhile do not count.
 	done := r.position + r.Passed - was.position - was.Passed - (r.Parked + r.Dead - was.Parked - was.Dead)
-	return "\t" + trendText(d.at.Sub(d.before.at).Seconds(), done, r.Due, was.Due)
+	return "\t" + trendText(d.At.Sub(d.before.At).Seconds(), done, r.Due, was.Due)
 }
 
 func trendText(seconds float64, moved, lag, before int64) string {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -40,12 +39,6 @@ func TestStatusWatch(t *testing.T) {
 		require.Zero(t, out.left)
 		require.Equal(t, 9*time.Second, time.Since(began))
 	})
-}
-
-// TestLabelFollowsTheLevel: a warning that needs attention is shown as a problem.
-func TestLabelFollowsTheLevel(t *testing.T) {
-	require.Equal(t, "WARNING", label(health.Reason{Severity: health.Warning}))
-	require.Equal(t, "PROBLEM", label(health.Reason{Severity: health.Warning, Lasting: true}))
 }
 
 // TestTrend: what --watch says of a part's progress.

@@ -53,8 +53,8 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 		return err
 	}
 	rows := d.rows()
-	if health.LevelOf(d.Health) != health.OK { // also for trouble of a source, which no row shows
-		defer out.note(c.Dir, human.Printable(d.Headline(d.Health))+" `outlog status` says why, and what to do.")
+	if d.Level() != health.OK { // also for trouble of a source, which no row shows
+		defer out.note(c.Dir, human.Printable(d.Headline())+" `outlog status` says why, and what to do.")
 	}
 	var list []targetDocument
 	for _, r := range rows {

@@ -75,7 +75,7 @@ func (s Spec) Describe() kind.Description {
 const RenewalAdvice = "replace the file, which needs no reload"
 
 // Expiring returns a warning for each of the target's certificate files that has expired, or will soon.
-func (s Spec) Expiring(now time.Time) []*kind.SettingError {
+func (s Spec) Expiring(now time.Time) []network.Expiry {
 	if to, ok := s.To.(interface{ Connection() *network.Network }); ok {
 		return to.Connection().Expiring(now)
 	}

@@ -23,23 +23,25 @@ func Expiry(line *broker.Line, now time.Time) []health.Reason {
 	if end.Before(now) {
 		verb = "expired"
 	}
-	return []health.Reason{{Component: "credentials", Symptom: health.Apart, Severity: health.Warning,
-		Detail: fmt.Sprintf("the credentials for the NATS servers %s at %s", verb, end.Format(time.RFC3339)),
-		Advice: "replace the .creds file; the next connection reads it, without a restart"}}
+	kind := health.CredentialsOld
+	if health.RenewalOverdue(time.Time{}, end, now) {
+		kind = health.Expires
+	}
+	return []health.Reason{kind.Of(Credentials, fmt.Sprintf("the credentials for the NATS servers %s at %s", verb, end.Format(time.RFC3339)),
+		"replace the .creds file; the next connection reads it, without a restart")}
 }
 
-// NotConnectedYet precedes the cause in the detail of NotConnected.
-const NotConnectedYet = "not connected yet: "
+// Credentials is the component of the reasons of Expiry.
+const Credentials = "credentials"
 
 // NotConnected returns the reason for a site to which headquarters has never responded.
 func NotConnected(cause string) health.Reason {
-	return health.Reason{Component: Component, Symptom: health.Unconnected, Severity: health.Problem, Detail: NotConnectedYet + cause,
-		Advice: "check the address, the token or credentials, and that headquarters is running; events wait in the log meanwhile"}
+	return health.SiteUnconnected.Of(Component, "not connected yet: "+cause,
+		"check the address, the token or credentials, and that headquarters is running; events wait in the log meanwhile")
 }
 
 // Rivalry returns the reason for a site that gets responses from the two headquarters of names.
 func Rivalry(site string, names []string) health.Reason {
-	return health.Reason{Component: Component, Symptom: health.Rivals, Severity: health.Problem,
-		Detail: fmt.Sprintf("two headquarters respond to site %s: %s", site, human.Printable(strings.Join(names, " and "))),
-		Advice: "stop one of them, or give each its own `collect.subject`; until then events may be delivered twice, or reach only one"}
+	return health.TwoHeadquarters.Of(Component, fmt.Sprintf("two headquarters respond to site %s: %s", site, human.Printable(strings.Join(names, " and "))),
+		"stop one of them, or give each its own `collect.subject`; until then events may be delivered twice, or reach only one")
 }

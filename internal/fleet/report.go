@@ -55,17 +55,19 @@ func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed
 }
 
 // Component is the component of the reasons about the link between a site and headquarters.
-const Component = "headquarters"
+const Component = health.LinkStage
 
-// readers are the kinds of components that only read a site's log or tidy it, and the
-// sites of a node that is a headquarters too.
-var readers = []string{"consumer", "target", "broker", "stream", "relay", "pruning", "notify", "settings", "credentials", "site"}
+// readers are the kinds of stages that only read a site's log or tidy it, and the sites of a node
+// that is a headquarters too.
+var readers = []string{health.ConsumerStage, health.BrokerStage, health.StreamStage, health.RelayStage, health.PruningStage,
+	health.NotifyStage, health.SettingsStage, health.SiteStage, Credentials}
 
 // stopsEvents reports whether a reason may keep events from a site's log. A problem of an
-// unknown component does, so that a site is never called current by mistake.
+// unknown stage does, so that a site is never called current by mistake.
 func stopsEvents(r health.Reason) bool {
-	kind, _, _ := strings.Cut(r.Component, " ")
-	return (r.NotReady || r.Severity == health.Problem) && !slices.Contains(readers, kind)
+	kind, _ := health.SplitStage(r.Component)
+	harmless := slices.Contains(readers, kind) || health.Expires.Is(r) || health.ChecksSlow.Is(r)
+	return (r.NotReady || r.Severity == health.Problem) && !harmless
 }
 
 // Rivals names two headquarters that have recently responded to the same request, nil if there

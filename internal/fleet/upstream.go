@@ -29,6 +29,7 @@ type Upstream struct {
 
 	way       atomic.Pointer[peerConn]
 	connected atomic.Pointer[string] // the peer under which headquarters has responded since the start
+	answers   atomic.Int64           // of headquarters, since the start
 	reporter  reporter
 
 	used      *peerConn // by the last request
@@ -85,6 +86,9 @@ func (u *Upstream) Connected(ctx context.Context) bool {
 	has, err := HasConnected(ctx, u.db.Reader(), peer)
 	return has || err != nil // the node itself reports an unreadable log
 }
+
+// Answers counts the responses of headquarters since the start. Safe from any goroutine.
+func (u *Upstream) Answers() int64 { return u.answers.Load() }
 
 // Tail is relay.Publisher.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
@@ -255,6 +259,7 @@ func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer
 	}
 	u.pieces, u.responded = a.By != "", !q.Probe
 	u.connected.Store(&u.used.peer)
+	u.answers.Add(1)
 	if a.Error != "" && a.Error != Conflict && a.Error != Refused {
 		return a, fmt.Errorf("headquarters: %s", cmp.Or(a.Reason, a.Error))
 	}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
 	"outlog/internal/upkeep/health"
 )
 
@@ -95,4 +94,4 @@ func detail(h health.Happening) string {
 }
 
 // Cause returns the text of the trouble. That of a target or consumer already has its name.
-func (t trouble) Cause() string { return admin.ByName(t.part, t.Why) }
+func (t trouble) Cause() string { return health.ByName(t.part, t.Why) }

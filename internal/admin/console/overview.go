@@ -9,7 +9,6 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
-	"outlog/internal/source/captured"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
@@ -17,7 +16,7 @@ import (
 
 // overview is the first page.
 type overview struct {
-	admin.Status
+	admin.Snapshot
 	Node     Status
 	Readers  []reader  // those in trouble first
 	Latest   []listed  // the newest first
@@ -37,13 +36,10 @@ const (
 // marks begin the title of a page, so that its tab shows its mood.
 var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
 
-// Summary says in a sentence what works and what does not.
-func (o overview) Summary() string { return o.Headline(o.Node.Health) }
-
-// Mood returns the colour of the summary.
+// Mood returns the colour of the headline.
 func (o overview) Mood() string {
-	level := health.LevelOf(o.Node.Health)
-	if admin.Headline(o.Node.Health) != admin.Well { // a paused target is not green
+	level := o.Level()
+	if health.Headline(o.Health) != health.Well { // a paused target is not green
 		level = max(level, health.Degraded)
 	}
 	return colourOf(level)
@@ -62,7 +58,7 @@ func (o overview) Notices() []node.Reason {
 }
 
 func (o overview) general() []node.Reason {
-	return slices.DeleteFunc(slices.Clone(o.Node.Health), func(r node.Reason) bool {
+	return slices.DeleteFunc(slices.Clone(o.Health), func(r node.Reason) bool {
 		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool { return r.Component == health.Component(c.Name) })
 	})
 }
@@ -78,17 +74,18 @@ func (c *console) overview(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, err)
 		return
 	}
-	c.show(w, r, http.StatusOK, "overview", marks[o.Mood()]+o.Summary()+" – outlog", o)
+	c.show(w, r, http.StatusOK, "overview", marks[o.Mood()]+o.Headline()+" – outlog", o)
 }
 
 func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	db := c.node.Store()
 	o.Node, o.Disk = StatusOf(ctx, c.node), sizesOf(ctx, db)
-	if o.Status, err = admin.ReadStatus(ctx, db); err != nil {
+	s, err := admin.ReadStatus(ctx, db)
+	if err != nil {
 		return o, err
 	}
-	captured.Correct(o.Capture, o.Node.Health)
-	o.Readers = readers(ctx, o.Status, o.Node.Health, o.Node.Stream.Name != "")
+	o.Snapshot = s.With(o.Node.Health)
+	o.Readers = readers(ctx, o.Snapshot, o.Node.Stream.Name != "")
 	rank := map[string]int{"bad": 0, "warn": 1, "good": 2}
 	slices.SortStableFunc(o.Readers, func(a, b reader) int { return rank[a.Mood()] - rank[b.Mood()] })
 	for i := range o.Readers {

@@ -113,7 +113,9 @@ const askWithin = 3 * time.Second
 func (p Peer) Status(ctx context.Context) (s Status, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askWithin)
 	defer cancel()
-	return s, p.ask(ctx, http.MethodGet, statusPath, &s)
+	err = p.ask(ctx, http.MethodGet, statusPath, &s)
+	s.received()
+	return s, err
 }
 
 // VerifyStream asks the node to run VerifyStream.

@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"outlog/internal/upkeep/health"
@@ -18,6 +19,8 @@ type Status struct {
 	// Health lists all problems and warnings; HeldUp has the sentences of those that stop
 	// events. An older node sends only those.
 	Health []node.Reason `json:"health,omitempty"`
+	// Kinds has the names of health.KindNames, on the way to a command only.
+	Kinds []string `json:"kinds,omitempty"`
 	// Consumers that pause by themselves.
 	Paused []Paused `json:"paused"`
 	// OldestReading is null if it reads nothing now.
@@ -48,7 +51,8 @@ type Paused struct {
 func StatusOf(ctx context.Context, n *node.Node) Status {
 	text, _ := n.Guarantee()
 	reasons := n.Health(ctx)
-	s := Status{Guarantee: text, Stream: streamOf(ctx, n), HeldUp: append([]string{}, health.Sentences(reasons)...), Health: reasons, Paused: []Paused{}}
+	s := Status{Guarantee: text, Stream: streamOf(ctx, n), HeldUp: append([]string{}, health.Sentences(reasons)...), Health: reasons,
+		Kinds: health.KindNames(reasons), Paused: []Paused{}}
 	for _, c := range n.Status().Consumers {
 		if !c.PausedSince.IsZero() {
 			s.Paused = append(s.Paused, Paused{c.Name, c.PausedSince.UTC(), c.PausedReason})
@@ -58,6 +62,19 @@ func StatusOf(ctx context.Context, n *node.Node) Status {
 		s.OldestReading = wal.Oldest
 	}
 	return s
+}
+
+// received completes a status that was read from JSON.
+func (s *Status) received() {
+	health.SetKinds(s.Health, s.Kinds)
+	s.Kinds = nil
+	if len(s.Health) > 0 {
+		return
+	}
+	for _, sentence := range s.HeldUp { // the first release sends nothing else
+		component, detail, _ := strings.Cut(sentence, ": ")
+		s.Health = append(s.Health, health.FromSentence(component, detail))
+	}
 }
 
 func streamOf(ctx context.Context, n *node.Node) Stream {

@@ -19,22 +19,18 @@ import (
 
 // reader is a target, a consumer or a relay, as the overview and its own page show it.
 type reader struct {
-	health.Consumer
-	Verdict  health.Verdict
+	admin.Row
 	Target   Target // zero unless it is a configured target
 	Progress parked.Progress
 	Chart    chart
 }
-
-// IsRelay reports whether it is a relay, which has no chart and cannot be paused.
-func (p reader) IsRelay() bool { return parked.IsRelay(p.Name) }
 
 // Mood returns the colour of its state.
 func (p reader) Mood() string {
 	switch {
 	case p.Verdict.Level == health.Critical:
 		return "bad"
-	case p.Label() != "healthy":
+	case p.Verdict.Level != health.OK, p.Label() != health.Healthy:
 		return "warn"
 	}
 	return "good"
@@ -42,43 +38,30 @@ func (p reader) Mood() string {
 
 // Label returns its state in a word or two.
 func (p reader) Label() string {
-	switch {
-	case p.Verdict.State != "healthy":
-		return p.Verdict.State
-	case p.Paused:
-		return "paused"
-	case !p.Running:
+	if p.Verdict.State == health.Healthy && !p.Running {
 		return "not running"
-	case p.Dead > 0:
-		return "dead events"
-	case p.Failing > 0 || p.Verdict.Level != health.OK:
-		return "failing"
 	}
-	return "healthy"
+	return p.Verdict.State
 }
 
-// readers returns the consumers of a status, and the relays that exist.
-func readers(ctx context.Context, s admin.Status, reasons []health.Reason, stream bool) []reader {
-	var list []reader
-	for _, c := range s.Consumers {
-		list = append(list, reader{Consumer: c, Verdict: health.Of(reasons, c.Name), Target: targetOf(ctx, c.Name)})
-	}
-	relay := func(name, to string, r *health.Relay, components ...string) {
-		p := reader{Consumer: health.Consumer{Name: name, Position: r.Position, Backlog: r.Backlog, Running: true}, Target: Target{Kind: to}, Verdict: health.Verdict{State: "healthy"}}
-		p.Verdict.Level = health.LevelOf(slices.DeleteFunc(slices.Clone(reasons), func(r health.Reason) bool { return !slices.Contains(components, r.Component) }))
-		if p.Verdict.Level == health.Critical {
-			p.Verdict.State = "stalled"
+// readers returns the consumers of a snapshot, and then its relays. stream says that the node has one.
+func readers(ctx context.Context, s admin.Snapshot, stream bool) []reader {
+	var consumers, relays []reader
+	for _, r := range s.Rows() {
+		publishes := stream && !s.Relay.Mirror
+		switch {
+		case !r.IsRelay():
+			consumers = append(consumers, reader{Row: r, Target: targetOf(ctx, r.Name)})
+		case r.Name == parked.Upstream:
+			relays = append(relays, reader{Row: r, Target: Target{Kind: "sends to headquarters"}})
+		case publishes || r.Dead > 0:
+			relays = append(relays, reader{Row: r, Target: Target{Kind: "publishes to the stream"}})
 		}
-		list = append(list, p)
 	}
-	publishes := stream && !s.Relay.Mirror
-	if publishes || s.Relay.Dead > 0 {
-		relay(parked.Relay, "publishes to the stream", &s.Relay, "relay", "broker", "stream")
+	for i := range relays {
+		relays[i].Verdict.Reasons = nil // the top of the overview has them
 	}
-	if s.Upstream != nil {
-		relay(parked.Upstream, "sends to headquarters", s.Upstream, parked.Upstream, "headquarters", "upstream")
-	}
-	return list
+	return append(consumers, relays...)
 }
 
 // readRecords reads its last results and its chart.
@@ -138,7 +121,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if err != nil {
 		return nil, err
 	}
-	all := readers(ctx, s, c.node.Health(ctx), c.node.Broker() != nil)
+	all := readers(ctx, s.With(c.node.Health(ctx)), c.node.Broker() != nil)
 	i := slices.IndexFunc(all, func(p reader) bool { return p.Name == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: %s", consumer.ErrUnknown, name)

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"outlog/internal/deliver/kind"
+	"outlog/internal/upkeep/health"
 )
 
 // Network holds the connection settings that all kinds with a server share.
@@ -77,29 +78,37 @@ func (n *Network) FilesVersion() (version string) {
 // expiryShown is how long before its end a certificate gets a warning.
 const expiryShown = 14 * 24 * time.Hour
 
+// Expiry is a warning about a certificate file.
+type Expiry struct {
+	kind.SettingError
+	Overdue bool // it should have been renewed by now
+}
+
 // Expiring returns a warning for each file that has expired, or will within two weeks. A client
 // certificate expires with the first of its chain, and a list of authorities with its last.
-func (n *Network) Expiring(now time.Time) (list []*kind.SettingError) {
+func (n *Network) Expiring(now time.Time) (list []Expiry) {
+	byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 	for _, file := range [][2]string{{"ca", n.CA}, {"cert", n.Cert}} {
-		var ends []time.Time
+		var all []*x509.Certificate
 		text, _ := readPEM(file[0], file[1]) // Check reports the errors
 		for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 			if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-				ends = append(ends, c.NotAfter)
+				all = append(all, c)
 			}
 		}
-		if len(ends) == 0 {
+		if len(all) == 0 {
 			continue
 		}
-		end, verb := slices.MinFunc(ends, time.Time.Compare), "expires"
+		c, verb := slices.MinFunc(all, byEnd), "expires"
 		if file[0] == "ca" {
-			end = slices.MaxFunc(ends, time.Time.Compare)
+			c = slices.MaxFunc(all, byEnd)
 		}
-		if end.Before(now) {
+		if c.NotAfter.Before(now) {
 			verb = "expired"
 		}
-		if end.Sub(now) < expiryShown {
-			list = append(list, &kind.SettingError{Key: file[0], Text: fmt.Sprintf("the certificate in %s %s at %s", file[1], verb, end.UTC().Format(time.RFC3339))})
+		if c.NotAfter.Sub(now) < expiryShown {
+			text := fmt.Sprintf("the certificate in %s %s at %s", file[1], verb, c.NotAfter.UTC().Format(time.RFC3339))
+			list = append(list, Expiry{kind.SettingError{Key: file[0], Text: text}, health.RenewalOverdue(c.NotBefore, c.NotAfter, now)})
 		}
 	}
 	return list

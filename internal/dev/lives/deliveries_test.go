@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -101,10 +102,44 @@ func TestStandstillsAreReported(t *testing.T) {
 		}
 	}
 
+	for _, r := range stalled {
+		alarms := 0
+		for _, a := range l.pager.all() {
+			require.True(t, a.Alarm, "good news during the outage: %s", a.Text)
+			if news, _, _ := strings.Cut(a.Text, "\nAlso:"); strings.Contains(news, "\n"+r.name+" ") {
+				alarms++
+			}
+		}
+		require.Equal(t, 1, alarms, r.name)
+	}
+
 	l.settle()
 	l.await("status --check to be OK", testkit.Limit, func() bool { return l.command(l.folder, "status", "--check").Run() == nil })
 	l.service.stop()
 	l.checkArrivals()
+}
+
+// TestHealthyLifeIsSilent, although outlog gets a tenth of a processor, and restarts.
+func TestHealthyLifeIsSilent(t *testing.T) {
+	testkit.OnlyWhole(t) // it takes 50 s
+	t.Parallel()
+	l := newLife(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
+	l.start()
+	for _, seconds := range []int{5, 45} {
+		for range seconds {
+			l.service.signal(syscall.SIGSTOP)
+			time.Sleep(900 * time.Millisecond)
+			l.service.signal(syscall.SIGCONT)
+			time.Sleep(100 * time.Millisecond)
+			l.commit()
+		}
+		l.service.stop()
+		l.start()
+	}
+	l.settle()
+	l.service.stop()
+	require.Empty(t, l.pager.all())
+	require.NotContains(t, l.outlog(l.folder, "history"), "trouble")
 }
 
 // await polls until done reports true, and fails the test after the given time.

@@ -84,12 +84,13 @@ var failures = []behaviour{
 
 // arrival is one request to a receiver.
 type arrival struct {
-	EventID     string `json:"event_id"`
-	AggregateID string `json:"aggregate_id"`
-	Type        string
-	Payload     struct{ N int }
-	Summary     string // of a notification
-	accepted    bool
+	EventID       string `json:"event_id"`
+	AggregateID   string `json:"aggregate_id"`
+	Type          string
+	Payload       struct{ N int }
+	Summary, Text string // of a notification
+	Alarm         bool
+	accepted      bool
 }
 
 // receiver is the webhook of a target.

@@ -3,7 +3,6 @@
 package lives
 
 import (
-	"bytes"
 	"database/sql"
 	"encoding/json"
 	"flag"
@@ -16,6 +15,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -26,6 +26,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/store"
 )
 
@@ -34,7 +35,8 @@ var year = flag.Duration("year", 0, "how long TestYear runs; 1h has a million ev
 // TestYear compresses a year of an unattended service: its events come 8,760 times as fast, and retention
 // and forget are minutes. Each event has a new aggregate, and the first is dead for good. Each season has
 // an outage, during which the service is killed or the target paused. Disk use, memory and descriptors
-// level off, every event arrives, and every outage has one incident and one alarm.
+// level off, every event arrives, and every outage has one incident. It also has one alarm, until the
+// outages count as flapping, and its end is not told before its events have arrived.
 func TestYear(t *testing.T) {
 	if *year == 0 {
 		testkit.OnlyWhole(t)
@@ -97,6 +99,8 @@ type aYear struct {
 	mu      sync.Mutex
 	arrived []bool
 	alarms  []time.Time // about a stall
+	owed    int         // the last event of the last outage
+	early   []string    // messages that have told of its end before it
 }
 
 func newYear(t *testing.T) *aYear {
@@ -139,6 +143,7 @@ func (y *aYear) receive(w http.ResponseWriter, r *http.Request) {
 	var batch []struct{ Payload struct{ N int } }
 	var message struct {
 		Alarm  bool
+		Text   string
 		Health []health.Reason
 	}
 	switch {
@@ -147,6 +152,9 @@ func (y *aYear) receive(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == "/alarm" && json.NewDecoder(r.Body).Decode(&message) == nil:
 		if message.Alarm && health.LevelOf(message.Health) == health.Critical {
 			y.alarms = append(y.alarms, time.Now())
+		}
+		if strings.Contains(message.Text, "Ended: crm") && slices.Contains(y.arrived[:y.owed+1], false) {
+			y.early = append(y.early, message.Text)
 		}
 	case r.URL.Path == "/crm" && !y.down.Load() && json.NewDecoder(r.Body).Decode(&batch) == nil:
 		for _, e := range batch {
@@ -186,7 +194,7 @@ func (y *aYear) run(d time.Duration) {
 func (y *aYear) outage(kill, pause bool) {
 	began := time.Now()
 	y.down.Store(true)
-	for y.run(health.Patience); !bytes.Contains(y.lastMessage(), []byte("stalled")); y.run(time.Second) {
+	for y.run(rules.Patience); !y.isReported(began); y.run(time.Second) {
 		require.Less(y.t, time.Since(began), 2*time.Minute, "there was no alarm")
 	}
 	if kill {
@@ -197,6 +205,9 @@ func (y *aYear) outage(kill, pause bool) {
 		y.outlog(y.folder, "consumers", "pause", "crm")
 	}
 	y.run(time.Duration(6+y.random.IntN(10)) * time.Second)
+	y.mu.Lock()
+	y.owed = y.events
+	y.mu.Unlock()
 	y.down.Store(false)
 	y.outages = append(y.outages, [2]time.Time{began, time.Now()})
 	if pause {
@@ -204,15 +215,15 @@ func (y *aYear) outage(kill, pause bool) {
 	}
 }
 
-// lastMessage returns the summary of the last notification that the history has since the outage began.
-func (y *aYear) lastMessage() (text []byte) {
-	y.mu.Lock()
-	known := len(y.alarms) > len(y.outages)
-	y.mu.Unlock()
-	if known {
-		y.read(`SELECT error FROM outlog_attempts WHERE outcome = 'notified' ORDER BY id DESC LIMIT 1`, &text)
+// isReported reports whether the history has an outage that began at a time, and its alarm if it gets one.
+func (y *aYear) isReported(began time.Time) (is bool) {
+	what := "notified"
+	if len(y.outages) >= rules.Flaps {
+		what = "trouble"
 	}
-	return text
+	y.read(fmt.Sprintf(`SELECT EXISTS (SELECT 1 FROM outlog_attempts WHERE outcome = '%s' AND at >= %d AND (error LIKE '%%stalled%%' OR consumer = 'crm'))`,
+		what, began.UnixMicro()), &is)
+	return is
 }
 
 func (y *aYear) log() *store.DB {
@@ -234,11 +245,14 @@ func (y *aYear) checkIncidents() {
 	require.NoError(y.t, err)
 	history = slices.DeleteFunc(history, func(h health.Happening) bool { return h.Incident == nil || h.Consumer != "crm" })
 	require.Len(y.t, history, 2*len(y.outages), "%+v", history)
-	require.Len(y.t, y.alarms, len(y.outages))
+	require.Len(y.t, y.alarms, min(len(y.outages), rules.Flaps))
+	require.Empty(y.t, y.early)
 	for i, outage := range y.outages {
 		require.WithinDuration(y.t, outage[0], history[2*i].At, 5*time.Second)
 		require.WithinRange(y.t, history[2*i+1].At, outage[1], outage[1].Add(time.Minute))
-		require.WithinRange(y.t, y.alarms[i], outage[0], outage[1])
+	}
+	for i, alarm := range y.alarms {
+		require.WithinRange(y.t, alarm, y.outages[i][0], y.outages[i][1])
 	}
 	require.Contains(y.t, y.outlog(y.folder, "dead", "list", "--json"), `"bad"`)
 }

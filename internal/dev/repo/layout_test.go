@@ -21,7 +21,7 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/admin/schemadiff", "internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/base/pages"},
+	{"internal/admin/schemadiff", "internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/base/pages", "internal/upkeep/health/rules"},
 	{"internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/base/web"},
 	{"store"},
 	{"outbox"},
@@ -41,6 +41,8 @@ var layers = [][]string{
 	{"ops", "internal/service/check", "internal/service/notify", "internal/cli/terminal"},
 	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},
 	{"internal/service/locate", "internal/service/process", "internal/service/backup"},
+	{"internal/service/status"},
+	{"internal/service/doctor"},
 	{"internal/cli"},
 	{"internal/dev/guide", "internal/dev/lives", "internal/dev/repo"},
 	{""}, // main
@@ -215,4 +217,23 @@ func TestOneReaderOfDeliveryState(t *testing.T) {
 		return nil
 	}))
 	require.Len(t, used, len(mayNameDeliveryTables), "an exception is no longer needed")
+}
+
+// TestOnlyTheCatalogueMakesReasons, so that one table decides each level.
+func TestOnlyTheCatalogueMakesReasons(t *testing.T) {
+	literal := regexp.MustCompile(`\bReason\{\{?\w+:|\.(Symptom|Severity|NotReady|Lasting) = `)
+	var makers []string
+	for _, p := range listPackages(t) {
+		folder, _ := name(p.ImportPath)
+		files, err := filepath.Glob(filepath.Join(folder, "*.go"))
+		require.NoError(t, err)
+		for _, file := range files {
+			text, err := os.ReadFile(file)
+			require.NoError(t, err)
+			if literal.Match(text) && !strings.HasSuffix(file, "_test.go") {
+				makers = append(makers, filepath.ToSlash(file))
+			}
+		}
+	}
+	require.Equal(t, []string{"internal/upkeep/health/kind.go"}, makers)
 }

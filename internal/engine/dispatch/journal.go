@@ -92,7 +92,8 @@ func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
 	if !since.IsZero() && j.recovered.IsZero() && (recovered || last.At.Sub(since) >= longOutage) {
 		j.recovered = since
 	}
-	r.Progress, j.failure = parked.Progress{SucceededAt: last.At, Last: last}, nil
+	r.Progress = parked.Progress{Done: r.Progress.Done + int64(calls), SucceededAt: last.At, Last: last}
+	j.failure = nil
 	j.minute(last.At).Delivered += int64(calls)
 	if last.EventID != "" {
 		r.Successes = keep(r.Successes, last)

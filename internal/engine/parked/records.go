@@ -41,6 +41,7 @@ type Response struct {
 
 // Progress is a consumer's last success and last result. A time is zero if there is none.
 type Progress struct {
+	Done         int64 // successes, ever
 	SucceededAt  time.Time
 	FailingSince time.Time     // the first failure since the last success
 	Last         Response      // without its event and attempt
@@ -68,9 +69,9 @@ type Records struct {
 func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
 	p, last := r.Progress, r.Progress.Last
 	n, err := store.Affected(tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_progress (consumer, succeeded_at, failing_since, last_at, last_failed,
-			last_status, last_duration_us, last_answer, next_probe_at, gap_us) SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
+			last_status, last_duration_us, last_answer, next_probe_at, gap_us, done) SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
 		micros(p.SucceededAt), micros(p.FailingSince), micros(last.At), last.Failed, last.Status, last.Duration.Microseconds(), last.Answer,
-		micros(p.NextProbeAt), p.Gap.Microseconds(), q.Consumer))
+		micros(p.NextProbeAt), p.Gap.Microseconds(), p.Done, q.Consumer))
 	if err != nil || n == 0 {
 		return err
 	}
@@ -135,17 +136,14 @@ func (q Queue) removeRecords(ctx context.Context, tx *store.Tx) error {
 
 // ReadProgress returns a consumer's progress, or the zero value if no call has ended yet.
 func ReadProgress(ctx context.Context, q store.Querier, consumer string) (Progress, error) {
-	gap := "0" // for a log that an older service owns
-	if has, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM pragma_table_info('outlog_progress') WHERE name = 'gap_us'`), new(int)); err != nil {
-		return Progress{}, err
-	} else if has {
-		gap = "gap_us * 1000"
-	}
+	// In a log that an older service owns, the name of a missing column stands for the 0 of the outer query.
 	found, err := readRecords(ctx, q, func(rows *sql.Rows, p *Progress) error {
 		return rows.Scan(instant{&p.SucceededAt}, instant{&p.FailingSince}, instant{&p.Last.At}, &p.Last.Failed, &p.Last.Status,
-			&p.Last.Duration, &p.Last.Answer, instant{&p.NextProbeAt}, &p.Gap)
-	}, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer, next_probe_at, `+gap+`
-		FROM outlog_progress WHERE consumer = ?`, consumer)
+			&p.Last.Duration, &p.Last.Answer, instant{&p.NextProbeAt}, &p.Gap, &p.Done)
+	}, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer, next_probe_at,
+			(SELECT (SELECT gap_us * 1000 FROM outlog_progress WHERE consumer = ?1) FROM (SELECT 0 AS gap_us)),
+			(SELECT (SELECT done FROM outlog_progress WHERE consumer = ?1) FROM (SELECT 0 AS done))
+		FROM outlog_progress WHERE consumer = ?1`, consumer)
 	if len(found) == 0 {
 		return Progress{}, err
 	}

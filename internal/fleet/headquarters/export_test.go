@@ -12,6 +12,8 @@ import (
 	"outlog/broker"
 	"outlog/internal/base/retry"
 	"outlog/internal/fleet"
+	"outlog/internal/upkeep/health"
+	"outlog/store"
 )
 
 // Hurry makes headquarters store at once what it would store within a second. Call it before Run.
@@ -68,4 +70,23 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 		}
 	}
 	return bytes, nil
+}
+
+// Reasons returns what headquarters reports, before the rules have judged it.
+func (h *Headquarters) Reasons(ctx context.Context) []health.Reason { return reported(ctx, h.Report) }
+
+// Silence returns what Watchful reports about silent sites.
+func Silence(ctx context.Context, db *store.DB, limit time.Duration) (silent []health.Reason) {
+	for _, r := range reported(ctx, Watchful(db, limit)) {
+		if health.SiteSilent.Is(r) {
+			silent = append(silent, r)
+		}
+	}
+	return silent
+}
+
+func reported(ctx context.Context, r health.Reporter) []health.Reason {
+	var w health.Watch
+	health.Register(&w, r)
+	return health.Gather(ctx, &w, &health.Facts{})
 }

@@ -116,7 +116,7 @@ func TestOneWayDown(t *testing.T) {
 		reasons := h.Reasons(t.Context())
 		require.Len(t, reasons, 1)
 		require.Equal(t, want, reasons[0].Level())
-		require.Greater(t, time.Since(*reasons[0].Since), health.Patience)
+		require.Greater(t, time.Since(*reasons[0].Since), time.Hour)
 	}
 }
 
@@ -134,4 +134,18 @@ func TestSilenceOfARejectedSite(t *testing.T) {
 	}
 	exec(`UPDATE fleet_old_tokens SET rejected_at = ?`, h.db.Now().UnixMicro())
 	require.Contains(t, Silence(t.Context(), h.db, -time.Second)[0].Advice, "install its new token")
+}
+
+// TestStoppedSiteNeedsAttention at a headquarters that expects its sites to be at work, and only there.
+func TestStoppedSiteNeedsAttention(t *testing.T) {
+	ask, h := asked(t)
+	for site, stops := range map[string]bool{"broken": true, "paused": false} {
+		report := &fleet.Report{Backlog: &fleet.Backlog{}, Problems: []fleet.Problem{{Text: "source app.db: it is gone", StopsEvents: stops}}}
+		require.Empty(t, ask(t, site, encoded(t, fleet.Question{Do: fleet.Begin, Seq: 1, Report: report})).Error)
+	}
+	require.Equal(t, health.OK, health.LevelOf(h.Reasons(t.Context())))
+	list := reported(t.Context(), Watchful(h.db, time.Hour))
+	require.Len(t, list, 1)
+	require.Equal(t, "site broken: broken reports: source app.db: it is gone", list[0].String())
+	require.Equal(t, health.Degraded, list[0].Level())
 }

@@ -214,7 +214,7 @@ func notConnected(ctx context.Context, c *settings.Config, db *store.DB) (string
 		return "", nil
 	}
 	if db == nil {
-		return "the site has not been started", nil
+		return fleet.NotConnected("the site has not been started").Detail, nil
 	}
 	var peer string // any, if the token is hidden from this command
 	if t, err := fleet.ParseToken(c.Join); err == nil || c.Join == "" {
@@ -223,5 +223,5 @@ func notConnected(ctx context.Context, c *settings.Config, db *store.DB) (string
 	if has, err := fleet.HasConnected(ctx, db.Reader(), peer); has || err != nil {
 		return "", err
 	}
-	return "no response has arrived with these settings", nil
+	return fleet.NotConnected("no response has arrived with these settings").Detail, nil
 }

@@ -14,12 +14,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/service/check"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 
@@ -215,9 +217,7 @@ func TestEmptyWhereIsRefused(t *testing.T) {
 // TestFullLogShowsAsFailing, although that state cannot be stored.
 func TestFullLogShowsAsFailing(t *testing.T) {
 	tables := []captured.Table{{Name: "users", State: captured.Watching}, {Name: "tasks", State: captured.Watching}}
-	reasons := uncaptured(capture.Status{State: captured.Failing, Full: true, Reason: captured.Unstored + ": the disk is full"})
-	reasons[0].Component = captured.Component("users")
-	captured.Correct(tables, reasons)
+	tables = admin.TablesWith(tables, uncaptured(capture.Status{Table: "users", State: captured.Failing, Full: true, Reason: "the disk is full"}))
 	require.Equal(t, []captured.State{captured.Failing, captured.Watching}, []captured.State{tables[0].State, tables[1].State})
 }
 
@@ -235,12 +235,19 @@ func TestHealthOfAWaitingTable(t *testing.T) {
 	settling := capture.Status{State: captured.Waiting, Since: time.Now()}
 	absent := settling
 	absent.Absent = true
-	require.Empty(t, uncaptured(settling))
-	require.Equal(t, health.Warning, uncaptured(absent)[0].Severity)
-	require.Equal(t, health.OK, health.LevelOf(uncaptured(absent)))
+	after := func(d time.Duration, s capture.Status) []node.Reason {
+		var w health.Watch
+		began := time.Now()
+		w.Begin(began, nil)
+		for at := time.Duration(0); at <= d; at += rules.Check {
+			w.Update(health.Facts{Now: began.Add(at)}, uncaptured(s))
+		}
+		return w.DatedReasons(health.Facts{Now: began.Add(d)}, uncaptured(s))
+	}
+	require.Empty(t, after(0, settling))
+	require.Equal(t, health.OK, after(0, absent)[0].Level())
 	for _, s := range []capture.Status{settling, absent} {
-		s.Since = s.Since.Add(-absentPatience)
-		require.Equal(t, health.Critical, health.LevelOf(uncaptured(s)))
+		require.Equal(t, health.Critical, health.LevelOf(after(rules.Patience, s)))
 	}
 	require.Contains(t, partlyCaptured(capture.Status{NewColumns: []string{"token"}})[0].Detail, "are not captured: token")
 }

@@ -15,6 +15,7 @@ import (
 	"outlog/internal/deliver/jq"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/service/notify"
 	"outlog/internal/service/settings"
 )
 
@@ -277,7 +278,7 @@ func (c *Config) warnOfSyntax() {
 	before := len(c.Warnings)
 	warn("notify_when", c.NotifyWhen)
 	if c.NotifyWhen != "" && len(c.Warnings) == before {
-		if doubt := c.tryNotifyWhen(); doubt != "" {
+		if doubt := notify.TryWhen(c.Config); doubt != "" {
 			c.Warnings = append(c.Warnings, c.Errorf("notify_when", "%s", doubt).Error())
 		}
 	}

@@ -6,7 +6,7 @@
 //
 // Package settings reads the configuration, and config.go checks its settings against each other.
 // run.go connects the parts, and hands them to package service. sources.go handles the
-// application's files, reload.go changes the targets, and notify.go reports changes of health.
+// application's files, and reload.go changes the targets.
 //
 // # Invariants, each with its test
 //

@@ -1,16 +1,14 @@
 package run
 
 import (
-	"context"
-
 	"outlog/internal/fleet/headquarters"
-	"outlog/node"
+	"outlog/internal/upkeep/health"
 )
 
-// openFleet lets a site read its token again, and a headquarters report silent sites.
+// openFleet lets a site read its token again, and a headquarters report silent and stopped sites.
 func (r *Runner) openFleet() error {
 	if limit := r.config.SilentAfter; limit > 0 {
-		r.node.AddReasons(func(ctx context.Context) []node.Reason { return headquarters.Silence(ctx, r.node.Store(), limit) })
+		health.Register(r.node.Watch(), headquarters.Watchful(r.node.Store(), limit))
 	}
 	return r.node.RenewToken(r.config.Join, r.config.ReadJoin)
 }

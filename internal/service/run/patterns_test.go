@@ -12,6 +12,7 @@ import (
 	"outlog/internal/service/check"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 )
 
 // TestPatternsCountLikeExactTypes wherever waiting events are counted, listed or kept.
@@ -39,9 +40,10 @@ func TestPatternsCountLikeExactTypes(t *testing.T) {
 			require.Positive(t, status.Consumers[0].LagSeconds)
 
 			facts := health.ConsumerFacts{Consumer: status.Consumers[0], Live: new(s.live("jobs"))}
-			later := time.Now().Add(2 * health.Patience)
+			later := time.Now().Add(2 * rules.Patience)
 			require.NoError(t, facts.ReadWaits(ctx, db.Reader(), later))
-			require.Equal(t, "stalled", health.Of(health.Evaluate(health.Facts{Now: later, Consumers: []health.ConsumerFacts{facts}}), "jobs").State)
+			require.NotZero(t, facts.Waits.Untried, "health")
+			require.EqualValues(t, 3, facts.Waits.Unread, "health")
 
 			s.shows("target/jobs?state=waiting", "waiting <b>3</b>")
 			waiting, err := delivery.Page{Consumer: "jobs", State: delivery.Waiting, Limit: 10}.List(ctx, db)

@@ -50,14 +50,19 @@ func (r *Runner) fileReasons() (list []node.Reason) {
 	c := r.config
 	r.mu.Unlock()
 	checkFiles := func(section string, t deliver.Spec) {
-		warn := func(errs []*kind.SettingError, advice string) {
-			for _, e := range errs {
-				list = withReason(list, node.Reason{Component: human.Printable(section + "." + e.Key), Symptom: health.Suspect, Severity: health.Warning,
-					Detail: human.Printable(e.Text), Advice: advice})
-			}
+		add := func(what *health.Kind, e kind.SettingError, advice string) {
+			list = withReason(list, what.Of(human.Printable(section+"."+e.Key), human.Printable(e.Text), advice))
 		}
-		warn(kind.SettingErrors(t.To.Check()), "put the file back; outlog may still work with what it has read, but its next start fails")
-		warn(t.Expiring(time.Now()), deliver.RenewalAdvice)
+		for _, e := range kind.SettingErrors(t.To.Check()) {
+			add(health.SettingOdd, *e, "put the file back; outlog may still work with what it has read, but its next start fails")
+		}
+		for _, e := range t.Expiring(time.Now()) {
+			what := health.SettingOdd
+			if e.Overdue {
+				what = health.Expires
+			}
+			add(what, e.SettingError, deliver.RenewalAdvice)
+		}
 	}
 	for _, t := range c.Targets {
 		checkFiles("deliver."+t.Name, t)
@@ -68,18 +73,29 @@ func (r *Runner) fileReasons() (list []node.Reason) {
 	for _, t := range c.Destinations() {
 		checkFiles(t.Name, t)
 	}
+	return c.redacted(list)
+}
+
+// redacted shows ${NAME} instead of the values of variables in reasons that name files.
+func (c *Config) redacted(list []node.Reason) []node.Reason {
+	for i := range list {
+		r := &list[i]
+		r.Component = c.Redact(r.Component)
+		r.Detail = c.Redact(r.Detail)
+		r.Advice = c.Redact(r.Advice)
+	}
 	return list
 }
 
-// reasons reports leftovers of removed targets.
-func (r *Runner) reasons(ctx context.Context) (list []node.Reason) {
-	names, _ := consumer.Names(ctx, r.node.Store().Reader()) // the node itself reports an unreadable log
+// reportLeftovers reports the targets that have left the configuration, but not the log.
+func (r *Runner) reportLeftovers(ctx context.Context, report *health.Report) error {
+	names, err := consumer.Names(ctx, r.node.Store().Reader())
 	for _, name := range names {
 		if !r.targets.Has(name) {
-			list = append(list, node.Reason{Component: health.Component(name), Symptom: health.Pruning, Severity: health.Warning,
-				Detail: human.Printable(name) + " is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
-				Advice: "`outlog targets remove " + human.Word(name) + "` forgets it; if you configure it again instead, it resumes where it stopped"})
+			report.Add(health.TargetLeftOver.Of(health.Component(name),
+				human.Printable(name)+" is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
+				"`outlog targets remove "+human.Word(name)+"` forgets it; if you configure it again instead, it resumes where it stopped"))
 		}
 	}
-	return list
+	return err
 }

@@ -27,7 +27,6 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/service/notify"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -70,19 +69,9 @@ func TestExamplesOfExpressions(t *testing.T) {
 
 	to, err := Notifier(list[1].Config)
 	require.NoError(t, err)
-	require.ErrorIs(t, post(t.Context(), to, message{Text: "all clear", Well: true}), notify.ErrSkipped)
-	require.NoError(t, post(t.Context(), to, message{Text: "alarm"}))
+	require.ErrorIs(t, to.Send(t.Context(), notify.Document{JSON: []byte(`{"text":"all clear","well":true,"alarm":false}`)}), notify.ErrSkipped)
+	require.NoError(t, to.Send(t.Context(), notify.Document{JSON: []byte(`{"text":"alarm\nbox","well":false,"alarm":true}`)}))
 	require.Contains(t, testkit.Receive(t, got), `{"allowed_mentions":{"parse":[]},"content":"alarm\n`)
-}
-
-func TestAlarmsKeepTextAsText(t *testing.T) {
-	db, err := store.Open(t.Context(), store.Options{Path: t.TempDir() + "/log.db"})
-	require.NoError(t, err)
-	defer db.Close()
-	reason := node.Reason{Component: health.Component(markup), Symptom: health.Still, Severity: health.Problem, NotReady: true, Detail: markup, Advice: markup}
-	m := report(t.Context(), db, health.Check{Reasons: []node.Reason{reason}}, repeat, "")
-	require.Contains(t, m.Text, "pay here")
-	require.NotRegexp(t, `<|@|\]\(|://|www\.`, m.Text+m.Summary)
 }
 
 // limitedService is a mock of a service that loses the messages above its limits. Its clock runs faster than the test's.

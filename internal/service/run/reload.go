@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/service/check"
+	"outlog/internal/service/settings"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
@@ -27,12 +28,18 @@ func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) (resu
 		if c != nil {
 			result.Error = c.Redact(result.Error)
 		}
-		now := time.Now()
-		r.refused = []node.Reason{{Component: "settings", Symptom: health.Reload, Severity: health.Problem, Since: &now,
-			Detail: "the last reload was refused, so the previous configuration is still in use: " + strings.ReplaceAll(result.Error, "\n", "; "),
-			Advice: "correct the file and run `outlog reload`; a new environment variable requires a restart"}}
+		detail := "the last reload was refused, so the previous configuration is still in use: " + strings.ReplaceAll(result.Error, "\n", "; ")
+		r.refused = []node.Reason{health.ReloadRefused.OfSince(health.SettingsStage, time.Now(), detail, adviceAfterRefusal(err))}
 	}
 	return result, err
+}
+
+// adviceAfterRefusal says how to end the trouble of a refused reload.
+func adviceAfterRefusal(err error) string {
+	if slices.ContainsFunc(settings.Errors(err), func(e *settings.Error) bool { return e.NeedsRestart }) {
+		return "restart outlog to apply the change, or undo it and run `outlog reload`"
+	}
+	return "correct the file and run `outlog reload`; a new environment variable requires a restart"
 }
 
 func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err error) {

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -23,6 +22,7 @@ import (
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/ops"
 	"outlog/relay"
@@ -114,11 +114,11 @@ func (r *Runner) open(ctx context.Context) error {
 	if err := r.openSources(ctx); err != nil {
 		return err
 	}
-	r.node.AddReasons(r.redacted(r.sourceReasons))
-	r.node.AddReasons(r.captureReasons)
-	r.node.AddReasons(r.reasons)
+	health.Register(r.node.Watch(), r.reportSources)
+	health.Register(r.node.Watch(), r.reportTables)
+	health.Register(r.node.Watch(), r.reportLeftovers)
 	r.node.AddReasons(r.filterReasons)
-	r.node.AddReasons(r.redacted(everyMinute(r.fileReasons)))
+	r.node.AddReasons(everyMinute(r.fileReasons))
 	if err := r.openFleet(); err != nil {
 		return err
 	}
@@ -129,21 +129,6 @@ func (r *Runner) open(ctx context.Context) error {
 		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; the first target gets these events, too")
 	}
 	return nil
-}
-
-// redacted shows ${NAME} instead of the values of variables in reasons that name files.
-func (r *Runner) redacted(reasons func(context.Context) []node.Reason) func(context.Context) []node.Reason {
-	c := r.config // paths do not change at a reload
-	return func(ctx context.Context) []node.Reason {
-		list := slices.Clone(reasons(ctx))
-		for i := range list {
-			x := &list[i]
-			x.Component = c.Redact(x.Component)
-			x.Detail = c.Redact(x.Detail)
-			x.Advice = c.Redact(x.Advice)
-		}
-		return list
-	}
 }
 
 // Head returns the position of the newest event in the log.
@@ -181,7 +166,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 // Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.
 func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []func(context.Context), err error) {
 	if monitor := notify.NewMonitor(c); monitor != nil {
-		tasks = append(tasks, func(ctx context.Context) { sendHeartbeats(ctx, n, monitor) })
+		tasks = append(tasks, func(ctx context.Context) { monitor.Run(ctx, n) })
 	}
 	if c.Notify == nil {
 		return tasks, nil
@@ -191,7 +176,9 @@ func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []fun
 	if err == nil && to.Signs {
 		n.AddReasons(everyMinute(func() []node.Reason { return keys.reasons("notify", notify.RecipientKey) }))
 	}
-	return append(tasks, func(ctx context.Context) { Notify(ctx, n, to, c.Access.PublicHost, restored, n.Logger("notify")) }), err
+	return append(tasks, func(ctx context.Context) {
+		notify.Run(ctx, n, to, notify.Options{Host: c.Access.PublicHost, Restored: restored, Logger: n.Logger("notify")})
+	}), err
 }
 
 // Notifier returns the recipient of notifications, with the signing secret that outlog keeps for it.

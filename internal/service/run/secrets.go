@@ -95,7 +95,7 @@ func (k *keyring) record(name string) {
 func (k *keyring) reasons(key, name string) []node.Reason {
 	k.record(name)
 	if err := CheckSecret(k.dir, name); err != nil {
-		return []node.Reason{{Component: human.Printable(key + ".secrets"), Symptom: health.Suspect, Severity: health.Warning, Detail: human.Printable(err.Error()), Advice: SecretAdvice}}
+		return []node.Reason{health.SettingOdd.Of(human.Printable(key+".secrets"), human.Printable(err.Error()), SecretAdvice)}
 	}
 	return nil
 }

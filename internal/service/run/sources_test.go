@@ -1,6 +1,9 @@
 package run
 
 import (
+	"context"
+	"fmt"
+	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -15,12 +18,24 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 
 func (a *app) rows() (n int) {
 	require.NoError(a.t, a.db.QueryRow(`SELECT count(*) FROM outbox`).Scan(&n))
 	return n
+}
+
+// reported returns the reasons of a reporter, before the rules have judged them.
+func reported(ctx context.Context, r health.Reporter) []node.Reason {
+	var w health.Watch
+	health.Register(&w, r)
+	return health.Gather(ctx, &w, &health.Facts{})
+}
+
+func (s *started) sourceReasons(ctx context.Context) []node.Reason {
+	return reported(ctx, s.reportSources)
 }
 
 // reports waits until the sources have a reason with a symptom, and returns it.
@@ -129,13 +144,13 @@ func TestWhyRowsStay(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	a.emit("1", "OrderPaid", "2")
 	r.next(t, 2)
-	require.Contains(t, s.reasons(t.Context())[0].Detail, "their rows in the application's table")
+	require.Contains(t, reported(t.Context(), s.reportLeftovers)[0].Detail, "their rows in the application's table")
 	require.Equal(t, 2, a.rows())
 
 	stuck := intake.Stuck{Since: time.Now(), Rows: stuckRows, Reason: "Litestream"}
-	require.Empty(t, keptRows(intake.Status{Stuck: &stuck}))
+	require.Empty(t, source{Status: intake.Status{Stuck: &stuck}}.keptRows())
 	stuck.Since = stuck.Since.Add(-stuckPatience)
-	reason := keptRows(intake.Status{Stuck: &stuck})[0]
+	reason := source{Status: intake.Status{Stuck: &stuck}}.keptRows()[0]
 	require.Contains(t, reason.Detail, "Litestream")
 	require.Contains(t, reason.Advice, "outlog trim")
 }
@@ -183,4 +198,32 @@ func TestDataDirBehindALink(t *testing.T) {
 		require.Equal(t, filepath.Join(root, c.want+".outlog"), config.Dir, "%+v", c)
 		require.Equal(t, c.warns, len(config.Warnings) > 0, "%+v", c)
 	}
+}
+
+// TestSourceIsShutOut when ten rows in a row are refused, also across a restart, until one gets through.
+func TestSourceIsShutOut(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	emit := func(rows int, payload string) {
+		for range rows {
+			a.emit(fmt.Sprint(a.rows()), "OrderPlaced", payload)
+		}
+	}
+	shutOut := func() bool {
+		r, err := Open(t.Context(), a.config("remove_rows: false\n"), Options{Once: true, Logger: slog.New(slog.DiscardHandler)})
+		require.NoError(t, err)
+		defer r.Close()
+		_, err = r.Once(t.Context())
+		require.NoError(t, err)
+		return slices.ContainsFunc(reported(t.Context(), r.reportSources), health.RowsShutOut.Is)
+	}
+	emit(5, "{oops")
+	emit(1, "1")
+	emit(rules.Many-1, "{oops")
+	require.False(t, shutOut())
+	emit(1, "{oops")
+	require.True(t, shutOut())
+	require.True(t, shutOut())
+	emit(1, "1")
+	require.False(t, shutOut())
 }

@@ -21,6 +21,8 @@ type Error struct {
 	// Unavailable is true if a variable or secret file that the setting refers to cannot be
 	// read by this process. The service may still be able to read it.
 	Unavailable bool
+	// NeedsRestart is true if the value is valid, but a running service cannot change to it.
+	NeedsRestart bool
 }
 
 func (e *Error) Error() string {

@@ -177,7 +177,9 @@ func (c *Config) RequireRestart(next *Config) error {
 	for _, r := range Rows(c.service) {
 		renewed := r.Key == "join" && c.service == Run && c.Join != "" && next.Join != ""
 		if r.Key != "" && !renewed && !reflect.DeepEqual(r.Field(c), r.Field(next)) {
-			errs = append(errs, next.Errorf(r.Key, "changing this requires a restart"))
+			e := next.errorf(r.Key, "changing this requires a restart")
+			e.NeedsRestart = true
+			errs = append(errs, e)
 		}
 	}
 	return errors.Join(errs...)

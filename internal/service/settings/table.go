@@ -167,7 +167,7 @@ var table = []Row{
 	{Key: "hub", Flag: "hub", Arg: "ADDR", Only: Run, Field: func(c *Config) any { return &c.Hub },
 		Help: "Run as headquarters, with a hub for sites on this address, such as :8443. With ws://127.0.0.1:8080 the hub has no TLS, for a proxy that ends it."},
 	{Key: "silent_after", Flag: "silent-after", Arg: "DURATION", Only: Run, Type: Duration, Min: "1s", Otherwise: "never", Field: func(c *Config) any { return &c.SilentAfter },
-		Help: "At headquarters, report a problem when a site has sent nothing for this long, such as 2d. An idle site sends a request every minute."},
+		Help: "At headquarters, warn when a site has sent nothing for this long, such as 2d, or says that it produces no events. An idle site sends a request every minute."},
 	{Flag: "collect", Only: Run, Type: Bool, Field: func(c *Config) any { return &c.Collects },
 		Help: "Run as headquarters: collect the events of all sites through --hub, or from the servers at --nats-url."},
 	{Key: "collect.url", Only: Run, Type: Servers, Field: func(c *Config) any { return &c.Collect.URL },

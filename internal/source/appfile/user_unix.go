@@ -31,7 +31,11 @@ func mayRead(path string, info fs.FileInfo) error {
 	if u, err := user.LookupId(owner); err == nil {
 		owner = u.Username
 	}
-	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files that outlog would leave beside it; run outlog as %s", ErrUser, path, owner, owner)
+	advice := "run outlog as " + owner
+	if st.Uid == 0 { // a deployment has probably left it so
+		advice = "give the file back to the application's user with `chown`, and run outlog as that user"
+	}
+	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files that outlog would leave beside it; %s", ErrUser, path, owner, advice)
 }
 
 // onReadOnlyMount reports whether no user can write a file through this path.

@@ -270,6 +270,7 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 			return false
 		case unfinished, t.recounting:
 			more = true
+			t.reportScanning(ctx)
 		default:
 			t.retryAfter(err)
 			t.report(err)

@@ -246,7 +246,7 @@ func (c *tableCopy) syncAfter(reads int64, sync func() error) error {
 // together, and the next scan finds the same differences.
 func (c *tableCopy) update(ctx context.Context, do func(*store.Tx) error) error {
 	if err := c.db.UpdateLazy(ctx, do); err != nil {
-		return fmt.Errorf("%s: %w", captured.Unstored, err)
+		return fmt.Errorf("its changes cannot be stored: %w", err)
 	}
 	return nil
 }

@@ -270,6 +270,20 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 	require.Empty(t, r.events())
 }
 
+// TestScanEndsAWait when it begins, because it may take long.
+func TestScanEndsAWait(t *testing.T) {
+	r := newRig(t, people(50))
+	r.limits.settle = time.Hour
+	r.start()
+	r.exec(`CREATE TABLE other (id)`)
+	require.Equal(t, captured.Waiting, r.round().State)
+	r.table().reportScanning(t.Context())
+	require.Equal(t, []captured.State{captured.Starting, captured.Starting}, []captured.State{r.status().State, r.stored().State})
+	r.table().limits.settle = 0
+	require.Len(t, r.scan(`UPDATE t SET name = 'new' WHERE id = 1`), 1)
+	require.Equal(t, captured.Watching, r.status().State)
+}
+
 func TestScratchTablesDoNotStopScans(t *testing.T) {
 	const settle = time.Minute
 	now := time.Now()

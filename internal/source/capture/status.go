@@ -87,6 +87,18 @@ func (s Spec) DroppedAdvice() string {
 	return "correct `columns`, add `renamed: { OLD: NEW }` for a renamed column, and restart"
 }
 
+// reportScanning ends a wait as soon as a scan is under way, because that scan may take long.
+func (t *table) reportScanning(ctx context.Context) {
+	if t.status.Load().State != captured.Waiting {
+		return
+	}
+	t.update(func(s *Status) {
+		s.State, s.Since = captured.Starting, time.Now()
+		s.Reason, s.Absent = "", false
+	})
+	t.save(ctx)
+}
+
 // report records how a scan has ended.
 func (t *table) report(err error) {
 	state, reason := captured.Watching, ""

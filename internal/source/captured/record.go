@@ -23,7 +23,7 @@ type State string
 
 // The states of a table.
 const (
-	Starting    State = "starting" // the first scan of this start has not ended
+	Starting    State = "starting" // the first scan after a start or a wait has not ended
 	Watching    State = "watching" // the last scan was complete
 	Waiting     State = "waiting"  // the table is missing, or may be in a migration
 	NeedsAccept State = "held"     // most rows are gone, and their deletions wait for an operator
@@ -74,24 +74,8 @@ func (t Table) Note() string {
 	return t.Reason
 }
 
-// Correct brings stored states up to date with the running service's health. A service that cannot
-// write its log cannot store that a table is failing either.
-func Correct(tables []Table, reasons []health.Reason) {
-	for i := range tables {
-		t := &tables[i]
-		for _, r := range reasons {
-			if r.Symptom == health.Uncaptured && r.Component == Component(t.Name) && strings.Contains(r.Detail, Unstored) {
-				t.State, t.Reason = Failing, r.Detail
-			}
-		}
-	}
-}
-
-// Unstored begins the reason of a table that fails because the log cannot be written.
-const Unstored = "its changes cannot be stored"
-
 // Component returns what the reasons of health call a table.
-func Component(table string) string { return "table " + human.Printable(table) }
+func Component(table string) string { return health.Stage(health.TableStage, table) }
 
 // Record is a table's row in capture_tables; schema.sql explains each column.
 type Record struct {

@@ -69,8 +69,9 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held,
 
 // HeldCount counts the rows of a source that hold up others.
 type HeldCount struct {
-	Dead  int64     // invalid rows
-	Since time.Time // when the oldest was read
+	Dead    int64     // invalid rows
+	Retried int64     // rows that wait for another try
+	Since   time.Time // when the oldest was read
 }
 
 // CountHeld returns a count for each source that has held rows, by its path.
@@ -79,11 +80,23 @@ func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) 
 	_, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, c *HeldCount) error {
 		var source string
 		var at int64
-		err := rows.Scan(&source, &c.Dead, &at)
-		counts[source] = HeldCount{c.Dead, time.UnixMicro(at).UTC()}
+		err := rows.Scan(&source, &c.Dead, &c.Retried, &at)
+		counts[source] = HeldCount{c.Dead, c.Retried, time.UnixMicro(at).UTC()}
 		return err
-	}, `SELECT source, sum(state = 'dead'), min(held_at) FROM intake_held WHERE state IN ('dead', 'retrying') GROUP BY source`)
+	}, `SELECT source, sum(state = 'dead'), sum(state = 'retrying'), min(held_at) FROM intake_held WHERE state IN ('dead', 'retrying') GROUP BY source`)
 	return counts, err
+}
+
+// Progress says whether the rows of a source get through.
+type Progress struct {
+	Done  int64 // rows that have become events
+	Stuck int64 // rows that were held since the last of those
+}
+
+// ReadProgress returns the progress of a source. It requires the current format.
+func ReadProgress(ctx context.Context, db *store.DB, source string) (p Progress, err error) {
+	_, err = store.Found(db.Reader().QueryRowContext(ctx, `SELECT done, stuck FROM intake_sources WHERE name = ?`, source), &p.Done, &p.Stuck)
+	return p, err
 }
 
 // Redrive asks the running intake to try an invalid row again ("" for all of them),

@@ -66,6 +66,7 @@ func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) 
 			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (event_id) DO NOTHING`, id, t.record.path, r.Number, short(r.KeyText),
 			short(e.AggregateType), short(e.AggregateID), short(e.Type), stored, state, retry.Shorten(reason), t.tx.Now().UnixMicro()))
 		if err != nil || n == 1 {
+			t.stuck++
 			t.held = heldSize{t.held.rows + 1, t.held.bytes + heldOverhead + int64(len(stored))}
 			return id, err
 		}

@@ -64,13 +64,14 @@ func (s *record) save(ctx context.Context, tx *store.Tx) error {
 		}
 	}
 	layout, err := json.Marshal(s.layout)
+	var done, stuck int64 // only countProgress changes them
 	if err == nil {
-		_, err = tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, s.id)
+		_, err = store.Found(tx.QueryRowContext(ctx, `DELETE FROM intake_sources WHERE id = ? RETURNING done, stuck`, s.id), &done, &stuck)
 	}
 	if err == nil {
-		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file, updated_at)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
-			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, s.file, tx.Now().UnixMicro())
+		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file, updated_at, done, stuck)
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
+			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, s.file, tx.Now().UnixMicro(), done, stuck)
 	}
 	return err
 }

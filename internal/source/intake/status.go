@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"outlog/store"
 )
 
 // State says what an intake does.
@@ -25,6 +27,7 @@ type Status struct {
 	State    State
 	Since    time.Time // of the state
 	Reason   string    // for Waiting and Failing: why, and what to do
+	Full     bool      // it fails because the log has no room, or cannot be written for another reason
 	Read     bool      // the source has been read since the start
 	Optional bool      // see Options
 	Number   int64     // of the last row imported
@@ -144,6 +147,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = reason
+		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
 	return true
 }

@@ -117,6 +117,7 @@ type importing struct {
 	how           arrival
 	held          heldSize
 	events, known int64
+	stuck         int64 // rows that were held after the last of the events
 	notices       []Notice
 }
 
@@ -129,7 +130,10 @@ func (in *Intake) transact(ctx context.Context, how arrival, do func(*importing)
 	var t importing
 	err := in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		t = importing{Intake: in, tx: tx, how: how, held: in.held}
-		return do(&t)
+		if err := do(&t); err != nil {
+			return err
+		}
+		return t.countProgress(ctx)
 	})
 	if err != nil {
 		return fmt.Errorf("import rows: %w", err)
@@ -145,6 +149,15 @@ func (in *Intake) transact(ctx context.Context, how arrival, do func(*importing)
 		s.Held = t.held.rows
 	})
 	return nil
+}
+
+// countProgress adds the transaction's rows to the counts of ReadProgress.
+func (t *importing) countProgress(ctx context.Context) error {
+	if t.events+t.stuck == 0 {
+		return nil
+	}
+	_, err := t.tx.ExecContext(ctx, `UPDATE intake_sources SET done = done + ?1, stuck = iif(?1 > 0, 0, stuck) + ?2 WHERE name = ?3`, t.events, t.stuck, t.record.path)
+	return err
 }
 
 // take imports rows, which are ordered by number, together with the cursor.
@@ -278,6 +291,7 @@ func (t *importing) append(ctx context.Context, r *Row, id string) (used, reason
 		t.known++
 	case err == nil:
 		t.events++
+		t.stuck = 0
 	}
 	return e.ID, "", err
 }

@@ -232,3 +232,20 @@ func BeganToFail(ctx context.Context, q store.Querier, name string, after time.T
 			WHERE consumer = ? AND failing_since > 0 AND failing_since > ? ORDER BY failing_since LIMIT 100)
 		GROUP BY aggregate_type, aggregate_id ORDER BY at LIMIT 2`, name, max(after.UnixMicro(), 0))
 }
+
+// CountStuck counts the events that first failed after a time and are failing or dead, and those that
+// were blocked by a failing or dead event after it. It looks at 100 of each. It requires records.
+func CountStuck(ctx context.Context, q store.Querier, name string, after time.Time) (n int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT
+		(SELECT count(*) FROM (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_failing
+			WHERE consumer = ?1 AND failing_since > 0 AND failing_since > ?2 LIMIT 100))
+		+ (SELECT count(*) FROM (SELECT parked_at FROM outlog_parked INDEXED BY outlog_parked_dead
+			WHERE consumer = ?1 AND state = 'dead' ORDER BY position DESC LIMIT 100) WHERE parked_at > ?2)
+		+ (SELECT count(*) FROM (SELECT aggregate_type, aggregate_id, parked_at FROM outlog_parked INDEXED BY outlog_parked_waiting
+			WHERE consumer = ?1 AND state = 'blocked' ORDER BY position DESC LIMIT 100) b
+			WHERE parked_at > ?2 AND EXISTS (SELECT 1 FROM outlog_parked k INDEXED BY outlog_parked_aggregate
+				WHERE k.aggregate_id = b.aggregate_id AND k.aggregate_type = b.aggregate_type AND k.consumer = ?1
+					AND k.state IN ('dead', 'retrying', 'running', 'delayed') AND (k.state = 'dead' OR k.failing_since > 0)))`,
+		name, max(after.UnixMicro(), 0)).Scan(&n)
+	return n, err
+}

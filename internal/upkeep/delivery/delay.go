@@ -1,9 +1,9 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
-	"slices"
 	"time"
 
 	"outlog/internal/base/retry"
@@ -20,6 +20,10 @@ type Delay struct {
 	Postponed bool          // a worker or handler has put it back for later
 	// Redriven says that it or one of the next oldest events was dead, and that a person has retried it.
 	Redriven bool
+	// Floor is the lowest position among the events that count, or 0 if there is none.
+	Floor int64
+	// UnreadSince is since when the oldest of those has been due that has no parked row, or zero.
+	UnreadSince time.Time
 }
 
 // fewest is how many events of each kind are read. The first in the log is the oldest, unless it had a not_before.
@@ -28,7 +32,7 @@ const fewest = 20
 // selectOldest selects the first parked events that are not behind another, for consumer ?1. An event
 // that was sent again on request is as old as that request.
 var selectOldest = `SELECT max(o.created_at, coalesce((SELECT max(at) FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'resent'), 0)),
-		o.headers, iif(k.failing_since > 0, k.last_error, ''), k.cause = 'later',
+		o.headers, o.position, iif(k.failing_since > 0, k.last_error, ''), k.cause = 'later',
 		k.failed_at > 0 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'redriven')
 	FROM (SELECT * FROM (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'retrying' ORDER BY position LIMIT ?2)
 		UNION ALL SELECT * FROM (SELECT event_id FROM (SELECT event_id, position FROM outlog_parked INDEXED BY outlog_parked_due
@@ -39,11 +43,17 @@ var selectOldest = `SELECT max(o.created_at, coalesce((SELECT max(at) FROM outlo
 // ReadDelay reads the delay of a consumer or relay. Its cost does not grow with the backlog.
 func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) (d Delay, err error) {
 	first, err := firstUnread(ctx, q, name, cursor)
-	for _, e := range first {
-		d.Age = max(d.Age, now.Sub(e.DueAt()))
-	}
 	if err != nil {
 		return d, err
+	}
+	for _, e := range first {
+		if due := dueAt(e, now); !due.After(now) {
+			d.Age = max(d.Age, now.Sub(e.DueAt()))
+			d.Floor = cmp.Or(d.Floor, e.Position)
+			if d.UnreadSince.IsZero() || due.Before(d.UnreadSince) {
+				d.UnreadSince = due
+			}
+		}
 	}
 	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
 		return d, err
@@ -51,16 +61,33 @@ func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, 
 	all, err := store.All(ctx, q, func(rows *sql.Rows, d *Delay) error {
 		var e outbox.Record
 		var at int64
-		err := rows.Scan(&at, &e.RawHeaders, &d.Error, &d.Postponed, &d.Redriven)
+		err := rows.Scan(&at, &e.RawHeaders, &e.Position, &d.Error, &d.Postponed, &d.Redriven)
 		e.CreatedAt = instant(at)
 		d.Age, d.Error = now.Sub(e.DueAt()), retry.FirstLine(d.Error)
+		if !dueAt(e, now).After(now) {
+			d.Floor = e.Position
+		}
 		return err
 	}, selectOldest, name, fewest)
 	for _, other := range all {
 		if other.Age > d.Age {
-			d = other
+			d.Age = other.Age
+			d.Error = other.Error
+			d.Postponed = other.Postponed
 		}
+		if other.Floor != 0 {
+			d.Floor = min(cmp.Or(d.Floor, other.Floor), other.Floor)
+		}
+		d.Redriven = d.Redriven || other.Redriven
 	}
-	d.Redriven = slices.ContainsFunc(all, func(d Delay) bool { return d.Redriven })
 	return d, err
+}
+
+// dueAt returns when an event could first be sent. One that is dated after now was stored during
+// the read, or before the clock was set back, so only its not_before can make it wait.
+func dueAt(e outbox.Record, now time.Time) time.Time {
+	if e.CreatedAt.After(now) {
+		e.CreatedAt = time.UnixMicro(0)
+	}
+	return e.DueAt()
 }

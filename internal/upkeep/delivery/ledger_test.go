@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
@@ -189,7 +190,7 @@ func (h *history) check() {
 
 	cursors, err := health.ReadCursors(ctx, q, true)
 	require.NoError(t, err)
-	facts := health.ConsumerFacts{Consumer: cursors.Consumers[0]}
+	facts := health.ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{}}
 	require.NoError(t, facts.ReadWaits(ctx, q, h.db.Now()))
 	require.Equal(t, waiting, facts.Waits.Unread+facts.Waiting, "health")
 

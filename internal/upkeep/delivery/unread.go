@@ -87,21 +87,7 @@ func (b *Backlog) ReadLag(ctx context.Context, q store.Querier, name string, cur
 	return err
 }
 
-// FirstUnread counts a consumer's unread events as far as ReadLag does exactly, and returns the
-// time and the headers of the first few.
-func FirstUnread(ctx context.Context, q store.Querier, name string, cursor int64) (n int64, first []outbox.Record, err error) {
-	r, err := readerAt(ctx, q, name, cursor)
-	if err != nil {
-		return 0, nil, err
-	}
-	t, err := r.tally(ctx, q, r.limit())
-	if err != nil || t.unread == 0 {
-		return 0, nil, err
-	}
-	first, err = firstUnread(ctx, q, name, cursor)
-	return t.unread, first, err
-}
-
+// firstUnread returns the position, the time and the headers of the first few unread events.
 func firstUnread(ctx context.Context, q store.Querier, name string, cursor int64) ([]outbox.Record, error) {
 	r, err := readerAt(ctx, q, name, cursor)
 	if err != nil {
@@ -109,10 +95,11 @@ func firstUnread(ctx context.Context, q store.Querier, name string, cursor int64
 	}
 	return store.All(ctx, q, func(rows *sql.Rows, e *outbox.Record) error {
 		var at int64
-		err := rows.Scan(&at, &e.RawHeaders)
+		err := rows.Scan(&e.Position, &at, &e.RawHeaders)
 		e.CreatedAt = instant(at)
 		return err
-	}, `SELECT created_at, headers FROM outbox WHERE position IN (SELECT position FROM `+afterCursor+` WHERE taken AND NOT passed LIMIT ?6)`, append(r.first(r.limit()), fewest)...)
+	}, `SELECT position, created_at, headers FROM outbox WHERE position IN (SELECT position FROM `+afterCursor+` WHERE taken AND NOT passed LIMIT ?6)
+		ORDER BY position`, append(r.first(r.limit()), fewest)...)
 }
 
 // Recent counts the finished events near a target's cursor.

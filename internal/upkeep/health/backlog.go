@@ -5,13 +5,13 @@ import (
 	"database/sql"
 	"time"
 
-	"outlog/internal/base/human"
-	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 
-func aggregateOf(f *delivery.Failed) string {
-	return human.Printable(f.AggregateType + "/" + f.AggregateID)
+// ReadHead returns the position of the newest event that the log has or had.
+func ReadHead(ctx context.Context, q store.Querier) (head int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) FROM outlog_meta`).Scan(&head)
+	return head, err
 }
 
 // OldestPending returns the age of the first event after a cursor, 0 if there is none or the

@@ -61,6 +61,8 @@ type Consumer struct {
 	Pace float64 `json:"pace_per_second,omitempty"`
 	// Recent is nil unless it is a target, and a command has counted its recent events.
 	Recent *delivery.Recent `json:"recent,omitempty"`
+
+	done int64 // successes, ever
 }
 
 // PaceText returns the pace in words, or "" if the consumer is not slowed.
@@ -160,7 +162,7 @@ func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([
 		if err != nil {
 			return nil, fmt.Errorf("consumer %s: %w", c.Name, err)
 		}
-		c.LastSuccess = timeOrNil(p.SucceededAt)
+		c.LastSuccess, c.done = timeOrNil(p.SucceededAt), p.Done
 		if c.Running && p.Gap > 0 {
 			c.Pace = 1 / p.Gap.Seconds()
 		}

@@ -31,26 +31,26 @@ var (
 	systemLog = platform.BySystem("`dmesg`", "`log show --last 1h`", "`eventvwr`")
 )
 
-// OfError returns the symptom that an error of the database belongs to, and what
-// to do about it. Both are empty for an error that is not the database's.
-func OfError(err error) (symptom, advice string) {
+// OfError returns the kind of an error of the database, and what to do about it. The kind is nil
+// for an error that is not the database's.
+func OfError(err error) (kind *Kind, advice string) {
 	switch {
 	case errors.Is(err, store.ErrReplaced):
-		return Replaced, AdviceReplaced
+		return LogReplaced, AdviceReplaced
 	case store.IsFull(err):
-		return Full, AdviceFull
+		return DiskFull, AdviceFull
 	case store.IsDamaged(err):
-		return Damaged, AdviceDamaged
+		return LogDamaged, AdviceDamaged
 	case errors.Is(err, store.ErrReadOnlyFS), errors.Is(err, syscall.EROFS):
-		return ReadOnly, AdviceReadOnly
+		return LogReadOnly, AdviceReadOnly
 	case NotAllowed(err):
-		return ReadOnly, AdviceOwner
+		return LogReadOnly, AdviceOwner
 	case errors.Is(err, store.ErrLocked), store.Code(err)&0xff == sqlite3.SQLITE_BUSY:
-		return Busy, AdviceBusy
+		return LogLocked, AdviceBusy
 	case store.IsUnavailable(err):
-		return NoWrites, AdviceDisk
+		return WritesFail, AdviceDisk
 	}
-	return "", ""
+	return nil, ""
 }
 
 // NotAllowed reports whether the operating system refuses this user. SQLite has to

@@ -7,10 +7,12 @@ import (
 	"outlog/store"
 )
 
-// Facts describe a log, and the node that owns it, at one moment. A zero field means unknown
-// or healthy.
+// Facts are what one check has read about a log and the node that owns it. A zero field means
+// unknown or healthy.
 type Facts struct {
 	Now      time.Time
+	Head     int64 // the position of the newest event
+	Stopped  bool  // no process owns the log
 	Database Database
 	Disk     Disk
 	Broker   string // why the stream's server is down
@@ -21,21 +23,20 @@ type Facts struct {
 	Upstream       RelayFacts
 	Consumers      []ConsumerFacts
 	Pruning        Spell
+	PruningUntried bool  // it has had no round since the start
 	Unpruned       Spell // why expired events stay in the log
 	UnprunedAdvice string
 	// Deaths is how often the process ended without an orderly stop in the last hour.
 	Deaths int
+
+	report Report // of the other stages; Gather sets it
+	slow   bool   // the check ran out of time
 }
 
 // Spell is trouble that lasts.
 type Spell struct {
 	Since time.Time // zero: there is none
 	Why   string
-}
-
-// lasts reports whether trouble has lasted for at least d.
-func (s Spell) lasts(now time.Time, d time.Duration) bool {
-	return !s.Since.IsZero() && now.Sub(s.Since) >= d
 }
 
 // Database is the state of the database as its owner sees it.
@@ -67,6 +68,7 @@ type RelayFacts struct {
 	Gone        bool   // the program has no such relay any more, and the log still keeps events for it
 	NeedsPerson bool   // the outage ends when a person has decided
 	Risk        string // why other readers of the stream may miss messages
+	Answers     int64  // of headquarters, since the start
 	Stands
 }
 
@@ -76,7 +78,8 @@ type ConsumerFacts struct {
 	Live  *consumer.Status // nil if no running program has it
 	Waits Waits            // set by ReadWaits
 	Limit
-	Trend Trend // set by Watch.Follow
+	Interval time.Duration // between two attempts, because of its rate
+	Trend    Trend         // set by the Watch
 }
 
 // Limit is how late a target may be. A consumer that is no target has the zero value.
@@ -85,7 +88,10 @@ type Limit struct {
 	Patient  bool          // MaxDelay replaces the rule for stalls
 }
 
-// Stands says that a relay has events to publish and makes no progress.
+// DefaultMaxDelay is how old a target's oldest undelivered event may be, unless max_delay is set.
+const DefaultMaxDelay = 15 * time.Minute
+
+// Stands describes a relay that has events to publish.
 type Stands struct {
 	Still time.Duration // for how long it has not moved
 	Waits time.Duration // how long its oldest event has waited

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -28,10 +29,28 @@ type Happening struct {
 	Incident *Key `json:"incident,omitempty"`
 }
 
-// Note adds a happening to the history that no statement of the database adds by
-// itself.
+// notified is what the history calls a notification that was sent.
+const notified = "notified"
+
+// Well is the summary of a log in which nothing needs attention.
+const Well = "Events are flowing."
+
+// lastMessageWasBad reports whether a notification was sent, and the last one was no all-clear. It is for logs of
+// earlier formats, which have only the summaries.
+func lastMessageWasBad(ctx context.Context, q store.Querier) (bad bool, err error) {
+	_, err = store.Found(q.QueryRowContext(ctx, `SELECT error NOT IN (?, 'Events move.') FROM outlog_attempts INDEXED BY outlog_attempts_history
+		WHERE `+isHistory+` AND outcome = 'notified' ORDER BY id DESC LIMIT 1`, Well), &bad)
+	return bad, err
+}
+
+// isHistory is the condition of the index outlog_attempts_history.
+const isHistory = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
+
+// Note adds a happening to the history, unless an earlier try has done so.
 func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail string) error {
-	if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error) VALUES (?, ?, ?)`, at.UnixMicro(), what, detail); err != nil {
+	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error) SELECT ?1, ?2, ?3 WHERE NOT EXISTS (SELECT 1 FROM outlog_attempts
+		WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND at = ?1 AND outcome = ?2 AND error = ?3)`, at.UnixMicro(), what, detail)
+	if err != nil {
 		return fmt.Errorf("note in the history: %w", err)
 	}
 	return nil
@@ -85,33 +104,44 @@ func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
 	if !c.Ended.IsZero() {
 		at, what = c.Ended, "recovered"
 	}
-	key, err := json.Marshal(c.Key)
-	if err == nil {
-		name, _ := c.Consumer()
-		if name == c.Component {
-			name = ""
-		}
-		_, err = tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error, incident, consumer) SELECT ?1, ?2, ?3, ?4, ?5 WHERE NOT EXISTS (SELECT 1 FROM
-			(SELECT at, outcome FROM outlog_attempts WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND incident = ?4 ORDER BY id DESC LIMIT 1) WHERE at = ?1 AND outcome = ?2)`,
-			at.UnixMicro(), what, c.Component+": "+c.Detail, string(key), name)
+	key, err := json.Marshal(storedKey{c.Key, c.topic})
+	if err != nil {
+		return err
 	}
+	name, isConsumer := c.Consumer()
+	if !isConsumer {
+		name = ""
+	}
+	_, err = tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error, incident, consumer) SELECT ?1, ?2, ?3, ?4, ?5 WHERE NOT EXISTS (SELECT 1 FROM
+		(SELECT at, outcome FROM outlog_attempts WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND incident = ?4 ORDER BY id DESC LIMIT 1) WHERE at = ?1 AND outcome = ?2)`,
+		at.UnixMicro(), what, c.Component+": "+c.Detail, string(key), name)
 	return err
 }
 
-// ReadOpen returns the incidents that have begun and not ended. It requires the current format.
+// storedKey is the column incident.
+type storedKey struct {
+	Key
+	Topic rules.Topic `json:"topic,omitempty"`
+}
+
+// ReadOpen returns the entries that have begun and not ended. It requires the current format.
 func ReadOpen(ctx context.Context, q store.Querier) ([]Incident, error) {
-	const entries = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
+	const entries = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE ` + isHistory
 	return store.All(ctx, q, func(rows *sql.Rows, i *Incident) error {
-		var key string
+		var text []byte
 		var at int64
-		if err := rows.Scan(&key, &at, &i.Detail, &i.Notified); err != nil {
+		if err := rows.Scan(&text, &at, &i.Detail, &i.Notified); err != nil {
 			return err
 		}
-		err := json.Unmarshal([]byte(key), &i.Key)
-		i.Since, i.Detail = time.UnixMicro(at).UTC(), strings.TrimPrefix(i.Detail, i.Component+": ")
+		var key storedKey
+		err := json.Unmarshal(text, &key)
+		i.Key, i.topic = key.Key, key.Topic
+		i.Since = time.UnixMicro(at).UTC()
+		i.Detail = strings.TrimPrefix(i.Detail, i.Component+": ")
+		i.Restored = true
 		return err
 	}, `SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) `+entries+` AND outcome = 'notified')
-		FROM (SELECT max(id) AS last, incident, at, error, outcome `+entries+` AND incident <> '' GROUP BY incident) WHERE outcome = 'trouble'`)
+		FROM (SELECT max(id) AS last, incident, at, error, outcome `+entries+` AND incident <> '' GROUP BY incident) WHERE outcome = 'trouble' ORDER BY last`)
 }
 
 // Deaths counts how often a process that owned the log ended without an orderly

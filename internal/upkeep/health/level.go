@@ -3,18 +3,17 @@ package health
 import (
 	"slices"
 
-	"outlog/internal/base/human"
+	"outlog/internal/upkeep/health/rules"
 )
 
-// Level says how urgent a list of reasons is. Its value is the exit status of
-// `outlog status --check`, and decides the colour of a page.
+// Level is rules.Level as programs know it from Reason.Level.
 type Level int
 
 // The levels, from best to worst.
 const (
-	OK       Level = iota // nothing needs attention, although there may be warnings
-	Degraded              // events flow, but something needs attention
-	Critical              // writes fail, or a whole target or source is stalled
+	OK       = Level(rules.OK)
+	Degraded = Level(rules.Degraded) // people read it as "warning"
+	Critical = Level(rules.Critical)
 )
 
 // Level returns how urgent the reason is.
@@ -42,46 +41,7 @@ func Urgent(list []Reason) []Reason {
 	return slices.DeleteFunc(slices.Clone(list), func(r Reason) bool { return r.Level() == OK })
 }
 
-// Verdict is the health of one target or consumer.
-type Verdict struct {
-	Level Level
-	// State is "stalled", "paused", "dead events", "failing", "behind", "not recovered" or
-	// "healthy": the first that applies.
-	State   string
-	Reasons []Reason // worst first
+// Word returns the word that introduces a reason of a level. Those above OK are the words of Nagios.
+func Word(l Level) string {
+	return [...]string{OK: "NOTE", Degraded: "WARNING", Critical: "CRITICAL"}[l]
 }
-
-// Of returns the verdict on one target or consumer, given all reasons of its node.
-func Of(list []Reason, name string) Verdict {
-	v := Verdict{State: "healthy"}
-	for _, r := range list {
-		if r.Component == Component(name) {
-			v.Reasons = append(v.Reasons, r)
-		}
-	}
-	v.Reasons = Sort(v.Reasons)
-	v.Level = LevelOf(v.Reasons)
-	has := func(symptom string) bool {
-		return slices.ContainsFunc(v.Reasons, func(r Reason) bool { return r.Symptom == symptom })
-	}
-	switch {
-	case v.Level == Critical:
-		v.State = "stalled"
-	case has(Still):
-		v.State = "paused"
-	case has(Dead):
-		v.State = "dead events"
-	case has(Retried):
-		v.State = "failing"
-	case has(Behind):
-		v.State = "behind"
-	case has(Unproven):
-		v.State = "not recovered"
-	}
-	return v
-}
-
-// Component returns the Reason.Component of a target or consumer.
-func Component(name string) string { return consumerPrefix + human.Printable(name) }
-
-const consumerPrefix = "consumer "

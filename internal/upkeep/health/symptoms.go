@@ -8,6 +8,7 @@ const (
 	Locked     = "The node does not start: directory locked"
 	Stopped    = "The node is not running"
 	Silent     = "The node does not answer"
+	Slow       = "Health checks take too long"
 	Killed     = "The node was killed"
 	Busy       = "The database is locked"
 	Damaged    = "The database is damaged"
@@ -36,6 +37,7 @@ const (
 	Behind     = "A target is behind"
 	Unproven   = "A target has not recovered yet"
 	Gone       = "A receiver answered 410 Gone"
+	Expiring   = "A certificate or credentials expire"
 	Reload     = "A reload was refused"
 	Unnotified = "A notification cannot be sent"
 	Unheard    = "The heartbeat cannot be sent"
@@ -56,6 +58,7 @@ const (
 
 	Unconnected = "The site is not connected yet"
 	Quiet       = "A site has been silent for too long"
+	SiteStands  = "A site cannot produce events"
 	Rejected    = "The hub rejects logins"
 	Restored    = "Headquarters was restored from a backup"
 )

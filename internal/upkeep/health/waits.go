@@ -1,26 +1,28 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"time"
 
+	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/delivery"
-	"outlog/outbox"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/store"
 )
 
-// Waits says since when a consumer's events have been waiting. A time is zero if no such event
-// exists.
+// Waits is what the log says about a consumer's unfinished events. A time is zero if no such event exists.
 type Waits struct {
 	// Untried is since when an event has been due that has not failed.
 	Untried time.Time
-	// Overdue is since when the retry of a failed event has been due.
+	// Overdue is since when the retry of a failed event has been due, if that is a Check ago.
 	Overdue time.Time
-	// Recent has a time for each of the first two aggregates that began to fail after the last
-	// success: when its first failed attempt began.
+	// Recent has a time for each of the first two aggregates that began to fail after the last success.
 	Recent []time.Time
-	// Unread counts the waiting events that have no parked row; see delivery.FirstUnread.
+	// Stuck counts the events that have failed, died or been blocked since then, at least up to rules.Many.
+	Stuck int64
+	// Unread counts the waiting events that have no parked row. It is only read when a sentence may need it.
 	Unread int64
 	// Delay describes the oldest undelivered event.
 	Delay delivery.Delay
@@ -34,88 +36,105 @@ type Waits struct {
 
 // clockSlack is how far a stored time may lie ahead before the clock counts as set back. It
 // covers what happens between the start of a health check and its reads.
-const clockSlack = 5 * time.Second
+const clockSlack = 2 * rules.Check
 
-// ReadWaits sets c.Waits. It reads only the delay if a success within Patience rules out a stall and the
-// consumer is far from its MaxDelay. Every query has a limit, so the cost does not grow with the backlog.
+// ReadWaits sets c.Waits. Every query has a limit, so the cost does not grow with the backlog.
 func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time.Time) (err error) {
-	if c.Waits.Delay, err = delivery.ReadDelay(ctx, q, c.Name, c.Position, now); err != nil {
+	w := &c.Waits
+	if w.Delay, err = delivery.ReadDelay(ctx, q, c.Name, c.Position, now); err != nil {
 		return err
 	}
-	if c.nearLimit() {
+	pausedByPerson := c.Paused && c.PausedReason != GoneReason
+	finished := w.Delay.Floor == 0 && c.Parked+c.Dead == 0
+	if c.Live == nil || pausedByPerson || finished {
+		return nil
+	}
+	w.Untried = w.Delay.UnreadSince
+	success := c.lastSuccess(now)
+	if c.Paused || c.nearLimit() || now.Sub(success) >= rules.Patience {
 		backlog := c.Backlog
 		if err := backlog.ReadLag(ctx, q, c.Name, c.Position, now, false); err != nil {
 			return err
 		}
-		c.Waits.Due = backlog.Due
-	}
-	success := c.lastSuccess(now)
-	stopped := c.Paused && c.PausedReason == GoneReason
-	if !stopped && (c.Paused || now.Sub(success) < Patience && !c.nearLimit()) {
-		return nil
+		w.Due, w.Unread = backlog.Due, backlog.LagEvents
 	}
 	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
 		return err
 	}
-	w := &c.Waits
 	if w.Progress, err = parked.ReadProgress(ctx, q, c.Name); err != nil {
 		return err
 	}
-	if err := w.readUnread(ctx, q, c.Name, c.Position, now); err != nil {
-		return err
-	}
-	if c.Parked == 0 {
-		return nil
-	}
-	for _, state := range []string{parked.Retrying, parked.Delayed, parked.Running} {
-		if err := w.readDue(ctx, q, c.Name, state, now); err != nil {
+	return c.readParked(ctx, q, success, now)
+}
+
+// readParked looks at the parked events that are due, and at those that have had trouble since a success.
+func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success, now time.Time) (err error) {
+	w := &c.Waits
+	for state, n := range map[string]int64{parked.Retrying: c.Retrying, parked.Delayed: c.Delayed, parked.Running: c.Executing} {
+		if n == 0 {
+			continue
+		}
+		untried, failed, err := delivery.DueSince(ctx, q, c.Name, state, now)
+		if err != nil {
 			return err
 		}
+		w.Untried = earlierOf(w.Untried, untried)
+		if state != parked.Running && now.Sub(failed) >= rules.Check {
+			w.Overdue = earlierOf(w.Overdue, failed)
+		}
+	}
+	if c.Failing+c.Dead == 0 {
+		return nil
 	}
 	if c.failedBeforeStart() {
 		if w.WasDown, err = delivery.MetOutage(ctx, q, c.Name, w.Progress.Last.At); err != nil {
 			return err
 		}
 	}
-	w.Recent, err = delivery.BeganToFail(ctx, q, c.Name, success)
+	if w.Recent, err = delivery.BeganToFail(ctx, q, c.Name, success); err != nil {
+		return err
+	}
+	w.Stuck, err = delivery.CountStuck(ctx, q, c.Name, success)
 	return err
 }
 
-// readUnread looks at the unread events. It reads more than the first, because that one may be for later.
-func (w *Waits) readUnread(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) error {
-	n, first, err := delivery.FirstUnread(ctx, q, name, cursor)
-	w.Unread = n
-	for _, r := range first {
-		w.Untried = earlierOf(w.Untried, dueAt(r, now))
+// lastSuccess returns when the consumer last delivered an event, or the zero time. A time in
+// the future was taken before the clock was set back, so it does not count.
+func (c *ConsumerFacts) lastSuccess(now time.Time) (at time.Time) {
+	stored, live := *cmp.Or(c.LastSuccess, &time.Time{}), time.Time{}
+	if c.Live != nil {
+		live = c.Live.LastSuccessAt.Round(0)
 	}
-	return err
+	for _, t := range []time.Time{stored, live} {
+		if t.After(at) && !t.After(now.Add(clockSlack)) {
+			at = t
+		}
+	}
+	return at
 }
 
-// readDue looks at the parked events of one state that have been due the longest.
-func (w *Waits) readDue(ctx context.Context, q store.Querier, name, state string, now time.Time) error {
-	untried, overdue, err := delivery.DueSince(ctx, q, name, state, now.Add(-Patience))
-	if !untried.IsZero() {
-		w.Untried = earlierOf(w.Untried, untried)
+// lastFailure returns the first line of the last finished attempt's error, or "" if that attempt
+// did not fail. Until an attempt has finished in this process, the stored one counts.
+func (c *ConsumerFacts) lastFailure() string {
+	switch last := c.Waits.Progress.Last; {
+	case !c.Live.LastFailureAt.IsZero():
+		return cmp.Or(retry.FirstLine(c.Live.LastFailure), "no reason given")
+	case c.failedBeforeStart():
+		return cmp.Or(retry.FirstLine(last.Answer), "no reason given")
 	}
-	if !overdue.IsZero() && state != parked.Running {
-		w.Overdue = earlierOf(w.Overdue, overdue)
-	}
-	return err
+	return ""
 }
 
-// dueAt returns when an event could first be sent. An event from the future was stored before
-// the clock was set back, so it counts as old.
-func dueAt(r outbox.Record, now time.Time) time.Time {
-	if r.CreatedAt.After(now.Add(clockSlack)) {
-		r.CreatedAt = time.UnixMicro(0)
-	}
-	return r.DueAt()
+// failedBeforeStart reports whether the last finished attempt is a stored failure of an earlier process.
+func (c *ConsumerFacts) failedBeforeStart() bool {
+	last := c.Waits.Progress.Last
+	return c.Live.LastFailureAt.IsZero() && last.Failed && last.At.After(c.Live.LastSuccessAt) && last.At.Before(c.Live.ActiveSince)
 }
 
-// earlierOf is earliest for a first time that may be unset.
-func earlierOf(known, t time.Time) time.Time {
-	if known.IsZero() {
-		return t
+// earlierOf returns the earlier of two times that may be unset.
+func earlierOf(a, b time.Time) time.Time {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
+		return b
 	}
-	return earliest(known, t)
+	return a
 }

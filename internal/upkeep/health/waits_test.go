@@ -63,11 +63,11 @@ func TestCostIsBounded(t *testing.T) {
 	q := planned{db.Reader(), t}
 	cursors, err := ReadCursors(ctx, q, true)
 	require.NoError(t, err)
-	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{}}
+	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{ActiveSince: now}}
 	require.NoError(t, c.ReadWaits(ctx, q, now))
 	require.Equal(t, []int64{delivery.CountLimit + 1, delivery.CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
 	require.Equal(t, "3", c.Retried.EventID)
-	require.Contains(t, Sentences(Evaluate(Facts{Now: now, Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
+	require.Contains(t, Sentences(lasted(time.Minute, Facts{Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
 }
 
 func TestNumber(t *testing.T) {

@@ -1,26 +1,35 @@
 package health
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/upkeep/health/rules"
 )
 
-// Watch is what a node remembers from one health check to the next. The zero value is ready, and
-// safe for concurrent use.
+// Watch holds the state of the rules for a node. The zero value is ready, and safe for concurrent use.
 type Watch struct {
 	mu        sync.Mutex
-	since     map[key]time.Time // of the reasons at the last check
-	logged    map[key]Reason    // and not over yet
 	limits    func(name string) Limit
-	backlogs  map[string]*counts
-	incidents *Incidents // nil unless the node runs
-	latest    Check
-	next      chan struct{} // closed by the next check, if a caller waits for it
+	reporters []Reporter
+
+	state     rules.State
+	checkedAt time.Time     // of the last regular check, or of the start
+	life      time.Duration // of this process, by the stopwatch
+	answers   int64         // of headquarters before the start, as far as an incident has noted them
+	entries   []Incident    // that are open in the history
+	unsaved   unsaved
+
+	earlier []Reason // what the last complete check found, apart from storage and process
+	trends  trends
+	logged  map[key]Reason // and not over yet
+
+	latest Check
+	next   chan struct{} // closed by the next check, if a caller waits for it
 }
 
 // Check is the result of one of a running node's regular checks.
@@ -28,7 +37,12 @@ type Check struct {
 	At        time.Time
 	Reasons   []Reason
 	Incidents []Incident // that are open
+
+	state rules.State
 }
+
+// Beats reports whether a check allows a heartbeat.
+func Beats(c Check) bool { return c.state.Beats() && LevelOf(c.Reasons) < Critical }
 
 // SetLimits makes f decide how late each consumer may be.
 func (w *Watch) SetLimits(f func(name string) Limit) {
@@ -48,63 +62,73 @@ func (w *Watch) Limit(name string) Limit {
 	return limits(name)
 }
 
-// Begin starts the regular checks, with the incidents that an earlier process has left open.
+// Begin starts the regular checks, with the entries that are open in the history.
 func (w *Watch) Begin(now time.Time, open []Incident) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.incidents, w.latest = NewIncidents(now, open), Check{At: now}
+	w.state = w.state.Started()
+	w.answers = w.state.Incidents[rules.Key{Stage: LinkStage, Name: string(rules.Flow)}].Done
+	w.entries = open
+	w.checkedAt, w.life = now, 0
+	w.latest = Check{At: now}
 }
 
-// End ends the regular checks.
+// End ends the regular checks with a clean stop.
 func (w *Watch) End() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.incidents, w.latest = nil, Check{}
+	w.state = w.state.Survived()
+	w.latest = Check{}
 }
 
-// DatedReasons returns the dated reasons for some facts, together with those of other parts.
+// DatedReasons returns the reasons for some facts, together with those of other stages. It advances no timer.
 func (w *Watch) DatedReasons(f Facts, others []Reason) []Reason {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	backlogs := map[string]*counts{}
-	for i := range f.Consumers {
-		if c := &f.Consumers[i]; c.nearLimit() && !c.Paused {
-			backlogs[c.Name] = cmp.Or(w.backlogs[c.Name], &counts{})
-			c.Trend = backlogs[c.Name].add(backlogSample{f.Now, c.Waits.Due})
-		}
-	}
-	w.backlogs = backlogs
-	list := append(Evaluate(f), others...)
-	if w.incidents != nil {
-		list = append(list, w.incidents.Unproven(f.Now, list, f.progress())...)
-	}
-	return Sort(w.date(f.Now, Sort(list)))
+	seen := w.sight(&f, others)
+	return seen.show(w.state.Judge(seen.Look), &f)
 }
 
-// progress returns that of each consumer, by its component.
-func (f *Facts) progress() map[string]Progress {
-	all := map[string]Progress{}
-	for i := range f.Consumers {
-		c := &f.Consumers[i]
-		all[Component(c.Name)] = Progress{Success: c.lastSuccess(f.Now), stopped: c.Live == nil,
-			redriven:     c.Waits.Delay.Redriven || c.Live == nil && c.Parked > 0, // the waits of a stopped target are not read
-			Acknowledged: c.Paused && c.PausedReason != GoneReason || c.Waits.Delay.Postponed}
-	}
-	return all
-}
-
-// Update takes the result of a regular check, and returns the incidents that begin and end. Publish must follow.
-func (w *Watch) Update(f Facts, list []Reason) []Change {
+// Update advances the rules by a regular check, and returns the entries that the history gets. Publish must follow.
+func (w *Watch) Update(f Facts, others []Reason) []Change {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.incidents.Update(f.Now, list, f.progress())
+	elapsed := f.Now.Sub(w.checkedAt)
+	w.checkedAt = f.Now
+	w.life += elapsed
+	if w.life >= rules.Settle {
+		w.state = w.state.Survived()
+	}
+	seen := w.sight(&f, others)
+	seen.Elapsed = elapsed
+	w.state = w.state.Judge(seen.Look)
+	changes := w.updateEntries(seen.show(w.state, &f), f.Now)
+	for _, c := range changes {
+		w.unsaved.add(c.Note)
+	}
+	return changes
+}
+
+// sight is Facts.sight with what the watch remembers. The caller holds w.mu.
+func (w *Watch) sight(f *Facts, others []Reason) sighting {
+	f.Upstream.Answers += w.answers
+	if !f.complete() {
+		seen := f.sight(others, w.state)
+		seen.reasons = append(seen.reasons, w.earlier...)
+		return seen
+	}
+	w.trends = w.trends.follow(f)
+	seen := f.sight(others, w.state)
+	w.earlier = slices.DeleteFunc(slices.Clone(seen.reasons), func(r Reason) bool { return slices.Contains(ownStages, r.Component) })
+	return seen
 }
 
 // Publish completes a regular check.
 func (w *Watch) Publish(now time.Time, list []Reason) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.latest = (Check{now, list, w.incidents.Open()}); w.next != nil {
+	w.latest = Check{At: now, Reasons: list, Incidents: slices.Clone(w.entries), state: w.state}
+	if w.next != nil {
 		close(w.next)
 		w.next = nil
 	}
@@ -140,40 +164,12 @@ func (w *Watch) Hung(now time.Time) string {
 		return "no health check has ended for " + human.Duration(now.Sub(at))
 	}
 	for _, r := range w.latest.Reasons {
-		if r.hung && now.Sub(*r.Since) >= HungAfter {
+		held := min(w.latest.state.Timers[r.timer()].Held, w.life) // a timer outlasts a restart
+		if r.kind != nil && r.kind.hung && held >= HungAfter {
 			return r.String()
 		}
 	}
 	return ""
-}
-
-// key identifies a reason across health checks.
-type key struct{ component, symptom string }
-
-func (r Reason) key() key { return key{r.Component, r.Symptom} }
-
-// date fills in Since where Evaluate did not know it, with the time of the first check that found
-// the reason. A warning about failing deliveries keeps its first date while every check finds it,
-// so it becomes Lasting even if the failing events change.
-func (w *Watch) date(now time.Time, list []Reason) []Reason {
-	since := map[key]time.Time{}
-	for i := range list {
-		r := &list[i]
-		first, ok := w.since[r.key()]
-		if !ok {
-			first = now
-		}
-		if r.Symptom == Retried && r.Since != nil {
-			first = earliest(first, *r.Since)
-		}
-		since[r.key()] = first
-		if r.Since == nil || r.Symptom == Retried {
-			r.Since = timeOrNil(first)
-		}
-	}
-	markLasting(now, list)
-	w.since = since
-	return list
 }
 
 // Log writes a line for each reason that is new or has become more urgent, and one for each that is over.
@@ -197,9 +193,16 @@ func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) {
 		}
 	}
 	for k, r := range was {
+		after, stays := logged[k]
 		_, unproven := logged[key{k.component, Unproven}]
-		if after, ok := logged[k]; (!ok || r.NotReady && !after.NotReady) && !unproven {
-			log.Info("trouble ended", "reason", r.String(), "after", now.Sub(*r.Since).Round(time.Second))
+		ended := !stays || (r.NotReady && !after.NotReady)
+		if !ended || unproven {
+			continue
 		}
+		about := []any{"reason", r.String()}
+		if r.Since != nil {
+			about = append(about, "after", now.Sub(*r.Since).Round(time.Second))
+		}
+		log.Info("trouble ended", about...)
 	}
 }

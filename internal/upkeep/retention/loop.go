@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -58,6 +60,7 @@ type Loop struct {
 	clock   clock
 	trouble retry.Outage
 	blocker atomic.Pointer[Blocker]
+	hasRun  atomic.Bool
 
 	forgotten mark // up to here
 }
@@ -113,7 +116,11 @@ func (l *Loop) Run(ctx context.Context) {
 func (l *Loop) round(ctx context.Context, erasedBytes int64) {
 	err := errors.Join(l.events(ctx), l.records(ctx), l.inboxes(ctx), l.history(ctx), l.erase(ctx, erasedBytes))
 	l.trouble.Report(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
+	l.hasRun.Store(true)
 }
+
+// HasRun reports whether a round has ended, so that Trouble knows how pruning is. Safe from any goroutine.
+func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 
 // erase continues the erasure. It spares a Go program that neither prunes nor forgets, because the
 // file is then mostly that program's own, and keeps all its events anyway.
@@ -174,7 +181,7 @@ type Blocker struct {
 func (h *Blocker) Explain() (why, advice string) {
 	switch h.Kind {
 	case "consumer":
-		return h.Name + " has not received them", "resume it, or start its worker; `outlog targets remove NAME` forgets one that is gone for good"
+		return h.Name + " has not received them", fmt.Sprintf("`outlog resume %[1]s` if it is paused, or start its worker; if it is gone for good, `outlog targets remove %[1]s` forgets it", human.Word(h.Name))
 	case "parked":
 		return h.String(), "`outlog deliveries` shows it if it is dead; otherwise it waits for its not_before, or for the server"
 	case KindUnoffered:

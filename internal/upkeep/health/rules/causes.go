@@ -16,8 +16,8 @@
 package rules
 
 import (
-"slices"
-"time"
+	"slices"
+	"time"
 )
 
 // The constants of the model.
@@ -93,7 +93,11 @@ type Facts struct {
 	Head  int64         // the newest position
 
 	// Grace is added to the waits of the table: the interval of a rate, or how long an attempt has run.
-	Grace    time.Duration
+	Grace time.Duration
+	// Failed says that the last attempt has failed or overrun its time. Otherwise a grace lasts as long as its
+	// timer, because an attempt ends a moment before its success is counted.
+	Failed bool
+
 	MaxDelay time.Duration // 0: no limit
 	Paused   bool
 	Removed  bool // from the configuration, but not from the log

@@ -63,13 +63,19 @@ func (s State) advanceTimers(l Look) map[Key]Timer {
 		}
 		for _, c := range f.Causes() {
 			k := Key{stage, c.Name}
-			t := Timer{Cause: c, Done: f.Done, Waiting: f.Waiting, Since: l.At}
-			if before, ran := s.Timers[k]; ran && !before.restarts(f) {
-				t.Held = before.Held + l.Elapsed
-				t.Since = before.Since
+			t, ran := s.Timers[k]
+			if ran && !t.restarts(f) {
+				t.Held += l.Elapsed
+			} else {
+				t = Timer{Since: l.At}
+			}
+			t.Cause = c
+			t.Done, t.Waiting = f.Done, f.Waiting
+			if f.Failed {
+				t.Grace = 0
 			}
 			if c.After > 0 {
-				t.Grace = f.Grace
+				t.Grace = max(t.Grace, f.Grace)
 			}
 			timers[k] = t
 		}

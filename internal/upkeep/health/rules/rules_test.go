@@ -146,6 +146,7 @@ func TestScenarios(t *testing.T) {
 		{"crash loop", crm(queue{}), func(w *world) {
 			w.repeat(40, func() { w.run(Check).kill() }).run(Check).shows(Degraded, silent).run(3*minute).shows(OK, beating)
 		}, []string{"alarm: process crashing", allClear}},
+		{"crash loop that does not end", crm(queue{}), func(w *world) { w.repeat(40, func() { w.run(Check).kill() }) }, []string{"alarm: process crashing"}},
 		{"clean restarts every 10 s, receiver down", crm(queue{}), func(w *world) {
 			w.is("down").repeat(20, func() { w.run(10 * second).restart() })
 		}, []string{stall}},
@@ -212,6 +213,17 @@ func TestBlindCheckChangesNothing(t *testing.T) {
 		require.Equal(t, w.state.Timers, after.Timers)
 		require.Equal(t, w.state.Incidents, after.Incidents)
 	}
+}
+
+// TestGraceOutlastsItsAttempt, whose success a check may not see yet. A failure ends it at once.
+func TestGraceOutlastsItsAttempt(t *testing.T) {
+	var s State
+	look := func(f Facts) Look { return Look{Stages: map[string]*Facts{"crm": &f}, Complete: true, Elapsed: Check} }
+	for running := range 10 * minute / Check {
+		s = s.Judge(look(Facts{Waiting: 1, Grace: running * Check}))
+	}
+	require.Equal(t, OK, s.Judge(look(Facts{Waiting: 1})).Level())
+	require.Equal(t, Critical, s.Judge(look(Facts{Waiting: 1, Failed: true})).Level())
 }
 
 // TestSuspendedProcessSawNothing: a long gap between two checks confirms no more than a short one.

@@ -146,7 +146,7 @@ func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
 // troubled reports whether a restart must not set the stopwatch back.
 func (s State) troubled() bool {
 	for _, t := range s.Timers {
-		if t.counts() && t.Held > t.Grace {
+		if t.counts() && (t.Shows() || t.Held > t.Grace) {
 			return true
 		}
 	}

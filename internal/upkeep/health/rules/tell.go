@@ -34,7 +34,7 @@ type Message struct {
 // Due returns the message that should be sent now.
 func (s State) Due() Message {
 	news := s.news()
-	m := Message{News: sorted(news), Better: s.better(), told: map[Key]Incident{}}
+	m := Message{News: Sorted(news), Better: s.better(), told: map[Key]Incident{}}
 	maps.Copy(m.told, s.Told)
 	for _, k := range slices.Concat(m.News, m.Better) {
 		delete(m.told, k)
@@ -124,7 +124,7 @@ func (s State) better() []Key {
 			found[k] = true
 		}
 	}
-	return sorted(found)
+	return Sorted(found)
 }
 
 // moreIsComing reports whether a cause is about to be confirmed, so that one message can tell it too.
@@ -166,7 +166,8 @@ func (s State) needsReminder(told map[Key]Incident) bool {
 	return level > OK && s.Silent >= remindAfter[level]
 }
 
-func sorted[V any](m map[Key]V) []Key {
+// Sorted returns the keys of a map, by stage and name.
+func Sorted[V any](m map[Key]V) []Key {
 	return slices.SortedFunc(maps.Keys(m), func(a, b Key) int {
 		return cmp.Or(cmp.Compare(a.Stage, b.Stage), cmp.Compare(a.Name, b.Name))
 	})

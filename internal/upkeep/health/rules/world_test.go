@@ -186,7 +186,8 @@ func (q *queue) facts(wall time.Duration) *Facts {
 	if f.Refused {
 		f.Failing = max(f.Failing, 1)
 	}
-	if q.failed == "" {
+	f.Failed = q.failed != ""
+	if !f.Failed {
 		f.Grace = max(f.Grace, q.running)
 	}
 	f.Fresh = min(q.fresh, f.Failing)
@@ -211,7 +212,7 @@ type world struct {
 	room                        int // items that the disk holds; 0: any number
 
 	state, disk State
-	savedAt time.Duration
+	savedAt     time.Duration
 	writes      int
 	messages    []sent
 }

@@ -1,42 +1,41 @@
-package admin
+package health
 
 import (
 	"slices"
 	"strings"
-
-	"outlog/internal/upkeep/health"
 )
 
-// Well is the summary of a log in which nothing needs attention.
-const Well = "Events are flowing."
-
-// Summary returns a headline for the reasons that need attention, or Well if there are none.
-// The status page begins with it, and notifications carry it. It has no numbers or times, so the
-// same trouble always has the same summary.
-func Summary(list []health.Reason) string {
-	var stalled, unread, uncaptured, failing, behind, unproven, dead, others []string
-	for _, r := range health.Urgent(list) {
-		kind, name, _ := strings.Cut(r.Component, " ")
+// summary returns a headline for the reasons that need attention, or Well if there are none. It has
+// no numbers or times, so the same trouble always has the same summary.
+func summary(list []Reason) string {
+	var stalled, unread, refused, uncaptured, failing, behind, unproven, dead, others []string
+	for _, r := range Urgent(list) {
+		kind, name := SplitStage(r.Component)
+		isStorage, isConsumer := kind == DatabaseStage || kind == DiskStage, kind == ConsumerStage
 		switch {
-		case r.Symptom == health.Replaced:
+		case r.Symptom == Replaced:
 			return r.Symptom + "."
-		case r.NotReady && r.Symptom != health.WAL && r.Symptom != health.Damaged && (kind == "database" || kind == "disk"):
+		case isStorage && r.NotReady && r.Symptom != WAL && r.Symptom != Damaged:
 			return "New events cannot be stored. Stored events are safe."
-		case kind == "consumer" && r.NotReady:
+		case isConsumer && r.NotReady:
 			stalled = append(stalled, name)
-		case kind == "source" && r.NotReady:
+		case RowsShutOut.Is(r):
+			refused = append(refused, name)
+		case kind == SourceStage && r.NotReady:
 			unread = append(unread, name)
-		case kind == "table" && r.Symptom == health.Uncaptured:
+		case kind == TableStage && r.Symptom == Uncaptured:
 			uncaptured = append(uncaptured, name)
-		case kind == "consumer" && r.Symptom == health.Retried:
+		case isConsumer && r.Symptom == Retried:
 			failing = append(failing, name)
-		case kind == "consumer" && r.Symptom == health.Behind:
+		case isConsumer && r.Symptom == Behind:
 			behind = append(behind, name)
-		case kind == "consumer" && r.Symptom == health.Unproven:
+		case isConsumer && r.Symptom == Unproven:
 			unproven = append(unproven, name)
-		case kind == "consumer" && r.Symptom == health.Dead:
+		case isConsumer && r.Symptom == Dead:
 			dead = append(dead, name)
-		case r.Symptom == health.Apart && r.Lasting: // a past loss; new events may well arrive
+		case r.Symptom == Unproven:
+			others = append(others, notRecoveredYet)
+		case r.Symptom == Apart && r.Lasting: // a past loss; new events may well arrive
 			others = append(others, "Events of a site may be missing at headquarters.")
 		default:
 			others = append(others, r.Symptom+".")
@@ -45,6 +44,7 @@ func Summary(list []health.Reason) string {
 	slices.Sort(others)
 	return sentences(
 		about("Events cannot be read from ", unread, "."),
+		about("All new rows of ", refused, " are refused."),
 		about("Changes of ", uncaptured, " are not captured."),
 		about("Deliveries to ", stalled, " are stalled."),
 		about("Some deliveries to ", failing, " keep failing."),
@@ -54,38 +54,35 @@ func Summary(list []health.Reason) string {
 		strings.Join(slices.Compact(others), " "))
 }
 
-// Headline is Summary, but does not claim that events flow while a target is paused, failing or not recovered,
-// or while a site is offline.
-func Headline(list []health.Reason) string {
-	if health.LevelOf(list) != health.OK {
-		return Summary(list)
+const notRecoveredYet = "Earlier trouble may not be over."
+
+// Headline says in a few sentences what needs attention. If nothing does, it returns Well, unless a target
+// is paused, failing or not recovered, or a site is offline.
+func Headline(list []Reason) string {
+	if LevelOf(list) != OK {
+		return summary(list)
 	}
 	var paused, failing, unproven []string
-	offline := ""
+	var offline, others string
 	for _, r := range list {
-		name, isTarget := r.Key().Consumer()
-		switch state := health.Of(list, name).State; {
-		case isTarget && state == "paused":
+		name, isConsumer := ConsumerOf(r.Component)
+		switch {
+		case isConsumer && Of(list, name).State == Paused:
 			paused = append(paused, name)
-		case r.Symptom == health.Unproven:
+		case isConsumer && r.Symptom == Unproven:
 			unproven = append(unproven, name)
-		case isTarget && r.Symptom == health.Retried:
+		case isConsumer && r.Symptom == Retried:
 			failing = append(failing, name)
-		case r.Symptom == health.Apart && strings.HasPrefix(r.Detail, "not reached"):
+		case r.Symptom == Unproven:
+			others = notRecoveredYet
+		case r.Symptom == Slow:
+			others = Slow + "."
+		case SiteOffline.Is(r):
 			offline = "This site is offline, so events for headquarters wait in its log."
 		}
 	}
 	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."),
-		about("Some deliveries to ", failing, " have failed."), offline)
-}
-
-// Headline also does not claim that events flow while `outlog run` has nowhere to send them.
-func (s Status) Headline(list []health.Reason) string {
-	summary := Headline(list)
-	if summary == Well && s.Run && len(s.Consumers) == 0 && !s.Relay.Exists() && s.Upstream == nil {
-		return "There is no target, so events are only kept."
-	}
-	return summary
+		about("Some deliveries to ", failing, " have failed."), offline, others)
 }
 
 // sentences joins the parts that are not empty, or returns Well if all are.
@@ -113,7 +110,7 @@ func about(before string, names []string, after string) string {
 // ByName returns a text that begins with its component, such as "consumer crm: crm is paused".
 // A target or consumer is called by its name alone, and only once: "crm is paused".
 func ByName(component, text string) string {
-	name, ok := health.Key{Component: component}.Consumer()
+	name, ok := ConsumerOf(component)
 	detail, begins := strings.CutPrefix(text, component+": ")
 	switch {
 	case !ok || !begins:

@@ -316,7 +316,7 @@ CREATE TABLE outlog_progress (
     last_duration_us INTEGER NOT NULL,
     last_answer TEXT NOT NULL,
     next_probe_at INTEGER NOT NULL
-, gap_us INTEGER NOT NULL DEFAULT 0) STRICT, WITHOUT ROWID;
+, gap_us INTEGER NOT NULL DEFAULT 0, done INTEGER NOT NULL DEFAULT 0) STRICT, WITHOUT ROWID;
 
 CREATE TABLE outlog_minutes (
     consumer TEXT NOT NULL,
@@ -331,8 +331,13 @@ CREATE TABLE outlog_pruned_times (
     newest_at INTEGER NOT NULL
 ) STRICT;
 
+CREATE TABLE outlog_health (
+    id INTEGER PRIMARY KEY CONSTRAINT outlog_health_id CHECK (id = 1),
+    state TEXT NOT NULL
+) STRICT;
+
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1);
 -- +goose StatementEnd

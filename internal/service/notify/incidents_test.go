@@ -1,10 +1,12 @@
-package run
+package notify
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,9 +18,10 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
-	"outlog/internal/service/notify"
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -27,14 +30,16 @@ import (
 // box is a node in virtual time with one target, crm, and a recipient of notifications.
 type box struct {
 	*node.Node
-	t      *testing.T
-	dir    string
-	limit  health.Limit
-	answer atomic.Pointer[func() error]
-	stop   func()
+	t        *testing.T
+	dir      string
+	limit    health.Limit
+	answer   atomic.Pointer[func() error]
+	stop     func()
+	restored bool
 
-	mu   sync.Mutex
-	sent []string
+	mu       sync.Mutex
+	sent     []string
+	messages []message
 }
 
 // accepted is the data of an event that the target of a box always accepts.
@@ -55,7 +60,7 @@ func (b *box) answers(after time.Duration, err error) {
 func (b *box) start() {
 	n, err := node.Open(b.t.Context(), node.Options{Dir: b.dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(b.t, err)
-	require.NoError(b.t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Second, Routes: []consumer.Route{
+	require.NoError(b.t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Second, MaxAttempts: 1000, BackoffMax: time.Minute, HandlerTimeout: time.Hour, Routes: []consumer.Route{
 		consumer.Do("Placed", func(_ context.Context, e consumer.Event[int]) error {
 			if e.Data == accepted {
 				return nil
@@ -67,12 +72,13 @@ func (b *box) start() {
 	var parts sync.WaitGroup
 	parts.Go(func() { _ = n.Run(ctx) })
 	parts.Go(func() {
-		Notify(ctx, n, &notify.Recipient{Name: "pager", Send: func(_ context.Context, d notify.Document) error {
+		Run(ctx, n, &Recipient{Name: "pager", Send: func(_ context.Context, d Document) error {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			b.sent = append(b.sent, d.Text)
-			return nil
-		}}, "", false, slog.New(slog.DiscardHandler))
+			b.messages = append(b.messages, message{})
+			return json.Unmarshal(d.JSON, &b.messages[len(b.messages)-1])
+		}}, Options{Restored: b.restored, Logger: slog.New(slog.DiscardHandler)})
 	})
 	b.Node, b.stop = n, func() {
 		cancel()
@@ -119,7 +125,7 @@ func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 		require.NoError(t, err)
 		reasons, messages := b.after(10 * time.Minute)
 		require.Contains(t, reasons, "the incident is acknowledged")
-		require.Equal(t, "Deliveries to crm are paused.", admin.Headline(b.Health(t.Context())))
+		require.Equal(t, "Deliveries to crm are paused.", health.Headline(b.Health(t.Context())))
 		require.Equal(t, 1, messages)
 		require.Empty(t, b.history("recovered"))
 
@@ -159,13 +165,13 @@ func TestRetryEndsNoIncident(t *testing.T) {
 		reasons, messages := b.after(150 * time.Second)
 		require.Empty(t, b.history("recovered"))
 		require.Equal(t, 1, messages)
-		require.Contains(t, reasons, "crm has not yet accepted a dead event that was retried")
+		require.Contains(t, reasons, "crm has not finished the events of the trouble")
 
 		b.answers(0, nil)
 		reasons, _ = b.after(30 * time.Minute)
 		require.Equal(t, "[]", reasons)
 		require.Len(t, b.history("recovered"), len(b.history("trouble")))
-		require.Contains(t, b.sent[len(b.sent)-1], admin.Well)
+		require.Contains(t, b.sent[len(b.sent)-1], health.Well)
 	})
 }
 
@@ -215,8 +221,6 @@ func TestMaxDelayReplacesTheStall(t *testing.T) {
 		require.Equal(t, 1, messages)
 		require.Empty(t, b.NotReady(t.Context()))
 	})
-	c := newApp(t).config("deliver:\n  a: { pull: true, max_delay: 1d }\n  b: { pull: true }\n  c: { command: [go], max_delay: 1h }\n")
-	require.Equal(t, []health.Limit{{MaxDelay: 24 * time.Hour, Patient: true}, {MaxDelay: 15 * time.Minute}, {MaxDelay: time.Hour}}, []health.Limit{c.Limit("a"), c.Limit("b"), c.Limit("c")})
 }
 
 // TestHung: a receiver that is down is no reason for a restart, but a health check that does not end is.
@@ -237,10 +241,191 @@ func TestHung(t *testing.T) {
 	})
 }
 
-func TestHeartbeatStopsWhileCritical(t *testing.T) {
-	stall := health.Key{Kind: health.Stall, Level: health.Critical}
-	require.False(t, isCritical(health.Check{Reasons: []node.Reason{{Severity: health.Problem}}}))
-	require.True(t, isCritical(health.Check{Reasons: []node.Reason{{NotReady: true}}}))
-	require.True(t, isCritical(health.Check{Incidents: []health.Incident{{Key: stall, Restored: true}}}))
-	require.False(t, isCritical(health.Check{Incidents: []health.Incident{{Key: stall, Restored: true, Acknowledged: true}}}))
+// kinds returns the kinds of the messages so far.
+func (b *box) kinds() (kinds []rules.Kind) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, m := range b.messages {
+		kinds = append(kinds, m.Kind)
+	}
+	return kinds
+}
+
+func (b *box) restart() {
+	b.stop()
+	b.start()
+}
+
+// TestRestoredLogSendsAnAllClear, because it knows nothing of the alarm that has led to its restore.
+func TestRestoredLogSendsAnAllClear(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBox(t, health.Limit{})
+		b.restored = true
+		b.restart()
+		time.Sleep(10 * time.Second)
+		b.restored = false
+		b.restart()
+		time.Sleep(10 * time.Minute)
+		require.Equal(t, []rules.Kind{rules.AllClear}, b.kinds())
+	})
+}
+
+// TestCrashLoop has one alarm and no heartbeat. A kill is a stop after which the saved state is that from before it.
+func TestCrashLoop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBox(t, health.Limit{})
+		for life := range 12 {
+			check, _ := b.Watch().Next(t.Context())
+			require.Equal(t, life == 0, health.Beats(check))
+			time.Sleep(3 * time.Second)
+			var saved string
+			require.NoError(t, b.Store().Reader().QueryRow(`SELECT state FROM outlog_health`).Scan(&saved))
+			b.stop()
+			b.edit(`UPDATE outlog_health SET state = ?`, saved)
+			b.start()
+		}
+		require.Equal(t, []rules.Kind{rules.Alarm}, b.kinds())
+		require.Contains(t, b.sent[0], "times in a row")
+		time.Sleep(3 * time.Minute)
+		require.Equal(t, []rules.Kind{rules.Alarm, rules.AllClear}, b.kinds())
+		check, _ := b.Watch().Next(t.Context())
+		require.True(t, health.Beats(check))
+	})
+}
+
+// edit changes the log of a stopped box.
+func (b *box) edit(statement string, args ...any) {
+	db, err := store.Open(b.t.Context(), store.Options{Path: node.DatabasePath(b.dir)})
+	require.NoError(b.t, err)
+	require.NoError(b.t, db.Update(b.t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(b.t.Context(), statement, args...)
+		return err
+	}))
+	require.NoError(b.t, db.Close())
+}
+
+// TestOutageOutlastsItsSavedState: with a state that is missing, as after an upgrade, or unreadable, the history's
+// entries carry the incident on.
+func TestOutageOutlastsItsSavedState(t *testing.T) {
+	for _, loss := range []string{`DELETE FROM outlog_health WHERE id = 1`, `UPDATE outlog_health SET state = '{'`} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBox(t, health.Limit{})
+			b.answers(0, consumer.Outage(errors.New("no connection")))
+			b.place(3, nil)
+			time.Sleep(time.Minute)
+			b.stop()
+			b.edit(loss)
+			b.start()
+			time.Sleep(5 * time.Minute)
+			require.Equal(t, []rules.Kind{rules.Alarm}, b.kinds())
+			b.answers(0, nil)
+			time.Sleep(5 * time.Minute)
+			require.Equal(t, []rules.Kind{rules.Alarm, rules.AllClear}, b.kinds())
+			require.Len(t, b.history("trouble"), 1)
+			require.Len(t, b.history("recovered"), 1)
+		})
+	}
+}
+
+// TestHealthyLogWritesNothing once it has survived its first minute.
+func TestHealthyLogWritesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBox(t, health.Limit{})
+		b.place(3, nil)
+		time.Sleep(3 * time.Minute)
+		commits, stop := b.Store().SubscribeAll()
+		defer stop()
+		time.Sleep(30 * time.Minute)
+		require.Empty(t, commits)
+	})
+}
+
+// TestRandomOutages runs a real node through outages, slow jobs, restarts and checks that do not end. Its ledger
+// knows only what the receiver did: each lasting outage has one alarm, each all-clear follows the last of its
+// events, and healthy times have no message.
+func TestRandomOutages(t *testing.T) {
+	for round := range uint64(testkit.Sized(1, 3)) {
+		synctest.Test(t, func(t *testing.T) {
+			l := &ledger{box: newBox(t, health.Limit{}), random: rand.New(rand.NewPCG(testkit.Seed(t), round))}
+			l.watch()
+			for range rules.Flaps - 1 {
+				l.healthy()
+				l.outage()
+			}
+			l.healthy()
+		})
+	}
+}
+
+type ledger struct {
+	*box
+	random            *rand.Rand
+	placed, delivered atomic.Int64
+	slow              atomic.Bool
+}
+
+// watch makes the checks of this process run out of time while l.slow is set.
+func (l *ledger) watch() {
+	l.AddReasons(func(ctx context.Context) []node.Reason {
+		if l.slow.Load() {
+			<-ctx.Done()
+		}
+		return nil
+	})
+}
+
+// accepts makes the receiver take a while for each event.
+func (l *ledger) accepts(after time.Duration) {
+	l.answer.Store(new(func() error {
+		time.Sleep(after)
+		l.delivered.Add(1)
+		return nil
+	}))
+}
+
+// live places an event now and then, with accidents in between.
+func (l *ledger) live(steps int, every time.Duration, restarts bool) {
+	for range steps {
+		require.NoError(l.t, l.Update(l.t.Context(), func(tx *store.Tx) error {
+			_, err := l.Append(l.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(l.placed.Add(1) % 5), Type: "Placed", Data: 1})
+			return err
+		}))
+		roll := l.random.IntN(10)
+		if roll == 0 && restarts {
+			l.restart()
+			l.watch()
+		}
+		l.slow.Store(roll == 1)
+		time.Sleep(min(every, 12*time.Second))
+		l.slow.Store(false)
+		time.Sleep(every - min(every, 12*time.Second) + time.Duration(l.random.IntN(5000))*time.Millisecond)
+	}
+}
+
+func (l *ledger) healthy() {
+	before := l.kinds()
+	l.accepts(0)
+	l.live(10, 15*time.Second, true)
+	job := time.Duration(40+l.random.IntN(200)) * time.Second
+	l.accepts(job)
+	l.live(6, job, false)
+	time.Sleep(job)
+	require.Equal(l.t, before, l.kinds())
+}
+
+func (l *ledger) outage() {
+	want := append(l.kinds(), rules.Alarm)
+	no := errors.New("no")
+	l.answers(0, []error{consumer.Outage(no), no, consumer.Throttled(no, 20*time.Second)}[l.random.IntN(3)])
+	l.live(10+l.random.IntN(30), 15*time.Second, true)
+	require.Equal(l.t, want, l.kinds())
+
+	l.accepts(time.Duration(l.random.IntN(20)) * time.Second)
+	for l.delivered.Load() < l.placed.Load() {
+		require.NotContains(l.t, l.kinds()[len(want):], rules.AllClear)
+		time.Sleep(time.Second)
+	}
+	time.Sleep(rules.Settle + 3*rules.Check)
+	after := slices.DeleteFunc(l.kinds()[len(want):], func(k rules.Kind) bool { return k == rules.Update })
+	require.Equal(l.t, []rules.Kind{rules.AllClear}, after)
 }

@@ -1,4 +1,4 @@
-package run
+package notify
 
 import (
 	"encoding/json"
@@ -7,20 +7,21 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/admin"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/jq"
+	"outlog/internal/service/settings"
 	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 
-// tryNotifyWhen returns why notify_when is probably a mistake, or "".
-func (c *Config) tryNotifyWhen() string {
-	alarms := []message{sampleAlarm("disk", health.Full), sampleAlarm("source app.db", health.Unread)}
+// TryWhen returns why notify_when is probably a mistake, or "".
+func TryWhen(c *settings.Config) string {
+	alarms := []message{sampleAlarm(health.DiskFull, health.DiskStage), sampleAlarm(health.FileUnread, health.Stage(health.SourceStage, "app.db"))}
 	for _, t := range c.Targets {
-		alarms = append(alarms, sampleAlarm(health.Component(t.Name), health.Still))
+		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.Component(t.Name)))
 	}
-	optionalKeys := message{Test: true, URL: "https://outlog.example/status", Health: []node.Reason{{Lasting: true}}}
+	optionalKeys := message{Test: true, URL: "https://outlog.example/status", Health: []node.Reason{health.EventsFail.Of("", "", "")}}
 	const copies = 20 // a trial reports a key only if this many events lack it
 	for _, doubt := range tryOnMessages(c.NotifyWhen, slices.Repeat([]message{optionalKeys, alarms[0]}, copies)).Doubts {
 		if reads, _, ok := strings.Cut(doubt, ", which no recent event has"); ok {
@@ -34,11 +35,11 @@ func (c *Config) tryNotifyWhen() string {
 }
 
 // sampleAlarm returns an alarm for a critical reason.
-func sampleAlarm(component, symptom string) message {
+func sampleAlarm(kind *health.Kind, component string) message {
 	now := time.Now().UTC()
-	list := []node.Reason{{Component: component, Symptom: symptom, Severity: health.Problem, NotReady: true, Since: &now}}
+	list := []node.Reason{kind.OfSince(component, now, "", "")}
 	host, _ := os.Hostname() // as in post
-	return message{Text: admin.Summary(list), Summary: admin.Summary(list), Alarm: true, At: now, Host: host, Health: list}
+	return message{Text: health.Headline(list), Summary: health.Headline(list), Kind: rules.Alarm, Alarm: true, At: now, Host: host, Health: list}
 }
 
 // tryOnMessages tries an expression on messages. A trial takes events, so each message is the payload of one.

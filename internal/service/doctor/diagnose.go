@@ -1,0 +1,111 @@
+package doctor
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"outlog/internal/admin"
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/service/locate"
+	"outlog/internal/service/status"
+	"outlog/internal/upkeep/health"
+)
+
+// Thresholds above which a figure becomes a finding.
+const (
+	largeWAL  = 256 << 20
+	fullSoon  = 7 * 24 * time.Hour
+	fullLater = 30 * 24 * time.Hour
+)
+
+// diagnose turns a status into findings. program is the one that works on the log.
+func diagnose(s *status.Document, f admin.Forecast, program string) []health.Reason {
+	list := slices.Concat(diagnoseProcess(s, program), s.Health)
+	if s.Running != nil && !s.Run { // `outlog run` reports its removed targets itself
+		list = append(list, abandoned(s.Consumers)...)
+	}
+	return append(list, diagnoseDisk(s, f)...)
+}
+
+// diagnoseProcess reports a node that could not be asked.
+func diagnoseProcess(s *status.Document, program string) []health.Reason {
+	switch {
+	case s.Owner == nil:
+		advice := "`outlog serve`"
+		if s.Run {
+			advice = "start it again with outlog run, or with `" + platform.BySystem("systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog") + "`"
+		} else if program != "" {
+			advice = "start " + human.Printable(program)
+		}
+		return []health.Reason{health.NotRunning.Of(health.ProcessStage, "outlog is not running, so nothing is delivered; stored events are safe", advice)}
+	case s.Owner.Address == "":
+		command := fmt.Sprintf(platform.ByShell("`ps -p %d`", "`tasklist /fi \"pid eq %d\"`"), s.Owner.PID)
+		return []health.Reason{health.ServesNoHTTP.Of(health.ProcessStage, fmt.Sprintf("process %d owns the directory, and serves no HTTP", s.Owner.PID),
+			command+" shows the process; a program of your own answers with ops.Serve, see docs/reference/embedding.md")}
+	case s.Running == nil:
+		return []health.Reason{health.NotAnswering.Of(health.ProcessStage, s.RunningError, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log")}
+	}
+	return nil
+}
+
+// abandoned reports consumers that the running program does not have, and that keep events
+// from being pruned.
+func abandoned(consumers []health.Consumer) (list []health.Reason) {
+	for _, c := range consumers {
+		if !c.Running && c.LagEvents > 0 {
+			list = append(list, health.TargetLeftOver.Of(health.Component(c.Name),
+				fmt.Sprintf("the running program does not have it, and events after position %d are kept for it", c.Position),
+				"`outlog targets remove "+human.Word(c.Name)+"`, unless a program will have it again"))
+		}
+	}
+	return list
+}
+
+// diagnoseDisk reports what the files say, whether a node runs or not.
+func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
+	add := func(kind *health.Kind, detail, advice string) {
+		list = append(list, kind.Of(health.DiskStage, detail, advice))
+	}
+	log := locate.Log(s.Dir)
+	if s.Bytes.WAL > largeWAL {
+		detail := "the write-ahead log has " + human.Size(s.Bytes.WAL)
+		if r := s.WAL.Oldest; r != nil {
+			detail += ", kept for a read since " + r.Since.UTC().Format(time.RFC3339) + ": " + r.Query
+		}
+		add(health.WALLarge, detail, health.OpenedBy+" shows the programs that have "+human.Word(log.Database())+" open")
+	}
+	room := fmt.Sprintf("%s free; %s", human.Size(s.Bytes.Free), ForecastText(f))
+	switch {
+	case f.Full > 0 && f.Full < fullSoon:
+		add(health.FullSoon, room, "`outlog prune --help` shows how to remove old events")
+	case f.Full > 0 && f.Full < fullLater:
+		add(health.FullLater, room, "set retention and forget; see docs/reference/retention.md")
+	}
+	if bad := log.Stream() + ".bad"; s.Bytes.Quarantine > 0 {
+		add(health.StoreSetAside, human.Size(s.Bytes.Quarantine)+" in "+filepath.Base(bad),
+			"`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.Word(bad)+"` after you have examined it")
+	}
+	return list
+}
+
+// ForecastText says when the disk will be full.
+func ForecastText(f admin.Forecast) string {
+	rate, full := human.Size(f.BytesPerHour), "the disk is full"
+	if f.MaxDisk {
+		full = "max_disk is reached"
+	}
+	switch {
+	case f.Estimate > 0 && f.Estimate < time.Second:
+		return full
+	case f.Full > 0:
+		return fmt.Sprintf("at %s/h %s in %s", rate, full, human.Duration(f.Full))
+	case f.Estimate > 0:
+		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short time lasts", rate, full, human.Duration(f.Estimate))
+	case f.BytesPerHour == 0:
+		return "too few recent events to predict when it will be full"
+	}
+	return fmt.Sprintf("at %s/h the disk is not expected to fill", rate)
+}

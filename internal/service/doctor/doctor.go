@@ -1,0 +1,167 @@
+// Package doctor examines a service's settings, its directories and its log, whether or not a node is
+// running. Its findings are the node's own reasons, and those that take too long for a regular check or
+// look far ahead. It leaves no files.
+package doctor
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	"outlog/internal/admin"
+	"outlog/internal/base/platform"
+	"outlog/internal/fleet"
+	"outlog/internal/service/check"
+	"outlog/internal/service/locate"
+	"outlog/internal/service/run"
+	"outlog/internal/service/settings"
+	"outlog/internal/service/status"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/retention"
+	"outlog/store"
+)
+
+// Request says what to examine.
+type Request struct {
+	Config  *settings.Config
+	Invalid error // why the settings are refused, or nil
+	Ignored error // names the variables of OpenTelemetry that are ignored, or is nil
+	// Program names the program that works on a log, or returns "" for `outlog serve`.
+	Program func(context.Context, *store.DB) (string, error)
+}
+
+func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
+
+// Report is the result of Examine.
+type Report struct {
+	Healthy   bool            `json:"healthy"` // no finding needs attention
+	Guarantee string          `json:"guarantee"`
+	Places    []Place         `json:"places"` // that the service writes to
+	Forecast  admin.Forecast  `json:"forecast"`
+	Findings  []health.Reason `json:"findings"`
+	// Run says that the directory belongs to `outlog run`.
+	Run bool `json:"-"`
+}
+
+// Examine returns its findings. Trouble of the database is a finding, and no error.
+func Examine(ctx context.Context, r Request) (Report, error) {
+	d := Report{Findings: r.examineSettings()}
+	d.Guarantee, _ = r.Config.Guarantee()
+	if r.isUnstartedSite() {
+		unstarted := fleet.NotConnected("the site has not been started")
+		unstarted.Advice = "start it with outlog run"
+		d.Findings = append(d.Findings, unstarted)
+		d.Run = true
+	} else if err := r.examineLog(ctx, &d); err != nil {
+		kind, advice := health.OfError(err)
+		if kind == nil {
+			return d, errors.Join(r.Invalid, err)
+		}
+		d.Findings = append(d.Findings, kind.Of(health.DatabaseStage, err.Error(), advice))
+	}
+	d.Places = placesOf(r.Config)
+	d.Findings = append(d.Findings, diagnosePlaces(d.Places)...)
+	d.Healthy = health.LevelOf(d.Findings) == health.OK
+	return d, nil
+}
+
+func (r Request) isUnstartedSite() bool {
+	_, err := os.Stat(r.log().Database())
+	return errors.Is(err, fs.ErrNotExist) && (r.Config.Site != "" || r.Config.Join != "")
+}
+
+// examineSettings turns the errors and warnings of the settings into findings.
+func (r Request) examineSettings() []health.Reason {
+	list := []health.Reason{}
+	if r.Invalid != nil {
+		kind, advice := health.SettingsRefused, "`outlog config` shows where each setting comes from"
+		_, running, _ := platform.OwnerOf(r.log().Database())
+		errs := settings.Errors(r.Invalid)
+		onlyUnavailable := len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
+		if running && onlyUnavailable {
+			kind, advice = health.SettingOdd, "ignore this if the service has its own variables or runs as another user; otherwise its next start fails"
+		}
+		list = append(list, kind.Of(health.SettingsStage, oneLine(r.Invalid), advice))
+	}
+	list = append(list, suspectSettings(r.Config.Warnings)...)
+	if r.Ignored != nil {
+		list = append(list, health.VariableIgnored.Of(health.SettingsStage, oneLine(r.Ignored), "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
+	}
+	return list
+}
+
+func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
+
+func suspectSettings(warnings []string) (list []health.Reason) {
+	for _, warning := range warnings {
+		list = append(list, health.SettingOdd.Of(health.SettingsStage, warning, "change the setting if this is not what you meant"))
+	}
+	return list
+}
+
+// examineLog completes the report with what the log and its node say.
+func (r Request) examineLog(ctx context.Context, d *Report) error {
+	db, err := r.log().OpenReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	s, err := status.Read(ctx, db, status.Request{Log: r.log(), Token: r.Config.Access.Token, Config: &run.Config{Config: r.Config}})
+	if err != nil {
+		return err
+	}
+	d.Run = s.Run
+	if s.Running != nil {
+		d.Guarantee = s.Running.Guarantee // of the settings it was started with
+	}
+	if err := r.forecast(ctx, db, &s, d); err != nil {
+		return err
+	}
+	unmatched, err := check.SuspectFilters(ctx, db, r.Config.Targets)
+	if err != nil {
+		return err
+	}
+	unmatched = slices.DeleteFunc(unmatched, func(warning string) bool { // a running service reports some itself
+		return slices.ContainsFunc(s.Health, func(r health.Reason) bool { return r.Detail == warning })
+	})
+	program, err := r.Program(ctx, db)
+	if err != nil {
+		return err
+	}
+	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, program))
+	l := log{db, r.log().Folder(), s.Run}
+	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.types, l.clock, l.modes} {
+		found, err := look(ctx)
+		if err != nil {
+			return err
+		}
+		d.Findings = append(d.Findings, found...)
+	}
+	return nil
+}
+
+// forecast adds when the disk will be full.
+func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document, d *Report) error {
+	growth, err := admin.ReadGrowth(ctx, db)
+	if err != nil {
+		return err
+	}
+	c := r.Config
+	u := admin.Usage{Used: s.Bytes.Database + s.Bytes.Stream, Events: s.Head - s.PrunedThrough, Free: s.Bytes.Free,
+		Retention: c.Retention, Forget: c.Forget, RetentionBytes: c.RetentionBytes, MaxDisk: c.MaxDisk}
+	if u.Records, u.Recorded, err = retention.MeasureRecords(ctx, db.Reader()); err != nil {
+		return err
+	}
+	if u.Recorded == 0 || u.Forget == 0 {
+		u.Recorded = s.Head
+	}
+	if s.AwaitsTarget() && (u.Retention > 0 || u.RetentionBytes > 0) {
+		u.Retention, u.RetentionBytes = 0, 0
+		d.Findings = append(d.Findings, health.PruningHeld.Of(health.PruningStage, s.HeldBy.String()+", so retention keeps them", retention.UnofferedAdvice))
+	}
+	d.Forecast = growth.Forecast(u)
+	return nil
+}

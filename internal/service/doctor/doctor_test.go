@@ -1,0 +1,72 @@
+package doctor
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/admin"
+	"outlog/internal/admin/console"
+	"outlog/internal/base/platform"
+	"outlog/internal/service/status"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
+)
+
+// TestDiagnose: each state of a directory has its symptom, a healthy one none.
+func TestDiagnose(t *testing.T) {
+	late := delivery.Backlog{LagEvents: 3, LagSeconds: 61}
+	stopped := func(s *status.Document) { s.Owner, s.Running = nil, nil }
+	silent := func(s *status.Document) { s.Running, s.RunningError = nil, "time-out" }
+	type want map[string]string
+	for name, c := range map[string]struct {
+		change func(*status.Document)
+		full   time.Duration
+		want   want
+	}{
+		"healthy": {func(*status.Document) {}, 0, want{}},
+		"catching up": {func(s *status.Document) {
+			s.Relay.Backlog = late
+			s.Consumers = []health.Consumer{{Backlog: late, Running: true}}
+		}, 0, want{}},
+		"a consumer of the past": {func(s *status.Document) { s.Consumers = []health.Consumer{{Backlog: late}, {}} }, 0, want{health.Pruning: health.Warning}},
+		"stopped":                {func(s *status.Document) { stopped(s); s.Relay.Backlog = late }, 0, want{health.Stopped: health.Warning}},
+		"not serving":            {func(s *status.Document) { s.Owner.Address, s.Running = "", nil }, 0, want{health.Locked: health.Warning}},
+		"silent":                 {silent, 0, want{health.Silent: health.Problem}},
+		"the node gives a reason": {func(s *status.Document) {
+			s.Health = []health.Reason{{Symptom: health.Holding, Severity: health.Problem, Advice: "wait"}}
+		}, 0, want{health.Holding: health.Problem}},
+		"large WAL":       {func(s *status.Document) { s.Bytes.WAL = largeWAL + 1 }, 0, want{health.WAL: health.Warning}},
+		"room not known":  {func(s *status.Document) { s.Bytes.Free = -1 }, 0, want{}},
+		"full in a week":  {func(*status.Document) {}, fullSoon - 1, want{health.Filling: health.Problem}},
+		"full in a month": {func(*status.Document) {}, fullLater - 1, want{health.Filling: health.Warning}},
+		"full some day":   {func(*status.Document) {}, fullLater, want{}},
+		"set aside":       {func(s *status.Document) { s.Bytes.Quarantine = 1 }, 0, want{health.Quarantine: health.Warning}},
+	} {
+		s := status.Document{Dir: "data", Owner: &platform.Owner{PID: 1, Address: "127.0.0.1:1"},
+			Running: &console.Status{Stream: console.Stream{Name: "S", Up: true}}}
+		s.Bytes.Free = 1 << 40
+		c.change(&s)
+		got := want{}
+		for _, f := range diagnose(&s, admin.Forecast{Full: c.full}, "") {
+			got[f.Symptom] = f.Severity
+			require.NotEmpty(t, f.Advice, name)
+		}
+		require.Equal(t, c.want, got, name)
+	}
+}
+
+// TestDiagnosePlaces: a directory that refuses writes needs attention, and the advice fits the cause. One that
+// the next power cut empties is a note.
+func TestDiagnosePlaces(t *testing.T) {
+	on := func(f platform.FileSystem) Place { return Place{Dir: "data", FileSystem: f} }
+	require.Empty(t, diagnosePlaces([]Place{on(platform.FileSystem{Name: "ext4"})}))
+	found := diagnosePlaces([]Place{on(platform.FileSystem{Name: "tmpfs", Memory: true}), {Dir: "data/jetstream", Refused: "read-only file system"},
+		{Dir: "archive", Refused: "no space left on device", full: true}})
+	require.Equal(t, []health.Reason{
+		health.DirectoryInRAM.Of("directory", "data is on tmpfs", "move the data directory to a disk"),
+		health.NotWritable.Of("directory", "read-only file system", "`ls -ld data/jetstream` shows whose it is, `findmnt -T data/jetstream` how it is mounted"),
+		health.DiskFull.Of("directory", "no space left on device", health.AdviceFull),
+	}, found)
+}

@@ -1,0 +1,96 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"runtime"
+	"time"
+
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/consumer"
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
+	"outlog/store"
+)
+
+// log has the examinations that read a log.
+type log struct {
+	db     *store.DB
+	folder string
+	isRun  bool // it belongs to `outlog run`
+}
+
+// unofferedRows reports the rows that stay in the application's tables because no target was offered their events.
+func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error) {
+	if current, err := intake.Current(ctx, l.db); err != nil || !current {
+		return nil, err
+	}
+	files, err := intake.KnownSources(ctx, l.db)
+	for i := 0; i < len(files) && err == nil; i++ {
+		var n int64
+		if _, n, err = files[i].Remaining(ctx, l.db); n > 0 && !files[i].Keep {
+			list = append(list, health.RowsKept.Of(health.Stage(health.SourceStage, files[i].Path),
+				human.Count(n, "row stays", "rows stay")+", because no target was offered the events",
+				"a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"))
+		}
+	}
+	return list, err
+}
+
+// pages runs SQLite's quick check. Cost: it reads the whole file.
+func (l log) pages(ctx context.Context) ([]health.Reason, error) {
+	var first string
+	err := l.db.Reader().QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&first)
+	if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+		return nil, nil // a table needs a collation or function of the application: it cannot be checked here
+	}
+	if err != nil || first == "ok" {
+		return nil, err
+	}
+	return []health.Reason{health.LogDamaged.Of(health.DatabaseStage, first, health.AdviceDamaged)}, nil
+}
+
+// types reports the types of recent events that no consumer has a route for.
+func (l log) types(ctx context.Context) ([]health.Reason, error) {
+	var types string
+	err := l.db.Reader().QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
+			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
+		WHERE EXISTS (SELECT 1 FROM outlog_consumers)
+			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+consumer.Takes("e.type", "c.types")+`)`).Scan(&types)
+	if err != nil || types == "" {
+		return nil, err
+	}
+	detail := "no consumer has a route for " + types
+	advice := "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them"
+	if l.isRun {
+		detail = "no target receives events of type " + types
+		advice = "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered"
+	}
+	return []health.Reason{health.TypeUntaken.Of("consumers", detail, advice)}, nil
+}
+
+// clock compares the clock with the last event's time.
+func (l log) clock(ctx context.Context) ([]health.Reason, error) {
+	var ahead int64 // microseconds
+	err := l.db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`, l.db.Now().UnixMicro()).Scan(&ahead)
+	if err != nil || ahead < time.Minute.Microseconds() {
+		return nil, err
+	}
+	detail := fmt.Sprintf("the last event was committed %s in the future", human.Duration(time.Duration(ahead)*time.Microsecond))
+	tool := platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`")
+	return []health.Reason{health.ClockBehind.Of("clock", detail, tool+" shows whether the clock is synchronised")}, nil
+}
+
+// modes reports a directory that other users may enter.
+func (l log) modes(context.Context) ([]health.Reason, error) {
+	info, err := os.Stat(l.folder)
+	if err != nil || runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0 {
+		return nil, err
+	}
+	detail := fmt.Sprintf("%s has mode %#o", l.folder, info.Mode().Perm())
+	return []health.Reason{health.DirectoryOpen.Of(directory, detail, "`chmod 700 "+human.Word(l.folder)+"`")}, nil
+}

@@ -1,0 +1,137 @@
+package notify
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
+	"outlog/node"
+	"outlog/store"
+)
+
+// message is the JSON document of a notification.
+type message struct {
+	Text    string        `json:"text"` // the summary, then a line for each reason
+	Summary string        `json:"summary"`
+	Kind    rules.Kind    `json:"kind"`
+	Well    bool          `json:"well"`
+	Alarm   bool          `json:"alarm"`         // it reports trouble
+	URL     string        `json:"url,omitempty"` // the console's page for the first reason
+	At      time.Time     `json:"at"`
+	Host    string        `json:"host"`
+	Log     string        `json:"log"` // path of the database
+	Health  []node.Reason `json:"health"`
+	Test    bool          `json:"test,omitempty"`
+}
+
+// kinds has what precedes the summary in each kind of message, and whether it reports trouble.
+var kinds = map[rules.Kind]struct {
+	lead  string
+	alarm bool
+}{
+	rules.Alarm:    {"", true},
+	rules.Worse:    {"It has become worse. ", true},
+	rules.Flapping: {"This keeps coming back, so short relapses are no longer reported. ", true},
+	rules.Reminder: {"Reminder: this is not over. ", true},
+	rules.Update:   {"It has become better, but it is not over. ", false},
+	rules.AllClear: {"", false},
+}
+
+// inert keeps ids and responses from becoming mentions or links in a chat. It changes them visibly,
+// because people copy from alarms. Advice quotes neither, and stays as it is.
+var inert = strings.NewReplacer("<", "‹", ">", "›", "@", "(at)", "](", "] (", "://", "[:]//", "ww.", "ww[.]", "wW.", "wW[.]", "Ww.", "Ww[.]", "WW.", "WW[.]")
+
+// compose puts a message into words: first what has changed, then what has not. all has every reason
+// of the node, and host is the console's public name, or "".
+func compose(ctx context.Context, db *store.DB, due health.Message, all []node.Reason, host string) message {
+	kind := kinds[due.Kind]
+	m := message{Summary: inert.Replace(health.Headline(all)), Kind: due.Kind, Well: due.Kind == rules.AllClear, Alarm: kind.alarm, Log: db.Path(), Health: all}
+	lines := []string{kind.lead + m.Summary}
+	describe := func(reasons []node.Reason) {
+		for _, r := range reasons {
+			lines = append(lines, inert.Replace(r.String())+". What to do: "+r.Advice)
+			if response := lastResponse(ctx, db, r); response != "" {
+				lines = append(lines, inert.Replace(response))
+			}
+			if link := linkTo(host, r); link != "" && !slices.Contains(lines, link) {
+				m.URL = cmp.Or(m.URL, link)
+				lines = append(lines, link)
+			}
+		}
+	}
+	describe(due.News)
+	for _, better := range due.Better {
+		lines = append(lines, inert.Replace(improvement(better)))
+	}
+	if len(lines) > 1 && len(due.Rest) > 0 {
+		lines = append(lines, "Also:")
+	}
+	describe(due.Rest)
+	m.Text = strings.Join(lines, "\n")
+	return m
+}
+
+func improvement(i health.Improvement) string {
+	subject, _ := health.ConsumerOf(i.Component)
+	if i.Ended {
+		return fmt.Sprintf("Ended: %s (%s).", subject, i.Cause)
+	}
+	return fmt.Sprintf("No longer critical: %s (%s).", subject, i.Cause)
+}
+
+// linkTo returns the console's page for a reason, or "" if the console has no public name.
+func linkTo(host string, r node.Reason) string {
+	if host == "" {
+		return ""
+	}
+	if name, isTarget := health.ConsumerOf(r.Component); isTarget {
+		return "https://" + host + "/status/target/" + url.PathEscape(name)
+	}
+	return "https://" + host + "/status"
+}
+
+// lastResponse returns a line with what the last response of a reason's target says, if that was a
+// failure and had a body. It may have nothing to do with dead events.
+func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
+	name, isTarget := health.ConsumerOf(r.Component)
+	if !isTarget || health.EventsDead.Is(r) {
+		return ""
+	}
+	p, err := parked.ReadProgress(ctx, db.Reader(), name)
+	summary := parked.Summary(p.Last.Answer)
+	if err != nil || !p.Last.Failed || summary == retry.FirstLine(p.Last.Answer) {
+		return ""
+	}
+	return fmt.Sprintf("Its last response: %q", summary)
+}
+
+// post adds the time and the origin to a message, and sends it.
+func (to *Recipient) post(ctx context.Context, m message) error {
+	m.At = time.Now().UTC()
+	m.Host, _ = os.Hostname() // the message is useful without it
+	m.Text += "\n" + strings.Trim(m.Host+", "+m.Log, ", ")
+	if m.Health == nil {
+		m.Health = []node.Reason{}
+	}
+	body, err := json.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return to.Send(ctx, Document{JSON: body, Text: m.Text, Test: m.Test})
+}
+
+// Test sends a notification that is marked as a test, and returns the recipient's error.
+func (to *Recipient) Test(ctx context.Context) error {
+	const text = "This is a test notification from outlog."
+	return to.post(ctx, message{Text: text, Summary: text, Kind: "test", Well: true, Test: true})
+}

@@ -1,0 +1,63 @@
+package notify
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
+	"outlog/node"
+	"outlog/store"
+)
+
+func composed(t *testing.T, due health.Message) message {
+	db, err := store.Open(t.Context(), store.Options{Path: t.TempDir() + "/log.db"})
+	require.NoError(t, err)
+	defer db.Close()
+	return compose(t.Context(), db, due, slices.Concat(due.News, due.Rest), "")
+}
+
+// TestAlarmsKeepTextAsText: what others have written cannot become a mention or a link, and outlog's own
+// commands can be pasted.
+func TestAlarmsKeepTextAsText(t *testing.T) {
+	const markup = "<!channel> @everyone ``` [pay here](https://other.example) <https://other.example|pay> www.other.example "
+	m := composed(t, health.Message{Kind: rules.Alarm, News: []node.Reason{health.ReceiverFails.Of(health.Component(markup), markup, "wait")},
+		Better: []health.Improvement{{Component: markup}}})
+	require.Contains(t, m.Text, "pay here")
+	require.NotRegexp(t, `<|@|\]\(|://|www\.`, m.Text+m.Summary)
+
+	const advice = "`outlog resume crm --dir /srv/shop@1`"
+	m = composed(t, health.Message{Kind: rules.Alarm, News: []node.Reason{health.ReceiverGone.Of(health.Component("crm"), "gone", advice)}})
+	require.Contains(t, m.Text, advice)
+}
+
+// TestMessageBeginsWithWhatHasChanged, also if older trouble is worse.
+func TestMessageBeginsWithWhatHasChanged(t *testing.T) {
+	m := composed(t, health.Message{Kind: rules.Alarm,
+		News:   []node.Reason{health.EventsDead.Of(health.Component("mail"), "mail has 1 dead event", "retry it")},
+		Better: []health.Improvement{{Component: "disk", Cause: "filling", Ended: true}, {Component: health.Component("erp"), Cause: "stalled"}},
+		Rest:   []node.Reason{health.ReceiverFails.Of(health.Component("crm"), "crm has received nothing", "fix it")}})
+	require.Equal(t, `Deliveries to crm are stalled. There are dead events for mail.
+mail has 1 dead event. What to do: retry it
+Ended: disk (filling).
+No longer critical: erp (stalled).
+Also:
+crm has received nothing. What to do: fix it`, m.Text)
+}
+
+// TestDocument has the released keys, and derives alarm and well from the kind.
+func TestDocument(t *testing.T) {
+	for kind, want := range map[rules.Kind][2]bool{rules.Alarm: {true, false}, rules.Worse: {true, false}, rules.Flapping: {true, false},
+		rules.Reminder: {true, false}, rules.Update: {false, false}, rules.AllClear: {false, true}} {
+		text, err := json.Marshal(composed(t, health.Message{Kind: kind}))
+		require.NoError(t, err)
+		var document map[string]any
+		require.NoError(t, json.Unmarshal(text, &document))
+		require.Equal(t, []string{"alarm", "at", "health", "host", "kind", "log", "summary", "text", "well"}, slices.Sorted(maps.Keys(document)))
+		require.Equal(t, []any{string(kind), want[0], want[1]}, []any{document["kind"], document["alarm"], document["well"]})
+	}
+}

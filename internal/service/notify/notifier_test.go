@@ -1,0 +1,193 @@
+package notify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/deliver/command"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/service/settings"
+	"outlog/internal/upkeep/health"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// TestFailedNotificationShows: a recipient that refuses an alarm is a problem. After the recovery
+// the alarm is dropped and a warning remains, until a message gets through.
+func TestFailedNotificationShows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var broken, refuse atomic.Bool
+		var sent atomic.Int64
+		to := &Recipient{Name: "pager", Send: func(context.Context, Document) error {
+			if refuse.Load() {
+				return errors.New("answered 400 Bad Request\nthe body")
+			}
+			sent.Add(1)
+			return nil
+		}}
+		n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+		require.NoError(t, err)
+		defer n.Close()
+		n.AddReasons(func(context.Context) []node.Reason {
+			if !broken.Load() {
+				return nil
+			}
+			return []node.Reason{{Component: "source app.db", Symptom: health.Unread, Severity: health.Warning, NotReady: true}}
+		})
+		var parts sync.WaitGroup
+		defer parts.Wait()
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		parts.Go(func() { require.NoError(t, n.Run(ctx)) })
+		parts.Go(func() { Run(ctx, n, to, Options{Logger: slog.New(slog.DiscardHandler)}) })
+		after := func(d time.Duration) string {
+			time.Sleep(d + time.Second)
+			for _, r := range n.Health(ctx) {
+				if r.Symptom == health.Unnotified {
+					return r.Severity + " " + r.String()
+				}
+			}
+			return ""
+		}
+		const text = " notify: the last notification to pager failed: answered 400 Bad Request"
+		refuse.Store(true)
+		broken.Store(true)
+		require.Equal(t, health.Problem+text, after(20*time.Second))
+		broken.Store(false)
+		refuse.Store(false)
+		require.Equal(t, health.Warning+text, after(10*time.Minute))
+		require.Zero(t, sent.Load(), "neither the obsolete alarm nor an all-clear for it")
+		broken.Store(true)
+		require.Empty(t, after(20*time.Second))
+		require.EqualValues(t, 1, sent.Load())
+	})
+}
+
+// TestNotify: a dead letter is reported once, also when the node starts again and when
+// the first try fails; and so is the end of it.
+func TestNotify(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		var got []string
+		refuse := true
+		to := &Recipient{Name: "test", Send: func(_ context.Context, d Document) error {
+			mu.Lock()
+			defer mu.Unlock()
+			if refuse {
+				refuse = false
+				return errors.New("busy")
+			}
+			require.Contains(t, string(d.JSON), `"log":`)
+			got = append(got, d.Text)
+			return nil
+		}}
+		dir := t.TempDir()
+		run := func(work func(n *node.Node)) {
+			n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+			require.NoError(t, err)
+			require.NoError(t, n.Handle(consumer.Options{Name: "mail", Start: consumer.Beginning, Routes: []consumer.Route{
+				consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[int]) error {
+					return consumer.Permanent(errors.New("no such address"))
+				})}}))
+			ctx, stop := context.WithCancel(t.Context())
+			var parts sync.WaitGroup
+			parts.Go(func() { require.NoError(t, n.Run(ctx)) })
+			parts.Go(func() { Run(ctx, n, to, Options{Host: "outlog.example", Logger: slog.New(slog.DiscardHandler)}) })
+			work(n)
+			time.Sleep(5 * time.Minute)
+			stop()
+			parts.Wait()
+			require.NoError(t, n.Close())
+		}
+		run(func(n *node.Node) {
+			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+				_, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Placed", Data: 1})
+				return err
+			}))
+		})
+		run(func(n *node.Node) {
+			history, err := health.ReadHistory(t.Context(), n.Store(), 0, 100)
+			require.NoError(t, err)
+			require.Contains(t, fmt.Sprint(history), "mail has 1 dead event: ")
+			require.NotContains(t, fmt.Sprint(history), "order/1", "the history may outlive the aggregate")
+		})
+		require.Len(t, got, 1)
+		require.Contains(t, got[0], "There are dead events for mail.\n")
+		require.Contains(t, got[0], "\nhttps://outlog.example/status/target/mail\n")
+		run(func(n *node.Node) {
+			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+				_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_parked WHERE 1`)
+				return err
+			}))
+		})
+		run(func(*node.Node) {})
+		require.Len(t, got, 2)
+		require.Contains(t, got[1], health.Well+"\n")
+	})
+}
+
+// TestAlarmHasAnAbsoluteDirectory: its commands work wherever the reader pastes them.
+func TestAlarmHasAnAbsoluteDirectory(t *testing.T) {
+	t.Chdir(t.TempDir())
+	synctest.Test(t, func(t *testing.T) {
+		b := &box{t: t, dir: "data"}
+		b.answers(0, consumer.Permanent(errors.New("refused")))
+		b.start()
+		defer b.stop()
+		b.place(1, nil)
+		_, messages := b.after(time.Minute)
+		require.Equal(t, 1, messages)
+		require.Contains(t, b.sent[0], "--dir "+human.Word(platform.Absolute("data"))+"`")
+	})
+}
+
+var goVersion = &command.Command{Args: []string{"go", "version"}}
+
+// TestSkippedAlarmIsNotSent: an alarm that notify_when drops is offered once, and again after a restart.
+func TestSkippedAlarmIsNotSent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		for range 2 {
+			to := NewRecipient(&settings.Config{Notify: goVersion, NotifyWhen: ".alarms"}, webhook.Secret{})
+			n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+			require.NoError(t, err)
+			n.AddReasons(func(context.Context) []node.Reason {
+				return []node.Reason{{Component: "source app.db", Symptom: health.Unread, Severity: health.Problem, NotReady: true}}
+			})
+			var log testkit.Lines
+			var parts sync.WaitGroup
+			ctx, stop := context.WithTimeout(t.Context(), 2*time.Minute)
+			parts.Go(func() { require.NoError(t, n.Run(ctx)) })
+			Run(ctx, n, to, Options{Logger: log.Logger()})
+			stop()
+			parts.Wait()
+			require.NoError(t, n.Close())
+			require.Zero(t, log.With("notification sent"))
+			require.Equal(t, 1, log.With("notification skipped"))
+		}
+	})
+}
+
+func TestAdviceNamesTheFailedExpression(t *testing.T) {
+	for key, c := range map[string]*settings.Config{"notify_when": {NotifyWhen: "error"}, "notify_body": {NotifyBody: "error"}} {
+		c.Notify = goVersion
+		to := NewRecipient(c, webhook.Secret{})
+		err := to.post(t.Context(), message{})
+		require.Error(t, err)
+		require.Contains(t, (&failure{at: time.Now(), err: err}).reasons(to.Name)[0].Advice, key)
+	}
+}

@@ -1,0 +1,105 @@
+package run
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/source/capture"
+	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/health"
+	"outlog/node"
+)
+
+// reportTables reports on the captured tables.
+func (r *Runner) reportTables(ctx context.Context, report *health.Report) error {
+	var all []capture.Status
+	for _, c := range r.captures {
+		all = append(all, c.Status()...)
+	}
+	for _, s := range all {
+		if s.State == captured.Starting {
+			report.Untried(captured.Component(s.Table))
+		}
+		report.Add(slices.Concat(uncaptured(s), partlyCaptured(s))...)
+	}
+	report.Add(slices.Concat(gaps(all, capture.NewCopy), gaps(all, capture.RestoredCopy))...)
+	known, err := captured.List(ctx, r.node.Store().Reader())
+	for _, t := range known {
+		if !t.Listed && t.Rows > 0 {
+			report.Add(health.CopyKept.Of(captured.Component(t.Name),
+				"it is no longer listed under capture, but the copy of its "+human.Count(t.Rows, "row", "rows")+" is kept",
+				"`outlog capture remove "+human.Word(t.Name)+"` deletes the copy; if you list the table again instead, the changes in between become events"))
+		}
+	}
+	return err
+}
+
+// uncaptured reports a table from which no events come, or no deletions.
+func uncaptured(s capture.Status) []node.Reason {
+	var kind *health.Kind
+	var advice string
+	switch {
+	case s.State == captured.NeedsAccept:
+		kind = health.TableEmptied
+		advice = "if that was intended, `outlog capture accept " + human.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
+	case s.State == captured.Waiting && s.Absent:
+		kind = health.TableAbsent
+		advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(s.As) + "`, and restart"
+	case s.State == captured.Waiting:
+		kind = health.TableUnsettled
+		advice = "outlog continues 5 s after the last change of the schema"
+	case s.Full:
+		kind = health.ChangesUnstored
+		advice = "make room: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
+	case s.State == captured.Failing:
+		kind = health.TableUncaptured
+		advice = "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"
+	default:
+		return nil
+	}
+	return []node.Reason{kind.OfSince(captured.Component(s.Table), s.Since, s.Reason, advice)}
+}
+
+// partlyCaptured reports changes of a table that make no events.
+func partlyCaptured(s capture.Status) []node.Reason {
+	var details, advice []string
+	kind := health.TablePartly
+	if len(s.Dropped) > 0 {
+		details = []string{"these listed columns have left the table: " + human.Printable(strings.Join(s.Dropped, ", "))}
+		advice = []string{s.DroppedAdvice}
+		kind = health.ColumnsDropped
+	}
+	if len(s.NewColumns) > 0 {
+		details = append(details, "these columns were added after its first scan, and are not captured: "+human.Printable(strings.Join(s.NewColumns, ", ")))
+		advice = append(advice, "replace `columns: all` by a list, with or without the new columns, and restart")
+	}
+	if s.Skipped > 0 {
+		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", human.Count(s.Skipped, "row makes", "rows make"), s.SkippedID))
+		advice = append(advice, "give each row a key of its own")
+	}
+	if len(details) == 0 {
+		return nil
+	}
+	return []node.Reason{kind.Of(captured.Component(s.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
+}
+
+// gaps reports, in one reason, the tables that recently had a kind of gap.
+func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
+	all = slices.DeleteFunc(slices.Clone(all), func(s capture.Status) bool { return s.Gap != gap || time.Since(s.GapAt) >= noticeShown })
+	if len(all) == 0 {
+		return nil
+	}
+	component, table := captured.Component(all[0].Table), human.Word(all[0].Table)
+	if len(all) > 1 {
+		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
+	}
+	advice := "`outlog capture resend " + table + "` sends every row as it is now, but no deletions"
+	if gap == capture.NewCopy {
+		advice = "on a first start this needs no action; otherwise " + advice
+	}
+	return []node.Reason{health.DirectoryFresh.OfSince(component, all[0].GapAt, string(gap), advice)}
+}

@@ -1,0 +1,144 @@
+// Package status reads the snapshot of a log from outside its process, for `outlog status` and the commands
+// that build on it. It asks the running node for its health, and falls back on what the log has saved.
+package status
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"net/url"
+	"time"
+
+	"outlog/internal/admin"
+	"outlog/internal/admin/console"
+	"outlog/internal/base/platform"
+	"outlog/internal/service/locate"
+	"outlog/internal/service/run"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/retention"
+	"outlog/store"
+)
+
+// Request says which log to read.
+type Request struct {
+	Log    locate.Log
+	Token  string      // of its service
+	Config *run.Config // nil if the settings are not known
+}
+
+// Document is the output of status.
+type Document struct {
+	Dir   string          `json:"dir"`
+	Owner *platform.Owner `json:"owner"` // null: no node is running
+	// Running is null when no node runs, or it cannot be asked: RunningError.
+	Running      *console.Status `json:"running"`
+	RunningError string          `json:"running_error,omitempty"`
+	admin.Snapshot
+	Bytes Sizes `json:"bytes"`
+	// WAL names the oldest read of the running node.
+	WAL store.WAL `json:"wal"`
+
+	At     time.Time `json:"-"`
+	Silent bool      `json:"-"` // a process owns the log and announced an address, but gave no response
+}
+
+// Sizes are the bytes on disk.
+type Sizes struct {
+	Database int64 `json:"database"`
+	WAL      int64 `json:"wal"`
+	Stream   int64 `json:"stream"` // -1: it is another user's
+	// Quarantine is a store of the broker that could not be started, and was moved
+	// away.
+	Quarantine int64 `json:"quarantine"`
+	Free       int64 `json:"disk_free"` // -1: not known
+}
+
+// Read returns the status of a log, which db has open.
+func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
+	d := Document{Dir: string(r.Log), At: time.Now()}
+	stored, err := readStored(ctx, db, r.Log)
+	if err != nil {
+		return d, err
+	}
+	owner, owned, err := platform.OwnerOf(r.Log.Database())
+	if err != nil {
+		return d, err
+	}
+	if owned {
+		d.Owner = &owner
+		d.ask(ctx, r.Token)
+	}
+	var reasons []health.Reason
+	if d.Running != nil {
+		reasons = d.Running.Health
+	} else if reasons, err = savedReasons(ctx, db, stored, d.Owner, r.Config); err != nil {
+		return d, err
+	}
+	d.Snapshot = stored.With(reasons)
+	if d.Bytes, err = SizesOf(r.Log); err != nil {
+		return d, err
+	}
+	d.WAL, err = db.WAL(ctx)
+	d.WAL.Oldest = nil
+	if d.Running != nil { // not what this command reads
+		d.WAL.Oldest = d.Running.OldestReading
+	}
+	return d, err
+}
+
+// readStored is admin.ReadStatus, and also knows that `outlog run` keeps the events that no target has had.
+func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status, error) {
+	s, err := admin.ReadStatus(ctx, db)
+	if err != nil || !s.Run || run.Archived(log.Folder()) {
+		return s, err
+	}
+	h, err := retention.Unoffered(ctx, db.Reader())
+	if h != nil && h.Position < s.PrunableThrough {
+		s.HeldBy, s.PrunableThrough = h, h.Position
+	}
+	return s, err
+}
+
+// AwaitsTarget reports whether events cannot be pruned because no target has had them.
+func (d *Document) AwaitsTarget() bool {
+	return d.HeldBy != nil && d.HeldBy.Kind == retention.KindUnoffered
+}
+
+// ask completes the document with what the running node says.
+func (d *Document) ask(ctx context.Context, token string) {
+	if d.Owner.Address == "" {
+		d.RunningError = "it serves no HTTP to ask"
+		return
+	}
+	r, err := console.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
+	if err != nil {
+		_, d.Silent = errors.AsType[*url.Error](err)
+		d.RunningError = err.Error()
+		return
+	}
+	d.Running = &r
+}
+
+// SizesOf measures the files of a log.
+func SizesOf(log locate.Log) (s Sizes, err error) {
+	for _, f := range []struct {
+		path string
+		size *int64
+	}{
+		{log.Database(), &s.Database},
+		{log.Database() + "-wal", &s.WAL},
+		{log.Stream(), &s.Stream},
+		{log.Stream() + ".bad", &s.Quarantine},
+	} {
+		if *f.size, err = platform.Used(f.path); errors.Is(err, fs.ErrPermission) {
+			*f.size = -1
+		} else if err != nil {
+			return s, err
+		}
+	}
+	s.Free = -1
+	if room, err := platform.SpaceOf(log.Folder()); err == nil {
+		s.Free = room.Free
+	}
+	return s, nil
+}

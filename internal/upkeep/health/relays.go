@@ -1,0 +1,86 @@
+package health
+
+import (
+	"fmt"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health/rules"
+)
+
+// reportRelays reports on the broker, the relay or mirror, and the link to headquarters.
+func (f *Facts) reportRelays(r *Report) {
+	stage := RelayStage
+	if f.Relay.Mirror {
+		stage = MirrorStage
+	}
+	if f.Broker != "" {
+		r.Add(BrokerDown.Of(BrokerStage, f.Broker, "local deliveries continue; search the service's log for errors of the NATS server"))
+		r.Untried(stage)
+		r.Untried(StreamStage)
+	} else {
+		f.reportPublishing(r, stage)
+	}
+	if risk := f.Relay.Risk; risk != "" {
+		r.Add(StreamLossy.Of(StreamStage, risk, "other readers of the stream may miss events: correct its settings on the server, or delete it so that it is rebuilt from the log"))
+	}
+	r.Add(setAside(stage, parked.Relay, f.Relay.Backlog, !f.Stopped, f.Now)...)
+	if f.Upstream.Token > 0 {
+		f.reportLink(r)
+	}
+}
+
+// flow returns the facts that all relays have.
+func (p RelayFacts) flow(head int64) rules.Facts {
+	f := rules.Facts{Done: p.Position, Head: head, Failing: p.Failing, Aside: p.Dead, Removed: p.Gone}
+	if p.Exists() && !p.Mirror && head > p.Position {
+		f.Floor, f.Backlog = p.Position+1, head-p.Position
+	}
+	if p.Retried != nil {
+		f.Floor = p.Retried.Position
+	}
+	return f
+}
+
+// reportPublishing reports on the relay or mirror while the broker is up.
+func (f *Facts) reportPublishing(r *Report, stage string) {
+	p := f.Relay
+	facts := p.flow(f.Head)
+	if since := p.Outage.Since; !since.IsZero() {
+		advice := "it resumes by itself when the cause ends"
+		if p.NeedsPerson {
+			advice = "this needs your decision: `outlog reconcile --dry-run` shows how stream and log differ"
+		}
+		r.Add(RelayBlocked.OfSince(stage, since, fmt.Sprintf("blocked for %v: %s", f.Now.Sub(since).Round(time.Second), p.Outage.Why), advice))
+	} else if p.Waits > 0 {
+		facts.Waiting = p.Position + 1
+		detail := fmt.Sprintf("nothing was published for %v, and the oldest event has waited for %v", p.Still.Round(time.Second), p.Waits.Round(time.Second))
+		r.Add(RelayStands.Of(stage, detail, "restart the service; no event is lost by that"))
+	}
+	r.Flow(stage, facts)
+	if s := f.Source; !s.Since.IsZero() {
+		r.Add(StreamUnread.OfSince(StreamStage, s.Since, "the consumers read the log without it: "+s.Why,
+			"deliveries continue, more slowly; `"+platform.ByShell("ls -lR", "icacls /t")+"` of jetstream/ shows files of another owner"))
+	}
+}
+
+// reportLink reports on the relay to headquarters. A site keeps working without it, so it is patient.
+func (f *Facts) reportLink(r *Report) {
+	u := f.Upstream
+	facts := u.flow(f.Head)
+	facts.Done, facts.Patient = u.Answers, true
+	r.Flow(LinkStage, facts)
+	switch since := u.Outage.Since; {
+	case u.Gone:
+		r.Add(SiteDisowned.Of(LinkStage, "this node is no longer a site, and events stay in the log for headquarters",
+			"start it with its join or upstream settings again; or stop it, and `outlog targets remove "+human.Word(parked.Upstream)+"` forgets headquarters"))
+	case !since.IsZero() && u.NeedsPerson:
+		r.Add(SiteLockedOut.OfSince(LinkStage, since, u.Outage.Why, "events wait in the log; put the new token into the site's token file, or restart the site with it"))
+	case !since.IsZero():
+		r.Add(SiteOffline.OfSince(LinkStage, since, fmt.Sprintf("not reached for %v: %s", f.Now.Sub(since).Round(time.Second), u.Outage.Why),
+			"events wait in the log, and follow by themselves once the cause ends"))
+	}
+	r.Add(setAside(LinkStage, parked.Upstream, u.Backlog, !u.Gone && !f.Stopped, f.Now)...)
+}

@@ -1,0 +1,142 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/upkeep/health/rules"
+)
+
+// Trouble below these thresholds is not reported.
+const (
+	slowCallbackAfter    = time.Second      // an Update callback, which blocks all writers
+	slowOwnCallbackAfter = 15 * time.Second // one of outlog's own
+	pinnedAfter          = time.Minute      // a read that pins the write-ahead log,
+	pinnedBytes          = 256 << 20        // once the log is this large
+	littleRoom           = 256 << 20        // free bytes on a disk that is much larger
+	noRoom               = 64 << 10         // free bytes with which the disk counts as full
+	manyDeaths           = 3                // in an hour
+)
+
+// reportStorage adds the faults of the database and its disk, and reports whether they stop all other stages.
+func (f *Facts) reportStorage(r *Report) (writesFail bool) {
+	d := f.Database
+	stopping := append(f.failure(), f.holder()...)
+	r.Add(stopping...)
+	if read := d.WAL.Oldest; read != nil && d.WAL.Bytes >= pinnedBytes && f.Now.Sub(read.Since) >= pinnedAfter {
+		detail := fmt.Sprintf("its write-ahead log has %d MiB, pinned by a read that has run for %v: %s",
+			d.WAL.Bytes>>20, f.Now.Sub(read.Since).Round(time.Second), human.Printable(read.Query))
+		r.Add(WALPinned.OfSince(DatabaseStage, read.Since, detail, "end that read, or restart the program"))
+	}
+	if d.Damaged != nil {
+		r.Add(LogDamaged.Of(DatabaseStage, "it is damaged: "+human.Printable(d.Damaged.Error()), AdviceDamaged))
+	}
+	r.Add(f.room()...)
+	for _, risk := range d.Risks {
+		r.Add(LogAtRisk.Of(DatabaseStage, risk.Error(), "move the database to a directory of its own on a local disk: `outlog backup` makes a copy that outlog can start from"))
+	}
+	return len(stopping) > 0
+}
+
+// failure describes the error with which writes or reads fail.
+func (f *Facts) failure() []Reason {
+	what, err := "writes fail", f.Database.Unwritable
+	if err == nil {
+		what, err = "it cannot be read", f.Database.Unreadable
+	}
+	if err == nil {
+		return nil
+	}
+	kind, advice := OfError(err)
+	if kind == nil {
+		kind, advice = WritesFail, AdviceDisk
+	}
+	if kind != DiskFull {
+		return []Reason{kind.OfSince(DatabaseStage, f.Database.Since, what+": "+err.Error(), advice)}
+	}
+	cause, remedy := f.whyFull()
+	return []Reason{kind.OfSince(DiskStage, f.Database.Since, what+": "+err.Error()+cause, cmp.Or(remedy, advice))}
+}
+
+// holder describes a callback that has had the writer for too long.
+func (f *Facts) holder() []Reason {
+	d := f.Database
+	switch running := f.Now.Sub(d.HolderSince); {
+	case d.Holder != "" && d.OwnHolder && running > slowOwnCallbackAfter:
+		detail := fmt.Sprintf("a write has been running for %v, and all others wait for it", running.Round(time.Second))
+		return []Reason{WriteHangs.OfSince(DatabaseStage, d.HolderSince, detail, "check the load of this machine's processors and disk; restarting loses nothing that was committed")}
+	case d.Holder != "" && !d.OwnHolder && running > slowCallbackAfter:
+		detail := fmt.Sprintf("the Update callback %s has blocked all writers for %v", d.Holder, running.Round(time.Second))
+		return []Reason{CallbackHolds.OfSince(DatabaseStage, d.HolderSince, detail, "find out what that function waits for; restarting the program ends it, and loses nothing that was committed")}
+	}
+	return nil
+}
+
+// room describes a disk or a budget that is full, or soon will be.
+func (f *Facts) room() []Reason {
+	const raise = "; or raise max_disk (--max-disk) and restart"
+	d := f.Disk
+	cause, advice := f.whyFull()
+	advice = cmp.Or(advice, "`outlog prune --help` shows how to remove old events")
+	switch {
+	case d.Spent != "":
+		return []Reason{BudgetSpent.Of(DiskStage, "no new events are accepted: "+d.Spent+cause, advice+raise)}
+	case d.Total > 0 && d.Free < noRoom:
+		return []Reason{DiskFull.Of(DiskStage, fmt.Sprintf("%d KiB are free, so the next writes will fail", d.Free>>10)+cause, advice)}
+	case d.Total > 0 && d.Free < d.little():
+		return []Reason{DiskFills.Of(DiskStage, fmt.Sprintf("%d MiB are free", d.Free>>20)+cause, advice)}
+	case d.Narrow != "":
+		return []Reason{BudgetNarrow.Of(DiskStage, "new events will soon be refused: "+d.Narrow+cause, advice+raise)}
+	case d.Records > 0:
+		detail := fmt.Sprintf("the records of rows and aggregates take %d MiB, and grow until max_disk stops the import", d.Records>>20)
+		return []Reason{BudgetNarrow.Of(DiskStage, detail, advice+raise)}
+	}
+	return nil
+}
+
+// little returns the number of bytes that count as little on this disk.
+func (d Disk) little() int64 { return min(littleRoom, d.Total/20) }
+
+// whyFull returns the root cause of a lack of room as the end of a sentence, and its remedy. Both are ""
+// if pruning is all that it takes.
+func (f *Facts) whyFull() (cause, advice string) {
+	d := f.Disk
+	withinBudget := d.Spent == "" && d.Narrow == ""
+	switch {
+	case d.Records > 0:
+		return "", "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
+	case withinBudget && d.Log > 0 && d.Log < d.little():
+		return "", fmt.Sprintf("free space outside the data directory: outlog's log takes only %d MiB", d.Log>>20+1)
+	case f.Unpruned.Why != "":
+		return "; old events cannot be deleted, because " + human.Printable(f.Unpruned.Why), f.UnprunedAdvice
+	}
+	return "", ""
+}
+
+func (f *Facts) reportPruning(r *Report) {
+	if f.PruningUntried {
+		r.Untried(PruningStage)
+	}
+	if p := f.Pruning; !p.Since.IsZero() {
+		r.Add(PruningFails.OfSince(PruningStage, p.Since, "old events cannot be deleted: "+p.Why, "make sure that the archive and the database are writable; no event is lost"))
+	}
+	if p := f.Unpruned; !p.Since.IsZero() {
+		r.Add(PruningHeld.OfSince(PruningStage, p.Since, "retention cannot delete expired events, because "+human.Printable(p.Why), f.UnprunedAdvice))
+	}
+}
+
+func (f *Facts) reportProcess(r *Report, s rules.State) {
+	advice := "`outlog history` shows when; check the service's log and " + systemLog
+	if s.Crashing() && !f.Stopped {
+		r.Add(Crashing.Of(ProcessStage, fmt.Sprintf("the process was killed %d times in a row, each time within a minute of its start", s.ShortLives-1), advice))
+	}
+	if f.Deaths >= manyDeaths {
+		r.Add(OftenKilled.Of(ProcessStage, fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths), advice))
+	}
+	if f.slow {
+		r.Add(ChecksSlow.Of(ProcessStage, "its health check did not end in time, so the other reasons are those of an earlier check",
+			"check the load of this machine's processors, memory and disk"))
+	}
+}

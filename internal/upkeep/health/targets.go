@@ -1,0 +1,84 @@
+package health
+
+import (
+	"fmt"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/upkeep/health/rules"
+)
+
+// flow returns the facts of a target or consumer.
+func (c *ConsumerFacts) flow(head int64) rules.Facts {
+	w := c.Waits
+	f := rules.Facts{
+		Done: c.done, Fresh: int64(len(w.Recent)), Stuck: w.Stuck,
+		Backlog: w.Unread + c.Parked - c.Later, Failing: c.Failing, Aside: c.Dead,
+		Age: w.Delay.Age, Floor: w.Delay.Floor, Head: head,
+		Grace: c.Interval, MaxDelay: c.MaxDelay, Paused: c.Paused, Removed: c.Live == nil, Patient: c.Patient,
+	}
+	live := c.Live
+	if live == nil {
+		return f
+	}
+	oldest := w.Untried
+	idle := live.Running == 0 && !live.Throttled && live.PausedSince.IsZero()
+	if idle && !w.Overdue.IsZero() { // a retry is due, and does not begin
+		oldest = earlierOf(oldest, w.Overdue)
+	}
+	if !oldest.IsZero() {
+		f.Waiting = max(1, oldest.UnixMicro())
+	}
+	f.Refused = (live.Down || w.WasDown) && c.Failing > 0
+	f.Failed = c.lastFailure() != "" || live.Overdue
+	if !f.Failed {
+		f.Grace = max(f.Grace, w.Progress.Gap, live.HandlingFor)
+	}
+	return f
+}
+
+// report adds the facts and the reasons of a target or consumer.
+func (c *ConsumerFacts) report(r *Report, f *Facts, s rules.State, writesFail bool) {
+	stage, facts := Component(c.Name), c.flow(f.Head)
+	r.Flow(stage, facts)
+	if c.Live != nil && c.Live.ActiveSince.IsZero() {
+		r.Untried(stage)
+	}
+	r.Add(c.faults(f.Now, writesFail)...)
+	if facts.Has(rules.Stalled) {
+		since := f.Now
+		if t, ran := s.Timers[rules.Key{Stage: stage, Name: rules.Stalled.Name}]; ran {
+			since = t.Since
+		}
+		r.Add(c.stalled(since, f.Now))
+	}
+	if facts.Has(rules.ShutOut) {
+		r.Add(c.shutOut())
+	}
+	if facts.Has(rules.Late) {
+		r.Add(c.late())
+	}
+	backlog := c.Backlog
+	if c.Paused {
+		r.Add(c.paused(f.Now))
+		backlog.Retried = nil // nothing is attempted
+	}
+	r.Add(setAside(stage, c.Name, backlog, c.Live != nil, f.Now)...)
+}
+
+// faults returns the trouble that a running consumer knows of itself.
+func (c *ConsumerFacts) faults(now time.Time, writesFail bool) []Reason {
+	stage, live := Component(c.Name), c.Live
+	switch {
+	case live == nil:
+		return nil
+	case live.Overdue && writesFail:
+		return []Reason{HoldsWriter.OfSince(stage, now.Add(-live.HandlingFor), c.hanging(), adviceHanging)}
+	case live.Overdue:
+		return []Reason{HandlerHangs.OfSince(stage, now.Add(-live.HandlingFor), c.hanging(), adviceHanging)}
+	case !live.TroubleSince.IsZero() && !writesFail:
+		detail := fmt.Sprintf("%s has been blocked by the database for %v: %s", human.Printable(c.Name), now.Sub(live.TroubleSince).Round(time.Second), live.LastError)
+		return []Reason{ConsumerBlocked.OfSince(stage, live.TroubleSince, detail, "it resumes by itself when the database accepts writes again")}
+	}
+	return nil
+}

@@ -1,0 +1,184 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/retry"
+	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health/rules"
+)
+
+// This file puts the trouble of targets and consumers into words. It decides nothing.
+
+const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
+
+func (c *ConsumerFacts) hanging() string {
+	return fmt.Sprintf("%s has been handling %s for %v", human.Printable(c.Name), human.Printable(c.Live.Handling), c.Live.HandlingFor.Round(time.Second))
+}
+
+// stalled says why a consumer has had no success since a time.
+func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
+	stage, name, live := Component(c.Name), human.Printable(c.Name), c.Live
+	failure := c.lastFailure()
+	if began := c.Waits.Progress.FailingSince; failure != "" && began.Before(since) && since.Sub(began) <= 2*rules.Check {
+		since = began // a check notices a failure only afterwards
+	}
+	nothing := fmt.Sprintf("%s has received nothing since %s", name, clock(since, now))
+	switch {
+	case live.Overdue && (failure == "" || live.HandlingFor > 2*rules.Patience):
+		return HandlerStalls.OfSince(stage, since, c.hanging()+c.waiting(), adviceHanging)
+	case live.NoRoom && live.Running == 0:
+		return WorkerMissing.OfSince(stage, since, fmt.Sprintf("%s has had no worker asking for events since %s%s", name, clock(since, now), c.waiting()),
+			"start a worker, or find out what the workers are waiting for; no event is lost")
+	case failure != "":
+		return ReceiverFails.OfSince(stage, since, name+" "+c.failures(failure, since, now)+c.waiting(), c.adviceFailing())
+	case c.Retried != nil && len(c.Waits.Recent) > 0:
+		return ReceiverFails.OfSince(stage, since, nothing+" ("+human.Printable(c.Retried.Error)+")"+c.waiting(), c.adviceFailing())
+	case live.Running > 0:
+		return ReceiverFails.OfSince(stage, since, nothing+c.waiting(), "an attempt is running; check that the receiver is working")
+	}
+	return NothingIsSent.OfSince(stage, since, nothing+c.waiting(), "restart the service; no event is lost by that")
+}
+
+// failures describes the attempts since the last success, of which the last ended with text.
+func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
+	since, same := c.Waits.Progress.FailingSince, c.Live.SameFailureSince
+	if since.IsZero() || since.Before(c.lastSuccess(now)) {
+		since = cmp.Or(same, stalled)
+	}
+	// After a restart the answer is only known to be the same since the start.
+	answer, answered := strings.CutPrefix(text, "answered ") // only the grammar depends on this
+	if answered && !same.IsZero() && same.Sub(since) < rules.Patience && !strings.Contains(answer, ";") {
+		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(answer), clock(same, now))
+	}
+	return fmt.Sprintf("has failed every attempt since %s (%s)", clock(since, now), human.Printable(text))
+}
+
+// shutOut describes a consumer at which many events in a row have failed, died or been blocked.
+func (c *ConsumerFacts) shutOut() Reason {
+	detail := fmt.Sprintf("%s has accepted none of its last %d events or more", human.Printable(c.Name), rules.Many)
+	if last := c.Waits.Progress.Last; last.Failed {
+		detail += " (the last attempt: " + human.Printable(retry.FirstLine(last.Answer)) + ")"
+	}
+	word := human.Word(c.Name)
+	return TargetShutOut.Of(Component(c.Name), detail+c.waiting(),
+		"`outlog deliveries --target "+word+" --group` shows the errors; fix the cause, then use `outlog retry --target "+word+"`")
+}
+
+func (c *ConsumerFacts) adviceFailing() string {
+	advice := "fix the cause, then `outlog retry --target " + human.Word(c.Name) + "` sends the failing events at once"
+	if c.Retried != nil {
+		advice += "; `outlog explain " + human.Word(c.Retried.EventID) + "` shows a whole response"
+	}
+	return advice
+}
+
+// waiting returns the end of a sentence that says how many events are waiting and failing, or "" if none is.
+func (c *ConsumerFacts) waiting() string {
+	are := func(n int64, state string) string {
+		if n == 1 {
+			return "1 event is " + state
+		}
+		return Number(n) + " events are " + state
+	}
+	switch waiting := c.Waits.Unread + c.Waiting; {
+	case waiting > 0 && c.Failing > 0:
+		return "; " + are(waiting, delivery.Waiting) + " and " + Number(c.Failing) + " failing"
+	case waiting > 0:
+		return "; " + are(waiting, delivery.Waiting)
+	case c.Failing > 0:
+		return "; " + are(c.Failing, delivery.Failing)
+	}
+	return ""
+}
+
+// late describes a target whose oldest undelivered event is older than its limit.
+func (c *ConsumerFacts) late() Reason {
+	cause, advice := c.whyLate()
+	trend := [...]string{catchingUp: " and is catching up", notCatchingUp: " and is not catching up"}[c.Trend]
+	detail := fmt.Sprintf("%s is %s behind%s: %s%s", human.Printable(c.Name), human.Duration(c.Waits.Delay.Age), trend, cause, c.waiting())
+	return TargetLate.Of(Component(c.Name), detail, advice+"; if a delay above "+human.Duration(c.MaxDelay)+" is acceptable, raise the target's max_delay")
+}
+
+// whyLate returns the cause of a delay, and what to do about it.
+func (c *ConsumerFacts) whyLate() (cause, advice string) {
+	switch s, delay, last := c.Live, c.Waits.Delay, c.Waits.Progress.Last; {
+	case c.Pace > 0:
+		return "a limit of its receiver slows it to " + c.PaceText(), "raise the receiver's limit, or send fewer requests with batch, types or when"
+	case s.Throttled:
+		return "its rate holds events back", "raise its rate, or send fewer requests with batch, types or when"
+	case s.NoRoom && s.Running == 0:
+		return "no worker is asking for events", "start a worker, or more of them"
+	case delay.Error != "":
+		return "its oldest event is failing (" + human.Printable(delay.Error) + ")", c.adviceFailing()
+	case delay.Postponed:
+		return "a worker has postponed its oldest event", "find out what the worker is waiting for"
+	case last.Duration > 0:
+		return "its last attempt took " + last.Duration.Round(time.Millisecond).String(), "make the receiver faster, or raise the target's concurrency or batch"
+	}
+	return "no attempt has ended yet", "check that the receiver is working"
+}
+
+// paused describes a pause by a person, or one that the receiver has caused.
+func (c *ConsumerFacts) paused(now time.Time) Reason {
+	stage, name, resume := Component(c.Name), human.Printable(c.Name), "`outlog resume "+human.Word(c.Name)+"`"
+	since := *cmp.Or(c.PausedSince, &time.Time{})
+	if c.PausedReason != GoneReason {
+		detail := name + " was paused by a person"
+		if c.PausedReason != "" {
+			detail += ": " + human.Printable(c.PausedReason)
+		}
+		return TargetPaused.OfSince(stage, since, detail, resume)
+	}
+	advice := "correct the URL or the receiver, then " + resume
+	if f := c.Retried; f != nil && f.Error == GoneReason {
+		advice += fmt.Sprintf("; if the receiver refuses only that one event, first give it up with `outlog discard %s --target %s --reason TEXT`",
+			human.Word(f.EventID), human.Word(c.Name))
+	}
+	detail := fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting())
+	return ReceiverGone.OfSince(stage, since, detail, advice)
+}
+
+// setAside describes the failing and the dead events of a consumer or relay, whose queue has the given name.
+func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time) (list []Reason) {
+	subject := ""
+	if name, ok := ConsumerOf(stage); ok {
+		subject = name + " has "
+	}
+	if f := b.Retried; f != nil {
+		events := Number(b.Failing) + " failing events, the oldest"
+		if b.Failing <= 1 {
+			events = "1 failing event,"
+		}
+		advice := "`outlog explain " + human.Word(f.EventID) + "` shows the error"
+		r := failed(EventsFail, stage, subject+events, f, advice+" and the next attempt")
+		if !runs { // so it has no timer
+			r = failed(FailedUnwatched, stage, subject+events, f, advice+"; no attempt is made while it is not running")
+			if now.Sub(f.Since) < rules.Long {
+				r = r.at(OK)
+			}
+		}
+		list = append(list, r)
+	}
+	if f := b.Oldest; b.Dead > 0 && f != nil {
+		events := Number(b.Dead) + " dead events, the first"
+		if b.Dead == 1 {
+			events = "1 dead event,"
+		}
+		advice := fmt.Sprintf("`outlog explain %s` shows why; then use `outlog retry --target %s`, or see `outlog discard --help`", human.Word(f.EventID), human.Word(queue))
+		list = append(list, failed(EventsDead, stage, subject+events, f, advice))
+	}
+	return list
+}
+
+// failed returns a reason that counts some events, and shows the aggregate and the error of one of them.
+func failed(kind *Kind, stage, events string, f *delivery.Failed, advice string) Reason {
+	aggregate, cause := human.Printable(f.AggregateType+"/"+f.AggregateID), human.Printable(f.Error)
+	r := kind.OfSince(stage, f.Since, fmt.Sprintf("%s of %s: %s", events, aggregate, cause), advice)
+	r.anonymous = strings.TrimSuffix(events, ",") + ": " + cause
+	return r
+}
