@@ -30,6 +30,10 @@ type Result struct {
 	After time.Duration
 	// Busy says that a Failed call may have met a limit of the receiver, such as 429 or 503.
 	Busy bool
+	// Limit says that a Throttled call is known to have met a limit, because the user has said so.
+	Limit bool
+	// TooLarge says that the call may have failed because of its size: it got 413, or no answer in time.
+	TooLarge bool
 	// Shared says that something failed which all calls in flight use, such as a connection.
 	Shared bool
 	// Unauthorized says that the receiver refused the credentials.

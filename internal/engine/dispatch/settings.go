@@ -47,6 +47,10 @@ type Settings struct {
 	// Rate limits the attempts per second. The events of one aggregate in a call are one attempt. 0
 	// means no limit.
 	Rate float64
+	// RateOfCalls makes Rate count calls instead, however many events they have.
+	RateOfCalls bool
+	// Burst is how much of the rate may be used at once after a quiet time. 0 means 1.
+	Burst int
 	// Room returns how many more calls the receiver can take now, and RoomMade signals that this has
 	// grown. Both may be nil. With Room, each event has a row while it is in flight.
 	Room     func() int
