@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -141,7 +142,11 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	began := time.Now()
 	r := c.link.Send(ctx, e)
 	r.Took = time.Since(began)
-	if r.Verdict == dispatch.Invalid {
+	unanswered := r.Verdict == dispatch.Failed && r.Code == 0
+	if unanswered && errors.Is(context.Cause(ctx), kind.ErrTimeout) {
+		r.TooLarge = true
+	}
+	if r.Verdict == dispatch.Invalid && r.Code == 0 {
 		e.Body = nil // nothing was sent
 	}
 	return Sending{c.clean(r), e.Body}

@@ -129,13 +129,18 @@ func (x *Expression) Confirms(input any) (confirmed bool, err error) {
 	return confirmed && err == nil, err
 }
 
-// Body returns the only result: a string as it is, and any other value as JSON.
-func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
-	var results []any
+// First returns the results, but no more than n.
+func (x *Expression) First(n int, input any) (results []any, err error) {
 	err = x.each(input, func(v any) bool {
 		results = append(results, v)
-		return len(results) < 2
+		return len(results) < n
 	})
+	return results, err
+}
+
+// Body returns the only result: a string as it is, and any other value as JSON.
+func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
+	results, err := x.First(2, input)
 	switch {
 	case err != nil:
 		return nil, false, err

@@ -124,7 +124,7 @@ var NoWorker = dispatch.Result{Verdict: dispatch.Returned, Status: "no worker ha
 
 var (
 	stopping    = dispatch.Result{Verdict: dispatch.Returned, Status: "outlog is stopping"}
-	leaseOver   = dispatch.Result{Verdict: dispatch.Abandoned, Status: "the lease ended before the worker answered"}
+	leaseOver   = dispatch.Result{Verdict: dispatch.Abandoned, Status: "the lease ended before the worker answered", TooLarge: true}
 	leaseEnded  = dispatch.Result{Verdict: dispatch.Returned, Status: "an operator ended the lease"}
 	leaseLapsed = dispatch.Result{Verdict: dispatch.Returned, Status: "the lease ended while outlog was not running"}
 )

@@ -18,7 +18,8 @@ type address struct {
 	// The parts are escaped as they are sent. Each parameter has its name and its value.
 	segments, parameters []part
 	// secrets are the stretches of the path and of the query that have a hidden word. A response may quote them.
-	secrets []string
+	secrets        []string
+	hasPlaceholder bool
 }
 
 // part is a segment of a path, or a parameter of a query.
@@ -39,6 +40,7 @@ func parseAddress(text string, hidden hiddenWords) (a address, plain string, err
 		return a, plain, kind.Wrong("webhook", "a placeholder is allowed only in the path and the query")
 	}
 	a.origin = url.URL{Scheme: u.Scheme, Host: u.Host, ForceQuery: u.ForceQuery}
+	a.hasPlaceholder = len(whole.Names) > 0
 	take := func(text string) (t placeholder.Template) {
 		t.Texts = strings.Split(text, mark)
 		t.Names, whole.Names = whole.Names[:len(t.Texts)-1], whole.Names[len(t.Texts)-1:]

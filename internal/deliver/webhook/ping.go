@@ -30,7 +30,7 @@ func (p pinger) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	if err != nil {
 		return kind.Unfilled(err)
 	}
-	return p.exchange(ctx, http.MethodGet, func() *http.Request {
+	return p.call(ctx, http.MethodGet, p.address, func() *http.Request {
 		r := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{}}
 		p.setHeaders(r, e)
 		return r

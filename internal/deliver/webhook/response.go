@@ -1,12 +1,16 @@
 package webhook
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -14,40 +18,53 @@ import (
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/network"
-	"outlog/internal/engine/dispatch"
 )
 
-// resultOf converts a response to a result, by its status.
-func resultOf(resp response, now time.Time) dispatch.Result {
-	code := resp.StatusCode
-	r := dispatch.Result{Code: code, Answer: string(resp.body), Status: statusText(code)}
-	r.Unauthorized = code == http.StatusUnauthorized || code == http.StatusForbidden
-	if code == http.StatusForbidden && resp.unasked {
-		r.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, and outlog cannot send it later; " +
-			"have the server ask on all paths or use TLS 1.2, or use a command target with curl"
-	}
-	switch {
-	case code/100 == 2:
-		r.Verdict = dispatch.Delivered
-	case code/100 == 3:
-		r.Status += "; redirects are not followed, so the target needs the new URL"
-		if to := resp.Header.Get("Location"); to != "" {
-			r.Answer = strings.TrimSpace("Location: " + to + "\n" + r.Answer)
-		}
-	case code == http.StatusGone:
-		r.Verdict = dispatch.Gone
-	case code == http.StatusTooManyRequests, code == http.StatusServiceUnavailable:
-		if after, ok := retryAfter(resp.Header, now); ok {
-			r.Verdict, r.After = dispatch.Throttled, after
-		}
-	}
-	fromGateway := code >= http.StatusBadGateway && code <= http.StatusGatewayTimeout
-	r.Busy = code == http.StatusTooManyRequests || fromGateway
-	return r
+// judge decides what responses mean. At most one of its fields is set, and the defaults decide the rest.
+type judge struct {
+	byStatus map[string]outcome // by status or class
+	outcome  *jq.Expression
+	success  *jq.Expression
 }
 
-// maxSuccessBody is the size up to which a response is parsed for the success expression.
-const maxSuccessBody = 1 << 20
+// maxJudgedBody is the size up to which a response is parsed for an expression.
+const maxJudgedBody = 1 << 20
+
+// parseJudge reads the settings outcome and success.
+func (w *Webhook) parseJudge() (j judge, err error) {
+	hasOutcome := w.Outcome != "" || len(w.Outcomes) > 0
+	switch {
+	case hasOutcome && w.Success != "":
+		err = kind.Wrong("outcome", "success is a short form of this key; remove one of them")
+	case w.Outcome != "":
+		j.outcome, err = jq.Compile(w.Outcome)
+		if err != nil {
+			err = kind.Wrong("outcome", "%v", err)
+		}
+	case hasOutcome:
+		j.byStatus, err = parseOutcomes(w.Outcomes)
+	default:
+		j.success, err = parseSuccess(w.Success)
+	}
+	return j, err
+}
+
+var statusOrClass = regexp.MustCompile(`^[2-5](\d\d|xx)$`)
+
+func parseOutcomes(given map[string]string) (map[string]outcome, error) {
+	byStatus := map[string]outcome{}
+	var errs []error
+	for _, status := range slices.Sorted(maps.Keys(given)) {
+		word := outcome(given[status])
+		if !statusOrClass.MatchString(status) {
+			errs = append(errs, kind.Wrong("outcome."+status, "not a status from 200 to 599 or a class; write it like 409 or 4xx"))
+		} else if !slices.Contains(words, word) {
+			errs = append(errs, kind.Wrong("outcome."+status, "must be %s", wordList))
+		}
+		byStatus[status] = word
+	}
+	return byStatus, errors.Join(errs...)
+}
 
 // parseSuccess returns nil for an empty text. It refuses the mistakes with which every response is a success, or none.
 func parseSuccess(text string) (*jq.Expression, error) {
@@ -83,43 +100,97 @@ func acceptsFailure(x *jq.Expression, body any) bool {
 	return accepted
 }
 
-// applySuccess lets the success expression correct the result of a response. An expression that
-// fails accepts nothing.
-func applySuccess(x *jq.Expression, r *dispatch.Result, method string, resp response) {
+// readsBody reports whether the meaning of a response may depend on its body.
+func (j judge) readsBody() bool { return j.outcome != nil || j.success != nil }
+
+// decide returns what a response means.
+func (j judge) decide(x exchange) meaning {
+	switch {
+	case j.readsBody() && x.broken != nil:
+		return notAccepted(x, ", but its body was cut off: "+network.PlainError(x.broken).Error(), nil)
+	case j.success != nil:
+		return j.bySuccess(x)
+	case j.outcome != nil:
+		return j.byExpression(x)
+	}
+	if word := cmp.Or(j.byStatus[x.status()], j.byStatus[x.class()]); word != "" {
+		return stated(word)
+	}
+	return byDefault(x)
+}
+
+// stated returns the meaning of a word that the setting outcome has given.
+func stated(word outcome) meaning {
+	if word == delivered {
+		return meaning{outcome: delivered}
+	}
+	return meaning{outcome: word, remark: ", for which outcome says " + string(word)}
+}
+
+// notAccepted returns a failure for a 2xx, and the default for any other status.
+func notAccepted(x exchange, remark string, err error) meaning {
+	if x.class() != "2xx" {
+		return byDefault(x)
+	}
+	return meaning{outcome: failed, remark: remark, err: err}
+}
+
+func (j judge) bySuccess(x exchange) meaning {
+	var accepted bool
+	var err error
+	x.asInput(func(input any) { accepted, err = j.success.Confirms(input) })
+	wrong, mistyped := errors.AsType[jq.NotBoolean](err)
+	switch {
+	case accepted:
+		return meaning{outcome: delivered}
+	case mistyped:
+		return notAccepted(x, ", but the success expression "+wrong.Error(), nil)
+	case err != nil:
+		return notAccepted(x, ", but the success expression failed", err)
+	}
+	return notAccepted(x, ", which the success expression does not accept", nil)
+}
+
+// errNoWord is the error of an outcome expression whose result is no outcome.
+var errNoWord = errors.New("it must yield null, or one of " + wordList + "; an `if` needs `else null`")
+
+func (j judge) byExpression(x exchange) meaning {
+	var results []any
+	var err error
+	x.asInput(func(input any) { results, err = j.outcome.First(2, input) })
+	if err != nil {
+		return meaning{outcome: failed, remark: ", but the outcome expression failed", err: err}
+	}
+	if len(results) == 0 {
+		return byDefault(x)
+	}
+	word, _ := results[0].(string)
+	switch {
+	case len(results) == 1 && results[0] == nil:
+		return byDefault(x)
+	case len(results) == 1 && slices.Contains(words, outcome(word)):
+		return stated(outcome(word))
+	}
+	return meaning{outcome: failed, remark: ", but the outcome expression did not yield one outcome", err: errNoWord}
+}
+
+// asInput calls use with the response as the input of an expression.
+func (x exchange) asInput(use func(input any)) {
 	headers := map[string]any{}
-	for name, values := range resp.Header {
+	for name, values := range x.Header {
 		headers[strings.ToLower(name)] = strings.Join(values, ", ")
 	}
-	accepted, err := false, resp.broken
-	evaluate := func(body any) {
-		accepted, err = x.Confirms(map[string]any{"method": method, "status": resp.StatusCode, "headers": headers, "body": body})
+	useBody := func(body any) {
+		use(map[string]any{"method": x.method, "status": x.StatusCode, "headers": headers, "body": body})
 	}
-	if err == nil {
-		switch {
-		case len(resp.body) == 0:
-			evaluate(nil)
-		case len(resp.body) > maxSuccessBody || !json.Valid(resp.body) || jq.Decoded(resp.body, evaluate) != nil:
-			evaluate(r.Answer)
-		}
-	}
-	switch wrong, mistyped := errors.AsType[jq.NotBoolean](err); {
-	case accepted:
-		*r = dispatch.Result{Verdict: dispatch.Delivered, Code: r.Code, Status: statusText(r.Code), Answer: r.Answer}
-	case r.Verdict != dispatch.Delivered:
-		return
-	case resp.broken != nil:
-		r.Verdict = dispatch.Failed
-		r.Status += ", but its body was cut off: " + network.PlainError(resp.broken).Error()
-	case mistyped:
-		r.Verdict = dispatch.Failed
-		r.Status += ", but the success expression " + wrong.Error()
-	case err != nil:
-		r.Verdict = dispatch.Failed
-		r.Status += ", but the success expression failed"
-		r.Answer = err.Error() + "\n" + r.Answer
+	text := bytes.TrimPrefix(x.body, []byte("\uFEFF"))
+	switch {
+	case len(text) == 0:
+		useBody(nil)
+	case len(x.body) <= maxJudgedBody && json.Valid(text):
+		_ = jq.Decoded(text, useBody) // valid JSON always decodes
 	default:
-		r.Verdict = dispatch.Failed
-		r.Status += ", which the success expression does not accept"
+		useBody(string(text))
 	}
 }
 

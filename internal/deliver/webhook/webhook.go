@@ -20,7 +20,6 @@ import (
 
 	"outlog/internal/base/observe"
 	"outlog/internal/base/typepattern"
-	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/deliver/network"
@@ -40,6 +39,10 @@ type Webhook struct {
 	Methods map[string]string
 	// Success is a jq expression over a response, which says whether the event is delivered.
 	Success string
+	// Outcomes maps statuses, and classes such as 4xx, to what they mean. Outcome is a jq expression
+	// that yields the same words. A target has at most one of Success, Outcomes and Outcome.
+	Outcomes map[string]string
+	Outcome  string
 	// Secrets sign each request, all of them. Without any, outlog generates one and keeps it
 	// in the data directory.
 	Secrets []string
@@ -108,7 +111,7 @@ type hook struct {
 	slashes string
 	methods methods
 	headers map[string]placeholder.Template // by canonical name
-	success *jq.Expression                  // nil if the status decides
+	judge   judge
 	keys    []Secret
 	client  *httpClient
 	tokens  *tokens // nil without OAuth2
@@ -118,17 +121,18 @@ type hook struct {
 func (w *Webhook) parse() (*hook, error) {
 	h := &hook{slashes: w.Slashes}
 	var plainURL string
-	var errClient, errMethods, errHeaders, errSuccess, errTokens error
+	var errClient, errMethods, errHeaders, errJudge, errTokens error
 	if h.address, plainURL, errClient = parseAddress(w.URL, hiddenWordsOf(w.Hidden)); errClient == nil {
 		h.client, errClient = newHTTPClient("webhook", plainURL, w.Proxy, w.Network)
 	}
 	h.methods, errMethods = parseMethods(w.Methods)
 	h.headers, errHeaders = parseHeaders(w.Headers)
 	h.tokens, errTokens = w.OAuth2.open(w.Proxy, w.Network)
-	if h.success, errSuccess = parseSuccess(w.Success); h.success != nil && errClient == nil {
-		h.client.maxBody = maxSuccessBody + 1
+	h.judge, errJudge = w.parseJudge()
+	if h.judge.readsBody() && errClient == nil {
+		h.client.maxBody = maxJudgedBody + 1
 	}
-	errs := []error{w.Network.Check(), errClient, errMethods, errHeaders, errSuccess, errTokens}
+	errs := []error{w.Network.Check(), errClient, errMethods, errHeaders, errJudge, errTokens}
 	if _, given := h.headers["Authorization"]; given && h.tokens != nil {
 		errs = append(errs, kind.Wrong("headers.Authorization", "OAuth2 sets this header; remove it, or remove token_url"))
 	}
@@ -228,7 +232,7 @@ func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
 		e.Body = nil
 	}
 	send := func(authorization string) dispatch.Result {
-		r := h.exchange(ctx, method, func() *http.Request { return h.request(ctx, method, u, e, authorization) })
+		r := h.call(ctx, method, h.address, func() *http.Request { return h.request(ctx, method, u, e, authorization) })
 		r.Request = method + " " + shown
 		return r
 	}
@@ -238,8 +242,8 @@ func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
 	return h.tokens.authorized(ctx, e.Attempts == 0, send)
 }
 
-// exchange sends a request, and returns what its response means.
-func (h *hook) exchange(ctx context.Context, method string, build func() *http.Request) dispatch.Result {
+// call sends a request to an address, and returns what its response means.
+func (h *hook) call(ctx context.Context, method string, to address, build func() *http.Request) dispatch.Result {
 	resp, err := h.client.do(ctx, build)
 	if down, ok := errors.AsType[*unreachable](err); ok {
 		return dispatch.Result{Verdict: dispatch.Outage, Status: down.Error()}
@@ -247,11 +251,8 @@ func (h *hook) exchange(ctx context.Context, method string, build func() *http.R
 	if err != nil {
 		return dispatch.Result{Status: "no answer: " + err.Error()}
 	}
-	r := resultOf(resp, time.Now())
-	if h.success != nil {
-		applySuccess(h.success, &r, method, resp)
-	}
-	return r
+	x := exchange{response: resp, method: method, hasPlaceholder: to.hasPlaceholder}
+	return h.judge.decide(x).result(x)
 }
 
 // request returns the signed request for an event. authorization replaces the header of that name, unless

@@ -66,7 +66,7 @@ func (d *reader) read(r *Row, key string, field any) error {
 		var method string
 		method, err = d.expand(g.value.text)
 		parsed = map[string]string{webhook.AnyType: method}
-	case r.Type == Methods || r.Type == Headers || r.Type == Columns || r.Type == Renames || r.Type == Queries:
+	case r.isMapping(g), r.Type == Methods || r.Type == Headers || r.Type == Columns || r.Type == Renames || r.Type == Queries:
 		if parsed, err = d.mapping(r, key, g.value); Errors(err) != nil {
 			return err
 		}
@@ -267,7 +267,7 @@ func (d *reader) list(r *Row, v *value) (list []string, err error) {
 	return list, nil
 }
 
-// mapping reads headers, columns, renames or queries. An error about one entry has that entry's position.
+// mapping reads a value that maps names to texts. An error about one entry has that entry's position.
 func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error) {
 	if v.shape != mapping {
 		return nil, errNotMapping
@@ -280,8 +280,8 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 		read = newNames()
 	case Queries:
 		read = query
-	case Methods:
-		read = d.method
+	case Methods, Expression:
+		read = d.word
 	}
 	var errs []error
 	seen := map[string]bool{}
@@ -306,7 +306,7 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 	return entries, errors.Join(errs...)
 }
 
-func (d *reader) method(_ string, v *value) (string, error) {
+func (d *reader) word(_ string, v *value) (string, error) {
 	if v.shape != scalar {
 		return "", errNotScalar
 	}

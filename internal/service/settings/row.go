@@ -89,6 +89,8 @@ type Row struct {
 
 	// Target replaces Field. It may also return a func(string) error that parses the value.
 	Target func(*deliver.Spec) any
+	// Mapping lets the value also be a mapping, and returns the field for that form.
+	Mapping func(*deliver.Spec) *map[string]string
 	// New makes the row a kind of target. Each target has exactly one such key.
 	New func(dir string) kind.Target
 	// Kinds lists the kinds of target that have the setting; nil means all.
@@ -127,6 +129,11 @@ func (r *Row) appliesTo(kind string) bool {
 		return r.Key == kind
 	}
 	return r.Kinds == nil || slices.Contains(r.Kinds, kind)
+}
+
+// isMapping reports whether a value, which may be nil, is for the field of Mapping.
+func (r *Row) isMapping(g *given) bool {
+	return r.Mapping != nil && g != nil && g.value.shape == mapping && !isSplitReference(g.value)
 }
 
 // Range describes the allowed values in words, or returns "".

@@ -113,6 +113,9 @@ func (r *Row) schema() object {
 	default:
 		forms = []object{text}
 	}
+	if r.Mapping != nil {
+		forms = append(forms, object{"type": "object", "additionalProperties": text})
+	}
 	if r.List {
 		forms = append(forms, object{"type": "array", "items": object{"anyOf": forms}})
 	}

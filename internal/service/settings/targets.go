@@ -164,7 +164,12 @@ func (c *Config) readKeys(t *deliver.Spec, section string, valid []string) error
 	var errs []error
 	for _, r := range rows {
 		earlier := len(c.secrets)
-		errs = append(errs, d.read(r, keyBelow(section, r.Key), r.Target(t)))
+		key := keyBelow(section, r.Key)
+		field := r.Target(t)
+		if r.isMapping(c.given[key]) {
+			field = r.Mapping(t)
+		}
+		errs = append(errs, d.read(r, key, field))
 		if r.Key == "webhook" {
 			webhookOf(t).Hidden = c.secretsAfter(earlier)
 		}

@@ -1,0 +1,43 @@
+package deliver
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
+)
+
+// sendTo sends a test event to a webhook whose receiver is handler.
+func sendTo(t *testing.T, to webhook.Webhook, timeout time.Duration, handler http.HandlerFunc) Sending {
+	srv := httptest.NewServer(handler)
+	defer srv.Close()
+	to.URL = srv.URL
+	e, err := Trial(TrialType, nil)
+	require.NoError(t, err)
+	r, err := SendOnce(t.Context(), Spec{Name: "crm", To: &to, Timeout: timeout}, t.TempDir(), e)
+	require.NoError(t, err)
+	return r
+}
+
+func TestTimeoutMayBeDueToSize(t *testing.T) {
+	r := sendTo(t, webhook.Webhook{}, time.Second, func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // only then does a server notice that the client has gone
+		<-r.Context().Done()
+	})
+	require.True(t, r.TooLarge, r.Status)
+
+	r = sendTo(t, webhook.Webhook{}, time.Minute, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	require.False(t, r.TooLarge, r.Status)
+}
+
+func TestDeadResponseShowsWhatWasSent(t *testing.T) {
+	r := sendTo(t, webhook.Webhook{Outcomes: map[string]string{"404": "dead"}}, time.Minute, http.NotFound)
+	require.Equal(t, dispatch.Invalid, r.Verdict)
+	require.Contains(t, string(r.Sent), TrialType)
+}

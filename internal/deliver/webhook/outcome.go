@@ -1,0 +1,147 @@
+package webhook
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"outlog/internal/engine/dispatch"
+)
+
+// outcome is what a response means.
+type outcome string
+
+// The outcomes. Only the defaults give the last two.
+const (
+	delivered outcome = "delivered"
+	failed    outcome = "failed"
+	dead      outcome = "dead"
+	later     outcome = "later"
+	limit     outcome = "limit"
+	outage    outcome = "outage"
+	refused   outcome = "refused"
+	gone      outcome = "gone"
+)
+
+// words are the outcomes that the setting outcome may give.
+var words = []outcome{delivered, failed, dead, later, limit, outage}
+
+const wordList = "delivered, failed, dead, later, limit or outage"
+
+// defaultRule gives the outcome of responses that the target's settings do not decide.
+type defaultRule struct {
+	statuses []string // such as 410 or 4xx; none means any
+	// The rule applies only if the URL has a placeholder, or the response has Retry-After.
+	withPlaceholder, withRetryAfter bool
+
+	outcome outcome
+	advice  string // for the attempt's status
+}
+
+// defaults are tried in order. The table in docs/reference/webhooks.md is generated from them.
+var defaults = []defaultRule{
+	{statuses: []string{"207"}, outcome: failed, advice: "a part of the request may have failed, so set `outcome` or `success` to say what this response means"},
+	{statuses: []string{"2xx"}, outcome: delivered},
+	{statuses: []string{"3xx"}, outcome: failed, advice: "redirects are not followed, so the target needs the new URL"},
+	{statuses: []string{"410"}, withPlaceholder: true, outcome: failed},
+	{statuses: []string{"410"}, outcome: gone},
+	{statuses: []string{"429", "502", "503", "504"}, outcome: refused},
+	{statuses: []string{"4xx", "5xx"}, withRetryAfter: true, outcome: refused},
+	{outcome: failed},
+}
+
+// exchange is a response, with what is known of its request.
+type exchange struct {
+	response
+	method         string
+	hasPlaceholder bool // in the URL
+}
+
+// status returns the status as the tables spell it, such as 410.
+func (x exchange) status() string { return strconv.Itoa(x.StatusCode) }
+
+// class returns the class of the status, such as 4xx.
+func (x exchange) class() string { return strconv.Itoa(x.StatusCode/100) + "xx" }
+
+// wait returns the delay that Retry-After asks for, or 0 without that header.
+func (x exchange) wait() time.Duration {
+	after, _ := retryAfter(x.Header, time.Now())
+	return after
+}
+
+func (r defaultRule) matches(x exchange) bool {
+	if r.withPlaceholder && !x.hasPlaceholder {
+		return false
+	}
+	if r.withRetryAfter && x.wait() == 0 {
+		return false
+	}
+	return r.statuses == nil || slices.Contains(r.statuses, x.status()) || slices.Contains(r.statuses, x.class())
+}
+
+// meaning is an outcome with its reason.
+type meaning struct {
+	outcome outcome
+	remark  string // continues the attempt's status, so it never quotes the response
+	err     error  // of an expression, which may quote the response
+}
+
+// byDefault returns the meaning that the defaults give to a response.
+func byDefault(x exchange) meaning {
+	i := slices.IndexFunc(defaults, func(r defaultRule) bool { return r.matches(x) })
+	m := meaning{outcome: defaults[i].outcome}
+	if advice := defaults[i].advice; advice != "" {
+		m.remark = "; " + advice
+	}
+	return m
+}
+
+// result converts a response with this meaning for the dispatcher.
+func (m meaning) result(x exchange) dispatch.Result {
+	r := dispatch.Result{Code: x.StatusCode, Status: statusText(x.StatusCode) + m.remark, Answer: string(x.body)}
+	switch m.outcome {
+	case delivered:
+		r.Verdict = dispatch.Delivered
+		return r
+	case failed:
+		r.Verdict = dispatch.Failed
+	case dead:
+		r.Verdict = dispatch.Invalid
+	case later:
+		r.Verdict = dispatch.Deferred
+		r.After = x.wait()
+	case limit:
+		r.Verdict = dispatch.Throttled
+		r.Limit = true
+		r.After = x.wait()
+	case outage:
+		r.Verdict = dispatch.Outage
+	case refused:
+		r.Busy = true
+		r.After = x.wait()
+		if r.After > 0 {
+			r.Verdict = dispatch.Throttled
+		}
+	case gone:
+		r.Verdict = dispatch.Gone
+	}
+	r.TooLarge = x.StatusCode == http.StatusRequestEntityTooLarge
+
+	// A 403 that asks outlog to wait is about a quota, for which new credentials do nothing.
+	asksToWait := r.Verdict == dispatch.Throttled || r.Verdict == dispatch.Deferred
+	forbidden := x.StatusCode == http.StatusForbidden && !asksToWait
+	r.Unauthorized = forbidden || x.StatusCode == http.StatusUnauthorized
+	if forbidden && x.unasked {
+		r.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, and outlog cannot send it later; " +
+			"have the server ask on all paths or use TLS 1.2, or use a command target with curl"
+	}
+	if to := x.Header.Get("Location"); to != "" && x.class() == "3xx" {
+		r.Answer = strings.TrimSpace("Location: " + to + "\n" + r.Answer)
+	}
+	if m.err != nil {
+		r.Answer = m.err.Error() + "\n" + r.Answer
+	}
+	return r
+}

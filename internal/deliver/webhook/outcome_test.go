@@ -1,0 +1,133 @@
+package webhook
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/engine/dispatch"
+)
+
+var update = flag.Bool("update", false, "rewrite the table of defaults in docs/reference/webhooks.md")
+
+func TestDefaultsInManual(t *testing.T) {
+	const page = "../../../docs/reference/webhooks.md"
+	table := "| status | condition | outcome |\n|---|---|---|\n"
+	for _, r := range defaults {
+		var conditions []string
+		if r.withPlaceholder {
+			conditions = append(conditions, "the URL has a placeholder")
+		}
+		if r.withRetryAfter {
+			conditions = append(conditions, "the response has `Retry-After`")
+		}
+		statuses := cmp.Or(strings.Join(r.statuses, ", "), "any other")
+		table += fmt.Sprintf("| %s | %s | %s |\n", statuses, strings.Join(conditions, " and "), r.outcome)
+	}
+	text, err := os.ReadFile(page)
+	require.NoError(t, err)
+	written := regexp.MustCompile(`\| status \| condition .*\n(\|.*\n)+`).FindString(string(text))
+	require.NotEmpty(t, written)
+	if *update {
+		require.NoError(t, os.WriteFile(page, []byte(strings.Replace(string(text), written, table, 1)), 0o644))
+		return
+	}
+	require.Equal(t, table, written, "run `go test ./internal/deliver/webhook -update`")
+}
+
+// reply is what a test's receiver answers.
+type reply struct {
+	status     int
+	retryAfter string
+	body       string
+}
+
+// resultFor returns the result of one request that gets the reply. The target's URL is only a path.
+func resultFor(t *testing.T, w Webhook, with reply) dispatch.Result {
+	srv := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, _ *http.Request) {
+		out.Header().Set("Retry-After", with.retryAfter)
+		out.WriteHeader(with.status)
+		_, _ = io.WriteString(out, with.body)
+	}))
+	defer srv.Close()
+	w.URL = srv.URL + w.URL
+	return open(t, &w).Send(t.Context(), event)
+}
+
+func TestOutcomes(t *testing.T) {
+	type result = dispatch.Result
+	const wait = 7 * time.Second
+	var (
+		plain    = Webhook{}
+		resource = Webhook{URL: "/{event_id}"}
+		mapped   = Webhook{Outcomes: map[string]string{"207": "delivered", "403": "limit", "404": "later", "429": "failed", "4xx": "dead", "500": "outage"}}
+		computed = Webhook{Outcome: ".body.next"}
+	)
+	for i, c := range []struct {
+		to     Webhook
+		reply  reply
+		want   result
+		remark string
+	}{
+		{plain, reply{200, "7", ""}, result{Verdict: dispatch.Delivered}, ""},
+		{plain, reply{207, "", ""}, result{}, "set `outcome` or `success`"},
+		{plain, reply{301, "7", ""}, result{}, "redirects are not followed"},
+		{plain, reply{401, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true, Unauthorized: true}, ""},
+		{plain, reply{403, "", ""}, result{Unauthorized: true}, ""},
+		{plain, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
+		{plain, reply{410, "7", ""}, result{Verdict: dispatch.Gone}, ""},
+		{resource, reply{410, "7", ""}, result{}, ""},
+		{plain, reply{413, "", ""}, result{TooLarge: true}, ""},
+		{plain, reply{429, "", ""}, result{Busy: true}, ""},
+		{plain, reply{500, "", ""}, result{}, ""},
+		{plain, reply{502, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
+
+		{mapped, reply{207, "", ""}, result{Verdict: dispatch.Delivered}, ""},
+		{mapped, reply{403, "", ""}, result{Verdict: dispatch.Throttled, Limit: true}, "outcome says limit"},
+		{mapped, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, Limit: true, After: wait}, ""},
+		{mapped, reply{404, "", ""}, result{Verdict: dispatch.Deferred}, ""},
+		{mapped, reply{404, "7", ""}, result{Verdict: dispatch.Deferred, After: wait}, ""},
+		{mapped, reply{429, "7", ""}, result{}, ""},
+		{mapped, reply{410, "", ""}, result{Verdict: dispatch.Invalid}, ""},
+		{mapped, reply{500, "", ""}, result{Verdict: dispatch.Outage}, ""},
+		{mapped, reply{503, "", ""}, result{Busy: true}, ""},
+
+		{computed, reply{200, "", `{"next":"dead"}`}, result{Verdict: dispatch.Invalid}, ""},
+		{computed, reply{200, "", "\uFEFF" + `{"next":"later"}`}, result{Verdict: dispatch.Deferred}, ""},
+		{computed, reply{200, "", `{}`}, result{Verdict: dispatch.Delivered}, ""},
+		{computed, reply{429, "", `{}`}, result{Busy: true}, ""},
+		{computed, reply{200, "", `{"next":"gone"}`}, result{}, "did not yield one outcome"},
+		{computed, reply{200, "", `{"next":true}`}, result{}, "did not yield one outcome"},
+		{computed, reply{429, "7", "<h1>Slow down</h1>"}, result{}, "the outcome expression failed"},
+		{Webhook{Outcome: `"delivered", "failed"`}, reply{200, "", ""}, result{}, "did not yield one outcome"},
+		{Webhook{Outcome: `select(.status == 409) | "delivered"`}, reply{200, "", ""}, result{Verdict: dispatch.Delivered}, ""},
+		{Webhook{Success: ".body.ok"}, reply{207, "", "\uFEFF" + `{"ok":true}`}, result{Verdict: dispatch.Delivered}, ""},
+	} {
+		r := resultFor(t, c.to, c.reply)
+		got := result{Verdict: r.Verdict, After: r.After, Busy: r.Busy, Limit: r.Limit, TooLarge: r.TooLarge, Unauthorized: r.Unauthorized}
+		require.Equal(t, c.want, got, "case %d: %s", i, r.Status)
+		require.Contains(t, r.Status, c.remark, "case %d", i)
+	}
+}
+
+func TestOutcomeIsChecked(t *testing.T) {
+	for want, w := range map[string]Webhook{
+		"outcome: success is a short form": {Success: ".status == 200", Outcomes: map[string]string{"409": "delivered"}},
+		"outcome.40x: not a status":        {Outcomes: map[string]string{"40x": "dead"}},
+		"outcome.409: must be delivered":   {Outcomes: map[string]string{"409": "refused"}},
+		"outcome: invalid jq expression":   {Outcome: "delivered"},
+	} {
+		w.URL = "https://api.example"
+		require.ErrorContains(t, w.Check(), want)
+	}
+}
