@@ -97,9 +97,17 @@ var finishedStates = map[string]string{
 	"passed_over": "it does not receive this type, or started after this event",
 }
 
-// WaitsForRate says that a rate, in attempts per second, limits how soon the delivery gets its
-// turn. It returns "" if there is no rate, or if the delivery is not due.
-func (f *Fate) WaitsForRate(rate float64, now time.Time) string {
+// Rate is a target's settings rate and burst.
+type Rate struct {
+	PerSecond float64 // 0 means no limit
+	OfCalls   bool    // it counts requests instead of attempts
+	Burst     int
+}
+
+// WaitsForRate says that a rate limits how soon the delivery gets its next attempt. It returns "" if
+// there is no limit, or the delivery is not due.
+func (f *Fate) WaitsForRate(limit Rate, now time.Time) string {
+	rate := limit.PerSecond
 	retryIsDue := f.Parked != nil && f.Parked.NextAttemptAt != nil && !f.Parked.NextAttemptAt.After(now)
 	due := f.State == "pending" || retryIsDue
 	if rate == 0 || f.Paused || f.LeasedUntil != nil || !due {
@@ -112,5 +120,13 @@ func (f *Fate) WaitsForRate(rate float64, now time.Time) string {
 			unit = longer
 		}
 	}
-	return fmt.Sprintf("the `rate` of %s limits its attempts to %.7g per %s", f.Name, rate, unit)
+	counted := "attempts"
+	if limit.OfCalls {
+		counted = "requests"
+	}
+	text := fmt.Sprintf("the `rate` of %s limits its %s to %.7g per %s", f.Name, counted, rate, unit)
+	if limit.Burst > 1 {
+		text += fmt.Sprintf(", after a burst of %d", limit.Burst)
+	}
+	return text
 }

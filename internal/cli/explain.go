@@ -166,18 +166,18 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 	return t.Flush()
 }
 
-// rateOf returns a target's rate, or 0 if it has none or the settings are unknown.
-func rateOf(service *runner.Config, name string) float64 {
+// rateOf returns a target's rate, which is zero if it has none or the settings are unknown.
+func rateOf(service *runner.Config, name string) admin.Rate {
 	if service != nil {
 		if t, err := service.Target(name); err == nil {
-			return t.Rate
+			return admin.Rate{PerSecond: t.Rate, OfCalls: t.RateOfCalls, Burst: t.Burst}
 		}
 	}
-	return 0
+	return admin.Rate{}
 }
 
-// fateText says what has become of an event at a consumer, whose rate is 0 if it has none.
-func fateText(x *admin.Explanation, c *admin.Fate, run bool, rate float64) string {
+// fateText says what has become of an event at a consumer, whose rate is zero if it has none.
+func fateText(x *admin.Explanation, c *admin.Fate, run bool, rate admin.Rate) string {
 	switch c.Is {
 	case "":
 		return "passed over: it takes no events of this type, or began later"

@@ -264,14 +264,16 @@ func (s *Set) Names() (names []string) {
 type Info struct {
 	Name string
 	kind.Description
-	Types   []string // none means all
-	Rate    float64  // attempts per second; 0 means no limit
-	CanTest bool     // SendTest works for it
+	Types       []string // none means all
+	Rate        float64  // attempts per second; 0 means no limit
+	RateOfCalls bool     // Rate counts requests
+	Burst       int
+	CanTest     bool // SendTest works for it
 }
 
 func (c *client) info() Info {
 	d := c.spec.Describe()
-	return Info{Name: c.spec.Name, Description: d, Types: c.spec.Types, Rate: c.spec.Rate, CanTest: !d.Pulled}
+	return Info{Name: c.spec.Name, Description: d, Types: c.spec.Types, Rate: c.spec.Rate, RateOfCalls: c.spec.RateOfCalls, Burst: c.spec.Burst, CanTest: !d.Pulled}
 }
 
 // List describes the configured targets, sorted by name.

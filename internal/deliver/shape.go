@@ -20,6 +20,9 @@ func (s Spec) Check() error {
 	if err := s.To.Check(); err != nil {
 		return err
 	}
+	if s.Burst > 0 && s.Rate == 0 {
+		return kind.Wrong("burst", "it has no effect without rate; add rate, or remove this key")
+	}
 	_, err := newShape(s)
 	return err
 }

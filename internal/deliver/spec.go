@@ -32,6 +32,8 @@ type Spec struct {
 	Skip        bool           // later events of an aggregate do not wait for a dead one
 	Start       consumer.Start // where the target begins the first time; see Begins for the default
 	Rate        float64        // attempts per second; 0 means no limit
+	RateOfCalls bool           // Rate counts requests, however many events they have
+	Burst       int            // how much of Rate may be used at once after a quiet time
 	Batch       int            // most events in one request, which is then a JSON array; 0 sends plain events
 	MaxDelay    time.Duration  // age of an undelivered event beyond which the target is degraded
 	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
@@ -105,7 +107,8 @@ const flyingBytes = 16 << 20
 // schedule returns the target's settings for its dispatcher, without the sender's.
 func (s Spec) schedule() dispatch.Settings {
 	return dispatch.Settings{Policy: dispatch.Policy{MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax},
-		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), Bytes: flyingBytes, Rate: s.Rate}
+		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), Bytes: flyingBytes,
+		Rate: s.Rate, RateOfCalls: s.RateOfCalls, Burst: s.Burst}
 }
 
 // Begins returns where the target begins in this log, or an error if that position is beyond the
@@ -137,19 +140,24 @@ func (s Spec) Begins(ctx context.Context, db *store.DB) (consumer.Start, error) 
 	return start, nil
 }
 
-// ParseRate reads a rate such as "10/s", "600/m" or "5/10s", and returns events per second.
-func ParseRate(text string) (float64, error) {
+// ParseRate reads a rate such as "10/s", "600/m" or "5 requests/10s", and returns it per second. ofCalls
+// says that it counts requests instead of events.
+func ParseRate(text string) (rate float64, ofCalls bool, err error) {
 	count, unit, _ := strings.Cut(strings.ReplaceAll(text, " ", ""), "/")
+	count, ofCalls = strings.CutSuffix(count, "requests")
+	if !ofCalls {
+		count, ofCalls = strings.CutSuffix(count, "request")
+	}
 	period, known := rateUnits[unit]
 	if !known {
 		period, _ = units.ParseDuration(unit)
 	}
 	n, err := strconv.ParseFloat(count, 64)
-	rate := n / period.Seconds()
+	rate = n / period.Seconds()
 	if err != nil || period <= 0 || math.IsNaN(rate) || rate < 1/(24*time.Hour).Seconds() || rate > 1e6 {
-		return 0, fmt.Errorf("invalid rate %q; write a count per unit of time, such as 10/s, 600/m or 1000/h, and at least 1/d", text)
+		return 0, false, fmt.Errorf("invalid rate %q; write a count per unit of time, such as 10/s, 1000/h or 5 requests/s, and at least 1/d", text)
 	}
-	return rate, nil
+	return rate, ofCalls, nil
 }
 
 var rateUnits = map[string]time.Duration{"s": time.Second, "sec": time.Second, "second": time.Second, "m": time.Minute, "min": time.Minute, "minute": time.Minute,

@@ -9,12 +9,13 @@ import (
 
 func TestParseRate(t *testing.T) {
 	for text, want := range map[string]float64{"10/s": 10, "600/m": 10, "0.5 / s": 0.5, "5/10s": 0.5, "1800/hour": 0.5} {
-		got, err := ParseRate(text)
+		got, ofCalls, err := ParseRate(text)
+		require.False(t, ofCalls, text)
 		require.NoError(t, err, text)
 		require.InDelta(t, want, got, 1e-9, text)
 	}
-	for _, text := range []string{"", "10", "0/s", "-1/s", "NaN/s", "Inf/s", "1,5/s", "10/0s", "10/fortnight", "1/2d", "-1/-1s"} {
-		_, err := ParseRate(text)
+	for _, text := range []string{"", "10", "0/s", "-1/s", "NaN/s", "Inf/s", "1,5/s", "10/0s", "10/fortnight", "1/2d", "-1/-1s", "requests/s", "5 calls/s"} {
+		_, _, err := ParseRate(text)
 		require.ErrorContains(t, err, "such as 10/s", text)
 	}
 }
@@ -29,4 +30,19 @@ func TestParseBackoff(t *testing.T) {
 		_, _, err := ParseBackoff(text)
 		require.ErrorContains(t, err, "such as 10s..6h", text)
 	}
+}
+
+func TestRateOfRequestsReachesTheDispatcher(t *testing.T) {
+	for _, text := range []string{"2 requests/s", "120requests / m", "1 request/500ms"} {
+		rate, ofCalls, err := ParseRate(text)
+		require.NoError(t, err, text)
+		require.InDelta(t, 2, rate, 1e-9, text)
+		require.True(t, ofCalls, text)
+	}
+	to := script()
+	r := start(t, Spec{Name: "crm", To: to, Rate: 2})
+	r.apply(Spec{Name: "crm", To: to, Rate: 2, RateOfCalls: true, Burst: 20})
+	reloaded := r.outlet("crm").Settings()
+	require.True(t, reloaded.RateOfCalls)
+	require.Equal(t, 20, reloaded.Burst)
 }

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+
+	"outlog/internal/admin"
 )
 
 // Target describes a target of `outlog run`. It holds no secret.
@@ -14,9 +16,9 @@ type Target struct {
 	Kind     string   // webhook, command, pull, or a kind that a program has added
 	To       string   // the host or the program
 	Types    []string // the event types that it receives
-	Rate     float64  // attempts per second; 0 means no limit
-	Testable bool     // SendTest works for it
-	Skipped  int64    // events that its when has skipped in this process
+	Rate     admin.Rate
+	Testable bool  // SendTest works for it
+	Skipped  int64 // events that its when has skipped in this process
 }
 
 // Service is what the console needs from `outlog run`, in addition to its node.

@@ -113,8 +113,13 @@ var targetTable = []Row{
 	{Key: "concurrency", Kinds: []string{"pull"}, Type: Int, Min: "1", Max: "1024", Default: "1024", Target: func(t *deliver.Spec) any { return &t.Concurrency },
 		Help: "Number of events that workers may hold at the same time."},
 	{Key: "rate", Otherwise: "no limit", Target: func(t *deliver.Spec) any {
-		return func(text string) (err error) { t.Rate, err = deliver.ParseRate(text); return err }
-	}, Help: "Highest rate of attempts, such as 10/s or 100/m."},
+		return func(text string) (err error) {
+			t.Rate, t.RateOfCalls, err = deliver.ParseRate(text)
+			return err
+		}
+	}, Help: "Highest rate of attempts, such as 10/s or 100/m. A rate such as 5 requests/s counts requests instead, however many events they have."},
+	{Key: "burst", Type: Int, Min: "1", Max: "1000000", Otherwise: "1", Target: func(t *deliver.Spec) any { return &t.Burst },
+		Help: "Number of events, or of requests if rate counts those, that may be sent at once after a quiet time. It requires rate."},
 	{Key: "timeout", Kinds: pushed, Type: Duration, Min: "1s", Max: "24h", Default: "30s", Target: func(t *deliver.Spec) any { return &t.Timeout },
 		Help: "Time limit for one attempt."},
 	{Key: "attempts", Type: Int, Min: "1", Max: "1000", Default: "25", Target: func(t *deliver.Spec) any { return &t.Attempts },

@@ -29,3 +29,21 @@ func TestConnectionKeys(t *testing.T) {
 		require.NotRegexp(t, "hunter2|correct-horse", s.Value, s.Name)
 	}
 }
+
+func TestOutcomeAndRate(t *testing.T) {
+	const hook = "deliver: { a: { webhook: 'https://a.example', "
+	target := mustLoad(t, hook+"outcome: { 409: delivered, 4xx: dead }, rate: 5 requests/s, burst: 20 } }").Targets[0]
+	require.Equal(t, map[string]string{"409": "delivered", "4xx": "dead"}, webhookOf(&target).Outcomes)
+	require.Equal(t, []any{5.0, true, 20}, []any{target.Rate, target.RateOfCalls, target.Burst})
+	target = mustLoad(t, hook+"outcome: .body.next } }").Targets[0]
+	require.Equal(t, ".body.next", webhookOf(&target).Outcome)
+
+	for keys, want := range map[string]string{
+		"burst: 20":            "burst: it has no effect without rate",
+		"rate: 1/s, burst: 0":  "burst: must be 1 to",
+		"outcome: { 409: ok }": "outcome.409: must be delivered",
+	} {
+		_, err := load(t, hook+keys+" } }")
+		require.ErrorContains(t, err, want)
+	}
+}
