@@ -41,3 +41,30 @@ func TestDeadResponseShowsWhatWasSent(t *testing.T) {
 	require.Equal(t, dispatch.Invalid, r.Verdict)
 	require.Contains(t, string(r.Sent), TrialType)
 }
+
+func TestURLsByType(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RequestURI) }))
+	defer srv.Close()
+	to := &webhook.Webhook{Hidden: []string{"k3y"}, URLs: map[string]string{
+		"user.created": srv.URL + "/teams/{payload.team}",
+		"user.*":       srv.URL + "/users/{aggregate_id}",
+		"user.locked":  srv.URL + "/locks/k3y",
+	}}
+	send := func(eventType, payload string) Sending {
+		e, err := Trial(eventType, []byte(payload))
+		require.NoError(t, err)
+		r, err := SendOnce(t.Context(), Spec{Name: "users", To: to}, t.TempDir(), e)
+		require.NoError(t, err)
+		return r
+	}
+	require.Equal(t, "/teams/red", send("user.created", `{"team":"red"}`).Answer)
+	require.Equal(t, "/users/test", send("user.deleted", `{}`).Answer, "it needs no field of another URL")
+
+	locked := send("user.locked", `{}`)
+	require.NoError(t, locked.Err())
+	require.NotContains(t, locked.Request+locked.Answer, "k3y")
+
+	other := send("order.placed", `{}`)
+	require.Equal(t, dispatch.Invalid, other.Verdict)
+	require.Contains(t, other.Status, "no URL for the event's type")
+}

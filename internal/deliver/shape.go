@@ -3,6 +3,7 @@ package deliver
 import (
 	"slices"
 
+	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/placeholder"
@@ -12,7 +13,7 @@ import (
 // shape holds what a target reads from each event's document. Any expression may be nil.
 type shape struct {
 	when, body, batchBody *jq.Expression
-	fields                []string // the placeholders in the payload
+	fields                typepattern.Table[[]string] // the placeholders in the payload
 }
 
 // Check returns one *kind.SettingError for each wrong setting of a target, joined. It makes no connection.
@@ -39,8 +40,12 @@ func newShape(spec Spec) (s shape, err error) {
 	}
 	var varying string
 	if to, ok := spec.To.(kind.Templated); ok {
-		s.fields, varying = to.Placeholders()
-		s.fields = slices.DeleteFunc(s.fields, func(name string) bool { return !placeholder.InPayload(name) })
+		var byType map[string][]string
+		byType, varying = to.Placeholders()
+		for pattern, names := range byType {
+			byType[pattern] = slices.DeleteFunc(names, func(name string) bool { return !placeholder.InPayload(name) })
+		}
+		s.fields = typepattern.NewTable(byType)
 	}
 	switch {
 	case s.body != nil && spec.To.Describe(spec.Name).Pulled:
@@ -63,10 +68,11 @@ func failed(key string, err error) *dispatch.Result {
 
 // apply returns the event to send, or else the result of a delivery that sends nothing.
 func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
-	if s.when == nil && s.body == nil && len(s.fields) == 0 {
+	fields, _ := s.fields.Lookup(e.Type)
+	if s.when == nil && s.body == nil && len(fields) == 0 {
 		return e, nil
 	}
-	if err := jq.Decoded(e.Body, func(document any) { instead = s.evaluate(&e, document) }); err != nil {
+	if err := jq.Decoded(e.Body, func(document any) { instead = s.evaluate(&e, document, fields) }); err != nil {
 		instead = &dispatch.Result{Verdict: dispatch.Invalid, Status: "the event cannot be decoded", Answer: err.Error()}
 	}
 	if instead != nil {
@@ -75,7 +81,7 @@ func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
 	return e, nil
 }
 
-func (s shape) evaluate(e *kind.Event, document any) (instead *dispatch.Result) {
+func (s shape) evaluate(e *kind.Event, document any, fields []string) (instead *dispatch.Result) {
 	if s.when != nil && !e.Unconditional {
 		if accepted, err := s.when.Accepts(document); err != nil {
 			return failed("when", err)
@@ -84,8 +90,8 @@ func (s shape) evaluate(e *kind.Event, document any) (instead *dispatch.Result) 
 		}
 	}
 	var err error
-	if len(s.fields) > 0 {
-		if e.Fields, err = placeholder.Read(document, s.fields); err != nil {
+	if len(fields) > 0 {
+		if e.Fields, err = placeholder.Read(document, fields); err != nil {
 			return new(kind.Unfilled(err))
 		}
 	}

@@ -80,9 +80,9 @@ type Confidential interface {
 
 // Templated is a Target whose requests depend on more of an event than its body.
 type Templated interface {
-	// Placeholders returns the names of those that it uses. varying describes a setting that depends on
-	// the event, and is "" if none does.
-	Placeholders() (names []string, varying string)
+	// Placeholders returns the names of those that it uses, by the patterns of a typepattern.Table.
+	// varying describes a setting that depends on the event, and is "" if none does.
+	Placeholders() (byType map[string][]string, varying string)
 }
 
 // Unfilled returns the result for an event that lacks a usable value for a placeholder.

@@ -76,8 +76,8 @@ func (m *MQTT) Open(kind.Env) (kind.Sender, error) {
 }
 
 // Placeholders implements kind.Templated.
-func (m *MQTT) Placeholders() (names []string, varying string) {
-	return placeholder.Parse(m.Topic).Names, "" // a message has one event anyway
+func (m *MQTT) Placeholders() (byType map[string][]string, varying string) {
+	return map[string][]string{"*": placeholder.Parse(m.Topic).Names}, "" // a message has one event anyway
 }
 
 // parse checks the URL, and returns a publisher for it.

@@ -28,8 +28,9 @@ type part struct {
 	shown placeholder.Template // without the text that may be a secret
 }
 
-// parseAddress also returns the URL with a word in place of each placeholder, for its other checks.
-func parseAddress(text string, hidden hiddenWords) (a address, plain string, err error) {
+// parseAddress reads the URL of the setting key. It also returns the URL with a word in place of each placeholder,
+// for its other checks.
+func parseAddress(key, text string, hidden hiddenWords) (a address, plain string, err error) {
 	whole, mark := placeholder.Parse(text), "x"+rand.Text() // package url would escape the braces
 	plain = strings.Join(whole.Texts, mark)
 	u, err := url.Parse(plain)
@@ -37,7 +38,7 @@ func parseAddress(text string, hidden hiddenWords) (a address, plain string, err
 		return a, plain, nil // newHTTPClient reports it
 	}
 	if strings.Count(u.EscapedPath()+u.RawQuery, mark) != len(whole.Names) {
-		return a, plain, kind.Wrong("webhook", "a placeholder is allowed only in the path and the query")
+		return a, plain, kind.Wrong(key, "a placeholder is allowed only in the path and the query")
 	}
 	a.origin = url.URL{Scheme: u.Scheme, Host: u.Host, ForceQuery: u.ForceQuery}
 	a.hasPlaceholder = len(whole.Names) > 0
@@ -52,7 +53,7 @@ func parseAddress(text string, hidden hiddenWords) (a address, plain string, err
 	}
 	for parameter := range strings.SplitSeq(u.RawQuery, "&") {
 		if name, _, _ := strings.Cut(parameter, "="); strings.Contains(name, mark) {
-			return a, plain, kind.Wrong("webhook", "a placeholder in the query must be a parameter's value, as in ?id={aggregate_id}")
+			return a, plain, kind.Wrong(key, "a placeholder in the query must be a parameter's value, as in ?id={aggregate_id}")
 		}
 		t := take(parameter)
 		a.parameters = append(a.parameters, part{t, hidden.maskedParameter(t)})

@@ -15,38 +15,28 @@ import (
 // AnyType is the pattern that matches every event type.
 const AnyType = "*"
 
-// methods are the rules for a request's method, the most specific first.
-type methods []methodRule
-
-type methodRule struct {
-	pattern string
-	method  string
-}
-
-// parseMethods reads methods by type pattern. A pattern without * is the most specific, and then the one with
-// the most other characters. Among equals, the first in the alphabet wins.
-func parseMethods(given map[string]string) (rules methods, err error) {
-	fixed := func(pattern string) int { return len(pattern) - strings.Count(pattern, "*") }
-	stars := func(pattern string) int { return min(1, strings.Count(pattern, "*")) }
+// parseMethods reads methods by type pattern.
+func parseMethods(given map[string]string) (typepattern.Table[string], error) {
+	methods := map[string]string{}
 	var errs []error
-	for _, pattern := range slices.SortedFunc(maps.Keys(given), func(a, b string) int {
-		return cmp.Or(stars(a)-stars(b), fixed(b)-fixed(a), strings.Compare(a, b))
-	}) {
+	for _, pattern := range slices.Sorted(maps.Keys(given)) {
 		method := strings.ToUpper(given[pattern])
 		if !slices.Contains([]string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}, method) {
 			errs = append(errs, kind.Wrong("method", "%q is not POST, PUT, PATCH or DELETE", given[pattern]))
 		}
-		rules = append(rules, methodRule{pattern, method})
+		methods[pattern] = method
 	}
-	return rules, errors.Join(errs...)
+	return typepattern.NewTable(methods), errors.Join(errs...)
 }
 
-// of returns the method for an event type.
-func (m methods) of(eventType string) string {
-	for _, rule := range m {
-		if typepattern.Match(rule.pattern, eventType) {
-			return rule.method
-		}
-	}
-	return http.MethodPost
+// methodOf returns the method for an event type.
+func (h *hook) methodOf(eventType string) string {
+	method, _ := h.methods.Lookup(eventType)
+	return cmp.Or(method, http.MethodPost)
+}
+
+// variesByType reports whether a setting by type pattern may differ between events.
+func variesByType(byPattern map[string]string) bool {
+	_, hasAny := byPattern[AnyType]
+	return len(byPattern) > 1 || (len(byPattern) == 1 && !hasAny)
 }

@@ -26,11 +26,12 @@ type pinger struct{ *hook }
 
 // Send implements kind.Sender. The event only fills in placeholders.
 func (p pinger) Send(ctx context.Context, e kind.Event) dispatch.Result {
-	u, _, err := p.address.fill(e, p.slashes)
+	to, _ := p.addresses.Lookup(e.Type) // a Ping has one URL for all types
+	u, _, err := to.fill(e, p.slashes)
 	if err != nil {
 		return kind.Unfilled(err)
 	}
-	return p.call(ctx, http.MethodGet, p.address, func() *http.Request {
+	return p.call(ctx, http.MethodGet, to, func() *http.Request {
 		r := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{}}
 		p.setHeaders(r, e)
 		return r

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"net/http"
@@ -30,7 +29,9 @@ import (
 // Webhook sends each event to a URL, signed as Standard Webhooks specifies.
 type Webhook struct {
 	URL string // http or https; its path and query may have placeholders
-	// Hidden has the values that URL has from variables and secret files.
+	// URLs replaces URL by one for each pattern of event types. They have the same origin.
+	URLs map[string]string
+	// Hidden has the values that the URLs have from variables and secret files.
 	Hidden []string
 	// Slashes says what happens to a slash inside a value in the path. If it is empty, the slash is
 	// encoded, and Doubts warns of that.
@@ -60,10 +61,27 @@ const (
 	RefuseSlashes = "refuse"
 )
 
+// urls returns the URLs by pattern of event types. There is at least one.
+func (w *Webhook) urls() map[string]string {
+	if len(w.URLs) > 0 {
+		return w.URLs
+	}
+	return map[string]string{AnyType: w.URL}
+}
+
+// urlKey returns the key of the setting that has the URL for a pattern.
+func (w *Webhook) urlKey(pattern string) string {
+	if len(w.URLs) > 0 {
+		return "webhook." + pattern
+	}
+	return "webhook"
+}
+
 // Describe implements kind.Target. It leaves out the path and the query, which often hold a token.
 func (w *Webhook) Describe(string) kind.Description {
 	d := kind.Description{Kind: "webhook", Text: "webhook"}
-	if u, err := url.Parse(w.URL); err == nil {
+	anyURL := slices.Min(slices.Collect(maps.Values(w.urls())))
+	if u, err := url.Parse(schemeAndHost.FindString(anyURL)); err == nil && u.Host != "" {
 		d.Host, d.Text = u.Host, "webhook at "+u.Scheme+"://"+u.Host
 	}
 	return d
@@ -89,42 +107,50 @@ func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
 }
 
 // Placeholders implements kind.Templated.
-func (w *Webhook) Placeholders() (names []string, varying string) {
-	if len(w.Methods) > 1 || (len(w.Methods) == 1 && w.Methods[AnyType] == "") {
+func (w *Webhook) Placeholders() (byType map[string][]string, varying string) {
+	if variesByType(w.Methods) {
 		varying = "the types from method"
 	}
-	if names = placeholder.Parse(w.URL).Names; names != nil {
-		varying = "the placeholders from the URL"
+	if variesByType(w.URLs) {
+		varying = "the types from webhook"
 	}
-	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
-		if found := placeholder.Parse(w.Headers[name]).Names; found != nil {
-			names = append(names, found...)
-			varying = "the placeholders from the header " + name
+	byType = map[string][]string{}
+	for pattern, text := range w.urls() {
+		byType[pattern] = placeholder.Parse(text).Names
+		if byType[pattern] != nil {
+			varying = "the placeholders from the URL"
 		}
 	}
-	return names, varying
+	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
+		found := placeholder.Parse(w.Headers[name]).Names
+		if found != nil {
+			varying = "the placeholders from the header " + name
+		}
+		for pattern := range byType {
+			byType[pattern] = append(byType[pattern], found...)
+		}
+	}
+	return byType, varying
 }
 
 // hook is the sender of a Webhook.
 type hook struct {
-	address address
-	slashes string
-	methods methods
-	headers map[string]placeholder.Template // by canonical name
-	judge   judge
-	keys    []Secret
-	client  *httpClient
-	tokens  *tokens // nil without OAuth2
+	addresses  typepattern.Table[address]
+	urlSecrets []string
+	slashes    string
+	methods    typepattern.Table[string]
+	headers    map[string]placeholder.Template // by canonical name
+	judge      judge
+	keys       []Secret
+	client     *httpClient
+	tokens     *tokens // nil without OAuth2
 }
 
 // parse checks the settings and converts them.
 func (w *Webhook) parse() (*hook, error) {
 	h := &hook{slashes: w.Slashes}
-	var plainURL string
-	var errClient, errMethods, errHeaders, errJudge, errTokens error
-	if h.address, plainURL, errClient = parseAddress(w.URL, hiddenWordsOf(w.Hidden)); errClient == nil {
-		h.client, errClient = newHTTPClient("webhook", plainURL, w.Proxy, w.Network)
-	}
+	errClient := h.parseURLs(w)
+	var errMethods, errHeaders, errJudge, errTokens error
 	h.methods, errMethods = parseMethods(w.Methods)
 	h.headers, errHeaders = parseHeaders(w.Headers)
 	h.tokens, errTokens = w.OAuth2.open(w.Proxy, w.Network)
@@ -147,6 +173,33 @@ func (w *Webhook) parse() (*hook, error) {
 		h.keys = append(h.keys, key)
 	}
 	return h, errors.Join(errs...)
+}
+
+// parseURLs sets the addresses, and the one client that serves them all.
+func (h *hook) parseURLs(w *Webhook) error {
+	urls := w.urls()
+	addresses := map[string]address{}
+	for _, pattern := range slices.Sorted(maps.Keys(urls)) {
+		key := w.urlKey(pattern)
+		a, plain, err := parseAddress(key, urls[pattern], hiddenWordsOf(w.Hidden))
+		if err != nil {
+			return err
+		}
+		client, err := newHTTPClient(key, plain, w.Proxy, w.Network)
+		if err != nil {
+			return err
+		}
+		if h.client == nil {
+			h.client = client
+		}
+		if client.url.Scheme != h.client.url.Scheme || !strings.EqualFold(client.url.Host, h.client.url.Host) {
+			return kind.Wrong(key, "all URLs of a target must have the same scheme, host and port; add a target for another server")
+		}
+		addresses[pattern] = a
+		h.urlSecrets = slices.Concat(h.urlSecrets, mask.URLTokens(client.url, mask.ShortestToken), a.secrets)
+	}
+	h.addresses = typepattern.NewTable(addresses)
+	return nil
 }
 
 // reservedHeaders are set by outlog or by the HTTP protocol, so a configured value would
@@ -190,7 +243,7 @@ func IsSecretHeader(name string) bool {
 
 // Secrets implements kind.Confidential.
 func (h *hook) Secrets() []string {
-	list := slices.Concat(mask.URLTokens(h.client.url, mask.ShortestToken), h.address.secrets, h.client.Secrets())
+	list := slices.Concat(h.urlSecrets, h.client.Secrets())
 	if h.tokens != nil {
 		list = append(list, h.tokens.config.ClientSecret)
 	}
@@ -223,16 +276,20 @@ func (h *hook) DropCredentials() {
 
 // Send implements kind.Sender.
 func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
-	u, shown, err := h.address.fill(e, h.slashes)
+	to, found := h.addresses.Lookup(e.Type)
+	if !found {
+		return dispatch.Result{Verdict: dispatch.Invalid, Status: "webhook has no URL for the event's type; add an entry for it, or leave it out of types"}
+	}
+	u, shown, err := to.fill(e, h.slashes)
 	if err != nil {
 		return kind.Unfilled(err)
 	}
-	method := h.methods.of(e.Type)
+	method := h.methodOf(e.Type)
 	if method == http.MethodDelete && string(e.Body) == "null" {
 		e.Body = nil
 	}
 	send := func(authorization string) dispatch.Result {
-		r := h.call(ctx, method, h.address, func() *http.Request { return h.request(ctx, method, u, e, authorization) })
+		r := h.call(ctx, method, to, func() *http.Request { return h.request(ctx, method, u, e, authorization) })
 		r.Request = method + " " + shown
 		return r
 	}
@@ -285,35 +342,4 @@ func (h *hook) setHeaders(r *http.Request, e kind.Event) {
 		r.Header[name] = []string{value.Fill(e, placeholder.Header)}
 	}
 	r.Host = cmp.Or(r.Header.Get("Host"), r.URL.Host)
-}
-
-// Doubts returns warnings about settings that are valid, but probably not what was meant. types are the target's.
-func (w *Webhook) Doubts(types []string) (list []*kind.SettingError) {
-	warn := func(key, format string, args ...any) {
-		list = append(list, &kind.SettingError{Key: key, Text: fmt.Sprintf(format, args...)})
-	}
-	warnOfBraces := func(key, text string) {
-		if name := placeholder.Unknown(text); name != "" && !strings.Contains(text, "$"+name) {
-			warn(key, "%s is sent as typed; the placeholders are %s", name, placeholder.Valid)
-		}
-	}
-	warnOfBraces("webhook", w.URL)
-	if a, _, _ := parseAddress(w.URL, nil); w.Slashes == "" && a.mayGetSlash() {
-		warn("webhook", "a slash in a placeholder's value is sent as %%2F, which Django and nginx decode, so an id such as alice/keys reaches another route; "+
-			"set `slashes: refuse`, or `slashes: encode` if your ids have slashes and the receiver expects them")
-	}
-	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
-		if !IsSecretHeader(name) {
-			warnOfBraces("headers."+name, w.Headers[name])
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(w.Methods)) {
-		if len(types) > 0 && !strings.Contains(name, "*") && !slices.ContainsFunc(types, func(pattern string) bool { return typepattern.Matcher(pattern)(name) }) {
-			warn("method", "the target's types leave out %q, so that entry has no effect; check its spelling", name)
-		}
-	}
-	if x, _ := parseSuccess(w.Success); x != nil && acceptsFailure(x, nil) {
-		warn("success", "it accepts an empty 500, so events are lost when the receiver fails; begin it with `.status < 300 and`")
-	}
-	return list
 }

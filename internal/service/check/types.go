@@ -17,7 +17,7 @@ import (
 	"outlog/store"
 )
 
-// This file finds entries of a target's types and method that match no event.
+// This file finds entries of a target's types, webhook and method that match no event.
 
 // UnmatchedType is such an entry.
 type UnmatchedType struct {
@@ -26,14 +26,14 @@ type UnmatchedType struct {
 }
 
 const (
-	misspelledTypeAdvice   = "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position"
-	misspelledMethodAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right method"
+	misspelledTypeAdvice  = "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position"
+	misspelledEntryAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right URL and method"
 )
 
 // FindUnmatched returns each entry of a target's types that matches none of the recent events, and
-// each misspelled entry of its method. An empty log causes no warning.
+// each misspelled entry of its webhook and method. An empty log causes no warning.
 func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (list []UnmatchedType, err error) {
-	if !slices.ContainsFunc(targets, func(t deliver.Spec) bool { return len(t.Types)+len(methodTypes(t)) > 0 }) {
+	if !slices.ContainsFunc(targets, func(t deliver.Spec) bool { return len(t.Types)+len(entriesByType(t)) > 0 }) {
 		return nil, nil
 	}
 	recent, err := store.All(ctx, db.Reader(), func(r *sql.Rows, s *string) error { return r.Scan(s) },
@@ -53,30 +53,41 @@ func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (l
 			}
 			list = append(list, UnmatchedType{fmt.Sprintf("deliver.%s.types: %q matches no recent event; %s", t.Name, pattern, hint), advice})
 		}
-		list = append(list, misspelledMethods(t, recent)...)
+		list = append(list, misspelledEntries(t, recent)...)
 	}
 	return list, nil
 }
 
-// misspelledMethods returns the entries of a target's method that match no recent type, but resemble one.
-func misspelledMethods(t deliver.Spec, recent []string) (list []UnmatchedType) {
-	patterns := methodTypes(t)
-	for _, pattern := range patterns {
-		i := slices.IndexFunc(recent, func(name string) bool { return resembles(pattern, name) && !slices.Contains(patterns, name) })
-		if i >= 0 && !slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
-			list = append(list, UnmatchedType{fmt.Sprintf("deliver.%s.method: %q matches no recent event; did you mean %q?", t.Name, pattern, recent[i]), misspelledMethodAdvice})
+// misspelledEntries returns the entries of a target's webhook and method that match no recent type, but resemble one.
+func misspelledEntries(t deliver.Spec, recent []string) (list []UnmatchedType) {
+	entries := entriesByType(t)
+	for _, key := range slices.Sorted(maps.Keys(entries)) {
+		patterns := entries[key]
+		for _, pattern := range patterns {
+			i := slices.IndexFunc(recent, func(name string) bool { return resembles(pattern, name) && !slices.Contains(patterns, name) })
+			if i >= 0 && !slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
+				list = append(list, UnmatchedType{fmt.Sprintf("deliver.%s.%s: %q matches no recent event; did you mean %q?", t.Name, key, pattern, recent[i]), misspelledEntryAdvice})
+			}
 		}
 	}
 	return list
 }
 
-// methodTypes returns the patterns of the types for which a target has a method of their own.
-func methodTypes(t deliver.Spec) []string {
+// entriesByType returns the patterns of the types that have a URL or a method of their own, by the setting's key.
+func entriesByType(t deliver.Spec) map[string][]string {
 	hook, ok := t.To.(*webhook.Webhook)
 	if !ok {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(hook.Methods)), func(pattern string) bool { return pattern == webhook.AnyType })
+	entries := map[string][]string{}
+	for key, byType := range map[string]map[string]string{"webhook": hook.URLs, "method": hook.Methods} {
+		for _, pattern := range slices.Sorted(maps.Keys(byType)) {
+			if pattern != webhook.AnyType {
+				entries[key] = append(entries[key], pattern)
+			}
+		}
+	}
+	return entries
 }
 
 // resembles reports whether a pattern differs from an event type only in case and punctuation,

@@ -92,7 +92,7 @@ const backlog = 500
 // slack is a little more than a call may be early, after the dispatcher has been idle.
 const slack = 21 * time.Millisecond
 
-func (s *limitedService) Placeholders() ([]string, string) {
+func (s *limitedService) Placeholders() (map[string][]string, string) {
 	return s.Target.(kind.Templated).Placeholders()
 }
 func (s *limitedService) Open(kind.Env) (kind.Sender, error) { return s, nil }

@@ -75,6 +75,9 @@ func (d *reader) destinationKeys(r *Row, v *value) (kind.Target, error) {
 	if err := d.readKeys(&t, r.Key, r.TargetKeys); err != nil {
 		return nil, err
 	}
+	if hook, ok := t.To.(*webhook.Webhook); ok && hook.URLs != nil {
+		return nil, d.errorf(keyBelow(r.Key, "webhook"), "expected one URL; only a target has URLs by type")
+	}
 	return t.To, d.checkTarget(r.Key, t)
 }
 

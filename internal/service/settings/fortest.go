@@ -40,11 +40,11 @@ func LoadTest(t Test) (c *Config, captures bool, err error) {
 		}
 	}
 	name, kept := cmp.Or(t.Target, "test"), only(target, testTargetKeys)
-	path, err := c.webhookPath(name, target.get("webhook"))
+	url, err := c.webhookAt(t.Origin, name, target.get("webhook"))
 	if err != nil {
 		return nil, false, err
 	}
-	kept.pairs = append(kept.pairs, pair{position: target.position, key: "webhook", value: &value{text: t.Origin + path}},
+	kept.pairs = append(kept.pairs, pair{position: target.position, key: "webhook", value: url},
 		pair{key: "concurrency", value: &value{text: "1"}}) // batches then do not depend on timing
 	if t.Secret != "" {
 		kept.pairs = slices.DeleteFunc(kept.pairs, func(p pair) bool { return p.key == "secrets" })
@@ -86,6 +86,24 @@ func only(v *value, keys []string) *value {
 
 // urlOrigin matches a URL up to its path. Package url would escape the placeholders in the rest.
 var urlOrigin = regexp.MustCompile(`^\w+://[^/?#]*`)
+
+// webhookAt returns the value of a target's key webhook, which may be nil, with another origin.
+func (c *Config) webhookAt(origin, name string, url *value) (*value, error) {
+	if url == nil || url.shape != mapping {
+		path, err := c.webhookPath(name, url)
+		return &value{text: origin + path}, err
+	}
+	byType := &value{shape: mapping}
+	for _, p := range url.pairs {
+		path, err := c.webhookPath(name, p.value)
+		if err != nil {
+			return nil, err
+		}
+		p.value = &value{text: origin + path}
+		byType.pairs = append(byType.pairs, p)
+	}
+	return byType, nil
+}
 
 // webhookPath returns the path and query of a target's URL as the file would spell them. A
 // variable in the host is read only if it may also hold the path.

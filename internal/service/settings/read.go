@@ -282,12 +282,14 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 		read = query
 	case Methods, Expression:
 		read = d.word
+	case Recipient:
+		read = d.url
 	}
 	var errs []error
 	seen := map[string]bool{}
 	for _, p := range v.pairs {
 		name := strings.ToLower(p.key) // the names of headers and columns ignore case
-		if r.Type == Methods {
+		if r.Type == Methods || r.Type == Recipient {
 			name = p.key
 		}
 		if seen[name] && p.merged {
@@ -311,6 +313,13 @@ func (d *reader) word(_ string, v *value) (string, error) {
 		return "", errNotScalar
 	}
 	return d.expand(v.text)
+}
+
+func (d *reader) url(_ string, v *value) (string, error) {
+	if v.shape != scalar {
+		return "", notScalar(v)
+	}
+	return d.recipient(v.text)
 }
 
 func (d *reader) header(name string, v *value) (string, error) {

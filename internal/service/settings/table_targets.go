@@ -38,7 +38,8 @@ var (
 // targetTable has a row for each key of a target. A row with New is a kind of target.
 var targetTable = []Row{
 	{Key: "webhook", Type: Recipient, New: func(string) kind.Target { return &webhook.Webhook{} }, Target: func(t *deliver.Spec) any { return &webhookOf(t).URL },
-		Help: "URL that events are sent to. Its path and query may have placeholders, such as {aggregate_id} or {payload.team}."},
+		Mapping: func(t *deliver.Spec) *map[string]string { return &webhookOf(t).URLs },
+		Help:    "URL that events are sent to. For a target, it may be a mapping from event types to URLs of one origin, which match as in method. A URL's path and query may have placeholders, such as {aggregate_id} or {payload.team}."},
 	{Key: "slashes", Kinds: []string{"webhook"}, Type: Choice, Values: []string{webhook.EncodeSlashes, webhook.RefuseSlashes}, Otherwise: "encode, with a warning",
 		Target: func(t *deliver.Spec) any { return &webhookOf(t).Slashes },
 		Help:   "What happens to a slash inside a placeholder's value in the URL's path. With encode, it is sent as %2F. With refuse, the delivery is dead."},

@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -44,6 +45,34 @@ func TestOutcomeAndRate(t *testing.T) {
 		"outcome: { 409: ok }": "outcome.409: must be delivered",
 	} {
 		_, err := load(t, hook+keys+" } }")
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestURLsByType(t *testing.T) {
+	t.Setenv("ADDRESS", "https://a.example/k3y")
+	const hook = "deliver: { a: { webhook: { Made: env:ADDRESS, 'user.*': 'https://a.example/hunter2' }, "
+	c := mustLoad(t, hook+"types: [Made, 'user.d*'] } }")
+	require.Empty(t, c.Warnings)
+	require.Equal(t, &webhook.Webhook{Hidden: []string{"https://a.example/k3y"},
+		URLs: map[string]string{"Made": "https://a.example/k3y", "user.*": "https://a.example/hunter2"}}, c.Targets[0].To)
+	require.Equal(t, "webhook at https://a.example", c.Targets[0].Describe().Text)
+	require.NotRegexp(t, "k3y|hunter2", fmt.Sprint(c.Settings()))
+
+	test, _, err := LoadTest(Test{File: c.File, Target: "a", Origin: "http://127.0.0.1:1"})
+	require.NoError(t, err)
+	require.Equal(t, map[string]string{"Made": "http://127.0.0.1:1/k3y", "user.*": "http://127.0.0.1:1/hunter2"}, webhookOf(&test.Targets[0]).URLs)
+
+	for keys, want := range map[string]string{"attempts: 3": `add the entry "*"`, "types: [Made, 'user*']": `covers "user*"`, "types: user.made": `leave out "Made"`} {
+		require.Contains(t, fmt.Sprint(mustLoad(t, hook+keys+" } }").Warnings), want)
+	}
+	for text, want := range map[string]string{
+		hook + "batch: 10 } }": "remove the types from webhook",
+		"deliver: { a: { webhook: { A: 'https://a.example', B: 'https://a.example:8443' } } }": "webhook.B: all URLs of a target must have the same",
+		"deliver: { a: { webhook: { A: 'http://a.example' } } }":                               "webhook.A: plain http",
+		"heartbeat: { webhook: { A: 'https://a.example' } }":                                   "expected one URL",
+	} {
+		_, err := load(t, text)
 		require.ErrorContains(t, err, want)
 	}
 }

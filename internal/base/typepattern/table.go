@@ -1,0 +1,35 @@
+package typepattern
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// Table maps patterns to values. The zero Table is empty.
+type Table[T any] struct {
+	patterns []string // the most specific first
+	values   map[string]T
+}
+
+// NewTable returns the table of some values by pattern. A pattern without * is the most specific, and
+// then the one with the most other characters. Among equals, the first in the alphabet wins.
+func NewTable[T any](values map[string]T) Table[T] {
+	fixed := func(pattern string) int { return len(pattern) - strings.Count(pattern, "*") }
+	stars := func(pattern string) int { return min(1, strings.Count(pattern, "*")) }
+	patterns := slices.SortedFunc(maps.Keys(values), func(a, b string) int {
+		return cmp.Or(stars(a)-stars(b), fixed(b)-fixed(a), strings.Compare(a, b))
+	})
+	return Table[T]{patterns, values}
+}
+
+// Lookup returns the value of the most specific pattern that matches an event type.
+func (t Table[T]) Lookup(eventType string) (value T, found bool) {
+	for _, pattern := range t.patterns {
+		if Match(pattern, eventType) {
+			return t.values[pattern], true
+		}
+	}
+	return value, false
+}
