@@ -164,3 +164,14 @@ func TestTestEventIsABatch(t *testing.T) {
 	require.Equal(t, dispatch.Delivered, r.Verdict)
 	require.Equal(t, `["an OutlogTest"]`, string(r.Sent))
 }
+
+func TestFailureThatHalvingHidesIsLogged(t *testing.T) {
+	w := newWarehouse(t, func([]ware) int { return http.StatusOK })
+	r := w.backlog(t, Spec{Batch: 8, BatchBody: ".[] | [.]"}, func(r *running) {
+		for n := range 8 {
+			r.emit("a", load{N: n})
+		}
+	})
+	r.finished()
+	require.Equal(t, 1, r.logged.With("batch_body failed for a batch"))
+}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -26,6 +27,8 @@ type client struct {
 	link  *link
 	mask  mask.Mask
 	shape shape
+	// batchBodyFailed says that a failure of batch_body for several events has been logged.
+	batchBodyFailed atomic.Bool
 }
 
 // link is an opened sender. Clients share it across reloads that do not change the kind's

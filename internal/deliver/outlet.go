@@ -101,6 +101,9 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 	if r.Unauthorized && o.reread(c) {
 		r.Verdict = dispatch.Returned // the new credentials get their own attempt
 	}
+	if r.Expression == "batch_body" && r.Taken > 1 && !c.batchBodyFailed.Swap(true) {
+		o.log.Warn("batch_body failed for a batch, whose events are sent in smaller ones; it must yield one value for any number of events, and `outlog check` tries that", "events", r.Taken)
+	}
 	if r.OK() {
 		o.skipped.Add(int64(len(r.Left)))
 	}

@@ -118,3 +118,18 @@ func (s shape) wrap(events []kind.Event) (request kind.Event, instead *dispatch.
 	}
 	return request, nil
 }
+
+// BatchBodyFails reports whether the target's batch_body fails for a batch that has an event so many
+// times. It reports false if the target would not send the event.
+func (s Spec) BatchBodyFails(e kind.Event, times int) bool {
+	shape, err := newShape(s)
+	if err != nil {
+		return false
+	}
+	e, instead := shape.apply(e)
+	if instead != nil {
+		return false
+	}
+	_, instead = shape.wrap(slices.Repeat([]kind.Event{e}, times))
+	return instead != nil
+}

@@ -30,6 +30,23 @@ func IsConstant(text string) bool {
 	return err == nil && isLiteral(query)
 }
 
+// Texts returns the constant parts of an expression's strings, or nil if the expression is invalid.
+func Texts(expression string) (texts []string) {
+	query, err := gojq.Parse(expression)
+	if err != nil {
+		return nil
+	}
+	var visit func(node any)
+	visit = func(node any) {
+		if s, ok := node.(*gojq.String); ok {
+			texts = append(texts, s.Str)
+		}
+		eachChild(node, visit)
+	}
+	visit(query)
+	return texts
+}
+
 // isLiteral reports whether a query is a text or a number, with or without parentheses.
 func isLiteral(q *gojq.Query) bool {
 	t := q.Term

@@ -309,3 +309,32 @@ func (t *trial) findings() (list []string) {
 	}
 	return list
 }
+
+// PathsRead evaluates a valid expression, and returns the paths of keys that it has looked up in an
+// object. For .a.b, those are [a] and [a b].
+func PathsRead(text string, input any) (paths [][]string) {
+	query, err := gojq.Parse(text)
+	if err != nil {
+		return nil
+	}
+	t := &trial{deadline: time.Now().Add(maxExpressionTime)}
+	var visit func(node any)
+	visit = func(node any) {
+		eachChild(node, visit)
+		if term, ok := node.(*gojq.Term); ok {
+			*term = *t.withReads(term)
+		}
+	}
+	visit(query)
+	if t.code, err = gojq.Compile(withDates(query), t.functions...); err != nil {
+		return nil
+	}
+	_, _ = t.accepts(input) // the reads before an error count too
+	for _, r := range t.reads {
+		reached := r.found || r.missing > 0
+		if reached && r.keys != nil {
+			paths = append(paths, r.keys)
+		}
+	}
+	return paths
+}

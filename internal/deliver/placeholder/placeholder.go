@@ -20,7 +20,7 @@ const Valid = "{type}, {aggregate_type}, {aggregate_id}, {event_id} and {payload
 var (
 	known = regexp.MustCompile(`\{(type|aggregate_type|aggregate_id|event_id|payload(\.[^{}./?&=#\s]+)+)\}`)
 	// similar matches what was probably meant as a placeholder.
-	similar = regexp.MustCompile(`\{+ *[.$]?[\pL_][\pL\pN_.\[\]-]* *\}+`)
+	similar = regexp.MustCompile(`\{+ *[.$]?[\pL_][\pL\pN_.\[\]-]* *\}+|\{payload\.[^{}/?&=#]*\}?`)
 )
 
 // Template is a text with placeholders.

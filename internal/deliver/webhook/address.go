@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -33,6 +34,8 @@ type part struct {
 func parseAddress(key, text string, hidden hiddenWords) (a address, plain string, err error) {
 	whole, mark := placeholder.Parse(text), "x"+rand.Text() // package url would escape the braces
 	plain = strings.Join(whole.Texts, mark)
+	origin := schemeAndHost.FindString(plain)
+	plain = origin + escapeInvalid(plain[len(origin):])
 	u, err := url.Parse(plain)
 	if err != nil {
 		return a, plain, nil // newHTTPClient reports it
@@ -64,6 +67,20 @@ func parseAddress(key, text string, hidden hiddenWords) (a address, plain string
 		}
 	}
 	return a, plain, nil
+}
+
+// escapeOrInvalid matches an escape, or a printable character that a path or a query must not have.
+var escapeOrInvalid = regexp.MustCompile(`%[[:xdigit:]]{2}|[% "<>\\^{|}\x60[:^ascii:]]`)
+
+// escapeInvalid encodes the characters that cannot be sent as typed, and keeps the escapes. Package url
+// would send them raw in a query, and would decode the other escapes of a path.
+func escapeInvalid(text string) string {
+	return escapeOrInvalid.ReplaceAllStringFunc(text, func(found string) string {
+		if isEscape := found[0] == '%' && len(found) > 1; isEscape {
+			return found
+		}
+		return url.PathEscape(found)
+	})
 }
 
 // mayGetSlash reports whether the path has a placeholder whose value can contain a slash.

@@ -25,7 +25,7 @@ func hiddenWordsOf(values []string) (words hiddenWords) {
 	isSeparator := func(r rune) bool { return strings.ContainsRune("/?&=#", r) }
 	for _, value := range values {
 		for _, fixed := range placeholder.Parse(schemeAndHost.ReplaceAllString(value, "")).Texts {
-			words = append(words, strings.FieldsFunc(fixed, isSeparator)...)
+			words = append(words, strings.FieldsFunc(escapeInvalid(fixed), isSeparator)...)
 		}
 	}
 	return words

@@ -1,10 +1,15 @@
 package webhook
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
+
+	"outlog/internal/deliver/jq"
 
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/kind"
@@ -30,9 +35,7 @@ func (w *Webhook) Doubts(types []string) []*kind.SettingError {
 	d.ofUnusedEntries("webhook", w.URLs, types)
 	d.ofUnusedEntries("method", w.Methods, types)
 	d.ofTypesWithoutURL(w, types)
-	if x, _ := parseSuccess(w.Success); x != nil && acceptsFailure(x, nil) {
-		d.warn("success", "it accepts an empty 500, so events are lost when the receiver fails; begin it with `.status < 300 and`")
-	}
+	d.ofResponses(w)
 	return d
 }
 
@@ -48,6 +51,9 @@ func (d *doubts) ofURLs(w *Webhook) {
 	for _, pattern := range slices.Sorted(maps.Keys(urls)) {
 		key := w.urlKey(pattern)
 		d.ofBraces(key, urls[pattern])
+		if strings.Contains(urls[pattern], "#") {
+			d.warn(key, "the part of the URL from # on is not sent; remove it, or write %%23 for that character")
+		}
 		a, _, _ := parseAddress(key, urls[pattern], nil) // Check reports the errors
 		mayGetSlash = mayGetSlash || a.mayGetSlash()
 	}
@@ -78,5 +84,68 @@ func (d *doubts) ofTypesWithoutURL(w *Webhook, types []string) {
 		if _, found := urls.Lookup(pattern); !found {
 			d.warn("webhook", `no entry covers %q of the target's types, and an event without a URL becomes dead; add an entry, or narrow types`, pattern)
 		}
+	}
+}
+
+// ordinaryStatuses are those with which receivers accept a request. Forms answer with a redirect.
+var ordinaryStatuses = []int{200, 201, 202, 204, 207, 302, 303}
+
+// emptyExchange returns a response without headers and body.
+func emptyExchange(method string, status int) exchange {
+	return exchange{response: response{Response: &http.Response{StatusCode: status}}, method: method}
+}
+
+// ofResponses tries success or outcome on empty responses.
+func (d *doubts) ofResponses(w *Webhook) {
+	j, err := w.parseJudge()
+	if err != nil {
+		return // Check reports it
+	}
+	key := "outcome"
+	advice := "accept only the statuses that mean success"
+	if j.success != nil {
+		key = "success"
+		advice = "begin it with `.status < 300 and`"
+	}
+	failure := j.decide(emptyExchange(http.MethodPost, http.StatusInternalServerError))
+	if failure.outcome == delivered {
+		d.warn(key, "it accepts an empty 500, so events are lost when the receiver fails; %s", advice)
+	}
+	success := j.decide(emptyExchange(http.MethodPost, http.StatusOK))
+	if errors.Is(success.err, errNoWord) || errors.Is(failure.err, errNoWord) {
+		d.warn(key, "%v", errNoWord)
+		return
+	}
+	d.ofAcceptingNothing(w, j, key)
+}
+
+// ofAcceptingNothing warns if no ordinary response is delivered. If an expression has looked at the
+// body or the headers, a real response may do better than an empty one.
+func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
+	methods := append(slices.Collect(maps.Values(w.Methods)), http.MethodPost)
+	var paths [][]string
+	mayAccept := false
+	for _, method := range methods {
+		for _, status := range ordinaryStatuses {
+			x := emptyExchange(strings.ToUpper(method), status)
+			mayAccept = mayAccept || j.decide(x).outcome == delivered
+			x.asInput(func(input any) { paths = append(paths, jq.PathsRead(cmp.Or(w.Success, w.Outcome), input)...) })
+		}
+	}
+	for _, path := range paths {
+		if path[0] == "headers" && len(path) > 1 && path[1] != strings.ToLower(path[1]) {
+			d.warn(key, "the names of headers are in lower case here; write .headers[%q]", strings.ToLower(path[1]))
+			return
+		}
+		mayAccept = mayAccept || path[0] == "headers" || path[0] == "body"
+	}
+	if mayAccept {
+		return
+	}
+	const text = "it accepts no ordinary response, such as 200, 201 or 204, so no event counts as delivered; "
+	if j.readsBody() {
+		d.warn(key, text+"its input has only .method, .status (a number), .headers and .body")
+	} else {
+		d.warn(key, text+"map the receiver's status for success to delivered")
 	}
 }

@@ -131,3 +131,30 @@ func TestOutcomeIsChecked(t *testing.T) {
 		require.ErrorContains(t, w.Check(), want)
 	}
 }
+
+func TestDoubtsOfResponses(t *testing.T) {
+	const nothing = "accepts no ordinary response"
+	for _, c := range []struct {
+		w    Webhook
+		want string
+	}{
+		{Webhook{Success: `.status == "200"`}, nothing},
+		{Webhook{Success: `.status == "200" and .body.ok`}, nothing},
+		{Webhook{Success: `.ok`}, nothing},
+		{Webhook{Success: `.headers["X-Result"] == "ok"`}, `write .headers["x-result"]`},
+		{Webhook{Success: `.headers["x-result"] == "ok"`}, ""},
+		{Webhook{Success: `.status == 201 and (.body.ok // false)`}, ""},
+		{Webhook{Success: `.status == 204 and .method == "PUT"`, Methods: map[string]string{"*": "put"}}, ""},
+		{Webhook{Outcome: `if .ok then "delivered" else "failed" end`}, nothing},
+		{Webhook{Outcome: `if .body.ok then "delivered" else "failed" end`}, ""},
+		{Webhook{Outcome: `if .status == 409 then "delivered" end`}, "needs `else null`"},
+		{Webhook{Outcomes: map[string]string{"2xx": "failed"}}, nothing},
+		{Webhook{Outcomes: map[string]string{"5xx": "delivered"}}, "accepts an empty 500"},
+	} {
+		c.w.URL = "https://api.example"
+		require.NoError(t, c.w.Check())
+		doubts := c.w.Doubts(nil)
+		require.Equal(t, c.want == "", len(doubts) == 0, "%+v: %v", c.w, doubts)
+		require.Contains(t, fmt.Sprint(doubts), c.want)
+	}
+}

@@ -167,3 +167,15 @@ func TestCheckWebhook(t *testing.T) {
 		}
 	}
 }
+
+func TestURLIsSentValidly(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RequestURI) }))
+	defer srv.Close()
+	for typed, want := range map[string]string{
+		"/?query=INSERT INTO t&a=b+c%26": "/?query=INSERT%20INTO%20t&a=b+c%26",
+		"/a%2Fb/c d/{type}":              "/a%2Fb/c%20d/OrderPlaced",
+		`/?q={"ü":100%}&ids[]=1`:         "/?q=%7B%22%C3%BC%22:100%25%7D&ids[]=1",
+	} {
+		require.Equal(t, want, hookTo(t, srv.URL+typed).Send(t.Context(), event).Answer)
+	}
+}

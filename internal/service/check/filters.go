@@ -2,6 +2,7 @@ package check
 
 import (
 	"context"
+	"slices"
 
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/jq"
@@ -11,7 +12,7 @@ import (
 // recentLimit is how many of a log's latest events count as recent.
 const recentLimit = 10_000
 
-// SuspectFilters returns the warnings about the filters of some targets.
+// SuspectFilters returns the warnings about the filters and the batch_body of some targets.
 func SuspectFilters(ctx context.Context, db *store.DB, targets []deliver.Spec) (warnings []string, err error) {
 	_, warnings, err = checkFilters(ctx, db, targets)
 	return warnings, err
@@ -31,5 +32,5 @@ func checkFilters(ctx context.Context, db *store.DB, targets []deliver.Spec, sam
 		samples = append([]sample{recentEvents(ctx, db)}, samples...)
 	}
 	trials, doubts, err := tryWhens(targets, samples...)
-	return trials, append(warnings, doubts...), err
+	return trials, slices.Concat(warnings, doubts, tryBatchBodies(targets, samples...)), err
 }

@@ -11,7 +11,9 @@ import (
 
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/command"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/placeholder"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/parked"
 )
@@ -77,6 +79,7 @@ func (c *Config) readTargets(entries []pair) error {
 			c.warnOfTypes(t)
 			c.warnOfLiterals(targetKey(name, ""), t)
 			c.warnOfRequests(targetKey(name, ""), t)
+			c.warnOfPlaceholders(targetKey(name, ""))
 		}
 		errs = append(errs, err)
 	}
@@ -228,6 +231,39 @@ func (c *Config) warnOfRequests(section string, t deliver.Spec) {
 	}
 	for _, e := range t.Expiring(time.Now()) {
 		c.warnf(keyBelow(section, e.Key), "%s; %s", e.Text, deliver.RenewalAdvice)
+	}
+}
+
+// templatedKeys are the keys of a target in which placeholders are filled in.
+var templatedKeys = []string{"webhook", "headers", "topic"}
+
+// warnOfPlaceholders warns of a placeholder in any other key of a target.
+func (c *Config) warnOfPlaceholders(section string) {
+	for _, r := range targetRows(c.kindsOf(section)[0].Key, targetKeys()) {
+		key := keyBelow(section, r.Key)
+		g := c.given[key]
+		if g == nil || slices.Contains(templatedKeys, r.Key) {
+			continue
+		}
+		texts := []string{g.value.text}
+		for _, item := range g.value.items {
+			texts = append(texts, item.text)
+		}
+		if r.Type == Expression { // outside a string, {type} is an object
+			texts = jq.Texts(g.value.text)
+		}
+		text := bracedVariable.ReplaceAllString(strings.Join(texts, " "), "")
+		names := placeholder.Parse(text).Names
+		switch {
+		case names == nil:
+			continue
+		case r.Type == Expression:
+			c.warnf(key, `{%s} is used as typed; in a jq string, write \(.%[1]s)`, names[0])
+		case r.Type == Command && slices.ContainsFunc(strings.Fields(text), scriptOption.MatchString):
+			continue // the braces may belong to the script
+		default:
+			c.warnf(key, "{%s} is used as typed; placeholders are filled in only in %s", names[0], either(templatedKeys))
+		}
 	}
 }
 
