@@ -58,14 +58,21 @@ type tokens struct {
 
 type token struct {
 	*oauth2.Token
-	issued time.Time
-	mask   mask.Mask
-	worked atomic.Bool // the receiver has accepted it
+	issued   time.Time
+	mask     mask.Mask
+	worked   atomic.Bool // the receiver has accepted it
+	failures int         // responses in a row that were no success and no refusal of the token; guarded by tokens.mu
 }
 
 // isFresh reports whether more of the token's life is left than 10 s, or than half.
 func (t *token) isFresh() bool {
 	return t.Expiry.IsZero() || time.Until(t.Expiry) > min(10*time.Second, t.Expiry.Sub(t.issued)/2)
+}
+
+// hasRunOut reports whether a provider that counts down the lifetime of t, which may be nil, has reached 0.
+// For a new token, 0 is taken as an unknown lifetime, because other providers mean "never expires" by it.
+func (t *token) hasRunOut(again *oauth2.Token) bool {
+	return t != nil && t.AccessToken == again.AccessToken && !t.Expiry.IsZero() && again.Expiry.IsZero()
 }
 
 // budget allows a few things at once, and then one for each cost that passes. Only time refills it.
@@ -150,6 +157,7 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
 	}
+	t.noteFailure(current, r, time.Now())
 	switch replaced, rationedUntil := t.note(current, r, untried, time.Now()); {
 	case !rationedUntil.IsZero():
 		r.Status += noTokenUntil(rationedUntil, "many OAuth2 tokens were refused") + "; a reload gets a new one, and if that is refused too, check audience and scopes"
@@ -192,6 +200,24 @@ func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Tim
 	return replaced, rationedUntil
 }
 
+// noteFailure drops a token of unknown lifetime after a run of other failures, because some receivers
+// report an expiry inside a 200. It leaves half of the budget to note.
+func (t *tokens) noteFailure(used *token, r dispatch.Result, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.current != used || !used.Expiry.IsZero() {
+		return
+	}
+	if r.OK() || r.Unauthorized || r.Code == 0 {
+		used.failures = 0
+		return
+	}
+	used.failures++
+	if used.failures >= kind.RefusalsInRow && t.early.spend(undatedCost, budgetBurst/2, now) {
+		t.current = nil
+	}
+}
+
 // reset forgets the token and the last failure, at an operator's request. That takes nothing from the
 // budgets, and refills neither.
 func (t *tokens) reset() {
@@ -216,6 +242,9 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
+		if err == nil && t.current.hasRunOut(fresh) {
+			fresh.Expiry = time.Now()
+		}
 		t.current = nil
 		t.refusals = 0
 		t.failure = nil

@@ -307,3 +307,29 @@ func TestTokenInJSONOfAnyContentType(t *testing.T) {
 		require.NoError(t, h.Send(t.Context(), event).Err(), body)
 	}
 }
+
+// TestLifetimeThatCountsDownToZero: the provider returns its current token with the remaining seconds.
+func TestLifetimeThatCountsDownToZero(t *testing.T) {
+	issue := make(chan string, 1)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, <-issue) }))
+	defer srv.Close()
+	h := open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL, ClientID: "shop", ClientSecret: "s"}})
+	h.tokens.current = &token{Token: &oauth2.Token{AccessToken: "old", Expiry: time.Now()}, issued: time.Now().Add(-time.Hour)}
+	for _, name := range []string{"old", "new"} {
+		issue <- fmt.Sprintf(`{"access_token":%q,"expires_in":0}`, name)
+		got, err := h.tokens.get(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, name, got.AccessToken)
+		require.Equal(t, name == "new", got.isFresh(), "only a new token's 0 is an unknown lifetime")
+	}
+}
+
+func TestFailuresDropATokenOfUnknownLifetime(t *testing.T) {
+	for members, want := range map[string]int{`,"expires_in":0`: 1 + budgetBurst/2, `,"expires_in":3600`: 1} {
+		h, issued := provider(t, members, func(string) int { return http.StatusBadRequest })
+		for range 50 {
+			require.Equal(t, dispatch.Failed, h.Send(t.Context(), event).Verdict)
+		}
+		require.EqualValues(t, want, issued.Load(), members)
+	}
+}
