@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -25,8 +26,8 @@ import (
 // guard's sight.
 //
 // It keeps its connections in a pool, and replaces the whole pool when a request gets no response, several
-// fail in a row, or a certificate file changes. The next request then resolves the name again, which finds
-// the new server after a failover.
+// fail in a row, a certificate file changes, or the pool is old. The next request then resolves the name
+// again, which finds the new server after a failover.
 type httpClient struct {
 	network.Route
 	url          *url.URL
@@ -56,6 +57,8 @@ const (
 	// so that a receiver that refuses everything is not flooded with handshakes too.
 	failuresPerPool = 3
 	shortestPool    = time.Second
+	// longestPool ends connections that are never idle, so that they follow a change of the name's address.
+	longestPool = 5 * time.Minute
 )
 
 // unreachable is the error of a request that no server has seen.
@@ -96,12 +99,13 @@ type response struct {
 
 // do sends a request.
 //
-// It calls build a second time only if a connection from the pool turns out to be closed, which happens
-// whenever a server drops an idle one, or if the server demands HTTP/1.1. The second request uses a new pool.
+// It sends the request a second time only if a connection from the pool turns out to be closed, which
+// happens whenever a server drops an idle one, or if the server demands HTTP/1.1. The second request
+// uses a new pool.
 func (c *httpClient) do(ctx context.Context, build func() *http.Request) (response, error) {
-	resp, repeat, err := c.once(ctx, build())
+	resp, repeat, err := c.once(ctx, build)
 	if err != nil && repeat && ctx.Err() == nil {
-		resp, _, err = c.once(ctx, build())
+		resp, _, err = c.once(ctx, build)
 	}
 	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil && c.Proxy == nil {
 		if cause := c.probeEarlyClose(ctx); cause != nil {
@@ -111,12 +115,34 @@ func (c *httpClient) do(ctx context.Context, build func() *http.Request) (respon
 	return resp, err
 }
 
-// once sends exactly one request. The request has no GetBody, so the transport cannot repeat it.
-func (c *httpClient) once(ctx context.Context, r *http.Request) (resp response, repeat bool, err error) {
-	var connected, old atomic.Bool
+// errNotRepeated stops the transport from repeating a request whose connection was closed.
+var errNotRepeated = errors.New("the server closed the connection")
+
+// once lets the server process at most one request.
+//
+// The transport repeats requests by itself. With HTTP/2 it repeats those that the server has turned away
+// unprocessed, as with GOAWAY, which is wanted. With HTTP/1 it repeats one that has an idempotency key on
+// each idle connection, which once prevents.
+func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp response, repeat bool, err error) {
+	var connected, old, http2 atomic.Bool
 	trace := &httptrace.ClientTrace{
 		GetConn: func(string) { connected.Store(false); old.Store(false) },
-		GotConn: func(info httptrace.GotConnInfo) { connected.Store(true); old.Store(info.Reused) },
+		GotConn: func(info httptrace.GotConnInfo) {
+			connected.Store(true)
+			old.Store(info.Reused)
+			secure, ok := info.Conn.(*tls.Conn)
+			http2.Store(ok && secure.ConnectionState().NegotiatedProtocol == "h2")
+		},
+	}
+	r := build()
+	r.GetBody = func() (io.ReadCloser, error) {
+		if !http2.Load() {
+			return nil, errNotRepeated
+		}
+		return build().Body, nil
+	}
+	if r.ContentLength == 0 { // the transport needs no GetBody to repeat it
+		hideIdempotencyKey(r.Header)
 	}
 	p, err := c.acquire()
 	if err != nil {
@@ -134,6 +160,8 @@ func (c *httpClient) once(ctx context.Context, r *http.Request) (resp response, 
 		err = network.PlainError(cmp.Or(context.Cause(ctx), err))
 		if !connected.Load() || alerted {
 			err = &unreachable{err}
+		} else if ctx.Err() == nil && r.ContentLength > largeRequest {
+			err = fmt.Errorf("%w; the request may be too large, because a server that answers 413 early also closes the connection", err)
 		}
 		return resp, old.Load() || demanded, err
 	}
@@ -144,12 +172,25 @@ func (c *httpClient) once(ctx context.Context, r *http.Request) (resp response, 
 	return resp, false, nil
 }
 
+// largeRequest is the size above which a server may refuse a body before it has read it.
+const largeRequest = 64 << 10
+
+// hideIdempotencyKey writes the names of such headers in lower case, in which the transport does not find them.
+func hideIdempotencyKey(header http.Header) {
+	for _, name := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
+		if values, ok := header[name]; ok {
+			delete(header, name)
+			header[strings.ToLower(name)] = values
+		}
+	}
+}
+
 // acquire returns the current pool. The caller must release it.
 func (c *httpClient) acquire() (*pool, error) {
 	version := c.filesVersion()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pool == nil || c.pool.version != version {
+	if c.pool == nil || c.pool.version != version || time.Since(c.pool.created) >= longestPool {
 		if config, err := c.tls(); err == nil {
 			c.retire()
 			c.pool = c.newPool(config, version)

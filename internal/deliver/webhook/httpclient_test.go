@@ -1,6 +1,7 @@
 package webhook
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"io"
@@ -77,25 +78,77 @@ func TestFailingConnectionIsReplaced(t *testing.T) {
 // attempt, because the server is alive.
 func TestAttemptIsAtMostTwoRequests(t *testing.T) {
 	t.Parallel()
-	const idle = 8
-	var arrived, senders sync.WaitGroup
-	var fatal atomic.Int32
-	arrived.Add(idle)
-	c := serving(t, func(_ http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Webhook-Id") == "fatal" {
-			fatal.Add(1)
-			panic(http.ErrAbortHandler)
+	for _, body := range [][]byte{event.Body, nil} {
+		const idle = 8
+		var arrived, senders sync.WaitGroup
+		var fatal atomic.Int32
+		arrived.Add(idle)
+		srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Idempotency-Key") == "fatal" {
+				fatal.Add(1)
+				panic(http.ErrAbortHandler)
+			}
+			arrived.Done()
+			arrived.Wait()
+		}))
+		defer srv.Close()
+		c := open(t, &Webhook{URL: srv.URL, Headers: map[string]string{"Idempotency-Key": "{event_id}"}})
+		for range idle {
+			senders.Go(func() { c.Send(t.Context(), event) })
 		}
-		arrived.Done()
-		arrived.Wait()
-	})
-	for range idle {
-		senders.Go(func() { c.Send(t.Context(), event) })
+		senders.Wait()
+		r := c.Send(t.Context(), kind.Event{ID: "fatal", Body: body})
+		require.Equal(t, dispatch.Failed, r.Verdict, r.Status)
+		require.EqualValues(t, 2, fatal.Load())
 	}
-	senders.Wait()
-	r := c.Send(t.Context(), kind.Event{ID: "fatal", Body: event.Body})
-	require.Equal(t, dispatch.Failed, r.Verdict, r.Status)
-	require.EqualValues(t, 2, fatal.Load())
+}
+
+// TestUnprocessedRequestIsNoAttempt: the first connection answers the request with GOAWAY.
+func TestUnprocessedRequestIsNoAttempt(t *testing.T) {
+	const (
+		settings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
+		goAway   = "\x00\x00\x08\x07\x00\x00\x00\x00\x00" + "\x00\x00\x00\x00\x00\x00\x00\x00" // no stream was processed
+		ok       = "\x00\x00\x01\x01\x05\x00\x00\x00\x01" + "\x88"                             // 200 for stream 1
+	)
+	var connections atomic.Int32
+	serve := func(_ *http.Server, conn *tls.Conn, _ http.Handler) {
+		_, _ = io.WriteString(conn, settings)
+		var got []byte
+		for !bytes.Contains(got, event.Body) {
+			part := make([]byte, 4096)
+			n, err := conn.Read(part)
+			if err != nil {
+				return
+			}
+			got = append(got, part[:n]...)
+		}
+		if connections.Add(1) == 1 {
+			_, _ = io.WriteString(conn, goAway)
+		} else {
+			_, _ = io.WriteString(conn, ok)
+		}
+		_, _ = io.Copy(io.Discard, conn)
+	}
+	srv := httptest.NewUnstartedServer(nil)
+	srv.EnableHTTP2 = true
+	srv.Config.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){"h2": serve}
+	require.NoError(t, secure(t, srv).Send(t.Context(), event).Err())
+	require.EqualValues(t, 2, connections.Load())
+}
+
+func TestBusyConnectionIsReplaced(t *testing.T) {
+	c := serving(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RemoteAddr) })
+	first := c.Send(t.Context(), event).Answer
+	require.Equal(t, first, c.Send(t.Context(), event).Answer)
+	c.client.pool.created = time.Now().Add(-longestPool)
+	require.NotEqual(t, first, c.Send(t.Context(), event).Answer)
+}
+
+func TestClosedConnectionSuggestsTheSize(t *testing.T) {
+	t.Parallel()
+	c := serving(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	require.Contains(t, c.Send(t.Context(), kind.Event{Body: make([]byte, 1<<20)}).Status, "may be too large")
+	require.NotContains(t, c.Send(t.Context(), event).Status, "may be too large")
 }
 
 // TestClosedIdleConnectionIsNoFailure: the second request goes over a new connection.
