@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -156,10 +157,15 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 // AddAuthorities adds the certificates of a PEM file to a pool.
 func AddAuthorities(pool *x509.CertPool, path string) error {
 	text, err := readPEM("ca", path)
-	if err == nil && !pool.AppendCertsFromPEM(text) {
-		return kind.Wrong("ca", "%s contains no certificate in PEM format", path)
+	if err != nil || pool.AppendCertsFromPEM(text) {
+		return err
 	}
-	return err
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if _, err := x509.ParseCertificate(block.Bytes); err != nil && block.Type == "CERTIFICATE" {
+			return kind.Wrong("ca", "outlog cannot use the certificate in %s (%v); have it issued again, or use a command target with curl", path, err)
+		}
+	}
+	return kind.Wrong("ca", "%s contains no certificate in PEM format", path)
 }
 
 func readPEM(key, path string) (text []byte, err error) {
@@ -192,6 +198,10 @@ func PlainError(err error) error {
 	if name, ok := errors.AsType[x509.HostnameError](err); ok && len(name.Certificate.DNSNames)+len(name.Certificate.IPAddresses) == 0 {
 		return fmt.Errorf("the server's certificate has no subjectAltName, and outlog does not read its Common Name; have it issued with one for %s, or use a command target with curl", name.Host)
 	}
+	if hasNothingInCommon(err) {
+		return fmt.Errorf("%w; the server may want a client certificate, or have only old TLS versions or ciphers (RSA key exchange, CBC with SHA-2); "+
+			"enable TLS 1.2 with ECDHE and AES-GCM there, or use a command target with curl", err)
+	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("the server closed the connection (%w)", err)
 	}
@@ -199,4 +209,15 @@ func PlainError(err error) error {
 		return op.Err
 	}
 	return err
+}
+
+// hasNothingInCommon reports whether a server has sent one of the TLS alerts handshake_failure,
+// protocol_version and insufficient_security.
+func hasNothingInCommon(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	if !ok {
+		return false
+	}
+	alert := reflect.ValueOf(op.Err) // package tls does not export its type
+	return op.Op == "remote error" && alert.CanUint() && slices.Contains([]uint64{40, 70, 71}, alert.Uint())
 }

@@ -209,3 +209,27 @@ func TestHeadersAreSentOrRefused(t *testing.T) {
 		require.Contains(t, wrong[0].Key, "headers.")
 	}
 }
+
+func TestOldTLSServerIsExplained(t *testing.T) {
+	for _, config := range []*tls.Config{
+		{MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{tls.TLS_RSA_WITH_AES_128_GCM_SHA256}},
+		{MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{tls.TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256}},
+		{MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
+	} {
+		srv := httptest.NewUnstartedServer(nil)
+		srv.TLS = config
+		r := secure(t, srv).Send(t.Context(), event)
+		require.Equal(t, dispatch.Outage, r.Verdict)
+		require.Contains(t, r.Status, "old TLS versions or ciphers")
+	}
+}
+
+func TestUnusableAuthorityIsExplained(t *testing.T) {
+	srv := httptest.NewTLSServer(nil)
+	defer srv.Close()
+	der := bytes.Clone(srv.Certificate().Raw)
+	const version = "\xa0\x03\x02\x01\x02" // the serial number follows, after its tag and length
+	der[bytes.Index(der, []byte(version))+len(version)+2] = 0x80
+	w := &Webhook{URL: srv.URL, Network: network.Network{CA: testkit.PEMFile(t, "CERTIFICATE", der)}}
+	require.ErrorContains(t, w.Check(), "negative serial number")
+}
