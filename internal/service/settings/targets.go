@@ -13,6 +13,7 @@ import (
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/mqtt"
 	"outlog/internal/deliver/placeholder"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/parked"
@@ -83,6 +84,7 @@ func (c *Config) readTargets(entries []pair) error {
 		}
 		errs = append(errs, err)
 	}
+	c.warnOfSharedClientIDs()
 	for i := range c.Targets { // a command inherits the environment, so it may print any secret
 		c.Targets[i].Known, c.Targets[i].Redact = c.secrets, c.Redact
 	}
@@ -231,6 +233,23 @@ func (c *Config) warnOfRequests(section string, t deliver.Spec) {
 	}
 	for _, e := range t.Expiring(time.Now()) {
 		c.warnf(keyBelow(section, e.Key), "%s; %s", e.Text, deliver.RenewalAdvice)
+	}
+}
+
+// warnOfSharedClientIDs warns of MQTT targets that have the same client id at the same broker.
+func (c *Config) warnOfSharedClientIDs() {
+	type client struct{ host, id string }
+	users := map[client]string{}
+	for _, t := range c.Targets {
+		m, ok := t.To.(*mqtt.MQTT)
+		if !ok || m.ClientID == "" {
+			continue
+		}
+		key := client{strings.ToLower(m.Describe(t.Name).Host), m.ClientID}
+		if other, taken := users[key]; taken {
+			c.warnf(targetKey(t.Name, "client_id"), "the target %s has the same id at this broker, so they disconnect each other; give each its own", other)
+		}
+		users[key] = t.Name
 	}
 }
 

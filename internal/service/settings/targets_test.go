@@ -76,3 +76,10 @@ func TestURLsByType(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 }
+
+func TestSharedClientID(t *testing.T) {
+	const first = "deliver: { a: { mqtt: 'mqtts://a.example', client_id: shop }, b: "
+	require.Contains(t, fmt.Sprint(mustLoad(t, first+"{ mqtt: 'mqtts://a.example', client_id: shop } }").Warnings), "disconnect each other")
+	require.Empty(t, mustLoad(t, first+"{ mqtt: 'mqtts://b.example', client_id: shop } }").Warnings)
+	require.Empty(t, mustLoad(t, first+"{ mqtt: 'mqtts://a.example', client_id: till } }").Warnings)
+}
