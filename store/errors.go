@@ -32,7 +32,7 @@ var (
 	// commit or an error to roll back.
 	ErrControl = errors.New("an Update callback must not control its transaction: return nil to commit, an error to roll back")
 	// ErrForeignKey is returned when a callback leaves a deferred foreign key
-	// violated.
+	// violated, or a migration that drops a table violates a foreign key.
 	ErrForeignKey = errors.New("deferred foreign key violated")
 	// ErrNewer is returned when the database was written by a newer version;
 	// the caller should run that version.

@@ -23,6 +23,10 @@ import (
 // Migrations is a set of versioned schema changes, written as goose SQL files
 // (00001_name.sql and so on). Each set has its own version numbers. A new file must have a
 // higher number than all files of its set that have already run.
+//
+// A file that drops a table, as a rebuild does, runs with foreign keys off, so that the rows
+// that refer to the table stay. If it violates a foreign key, Open returns ErrForeignKey. All
+// other files run with foreign keys on.
 type Migrations struct {
 	// Table is the name of the table that records which files have run, for example
 	// "orders_migrations".
@@ -71,7 +75,7 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		o.Logger.Warn("large sorts need the machine's temporary directory: they cannot be done next to the database", "error", err)
 	}
 
-	var providers []*goose.Provider // of the sets with something to do
+	var pending []migration
 	for _, m := range o.migrations() {
 		ran, err := appliedVersions(ctx, db, m.Table)
 		if err != nil {
@@ -80,19 +84,17 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		if m.Table == coreTable && slices.Max(ran) == 0 {
 			m.Dir = squashed
 		}
-		files, err := m.files()
+		set, err := newMigrator(db, m)
 		if err != nil {
 			return fmt.Errorf("migrations of %s: %w", m.Table, err)
 		}
-		p, err := goose.NewProvider(goose.DialectSQLite3, db, files, goose.WithTableName(m.Table), goose.WithDisableGlobalRegistry(true))
-		if err != nil {
-			return fmt.Errorf("migrations of %s: %w", m.Table, err)
-		}
-		if slices.Max(ran) < p.ListSources()[len(p.ListSources())-1].Version {
-			providers = append(providers, p)
+		for _, file := range set.provider.ListSources() {
+			if file.Version > slices.Max(ran) {
+				pending = append(pending, migration{set, file})
+			}
 		}
 	}
-	if len(providers) == 0 {
+	if len(pending) == 0 {
 		return nil
 	}
 	backup := ""
@@ -102,15 +104,21 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		}
 		o.Logger.Info("schema will be migrated, the database was copied first", "backup", backup)
 	}
-	if err := up(ctx, o, providers, backup); err != nil {
+	if err := up(ctx, o, pending, backup); err != nil {
 		return err
 	}
 	return o.hook("store.after-migration")
 }
 
+// migration is a file that has not run yet.
+type migration struct {
+	set  *migrator
+	file *goose.Source
+}
+
 // up runs the migrations. If one fails before any commit, up removes the backup: each further
 // start would add another.
-func up(ctx context.Context, o Options, providers []*goose.Provider, backup string) error {
+func up(ctx context.Context, o Options, pending []migration, backup string) error {
 	other := openPool(o, roleReader, 1, nil)
 	defer other.Close()
 	commits := func() (version int64, err error) {
@@ -121,22 +129,19 @@ func up(ctx context.Context, o Options, providers []*goose.Provider, backup stri
 	if err != nil {
 		return err
 	}
-	for _, p := range providers {
-		done, err := p.Up(ctx)
-		if err != nil {
+	var names []string
+	for _, m := range pending {
+		if err := m.set.run(ctx, m.file); err != nil {
 			err = fmt.Errorf("migrate %s: %w", o.Path, err)
 			if now, e := commits(); backup != "" && e == nil && now == before {
 				err = errors.Join(err, os.Remove(backup))
 			}
 			return err
 		}
-		if backup != "" {
-			var names []string
-			for _, m := range done {
-				names = append(names, filepath.Base(m.Source.Path))
-			}
-			o.Logger.Info("schema migrated", "migrations", names)
-		}
+		names = append(names, filepath.Base(m.file.Path))
+	}
+	if backup != "" {
+		o.Logger.Info("schema migrated", "migrations", names)
 	}
 	return nil
 }
