@@ -62,8 +62,8 @@ func (r Route) Type() string { return r.eventType }
 // Permanent, RetryAfter and Outage.
 //
 // The payload is decoded as JSON. An event that cannot be decoded becomes a dead letter
-// at once. Events that the handler appends get ids derived from e, so applying e again
-// appends nothing new.
+// at once. If e is applied again, events that the handler has appended before are not stored
+// twice; see outbox.Log.Append.
 func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.Tx, e Event[T]) error) Route {
 	if handler == nil {
 		return Route{eventType: eventType}
@@ -84,8 +84,8 @@ func Apply[T any](eventType string, handler func(ctx context.Context, tx *store.
 // Options.DrainTimeout.
 //
 // If the handler returns an error, the event is retried later; see Permanent, RetryAfter
-// and Outage. Events that the handler appends with ctx get ids derived from e, so a
-// second call appends nothing new.
+// and Outage. If a second call appends an equal event with ctx, it is not stored twice; see
+// outbox.Log.Append.
 func Do[T any](eventType string, handler func(ctx context.Context, e Event[T]) error) Route {
 	if handler == nil {
 		return Route{eventType: eventType}

@@ -85,7 +85,7 @@ func TestNotBeforeFromAnotherNow(t *testing.T) {
 	e.NotBefore = e.NotBefore.Add(time.Second)
 	again, err := appendFrom(t, db, log, "c", input, e)
 	require.NoError(t, err)
-	require.Equal(t, first, again)
+	require.Equal(t, repeats(first...), again)
 	e.ID = first[0].ID
 	_, err = add(t, db, log, e)
 	require.ErrorIs(t, err, outbox.ErrEventConflict)

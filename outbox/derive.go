@@ -3,40 +3,54 @@ package outbox
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
-	"hash/maphash"
+	"encoding/json"
+	"fmt"
 	"maps"
+	"slices"
+	"strings"
 
-	"github.com/oklog/ulid/v2"
-
+	"outlog/internal/base/derived"
 	"outlog/internal/base/observe"
 	"outlog/store"
 )
 
-// A consumer that appends events must not append them twice when its input is applied
-// again, for example after a reset. So their ids are derived from the input: the same
-// consumer, input and ordinal give the same id, and Append finds the event in the log.
+// A handler is called again after a failure, a crash or a reset, and must not append its events twice.
+// It may also append other events than before, or skip those that it has committed. So the rule is about
+// content, and not about the order of the appends: an event is a repeat if an earlier call for the same
+// input has appended an equal one, and each earlier event is repeated at most once in a call. Any other
+// event is new. Package derived makes ids by which the earlier events are found.
 
-// input is the event that a consumer is applying.
+// input is one call of a handler.
 type input struct {
 	*Record
-	consumer string
-	next     uint64 // ordinal
-	given    map[eventKey][]ordinal
+	ids derived.Input
+
+	earlier   map[derived.Content][]*earlierEvent // in the order of the log; nil before the first append
+	next      map[derived.Content]uint64          // the n of derived.Input.ID to try next
+	rangeRead bool                                // earlier has the events of derived.Input.Range
+
+	// For readNumbered:
+	appends  uint64 // in this call
+	searched uint64 // all ordinals below it
+	found    uint64 // no higher ordinal was found
 }
 
-// eventKey is the key by which Append recognises an event that a handler appends again.
-type eventKey struct {
-	aggregateType, aggregateID, eventType string
-	payload                               uint64 // its hash
+// lookAhead is the widest gap between numbered ids that readNumbered always passes.
+const lookAhead = 4
+
+// earlierEvent is an event that an earlier call has appended.
+type earlierEvent struct {
+	Appended
+	repeatedIn Execer // the transaction of this call that has repeated it, or nil
 }
 
-var payloadSeed = maphash.MakeSeed()
-
-// ordinal is the number of an event among those that the handler has appended.
-type ordinal struct {
-	n  uint64
-	tx Execer // that the event was appended in, or found
+// isRepeated reports whether this call has repeated the event, in a transaction that was not undone. Only
+// a store.Tx can tell that it was undone. In doubt the next equal event is new, so that none is lost.
+func (e *earlierEvent) isRepeated() bool {
+	if tx, ok := e.repeatedIn.(*store.Tx); ok {
+		return !tx.Undone()
+	}
+	return e.repeatedIn != nil
 }
 
 type inputKey struct{}
@@ -51,7 +65,7 @@ type inputKey struct{}
 //
 // For package consumer of this module.
 func WithInput(ctx context.Context, consumer string, r *Record) context.Context {
-	return context.WithValue(ctx, inputKey{}, &input{Record: r, consumer: consumer})
+	return context.WithValue(ctx, inputKey{}, &input{Record: r, ids: derived.Input{Consumer: consumer, EventID: r.EventID, CreatedAt: r.CreatedAt}})
 }
 
 // inputOf returns what a consumer is applying under ctx, nil if nothing.
@@ -65,56 +79,113 @@ func inputOf(ctx context.Context) *input {
 // For package node of this module.
 func InHandler(ctx context.Context) bool { return inputOf(ctx) != nil }
 
-// derivedID returns the id for an event. When a transaction is undone, because the handler
-// or another writer failed, its events are appended again. They must get the same ids,
-// which the handler's next call looks for. So an event takes the ordinal of an equal one
-// that was undone, or else the next ordinal.
-func (in *input) derivedID(ctx context.Context, tx Execer, e *Event) (string, error) {
-	key := eventKey{e.AggregateType, e.AggregateID, e.Type, maphash.Bytes(payloadSeed, e.Payload)}
-	given := in.given[key]
-	at := len(given)
-	for ; at > 0; at-- {
-		if undone, err := in.undone(ctx, tx, given[at-1]); err != nil {
-			return "", err
-		} else if !undone {
-			break
+// derive returns the earlier event that p repeats. If there is none, it gives p an id.
+func (l *Log) derive(ctx context.Context, tx Execer, in *input, p *prepared) (Appended, error) {
+	if err := l.readEarlier(ctx, tx, in); err != nil {
+		return Appended{}, fmt.Errorf("read the events of earlier calls: %w", err)
+	}
+	content := contentOf(&Record{AggregateType: p.AggregateType, AggregateID: p.AggregateID, Type: p.Type,
+		SchemaVersion: p.SchemaVersion, ContentType: p.ContentType, RawHeaders: p.headers, Payload: p.Payload})
+	for _, e := range in.earlier[content] {
+		sameVersion := p.Version == 0 || p.Version == e.Version
+		if sameVersion && !e.isRepeated() {
+			e.repeatedIn = tx
+			return e.Appended, nil
 		}
 	}
-	if at == len(given) {
-		given = append(given, ordinal{n: in.next})
-		in.next++
+	for {
+		p.ID = in.ids.ID(content, in.next[content])
+		in.next[content]++
+		taken, err := store.Found(tx.QueryRowContext(ctx, `SELECT 1 FROM outbox WHERE event_id = ?`, p.ID), new(int))
+		if err != nil || !taken {
+			return Appended{}, err
+		}
 	}
-	given[at].tx = tx
-	if in.given == nil {
-		in.given = map[eventKey][]ordinal{}
-	}
-	in.given[key] = given
-	return in.id(given[at]), nil
 }
 
-// undone reports whether the transaction of an ordinal's event was undone. For a transaction
-// that is not the store's it looks for the event in the log.
-func (in *input) undone(ctx context.Context, tx Execer, o ordinal) (is bool, err error) {
-	if t, ok := o.tx.(*store.Tx); ok {
-		return t.Undone(), nil
+// readEarlier completes in.earlier before an append.
+func (l *Log) readEarlier(ctx context.Context, tx Execer, in *input) error {
+	if in.earlier == nil {
+		in.earlier = map[derived.Content][]*earlierEvent{}
+		in.next = map[derived.Content]uint64{}
 	}
-	err = tx.QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?)`, in.id(o)).Scan(&is)
-	return is, err
+	in.appends++
+	if err := l.readNumbered(ctx, tx, in); err != nil || in.rangeRead {
+		return err
+	}
+	first, last := in.ids.Range()
+	events, err := recordsWhere(ctx, tx, `event_id BETWEEN ? AND ?`, first, last)
+	l.noteEarlier(in, events)
+	in.rangeRead = err == nil
+	return err
 }
 
-func (in *input) id(o ordinal) string { return DerivedID(in.consumer, in.Record, o.n) }
+// readNumbered adds the events that earlier versions have appended. Their ordinals have gaps, so it
+// searches beyond both the number of appends in this call and the last ordinal that it has found.
+func (l *Log) readNumbered(ctx context.Context, tx Execer, in *input) error {
+	for in.searched < max(in.appends, in.found+1)+lookAhead {
+		var ids [lookAhead + 1]any
+		for i := range ids {
+			ids[i] = in.ids.Numbered(in.searched + uint64(i))
+		}
+		events, err := recordsWhere(ctx, tx, `event_id IN (?`+strings.Repeat(", ?", lookAhead)+`)`, ids[:]...)
+		if err != nil {
+			return err
+		}
+		l.noteEarlier(in, events)
+		in.searched += uint64(len(ids))
+		if len(events) > 0 {
+			in.found = in.searched - 1
+		}
+	}
+	return nil
+}
 
-// DerivedID computes the id of an event that a handler appends without an ID. consumer is
-// the consumer's name, and r is the event being handled. ordinal is 0 for the handler's
-// first such event, 1 for the second, and so on.
-//
-// For package internal/admin of this module.
-func DerivedID(consumer string, r *Record, ordinal uint64) string {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(consumer+"\x00"+r.EventID+"\x00"), ordinal))
-	var u ulid.ULID
-	_ = u.SetTime(ulid.Timestamp(r.CreatedAt)) // fails after the year 10889
-	_ = u.SetEntropy(sum[:10])
-	return u.String()
+// noteEarlier adds events to in.earlier. One of an older schema version is also added as the newest.
+func (l *Log) noteEarlier(in *input, events []Record) {
+	for _, r := range events {
+		e := &earlierEvent{Appended: Appended{ID: r.EventID, Position: r.Position, Version: r.AggregateVersion, Repeat: true}}
+		content := contentOf(&r)
+		in.earlier[content] = append(in.earlier[content], e)
+		if newest, err := l.registry.Upcast(&r); err == nil && newest.SchemaVersion != r.SchemaVersion {
+			content = contentOf(&newest)
+			in.earlier[content] = append(in.earlier[content], e)
+		}
+	}
+}
+
+// recordsWhere returns the events that match a condition, in order. An Execer can only read single rows.
+func recordsWhere(ctx context.Context, tx Execer, condition string, args ...any) ([]Record, error) {
+	var list string
+	if err := tx.QueryRowContext(ctx, `SELECT json_group_array(position) FROM outbox WHERE `+condition, args...).Scan(&list); err != nil {
+		return nil, err
+	}
+	var positions []int64
+	if err := json.Unmarshal([]byte(list), &positions); err != nil {
+		return nil, err
+	}
+	slices.Sort(positions)
+	var events []Record
+	for _, position := range positions {
+		r, err := scanRecord(tx.QueryRowContext(ctx, selectRecord+` WHERE position = ?`, position))
+		if err != nil {
+			return nil, err
+		}
+		events = append(events, r)
+	}
+	return events, nil
+}
+
+// contentOf hashes what makes two events of a handler equal. That leaves out the trace, and not_before,
+// which a later call counts from a later time.
+func contentOf(r *Record) derived.Content {
+	headers, _ := r.Headers() // damaged ones equal none that a handler appends
+	delete(headers, observe.TraceHeader)
+	delete(headers, NotBefore)
+	h := sha256.New()
+	fmt.Fprintf(h, "%q %q %q %d %q %q ", r.AggregateType, r.AggregateID, r.Type, r.SchemaVersion, r.ContentType, headers)
+	h.Write(r.Payload)
+	return derived.Content(h.Sum(nil))
 }
 
 // These headers record why an event was appended.

@@ -1,13 +1,18 @@
 package outbox_test
 
 import (
+	"cmp"
+	"database/sql"
 	"errors"
+	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/derived"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -22,7 +27,16 @@ func appendFrom(t *testing.T, db *store.DB, log *outbox.Log, consumer string, in
 	return out, err
 }
 
-// TestDerivedIDs: the same consumer, input and ordinal give the same id, with the
+// repeats returns what Append returns for these events the second time.
+func repeats(first ...outbox.Appended) (again []outbox.Appended) {
+	for _, a := range first {
+		a.Repeat = true
+		again = append(again, a)
+	}
+	return again
+}
+
+// TestDerivedIDs: the same consumer, input and event give the same id, with the
 // input's time, and any other combination gives a different id.
 func TestDerivedIDs(t *testing.T) {
 	db, log := open(t, store.Options{Synchronous: "NORMAL"})
@@ -36,7 +50,7 @@ func TestDerivedIDs(t *testing.T) {
 	for range 2 { // duplicate input appends nothing
 		again, err := appendFrom(t, db, log, "billing", inputs[0], event("x"), event("y"))
 		require.NoError(t, err)
-		require.Equal(t, first, again)
+		require.Equal(t, repeats(first...), again)
 	}
 	otherInput, err := appendFrom(t, db, log, "billing", inputs[1], event("x"), event("y"))
 	require.NoError(t, err)
@@ -56,7 +70,7 @@ func TestDerivedIDs(t *testing.T) {
 }
 
 // TestDerivedIDsOfAnOldInput: an input from before the horizon's time may still
-// append, and what it says differently the second time is refused.
+// append, and what it says differently the second time is new.
 func TestDerivedIDsOfAnOldInput(t *testing.T) {
 	db, log := open(t, store.Options{Synchronous: "NORMAL"})
 	input := outbox.Record{EventID: ulid.Make().String(), CreatedAt: time.Now().Add(-1000 * time.Hour)}
@@ -65,15 +79,16 @@ func TestDerivedIDsOfAnOldInput(t *testing.T) {
 	require.NoError(t, err)
 	other := event("x")
 	other.Payload = []byte(`{"n":99}`)
-	_, err = appendFrom(t, db, log, "billing", input, other)
-	require.ErrorIs(t, err, outbox.ErrEventConflict)
+	out, err := appendFrom(t, db, log, "billing", input, other)
+	require.NoError(t, err)
+	require.False(t, out[0].Repeat)
 	for _, at := range []time.Time{{}, time.Unix(1<<50, 0)} { // nonsense of another program
 		input := outbox.Record{EventID: ulid.Make().String(), CreatedAt: at}
 		first, err := appendFrom(t, db, log, "billing", input, event("z"))
 		require.NoError(t, err)
 		again, err := appendFrom(t, db, log, "billing", input, event("z"))
 		require.NoError(t, err)
-		require.Equal(t, first, again)
+		require.Equal(t, repeats(first...), again)
 	}
 }
 
@@ -122,9 +137,9 @@ func TestUndoneAndAppendedAgain(t *testing.T) {
 		}
 		first := call(2)
 		require.Len(t, first, 5)
-		require.Equal(t, first, call(0), name)
+		require.Equal(t, repeats(first...), call(0), name)
 		if name == "Update" { // for other transactions the log cannot tell the outcome when all events were found
-			require.Equal(t, first, call(1), name)
+			require.Equal(t, repeats(first...), call(1), name)
 		}
 	}
 }
@@ -178,11 +193,66 @@ func TestCause(t *testing.T) {
 		headers(input(""), map[string]string{"causation_id": "c", "correlation_id": "d"}))
 	damaged := input(`{"correlation_id":7}`)
 	require.Equal(t, damaged.EventID, headers(damaged, nil)["correlation_id"])
+}
 
-	first = input("")
-	out, err := appendFrom(t, db, log, "billing", first, event("x"), event("y"))
-	require.NoError(t, err)
-	for i, a := range out {
-		require.Equal(t, a.ID, outbox.DerivedID("billing", &first, uint64(i)))
+// TestRandomCallsOfAHandler: calls append any events in any order, and some of their transactions are
+// undone. Of each content the log has as many events as the call that committed the most of them. The
+// first call is that of an earlier version, whose ids are numbered and have gaps.
+func TestRandomCallsOfAHandler(t *testing.T) {
+	db, log := open(t, store.Options{Synchronous: "NORMAL"})
+	random := rand.New(rand.NewPCG(uint64(testkit.Seed(t)), 0))
+	undone := errors.New("undone")
+	for range 30 {
+		input := outbox.Record{EventID: db.NewID(), CreatedAt: time.Now()}
+		item := func(n int) outbox.Event {
+			return outbox.Event{AggregateType: "list", AggregateID: input.EventID, Type: "Sent", Data: n}
+		}
+		ledger := map[int][]string{} // the ids of each item's events
+		ids := derived.Input{Consumer: "c", EventID: input.EventID, CreatedAt: input.CreatedAt}
+		for ordinal := random.IntN(3); ordinal < 20 && random.IntN(8) > 0; ordinal += 1 + random.IntN(3) {
+			n := random.IntN(6)
+			e := item(n)
+			e.ID = ids.Numbered(uint64(ordinal))
+			_, err := appendFrom(t, db, log, "c", input, e)
+			require.NoError(t, err)
+			ledger[n] = append(ledger[n], e.ID)
+		}
+		for range 4 {
+			ctx := outbox.WithInput(t.Context(), "c", &input)
+			committed := map[int]int{}
+			for range random.IntN(12) {
+				n := random.IntN(6)
+				end := []error{nil, nil, undone}[random.IntN(3)]
+				var out []outbox.Appended
+				require.ErrorIs(t, db.Update(ctx, func(tx *store.Tx) (err error) {
+					out, err = log.Append(ctx, tx, item(n))
+					return cmp.Or(err, end)
+				}), end)
+				if end != nil {
+					continue
+				}
+				require.Equal(t, committed[n] < len(ledger[n]), out[0].Repeat)
+				if !out[0].Repeat {
+					ledger[n] = append(ledger[n], out[0].ID)
+				}
+				require.Equal(t, ledger[n][committed[n]], out[0].ID)
+				committed[n]++
+			}
+		}
+		stored := map[int][]string{}
+		_, err := store.All(t.Context(), db.Reader(), func(r *sql.Rows, id *string) error {
+			var n int
+			err := r.Scan(id, &n)
+			stored[n] = append(stored[n], *id)
+			return err
+		}, `SELECT event_id, CAST(payload AS INTEGER) FROM outbox WHERE aggregate_id = ? ORDER BY position`, input.EventID)
+		require.NoError(t, err)
+		require.Equal(t, ledger, stored)
 	}
+}
+
+// TestNumberedIDsStay pins an id that released versions have stored.
+func TestNumberedIDsStay(t *testing.T) {
+	in := derived.Input{Consumer: "billing", EventID: "01ARZ3NDEKTSV4RRFFQ69G5FAV", CreatedAt: time.UnixMilli(1700000000000)}
+	require.Equal(t, "01HF7YAT00Z5SGT53726BWR12K", in.Numbered(1))
 }

@@ -52,6 +52,9 @@ type Appended struct {
 	Position int64
 	// Version is the aggregate's version after the event, starting at 1.
 	Version int64
+	// Repeat reports that the log already had this event, so nothing was stored. The other
+	// fields then describe that earlier event.
+	Repeat bool
 }
 
 // Record is an event as it is stored in the log.

@@ -129,8 +129,12 @@ func (l *Log) ID() string { return l.id }
 // stored event is converted to the newest schema version, and the traceparent header is
 // ignored.
 //
-// If a handler appends an event without an ID, the event gets the same ID on every retry
-// of the handler. The comparison also ignores the NotBefore of such an event.
+// An event that a handler appends without an ID is a repeat if an earlier call of that
+// handler, for the same event, has appended an equal one. This comparison also ignores
+// NotBefore. Any other event is new, and never causes ErrEventConflict. Items that must each
+// count therefore need something in their events that tells them apart.
+//
+// Appended.Repeat reports both kinds of repeat.
 //
 // If ctx has a span, Append sets the traceparent header of each event that has none.
 //
@@ -194,19 +198,19 @@ func (l *Log) append(ctx context.Context, tx Execer, e Event, now time.Time) (a 
 	if err != nil {
 		return a, err
 	}
-	derived := p.ID == "" && in != nil
-	if derived {
-		if p.ID, err = in.derivedID(ctx, tx, &p.Event); err != nil {
-			return a, err
-		}
-	}
-	if p.ID == "" {
+	switch {
+	case p.ID != "":
+		a, err = l.checkDuplicate(ctx, tx, p, now)
+	case in != nil:
+		a, err = l.derive(ctx, tx, in, &p)
+	default:
 		p.ID = l.db.NewID()
-	} else if a, found, err := l.checkDuplicate(ctx, tx, p, now, derived); err != nil || found {
+	}
+	if err != nil || a.Repeat {
 		return a, err
 	}
 	if in != nil { // a reset of such a consumer has to be forced
-		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET appends = 1 WHERE name = ? AND appends = 0`, in.consumer); err != nil {
+		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET appends = 1 WHERE name = ? AND appends = 0`, in.ids.Consumer); err != nil {
 			return a, err
 		}
 	}
@@ -275,9 +279,8 @@ func lastOf(ctx context.Context, tx Execer, aggregateType, id string) (version, 
 }
 
 // sameHeaders compares the headers of an event in the log with those of an event that is
-// appended again, often in another trace. Under a derived id, not_before may differ too,
-// because a handler that is called again counts it from a later time.
-func sameHeaders(existing, given string, derived bool) bool {
+// appended again, often in another trace.
+func sameHeaders(existing, given string) bool {
 	if existing == given {
 		return true
 	}
@@ -287,20 +290,15 @@ func sameHeaders(existing, given string, derived bool) bool {
 	}
 	delete(a, observe.TraceHeader)
 	delete(b, observe.TraceHeader)
-	if derived {
-		delete(a, NotBefore)
-		delete(b, NotBefore)
-	}
 	return maps.Equal(a, b)
 }
 
-// checkDuplicate returns where the log holds an event under p's id. Only if it holds none, the time
-// in the id is checked, because the clock may have been set since. A derived id has the
-// time of its input, which may be older than the log remembers.
-func (l *Log) checkDuplicate(ctx context.Context, tx Execer, p prepared, now time.Time, derived bool) (Appended, bool, error) {
-	a, existing, err := l.findByID(ctx, tx, p, derived)
-	if err != nil || existing || derived {
-		return a, existing, err
+// checkDuplicate returns the event that p repeats, if the log holds one under p's id. Only if it
+// holds none, the time in the id is checked, because the clock may have been set since.
+func (l *Log) checkDuplicate(ctx context.Context, tx Execer, p prepared, now time.Time) (Appended, error) {
+	a, existing, err := l.findByID(ctx, tx, p)
+	if err != nil || existing {
+		return a, err
 	}
 	var horizon int64
 	var pruned bool
@@ -309,21 +307,21 @@ func (l *Log) checkDuplicate(ctx context.Context, tx Execer, p prepared, now tim
 	t := idTime(p.ID)
 	switch {
 	case err != nil:
-		return a, false, err
+		return a, err
 	case t.After(now.Add(maxAhead)):
-		return a, false, refuse("ID", p.ID, "lies more than %v in the future", maxAhead)
+		return a, refuse("ID", p.ID, "lies more than %v in the future", maxAhead)
 	case pruned:
-		return a, false, fmt.Errorf("%w: the event %s was pruned", ErrEventTooOld, p.ID)
+		return a, fmt.Errorf("%w: the event %s was pruned", ErrEventTooOld, p.ID)
 	case t.UnixMicro() <= horizon:
-		return a, false, fmt.Errorf("%w: %s is of %s, the log remembers back to %s", ErrEventTooOld,
+		return a, fmt.Errorf("%w: %s is of %s, the log remembers back to %s", ErrEventTooOld,
 			p.ID, t.Format(time.RFC3339), time.UnixMicro(horizon).UTC().Format(time.RFC3339))
 	}
-	return a, false, nil
+	return a, nil
 }
 
 // findByID returns where the log holds an event under p's id. Where that is another
 // event, the error is ErrEventConflict.
-func (l *Log) findByID(ctx context.Context, tx Execer, p prepared, derived bool) (a Appended, ok bool, err error) {
+func (l *Log) findByID(ctx context.Context, tx Execer, p prepared) (a Appended, ok bool, err error) {
 	r, err := scanRecord(tx.QueryRowContext(ctx, selectRecord+` WHERE event_id = ?`, p.ID))
 	if errors.Is(err, sql.ErrNoRows) {
 		return a, false, nil
@@ -336,10 +334,11 @@ func (l *Log) findByID(ctx context.Context, tx Execer, p prepared, derived bool)
 		r, _ = l.registry.Upcast(&r)
 	}
 	same := r.AggregateType == p.AggregateType && r.AggregateID == p.AggregateID && r.Type == p.Type &&
-		r.SchemaVersion == p.SchemaVersion && r.ContentType == p.ContentType && sameHeaders(r.RawHeaders, p.headers, derived) &&
+		r.SchemaVersion == p.SchemaVersion && r.ContentType == p.ContentType && sameHeaders(r.RawHeaders, p.headers) &&
 		string(r.Payload) == string(p.Payload) && (p.Version == 0 || p.Version == r.AggregateVersion)
 	if !same {
 		return a, true, fmt.Errorf("%w: %s is at position %d", ErrEventConflict, p.ID, r.Position)
 	}
+	a.Repeat = true
 	return a, true, nil
 }

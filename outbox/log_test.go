@@ -208,13 +208,13 @@ func TestAppendSameID(t *testing.T) {
 	for range 2 {
 		again, err := add(t, db, log, a, b)
 		require.NoError(t, err)
-		require.Equal(t, []outbox.Appended{first[0], second[0]}, again)
+		require.Equal(t, repeats(first[0], second[0]), again)
 	}
 	lower := a
 	lower.ID = strings.ToLower(a.ID)
 	again, err := add(t, db, log, lower)
 	require.NoError(t, err)
-	require.Equal(t, first, again)
+	require.Equal(t, repeats(first...), again)
 	for name, edit := range map[string]func(*outbox.Event){
 		"payload": func(e *outbox.Event) { e.Payload = []byte(`{"n":2}`) },
 		"type":    func(e *outbox.Event) { e.Type = "Other" },
@@ -243,7 +243,7 @@ func TestAppendSameIDByAnotherClock(t *testing.T) {
 	now = noon
 	again, err := add(t, db, log, e)
 	require.NoError(t, err)
-	require.Equal(t, first, again)
+	require.Equal(t, repeats(first...), again)
 }
 
 // prune removes the log's first events.

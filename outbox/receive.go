@@ -108,7 +108,7 @@ func (l *Log) receive(ctx context.Context, tx Execer, e Received, now time.Time)
 		return r, err
 	}
 	// Known events are rare, and a trigger refuses them.
-	a, known, conflict := l.findByID(ctx, tx, p, false)
+	a, known, conflict := l.findByID(ctx, tx, p)
 	if !known {
 		return r, err
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/derived"
 	"outlog/internal/base/observe"
 	"outlog/internal/deliver/document"
 	"outlog/internal/engine/parked"
@@ -434,21 +435,23 @@ func causes(ctx context.Context, q store.Querier, r *outbox.Record) ([]Link, err
 }
 
 // effects finds the events that consumers appended for an event by their derived
-// ids: the log has no other link to them. An append that was refused leaves a gap
-// in these ids.
+// ids: the log has no other link to them.
 func effects(ctx context.Context, q store.Querier, r *outbox.Record, consumers []Fate) ([]Link, error) {
 	list := []Link{}
 	for _, c := range consumers {
-		ids := make([]string, maxEffects)
-		for ordinal := range ids {
-			ids[ordinal] = outbox.DerivedID(c.Name, r, uint64(ordinal))
+		in := derived.Input{Consumer: c.Name, EventID: r.EventID, CreatedAt: r.CreatedAt}
+		first, last := in.Range()
+		numbered := make([]string, maxEffects)
+		for ordinal := range numbered {
+			numbered[ordinal] = in.Numbered(uint64(ordinal))
 		}
-		text, err := json.Marshal(ids)
+		text, err := json.Marshal(numbered)
 		if err != nil {
 			return nil, err
 		}
 		found, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
-			`SELECT o.event_id FROM json_each(?) j CROSS JOIN outbox o ON o.event_id = j.value ORDER BY o.position`, string(text))
+			`SELECT event_id FROM outbox WHERE event_id BETWEEN ? AND ? OR event_id IN (SELECT value FROM json_each(?)) ORDER BY +position LIMIT ?`,
+			first, last, string(text), maxEffects)
 		if err != nil {
 			return nil, err
 		}
