@@ -96,7 +96,7 @@ func TestMigrationFiles(t *testing.T) {
 // no file.
 func TestDataSourceNames(t *testing.T) {
 	t.Chdir(t.TempDir())
-	for _, name := range []string{"file:app.db?_pragma=busy_timeout(5000)", ":memory:", "file::memory:?cache=shared"} {
+	for _, name := range []string{"file:app.db?_pragma=busy_timeout(5000)", "app.db?_pragma=busy_timeout(5000)", ":memory:", "file::memory:?cache=shared"} {
 		_, err := store.Open(t.Context(), store.Options{Path: name})
 		require.ErrorIs(t, err, store.ErrInvalidOption, name)
 	}

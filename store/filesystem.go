@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"outlog/internal/base/platform"
@@ -60,12 +61,15 @@ func (db *DB) Risks() (risks []error) {
 // checkName refuses the names that SQL drivers take for a database, unless there is
 // such a file.
 func checkName(path string) error {
-	isPlainPath := path != ":memory:" && !strings.HasPrefix(path, "file:")
+	isPlainPath := path != ":memory:" && !strings.HasPrefix(path, "file:") && !parameter.MatchString(filepath.Base(path))
 	if isPlainPath || platform.Links(path) > 0 {
 		return nil
 	}
 	return invalid("Path", fmt.Sprintf("%q", path), "the name of a file, and no data source name: settings are fields of Options, and a database in memory would lose events")
 }
+
+// parameter matches a parameter of the SQLite drivers in a data source name.
+var parameter = regexp.MustCompile(`\?(.*&)?(_\w+|mode|cache|vfs)=`)
 
 // A WAL database that is not in use has neither log nor shared memory, and
 // SQLite would make both to read it. On a read-only file system it cannot, and
