@@ -34,7 +34,7 @@ var (
 	// ErrForeignKey is returned when a callback leaves a deferred foreign key
 	// violated, or a migration that drops a table violates a foreign key.
 	ErrForeignKey = errors.New("deferred foreign key violated")
-	// ErrNewer is returned when the database was written by a newer version;
+	// ErrNewer is returned when the database was written by a newer version of outlog;
 	// the caller should run that version.
 	ErrNewer = errors.New("database is newer than this program")
 	// ErrOlder is returned when the database was written by an older version and needs a

@@ -22,7 +22,8 @@ import (
 
 // Migrations is a set of versioned schema changes, written as goose SQL files
 // (00001_name.sql and so on). Each set has its own version numbers. A new file must have a
-// higher number than all files of its set that have already run.
+// higher number than all files of its set that have already run. A database in which
+// newer files have run opens with a warning, so that a program can return to its previous release.
 //
 // A file that drops a table, as a rebuild does, runs with foreign keys off, so that the rows
 // that refer to the table stay. If it violates a foreign key, Open returns ErrForeignKey. All
@@ -51,6 +52,10 @@ const squashed = "migrations/squashed"
 // oldestReadable is the lowest version of them whose tables this program can read
 // and write: commands work beside an older service.
 const oldestReadable = 1
+
+// ownTables are the tables of the sets that belong to outlog. It refuses a newer version of those.
+// Whether an application can run on a newer schema of its own is that application's decision.
+var ownTables = []string{coreTable, "intake_migrations", "fleet_migrations"}
 
 // migrations are the log's own, and then the application's.
 func (o Options) migrations() []Migrations {
@@ -88,7 +93,11 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		if err != nil {
 			return fmt.Errorf("migrations of %s: %w", m.Table, err)
 		}
-		for _, file := range set.provider.ListSources() {
+		files := set.provider.ListSources()
+		if known := files[len(files)-1].Version; slices.Max(ran) > known {
+			o.Logger.Warn("the application's schema is newer than this program's migrations", "table", m.Table, "version", slices.Max(ran), "known", known)
+		}
+		for _, file := range files {
 			if file.Version > slices.Max(ran) {
 				pending = append(pending, migration{set, file})
 			}
@@ -171,7 +180,7 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 		return err
 	}
 	applied, known := slices.Max(ran), slices.Max(files)
-	if applied > known {
+	if applied > known && slices.Contains(ownTables, m.Table) {
 		return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; use the newer program or restore a backup",
 			ErrNewer, path, applied, m.Table, known)
 	}

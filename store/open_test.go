@@ -152,10 +152,12 @@ func TestMigrateExisting(t *testing.T) {
 	require.NoError(t, old.QueryRow(`SELECT x FROM a`).Scan(&x))
 	require.Error(t, old.QueryRow(`SELECT y FROM a`).Scan(&y), "the copy is from before")
 
-	_, err = store.Open(t.Context(), set(one))
-	require.ErrorIs(t, err, store.ErrNewer)
-	_, err = store.OpenReader(t.Context(), path, set(one).Migrations...)
-	require.ErrorIs(t, err, store.ErrNewer)
+	previous := set(one)
+	previous.Logger = log.Logger()
+	db, err = store.Open(t.Context(), previous)
+	require.NoError(t, err, "the application returns to its previous release")
+	require.NoError(t, db.Close())
+	require.Contains(t, log.String(), "version=2 known=1")
 
 	db, err = store.Open(t.Context(), set(two))
 	require.NoError(t, err)
