@@ -119,6 +119,7 @@ func (w *writer) begin() error {
 	if err := w.refused(); err != nil {
 		return err
 	}
+	w.fairGap()
 	w.failures.begin(time.Now())
 	err := w.raw((*conn).begin)
 	w.failures.begin(time.Time{})

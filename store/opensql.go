@@ -14,7 +14,7 @@ import (
 //
 // The connections use this DB's settings. With Synchronous FULL, a commit that has
 // returned survives a power loss. A transaction takes the write lock when it begins, and
-// waits up to BusyTimeout for it.
+// waits up to BusyTimeout for it. While it waits, Update leaves the file unlocked half of the time.
 //
 // If SQLite rolls a transaction back by itself, for example because a statement was
 // cancelled, its later statements return ErrTxAborted instead of running outside of a
@@ -35,6 +35,7 @@ func (k *conn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, erro
 		if err := k.writer.nested(); err != nil {
 			return nil, err
 		}
+		defer k.writer.askForTurn()()
 	}
 	tx, err := k.sqliteConn.BeginTx(ctx, o)
 	if err != nil || k.role != roleSQL {
@@ -42,6 +43,12 @@ func (k *conn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, erro
 	}
 	k.inTx, k.dead = true, false
 	return sqlTx{tx, k}, nil
+}
+
+// askForTurn makes the writer leave gaps for a connection that needs the write lock, until done is called.
+func (w *writer) askForTurn() (done func()) {
+	w.poolWaits.Add(1)
+	return func() { w.poolWaits.Add(-1) }
 }
 
 // sqlTx is a transaction of OpenSQL. It is not committed when SQLite has ended it.

@@ -25,6 +25,9 @@ func (k *conn) ExecContext(ctx context.Context, query string, args []driver.Name
 		return nil, err
 	}
 	defer s.release()
+	if s.locks {
+		defer k.writer.askForTurn()()
+	}
 	k.readings.begin(k, query)
 	k.running++
 	r, err := s.stmt.(driver.StmtExecContext).ExecContext(ctx, args)
@@ -40,6 +43,9 @@ func (k *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	s, err := k.start(ctx, query)
 	if err != nil {
 		return nil, err
+	}
+	if s.locks {
+		defer k.writer.askForTurn()()
 	}
 	k.running++
 	r, err := s.stmt.(driver.StmtQueryContext).QueryContext(ctx, args)

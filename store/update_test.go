@@ -10,7 +10,9 @@ import (
 	"log/slog"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -263,35 +265,87 @@ func TestOutsiderGetsIn(t *testing.T) {
 	}
 }
 
-// TestSaturatedWriterLeavesGaps keeps a caller queued all the time, so that one
-// transaction follows the other. The outsider looks at moments at which one is
-// open, unless the writer has paused.
+// TestSaturatedWriterLeavesGaps lets one transaction follow the other, from one caller and from a queue.
+// The outsider looks at moments at which one is open, unless the writer has paused.
 func TestSaturatedWriterLeavesGaps(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := open(t, store.Options{})
-		outside, err := store.OpenOutsider(db.Path(), time.Millisecond)
-		require.NoError(t, err)
-		defer outside.Close()
-		end := time.Now().Add(4 * saturated)
-		var wg sync.WaitGroup
-		for range 8 {
-			wg.Go(func() {
-				for time.Now().Before(end) {
-					assert.NoError(t, db.UpdateLazy(t.Context(), func(*store.Tx) error { time.Sleep(4 * time.Millisecond); return nil }))
+	for _, callers := range []int{1, 8} {
+		synctest.Test(t, func(t *testing.T) {
+			db := open(t, store.Options{})
+			outside, err := store.OpenOutsider(db.Path(), time.Millisecond)
+			require.NoError(t, err)
+			defer outside.Close()
+			end := time.Now().Add(4 * saturated)
+			var wg sync.WaitGroup
+			for range callers {
+				wg.Go(func() {
+					for time.Now().Before(end) {
+						assert.NoError(t, db.UpdateLazy(t.Context(), func(*store.Tx) error { time.Sleep(4 * time.Millisecond); return nil }))
+					}
+				})
+			}
+			time.Sleep(50 * time.Microsecond)
+			gotIn := 0
+			for id := 0; time.Now().Before(end.Add(-saturated)); id++ {
+				if _, err := outside.ExecContext(t.Context(), `INSERT INTO t (id) VALUES (?)`, id); err == nil {
+					gotIn++
 				}
+				time.Sleep(100 * time.Microsecond)
+			}
+			wg.Wait()
+			require.GreaterOrEqual(t, gotIn, 2, "once in each 100 ms, with %d callers", callers)
+		})
+	}
+}
+
+// TestPoolGetsItsTurn: next to a writer that never pauses, a write through OpenSQL usually waits for the
+// current transaction only. It counts transactions, because a busy machine stretches times.
+func TestPoolGetsItsTurn(t *testing.T) {
+	db := open(t, store.Options{Synchronous: "NORMAL"})
+	pool := db.OpenSQL()
+	defer pool.Close()
+	ctx, stop := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer stop()
+	var begun atomic.Int64
+	holding := make(chan struct{})
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			_ = db.UpdateLazy(ctx, func(*store.Tx) error {
+				begun.Add(1)
+				select {
+				case holding <- struct{}{}:
+				default:
+				}
+				time.Sleep(10 * time.Millisecond)
+				return nil
 			})
 		}
-		time.Sleep(50 * time.Microsecond)
-		gotIn := 0
-		for id := 0; time.Now().Before(end.Add(-saturated)); id++ {
-			if _, err := outside.ExecContext(t.Context(), `INSERT INTO t (id) VALUES (?)`, id); err == nil {
-				gotIn++
-			}
-			time.Sleep(100 * time.Microsecond)
-		}
-		wg.Wait()
-		require.GreaterOrEqual(t, gotIn, 2, "once in each 100 ms")
 	})
+	for name, write := range map[string]func() error{
+		"statement": func() error {
+			_, err := pool.Exec(`INSERT INTO t DEFAULT VALUES`)
+			return err
+		},
+		"query": func() error { return pool.QueryRow(`INSERT INTO t DEFAULT VALUES RETURNING id`).Scan(new(int)) },
+		"transaction": func() error {
+			tx, err := pool.Begin()
+			if err != nil {
+				return err
+			}
+			return tx.Commit()
+		},
+	} {
+		var overtaken []int64
+		for range 11 {
+			testkit.Receive(t, holding)
+			before := begun.Load()
+			require.NoError(t, write())
+			overtaken = append(overtaken, begun.Load()-before)
+		}
+		slices.Sort(overtaken)
+		require.LessOrEqual(t, overtaken[5], int64(2), "%s: %v", name, overtaken)
+	}
 }
 
 // TestPausesCountAsGaps: a writer that leaves the file unlocked a tenth of the time owes others nothing.

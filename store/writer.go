@@ -60,6 +60,7 @@ const (
 	// lock it owes them a gap.
 	saturatedFor = 100 * time.Millisecond
 	gap          = 10 * time.Millisecond
+	longestSleep = 100 * time.Millisecond // between two such looks
 )
 
 type writer struct {
@@ -89,6 +90,8 @@ type writer struct {
 	commits  atomic.Int64            // commits of this writer
 	counts   counts
 	failures failures
+
+	poolWaits atomic.Int64 // connections of OpenSQL that may be waiting for the write lock
 }
 
 // unsynced is a group that is committed and visible, and not yet on the disk.
@@ -265,9 +268,7 @@ func (w *writer) pass() (c *call, g *unsynced) {
 	w.yield()
 	if w.first() < 0 || w.full() {
 		w.mu.Unlock()
-		if g = w.commit(); g == nil { // else the others wait for the sync anyway
-			w.fairGap()
-		}
+		g = w.commit()
 		w.mu.Lock()
 	}
 	i := w.first()
@@ -364,12 +365,17 @@ func (w *writer) failWaiting(err error) {
 	}
 }
 
-// fairGap leaves the file unlocked for a moment, so that other processes can write, if callers
-// wait and the pauses between transactions have not added up to that.
+// fairGap leaves the file unlocked before a transaction, so that other connections can write. The pause
+// since the last transaction counts towards it.
 func (w *writer) fairGap() {
-	if w.owed-time.Since(w.freed) >= gap && w.waiting() > 0 {
+	paused := time.Since(w.freed)
+	if w.owed-paused >= gap {
 		time.Sleep(gap)
 		w.owed = 0
+	}
+	// SQLite's waiting connection sleeps for about as long as it has waited, and at most longestSleep.
+	if w.poolWaits.Load() > 0 {
+		time.Sleep(min(w.freed.Sub(w.began), longestSleep) - time.Since(w.freed))
 	}
 }
 
