@@ -35,29 +35,47 @@ func (v *verdict) As(target any) bool {
 }
 
 // Permanent wraps a handler's error to say that no retry can succeed. The event becomes a
-// dead letter at once.
-func Permanent(err error) error { return &verdict{err, dispatch.Invalid, 0} }
+// dead letter at once. Permanent(nil) is nil.
+func Permanent(err error) error { return classify(err, dispatch.Invalid) }
 
 // RetryAfter wraps a handler's error to schedule the next attempt after d, instead of the
-// usual backoff. The failure counts as an attempt.
-func RetryAfter(d time.Duration, err error) error { return &verdict{err, dispatch.Abandoned, d} }
+// usual backoff. The failure counts as an attempt. It does so even if err is nil.
+func RetryAfter(d time.Duration, err error) error { return postpone(err, dispatch.Abandoned, d) }
 
 // Outage wraps a handler's error to say that a service it needs is down, and that the
 // event is not at fault. The failure does not count as an attempt. The consumer then tries
 // one event at a time, 100 ms to 30 seconds apart, until the handler succeeds again.
-func Outage(err error) error { return &verdict{err, dispatch.Outage, 0} }
+// Outage(nil) is nil.
+func Outage(err error) error { return classify(err, dispatch.Outage) }
 
 // Later wraps a handler's error to postpone the event by delay. This does not count as an
 // attempt. Later events of the same aggregate wait for it, and all other events continue.
-func Later(err error, delay time.Duration) error { return &verdict{err, dispatch.Deferred, delay} }
+// The event is postponed even if err is nil.
+func Later(err error, delay time.Duration) error { return postpone(err, dispatch.Deferred, delay) }
 
 // Throttled wraps a handler's error to say that the receiver is overloaded, for example
 // because it sent Retry-After. The failure does not count as an attempt. The event is
 // retried after the given delay, but never sooner than one second or its usual backoff.
 //
 // If 8 aggregates in a row are throttled, the whole consumer slows down. It speeds up
-// gradually as calls succeed.
-func Throttled(err error, delay time.Duration) error { return &verdict{err, dispatch.Throttled, delay} }
+// gradually as calls succeed. The event is postponed even if err is nil.
+func Throttled(err error, delay time.Duration) error { return postpone(err, dispatch.Throttled, delay) }
+
+// classify says what kind of failure err is, if it is one.
+func classify(err error, kind dispatch.Verdict) error {
+	if err == nil {
+		return nil
+	}
+	return &verdict{err, kind, 0}
+}
+
+// postpone asks for another call after a delay, which needs no error as its reason.
+func postpone(err error, kind dispatch.Verdict, delay time.Duration) error {
+	if err == nil {
+		err = fmt.Errorf("the handler asked for a delay of %v", delay)
+	}
+	return &verdict{err, kind, delay}
+}
 
 // failure is a handler that did not succeed with an event. It keeps what the
 // handler's error says and not the error: an error is foreign code, which is
