@@ -29,6 +29,7 @@ type Consumer struct {
 
 	// Of the goroutine in Run:
 	mark         bool          // the next batch marks its events instead of handling them; see suspect.go
+	trial        *trial        // shared with the other consumers of db
 	marked       []string      // ids of the events that it has marked, handled one by one
 	logsTurn     bool          // the next batch leaves parked events alone
 	pace         dispatch.Pace // of the Apply handlers
@@ -104,6 +105,7 @@ func (c *Consumer) Name() string { return c.opts.Name }
 // Errors: ErrNewTypes, ErrPruned, ErrInvalidOption, ErrRemoved, ErrStuck.
 func (c *Consumer) Run(ctx context.Context) error {
 	ctx = observe.Detach(ctx) // the caller's span is no parent of the events' spans
+	defer c.joinTrial()()
 	c.setDispatcher(nil)
 	for {
 		err := c.begin(ctx)

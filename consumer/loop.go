@@ -209,12 +209,7 @@ func (c *Consumer) step(ctx context.Context) (again bool, err error) {
 	} else if woken {
 		_ = c.findNextDue(ctx) // tick says what is wrong
 	}
-	if !trial.TryAcquire(1) { // a suspect runs alone
-		c.recheckParkedSoon()
-		return false, nil
-	}
 	again, done, err := c.next(ctx)
-	trial.Release(1)
 	if done && err == nil {
 		return c.runSuspect(ctx)
 	}
@@ -318,6 +313,3 @@ func (c *Consumer) noteCaughtUp() {
 func (c *Consumer) dueNow() bool {
 	return !c.nextDue.IsZero() && !c.nextDue.After(c.db.Now())
 }
-
-// recheckParkedSoon makes the loop look at the parked events again in a moment.
-func (c *Consumer) recheckParkedSoon() { c.nextDue = c.db.Now().Add(10 * time.Millisecond) }

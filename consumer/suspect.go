@@ -9,24 +9,59 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"outlog/internal/engine/parked"
+	"outlog/store"
 )
 
 // An event that was under way at three deaths of the process is a suspect (package
-// parked). It runs after all else that is due, and alone in the process for its first
-// parked.TrialTime, so that a death within that time counts against no other one.
+// parked). It runs after all else that is due, and for its first parked.TrialTime without
+// the other suspects and the new Do calls of its database, so that a death within that time counts
+// against no other one. Other Apply handlers continue: one that kills becomes a suspect itself.
 //
 // The parked row is what survives a death. After a death, each external effect has one while it is
 // under way. For Apply handlers, the first batch of a run marks the events that it would handle,
 // and the next ones handle them: they are what the last run can have died of.
 
-// trial keeps the suspects of all consumers of this process apart from other handlers. Each
-// batch holds 1 of it, each external effect for its first parked.TrialTime, and a suspect
-// everything.
-var trial = semaphore.NewWeighted(everything)
+// trial keeps the suspects of one database apart from its Do handlers. Each call holds 1 of it for
+// its first parked.TrialTime, and a suspect everything.
+type trial struct {
+	*semaphore.Weighted
+	consumers int // that are running
+}
 
 const everything = math.MaxInt64
 
-// runSuspect applies a suspect, if one is due. It waits until no other handler is in its first
+// trials lets the consumers of a database find their trial. They have only the store.DB in common.
+var trials = struct {
+	sync.Mutex
+	of map[*store.DB]*trial
+}{of: map[*store.DB]*trial{}}
+
+// joinTrial sets c.trial for one Run, which must call leave at its end.
+func (c *Consumer) joinTrial() (leave func()) {
+	trials.Lock()
+	defer trials.Unlock()
+	t := trials.of[c.db]
+	if t == nil {
+		t = &trial{Weighted: semaphore.NewWeighted(everything)}
+		trials.of[c.db] = t
+	}
+	t.consumers++
+	c.trial = t
+	return func() {
+		trials.Lock()
+		defer trials.Unlock()
+		t.consumers--
+		if t.consumers == 0 {
+			delete(trials.of, c.db)
+		}
+	}
+}
+
+func (c *Consumer) warnOfSuspect(eventID string) {
+	c.opts.Logger.Warn("an event was running at three crashes, so Do handlers wait while it is tried alone", "event", eventID, "at_most", parked.TrialTime)
+}
+
+// runSuspect applies a suspect, if one is due. It waits until no Do handler is in its first
 // parked.TrialTime, and meanwhile none begins.
 func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	if c.opts.OutOfProcess || !c.dueNow() || c.pace.Left(time.Now()) > 0 {
@@ -36,10 +71,11 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	if err != nil || len(found) == 0 {
 		return false, err
 	}
-	if trial.Acquire(ctx, everything) != nil {
+	c.warnOfSuspect(found[0].EventID)
+	if c.trial.Acquire(ctx, everything) != nil {
 		return false, nil // the consumer stops
 	}
-	defer trial.Release(everything)
+	defer c.trial.Release(everything)
 	p, err := c.batch(ctx, plan{marked: found[0].EventID, mark: true, alone: true, probe: true})
 	if err == nil {
 		err = c.hook("consumer.after-mark")
@@ -62,7 +98,9 @@ func (c *Consumer) enterTrial(stop context.Context, eventID string, suspect bool
 	part, lasting := int64(1), context.WithoutCancel(stop)
 	if suspect {
 		part = everything
+		c.warnOfSuspect(eventID)
 	}
+	trial := c.trial
 	if trial.Acquire(stop, part) != nil {
 		return nil, false
 	}

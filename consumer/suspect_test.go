@@ -226,17 +226,19 @@ func TestInnocentLongEffect(t *testing.T) {
 	})
 }
 
-// TestSuspectRunsAlone: while a suspect is in its first ten seconds, no handler of another
-// consumer begins.
+// TestSuspectRunsAlone: while a suspect is in its first ten seconds, no Do handler of another
+// consumer begins, and the log says why. Apply handlers and other databases are not delayed.
 func TestSuspectRunsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
 		began := time.Now()
 		var h heard
+		var log testkit.Lines
 		leave := make(chan struct{})
-		start := func(name string, handle func(e consumer.Event[string])) (stop func()) {
+		start := func(r *rig, name string, handle func(e consumer.Event[string])) (stop func()) {
 			o := polling(options(name, nil), time.Second)
 			o.HandlerTimeout = time.Hour
+			o.Logger = log.Logger()
 			o.Routes = []consumer.Route{consumer.Do("Placed", func(_ context.Context, e consumer.Event[string]) error {
 				h.add(fmt.Sprint(name, "-", e.AggregateID, "@", time.Since(began).Truncate(time.Second)))
 				handle(e)
@@ -246,24 +248,31 @@ func TestSuspectRunsAlone(t *testing.T) {
 			synctest.Wait()
 			return stop
 		}
-		start("pictures", nil)() // its row is there
+		start(r, "pictures", nil)() // its row is there
 		r.append("a")
 		r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at, deaths)
 			SELECT 'pictures', event_id, position, aggregate_type, aggregate_id, 'retrying', 1, 1, 3 FROM outbox`)
 		r.exec(`UPDATE outlog_consumers SET position = 1`)
-		defer start("pictures", func(e consumer.Event[string]) {
+		defer start(r, "pictures", func(e consumer.Event[string]) {
 			if e.AggregateID == "a" {
 				<-leave
 			}
 		})()
 		defer close(leave)
-		defer start("mails", func(consumer.Event[string]) {})()
+		defer start(r, "mails", func(consumer.Event[string]) {})()
+		_, stop := r.run(nil, polling(options("stock", failing("stock", fine)), time.Second))
+		defer stop()
+		other := newRig(t, store.Options{})
+		other.append("a")
+		defer start(other, "elsewhere", func(consumer.Event[string]) {})()
 		time.Sleep(5 * time.Second)
+		require.Equal(t, "a1", r.effects("stock"))
+		require.Equal(t, 1, log.With("it is tried alone"))
 		r.append("b")
 		time.Sleep(20 * time.Second)
 		all := strings.Fields(h.String())
 		slices.Sort(all)
-		require.Equal(t, []string{"mails-a@10s", "mails-b@10s", "pictures-a@0s", "pictures-b@10s"}, all)
+		require.Equal(t, []string{"elsewhere-a@0s", "mails-a@10s", "mails-b@10s", "pictures-a@0s", "pictures-b@10s"}, all)
 	})
 }
 
