@@ -149,6 +149,14 @@ func (n *Node) beginConsumers(begin func(*member)) {
 	}
 }
 
+// consumersRun reports whether every consumer has stored its registration, and so runs.
+func (n *Node) consumersRun() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	starting := func(m *member) bool { return m.Status().ActiveSince.IsZero() }
+	return n.begin != nil && !slices.ContainsFunc(n.consumers, starting)
+}
+
 // endConsumers lets no further consumer begin.
 func (n *Node) endConsumers() {
 	n.mu.Lock()

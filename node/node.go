@@ -74,11 +74,10 @@ type Node struct {
 }
 
 var (
-	// ErrRunning is returned when Run is called a second time. A node runs only once.
+	// ErrRunning is returned when Run or Start is called a second time. A node runs only once.
 	ErrRunning = errors.New("Run was called already: a node runs once")
 	// ErrNotRunning is returned by Drain and WaitApplied when the node is not running,
-	// because they would wait forever. The caller should first start Run on its own
-	// goroutine.
+	// because they would wait forever. The caller should first call Start.
 	ErrNotRunning = errors.New("the node does not run: call Run first")
 	// ErrOwned is returned by Open when another process, or another Node in this process,
 	// owns the database. The caller should stop that owner, or set Options.Standby.

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/retry"
+	"outlog/internal/upkeep/health"
 )
 
 // Run delivers events until ctx ends, then stops cleanly and returns nil. It keeps running
@@ -21,20 +23,60 @@ import (
 //   - The broker hangs.
 //   - A handler does not return within DrainTimeout (consumer.ErrStuck). The process
 //     must then exit.
+//
+// Such an error is also logged, and Health reports it from then on.
 func (n *Node) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	n.mu.Lock()
-	if n.cancel != nil || n.isClosed {
-		defer n.mu.Unlock()
-		if n.isClosed {
-			return ErrClosed
+	if err := n.claim(cancel); err != nil {
+		return err
+	}
+	return n.run(ctx, cancel)
+}
+
+// Start calls Run in the background, and returns once all consumers are registered in the
+// database and running. The node then runs until ctx ends or Close is called, so do not pass a
+// context that only limits the start. Start does not wait for the broker.
+//
+// If Run ends before that, Start returns its error, such as consumer.ErrNewTypes, or
+// ErrNotRunning after a stop. If Run ends later, the error is logged and Health reports it. A
+// program that must exit in that case calls Run instead.
+func (n *Node) Start(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	if err := n.claim(cancel); err != nil {
+		return err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- n.run(ctx, cancel) }()
+	for pause := time.Millisecond; retry.Pause(ctx, pause); pause = min(2*pause, 100*time.Millisecond) {
+		if n.consumersRun() {
+			return nil
 		}
+	}
+	if err := <-ended; err != nil {
+		return err
+	}
+	return fmt.Errorf("%w (%w)", ErrNotRunning, context.Cause(ctx))
+}
+
+// claim reserves the node's only run, which cancel ends. If it fails, it calls cancel.
+func (n *Node) claim(cancel context.CancelCauseFunc) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.isClosed {
+		cancel(nil)
+		return ErrClosed
+	}
+	if n.cancel != nil {
+		cancel(nil)
 		return ErrRunning
 	}
 	n.cancel = func() { cancel(nil) }
-	n.mu.Unlock()
 	close(n.begun)
+	return nil
+}
+
+// run is Run after claim.
+func (n *Node) run(ctx context.Context, cancel context.CancelCauseFunc) error {
 	defer n.returned()
 
 	// Each stage has its own context, so that they can end one after the other.
@@ -91,6 +133,10 @@ func (n *Node) Run(ctx context.Context) error {
 	n.halt(&failed, sites, pruning, consumers, relays, brokers, watch)
 	err := failed.join()
 	n.stuck.Store(errors.Is(err, consumer.ErrStuck))
+	if err != nil {
+		n.opts.logger("node").Error("the node has stopped, and delivers no more events", "error", err)
+		health.Fail(&n.watch, err)
+	}
 	return err
 }
 

@@ -77,6 +77,7 @@ var (
 	DiskFills          = fault("filling", Filling, Degraded, room)
 	BudgetNarrow       = fault("max_disk near", Filling, Degraded, room, mild)
 	PruningFails       = fault("pruning fails", Pruning, Degraded)
+	RunFailed          = finding("run failed", Stopped, Critical) // no check follows that could open an incident
 	Crashing           = fault("crashing", Killed, Degraded)
 	ChecksSlow         = fault("slow", Slow, Degraded, after(rules.Settle), noteAtFirst)
 	ReloadRefused      = fault("reload refused", Reload, Degraded)

@@ -29,8 +29,9 @@ type Facts struct {
 	// Deaths is how often the process ended without an orderly stop in the last hour.
 	Deaths int
 
-	report Report // of the other stages; Gather sets it
-	slow   bool   // the check ran out of time
+	report   Report // of the other stages; Gather sets it
+	runError error  // with which the node has stopped; Gather sets it
+	slow     bool   // the check ran out of time
 }
 
 // Spell is trouble that lasts.

@@ -68,7 +68,9 @@ type Change struct {
 func (e Incident) incident() rules.Key {
 	topic := cmp.Or(e.topic, rules.Topic(e.Kind))
 	if e.topic == "" {
-		i := slices.IndexFunc(catalogue, func(k *Kind) bool { return k.symptom == e.Kind && Level(k.cause.Level) == e.Level && k.cause.Topic != "" })
+		i := slices.IndexFunc(catalogue, func(k *Kind) bool {
+			return k.symptom == e.Kind && Level(k.cause.Level) == e.Level && k.cause.Topic != ""
+		})
 		if e.Kind == Stall || e.Kind == late {
 			topic = rules.Flow
 		} else if i >= 0 {

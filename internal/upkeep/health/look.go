@@ -43,6 +43,7 @@ func Register(w *Watch, r Reporter) {
 func Gather(ctx context.Context, w *Watch, f *Facts) []Reason {
 	w.mu.Lock()
 	reporters := w.reporters
+	f.runError = w.runError
 	w.mu.Unlock()
 	for _, report := range reporters {
 		if f.Database.Unreadable == nil {
@@ -72,7 +73,7 @@ func (f *Facts) sight(others []Reason, s rules.State) sighting {
 	var r Report
 	writesFail := f.reportStorage(&r)
 	f.reportProcess(&r, s)
-	if f.complete() {
+	if f.complete() && f.runError == nil { // the stages of a stopped node are not at fault
 		f.reportRelays(&r)
 		f.reportPruning(&r)
 		for i := range f.Consumers {

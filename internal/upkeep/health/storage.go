@@ -129,6 +129,9 @@ func (f *Facts) reportPruning(r *Report) {
 
 func (f *Facts) reportProcess(r *Report, s rules.State) {
 	advice := "`outlog history` shows when; check the service's log and " + systemLog
+	if f.runError != nil {
+		r.Add(RunFailed.Of(ProcessStage, "the node has stopped: "+human.Printable(f.runError.Error()), "correct the cause, and restart the program"))
+	}
 	if s.Crashing() && !f.Stopped {
 		r.Add(Crashing.Of(ProcessStage, fmt.Sprintf("the process was killed %d times in a row, each time within a minute of its start", s.ShortLives-1), advice))
 	}

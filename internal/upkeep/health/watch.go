@@ -28,6 +28,8 @@ type Watch struct {
 	trends  trends
 	logged  map[key]Reason // and not over yet
 
+	runError error // with which the node has stopped
+
 	latest Check
 	next   chan struct{} // closed by the next check, if a caller waits for it
 }
@@ -152,6 +154,13 @@ func (w *Watch) Next(ctx context.Context) (Check, bool) {
 	return w.latest, !w.latest.At.IsZero()
 }
 
+// Fail records the error with which the node has stopped. Only a restart helps then.
+func Fail(w *Watch, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.runError = err
+}
+
 // HungAfter is how long a part of outlog must make no progress before the process counts as hung.
 const HungAfter = 2 * time.Minute
 
@@ -160,6 +169,9 @@ const HungAfter = 2 * time.Minute
 func (w *Watch) Hung(now time.Time) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.runError != nil {
+		return "the node has stopped"
+	}
 	if at := w.latest.At; !at.IsZero() && now.Sub(at) >= HungAfter {
 		return "no health check has ended for " + human.Duration(now.Sub(at))
 	}
