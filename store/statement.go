@@ -177,7 +177,7 @@ func (k *conn) forget() {
 func (k *conn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
 	s, err := k.statement(ctx, query)
 	if err != nil {
-		return nil, err
+		return nil, k.note(err)
 	}
 	s.release()
 	return prepared{s.stmt, k, query}, nil
@@ -192,12 +192,20 @@ type prepared struct {
 
 func (p prepared) Close() error { return nil }
 
+// context keeps a caller from interrupting the writer's transaction, which others share.
+func (p prepared) context(ctx context.Context) context.Context {
+	if p.conn.role == roleWriter {
+		return context.WithoutCancel(ctx)
+	}
+	return ctx
+}
+
 func (p prepared) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
-	return p.conn.ExecContext(ctx, p.query, args)
+	return p.conn.ExecContext(p.context(ctx), p.query, args)
 }
 
 func (p prepared) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
-	return p.conn.QueryContext(ctx, p.query, args)
+	return p.conn.QueryContext(p.context(ctx), p.query, args)
 }
 
 // cachedStmt is a prepared statement, which one caller at a time can use.

@@ -21,6 +21,7 @@ type Tx struct {
 	now      time.Time
 	fn       func(*Tx) error // the callback
 	since    time.Time       // when it began to hold up other writers
+	stmts    []*sql.Stmt     // of PrepareContext
 	done     bool
 	undone   bool
 	appended int64 // the last log position given out, 0 if none
@@ -106,6 +107,23 @@ func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *s
 	return tx.conn.QueryRowContext(context.WithoutCancel(ctx), query, args...)
 }
 
+// PrepareContext prepares a statement, which is closed when the callback returns. The same rules
+// apply to it as to the other methods. Tx thereby satisfies the interfaces of GORM and sqlc.
+// Preparing gains no speed, because all statements are cached by their text.
+func (tx *Tx) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if tx.done {
+		return nil, ErrTxDone
+	}
+	s, err := tx.conn.PrepareContext(context.WithoutCancel(ctx), query)
+	if err != nil {
+		return nil, err
+	}
+	tx.stmts = append(tx.stmts, s)
+	return s, nil
+}
+
 // Err returns an error if the transaction can no longer commit. It finds failures even if
 // the Update callback has ignored them. The error is one of these:
 //   - ErrTxAborted with its cause, if SQLite has rolled back the whole transaction;
@@ -145,9 +163,12 @@ func (tx *Tx) Appended(position int64) {
 	tx.appended = max(tx.appended, position)
 }
 
-// revoke ends the Tx: after it returns, each statement of it gets ErrTxDone.
+// revoke ends the Tx: after it returns, each statement of it fails.
 func (tx *Tx) revoke() {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	tx.done = true
+	for _, s := range tx.stmts {
+		_ = s.Close() // waits if another goroutine is running it
+	}
 }
