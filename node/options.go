@@ -40,6 +40,9 @@ type Options struct {
 	// AllowNetworkFS opens a database on a network file system; see store.Options.
 	// Default: off.
 	AllowNetworkFS bool
+	// SQLiteTimes stores your time.Time values in the form that SQLite's date functions read;
+	// see store.Options. Default: off.
+	SQLiteTimes bool
 	// Migrations are the schema changes of your own tables. Open runs them.
 	Migrations []store.Migrations
 	// Registry contains the schema versions of event types. With it, Append validates
@@ -197,7 +200,7 @@ func (o Options) Paths() (database, stream string) {
 // store opens the database.
 func (o Options) store(path string) store.Options {
 	return store.Options{Path: path, Synchronous: o.Synchronous, ExternalCheckpoint: o.ExternalCheckpoint, AllowNetworkFS: o.AllowNetworkFS,
-		Migrations: o.migrations(), Logger: o.logger("store"), Now: o.Now, Failpoint: o.Failpoint}
+		SQLiteTimes: o.SQLiteTimes, Migrations: o.migrations(), Logger: o.logger("store"), Now: o.Now, Failpoint: o.Failpoint}
 }
 
 func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoint, point) }

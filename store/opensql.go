@@ -25,7 +25,7 @@ import (
 // programs. Update is faster, because its callers share a commit. Inside an Update
 // callback, a write through this pool returns ErrNested, because it would deadlock.
 func (db *DB) OpenSQL() *sql.DB {
-	return sql.OpenDB(&connector{path: db.opts.Path, Connector: mustConnector(db.opts.dsn() + "?_txlock=immediate"), role: roleSQL, pragma: db.opts.pragmas(roleSQL), writer: db.writer})
+	return sql.OpenDB(&connector{path: db.opts.Path, Connector: mustConnector(db.opts.dsn("_txlock=immediate")), role: roleSQL, pragma: db.opts.pragmas(roleSQL), writer: db.writer})
 }
 
 // BeginTx begins a transaction of a reader or of OpenSQL; the writer begins its

@@ -233,3 +233,26 @@ func TestOpenSQLAfterAFailedScript(t *testing.T) {
 		}
 	}
 }
+
+// TestSQLiteTimes: with the option, SQLite reads the times that any connection binds. Go reads them with
+// and without it.
+func TestSQLiteTimes(t *testing.T) {
+	at := time.Date(2026, 3, 1, 12, 0, 0, 5, time.UTC)
+	for option, readable := range map[bool]int{false: 0, true: 2} {
+		db := open(t, store.Options{SQLiteTimes: option})
+		pool := db.OpenSQL()
+		defer pool.Close()
+		_, err := pool.Exec(`CREATE TABLE times (at DATETIME); INSERT INTO times VALUES (?)`, at)
+		require.NoError(t, err)
+		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := tx.ExecContext(t.Context(), `INSERT INTO times VALUES (?)`, at)
+			return err
+		}))
+		var equal, dates int
+		var back time.Time
+		require.NoError(t, db.Reader().QueryRow(`SELECT count(*), count(date(at)), at FROM times WHERE at = ?`, at).Scan(&equal, &dates, &back))
+		require.Equal(t, 2, equal)
+		require.Equal(t, readable, dates)
+		require.True(t, at.Equal(back))
+	}
+}

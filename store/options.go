@@ -44,6 +44,10 @@ type Options struct {
 	// AllowNetworkFS allows a database file on a network file system, where locks are
 	// unreliable between machines. By default, Open refuses such a file with ErrNetworkFS.
 	AllowNetworkFS bool
+	// SQLiteTimes stores a time.Time argument as "2006-01-02 15:04:05.999999999-07:00", which
+	// SQLite's date functions read, and which mattn/go-sqlite3 writes. By default, it is stored as
+	// the result of its String method. Both forms are read back, but they do not sort together.
+	SQLiteTimes bool
 	// Migrations are the schema changes of the application's own tables. They run after
 	// outlog's own migrations.
 	Migrations []Migrations

@@ -201,7 +201,7 @@ func mustConnector(dsn string) driver.Connector {
 }
 
 // dsn names the file as a URI, so that no character of the path is special.
-func (o Options) dsn() string {
+func (o Options) dsn(parameters ...string) string {
 	p := filepath.ToSlash(o.Path)
 	if filepath.IsAbs(o.Path) && !strings.HasPrefix(p, "/") {
 		p = "/" + p // C:/…
@@ -209,11 +209,17 @@ func (o Options) dsn() string {
 	if strings.HasPrefix(p, "//") { // a Windows share; after two slashes SQLite expects a machine's name
 		p = "//" + p
 	}
-	name := "file:" + (&url.URL{Path: p}).EscapedPath()
 	if o.immutable {
-		name += "?immutable=1"
+		parameters = append(parameters, "immutable=1")
 	}
-	return name
+	if o.SQLiteTimes {
+		parameters = append(parameters, "_time_format=sqlite")
+	}
+	name := "file:" + (&url.URL{Path: p}).EscapedPath()
+	if len(parameters) == 0 {
+		return name
+	}
+	return name + "?" + strings.Join(parameters, "&")
 }
 
 // Reader returns the pool of read-only connections. The write-ahead log cannot be reset
