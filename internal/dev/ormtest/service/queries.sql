@@ -1,0 +1,2 @@
+-- name: Reserve :exec
+INSERT INTO reservations (order_id, qty) VALUES (?, ?);
