@@ -1,14 +1,28 @@
 // Package node runs the store, the event log, the broker, the relay and the consumers
 // together in one process. Most programs that embed outlog start here.
 //
-//	n, err := node.Open(ctx, node.Options{Dir: "data"})
-//	n.Handle(consumer.Options{…})
-//	go n.Run(ctx)
-//	n.Update(ctx, func(tx *store.Tx) error { … n.Append(ctx, tx, event) … })
-//	n.Close()
+// Most programs need only these fifteen names, in this order:
+//
+//  1. [outlog/event.Define] declares an event type and its payload.
+//  2. [store.Migrations] holds the SQL files that create your tables.
+//  3. [Options] names the database and the migrations.
+//  4. [Open] opens the database.
+//  5. [outlog/event.Type.Apply] routes events to a handler that writes to that database, exactly once.
+//  6. [outlog/event.Type.Do] routes them to a handler that acts elsewhere, at least once.
+//  7. [consumer.Event] is what a handler gets.
+//  8. [consumer.Options] gives a consumer its name, its start and its routes.
+//  9. [Node.Handle] adds the consumer.
+//  10. [Node.Start] starts the delivery.
+//  11. [Node.Update] runs a write transaction.
+//  12. [store.Tx] is that transaction, for your own statements.
+//  13. [outlog/event.Type.Event] makes an event.
+//  14. [Node.Append] stores it in the transaction.
+//  15. [Node.Close] stops the node.
+//
+// The program in examples/quickstart shows them together.
 //
 // Open takes ownership of the database. Update and Append work from then on, even without
-// a broker. Run starts the broker, the relay and the consumers, in this order. It stops
+// a broker. Start or Run starts the broker, the relay and the consumers, in this order. It stops
 // them in reverse order: the consumers finish their batches, the relay publishes the rest
 // of the log, and the broker shuts down. Drain waits until the node is idle.
 package node
@@ -90,7 +104,7 @@ var (
 )
 
 // Open takes ownership of the database, and creates or migrates it. The node delivers no
-// events until Run is called.
+// events until Start or Run is called.
 //
 // Errors: ErrOwned when another process is the owner, ErrInvalidOption,
 // store.ErrNewer, store.ErrForeign, outbox.ErrMirror, or the operating system's.

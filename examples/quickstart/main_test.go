@@ -16,12 +16,15 @@ func TestQuickstart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	dir := t.TempDir()
-	require.Equal(t, "event 1 is applied, 2 are reserved", run(ctx, dir))
-	require.Equal(t, "event 2 is applied, 4 are reserved", run(ctx, dir))
+	require.NoError(t, run(ctx, dir))
+	require.NoError(t, run(ctx, dir))
 
 	n, err := node.Open(ctx, node.Options{Dir: dir})
 	require.NoError(t, err)
 	defer n.Close()
+	var reserved int
+	require.NoError(t, n.Store().Reader().QueryRowContext(ctx, `SELECT sum(qty) FROM reservations`).Scan(&reserved))
+	require.Equal(t, 4, reserved)
 	results, err := n.Store().Verify(ctx)
 	require.NoError(t, err)
 	for _, r := range results {

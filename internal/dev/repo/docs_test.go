@@ -73,7 +73,10 @@ func TestGuideIsTheQuickstart(t *testing.T) {
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/guide/10-go.md"], -1)
 	require.Len(t, blocks, 1)
 	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into docs/guide/10-go.md")
-	require.LessOrEqual(t, strings.Count(string(program), "\n"), 60, "the guide's program must stay short")
+	require.LessOrEqual(t, strings.Count(string(program), "\n"), 56, "the guide's program must stay short")
+	tables, err := os.ReadFile("examples/quickstart/00001_shop.sql")
+	require.NoError(t, err)
+	require.Contains(t, documents(t)["docs/guide/10-go.md"], string(tables))
 }
 
 // TestTestingIsTheExample: the tests in docs/reference/testing.md are those that

@@ -39,10 +39,17 @@ func TestInstallAsGuideSays(t *testing.T) {
 	}
 	run("go mod init example.com/shop")
 	run(strings.ReplaceAll(lines[0], "HOST", host+"/you"))
-	program, err := os.ReadFile("examples/quickstart/main.go")
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(filepath.Join(module, "main.go"), program, 0o600))
-	require.Equal(t, "event 1 is applied, 2 are reserved\n", run("go run ."))
+	for _, name := range []string{"main.go", "00001_shop.sql"} {
+		text, err := os.ReadFile("examples/quickstart/" + name)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(module, name), text, 0o600))
+	}
+	require.Contains(t, run("go run . 2>&1"), "its stock is reserved")
+	for _, p := range listPackages(t) {
+		if dir, _ := name(p.ImportPath); dir != "" && !strings.Contains(dir, "/") && dir != "examples" {
+			run("go list -deps " + p.ImportPath) // fails if go.sum lacks an entry
+		}
+	}
 	require.Contains(t, run(lines[1]), "Every promise was kept.")
 }
 

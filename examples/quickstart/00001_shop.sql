@@ -1,0 +1,3 @@
+-- +goose Up
+CREATE TABLE orders (id TEXT PRIMARY KEY, qty INTEGER);
+CREATE TABLE reservations (order_id TEXT PRIMARY KEY, qty INTEGER);
