@@ -1,6 +1,7 @@
 package outlogtest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 type Node struct {
 	*node.Node // another one after Reopen
 	t          testing.TB
+	output     output
 	config     config
 	faults     faults
 	stop       context.CancelFunc
@@ -28,11 +30,12 @@ type Node struct {
 // consistency checks run, and its files are removed.
 func New(t testing.TB, opts ...Option) *Node {
 	t.Helper()
-	n := &Node{t: t}
+	n := &Node{t: t, output: output{t: t}}
 	for _, o := range opts {
 		o(&n.config)
 	}
 	n.config.defaults(t.TempDir())
+	n.config.node.Logger = cmp.Or(n.config.node.Logger, n.output.logger())
 	n.faults.next, n.config.node.Failpoint = n.config.node.Failpoint, n.faults.reach
 	err := newDatabase(context.Background(), n.config.node.Dir, n.config.node.Migrations)
 	if err == nil {
@@ -85,6 +88,7 @@ func (n *Node) exec(ctx context.Context, sql string) error {
 // end stops the node and checks its final state.
 func (n *Node) end() {
 	n.t.Helper()
+	defer n.output.end()
 	n.faults.end()
 	crashed := n.faults.crashed()
 	n.stop()

@@ -18,7 +18,8 @@ type config struct {
 }
 
 // With sets the node's options. Dir and DB are ignored. Synchronous defaults to NORMAL,
-// because tests have no power losses, and DrainTimeout defaults to 1 second.
+// because tests have no power losses, and DrainTimeout defaults to 1 second. Without a
+// Logger, warnings and errors go to the output of the test.
 func With(o node.Options) Option { return func(c *config) { c.node = o } }
 
 // Schema runs SQL in the new database before the node starts, for example to create the
