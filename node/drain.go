@@ -13,8 +13,12 @@ import (
 	"outlog/store"
 )
 
-// drainPoll is how often Drain polls: the stream's progress comes without a signal.
-const drainPoll = time.Second
+// Drain polls, because the stream's progress comes without a signal. That progress follows a commit,
+// so the pause doubles while nothing is committed.
+const (
+	drainPoll    = time.Second
+	maxDrainPoll = 16 * time.Second
+)
 
 // Drain blocks until the node has finished all work that it can do before ctx's deadline.
 // It is meant for tests, and for programs that are about to exit. Concurrent appends make
@@ -35,6 +39,7 @@ func (n *Node) Drain(ctx context.Context) error {
 
 func (n *Node) drain(ctx context.Context, commits <-chan struct{}) error {
 	reason := "it has just begun"
+	pause := drainPoll
 	for {
 		busy, err := n.drained(ctx)
 		if ctx.Err() == nil { // otherwise, whatever failed has failed because of that
@@ -50,7 +55,9 @@ func (n *Node) drain(ctx context.Context, commits <-chan struct{}) error {
 		}
 		select {
 		case <-commits:
-		case <-time.After(drainPoll):
+			pause = drainPoll
+		case <-time.After(pause):
+			pause = min(2*pause, maxDrainPoll)
 		case <-ctx.Done():
 			reasons := append([]string{reason}, n.NotReady(context.WithoutCancel(ctx))...)
 			return fmt.Errorf("drain: %w: %s", context.Cause(ctx), strings.Join(reasons, "; "))

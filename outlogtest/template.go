@@ -6,11 +6,13 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"sync"
 
+	"outlog/internal/base/platform"
 	"outlog/node"
 	"outlog/store"
 )
@@ -37,7 +39,8 @@ func newDatabase(ctx context.Context, dir string, migrations []store.Migrations)
 	id := make([]byte, len(t.logID)/2)
 	_, _ = rand.Read(id) // it never fails
 	file := bytes.Replace(t.file, t.logID, []byte(hex.EncodeToString(id)), 1)
-	return os.WriteFile(node.DatabasePath(dir), file, 0o600)
+	path := node.DatabasePath(dir)
+	return errors.Join(os.WriteFile(path, file, 0o600), platform.ForgoReserve(path))
 }
 
 func templateOf(ctx context.Context, migrations []store.Migrations) (template, error) {

@@ -49,7 +49,7 @@ func (db *DB) Risks() (risks []error) {
 	if err := db.damage.Load(); err != nil {
 		risks = append(risks, *err)
 	}
-	if on := fileSystem(filepath.Dir(db.opts.Path)); on.Network {
+	if on := db.storedOn(); on.Network {
 		risks = append(risks, fmt.Errorf("%w: %s is on %s; move it to a disk of this machine", ErrNetworkFS, db.opts.Path, on.Name))
 	}
 	if err := severalNames(db.opts.Path); err != nil {

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -36,11 +37,13 @@ type DB struct {
 	durable  durable
 	ids      *idSource
 	checks   []Check
+	storedOn func() platform.FileSystem // asks once, because an open file stays on its file system
 }
 
 func newDB(o Options, readers int) *DB {
 	db := &DB{opts: o, signal: newSignal(), commits: newSignal(), reads: newReadings(), ids: newIDSource(o.Now),
 		durable: durable{syncing: make(chan struct{}, 1)}, checks: []Check{integrityCheck}}
+	db.storedOn = sync.OnceValue(func() platform.FileSystem { return fileSystem(filepath.Dir(o.Path)) })
 	db.reader = openPool(o, roleReader, readers, db)
 	db.writer = &writer{db: db, drained: make(chan struct{}), counts: newCounts(), failures: failures{by: map[uintptr]failure{}}}
 	return db

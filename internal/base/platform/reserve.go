@@ -44,6 +44,9 @@ func KeepReserve(database string) error {
 	return nil
 }
 
+// ForgoReserve makes an empty reserve, so that KeepReserve writes none.
+func ForgoReserve(database string) error { return os.WriteFile(path(database), nil, 0o600) }
+
 // GiveUpReserve removes the file, and reports whether there was one.
 func GiveUpReserve(database string) (bool, error) {
 	err := os.Remove(path(database))
