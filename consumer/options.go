@@ -91,15 +91,21 @@ type Options struct {
 	// the consumer retries a failed event only if the retry was due by this time. DueBy
 	// must be in the past. An event that fails again waits for the next Run. If the
 	// consumer has only Do routes, failures then never make the whole consumer back off.
+	//
+	// Deprecated: it is meant for `outlog run --once`. Use node.Node.Drain with a deadline.
 	DueBy time.Time
 	// Room lets the application limit Do handlers dynamically, in addition to
 	// Concurrency. It returns how many more handlers may start now, for example the
 	// number of idle workers. The result must drop as soon as a handler starts. Room is
 	// called often and must not block. If nil, only Concurrency limits the calls.
+	//
+	// Deprecated: it was meant for outlog's own workers. Use Concurrency.
 	Room func() int
 	// RoomMade wakes the consumer when more Do handlers may start. Send on it whenever
 	// the result of Options.Room grows. A non-blocking send on a channel with capacity 1
 	// is enough. If nil, the consumer notices the change within Options.Poll.
+	//
+	// Deprecated: see Room.
 	RoomMade <-chan struct{}
 	// OutOfProcess says that the Do handlers only forward their events to another
 	// process, so an event cannot crash the consumer. By default, the events in flight
