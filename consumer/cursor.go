@@ -2,15 +2,12 @@ package consumer
 
 import (
 	"context"
-	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
 	"time"
 
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/engine/parked"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -138,18 +135,6 @@ func (c *Consumer) end(ctx context.Context) error {
 	return errors.Join(failed, err)
 }
 
-// Recover marks all consumers of db as stopped, because a crash may have left them marked
-// as running. Call it after this process has become the owner of db, and before any
-// consumer runs.
-//
-// For package node of this module.
-func Recover(ctx context.Context, db *store.DB) error {
-	if _, err := change(ctx, db, `UPDATE outlog_consumers SET running = 0, died = 1 WHERE running = 1`); err != nil {
-		return fmt.Errorf("note that no consumer runs: %w", err)
-	}
-	return nil
-}
-
 // change runs one statement in a transaction, and returns how many rows it changed.
 func change(ctx context.Context, db *store.DB, query string, args ...any) (n int64, err error) {
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
@@ -178,42 +163,4 @@ func (s Start) cursor(ctx context.Context, tx store.Querier) (int64, error) {
 		return 0, invalid("position", s.position, fmt.Sprintf("at most the log's head, %d", head))
 	}
 	return s.position, nil
-}
-
-// Late notifies all consumers that a mirror has received the event r out of order, after
-// events with higher positions. Call it in the transaction that inserts r.
-//
-// A consumer that is already past the position of r gets r next. It may have handled
-// later events of the same aggregate by then. Any other consumer reads its current batch
-// again.
-//
-// For package mirror of this module.
-func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
-	names, err := store.All(ctx, tx, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers
-		WHERE start_position < ?1 AND position >= ?1 AND `+Takes("?2", "types")+`
-		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`, r.Position, r.Type, r.EventID)
-	for _, name := range names {
-		if err == nil {
-			err = parked.Queue{Consumer: name}.Park(ctx, tx, r, parked.Wait{State: parked.Retrying, Reason: "it came late on the stream"})
-		}
-	}
-	if err == nil {
-		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
-			WHERE start_position < ?1 AND max(position, ahead_through) >= ?1`, r.Position)
-	}
-	if err != nil {
-		return fmt.Errorf("tell consumers of a late event: %w", err)
-	}
-	return nil
-}
-
-// Names returns the sorted names of the consumers that have run on this database.
-//
-// For packages internal/cli, internal/upkeep/retention and internal/service/run of this module.
-func Names(ctx context.Context, db *sql.DB) (names []string, err error) {
-	names, err = store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers ORDER BY name`)
-	if err != nil {
-		return nil, fmt.Errorf("list consumers: %w", err)
-	}
-	return names, nil
 }

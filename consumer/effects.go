@@ -9,6 +9,7 @@ import (
 	"outlog/internal/base/observe"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/store"
 )
 
@@ -103,7 +104,7 @@ func (x *effects) configure(ctx context.Context, s *dispatch.Settings, inFlight 
 			err = c.storeRoutes(ctx, tx, routes.stored(), onDead)
 		}
 		if err == nil {
-			dropped, err = q.DropUnwanted(ctx, tx, `NOT `+Takes("o.type", "?2"), routes.stored())
+			dropped, err = q.DropUnwanted(ctx, tx, `NOT `+stored.Takes("o.type", "?2"), routes.stored())
 		}
 		if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
@@ -103,7 +104,7 @@ func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
 	case errors.Is(err, store.ErrUnavailable):
 		f.Verdict = dispatch.Trouble
 	case isTransient(err):
-		f.Verdict, f.locked = dispatch.Trouble, store.Code(err)&0xff == sqlite3.SQLITE_BUSY
+		f.Verdict, f.locked = dispatch.Trouble, sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
 	default:
 		var g worstVerdict
 		errors.As(err, &g)
@@ -116,7 +117,7 @@ func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
 // file may be the log's, through a pool of the handler's own. Other codes, such as of
 // a file that is missing, may stay for ever, and say something about the event.
 func isTransient(err error) bool {
-	switch store.Code(err) & 0xff {
+	switch sqlcode.Of(err) & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOMEM:
 		return true
 	}

@@ -10,13 +10,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
 
 func (r *rig) trim(window int64, limit int) (more bool) {
 	r.t.Helper()
-	more, err := consumer.TrimInbox(r.t.Context(), r.db, "c", window, limit)
+	more, err := stored.TrimInbox(r.t.Context(), r.db, "c", window, limit)
 	require.NoError(r.t, err)
 	return more
 }
@@ -54,7 +56,7 @@ func TestTrimInbox(t *testing.T) {
 	for r.trim(0, 1) {
 	}
 	r.eventually("", inbox)
-	more, err := consumer.TrimInbox(t.Context(), r.db, "unknown", 0, 1)
+	more, err := stored.TrimInbox(t.Context(), r.db, "unknown", 0, 1)
 	require.NoError(t, err)
 	require.False(t, more)
 }
@@ -111,7 +113,7 @@ func (r *rig) prune(n int) error {
 	events, err := r.log.Extents(ctx, 0, n)
 	require.NoError(r.t, err)
 	return r.db.Update(ctx, func(tx *store.Tx) error {
-		if err := consumer.Forget(ctx, tx, events[0].Position-1, events[len(events)-1].Position); err != nil {
+		if err := stored.Forget(ctx, tx, events[0].Position-1, events[len(events)-1].Position); err != nil {
 			return err
 		}
 		return r.log.Prune(ctx, tx, events, outbox.Needs{})
@@ -166,7 +168,7 @@ func TestTrimAttempts(t *testing.T) {
 	r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at) SELECT 'c', event_id, 1, 'order', 'a', 'dead', 0 FROM outbox`)
 	r.exec(`UPDATE outlog_attempts SET event_id = (SELECT event_id FROM outbox) WHERE event_id = 'parked'`)
 	trim := func(limit int) bool {
-		more, err := consumer.TrimAttempts(t.Context(), r.db, 24*time.Hour, limit)
+		more, err := parked.TrimHistory(t.Context(), r.db, 24*time.Hour, limit)
 		require.NoError(t, err)
 		return more
 	}

@@ -14,6 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -38,7 +39,7 @@ func (r *rig) imports(position, version int64) {
 		if err := r.log.Import(context.Background(), tx, &e, outbox.Place{EventID: e.EventID, Seq: uint64(position)}); err != nil {
 			return err
 		}
-		return consumer.Late(context.Background(), tx, &e)
+		return stored.Late(context.Background(), tx, &e)
 	}))
 }
 

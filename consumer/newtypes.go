@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -32,7 +33,7 @@ func (c *Consumer) newTypes(ctx context.Context, patterns string) ([]newType, er
 	found, err := store.All(ctx, c.db.Reader(), func(rows *sql.Rows, t *newType) error { return rows.Scan(&t.pattern, &t.first, &t.events) }, `
 		SELECT p.value, min(o.position), count(*) FROM outlog_consumers c CROSS JOIN json_each(?2) p CROSS JOIN outbox o
 		WHERE c.name = ?1 AND p.value NOT IN (SELECT value FROM json_each(c.types))
-		  AND o.position > c.start_position AND o.position <= c.position AND o.type GLOB p.value AND NOT `+Takes("o.type", "c.types")+`
+		  AND o.position > c.start_position AND o.position <= c.position AND o.type GLOB p.value AND NOT `+stored.Takes("o.type", "c.types")+`
 		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = c.name AND event_id = o.event_id)
 		GROUP BY p.key ORDER BY p.key`, c.opts.Name, patterns)
 	if err != nil {
@@ -76,7 +77,7 @@ type overtaken struct {
 // its stored patterns. ?3 has the ids of the events in flight.
 var selectAhead = `SELECT o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at,
 		o.event_id IN (SELECT value FROM json_each(?3)) OR ` + parked.WasAccepted + `, ` + parked.IsParked + `,
-		` + Takes("o.type", "?2") + ` AND NOT ` + Takes("o.type", "c.types") + ` AND NOT ` + parked.IsPassed + `
+		` + stored.Takes("o.type", "?2") + ` AND NOT ` + stored.Takes("o.type", "c.types") + ` AND NOT ` + parked.IsPassed + `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= c.ahead_through ORDER BY o.position DESC`
 

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/store"
 )
 
@@ -51,7 +52,7 @@ SELECT c.name,
             WHEN i.applied_at IN (0, ` + parked.Overtaken + `) THEN 'skipped'
             WHEN i.event_id IS NOT NULL THEN 'applied'
             WHEN EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = c.name AND (s.type IN ('', ?3) OR ?3 GLOB s.type) AND ?2 > s.after_position AND ?2 <= s.through_position) THEN 'skipped'
-            WHEN ?2 <= c.start_position OR NOT ` + Takes("?3", "c.types") + ` THEN 'passed_over'
+            WHEN ?2 <= c.start_position OR NOT ` + stored.Takes("?3", "c.types") + ` THEN 'passed_over'
             WHEN ?2 <= c.position THEN 'applied'
             ELSE 'pending' END,
        i.applied_at, k.state, k.attempts, k.last_error,

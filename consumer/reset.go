@@ -297,15 +297,6 @@ type RefusedError struct{ Reason string }
 
 func (e *RefusedError) Error() string { return e.Reason }
 
-// WithdrawReset cancels a reset request that has not been executed yet. It returns false
-// if it is too late; AwaitReset then returns the result.
-//
-// For package internal/admin of this module.
-func WithdrawReset(ctx context.Context, tx outbox.Execer, id int64, now time.Time) (bool, error) {
-	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_requests SET done_at = ?, error = 'withdrawn' WHERE id = ? AND done_at = 0`, now.UnixMicro(), id))
-	return n == 1, err
-}
-
 // AwaitReset waits until the reset request id has been executed, and returns nil. It
 // returns a *RefusedError if the reset was refused, and ctx's error if ctx ends first.
 func AwaitReset(ctx context.Context, db *sql.DB, id int64) error {

@@ -196,16 +196,3 @@ var noRoute Route
 
 // exists reports whether a route is more than the zero Route.
 func (r Route) exists() bool { return r.handle != nil }
-
-// Takes returns an SQL condition that is true if a consumer has a route for an event's
-// type. Both arguments are SQL expressions. eventType yields the event's type, and types
-// yields the column outlog_consumers.types.
-//
-// eventType may safely refer to a column named type, id or value, although json_each has
-// columns with these names.
-//
-// For packages internal/admin, internal/cli and internal/service/run of this module.
-func Takes(eventType, types string) string {
-	return fmt.Sprintf(`(%[1]s IN (SELECT value FROM json_each(%[2]s)) OR substr(%[2]s, 2) GLOB '*[*?[]*'
-		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pattern FROM json_each(%[2]s)) WHERE %[1]s GLOB taken_pattern))`, eventType, types)
-}

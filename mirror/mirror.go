@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -189,7 +189,7 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 		return err
 	}
 	d.Late++
-	return consumer.Late(ctx, tx, r)
+	return stored.Late(ctx, tx, r)
 }
 
 // leaveOut records the events whose loss a person has accepted, as far as positions show

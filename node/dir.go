@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"outlog/store"
+	"outlog/internal/base/platform"
 )
 
 // makeDir makes the data directory and its missing parents with mode 0700. Their names are
@@ -29,12 +29,12 @@ func makeDir(dir string) error {
 		return err
 	}
 	for _, made := range missing {
-		if err := store.SyncDir(filepath.Dir(made)); err != nil {
+		if err := platform.SyncDir(filepath.Dir(made)); err != nil {
 			return fmt.Errorf("sync %s: %w", filepath.Dir(made), err)
 		}
 	}
 	// A process that died here may have made one that was there. Its parent may refuse to be
 	// opened.
-	_ = store.SyncDir(filepath.Dir(dir))
+	_ = platform.SyncDir(filepath.Dir(dir))
 	return nil
 }

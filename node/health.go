@@ -14,8 +14,8 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/upkeep/health"
-	"outlog/store"
 )
 
 // Reason describes one health problem or warning. It gives the affected component, the
@@ -99,7 +99,7 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 		f.Database.Damaged = *found
 	}
 	for _, risk := range n.db.Risks() {
-		if store.IsDamaged(risk) {
+		if sqlcode.IsDamaged(risk) {
 			f.Database.Damaged = risk
 		} else {
 			f.Database.Risks = append(f.Database.Risks, risk)

@@ -37,6 +37,7 @@ import (
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/stored"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/upkeep/health"
@@ -172,7 +173,7 @@ func (n *Node) open(ctx context.Context, dbPath, streamDir string) (err error) {
 	if err != nil {
 		return err
 	}
-	if err = consumer.Recover(ctx, n.db); err != nil {
+	if err = stored.Recover(ctx, n.db); err != nil {
 		return err
 	}
 	n.log.Use(o.Registry)

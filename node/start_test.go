@@ -9,6 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -34,7 +35,7 @@ func TestStart(t *testing.T) {
 
 	n := release("Placed")
 	require.NoError(t, n.Start(ctx))
-	names, err := consumer.Names(ctx, n.Store().Reader())
+	names, err := stored.Names(ctx, n.Store().Reader())
 	require.NoError(t, err)
 	require.Equal(t, []string{"mail"}, names)
 	require.ErrorIs(t, n.Start(ctx), node.ErrRunning)

@@ -86,7 +86,7 @@ type Needs struct {
 	PassParked bool
 }
 
-// Prune deletes old events from the log. Call consumer.Forget for them first, in the same
+// Prune deletes old events from the log. Call stored.Forget for them first, in the same
 // transaction. events must be the oldest events not yet pruned, or events that an earlier
 // Prune has kept. With Needs.PassParked, Prune keeps the events that have Extent.Kept
 // set.

@@ -13,6 +13,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 )
 
 // backupBeside copies the database next to itself and returns the copy's name.
@@ -93,7 +94,7 @@ func vacuumInto(ctx context.Context, db *sql.DB, path string, o Options) error {
 		return err
 	}
 	_, err := db.ExecContext(ctx, "VACUUM INTO ?", path)
-	if Code(err)&0xff == sqlite3.SQLITE_ERROR { // such as a collation that only the application knows
+	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR { // such as a collation that only the application knows
 		err = copyPages(ctx, db, path)
 	}
 	if err == nil {
@@ -102,5 +103,5 @@ func vacuumInto(ctx context.Context, db *sql.DB, path string, o Options) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("copy to %s: %w", path, err), os.Remove(path))
 	}
-	return errors.Join(syncFile(path, os.O_RDWR), SyncDir(filepath.Dir(path)))
+	return errors.Join(syncFile(path), platform.SyncDir(filepath.Dir(path)))
 }

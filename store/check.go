@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/base/sqlcode"
 )
 
 // Querier runs queries on a database or in a transaction. When Verify passes a Querier to
@@ -98,7 +100,7 @@ func (db *DB) Verify(ctx context.Context) ([]Result, error) {
 // integrityCheck is SQLite's own: pages, indexes, constraints.
 var integrityCheck = Check{Name: "database integrity", Run: func(ctx context.Context, q Querier) (string, error) {
 	err := integrity(ctx, q, "")
-	if Code(err)&0xff != sqlite3.SQLITE_ERROR {
+	if sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
 		return "integrity_check and foreign_key_check ok", err
 	}
 	// A collation or function that only the application has: check the other tables.
@@ -109,7 +111,7 @@ var integrityCheck = Check{Name: "database integrity", Run: func(ctx context.Con
 	var unknown []string
 	for _, table := range tables {
 		switch err := integrity(ctx, q, table); {
-		case Code(err)&0xff == sqlite3.SQLITE_ERROR:
+		case sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR:
 			unknown = append(unknown, table)
 		case err != nil:
 			return "", err

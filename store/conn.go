@@ -9,6 +9,8 @@ import (
 
 	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/base/sqlcode"
 )
 
 // role says what a connection may do.
@@ -118,10 +120,10 @@ func (k *conn) control(query string) error {
 // note marks a statement's error as the database's, and keeps it for Tx.Err.
 func (k *conn) note(err error) error {
 	err = markUnavailable(k.whyNotWritten(err))
-	if err != nil && k.damage != nil && IsDamaged(err) && Code(err) != sqlite3.SQLITE_CORRUPT_VTAB {
+	if err != nil && k.damage != nil && sqlcode.IsDamaged(err) && sqlcode.Of(err) != sqlite3.SQLITE_CORRUPT_VTAB {
 		k.damage.CompareAndSwap(nil, new(err))
 	}
-	if k.role == roleSQL && Code(err)&0xff == sqlite3.SQLITE_BUSY {
+	if k.role == roleSQL && sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY {
 		return errors.Join(k.writer.nested(), err)
 	}
 	if err == nil || k.role != roleWriter {

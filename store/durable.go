@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime"
 	"sync/atomic"
 )
 
@@ -95,22 +94,11 @@ func (db *DB) syncLog(through int64) error {
 	return nil
 }
 
-// syncFile syncs a file or directory that is not open.
-func syncFile(path string, mode int) error {
-	f, err := os.OpenFile(path, mode, 0)
+// syncFile syncs a file that is not open.
+func syncFile(path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	return errors.Join(f.Sync(), f.Close())
-}
-
-// SyncDir flushes a directory to disk, so that the names of new files in it survive a
-// power loss. It does nothing on Windows, which does not need it.
-//
-// For packages internal/cli, internal/upkeep/retention, internal/service/run and node of this module.
-func SyncDir(dir string) error {
-	if runtime.GOOS == "windows" {
-		return nil
-	}
-	return syncFile(dir, os.O_RDONLY)
 }

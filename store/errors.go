@@ -7,8 +7,8 @@ import (
 	"syscall"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 
-	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
 )
 
@@ -109,16 +109,6 @@ func markUnavailable(err error) error {
 	return err
 }
 
-// Code returns the extended SQLite result code of err, 0 if it has none.
-//
-// For packages consumer, internal/source/appfile, internal/cli and internal/upkeep/health of this module.
-func Code(err error) int {
-	if e, ok := errors.AsType[*sqlite.Error](err); ok {
-		return e.Code()
-	}
-	return 0
-}
-
 // IsUnavailable reports whether err means that the database cannot be used at the moment,
 // so that the caller should try again later. That covers a database that is busy, full,
 // read-only or interrupted, an I/O error and a lack of memory.
@@ -127,7 +117,7 @@ func Code(err error) int {
 // SQLITE_LOCKED does not count, because it means that the caller's own open rows block
 // the statement.
 func IsUnavailable(err error) bool {
-	switch Code(err) & 0xff {
+	switch sqlcode.Of(err) & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR,
 		sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN,
 		sqlite3.SQLITE_PROTOCOL:
@@ -140,31 +130,12 @@ func IsUnavailable(err error) bool {
 // page limit is reached.
 func IsFull(err error) bool {
 	// SHMSIZE: no room for the -shm, which the first to open a database makes.
-	return Code(err)&0xff == sqlite3.SQLITE_FULL || errors.Is(err, errNoRoom) || Code(err) == sqlite3.SQLITE_IOERR_SHMSIZE
-}
-
-// IsDamaged reports whether err says that the database file is corrupt.
-//
-// For package internal/upkeep/health of this module.
-func IsDamaged(err error) bool { return Code(err)&0xff == sqlite3.SQLITE_CORRUPT }
-
-// IsRefused reports whether err says that the operating system did not let SQLite
-// open one of its files.
-//
-// For package internal/upkeep/health of this module.
-func IsRefused(err error) bool { return Code(err)&0xff == sqlite3.SQLITE_CANTOPEN }
-
-// IsReadOnly reports whether err says that the file, or its file system, cannot
-// be written.
-//
-// For package internal/upkeep/health of this module.
-func IsReadOnly(err error) bool {
-	return Code(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, ErrReadOnlyFS)
+	return sqlcode.Of(err)&0xff == sqlite3.SQLITE_FULL || errors.Is(err, errNoRoom) || sqlcode.Of(err) == sqlite3.SQLITE_IOERR_SHMSIZE
 }
 
 // IsConstraint reports whether err is a violated constraint or a RAISE(ABORT)
 // of a trigger.
-func IsConstraint(err error) bool { return Code(err)&0xff == sqlite3.SQLITE_CONSTRAINT }
+func IsConstraint(err error) bool { return sqlcode.Of(err)&0xff == sqlite3.SQLITE_CONSTRAINT }
 
 func foreign(path, why string) error {
 	return fmt.Errorf("%w: %s %s; use another file", ErrForeign, path, why)
@@ -181,7 +152,7 @@ var errNoRoom = errors.New("no room on the disk")
 // error is the same for a full quota and a dying disk, so it tries to write beside the
 // database.
 func (k *conn) whyNotWritten(err error) error {
-	if Code(err) != sqlite3.SQLITE_IOERR_WRITE || k.path == "" {
+	if sqlcode.Of(err) != sqlite3.SQLITE_IOERR_WRITE || k.path == "" {
 		return err
 	}
 	if e := platform.TryWrite(filepath.Dir(k.path)); errors.Is(e, syscall.ENOSPC) || errors.Is(e, syscall.EDQUOT) {

@@ -18,6 +18,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 )
 
 // Migrations is a set of versioned schema changes, written as goose SQL files
@@ -201,7 +202,7 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 // one with only a part of the log's schema: some migration tools drop tables that they do not know.
 func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog bool, err error) {
 	ran, err := appliedVersions(ctx, db, coreTable)
-	if Code(err)&0xff == sqlite3.SQLITE_NOTADB {
+	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_NOTADB {
 		return false, foreign(path, "is no SQLite database, or an encrypted one")
 	}
 	if err != nil {

@@ -10,6 +10,8 @@ import (
 	"github.com/pressly/goose/v3"
 	"github.com/pressly/goose/v3/database"
 	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/base/sqlcode"
 )
 
 // With foreign keys on, DROP TABLE first deletes the table's rows, and with them the rows that refer to
@@ -98,7 +100,7 @@ func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
 	for _, table := range tables {
 		var n int64
 		err := q.QueryRowContext(ctx, `SELECT count(*) FROM pragma_foreign_key_check(?)`, table).Scan(&n)
-		if Code(err) == sqlite3.SQLITE_ERROR {
+		if sqlcode.Of(err) == sqlite3.SQLITE_ERROR {
 			n = 1
 		} else if err != nil {
 			return 0, fmt.Errorf("check the foreign keys of %s: %w", table, err)

@@ -8,6 +8,8 @@ import (
 	"io"
 
 	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/base/sqlcode"
 )
 
 // maxCached bounds the prepared statements kept per connection, by the length of
@@ -139,7 +141,7 @@ func (k *conn) statement(ctx context.Context, query string) (*cachedStmt, error)
 		return s, nil
 	}
 	ds, err := k.sqliteConn.PrepareContext(ctx, query)
-	if Code(err) == sqlite3.SQLITE_AUTH {
+	if sqlcode.Of(err) == sqlite3.SQLITE_AUTH {
 		err = fmt.Errorf("%w: %w", ErrControl, err)
 	}
 	if err != nil {

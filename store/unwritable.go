@@ -11,6 +11,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 )
 
 // Whether writes succeed now. Health needs this: while the database refuses every write, no
@@ -131,7 +132,7 @@ func writeNothing(tx *Tx) error {
 // explainBusy adds to the error of a BEGIN that has waited for BusyTimeout what it waited for.
 func explainBusy(err error) error {
 	switch {
-	case Code(err)&0xff != sqlite3.SQLITE_BUSY:
+	case sqlcode.Of(err)&0xff != sqlite3.SQLITE_BUSY:
 		return err
 	case insideUpdate(): // of another DB on the same file
 		return ErrNested

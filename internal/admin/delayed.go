@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"outlog/consumer"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
@@ -31,7 +31,7 @@ func (s Selector) delayed(ctx context.Context, db *store.DB) (found []selected, 
 	}
 	names := []string{s.Consumer}
 	if s.Consumer == "" {
-		if names, err = consumer.Names(ctx, q); err != nil {
+		if names, err = stored.Names(ctx, q); err != nil {
 			return nil, err
 		}
 		names = append(names, parked.Relay, parked.Upstream)

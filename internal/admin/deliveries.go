@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"outlog/consumer"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
@@ -30,7 +30,7 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 		states = []string{delivery.Dead, delivery.Failing}
 	}
 	if page.Consumer == "" {
-		all, err := consumer.Names(ctx, db.Reader())
+		all, err := stored.Names(ctx, db.Reader())
 		if err != nil {
 			return nil, err
 		}

@@ -9,6 +9,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
@@ -106,7 +107,7 @@ func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 func (p *PendingReset) withdraw(ctx context.Context, why error) error {
 	var ok bool
 	err := p.db.Update(ctx, func(tx *store.Tx) (err error) {
-		ok, err = consumer.WithdrawReset(ctx, tx, p.ID, tx.Now())
+		ok, err = stored.WithdrawReset(ctx, tx, p.ID, tx.Now())
 		return err
 	})
 	if err == nil && !ok {

@@ -12,8 +12,8 @@ import (
 	"github.com/posener/complete"
 	"github.com/willabides/kongplete"
 
-	"outlog/consumer"
 	"outlog/internal/base/human"
+	"outlog/internal/engine/stored"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/settings"
 )
@@ -109,6 +109,6 @@ func consumerNames(ctx context.Context, a complete.Args) []string {
 		return nil
 	}
 	defer db.Close()
-	names, _ := consumer.Names(ctx, db.Reader())
+	names, _ := stored.Names(ctx, db.Reader())
 	return names
 }

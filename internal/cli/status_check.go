@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
@@ -58,7 +59,7 @@ func (d *statusDocument) verdict() (status int, text string) {
 
 // pluginError reports a log that cannot be read. Damage is the service's own trouble.
 func pluginError(ctx context.Context, w io.Writer, err error) error {
-	if store.IsDamaged(err) {
+	if sqlcode.IsDamaged(err) {
 		return pluginResult(w, exitCritical, errorLine(ctx, err))
 	}
 	return pluginResult(w, exitUnknown, errorLine(ctx, err))

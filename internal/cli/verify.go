@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"outlog/broker"
-	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/console"
 	"outlog/internal/base/human"
+	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/store"
 )
@@ -119,7 +119,7 @@ func program(ctx context.Context, db *store.DB) (string, error) {
 	if err != nil || app != nil {
 		return "", err
 	}
-	names, err := consumer.Names(ctx, db.Reader())
+	names, err := stored.Names(ctx, db.Reader())
 	if err != nil || len(names) > 0 {
 		return "the program with the consumers " + strings.Join(names, ", "), err
 	}

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/base/web"
+	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/delivery"
 )
 
@@ -53,7 +53,7 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 	db := c.node.Store()
 	p := deliveriesPage{Query: r.URL.Query()}
 	var err error
-	if p.Targets, err = consumer.Names(ctx, db.Reader()); err != nil {
+	if p.Targets, err = stored.Names(ctx, db.Reader()); err != nil {
 		c.fail(w, r, err)
 		return
 	}

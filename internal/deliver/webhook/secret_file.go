@@ -12,7 +12,6 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/source/appfile"
-	"outlog/store"
 )
 
 // MadeSecret returns the signing secret that outlog keeps for a target without secrets
@@ -72,7 +71,7 @@ func keepSecret(dir, path string, s Secret) error {
 	if err = os.Link(f.Name(), path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return store.SyncDir(dir)
+	return platform.SyncDir(dir)
 }
 
 // CopySecrets copies the generated secrets to another data directory, so that receivers

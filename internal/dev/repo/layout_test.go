@@ -21,12 +21,12 @@ import (
 // layers is the import rule: a package imports only packages of lines above
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
-	{"internal/admin/schemadiff", "internal/base/derived", "internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/base/pages", "internal/upkeep/health/rules"},
+	{"internal/admin/schemadiff", "internal/base/derived", "internal/base/sqlcode", "internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/base/pages", "internal/upkeep/health/rules"},
 	{"internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/base/web"},
 	{"store"},
 	{"outbox"},
 	{"internal/engine/parked", "internal/deliver/document", "internal/deliver/mask"},
-	{"internal/engine/dispatch", "internal/deliver/jq"},
+	{"internal/engine/dispatch", "internal/engine/stored", "internal/deliver/jq"},
 	{"relay", "consumer"},
 	{"internal/upkeep/delivery"},
 	{"internal/source/intake"},
@@ -188,6 +188,7 @@ var deliveryTables = regexp.MustCompile(`\boutlog_(parked|inbox)\b`)
 // mayNameDeliveryTables has the folders and files that may name those tables, each with its reason.
 var mayNameDeliveryTables = map[string]string{
 	"internal/engine/parked/":   "it changes them",
+	"internal/engine/stored/":   "it trims the inbox, and parks events that a mirror receives late",
 	"internal/upkeep/delivery/": "it reads them for all other packages",
 	"consumer/":                 "it writes an inbox row in the transaction of a handler, and has the released Outcomes and Checks",
 	"outbox/prune_holders.go":   "pruning checks its holders in the transaction that deletes, and outbox is below parked",

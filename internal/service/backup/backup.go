@@ -61,7 +61,7 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 		err = errors.Join(webhook.CopySecrets(from, dir), run.CopyRecord(from, dir))
 	}
 	if err == nil {
-		err = errors.Join(platform.Rename(partial, final), store.SyncDir(dir), store.SyncDir(filepath.Dir(dir)))
+		err = errors.Join(platform.Rename(partial, final), platform.SyncDir(dir), platform.SyncDir(filepath.Dir(dir)))
 	}
 	if err != nil {
 		_ = os.Remove(partial)

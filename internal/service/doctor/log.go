@@ -9,9 +9,10 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/consumer"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
+	"outlog/internal/engine/stored"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
@@ -45,7 +46,7 @@ func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error
 func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 	var first string
 	err := l.db.Reader().QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&first)
-	if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 		return nil, nil // a table needs a collation or function of the application: it cannot be checked here
 	}
 	if err != nil || first == "ok" {
@@ -60,7 +61,7 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	err := l.db.Reader().QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
 			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
 		WHERE EXISTS (SELECT 1 FROM outlog_consumers)
-			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+consumer.Takes("e.type", "c.types")+`)`).Scan(&types)
+			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+stored.Takes("e.type", "c.types")+`)`).Scan(&types)
 	if err != nil || types == "" {
 		return nil, err
 	}

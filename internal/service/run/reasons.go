@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/base/human"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
@@ -89,7 +89,7 @@ func (c *Config) redacted(list []node.Reason) []node.Reason {
 
 // reportLeftovers reports the targets that have left the configuration, but not the log.
 func (r *Runner) reportLeftovers(ctx context.Context, report *health.Report) error {
-	names, err := consumer.Names(ctx, r.node.Store().Reader())
+	names, err := stored.Names(ctx, r.node.Store().Reader())
 	for _, name := range names {
 		if !r.targets.Has(name) {
 			report.Add(health.TargetLeftOver.Of(health.Component(name),

@@ -9,6 +9,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -146,7 +147,7 @@ func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) 
 	}
 	for {
 		cause := scan()
-		if code := store.Code(cause) & 0xff; code != sqlite3.SQLITE_ERROR && code != sqlite3.SQLITE_TOOBIG && code != sqlite3.SQLITE_NOMEM {
+		if code := sqlcode.Of(cause) & 0xff; code != sqlite3.SQLITE_ERROR && code != sqlite3.SQLITE_TOOBIG && code != sqlite3.SQLITE_NOMEM {
 			return list, cause
 		}
 		r := intake.Row{Invalid: "its values cannot be read: " + cause.Error()}

@@ -11,6 +11,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -87,7 +88,7 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	switch {
 	case isBusy(err):
 		err = errReaders
-	case store.Code(err) == sqlite3.SQLITE_CONSTRAINT_TRIGGER:
+	case sqlcode.Of(err) == sqlite3.SQLITE_CONSTRAINT_TRIGGER:
 		err = fmt.Errorf("a trigger of the table refuses to delete rows (%w); drop the trigger, or set remove_rows: false", err)
 	}
 	return deleted, done, err

@@ -10,6 +10,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -118,7 +119,7 @@ func (f *File) explain(err error) error {
 	if errors.As(err, &unsafe) {
 		return fmt.Errorf("%s %w: %w", f.opts.Path, intake.ErrBusy, unsafe)
 	}
-	switch code := store.Code(err); {
+	switch code := sqlcode.Of(err); {
 	case code == sqlite3.SQLITE_READONLY_ROLLBACK:
 		unsafe = errJournal
 	case isBusy(err):
@@ -136,6 +137,6 @@ func (f *File) explain(err error) error {
 }
 
 func isBusy(err error) bool {
-	code := store.Code(err) & 0xff
+	code := sqlcode.Of(err) & 0xff
 	return code == sqlite3.SQLITE_BUSY || code == sqlite3.SQLITE_PROTOCOL
 }

@@ -5,7 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"outlog/store"
+	"outlog/internal/base/platform"
 )
 
 // sync puts the file, its -wal or -journal, and their names on the disk. A commit in WAL mode
@@ -47,7 +47,7 @@ func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync fun
 var syncs = struct {
 	data func(*os.File) error
 	dir  func(string) error
-}{syncData, store.SyncDir}
+}{syncData, platform.SyncDir}
 
 // syncPath syncs a file if it is there.
 func syncPath(name string) error {

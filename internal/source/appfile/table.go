@@ -11,6 +11,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
@@ -94,7 +95,7 @@ func layOut(ctx context.Context, q store.Querier, o Options, columns []column, d
 	}
 	// A generated column may call a function that only the application has.
 	rows, err := q.QueryContext(ctx, `SELECT `+t.columns+` FROM `+t.name+` LIMIT 0`)
-	if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 		return nil, o.unfit("has a column that outlog cannot compute ("+err.Error()+")", "make it a STORED column, or "+bridge)
 	}
 	if err != nil {

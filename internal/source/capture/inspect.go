@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
@@ -124,7 +125,7 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 		// A log that an older version has left knows only the number of rows.
 		t.copy.rows, t.copy.before = peer.Record.Rows, peer.Record.Rows
 		if peer.Record.FirstScan == done {
-			if err := t.copy.count(ctx); err != nil && store.Code(err)&0xff != sqlite3.SQLITE_ERROR {
+			if err := t.copy.count(ctx); err != nil && sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
 				return m, err
 			}
 		}

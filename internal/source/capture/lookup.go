@@ -13,6 +13,7 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/outbox"
 	"outlog/store"
@@ -47,7 +48,7 @@ func (s *source) prepareLookups(ctx context.Context, q store.Querier, sh *shape)
 			l.parameters = append(l.parameters, t[1:])
 		}
 		from := ` FROM (` + strings.Join(tokens, "") + `)`
-		if l.columns, err = columnsOf(ctx, q, `SELECT *`+from+` LIMIT 0`, len(l.parameters)); store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+		if l.columns, err = columnsOf(ctx, q, `SELECT *`+from+` LIMIT 0`, len(l.parameters)); sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 			return nil, refuse(sqliteMessage(err))
 		} else if err != nil {
 			return nil, err
@@ -101,11 +102,11 @@ func (s *source) lookUp(ctx context.Context, at appfile.Snapshot, sh *shape, c *
 	for _, l := range sh.lookups {
 		values, err := l.run(ctx, at, row, sh.live, s.limits.lookupTime)
 		// A deleted row cannot be corrected, so its result is null if the statement works without its values.
-		if code := store.Code(err) & 0xff; c.kind == deleted && (code == sqlite3.SQLITE_ERROR || code == sqlite3.SQLITE_TOOBIG || code == sqlite3.SQLITE_MISMATCH) {
+		if code := sqlcode.Of(err) & 0xff; c.kind == deleted && (code == sqlite3.SQLITE_ERROR || code == sqlite3.SQLITE_TOOBIG || code == sqlite3.SQLITE_MISMATCH) {
 			values = nil
 			_, err = l.run(ctx, at, state{}, nil, s.limits.lookupTime)
 		}
-		if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+		if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 			err = errors.New(withoutValues(err))
 		}
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/pages"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
@@ -114,7 +115,7 @@ func (s *source) describe(ctx context.Context, q store.Querier) (*shape, error) 
 	sh.writeQueries(s.Table, key, sh.chooseOrder(keys, all), where)
 	// A generated column or a key may need a function or a collation that only the application has.
 	for query, arguments := range map[string]int{sh.selectAll + sh.orderBy: 0, sh.find: sh.Keys} {
-		if _, err := columnsOf(ctx, q, `EXPLAIN `+query, arguments); store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+		if _, err := columnsOf(ctx, q, `EXPLAIN `+query, arguments); sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 			return nil, s.unfit("needs a function or a collation that only the application has", "remove the generated column from the list, or else the table from capture")
 		} else if err != nil {
 			return nil, err

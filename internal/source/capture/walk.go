@@ -11,6 +11,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/pages"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/store"
 )
@@ -145,7 +146,7 @@ func (w *walk) all(ctx context.Context, s *source, visit func(*part) error) (err
 func checkIntegrity(ctx context.Context, q store.Querier, table string) error {
 	var verdict string
 	err := q.QueryRowContext(ctx, `SELECT * FROM pragma_quick_check(?)`, table).Scan(&verdict)
-	if verdict == "ok" || store.Code(err)&0xff == sqlite3.SQLITE_ERROR { // the check needs the application's own collation
+	if verdict == "ok" || sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR { // the check needs the application's own collation
 		return nil
 	} else if err != nil {
 		return err
@@ -168,7 +169,7 @@ func (tx transaction) Page(number uint32) (data []byte, err error) {
 		data, _ = v[0].([]byte)
 		return false
 	})
-	if store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 		err = fmt.Errorf("%w: %v", pages.ErrUnclear, err)
 	}
 	return data, err
@@ -231,7 +232,7 @@ func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver
 		}
 		return more(position, key, sizeOf(values))
 	})
-	if sh.unfiltered != "" && store.Code(err)&0xff == sqlite3.SQLITE_ERROR {
+	if sh.unfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 		return tx.explainWhereFailure(s, passed, err)
 	}
 	return err

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -173,7 +173,7 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 // skipped because its earlier patterns (a JSON array) lacked their type. It also returns the first position.
 func CountPassedOver(ctx context.Context, q store.Querier, name, earlier string) (n, first int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position), coalesce(min(o.position), 0) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
-		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+consumer.Takes("o.type", "?2")+` AND NOT `+parked.IsPassed,
+		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+stored.Takes("o.type", "?2")+` AND NOT `+parked.IsPassed,
 		name, earlier).Scan(&n, &first)
 	return n, first, err
 }

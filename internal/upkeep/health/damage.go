@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/base/sqlcode"
 	"outlog/store"
 )
 
@@ -35,7 +36,7 @@ func FindDamage(ctx context.Context, q store.Querier) (damage, err error) {
 			return errors.New("table outbox: an event is missing from the index of ids"), nil
 		}
 	}
-	if store.IsDamaged(err) {
+	if sqlcode.IsDamaged(err) {
 		return err, nil
 	}
 	return nil, err

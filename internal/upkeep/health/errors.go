@@ -8,6 +8,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 	"outlog/store"
 )
 
@@ -39,13 +40,13 @@ func OfError(err error) (kind *Kind, advice string) {
 		return LogReplaced, AdviceReplaced
 	case store.IsFull(err):
 		return DiskFull, AdviceFull
-	case store.IsDamaged(err):
+	case sqlcode.IsDamaged(err):
 		return LogDamaged, AdviceDamaged
 	case errors.Is(err, store.ErrReadOnlyFS), errors.Is(err, syscall.EROFS):
 		return LogReadOnly, AdviceReadOnly
 	case NotAllowed(err):
 		return LogReadOnly, AdviceOwner
-	case errors.Is(err, store.ErrLocked), store.Code(err)&0xff == sqlite3.SQLITE_BUSY:
+	case errors.Is(err, store.ErrLocked), sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY:
 		return LogLocked, AdviceBusy
 	case store.IsUnavailable(err):
 		return WritesFail, AdviceDisk
@@ -56,5 +57,6 @@ func OfError(err error) (kind *Kind, advice string) {
 // NotAllowed reports whether the operating system refuses this user. SQLite has to
 // write beside a database even to read it.
 func NotAllowed(err error) bool {
-	return errors.Is(err, fs.ErrPermission) || store.IsRefused(err) || store.IsReadOnly(err)
+	readOnly := sqlcode.Of(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, store.ErrReadOnlyFS)
+	return errors.Is(err, fs.ErrPermission) || sqlcode.IsRefused(err) || readOnly
 }

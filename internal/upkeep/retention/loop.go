@@ -9,9 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -259,10 +260,10 @@ func (l *Loop) inboxes(ctx context.Context) error {
 	if l.opts.InboxWindow < 0 {
 		return nil
 	}
-	names, err := consumer.Names(ctx, l.db.Reader())
+	names, err := stored.Names(ctx, l.db.Reader())
 	for _, name := range names {
 		if err == nil {
-			err = l.memory.repeat(ctx, func() (bool, error) { return consumer.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
+			err = l.memory.repeat(ctx, func() (bool, error) { return stored.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
 		}
 	}
 	return err
@@ -272,7 +273,7 @@ func (l *Loop) history(ctx context.Context) error {
 	if l.opts.HistoryAge < 0 || l.clock.distrusted() {
 		return nil
 	}
-	return l.memory.repeat(ctx, func() (bool, error) { return consumer.TrimAttempts(ctx, l.db, l.opts.HistoryAge, chunkRows) })
+	return l.memory.repeat(ctx, func() (bool, error) { return parked.TrimHistory(ctx, l.db, l.opts.HistoryAge, chunkRows) })
 }
 
 // clock notices that the time was set, by comparing it with a clock that cannot

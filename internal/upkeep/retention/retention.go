@@ -9,7 +9,7 @@ import (
 	"sort"
 	"time"
 
-	"outlog/consumer"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -290,7 +290,7 @@ func (r *run) dropCopies(ctx context.Context, tx *store.Tx, events []outbox.Exte
 		for i+1 < len(events) && !events[i+1].Kept && (!revisited || events[i+1].Position == events[i].Position+1) {
 			i++
 		}
-		if err := consumer.Forget(ctx, tx, first-1, events[i].Position); err != nil {
+		if err := stored.Forget(ctx, tx, first-1, events[i].Position); err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_attempts INDEXED BY outlog_attempts_corrected SET payload = NULL

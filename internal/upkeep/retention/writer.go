@@ -10,7 +10,6 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/outbox"
-	"outlog/store"
 )
 
 // Write makes a file of the events that next returns, page after page in log order,
@@ -55,7 +54,7 @@ func (d *Archive) finish(tmp *os.File, f *ArchiveFile) error {
 	if err := platform.Rename(tmp.Name(), f.Path); err != nil {
 		return err
 	}
-	return store.SyncDir(d.path)
+	return platform.SyncDir(d.path)
 }
 
 // temporary is the pattern of a file's name while it is written.
