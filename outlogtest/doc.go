@@ -8,8 +8,8 @@
 //	n.Appended(outbox.Event{Type: "OrderPlaced", Data: order})
 //	n.Applied("stock", outbox.Event{Type: "OrderPlaced"})
 //
-// New takes about 10 ms, because the schema is migrated once in a process and
-// then copied. Any number of nodes may run at once (t.Parallel). When the test
+// The schema is migrated once in a process, and then copied for each
+// node. Any number of nodes may run at once (t.Parallel). When the test
 // ends, the node is stopped and every check of its store is run.
 //
 // # Time
