@@ -80,10 +80,3 @@ func (db *DB) Stats() Stats {
 	s.Waiting, s.Slow = len(w.queue), maps.Clone(c.slow)
 	return s
 }
-
-// waiting is how many callers wait for the baton.
-func (w *writer) waiting() int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return len(w.queue)
-}

@@ -67,7 +67,6 @@ func (o *outlet) setSettings(s dispatch.Settings) {
 // options returns the options of a consumer that begins with c, and follows the settings of t.
 func (o *outlet) options(c *client, t dispatch.Target) consumer.Options {
 	s := c.spec
-	//lint:ignore SA1019 DueBy is deprecated for other programs only
 	options := consumer.Options{Name: s.Name, Start: s.Start, Routes: []consumer.Route{consumer.Dispatched(t)}, DueBy: o.set.DueBy,
 		MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax, Concurrency: s.Concurrency, Rate: s.Rate,
 		NewTypes: consumer.FromNow, OutOfProcess: true,
