@@ -81,6 +81,15 @@ func TestEventPageNamesTheRate(t *testing.T) {
 	s.shows(s.eventPage(2), "the <code>rate</code> of crm limits its attempts to 2 per hour")
 }
 
+func TestEventPageNamesARateOfRequests(t *testing.T) {
+	a, crm := newApp(t), newReceiver(t)
+	s := launch(t, a.config(fmt.Sprintf("deliver: { crm: { webhook: %q, rate: 2 requests/h, burst: 2 } }\n", crm.url)))
+	for range 3 {
+		a.emit("a", "Placed", `{}`)
+	}
+	s.shows(s.eventPage(3), "limits its requests to 2 per hour, after a burst of 2")
+}
+
 // TestOperatorEndsALease: only a redrive that names the event and the target does, also while
 // outlog is stopped, and the request does not end the next worker's lease.
 func TestOperatorEndsALease(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -80,6 +81,7 @@ type limitedService struct {
 	limits map[time.Duration]int // messages in any period of this length
 	speed  float64
 	check  func(body []byte) error
+	batch  int // events in each request, if there are several
 
 	mu      sync.Mutex
 	arrived []time.Time
@@ -98,6 +100,9 @@ func (s *limitedService) Placeholders() (map[string][]string, string) {
 func (s *limitedService) Open(kind.Env) (kind.Sender, error) { return s, nil }
 func (s *limitedService) Close()                             {}
 
+// requests returns how many the backlog needs.
+func (s *limitedService) requests() int { return backlog / max(1, s.batch) }
+
 func (s *limitedService) Send(_ context.Context, e kind.Event) dispatch.Result {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,7 +114,7 @@ func (s *limitedService) Send(_ context.Context, e kind.Event) dispatch.Result {
 	if err := s.check(e.Body); err != nil {
 		s.faults = append(s.faults, fmt.Errorf("%w: %.300s", err, e.Body))
 	}
-	if s.arrived = append(s.arrived, time.Now()); len(s.arrived) == backlog {
+	if s.arrived = append(s.arrived, time.Now()); len(s.arrived) == s.requests() {
 		close(s.done)
 	}
 	return dispatch.Result{Verdict: dispatch.Delivered}
@@ -172,6 +177,7 @@ func services() map[string]*limitedService {
 func TestRecipesSurviveABacklog(t *testing.T) {
 	all := services()
 	list := examples(t, "recipes.md", "http://127.0.0.1")
+	list = slices.DeleteFunc(list, func(c *Config) bool { return c.Targets[0].Name == "search" }) // it has no rate, and its own test
 	require.Len(t, list, len(all))
 	for _, c := range list {
 		spec := c.Targets[0]
@@ -211,27 +217,38 @@ func TestRecipesSurviveABacklog(t *testing.T) {
 			}
 			stop()
 			require.NoError(t, <-ended)
-			require.Len(t, s.arrived, backlog, spec.Name)
+			require.Len(t, s.arrived, s.requests(), spec.Name)
 			require.Empty(t, s.faults[:min(3, len(s.faults))], spec.Name)
 		})
 	}
 }
 
-// TestRecipeFollowsATable: the API ends with the table's rows, although it has lost one of them before.
+// TestRecipeFollowsATable: the API ends with the table's rows, although it had one of them before,
+// and has lost another.
 func TestRecipeFollowsATable(t *testing.T) {
 	var mu sync.Mutex
-	users := map[string]string{}
+	users := map[string]string{"/v1/users/4": `{"id":4,"name":"d","team":"y"}`}
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
 		body, _ := io.ReadAll(r.Body)
-		switch _, has := users[r.URL.Path]; {
-		case r.Method == http.MethodPut && len(r.Header.Get("Idempotency-Key")) == 26:
-			users[r.URL.Path] = string(body)
+		path := r.URL.Path
+		creates := r.Method == http.MethodPost && path == "/v1/users" && len(r.Header.Get("Idempotency-Key")) == 26
+		if creates {
+			var user struct{ ID int }
+			_ = json.Unmarshal(body, &user)
+			path = fmt.Sprint(path, "/", user.ID)
+		}
+		_, has := users[path]
+		switch {
+		case creates && has:
+			w.WriteHeader(http.StatusConflict)
+		case creates, r.Method == http.MethodPut && has:
+			users[path] = string(body)
 		case r.Method == http.MethodDelete && has && len(body) == 0:
-			delete(users, r.URL.Path)
+			delete(users, path)
 		default:
-			w.WriteHeader(http.StatusNotFound)
+			w.WriteHeader(http.StatusGone)
 		}
 	}))
 	defer api.Close()
@@ -246,7 +263,7 @@ func TestRecipeFollowsATable(t *testing.T) {
 	defer db.Close()
 	for _, change := range []string{
 		`CREATE TABLE users (id INTEGER PRIMARY KEY, name, team); INSERT INTO users VALUES (1, 'a', 'x'), (2, 'b', 'x'), (3, 'c', 'y'), (4, 'd', 'y'), (5, 'e', 'y')`,
-		`UPDATE users SET team = 'z' WHERE id = 1; DELETE FROM users WHERE id IN (2, 3)`,
+		`UPDATE users SET team = 'z' WHERE id = 1; DELETE FROM users WHERE id IN (2, 3); INSERT INTO users VALUES (6, 'f', 'x')`,
 	} {
 		_, err = db.Exec(change)
 		require.NoError(t, err)
@@ -259,5 +276,81 @@ func TestRecipeFollowsATable(t *testing.T) {
 		delete(users, "/v1/users/3")
 		mu.Unlock()
 	}
-	require.Equal(t, map[string]string{"/v1/users/1": `{"id":1,"name":"a","team":"z"}`, "/v1/users/4": `{"id":4,"name":"d","team":"y"}`, "/v1/users/5": `{"id":5,"name":"e","team":"y"}`}, users)
+	require.Equal(t, map[string]string{"/v1/users/1": `{"id":1,"name":"a","team":"z"}`, "/v1/users/4": `{"id":4,"name":"d","team":"y"}`, "/v1/users/5": `{"id":5,"name":"e","team":"y"}`,
+		"/v1/users/6": `{"id":6,"name":"f","team":"x"}`}, users)
+}
+
+// bulkAPI stores documents by their ids. It is overloaded at its first request, and refuses one order.
+type bulkAPI struct {
+	mu       sync.Mutex
+	requests int
+	stored   map[string]bool
+}
+
+func (b *bulkAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.requests++
+	var items []any
+	hasErrors := false
+	lines := json.NewDecoder(r.Body)
+	for lines.More() {
+		var action struct{ Index map[string]string }
+		var document map[string]any
+		if errors.Join(lines.Decode(&action), lines.Decode(&document)) != nil {
+			w.WriteHeader(http.StatusBadRequest)
+			return
+		}
+		status := http.StatusCreated
+		switch {
+		case b.requests == 1:
+			status = http.StatusTooManyRequests
+		case document["aggregate_id"] == "7":
+			status = http.StatusBadRequest
+		default:
+			b.stored[action.Index["_id"]] = true
+		}
+		hasErrors = hasErrors || status != http.StatusCreated
+		items = append(items, map[string]any{"index": map[string]int{"status": status}})
+	}
+	_ = json.NewEncoder(w).Encode(map[string]any{"errors": hasErrors, "items": items})
+}
+
+// TestBulkRecipeSurvivesABacklog: only the invalid event is dead, and all others arrive in few requests.
+func TestBulkRecipeSurvivesABacklog(t *testing.T) {
+	api := &bulkAPI{stored: map[string]bool{}}
+	server := httptest.NewServer(api)
+	defer server.Close()
+	list := examples(t, "recipes.md", server.URL)
+	spec := list[slices.IndexFunc(list, func(c *Config) bool { return c.Targets[0].Name == "search" })].Targets[0]
+	spec.Start = consumer.Beginning
+	spec.BackoffMin = 10 * time.Millisecond
+
+	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Synchronous: "NORMAL", Logger: new(testkit.Lines).Logger()})
+	require.NoError(t, err)
+	defer n.Close()
+	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) (err error) {
+		for i := 0; i < backlog && err == nil; i++ {
+			_, err = n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(i), Type: "OrderPlaced", Data: i})
+		}
+		return err
+	}))
+	set := deliver.NewSet(n, t.TempDir())
+	defer set.Close()
+	_, err = set.Apply(t.Context(), []deliver.Spec{spec})
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	ended := make(chan error, 1)
+	go func() { ended <- n.Run(ctx) }()
+	require.Eventually(t, func() bool {
+		var dead int
+		err := n.Store().Reader().QueryRow(`SELECT count(*) FROM outlog_parked WHERE state = 'dead'`).Scan(&dead)
+		api.mu.Lock()
+		defer api.mu.Unlock()
+		return err == nil && dead == 1 && len(api.stored) == backlog-1
+	}, time.Minute, 10*time.Millisecond)
+	stop()
+	require.NoError(t, testkit.Receive(t, ended))
+	require.Less(t, api.requests, backlog/5)
 }
