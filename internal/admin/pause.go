@@ -6,13 +6,15 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
 // Pause stops a consumer after its current batch, until Resume is called. It stores the reason if
 // there is one, and interrupts a handler that runs for several seconds. No batch or external effect
 // begins after Pause has returned.
-// If the consumer was already paused, changed is false and the old reason is kept.
+// If the consumer was already paused, changed is false and the old reason is kept. But a pause that its
+// receiver has caused becomes the person's, which acknowledges that incident.
 //
 // Errors: ErrNoReason for one that is too long, consumer.ErrUnknown, or the store's.
 func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool, err error) {
@@ -51,7 +53,11 @@ func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool,
 func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reason string) (changed bool, err error) {
 	defer platform.AskOwner(db.Path())()
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
-		changed, err = parked.Queue{Consumer: name}.SetPaused(ctx, tx, paused, reason)
+		q := parked.Queue{Consumer: name}
+		changed, err = q.SetPaused(ctx, tx, paused, reason)
+		if err == nil && paused && !changed {
+			changed, err = q.TakeOverPause(ctx, tx, health.GoneReason, reason)
+		}
 		if err != nil || changed {
 			return err
 		}

@@ -77,6 +77,17 @@ func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason 
 	return changed, err
 }
 
+// TakeOverPause gives a pause that has one reason another, and reports whether there was such a pause.
+func (q Queue) TakeOverPause(ctx context.Context, tx *store.Tx, from, to string) (changed bool, err error) {
+	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = ?3, updated_at = ?4
+		WHERE name = ?1 AND paused = 1 AND paused_reason = ?2 AND ?2 <> ?3`, q.Consumer, from, to, tx.Now().UnixMicro()))
+	if err != nil || n == 0 {
+		return false, err
+	}
+	_, err = tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, consumer, error) VALUES (?, 'paused', ?, ?)`, tx.Now().UnixMicro(), q.Consumer, to)
+	return true, errors.Join(err, q.Sign(ctx, tx, "paused"))
+}
+
 // Paused reports whether no call may begin. An operator pauses a consumer, and so does a reset
 // until it is carried out.
 func (q Queue) Paused(ctx context.Context, from Scanner) (paused bool, err error) {

@@ -20,11 +20,7 @@ const beatEvery = 58 * time.Second
 func (m *Monitor) Run(ctx context.Context, n *node.Node) {
 	var result atomic.Pointer[error] // of the last heartbeat
 	health.Register(n.Watch(), func(_ context.Context, r *health.Report) error {
-		if err := result.Load(); err == nil {
-			r.Untried(MonitorKey)
-		} else {
-			r.Add(pingReasons(*err)...)
-		}
+		report(r, result.Load())
 		return nil
 	})
 	var last time.Time
@@ -36,14 +32,21 @@ func (m *Monitor) Run(ctx context.Context, n *node.Node) {
 	}
 }
 
-// pingReasons reports the result of the last heartbeat.
-func pingReasons(err error) []node.Reason {
-	if err == nil {
-		return nil
+// report adds the result of the last heartbeat, which is nil before the first. Only an answer shows
+// whether the monitor knows the URL.
+func report(r *health.Report, result *error) {
+	if result == nil {
+		r.Untried(MonitorKey)
+		return
 	}
-	kind, advice := health.HeartbeatLost, "check the URL and this machine's connection; outlog tries again each minute"
-	if errors.Is(err, ErrUnknownCheck) { // the monitor will never miss a heartbeat, so outlog must tell
-		kind, advice = health.HeartbeatUnwatched, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"
+	if *result == nil {
+		return
 	}
-	return []node.Reason{kind.Of(MonitorKey, "the last request failed: "+human.Printable(retry.FirstLine(err.Error())), advice)}
+	detail := "the last request failed: " + human.Printable(retry.FirstLine((*result).Error()))
+	if errors.Is(*result, ErrUnknownCheck) { // the monitor will never miss a heartbeat, so outlog must tell
+		r.Add(health.HeartbeatUnwatched.Of(MonitorKey, detail, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
+		return
+	}
+	r.Untried(MonitorKey)
+	r.Add(health.HeartbeatLost.Of(MonitorKey, detail, "check the URL and this machine's connection; outlog tries again each minute"))
 }

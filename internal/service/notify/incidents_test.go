@@ -429,3 +429,24 @@ func (l *ledger) outage() {
 	after := slices.DeleteFunc(l.kinds()[len(want):], func(k rules.Kind) bool { return k == rules.Update })
 	require.Equal(l.t, []rules.Kind{rules.AllClear}, after)
 }
+
+// TestPauseAcknowledgesA410, although the receiver has paused the target already.
+func TestPauseAcknowledgesA410(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBox(t, health.Limit{})
+		time.Sleep(time.Second)
+		for _, c := range []struct {
+			reason  string
+			changed bool
+			level   health.Level
+		}{{health.GoneReason, true, health.Critical}, {"known", true, health.OK}, {"again", false, health.OK}} {
+			changed, err := admin.Pause(t.Context(), b.Store(), "crm", c.reason)
+			require.NoError(t, err)
+			require.Equal(t, c.changed, changed)
+			time.Sleep(5 * time.Minute)
+			require.Equal(t, c.level, health.LevelOf(b.Health(t.Context())))
+		}
+		require.Equal(t, []rules.Kind{rules.Alarm}, b.kinds())
+		require.Len(t, b.history("paused"), 2)
+	})
+}

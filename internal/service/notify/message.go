@@ -51,6 +51,9 @@ var kinds = map[rules.Kind]struct {
 // because people copy from alarms. Advice quotes neither, and stays as it is.
 var inert = strings.NewReplacer("<", "‹", ">", "›", "@", "(at)", "](", "] (", "://", "[:]//", "ww.", "ww[.]", "wW.", "wW[.]", "Ww.", "Ww[.]", "WW.", "WW[.]")
 
+// described is how many reasons the text has of what has changed, and of the rest. Chats limit its length.
+const described = 5
+
 // compose puts a message into words: first what has changed, then what has not. all has every reason
 // of the node, and host is the console's public name, or "".
 func compose(ctx context.Context, db *store.DB, due health.Message, all []node.Reason, host string) message {
@@ -58,8 +61,12 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 	m := message{Summary: inert.Replace(health.Headline(all)), Kind: due.Kind, Well: due.Kind == rules.AllClear, Alarm: kind.alarm, Log: db.Path(), Health: all}
 	lines := []string{kind.lead + m.Summary}
 	describe := func(reasons []node.Reason) {
-		for _, r := range reasons {
-			lines = append(lines, inert.Replace(r.String())+". What to do: "+r.Advice)
+		for i, r := range reasons {
+			if i == described {
+				lines = append(lines, fmt.Sprintf("And %d more, which `outlog status` shows.", len(reasons)-i))
+				return
+			}
+			lines = append(lines, inert.Replace(sentence(r.String()))+" What to do: "+r.Advice)
 			if response := lastResponse(ctx, db, r); response != "" {
 				lines = append(lines, inert.Replace(response))
 			}
@@ -81,12 +88,27 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 	return m
 }
 
+// sentence ends a text with a full stop, unless it has a mark of its own.
+func sentence(text string) string {
+	if strings.HasSuffix(text, "?") || strings.HasSuffix(text, ".") {
+		return text
+	}
+	return text + "."
+}
+
 func improvement(i health.Improvement) string {
 	subject, _ := health.ConsumerOf(i.Component)
-	if i.Ended {
-		return fmt.Sprintf("Ended: %s (%s).", subject, i.Cause)
+	cause := i.Cause
+	if cause == rules.Aside.Name {
+		cause = "dead events"
+		if kind, _ := health.SplitStage(i.Component); kind == health.SourceStage {
+			cause = "invalid rows"
+		}
 	}
-	return fmt.Sprintf("No longer critical: %s (%s).", subject, i.Cause)
+	if i.Ended {
+		return fmt.Sprintf("Ended: %s (%s).", subject, cause)
+	}
+	return fmt.Sprintf("No longer critical: %s (%s).", subject, cause)
 }
 
 // linkTo returns the console's page for a reason, or "" if the console has no public name.

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -60,4 +61,12 @@ func TestDocument(t *testing.T) {
 		require.Equal(t, []string{"alarm", "at", "health", "host", "kind", "log", "summary", "text", "well"}, slices.Sorted(maps.Keys(document)))
 		require.Equal(t, []any{string(kind), want[0], want[1]}, []any{document["kind"], document["alarm"], document["well"]})
 	}
+}
+
+// TestTextIsBounded, and the document still has every reason.
+func TestTextIsBounded(t *testing.T) {
+	m := composed(t, health.Message{Kind: rules.Alarm, News: slices.Repeat([]node.Reason{health.ReceiverFails.Of(health.Component("crm"), "crm is down?", "wait")}, 30)})
+	require.Equal(t, described, strings.Count(m.Text, "crm is down? What to do: wait\n"))
+	require.Contains(t, m.Text, "And 25 more")
+	require.Len(t, m.Health, 30)
 }

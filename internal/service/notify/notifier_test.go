@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -67,6 +68,7 @@ func TestFailedNotificationShows(t *testing.T) {
 		refuse.Store(true)
 		broken.Store(true)
 		require.Equal(t, health.Problem+text, after(20*time.Second))
+		require.False(t, health.Beats(health.Check{Reasons: slices.DeleteFunc(n.Health(ctx), func(r node.Reason) bool { return r.NotReady })}))
 		broken.Store(false)
 		refuse.Store(false)
 		require.Equal(t, health.Warning+text, after(10*time.Minute))

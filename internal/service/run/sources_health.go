@@ -85,7 +85,7 @@ func (s source) unread() []node.Reason {
 			advice += ". " + settings.OnlyCapture + " and restart"
 		}
 	case s.State == intake.Waiting:
-		detail, advice = "waiting for the application: "+s.Reason, "start the application, or run its migrations"
+		detail, advice = "waiting for the application: "+s.Reason, "start the application or run its migrations; or correct database and table in the configuration, and restart"
 		if time.Since(s.Since) < rules.Patience {
 			kind = health.FileAwaited
 		}

@@ -57,12 +57,12 @@ func summary(list []Reason) string {
 const notRecoveredYet = "Earlier trouble may not be over."
 
 // Headline says in a few sentences what needs attention. If nothing does, it returns Well, unless a target
-// is paused, failing or not recovered, or a site is offline.
+// is paused, failing, not recovered or no longer configured, or a site is offline.
 func Headline(list []Reason) string {
 	if LevelOf(list) != OK {
 		return summary(list)
 	}
-	var paused, failing, unproven []string
+	var paused, failing, unproven, leftOver []string
 	var offline, others string
 	for _, r := range list {
 		name, isConsumer := ConsumerOf(r.Component)
@@ -73,6 +73,8 @@ func Headline(list []Reason) string {
 			unproven = append(unproven, name)
 		case isConsumer && r.Symptom == Retried:
 			failing = append(failing, name)
+		case isConsumer && r.Symptom == Pruning:
+			leftOver = append(leftOver, name)
 		case r.Symptom == Unproven:
 			others = notRecoveredYet
 		case r.Symptom == Slow:
@@ -82,7 +84,7 @@ func Headline(list []Reason) string {
 		}
 	}
 	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."),
-		about("Some deliveries to ", failing, " have failed."), offline, others)
+		about("Some deliveries to ", failing, " have failed."), about("Events for ", leftOver, " are kept, but no longer sent."), offline, others)
 }
 
 // sentences joins the parts that are not empty, or returns Well if all are.

@@ -49,7 +49,11 @@ func TestFactsOfATarget(t *testing.T) {
 			"crm answered 410 Gone at 03:03 UTC, so outlog has stopped sending to it; 1 event is waiting"},
 		"no worker": {func(c *ConsumerFacts) { untried(c); c.Live.NoRoom = true }, Critical,
 			"crm has had no worker asking for events since 03:03 UTC; 312 events are waiting"},
-		"no worker for a retry": {func(c *ConsumerFacts) { failing(c, minute, 1); c.Waits.Overdue, c.Live.NoRoom = minute, true }, Critical,
+		"no worker for a retry": {func(c *ConsumerFacts) {
+			failing(c, minute, 1)
+			c.Waits.Overdue, c.Live.NoRoom = minute, true
+			c.Live.LastFailureAt = minute
+		}, Critical,
 			"crm has had no worker asking for events since 03:03 UTC; 2 events are failing"},
 		"one aggregate fails":       {func(c *ConsumerFacts) { failing(c, minute, 1) }, OK, warning},
 		"failures among successes":  {func(c *ConsumerFacts) { failing(c, minute, 0) }, OK, warning},

@@ -31,7 +31,7 @@ func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
 	switch {
 	case live.Overdue && (failure == "" || live.HandlingFor > 2*rules.Patience):
 		return HandlerStalls.OfSince(stage, since, c.hanging()+c.waiting(), adviceHanging)
-	case live.NoRoom && live.Running == 0:
+	case live.NoRoom && live.Running == 0 && now.Sub(live.LastFailureAt) >= rules.Patience:
 		return WorkerMissing.OfSince(stage, since, fmt.Sprintf("%s has had no worker asking for events since %s%s", name, clock(since, now), c.waiting()),
 			"start a worker, or find out what the workers are waiting for; no event is lost")
 	case failure != "":
@@ -111,12 +111,12 @@ func (c *ConsumerFacts) whyLate() (cause, advice string) {
 		return "a limit of its receiver slows it to " + c.PaceText(), "raise the receiver's limit, or send fewer requests with batch, types or when"
 	case s.Throttled:
 		return "its rate holds events back", "raise its rate, or send fewer requests with batch, types or when"
-	case s.NoRoom && s.Running == 0:
-		return "no worker is asking for events", "start a worker, or more of them"
 	case delay.Error != "":
 		return "its oldest event is failing (" + human.Printable(delay.Error) + ")", c.adviceFailing()
 	case delay.Postponed:
 		return "a worker has postponed its oldest event", "find out what the worker is waiting for"
+	case s.NoRoom && s.Running == 0:
+		return "no worker is asking for events", "start a worker, or more of them"
 	case last.Duration > 0:
 		return "its last attempt took " + last.Duration.Round(time.Millisecond).String(), "make the receiver faster, or raise the target's concurrency or batch"
 	}

@@ -43,8 +43,11 @@ type Check struct {
 	state rules.State
 }
 
-// Beats reports whether a check allows a heartbeat.
-func Beats(c Check) bool { return c.state.Beats() && LevelOf(c.Reasons) < Critical }
+// Beats reports whether a check allows a heartbeat. While a notification cannot be sent, only the
+// heartbeat's silence can tell of it.
+func Beats(c Check) bool {
+	return c.state.Beats() && LevelOf(c.Reasons) < Critical && !slices.ContainsFunc(c.Reasons, NotifyFails.Is)
+}
 
 // SetLimits makes f decide how late each consumer may be.
 func (w *Watch) SetLimits(f func(name string) Limit) {

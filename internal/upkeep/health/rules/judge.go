@@ -126,7 +126,8 @@ func (i Incident) follow(topic Topic, t *Timer, f *Facts, elapsed time.Duration,
 		f = &Facts{}
 		i.NeedsProof = false
 	}
-	before, found := i.Level, OK
+	before, wasOpen := i.Level, i.Open
+	found := OK
 	if t != nil {
 		found = t.Cause.Level
 		i.note(t.Cause, f)
@@ -164,7 +165,7 @@ func (i Incident) follow(topic Topic, t *Timer, f *Facts, elapsed time.Duration,
 	if t != nil && found >= i.Level {
 		i.Cause = t.Cause.Name
 	}
-	if i.Level != before {
+	if i.Level != before || i.Open != wasOpen {
 		i.Steady, i.Calm = 0, 0
 	}
 	if i.Steady >= FlapQuiet {

@@ -184,6 +184,15 @@ func TestScenarios(t *testing.T) {
 		{"one fault follows another of its topic", crm(queue{idle: true}), func(w *world) {
 			w.has("full").run(minute).has("filling").run(Check).has("full").run(minute).has("").run(90 * second)
 		}, []string{"alarm: crm full", allClear}},
+		{"restored while an event fails", crm(queue{answer: poison}), func(w *world) {
+			w.do(func() { w.state.Told = map[Key]Incident{{Name: "earlier"}: {}} }).run(hour).is("ok").retry().run(90 * second)
+		}, []string{failing, allClear}},
+		{"restored during an outage", crm(queue{}), func(w *world) {
+			w.do(func() { w.state.Told = map[Key]Incident{{Name: "earlier"}: {}} }).is("down").run(hour)
+		}, []string{stall}},
+		{"good news after a pause lasts too", crm(queue{}), func(w *world) {
+			w.down("down", 2*minute).pause(true).run(5 * minute).is("ok").pause(false).run(Settle - Check)
+		}, []string{stall}},
 		{"pager down for the alarm and the all-clear", crm(queue{}), func(w *world) {
 			w.pager(false).is("down").run(5 * minute).kill().pager(true).run(minute)
 			w.pager(false).is("ok").run(2 * hour).kill().pager(true).run(90 * second)

@@ -145,13 +145,18 @@ func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
 
 // troubled reports whether a restart must not set the stopwatch back.
 func (s State) troubled() bool {
-	for _, t := range s.Timers {
-		if t.counts() && (t.Shows() || t.Held > t.Grace) {
+	for _, i := range s.Incidents {
+		if i.Open || i.Rises > 0 {
 			return true
 		}
 	}
-	for _, i := range s.Incidents {
-		if i.Open || i.Rises > 0 {
+	return s.hasLastingCause()
+}
+
+// hasLastingCause reports whether a cause shows, or has outlasted a check and its grace.
+func (s State) hasLastingCause() bool {
+	for _, t := range s.Timers {
+		if t.counts() && (t.Shows() || t.Held > t.Grace) {
 			return true
 		}
 	}

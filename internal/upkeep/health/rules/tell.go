@@ -42,6 +42,7 @@ func (s State) Due() Message {
 			m.told[k] = i
 		}
 	}
+	wasBad := func(k Key) bool { return s.Told[k].Level > OK } // otherwise only an all-clear is owed
 	switch {
 	case len(news) > 0 && s.Gathered < Confirm && s.moreIsComing():
 		return Message{}
@@ -49,7 +50,7 @@ func (s State) Due() Message {
 		m.Kind = slices.Min(slices.Collect(maps.Values(news))) // Alarm, Flapping and Worse sort in that order
 	case len(m.Better) > 0 && len(m.told) == 0 && s.isWell():
 		m.Kind = AllClear
-	case len(m.Better) > 0 && s.remains(m.told):
+	case slices.ContainsFunc(m.Better, wasBad) && s.remains(m.told):
 		m.Kind = Update
 	case s.needsReminder(m.told):
 		m.Kind = Reminder
@@ -137,13 +138,14 @@ func (s State) moreIsComing() bool {
 	return false
 }
 
+// isWell reports whether no incident is open, and no cause is on its way to open one.
 func (s State) isWell() bool {
 	for _, i := range s.Incidents {
 		if i.Open {
 			return false
 		}
 	}
-	return s.Level() == OK
+	return !s.hasLastingCause()
 }
 
 // remains reports whether one of some told incidents is open or flapping.
