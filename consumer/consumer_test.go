@@ -452,6 +452,7 @@ func TestMorePoisonThanABatchHolds(t *testing.T) {
 		}))
 		o.BatchRows = 8
 		c, stop := r.run(down{}, o)
+		time.Sleep(80 * time.Second) // after 20 failures, probes are up to a second apart
 		require.NoError(t, r.wait(c, last))
 		stop()
 		require.Equal(t, "good1", r.effects("c"))

@@ -92,7 +92,7 @@ func TestLimitSlowsTheTarget(t *testing.T) {
 			time.Sleep(2 * time.Minute)
 			accepted, refused := s.counts()
 			require.Greater(t, float64(accepted), 0.6*120*rate)
-			require.Less(t, refused, 110)
+			require.Less(t, refused, 200+accepted/6, "one refusal in eight calls, after those that find the limit")
 			progress, err := parked.ReadProgress(t.Context(), r.db.Reader(), "c")
 			require.NoError(t, err)
 			require.NotZero(t, progress.Gap)
@@ -103,9 +103,9 @@ func TestLimitSlowsTheTarget(t *testing.T) {
 			s.mu.Lock()
 			s.answer = func([]dispatch.Event) (time.Duration, dispatch.Result) { return time.Millisecond, delivered }
 			s.mu.Unlock()
-			time.Sleep(3 * time.Second)
+			time.Sleep(time.Duration(2 / rate * float64(time.Second)))
 			soon, _ := s.counts()
-			require.Less(t, float64(soon-accepted), 2+3*4*rate)
+			require.Less(t, soon-accepted, 2+2*4, "at most four times the limit")
 			time.Sleep(time.Minute)
 			require.Equal(t, 4000, r.count(`outlog_inbox`))
 		})
@@ -167,7 +167,7 @@ func TestBatchSizeIsRemembered(t *testing.T) {
 		r := newRig(t, store.Options{})
 		s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
 			if len(events) > 30 {
-				return 300 * time.Millisecond, dispatch.Result{Status: "timed out"}
+				return 300 * time.Millisecond, dispatch.Result{Status: "timed out", TooLarge: true}
 			}
 			return time.Duration(len(events)) * 10 * time.Millisecond, delivered
 		}}

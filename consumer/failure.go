@@ -45,7 +45,7 @@ func RetryAfter(d time.Duration, err error) error { return postpone(err, dispatc
 
 // Outage wraps a handler's error to say that a service it needs is down, and that the
 // event is not at fault. The failure does not count as an attempt. The consumer then tries
-// one event at a time, 100 ms to 30 seconds apart, until the handler succeeds again.
+// one event at a time, 100 ms to 10 seconds apart, until the handler succeeds again.
 // Outage(nil) is nil.
 func Outage(err error) error { return classify(err, dispatch.Outage) }
 
@@ -56,11 +56,14 @@ func Later(err error, delay time.Duration) error { return postpone(err, dispatch
 
 // Throttled wraps a handler's error to say that the receiver is overloaded, for example
 // because it sent Retry-After. The failure does not count as an attempt. The event is
-// retried after the given delay, but never sooner than one second or its usual backoff.
+// retried after the given delay, but never sooner than one second.
 //
-// If 8 aggregates in a row are throttled, the whole consumer slows down. It speeds up
-// gradually as calls succeed. The event is postponed even if err is nil.
-func Throttled(err error, delay time.Duration) error { return postpone(err, dispatch.Throttled, delay) }
+// If two aggregates in a row are throttled, the whole consumer waits that long. Once a throttled
+// event has succeeded, Do calls are spaced, and speed up gradually as they succeed. The event is
+// postponed even if err is nil.
+func Throttled(err error, delay time.Duration) error {
+	return postpone(err, dispatch.Throttled, max(delay, time.Second))
+}
 
 // classify says what kind of failure err is, if it is one.
 func classify(err error, kind dispatch.Verdict) error {

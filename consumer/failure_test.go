@@ -192,7 +192,7 @@ func TestOutageInTheMiddleOfABatch(t *testing.T) {
 		require.NoError(t, r.wait(c, last))
 		require.Equal(t, "a1 b1 c1 b2", r.effects("c"))
 		require.Zero(t, c.Status().PausedSince)
-		require.Less(t, calls, 300, "the pauses grow")
+		require.Less(t, calls, 400, "the pauses grow to 10 s")
 		require.Equal(t, int64(calls), c.Status().Outages)
 		require.Equal(t, uint64(4), c.Status().Latency.Count)
 		require.Greater(t, c.Status().Latency.Sum, (2 * time.Hour).Seconds(), "two of them waited")

@@ -84,6 +84,9 @@ func TestRandomLimitKeepsBatchesFull(t *testing.T) {
 		eachRefusal(t, every, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
 			const batch = 20
 			r, events := newRig(t, store.Options{}), 300+random.IntN(200)
+			if refusal.After > 0 {
+				refusal.After = max(refusal.After, every)
+			}
 			l := newLimitedReceiver(refusal, oneCallIn(every))
 			aggregates := make([]string, events)
 			for i := range aggregates {

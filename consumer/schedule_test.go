@@ -198,7 +198,7 @@ func TestProbesAlternate(t *testing.T) {
 		o.Concurrency = 1
 		r.append(append(named("a", 100), "a98")...)
 		r.run(nil, o)
-		time.Sleep(340 * time.Millisecond)
+		time.Sleep(700 * time.Millisecond)
 		var probes []string
 		for _, c := range p.since(time.Time{}, "")[20:] {
 			probes = append(probes, fmt.Sprint(c.aggregate, "/", c.version))
@@ -259,7 +259,7 @@ func TestRecoveryEndsTheBackoffOfFewEvents(t *testing.T) {
 func TestThrottledDelay(t *testing.T) {
 	for _, tc := range []struct{ asked, backoff, least, most time.Duration }{
 		{0, time.Millisecond, time.Second, time.Second},
-		{time.Second, 10 * time.Second, 8 * time.Second, 10 * time.Second},
+		{time.Second, 10 * time.Second, time.Second, time.Second},
 		{time.Minute, 10 * time.Second, time.Minute, time.Minute},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -291,7 +291,7 @@ func TestThrottledBacklogSlowsDown(t *testing.T) {
 		require.True(t, c.Status().Down)
 		progress, err := parked.ReadProgress(t.Context(), r.db.Reader(), "c")
 		require.NoError(t, err)
-		require.WithinRange(t, progress.NextProbeAt, time.Now(), time.Now().Add(10*time.Second))
+		require.WithinRange(t, progress.NextProbeAt, time.Now(), time.Now().Add(21*time.Second), "it holds as long as it was asked to")
 
 		time.Sleep(time.Until(progress.NextProbeAt) + time.Second)
 		p.set("", time.Millisecond, nil)

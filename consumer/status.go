@@ -148,7 +148,7 @@ func (c *Consumer) committed(p progress) {
 	}
 	if len(p.applied) > 0 {
 		at := c.db.Now()
-		c.journal.Succeeded(len(p.applied), parked.Response{At: at, Duration: now.Sub(p.began)}, c.pace.Succeed(dispatch.Now{At: now, Stored: at}, p.began, false))
+		c.journal.Succeeded(len(p.applied), parked.Response{At: at, Duration: now.Sub(p.began)}, c.pace.Succeed(dispatch.Now{At: now, Stored: at}, p.began))
 	}
 	stored := dispatch.Progress{DueAt: p.applied, Parked: p.parked}
 	if f := p.failure; f != nil {

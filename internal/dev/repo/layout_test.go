@@ -44,7 +44,7 @@ var layers = [][]string{
 	{"internal/service/status"},
 	{"internal/service/doctor"},
 	{"internal/cli"},
-	{"internal/dev/guide", "internal/dev/lives", "internal/dev/repo"},
+	{"internal/dev/guide", "internal/dev/lives", "internal/dev/pacing", "internal/dev/repo"},
 	{""}, // main
 }
 

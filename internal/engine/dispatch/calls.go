@@ -1,6 +1,7 @@
 package dispatch
 
 import (
+	"cmp"
 	"container/list"
 	"slices"
 	"time"
@@ -15,9 +16,8 @@ type calls struct {
 	started     int  // calls so far
 	exclusive   bool // the call in flight must stay alone
 
-	nextAt  time.Time       // when the rate allows the next call
-	alone   map[string]bool // ids of events that were in flight when something shared failed
-	limited bool            // the last failure was a limit on calls
+	rate, gap spacer
+	alone     map[string]bool // ids of events that were in flight when something shared failed
 	sizing
 }
 
@@ -31,6 +31,7 @@ type call struct {
 	place   *list.Element
 
 	number int  // among the window's calls, if no other was in flight at its start; otherwise 0
+	cost   int  // tokens that it has taken from the rate
 	retry  bool // it counts towards calls.retries
 	slow   bool // its events have been given rows
 	leased bool // it only waits for a result; see Settings.Leased
@@ -38,8 +39,6 @@ type call struct {
 }
 
 const (
-	// rateSlack is how much lost time the rate makes up for, because timers fire late.
-	rateSlack = 20 * time.Millisecond
 	// slowCall is the time after which a call's events get rows, so that the cursor can move on.
 	slowCall = time.Second
 	// batchBytes bounds the payloads of a call, unless it has only one event.
@@ -63,58 +62,22 @@ func (w *window) inFlight() (ids []string) {
 	return ids
 }
 
-// rateInterval returns the time that an attempt takes from the rate.
-func (w *window) rateInterval() time.Duration {
-	if w.Rate == 0 {
-		return 0
-	}
-	return time.Duration(float64(time.Second) / w.Rate)
-}
-
-// interval returns the time between two calls. Probes have their own.
-func (w *window) interval() time.Duration {
-	if w.pace.Probing() {
-		return w.rateInterval()
-	}
-	return max(w.rateInterval(), w.pace.gap)
-}
-
-// rateDue returns when the rate allows the next call.
-func (w *window) rateDue(now time.Time) time.Time {
-	if earliest := now.Add(-rateSlack); w.nextAt.Before(earliest) {
-		return earliest
-	}
-	return w.nextAt
-}
-
-// allowed returns how many intervals the rate allows to begin now, at most most.
-func (w *window) allowed(now time.Time, interval time.Duration, most int) int {
-	late := now.Sub(w.rateDue(now))
-	switch {
-	case interval == 0:
-		return most
-	case late < 0:
-		return 0
-	}
-	return min(most, 1+int(late/interval))
-}
-
 // freeSlots returns how many calls may begin now.
 func (w *window) freeSlots(now time.Time) int {
 	outOfMemory := w.Bytes > 0 && w.flyingBytes >= w.Bytes
 	if w.halted || w.exclusive || w.voided > 0 || w.unstored >= maxUnstored || outOfMemory {
 		return 0
 	}
-	return w.allowed(now, w.interval(), max(w.Concurrency-w.flying.Len(), 0))
+	return w.allowedCalls(now, max(w.Concurrency-w.flying.Len(), 0))
 }
 
 // sendsWithoutRows reports whether fresh lines are sent without getting rows first.
 func (w *window) sendsWithoutRows() bool { return !w.rowFirst && w.Room == nil && !w.pace.Probing() }
 
-// callSize returns how many events a call may have. A probe has one, so that its failure shrinks no
-// batch, unless calls are what the receiver limits.
+// callSize returns how many events a call may have. A probe has one, unless calls are what the
+// receiver limits.
 func (w *window) callSize() int {
-	if w.pace.Probing() && !w.limited {
+	if w.pace.Probing() && !w.pace.limited() {
 		return 1
 	}
 	return w.batch
@@ -143,8 +106,7 @@ func (w *window) lineFor(now Now, free int) (*line, int) {
 	return nil, 0
 }
 
-// companion returns a line that may join a call, or nil. Retries are never mixed with untried events,
-// because one of them may be why its batch was refused.
+// companion returns a line that may join a call, or nil.
 func (w *window) companion(c *call) *line {
 	queue := &w.ready[storedLines]
 	switch {
@@ -156,7 +118,11 @@ func (w *window) companion(c *call) *line {
 	if queue.Len() == 0 {
 		return nil
 	}
-	return queue.Front().Value.(*line)
+	l := queue.Front().Value.(*line)
+	if c.retry && !c.entries[0].mayJoin(&l.entries[0].Event) {
+		return nil
+	}
+	return l
 }
 
 // next returns a call that begins now, or nil.
@@ -175,21 +141,18 @@ func (w *window) next(now Now) *call {
 	}
 	c := &call{retry: queue == retryLines}
 	most := w.callSize()
-	lines := w.allowed(now.At, w.rateInterval(), w.batch)
 	size := 0
 	if alone {
 		most = 1
-	} else if c.retry && w.retryMost > 0 {
-		most = min(most, w.retryMost)
 	}
-	for w.turn, w.exclusive = queue, alone; l != nil && lines > 0 && w.fill(c, l, &most, &size); lines-- {
+	w.turn, w.exclusive = queue, alone
+	for l != nil && w.fill(c, l, &most, &size) {
 		l = w.companion(c)
 	}
 	if w.pace.Probing() { // what did not fit waits for the next probe
 		w.releaseClaimed()
 	}
-	attempts := len(slices.Compact(slices.Clone(c.lines)))
-	w.nextAt = w.rateDue(now.At).Add(max(w.interval(), time.Duration(attempts)*w.rateInterval()))
+	w.charge(now.At, c)
 	return w.start(now, c)
 }
 
@@ -278,6 +241,9 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		n = min(n, r.Taken)
 	}
 	probed := w.pace.Probing()
+	if r.reachedNobody() {
+		w.refund(now.At, c)
+	}
 	switch {
 	case r.Verdict == Unsent, r.Shared && c.number != w.started:
 		if r.Shared {
@@ -288,8 +254,6 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		}
 	case r.OK():
 		o = w.succeed(now, c, r, n)
-	case n > 1 && r.mayBeEventsFault() && !w.pace.limitsCalls(now.At, r):
-		o.failed = []*Failure{w.halve(now, c, r, n)}
 	default:
 		o.failed = w.fail(now, c, r, n)
 	}
@@ -365,18 +329,32 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 	}
 	w.changes.done = append(w.changes.done, o.done...)
 	w.unstored += n
-	if len(o.sent) == 0 { // no call was made, so this proves nothing and uses up no rate
-		w.nextAt = w.nextAt.Add(-w.interval())
+	if len(o.sent) == 0 { // no call was made, so this proves nothing
+		w.refund(now.At, c)
 		w.pace.ProbeAgain(now.At, c.began)
 		return o
 	}
-	probed, retried := w.pace.Probing(), slices.ContainsFunc(o.sent, func(e *entry) bool { return !e.FailedAt.IsZero() })
-	o.recovered = w.pace.Succeed(now, c.began, retried)
-	if probed && w.pace.gap > 0 {
-		w.nextAt = later(w.nextAt, c.began.Add(w.interval()))
+	o.recovered = w.pace.Succeed(now, c.began)
+	// The success of a halved batch is no first proof: the refusal may have been about its other half.
+	if first := o.sent[0]; w.pace.isRefusal(&first.Event) && (first.batch == 0 || w.pace.slowed()) {
+		w.proveLimit(now.At, first.Code)
 	}
-	w.grow(now.At, w.Batch, retried)
+	w.grow(now.At, w.Batch)
 	return o
+}
+
+// proveLimit notes a limit. The batches that were halved before it was known are whole again.
+func (w *window) proveLimit(now time.Time, code int) {
+	if !w.pace.limited() {
+		for _, l := range w.lines {
+			for _, e := range l.entries {
+				if e.Attempts == 0 {
+					e.most = 0
+				}
+			}
+		}
+	}
+	w.pace.prove(now, code)
 }
 
 func later(a, b time.Time) time.Time {
@@ -386,58 +364,62 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// halve has the first n events of a failed batch sent again in smaller ones. It returns the failure
-// for the journal, which counts for no event.
-func (w *window) halve(now Now, c *call, r Result, n int) *Failure {
+// fail takes a call with n events that has not succeeded. For the pace, it is one failure.
+func (w *window) fail(now Now, c *call, r Result, n int) []*Failure {
+	worst := slices.MaxFunc(c.entries[:n], func(a, b *entry) int { return cmp.Compare(a.Waited, b.Waited) })
+	whole := w.failureOf(c, worst, r)
+	w.pace.Weigh(whole)
+	w.pace.noteResult(now.At, whole)
+	if n > 1 && w.splits(whole) {
+		w.halve(now, c, r, n)
+		whole.excused = true // it is for the journal, and counts for no event
+		return []*Failure{whole}
+	}
+	if n > 1 { // no single event is to blame
+		whole.excused = whole.mayBeEventsFault()
+	} else if whole.mayBeEventsFault() { // the size of the event's batches was not the trouble
+		w.batch = min(max(w.batch, worst.batch), w.Batch)
+	}
+	w.pace.backOff(now.At, whole)
+	return w.parkFailed(c, whole, n)
+}
+
+// splits reports whether a batch that did not succeed is halved. A limit usually counts calls, so while one
+// slows the target, a refused batch stays whole until it looks hopeless.
+func (w *window) splits(f *Failure) bool {
+	if f.refused() {
+		return !w.pace.slowed() || !w.pace.explains(f)
+	}
+	return f.mayBeEventsFault() || f.waitsAlone()
+}
+
+// halve has the first n events of a failed batch sent again in smaller ones.
+func (w *window) halve(now Now, c *call, r Result, n int) {
 	for _, e := range c.entries[:n] {
 		e.most, e.batch = (n+1)/2, max(e.batch, w.batch)
 	}
-	w.shrink(now.At, n)
-	f := failureOf(c, c.entries[0], r)
-	w.pace.Weigh(f)
-	if r.Busy {
-		w.pace.refuse(now.At, f)
+	forgets := w.rowFirst || w.Room != nil // the events return to their rows, which keep no size
+	if r.TooLarge || forgets {
+		w.shrink(now.At, n)
 	}
-	if w.limited = w.pace.limitsCalls(now.At, r); w.limited || w.pace.storm { // smaller calls fail too
-		w.restoreSize(c.entries[0])
-	}
-	f.excused = true
-	return f
 }
 
-// restoreSize undoes the halving of the batches that had an event, because their size was not the trouble.
-func (w *window) restoreSize(e *entry) { w.batch = min(max(w.batch, e.batch), w.Batch) }
-
-func failureOf(c *call, e *entry, r Result) *Failure {
-	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, Began: c.began, first: !e.claimed}
+func (w *window) failureOf(c *call, e *entry, r Result) *Failure {
+	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, Began: c.began,
+		first: !e.claimed, since: e.FailingSince, waited: e.Waited, patient: e.Attempts == 0 && e.Waited < min(w.BackoffMin, longest)}
 }
 
-// fail parks the first event of each line among the first n events of a call. For the pace, the call
-// is one failure.
-func (w *window) fail(now Now, c *call, r Result, n int) (failed []*Failure) {
-	whole := failureOf(c, c.entries[0], r)
-	whole.batched = n > 1
-	w.pace.Weigh(whole)
-	if n > 1 && whole.Counts() { // no single event is to blame, and the pace does not hold the batch back yet
-		whole.Verdict = Throttled
-	}
-	w.pace.Fail(now.At, whole)
-	if w.limited = w.pace.limitsCalls(now.At, r); w.limited {
-		_, delay := w.AfterFailure(whole)
-		w.meetLimit(now.At, n, delay)
-	}
-	if n == 1 && whole.mayBeEventsFault() {
-		w.restoreSize(c.entries[0])
-	}
+// parkFailed parks the first event of each line among the first n events of a call, with the judgement on
+// the whole call. They then wait equally long, so that they are one batch again.
+func (w *window) parkFailed(c *call, whole *Failure, n int) (failed []*Failure) {
 	for i, e := range c.entries[:n] {
 		l := c.lines[i]
 		if i > 0 && l == c.lines[i-1] {
 			continue
 		}
-		f := failureOf(c, e, whole.Result)
-		f.own = whole.own
-		f.excused = whole.excused
-		f.batched = whole.batched
+		f := w.failureOf(c, e, whole.Result)
+		f.judgement = whole.judgement
+		f.waited = whole.waited
 		w.park(l)
 		w.cut(l)
 		failed = append(failed, f)

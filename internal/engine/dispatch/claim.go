@@ -60,7 +60,7 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 
 // claimLine returns a due event and those that wait only for it, or none if it is not its turn.
 func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint, it *parked.Item, bytes *int) (events []Event, err error) {
-	most := p.fits(p.claimed, &Event{Attempts: it.Attempts, FailedAt: it.FailedAt})
+	most := p.fits(p.claimed, new(eventOf(it)))
 	if most <= 0 || (it.State != parked.Retrying && it.State != parked.Delayed) {
 		return nil, nil
 	}
@@ -93,7 +93,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if left > 0 { // released early, or the clock was set back
 		return nil, q.Postpone(ctx, tx, &it.Record, parked.ForTime(left))
 	}
-	events = []Event{{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt}}
+	events = []Event{eventOf(it)}
 	*bytes -= sizeOf(&it.Record)
 	if most > 1 && *bytes > 0 {
 		err = q.Line(ctx, tx, &it.Record, most-1, func(r *outbox.Record) bool {
@@ -109,4 +109,9 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 		return nil, err
 	}
 	return events, q.Start(ctx, tx, it.EventID, false)
+}
+
+func eventOf(it *parked.Item) Event {
+	return Event{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt, FailingSince: it.FailingSince,
+		Waited: it.Waited, Refused: it.Throttled, Code: it.Status}
 }

@@ -92,6 +92,9 @@ func New(o Options) *Dispatcher {
 	d.w.halted = true
 	d.w.pace.Once = !o.Queue.DueBy.IsZero()
 	d.w.pace.ProvenAt = o.Journal.ProvenAt()
+	if at := o.Journal.ReachedAt(); !at.IsZero() {
+		d.w.resumeRate(d.began, o.DB.Now().Sub(at))
+	}
 	d.checked.Store(math.MinInt64 / 2)
 	d.limits.Store(&Limits{})
 	return d
@@ -347,7 +350,7 @@ func (d *Dispatcher) Trouble() (time.Time, string) { return d.trouble.Status() }
 // report publishes the window's state. The caller holds d.mu.
 func (d *Dispatcher) report(now Now) {
 	w := d.w
-	l := Limits{Rate: w.interval() > 0 && w.nextAt.Sub(now.At) > -rateSlack, Room: w.Room != nil && w.backlog(now) && w.linesToClaim(now, d.room()) == 0}
+	l := Limits{Rate: w.untilAllowed(now.At) > -rateSlack, Room: w.Room != nil && w.backlog(now) && w.linesToClaim(now, d.room()) == 0}
 	if l != d.Limits() {
 		d.limits.Store(new(l))
 	}

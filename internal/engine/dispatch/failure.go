@@ -19,10 +19,19 @@ type Failure struct {
 	FailedAt time.Time      // when the event failed before, or zero
 	Began    time.Time      // zero if no call was made
 
-	excused bool // other events fail as well, so it counts no attempt
+	first   bool          // the event had no row until this call
+	since   time.Time     // when it first failed, or zero
+	waited  time.Duration // before this call
+	patient bool          // its waits after refusals are still shorter than its back-off
+	judgement
+}
+
+// judgement is what a Pace makes of a failure.
+type judgement struct {
 	own     bool // the event failed before, and another call has succeeded since
-	first   bool // the event had no row until this call
-	batched bool // the call had other events too
+	excused bool // it counts no attempt
+	held    bool // the consumer probes because of it
+	inRow   bool // it follows another refusal while a limit slows the consumer, so it says little about the event
 }
 
 // Counts reports whether the failure uses up one of the event's attempts.
@@ -31,9 +40,11 @@ func (f *Failure) Counts() bool { return f.mayBeEventsFault() && !f.excused }
 // cause returns why an event waits after a failure.
 func (f *Failure) cause() string {
 	switch {
+	case f.Verdict == Throttled || (f.excused && f.refused()):
+		return parked.Throttled
 	case f.excused || f.IsOutage():
 		return parked.Outage
-	case f.Verdict == Throttled || f.Verdict == Abandoned:
+	case f.Verdict == Abandoned:
 		return parked.Throttled
 	}
 	return parked.Failed
@@ -51,7 +62,7 @@ type Policy struct {
 // the consumer's pace holds it back.
 func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	if f.own {
-		delay = p.backoff(f, 1)
+		delay = retry.Backoff(p.BackoffMin, p.BackoffMax, 1)
 	}
 	switch {
 	case f.Verdict == Trouble:
@@ -60,10 +71,12 @@ func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 		return "outage", delay
 	case f.Verdict == Unknown:
 		return parked.Delayed, parked.Forever
+	case f.waitsAlone() && f.After == 0:
+		return parked.Retrying, min(max(2*f.waited, p.BackoffMin), p.BackoffMax)
 	case f.postpones():
 		return parked.Retrying, f.After
-	case f.Verdict == Throttled:
-		return parked.Retrying, max(f.After, time.Second, p.backoff(f, f.Attempt))
+	case f.refused() && !f.Counts():
+		return parked.Retrying, f.waitAfterRefusal()
 	case f.excused:
 		return parked.Retrying, delay
 	case f.Verdict == Invalid || f.Attempt >= p.MaxAttempts:
@@ -71,16 +84,20 @@ func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	case f.Verdict == Abandoned:
 		return parked.Retrying, f.After
 	}
-	return parked.Retrying, p.backoff(f, f.Attempt)
+	return parked.Retrying, retry.Backoff(p.BackoffMin, p.BackoffMax, f.Attempt)
 }
 
-// backoff returns the delay after an attempt. The events of a batch have used none, and get no jitter,
-// so that they are due together.
-func (p Policy) backoff(f *Failure, attempt int) time.Duration {
-	if f.batched {
-		return min(p.BackoffMin, p.BackoffMax)
+// waitAfterRefusal returns the delay that the receiver has named, or one that doubles with each refusal if
+// that is longer. It does not double while the pace holds the event back, and has no jitter.
+func (f *Failure) waitAfterRefusal() time.Duration {
+	wait := 2 * f.waited
+	switch {
+	case f.held:
+		return f.After
+	case f.inRow:
+		wait = f.waited
 	}
-	return retry.Backoff(p.BackoffMin, p.BackoffMax, attempt)
+	return max(f.After, min(max(wait, soonest), longest))
 }
 
 // Record parks an event after a failure that a Pace has weighed.

@@ -81,6 +81,17 @@ func (j *Journal) ProvenAt() time.Time {
 	return j.unstored.Progress.SucceededAt.Add(-j.unstored.Progress.Last.Duration)
 }
 
+// ReachedAt returns when the last call began that is known to have reached the receiver, or the zero time.
+func (j *Journal) ReachedAt() time.Time {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	p := j.unstored.Progress
+	if p.Last.Status != 0 {
+		return p.Last.At.Add(-p.Last.Duration)
+	}
+	return p.SucceededAt
+}
+
 // Succeeded notes calls that succeeded, of which last is the latest. It is kept among the responses
 // if it names an event. recovered says that it has ended a back-off.
 func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
@@ -211,7 +222,7 @@ type Recent struct {
 	SucceededAt, FailedAt time.Time
 	Failure               string    // of the last call, or ""
 	SameSince             time.Time // since when every call has failed with the same first line
-	Down                  bool      // that call met an outage, or the consumer only probes after a limit
+	Down                  bool      // that call met an outage, or the consumer only probes after refusals
 }
 
 // Recent returns what the journal knows about the last calls.
@@ -223,7 +234,7 @@ func (j *Journal) Recent() Recent {
 		r.FailedAt = j.unstored.Progress.Last.At
 		r.Failure = f.Status
 		r.SameSince = j.sameSince
-		r.Down = f.IsOutage() || (r.Gap > 0 && !r.Since.IsZero())
+		r.Down = f.IsOutage() || r.Refused
 	}
 	return r
 }

@@ -2,123 +2,143 @@ package dispatch
 
 import (
 	"math"
+	"net/http"
 	"time"
 
 	"outlog/internal/base/retry"
 	"outlog/outbox"
 )
 
-// A consumer backs off as a whole when its failures are not the fault of single events:
+// A failure is an event's own if the event has failed before, and another call has succeeded since.
+// Any other failure is evidence about the receiver. Three rules act on that; see also "The pace"
+// in the manual.
 //
-//	cause                                    gap between probes
-//	an outage                                100 ms, growing to 30 s
-//	a limit: 8 aggregates refused in a row   1 s, growing to 10 s
-//	a storm: 20 aggregates failed in a row   50 ms, growing to 5 s; 250 ms at most while events are untried
+// Probing. After an outage, or when too many aggregates in a row have failed or were refused, the
+// consumer makes single calls, which use no attempts, until one succeeds.
 //
-// It then makes one call at a time, a probe. A success ends the probing, and so does having nothing
-// left to do. After a limit the gap between calls remains: each refusal makes it half as long again,
-// and it halves every 3 s while calls succeed.
+// The hold. If the second aggregate in a row is refused with a delay, probing begins and waits for that
+// delay. A few untried events may go first, in case the refusals were the events' own.
 //
-// Many hopeless events look like a limit, so a limit is tested: right after an event's own refusal,
-// an untried event is sent, which a limit would refuse too. If that succeeds several times and no
-// retry does, the limit is refuted. Until a retry succeeds, refused retries then weigh nothing, and no
-// gap outlasts a success.
-//
-// During a limit, refusals count no attempt. During a storm no failure does, unless the event fails again
-// although another call has succeeded since its last failure: that failure is the event's own.
+// The limit. A refused event that is later accepted proves that its status means a limit. Such
+// refusals then lengthen a gap between calls, and successes shorten it.
 
-// stormAfter is how many aggregates must fail in a row, with no success between them.
-const stormAfter = 20
-
-// A limit is assumed once the refusals in a row weigh limitAfter. An event's own refusal weighs 1.
-const limitAfter, refusalWeight = 24, 3
-
-// A limit is refuted after so many tests have succeeded. After one that fails, the next waits.
-const refutedAfter, testAgainAfter = 3, 15 * time.Second
-
-// The gap between calls after a limit.
+// How many aggregates in a row lead to probing.
 const (
-	firstGap, longestGap = time.Second, 10 * time.Second
-	shortestGap          = 2 * time.Millisecond // below it, the limit is forgotten,
-	limitLasts           = time.Minute          // and so long after the last refusal
-	gapHalves            = 3 * time.Second
-	probeAfter           = 3 // refusals in a row, after which probing begins again
+	probeAfterFailures = 20
+	probeAfterRefusals = 8
+	holdAfter          = 2
 )
 
-// cadence is the gap between probes: a share of the time that has passed, within bounds.
-type cadence struct{ share, least, most time.Duration }
+const (
+	soonest      = 100 * time.Millisecond // the first probe, and the first retry after a refusal
+	longest      = 10 * time.Second       // between probes, between paced calls, and between retries after refusals
+	longestPlain = time.Second            // between probes after plain failures, which may be the events' fault
+	probeShare   = 4                      // probes are a quarter of the probing's age apart
 
-var (
-	inOutage = cadence{2, 100 * time.Millisecond, 30 * time.Second}
-	inStorm  = cadence{100, 50 * time.Millisecond, 5 * time.Second}
-	atLimit  = cadence{1, firstGap, longestGap} // Pace.gap applies
+	longestHold = 15 * time.Minute
+	earlyProbes = 3 // untried events that need not wait for a hold
 )
 
-// untriedGap bounds the gap in a storm while probes find untried events, which may be good ones.
-const untriedGap = 250 * time.Millisecond
+// The gap between calls at a limit.
+const (
+	limitLasts     = 2 * time.Minute // after its last proof; that outlasts a quota per minute
+	firstGap       = 10 * time.Millisecond
+	slowGap        = time.Second
+	slower, faster = 1.25, 0.97      // they balance at one refusal in eight calls, which is above ordinary noise
+	limitGoneAfter = 3               // successes in a row, after which
+	gapHalves      = 5 * time.Second // the gap halves at least so often
+)
 
 // Pace decides when a consumer backs off or slows down. It reads no clock, and serves one goroutine.
 type Pace struct {
-	Once     bool      // each event gets one call, so only a limit leads to probes; a storm still excuses failures
+	Once     bool      // each event gets one call, so only refusals lead to probes
 	ProvenAt time.Time // when the last successful call began, by the store's clock
 
-	cadence cadence // zero unless the consumer probes
+	failed  map[outbox.Aggregate]struct{} // since the last success
+	refused bool                          // the last call was refused
+	refusal int                           // the status of the last refusal
+
+	oldFirst bool // the last probing began with an event that had failed
+	probes   probes
+	limit    limit
+}
+
+// probes is the state of the probing. It is zero if there is none.
+type probes struct {
 	reason  string
-	began   time.Time // when the probing began
-	until   time.Time // of the next probe
-	newest  bool      // the next probe takes an untried event
+	began   time.Time
+	next    time.Time     // when the next one is due
+	most    time.Duration // between two
+	newest  bool          // the next one takes an untried event
+	hold    time.Time     // until when the receiver has asked to wait
+	untried int           // how many untried events they have taken in vain
+}
 
-	storm  bool // no call has succeeded since a storm began
-	failed map[outbox.Aggregate]struct{}
-
-	gap      time.Duration // between calls after a limit, otherwise 0
-	refused  map[outbox.Aggregate]struct{}
-	weight   int // of the refusals in a row
-	inRow    int // their number, since there is a gap
-	slowedAt time.Time
-	paceAt   time.Time // when the gap last changed
-	testAt   time.Time // of the last test of the limit; zero if that has succeeded
-	doubts   int       // tests that have succeeded since a retry did
-
-	unavailable bool      // the last events to be parked got 503
-	passedAt    time.Time // when a retry last succeeded after that
+// limit is what is known about a limit of the receiver. It is zero if none is.
+type limit struct {
+	code   int       // the status that announces it
+	seenAt time.Time // when that was last proven
+	gap    time.Duration
+	passed int // calls since the gap last grew
 }
 
 // PaceState is what people are told about a Pace.
 type PaceState struct {
 	Since, NextProbe time.Time // zero unless the consumer probes
 	Reason           string
-	Gap              time.Duration // between calls, after a limit
+	Gap              time.Duration // between calls, at a limit
+	Refused          bool          // it probes, and the last call was refused
 }
 
 // State returns the pace's state.
 func (p *Pace) State() PaceState {
-	if !p.Probing() {
-		return PaceState{Gap: p.gap}
-	}
-	return PaceState{p.began, p.until, p.reason, p.gap}
+	return PaceState{Since: p.probes.began, NextProbe: later(p.probes.next, p.probes.hold), Reason: p.probes.reason,
+		Gap: p.limit.gap, Refused: p.Probing() && p.refused}
 }
 
 // Probing reports whether the consumer makes one call at a time.
-func (p *Pace) Probing() bool { return p.cadence != cadence{} }
+func (p *Pace) Probing() bool { return !p.probes.began.IsZero() }
 
 // Newest reports whether the next probe should take an untried event.
-func (p *Pace) Newest() bool { return p.newest }
+func (p *Pace) Newest() bool { return p.probes.newest }
 
-// Left returns how long the next probe has to wait.
+// Left returns how long the next probe has to wait, apart from a hold.
 func (p *Pace) Left(now time.Time) time.Duration {
 	if !p.Probing() {
 		return 0
 	}
-	return p.until.Sub(now)
+	return p.probes.next.Sub(now)
 }
 
-func (p *Pace) probeGap(now time.Time) time.Duration {
-	if p.cadence == atLimit {
-		return p.gap
+// wait returns how long the next probe has to wait. untried says that it can take an untried event.
+func (p *Pace) wait(now time.Time, untried bool) time.Duration {
+	if (untried && p.probesEarly()) || !p.probes.hold.After(now) {
+		return p.Left(now)
 	}
-	return max(min(max(now.Sub(p.began)/p.cadence.share, p.cadence.least), p.cadence.most), p.gap)
+	return max(p.Left(now), p.probes.hold.Sub(now))
 }
+
+// probesEarly reports whether an untried event need not wait for a hold.
+func (p *Pace) probesEarly() bool { return p.probes.untried < earlyProbes && !p.limited() }
+
+// limited reports whether the receiver is known to have a limit.
+func (p *Pace) limited() bool { return !p.limit.seenAt.IsZero() }
+
+// explains reports whether that limit accounts for a failure.
+func (p *Pace) explains(f *Failure) bool {
+	return f.refused() && p.limited() && f.Code == p.limit.code && !p.hopeless(f)
+}
+
+// hopeless reports whether an event has been refused for too long to blame a limit: its waits have stopped
+// growing, and several of those that the receiver names have passed. At a slow pace that is true of any event.
+func (p *Pace) hopeless(f *Failure) bool {
+	const several = 3
+	named := f.After == 0 || (f.own && f.FailedAt.Sub(f.since) >= several*f.After)
+	return !f.Limit && f.waited >= longest && named && p.limit.gap < slowGap
+}
+
+// slowed reports whether that limit spaces the calls.
+func (p *Pace) slowed() bool { return p.limit.gap > 0 }
 
 // Probed schedules the probe after the one that has just begun. oldest says that this one took the
 // event that had been due the longest.
@@ -126,187 +146,172 @@ func (p *Pace) Probed(now time.Time, oldest bool) {
 	if !p.Probing() {
 		return
 	}
-	gap := p.probeGap(now)
-	if p.cadence == inStorm && !(oldest && p.newest) {
-		gap = min(gap, untriedGap)
-	}
-	p.newest, p.until = oldest || !p.newest, now.Add(gap)
-}
-
-// begin starts probing, or changes its cadence.
-func (p *Pace) begin(now time.Time, reason string, c cadence) {
-	if p.cadence == c || p.Once && c != atLimit {
-		return
-	}
-	if !p.Probing() {
-		p.began, p.newest = now, true
-	}
-	p.cadence, p.reason = c, reason
-	p.until = now.Add(p.probeGap(now))
-}
-
-// limitsCalls reports whether a result asks for fewer calls, and not for smaller ones. 503 can mean
-// either, so it counts once a limit is assumed, or after a retry has shown that it passes by itself.
-func (p *Pace) limitsCalls(now time.Time, r Result) bool {
-	return r.Verdict == Throttled || r.tooMany() || r.unavailable() && (p.gap > 0 || now.Sub(p.passedAt) < limitLasts)
-}
-
-// Weigh decides whether a failure is the event's own, and whether it is excused.
-func (p *Pace) Weigh(f *Failure) {
-	f.own = !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
-	if f.Shared && f.own && f.Verdict == Outage { // the connection works for other events
-		f.Verdict = Failed
-	}
-	f.excused = f.Verdict == Failed && (p.storm && !f.own || f.Busy && p.gap > 0)
-}
-
-// Fail notes a failure that was weighed, and backs off if that is due.
-func (p *Pace) Fail(now time.Time, f *Failure) {
-	if p.unavailable = f.unavailable(); f.limited() && p.refuse(now, f) {
-		return
-	}
-	switch {
-	case f.Verdict == Trouble, f.IsOutage() && !f.own:
-		p.begin(now, "outage: "+retry.FirstLine(f.Status), inOutage)
-	case f.Verdict == Throttled:
-	case f.own || f.Verdict != Failed && f.Verdict != Abandoned: // it says nothing about other events
-		p.ProbeAgain(now, f.Began)
-	default:
-		p.eventFailed(now, f)
-	}
-}
-
-// refuse notes a call that may have met a limit, and reports whether the consumer assumes one.
-func (p *Pace) refuse(now time.Time, f *Failure) bool {
-	if p.doubts >= refutedAfter && !f.FailedAt.IsZero() {
-		return false
-	}
-	if p.gap == 0 {
-		if _, seen := p.refused[f.Event.Aggregate()]; !seen {
-			p.refused = with(p.refused, f.Event.Aggregate())
-			if p.weight++; !f.own {
-				p.weight += refusalWeight - 1
-			}
-		}
-		if p.weight < limitAfter && !(p.Probing() && f.Verdict == Throttled) {
-			return false
-		}
-		p.gap, p.inRow, p.slowedAt, p.paceAt = firstGap, probeAfter, now, now
-	} else if f.Began.After(p.slowedAt) { // else the gap has grown for its round already
-		if p.inRow++; !f.own || p.inRow > 1 {
-			p.gap, p.slowedAt, p.paceAt = min(p.gap*3/2, longestGap), now, now
-		}
-	}
-	test := f.own && now.Sub(p.testAt) >= testAgainAfter
-	if p.inRow >= probeAfter || test {
-		p.begin(now, "the receiver is overloaded: "+retry.FirstLine(f.Status), atLimit)
-	}
-	if test {
-		p.testAt, p.until, p.newest = now, now, true
-	}
-	return true
-}
-
-func with(set map[outbox.Aggregate]struct{}, a outbox.Aggregate) map[outbox.Aggregate]struct{} {
-	if set == nil {
-		set = map[outbox.Aggregate]struct{}{}
-	}
-	set[a] = struct{}{}
-	return set
+	apart := min(now.Sub(p.probes.began)/probeShare, p.probes.most)
+	p.probes.next = now.Add(max(apart, soonest, p.limit.gap))
+	p.probes.newest = oldest || !p.probes.newest
 }
 
 // ProbeAgain allows the next probe at once, if a call that proved nothing was a probe.
 func (p *Pace) ProbeAgain(now, began time.Time) {
-	if p.Probing() && !began.Before(p.began) {
-		p.until = now
+	if p.isProbe(began) {
+		p.probes.next = now
 	}
 }
 
-// eventFailed notes a plain failure. It shows that the receiver is reachable, but may be part
-// of a storm.
-func (p *Pace) eventFailed(now time.Time, f *Failure) {
-	if !p.storm {
-		p.failed = with(p.failed, f.Event.Aggregate())
-		p.storm = len(p.failed) >= stormAfter
-	}
-	if !f.Busy {
-		p.recover(now, f.Began)
+// isProbe reports whether the call that began at a time was a probe.
+func (p *Pace) isProbe(began time.Time) bool { return p.Probing() && !began.Before(p.probes.began) }
+
+// Weigh decides whether a failure is the event's own, and whether it is excused.
+func (p *Pace) Weigh(f *Failure) {
+	f.own = !f.Limit && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
+	if f.Shared && f.own && f.Verdict == Outage { // the connection works for other events
+		f.Verdict = Failed
 	}
 	switch {
-	case p.Probing() && f.Began.Before(p.began): // older news than the back-off
-	case p.storm:
-		p.begin(now, "events of many aggregates fail in a row", inStorm)
+	case f.Verdict != Failed:
+		f.excused = false
+	case f.Busy:
+		f.excused = f.patient || (p.slowed() && f.Code == p.limit.code) || p.Probing()
 	default:
-		p.cadence = cadence{}
+		f.excused = !f.own && len(p.failed) >= probeAfterFailures
 	}
 }
 
-// recover shortens the gap after a call that has met no limit.
-func (p *Pace) recover(now, began time.Time) {
-	if p.gap > 0 && began.Before(p.slowedAt) {
+// noteResult applies the rule of the limit to a call that was weighed. Without a named delay, a 5xx and
+// an event's own refusal lengthen the gap only if they follow another refusal.
+func (p *Pace) noteResult(now time.Time, f *Failure) {
+	again := p.refused
+	p.refused = f.refused()
+	if p.refused {
+		p.refusal = f.Code
+	}
+	if f.Limit {
+		p.limit.code, p.limit.seenAt = f.Code, now
+	}
+	f.inRow = again && p.slowed()
+	doubtful := f.Verdict != Throttled && (f.own || f.Code >= http.StatusInternalServerError)
+	if p.explains(f) && (again || !doubtful) && !p.isProbe(f.Began) {
+		p.limit.gap = min(max(scaled(p.limit.gap, slower), firstGap), longest)
+		p.limit.passed = 0
+	}
+}
+
+// Fail notes a failure that was weighed, and backs off if that is due.
+func (p *Pace) Fail(now time.Time, f *Failure) {
+	p.noteResult(now, f)
+	p.backOff(now, f)
+}
+
+// backOff applies the rules of probing and of the hold.
+func (p *Pace) backOff(now time.Time, f *Failure) {
+	down := f.Verdict == Trouble || (f.IsOutage() && !f.own)
+	evidence := p.isEvidence(f)
+	if !down && !evidence {
+		if !f.refused() {
+			p.ProbeAgain(now, f.Began)
+		}
 		return
 	}
-	clear(p.refused)
-	p.weight, p.inRow = 0, 0
-	share := max(0.5, math.Exp2(-float64(now.Sub(p.paceAt))/float64(gapHalves)))
-	if p.gap, p.paceAt = time.Duration(float64(p.gap)*share), now; p.gap < shortestGap {
-		p.gap = 0
+	if p.isProbe(f.Began) && f.FailedAt.IsZero() {
+		p.probes.untried++
+	}
+	if evidence && len(p.failed) < probeAfterFailures {
+		if p.failed == nil {
+			p.failed = map[outbox.Aggregate]struct{}{}
+		}
+		p.failed[f.Event.Aggregate()] = struct{}{}
+	}
+	holds := f.Verdict == Throttled && f.After > 0 && (f.Limit || len(p.failed) >= holdAfter)
+	many := len(p.failed) >= probeAfterFailures || (f.refused() && len(p.failed) >= probeAfterRefusals)
+	switch {
+	case (down || holds || many) && (f.refused() || !p.Once):
+		p.probe(now, f)
+	case p.isProbe(f.Began) && !f.refused(): // the receiver is back, and has judged this event
+		p.probes = probes{}
+	}
+	if holds {
+		p.probes.hold = later(p.probes.hold, now.Add(min(f.After, longestHold)))
+		p.probes.newest = p.probes.newest || p.probesEarly()
+	}
+	f.held = p.Probing()
+}
+
+// isEvidence reports whether a failure says something about the receiver. The refusal of an event that
+// others have ever overtaken does so only at a known limit. Otherwise hopeless events would start probes
+// whenever nothing else is left to send.
+func (p *Pace) isEvidence(f *Failure) bool {
+	if f.refused() {
+		overtaken := !f.since.IsZero() && p.ProvenAt.After(f.since)
+		return !f.own && (!overtaken || p.explains(f))
+	}
+	return !f.own && (f.Verdict == Failed || f.Verdict == Abandoned)
+}
+
+// probe begins probing, or adapts it to the latest failure.
+func (p *Pace) probe(now time.Time, f *Failure) {
+	if !p.Probing() {
+		// Only an old event can prove a limit. The kinds take turns to go first, or a limit with a steady
+		// beat could accept only new ones.
+		p.oldFirst = f.refused() && !p.oldFirst
+		p.probes = probes{began: now, next: now.Add(max(soonest, p.limit.gap)), newest: !p.oldFirst}
+	}
+	switch {
+	case f.IsOutage():
+		p.probes.most, p.probes.reason = longest, "outage: "+retry.FirstLine(f.Status)
+	case f.refused():
+		p.probes.most, p.probes.reason = longest, "the receiver is overloaded: "+retry.FirstLine(f.Status)
+	default:
+		p.probes.most, p.probes.reason = longestPlain, "events of many aggregates fail in a row"
 	}
 }
 
-// Succeed notes a call that began at the given time and succeeded, and reports whether that ends a
-// back-off. retried says that one of its events had failed before. A call that began before an outage
-// or a limit did says nothing about it.
-func (p *Pace) Succeed(now Now, began time.Time, retried bool) (recovered bool) {
-	if p.Probing() && p.cadence != inStorm && began.Before(p.began) {
-		return false
-	}
-	if retried {
-		if p.doubts = 0; p.unavailable {
-			p.unavailable, p.passedAt = false, now.At
-		}
-	} else if since := began.Sub(p.testAt); since >= 0 && since < p.gap/4 {
-		p.doubts, p.testAt = p.doubts+1, time.Time{}
-	}
-	recovered = p.storm || p.Probing()
-	unsure := p.cadence == atLimit && !retried && p.inRow > 0 // the next probe takes a retry
+// Succeed notes a call that began at the given time and succeeded, and reports whether that ends a back-off.
+func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
+	recovered = p.Probing() || len(p.failed) >= probeAfterFailures
+	p.ProvenAt = later(p.ProvenAt, now.Stored.Add(began.Sub(now.At)))
 	clear(p.failed)
-	p.storm, p.ProvenAt = false, now.Stored.Add(began.Sub(now.At))
-	switch p.recover(now.At, began); {
-	case p.doubts >= refutedAfter:
-		p.Release()
-	case unsure:
-		return false
+	p.refused = false
+	p.probes = probes{}
+	p.limit.passed++
+	by := faster
+	if p.limit.passed > limitGoneAfter {
+		by = min(by, max(0.5, math.Exp2(-float64(p.limit.gap)/float64(gapHalves))))
 	}
-	p.cadence = cadence{}
+	p.limit.gap = scaled(p.limit.gap, by)
+	if p.limit.gap < time.Millisecond {
+		p.limit.gap = 0
+	}
 	return recovered
 }
 
-// Idle ends the back-off when nothing is left that could succeed, because the events that failed
-// are dead.
+// isRefusal reports whether an event's last failure was a refusal, whether or not that used an attempt.
+func (p *Pace) isRefusal(e *Event) bool { return e.Refused || (e.Code != 0 && e.Code == p.refusal) }
+
+// prove notes that the receiver has accepted an event that it had refused with a status.
+func (p *Pace) prove(now time.Time, code int) { p.limit.code, p.limit.seenAt = code, now }
+
+func scaled(d time.Duration, by float64) time.Duration { return time.Duration(float64(d) * by) }
+
+// Idle ends the probing when nothing is left that could succeed, because the events that failed are dead.
 func (p *Pace) Idle(now time.Time) {
-	if p.Probing() && p.Left(now) <= 0 {
-		p.storm = false
+	if p.Probing() && p.wait(now, false) <= 0 {
 		clear(p.failed)
-		p.Release()
+		p.probes = probes{}
 	}
 }
 
-// forget ends the gap if the last refusal is long ago. It returns how long until then, or 0.
+// forget ends a limit whose last proof is long ago. It returns how long until a gap ends, or 0.
 func (p *Pace) forget(now time.Time) time.Duration {
-	if p.gap == 0 || p.Probing() {
+	left := p.limit.seenAt.Add(limitLasts).Sub(now)
+	if left <= 0 {
+		p.limit = limit{}
+	}
+	if !p.slowed() {
 		return 0
 	}
-	left := p.slowedAt.Add(limitLasts).Sub(now)
-	if left <= 0 {
-		p.Release()
-	}
-	return max(left, 0)
+	return left
 }
 
-// Release ends the back-off at an operator's request. A storm lasts until a call succeeds,
+// Release ends the back-off and the limit at an operator's request. The failures in a row still count,
 // so asking too early costs no attempts.
-func (p *Pace) Release() {
-	clear(p.refused)
-	p.cadence, p.gap, p.weight, p.inRow = cadence{}, 0, 0, 0
-}
+func (p *Pace) Release() { p.probes, p.limit = probes{}, limit{} }

@@ -32,7 +32,6 @@ type claims struct {
 	bytes      int  // and of all payloads
 	suspects   bool // a suspect may be taken if nothing else is due
 	oneCall    bool // the lines are for one batch, so events bounds their sum
-	retryMost  int  // a lower limit for a batch of retries, or 0
 }
 
 // fits returns how many events may be claimed of the line that begins with e, after the lines so far.
@@ -40,13 +39,11 @@ func (c *claims) fits(lines [][]Event, e *Event) int {
 	n := c.events
 	if e.Attempts > 0 { // it will probably fail again
 		n = 1
-	} else if c.retryMost > 0 && !e.FailedAt.IsZero() { // a row that is claimed in vain loses its turn
-		n = min(n, c.retryMost)
 	}
 	if !c.oneCall || len(lines) == 0 {
 		return n
 	}
-	if first := &lines[0][0]; first.Attempts+e.Attempts > 0 || first.FailedAt.IsZero() != e.FailedAt.IsZero() {
+	if first := &lines[0][0]; first.Attempts+e.Attempts > 0 || !first.mayJoin(e) {
 		return 0
 	}
 	for _, l := range lines {
@@ -55,9 +52,15 @@ func (c *claims) fits(lines [][]Event, e *Event) int {
 	return n
 }
 
-// pacesBatches reports whether a limit spaces the calls, and each can have many lines.
+// pacesBatches reports whether the rate or the pace spaces the calls, and each can have many lines.
 func (w *window) pacesBatches() bool {
-	return w.pace.gap > 0 && w.callSize() > 1 && w.Rate == 0 && w.Room == nil
+	spaced := w.Rate > 0 || w.pace.slowed() || w.pace.Probing()
+	return spaced && w.callSize() > 1 && w.Room == nil
+}
+
+// untilProbe returns how long the next probe has to wait.
+func (w *window) untilProbe(now time.Time) time.Duration {
+	return w.pace.wait(now, w.ready[freshLines].Len() > 0)
 }
 
 // claimed returns how many stored lines are ready.
@@ -68,11 +71,11 @@ func (w *window) rowsDue(now Now) bool { return !w.dueAt.IsZero() && !w.dueAt.Af
 // linesToClaim returns how many lines a checkpoint may claim. room is what Settings.Room leaves.
 func (w *window) linesToClaim(now Now, room int) int {
 	switch n := min(w.freeSlots(now.At), room) - w.claimed(); {
-	case w.halted || w.voided > 0 || w.pace.Left(now.At) > 0 || w.bytes[1] >= maxBytes:
+	case w.halted || w.voided > 0 || w.untilProbe(now.At) > 0 || w.bytes[1] >= maxBytes:
 		return 0
 	case w.pace.Probing():
 		return max(min(n, 1-w.claimed()), 0)
-	case w.Room != nil || w.Rate > 0 || w.pace.gap > 0: // a row that says running for long could not be discarded
+	case w.Room != nil || w.Rate > 0 || w.pace.slowed(): // a row that says running for long could not be discarded
 		return max(n, 0)
 	}
 	if perRound := min(w.Concurrency*w.batch, enoughLines); w.claimed() < perRound {
@@ -111,7 +114,6 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 		c.oneCall = true
 		c.lines = w.batch
 		c.events = w.batch
-		c.retryMost = w.retryMost
 		c.bytes = min(c.bytes, batchBytes)
 	case w.sendsWithoutRows():
 		c.events = max(claimFollowing, w.batch)
@@ -140,7 +142,7 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 	n := min(c.lines, fresh.Len())
 	if n != 0 && w.rowsDue(now) {
 		switch {
-		case c.probe && (w.pace.gap > 0 || w.dueAt.Before(fresh.Front().Value.(*line).entries[0].CreatedAt)):
+		case c.probe && (w.pace.refused || w.dueAt.Before(fresh.Front().Value.(*line).entries[0].CreatedAt)):
 			n = 0
 		case !c.probe && w.turn == freshLines:
 			n, w.turn = min(n, c.lines/2), storedLines
@@ -225,12 +227,12 @@ func (w *window) tick(now Now, room int) time.Duration {
 		w.pace.Idle(now.At)
 	}
 	soon(w.pace.forget(now.At))
-	soon(w.pace.Left(now.At))
+	soon(w.untilProbe(now.At))
 	if !w.dueAt.IsZero() {
 		soon(w.dueAt.Sub(now.Stored))
 	}
 	if w.backlog(now) {
-		soon(w.nextAt.Sub(now.At))
+		soon(w.untilAllowed(now.At))
 	}
 	if positions, _ := w.readable(); positions > 0 || w.isMonopolized(now) {
 		return 0

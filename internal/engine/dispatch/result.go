@@ -2,7 +2,6 @@ package dispatch
 
 import (
 	"errors"
-	"net/http"
 	"time"
 )
 
@@ -98,14 +97,17 @@ func (r Result) IsOutage() bool {
 // postpones reports whether the events are to come again without having failed.
 func (r Result) postpones() bool { return r.Verdict == Deferred || r.Verdict == Returned }
 
-// limited reports whether the call may have met a limit of the receiver.
-func (r Result) limited() bool { return r.Verdict == Throttled || (r.Verdict == Failed && r.Busy) }
+// waitsAlone reports whether a response has postponed an event, without saying which of its batch. A worker
+// postpones what it means to.
+func (r Result) waitsAlone() bool { return r.Verdict == Deferred && r.Code != 0 }
 
-// tooMany reports whether the receiver has said that it gets too many calls.
-func (r Result) tooMany() bool { return r.Busy && r.Code == http.StatusTooManyRequests }
+// refused reports whether the call may have met a limit of the receiver.
+func (r Result) refused() bool { return r.Verdict == Throttled || (r.Verdict == Failed && r.Busy) }
 
-// unavailable reports whether the receiver has answered 503, which may be a limit or a fault.
-func (r Result) unavailable() bool { return r.Busy && r.Code == http.StatusServiceUnavailable }
+// reachedNobody reports whether no receiver has seen the call.
+func (r Result) reachedNobody() bool {
+	return r.Verdict == Unsent || (r.Verdict == Outage && r.Code == 0 && !r.Shared)
+}
 
 // mayBeEventsFault reports whether an event of the call may be the cause of its failure.
 func (r Result) mayBeEventsFault() bool {

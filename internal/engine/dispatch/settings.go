@@ -12,7 +12,13 @@ type Event struct {
 	outbox.Record
 	Attempts int       // failed ones so far
 	FailedAt time.Time // when it last failed, by the store's clock; zero if it has not
-	Suspect  bool      // it was in flight at several deaths of the process
+	// FailingSince is when it first failed, and Waited the delay after its last failure.
+	FailingSince time.Time
+	Waited       time.Duration
+	// Refused says that the failure was a refusal which used no attempt, and Code is its status.
+	Refused bool
+	Code    int
+	Suspect bool // it was in flight at several deaths of the process
 }
 
 // Sender makes the calls of a consumer.
@@ -44,8 +50,7 @@ type Settings struct {
 	Concurrency, Batch int
 	// Bytes limits the payloads in flight: no call starts while they have so many. 0 means no limit.
 	Bytes int
-	// Rate limits the attempts per second. The events of one aggregate in a call are one attempt. 0
-	// means no limit.
+	// Rate limits the events per second with which calls begin. 0 means no limit.
 	Rate float64
 	// RateOfCalls makes Rate count calls instead, however many events they have.
 	RateOfCalls bool
@@ -73,3 +78,13 @@ func (*Settings) Changed() <-chan struct{} { return nil }
 
 // Now is a moment by both clocks. The store's clock may jump, so only stored times use it.
 type Now struct{ At, Stored time.Time }
+
+// mayJoin reports whether the lines that begin with two events may share a call. Retries are never mixed with
+// untried events, because one of them may be why its batch was refused. Once refusals have made one wait
+// long, it stays with those that it was last refused with, so that halving isolates it for good.
+func (e *Event) mayJoin(other *Event) bool {
+	if max(e.Waited, other.Waited) >= longest && (e.Refused || other.Refused) {
+		return e.FailedAt.Equal(other.FailedAt)
+	}
+	return e.FailedAt.IsZero() == other.FailedAt.IsZero()
+}

@@ -159,7 +159,8 @@ func (w *window) claim(events []Event) *line {
 		l.entries = append(l.entries, &entry{Event: e, size: sizeOf(&e.Record), claimed: true})
 		w.bytes[1] += sizeOf(&e.Record)
 	}
-	if events[0].Attempts > 0 {
+	// An event that may be to blame goes alone, so that it holds up no other. A limit blames none.
+	if first := events[0]; first.Attempts > 0 || (first.Waited > 0 && !first.FailedAt.IsZero() && !w.pace.limited()) {
 		l.entries[0].most = 1
 	}
 	w.settle(l)
@@ -309,8 +310,8 @@ func (w *window) configure(s *Settings) {
 		w.sizing = sizing{batch: s.Batch}
 		w.pace.Release()
 	}
-	if s.Rate != w.Rate || s.Receiver != w.Receiver {
-		w.nextAt = time.Time{}
+	if s.Rate != w.Rate || s.RateOfCalls != w.RateOfCalls || s.Receiver != w.Receiver {
+		w.rate = spacer{}
 	}
 	w.Settings = s
 	w.rewind(w.read)

@@ -1,6 +1,7 @@
 package dispatch
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -101,9 +102,9 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 				m.w.finish(m.now, c, r)
 			}
 		}
-		const probes = 12 // of an outage, in these 4 s
+		const probes, tries = 15, 6 // in these 4 s: of an outage, and of a refused event whose wait doubles from 0.1 s
 		require.Positive(t, calls)
-		require.LessOrEqual(t, calls, 2*len(m.log)+probes, "history %d: %+v", history, r)
+		require.LessOrEqual(t, calls, max(2*len(m.log)+probes, len(m.log)+tries*probeAfterRefusals+probes), "history %d: %+v", history, r)
 	}
 }
 
@@ -300,7 +301,10 @@ func (m *world) store(c changes) {
 	for _, f := range c.failed {
 		r := m.rowOf(f.Event.EventID)
 		state, delay := m.w.AfterFailure(f)
-		if r.state, r.due, r.FailedAt = parked.Retrying, m.now.Stored.Add(delay), m.now.Stored; state == parked.Dead {
+		r.state, r.due = parked.Retrying, m.now.Stored.Add(delay)
+		r.FailedAt, r.FailingSince = m.now.Stored, cmp.Or(r.FailingSince, m.now.Stored)
+		r.Waited, r.Refused, r.Code = delay, f.cause() == parked.Throttled, f.Code
+		if state == parked.Dead {
 			r.state = state
 		}
 		if f.Counts() {
@@ -368,11 +372,11 @@ func TestNewSettingsEndOldWaits(t *testing.T) {
 	w.configure(&Settings{Concurrency: 8, Batch: 1, Rate: 100})
 	require.NotZero(t, w.freeSlots(now.At))
 
-	w.pace.gap = longestGap
+	w.pace.limit.gap = longest
 	w.configure(&Settings{Concurrency: 4, Batch: 1})
-	require.Equal(t, longestGap, w.interval())
+	require.Equal(t, longest, w.gapBucket().interval)
 	w.configure(&Settings{Concurrency: 4, Batch: 1, Receiver: "another"})
-	require.Zero(t, w.interval())
+	require.Zero(t, w.gapBucket().interval)
 }
 
 // TestIsolationOutlastsDeadEvents: events are still sent alone after many others have left the window for good.

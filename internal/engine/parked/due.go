@@ -14,22 +14,26 @@ import (
 // when its turn comes: there may be more than there is time for.
 type Item struct {
 	outbox.Record
-	State    string
-	Attempts int       // failed ones so far
-	FailedAt time.Time // when it last failed, zero if it has not
-	Reason   string
-	Missing  bool // the log does not hold it any more
+	State        string
+	Attempts     int           // failed ones so far
+	FailedAt     time.Time     // when it last failed, zero if it has not
+	FailingSince time.Time     // when it first failed, zero if it is not failing
+	Waited       time.Duration // its last delay
+	Throttled    bool          // its cause is Throttled
+	Status       int           // of its last failure
+	Reason       string
+	Missing      bool // the log does not hold it any more
 }
 
 const selectItems = `SELECT k.position, k.event_id, k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0),
 		coalesce(o.previous_position, 0), coalesce(o.type, ''), coalesce(o.schema_version, 0), coalesce(o.content_type, ''),
-		k.state, k.attempts, k.failed_at, k.last_error, o.position IS NULL
+		k.state, k.attempts, k.failed_at, k.failing_since, 1000 * k.delay_us, k.cause = 'throttled', k.status, k.last_error, o.position IS NULL
 	FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id WHERE `
 
 func items(ctx context.Context, rd store.Querier, where string, args ...any) ([]Item, error) {
 	return store.All(ctx, rd, func(rows *sql.Rows, i *Item) error {
 		return rows.Scan(&i.Position, &i.EventID, &i.AggregateType, &i.AggregateID, &i.AggregateVersion, &i.Previous,
-			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, instant{&i.FailedAt}, &i.Reason, &i.Missing)
+			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, instant{&i.FailedAt}, instant{&i.FailingSince}, &i.Waited, &i.Throttled, &i.Status, &i.Reason, &i.Missing)
 	}, selectItems+where, args...)
 }
 

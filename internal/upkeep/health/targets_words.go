@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"net/http"
 	"strings"
 	"time"
 
@@ -13,6 +14,8 @@ import (
 )
 
 // This file puts the trouble of targets and consumers into words. It decides nothing.
+
+const adviceOutcome = "if a webhook refuses only certain events, say so with the target's outcome"
 
 const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
 
@@ -74,6 +77,9 @@ func (c *ConsumerFacts) adviceFailing() string {
 	if c.Retried != nil {
 		advice += "; `outlog explain " + human.Word(c.Retried.EventID) + "` shows a whole response"
 	}
+	if c.Waits.Progress.Last.Status == http.StatusTooManyRequests {
+		advice += "; " + adviceOutcome
+	}
 	return advice
 }
 
@@ -108,7 +114,7 @@ func (c *ConsumerFacts) late() Reason {
 func (c *ConsumerFacts) whyLate() (cause, advice string) {
 	switch s, delay, last := c.Live, c.Waits.Delay, c.Waits.Progress.Last; {
 	case c.Pace > 0:
-		return "a limit of its receiver slows it to " + c.PaceText(), "raise the receiver's limit, or send fewer requests with batch, types or when"
+		return "a limit of its receiver slows it to " + c.PaceText(), "raise the receiver's limit, or send fewer requests with batch, types or when; " + adviceOutcome
 	case s.Throttled:
 		return "its rate holds events back", "raise its rate, or send fewer requests with batch, types or when"
 	case delay.Error != "":
