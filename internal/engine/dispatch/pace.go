@@ -212,7 +212,8 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 		}
 		return
 	}
-	if p.isProbe(f.Began) && f.FailedAt.IsZero() {
+	wasProbe := p.isProbe(f.Began)
+	if wasProbe && f.FailedAt.IsZero() {
 		p.probes.untried++
 	}
 	if evidence && len(p.failed) < probeAfterFailures {
@@ -226,12 +227,12 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 	switch {
 	case (down || holds || many) && (f.refused() || !p.Once):
 		p.probe(now, f)
-	case p.isProbe(f.Began) && !f.refused(): // the receiver is back, and has judged this event
+	case wasProbe && !f.refused(): // the receiver is back, and has judged this event
 		p.probes = probes{}
 	}
 	if holds {
 		p.probes.hold = later(p.probes.hold, now.Add(min(f.After, longestHold)))
-		p.probes.newest = p.probes.newest || p.probesEarly()
+		p.probes.newest = p.probes.newest || (wasProbe && p.probesEarly())
 	}
 	f.held = p.Probing()
 }
