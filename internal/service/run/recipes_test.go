@@ -167,9 +167,10 @@ func services() map[string]*limitedService {
 			return nil
 		}},
 		// A subscriber that handles 100 messages a second, and an API that takes 10.
-		"cloud": {limits: map[time.Duration]int{time.Second: 100}, check: format(func(m struct{ Type string }, _ []byte) bool { return m.Type != "" })},
-		"home":  {limits: map[time.Duration]int{time.Second: 100}, check: format(func(stock int, _ []byte) bool { return stock == 7 })},
-		"users": {limits: map[time.Duration]int{time.Second: 10}, check: format(func(m struct{ Name string }, _ []byte) bool { return m.Name == "a" })},
+		"cloud":   {limits: map[time.Duration]int{time.Second: 100}, check: format(func(m struct{ Type string }, _ []byte) bool { return m.Type != "" })},
+		"home":    {limits: map[time.Duration]int{time.Second: 100}, check: format(func(stock int, _ []byte) bool { return stock == 7 })},
+		"users":   {limits: map[time.Duration]int{time.Second: 10}, check: format(func(m struct{ Name string }, _ []byte) bool { return m.Name == "a" })},
+		"records": {limits: map[time.Duration]int{time.Second: 5}, batch: 10, check: format(func(m struct{ Records []any }, _ []byte) bool { return len(m.Records) == 10 })},
 	}
 }
 
