@@ -252,8 +252,9 @@ func (p *Pace) isEvidence(f *Failure) bool {
 func (p *Pace) probe(now time.Time, f *Failure) {
 	if !p.Probing() {
 		// Only an old event can prove a limit. The kinds take turns to go first, or a limit with a steady
-		// beat could accept only new ones.
-		p.oldFirst = f.refused() && !p.oldFirst
+		// beat could accept only new ones. The first probe after a limit's named delay usually succeeds.
+		renews := p.limited() && f.After > 0
+		p.oldFirst = f.refused() && (renews || !p.oldFirst)
 		p.probes = probes{began: now, next: now.Add(max(soonest, p.limit.gap)), newest: !p.oldFirst}
 	}
 	switch {
