@@ -21,6 +21,9 @@ func (c *ConsumerFacts) flow(head int64) rules.Facts {
 	if live == nil {
 		return f
 	}
+	if live.LastSuccessAt.Truncate(time.Microsecond).After(w.Progress.SucceededAt) { // it is not stored yet
+		f.Done++
+	}
 	oldest := w.Untried
 	idle := live.Running == 0 && !live.Throttled && live.PausedSince.IsZero()
 	if idle && !w.Overdue.IsZero() { // a retry is due, and does not begin
