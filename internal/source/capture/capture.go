@@ -40,6 +40,7 @@ type Capture struct {
 	followedAt time.Time // when the tables last learned of the file's changes; zero if that has failed
 	unreadable error     // why it has failed
 	earnedAt   time.Time
+	saving     saving
 	advised    bool // the warning about the journal was logged
 }
 
@@ -254,12 +255,15 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 		} else {
 			unfinished, err = t.work(ctx, r)
 		}
-		// Reading a whole table happens once for each start and definition, and must not delay its later changes.
+		// Reading a whole table happens once for each start, definition and VACUUM, and must not delay its later changes.
 		_, needsAccept := errors.AsType[needsAcceptError](err)
 		failed := err != nil && !needsAccept
 		routine := !learning && !t.learning
 		if routine || failed {
 			t.credit -= m.cost(t.importing)
+		}
+		if t.importing > 0 {
+			c.saving.pause = 0
 		}
 		if !unfinished {
 			t.recounting = errors.Is(err, errRecount)
@@ -270,11 +274,13 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 			return false
 		case unfinished, t.recounting:
 			more = true
-			t.reportScanning(ctx)
+			t.reportScanning()
 		default:
 			t.retryAfter(err)
 			t.report(err)
-			t.save(ctx)
+		}
+		if t.hasNewState() {
+			c.saveStates(ctx)
 		}
 		m = startMeter()
 	}
@@ -291,15 +297,14 @@ func (c *Capture) adviseOnJournal(at appfile.Snapshot) {
 
 // save stores each table's status. It returns when work is next due without a commit, or zero.
 func (c *Capture) save(ctx context.Context) (next time.Time) {
+	next = c.saveStates(ctx)
 	for _, t := range c.tables {
 		scanAt := t.retryAt
 		if paid := time.Now().Add(t.debtTime()); t.due || (t.credit < 0 && scanAt.Before(paid)) {
 			scanAt = paid
 		}
-		for _, at := range []time.Time{t.save(ctx), scanAt} {
-			if !at.IsZero() && (next.IsZero() || at.Before(next)) {
-				next = at
-			}
+		if !scanAt.IsZero() && (next.IsZero() || scanAt.Before(next)) {
+			next = scanAt
 		}
 	}
 	return next

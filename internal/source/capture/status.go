@@ -1,7 +1,6 @@
 package capture
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -88,7 +87,7 @@ func (s Spec) DroppedAdvice() string {
 }
 
 // reportScanning ends a wait as soon as a scan is under way, because that scan may take long.
-func (t *table) reportScanning(ctx context.Context) {
+func (t *table) reportScanning() {
 	if t.status.Load().State != captured.Waiting {
 		return
 	}
@@ -96,7 +95,6 @@ func (t *table) reportScanning(ctx context.Context) {
 		s.State, s.Since = captured.Starting, time.Now()
 		s.Reason, s.Absent = "", false
 	})
-	t.save(ctx)
 }
 
 // report records how a scan has ended.
@@ -139,28 +137,4 @@ func (t *table) report(err error) {
 	default:
 		t.logger.Warn("a table is not captured", "reason", reason)
 	}
-}
-
-// saveEvery limits how often the time of the last scan is stored.
-const saveEvery = time.Second
-
-// save stores the status for other processes. It returns when to call it again, zero if the
-// status is stored.
-func (t *table) save(ctx context.Context) (again time.Time) {
-	s := *t.status.Load()
-	if s.State == t.saved.State && s.Reason == t.saved.Reason {
-		if s.Scans == t.saved.Scans {
-			return time.Time{}
-		} else if time.Since(t.savedAt) < saveEvery {
-			return t.savedAt.Add(saveEvery)
-		}
-	}
-	t.savedAt = time.Now()
-	err := t.copy.set(ctx, `state = ?2, reason = ?3, scanned_at = iif(?4, ?5, scanned_at), scan_micros = iif(?4, ?6, scan_micros)`,
-		string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.Took.Microseconds())
-	if err != nil { // the node reports a log that cannot be written
-		return t.savedAt.Add(saveEvery)
-	}
-	t.saved = s
-	return time.Time{}
 }

@@ -39,16 +39,15 @@ type table struct {
 	credit     time.Duration // see budget.go
 	importing  time.Duration // of this turn, spent on rows that have changed
 	scanned    bool          // a scan of this start has been complete
-	learning   bool          // no scan of this walk has read the whole table yet
+	learning   bool          // no scan has read the whole table since its walk began or the schema changed
 	recounting bool          // the last scan ended with errRecount
 	failed     bool          // the last scan ended with another error than being held
 	retryAt    time.Time     // when to scan again without a change; zero: never
 	restored   bool          // the log is a backup, and the first scan has not said so yet
 	warned     bool          // of entries of Renamed that are ignored
 
-	status  atomic.Pointer[Status]
-	saved   Status // what capture_tables has of the status
-	savedAt time.Time
+	status atomic.Pointer[Status]
+	saved  Status // what capture_tables has of the status
 }
 
 // newTable returns a table that can be read and compared with its copy. r is its record in db.
@@ -124,6 +123,10 @@ func (t *table) begin(ctx context.Context, r captured.Record) (s *scan, err erro
 	t.copy.layouts, t.known = s.plan.layouts, t.shape.Layout
 	if t.walk == nil || t.walk.shape != t.shape {
 		t.walk, t.learning = newWalk(t.shape), true
+	}
+	// A VACUUM shows only as a new schema version. Without a tree, every scan costs as much as the one after it.
+	if t.walk.tree != nil && t.walk.schema != t.schema.version {
+		t.walk.schema, t.learning = t.schema.version, true
 	}
 	if s.plan.ignored != nil && !t.warned {
 		t.warned = true

@@ -19,9 +19,10 @@ import (
 // walk reads the parts of a table that may have changed, a short transaction at a time. It serves
 // one shape, and at first suspects the whole table.
 type walk struct {
-	shape *shape
-	tree  *pages.Tree // nil if every page is a suspect,
-	why   string      // for this reason
+	shape  *shape
+	tree   *pages.Tree // nil if every page is a suspect,
+	why    string      // for this reason
+	schema int64       // the version of the file's schema at the last scan with a tree
 
 	// Without a tree: the rows after cursor are still to be read, and the last part began at previous.
 	cursor, previous pages.Bound
