@@ -90,10 +90,13 @@ func (c *Config) Streams() bool { return c.Given("nats") }
 // findDir checks the application's files, and sets the default data directory.
 func (c *Config) findDir() error {
 	var errs []error
+	listed := map[string]bool{}
 	for i, path := range c.Databases {
-		if slices.ContainsFunc(c.Databases[:i], func(other string) bool { return realPath(other) == realPath(path) }) {
+		file := realPath(path)
+		if listed[file] {
 			errs = append(errs, c.Errorf("database", "item %d of the list is the same file as an earlier one", i+1))
 		}
+		listed[file] = true
 	}
 	switch {
 	case c.Dir != "":

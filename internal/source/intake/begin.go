@@ -102,10 +102,11 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 // proves nothing: every tenant's file may be called app.db.
 func (in *Intake) findRecord(ctx context.Context, all []record, readable bool) (record, error) {
 	var here record
+	location := locate(in.db, in.source.Name())
 	if i := slices.IndexFunc(all, func(s record) bool { return s.listed && s.path == in.source.Name() }); i >= 0 {
 		here = all[i]
 	} else if i := slices.IndexFunc(all, func(s record) bool {
-		return s.listed && s.isAt(in.db, in.source.Name()) && !slices.Contains(in.opts.Files, s.path)
+		return s.listed && s.isAt(location) && !slices.Contains(in.opts.Files, s.path)
 	}); i >= 0 {
 		here = all[i]
 	}
@@ -114,9 +115,10 @@ func (in *Intake) findRecord(ctx context.Context, all []record, readable bool) (
 		return here, nil
 	}
 	file := platform.FileID(in.source.Name())
+	claimed := claims(in.db, in.opts.Files)
 	for _, sameFile := range []bool{true, false} { // the file's own record wins over those with an equal row
 		for _, s := range all {
-			if in.claimed(s) || sameFile != (file != "" && s.file == file) {
+			if claimed(s) || sameFile != (file != "" && s.file == file) {
 				continue
 			}
 			if same, err := in.recognises(ctx, s, sameFile); err != nil || same {
@@ -150,11 +152,6 @@ func (in *Intake) recognises(ctx context.Context, s record, sameFile bool) (bool
 	err = in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
 		OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`, s.id, s.legacyThrough).Scan(&several)
 	return several, err
-}
-
-// claimed reports whether a record belongs to one of the configured files by its place.
-func (in *Intake) claimed(s record) bool {
-	return s.listed && slices.ContainsFunc(in.opts.Files, func(path string) bool { return s.isAt(in.db, path) })
 }
 
 // atCursor reports whether r is the last row that was imported.
@@ -287,7 +284,7 @@ func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record, all []re
 			moveHeld(path, former)
 			_, failed = tx.ExecContext(ctx, `UPDATE intake_sources SET name = ?, listed = 0 WHERE id = ?`, former, other.id)
 		// A missing file gets an empty record, and format 1 left one behind at each move.
-		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !in.claimed(other):
+		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !claims(in.db, in.opts.Files)(other):
 			same = append(same, other.path)
 			_, failed = tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, other.id)
 		}

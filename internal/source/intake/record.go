@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"outlog/internal/base/platform"
 	"outlog/store"
@@ -118,10 +119,33 @@ func (l Layout) equal(other Layout) bool {
 	return l.Table == other.Table && maps.Equal(l.Columns, other.Columns)
 }
 
+// location is a path in the forms by which records know their files. Finding them takes many system calls.
+type location struct{ path, relative, resolved string }
+
+func locate(db *store.DB, path string) location {
+	return location{path, relativeTo(db, path), platform.Resolve(path)}
+}
+
 // isAt reports whether the source was last seen at a path, or at the same place relative to the
 // data directory.
-func (s *record) isAt(db *store.DB, path string) bool {
-	return s.path == path || s.relative == relativeTo(db, path) || (s.relative == "" && s.path == platform.Resolve(path))
+func (s *record) isAt(l location) bool {
+	return s.path == l.path || s.relative == l.relative || (s.relative == "" && s.path == l.resolved)
+}
+
+// claims returns a function that reports whether a record belongs to one of some files by its place. It
+// locates the files at most once, and only if a record has none of their paths.
+func claims(db *store.DB, files []string) func(record) bool {
+	paths := make(map[string]bool, len(files))
+	for _, path := range files {
+		paths[path] = true
+	}
+	locations := sync.OnceValue(func() (all []location) {
+		for _, path := range files {
+			all = append(all, locate(db, path))
+		}
+		return all
+	})
+	return func(s record) bool { return s.listed && (paths[s.path] || slices.ContainsFunc(locations(), s.isAt)) }
 }
 
 // movedTo reports whether a file with the source's name is at path, and none where it was.
@@ -144,7 +168,7 @@ func (s *record) staysElsewhere(db *store.DB, path string) bool {
 		_, err := os.Stat(place)
 		return !os.IsNotExist(err)
 	}
-	return !s.isAt(db, path) && (taken(s.path) || (s.relative != "" && taken(s.place(db))))
+	return !s.isAt(locate(db, path)) && (taken(s.path) || (s.relative != "" && taken(s.place(db))))
 }
 
 // relativeTo returns a file's path as seen from the data directory.
@@ -221,5 +245,6 @@ func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
 		return false, err
 	}
 	all, err := readRecords(ctx, db.Reader())
-	return slices.ContainsFunc(all, func(s record) bool { return s.listed && s.wasRead() && s.isAt(db, path) }), err
+	here := locate(db, path)
+	return slices.ContainsFunc(all, func(s record) bool { return s.listed && s.wasRead() && s.isAt(here) }), err
 }
