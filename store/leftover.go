@@ -36,7 +36,7 @@ func traitsOf(query string) traits {
 // enter notes what a callback's statement may leave on the connection, before it runs.
 func (k *conn) enter(s *cachedStmt) error {
 	if k.role == roleSQL && s.locks && !k.inTx {
-		return k.writer.nested()
+		return errors.Join(k.writer.nested(), k.writer.checkFiles())
 	}
 	if k.role != roleWriter {
 		return nil

@@ -82,6 +82,7 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	}
 
 	var pending []migration
+	tables := map[string]bool{}
 	for _, m := range o.migrations() {
 		ran, err := appliedVersions(ctx, db, m.Table)
 		if err != nil {
@@ -98,6 +99,13 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		if known := files[len(files)-1].Version; slices.Max(ran) > known {
 			o.Logger.Warn("the application's schema is newer than this program's migrations", "table", m.Table, "version", slices.Max(ran), "known", known)
 		}
+		if ignored := set.ignoredFiles(); ignored != nil {
+			o.Logger.Warn("some SQL files are not run, because their names are not like 00001_name.sql", "table", m.Table, "files", ignored)
+		}
+		if tables[m.Table] {
+			o.Logger.Warn("two sets of migrations have the same Table, so files with equal numbers are skipped; give each its own", "table", m.Table)
+		}
+		tables[m.Table] = true
 		for _, file := range files {
 			if file.Version > slices.Max(ran) {
 				pending = append(pending, migration{set, file})

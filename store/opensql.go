@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -61,7 +62,22 @@ func (t sqlTx) Commit() error {
 	if dead := t.conn.end(); dead {
 		return t.conn.aborted()
 	}
+	if err := t.conn.writer.checkFiles(); err != nil {
+		return errors.Join(err, t.Tx.Rollback())
+	}
 	return markUnavailable(t.Tx.Commit())
+}
+
+// checkFiles keeps a connection of OpenSQL from committing into a file that is no longer the database. A pool
+// that outlives its DB is not checked, because closing removes the write-ahead log.
+func (w *writer) checkFiles() error {
+	w.mu.Lock()
+	closed := w.closed
+	w.mu.Unlock()
+	if closed {
+		return nil
+	}
+	return w.db.Replaced()
 }
 
 func (t sqlTx) Rollback() error {

@@ -4,6 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -255,4 +258,25 @@ func TestSQLiteTimes(t *testing.T) {
 		require.Equal(t, readable, dates)
 		require.True(t, at.Equal(back))
 	}
+}
+
+// TestPoolRefusesAMovedFile: its commits would be lost, as those of Update would.
+func TestPoolRefusesAMovedFile(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("an open file cannot be moved")
+	}
+	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "app.db")})
+	require.NoError(t, err)
+	defer db.Close()
+	pool := db.OpenSQL()
+	defer pool.Close()
+	tx, err := pool.Begin()
+	require.NoError(t, err)
+	_, err = tx.Exec(`CREATE TABLE orders (id)`)
+	require.NoError(t, err)
+
+	require.NoError(t, os.Rename(db.Path(), db.Path()+".moved"))
+	require.ErrorIs(t, tx.Commit(), store.ErrReplaced)
+	_, err = pool.Exec(`CREATE TABLE orders (id)`)
+	require.ErrorIs(t, err, store.ErrReplaced)
 }

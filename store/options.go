@@ -46,7 +46,8 @@ type Options struct {
 	AllowNetworkFS bool
 	// SQLiteTimes stores a time.Time argument as "2006-01-02 15:04:05.999999999-07:00", which
 	// SQLite's date functions read, and which mattn/go-sqlite3 writes. By default, it is stored as
-	// the result of its String method. Both forms are read back, but they do not sort together.
+	// the result of its String method, which cannot be read back if its zone has no name. The two
+	// forms do not sort together.
 	SQLiteTimes bool
 	// Migrations are the schema changes of the application's own tables. They run after
 	// outlog's own migrations.
@@ -81,6 +82,11 @@ func (o Options) withDefaults() (Options, error) {
 	)
 	if err != nil {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
+	}
+	for _, m := range o.Migrations {
+		if m.FS == nil {
+			return o, invalid("Migrations.FS", "nil", "a file system, such as an embed.FS")
+		}
 	}
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Now == nil {

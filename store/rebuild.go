@@ -5,7 +5,9 @@ import (
 	"database/sql"
 	"fmt"
 	"io/fs"
+	"path"
 	"regexp"
+	"strings"
 
 	"github.com/pressly/goose/v3"
 	"github.com/pressly/goose/v3/database"
@@ -70,8 +72,28 @@ func (m *migrator) run(ctx context.Context, file *goose.Source) error {
 			return err
 		}
 	}
-	_, err = m.provider.UpTo(ctx, file.Version)
-	return err
+	if _, err := m.provider.UpTo(ctx, file.Version); err != nil {
+		return fmt.Errorf("%s: %w", file.Path, err)
+	}
+	if _, err := m.db.ExecContext(ctx, "BEGIN; ROLLBACK"); err != nil {
+		return fmt.Errorf("%s has BEGIN without COMMIT: %w", file.Path, err)
+	}
+	return nil
+}
+
+// ignoredFiles returns the names of the SQL files that goose does not take for migrations.
+func (m *migrator) ignoredFiles() (names []string) {
+	taken := map[string]bool{}
+	for _, source := range m.provider.ListSources() {
+		taken[source.Path] = true
+	}
+	entries, _ := fs.ReadDir(m.files, ".") // goose has just read them
+	for _, e := range entries {
+		if strings.EqualFold(path.Ext(e.Name()), ".sql") && !taken[e.Name()] {
+			names = append(names, e.Name())
+		}
+	}
+	return names
 }
 
 // Insert records that a migration has run, unless it has broken foreign keys.
@@ -83,7 +105,7 @@ func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, r database.
 		}
 		if orphans > m.orphansBefore {
 			return fmt.Errorf("%w: PRAGMA foreign_key_check finds %d violations, and found %d before; "+
-				"a migration that drops a table runs without ON DELETE actions, so delete rows in a file of their own", ErrForeignKey, orphans, m.orphansBefore)
+				"a migration that drops a table runs without ON DELETE actions, so delete rows in a file of their own, and rebuild a table by creating the new one first", ErrForeignKey, orphans, m.orphansBefore)
 		}
 	}
 	return m.Store.Insert(ctx, tx, r)

@@ -8,8 +8,29 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
+
+// TestMigrationThatDoesNotRunIsReported, by an error or a warning.
+func TestMigrationThatDoesNotRunIsReported(t *testing.T) {
+	file := func(text string) *fstest.MapFile { return &fstest.MapFile{Data: []byte("-- +goose Up\n" + text)} }
+	set := func(files fstest.MapFS) store.Migrations { return store.Migrations{Table: "m", FS: files} }
+	good := file("SELECT 1;")
+	for want, sets := range map[string][]store.Migrations{
+		"Migrations.FS":                    {{Table: "m"}},
+		"[00002-x.sql 00003_x.SQL]":        {set(fstest.MapFS{"1_a.sql": good, "00002-x.sql": good, "00003_x.SQL": good, "README": good})},
+		"the same Table":                   {set(fstest.MapFS{"1_a.sql": good}), set(fstest.MapFS{"1_b.sql": good})},
+		"1_a.sql has BEGIN without COMMIT": {set(fstest.MapFS{"1_a.sql": file("-- +goose NO TRANSACTION\nBEGIN;\nCREATE TABLE t (x);")})},
+	} {
+		var log testkit.Lines
+		db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "app.db"), Migrations: sets, Logger: log.Logger()})
+		if err == nil {
+			require.NoError(t, db.Close())
+		}
+		require.Contains(t, fmt.Sprint(err, log.String()), want)
+	}
+}
 
 // TestMigrationsAndForeignKeys: rows that refer to a rebuilt table stay, a plain DELETE cascades, and a
 // migration that breaks a key is undone.
