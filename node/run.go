@@ -35,18 +35,25 @@ func (n *Node) Run(ctx context.Context) error {
 
 // Start calls Run in the background, and returns once all consumers are registered in the
 // database and running. The node then runs until ctx ends or Close is called, so do not pass a
-// context that only limits the start. Start does not wait for the broker.
+// context that only limits the start: Health reports its end. Start does not wait for the broker.
 //
 // If Run ends before that, Start returns its error, such as consumer.ErrNewTypes, or
 // ErrNotRunning after a stop. If Run ends later, the error is logged and Health reports it. A
 // program that must exit in that case calls Run instead.
 func (n *Node) Start(ctx context.Context) error {
+	parent := ctx
 	ctx, cancel := context.WithCancelCause(ctx)
 	if err := n.claim(cancel); err != nil {
 		return err
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- n.run(ctx, cancel) }()
+	go func() {
+		err := n.run(ctx, cancel)
+		if err == nil && parent.Err() != nil { // the program may go on, and nobody waits for this result
+			health.Fail(&n.watch, fmt.Errorf("the context of Start has ended: %w", context.Cause(parent)))
+		}
+		ended <- err
+	}()
 	for pause := time.Millisecond; retry.Pause(ctx, pause); pause = min(2*pause, 100*time.Millisecond) {
 		if n.consumersRun() {
 			return nil
@@ -55,7 +62,7 @@ func (n *Node) Start(ctx context.Context) error {
 	if err := <-ended; err != nil {
 		return err
 	}
-	return fmt.Errorf("%w (%w)", ErrNotRunning, context.Cause(ctx))
+	return fmt.Errorf("it was stopped during its start (%w); %w", context.Cause(ctx), ErrNotRunning)
 }
 
 // claim reserves the node's only run, which cancel ends. If it fails, it calls cancel.

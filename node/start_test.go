@@ -62,3 +62,16 @@ func TestStart(t *testing.T) {
 	stop()
 	require.ErrorIs(t, release("Placed").Start(stopped), context.Canceled)
 }
+
+// TestEndOfStartsContextIsReported: a node that delivers nothing must not look healthy.
+func TestEndOfStartsContextIsReported(t *testing.T) {
+	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true})
+	require.NoError(t, err)
+	defer n.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	require.NoError(t, n.Start(ctx))
+	require.Empty(t, n.NotReady(t.Context()))
+	cancel()
+	require.Eventually(t, func() bool { return len(n.NotReady(t.Context())) > 0 }, testkit.Limit, time.Millisecond)
+	require.Contains(t, n.NotReady(t.Context())[0], "the context of Start has ended")
+}
