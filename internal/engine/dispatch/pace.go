@@ -58,7 +58,8 @@ type Pace struct {
 	refused bool                          // the last call was refused
 	refusal int                           // the status of the last refusal
 
-	oldFirst bool // the last probing began with an event that had failed
+	oldFirst bool          // the last probing began with an event that had failed
+	apart    time.Duration // between the last probes after refusals; each success halves it
 	probes   probes
 	limit    limit
 }
@@ -147,6 +148,10 @@ func (p *Pace) Probed(now time.Time, oldest bool) {
 		return
 	}
 	apart := min(now.Sub(p.probes.began)/probeShare, p.probes.most)
+	if p.refused {
+		p.apart = max(p.apart, apart)
+		apart = p.apart
+	}
 	p.probes.next = now.Add(max(apart, soonest, p.limit.gap))
 	p.probes.newest = oldest || !p.probes.newest
 }
@@ -191,7 +196,7 @@ func (p *Pace) noteResult(now time.Time, f *Failure) {
 	f.inRow = again && p.slowed()
 	doubtful := f.Verdict != Throttled && (f.own || f.Code >= http.StatusInternalServerError)
 	if p.explains(f) && (again || !doubtful) && !p.isProbe(f.Began) {
-		p.limit.gap = min(max(scaled(p.limit.gap, slower), firstGap), longest)
+		p.limit.gap = min(max(scaled(p.limit.gap, slower), firstGap, p.apart), longest)
 		p.limit.passed = 0
 	}
 }
@@ -274,6 +279,7 @@ func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
 	clear(p.failed)
 	p.refused = false
 	p.probes = probes{}
+	p.apart /= 2
 	p.limit.passed++
 	by := faster
 	if p.limit.passed > limitGoneAfter {
@@ -316,4 +322,7 @@ func (p *Pace) forget(now time.Time) time.Duration {
 
 // Release ends the back-off and the limit at an operator's request. The failures in a row still count,
 // so asking too early costs no attempts.
-func (p *Pace) Release() { p.probes, p.limit = probes{}, limit{} }
+func (p *Pace) Release() {
+	p.probes, p.limit = probes{}, limit{}
+	p.apart = 0
+}
