@@ -236,6 +236,29 @@ func TestGraceOutlastsItsAttempt(t *testing.T) {
 }
 
 // TestSuspendedProcessSawNothing: a long gap between two checks confirms no more than a short one.
+// judged returns the state after some checks of one stage.
+func judged(s State, checks int, facts func(check int64) Facts) State {
+	for i := range int64(checks) {
+		s = s.Judge(Look{Stages: map[string]*Facts{"crm": new(facts(i))}, Elapsed: Check})
+	}
+	return s
+}
+
+// TestSuccessBetweenRefusalsIsNoStall: a receiver at its limit may refuse the last call before every check.
+func TestSuccessBetweenRefusalsIsNoStall(t *testing.T) {
+	s := judged(State{}, 100, func(i int64) Facts { return Facts{Done: i, Refused: true} })
+	require.Empty(t, s.Incidents)
+}
+
+// TestRestoredLogOwesNoLostPositions: new events that get the positions of lost ones keep no incident open.
+func TestRestoredLogOwesNoLostPositions(t *testing.T) {
+	flow := Key{"crm", string(Flow)}
+	s := judged(State{}, 10, func(int64) Facts { return Facts{Refused: true, Floor: 900, Head: 1000} })
+	require.True(t, s.Incidents[flow].Open)
+	s = judged(s, 3, func(i int64) Facts { return Facts{Done: 1 + i, Floor: 10 + i, Head: 10 + i} })
+	require.False(t, s.Incidents[flow].Open)
+}
+
 func TestSuspendedProcessSawNothing(t *testing.T) {
 	l := Look{Stages: map[string]*Facts{"crm": {Waiting: 1}}, Complete: true, Elapsed: day}
 	require.Equal(t, OK, State{}.Judge(l).Judge(l).Level())
