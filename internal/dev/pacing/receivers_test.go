@@ -41,6 +41,19 @@ func bucket(rate, burst float64, took time.Duration, code int, says bool) answer
 	}
 }
 
+// ofEvents is a limit by tokens, of which each event needs one. A batch above the burst never passes.
+func ofEvents(rate, burst float64) answer {
+	tokens, at := burst, 0.0
+	return func(t float64, _ int, events []dispatch.Event) (time.Duration, dispatch.Result) {
+		tokens, at = min(burst, tokens+rate*(t-at)), t
+		if n := float64(len(events)); tokens >= n {
+			tokens -= n
+			return rtt, ok
+		}
+		return rtt, status(429, 1)
+	}
+}
+
 // perMinute is a quota for each minute of the clock.
 func perMinute(most, code int, says bool) answer {
 	used := map[int]int{}

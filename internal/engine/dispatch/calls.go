@@ -339,7 +339,10 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 	if first := o.sent[0]; w.pace.isRefusal(&first.Event) && (first.batch == 0 || w.pace.slowed()) {
 		w.proveLimit(now.At, first.Code)
 	}
-	w.grow(now.At, w.Batch)
+	w.anySize = false
+	if !w.pace.limited() { // a batch above a limit on events would starve again
+		w.grow(now.At, w.Batch)
+	}
 	return o
 }
 
@@ -380,8 +383,22 @@ func (w *window) fail(now Now, c *call, r Result, n int) []*Failure {
 	} else if whole.mayBeEventsFault() { // the size of the event's batches was not the trouble
 		w.batch = min(max(w.batch, worst.batch), w.Batch)
 	}
+	if whole.refused() && now.Stored.Sub(w.starvingSince(c.entries[:n], now)) >= starvesAfter {
+		w.starve(now.At, n, w.Batch)
+	}
 	w.pace.backOff(now.At, whole)
 	return w.parkFailed(c, whole, n)
+}
+
+// starvingSince returns since when one of some events has failed, and no call has succeeded.
+func (w *window) starvingSince(entries []*entry, now Now) time.Time {
+	since := now.Stored
+	for _, e := range entries {
+		if !e.FailingSince.IsZero() && e.FailingSince.Before(since) {
+			since = e.FailingSince
+		}
+	}
+	return later(since, w.pace.ProvenAt)
 }
 
 // splits reports whether a batch that did not succeed is halved. A limit usually counts calls, so while one

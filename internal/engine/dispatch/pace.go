@@ -93,8 +93,12 @@ type PaceState struct {
 
 // State returns the pace's state.
 func (p *Pace) State() PaceState {
+	gap := p.limit.gap
+	if p.slowed() && p.Probing() {
+		gap = max(gap, p.apart)
+	}
 	return PaceState{Since: p.probes.began, NextProbe: later(p.probes.next, p.probes.hold), Reason: p.probes.reason,
-		Gap: p.limit.gap, Refused: p.Probing() && p.refused}
+		Gap: gap, Refused: p.Probing() && p.refused}
 }
 
 // Probing reports whether the consumer makes one call at a time.
