@@ -111,10 +111,17 @@ func (d *doubts) ofResponses(w *Webhook) {
 	if failure.outcome == delivered {
 		d.warn(key, "it accepts an empty 500, so events are lost when the receiver fails; %s", advice)
 	}
-	success := j.decide(emptyExchange(http.MethodPost, http.StatusOK))
-	if errors.Is(success.err, errNoWord) || errors.Is(failure.err, errNoWord) {
-		d.warn(key, "%v", errNoWord)
-		return
+	limited := j.decide(emptyExchange(http.MethodPost, http.StatusTooManyRequests))
+	if limited.outcome == dead {
+		d.warn(key, "a 429 makes its event dead, so a limit of the receiver ends a whole backlog; map 429 to limit")
+	} else if limited.outcome == delivered && failure.outcome != delivered {
+		d.warn(key, "it accepts an empty 429, so events are lost at a limit of the receiver; %s", advice)
+	}
+	for status := http.StatusOK; status <= http.StatusGatewayTimeout; status++ {
+		if errors.Is(j.decide(emptyExchange(http.MethodPost, status)).err, errNoWord) {
+			d.warn(key, "for status %d, %v", status, errNoWord)
+			return
+		}
 	}
 	d.ofAcceptingNothing(w, j, key)
 }

@@ -149,6 +149,9 @@ func TestDoubtsOfResponses(t *testing.T) {
 		{Webhook{Outcome: `if .body.ok then "delivered" else "failed" end`}, ""},
 		{Webhook{Outcome: `if .status == 409 then "delivered" end`}, "needs `else null`"},
 		{Webhook{Outcomes: map[string]string{"2xx": "failed"}}, nothing},
+		{Webhook{Outcome: `if .status == 429 then "limited" else null end`}, "for status 429"},
+		{Webhook{Outcomes: map[string]string{"4xx": "dead"}}, "a 429 makes its event dead"},
+		{Webhook{Success: `.status < 500`}, "accepts an empty 429"},
 		{Webhook{Outcomes: map[string]string{"5xx": "delivered"}}, "accepts an empty 500"},
 	} {
 		c.w.URL = "https://api.example"
