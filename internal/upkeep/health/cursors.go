@@ -65,6 +65,9 @@ type Consumer struct {
 	done int64 // successes, ever
 }
 
+// isHeld reports whether a consumer sends nothing for longer than between any two probes, as its receiver has asked.
+func isHeld(p parked.Progress, now time.Time) bool { return p.NextProbeAt.Sub(now) > 10*time.Second }
+
 // PaceText returns the pace in words, or "" if the consumer is not slowed.
 func (c Consumer) PaceText() string {
 	switch {
@@ -163,7 +166,7 @@ func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([
 			return nil, fmt.Errorf("consumer %s: %w", c.Name, err)
 		}
 		c.LastSuccess, c.done = timeOrNil(p.SucceededAt), p.Done
-		if c.Running && p.Gap > 0 {
+		if c.Running && p.Gap > 0 && !isHeld(p, time.Now()) {
 			c.Pace = 1 / p.Gap.Seconds()
 		}
 		c.Retrying, c.Delayed, c.Blocked, c.Executing = counts[parked.Retrying], counts[parked.Delayed], counts[parked.Blocked], counts[parked.Running]

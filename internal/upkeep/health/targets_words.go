@@ -38,9 +38,9 @@ func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
 		return WorkerMissing.OfSince(stage, since, fmt.Sprintf("%s has had no worker asking for events since %s%s", name, clock(since, now), c.waiting()),
 			"start a worker, or find out what the workers are waiting for; no event is lost")
 	case failure != "":
-		return ReceiverFails.OfSince(stage, since, name+" "+c.failures(failure, since, now)+c.waiting(), c.adviceFailing())
+		return ReceiverFails.OfSince(stage, since, name+" "+c.failures(failure, since, now)+c.waiting(), c.adviceStalled(now))
 	case c.Retried != nil && len(c.Waits.Recent) > 0:
-		return ReceiverFails.OfSince(stage, since, nothing+" ("+human.Printable(c.Retried.Error)+")"+c.waiting(), c.adviceFailing())
+		return ReceiverFails.OfSince(stage, since, nothing+" ("+human.Printable(c.Retried.Error)+")"+c.waiting(), c.adviceStalled(now))
 	case live.Running > 0:
 		return ReceiverFails.OfSince(stage, since, nothing+c.waiting(), "an attempt is running; check that the receiver is working")
 	}
@@ -70,6 +70,14 @@ func (c *ConsumerFacts) shutOut() Reason {
 	word := human.Word(c.Name)
 	return TargetShutOut.Of(Component(c.Name), detail+c.waiting(),
 		"`outlog deliveries --target "+word+" --group` shows the errors; fix the cause, then use `outlog retry --target "+word+"`")
+}
+
+// adviceStalled says what to do about a receiver that accepts nothing.
+func (c *ConsumerFacts) adviceStalled(now time.Time) string {
+	if p := c.Waits.Progress; isHeld(p, now) {
+		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s", clock(p.NextProbeAt, now), human.Word(c.Name), adviceOutcome)
+	}
+	return c.adviceFailing()
 }
 
 func (c *ConsumerFacts) adviceFailing() string {
@@ -120,7 +128,7 @@ func (c *ConsumerFacts) whyLate() (cause, advice string) {
 	case delay.Error != "":
 		return "its oldest event is failing (" + human.Printable(delay.Error) + ")", c.adviceFailing()
 	case delay.Postponed:
-		return "a worker has postponed its oldest event", "find out what the worker is waiting for"
+		return "its oldest event was postponed", "find out what the worker or the receiver is waiting for"
 	case s.NoRoom && s.Running == 0:
 		return "no worker is asking for events", "start a worker, or more of them"
 	case last.Duration > 0:
