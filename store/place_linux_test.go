@@ -2,6 +2,7 @@ package store_test
 
 import (
 	"os"
+	osexec "os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -44,6 +45,14 @@ func TestFileWithSeveralNames(t *testing.T) {
 // TestFailedWriteIsAFullDiskOnlyIfItIs: SQLite has one error for a quota, a limit on the
 // size of files, and a dying disk.
 func TestFailedWriteIsAFullDiskOnlyIfItIs(t *testing.T) {
+	// The limit is the whole process's, and would also break the log file that `go test` keeps of it.
+	if os.Getenv("OUTLOG_TEST_CHILD") == "" {
+		child := osexec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), "OUTLOG_TEST_CHILD=1")
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return
+	}
 	db := open(t, store.Options{})
 	was := syscall.Rlimit{}
 	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &was))
