@@ -278,6 +278,7 @@ func TestScanEndsAWait(t *testing.T) {
 	r.exec(`CREATE TABLE other (id)`)
 	require.Equal(t, captured.Waiting, r.round().State)
 	r.table().reportScanning()
+	r.capture.saveStates(t.Context())
 	require.Equal(t, []captured.State{captured.Starting, captured.Starting}, []captured.State{r.status().State, r.stored().State})
 	r.table().limits.settle = 0
 	require.Len(t, r.scan(`UPDATE t SET name = 'new' WHERE id = 1`), 1)
