@@ -43,6 +43,7 @@ const (
 const (
 	limitLasts     = 2 * time.Minute // after its last proof; that outlasts a quota per minute
 	firstGap       = 10 * time.Millisecond
+	severalWaits   = 3
 	slowGap        = time.Second
 	slower, faster = 1.25, 0.97      // they balance at one refusal in eight calls, which is above ordinary noise
 	limitGoneAfter = 3               // successes in a row, after which
@@ -137,8 +138,7 @@ func (p *Pace) explains(f *Failure) bool {
 // hopeless reports whether an event has been refused for too long to blame a limit: its waits have stopped
 // growing, and several of those that the receiver names have passed. At a slow pace that is true of any event.
 func (p *Pace) hopeless(f *Failure) bool {
-	const several = 3
-	named := f.After == 0 || (f.own && f.FailedAt.Sub(f.since) >= several*f.After)
+	named := f.After == 0 || (f.own && f.FailedAt.Sub(f.since) >= severalWaits*f.After)
 	return !f.Limit && f.waited >= longest && named && p.limit.gap < slowGap
 }
 
@@ -299,8 +299,14 @@ func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
 // isRefusal reports whether an event's last failure was a refusal, whether or not that used an attempt.
 func (p *Pace) isRefusal(e *Event) bool { return e.Refused || (e.Code != 0 && e.Code == p.refusal) }
 
-// prove notes that the receiver has accepted an event that it had refused with a status.
-func (p *Pace) prove(now time.Time, code int) { p.limit.code, p.limit.seenAt = code, now }
+// prove notes that the receiver has accepted an event that it had refused. If the event looked hopeless
+// although it was alone, the limit is a slow one.
+func (p *Pace) prove(now time.Time, e *Event, alone bool) {
+	p.limit.code, p.limit.seenAt = e.Code, now
+	if alone && e.Waited > longest && e.FailedAt.Sub(e.FailingSince) >= severalWaits*e.Waited {
+		p.limit.gap = max(p.limit.gap, longest)
+	}
+}
 
 func scaled(d time.Duration, by float64) time.Duration { return time.Duration(float64(d) * by) }
 
