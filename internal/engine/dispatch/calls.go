@@ -337,7 +337,7 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 	o.recovered = w.pace.Succeed(now, c.began)
 	// The success of a halved batch is no first proof: the refusal may have been about its other half.
 	if first := o.sent[0]; w.pace.isRefusal(&first.Event) && (first.batch == 0 || w.pace.slowed()) {
-		w.proveLimit(now.At, &first.Event, n == 1)
+		w.proveLimit(now.At, first.Code)
 	}
 	w.anySize = false
 	if !w.pace.limited() { // a batch above a limit on events would starve again
@@ -347,7 +347,7 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 }
 
 // proveLimit notes a limit. The batches that were halved before it was known are whole again.
-func (w *window) proveLimit(now time.Time, by *Event, alone bool) {
+func (w *window) proveLimit(now time.Time, code int) {
 	if !w.pace.limited() {
 		for _, l := range w.lines {
 			for _, e := range l.entries {
@@ -357,7 +357,7 @@ func (w *window) proveLimit(now time.Time, by *Event, alone bool) {
 			}
 		}
 	}
-	w.pace.prove(now, by, alone)
+	w.pace.prove(now, code)
 }
 
 func later(a, b time.Time) time.Time {

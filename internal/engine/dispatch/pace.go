@@ -42,8 +42,8 @@ const (
 // The gap between calls at a limit.
 const (
 	limitLasts     = 2 * time.Minute // after its last proof; that outlasts a quota per minute
+	limitGaps      = 60              // or so many gaps, because a slow pace has few calls that could renew the proof
 	firstGap       = 10 * time.Millisecond
-	severalWaits   = 3
 	slowGap        = time.Second
 	slower, faster = 1.25, 0.97      // they balance at one refusal in eight calls, which is above ordinary noise
 	limitGoneAfter = 3               // successes in a row, after which
@@ -138,7 +138,8 @@ func (p *Pace) explains(f *Failure) bool {
 // hopeless reports whether an event has been refused for too long to blame a limit: its waits have stopped
 // growing, and several of those that the receiver names have passed. At a slow pace that is true of any event.
 func (p *Pace) hopeless(f *Failure) bool {
-	named := f.After == 0 || (f.own && f.FailedAt.Sub(f.since) >= severalWaits*f.After)
+	const several = 3
+	named := f.After == 0 || (f.own && f.FailedAt.Sub(f.since) >= several*f.After)
 	return !f.Limit && f.waited >= longest && named && p.limit.gap < slowGap
 }
 
@@ -299,14 +300,8 @@ func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
 // isRefusal reports whether an event's last failure was a refusal, whether or not that used an attempt.
 func (p *Pace) isRefusal(e *Event) bool { return e.Refused || (e.Code != 0 && e.Code == p.refusal) }
 
-// prove notes that the receiver has accepted an event that it had refused. If the event looked hopeless
-// although it was alone, the limit is a slow one.
-func (p *Pace) prove(now time.Time, e *Event, alone bool) {
-	p.limit.code, p.limit.seenAt = e.Code, now
-	if alone && e.Waited > longest && e.FailedAt.Sub(e.FailingSince) >= severalWaits*e.Waited {
-		p.limit.gap = max(p.limit.gap, longest)
-	}
-}
+// prove notes that the receiver has accepted an event that it had refused with a status.
+func (p *Pace) prove(now time.Time, code int) { p.limit.code, p.limit.seenAt = code, now }
 
 func scaled(d time.Duration, by float64) time.Duration { return time.Duration(float64(d) * by) }
 
@@ -320,7 +315,7 @@ func (p *Pace) Idle(now time.Time) {
 
 // forget ends a limit whose last proof is long ago. It returns how long until a gap ends, or 0.
 func (p *Pace) forget(now time.Time) time.Duration {
-	left := p.limit.seenAt.Add(limitLasts).Sub(now)
+	left := p.limit.seenAt.Add(max(limitLasts, limitGaps*p.limit.gap)).Sub(now)
 	if left <= 0 {
 		p.limit = limit{}
 	}
