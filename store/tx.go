@@ -108,7 +108,7 @@ func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *s
 }
 
 // PrepareContext prepares a statement, which is closed when the callback returns. The same rules
-// apply to it as to the other methods. Tx thereby satisfies the interfaces of GORM and sqlc.
+// apply to it as to the other methods. With it, Tx satisfies the interfaces of GORM and sqlc.
 // Preparing gains no speed, because all statements are cached by their text.
 func (tx *Tx) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
 	tx.mu.Lock()

@@ -64,7 +64,8 @@ func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*s
 // ErrNothingHere says that the command line names no log, and that the working directory has none.
 var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no log")
 
-// opened leaves UsualDir out of an error: it is only the last place to look, and nobody has named it.
+// opened replaces the error for a missing log in UsualDir. That directory is only a fallback, so an
+// error that names it would confuse a user who has not chosen it.
 func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
 	if errors.Is(err, store.ErrMissing) && l == UsualDir && fileHere() == "" && len(LogsHere()) == 0 {
 		return nil, ErrNothingHere

@@ -42,7 +42,7 @@ func recorder() (http.Handler, <-chan received) {
 	}), got
 }
 
-var allClear = Document{JSON: []byte(`{"well":true}`), Text: "All is well."}
+var allClear = Document{JSON: []byte(`{"ok":true}`), Text: "All is OK."}
 
 func TestWebhookGetsTheSignedDocument(t *testing.T) {
 	handler, got := recorder()
@@ -67,7 +67,7 @@ func TestCommandGetsTheDocumentAndItsText(t *testing.T) {
 	require.NoError(t, to.Send(t.Context(), allClear))
 	written, err := os.ReadFile(filepath.Join(filepath.Dir(c.File), "got"))
 	require.NoError(t, err)
-	require.Equal(t, "{\"well\":true}\nAll is well.\n", string(written))
+	require.Equal(t, "{\"ok\":true}\nAll is OK.\n", string(written))
 }
 
 func TestErrorsOfExpressions(t *testing.T) {

@@ -32,7 +32,7 @@ func TestDurationsAreShort(t *testing.T) {
 	for d, want := range map[time.Duration]string{5719283012: "5.72s", time.Hour + time.Second + 7: "1h0m1s", 1234567: "1.23ms", 0: "0s", 30 * time.Second: "30s", -1500 * time.Millisecond: "-1.5s"} {
 		for _, format := range []string{"text", "json"} {
 			var out bytes.Buffer
-			NewLogger(&out, &settings.Config{LogFormat: format}, strings.Clone).WithGroup("g").Info("goes on", "after", d)
+			NewLogger(&out, &settings.Config{LogFormat: format}, strings.Clone).WithGroup("g").Info("resumed", "after", d)
 			require.Regexp(t, `after"?[=:]"?`+want+`["}\s]`, out.String())
 		}
 	}

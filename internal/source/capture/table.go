@@ -238,7 +238,7 @@ func (t *table) retryAfter(err error) {
 			t.schema = schemaWatch{known: true, version: -1}
 		}
 	case errors.Is(err, appfile.ErrTable):
-		return // only a migration can mend it
+		return // only a migration can fix the table
 	case errors.Is(err, intake.ErrBusy), errors.Is(err, store.ErrUnavailable):
 		t.retryAt = time.Now().Add(retrySoon)
 	default:
