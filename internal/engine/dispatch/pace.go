@@ -196,7 +196,7 @@ func (p *Pace) noteResult(now time.Time, f *Failure) {
 		p.refusal = f.Code
 	}
 	if f.Limit {
-		p.limit.code, p.limit.seenAt = f.Code, now
+		p.prove(now, f.Code)
 	}
 	f.inRow = again && p.slowed()
 	doubtful := f.Verdict != Throttled && (f.own || f.Code >= http.StatusInternalServerError)
@@ -300,7 +300,7 @@ func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
 // isRefusal reports whether an event's last failure was a refusal, whether or not that used an attempt.
 func (p *Pace) isRefusal(e *Event) bool { return e.Refused || (e.Code != 0 && e.Code == p.refusal) }
 
-// prove notes that the receiver has accepted an event that it had refused with a status.
+// prove notes that a status means a limit: the user has said so, or an event that got it was later accepted.
 func (p *Pace) prove(now time.Time, code int) { p.limit.code, p.limit.seenAt = code, now }
 
 func scaled(d time.Duration, by float64) time.Duration { return time.Duration(float64(d) * by) }
