@@ -9,9 +9,8 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
-	"outlog/internal/base/platform"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
@@ -42,14 +41,12 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	owner, running, err := platform.OwnerOf(db.Path())
+	owner, err := reach.Owner(db.Path())
 	if err != nil {
 		return err
 	}
-	if running && owner.Address != "" {
-		live, _ := console.Peer{Address: owner.Address, Token: c.Token}.Status(ctx) // without a response, the stored states have to do
-		tables = admin.TablesWith(tables, live.Health)
-	}
+	running := owner != nil
+	tables = admin.TablesWith(tables, reach.Reasons(ctx, owner, c.Token))
 	return c.write(out.Out, map[string]any{"tables": append([]captured.Table{}, tables...), "running": running}, func(w io.Writer) error {
 		if len(tables) == 0 {
 			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
@@ -92,11 +89,11 @@ func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Cont
 	if err != nil {
 		return err
 	}
-	_, running, err := platform.OwnerOf(db.Path())
+	owner, err := reach.Owner(db.Path())
 	if err != nil {
 		return err
 	}
-	text, rows, err := do(asUser(ctx), db, t, running)
+	text, rows, err := do(asUser(ctx), db, t, owner != nil)
 	if err != nil {
 		return err
 	}

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
-	"outlog/internal/base/platform"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/locate"
 	"outlog/internal/upkeep/delivery"
@@ -248,8 +248,8 @@ func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
 	}
 	files, _ := filepath.Glob(node.DatabasePath("*")) // fails for a bad pattern
 	files = slices.DeleteFunc(files, func(file string) bool {
-		_, running, err := platform.OwnerOf(platform.Resolve(file))
-		return err != nil || !running || !(dataDir{Dir: filepath.Dir(file)}).collects(ctx)
+		owner, err := reach.Owner(file)
+		return err != nil || owner == nil || !(dataDir{Dir: filepath.Dir(file)}).collects(ctx)
 	})
 	if len(files) == 1 {
 		d.Dir = filepath.Dir(files[0])
@@ -299,7 +299,7 @@ func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (si
 		return sitesDocument{}, err
 	}
 	sites, err := headquarters.Sites(ctx, db.Reader(), name, db.Now())
-	if _, running, unknown := platform.OwnerOf(platform.Resolve(d.log().Database())); len(sites) > 0 && unknown == nil && !running {
+	if owner, unknown := reach.Owner(d.log().Database()); len(sites) > 0 && unknown == nil && owner == nil {
 		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
 	}
 	return sitesDocument{append([]headquarters.Site{}, sites...), access}, err

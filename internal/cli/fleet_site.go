@@ -3,8 +3,7 @@ package cli
 import (
 	"context"
 
-	"outlog/internal/admin/console"
-	"outlog/internal/base/platform"
+	"outlog/internal/admin/reach"
 	"outlog/internal/fleet"
 	"outlog/internal/service/check"
 	runner "outlog/internal/service/run"
@@ -14,13 +13,11 @@ import (
 
 // addLinkTrouble asks a running site why it does not reach headquarters, and adds that to a report.
 func addLinkTrouble(ctx context.Context, config *runner.Config, report *check.Report) {
-	owner, running, err := platform.OwnerOf(node.DatabasePath(config.Dir))
-	if err != nil || !running || owner.Address == "" {
+	owner, err := reach.Owner(node.DatabasePath(config.Dir))
+	if err != nil {
 		return
 	}
-	// Without a response, what the log shows has to do.
-	live, _ := console.Peer{Address: owner.Address, Token: config.Access.Token}.Status(ctx)
-	for _, r := range live.Health {
+	for _, r := range reach.Reasons(ctx, owner, config.Access.Token) {
 		if r.Symptom == health.Unconnected && report.NotConnected != "" {
 			report.NotConnected = r.Detail
 		} else if r.Symptom == health.Apart || r.Component == fleet.Credentials {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
-	runner "outlog/internal/service/run"
 	"outlog/internal/source/intake"
 )
 
@@ -30,7 +30,7 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	if !isRun {
 		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.log().Folder())
 	}
-	result, err := runner.RequestReload(ctx, c.log().Folder())
+	result, err := reach.RequestReload(ctx, c.log().Folder())
 	switch {
 	case err != nil:
 		return err

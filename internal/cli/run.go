@@ -8,7 +8,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"outlog/internal/base/platform"
+	"outlog/internal/admin/reach"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/process"
 	runner "outlog/internal/service/run"
@@ -112,7 +112,7 @@ func mayRun(ctx context.Context, dir string) error {
 		return nil // the node reports this error more precisely
 	}
 	defer db.Close()
-	if _, owned, _ := platform.OwnerOf(db.Path()); owned {
+	if reach.Running(db.Path()) {
 		return nil // the node also reports who owns the directory
 	}
 	app, err := pluginOf(ctx, db)

@@ -8,7 +8,7 @@ import (
 	"os"
 
 	"outlog/broker"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
 	"outlog/node"
 	"outlog/store"
@@ -22,23 +22,14 @@ type tokenFlag struct {
 // onStream runs an operation on the stream, which belongs to the directory's owner.
 // It asks a running owner at its address; without one, this process becomes the
 // owner briefly.
-func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(console.Peer) error) error {
-	owner, owned, err := platform.OwnerOf(dir.log().Database())
-	if err != nil {
-		return err
-	}
-	if !owned {
-		err := withStream(ctx, dir, nats, asOwner)
-		taken, ok := errors.AsType[*platform.OwnedError](err) // by an owner that has started since
-		if !ok {
-			return err
+func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(reach.Peer) error) error {
+	own := func() error { return withStream(ctx, dir, nats, asOwner) }
+	return reach.OwnOrAsk(dir.log().Database(), own, func(owner platform.Owner) error {
+		if owner.Address == "" {
+			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/reference/embedding.md", dir.Dir, owner.PID)
 		}
-		owner = taken.Owner
-	}
-	if owner.Address == "" {
-		return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/reference/embedding.md", dir.Dir, owner.PID)
-	}
-	return ask(console.Peer{Address: owner.Address, Token: token})
+		return ask(reach.Peer{Address: owner.Address, Token: token})
+	})
 }
 
 // withStream calls fn with a node that owns the directory for a moment. Its broker
@@ -56,7 +47,7 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 	}
 	o := dir.log().Options()
 	o.NATS = nats
-	return console.AsOwner(ctx, o, fn)
+	return reach.AsOwner(ctx, o, fn)
 }
 
 // publishesOutside reports whether the log has been published to an external NATS server: only

@@ -9,6 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
@@ -92,16 +93,18 @@ func (c *resetCmd) leaveRequest(ctx context.Context, out output) error {
 }
 
 func (c *resetCmd) reset(ctx context.Context) (r admin.ResetResult, err error) {
-	_, owned, err := platform.OwnerOf(c.log().Database())
-	if err != nil {
-		return r, err
-	}
-	if !owned {
+	err = reach.OwnOrAsk(c.log().Database(), func() (err error) {
 		r, err = c.resetAsOwner(ctx)
-		if _, taken := errors.AsType[*platform.OwnedError](err); !taken { // by an owner that has started since
-			return r, err
-		}
-	}
+		return err
+	}, func(platform.Owner) (err error) {
+		r, err = c.resetByRequest(ctx)
+		return err
+	})
+	return r, err
+}
+
+// resetByRequest waits until the running owner has done the reset.
+func (c *resetCmd) resetByRequest(ctx context.Context) (r admin.ResetResult, err error) {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return r, err

@@ -8,7 +8,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/admin"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
 	"outlog/internal/engine/stored"
 	"outlog/node"
@@ -103,9 +103,9 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 // verifyStream compares the stream with the log.
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
 	err = onStream(ctx, dir, nats, token, func(n *node.Node) error {
-		r, err = console.VerifyStream(ctx, n)
+		r, err = reach.VerifyStream(ctx, n)
 		return err
-	}, func(peer console.Peer) error {
+	}, func(peer reach.Peer) error {
 		r, err = peer.VerifyStream(ctx)
 		return err
 	})

@@ -112,7 +112,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 		c.confirm(w, r, a)
 		return
 	}
-	takesLong(w)
+	web.TakesLong(w)
 	res, err := a.run(context.WithoutCancel(ctx), db) // a phone that loses its connection must not leave half of it undone
 	c.log.Info("operator action", "action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group, "to", a.To, "since", a.Since, "reason", a.Reason,
 		"user", user, "from", r.RemoteAddr, "result", res.Text, "error", err)

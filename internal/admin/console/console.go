@@ -14,8 +14,6 @@
 // The pages work without JavaScript. One script refreshes them in place, and shows when the
 // node stops responding. Links are relative, so the pages work below any path and behind
 // a proxy. Permission to act is checked before a request gets here: see web.MayAct.
-//
-// The outlog command asks a running node through the routes of peer.go.
 package console
 
 import (

@@ -161,3 +161,8 @@ func UntilStop(request context.Context) (context.Context, func()) {
 	detach := context.AfterFunc(server, cancel)
 	return ctx, func() { detach(); cancel() }
 }
+
+// TakesLong extends the server's deadline for a slow response, such as one that reads the whole stream.
+func TakesLong(w http.ResponseWriter) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
+}

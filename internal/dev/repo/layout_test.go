@@ -36,7 +36,7 @@ var layers = [][]string{
 	{"internal/fleet", "internal/source/capture"},
 	{"internal/fleet/headquarters"},
 	{"node", "internal/admin"},
-	{"outlogtest", "examples/orders", "internal/deliver"},
+	{"outlogtest", "examples/orders", "internal/deliver", "internal/admin/reach"},
 	{"target", "internal/admin/console", "internal/service", "internal/service/settings"},
 	{"ops", "internal/service/check", "internal/service/notify", "internal/cli/terminal"},
 	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},

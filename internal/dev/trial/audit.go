@@ -11,7 +11,7 @@ import (
 	"outlog/broker"
 	"outlog/examples/orders"
 	"outlog/internal/admin"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/retry"
 	"outlog/node"
 	"outlog/relay"
@@ -113,8 +113,8 @@ func audit(ctx context.Context, o node.Options, list []order, gone []string) (v 
 	if v.checks, err = verify(ctx, o.Dir); err != nil {
 		return v, err
 	}
-	err = console.AsOwner(ctx, o, func(n *node.Node) error {
-		stream, err := console.VerifyStream(ctx, n)
+	err = reach.AsOwner(ctx, o, func(n *node.Node) error {
+		stream, err := reach.VerifyStream(ctx, n)
 		if err != nil {
 			return err
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/examples/orders"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/relay"
@@ -105,7 +105,7 @@ func TestAuditFindsDamage(t *testing.T) {
 				tamper(t, dir, c.sql)
 			}
 			if c.stream != nil {
-				require.NoError(t, console.AsOwner(t.Context(), node.Options{Dir: dir}, func(n *node.Node) error { c.stream(t, n); return nil }))
+				require.NoError(t, reach.AsOwner(t.Context(), node.Options{Dir: dir}, func(n *node.Node) error { c.stream(t, n); return nil }))
 			}
 			if c.list == nil {
 				c.list = list

@@ -15,7 +15,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"outlog/broker"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
 	"outlog/node"
@@ -129,7 +129,7 @@ func (s *service) serve(ctx context.Context, seed uint64) error {
 func (s *service) awaitRefusal(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, backWithin)
 	defer cancel()
-	peer := console.Peer{Address: strings.TrimPrefix(s.Address(), "http://")}
+	peer := reach.Peer{Address: strings.TrimPrefix(s.Address(), "http://")}
 	said := ""
 	for retry.Pause(limited, 20*time.Millisecond) {
 		status, err := peer.Status(limited)

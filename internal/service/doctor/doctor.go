@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
-	"outlog/internal/base/platform"
+	"outlog/internal/admin/reach"
 	"outlog/internal/fleet"
 	"outlog/internal/service/check"
 	"outlog/internal/service/locate"
@@ -78,7 +78,7 @@ func (r Request) examineSettings() []health.Reason {
 	list := []health.Reason{}
 	if r.Invalid != nil {
 		kind, advice := health.SettingsRefused, "`outlog config` shows where each setting comes from"
-		_, running, _ := platform.OwnerOf(r.log().Database())
+		running := reach.Running(r.log().Database())
 		errs := settings.Errors(r.Invalid)
 		onlyUnavailable := len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
 		if running && onlyUnavailable {

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
 	"outlog/internal/service/status"
 	"outlog/internal/upkeep/delivery"
@@ -45,7 +45,7 @@ func TestDiagnose(t *testing.T) {
 		"set aside":       {func(s *status.Document) { s.Bytes.Quarantine = 1 }, 0, want{health.Quarantine: health.Warning}},
 	} {
 		s := status.Document{Dir: "data", Owner: &platform.Owner{PID: 1, Address: "127.0.0.1:1"},
-			Running: &console.Status{Stream: console.Stream{Name: "S", Up: true}}}
+			Running: &reach.Status{Stream: reach.Stream{Name: "S", Up: true}}}
 		s.Bytes.Free = 1 << 40
 		c.change(&s)
 		got := want{}

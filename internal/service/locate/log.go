@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
 	"outlog/internal/service/run"
 	"outlog/internal/service/settings"
@@ -73,17 +73,10 @@ func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
 	return db, err
 }
 
-// databaseWait is how long a command waits for the database: longer than the service takes to
-// interrupt a handler that hangs (platform.AskOwner).
-const databaseWait = 15 * time.Second
-
 // OpenWriter opens the directory's database for writing, whether or not a node is
 // running. The database must be at this program's version.
 func (l Log) OpenWriter(ctx context.Context) (*store.DB, error) {
-	// While a service runs, checkpoints are left to it or to its external checkpointer.
-	_, beside, err := platform.OwnerOf(l.Database())
-	return l.opened(store.Open(ctx, store.Options{Path: l.Database(), NoMigrate: true, Readers: 2, CacheMiB: 8,
-		ExternalCheckpoint: beside || err != nil, BusyTimeout: databaseWait}))
+	return l.opened(reach.OpenTables(ctx, l.Database()))
 }
 
 const dirVariable = "OUTLOG_DIR"

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/base/platform"
+	"outlog/internal/admin/reach"
 	"outlog/internal/service/run"
 	"outlog/internal/service/settings"
 )
@@ -124,19 +124,19 @@ func (r Request) serviceOfTheLog() (settings.Input, bool) {
 	if db := r.Flags["db"]; named == "" && len(db) > 0 {
 		named = db[0]
 	}
-	in, found := ownerOf(Log(cmp.Or(named, FindDir())), named != "")
+	in, found := settingsOf(Log(cmp.Or(named, FindDir())), named != "")
 	in.Flags = r.flagsWithDataDir()
 	return in, found
 }
 
-// ownerOf returns the source of the settings for a log. named says that the user has chosen it.
-func ownerOf(log Log, named bool) (settings.Input, bool) {
+// settingsOf returns the source of the settings for a log. named says that the user has chosen it.
+func settingsOf(log Log, named bool) (settings.Input, bool) {
 	dir := log.Options().Dir
 	if dir == "" {
 		return settings.Input{}, false
 	}
 	started, recorded := run.Started(dir)
-	if _, running, _ := platform.OwnerOf(log.Database()); recorded && running {
+	if recorded && reach.Running(log.Database()) {
 		return started, true
 	}
 	here := fileHere()

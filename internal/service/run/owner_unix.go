@@ -25,13 +25,3 @@ func ownerBesideRoot(path string) string {
 	}
 	return uid
 }
-
-// isTrusted reports whether a regular file belongs to this user or to root.
-func isTrusted(path string) bool {
-	info, err := os.Lstat(path)
-	if err != nil || !info.Mode().IsRegular() {
-		return false
-	}
-	uid := int(info.Sys().(*syscall.Stat_t).Uid)
-	return uid == 0 || uid == os.Geteuid()
-}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/admin/reach"
 	"outlog/internal/service/check"
 	"outlog/internal/service/settings"
 	"outlog/internal/upkeep/health"
@@ -15,7 +16,7 @@ import (
 // Reload reads the configuration again while the node runs, and adds, changes and removes
 // targets; see deliver.Set.Apply. It also reads a site's token again. If the new configuration cannot be used, nothing changes,
 // and the node's health reports the error until a reload succeeds.
-func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) (result Reloaded, err error) {
+func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) (result reach.Reloaded, err error) {
 	c, err := read()
 	if err == nil {
 		result, err = r.reload(ctx, c)
@@ -34,6 +35,18 @@ func (r *Runner) Reload(ctx context.Context, read func() (*Config, error)) (resu
 	return result, err
 }
 
+// reloadAndAnswer reloads, and writes the result if a command waits for it.
+func (r *Runner) reloadAndAnswer(ctx context.Context, dir string) error {
+	accepted := reach.AcceptReload(dir)
+	result, err := r.Reload(ctx, r.o.Read)
+	if accepted {
+		if err := reach.AnswerReload(dir, result); err != nil {
+			r.log.Warn("could not report the result of the reload", "error", err)
+		}
+	}
+	return err
+}
+
 // adviceAfterRefusal says how to end the trouble of a refused reload.
 func adviceAfterRefusal(err error) string {
 	if slices.ContainsFunc(settings.Errors(err), func(e *settings.Error) bool { return e.NeedsRestart }) {
@@ -42,7 +55,7 @@ func adviceAfterRefusal(err error) string {
 	return "correct the file and run `outlog reload`; a new environment variable requires a restart"
 }
 
-func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err error) {
+func (r *Runner) reload(ctx context.Context, c *Config) (result reach.Reloaded, err error) {
 	if err := r.config.requireSameSite(c); err != nil {
 		return result, err
 	}
@@ -83,7 +96,7 @@ func (r *Runner) reload(ctx context.Context, c *Config) (result Reloaded, err er
 		}
 		return list
 	}
-	return Reloaded{Added: shown(changes.Added), Changed: shown(changes.Changed), Removed: shown(changes.Removed), Unchanged: shown(changes.Unchanged), Warnings: shown(slices.Concat(c.Warnings, leftOut, suspect))}, nil
+	return reach.Reloaded{Added: shown(changes.Added), Changed: shown(changes.Changed), Removed: shown(changes.Removed), Unchanged: shown(changes.Unchanged), Warnings: shown(slices.Concat(c.Warnings, leftOut, suspect))}, nil
 }
 
 // reloadReasons reports a refused reload.

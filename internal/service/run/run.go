@@ -12,6 +12,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
 	"outlog/internal/deliver"
@@ -154,7 +155,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	return service.Run(ctx, r.node, service.Options{
 		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
 		Begin:   r.begin,
-		Tasks:   append(tasks, r.watchFilters, r.runSources, func(ctx context.Context) { watchRequests(ctx, c.Dir, r.o.Reloads) }),
+		Tasks:   append(tasks, r.watchFilters, r.runSources, func(ctx context.Context) { reach.WatchReloads(ctx, c.Dir, r.o.Reloads) }),
 		Ready:   ready,
 		Reloads: r.o.Reloads,
 		Reload:  func(ctx context.Context) error { return r.reloadAndAnswer(ctx, c.Dir) },

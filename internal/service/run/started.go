@@ -111,7 +111,7 @@ func Describes(file, dir string) bool {
 // may be one that all users can write to.
 func FileNextTo(dir string) string {
 	for _, name := range []string{FileName, "outlog.yml"} {
-		if file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name); isTrusted(file) && Describes(file, dir) {
+		if file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name); platform.IsTrusted(file) && Describes(file, dir) {
 			return relativePath(file)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/console"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/run"
@@ -31,8 +31,8 @@ type Document struct {
 	Dir   string          `json:"dir"`
 	Owner *platform.Owner `json:"owner"` // null: no node is running
 	// Running is null when no node runs, or it cannot be asked: RunningError.
-	Running      *console.Status `json:"running"`
-	RunningError string          `json:"running_error,omitempty"`
+	Running      *reach.Status `json:"running"`
+	RunningError string        `json:"running_error,omitempty"`
 	admin.Snapshot
 	Bytes Sizes `json:"bytes"`
 	// WAL names the oldest read of the running node.
@@ -60,12 +60,11 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	if err != nil {
 		return d, err
 	}
-	owner, owned, err := platform.OwnerOf(r.Log.Database())
+	d.Owner, err = reach.Owner(r.Log.Database())
 	if err != nil {
 		return d, err
 	}
-	if owned {
-		d.Owner = &owner
+	if d.Owner != nil {
 		d.ask(ctx, r.Token)
 	}
 	var reasons []health.Reason
@@ -110,7 +109,7 @@ func (d *Document) ask(ctx context.Context, token string) {
 		d.RunningError = "it serves no HTTP to ask"
 		return
 	}
-	r, err := console.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
+	r, err := reach.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
 	if err != nil {
 		_, d.Silent = errors.AsType[*url.Error](err)
 		d.RunningError = err.Error()

@@ -1,4 +1,4 @@
-package console
+package reach
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
 	"outlog/node"
 	"outlog/relay"
@@ -29,7 +30,7 @@ func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 	})
 	mux.HandleFunc("GET "+verifyPath, verify(func(ctx context.Context) (node.StreamResult, error) { return VerifyStream(ctx, n) }))
 	reconcile := func(w http.ResponseWriter, r *http.Request) {
-		takesLong(w)
+		web.TakesLong(w)
 		p, err := Reconcile(r.Context(), n, r.Method == http.MethodGet)
 		if err != nil {
 			web.Problem(w, http.StatusServiceUnavailable, "The stream cannot be read", err.Error(), "")
@@ -52,7 +53,7 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 			web.Problem(w, http.StatusServiceUnavailable, "", "the stream is being verified for another client; try again later", "")
 			return
 		}
-		takesLong(w)
+		web.TakesLong(w)
 		result, err := func() (node.StreamResult, error) {
 			defer func() { <-looking }()
 			return look(r.Context())
@@ -61,11 +62,6 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 			web.JSON(w, http.StatusOK, result)
 		}
 	}
-}
-
-// takesLong extends the server's deadline for an answer that reads the whole stream.
-func takesLong(w http.ResponseWriter) {
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
 }
 
 // VerifyStream compares the stream with the log. A stream that cannot be read
@@ -116,6 +112,16 @@ func (p Peer) Status(ctx context.Context) (s Status, err error) {
 	err = p.ask(ctx, http.MethodGet, statusPath, &s)
 	s.received()
 	return s, err
+}
+
+// Reasons returns the health that a log's owner reports. It returns none if owner is nil, serves no
+// HTTP or does not respond; then what the log has stored has to do.
+func Reasons(ctx context.Context, owner *platform.Owner, token string) []node.Reason {
+	if owner == nil || owner.Address == "" {
+		return nil
+	}
+	live, _ := Peer{Address: owner.Address, Token: token}.Status(ctx)
+	return live.Health
 }
 
 // VerifyStream asks the node to run VerifyStream.

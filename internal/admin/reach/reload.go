@@ -1,4 +1,4 @@
-package run
+package reach
 
 import (
 	"context"
@@ -44,11 +44,11 @@ type Reloaded struct {
 // requested reports whether the service's own user or root has asked for a reload.
 func requested(dir string) bool {
 	path := filepath.Join(dir, requestName)
-	return platform.Exists(path) && isTrusted(path)
+	return platform.Exists(path) && platform.IsTrusted(path)
 }
 
-// watchRequests treats each request like a SIGHUP, until ctx ends.
-func watchRequests(ctx context.Context, dir string, reloads chan<- os.Signal) {
+// WatchReloads treats each request like a SIGHUP, until ctx ends.
+func WatchReloads(ctx context.Context, dir string, reloads chan<- os.Signal) {
 	for retry.Pause(ctx, requestPoll) {
 		if requested(dir) {
 			select {
@@ -59,18 +59,15 @@ func watchRequests(ctx context.Context, dir string, reloads chan<- os.Signal) {
 	}
 }
 
-// reloadAndAnswer reloads, and writes the result if a command waits for it.
-func (r *Runner) reloadAndAnswer(ctx context.Context, dir string) error {
-	resultPath := filepath.Join(dir, resultName)
-	accepted := requested(dir) && gone(resultPath) && gone(filepath.Join(dir, requestName))
-	result, err := r.Reload(ctx, r.o.Read)
-	if accepted {
-		text, _ := json.Marshal(result) // it holds only strings
-		if err := platform.ReplaceFile(resultPath, text); err != nil {
-			r.log.Warn("could not report the result of the reload", "error", err)
-		}
-	}
-	return err
+// AcceptReload takes the request before a reload, and reports whether a command waits for AnswerReload.
+func AcceptReload(dir string) bool {
+	return requested(dir) && gone(filepath.Join(dir, resultName)) && gone(filepath.Join(dir, requestName))
+}
+
+// AnswerReload writes the result of an accepted request.
+func AnswerReload(dir string, result Reloaded) error {
+	text, _ := json.Marshal(result) // it holds only strings
+	return platform.ReplaceFile(filepath.Join(dir, resultName), text)
 }
 
 // gone removes a file, and reports whether it no longer exists.
@@ -84,11 +81,11 @@ const resultTime = time.Minute
 
 // RequestReload asks the service of a data directory to reload, and waits for the result.
 func RequestReload(ctx context.Context, dir string) (result Reloaded, err error) {
-	owner, running, err := platform.OwnerOf(node.DatabasePath(dir))
+	owner, err := Owner(node.DatabasePath(dir))
 	if err != nil {
 		return result, err
 	}
-	if !running {
+	if owner == nil {
 		return result, fmt.Errorf("outlog is not running on %s; it reads the configuration when you start it", dir)
 	}
 	request := filepath.Join(dir, requestName)
@@ -102,7 +99,7 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 				return result, err
 			}
 		}
-		_, running, _ = platform.OwnerOf(node.DatabasePath(dir))
+		running := Running(node.DatabasePath(dir))
 		switch waited := time.Since(began); {
 		case !running:
 			err = errors.New("outlog stopped before the reload was finished; it reads the configuration when you start it")

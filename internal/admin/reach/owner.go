@@ -1,4 +1,4 @@
-package console
+package reach
 
 import (
 	"context"
@@ -6,8 +6,26 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/node"
 )
+
+// OwnOrAsk calls ask if a service runs on a log's database. Otherwise it calls own, which takes the
+// lock itself. If a service starts in between and gets the lock first, it calls ask after all.
+func OwnOrAsk(database string, own func() error, ask func(platform.Owner) error) error {
+	owner, err := Owner(database)
+	if err != nil {
+		return err
+	}
+	if owner != nil {
+		return ask(*owner)
+	}
+	err = own()
+	if taken, ok := errors.AsType[*platform.OwnedError](err); ok {
+		return ask(taken.Owner)
+	}
+	return err
+}
 
 // brokerStart is how long the broker of AsOwner may take to start.
 const brokerStart = 30 * time.Second
