@@ -8,8 +8,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/service/backup"
-	"outlog/internal/source/intake"
-	"outlog/node"
+	"outlog/internal/service/program"
 	"outlog/store"
 )
 
@@ -29,14 +28,18 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 	if _, _, err := newDataDir("each backup", c.To); err != nil {
 		return err
 	}
-	d, err := c.take(ctx, db, out)
+	prog, err := programOf(ctx, db)
+	if err != nil {
+		return err
+	}
+	d, err := c.take(ctx, db, prog.Checks, out)
 	if err != nil {
 		return err
 	}
 	if c.JSON {
 		return writeJSON(out.Out, d)
 	}
-	next, err := c.nextStep(ctx, db)
+	next, err := c.nextStep(ctx, db, prog)
 	if err == nil {
 		_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %s\n%s\n", c.To, human.Size(d.Bytes), d.LogID, d.Head, len(d.Checks), human.Duration(time.Duration(d.Seconds*float64(time.Second))), next)
 	}
@@ -44,11 +47,7 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 }
 
 // take takes the backup, and shows its progress.
-func (c *backupCmd) take(ctx context.Context, db *store.DB, out output) (backup.Result, error) {
-	checks, err := applicationChecks(ctx, db)
-	if err != nil {
-		return backup.Result{}, err
-	}
+func (c *backupCmd) take(ctx context.Context, db *store.DB, checks []store.Check, out output) (backup.Result, error) {
 	var bar terminal.Progress
 	defer func() { bar.Finish() }()
 	begun := false
@@ -69,22 +68,10 @@ func (c *backupCmd) take(ctx context.Context, db *store.DB, out output) (backup.
 }
 
 // nextStep says how to start from the copy of db.
-func (c *backupCmd) nextStep(ctx context.Context, db *store.DB) (string, error) {
-	to := human.Word(c.To)
-	next := "`outlog serve --dir " + to + "` starts from it"
-	other, err := program(ctx, db)
-	if err != nil {
-		return "", err
-	}
-	beside, err := hasMigrations(ctx, db, intake.Migrations)
-	switch {
-	case beside:
-		next = "to restore it, stop outlog and replace the directory " + human.Word(c.log().Folder()) + " with a copy of it"
-	case other != "":
-		next = fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(c.To), human.Printable(other))
-	}
+func (c *backupCmd) nextStep(ctx context.Context, db *store.DB, prog program.Program) (string, error) {
+	next, err := prog.RestoreAdvice(ctx, db, c.log().Folder(), c.To)
 	if c.publishesOutside(ctx) {
-		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if both will run", to)
+		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if both will run", human.Word(c.To))
 	}
 	return next, err
 }

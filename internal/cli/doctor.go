@@ -30,7 +30,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	if config == nil || config.Dir == "" || isUsage(invalid) {
 		return invalid
 	}
-	report, err := doctor.Examine(ctx, doctor.Request{Config: config, Invalid: invalid, Ignored: process.IgnoredVariables(), Program: program})
+	report, err := doctor.Examine(ctx, doctor.Request{Config: config, Invalid: invalid, Ignored: process.IgnoredVariables(), Plugins: plugins()})
 	if err != nil {
 		return err
 	}
@@ -52,13 +52,7 @@ func (d doctorDocument) print(w io.Writer) error {
 	fmt.Fprintf(t, "file system\t%s\n", doctor.PlacesText(d.Places))
 	fmt.Fprintf(t, "disk\t%s\n", doctor.ForecastText(d.Forecast))
 	for _, f := range d.Findings {
-		if d.Run && f.Component == "consumers" {
-			f.Component = "targets"
-		}
-		text := f.String()
-		if d.Run {
-			text = health.ByName(f.Component, text)
-		}
+		text := d.Words.Finding(f)
 		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", health.Word(f.Level()), human.Printable(text), f.Advice, f.Symptom)
 	}
 	if len(d.Findings) == 0 {

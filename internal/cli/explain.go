@@ -17,6 +17,7 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/service/program"
 	runner "outlog/internal/service/run"
 	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
@@ -61,11 +62,11 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 			return err
 		}
 	}
-	run, err := admin.IsRun(ctx, db.Reader())
+	prog, err := programOf(ctx, db)
 	if err != nil {
 		return err
 	}
-	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, run, service) })
+	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, prog.Words, service) })
 }
 
 // rest are the commands that list the events beyond those that were shown.
@@ -108,20 +109,20 @@ func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list [
 	return err
 }
 
-func (c *explainCmd) print(w io.Writer, list []admin.Explanation, run bool, service *runner.Config) error {
+func (c *explainCmd) print(w io.Writer, list []admin.Explanation, words program.Words, service *runner.Config) error {
 	for i := range list {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
-		if err := printExplanation(w, &list[i], c.Dir, run, service); err != nil {
+		if err := printExplanation(w, &list[i], c.Dir, words, service); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// printExplanation prints one event. run selects the words of `outlog run`. service may be nil.
-func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, service *runner.Config) error {
+// printExplanation prints one event. service may be nil.
+func printExplanation(w io.Writer, x *admin.Explanation, dir string, words program.Words, service *runner.Config) error {
 	t := newTable(w)
 	printEvent(t, &x.Event)
 	if x.TraceID != "" {
@@ -131,13 +132,10 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 		fmt.Fprintf(t, "from\t%s, its position %s\n", human.Printable(from.Site), human.Printable(from.Position))
 	}
 	printLinks(t, "caused by", x.Causes)
-	switch began, own := x.Began(); {
-	case own:
+	if began, own := x.Began(); own {
 		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n", stamp(began), stamp(x.CreatedAt), later(x, x.CreatedAt))
-	case run:
-		fmt.Fprintf(t, "imported\t%s\n", stamp(x.CreatedAt))
-	default:
-		fmt.Fprintf(t, "committed\t%s\n", stamp(x.CreatedAt))
+	} else {
+		fmt.Fprintf(t, "%s\t%s\n", words.Stored, stamp(x.CreatedAt))
 	}
 	published := x.Relay.State
 	if at := x.Relay.PublishedAt; at != nil {
@@ -160,7 +158,7 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, run bool, s
 	for i := range x.Consumers {
 		c := x.Consumers[i]
 		c.History = c.Timeline()
-		printFate(t, x.EventID, c.Name, inDir(fateText(x, &c, run, rateOf(service, c.Name)), dir), nil, &c.Trouble, dir)
+		printFate(t, x.EventID, c.Name, inDir(fateText(x, &c, words, rateOf(service, c.Name)), dir), nil, &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)
 	return t.Flush()
@@ -177,12 +175,12 @@ func rateOf(service *runner.Config, name string) admin.Rate {
 }
 
 // fateText says what has become of an event at a consumer, whose rate is zero if it has none.
-func fateText(x *admin.Explanation, c *admin.Fate, run bool, rate admin.Rate) string {
+func fateText(x *admin.Explanation, c *admin.Fate, words program.Words, rate admin.Rate) string {
 	switch c.Is {
 	case "":
 		return "passed over: it takes no events of this type, or began later"
 	case delivery.Delivered:
-		text := map[bool]string{true: "delivered", false: "applied"}[run]
+		text := words.Finished
 		if c.AppliedAt != nil {
 			text += " " + stamp(*c.AppliedAt) + later(x, *c.AppliedAt)
 		}
@@ -191,21 +189,20 @@ func fateText(x *admin.Explanation, c *admin.Fate, run bool, rate admin.Rate) st
 		}
 		return text
 	case delivery.Skipped:
-		if (c.Filtered && run) || c.Overtaken {
+		if c.Overtaken {
 			return "not sent: " + c.Describe()
-		} else if run {
-			return "skipped, because a reset passed it or the target's types left it out"
 		}
+		return words.Skipped(c)
 	case delivery.Dead:
 		return parkedText(x.EventID, c.Name, c.Parked, &c.Trouble)
 	case delivery.Waiting, delivery.Failing:
-		return waitText(x.EventID, c, run, c.WaitsForRate(rate, time.Now()))
+		return waitText(x.EventID, c, words, c.WaitsForRate(rate, time.Now()))
 	}
 	return c.State
 }
 
 // waitText says what a waiting or failing event waits for. limit describes a rate that holds it back.
-func waitText(id string, c *admin.Fate, run bool, limit string) string {
+func waitText(id string, c *admin.Fate, words program.Words, limit string) string {
 	p := c.Parked
 	planned := p != nil && p.NextAttemptAt != nil
 	switch {
@@ -225,12 +222,8 @@ func waitText(id string, c *admin.Fate, run bool, limit string) string {
 		return fmt.Sprintf("failing, with no attempt counted; next one %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError))
 	case p != nil:
 		return parkedText(id, c.Name, p, &c.Trouble)
-	case run:
-		return "waiting: " + c.Describe()
-	case c.Paused:
-		return fmt.Sprintf("pending: a person has paused it at position %d", c.Position)
 	}
-	return fmt.Sprintf("pending: its cursor is at position %d", c.Position)
+	return words.Pending(c)
 }
 
 // later formats the time since the event began, if the clocks allow.

@@ -11,7 +11,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/service"
+	"outlog/internal/service/program"
 	runner "outlog/internal/service/run"
 	"outlog/internal/upkeep/health"
 	"outlog/internal/upkeep/retention"
@@ -116,7 +116,7 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	app, err := pluginOf(ctx, db)
+	prog, err := programOf(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -124,10 +124,10 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return printPruned(out.Out, r, space, s, c.Dir, app)
+	return printPruned(out.Out, r, space, s, c.Dir, prog)
 }
 
-func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Status, dir string, app *service.Plugin) error {
+func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Status, dir string, prog program.Program) error {
 	t := newTable(w)
 	what := "pruned"
 	if r.DryRun {
@@ -141,7 +141,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog deliveries` lists the failed ones", r.Kept), dir))
 	}
 	for _, h := range r.Holders {
-		fmt.Fprintf(t, "held\t%s\n", heldText(h, s, dir, app))
+		fmt.Fprintf(t, "held\t%s\n", heldText(h, s, dir, prog))
 	}
 	if !space.GivesBack {
 		fmt.Fprint(t, "space\tis used again, but the file keeps its size: it was made without auto_vacuum\n")
@@ -151,38 +151,30 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 
 // heldText is pruneBlockerText with advice that fits the state of a target or consumer. One that
 // is paused or running needs time, not removal.
-func heldText(h outbox.Holder, s admin.Status, dir string, app *service.Plugin) string {
+func heldText(h outbox.Holder, s admin.Status, dir string, prog program.Program) string {
 	i := slices.IndexFunc(s.Consumers, func(c health.Consumer) bool { return h.Kind == "consumer" && c.Name == h.Name })
 	if i < 0 {
-		return pruneBlockerText(h, dir, app)
+		return pruneBlockerText(h, dir, prog)
 	}
-	text := h.String()
-	if s.Run {
-		text = fmt.Sprintf("%s has not received the events after position %d", h.Name, h.Position)
-	}
+	text := prog.Words.Behind(h)
 	switch c := s.Consumers[i]; {
 	case c.Paused:
 		text += "; it is paused until `outlog resume " + human.Word(h.Name) + "`"
-	case !c.Running && s.Run:
-		text += "; start `outlog run`, or use `outlog targets remove " + human.Word(h.Name) + "` if it is no longer in the configuration"
 	case !c.Running:
-		return pruneBlockerText(h, dir, app)
+		text += "; " + prog.IdleAdvice(h.Name)
 	}
 	return inDir(human.Printable(text), dir)
 }
 
 // pruneBlockerText says why events cannot be pruned, and what to do about it.
-func pruneBlockerText(h outbox.Holder, dir string, app *service.Plugin) string {
+func pruneBlockerText(h outbox.Holder, dir string, prog program.Program) string {
 	text, name := human.Printable(h.String()), human.Word(h.Name)
-	_, builtIn := app.Consumer(h.Name)
-	switch {
-	case h.Kind == "consumer" && builtIn:
-		text += "; it belongs to " + app.Title + ", and continues when that runs"
-	case h.Kind == "consumer":
-		text += "; `outlog targets remove " + name + "` if no program has it any more"
-	case h.Kind == retention.KindUnoffered:
+	switch h.Kind {
+	case "consumer":
+		text += "; " + prog.IdleAdvice(h.Name)
+	case retention.KindUnoffered:
 		text += "; " + retention.UnofferedAdvice
-	case h.Kind == "parked":
+	case "parked":
 		text += "; if it is dead, `outlog deliveries --target " + name + "` shows it"
 	}
 	return inDir(text, dir)

@@ -7,7 +7,6 @@ import (
 
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
-	"outlog/internal/source/intake"
 )
 
 // reloadCmd makes a running `outlog run` read its configuration again.
@@ -22,12 +21,12 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	isRun, err := hasMigrations(ctx, db, intake.Migrations)
+	prog, err := programOf(ctx, db)
 	_ = db.Close()
 	if err != nil {
 		return err
 	}
-	if !isRun {
+	if !prog.HasTargets {
 		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.log().Folder())
 	}
 	result, err := reach.RequestReload(ctx, c.log().Folder())

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
@@ -105,7 +104,7 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environmen
 	})
 }
 
-// mayRun refuses the log of a built-in application, whose events it would begin to deliver.
+// mayRun refuses a log that `outlog run` must not take over.
 func mayRun(ctx context.Context, dir string) error {
 	db, err := locate.Log(dir).OpenReader(ctx)
 	if err != nil {
@@ -115,9 +114,9 @@ func mayRun(ctx context.Context, dir string) error {
 	if reach.Running(db.Path()) {
 		return nil // the node also reports who owns the directory
 	}
-	app, err := pluginOf(ctx, db)
-	if app != nil {
-		err = fmt.Errorf("the log in %s belongs to %s, which `outlog %s` runs; choose another directory with --dir", dir, app.Title, app.Command)
+	prog, err := programOf(ctx, db)
+	if err != nil {
+		return err
 	}
-	return err
+	return prog.MayRun(dir)
 }

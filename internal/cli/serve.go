@@ -8,7 +8,6 @@ import (
 	"net/http"
 
 	"outlog/examples/orders"
-	"outlog/internal/base/human"
 	"outlog/internal/dev/trial"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
@@ -91,9 +90,13 @@ func mayServe(ctx context.Context, dir string) error {
 		return nil
 	}
 	defer db.Close()
-	other, err := program(ctx, db)
+	prog, err := programOf(ctx, db)
+	if err != nil {
+		return err
+	}
+	other, err := prog.Other(ctx, db)
 	if err == nil && other != "" {
-		err = fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, human.Printable(other))
+		err = fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, other)
 	}
 	return err
 }

@@ -10,8 +10,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/service"
 	"outlog/internal/service/process"
+	"outlog/internal/service/program"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/store"
@@ -104,16 +104,9 @@ func hideVariables(service *runner.Config, text string) string {
 	return service.Redact(text)
 }
 
-// pluginOf returns the built-in application that a database belongs to, or nil.
-func pluginOf(ctx context.Context, db *store.DB) (*service.Plugin, error) {
-	for _, p := range plugins() {
-		if owns, err := p.Owns(ctx, db); err != nil {
-			return nil, err
-		} else if owns {
-			return p, nil
-		}
-	}
-	return nil, nil
+// programOf returns the program that a log belongs to.
+func programOf(ctx context.Context, db *store.DB) (program.Program, error) {
+	return program.Of(ctx, db, plugins())
 }
 
 // component names the part of the program that logs.

@@ -9,7 +9,6 @@ import (
 
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/service"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/status"
 	"outlog/store"
@@ -38,7 +37,6 @@ type statusDocument struct {
 	status.Document
 	before *statusDocument // that --watch showed last
 	config *runner.Config  // nil if the settings are not known
-	app    *service.Plugin // that the directory belongs to, or nil
 }
 
 // Run prints the status, once or repeatedly.
@@ -87,14 +85,13 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 
 func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, err error) {
 	d.config = c.config
-	if d.Document, err = status.Read(ctx, db, status.Request{Log: c.log(), Token: c.Token, Config: c.config}); err != nil {
+	if d.Document, err = status.Read(ctx, db, status.Request{Log: c.log(), Token: c.Token, Config: c.config, Plugins: plugins()}); err != nil {
 		return d, err
 	}
 	for i := range d.Health {
 		d.Health[i].Advice = inDir(d.Health[i].Advice, d.Dir)
 	}
-	d.app, err = pluginOf(ctx, db)
-	return d, err
+	return d, nil
 }
 
 // withoutVariables returns a copy for people, with ${NAME} in its paths. Programs get the real

@@ -25,14 +25,12 @@ func (d *statusDocument) print(w io.Writer) error {
 	t := newTable(terminal.Paint(w))
 	fmt.Fprintf(t, "directory\t%s\n", d.Dir)
 	d.printNode(t)
-	progress := d.printCursors
-	if d.Run {
-		progress = d.printTargets
-		d.printEvents(t)
-	} else {
-		d.printLog(t)
+	summary, progress := d.printLog, d.printCursors
+	if d.Program.HasTargets {
+		summary, progress = d.printEvents, d.printTargets
 	}
-	d.printDisk(t)
+	summary(t)
+	d.printDiskNotes(t)
 	fmt.Fprintln(t)
 	return errors.Join(t.Flush(), d.printCaptured(w), progress(w), d.printPaces(w), d.printFilters(w), d.printReasons(w))
 }
@@ -68,11 +66,12 @@ func (d *statusDocument) printNode(t io.Writer) {
 func (d *statusDocument) printEvents(t io.Writer) {
 	fmt.Fprintf(t, "events\tup to position %d, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
 	if d.AwaitsTarget() {
-		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, pruneBlockerText(*d.HeldBy, d.Dir, d.app))
+		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, pruneBlockerText(*d.HeldBy, d.Dir, d.Program))
 	}
 	if d.Running != nil && d.Running.Stream.Name != "" {
 		fmt.Fprintf(t, "stream\t%s\n", human.Printable(d.Running.Stream.String()))
 	}
+	d.printSizes(t, d.Bytes.Stream > 0)
 }
 
 // printLog describes the log of any other program.
@@ -82,7 +81,7 @@ func (d *statusDocument) printLog(t io.Writer) {
 		fmt.Fprintf(t, "stream\t%s\n", human.Printable(d.Running.Stream.String()))
 	}
 	if d.HeldBy != nil && d.HeldBy.Kind != "stream" { // this clears within a minute
-		text := pruneBlockerText(*d.HeldBy, d.Dir, d.app)
+		text := pruneBlockerText(*d.HeldBy, d.Dir, d.Program)
 		if slices.ContainsFunc(d.Consumers, func(c health.Consumer) bool {
 			return d.HeldBy.Kind == "consumer" && c.Name == d.HeldBy.Name && c.Running
 		}) {
@@ -90,20 +89,24 @@ func (d *statusDocument) printLog(t io.Writer) {
 		}
 		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, text)
 	}
+	d.printSizes(t, true)
+	if d.WAL.Pending >= 0 {
+		fmt.Fprintf(t, "WAL\t%s not yet in the database, checkpointed %s\n", human.Size(d.WAL.Pending), second(d.WAL.CheckpointedAt))
+	}
 }
 
-func (d *statusDocument) printDisk(t io.Writer) {
+func (d *statusDocument) printSizes(t io.Writer, withStream bool) {
 	fmt.Fprintf(t, "on disk\tdatabase %s, WAL %s", human.Size(d.Bytes.Database), human.Size(d.Bytes.WAL))
-	if !d.Run || d.Bytes.Stream > 0 {
+	if withStream {
 		fmt.Fprintf(t, ", stream %s", human.Size(d.Bytes.Stream))
 	}
 	if d.Bytes.Free >= 0 {
 		fmt.Fprintf(t, "; %s free", human.Size(d.Bytes.Free))
 	}
 	fmt.Fprintln(t)
-	if d.WAL.Pending >= 0 && !d.Run {
-		fmt.Fprintf(t, "WAL\t%s not yet in the database, checkpointed %s\n", human.Size(d.WAL.Pending), second(d.WAL.CheckpointedAt))
-	}
+}
+
+func (d *statusDocument) printDiskNotes(t io.Writer) {
 	if r := d.WAL.Oldest; r != nil && time.Since(r.Since) > longRead {
 		fmt.Fprintf(t, "\tthe WAL grows during a read that began at %s: %s\n", second(r.Since), human.Printable(r.Query))
 	}
@@ -135,8 +138,8 @@ func (d *statusDocument) nameOf(r admin.Row) string {
 		return "headquarters"
 	case r.IsRelay() && d.Relay.Mirror:
 		return "mirror"
-	case r.IsRelay() && d.Run:
-		return "(NATS stream)"
+	case r.IsRelay():
+		return d.Program.Words.Relay
 	}
 	return human.Printable(r.Name)
 }
@@ -151,9 +154,9 @@ func (d *statusDocument) stateOf(r admin.Row) string {
 		return state
 	case r.IsRelay():
 		return "running"
-	case d.Run && r.Running:
+	case d.Program.HasTargets && r.Running:
 		return state
-	case d.Run && d.Owner != nil:
+	case d.Program.HasTargets && d.Owner != nil:
 		return "removed"
 	case state == health.Stalled || state == health.Failing:
 		return r.State() + ", " + state

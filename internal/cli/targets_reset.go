@@ -14,7 +14,6 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
 	"outlog/node"
-	"outlog/store"
 )
 
 type resetCmd struct {
@@ -121,15 +120,15 @@ func (c *resetCmd) resetAsOwner(ctx context.Context) (r admin.ResetResult, err e
 		return r, err
 	}
 	known := admin.CheckKnown(ctx, db.Reader(), c.Name)
-	app, err := pluginOf(ctx, db)
+	prog, err := programOf(ctx, db)
 	if err := errors.Join(known, err, db.Close()); err != nil {
 		return r, err
 	}
-	options, builtIn := app.Consumer(c.Name)
+	options, builtIn := prog.Consumer(c.Name)
 	if !builtIn {
 		return r, fmt.Errorf("no running program handles %s; start its program, or use --no-wait, which leaves the request for its next start", c.Name)
 	}
-	n, err := node.Open(ctx, node.Options{Dir: c.Dir, NoBroker: true, Migrations: []store.Migrations{app.Migrations}})
+	n, err := node.Open(ctx, node.Options{Dir: c.Dir, NoBroker: true, Migrations: prog.Migrations})
 	if err != nil {
 		return r, err
 	}
@@ -168,18 +167,14 @@ func (c *removeCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	app, err := pluginOf(ctx, db)
+	prog, err := programOf(ctx, db)
 	if err != nil {
 		return err
 	}
-	if _, builtIn := app.Consumer(c.Name); builtIn && !c.Force {
-		return fmt.Errorf("%[2]s has %[1]s: without its past it would repeat its effects, and fail; `outlog targets reset %[1]s --to beginning` undoes them and starts over, --force removes it anyway", c.Name, app.Title)
+	if _, builtIn := prog.Consumer(c.Name); builtIn && !c.Force {
+		return fmt.Errorf("%[2]s has %[1]s: without its past it would repeat its effects, and fail; `outlog targets reset %[1]s --to beginning` undoes them and starts over, --force removes it anyway", c.Name, prog.Title)
 	}
-	isRun, err := admin.IsRun(ctx, db.Reader())
-	if err != nil {
-		return err
-	}
-	isTarget, later := isRun && c.Name != parked.Upstream, "If it runs again, it starts over and repeats its effects"
+	isTarget, later := prog.HasTargets && c.Name != parked.Upstream, "If it runs again, it starts over and repeats its effects"
 	if isTarget {
 		later = "If you add it again, it is a new target"
 	}

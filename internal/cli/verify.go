@@ -4,13 +4,11 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 
 	"outlog/broker"
 	"outlog/internal/admin"
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
-	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/store"
 )
@@ -93,11 +91,11 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 		return nil, err
 	}
 	defer db.Close()
-	application, err := applicationChecks(ctx, db)
+	prog, err := programOf(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	return admin.Verify(ctx, db, application...)
+	return admin.Verify(ctx, db, prog.Checks...)
 }
 
 // verifyStream compares the stream with the log.
@@ -110,35 +108,4 @@ func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token stri
 		return err
 	})
 	return r, err
-}
-
-// program says which program works on a log: "" for the order service, which may
-// also take an empty one.
-func program(ctx context.Context, db *store.DB) (string, error) {
-	app, err := pluginOf(ctx, db)
-	if err != nil || app != nil {
-		return "", err
-	}
-	names, err := stored.Names(ctx, db.Reader())
-	if err != nil || len(names) > 0 {
-		return "the program with the consumers " + strings.Join(names, ", "), err
-	}
-	var used bool
-	err = db.Reader().QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&used)
-	return map[bool]string{true: "a program without consumers"}[used], err
-}
-
-// applicationChecks returns the checks of the built-in application that a database belongs to.
-func applicationChecks(ctx context.Context, db *store.DB) ([]store.Check, error) {
-	app, err := pluginOf(ctx, db)
-	if app == nil {
-		return nil, err
-	}
-	return app.Checks(), nil
-}
-
-// hasMigrations reports whether a set of migrations has ever run on a database.
-func hasMigrations(ctx context.Context, db *store.DB, m store.Migrations) (has bool, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, m.Table).Scan(&has)
-	return has, err
 }

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"context"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -20,12 +19,6 @@ type Plugin struct {
 	Consumers  func() []consumer.Options
 	Routes     func(mux *http.ServeMux, n *node.Node, log *slog.Logger)
 	Checks     func() []store.Check // for verify
-}
-
-// Owns reports whether a database belongs to the plug-in.
-func (p *Plugin) Owns(ctx context.Context, db *store.DB) (owns bool, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, p.Migrations.Table).Scan(&owns)
-	return owns, err
 }
 
 // Consumer returns the plug-in's consumer of that name. A nil plug-in has none.

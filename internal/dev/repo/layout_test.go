@@ -38,7 +38,7 @@ var layers = [][]string{
 	{"node", "internal/admin"},
 	{"outlogtest", "examples/orders", "internal/deliver", "internal/admin/reach"},
 	{"target", "internal/admin/console", "internal/service", "internal/service/settings"},
-	{"ops", "internal/service/check", "internal/service/notify", "internal/cli/terminal"},
+	{"ops", "internal/service/check", "internal/service/notify", "internal/service/program", "internal/cli/terminal"},
 	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},
 	{"internal/service/locate", "internal/service/process", "internal/service/backup"},
 	{"internal/service/status"},
@@ -69,7 +69,7 @@ var sdkImporters = []string{"internal/service/process", "internal/cli", ""}
 var serviceImporters = []string{"internal/cli", "internal/dev/trial", "internal/dev/released", "internal/dev/released/write"}
 
 // TestGeneralCommandsDoNotKnowTheShop: among the commands, only those that run the order service
-// import it. The others reach it as a service.Plugin, and only in its own data directories.
+// import it. The others reach it as a program.Program, and only in its own data directories.
 func TestGeneralCommandsDoNotKnowTheShop(t *testing.T) {
 	runIt := []string{"serve.go", "demo.go", "torture.go", "trial.go", "bench.go"}
 	files, err := filepath.Glob("internal/cli/*.go")

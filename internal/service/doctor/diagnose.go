@@ -21,26 +21,20 @@ const (
 	fullLater = 30 * 24 * time.Hour
 )
 
-// diagnose turns a status into findings. program is the one that works on the log.
-func diagnose(s *status.Document, f admin.Forecast, program string) []health.Reason {
-	list := slices.Concat(diagnoseProcess(s, program), s.Health)
-	if s.Running != nil && !s.Run { // `outlog run` reports its removed targets itself
+// diagnose turns a status into findings. start says how to start the log's program.
+func diagnose(s *status.Document, f admin.Forecast, start string) []health.Reason {
+	list := slices.Concat(diagnoseProcess(s, start), s.Health)
+	if s.Running != nil && !s.Program.HasTargets { // `outlog run` reports its removed targets itself
 		list = append(list, abandoned(s.Consumers)...)
 	}
 	return append(list, diagnoseDisk(s, f)...)
 }
 
 // diagnoseProcess reports a node that could not be asked.
-func diagnoseProcess(s *status.Document, program string) []health.Reason {
+func diagnoseProcess(s *status.Document, start string) []health.Reason {
 	switch {
 	case s.Owner == nil:
-		advice := "`outlog serve`"
-		if s.Run {
-			advice = "start it again with outlog run, or with `" + platform.BySystem("systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog") + "`"
-		} else if program != "" {
-			advice = "start " + human.Printable(program)
-		}
-		return []health.Reason{health.NotRunning.Of(health.ProcessStage, "outlog is not running, so nothing is delivered; stored events are safe", advice)}
+		return []health.Reason{health.NotRunning.Of(health.ProcessStage, "outlog is not running, so nothing is delivered; stored events are safe", start)}
 	case s.Owner.Address == "":
 		command := fmt.Sprintf(platform.ByShell("`ps -p %d`", "`tasklist /fi \"pid eq %d\"`"), s.Owner.PID)
 		return []health.Reason{health.ServesNoHTTP.Of(health.ProcessStage, fmt.Sprintf("process %d owns the directory, and serves no HTTP", s.Owner.PID),

@@ -14,8 +14,10 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/admin/reach"
 	"outlog/internal/fleet"
+	"outlog/internal/service"
 	"outlog/internal/service/check"
 	"outlog/internal/service/locate"
+	"outlog/internal/service/program"
 	"outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/service/status"
@@ -27,10 +29,9 @@ import (
 // Request says what to examine.
 type Request struct {
 	Config  *settings.Config
-	Invalid error // why the settings are refused, or nil
-	Ignored error // names the variables of OpenTelemetry that are ignored, or is nil
-	// Program names the program that works on a log, or returns "" for `outlog serve`.
-	Program func(context.Context, *store.DB) (string, error)
+	Invalid error             // why the settings are refused, or nil
+	Ignored error             // names the variables of OpenTelemetry that are ignored, or is nil
+	Plugins []*service.Plugin // the built-in applications, to which the log may belong
 }
 
 func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
@@ -42,19 +43,19 @@ type Report struct {
 	Places    []Place         `json:"places"` // that the service writes to
 	Forecast  admin.Forecast  `json:"forecast"`
 	Findings  []health.Reason `json:"findings"`
-	// Run says that the directory belongs to `outlog run`.
-	Run bool `json:"-"`
+	// Words are those of the program that the directory belongs to.
+	Words program.Words `json:"-"`
 }
 
 // Examine returns its findings. Trouble of the database is a finding, and no error.
 func Examine(ctx context.Context, r Request) (Report, error) {
-	d := Report{Findings: r.examineSettings()}
+	d := Report{Findings: r.examineSettings(), Words: program.Embedding().Words}
 	d.Guarantee, _ = r.Config.Guarantee()
 	if r.isUnstartedSite() {
 		unstarted := fleet.NotConnected("the site has not been started")
 		unstarted.Advice = "start it with outlog run"
 		d.Findings = append(d.Findings, unstarted)
-		d.Run = true
+		d.Words = program.Run().Words
 	} else if err := r.examineLog(ctx, &d); err != nil {
 		kind, advice := health.OfError(err)
 		if kind == nil {
@@ -109,11 +110,11 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 		return err
 	}
 	defer db.Close()
-	s, err := status.Read(ctx, db, status.Request{Log: r.log(), Token: r.Config.Access.Token, Config: &run.Config{Config: r.Config}})
+	s, err := status.Read(ctx, db, status.Request{Log: r.log(), Token: r.Config.Access.Token, Config: &run.Config{Config: r.Config}, Plugins: r.Plugins})
 	if err != nil {
 		return err
 	}
-	d.Run = s.Run
+	d.Words = s.Program.Words
 	if s.Running != nil {
 		d.Guarantee = s.Running.Guarantee // of the settings it was started with
 	}
@@ -127,12 +128,12 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 	unmatched = slices.DeleteFunc(unmatched, func(warning string) bool { // a running service reports some itself
 		return slices.ContainsFunc(s.Health, func(r health.Reason) bool { return r.Detail == warning })
 	})
-	program, err := r.Program(ctx, db)
+	start, err := s.Program.StartAdvice(ctx, db)
 	if err != nil {
 		return err
 	}
-	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, program))
-	l := log{db, r.log().Folder(), s.Run}
+	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, start))
+	l := log{db, r.log().Folder(), d.Words}
 	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.types, l.clock, l.modes} {
 		found, err := look(ctx)
 		if err != nil {

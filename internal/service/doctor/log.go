@@ -13,6 +13,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/engine/stored"
+	"outlog/internal/service/program"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
@@ -22,7 +23,7 @@ import (
 type log struct {
 	db     *store.DB
 	folder string
-	isRun  bool // it belongs to `outlog run`
+	words  program.Words
 }
 
 // unofferedRows reports the rows that stay in the application's tables because no target was offered their events.
@@ -65,13 +66,7 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	if err != nil || types == "" {
 		return nil, err
 	}
-	detail := "no consumer has a route for " + types
-	advice := "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them"
-	if l.isRun {
-		detail = "no target receives events of type " + types
-		advice = "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered"
-	}
-	return []health.Reason{health.TypeUntaken.Of("consumers", detail, advice)}, nil
+	return []health.Reason{health.TypeUntaken.Of("consumers", l.words.Untaken+" "+types, l.words.UntakenAdvice)}, nil
 }
 
 // clock compares the clock with the last event's time.

@@ -12,7 +12,9 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
+	"outlog/internal/service"
 	"outlog/internal/service/locate"
+	"outlog/internal/service/program"
 	"outlog/internal/service/run"
 	"outlog/internal/upkeep/health"
 	"outlog/internal/upkeep/retention"
@@ -21,9 +23,10 @@ import (
 
 // Request says which log to read.
 type Request struct {
-	Log    locate.Log
-	Token  string      // of its service
-	Config *run.Config // nil if the settings are not known
+	Log     locate.Log
+	Token   string            // of its service
+	Config  *run.Config       // nil if the settings are not known
+	Plugins []*service.Plugin // the built-in applications, to which the log may belong
 }
 
 // Document is the output of status.
@@ -38,8 +41,9 @@ type Document struct {
 	// WAL names the oldest read of the running node.
 	WAL store.WAL `json:"wal"`
 
-	At     time.Time `json:"-"`
-	Silent bool      `json:"-"` // a process owns the log and announced an address, but gave no response
+	Program program.Program `json:"-"`
+	At      time.Time       `json:"-"`
+	Silent  bool            `json:"-"` // a process owns the log and announced an address, but gave no response
 }
 
 // Sizes are the bytes on disk.
@@ -58,6 +62,9 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	d := Document{Dir: string(r.Log), At: time.Now()}
 	stored, err := readStored(ctx, db, r.Log)
 	if err != nil {
+		return d, err
+	}
+	if d.Program, err = program.Of(ctx, db, r.Plugins); err != nil {
 		return d, err
 	}
 	d.Owner, err = reach.Owner(r.Log.Database())

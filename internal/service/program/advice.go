@@ -1,0 +1,81 @@
+package program
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/stored"
+	"outlog/node"
+	"outlog/store"
+)
+
+// Other describes the program by what it has left in its log. It returns "" for a built-in
+// application, and for an unused log, which such an application may take.
+func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
+	if p.builtIn != nil {
+		return "", nil
+	}
+	names, err := stored.Names(ctx, db.Reader())
+	if err != nil {
+		return "", err
+	}
+	if len(names) > 0 {
+		return "the program with the consumers " + human.Printable(strings.Join(names, ", ")), nil
+	}
+	var used bool
+	err = db.Reader().QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&used)
+	if err != nil || !used {
+		return "", err
+	}
+	return "a program without consumers", nil
+}
+
+// MayRun refuses `outlog run` the log of a built-in application, whose events it would begin to deliver.
+func (p Program) MayRun(dir string) error {
+	if p.builtIn == nil {
+		return nil
+	}
+	return fmt.Errorf("the log in %s belongs to %s, which `outlog %s` runs; choose another directory with --dir", dir, p.Title, p.builtIn.Command)
+}
+
+// StartAdvice says how to start the program.
+func (p Program) StartAdvice(ctx context.Context, db *store.DB) (string, error) {
+	other, err := p.Other(ctx, db)
+	switch {
+	case err != nil:
+		return "", err
+	case p.HasTargets:
+		return "start it again with outlog run, or with `" + platform.BySystem("systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog") + "`", nil
+	case other != "":
+		return "start " + other, nil
+	}
+	return "`outlog serve`", nil
+}
+
+// RestoreAdvice says how to start from a backup of the data directory dir.
+func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup string) (string, error) {
+	other, err := p.Other(ctx, db)
+	switch {
+	case err != nil:
+		return "", err
+	case p.HasTargets:
+		return "to restore it, stop outlog and replace the directory " + human.Word(dir) + " with a copy of it", nil
+	case other != "":
+		return fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(backup), other), nil
+	}
+	return "`outlog serve --dir " + human.Word(backup) + "` starts from it", nil
+}
+
+// IdleAdvice says what to do about a consumer that does not run, and keeps events from being pruned.
+func (p Program) IdleAdvice(name string) string {
+	if p.HasTargets {
+		return "start `outlog run`, or use `outlog targets remove " + human.Word(name) + "` if it is no longer in the configuration"
+	}
+	if _, builtIn := p.Consumer(name); builtIn {
+		return "it belongs to " + p.Title + ", and continues when that runs"
+	}
+	return "`outlog targets remove " + human.Word(name) + "` if no program has it any more"
+}

@@ -1,0 +1,68 @@
+// Package program decides which program a log belongs to: `outlog run`, an application that is built
+// in, or a user's own. Commands take their words, checks and advice from the result.
+package program
+
+import (
+	"context"
+
+	"outlog/consumer"
+	"outlog/internal/service"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// Program is the program that works on a log.
+type Program struct {
+	Words Words
+	// HasTargets says that the log's consumers are the targets of a configuration, which can be reloaded.
+	HasTargets bool
+	// Title, Migrations and Checks are those of a built-in application, and otherwise empty.
+	Title      string
+	Migrations []store.Migrations
+	Checks     []store.Check
+
+	builtIn *service.Plugin // or nil
+}
+
+// Run returns the program `outlog run`.
+func Run() Program { return Program{Words: targetWords, HasTargets: true} }
+
+// Embedding returns a Go program of which nothing more is known.
+func Embedding() Program { return Program{Words: consumerWords} }
+
+// Of returns the program of a log. It reads only the schema, so it also works if tables are damaged.
+func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, error) {
+	p := Embedding()
+	isRun, err := hasMigrations(ctx, db, intake.Migrations)
+	if err != nil {
+		return Program{}, err
+	}
+	if isRun {
+		p = Run()
+	}
+	for _, app := range builtIn {
+		owns, err := hasMigrations(ctx, db, app.Migrations)
+		if err != nil {
+			return Program{}, err
+		}
+		if owns {
+			p.builtIn = app
+			p.Title = app.Title
+			p.Migrations = []store.Migrations{app.Migrations}
+			p.Checks = app.Checks()
+			break
+		}
+	}
+	return p, nil
+}
+
+// Consumer returns the program's consumer of that name, if its code is built in.
+func (p Program) Consumer(name string) (o consumer.Options, builtIn bool) {
+	return p.builtIn.Consumer(name)
+}
+
+// hasMigrations reports whether a set of migrations has ever run on a database.
+func hasMigrations(ctx context.Context, db *store.DB, m store.Migrations) (has bool, err error) {
+	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, m.Table).Scan(&has)
+	return has, err
+}

@@ -1,0 +1,65 @@
+package program
+
+import (
+	"fmt"
+
+	"outlog/internal/admin"
+	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/health"
+	"outlog/outbox"
+)
+
+// Words has the texts that differ between the targets of `outlog run` and the consumers of a Go program.
+type Words struct {
+	Stored        string // an event has entered the log
+	Finished      string // a consumer has succeeded with it
+	Relay         string // the row of the stream's relay in a table
+	Untaken       string // precedes the types that no consumer takes
+	UntakenAdvice string
+
+	Skipped func(*admin.Fate) string   // why an event was skipped
+	Pending func(*admin.Fate) string   // an event waits, and is in no trouble
+	Behind  func(outbox.Holder) string // a consumer keeps events from being pruned
+	Finding func(health.Reason) string // a reason with its component
+}
+
+var targetWords = Words{
+	Stored:        "imported",
+	Finished:      "delivered",
+	Relay:         "(NATS stream)",
+	Untaken:       "no target receives events of type",
+	UntakenAdvice: "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered",
+	Skipped: func(f *admin.Fate) string {
+		if f.Filtered {
+			return "not sent: " + f.Describe()
+		}
+		return "skipped, because a reset passed it or the target's types left it out"
+	},
+	Pending: func(f *admin.Fate) string { return "waiting: " + f.Describe() },
+	Behind: func(h outbox.Holder) string {
+		return fmt.Sprintf("%s has not received the events after position %d", h.Name, h.Position)
+	},
+	Finding: func(r health.Reason) string {
+		if r.Component == "consumers" {
+			r.Component = "targets"
+		}
+		return health.ByName(r.Component, r.String())
+	},
+}
+
+var consumerWords = Words{
+	Stored:        "committed",
+	Finished:      "applied",
+	Relay:         parked.Relay,
+	Untaken:       "no consumer has a route for",
+	UntakenAdvice: "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them",
+	Skipped:       func(f *admin.Fate) string { return f.State },
+	Pending: func(f *admin.Fate) string {
+		if f.Paused {
+			return fmt.Sprintf("pending: a person has paused it at position %d", f.Position)
+		}
+		return fmt.Sprintf("pending: its cursor is at position %d", f.Position)
+	},
+	Behind:  outbox.Holder.String,
+	Finding: health.Reason.String,
+}
