@@ -132,15 +132,39 @@ func (s State) Survived() State {
 // Crashing reports whether Flaps processes in a row were killed within Settle.
 func (s State) Crashing() bool { return s.ShortLives > Flaps }
 
+// saveRarely is the longest time between two saves during trouble.
+const saveRarely = 10 * time.Minute
+
 // NeedsSaving reports whether the state should replace one that was saved a while ago, in a process that has
-// lived for life. Timers are saved each minute, and at each check of a first minute, but only during trouble.
+// lived for life. Timers are saved only during trouble: at each check of a first minute, and then each
+// minute. While the trouble merely lasts, they are saved less and less often.
 func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
 	sameLevel := func(a, b Incident) bool { return a.Open == b.Open && a.Level == b.Level }
 	if s.ShortLives != saved.ShortLives || !maps.Equal(s.Told, saved.Told) || !maps.EqualFunc(s.Incidents, saved.Incidents, sameLevel) {
 		return true
 	}
-	due := life <= Settle || ago >= time.Minute
+	every := time.Minute
+	if s.merelyLasts() && saved.merelyLasts() {
+		every = min(life/2, saveRarely)
+	}
+	due := life <= Settle || ago >= every
 	return due && (s.troubled() || saved.troubled())
+}
+
+// merelyLasts reports whether no timer runs towards an alarm, or towards the end of an incident.
+func (s State) merelyLasts() bool {
+	for _, i := range s.Incidents {
+		relapsed := i.Rises >= Flaps && i.Steady < FlapLasts
+		if !i.Present || relapsed {
+			return false
+		}
+	}
+	for k, t := range s.Timers {
+		if t.counts() && t.Cause.Level > s.Incidents[Key{k.Stage, string(t.Cause.Topic)}].Level {
+			return false
+		}
+	}
+	return true
 }
 
 // troubled reports whether a restart must not set the stopwatch back.
