@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
@@ -28,18 +30,18 @@ type Consumer struct {
 	tracer *observe.Tracer // nil: no spans
 
 	// Of the goroutine in Run:
-	mark         bool          // the next batch marks its events instead of handling them; see suspect.go
-	trial        *trial        // shared with the other consumers of db
-	marked       []string      // ids of the events that it has marked, handled one by one
-	logsTurn     bool          // the next batch leaves parked events alone
-	pace         dispatch.Pace // of the Apply handlers
-	backoffUntil time.Time     // catchUp has stopped for a back-off, which ends then
-	ticked       time.Time     // when tick last ran
-	rescheduled  time.Time     // when reschedule last looked
-	waiting      []Delivery    // delivered, not yet acked, in stream order
-	nextDue      time.Time     // of the earliest parked event
-	unseen       retry.Outage  // parked events cannot be looked at
-	unserved     retry.Outage  // a reset cannot be done yet
+	mark         bool                // the next batch marks its events instead of handling them; see suspect.go
+	trial        *semaphore.Weighted // shared with the other consumers of db
+	marked       []string            // ids of the events that it has marked, handled one by one
+	logsTurn     bool                // the next batch leaves parked events alone
+	pace         dispatch.Pace       // of the Apply handlers
+	backoffUntil time.Time           // catchUp has stopped for a back-off, which ends then
+	ticked       time.Time           // when tick last ran
+	rescheduled  time.Time           // when reschedule last looked
+	waiting      []Delivery          // delivered, not yet acked, in stream order
+	nextDue      time.Time           // of the earliest parked event
+	unseen       retry.Outage        // parked events cannot be looked at
+	unserved     retry.Outage        // a reset cannot be done yet
 
 	slowWarnings retry.Rarely
 	stray        atomic.Int64
@@ -105,7 +107,9 @@ func (c *Consumer) Name() string { return c.opts.Name }
 // Errors: ErrNewTypes, ErrPruned, ErrInvalidOption, ErrRemoved, ErrStuck.
 func (c *Consumer) Run(ctx context.Context) error {
 	ctx = observe.Detach(ctx) // the caller's span is no parent of the events' spans
-	defer c.joinTrial()()
+	group, leave := c.journal.Join()
+	defer leave()
+	c.trial = group.Trial
 	c.setDispatcher(nil)
 	for {
 		err := c.begin(ctx)

@@ -74,7 +74,7 @@ func (x *effects) dispatcher(stop context.Context, died bool) *dispatch.Dispatch
 	q := c.queue
 	q.Except = true
 	return dispatch.New(dispatch.Options{DB: c.db, Log: c.log, Queue: q, Target: x, Journal: c.journal, Follows: !c.routes.hasApply,
-		RowFirst: died && !o.OutOfProcess, Drops: o.Routes[0].target != nil, Configure: x.configure, Stored: c.dispatched,
+		RowFirst: died && !o.OutOfProcess, IsTarget: o.Routes[0].target != nil, Configure: x.configure, Stored: c.dispatched,
 		Hook: c.hook, Poll: o.Poll, DrainTimeout: o.DrainTimeout, Logger: o.Logger})
 }
 

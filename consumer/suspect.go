@@ -2,14 +2,11 @@ package consumer
 
 import (
 	"context"
-	"math"
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
-	"outlog/store"
 )
 
 // An event that was under way at three deaths of the process is a suspect (package
@@ -21,41 +18,9 @@ import (
 // under way. For Apply handlers, the first batch of a run marks the events that it would handle,
 // and the next ones handle them: they are what the last run can have died of.
 
-// trial keeps the suspects of one database apart from its Do handlers. Each call holds 1 of it for
+// The trial of the consumer's group keeps the suspects apart from Do handlers. Each call holds 1 of it for
 // its first parked.TrialTime, and a suspect everything.
-type trial struct {
-	*semaphore.Weighted
-	consumers int // that are running
-}
-
-const everything = math.MaxInt64
-
-// trials lets the consumers of a database find their trial. They have only the store.DB in common.
-var trials = struct {
-	sync.Mutex
-	of map[*store.DB]*trial
-}{of: map[*store.DB]*trial{}}
-
-// joinTrial sets c.trial for one Run, which must call leave at its end.
-func (c *Consumer) joinTrial() (leave func()) {
-	trials.Lock()
-	defer trials.Unlock()
-	t := trials.of[c.db]
-	if t == nil {
-		t = &trial{Weighted: semaphore.NewWeighted(everything)}
-		trials.of[c.db] = t
-	}
-	t.consumers++
-	c.trial = t
-	return func() {
-		trials.Lock()
-		defer trials.Unlock()
-		t.consumers--
-		if t.consumers == 0 {
-			delete(trials.of, c.db)
-		}
-	}
-}
+const everything = dispatch.WholeTrial
 
 func (c *Consumer) warnOfSuspect(eventID string) {
 	c.opts.Logger.Warn("an event was running at three crashes, so Do handlers wait while it is tried alone", "event", eventID, "at_most", parked.TrialTime)

@@ -3,16 +3,14 @@ package node
 import (
 	"context"
 	"log/slog"
-	"slices"
 	"sync"
 	"time"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/parked"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/upkeep/health"
 	"outlog/internal/upkeep/health/rules"
-	"outlog/store"
 )
 
 const (
@@ -59,7 +57,7 @@ func (n *Node) watchHealth(ctx context.Context) {
 			n.sample(ctx, health.LevelOf(list) == health.Critical)
 		}
 		n.watch.Log(log, f.Now, inDir(list, n.adviceDir()))
-		if now := f.Now.Truncate(time.Minute); !now.Equal(minute) && n.noteDelays(ctx, f.Consumers) {
+		if now := f.Now.Truncate(time.Minute); !now.Equal(minute) && n.noteDelays(f.Consumers) {
 			minute = now
 		}
 		n.watch.Publish(time.Now(), inDir(list, platform.Absolute(n.adviceDir()))) // an alarm is read far from the working directory
@@ -70,22 +68,16 @@ func (n *Node) watchHealth(ctx context.Context) {
 // shownDelay is the delay from which the charts show it. Storing less would write while all is well.
 const shownDelay = 10 * time.Second
 
-// noteDelays stores the consumers' delays for their charts, and reports whether there were any.
-func (n *Node) noteDelays(ctx context.Context, all []health.ConsumerFacts) bool {
-	late := slices.DeleteFunc(slices.Clone(all), func(c health.ConsumerFacts) bool { return c.Live == nil || c.Waits.Delay.Age < shownDelay })
-	if len(late) == 0 {
-		return false
-	}
-	err := health.Write(ctx, n.db, func(ctx context.Context, tx *store.Tx) (err error) {
-		for i := 0; i < len(late) && err == nil; i++ {
-			err = parked.Queue{Consumer: late[i].Name}.NoteDelay(ctx, tx, late[i].Waits.Delay.Age)
+// noteDelays notes the consumers' delays for their charts, and reports whether there were any.
+func (n *Node) noteDelays(all []health.ConsumerFacts) bool {
+	delays := map[string]time.Duration{}
+	for _, c := range all {
+		if c.Waits.Delay.Age >= shownDelay {
+			delays[c.Name] = c.Waits.Delay.Age
 		}
-		return err
-	})
-	if err != nil {
-		n.opts.logger("health").Debug("the delays are not in the charts", "error", err)
 	}
-	return true
+	dispatch.NoteDelays(n.db, delays)
+	return len(delays) > 0
 }
 
 // lastHistoryEntry is the last entry of the history.

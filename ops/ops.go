@@ -8,7 +8,7 @@
 //	GET /events        the log, as NDJSON or server-sent events
 //	GET /events/{id}   the history of one event
 //	GET /status        pages for people, to look and to act; Serve redirects / there
-//	/internal/...      for the commands status, verify, reconcile and doctor
+//	/internal/...      for commands such as status, verify, reconcile and doctor
 //
 // Serve runs a server with these endpoints. Routes and Handler add them to the program's
 // own server.

@@ -143,7 +143,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	}
 	command.Bind(output{Out: out.Out, Err: remarks})
 	noteOtherLogs(command, remarks)
-	if err = applyServiceSettings(command); err == nil {
+	if err = applyServiceSettings(ctx, command); err == nil {
 		err = command.Run()
 	}
 	if status, ok := errors.AsType[exitError](err); ok {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"maps"
 	"reflect"
@@ -94,7 +95,7 @@ func inherited(flag string) bool {
 //
 // Invalid settings are skipped. An operator must be able to inspect a service whose file has a
 // mistake, or whose secrets are not in the operator's environment.
-func applyServiceSettings(line *kong.Context) error {
+func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 	command := line.Selected()
 	if !worksOnDir(command) {
 		return nil
@@ -131,5 +132,6 @@ func applyServiceSettings(line *kong.Context) error {
 			}
 		}
 	}
+	flushService(ctx, line, load)
 	return line.BindToProvider(load)
 }

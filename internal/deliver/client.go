@@ -14,6 +14,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/base/intern"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/engine/dispatch"
@@ -140,6 +141,8 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 			return Sending{Result: c.clean(*instead)}
 		}
 	}
+	e.Body = intern.Bytes(e.Body)
+	clear(events) // or they would keep their own copies
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
 	began := time.Now()

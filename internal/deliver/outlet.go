@@ -232,7 +232,7 @@ func (o *outlet) apply(c *client) error {
 			s.Room = p.Room
 			s.RoomMade = p.RoomMade()
 			s.Leased = p.Leased
-			s.Bytes = 0 // a leased event costs no memory
+			s.CallsHoldMemory = false // a leased event costs no memory
 		}
 		o.setSettings(s)
 	}

@@ -101,14 +101,12 @@ func (s Spec) Limit() health.Limit {
 	return health.Limit{MaxDelay: cmp.Or(s.MaxDelay, health.DefaultMaxDelay), Patient: s.MaxDelay != 0 && s.To.Describe(s.Name).Pulled}
 }
 
-// flyingBytes bounds the payloads that a target sends at once.
-const flyingBytes = 16 << 20
-
 // schedule returns the target's settings for its dispatcher, without the sender's.
 func (s Spec) schedule() dispatch.Settings {
 	return dispatch.Settings{Policy: dispatch.Policy{MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax},
-		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), Bytes: flyingBytes,
-		Rate: s.Rate, RateOfCalls: s.RateOfCalls, Burst: s.Burst}
+		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), CallsHoldMemory: true,
+		Rate: s.Rate, RateOfCalls: s.RateOfCalls, Burst: s.Burst,
+		MaxLag: s.Limit().MaxDelay / 10} // health takes an event for undelivered until its success is stored
 }
 
 // Begins returns where the target begins in this log, or an error if that position is beyond the

@@ -33,6 +33,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/base/web"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/captured"
@@ -68,10 +69,10 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", c.overview)
 	mux.HandleFunc("GET /find", c.find)
-	mux.HandleFunc("GET /deliveries", c.deliveries)
-	mux.HandleFunc("GET /event/{id}", c.event)
-	mux.HandleFunc("GET /consumer/{name}", c.target)
-	mux.HandleFunc("GET /target/{name}", c.target)
+	mux.HandleFunc("GET /deliveries", c.flushed(c.deliveries))
+	mux.HandleFunc("GET /event/{id}", c.flushed(c.event))
+	mux.HandleFunc("GET /consumer/{name}", c.flushed(c.target))
+	mux.HandleFunc("GET /target/{name}", c.flushed(c.target))
 	mux.HandleFunc("GET /rows", c.rows)
 	mux.HandleFunc("GET /history", c.history)
 	mux.HandleFunc("GET /sites", c.sites)
@@ -89,6 +90,15 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 		}
 		guarded.ServeHTTP(w, r)
 	})
+}
+
+// flushed has the latest results stored before a page shows them. The overview does without, because
+// it may be open day and night.
+func (c *console) flushed(page http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		dispatch.Flush(r.Context(), c.node.Store())
+		page(w, r)
+	}
 }
 
 // frame holds the data that all pages share.

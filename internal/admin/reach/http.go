@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
+	"outlog/internal/engine/dispatch"
 	"outlog/node"
 	"outlog/relay"
 )
@@ -19,6 +20,7 @@ import (
 
 const (
 	statusPath    = "/internal/status"
+	flushPath     = "/internal/flush"
 	verifyPath    = "/internal/verify-stream"
 	reconcilePath = "/internal/reconcile" // GET is a dry run
 )
@@ -27,6 +29,10 @@ const (
 func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 	mux.HandleFunc("GET "+statusPath, func(w http.ResponseWriter, r *http.Request) {
 		web.JSON(w, http.StatusOK, StatusOf(r.Context(), n))
+	})
+	mux.HandleFunc("GET "+flushPath, func(w http.ResponseWriter, r *http.Request) {
+		dispatch.Flush(r.Context(), n.Store())
+		web.JSON(w, http.StatusOK, struct{}{})
 	})
 	mux.HandleFunc("GET "+verifyPath, verify(func(ctx context.Context) (node.StreamResult, error) { return VerifyStream(ctx, n) }))
 	reconcile := func(w http.ResponseWriter, r *http.Request) {
@@ -122,6 +128,18 @@ func Reasons(ctx context.Context, owner *platform.Owner, token string) []node.Re
 	}
 	live, _ := Peer{Address: owner.Address, Token: token}.Status(ctx)
 	return live.Health
+}
+
+// Flush asks a log's owner to store the results and statistics that it has only in memory. If there is
+// none, or it does not respond within a second, the tables are a little older.
+func Flush(ctx context.Context, database string, token func() string) {
+	owner, err := Owner(database)
+	if err != nil || owner == nil || owner.Address == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_ = Peer{Address: owner.Address, Token: token()}.ask(ctx, http.MethodGet, flushPath, &struct{}{})
 }
 
 // VerifyStream asks the node to run VerifyStream.

@@ -69,7 +69,7 @@ func (s *receiver) begin(events []dispatch.Event) (time.Duration, dispatch.Resul
 	return took, r
 }
 
-// rig is a log for one consumer.
+// rig is a log for targets.
 type rig struct {
 	t   *testing.T
 	db  *store.DB
@@ -79,7 +79,14 @@ type rig struct {
 var silent = slog.New(slog.DiscardHandler)
 
 func newRig(t *testing.T) *rig {
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL", Logger: silent})
+	return rigWith(t, store.Options{})
+}
+
+func rigWith(t *testing.T, o store.Options) *rig {
+	o.Path = filepath.Join(t.TempDir(), "outlog.db")
+	o.Synchronous = "NORMAL"
+	o.Logger = silent
+	db, err := store.Open(t.Context(), o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)
@@ -102,10 +109,12 @@ func (r *rig) add(aggregates []string) {
 }
 
 // run starts a target with the default concurrency and back-off, and returns a function that stops it.
-func (r *rig) run(s dispatch.Settings) (stop func()) {
+func (r *rig) run(s dispatch.Settings) (stop func()) { return r.runAs("c", s) }
+
+func (r *rig) runAs(name string, s dispatch.Settings) (stop func()) {
 	s.Concurrency = 8
 	s.Policy = dispatch.Policy{MaxAttempts: cmp.Or(s.MaxAttempts, 25), BackoffMin: 10 * time.Second, BackoffMax: 345 * time.Minute}
-	c, err := consumer.New(r.db, r.log, nil, consumer.Options{Name: "c", Start: consumer.Beginning, Poll: 5 * time.Second, Logger: silent,
+	c, err := consumer.New(r.db, r.log, nil, consumer.Options{Name: name, Start: consumer.Beginning, Poll: 5 * time.Second, Logger: silent,
 		OutOfProcess: true, Routes: []consumer.Route{consumer.Dispatched(&s)}})
 	require.NoError(r.t, err)
 	ctx, cancel := context.WithCancel(r.t.Context())

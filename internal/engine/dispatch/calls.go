@@ -9,12 +9,12 @@ import (
 
 // calls is the part of a window that knows the calls in flight.
 type calls struct {
-	flying      list.List // of *call, oldest first
-	flyingBytes int
-	retries     int  // calls in flight that leave a slot free; see lineFor
-	voided      int  // calls in flight from before a reset
-	started     int  // calls so far
-	exclusive   bool // the call in flight must stay alone
+	flying    list.List // of *call, oldest first
+	unclaimed *line     // of the repeat in flight, or nil
+	retries   int       // calls in flight that leave a slot free; see lineFor
+	voided    int       // calls in flight from before a reset
+	started   int       // calls so far
+	exclusive bool      // the call in flight must stay alone
 
 	rate, gap spacer
 	alone     map[string]bool // ids of events that were in flight when something shared failed
@@ -35,6 +35,7 @@ type call struct {
 	retry  bool // it counts towards calls.retries
 	slow   bool // its events have been given rows
 	leased bool // it only waits for a result; see Settings.Leased
+	repeat bool // its row was not claimed; see repeat.go
 	void   bool
 }
 
@@ -64,7 +65,7 @@ func (w *window) inFlight() (ids []string) {
 
 // freeSlots returns how many calls may begin now.
 func (w *window) freeSlots(now time.Time) int {
-	outOfMemory := w.Bytes > 0 && w.flyingBytes >= w.Bytes
+	outOfMemory := w.spare(inCalls) <= 0
 	if w.halted || w.exclusive || w.voided > 0 || w.unstored >= maxUnstored || outOfMemory {
 		return 0
 	}
@@ -96,7 +97,7 @@ func (w *window) lineFor(now Now, free int) (*line, int) {
 			continue
 		}
 		if queue == freshLines {
-			lastSlotIsForRows := free == 1 && w.turn == freshLines && w.claimed() == 0 && w.rowsDue(now)
+			lastSlotIsForRows := free == 1 && w.turn == freshLines && w.claimed() == 0 && w.unclaimed == nil && w.rowsDue(now)
 			if !w.sendsWithoutRows() || lastSlotIsForRows {
 				continue
 			}
@@ -181,7 +182,7 @@ func (w *window) join(c *call, l *line) {
 	c.lines = append(c.lines, l)
 	c.events = append(c.events, e.Event)
 	*w.waitingBytes(l) -= e.size
-	w.flyingBytes += e.size
+	w.bytes[inCalls] += e.size
 	l.flying++
 	w.settle(l)
 }
@@ -296,12 +297,15 @@ func (w *window) releaseClaimed() {
 func (w *window) returnToLines(c *call) {
 	w.flying.Remove(c.place)
 	w.exclusive = false
+	if c.repeat {
+		w.unclaimed = nil
+	}
 	if c.retry {
 		w.retries--
 	}
 	for i, e := range c.entries {
 		c.lines[i].flying--
-		w.flyingBytes -= e.size
+		w.bytes[inCalls] -= e.size
 		*w.waitingBytes(c.lines[i]) += e.size
 	}
 }
@@ -387,6 +391,13 @@ func (w *window) fail(now Now, c *call, r Result, n int) []*Failure {
 		w.starve(now.At, n, w.Batch)
 	}
 	w.pace.backOff(now.At, whole)
+	likeTheLast := w.pace.noteStreak(now.At, whole)
+	wasFailing := !whole.since.IsZero() // and not dead or postponed
+	if c.repeat && likeTheLast && wasFailing {
+		whole.repeated = true
+		w.cut(c.lines[0])
+		return []*Failure{whole}
+	}
 	return w.parkFailed(c, whole, n)
 }
 
@@ -423,7 +434,7 @@ func (w *window) halve(now Now, c *call, r Result, n int) {
 
 func (w *window) failureOf(c *call, e *entry, r Result) *Failure {
 	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, Began: c.began,
-		first: !e.claimed, since: e.FailingSince, waited: e.Waited, patient: e.Attempts == 0 && e.Waited < min(w.BackoffMin, longest)}
+		first: !e.claimed, unclaimed: c.repeat, since: e.FailingSince, waited: e.Waited, patient: e.Attempts == 0 && e.Waited < min(w.BackoffMin, longest)}
 }
 
 // parkFailed parks the first event of each line among the first n events of a call, with the judgement on

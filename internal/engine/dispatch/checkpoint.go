@@ -20,6 +20,8 @@ type checkpoint struct {
 	epoch    int           // of the window
 	policy   Policy
 	resuming []string // ids of events that the receiver holds
+	pressed  bool     // it does not wait for the checkpoints of others
+	flushed  awaited
 
 	row     parked.Cursor // the consumer's row after it
 	claimed [][]Event     // the first rows of some aggregates; those of resuming come first
@@ -52,6 +54,7 @@ func (d *Dispatcher) checkpoint(ctx context.Context) error {
 	}
 	d.pending, d.leased = nil, d.leased[len(p.resuming):]
 	d.committed(p)
+	p.flushed.fire()
 	if err := d.o.Hook("consumer.after-commit"); err != nil {
 		return err
 	}
@@ -69,9 +72,14 @@ func (d *Dispatcher) wakeRecovered(ctx context.Context) error {
 
 // take sets d.pending if a checkpoint is due.
 func (d *Dispatcher) take(ctx context.Context) (err error) {
-	var due, newest bool
+	now := d.now() // one moment for both decisions, or a probe could become due between them
+	if err := d.repeat(ctx, now); err != nil {
+		return err
+	}
+	var due, pressed, newest bool
 	d.locked(func() {
-		now, room := d.now(), d.room()
+		room := d.room()
+		pressed = d.w.isPressed(now, room)
 		wait, needed := d.w.untilCheckpoint(now, room)
 		mayAdoptOrphans := d.orphans && d.w.voided == 0
 		due = (needed && wait <= 0) || mayAdoptOrphans
@@ -92,7 +100,8 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 	}
 	d.locked(func() {
 		now := d.now()
-		p := &checkpoint{claims: d.w.plan(now, d.room(), inLog, inRows), from: d.row, epoch: d.w.epoch, policy: d.w.Policy}
+		p := &checkpoint{claims: d.w.plan(now, d.room(), inLog, inRows), from: d.row, epoch: d.w.epoch, policy: d.w.Policy,
+			pressed: pressed, flushed: d.flushed.take()}
 		if !d.stopping {
 			p.resuming = d.leased[:min(len(d.leased), resumeAtOnce)]
 		}
@@ -109,7 +118,11 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 // store runs the transaction of a checkpoint.
 func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 	q := d.o.Queue
-	err := d.o.DB.UpdateLazy(ctx, func(tx *store.Tx) error {
+	commit := d.group.commit
+	if p.pressed {
+		commit = d.o.DB.UpdateLazy
+	}
+	err := commit(ctx, func(tx *store.Tx) error {
 		row, err := q.Cursor(ctx, tx)
 		if err != nil {
 			return err

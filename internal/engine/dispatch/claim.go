@@ -21,7 +21,7 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 		return err
 	}
 	for _, id := range p.resuming {
-		bytes = maxBytes
+		bytes = wholeBudget[inStoredLines]
 		if err := take(q.Get(ctx, tx, id)); err != nil {
 			return err
 		}
@@ -78,7 +78,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if it.Missing {
 		return nil, p.policy.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
 	}
-	if d.o.Drops && !d.takes(it.Type) {
+	if d.o.IsTarget && !d.takes(it.Type) {
 		if n, err := q.DropUnwanted(ctx, tx, `o.position = ?2`, it.Position); err != nil || n > 0 {
 			return nil, err
 		}
@@ -93,6 +93,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if left > 0 { // released early, or the clock was set back
 		return nil, q.Postpone(ctx, tx, &it.Record, parked.ForTime(left))
 	}
+	it.Payload = d.share(it.Payload)
 	events = []Event{eventOf(it)}
 	*bytes -= sizeOf(&it.Record)
 	if most > 1 && *bytes > 0 {
@@ -100,6 +101,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 			if r.Wait(tx.Now()) > 0 || !d.takes(r.Type) {
 				return false
 			}
+			r.Payload = d.share(r.Payload)
 			events = append(events, Event{Record: *r})
 			*bytes -= sizeOf(r)
 			return *bytes > 0

@@ -28,8 +28,9 @@ type Options struct {
 	// RowFirst says that each event gets a row before its call, so that a death of the process
 	// can be blamed on it.
 	RowFirst bool
-	// Drops says that a parked event is finished if its type is no longer wanted, unless it was redriven.
-	Drops bool
+	// IsTarget says that the sender is one of outlog's, and no handler. A parked event is then finished if
+	// its type is no longer wanted, unless it was redriven.
+	IsTarget bool
 	// Configure stores the types and SkipDead of settings before their first use. It gets the ids of the
 	// events in flight, and returns whether the settings include an event type.
 	Configure func(ctx context.Context, s *Settings, inFlight []string) (takes func(eventType string) bool, err error)
@@ -54,6 +55,7 @@ type Progress struct {
 // own, which never waits for a write.
 type Dispatcher struct {
 	o     Options
+	group *Group
 	calls context.Context    // of the senders: it outlives a stop by the drain time
 	cut   context.CancelFunc // ends it
 	wake  chan struct{}      // capacity 1
@@ -67,6 +69,7 @@ type Dispatcher struct {
 	orphans    bool        // rows may say running that the window does not have
 	beyond     beyond      // what is known of the log after a full window
 	retryAt    time.Time   // before then, by the store's clock, no due row can be claimed
+	repeated   int64       // the position of the last repeat
 
 	stale    atomic.Bool  // the consumer's row is known to have changed
 	trouble  retry.Outage // of the database
@@ -75,19 +78,21 @@ type Dispatcher struct {
 	uncalled atomic.Int64 // calls that have started and not reached their sender
 	limits   atomic.Pointer[Limits]
 
-	mu       sync.Mutex
-	w        *window
-	tail     tail
-	paused   bool            // see parked.Queue.Paused
-	stop     <-chan struct{} // of Run
-	stopping bool
-	wakesAt  time.Time     // when Run looks again by itself; zero during its turn
-	idle     chan struct{} // closed when nothing is in flight or unstored, if a caller waits for that
+	mu        sync.Mutex
+	w         *window
+	tail      tail
+	paused    bool            // see parked.Queue.Paused
+	stop      <-chan struct{} // of Run
+	stopping  bool
+	wakesAt   time.Time // when Run looks again by itself; zero during its turn
+	idle      awaited   // nothing is in flight or unstored
+	flushed   awaited   // the changes so far are stored
+	accounted amounts   // what the group knows that the window holds
 }
 
 // New returns a dispatcher. It does no I/O.
 func New(o Options) *Dispatcher {
-	d := &Dispatcher{o: o, wake: make(chan struct{}, 1), w: newWindow(o.Target.Settings()), tail: tail{path: tailPath(o.DB, o.Queue.Consumer)}, began: time.Now()}
+	d := &Dispatcher{o: o, group: o.Journal.group.Load(), wake: make(chan struct{}, 1), w: newWindow(o.Target.Settings()), tail: tail{path: tailPath(o.DB, o.Queue.Consumer)}, began: time.Now()}
 	d.w.rowFirst = o.RowFirst || !o.Follows
 	d.w.halted = true
 	d.w.pace.Once = !o.Queue.DueBy.IsZero()
@@ -114,6 +119,7 @@ func (d *Dispatcher) Run(ctx context.Context) {
 	lasting := context.WithoutCancel(ctx)
 	d.calls, d.cut = context.WithCancel(lasting)
 	defer d.cut()
+	defer d.group.enter(d)()
 	d.mu.Lock()
 	d.stop = ctx.Done()
 	d.mu.Unlock()
@@ -195,9 +201,11 @@ func (d *Dispatcher) turn(ctx context.Context, stale, more bool) (wait time.Dura
 		d.report(now)
 		idle := d.w.halted && d.w.flying.Len()+d.w.voided == 0 && d.pending == nil && !d.w.dirty()
 		finished = idle && d.stopping
-		if idle && d.idle != nil {
-			close(d.idle)
-			d.idle = nil
+		if idle {
+			d.idle.fire()
+		}
+		if d.pending == nil && !d.w.dirty() {
+			d.flushed.fire()
 		}
 	})
 	return wait, busy, finished
@@ -246,6 +254,10 @@ func (d *Dispatcher) sync() {
 	}
 	d.w.halt(d.paused || d.stopping || s.Stopped || s != d.configured)
 	d.w.more = d.w.more && d.o.Follows
+	if !d.w.pace.Once { // that run ends when its results are stored
+		d.w.beat = d.group.every(min(d.group.period(), s.MaxLag))
+	}
+	d.account()
 }
 
 // configure stores new settings, once the calls under the old ones have rows.
@@ -287,13 +299,8 @@ func (d *Dispatcher) room() int {
 // whether they have. Call it while the consumer is paused (see parked.Queue.Paused), so that no others begin.
 func (d *Dispatcher) AwaitIdle(ctx context.Context, limit time.Duration) bool {
 	d.stale.Store(true)
-	var idle chan struct{}
-	d.locked(func() {
-		if d.idle == nil {
-			d.idle = make(chan struct{})
-		}
-		idle = d.idle
-	})
+	var idle <-chan struct{}
+	d.locked(func() { idle = d.idle.next() })
 	d.nudge()
 	select {
 	case <-idle:
@@ -302,6 +309,19 @@ func (d *Dispatcher) AwaitIdle(ctx context.Context, limit time.Duration) bool {
 	case <-ctx.Done():
 	}
 	return false
+}
+
+// hurry has the window's changes stored without waiting for the beat. It returns a channel that is closed
+// when they are, or nil if they do not wait.
+func (d *Dispatcher) hurry() (stored <-chan struct{}) {
+	d.locked(func() {
+		if d.w.beat.period > 0 && d.w.dirty() {
+			d.w.dirtyAt = d.w.beat.start
+			stored = d.flushed.next()
+			d.nudge()
+		}
+	})
+	return stored
 }
 
 // cutOff ends the calls in flight when the drain time is over, and reports whether it is worth
@@ -329,6 +349,7 @@ func (d *Dispatcher) end(stored bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.w.reset(0)
+	d.account()
 	if stored && d.row.Generation != 0 {
 		_ = d.tail.remove() // its records are stored, so they do no harm
 	}

@@ -23,6 +23,9 @@ type Failure struct {
 	since   time.Time     // when it first failed, or zero
 	waited  time.Duration // before this call
 	patient bool          // its waits after refusals are still shorter than its back-off
+
+	unclaimed bool // its row was not claimed, so an operator may have removed it
+	repeated  bool // it is like the last one, and only a statistic
 	judgement
 }
 
@@ -102,6 +105,11 @@ func (f *Failure) waitAfterRefusal() time.Duration {
 
 // Record parks an event after a failure that a Pace has weighed.
 func (p Policy) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *slog.Logger, f *Failure) error {
+	if f.unclaimed {
+		if rows, err := q.Get(ctx, tx, f.Event.EventID); len(rows) == 0 {
+			return err
+		}
+	}
 	state, delay := p.AfterFailure(f)
 	e, text := f.Event, f.Text()
 	if f.postpones() {

@@ -5,18 +5,12 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/store"
-)
-
-// Records are stored soon after a quiet time or a failure. While successes keep coming, the time
-// between two writes doubles up to journalRarely.
-const (
-	journalSoon   = 250 * time.Millisecond
-	journalRarely = 10 * time.Second
 )
 
 // maxAnswerBytes bounds the response that is kept with a success.
@@ -41,12 +35,13 @@ type Journal struct {
 	db      *store.DB
 	queue   parked.Queue
 	log     *slog.Logger
-	changed chan struct{} // capacity 1: there is something to store
-	news    chan struct{} // capacity 1: and it should not wait
+	group   atomic.Pointer[Group] // of the current run
+	changed chan struct{}         // capacity 1: something is due sooner
 
-	mu        sync.Mutex
-	unstored  parked.Records // its Progress is always current
-	dirty     bool
+	mu       sync.Mutex
+	unstored parked.Records // its Progress is always current
+	schedule
+	repeating bool      // the last call was a repeat that failed like the one before
 	failure   *Result   // of the last call; nil if it succeeded or postponed its event
 	sameSince time.Time // since when every call has failed with the same first line
 	paces     [2]PaceState
@@ -56,7 +51,7 @@ type Journal struct {
 
 // NewJournal returns the journal of a queue's consumer. It does no I/O.
 func NewJournal(db *store.DB, q parked.Queue, log *slog.Logger) *Journal {
-	return &Journal{db: db, queue: q, log: log, changed: make(chan struct{}, 1), news: make(chan struct{}, 1)}
+	return &Journal{db: db, queue: q, log: log, changed: make(chan struct{}, 1)}
 }
 
 // Load continues the records of the consumer's last run.
@@ -69,7 +64,7 @@ func (j *Journal) Load(ctx context.Context) error {
 	defer j.mu.Unlock()
 	j.unstored.Progress = p
 	if !p.NextProbeAt.IsZero() || p.Gap != 0 { // that back-off has ended with its run
-		j.touch(true)
+		j.storeNews()
 	}
 	return nil
 }
@@ -109,18 +104,25 @@ func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
 	if last.EventID != "" {
 		r.Successes = keep(r.Successes, last)
 	}
-	j.touch(!since.IsZero())
+	j.repeating = false
+	if since.IsZero() {
+		j.storeSuccess()
+	} else {
+		j.storeNews()
+	}
 }
 
 // Failed notes a failure that a Pace has weighed.
 func (j *Journal) Failed(f *Failure, at time.Time) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	wasRepeating := j.repeating
+	j.repeating = f.repeated
 	if f.postpones() {
 		j.failure = nil
 		if j.unstored.Progress.Last.Failed { // or a restart would bring that failure back
 			j.unstored.Progress.Last = parked.Response{Duration: f.Took, Answer: "an event was postponed", At: at}
-			j.touch(true)
+			j.storeNews()
 		}
 		return
 	}
@@ -135,10 +137,30 @@ func (j *Journal) Failed(f *Failure, at time.Time) {
 		r.Progress.FailingSince = at
 	}
 	j.minute(at).Failed++
+	if f.repeated && wasRepeating && len(r.Excused) > 0 { // only the latest of them is kept
+		r.Excused = r.Excused[:len(r.Excused)-1]
+	}
 	if !f.Counts() {
 		r.Excused = keep(r.Excused, r.Progress.Last)
 	}
-	j.touch(true)
+	if !f.repeated {
+		j.storeNews()
+		return
+	}
+	if r.FailedAgain == nil {
+		r.FailedAgain = map[string]time.Time{}
+	}
+	r.FailedAgain[f.Event.EventID] = at
+	j.storeRarely()
+}
+
+// noteDelay notes the age of the consumer's oldest undelivered event.
+func (j *Journal) noteDelay(delay time.Duration, at time.Time) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	m := j.minute(at)
+	m.Delay = max(m.Delay, delay)
+	j.storeRarely()
 }
 
 // Paced notes the state of a side's pace, and logs when it begins or ends to back off.
@@ -148,7 +170,7 @@ func (j *Journal) Paced(side Side, s PaceState) {
 	before := j.paces[side]
 	j.paces[side] = s
 	if s != before {
-		j.touch(s.NextProbe != before.NextProbe || (s.Gap == 0) != (before.Gap == 0))
+		j.storePace(before, s)
 	}
 	switch was, is := before.Gap > 0 || !before.Since.IsZero(), s.Gap > 0 || !s.Since.IsZero(); {
 	case is && !was:
@@ -200,15 +222,6 @@ func (j *Journal) minute(at time.Time) *parked.Minute {
 	return &(*all)[len(*all)-1]
 }
 
-// touch has the records stored, and soon if they have news. The caller holds j.mu.
-func (j *Journal) touch(news bool) {
-	j.dirty = true
-	signal(j.changed)
-	if news {
-		signal(j.news)
-	}
-}
-
 func signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -237,74 +250,4 @@ func (j *Journal) Recent() Recent {
 		r.Down = f.IsOutage() || r.Refused
 	}
 	return r
-}
-
-// Keep stores the journal until ctx ends. If that fails it tries again each second; the consumer
-// reports trouble of the database.
-func (j *Journal) Keep(ctx context.Context) {
-	var storedAt time.Time
-	for gap := journalSoon; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-j.changed:
-		}
-		gap = min(2*gap, journalRarely)
-		if time.Since(storedAt) > journalRarely {
-			gap = journalSoon
-		}
-		select {
-		case <-ctx.Done():
-		case <-j.news:
-		case <-time.After(time.Until(storedAt.Add(gap - journalSoon))):
-		}
-		if !retry.Pause(ctx, journalSoon) {
-			return
-		}
-		storedAt = time.Now()
-		if j.flush(ctx) != nil {
-			retry.Pause(ctx, time.Second)
-		}
-	}
-}
-
-// End stores the last records of a run, whose back-off ends with it.
-func (j *Journal) End(ctx context.Context) error {
-	j.mu.Lock()
-	j.dirty = j.dirty || j.paces != [2]PaceState{}
-	j.paces = [2]PaceState{}
-	j.mu.Unlock()
-	return j.flush(ctx)
-}
-
-// flush stores what was collected. After an error it keeps that for the next call.
-func (j *Journal) flush(ctx context.Context) error {
-	j.mu.Lock()
-	r := j.unstored
-	dirty := j.dirty
-	pace := j.pace()
-	j.unstored, j.dirty = parked.Records{Progress: r.Progress}, false
-	select {
-	case <-j.news:
-	default:
-	}
-	j.mu.Unlock()
-	if !dirty {
-		return nil
-	}
-	r.Progress.NextProbeAt, r.Progress.Gap = time.Time{}, pace.Gap
-	if !pace.NextProbe.IsZero() {
-		r.Progress.NextProbeAt = j.db.Now().Add(time.Until(pace.NextProbe))
-	}
-	err := j.db.UpdateLazy(ctx, func(tx *store.Tx) error { return j.queue.Store(ctx, tx, r) })
-	if err != nil {
-		j.mu.Lock()
-		defer j.mu.Unlock()
-		u := &j.unstored
-		u.Successes = keep(r.Successes, u.Successes...)
-		u.Excused = keep(r.Excused, u.Excused...)
-		u.Minutes = append(r.Minutes, u.Minutes...)
-		j.touch(true)
-	}
-	return err
 }

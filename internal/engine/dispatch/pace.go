@@ -74,6 +74,7 @@ type probes struct {
 	newest  bool          // the next one takes an untried event
 	hold    time.Time     // until when the receiver has asked to wait
 	untried int           // how many untried events they have taken in vain
+	streak  streak
 }
 
 // limit is what is known about a limit of the receiver. It is zero if none is.

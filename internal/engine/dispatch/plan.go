@@ -71,7 +71,7 @@ func (w *window) rowsDue(now Now) bool { return !w.dueAt.IsZero() && !w.dueAt.Af
 // linesToClaim returns how many lines a checkpoint may claim. room is what Settings.Room leaves.
 func (w *window) linesToClaim(now Now, room int) int {
 	switch n := min(w.freeSlots(now.At), room) - w.claimed(); {
-	case w.halted || w.voided > 0 || w.untilProbe(now.At) > 0 || w.bytes[1] >= maxBytes:
+	case w.halted || w.voided > 0 || w.unclaimed != nil || w.untilProbe(now.At) > 0 || w.spare(inStoredLines) <= 0:
 		return 0
 	case w.pace.Probing():
 		return max(min(n, 1-w.claimed()), 0)
@@ -90,23 +90,38 @@ func (w *window) waits(now Now) bool {
 	return w.rowsDue(now) || freshNeedRows
 }
 
+// isPressed reports whether sending, or an operator, waits for a checkpoint.
+func (w *window) isPressed(now Now, room int) bool {
+	mayClaim := w.waits(now) && w.linesToClaim(now, room) > 0
+	return w.urgent || (w.halted && w.dirty()) || w.unstored >= maxUnstored/2 || mayClaim
+}
+
 // untilCheckpoint returns the time until a checkpoint is due, and false if none is needed.
 func (w *window) untilCheckpoint(now Now, room int) (time.Duration, bool) {
-	every := checkpointEvery
-	switch {
-	case w.urgent, w.halted && w.dirty(), w.unstored >= maxUnstored/2, w.waits(now) && w.linesToClaim(now, room) > 0:
+	if w.isPressed(now, room) {
 		return 0, true
-	case len(w.lines) == 0:
-		every = checkpointIdle
 	}
-	return w.storedAt.Add(every).Sub(now.At), w.dirty()
+	if !w.dirty() {
+		return 0, false
+	}
+	if w.dirtyAt.IsZero() {
+		w.dirtyAt = now.At
+	}
+	due := w.storedAt.Add(checkpointEvery)
+	if len(w.lines) == 0 {
+		due = w.storedAt.Add(checkpointIdle)
+	}
+	if len(w.touched) == 0 { // other rows may wait for those that change
+		due = later(due, w.beat.next(w.dirtyAt))
+	}
+	return due.Sub(now.At), true
 }
 
 // plan decides what the next checkpoint claims. Call it before take: fresh lines that need rows
 // before their calls get them now. They share the turns with the rows that are due. inLog and inRows are
 // the newest untried events without and with a row, for a probe that takes a new one. Both may be nil.
 func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
-	c := claims{lines: w.linesToClaim(now, room), probe: w.pace.Probing(), events: 1, bytes: maxBytes - w.bytes[1]}
+	c := claims{lines: w.linesToClaim(now, room), probe: w.pace.Probing(), events: 1, bytes: w.spare(inStoredLines)}
 	fresh := &w.ready[freshLines]
 	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.safeCursor() == w.read)
 	switch {
@@ -183,7 +198,7 @@ func (w *window) parkNewest(e *outbox.Record) string {
 
 // readable returns how many positions and bytes of the log the window takes now.
 func (w *window) readable() (positions, bytes int) {
-	positions, bytes = maxSpan-int(w.read-w.safeCursor()), maxBytes-w.bytes[0]
+	positions, bytes = maxSpan-int(w.read-w.safeCursor()), w.spare(inFreshLines)
 	if !w.more || w.halted || w.rewound || w.voided > 0 || positions < maxSpan/16 || bytes <= 0 || w.ready[freshLines].Len() >= max(enoughLines, 2*w.Concurrency*w.batch) {
 		return 0, 0
 	}

@@ -81,13 +81,15 @@ func (d *Dispatcher) read(ctx context.Context) error {
 	}
 	page, err := d.o.Log.Follow(ctx, after, outbox.Page{Rows: min(rows, pageRows), Bytes: bytes})
 	var events []arrival
+	through := after
 	if err == nil && len(page) > 0 {
+		through = page[len(page)-1].Position
 		events, err = d.unfinished(ctx, page)
 	}
 	d.locked(func() {
-		d.w.more = d.w.more || err != nil || len(page) > 0
-		if err == nil && len(page) > 0 && d.w.epoch == epoch {
-			d.w.add(d.now(), events, page[len(page)-1].Position)
+		d.w.more = d.w.more || err != nil || through > after
+		if err == nil && through > after && d.w.epoch == epoch {
+			d.w.add(d.now(), events, through)
 		}
 	})
 	return err
@@ -98,6 +100,10 @@ func (d *Dispatcher) unfinished(ctx context.Context, page []outbox.Record) (even
 	if !slices.ContainsFunc(page, func(r outbox.Record) bool { return d.takes(r.Type) }) {
 		return nil, nil
 	}
+	page = slices.Clone(page) // other readers share it
+	for i := range page {
+		page[i].Payload = d.share(page[i].Payload)
+	}
 	first, last := page[0].Position, page[len(page)-1].Position
 	notes, err := d.o.Queue.Notes(ctx, d.o.DB, d.row, first, last)
 	if err != nil {
@@ -105,8 +111,7 @@ func (d *Dispatcher) unfinished(ctx context.Context, page []outbox.Record) (even
 	}
 	for i := range page {
 		r, note := &page[i], notes[page[i].Position]
-		if note.Payload != nil { // other readers share the page
-			r = new(*r)
+		if note.Payload != nil {
 			r.Payload = note.Payload
 		}
 		if !note.Passed && d.takes(r.Type) {

@@ -14,6 +14,7 @@ import (
 func (d *Dispatcher) startable(now Now) (calls []*call) {
 	for c := d.w.next(now); c != nil; c = d.w.next(now) {
 		calls = append(calls, c)
+		d.account()
 	}
 	d.uncalled.Add(int64(len(calls)))
 	return calls

@@ -48,8 +48,10 @@ type Settings struct {
 	SkipDead bool
 	// Concurrency limits the calls in flight, and Batch the events of one call.
 	Concurrency, Batch int
-	// Bytes limits the payloads in flight: no call starts while they have so many. 0 means no limit.
-	Bytes int
+	// CallsHoldMemory says that the events in flight count towards the memory budget, which then limits the calls.
+	CallsHoldMemory bool
+	// MaxLag is how long a success may wait for the checkpoints of other targets; see beat.go.
+	MaxLag time.Duration
 	// Rate limits the events per second with which calls begin. 0 means no limit.
 	Rate float64
 	// RateOfCalls makes Rate count calls instead, however many events they have.

@@ -22,12 +22,11 @@ import (
 //
 // This file has the lines, calls.go the calls, and plan.go what the driver is to do next.
 
-// Bounds of a window.
+// Bounds of a window. memory.go bounds its bytes.
 const (
-	maxSpan     = 8192    // positions between the cursor and the last event that was read
-	maxBytes    = 8 << 20 // of events that wait, in fresh lines and in stored ones each
-	maxUnstored = 4096    // successes; no call starts while so many wait for a checkpoint
-	enoughLines = 512     // fresh ones that are ready; more are read only to fill calls
+	maxSpan     = 8192 // positions between the cursor and the last event that was read
+	maxUnstored = 4096 // successes; no call starts while so many wait for a checkpoint
+	enoughLines = 512  // fresh ones that are ready; more are read only to fill calls
 )
 
 // entry is an event in a window.
@@ -95,7 +94,9 @@ type window struct {
 	ready [queues]list.List
 	turn  int      // the queue from which the last call came
 	fresh []*entry // in log order; those at the front may have left
-	bytes [2]int   // of the payloads that wait, in fresh and in stored lines
+
+	bytes   amounts // of its events
+	allowed amounts // by the budget of its group
 
 	cursor   int64     // as last stored
 	read     int64     // events up to here have been added
@@ -111,10 +112,12 @@ type window struct {
 	urgent   bool      // the changes should be stored at once
 	unstored int       // successes, also those of a checkpoint that is under way
 	storedAt time.Time // when the last checkpoint was taken
+	beat     beat      // of the checkpoints that are not urgent
+	dirtyAt  time.Time // since when there has been something to store; zero until that is noticed
 }
 
 func newWindow(s *Settings) *window {
-	return &window{Settings: s, lines: map[outbox.Aggregate]*line{}, calls: calls{sizing: sizing{batch: s.Batch}, alone: map[string]bool{}}}
+	return &window{Settings: s, allowed: wholeBudget, lines: map[outbox.Aggregate]*line{}, calls: calls{sizing: sizing{batch: s.Batch}, alone: map[string]bool{}}}
 }
 
 // arrival is an event of the log that the consumer has to send.
@@ -133,7 +136,7 @@ func (w *window) add(now Now, events []arrival, through int64) {
 		if !delayed && !behindRows {
 			l.entries = append(l.entries, e)
 			w.fresh = append(w.fresh, e)
-			w.bytes[0] += e.size
+			w.bytes[inFreshLines] += e.size
 			w.settle(l)
 			continue
 		}
@@ -157,7 +160,7 @@ func (w *window) claim(events []Event) *line {
 	l.stored = true
 	for _, e := range events {
 		l.entries = append(l.entries, &entry{Event: e, size: sizeOf(&e.Record), claimed: true})
-		w.bytes[1] += sizeOf(&e.Record)
+		w.bytes[inStoredLines] += sizeOf(&e.Record)
 	}
 	// An event that may be to blame goes alone, so that it holds up no other. A limit blames none.
 	if first := events[0]; first.Attempts > 0 || (first.Waited > 0 && !first.FailedAt.IsZero() && !w.pace.limited()) {
@@ -239,9 +242,9 @@ func (w *window) cut(l *line) {
 
 func (w *window) waitingBytes(l *line) *int {
 	if l.stored {
-		return &w.bytes[1]
+		return &w.bytes[inStoredLines]
 	}
-	return &w.bytes[0]
+	return &w.bytes[inFreshLines]
 }
 
 // release leaves a line to its rows, apart from the events that are in flight.
@@ -333,7 +336,7 @@ func (w *window) reset(cursor int64) {
 	w.fresh = nil
 	w.touched = nil
 	w.changes = changes{}
-	w.bytes = [2]int{}
+	w.bytes = amounts{}
 	w.unstored = 0
 	w.urgent = false
 	w.rewound = false
@@ -341,7 +344,7 @@ func (w *window) reset(cursor int64) {
 	w.read = cursor
 	w.more = true
 	w.retries = 0
-	w.flyingBytes = 0
+	w.unclaimed = nil
 	w.exclusive = false
 	w.epoch++
 }
@@ -358,7 +361,7 @@ func (w *window) take(now time.Time) changes {
 	for _, l := range w.touched {
 		c.lines = append(c.lines, l.aggregate)
 		l.changed = false
-		if len(l.entries) > 0 {
+		if len(l.entries) > 0 && l != w.unclaimed {
 			c.reserved = append(c.reserved, l.entries[0].EventID)
 		}
 	}
@@ -367,6 +370,7 @@ func (w *window) take(now time.Time) changes {
 	w.urgent = false
 	w.rewound = false
 	w.storedAt = now
+	w.dirtyAt = time.Time{}
 	return c
 }
 

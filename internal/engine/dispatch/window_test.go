@@ -36,6 +36,8 @@ type world struct {
 	poison    map[int64]bool  // the receiver refuses each call with such an event
 	delivered map[int64]bool  // by the receiver's ledger
 	blamed    map[int64]int64 // failures of each event alone, by that ledger
+	down      bool            // every call meets an outage
+	repeats   int
 }
 
 type row struct {
@@ -56,6 +58,7 @@ func newWorld(t *testing.T, seed, history uint64) *world {
 // kills, and checks each call and each checkpoint against the receiver's own ledger.
 func TestWindowModel(t *testing.T) {
 	seed := testkit.Seed(t)
+	repeats := 0
 	for history := range uint64(testkit.Sized(60, 400)) {
 		m := newWorld(t, seed, history)
 		for range 500 {
@@ -72,8 +75,10 @@ func TestWindowModel(t *testing.T) {
 		}
 		require.Empty(t, m.w.lines)
 		require.Zero(t, m.w.bytes)
-		require.Zero(t, m.w.flyingBytes+m.w.retries+m.w.unstored)
+		require.Zero(t, m.w.retries+m.w.unstored)
+		repeats += m.repeats
 	}
+	require.Positive(t, repeats)
 }
 
 // TestRandomRefusalsAreNotRepeatedAtOnce: a receiver fails every call in the same way. Whatever the
@@ -109,7 +114,7 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 }
 
 func (m *world) settings() *Settings {
-	s := &Settings{Policy: Policy{1000, 10 * time.Millisecond, time.Second}, Concurrency: 1 + m.random.IntN(5),
+	s := &Settings{Policy: Policy{1000, 10 * time.Millisecond, time.Second}, Concurrency: 1 + m.random.IntN(5), Receiver: "one", CallsHoldMemory: true,
 		Batch: []int{1, 1, 8}[m.random.IntN(3)], Rate: []float64{0, 0, 50}[m.random.IntN(3)]}
 	if m.random.IntN(5) == 0 {
 		s.Room = func() int { return 2 }
@@ -155,6 +160,13 @@ func (m *world) step(trouble bool) {
 		m.w.halt(m.random.IntN(3) == 0)
 	case n < 14 && trouble:
 		m.w.configure(m.settings())
+	case n < 15 && trouble:
+		m.down = !m.down
+	case n < 16 && trouble:
+		m.w.allowed = amounts{1 + m.random.IntN(9000), 1 + m.random.IntN(9000), 1 + m.random.IntN(9000)}
+		m.w.beat = beat{m.now.At, time.Duration(m.random.IntN(3)) * time.Second}
+	case n < 20 && trouble && m.down:
+		m.now = Now{m.now.At.Add(longOutage), m.now.Stored.Add(longOutage)}
 	case n < 55 && len(m.calls) > 0:
 		m.answer(trouble)
 	case n < 65:
@@ -211,6 +223,9 @@ func (m *world) answer(trouble bool) {
 	if trouble && m.random.IntN(4) == 0 {
 		r = troubles[m.random.IntN(len(troubles))]
 	}
+	if trouble && m.down {
+		r = Result{Verdict: Outage}
+	}
 	r.Taken = len(c.events) - m.random.IntN(len(c.events))*m.random.IntN(2)
 	taken := c.events[:r.Taken]
 	if r.OK() && slices.ContainsFunc(taken, func(e Event) bool { return m.poison[e.Position] }) {
@@ -241,6 +256,8 @@ func (m *world) drive() {
 			}
 		}
 		m.setDue()
+	} else if w.mayRepeat(m.now) && m.repeat() {
+		return
 	} else if wait, needed := w.untilCheckpoint(m.now, m.room()); needed && wait <= 0 {
 		m.open = &checkpoint{claims: w.plan(m.now, m.room(), nil, nil), epoch: w.epoch}
 		m.open.changes = w.take(m.now.At)
@@ -257,6 +274,22 @@ func (m *world) drive() {
 		w.more = len(page) > 0
 		w.add(m.now, events, w.read+int64(len(page)))
 	}
+}
+
+// repeat starts a repeat for the first row that is due after a failure, and reports whether it has.
+func (m *world) repeat() bool {
+	for _, position := range slices.Sorted(maps.Keys(m.rows)) {
+		r := m.rows[position]
+		if r.state != parked.Retrying || r.FailedAt.IsZero() || r.due.After(m.now.Stored) {
+			continue
+		}
+		if c := m.w.repeat(m.now, r.Event); c != nil {
+			m.repeats++
+			m.begin(c)
+			return true
+		}
+	}
+	return false
 }
 
 // line returns the rows of an aggregate, in order.

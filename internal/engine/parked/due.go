@@ -86,6 +86,38 @@ func (q Queue) NewestUntried(ctx context.Context, rd store.Querier, now time.Tim
 var selectUntried = `SELECT event_id, position FROM (SELECT event_id, position, failed_at, next_attempt_at, deaths FROM outlog_parked INDEXED BY outlog_parked_waiting
 	WHERE consumer = ?1 AND state = 'retrying' ORDER BY position DESC LIMIT ?3) d WHERE failed_at = 0 AND next_attempt_at <= ?2 AND deaths < ?4 AND ` + ofTypes("d", "?5", "?6") + ` LIMIT 1`
 
+// HasUntried reports whether NewestUntried finds an event, or a delayed event is due.
+func (q Queue) HasUntried(ctx context.Context, rd store.Querier, now time.Time) (bool, error) {
+	if r, err := q.NewestUntried(ctx, rd, now); r != nil || err != nil {
+		return r != nil, err
+	}
+	return store.Found(rd.QueryRowContext(ctx, `SELECT 1 FROM outlog_parked WHERE consumer = ? AND state = 'delayed' AND next_attempt_at <= ? LIMIT 1`,
+		q.Consumer, now.UnixMicro()), new(int))
+}
+
+// NextFailed returns the first due event after a position that has failed, and whose turn it is. After
+// the last one it returns the first again, and nil if there is none. Suspects are not among them.
+func (q Queue) NextFailed(ctx context.Context, rd store.Querier, now time.Time, after int64) (*Item, error) {
+	found, err := items(ctx, rd, q.form(whereNextFailed), q.Consumer, q.clock(now).UnixMicro(), after, q.mostDeaths())
+	switch {
+	case err != nil:
+		return nil, err
+	case len(found) > 0:
+		return &found[0], nil
+	case after > 0:
+		return q.NextFailed(ctx, rd, now, 0)
+	}
+	return nil, nil
+}
+
+var whereNextFailed = forms(`k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked d INDEXED BY outlog_parked_waiting
+	WHERE consumer = ?1 AND state = 'retrying' AND position > ?3 AND next_attempt_at <= ?2 AND failed_at > 0 AND deaths < ?4
+	  AND NOT EXISTS (` + sameLine + ` AND e.state IN ('blocked', BLOCKING) AND e.position < d.position)
+	  AND NOT EXISTS (` + sameLine + ` AND e.state = 'running') ORDER BY position LIMIT 1)`)
+
+const sameLine = `SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate
+	WHERE e.aggregate_id = d.aggregate_id AND e.aggregate_type = d.aggregate_type AND e.consumer = ?1`
+
 // Wake makes the events due now that first failed at or after since and wait out their own
 // back-off. Events whose delay a receiver or handler has named keep it.
 func (q Queue) Wake(ctx context.Context, db *store.DB, since time.Time) error {

@@ -53,7 +53,7 @@ type Progress struct {
 type Minute struct {
 	Start             time.Time
 	Delivered, Failed int64
-	Delay             time.Duration // of the oldest undelivered event; only NoteDelay stores it
+	Delay             time.Duration // of the oldest undelivered event
 }
 
 // Records is what a consumer has collected since it last stored its records.
@@ -62,6 +62,8 @@ type Records struct {
 	Successes []Response // oldest first
 	Excused   []Response // failures that did not count as attempts, oldest first
 	Minutes   []Minute   // added to the stored counts
+	// FailedAgain says, by event id, when a parked event has last failed without any other change of its row.
+	FailedAgain map[string]time.Time
 }
 
 // Store writes records, and deletes those that are no longer kept. It does nothing for a
@@ -80,27 +82,29 @@ func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
 			return err
 		}
 	}
-	for _, m := range r.Minutes {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_minutes (consumer, minute, delivered, failed) VALUES (?1, ?2, ?3, ?4)
-			ON CONFLICT DO UPDATE SET delivered = delivered + ?3, failed = failed + ?4`, q.Consumer, m.Start.Unix()/60, m.Delivered, m.Failed); err != nil {
+	for id, at := range r.FailedAgain {
+		if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET failed_at = ?3 WHERE consumer = ?1 AND event_id = ?2 AND failed_at BETWEEN 1 AND ?3`,
+			q.Consumer, id, at.UnixMicro()); err != nil {
 			return err
 		}
 	}
-	return q.trimMinutes(ctx, tx)
+	return q.storeMinutes(ctx, tx, r.Minutes)
 }
 
-func (q Queue) trimMinutes(ctx context.Context, tx *store.Tx) error {
+// storeMinutes adds to the counts per minute, and deletes the old ones.
+func (q Queue) storeMinutes(ctx context.Context, tx *store.Tx, minutes []Minute) error {
+	if len(minutes) == 0 {
+		return nil
+	}
+	for _, m := range minutes {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_minutes (consumer, minute, delivered, failed, delay_s) VALUES (?1, ?2, ?3, ?4, ?5)
+			ON CONFLICT DO UPDATE SET delivered = delivered + ?3, failed = failed + ?4, delay_s = max(delay_s, ?5)`,
+			q.Consumer, m.Start.Unix()/60, m.Delivered, m.Failed, int64(m.Delay.Seconds())); err != nil {
+			return err
+		}
+	}
 	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_minutes WHERE consumer = ? AND minute < ?`, q.Consumer, tx.Now().Add(-KeptMinutes).Unix()/60)
 	return err
-}
-
-// NoteDelay stores the consumer's delay for the current minute.
-func (q Queue) NoteDelay(ctx context.Context, tx *store.Tx, delay time.Duration) error {
-	if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_minutes (consumer, minute, delivered, failed, delay_s) SELECT name, ?2, 0, 0, ?3 FROM outlog_consumers WHERE name = ?1
-		ON CONFLICT DO UPDATE SET delay_s = max(delay_s, ?3)`, q.Consumer, tx.Now().Unix()/60, int64(delay.Seconds())); err != nil {
-		return err
-	}
-	return q.trimMinutes(ctx, tx)
 }
 
 // storeResponses appends responses that are all successes or all failures.

@@ -1,0 +1,22 @@
+package intern
+
+import (
+	"bytes"
+	"runtime"
+	"testing"
+	"weak"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestEqualSlicesAreHeldOnce(t *testing.T) {
+	large := func(letter string) []byte { return bytes.Repeat([]byte(letter), worthSharing) }
+	first := Bytes(large("a"))
+	require.Same(t, &first[0], &Bytes(large("a"))[0])
+	require.Equal(t, large("b"), Bytes(large("b")))
+
+	unused := weak.Make(&first[0])
+	runtime.GC()
+	require.Nil(t, unused.Value())
+	require.Equal(t, large("a"), Bytes(large("a")))
+}
