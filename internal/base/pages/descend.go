@@ -53,6 +53,9 @@ func (t *Tree) Next(tx Transaction, budget int) (*Tree, error) {
 	return &Tree{order: t.order, root: root, pageSize: d.pageSize}, err
 }
 
+// Costly reports whether the table was read to its end, and ErrCostly applies to it as a whole.
+func (t *Tree) Costly() bool { return !t.Pending() && t.root.excess > maxExcess }
+
 func unclear(page uint32) error { return fmt.Errorf("%w (page %d)", ErrUnclear, page) }
 
 // descent is one call of Next.
@@ -95,7 +98,7 @@ func (d *descent) visit(old *node, number uint32, span Span, depth int) (*node, 
 		return n, d.interior(n, old, p, span, depth)
 	}
 	d.budget--
-	if n.sum == old.sum && bounds == old.bounds && old.overflow == nil {
+	if n.sum == old.sum && bounds == old.bounds && old.overflow == nil && !old.unwatched {
 		n.excess = old.excess
 		return n, nil
 	}
@@ -124,11 +127,16 @@ func (d *descent) leaf(n, old *node, p page, span Span) error {
 	if count != expected {
 		return unclear(n.page)
 	}
-	d.budget -= max(count, size/(2*rowBytes))
+	touched := size
+	if !p.hasRowid { // SQLite loads whole rows to compare their keys
+		touched = max(size, int(p.spilled()))
+	}
+	d.budget -= max(count, touched/(2*rowBytes))
 	n.excess = p.spilled() - int64(2*size+count*rowBytes)
 	d.excess += n.excess - old.excess
-	if d.excess > maxExcess {
-		return ErrCostly
+	if d.excess > maxExcess && n.excess > 0 { // only the table's end shows whether hashing these pages pays
+		n.unwatched = true
+		return nil
 	}
 	for i := 0; i < len(p.cells) && err == nil; i++ {
 		_, err = d.watchOverflow(n, p.cells[i], false)
@@ -165,7 +173,8 @@ func (d *descent) watchOverflow(n *node, c cell, whole bool) (record []byte, err
 
 // interior divides a span among a page's children, and visits them.
 func (d *descent) interior(n, old *node, p page, span Span, depth int) error {
-	if n.excess = p.spilled(); d.excess+n.excess > 4*maxExcess {
+	n.excess = p.spilled()
+	if min(d.excess, 0)+n.excess > 4*maxExcess { // every descent would read these values
 		return ErrCostly
 	}
 	n.children = make([]*node, len(p.cells)+1)

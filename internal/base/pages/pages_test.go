@@ -33,16 +33,20 @@ func readFile(t testing.TB, path string) []byte {
 	return data
 }
 
-// TestPositionsSortLikeSQLite for keys of two columns with values of every type.
+// TestPositionsSortLikeSQLite for keys of two columns with values of every type, in each direction.
 func TestPositionsSortLikeSQLite(t *testing.T) {
 	values := []any{"", "a", "A", "a ", "ab", "B", "_", "é", "\uffee", "𝄞", "ā", []byte{}, []byte{0}, []byte{0, 0}, []byte{0, 255}, []byte{1}, 0.5, -0.5, 1e300, math.Inf(-1), float64(1 << 63), float64(1 << 53)}
 	for _, n := range []int64{0, 1, -1, 255, 256, 1<<53 - 1, 1<<53 + 1, 1<<53 + 3, -1<<53 - 1, math.MaxInt64, math.MaxInt64 - 1, math.MinInt64, math.MinInt64 + 1} {
 		values = append(values, n)
 	}
 	random := rand.New(rand.NewPCG(1, 1))
+	directions := map[bool]string{false: "ASC", true: "DESC"}
 	for _, encoding := range []string{"UTF-8", "UTF-16le", "UTF-16be"} {
-		for _, collation := range []string{"BINARY", "nocase", "RTRIM"} {
-			db, _ := open(t, `PRAGMA encoding = '`+encoding+`'; CREATE TABLE t (a COLLATE `+collation+`, b, PRIMARY KEY (a, b)) WITHOUT ROWID; BEGIN`)
+		for n := range 12 {
+			collation := []string{"BINARY", "nocase", "RTRIM"}[n/4]
+			order := Order{Collations: []string{collation, "BINARY"}, Descending: []bool{n&1 != 0, n&2 != 0}, Encoding: encoding}
+			key := `a ` + directions[order.Descending[0]] + `, b ` + directions[order.Descending[1]]
+			db, _ := open(t, `PRAGMA encoding = '`+encoding+`'; CREATE TABLE t (a COLLATE `+collation+`, b, PRIMARY KEY (`+key+`)) WITHOUT ROWID; BEGIN`)
 			for range 400 {
 				_, err := db.Exec(`REPLACE INTO t VALUES (?, ?)`, values[random.IntN(len(values))], values[random.IntN(len(values))])
 				require.NoError(t, err)
@@ -52,8 +56,8 @@ func TestPositionsSortLikeSQLite(t *testing.T) {
 			for last := Start; rows.Next(); {
 				var a, b any
 				require.NoError(t, rows.Scan(&a, &b))
-				at := Order{[]string{collation, "BINARY"}, encoding}.Bound([]driver.Value{a, b}).At
-				require.True(t, last < at && at < End, "%s %s: %#v, %#v", encoding, collation, a, b)
+				at := order.Bound([]driver.Value{a, b}).At
+				require.True(t, last < at && at < End, "%v: %#v, %#v", order, a, b)
 				last = at
 			}
 			require.NoError(t, errors.Join(rows.Err(), rows.Close()))

@@ -33,6 +33,7 @@ type Span struct{ After, Through Bound }
 // Order is how a table is sorted. The zero value is by rowid.
 type Order struct {
 	Collations []string // of each column of the primary key
+	Descending []bool   // of each column; nil if all ascend
 	Encoding   string   // the result of PRAGMA encoding
 }
 
@@ -43,6 +44,7 @@ func (o Order) Append(b []byte, key []driver.Value) []byte {
 		return appendRowid(b, rowid)
 	}
 	for i, v := range key {
+		start := len(b)
 		switch v := v.(type) {
 		case int64:
 			rounded := float64(v)
@@ -61,8 +63,19 @@ func (o Order) Append(b []byte, key []driver.Value) []byte {
 		default:
 			b = append(b, 0)
 		}
+		if o.Descending != nil && o.Descending[i] {
+			invert(b[start:])
+		}
 	}
 	return b
+}
+
+// invert reverses the order of a column's bytes, which works because no value is a prefix of another.
+func invert(column []byte) {
+	for i := range column {
+		column[i] = ^column[i]
+	}
+	column[0]-- // NULL must stay before End
 }
 
 // appendRowid appends a length and the significant bytes.

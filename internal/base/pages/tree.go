@@ -25,12 +25,13 @@ type watched struct {
 // node is a page of the b-tree. The spans of its children make up its own span.
 type node struct {
 	watched
-	wanted   bool     // it must be read again, or a page below it must
-	through  Position // the end of its span
-	bounds   uint64   // a hash of both ends
-	excess   int64    // see maxExcess; it includes the children
-	children []*node
-	overflow []watched
+	wanted    bool     // it must be read again, or a page below it must
+	unwatched bool     // its overflow pages were not hashed, so every change makes it a suspect
+	through   Position // the end of its span
+	bounds    uint64   // a hash of both ends
+	excess    int64    // see maxExcess; it includes the children
+	children  []*node
+	overflow  []watched
 }
 
 var seed = maphash.MakeSeed()
@@ -44,7 +45,7 @@ func New(root uint32, order Order) *Tree {
 
 // Suspect marks the pages that the changes list. After a gap it also begins a sweep.
 func (t *Tree) Suspect(c Changes) {
-	if len(c.pages) > 0 {
+	if len(c.pages) > 0 || c.Gap {
 		t.root.suspect(c.pages)
 	}
 	if c.Gap {
@@ -54,7 +55,7 @@ func (t *Tree) Suspect(c Changes) {
 }
 
 func (n *node) suspect(pages map[uint32]bool) bool {
-	n.wanted = n.wanted || pages[n.page] || slices.ContainsFunc(n.overflow, func(w watched) bool { return pages[w.page] })
+	n.wanted = n.wanted || n.unwatched || pages[n.page] || slices.ContainsFunc(n.overflow, func(w watched) bool { return pages[w.page] })
 	for _, child := range n.children {
 		n.wanted = child.suspect(pages) || n.wanted
 	}

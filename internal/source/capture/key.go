@@ -16,9 +16,9 @@ import (
 type uniqueKey struct {
 	columns, collations []string
 	primary             bool
-	isRowid             bool // it is an INTEGER PRIMARY KEY
-	clustered           bool // it is the primary key of a table without a rowid
-	descending          bool // in any column
+	isRowid             bool   // it is an INTEGER PRIMARY KEY
+	clustered           bool   // it is the primary key of a table without a rowid
+	descending          []bool // of each column of an index
 }
 
 // uniqueKeys returns a table's primary key, and its unique indexes that have only plain columns and
@@ -56,7 +56,7 @@ func uniqueKeys(ctx context.Context, q store.Querier, table string) (keys []uniq
 			if p.isKey {
 				k.columns = append(k.columns, p.name)
 				k.collations = append(k.collations, p.collation)
-				k.descending = k.descending || p.isDescending
+				k.descending = append(k.descending, p.isDescending)
 			}
 		}
 		if plain && !slices.ContainsFunc(keys, func(other uniqueKey) bool { return other.is(k.columns) }) {

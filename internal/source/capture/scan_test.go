@@ -100,6 +100,8 @@ func TestKeys(t *testing.T) {
 		"blob":               {`(a BLOB PRIMARY KEY, b, v) WITHOUT ROWID`, `iif(i = 1, x'', CAST(i AS BLOB)), 0`},
 		"composite":          {`(a, b, v, PRIMARY KEY (b, a)) WITHOUT ROWID`, `i % 7, i / 7`},
 		"descending":         {`(a, b, v, PRIMARY KEY (a DESC, b DESC)) WITHOUT ROWID`, `i % 7, i / 7`},
+		"newest first":       {`(a, b, v, PRIMARY KEY (a, b DESC)) WITHOUT ROWID`, `i % 3, i`},
+		"descending first":   {`(a COLLATE NOCASE, b, v, PRIMARY KEY (a DESC, b)) WITHOUT ROWID`, `substr('aAB', 1 + i % 3, 1), i`},
 		"other collation":    {`(a TEXT COLLATE NOCASE, b, v, PRIMARY KEY (a COLLATE BINARY, b)) WITHOUT ROWID`, `iif(i % 2, 'k', 'K'), i / 2`},
 		"partly NULL":        {`(a, b, v, PRIMARY KEY (a, b))`, `i, NULL`},
 		"negative rowid":     {`(a INTEGER PRIMARY KEY, b, v)`, `-i, 0`},
@@ -116,9 +118,14 @@ func TestKeys(t *testing.T) {
 			events := r.scan(`UPDATE t SET v = 0 WHERE v = 50; DELETE FROM t WHERE v = 1`)
 			require.Equal(t, []string{updated, deleted}, []string{events[0].kind, events[1].kind})
 			require.Len(t, events, 2)
-			sh, bound := r.table().shape, pages.Bound{Key: []any{}}
-			require.Equal(t, name == "descending" || name == "hidden rowid", r.table().walk.tree == nil, r.table().walk.why)
-			for query, arguments := range map[string]int{sh.selectSpan(pages.Span{After: bound, Through: bound}): 2 * len(sh.orderAt), sh.find: sh.Keys} {
+			sh := r.table().shape
+			require.Equal(t, name == "hidden rowid", r.table().walk.tree == nil, r.table().walk.why)
+			bound := pages.Bound{Key: make([]any, len(sh.orderAt))}
+			queries := map[string]int{sh.find: sh.Keys}
+			for _, c := range sh.spanClauses(pages.Span{After: bound, Through: bound}) {
+				queries[sh.selectAll+c.text] = len(c.args)
+			}
+			for query, arguments := range queries {
 				plan := testkit.QueryPlan(t, r.app, query, make([]any, arguments)...)
 				require.True(t, len(plan) == 1 && strings.HasPrefix(plan[0], "SEARCH"), "%s: %v", query, plan)
 			}

@@ -59,12 +59,13 @@ type shape struct {
 	storedRowid     string   // a column that is not captured, but is the rowid and so the position; or ""
 	unstoredKey     []string // the columns that order the table, but not the copy, because they are not captured
 
-	// The parts of selectSpan. A result has the Columns, then any other values of its position, and
+	// The parts of spanClauses. A result has the Columns, then any other values of its position, and
 	// if filtered, a last one that is NULL unless the row is captured.
-	selectAll, after, through, orderBy string
-	orderAt                            []int  // where the values of the position are
-	unfiltered                         string // selectAll without that last value; "" if there is none
-	find                               string // selects the captured row with a key
+	selectAll, orderBy string
+	ordered, marks     []string // each column of the position, and a parameter with its collation
+	orderAt            []int    // where the values of the position are
+	unfiltered         string   // selectAll without that last value; "" if there is none
+	find               string   // selects the captured row with a key
 }
 
 // absentError says that the table is missing.
@@ -201,17 +202,23 @@ func (s *shape) chooseOrder(keys []uniqueKey, all []string) uniqueKey {
 		order = keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.within(s.Columns[:s.Keys]) })]
 	case !order.clustered:
 		s.unordered = "its columns hide every name of the rowid"
-	case order.descending:
-		s.unordered = "it has no rowid, and its primary key is descending"
 	}
-	s.order.Collations = order.collations
-	s.sharesPositions = !order.clustered
+	s.orderLike(order)
 	return order
+}
+
+// orderLike makes the positions sort like an index.
+func (s *shape) orderLike(index uniqueKey) {
+	s.order.Collations = index.collations
+	if slices.Contains(index.descending, true) {
+		s.order.Descending = index.descending
+	}
+	s.sharesPositions = !index.clustered
 }
 
 // writeQueries builds the statements. where is a condition in parentheses, or "".
 func (s *shape) writeQueries(table string, key, order uniqueKey, where string) {
-	var selected, sorted, position, marks []string
+	var selected, sorted []string
 	for _, name := range s.Columns {
 		if slices.Contains(s.dropped, name) {
 			selected = append(selected, "NULL")
@@ -226,8 +233,11 @@ func (s *shape) writeQueries(table string, key, order uniqueKey, where string) {
 		collate := " COLLATE " + quote(order.collations[i])
 		s.orderAt = append(s.orderAt, slices.Index(selected, "+"+quote(name)))
 		sorted = append(sorted, quote(name)+collate)
-		position = append(position, quote(name))
-		marks = append(marks, "?"+collate)
+		if s.order.Descending != nil && s.order.Descending[i] {
+			sorted[i] += " DESC"
+		}
+		s.ordered = append(s.ordered, quote(name))
+		s.marks = append(s.marks, "?"+collate)
 	}
 	match := key.match()
 	if where != "" {
@@ -235,9 +245,7 @@ func (s *shape) writeQueries(table string, key, order uniqueKey, where string) {
 		selected = append(selected, `CASE WHEN `+where+` THEN 1 END`)
 		match = match + ` AND ` + where
 	}
-	row, bound := `(`+strings.Join(position, ", ")+`)`, `(`+strings.Join(marks, ", ")+`)`
 	s.selectAll, s.orderBy = `SELECT `+strings.Join(selected, ", ")+` FROM `+quote(table), ` ORDER BY `+strings.Join(sorted, ", ")
-	s.after, s.through = row+` > `+bound, row+` <= `+bound
 	s.find = s.selectAll + ` WHERE ` + match + ` LIMIT 1`
 }
 

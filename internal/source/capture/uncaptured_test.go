@@ -49,8 +49,14 @@ func TestUncapturedOrderIsNotStored(t *testing.T) {
 // TestNullKeysInTheOrder: a unique index allows many rows with NULL, which then have one position.
 // They hide no other row, and only one of them is captured.
 func TestNullKeysInTheOrder(t *testing.T) {
+	for _, index := range []string{"a, b", "a DESC, b", "a, b DESC"} {
+		t.Run(index, func(t *testing.T) { testNullKeys(t, index) })
+	}
+}
+
+func testNullKeys(t *testing.T, index string) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	r := newRig(t, `CREATE TABLE t (secret PRIMARY KEY, a, b, v, UNIQUE (a, b)) WITHOUT ROWID`, fillSecrets)
+	r := newRig(t, `CREATE TABLE t (secret PRIMARY KEY, a, b, v, UNIQUE (`+index+`)) WITHOUT ROWID`, fillSecrets)
 	r.spec = Spec{Table: "t", Key: []string{"a", "b"}, Columns: []string{"v"}, Existing: Send, Deletions: Send}
 	r.start()
 	for range 10 {

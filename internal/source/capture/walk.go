@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	sqlite3 "modernc.org/sqlite/lib"
 
@@ -115,6 +114,9 @@ func (w *walk) next(ctx context.Context, s *source, into *part) error {
 			return err
 		}
 		next.tree, err = w.tree.Next(tx, s.limits.partRows)
+		if err == nil && next.tree.Costly() { // this scan is complete, and the later ones do without pages
+			next = walk{shape: w.shape, why: pages.ErrCostly.Error(), cursor: pages.Bound{At: pages.End}}
+		}
 		if unclear := errors.Is(err, pages.ErrUnclear); unclear || errors.Is(err, pages.ErrCostly) {
 			into.reset()
 			next = walk{shape: w.shape, why: err.Error()}
@@ -223,28 +225,39 @@ func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver
 	sh := tx.shape
 	var key []driver.Value
 	var position []byte
-	var passed int64
-	err := tx.at.Scan(tx.ctx, sh.selectSpan(s), slices.Concat(s.After.Key, s.Through.Key), func(values []driver.Value) bool {
-		key = sh.orderOf(key[:0], values)
-		passed++
-		position = sh.order.Append(position[:0], key)
-		if sh.unfiltered == "" || values[len(values)-1] != nil {
-			tx.into.pack(position, values[:len(sh.Columns)], sh.Keys)
+	reading := true
+	for _, c := range sh.spanClauses(s) {
+		var passed int64
+		err := tx.at.Scan(tx.ctx, sh.selectAll+c.text, c.args, func(values []driver.Value) bool {
+			key = sh.orderOf(key[:0], values)
+			passed++
+			position = sh.order.Append(position[:0], key)
+			if c.openEnded && string(position) > string(s.Through.At) {
+				reading = false
+				return false
+			}
+			if sh.unfiltered == "" || values[len(values)-1] != nil {
+				tx.into.pack(position, values[:len(sh.Columns)], sh.Keys)
+			}
+			reading = more(position, key, sizeOf(values))
+			return reading
+		})
+		if sh.unfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
+			return tx.explainWhereFailure(c, passed, err)
 		}
-		return more(position, key, sizeOf(values))
-	})
-	if sh.unfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-		return tx.explainWhereFailure(s, passed, err)
+		if err != nil || !reading {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
-// explainWhereFailure explains why a span could be read only up to some number of rows, if the next row can
+// explainWhereFailure explains why a query has failed after some number of rows, if the next row can
 // be read without Spec.Where.
-func (tx transaction) explainWhereFailure(s pages.Span, passed int64, cause error) error {
+func (tx transaction) explainWhereFailure(c clause, passed int64, cause error) error {
 	sh, explained := tx.shape, cause
-	query := sh.unfiltered + strings.TrimPrefix(sh.selectSpan(s), sh.selectAll) + ` LIMIT 1 OFFSET ?`
-	err := tx.at.Scan(tx.ctx, query, slices.Concat(s.After.Key, s.Through.Key, []any{passed}), func(values []driver.Value) bool {
+	query := sh.unfiltered + c.text + ` LIMIT 1 OFFSET ?`
+	err := tx.at.Scan(tx.ctx, query, slices.Concat(c.args, []any{passed}), func(values []driver.Value) bool {
 		var one rows
 		one.pack(nil, values[:sh.Keys], sh.Keys)
 		explained = tx.source.unfit("cannot be filtered by where, which fails for row "+idOf(one.at(0).key())+": "+withoutValues(cause), "correct that row, or make where accept its values and restart")
@@ -262,21 +275,6 @@ func (s *shape) orderOf(key, values []driver.Value) []driver.Value {
 		key = append(key, values[at])
 	}
 	return key
-}
-
-// selectSpan returns the query for the rows of a span. Its arguments are the keys of both bounds.
-func (s *shape) selectSpan(span pages.Span) string {
-	var conditions []string
-	if span.After.Key != nil {
-		conditions = append(conditions, s.after)
-	}
-	if span.Through.Key != nil {
-		conditions = append(conditions, s.through)
-	}
-	if conditions == nil {
-		return s.selectAll + s.orderBy
-	}
-	return s.selectAll + ` WHERE ` + strings.Join(conditions, " AND ") + s.orderBy
 }
 
 // sizeOf returns the bytes of the texts and BLOBs among some values.

@@ -95,3 +95,25 @@ func TestDamagedFile(t *testing.T) {
 		require.Greater(t, failures, 10)
 	}
 }
+
+// TestLargeValuesAreJudgedByTheWholeTable, wherever they are. A captured value that follows one is
+// overwritten in its overflow page.
+func TestLargeValuesAreJudgedByTheWholeTable(t *testing.T) {
+	for _, c := range []struct {
+		from, to int
+		journal  string
+		method   Method
+	}{{1, 60, "wal", ByLog}, {1, 60, "delete", BySweep}, {2941, 3000, "wal", ByLog}, {1, 90, "wal", ByRows}, {2911, 3000, "wal", ByRows}} {
+		r := newRigOf(t, format{pageSize: 4096, encoding: "UTF-8", journal: c.journal}, people(3000), alter("ADD photo", "ADD note"))
+		r.exec(`UPDATE t SET photo = zeroblob(100000), note = 'a' WHERE id BETWEEN ? AND ?`, c.from, c.to)
+		r.spec = Spec{Table: "t", Columns: []string{"note"}, Existing: Skip}
+		r.start()
+		for _, note := range []string{"b", "c"} {
+			r.exec(`UPDATE t SET note = ? WHERE id = ?`, note, c.to-5)
+			require.Equal(t, []string{fmt.Sprint("updated ", c.to-5)}, r.changes(), c)
+		}
+		m := r.measure()
+		require.Equal(t, c.method, m.Method, c)
+		require.EqualValues(t, 3000, m.Rows, c)
+	}
+}
