@@ -709,7 +709,14 @@ CREATE TABLE capture_rows (
     PRIMARY KEY (source, position, id)
 ) STRICT, WITHOUT ROWID;
 
-CREATE UNIQUE INDEX capture_rows_id ON capture_rows (source, id);
+-- Finds the rows of the copy by their ids. Every row has an entry, and an entry without a row means
+-- nothing. Unlike an index, it can be filled ahead of the rows, in its own order; see internal/source/capture/index.go.
+CREATE TABLE capture_ids (
+    source INTEGER NOT NULL, -- capture_rows.source
+    id TEXT NOT NULL, -- capture_rows.id
+    position BLOB NOT NULL, -- capture_rows.position
+    PRIMARY KEY (source, id, position)
+) STRICT, WITHOUT ROWID;
 
 ------------------------------------------------------------------------------
 -- Headquarters (package headquarters), in the log of `outlog run --collect`

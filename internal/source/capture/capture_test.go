@@ -154,7 +154,7 @@ func TestRemovedTable(t *testing.T) {
 	r.stop()
 	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
 	var left int
-	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
+	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_ids) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
 	require.Zero(t, left)
 	require.ErrorIs(t, captured.Remove(t.Context(), r.db, "t"), captured.ErrUnknown)
 	r.exec(`DELETE FROM t WHERE id = 2`)

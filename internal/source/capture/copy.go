@@ -29,6 +29,8 @@ type tableCopy struct {
 	layouts []captured.Layout
 	synced  int64 // the number of reads when the application's file was last synced
 
+	index indexState
+
 	rows, missing int64 // how many it has, and how many of those are nowhere
 	// How many rows it had after the last scan that was not held, and the file that this scan read.
 	before int64
@@ -75,11 +77,13 @@ func (c *tableCopy) set(ctx context.Context, assignments string, args ...any) er
 }
 
 const (
-	selectCopied = `SELECT id, position, layout, data FROM capture_rows WHERE source = ? AND `
 	// selectSpan has the data only of rows with the layout ?4.
 	selectSpan = `SELECT id, position, iif(layout = ?4, data, NULL) FROM capture_rows WHERE source = ?1 AND position > ?2 AND position <= ?3 ORDER BY position`
-	// fromIDs joins the rows of table ?1 whose ids are in the list ?2.
-	fromIDs = ` FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
+	// rowOfEntry says that r is the row of the entry i in capture_ids.
+	rowOfEntry = `r.source = i.source AND r.position = i.position AND r.id = i.id`
+	joinRows   = ` CROSS JOIN capture_rows r ON ` + rowOfEntry
+	// selectAfter has the rows after an id.
+	selectAfter = `SELECT i.id, i.position, layout, data FROM capture_ids i` + joinRows + ` WHERE i.source = ? AND i.id > ? ORDER BY i.id`
 )
 
 func copiedRowOf(v []driver.Value) *copiedRow {
@@ -106,7 +110,7 @@ func (c *tableCopy) list(ctx context.Context, query, after string) (found []*cop
 	return found, err
 }
 
-const selectMissing = selectCopied + `position = x'' AND id > ? ORDER BY id`
+const selectMissing = `SELECT id, position, layout, data FROM capture_rows WHERE source = ? AND position = x'' AND id > ? ORDER BY id`
 
 // missingAfter returns the next missing rows.
 func (c *tableCopy) missingAfter(ctx context.Context, id string) ([]*copiedRow, error) {
@@ -152,18 +156,20 @@ func (c *tableCopy) differences(ctx context.Context, p *part, layout int64, spar
 	return differing, left, len(left) <= most, err
 }
 
-// load returns the rows with the given ids.
-func (c *tableCopy) load(ctx context.Context, ids []string) (map[string]*copiedRow, error) {
-	return c.loadWith(ctx, "position", ids)
-}
+// These queries select the rows of table ?1 whose ids are in the list ?2. The second is for a log that
+// an older version has left, which has an index instead of capture_ids, and may have no positions.
+const (
+	selectIDs      = `SELECT i.id, i.position, layout, data FROM json_each(?2) e CROSS JOIN capture_ids i ON i.source = ?1 AND i.id = e.value` + joinRows
+	selectOlderIDs = `SELECT r.id, NULL, layout, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
+)
 
-// loadWith is load with an expression for the position. A log that an older version has left has none.
-func (c *tableCopy) loadWith(ctx context.Context, position string, ids []string) (map[string]*copiedRow, error) {
+// load returns the rows with the given ids.
+func (c *tableCopy) load(ctx context.Context, query string, ids []string) (map[string]*copiedRow, error) {
 	found := map[string]*copiedRow{}
 	if len(ids) == 0 {
 		return found, nil
 	}
-	return found, c.db.Scan(ctx, `SELECT r.id, `+position+`, layout, data`+fromIDs, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
+	return found, c.db.Scan(ctx, query, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
 		r := copiedRowOf(v)
 		found[r.id] = r
 		return true
@@ -181,6 +187,9 @@ type edit struct {
 	old, now *copiedRow
 	change   *change // nil if the edit makes no event
 }
+
+// moves reports whether the edit adds or deletes a row, or changes its position.
+func (e edit) moves() bool { return e.old == nil || e.now == nil || e.old.position != e.now.position }
 
 // store writes edits and their events in one transaction.
 func (c *tableCopy) store(ctx context.Context, edits []edit, events []outbox.Event) error {
@@ -206,6 +215,12 @@ func (c *tableCopy) store(ctx context.Context, edits []edit, events []outbox.Eve
 		}
 		const old = ` WHERE source = ?1 AND position = ?2 AND id = ?3`
 		for _, e := range edits {
+			if e.moves() && e.old != nil && c.index != indexAhead { // otherwise tidyIndex deletes these entries, in their own order
+				exec(`DELETE FROM capture_ids`+old, []byte(e.old.position), e.old.id)
+			}
+			if e.moves() && e.now != nil {
+				exec(insertEntry, e.now.id, []byte(e.now.position))
+			}
 			switch {
 			case e.old == nil:
 				exec(`INSERT INTO capture_rows (source, position, id, layout, data) VALUES (?, ?, ?, ?, ?)`, []byte(e.now.position), e.now.id, e.now.layout, e.now.data)
@@ -213,7 +228,7 @@ func (c *tableCopy) store(ctx context.Context, edits []edit, events []outbox.Eve
 				exec(`DELETE FROM capture_rows`+old, []byte(e.old.position), e.old.id)
 			case e.now.position == nowhere:
 				exec(`UPDATE capture_rows SET position = x''`+old, []byte(e.old.position), e.old.id)
-			case e.now.position == e.old.position: // this leaves the index alone
+			case !e.moves():
 				exec(`UPDATE capture_rows SET layout = ?4, data = ?5`+old, []byte(e.old.position), e.old.id, e.now.layout, e.now.data)
 			default:
 				exec(`UPDATE capture_rows SET position = ?4, layout = ?5, data = ?6`+old, []byte(e.old.position), e.old.id, []byte(e.now.position), e.now.layout, e.now.data)

@@ -185,12 +185,20 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan) error {
 		}
 	}
 	gone, sh := copy.rows, s.shape
-	err := newWalk(sh).all(ctx, &s.source, func(part *part) error {
+	hasIDs, err := store.Found(copy.db.Reader().QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'capture_ids'`), new(int))
+	if err != nil {
+		return err
+	}
+	query := selectIDs
+	if !hasIDs {
+		query = selectOlderIDs
+	}
+	err = newWalk(sh).all(ctx, &s.source, func(part *part) error {
 		list, ids := make([]row, part.len()), make([]string, part.len())
 		for i := range ids {
 			list[i], ids[i] = part.at(i), idOf(part.at(i).key())
 		}
-		copied, err := copy.loadWith(ctx, "NULL", ids)
+		copied, err := copy.load(ctx, query, ids)
 		if err != nil {
 			return err
 		}

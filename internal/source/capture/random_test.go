@@ -116,6 +116,7 @@ func (h *history) rest() {
 	var missing int
 	require.NoError(h.t, h.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows WHERE position = x''`).Scan(&missing))
 	require.Zero(h.t, missing, "the next scan would have work to do")
+	h.requireExactIndex()
 	w := h.table().walk
 	require.Equal(h.t, w.shape.unordered, w.why, "the pages were not understood")
 }

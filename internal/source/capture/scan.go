@@ -13,7 +13,7 @@ import (
 // scan is one comparison of a table with its copy. It proceeds in short steps, so that the tables
 // of a file can take turns:
 //
-//	compare the suspected parts ─► guard ─► delete the missing rows ─► send a requested snapshot
+//	compare the suspected parts ─► tidy the index ─► guard ─► delete the missing rows ─► send a requested snapshot
 type scan struct {
 	*table
 	shape  *shape
@@ -25,6 +25,7 @@ type scan struct {
 	took   time.Duration
 
 	part      part
+	indexing  indexing
 	guarded   bool   // the deletions have passed the guard
 	confirmed string // the id of the last missing row that was looked up
 	deleted   bool   // all of them were
@@ -33,10 +34,14 @@ type scan struct {
 // step does the next piece of work, and reports whether more follows.
 func (s *scan) step(ctx context.Context) (more bool, err error) {
 	switch {
+	case s.fillsIndex():
+		err = s.fillIndex(ctx)
 	case s.walk.pending():
 		if err = s.walk.next(ctx, &s.source, &s.part); err == nil && len(s.part.spans) > 0 {
 			err = s.compare(ctx, &s.part)
 		}
+	case s.copy.index != indexExact:
+		err = s.tidyIndex(ctx)
 	case !s.guarded:
 		s.guarded, err = true, s.guard(ctx)
 	case !s.deleted:
@@ -65,7 +70,7 @@ func (s *scan) compare(ctx context.Context, p *part) (err error) {
 	for i, r := range differing {
 		ids[i] = idOf(r.key())
 	}
-	copied, err := s.copy.load(ctx, ids)
+	copied, err := s.copy.load(ctx, selectIDs, ids)
 	if err != nil {
 		return err
 	}
@@ -97,6 +102,7 @@ func (s *scan) compare(ctx context.Context, p *part) (err error) {
 		}
 	}
 	stored, err := s.commit(ctx, edits, began)
+	s.indexing.note(edits[:stored])
 	for _, e := range edits[:stored] {
 		// The page that this row has left could get its old bytes back before it is read again.
 		if e.old != nil && e.old.position != nowhere && !p.has(e.old.position) {
@@ -249,7 +255,7 @@ func (s *scan) resend(ctx context.Context) (more bool, err error) {
 	if err := s.copy.db.Reader().QueryRowContext(ctx, `SELECT resend_after FROM capture_tables WHERE id = ?`, s.copy.source).Scan(&after); err != nil {
 		return false, err
 	}
-	rows, err := s.copy.list(ctx, selectCopied+`id > ? ORDER BY id`, after)
+	rows, err := s.copy.list(ctx, selectAfter, after)
 	changes := make([]*change, len(rows))
 	for i := 0; i < len(rows) && err == nil; i++ {
 		changes[i] = &change{kind: snapshot, id: rows[i].id}

@@ -397,7 +397,7 @@ func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
 	require.Equal(t, []string{"updated 250"}, r.changes(`UPDATE t SET name = '' WHERE id = 250`))
 	r.exec(`UPDATE t SET name = '' WHERE id = 1`)
 	require.Contains(t, r.round().Reason, "its copy is damaged")
-	for query, index := range map[string]string{`SELECT data` + fromIDs: " AND id", selectMissing: "position=? AND id", selectCopied + `id > ? ORDER BY id`: " AND id", selectSpan: " AND position"} {
+	for query, index := range map[string]string{selectIDs: " AND id", selectMissing: "position=? AND id", selectAfter: " AND id", selectSpan: " AND position"} {
 		plan := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, []any{1, "[]", 0, 0}[:2+2*strings.Count(query, "?4")]...), "\n")
 		require.Contains(t, plan, index, query)
 		require.NotContains(t, plan, "TEMP B-TREE", query)

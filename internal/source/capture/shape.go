@@ -54,6 +54,7 @@ type shape struct {
 	root      uint32
 	order     pages.Order
 	unordered string // why the pages are not in that order, or ""
+	byKey     *shape // see keyShape
 	// sharesPositions says that rows can have the same position, because it may contain NULL.
 	sharesPositions bool
 	storedRowid     string   // a column that is not captured, but is the rowid and so the position; or ""
@@ -113,7 +114,9 @@ func (s *source) describe(ctx context.Context, q store.Querier) (*shape, error) 
 	if err := q.QueryRowContext(ctx, `PRAGMA encoding`).Scan(&sh.order.Encoding); err != nil {
 		return nil, err
 	}
-	sh.writeQueries(s.Table, key, sh.chooseOrder(keys, all), where)
+	order := sh.chooseOrder(keys, all)
+	sh.writeQueries(s.Table, key, order, where)
+	sh.byKey = keyShape(s.Table, keys, key, order, sh.order.Encoding, where)
 	// A generated column or a key may need a function or a collation that only the application has.
 	for query, arguments := range map[string]int{sh.selectAll + sh.orderBy: 0, sh.find: sh.Keys} {
 		if _, err := columnsOf(ctx, q, `EXPLAIN `+query, arguments); sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {

@@ -147,7 +147,7 @@ func (s *scan) end(ctx context.Context, err error) error {
 		s.schema.scanned(s.limits.settle)
 	}
 	refusal, needsAccept := errors.AsType[needsAcceptError](err)
-	s.learning = s.learning && s.walk.pending()
+	s.learning = s.learning && (s.walk.pending() || s.copy.index != indexExact)
 	if err != nil && !needsAccept {
 		return err
 	}

@@ -77,7 +77,8 @@ func TestStoredSecretsLeaveTheCopy(t *testing.T) {
 	r.spec = Spec{Table: "t", Key: []string{"b"}, Columns: []string{"a", "v"}, Existing: Skip}
 	r.start()
 	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET position = CAST(char(2) || 'hidden' || (substr(id, 2) * 7919 % 1009) || char(0, 0) AS BLOB)`)
+		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET position = CAST(char(2) || 'hidden' || (substr(id, 2) * 7919 % 1009) || char(0, 0) AS BLOB);
+			DELETE FROM capture_ids; INSERT INTO capture_ids SELECT source, id, position FROM capture_rows`)
 		return err
 	}))
 	r.spec.Columns = []string{"a"}

@@ -79,8 +79,12 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
 		err := act(ctx, db, table, func(tx *store.Tx, r Record) error {
-			n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_rows WHERE source = ?1 AND id IN (SELECT id FROM capture_rows WHERE source = ?1 LIMIT 5000)`, r.ID))
-			if more = n > 0; err == nil && more {
+			n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_rows WHERE source = ?1 AND (position, id) IN (SELECT position, id FROM capture_rows WHERE source = ?1 LIMIT 5000)`, r.ID))
+			var entries int64
+			if err == nil && n == 0 { // a row must not outlast its entry
+				entries, err = store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_ids WHERE source = ?1 AND id IN (SELECT id FROM capture_ids WHERE source = ?1 LIMIT 5000)`, r.ID))
+			}
+			if more = n+entries > 0; err == nil && more {
 				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1`, r.ID, n)
 			} else if err == nil {
 				_, err = tx.ExecContext(ctx, `DELETE FROM capture_tables WHERE id = ?`, r.ID)
