@@ -16,13 +16,23 @@ type Changes struct {
 	// Gap says that other pages may have changed too, which only a sweep can find.
 	Gap   bool
 	pages map[uint32]bool
+	owned bool // no other Changes has that map
 }
 
-// Add includes later changes.
+// Add includes later changes that Log.Read has returned. The tables of a file share their list of
+// pages, until one of them has to add a second list.
 func (c *Changes) Add(later Changes) {
 	c.Gap = c.Gap || later.Gap
-	if c.pages == nil {
-		c.pages = map[uint32]bool{}
+	if len(later.pages) == 0 {
+		return
+	}
+	if len(c.pages) == 0 {
+		c.pages = later.pages
+		return
+	}
+	if !c.owned {
+		c.pages = maps.Clone(c.pages)
+		c.owned = true
 	}
 	maps.Copy(c.pages, later.pages)
 }

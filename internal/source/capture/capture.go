@@ -40,7 +40,6 @@ type Capture struct {
 	followedAt time.Time // when the tables last learned of the file's changes; zero if that has failed
 	unreadable error     // why it has failed
 	earnedAt   time.Time
-	saving     saving
 	advised    bool // the warning about the journal was logged
 }
 
@@ -92,7 +91,7 @@ const beginLimit = 30 * time.Second
 // leaves a scan that takes too long to Run, and trouble to Status.
 func (c *Capture) Begin(ctx context.Context) {
 	end := time.Now().Add(beginLimit)
-	c.round(ctx, func(_ *table, r captured.Record) bool { return r.FirstScan != done && time.Now().Before(end) })
+	c.round(ctx, func(t *table) bool { return t.basis.record.FirstScan != done && time.Now().Before(end) })
 	c.save(ctx)
 }
 
@@ -108,7 +107,7 @@ const (
 func (c *Capture) Run(ctx context.Context) error {
 	commits, stop := c.log.Store().SubscribeAll()
 	defer stop()
-	affordable := func(t *table, _ captured.Record) bool { return t.scan != nil || t.credit >= 0 }
+	affordable := func(t *table) bool { return t.scan != nil || t.credit >= 0 }
 	for ctx.Err() == nil {
 		now := time.Now()
 		shareTimeBudget(c.tables, now.Sub(c.earnedAt))
@@ -135,7 +134,7 @@ func (c *Capture) Run(ctx context.Context) error {
 	return c.Close()
 }
 
-func everyTable(*table, captured.Record) bool { return true }
+func everyTable(*table) bool { return true }
 
 // Drain scans each table once, and releases the file. It waits for a schema that has just
 // changed, and reports whether every table was scanned.
@@ -145,7 +144,7 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 		return s.State == captured.Starting || (s.State == captured.Waiting && !s.Absent)
 	}
 	for end := time.Now().Add(beginLimit); ctx.Err() == nil && time.Now().Before(end); retry.Pause(ctx, requestDelay) {
-		c.round(ctx, func(t *table, _ captured.Record) bool { return pending(t) })
+		c.round(ctx, pending)
 		if !slices.ContainsFunc(c.tables, pending) {
 			break
 		}
@@ -156,13 +155,13 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 }
 
 // round scans each of the chosen tables once if it needs it, whatever that costs.
-func (c *Capture) round(ctx context.Context, chosen func(*table, captured.Record) bool) {
+func (c *Capture) round(ctx context.Context, chosen func(*table) bool) {
 	c.follow(ctx)
 	for more := c.turn(ctx, chosen); more && ctx.Err() == nil; {
 		if c.recounts() {
 			c.follow(ctx)
 		}
-		more = c.turn(ctx, func(t *table, r captured.Record) bool { return (t.scan != nil || t.recounting) && chosen(t, r) })
+		more = c.turn(ctx, func(t *table) bool { return (t.scan != nil || t.recounting) && chosen(t) })
 	}
 }
 
@@ -191,7 +190,7 @@ func (c *Capture) follow(ctx context.Context) {
 					t.arrival.watch(ctx, at, t.Table, seen)
 				}
 			}
-			return c.readLog(files)
+			return c.readLog(ctx, at, files)
 		})
 	})
 	c.followedAt = time.Time{}
@@ -207,7 +206,7 @@ func (c *Capture) follow(ctx context.Context) {
 }
 
 // readLog passes the changes in the write-ahead log to the next scan of each table.
-func (c *Capture) readLog(files appfile.Files) error {
+func (c *Capture) readLog(ctx context.Context, at appfile.Snapshot, files appfile.Files) error {
 	changes, err := c.wal.Read(files.Path, files.Info, files.Index)
 	c.index = files.Index
 	if err != nil {
@@ -217,30 +216,41 @@ func (c *Capture) readLog(files appfile.Files) error {
 		t.due = true
 		t.changes.Add(changes)
 	}
+	if !changes.Gap {
+		return nil
+	}
+	// This may be another file with the same schema version. One query serves all tables.
+	defined, unread := definitions(ctx, at, `true`)
+	for _, t := range c.tables {
+		if unread != nil || defined[captured.FoldName(t.Table)] != t.definition { // its own read reports an error
+			t.redefined = true
+		}
+	}
 	return nil
 }
 
 // keepUp reads the write-ahead log up to a transaction of a scan. If that transaction saw commits
 // beyond the last known frame, a restore could undo them without a trace.
-func (c *Capture) keepUp(at appfile.Snapshot) error {
+func (c *Capture) keepUp(ctx context.Context, at appfile.Snapshot) error {
 	files, err := at.Files()
 	if err != nil || bytes.Equal(files.Index, c.index) {
 		return err
 	}
-	return c.readLog(files)
+	return c.readLog(ctx, at, files)
 }
 
 // turn gives a turn to each of the chosen tables that has work. It reports whether any has more.
-func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record) bool) (more bool) {
+func (c *Capture) turn(ctx context.Context, chosen func(*table) bool) (more bool) {
 	m := startMeter()
-	records, unreadable := captured.ReadRecords(ctx, c.log.Store().Reader())
+	requests, unreadable := captured.ReadRequests(ctx, c.log.Store().Reader())
 	for _, t := range c.tables {
-		r, state := captured.RecordOf(records, t.Table), t.status.Load().State
+		r, requested := requests[t.copy.source]
+		state := t.status.Load().State
 		accepted := r.Accepted > 0 && state == captured.NeedsAccept
 		resending := r.Resending && state == captured.Watching
 		retrying := !t.retryAt.IsZero() && !time.Now().Before(t.retryAt)
 		hasWork := t.scan != nil || t.due || t.recounting || accepted || resending || retrying
-		if !chosen(t, r) || !hasWork {
+		if !chosen(t) || !hasWork {
 			continue
 		}
 		var unfinished bool
@@ -253,7 +263,7 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 		if err != nil {
 			t.due = false
 		} else {
-			unfinished, err = t.work(ctx, r)
+			unfinished, err = t.work(ctx, requested)
 		}
 		// Reading a whole table happens once for each start, definition and VACUUM, and must not delay its later changes.
 		_, needsAccept := errors.AsType[needsAcceptError](err)
@@ -263,7 +273,7 @@ func (c *Capture) turn(ctx context.Context, chosen func(*table, captured.Record)
 			t.credit -= m.cost(t.importing)
 		}
 		if t.importing > 0 {
-			c.saving.pause = 0
+			t.saving.pause = 0
 		}
 		if !unfinished {
 			t.recounting = errors.Is(err, errRecount)

@@ -29,7 +29,8 @@ type tableCopy struct {
 	layouts []captured.Layout
 	synced  int64 // the number of reads when the application's file was last synced
 
-	index indexState
+	recordChanged bool // by set, since it was last read
+	index         indexState
 
 	rows, missing int64 // how many it has, and how many of those are nowhere
 	// How many rows it had after the last scan that was not held, and the file that this scan read.
@@ -70,6 +71,7 @@ func (c *tableCopy) stateOf(r *copiedRow) (state, error) {
 
 // set changes the table's record. The arguments begin at ?2.
 func (c *tableCopy) set(ctx context.Context, assignments string, args ...any) error {
+	c.recordChanged = true
 	return c.update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`, append([]any{c.source}, args...)...)
 		return err

@@ -43,10 +43,11 @@ func (s *scan) guard(ctx context.Context) error {
 	if s.record.FirstScan != done {
 		s.copy.before = s.copy.rows
 	}
-	gone, fileID := s.copy.missing, platform.FileID(s.file.Name())
+	gone := s.copy.missing
 	if gone == 0 || s.Deletions == Send {
 		return nil
 	}
+	fileID := platform.FileID(s.file.Name())
 	if err := s.guardDeletions(ctx, gone, fileID); err != nil {
 		return err
 	}

@@ -117,26 +117,29 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 	if len(p.layouts) == 1 && r.FirstScan != done {
 		return m, nil
 	}
-	for i, peer := range append([]Peer{{spec, r}}, peers...) {
-		t := s
-		if i > 0 {
-			t = newTable(file, peer.Spec, db, peer.Record)
-		}
-		// A log that an older version has left knows only the number of rows.
-		t.copy.rows, t.copy.before = peer.Record.Rows, peer.Record.Rows
-		if peer.Record.FirstScan == done {
-			if err := t.copy.count(ctx); err != nil && sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
-				return m, err
-			}
-		}
-		s.peers = append(s.peers, t)
+	if err := s.addPeer(ctx, s); err != nil {
+		return m, err
 	}
 	s.copy.layouts = p.layouts
-	err = m.countNextEvents(ctx, &scan{table: s, shape: sh, plan: p, record: r})
+	err = m.countNextEvents(ctx, &scan{table: s, shape: sh, plan: p, record: r}, peers)
 	if kindOfNew(r) != created {
 		m.Creations = 0
 	}
 	return m, err
+}
+
+// addPeer counts the copy of one of the file's tables, and shows it to the guard.
+func (t *table) addPeer(ctx context.Context, peer *table) error {
+	t.peers = append(t.peers, peer)
+	r := peer.basis.record
+	peer.copy.rows, peer.copy.before = r.Rows, r.Rows // a log that an older version has left knows only this number
+	if r.FirstScan != done {
+		return nil
+	}
+	if err := peer.copy.count(ctx); err != nil && sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
+		return err
+	}
+	return nil
 }
 
 // leastCost is about what a scan of one page costs.
@@ -161,7 +164,7 @@ func (m *Measurement) rate(w *walk, file *appfile.Reader, logged bool) {
 }
 
 // countNextEvents counts the events of the next scan.
-func (m *Measurement) countNextEvents(ctx context.Context, s *scan) error {
+func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer) error {
 	copy, p := &s.copy, s.plan
 	for i, pairing := range p.pairings {
 		if s.shape.is(p.layouts[i]) {
@@ -233,6 +236,11 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan) error {
 	m.Deletions = gone
 	if s.Deletions == Ignore {
 		m.Deletions, m.Forgotten = 0, gone
+	}
+	for _, peer := range peers {
+		if err := s.addPeer(ctx, newTable(s.file, peer.Spec, copy.db, peer.Record)); err != nil {
+			return err
+		}
 	}
 	err = s.guardDeletions(ctx, gone, platform.FileID(s.file.Name()))
 	if _, m.NeedsAccept = errors.AsType[needsAcceptError](err); m.NeedsAccept {

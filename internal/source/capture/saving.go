@@ -10,13 +10,13 @@ import (
 
 // Other processes read the tables' states from the log. A new state is stored at once. The time of a scan is
 // only a statistic, and every commit of the application causes a scan of every table. So those times share a
-// transaction, and the pause between two doubles while the scans find no change.
+// transaction, and a table's pause between two doubles while its scans find no change.
 const (
 	saveSoon   = time.Second
 	saveRarely = time.Minute
 )
 
-// saving says when the tables' states were last stored.
+// saving says when a table's state was last stored.
 type saving struct {
 	at    time.Time
 	pause time.Duration // until the next time
@@ -29,28 +29,37 @@ func (t *table) hasNewState() bool {
 
 func (t *table) isUnsaved() bool { return t.hasNewState() || t.status.Load().Scans != t.saved.Scans }
 
+// dueAt returns when the next state must be stored.
+func (s saving) dueAt() time.Time { return s.at.Add(max(s.pause, saveSoon)) }
+
 // saveStates stores the states if that is due. It returns when to call it again, or zero if all are stored.
 func (c *Capture) saveStates(ctx context.Context) (again time.Time) {
-	if !slices.ContainsFunc(c.tables, (*table).isUnsaved) {
-		return time.Time{}
+	now := time.Now()
+	isDue := func(t *table) bool { return t.hasNewState() || (t.isUnsaved() && !now.Before(t.saving.dueAt())) }
+	if slices.ContainsFunc(c.tables, isDue) {
+		var tables []*table
+		for _, t := range c.tables {
+			dueSoon := t.isUnsaved() && now.Sub(t.saving.at) >= t.saving.pause/2 // it would need a transaction of its own
+			if isDue(t) || dueSoon {
+				tables = append(tables, t)
+			}
+		}
+		if storeStates(ctx, tables) != nil { // the node reports a log that cannot be written
+			for _, t := range tables {
+				t.saving = saving{at: now}
+			}
+		}
 	}
-	due := c.saving.at.Add(max(c.saving.pause, saveSoon))
-	if time.Now().Before(due) && !slices.ContainsFunc(c.tables, (*table).hasNewState) {
-		return due
+	for _, t := range c.tables {
+		if t.isUnsaved() && (again.IsZero() || t.saving.dueAt().Before(again)) {
+			again = t.saving.dueAt()
+		}
 	}
-	if c.storeStates(ctx) != nil { // the node reports a log that cannot be written
-		c.saving = saving{at: time.Now()}
-		return c.saving.at.Add(saveSoon)
-	}
-	return time.Time{}
+	return again
 }
 
-// storeStates stores the states that have changed.
-func (c *Capture) storeStates(ctx context.Context) error {
-	tables := slices.DeleteFunc(slices.Clone(c.tables), func(t *table) bool { return !t.isUnsaved() })
-	if len(tables) == 0 {
-		return nil
-	}
+// storeStates stores the states of some tables in one transaction.
+func storeStates(ctx context.Context, tables []*table) error {
 	err := tables[0].copy.update(ctx, func(tx *store.Tx) error {
 		for _, t := range tables {
 			s := t.status.Load()
@@ -65,13 +74,14 @@ func (c *Capture) storeStates(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	pause := min(max(2*c.saving.pause, saveSoon), saveRarely)
-	wasIdle := time.Since(c.saving.at) > 2*saveRarely
-	if wasIdle || slices.ContainsFunc(tables, (*table).hasNewState) {
-		pause = saveSoon
-	}
-	c.saving = saving{at: time.Now(), pause: pause}
+	now := time.Now()
 	for _, t := range tables {
+		pause := min(max(2*t.saving.pause, saveSoon), saveRarely)
+		wasIdle := now.Sub(t.saving.at) > 2*saveRarely
+		if wasIdle || t.hasNewState() {
+			pause = saveSoon
+		}
+		t.saving = saving{at: now, pause: pause}
 		t.saved = *t.status.Load()
 	}
 	return nil

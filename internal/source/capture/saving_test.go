@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/source/captured"
 )
 
 // TestScansWithoutChangesAreStoredRarely, and in one transaction for all tables.
@@ -19,7 +21,9 @@ func TestScansWithoutChangesAreStoredRarely(t *testing.T) {
 	commitsIn := func(seconds int, statement string) uint64 {
 		before := r.db.Stats().Commits.Count
 		for range seconds {
-			r.capture.saving.at = r.capture.saving.at.Add(-time.Second)
+			for _, table := range r.capture.tables {
+				table.saving.at = table.saving.at.Add(-time.Second)
+			}
 			r.scan(statement)
 			r.capture.save(t.Context())
 		}
@@ -30,6 +34,42 @@ func TestScansWithoutChangesAreStoredRarely(t *testing.T) {
 	require.InDelta(t, 2, commitsIn(120, uncaptured), 1, "and then once a minute")
 	commitsIn(1, `UPDATE t SET name = 'new'`)
 	require.Equal(t, r.status().ScannedAt.UnixMicro(), r.stored().ScannedAt.UnixMicro(), "a scan with changes is stored within a second")
+
+	times := map[time.Time]bool{}
+	for range 20 {
+		commitsIn(1, `UPDATE t SET name = random()`)
+		other, err := captured.Find(t.Context(), r.db.Reader(), "other0")
+		require.NoError(t, err)
+		times[*other.ScannedAt] = true
+	}
+	require.LessOrEqual(t, len(times), 2, "the scans of the other tables are still stored rarely")
+}
+
+// TestUnchangedTablesCostNoQuery counts allocations, of which a query needs dozens.
+func TestUnchangedTablesCostNoQuery(t *testing.T) {
+	for journal, most := range map[string]float64{"wal": 10, "delete": 30} {
+		allocations := func(others int) float64 {
+			r := newRigOf(t, format{pageSize: 512, encoding: "UTF-8", journal: journal}, people(1))
+			for i := range others {
+				r.exec(fmt.Sprintf(`CREATE TABLE other%d (id INTEGER PRIMARY KEY)`, i))
+				r.others = append(r.others, Spec{Table: fmt.Sprint("other", i), All: true})
+			}
+			r.start()
+			return testing.AllocsPerRun(10, func() { require.Len(t, r.scan(`UPDATE t SET name = random()`), 1) })
+		}
+		require.Less(t, (allocations(30)-allocations(0))/30, most, journal)
+	}
+}
+
+// TestOtherDefinitionUnderTheSameSchemaVersion: the table's pages are the same in both files.
+func TestOtherDefinitionUnderTheSameSchemaVersion(t *testing.T) {
+	file := func(columns string) *rig {
+		return newRigOf(t, format{pageSize: 512, encoding: "UTF-8", journal: "delete"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, `+columns+`); INSERT INTO t VALUES (1, 2, 3)`)
+	}
+	r := file("a, b")
+	r.start()
+	r.restore(file("b, a").backUp(), true)
+	require.Equal(t, []string{"updated 1"}, r.changes())
 }
 
 // TestScanAfterAVacuumIsFree: its cost must not delay the changes that follow it.

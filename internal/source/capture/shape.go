@@ -26,9 +26,18 @@ type definition struct {
 	indexes   string // the statements of its unique indexes
 }
 
-func definitionOf(ctx context.Context, at appfile.Snapshot, table string) (d definition, err error) {
-	err = at.Scan(ctx, `SELECT type || '', coalesce(sql, '') || '', CAST(coalesce(rootpage, 0) AS INTEGER) FROM sqlite_schema
-		WHERE tbl_name = ? COLLATE NOCASE AND (type IN ('table', 'view') OR sql LIKE 'CREATE UNIQUE INDEX%') ORDER BY name`, []any{table}, func(v []driver.Value) bool {
+func definitionOf(ctx context.Context, at appfile.Snapshot, table string) (definition, error) {
+	found, err := definitions(ctx, at, `tbl_name = ? COLLATE NOCASE`, table)
+	return found[captured.FoldName(table)], err
+}
+
+// definitions returns those of the tables that meet a condition, by their folded names.
+func definitions(ctx context.Context, at appfile.Snapshot, condition string, args ...any) (map[string]definition, error) {
+	found := map[string]definition{}
+	err := at.Scan(ctx, `SELECT type || '', coalesce(sql, '') || '', CAST(coalesce(rootpage, 0) AS INTEGER), coalesce(tbl_name, '') || '' FROM sqlite_schema
+		WHERE `+condition+` AND (type IN ('table', 'view') OR sql LIKE 'CREATE UNIQUE INDEX%') ORDER BY name`, args, func(v []driver.Value) bool {
+		table := captured.FoldName(v[3].(string))
+		d := found[table]
 		if kind, _ := v[0].(string); kind == "index" {
 			d.indexes += v[1].(string)
 		} else {
@@ -36,9 +45,10 @@ func definitionOf(ctx context.Context, at appfile.Snapshot, table string) (d def
 			d.sql = v[1].(string)
 			d.root = v[2].(int64)
 		}
+		found[table] = d
 		return true
 	})
-	return d, err
+	return found, err
 }
 
 // shape is how a table is read.

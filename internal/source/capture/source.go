@@ -20,7 +20,7 @@ type source struct {
 	known  captured.Layout // the newest layout of the copy; empty before the first scan
 	schema schemaWatch
 	// beforePages runs first in each transaction that reads pages.
-	beforePages func(appfile.Snapshot) error
+	beforePages func(context.Context, appfile.Snapshot) error
 	// copiedKeys returns some keys of the copy. It is called only if known is not empty.
 	copiedKeys func(context.Context) ([][]any, error)
 
@@ -41,7 +41,7 @@ var usualLimits = limits{partRows: 1000, lookupTime: time.Second, settle: 5 * ti
 
 // newSource returns the reader of a table. r is its record, or an empty one.
 func newSource(file *appfile.Reader, spec Spec, r captured.Record) source {
-	s := source{Spec: spec, file: file, limits: usualLimits, wanted: spec.Columns, beforePages: func(appfile.Snapshot) error { return nil }}
+	s := source{Spec: spec, file: file, limits: usualLimits, wanted: spec.Columns, beforePages: func(context.Context, appfile.Snapshot) error { return nil }}
 	if spec.All {
 		s.wanted = r.AllColumns
 	}

@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"testing"
@@ -33,11 +34,11 @@ func TestScanKeepsTheLocks(t *testing.T) {
 	reads := 0
 	table := r.table()
 	readWAL := table.beforePages
-	table.beforePages = func(at appfile.Snapshot) error {
+	table.beforePages = func(ctx context.Context, at appfile.Snapshot) error {
 		reads++
 		require.NoError(t, unix.FcntlFlock(index.Fd(), unix.F_SETLK, &lock))
 		defer requireLocked(index)
-		return readWAL(at)
+		return readWAL(ctx, at)
 	}
 	require.Len(t, r.scan(`UPDATE t SET name = '' WHERE id = 1; PRAGMA wal_checkpoint(TRUNCATE); UPDATE t SET name = '' WHERE id = 300`), 2)
 	require.Positive(t, reads)

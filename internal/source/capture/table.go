@@ -27,11 +27,13 @@ type table struct {
 	redact func(string) string
 
 	// What is known of the file since the last scan began.
-	due     bool // it has changed,
-	changes pages.Changes
-	seen    fileState // and was last like this
-	arrival arrival
+	due       bool // it has changed,
+	changes   pages.Changes
+	seen      fileState // and was last like this
+	arrival   arrival
+	redefined bool // the table may have another definition under the same schema version
 
+	basis   basis
 	walk    *walk
 	scan    *scan // nil between scans
 	skipped skipped
@@ -48,13 +50,23 @@ type table struct {
 
 	status atomic.Pointer[Status]
 	saved  Status // what capture_tables has of the status
+	saving saving
 }
 
 // newTable returns a table that can be read and compared with its copy. r is its record in db.
 func newTable(file *appfile.Reader, spec Spec, db *store.DB, r captured.Record) *table {
 	t := &table{source: newSource(file, spec, r), copy: tableCopy{db: db, source: r.ID, layouts: r.Layouts}, credit: maxCredit}
+	t.basis.record = r
 	t.copiedKeys = t.copy.someKeys
 	return t
+}
+
+// basis is what a scan begins with. Every commit causes a scan of every table, so a scan reuses the
+// basis of the last one if it can, and an unchanged table costs no query.
+type basis struct {
+	shape  *shape
+	plan   plan
+	record captured.Record // its statistics and its number of rows may be out of date
 }
 
 // skipped is the rows that the last scan has left out, because other rows have their ids.
@@ -74,10 +86,11 @@ const (
 const turnTime = 10 * time.Millisecond
 
 // work begins or continues a scan, for one turn. It reports whether the scan has more to do.
-func (t *table) work(ctx context.Context, r captured.Record) (more bool, err error) {
+// requested says that the table's record has an operator's request.
+func (t *table) work(ctx context.Context, requested bool) (more bool, err error) {
 	began := time.Now()
 	if t.scan == nil {
-		if t.scan, err = t.begin(ctx, r); err != nil {
+		if t.scan, err = t.begin(ctx, requested); err != nil {
 			return false, err
 		}
 	}
@@ -97,10 +110,11 @@ func (t *table) work(ctx context.Context, r captured.Record) (more bool, err err
 }
 
 // begin returns a new scan of the pages that have changed since the last one began.
-func (t *table) begin(ctx context.Context, r captured.Record) (s *scan, err error) {
+func (t *table) begin(ctx context.Context, requested bool) (s *scan, err error) {
 	t.due = false
-	// A commit that the write-ahead log shows, and that leaves the schema alone, needs no read here.
-	if t.walk == nil || t.failed || t.changes.Gap || t.seen.schema != t.schema.version {
+	// A commit that leaves the schema alone needs no read here.
+	if t.walk == nil || t.failed || t.redefined || t.seen.schema != t.schema.version {
+		t.redefined = false
 		if err := t.read(ctx, nil, nil); err != nil {
 			return nil, err
 		}
@@ -110,17 +124,13 @@ func (t *table) begin(ctx context.Context, r captured.Record) (s *scan, err erro
 			return nil, err
 		}
 	}
-	s = &scan{table: t, shape: t.shape, plan: t.shape.plan(r.Layouts, t.Renamed), fileID: t.seen.fileID, size: t.seen.info.Size(), logged: !t.changes.Gap && !t.failed}
-	if s.record, err = t.prepare(ctx, r); err != nil {
-		return nil, err
-	}
-	if !reflect.DeepEqual(r.Layouts, s.plan.layouts) {
-		t.walk = nil // after a rename, the same values under the same names may be a change
-		if err := t.copy.set(ctx, `layouts = ?2`, jsonList(s.plan.layouts)); err != nil {
+	hadRequest := t.basis.record.Accepted > 0 || t.basis.record.Resending
+	if requested || hadRequest || t.failed || t.copy.recordChanged || t.basis.shape != t.shape {
+		if err := t.readBasis(ctx); err != nil {
 			return nil, err
 		}
 	}
-	t.copy.layouts, t.known = s.plan.layouts, t.shape.Layout
+	s = &scan{table: t, shape: t.shape, plan: t.basis.plan, record: t.basis.record, fileID: t.seen.fileID, size: t.seen.info.Size(), logged: !t.changes.Gap && !t.failed}
 	if t.walk == nil || t.walk.shape != t.shape {
 		t.walk, t.learning = newWalk(t.shape), true
 	}
@@ -138,6 +148,29 @@ func (t *table) begin(ctx context.Context, r captured.Record) (s *scan, err erro
 	}
 	t.changes, t.skipped = pages.Changes{}, skipped{}
 	return s, nil
+}
+
+// readBasis reads the table's record, and stores the layouts that its shape needs.
+func (t *table) readBasis(ctx context.Context) error {
+	r, err := captured.ReadRecord(ctx, t.copy.db.Reader(), t.copy.source)
+	if err != nil {
+		return err
+	}
+	t.copy.recordChanged = false
+	if r, err = t.prepare(ctx, r); err != nil {
+		return err
+	}
+	p := t.shape.plan(r.Layouts, t.Renamed)
+	if !reflect.DeepEqual(r.Layouts, p.layouts) {
+		t.walk = nil // after a rename, the same values under the same names may be a change
+		if err := t.copy.set(ctx, `layouts = ?2`, jsonList(p.layouts)); err != nil {
+			return err
+		}
+	}
+	t.copy.layouts = p.layouts
+	t.known = t.shape.Layout
+	t.basis = basis{shape: t.shape, plan: p, record: r}
+	return nil
 }
 
 // end stores the result of a scan that has ended with err, and returns the error that remains.

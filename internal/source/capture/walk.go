@@ -110,7 +110,7 @@ func (w *walk) next(ctx context.Context, s *source, into *part) error {
 			next.cursor, err = tx.following(w.cursor, s.limits.partRows)
 			return err
 		}
-		if err := s.beforePages(at); err != nil {
+		if err := s.beforePages(ctx, at); err != nil {
 			return err
 		}
 		next.tree, err = w.tree.Next(tx, s.limits.partRows)

@@ -113,6 +113,29 @@ func (l Layout) Equal(other Layout) bool {
 
 // ReadRecords returns the record of each table, by name.
 func ReadRecords(ctx context.Context, q store.Querier) ([]Record, error) {
+	return readRecords(ctx, q, `ORDER BY name`)
+}
+
+// ReadRecord returns the record with an id, or ErrUnknown.
+func ReadRecord(ctx context.Context, q store.Querier, id int64) (Record, error) {
+	list, err := readRecords(ctx, q, `WHERE id = ?`, id)
+	if len(list) == 0 {
+		return Record{}, cmp.Or(err, ErrUnknown)
+	}
+	return list[0], nil
+}
+
+// ReadRequests returns the records that have an operator's request, by their ids.
+func ReadRequests(ctx context.Context, q store.Querier) (map[int64]Record, error) {
+	list, err := readRecords(ctx, q, `WHERE accepted > 0 OR resend_after IS NOT NULL`)
+	found := map[int64]Record{}
+	for _, r := range list {
+		found[r.ID] = r
+	}
+	return found, err
+}
+
+func readRecords(ctx context.Context, q store.Querier, clause string, args ...any) ([]Record, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, r *Record) error {
 		var begun, scanned int64
 		var columns, layouts []byte
@@ -121,7 +144,7 @@ func ReadRecords(ctx context.Context, q store.Querier) ([]Record, error) {
 		r.Since, r.ScannedAt = instant(begun), instant(scanned)
 		return cmp.Or(err, json.Unmarshal(columns, &r.AllColumns), json.Unmarshal(layouts, &r.Layouts))
 	}, `SELECT id, name, event_name, listed, log_file, coalesce(all_columns, 'null'), layouts, coalesce(first_scan, ''), begun_at, row_count, schema_version, scanned_at, scan_micros / 1e6,
-		state, reason, held, accepted, resend_after IS NOT NULL FROM capture_tables ORDER BY name`)
+		state, reason, held, accepted, resend_after IS NOT NULL FROM capture_tables `+clause, args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of captured tables: %w", err)
 	}
@@ -165,11 +188,15 @@ func RecordsIfAny(ctx context.Context, q store.Querier) ([]Record, error) {
 
 // SameName compares names as SQLite does, which ignores the case of ASCII letters only.
 func SameName(a, b string) bool {
-	lower := func(r rune) rune {
+	return len(a) == len(b) && strings.EqualFold(a, b) && FoldName(a) == FoldName(b)
+}
+
+// FoldName returns one spelling for all names that SameName takes for the same.
+func FoldName(name string) string {
+	return strings.Map(func(r rune) rune {
 		if 'A' <= r && r <= 'Z' {
 			return r + 'a' - 'A'
 		}
 		return r
-	}
-	return len(a) == len(b) && strings.Map(lower, a) == strings.Map(lower, b)
+	}, name)
 }
