@@ -16,7 +16,7 @@ type Options struct {
 	Size Size
 	// Service is what the scenarios idle and pending start.
 	Service Service
-	// Beside starts what the scenarios run, deliveries, quiet and capture measure: `outlog run` with the
+	// Beside starts what the scenarios run, deliveries, quiet, capture and growth measure: `outlog run` with the
 	// outlog.yaml in a directory, from the beginning of its database. It returns when that is ready.
 	Beside func(ctx context.Context, dir string) (Process, error)
 	// Only are the scenarios to run. Empty: those of the size.
@@ -35,6 +35,9 @@ type Size struct {
 	pending   int           // events when the service starts
 	large     int           // events in a long log
 	captured  []int         // rows of each captured table
+	steady    int           // seconds of each measurement of growth
+	many      []int         // numbers of targets, and of captured tables
+	files     []int         // numbers of files
 	scenarios []string      // to run
 }
 
@@ -44,11 +47,11 @@ var (
 	Smoke = Size{rounds: 3, appends: 6000, log: 20_000, load: 2 * time.Second, scenarios: []string{"append", "relay", "consume", "pipeline"}}
 	// Quick takes minutes instead of half an hour.
 	Quick = Size{rounds: 3, appends: 20_000, log: 50_000, load: 5 * time.Second, latency: 10 * time.Second, idle: 10 * time.Second, quiet: 20, pending: 100_000, large: 300_000,
-		captured: []int{10_000, 100_000}, scenarios: Scenarios()}
+		captured: []int{10_000, 100_000}, steady: 12, many: []int{1, 10, 100}, files: []int{10, 100}, scenarios: Scenarios()}
 	// Full is what the documented figures come from.
 	Full = Size{rounds: 5, appends: 50_000, log: 100_000, load: 60 * time.Second,
 		latency: 30 * time.Second, idle: 60 * time.Second, quiet: 120, pending: 1_000_000, large: 10_000_000,
-		captured: []int{10_000, 100_000, 1_000_000}, scenarios: Scenarios()}
+		captured: []int{10_000, 100_000, 1_000_000}, steady: 60, many: []int{1, 10, 100}, files: []int{10, 100, 1000}, scenarios: Scenarios()}
 )
 
 // Bench is a run.
@@ -85,6 +88,7 @@ func (b *Bench) all() []scenario {
 		{"deliveries", 6 * n, b.deliveries},
 		{"quiet", 1, b.quiet},
 		{"capture", 2 * len(b.size.captured), b.capture},
+		{"growth", 2 + len(b.size.files), b.growth},
 		{"idle", 1, b.idle},
 		{"pending", 1, b.pending},
 		{"large", 2, b.large},

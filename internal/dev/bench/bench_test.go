@@ -21,7 +21,8 @@ import (
 )
 
 // tiny does everything once and proves nothing about speed.
-var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, quiet: 3, pending: 200, captured: []int{300}, large: 5000} // more than two windows of the relay
+var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, quiet: 3, pending: 200, captured: []int{300},
+	steady: 1, many: []int{1, 2}, files: []int{2, 3}, large: 5000} // more than two windows of the relay
 
 // inside is the shop as a service, in the process of the test.
 type inside struct {
@@ -81,10 +82,10 @@ func runBeside(ctx context.Context, dir string) (Process, error) {
 	}
 }
 
-// TestEveryScenarioMeasures runs all but idle, which is long for a test.
+// TestEveryScenarioMeasures runs all but idle, which is long for a test, and growth, which has its own.
 func TestEveryScenarioMeasures(t *testing.T) {
 	testkit.OnlyWhole(t)
-	names := slices.DeleteFunc(Scenarios(), func(name string) bool { return name == "idle" })
+	names := slices.DeleteFunc(Scenarios(), func(name string) bool { return name == "idle" || name == "growth" })
 	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: names, Service: shopService(), Beside: runBeside})
 	require.NoError(t, err)
 	steps := 0
@@ -107,6 +108,35 @@ func TestEveryScenarioMeasures(t *testing.T) {
 	require.True(t, keys["capture of 300 rows: busy file: committed to webhook"])
 	require.Equal(t, runtime.GOOS == "linux", keys["quiet: written per event at one a second"])
 	require.Positive(t, report.Machine.SyncMS)
+}
+
+func TestGrowthMeasures(t *testing.T) {
+	testkit.OnlyWhole(t)
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux says what a process costs")
+	}
+	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: []string{"growth"}, Beside: runBeside})
+	require.NoError(t, err)
+	steps := 0
+	report, err := b.Run(testkit.Limited(t), func() { steps++ })
+	require.NoError(t, err)
+	require.Equal(t, b.Steps(), steps)
+	values := map[string]float64{}
+	for _, f := range report.Figures {
+		require.NotContains(t, values, f.Key())
+		values[f.Key()] = f.Value
+	}
+	require.Greater(t, values["growth with targets: written by the application's own commit"], 4.0, "a page")
+	require.Contains(t, values, "growth with targets: written per day of outage, with 2")
+	require.Positive(t, values["growth with captured tables: written per event, with 2"])
+	require.Positive(t, values["growth with files: restart: time to an event of every file, with 3 / with 2"])
+}
+
+// TestGrowthIsLastByFirst, unless the first is zero, because JSON has no infinity.
+func TestGrowthIsLastByFirst(t *testing.T) {
+	d := dimension{counts: []int{1, 10}, figures: [][]Figure{{one("a", "KB", 2), one("b", "ms", 0)}, {one("a", "KB", 6), one("b", "ms", 1)}}}
+	require.Equal(t, []Figure{one("a, with 1", "KB", 2), one("a, with 10", "KB", 6), one("a, with 10 / with 1", ratio, 3),
+		one("b, with 1", "ms", 0), one("b, with 10", "ms", 1)}, d.compare())
 }
 
 // TestCaptureCountsRefusedTransactions checks that only a locked file counts as a failure.

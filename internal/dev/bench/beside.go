@@ -53,8 +53,7 @@ func (b *Bench) beside(ctx context.Context) error {
 
 // application is a program that only shares a file with outlog.
 type application struct {
-	db  *sql.DB
-	dir string
+	db *sql.DB
 }
 
 // newApplication returns an application with an outbox table.
@@ -68,19 +67,28 @@ func newApplication(ctx context.Context, dir, webhook string) (*application, err
 
 // openApplication writes an outlog.yaml that ends with settings, and creates the file from schema.
 func openApplication(ctx context.Context, dir, webhook, settings string, busyTimeout time.Duration, schema string) (*application, error) {
-	config := fmt.Sprintf("database: app.db\nhttp: 127.0.0.1:0\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhooks)
-	if err := os.WriteFile(filepath.Join(dir, "outlog.yaml"), []byte(config+settings), 0o600); err != nil {
+	config := fmt.Sprintf("database: app.db\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhooks)
+	if err := writeSettings(dir, config+settings); err != nil {
 		return nil, err
 	}
+	return openFile(ctx, filepath.Join(dir, "app.db"), busyTimeout, schema)
+}
+
+func writeSettings(dir, settings string) error {
+	return os.WriteFile(filepath.Join(dir, "outlog.yaml"), []byte("http: 127.0.0.1:0\n"+settings), 0o600)
+}
+
+// openFile opens an application's file, and runs schema in it.
+func openFile(ctx context.Context, path string, busyTimeout time.Duration, schema string) (*application, error) {
 	db, err := sql.Open("sqlite", fmt.Sprintf("file:%s?_txlock=immediate&_pragma=journal_mode(wal)&_pragma=busy_timeout(%d)&_pragma=synchronous(normal)",
-		filepath.Join(dir, "app.db"), busyTimeout.Milliseconds()))
+		path, busyTimeout.Milliseconds()))
 	if err != nil {
 		return nil, err
 	}
 	if _, err := db.ExecContext(ctx, schema); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	return &application{db, dir}, nil
+	return &application{db}, nil
 }
 
 // openLog opens the log of the `outlog run` that was started in dir.

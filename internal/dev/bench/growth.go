@@ -1,0 +1,189 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httputil"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+)
+
+// growthLimit ends a measurement whose events do not arrive.
+const growthLimit = 10 * time.Minute
+
+// dimension is something of which a service can have many, with the figures of each number.
+type dimension struct {
+	name    string
+	counts  []int
+	measure func(ctx context.Context, in *installation, n int) ([]Figure, error)
+	figures [][]Figure
+}
+
+// growth measures how the costs of `outlog run` grow with its targets, captured tables and files.
+// It reports nothing on a system that does not say what a process costs.
+func (b *Bench) growth(ctx context.Context) error {
+	if _, known := platform.FootprintOf(os.Getpid()); !known {
+		for range 2 + len(b.size.files) {
+			b.step()
+		}
+		return nil
+	}
+	if _, err := b.once(ctx, side{run: b.ownCommit}); err != nil {
+		return err
+	}
+	targets := &dimension{name: "targets", counts: b.size.many, measure: b.manyTargets}
+	tables := &dimension{name: "captured tables", counts: b.size.many, measure: b.manyTables}
+	if err := b.measureTogether(ctx, targets, tables); err != nil {
+		return err
+	}
+	b.step()
+	files := &dimension{name: "files", counts: b.size.files, measure: b.manyFiles}
+	for _, n := range files.counts {
+		figures, err := b.measureWith(ctx, files, n)
+		if err != nil {
+			return err
+		}
+		files.figures = append(files.figures, figures)
+		b.step()
+	}
+	for _, d := range []*dimension{targets, tables, files} {
+		b.found("growth with "+d.name, d.compare()...)
+	}
+	return nil
+}
+
+// measureTogether runs all measurements at once. They mostly wait, and each has its own process.
+func (b *Bench) measureTogether(ctx context.Context, dimensions ...*dimension) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var running sync.WaitGroup
+	for _, d := range dimensions {
+		d.figures = make([][]Figure, len(d.counts))
+		for i, n := range d.counts {
+			running.Go(func() {
+				var err error
+				if d.figures[i], err = b.measureWith(ctx, d, n); err != nil {
+					cancel(err)
+				}
+			})
+		}
+	}
+	running.Wait()
+	return context.Cause(ctx)
+}
+
+// measureWith makes one measurement in a new installation.
+func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures []Figure, err error) {
+	ctx, cancel := context.WithTimeout(ctx, growthLimit)
+	defer cancel()
+	in := &installation{}
+	if in.dir, err = os.MkdirTemp(b.opts.Dir, "run-"); err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(in.dir)
+	t, err := newTarget(in)
+	if err != nil {
+		return nil, err
+	}
+	defer t.close()
+	in.url = t.url
+	figures, err = d.measure(ctx, in, n)
+	if err = errors.Join(err, in.stop(ctx)); err != nil {
+		return nil, fmt.Errorf("%d %s: %w", n, d.name, err)
+	}
+	return figures, nil
+}
+
+// compare lists each figure for each number, and then the last divided by the first.
+func (d *dimension) compare() (list []Figure) {
+	last := len(d.counts) - 1
+	for i, first := range d.figures[0] {
+		for at, n := range d.counts {
+			list = append(list, one(fmt.Sprintf("%s, with %d", first.Name, n), first.Unit, d.figures[at][i].Value))
+		}
+		if first.Value > 0 {
+			name := fmt.Sprintf("%s, with %d / with %d", first.Name, d.counts[last], d.counts[0])
+			list = append(list, one(name, ratio, d.figures[last][i].Value/first.Value))
+		}
+	}
+	return list
+}
+
+// installation is a directory, its `outlog run`, and the receiver of all its webhooks.
+type installation struct {
+	dir, url string
+	process  Process // nil while it is stopped
+
+	down      atomic.Bool // the receiver responds with 503
+	delivered atomic.Int64
+	received  atomic.Int64 // bytes of the present process's requests
+}
+
+func (in *installation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	request, err := httputil.DumpRequest(r, true)
+	in.received.Add(int64(len(request)))
+	if err != nil || in.down.Load() {
+		w.WriteHeader(http.StatusServiceUnavailable)
+		return
+	}
+	in.delivered.Add(1)
+}
+
+func (in *installation) stop(ctx context.Context) error {
+	if in.process == nil {
+		return nil
+	}
+	err := in.process.Stop(ctx)
+	in.process = nil
+	in.received.Store(0)
+	return err
+}
+
+// await returns once the receiver has accepted n requests in all.
+func (in *installation) await(ctx context.Context, n int) error {
+	for in.delivered.Load() < int64(n) {
+		if !retry.Pause(ctx, 5*time.Millisecond) {
+			return fmt.Errorf("only %d of %d webhooks arrived: %w", in.delivered.Load(), n, ctx.Err())
+		}
+	}
+	return nil
+}
+
+// costSince returns what the process has used since an earlier result, or since its start. The
+// system counts requests as written bytes too, so those are subtracted.
+func (in *installation) costSince(earlier platform.Footprint) (platform.Footprint, error) {
+	f, _ := platform.FootprintOf(in.process.PID())
+	if f.RSS == 0 {
+		return f, errors.New("outlog run has ended")
+	}
+	f.CPU -= earlier.CPU
+	f.Written = max(0, f.Written-in.received.Load()-earlier.Written)
+	return f, nil
+}
+
+// eachSecond calls do once a second, and returns the cost of the n calls that follow a warm-up.
+func (in *installation) eachSecond(ctx context.Context, warmUp, n int, do func(i int) error) (cost platform.Footprint, err error) {
+	begin := time.Now()
+	for i := range warmUp + n {
+		if i == warmUp {
+			if cost, err = in.costSince(platform.Footprint{}); err != nil {
+				return cost, err
+			}
+		}
+		if err := do(i); err != nil {
+			return cost, err
+		}
+		retry.Pause(ctx, time.Until(begin.Add(time.Duration(i+1)*time.Second)))
+		if ctx.Err() != nil {
+			return cost, ctx.Err()
+		}
+	}
+	return in.costSince(cost)
+}

@@ -1,0 +1,196 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/source/appfile"
+)
+
+// This file has the measurements of the scenario growth.
+
+// patience is the busy timeout of their applications.
+const patience = 5 * time.Second
+
+// newOutboxFile creates a file with an outbox table.
+func newOutboxFile(ctx context.Context, path string) (*application, error) {
+	table, err := appfile.Definition("sql")
+	if err != nil {
+		return nil, err
+	}
+	return openFile(ctx, path, patience, table)
+}
+
+// numbered repeats a format for the numbers from 0 to n-1.
+func numbered(format string, n int) string {
+	var text strings.Builder
+	for i := range n {
+		fmt.Fprintf(&text, format, i)
+	}
+	return text.String()
+}
+
+// targets returns the settings of n webhooks.
+func (in *installation) targets(n int) string {
+	return "deliver:\n" + numbered("  hook%[1]d: { webhook: '"+in.url+"/%[1]d' }\n", n)
+}
+
+// per divides a cost among n pieces of work.
+func per(what string, n int, cost platform.Footprint) []Figure {
+	return []Figure{
+		one("processor time per "+what, "ms", ms(cost.CPU)/float64(n)),
+		one("written per "+what, "KB", float64(cost.Written)/1000/float64(n)),
+	}
+}
+
+func mostResident(cost platform.Footprint) Figure {
+	return one("most resident", "MiB", float64(cost.Peak)/mib)
+}
+
+// ownCommit measures what an application writes for an event, with its checkpoints and without outlog.
+func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error) {
+	const commits = 2000
+	app, err := newOutboxFile(ctx, filepath.Join(dir, "app.db"))
+	if err != nil {
+		return s, err
+	}
+	defer app.db.Close()
+	before, _ := platform.FootprintOf(os.Getpid())
+	for i := range commits {
+		if err := app.commit(ctx, i, i+1); err != nil {
+			return s, err
+		}
+	}
+	after, _ := platform.FootprintOf(os.Getpid())
+	b.found("growth with targets", one("written by the application's own commit", "KB", float64(after.Written-before.Written)/1000/commits))
+	return s, nil
+}
+
+// manyTargets measures one event a second, and then one event that waits while all receivers are down.
+func (b *Bench) manyTargets(ctx context.Context, in *installation, n int) ([]Figure, error) {
+	app, err := newOutboxFile(ctx, filepath.Join(in.dir, "app.db"))
+	if err != nil {
+		return nil, err
+	}
+	defer app.db.Close()
+	if err := writeSettings(in.dir, "database: app.db\n"+in.targets(n)); err != nil {
+		return nil, err
+	}
+	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
+		return nil, err
+	}
+	seconds := b.size.steady
+	steady, err := in.eachSecond(ctx, seconds/2, seconds, func(i int) error {
+		if err := app.commit(ctx, i, i+1); err != nil {
+			return err
+		}
+		return in.await(ctx, (i+1)*n)
+	})
+	if err != nil {
+		return nil, err
+	}
+	in.down.Store(true)
+	if err := app.commit(ctx, 0, 1); err != nil {
+		return nil, err
+	}
+	// Probes take 40 s to reach their longest distance, so a shorter warm-up overstates a day.
+	waiting, err := in.eachSecond(ctx, seconds*5/4, seconds, func(int) error { return nil })
+	perDay := (24 * time.Hour).Seconds() / float64(seconds)
+	return append(per("event", seconds, steady),
+		one("processor time per day of outage", "s", waiting.CPU.Seconds()*perDay),
+		one("written per day of outage", "MB", float64(waiting.Written)/1e6*perDay),
+		mostResident(waiting)), err
+}
+
+// manyTables measures one commit a second to one of the captured tables, and then to another table.
+func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figure, error) {
+	app, err := openFile(ctx, filepath.Join(in.dir, "app.db"), patience, `CREATE TABLE visits (at);`+numbered(`
+		CREATE TABLE table%[1]d (id INTEGER PRIMARY KEY, name, total);
+		WITH RECURSIVE seq (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM seq WHERE n < 100)
+		INSERT INTO table%[1]d SELECT n, 'name ' || n, 0 FROM seq;`, n))
+	if err != nil {
+		return nil, err
+	}
+	defer app.db.Close()
+	if err := writeSettings(in.dir, "database: app.db\n"+in.targets(1)+"capture:\n"+numbered("  table%d: { columns: all }\n", n)); err != nil {
+		return nil, err
+	}
+	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
+		return nil, err
+	}
+	seconds := b.size.steady
+	steady, err := in.eachSecond(ctx, seconds/2, seconds, func(i int) error {
+		if _, err := app.db.ExecContext(ctx, `UPDATE table0 SET total = total + 1 WHERE id = 1`); err != nil {
+			return err
+		}
+		return in.await(ctx, i+1)
+	})
+	if err != nil {
+		return nil, err
+	}
+	uncaptured, err := in.eachSecond(ctx, seconds, seconds, func(i int) error {
+		_, err := app.db.ExecContext(ctx, `INSERT INTO visits VALUES (?)`, i)
+		return err
+	})
+	figures := append(per("event", seconds, steady), per("uncaptured commit", seconds, uncaptured)...)
+	return append(figures, mostResident(uncaptured)), err
+}
+
+// manyFiles measures two starts with a list of files, each until a new event of every file has arrived.
+func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures []Figure, err error) {
+	if err := writeSettings(in.dir, "dir: data\ndatabase:\n"+numbered("  - app%d.db\n", n)+in.targets(1)); err != nil {
+		return nil, err
+	}
+	schema, err := appfile.Definition("sql")
+	if err != nil {
+		return nil, err
+	}
+	for round, name := range []string{"first start", "restart"} {
+		for i := range n {
+			app, err := openFile(ctx, filepath.Join(in.dir, fmt.Sprintf("app%d.db", i)), patience, `PRAGMA synchronous = off;`+schema)
+			if err != nil {
+				return nil, err
+			}
+			event := round*n + i
+			if err := errors.Join(app.commit(ctx, event, event+1), app.db.Close()); err != nil {
+				return nil, err
+			}
+		}
+		schema = ""
+		start, err := b.startUntil(ctx, in, n)
+		if err != nil {
+			return nil, err
+		}
+		for _, f := range start {
+			f.Name = name + ": " + f.Name
+			figures = append(figures, f)
+		}
+	}
+	return figures, nil
+}
+
+// startUntil measures the service from its start until some events have arrived, and stops it.
+func (b *Bench) startUntil(ctx context.Context, in *installation, events int) (figures []Figure, err error) {
+	in.delivered.Store(0)
+	begin := time.Now()
+	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
+		return nil, err
+	}
+	if err := in.await(ctx, events); err != nil {
+		return nil, err
+	}
+	took := time.Since(begin)
+	cost, err := in.costSince(platform.Footprint{})
+	return []Figure{
+		one("time to an event of every file", "ms", ms(took)),
+		one("processor time", "ms", ms(cost.CPU)),
+		one("written", "MB", float64(cost.Written)/1e6),
+		mostResident(cost),
+	}, errors.Join(err, in.stop(ctx))
+}
