@@ -57,13 +57,14 @@ func TestEntriesWithoutRowsAreDeleted(t *testing.T) {
 		r := newRig(t, `CREATE TABLE t `+withRandomKeys, `INSERT INTO t VALUES ('0 hidden', NULL)`)
 		r.exec(fillRandomKeys, 100)
 		r.spec.Where = "name IS NOT NULL"
+		r.spec.Deletions = Ignore
 		r.open()
 		r.failAppend(step)
 		require.Equal(t, captured.Failing, r.round().State)
 		require.False(t, r.logHas("hidden"))
-		r.exec(`DELETE FROM t WHERE rowid > 91`)
+		r.exec(`DELETE FROM t WHERE rowid > 6`) // the next scan has no reason to fill the index
 		require.Empty(t, r.start())
-		require.EqualValues(t, 90, r.stored().Rows)
+		require.EqualValues(t, 5, r.stored().Rows)
 		r.requireExactIndex()
 	}
 }
