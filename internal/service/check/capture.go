@@ -62,10 +62,11 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 	for _, spec := range c.Captured(path) {
 		tables = append(tables, capture.Peer{Spec: spec, Record: capture.RecordFor(known, c.Capture, spec)})
 	}
+	former := formerTables(c, known)
 	for i, t := range tables {
 		r := checkTable(ctx, reader, t.Spec, db, t.Record, slices.Concat(tables[:i], tables[i+1:]))
 		if t.Record.Since == nil && r.Columns != nil {
-			r.Advice = append(r.Advice, formerTables(c, known)...)
+			r.Advice = append(r.Advice, former...)
 		}
 		list = append(list, r)
 		total += r.cost
@@ -82,8 +83,12 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 
 // formerTables tells how a new table continues with each copy that has rows and is no longer used.
 func formerTables(c *settings.Config, known []captured.Record) (advice []string) {
+	used := map[int64]bool{}
+	for _, s := range c.Capture {
+		used[capture.RecordFor(known, c.Capture, s).ID] = true
+	}
 	for _, r := range known {
-		if r.Rows > 0 && !slices.ContainsFunc(c.Capture, func(s capture.Spec) bool { return capture.RecordFor(known, c.Capture, s).ID == r.ID }) {
+		if r.Rows > 0 && !used[r.ID] {
 			advice = append(advice, fmt.Sprintf("if this is the table %s under a new name, add `as: %s` before the start; otherwise its changes since the last scan are not sent", r.Name, r.As))
 		}
 	}
