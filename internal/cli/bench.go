@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -176,7 +177,8 @@ func startBeside(ctx context.Context, dir string) (bench.Process, error) {
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, self, "run", "--file", filepath.Join(dir, runner.FileName), "--from", "beginning", "--log-level", "error")
-	cmd.Stderr = os.Stderr
+	p := benchProcess{Cmd: cmd, log: new(bytes.Buffer)}
+	cmd.Stderr = p.log
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
@@ -184,14 +186,16 @@ func startBeside(ctx context.Context, dir string) (bench.Process, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	p := benchProcess{cmd}
 	if _, err := bufio.NewReader(out).ReadBytes('\n'); err != nil {
 		return nil, errors.Join(errors.New("outlog run was not ready"), p.Stop(ctx))
 	}
 	return p, nil
 }
 
-type benchProcess struct{ *exec.Cmd }
+type benchProcess struct {
+	*exec.Cmd
+	log *bytes.Buffer // shown only if the process fails, because some scenarios cause trouble on purpose
+}
 
 func (p benchProcess) PID() int { return p.Process.Pid }
 
@@ -199,5 +203,8 @@ func (p benchProcess) Stop(context.Context) error {
 	if err := p.Process.Signal(os.Interrupt); err != nil {
 		_ = p.Process.Kill() // Windows has no such signal
 	}
-	return p.Wait()
+	if err := p.Wait(); err != nil {
+		return fmt.Errorf("outlog run: %w\n%s", err, p.log)
+	}
+	return nil
 }

@@ -88,12 +88,10 @@ func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures [
 		return nil, err
 	}
 	defer os.RemoveAll(in.dir)
-	t, err := newTarget(in)
-	if err != nil {
+	if in.receiver, err = newTarget(in); err != nil {
 		return nil, err
 	}
-	defer t.close()
-	in.url = t.url
+	defer in.receiver.close()
 	figures, err = d.measure(ctx, in, n)
 	if err = errors.Join(err, in.stop(ctx)); err != nil {
 		return nil, fmt.Errorf("%d %s: %w", n, d.name, err)
@@ -118,10 +116,10 @@ func (d *dimension) compare() (list []Figure) {
 
 // installation is a directory, its `outlog run`, and the receiver of all its webhooks.
 type installation struct {
-	dir, url string
+	dir      string
+	receiver *target
 	process  Process // nil while it is stopped
 
-	down      atomic.Bool // the receiver responds with 503
 	delivered atomic.Int64
 	received  atomic.Int64 // bytes of the present process's requests
 }
@@ -129,8 +127,8 @@ type installation struct {
 func (in *installation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	request, err := httputil.DumpRequest(r, true)
 	in.received.Add(int64(len(request)))
-	if err != nil || in.down.Load() {
-		w.WriteHeader(http.StatusServiceUnavailable)
+	if err != nil {
+		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
 	in.delivered.Add(1)

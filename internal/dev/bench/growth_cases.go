@@ -38,7 +38,7 @@ func numbered(format string, n int) string {
 
 // targets returns the settings of n webhooks.
 func (in *installation) targets(n int) string {
-	return "deliver:\n" + numbered("  hook%[1]d: { webhook: '"+in.url+"/%[1]d' }\n", n)
+	return "deliver:\n" + numbered("  hook%[1]d: { webhook: '"+in.receiver.url+"/%[1]d' }\n", n)
 }
 
 // per divides a cost among n pieces of work.
@@ -72,7 +72,7 @@ func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error)
 	return s, nil
 }
 
-// manyTargets measures one event a second, and then one event that waits while all receivers are down.
+// manyTargets measures one event a second, and then one event that waits while the receiver's port is closed.
 func (b *Bench) manyTargets(ctx context.Context, in *installation, n int) ([]Figure, error) {
 	app, err := newOutboxFile(ctx, filepath.Join(in.dir, "app.db"))
 	if err != nil {
@@ -95,12 +95,13 @@ func (b *Bench) manyTargets(ctx context.Context, in *installation, n int) ([]Fig
 	if err != nil {
 		return nil, err
 	}
-	in.down.Store(true)
+	in.receiver.close()
 	if err := app.commit(ctx, 0, 1); err != nil {
 		return nil, err
 	}
-	// Probes take 40 s to reach their longest distance, so a shorter warm-up overstates a day.
-	waiting, err := in.eachSecond(ctx, seconds*5/4, seconds, func(int) error { return nil })
+	// An outage takes about 75 s to settle, so a shorter warm-up overstates a day. The statistics that
+	// are stored every 10 minutes fall outside the measurement.
+	waiting, err := in.eachSecond(ctx, seconds*3/2, seconds, func(int) error { return nil })
 	perDay := (24 * time.Hour).Seconds() / float64(seconds)
 	return append(per("event", seconds, steady),
 		one("processor time per day of outage", "s", waiting.CPU.Seconds()*perDay),
