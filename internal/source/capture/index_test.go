@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/source/captured"
+	"outlog/store"
 )
 
 // requireExactIndex checks that each id has one row and one entry, with the same position.
@@ -67,4 +68,18 @@ func TestEntriesWithoutRowsAreDeleted(t *testing.T) {
 		require.EqualValues(t, 5, r.stored().Rows)
 		r.requireExactIndex()
 	}
+}
+
+// TestRemoveBeforeTheMigration: a command also works on the log of an older service.
+func TestRemoveBeforeTheMigration(t *testing.T) {
+	r := newRig(t, people(10))
+	r.start()
+	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `DROP TABLE capture_ids`)
+		return err
+	}))
+	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
+	var left int
+	require.NoError(t, r.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows`).Scan(&left))
+	require.Zero(t, left)
 }

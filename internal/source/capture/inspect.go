@@ -188,7 +188,7 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 		}
 	}
 	gone, sh := copy.rows, s.shape
-	hasIDs, err := store.Found(copy.db.Reader().QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'capture_ids'`), new(int))
+	hasIDs, err := captured.HasIDs(ctx, copy.db.Reader())
 	if err != nil {
 		return err
 	}

@@ -79,11 +79,7 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
 		err := act(ctx, db, table, func(tx *store.Tx, r Record) error {
-			n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_rows WHERE source = ?1 AND (position, id) IN (SELECT position, id FROM capture_rows WHERE source = ?1 LIMIT 5000)`, r.ID))
-			var entries int64
-			if err == nil && n == 0 { // a row must not outlast its entry
-				entries, err = store.Affected(tx.ExecContext(ctx, `DELETE FROM capture_ids WHERE source = ?1 AND id IN (SELECT id FROM capture_ids WHERE source = ?1 LIMIT 5000)`, r.ID))
-			}
+			n, entries, err := deletePart(ctx, tx, r.ID)
 			if more = n+entries > 0; err == nil && more {
 				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1`, r.ID, n)
 			} else if err == nil {
@@ -97,6 +93,31 @@ func Remove(ctx context.Context, db *store.DB, table string) error {
 		}
 	}
 	return retention.Erase(ctx, db)
+}
+
+// HasIDs reports whether the log has the table capture_ids. One that an older version has left has an index instead.
+func HasIDs(ctx context.Context, q store.Querier) (bool, error) {
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'capture_ids'`), new(int))
+}
+
+// deletePart deletes some rows of a copy, or once they are gone, some of its entries in capture_ids.
+func deletePart(ctx context.Context, tx *store.Tx, source int64) (rows, entries int64, err error) {
+	deleteFrom := func(table, key string) (int64, error) {
+		return store.Affected(tx.ExecContext(ctx, `DELETE FROM `+table+` WHERE source = ?1 AND (`+key+`) IN (SELECT `+key+` FROM `+table+` WHERE source = ?1 LIMIT 5000)`, source))
+	}
+	hasIDs, err := HasIDs(ctx, tx)
+	if err != nil {
+		return 0, 0, err
+	}
+	if !hasIDs {
+		rows, err = deleteFrom("capture_rows", "id")
+		return rows, 0, err
+	}
+	rows, err = deleteFrom("capture_rows", "position, id")
+	if err == nil && rows == 0 {
+		entries, err = deleteFrom("capture_ids", "id")
+	}
+	return rows, entries, err
 }
 
 // act runs an action on a table's record in one transaction.
