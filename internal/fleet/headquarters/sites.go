@@ -207,8 +207,10 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 	for i := 0; err == nil && i < len(sites); i++ {
 		if err = sites[i].findGaps(ctx, q, now); err == nil {
 			sites[i].deriveState(now, micros(restored))
-			err = sites[i].findSwap(ctx, q, now)
 		}
+	}
+	if err == nil {
+		err = findSwaps(ctx, q, sites, now)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the sites: %w", err)
