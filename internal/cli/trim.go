@@ -32,6 +32,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 		return err
 	}
 	trimmed := []trimmedFile{}
+	var failed []error // one file does not keep the others from being trimmed
 	for _, k := range files {
 		if service != nil && service.RemoveRows != nil {
 			k.Keep = !*service.RemoveRows
@@ -39,9 +40,11 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 		n, skipped, err := c.trim(ctx, db, k, service != nil && service.AllowNetworkFS)
 		switch {
 		case err != nil && n == 0:
-			return fmt.Errorf("no rows were removed from %s: %w", k.Path, err)
+			failed = append(failed, fmt.Errorf("no rows were removed from %s: %w", k.Path, err))
+			continue
 		case err != nil:
-			return fmt.Errorf("%s: %d rows removed, then: %w", k.Path, n, err)
+			failed = append(failed, fmt.Errorf("%s: %d rows removed, then: %w", k.Path, n, err))
+			continue
 		}
 		if skipped != "" {
 			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", human.Printable(k.Path), human.Printable(skipped))
@@ -52,6 +55,9 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 			return err
 		}
 		trimmed = append(trimmed, trimmedFile{k.Path, n, unfinished, unoffered})
+	}
+	if len(failed) > 0 {
+		return errors.Join(failed...)
 	}
 	if c.JSON {
 		return writeJSON(out.Out, trimDocument{trimmed})
