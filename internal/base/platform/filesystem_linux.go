@@ -48,11 +48,13 @@ func IsMount(path string) bool {
 	return err == nil && !info.IsDir() && point == path
 }
 
+// unescape undoes the escapes of /proc/self/mountinfo.
+var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+
 // mountOf returns the mount that an absolute path without links is on, and the
 // type of its file system, as /proc/self/mountinfo has them; see proc(5).
 func mountOf(path string) (point, kind string) {
 	mounts, _ := os.ReadFile("/proc/self/mountinfo") // without /proc nothing is known
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 	for line := range strings.Lines(string(mounts)) {
 		mount, source, _ := strings.Cut(line, " - ")
 		fields, system := strings.Fields(mount), strings.Fields(source)

@@ -70,5 +70,5 @@ func Watches(folder string) bool {
 	watcher.Lock()
 	defer watcher.Unlock()
 	path := platform.Resolve(filepath.Join(folder, "app.db"))
-	return slices.ContainsFunc(watcher.subscribers, func(n *notices) bool { return n.current(path) }) && slices.Contains(watcher.WatchList(), filepath.Dir(path))
+	return slices.ContainsFunc(watcher.subscribers[keyOf(path)], func(n *notices) bool { return n.current(path) }) && slices.Contains(watcher.WatchList(), filepath.Dir(path))
 }

@@ -2,6 +2,7 @@ package appfile
 
 import (
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,7 +18,8 @@ var watcher struct {
 	sync.Mutex
 	*fsnotify.Watcher // nil while there is no subscriber
 	ended             chan struct{}
-	subscribers       []*notices
+	subscribers       map[string][]*notices // by keyOf the file
+	listeners         map[string]int        // by folder: its subscribers that are not muted
 }
 
 // notices delivers the notifications of writes to a file, its -wal or its -journal.
@@ -41,11 +43,13 @@ func watch(path string) (*notices, error) {
 			watcher.Unlock()
 			return nil, err
 		}
+		watcher.subscribers = map[string][]*notices{}
+		watcher.listeners = map[string]int{}
 		watcher.ended = make(chan struct{})
 		go dispatch(watcher.Watcher, watcher.ended)
 	}
-	watcher.subscribers = append(watcher.subscribers, n)
-	err = watcher.Add(filepath.Dir(path))
+	watcher.subscribers[keyOf(path)] = append(watcher.subscribers[keyOf(path)], n)
+	err = listen(filepath.Dir(path))
 	watcher.Unlock()
 	if err != nil {
 		n.close()
@@ -68,11 +72,33 @@ func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
 			return
 		}
 		watcher.Lock()
-		for _, n := range watcher.subscribers {
-			n.receive(e)
-		}
+		pass(e)
 		watcher.Unlock()
 	}
+}
+
+// pass gives a notification to the subscribers of its file, or to all if it is not about a file. The caller holds the lock.
+func pass(e fsnotify.Event) {
+	concerned := watcher.subscribers[keyOf(e.Name)]
+	if e.Name == "" || watcher.listeners[e.Name] > 0 {
+		concerned = slices.Concat(slices.Collect(maps.Values(watcher.subscribers))...)
+	}
+	for _, n := range concerned {
+		n.receive(e)
+	}
+}
+
+// keyOf returns the same text for all files of a database, in any case.
+func keyOf(path string) string { return databaseOf(strings.ToLower(path)) }
+
+// databaseOf returns a name without the suffixes of a database's other files.
+func databaseOf(name string) string {
+	for _, suffix := range suffixes[1:] {
+		if rest, ok := strings.CutSuffix(name, suffix); ok {
+			return databaseOf(rest)
+		}
+	}
+	return name
 }
 
 // suffixes end the names of a database's files.
@@ -107,12 +133,20 @@ func (n *notices) mute(on bool) error {
 		unwatch(filepath.Dir(n.path))
 		return nil
 	}
-	return watcher.Add(filepath.Dir(n.path))
+	return listen(filepath.Dir(n.path))
 }
 
-// unwatch stops watching a folder, unless a subscriber listens to it. The caller holds the lock.
+// listen watches a folder for one more subscriber, which counts even after an error. The caller holds the lock.
+func listen(folder string) error {
+	watcher.listeners[folder]++
+	return watcher.Add(folder)
+}
+
+// unwatch undoes listen, and stops watching a folder with its last subscriber. The caller holds the lock.
 func unwatch(folder string) {
-	if !slices.ContainsFunc(watcher.subscribers, func(n *notices) bool { return !n.muted && filepath.Dir(n.path) == folder }) {
+	watcher.listeners[folder]--
+	if watcher.listeners[folder] == 0 {
+		delete(watcher.listeners, folder)
 		_ = watcher.Remove(folder) // fails if the folder is gone
 	}
 }
@@ -130,11 +164,15 @@ func (n *notices) close() {
 	}
 	watcher.Lock()
 	w, ended := watcher.Watcher, watcher.ended
-	watcher.subscribers = slices.DeleteFunc(watcher.subscribers, func(other *notices) bool { return other == n })
+	key := keyOf(n.path)
+	watcher.subscribers[key] = slices.DeleteFunc(watcher.subscribers[key], func(other *notices) bool { return other == n })
+	if len(watcher.subscribers[key]) == 0 {
+		delete(watcher.subscribers, key)
+	}
 	last := len(watcher.subscribers) == 0
 	if last {
 		watcher.Watcher = nil
-	} else {
+	} else if !n.muted {
 		unwatch(filepath.Dir(n.path))
 	}
 	watcher.Unlock()

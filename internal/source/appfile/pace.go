@@ -2,6 +2,7 @@ package appfile
 
 import (
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"outlog/internal/base/platform"
@@ -15,12 +16,13 @@ import (
 
 // Polling intervals, and for how long after a write they apply.
 const (
-	lookSoon  = time.Millisecond
-	soon      = 100 * time.Millisecond
-	lookLater = 10 * time.Millisecond
-	later     = 2 * time.Second
-	lookIdle  = 5 * time.Second
-	lookBlind = 20 * time.Millisecond // where the system gives no notifications
+	lookSoon      = time.Millisecond
+	soon          = 100 * time.Millisecond
+	lookLater     = 10 * time.Millisecond
+	later         = 2 * time.Second
+	lookIdle      = 5 * time.Second
+	lookBlind     = 20 * time.Millisecond // where the system gives no notifications
+	lookBlindEach = 4 * time.Millisecond  // for each such file, if that is longer
 
 	// Where notifications come late: while a -wal is in use, and with a rollback journal, whose commits
 	// most applications sync. A new -wal is reported at once. Each poll opens the file for a moment.
@@ -68,6 +70,18 @@ type pace struct {
 	resume time.Time // the end of the pause after the last read
 }
 
+// blindFollowers counts the followers of the process that get no notifications.
+var blindFollowers atomic.Int64
+
+func (p *pace) setBlind(blind bool) {
+	if blind && !p.blind {
+		blindFollowers.Add(1)
+	} else if p.blind && !blind {
+		blindFollowers.Add(-1)
+	}
+	p.blind = blind
+}
+
 // followed notes a read of the file, whose connection was open from opened until now.
 func (p *pace) followed(opened, now time.Time, early bool) {
 	p.wrote, p.began = now, now
@@ -107,7 +121,7 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 	case since < later && deaf:
 		return lookLater, false
 	case p.blind:
-		return lookBlind, false
+		return max(lookBlind, time.Duration(blindFollowers.Load())*lookBlindEach), false
 	case w.locked || (since < later && unsure):
 		return min(max(since/pollDivisor, lookSoon), longest), false
 	}

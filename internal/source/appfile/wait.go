@@ -8,6 +8,9 @@ import (
 	"outlog/internal/base/platform"
 )
 
+// started is when the process began.
+var started = time.Now()
+
 // follower tells one reader of a file whether there was a commit since it last followed.
 type follower struct {
 	file    *File
@@ -34,6 +37,9 @@ func (w *follower) follow(ctx context.Context, do reading) error {
 		f.appWrote = time.Now() // the files' times do not show this commit
 	}
 	w.pace.followed(opened, time.Now(), sharedIndex && w.seen.stamp != last.stamp && w.seen.index == last.index)
+	if !reportsLate && w.seen.unchangedFor(later) { // no commit is under way, as with most files at a start
+		w.pace.wrote = time.Time{}
+	}
 	return err
 }
 
@@ -51,9 +57,10 @@ func (w *follower) subscribe() {
 	w.notices.close()
 	var err error
 	if w.notices, err = watch(path); err != nil && !w.pace.blind {
-		f.opts.Logger.Info("the system does not report changes to the application's file; it is checked every 20 ms", "error", err)
+		f.opts.Logger.Info("the system does not report changes to the application's file; it is polled instead", "error", err)
 	}
-	w.pace.blind, w.pace.late = err != nil, reportsLate
+	w.pace.setBlind(err != nil)
+	w.pace.late = reportsLate
 }
 
 // Changed reports whether the files have changed since the last Follow.
@@ -95,7 +102,11 @@ func (w *follower) Wait(ctx context.Context) {
 		if w.mute(spilling && platform.Linux) || w.resubscribe() {
 			continue // a write may have come before the notifications resumed
 		}
-		timer.Reset(pause)
+		if pause == lookIdle { // all idle files share one wake-up of the process
+			timer.Reset(lookIdle - time.Since(started)%lookIdle)
+		} else {
+			timer.Reset(pause)
+		}
 		select {
 		case <-ctx.Done():
 		case <-w.notices.channel():
@@ -148,5 +159,6 @@ func (w *follower) Close() error {
 	f.handles.release()
 	w.notices.close()
 	w.notices = nil
+	w.pace.setBlind(false)
 	return nil
 }
