@@ -584,16 +584,40 @@ CREATE TABLE intake_sources (
     done INTEGER NOT NULL DEFAULT 0, -- rows that have become events since this column exists
     stuck INTEGER NOT NULL DEFAULT 0 -- rows that were held since the last of those
 ) STRICT, WITHOUT ROWID;
+-- The ways in which a file finds its row at a start.
+CREATE INDEX intake_sources_id ON intake_sources (id);
+CREATE INDEX intake_sources_relative ON intake_sources (relative);
+CREATE INDEX intake_sources_label ON intake_sources (label);
+CREATE INDEX intake_sources_file ON intake_sources (file);
+
+-- The sources that a pattern has matched. Of several with one tenant, only one is listed.
+CREATE TABLE intake_tenants (
+    source INTEGER PRIMARY KEY, -- intake_sources.id
+    tenant TEXT NOT NULL, -- the part of the path that the pattern matched
+    missing_since INTEGER NOT NULL DEFAULT 0, -- when the file was found to be gone; else 0
+    was_empty INTEGER NOT NULL DEFAULT 0, -- 1: its table was seen before it had rows
+    reread_at INTEGER NOT NULL DEFAULT 0, -- in ms since 1970: when its table was last found emptied or replaced; 0 for never
+    copy_of INTEGER NOT NULL DEFAULT 0, -- of a copy: intake_imported.scope of the original's row
+    copied_row INTEGER NOT NULL DEFAULT 0, -- hash of a row that another file has had; 0 if the file is no copy
+    accepted INTEGER NOT NULL DEFAULT 0 -- 1: an operator has accepted the copy, and its import has yet to begin
+) STRICT;
+-- The source of a tenant.
+CREATE INDEX intake_tenants_tenant ON intake_tenants (tenant);
+
+-- Has a row once a start with a pattern was completed. After that, --from applies to no tenant.
+CREATE TABLE intake_pattern (
+    begun_at INTEGER NOT NULL -- when that was
+) STRICT;
 
 -- Every row that was read, also if the row is deleted and its event pruned, until forget deletes
 -- it. A row with the same key, scope and content is the same event, however often and under
 -- whatever number it is read.
 CREATE TABLE intake_imported (
     key INTEGER NOT NULL, -- hash of the row's event_id, or of its number and time if it has none
-    scope INTEGER NOT NULL, -- intake_sources.id, or 0 for a ULID or UUID, which is unique across files
+    scope INTEGER NOT NULL, -- intake_sources.id, or 0 for a ULID or UUID in a listed file, which is unique across files
     content INTEGER NOT NULL, -- hash of aggregate type, aggregate id, type and payload; also of the time, if an earlier row had the same integer key and content
     event_id BLOB CONSTRAINT intake_imported_event_id CHECK (length(event_id) = 16), -- the event's ULID as bytes; NULL if the row was skipped
-    created_at INTEGER, -- of a row with an integer key, in ms since 1970; 0 if it is unknown, NULL if only the event's header occurred_at can tell
+    created_at INTEGER, -- of a row with an integer key, or of a tenant's row without a unique key, in ms since 1970; 0 if it is unknown, NULL if only the event's header occurred_at can tell
     read_s INTEGER, -- when the row was last read, in seconds since 1970; NULL: see intake_undated
     PRIMARY KEY (key, scope, content)
 ) STRICT, WITHOUT ROWID;

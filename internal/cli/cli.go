@@ -54,6 +54,7 @@ type commands struct {
 	Events     eventsCmd     `cmd:"" group:"See what happens:" help:"List the events in the log."`
 	History    historyCmd    `cmd:"" group:"See what happens:" help:"List incidents, starts, stops and operators' actions."`
 	Intake     intakeCmd     `cmd:"" group:"See what happens:" help:"List the application's invalid rows."`
+	Tenants    tenantsCmd    `cmd:"" group:"See what happens:" help:"List the files of a pattern, and settle missing ones and copies."`
 
 	Retry   retryCmd   `cmd:"" group:"Fix deliveries:" help:"Send failing and dead events now. A delayed event is sent if you give its id. An invalid row is read again."`
 	Discard discardCmd `cmd:"" group:"Fix deliveries:" help:"Give up dead or failing events. The target never gets them, and the later events of their aggregates continue. A delayed event is cancelled if you give its id. Other events that are only waiting are never given up; \"outlog targets reset\" skips those."`

@@ -129,6 +129,9 @@ var samples = map[string]sample{
 	"capture accept":   {needs: settled, forms: []string{"tasks"}, unknown: []string{"nothing"}, wrong: []string{""}},
 	"capture resend":   {needs: settled, forms: []string{"tasks"}, unknown: []string{"nothing"}, wrong: []string{""}},
 	"capture remove":   {needs: settled, forms: []string{"notes"}, unknown: []string{"nothing"}, wrong: []string{""}},
+	"tenants list":     {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
+	"tenants accept":   {needs: settled, forms: []string{"clone"}, unknown: []string{"nobody"}, wrong: []string{""}},
+	"tenants remove":   {needs: settled, forms: []string{"clone"}, unknown: []string{"nobody"}, wrong: []string{""}},
 	"reload":           {needs: settled, live: true, forms: []string{""}, wrong: []string{"surplus"}},
 	"trim":             {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"backup":           {needs: settled, forms: []string{"copy"}, wrong: []string{"", "copy surplus"}},
@@ -205,7 +208,7 @@ func atWork(t *testing.T, data func(dir string)) {
 }
 
 // settle makes a data directory with three events, of which one is dead at the
-// consumer old, a site, shop-042, and the captured tables tasks and notes.
+// consumer old, a site, shop-042, a tenant that is held as a copy, and the captured tables tasks and notes.
 func settle(t *testing.T, dir string) {
 	database, err := settledDatabase()
 	require.NoError(t, err)
@@ -237,6 +240,8 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 			VALUES ('old', '`+sampleID+`', 1, 'parcel', '0', 'dead', 1, 'no such street', 0, 0);
 			INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at) VALUES ('shop-042', 'A', 'A', 'till', 1, 1, 0, 0);
 			INSERT INTO fleet_tokens (site, hash, changed_at, revision) VALUES ('shop-042', zeroblob(32), 0, 1);
+			INSERT INTO intake_sources (id, name, number, key, updated_at) VALUES (1, 'clone.db', 0, '', 0);
+			INSERT INTO intake_tenants (source, tenant, copied_row) VALUES (1, 'clone', 1);
 			INSERT INTO capture_tables (name, event_name, listed, held) VALUES ('tasks', 'task', 1, 100), ('notes', 'note', 0, 0)`)
 		return err
 	})

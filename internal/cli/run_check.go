@@ -58,6 +58,9 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	return nil
 }
 
+// tenantsShown is how many tenants the report lists. Each one with trouble also has a warning.
+const tenantsShown = 10
+
 func printReport(w io.Writer, r check.Report) error {
 	verdict := "can"
 	if !r.OK {
@@ -65,8 +68,16 @@ func printReport(w io.Writer, r check.Report) error {
 	}
 	fmt.Fprintf(w, "%s %s be used; the log is in %s\n\n", cmp.Or(r.File, "These settings"), verdict, r.Dir)
 	t := newTable(w)
+	tenants := 0
 	for _, s := range r.Sources {
-		fmt.Fprintf(t, "from\t%s\t%s\n", s.Path, human.Printable(s.State))
+		if s.Tenant != "" {
+			tenants++
+		}
+		if tenants > tenantsShown {
+			fmt.Fprintln(t, "from\t…\t--json lists the other tenants")
+			break
+		}
+		fmt.Fprintf(t, "from\t%s\t%s\n", human.Printable(s.Path), human.Printable(s.State))
 		for _, advice := range s.Advice {
 			fmt.Fprintf(t, "\t\t%s\n", human.Printable(advice))
 		}

@@ -208,7 +208,11 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 			return r, fmt.Errorf("--payload is not JSON: %w", err)
 		}
 	}
-	e, err := deliver.Trial(c.Type, payload)
+	tenant := ""
+	if config.Pattern != nil {
+		tenant = "test"
+	}
+	e, err := deliver.TrialOf(tenant, c.Type, payload)
 	if err != nil {
 		return r, err
 	}

@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/source/intake"
 	"outlog/outbox"
 )
 
@@ -222,13 +223,20 @@ const TrialType = "OutlogTest"
 // Trial returns a test event, which is in no log. With a nil payload it has {"test":true}, and
 // is sent whatever the target's when says.
 func Trial(eventType string, payload []byte) (kind.Event, error) {
+	return TrialOf("", eventType, payload)
+}
+
+// TrialOf is Trial for a tenant, or for none with "".
+func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
 	unconditional := payload == nil
 	if unconditional {
 		payload = []byte(`{"test":true}`)
 	}
 	id, now := ulid.Make(), time.Now().UTC().Truncate(time.Microsecond)
-	headers, _ := json.Marshal(map[string]string{outbox.OccurredAt: now.Format(time.RFC3339Nano), outbox.SourceEventID: hex.EncodeToString(id[:]), outbox.SourceRow: "0"}) // strings always encode
-	e, err := NewEvent(outbox.Record{EventID: id.String(), AggregateType: "outlog", AggregateID: "test", AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
+	row := intake.OfTenant(outbox.Event{AggregateID: "test",
+		Headers: map[string]string{outbox.OccurredAt: now.Format(time.RFC3339Nano), outbox.SourceEventID: hex.EncodeToString(id[:]), outbox.SourceRow: "0"}}, tenant)
+	headers, _ := json.Marshal(row.Headers) // strings always encode
+	e, err := NewEvent(outbox.Record{EventID: id.String(), AggregateType: "outlog", AggregateID: row.AggregateID, AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
 		ContentType: "application/json", CreatedAt: now, RawHeaders: string(headers), Payload: payload})
 	e.Test, e.Unconditional = true, unconditional
 	return e, err

@@ -43,7 +43,7 @@ func newShape(spec Spec) (s shape, err error) {
 		var byType map[string][]string
 		byType, varying = to.Placeholders()
 		for pattern, names := range byType {
-			byType[pattern] = slices.DeleteFunc(names, func(name string) bool { return !placeholder.InPayload(name) })
+			byType[pattern] = slices.DeleteFunc(names, func(name string) bool { return !placeholder.InDocument(name) })
 		}
 		s.fields = typepattern.NewTable(byType)
 	}

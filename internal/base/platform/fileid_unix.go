@@ -4,6 +4,7 @@ package platform
 
 import (
 	"fmt"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -15,4 +16,13 @@ func FileID(path string) string {
 		return ""
 	}
 	return fmt.Sprintf("%d %d.%09d", st.Ino, st.Btim.Sec, st.Btim.Nsec)
+}
+
+// Born returns when a file was created, or the zero time if that is not known.
+func Born(path string) time.Time {
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil {
+		return time.Time{}
+	}
+	return time.Unix(st.Btim.Unix())
 }

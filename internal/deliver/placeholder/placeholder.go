@@ -15,10 +15,10 @@ import (
 )
 
 // Valid lists the placeholders, for messages.
-const Valid = "{type}, {aggregate_type}, {aggregate_id}, {event_id} and {payload.FIELD}"
+const Valid = "{type}, {aggregate_type}, {aggregate_id}, {event_id}, {headers.tenant} and {payload.FIELD}"
 
 var (
-	known = regexp.MustCompile(`\{(type|aggregate_type|aggregate_id|event_id|payload(\.[^{}./?&=#\s]+)+)\}`)
+	known = regexp.MustCompile(`\{(type|aggregate_type|aggregate_id|event_id|headers\.tenant|payload(\.[^{}./?&=#\s]+)+)\}`)
 	// similar matches what was probably meant as a placeholder.
 	similar = regexp.MustCompile(`\{+ *[.$]?[\pL_][\pL\pN_.\[\]-]* *\}+|\{payload\.[^{}/?&=#]*\}?`)
 )
@@ -57,8 +57,8 @@ func (t Template) Fill(e kind.Event, place Place) string {
 	return text.String() + t.Texts[len(t.Names)]
 }
 
-// InPayload reports whether a placeholder needs Read.
-func InPayload(name string) bool { return strings.HasPrefix(name, "payload.") }
+// InDocument reports whether a placeholder needs Read.
+func InDocument(name string) bool { return strings.Contains(name, ".") }
 
 // Value returns the value of a placeholder.
 func Value(e kind.Event, name string) string {

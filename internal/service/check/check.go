@@ -63,11 +63,11 @@ type TargetReport struct {
 
 // Config inspects everything that a configuration refers to, and changes nothing.
 func Config(ctx context.Context, c *settings.Config) (Report, error) {
-	r := Report{OK: true, File: c.File, Dir: c.Dir, IsSite: c.IsSite(), Warnings: c.Warnings}
+	r := Report{OK: true, File: c.File, Dir: c.Dir, IsSite: c.IsSite(), Warnings: slices.Clone(c.Warnings)}
 	if err := MayArchive(c); err != nil {
 		return r, err
 	}
-	for _, path := range c.Databases {
+	for _, path := range c.Files() {
 		s, ok := checkSource(ctx, c, path)
 		r.Sources = append(r.Sources, s)
 		r.OK = r.OK && ok
@@ -86,6 +86,9 @@ func Config(ctx context.Context, c *settings.Config) (Report, error) {
 			return r, err
 		}
 	}
+	if err := r.checkTenants(ctx, c, db); err != nil {
+		return r, err
+	}
 	if r.NotConnected, err = notConnected(ctx, c, db); err != nil {
 		return r, err
 	}
@@ -94,7 +97,7 @@ func Config(ctx context.Context, c *settings.Config) (Report, error) {
 		return r, err
 	}
 	r.Warnings = slices.Concat(r.Warnings, warnings)
-	for _, path := range c.Databases {
+	for _, path := range c.Files() {
 		tables, err := checkCaptured(ctx, c, path, db)
 		if err != nil {
 			return r, err

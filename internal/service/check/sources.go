@@ -21,6 +21,7 @@ import (
 // SourceReport is about an application's file.
 type SourceReport struct {
 	Path   string   `json:"path"`
+	Tenant string   `json:"tenant,omitempty"`
 	State  string   `json:"state"`
 	Advice []string `json:"advice,omitempty"`
 }

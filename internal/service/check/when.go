@@ -73,12 +73,19 @@ func recentEvents(ctx context.Context, db *store.DB) sample {
 
 // waitingRows is the first rows of each application's table, as the events that they would become.
 func waitingRows(ctx context.Context, c *settings.Config) sample {
+	tenants, _ := c.TenantFiles() // checkTenants reports a folder that cannot be read
+	paths, tenantOf := c.Files(), map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(tenants)) {
+		paths = append(paths, tenants[name])
+		tenantOf[tenants[name]] = name
+	}
 	return func(takes func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
 			versions := map[outbox.Aggregate]int64{}
-			for _, path := range c.Databases {
+			for _, path := range paths {
 				batch, _ := FirstRows(ctx, c, path) // checkSource reports a file that cannot be read
 				for _, row := range batch.Rows {
+					row.Event = intake.OfTenant(row.Event, tenantOf[path])
 					e, valid := eventOf(row)
 					aggregate := outbox.Aggregate{Type: e.AggregateType, ID: e.AggregateID}
 					versions[aggregate]++

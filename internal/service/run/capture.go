@@ -17,20 +17,27 @@ import (
 // checkCapture assigns each captured table to one of the application's files.
 func (c *Config) checkCapture() error {
 	var errs []error
+	paths := c.Files()
+	realPaths := make([]string, len(paths))
+	for i := 0; i < len(paths) && len(c.Capture) > 0; i++ {
+		realPaths[i] = realPath(paths[i])
+	}
 	for i := range c.Capture {
 		s := &c.Capture[i]
-		at := slices.IndexFunc(c.Databases, func(path string) bool { return s.Database != "" && realPath(path) == realPath(s.Database) })
+		at := slices.Index(realPaths, realPath(s.Database))
 		switch {
-		case at >= 0:
-			s.Database = c.Databases[at]
-		case len(c.Databases) == 0:
+		case s.Database != "" && at >= 0:
+			s.Database = paths[at]
+		case c.Pattern != nil && (len(paths) == 0 || s.Database == c.Pattern.String()):
+			return c.Errorf("capture", "a table is captured in one file, and not in those of a pattern; list its file under database, too")
+		case len(paths) == 0:
 			return c.Errorf("capture", "the application's file is missing; add database: FILE at the top level")
 		case s.Database != "":
 			errs = append(errs, c.Errorf(settings.CaptureKey(s.Table, "database"), "the top-level key database does not list this file; add it there"))
 		case len(c.Databases) > 1:
 			errs = append(errs, c.Errorf(settings.CaptureKey(s.Table, ""), "database lists several files; add database: FILE to say which has this table"))
 		default:
-			s.Database = c.Databases[0]
+			s.Database = paths[0]
 		}
 		c.warnOfCapturedTypes(*s)
 	}
@@ -79,16 +86,17 @@ func knownAs(known []captured.Table, s capture.Spec) (t captured.Table) {
 // openCaptures creates a capture for each of the files that has captured tables.
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
 	c, db := r.config, r.node.Store()
+	paths := c.Files()
 	known, err := captured.List(ctx, db.Reader())
 	for i := 0; i < len(files) && err == nil; i++ {
-		err = mayCapture(ctx, files[i], c.Captured(c.Databases[i]), known)
+		err = mayCapture(ctx, files[i], c.Captured(paths[i]), known)
 	}
 	if err == nil {
 		err = capture.Register(ctx, db, c.Capture)
 	}
 	o := capture.Options{Restored: r.restored, Redact: c.Redact, Logger: r.o.Logger.With("component", "capture")}
 	for i := 0; i < len(files) && err == nil; i++ {
-		if specs := c.Captured(c.Databases[i]); len(specs) > 0 {
+		if specs := c.Captured(paths[i]); len(specs) > 0 {
 			var next *capture.Capture
 			next, err = capture.New(ctx, r.node, files[i].Reader(), specs, o)
 			r.captures = append(r.captures, next)

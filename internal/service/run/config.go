@@ -89,6 +89,9 @@ func (c *Config) Streams() bool { return c.Given("nats") }
 
 // findDir checks the application's files, and sets the default data directory.
 func (c *Config) findDir() error {
+	if err := c.findPattern(); err != nil {
+		return err
+	}
 	var errs []error
 	listed := map[string]bool{}
 	for i, path := range c.Databases {

@@ -98,6 +98,7 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	for _, in := range r.intakes {
 		unread = errors.Join(unread, in.Drain(ctx))
 	}
+	unread = errors.Join(unread, r.drainTenants(ctx))
 	r.unlistSources(ctx)
 	uncaptured := false
 	for _, c := range r.captures {
@@ -127,9 +128,25 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	return s, err
 }
 
+// drainTenants imports the rows of all tenants. Its error names each one that is not read, unless that only waits for its table.
+func (r *Runner) drainTenants(ctx context.Context) error {
+	if err := r.beginTenants(ctx); err != nil || r.tenants == nil {
+		return err
+	}
+	var errs []error
+	for _, in := range r.tenants.Intakes() {
+		errs = append(errs, in.Drain(ctx))
+	}
+	reasons, err := r.tenantReasons(ctx)
+	for _, reason := range reasons {
+		errs = append(errs, fmt.Errorf("%s; %s", reason, reason.Advice))
+	}
+	return errors.Join(append(errs, err)...)
+}
+
 // removeRows deletes the rows of delivered events, and says where and why some stay.
 func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
-	for _, in := range r.intakes {
+	for _, in := range r.allIntakes() {
 		rows, why, err := in.Tidy(ctx)
 		if err != nil {
 			return kept, err
@@ -182,7 +199,7 @@ func (r *Runner) summarize(ctx context.Context) (s Summary, err error) {
 	if s.Tables, err = captured.List(ctx, r.node.Store().Reader()); err != nil {
 		return s, err
 	}
-	for _, in := range r.intakes {
+	for _, in := range r.allIntakes() {
 		s.Imported += in.Status().Taken
 	}
 	status, err := admin.ReadStatus(ctx, r.node.Store())

@@ -46,9 +46,7 @@ func everyMinute(read func() []node.Reason) func(context.Context) []node.Reason 
 
 // fileReasons reports the files of targets, notify and heartbeat that are gone, broken or about to expire.
 func (r *Runner) fileReasons() (list []node.Reason) {
-	r.mu.Lock()
-	c := r.config
-	r.mu.Unlock()
+	c := r.currentConfig()
 	checkFiles := func(section string, t deliver.Spec) {
 		add := func(what *health.Kind, e kind.SettingError, advice string) {
 			list = withReason(list, what.Of(human.Printable(section+"."+e.Key), human.Printable(e.Text), advice))

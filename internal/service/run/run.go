@@ -52,7 +52,9 @@ type Runner struct {
 	o        Options
 	log      *slog.Logger
 	node     *node.Node
-	intakes  []*intake.Intake
+	group    *intake.Group
+	intakes  []*intake.Intake // of the listed files
+	tenants  *intake.Tenants  // nil without a pattern
 	captures []*capture.Capture
 	restored bool // the log is a backup that this start has opened first
 
@@ -116,6 +118,7 @@ func (r *Runner) open(ctx context.Context) error {
 		return err
 	}
 	health.Register(r.node.Watch(), r.reportSources)
+	health.Register(r.node.Watch(), r.reportTenants)
 	health.Register(r.node.Watch(), r.reportTables)
 	health.Register(r.node.Watch(), r.reportLeftovers)
 	r.node.AddReasons(r.filterReasons)
@@ -132,11 +135,21 @@ func (r *Runner) open(ctx context.Context) error {
 	return nil
 }
 
+// currentConfig returns the configuration as of the last reload.
+func (r *Runner) currentConfig() *Config {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.config
+}
+
 // Head returns the position of the newest event in the log.
 func (r *Runner) Head(ctx context.Context) (int64, error) { return r.node.Log().Head(ctx) }
 
 // Close closes the node. Run has ended, or was never called.
 func (r *Runner) Close() error {
+	if r.tenants != nil {
+		r.tenants.Close()
+	}
 	r.targets.Close()
 	return r.node.Close()
 }

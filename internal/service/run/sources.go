@@ -39,7 +39,7 @@ func dataDirOf(databases []string) (string, error) {
 // a folder is rarely switched, so it is reported only when a new log is about to begin behind it.
 func (c *Config) warnOfLinks() {
 	dir, isNew := realPath(c.Dir), !platform.Exists(node.DatabasePath(c.Dir))
-	for _, path := range c.Databases {
+	for _, path := range c.Files() {
 		if dir != realPath(realPath(path)+appfile.DirSuffix) {
 			continue
 		}
@@ -67,7 +67,7 @@ func (c *Config) mayStart(ctx context.Context) error {
 		return err
 	}
 	first := !platform.Exists(node.DatabasePath(c.Dir))
-	for _, path := range c.Databases {
+	for _, path := range c.Files() {
 		err := check.FolderExists(path)
 		if err == nil && first && c.ReadsOutbox(path) {
 			_, err = check.FirstRows(ctx, c.Config, path)
@@ -90,7 +90,7 @@ func (c *Config) mayStart(ctx context.Context) error {
 
 // outboxFiles returns the absolute paths of the files whose outbox table is read.
 func (c *Config) outboxFiles() (files []string) {
-	for _, path := range c.Databases {
+	for _, path := range c.Files() {
 		if c.ReadsOutbox(path) {
 			files = append(files, platform.Absolute(path))
 		}
@@ -102,14 +102,21 @@ func (c *Config) outboxFiles() (files []string) {
 func (r *Runner) openSources(ctx context.Context) error {
 	c, log := r.config, r.o.Logger.With("component", "intake")
 	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Logger: log}
-	o.Files = c.outboxFiles()
+	o.Room = c.MaxDisk / 2 // the other half stays free for events
+	o.Group = intake.NewGroup(r.node.Store(), c.outboxFiles())
+	r.group = o.Group
+	if c.Pattern != nil {
+		r.tenants = intake.NewTenants(r.node.Store(), r.node.Log(), tenantFolder{c.Config, log}, o)
+		if err := r.tenants.Check(ctx); err != nil {
+			return err
+		}
+	}
 	var files []*appfile.File
-	for _, path := range c.Databases {
+	for _, path := range c.Files() {
 		source, err := c.Source(path, log)
 		if err != nil {
 			return err
 		}
-		o.Room = c.MaxDisk / 2 / int64(len(c.Databases)) // the other half stays free for events
 		o.Optional = c.OutboxOptional(path)
 		files = append(files, source)
 		if c.ReadsOutbox(path) {
@@ -141,6 +148,9 @@ func (r *Runner) beginSources(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := r.beginTenants(ctx); err != nil {
+		return err
+	}
 	for _, c := range r.captures {
 		c.Begin(ctx)
 	}
@@ -150,7 +160,7 @@ func (r *Runner) beginSources(ctx context.Context) error {
 
 // unlistSources records and reports the outbox tables that the configuration no longer includes.
 func (r *Runner) unlistSources(ctx context.Context) {
-	dropped, _ := intake.Unlist(ctx, r.node.Store(), r.config.outboxFiles()) // the node itself reports a log that cannot be written
+	dropped, _ := r.group.Unlist(ctx, r.node.Store()) // the node itself reports a log that cannot be written
 	for _, path := range dropped {
 		r.log.Warn("an outbox table that was read until now is no longer configured; new rows stay in it and are not delivered", "file", r.config.Redact(path))
 	}
@@ -164,6 +174,9 @@ func (r *Runner) runSources(ctx context.Context) {
 	}
 	for _, c := range r.captures {
 		running.Go(func() { _ = c.Run(ctx) })
+	}
+	if r.tenants != nil {
+		running.Go(func() { r.tenants.Run(ctx) })
 	}
 	running.Wait()
 }

@@ -25,23 +25,24 @@ const (
 
 // reportSources reports on the application's files and their rows.
 func (r *Runner) reportSources(ctx context.Context, report *health.Report) error {
-	if len(r.intakes)+len(r.captures) == 0 {
+	if len(r.intakes)+len(r.captures) == 0 && r.tenants == nil {
 		return nil
 	}
-	r.mu.Lock()
-	c := r.config
-	r.mu.Unlock()
+	c := r.currentConfig()
 	db := r.node.Store()
 	invalid, err := intake.CountHeld(ctx, db)
 	if err != nil {
 		return err
 	}
-	for _, in := range r.intakes {
+	progress, err := intake.ReadProgress(ctx, db)
+	if err != nil {
+		return err
+	}
+	for _, in := range r.allIntakes() {
 		s := source{Status: in.Status(), busySince: in.BusySince()}
-		s.stage, s.invalid = health.Stage(health.SourceStage, c.Redact(s.Source)), invalid[s.Source]
-		if s.progress, err = intake.ReadProgress(ctx, db, s.Source); err != nil {
-			return err
-		}
+		s.stage = c.sourceStage(s.Source)
+		s.invalid = invalid[s.Source]
+		s.progress = progress[s.Source]
 		report.Flow(s.stage, s.facts())
 		if s.State == intake.Starting && !s.hangs() {
 			report.Untried(s.stage)
@@ -50,11 +51,16 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 		delete(invalid, s.Source)
 	}
 	for path, held := range invalid {
-		report.Add(health.RowsUnlisted.OfSince(health.Stage(health.SourceStage, c.Redact(path)), held.Since,
-			"it has rows that were never imported, but is no longer listed under database",
-			"list it again and restart, so that its rows can be corrected and delivered; `outlog intake list` shows them"))
+		report.Add(health.RowsUnlisted.OfSince(c.sourceStage(path), held.Since,
+			"it has rows that were never imported, but is gone or no longer listed under database",
+			"put it back, or list it again and restart, so that its rows can be corrected and delivered; `outlog intake list` shows them"))
 	}
 	return nil
+}
+
+// sourceStage returns the component of an application's file.
+func (c *Config) sourceStage(path string) string {
+	return health.Stage(health.SourceStage, c.Redact(path))
 }
 
 // source is what a check knows about the import from one file.
@@ -79,6 +85,10 @@ func (s source) unread() []node.Reason {
 	kind, detail := health.FileUnread, s.Reason
 	advice := "rows wait in the table until the cause is fixed; a change of the configuration requires a restart"
 	switch {
+	case s.Tenant != "" && s.State == intake.Waiting:
+		kind, advice = health.TenantUnsettled, "put the file or the table back; outlog continues as soon as it is there"
+	case s.Tenant != "" && s.State == intake.Failing && !s.Full && !s.WasRead:
+		kind, advice = health.TenantUnsettled, "if the file is not just being copied, repair it or move it out of the pattern"
 	case s.State == intake.Waiting && (s.Read || s.Optional):
 		advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
 		if s.Optional {

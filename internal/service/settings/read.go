@@ -151,7 +151,7 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 	case Literal:
 		return v.text, nil
 	case Path, File:
-		return d.path(v.text, r.Type == File)
+		return d.path(v.text, r.Type == File, r.Pattern)
 	case Secret:
 		if r.Indirect && isReference(v.text) {
 			return d.resolve(v.text)
@@ -353,7 +353,7 @@ var notAPath = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[A-Z]|%\w+%|\
 
 // path resolves a path. It refuses one that needs a shell, unless a file has exactly that name:
 // outlog would wait for such a file for ever.
-func (d *reader) path(text string, mustExist bool) (string, error) {
+func (d *reader) path(text string, mustExist, pattern bool) (string, error) {
 	if path := d.relative(text); isEscaped(path) {
 		return "", errEscaped
 	} else if exists(path) {
@@ -365,6 +365,8 @@ func (d *reader) path(text string, mustExist bool) (string, error) {
 	case err != nil || exists(path):
 		return path, err
 	case d.service == Serve:
+		return path, nil
+	case pattern && !notAPath.MatchString(strings.ReplaceAll(text, "*", "x")):
 		return path, nil
 	case notAPath.MatchString(text):
 		return "", errNotAPath

@@ -65,6 +65,7 @@ type Row struct {
 	// Indirect lets the flag and the variable of a Secret be file:PATH or env:NAME too. Never set
 	// it on an existing row, whose secret may begin like that.
 	Indirect bool
+	Pattern  bool // a Path that may have *
 
 	Type     Type
 	List     bool     // a list of values of Type, or a single one; the field is a []string

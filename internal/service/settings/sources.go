@@ -14,6 +14,23 @@ import (
 
 func (c *Config) IsSite() bool { return c.Site != "" || c.Join != "" }
 
+// Files returns the items of database that name one file.
+func (c *Config) Files() []string {
+	return slices.DeleteFunc(slices.Clone(c.Databases), func(path string) bool { return c.Pattern != nil && path == c.Pattern.String() })
+}
+
+// TenantFiles returns the other files that the pattern matches now; see appfile.Pattern.Files.
+func (c *Config) TenantFiles() (map[string]string, error) {
+	if c.Pattern == nil {
+		return nil, nil
+	}
+	except := append(c.Files(), c.Dir)
+	if c.Archive != "" {
+		except = append(except, c.Archive)
+	}
+	return c.Pattern.Files(except)
+}
+
 // Source returns the reader of an application's file.
 func (c *Config) Source(path string, log *slog.Logger) (*appfile.File, error) {
 	return appfile.New(appfile.Options{Path: path, Table: c.Table, Columns: c.Columns, Optional: c.OutboxOptional(path), AllowNetworkFS: c.AllowNetworkFS, Logger: log})

@@ -6,6 +6,7 @@ import (
 	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
 	"outlog/node"
 )
@@ -21,7 +22,8 @@ type Config struct {
 	NotifyWhen, NotifyBody string
 
 	Databases  []string
-	Outbox     *bool // nil if it is not set
+	Pattern    *appfile.Pattern // the item of Databases that is one, or nil; package run sets it
+	Outbox     *bool            // nil if it is not set
 	Table      string
 	Columns    map[string]string // a constant is enclosed in single quotes
 	RemoveRows *bool             // nil if it is not set
@@ -49,8 +51,8 @@ const ServeDir = "./outlog-data"
 // table has a row for each setting, in the order of --help and of the reference page.
 var table = []Row{
 	// Where events come from, and where they are stored.
-	{Key: "database", Flag: "db", Arg: "FILE", Only: Run, Type: Path, List: true, Field: func(c *Config) any { return &c.Databases },
-		Help: "SQLite file of the application, or several files."},
+	{Key: "database", Flag: "db", Arg: "FILE", Only: Run, Type: Path, List: true, Pattern: true, Field: func(c *Config) any { return &c.Databases },
+		Help: "SQLite file of the application, several files, or a pattern with one file for each tenant."},
 	{Flag: "webhook", Arg: "URL", Only: Run, Type: Recipient, Field: func(c *Config) any { return &c.Webhook },
 		Help: "Post every event to this URL, as a target named webhook."},
 	{Key: "outbox", Only: Run, Type: Bool, Otherwise: "true", Field: func(c *Config) any { return &c.Outbox },

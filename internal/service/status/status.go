@@ -16,6 +16,7 @@ import (
 	"outlog/internal/service/locate"
 	"outlog/internal/service/program"
 	"outlog/internal/service/run"
+	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
 	"outlog/internal/upkeep/retention"
 	"outlog/store"
@@ -37,7 +38,9 @@ type Document struct {
 	Running      *reach.Status `json:"running"`
 	RunningError string        `json:"running_error,omitempty"`
 	admin.Snapshot
-	Bytes Sizes `json:"bytes"`
+	// Tenants counts the tenants in each state.
+	Tenants map[intake.State]int64 `json:"tenants,omitempty"`
+	Bytes   Sizes                  `json:"bytes"`
 	// WAL names the oldest read of the running node.
 	WAL store.WAL `json:"wal"`
 
@@ -81,6 +84,9 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 		return d, err
 	}
 	d.Snapshot = stored.With(reasons)
+	if d.Tenants, err = countTenants(ctx, db, reasons, r.Config); err != nil {
+		return d, err
+	}
 	if d.Bytes, err = SizesOf(r.Log); err != nil {
 		return d, err
 	}
@@ -90,6 +96,19 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 		d.WAL.Oldest = d.Running.OldestReading
 	}
 	return d, err
+}
+
+func countTenants(ctx context.Context, db *store.DB, reasons []health.Reason, config *run.Config) (map[intake.State]int64, error) {
+	redact := func(path string) string { return path }
+	if config != nil {
+		redact = config.Redact
+	}
+	stored, err := intake.ListTenants(ctx, db)
+	counts := map[intake.State]int64{}
+	for _, t := range admin.TenantsWith(stored, reasons, redact) {
+		counts[t.State]++
+	}
+	return counts, err
 }
 
 // readStored is admin.ReadStatus, and also knows that `outlog run` keeps the events that no target has had.

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"math"
 	"os"
 	"runtime"
 
@@ -169,4 +170,18 @@ func (h *handles) admitReaders() { h.lockReadMarks(unix.F_UNLCK) }
 func (h *handles) lockReadMarks(kind int16) bool {
 	l := unix.Flock_t{Type: kind, Whence: io.SeekStart, Start: readMarks, Len: readMarkCount}
 	return unix.FcntlFlock(h.index.Fd(), unix.F_SETLK, &l) == nil
+}
+
+// Capacity returns how many Files the process can follow, and still have descriptors for its log and its sockets.
+func Capacity() int {
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
+		return math.MaxInt
+	}
+	each := 2 // the file and its -shm
+	if runtime.GOOS != "linux" {
+		each += 4 // kqueue opens those too, and the -wal and the folder
+	}
+	all := int(min(limit.Cur, math.MaxInt32))
+	return (all - all/4) / each
 }

@@ -194,3 +194,6 @@ func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted,
 	}
 	return f.removeInTurn(ctx, rows)
 }
+
+// Capacity returns how many Files the process can follow. Windows allows 16 million handles.
+func Capacity() int { return 1 << 22 }

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"slices"
+	"reflect"
 	"time"
 
 	"outlog/internal/base/platform"
@@ -40,12 +40,15 @@ func (in *Intake) Begin(ctx context.Context) error {
 // begin finds the source's record, or decides where a new source starts. If write is set it
 // stores the result, and Options.From no longer applies.
 func (in *Intake) begin(ctx context.Context, write bool) error {
-	b, unread := in.source.Follow(ctx, beforeAll)
-	all, err := readRecords(ctx, in.db.Reader())
-	if err != nil {
-		return err
+	read := in.source.Follow
+	if !write { // it takes milliseconds to end a subscription to changes
+		read = in.source.Read
 	}
-	s, err := in.findRecord(ctx, all, unread == nil)
+	b, unread := read(ctx, beforeAll)
+	s, err := in.findRecord(ctx, b, unread == nil)
+	if err == nil {
+		err = s.readTenancy(ctx, in.db.Reader())
+	}
 	if err != nil {
 		return err
 	}
@@ -65,7 +68,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 			return err
 		}
 		s.awaitedAt = 0
-	case fresh && (errors.Is(unread, ErrAbsent) || in.opts.From == Now):
+	case fresh && (errors.Is(unread, ErrAbsent) || in.opts.From == Now || in.opts.tenant != ""):
 		s.awaitedAt = cmp.Or(s.awaitedAt, time.Now().UnixMicro())
 	case fresh:
 		return unread
@@ -80,7 +83,7 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
 		return err
 	}
-	if s, err = in.register(ctx, s, logFile, skipped); err != nil {
+	if s, err = in.register(ctx, s, fresh, logFile, skipped); err != nil {
 		return err
 	}
 	in.record, in.opts.Restored = s, false
@@ -97,75 +100,6 @@ func (in *Intake) begin(ctx context.Context, write bool) error {
 	return in.resume(ctx)
 }
 
-// findRecord returns the record that belongs to the source, or an empty one. A source is
-// recognised by its place if it has been listed ever since, else by its last imported row. Its name
-// proves nothing: every tenant's file may be called app.db.
-func (in *Intake) findRecord(ctx context.Context, all []record, readable bool) (record, error) {
-	var here record
-	location := locate(in.db, in.source.Name())
-	if i := slices.IndexFunc(all, func(s record) bool { return s.listed && s.path == in.source.Name() }); i >= 0 {
-		here = all[i]
-	} else if i := slices.IndexFunc(all, func(s record) bool {
-		return s.listed && s.isAt(location) && !slices.Contains(in.opts.Files, s.path)
-	}); i >= 0 {
-		here = all[i]
-	}
-	started := here.id != 0 && here.awaitedAt == 0
-	if started || !readable {
-		return here, nil
-	}
-	file := platform.FileID(in.source.Name())
-	claimed := claims(in.db, in.opts.Files)
-	for _, sameFile := range []bool{true, false} { // the file's own record wins over those with an equal row
-		for _, s := range all {
-			if claimed(s) || sameFile != (file != "" && s.file == file) {
-				continue
-			}
-			if same, err := in.recognises(ctx, s, sameFile); err != nil || same {
-				return s, err
-			}
-		}
-	}
-	return here, nil
-}
-
-// recognises reports whether the source has a record's last row, and that cannot be chance. Two
-// tenants' files often begin with equal rows, and taking one for the other would drop its events.
-func (in *Intake) recognises(ctx context.Context, s record, sameFile bool) (bool, error) {
-	rows, err := in.source.Find(ctx, []int64{s.cursor})
-	if err != nil {
-		return false, err
-	}
-	r := rows[0]
-	if same, err := s.atCursor(ctx, in.db.Reader(), r); err != nil || !same {
-		return false, err
-	}
-	if _, global := canonical(r.KeyText); global || sameFile {
-		return true, nil
-	}
-	undated := !r.timed() && r.IDTime.IsZero()
-	if s.staysElsewhere(in.db, in.source.Name()) || undated {
-		return false, nil
-	}
-	// Format 1 did not record which file a row came from.
-	var several bool
-	err = in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
-		OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`, s.id, s.legacyThrough).Scan(&several)
-	return several, err
-}
-
-// atCursor reports whether r is the last row that was imported.
-func (s *record) atCursor(ctx context.Context, q store.Querier, r *Row) (bool, error) {
-	if r == nil || r.Number != s.cursor {
-		return false, nil
-	}
-	entries, err := s.entries(ctx, q, s.cursor, s.cursor)
-	if e, ok := entries[s.cursor]; ok || err != nil {
-		return ok && e.is(r, r.Place()), err
-	}
-	return s.legacyThrough == s.cursor && slices.Contains(legacyKeys(r), s.legacyKey), nil
-}
-
 // start decides what becomes of the rows that a new source has at its first read. It returns
 // the last one to skip, nil for none.
 func (in *Intake) start(ctx context.Context, s record, b Batch) (*Row, error) {
@@ -174,6 +108,12 @@ func (in *Intake) start(ctx context.Context, s record, b Batch) (*Row, error) {
 	}
 	if known, err := in.anyImported(ctx, b.Rows); err != nil || known {
 		return nil, err
+	}
+	if in.opts.tenant != "" { // a copy must not get a cursor, or it would never be held
+		s.tenant = in.opts.tenant
+		if copied, err := s.findOriginal(ctx, in.db.Reader(), b.Rows); err != nil || copied.row != 0 {
+			return nil, err
+		}
 	}
 	var ask error
 	if len(b.Rows) > manyRows || (b.more() && b.Last-b.Rows[0].Number > manyRows) {
@@ -225,35 +165,40 @@ func (in *Intake) anyImported(ctx context.Context, rows []Row) (known bool, err 
 	return known, err
 }
 
-// register stores that a record belongs to the source at its current path, with its held rows.
-func (in *Intake) register(ctx context.Context, found record, logFile string, skipped *Row) (s record, err error) {
+// register stores that a record belongs to the source at its current path, with its held rows. It
+// writes nothing if that is known already. fresh says that begin has changed the record.
+func (in *Intake) register(ctx context.Context, found record, fresh bool, logFile string, skipped *Row) (s record, err error) {
 	path := in.source.Name()
-	err = in.db.Update(ctx, func(tx *store.Tx) error {
-		s = found
-		all, err := readRecords(ctx, tx)
-		if err == nil {
-			err = errors.Join(in.displace(ctx, tx, s, all), noteRelays(ctx, tx))
-		}
-		if err != nil {
+	placed := found
+	placed.path = path
+	placed.relative = relativeTo(in.db, path)
+	placed.logFile = logFile
+	placed.listed = true
+	placed.file = cmp.Or(platform.FileID(path), found.file)
+	placed.keep = in.opts.Remove != nil && !*in.opts.Remove
+	placed.tenant = in.opts.tenant
+	placed.missingSince = 0
+	if placed.tenant == "" {
+		placed.tenancy = tenancy{}
+	}
+	if !fresh && reflect.DeepEqual(placed, found) && in.opts.Group.relays.Load() {
+		return found, nil
+	}
+	err = in.db.Update(ctx, func(tx *store.Tx) (err error) {
+		s = placed
+		if err := errors.Join(in.displace(ctx, tx, found), noteRelays(ctx, tx)); err != nil {
 			return err
 		}
-		s.path = path
-		s.relative = relativeTo(in.db, path)
-		s.logFile = logFile
-		s.listed = true
-		s.file = cmp.Or(platform.FileID(path), s.file)
-		s.keep = in.opts.Remove != nil && !*in.opts.Remove
-		// Two sources must not make the same ids.
-		for _, label := range []string{labelOf(path, in.opts.Files), filepath.ToSlash(path), fmt.Sprint(filepath.ToSlash(path), "#", tx.Now().UnixMicro())} {
-			if s.label == "" && !slices.ContainsFunc(all, func(other record) bool { return other.label == label && (other.wasRead() || other.path != path) }) {
-				s.label = label
+		if s.label == "" {
+			if s.label, err = in.freeLabel(ctx, tx); err != nil {
+				return err
 			}
 		}
 		if skipped != nil {
 			s.cursor = max(skipped.Number, 0)
 			s.skipThrough = cmp.Or(s.cursor, -1)
 		}
-		if err := s.save(ctx, tx); err != nil || skipped == nil {
+		if err := errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx)); err != nil || skipped == nil {
 			return err
 		}
 		p := skipped.Place()
@@ -262,13 +207,33 @@ func (in *Intake) register(ctx context.Context, found record, logFile string, sk
 	if err != nil {
 		return s, fmt.Errorf("store where to begin in %s: %w", path, err)
 	}
+	in.opts.Group.relays.Store(true)
 	return s, nil
 }
 
-// displace frees the source's path for its record s, and moves the held rows of s there. The record
+// freeLabel returns a label that no other source has, because two sources must not make the same ids.
+func (in *Intake) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
+	path := filepath.ToSlash(in.source.Name())
+	first := in.opts.Group.labelOf(path)
+	if in.opts.tenant != "" {
+		first = "tenant " + in.opts.tenant
+	}
+	for _, label := range []string{first, path} {
+		if others, err := readRecords(ctx, tx, `label = ?`, label); err != nil || len(others) == 0 {
+			return label, err
+		}
+	}
+	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil
+}
+
+// displace frees the source's path and tenant for its record s, and moves the held rows of s there. The record
 // of a file that was read stays for good, so that no other file gets its id.
-func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record, all []record) (err error) {
+func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record) error {
 	path := in.source.Name()
+	if _, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+isNamed, in.opts.tenant); err != nil {
+		return err
+	}
+	all, err := readRecords(ctx, tx, `id = ? OR name = ? OR relative = ''`, s.id, path)
 	moveHeld := func(from, to string) {
 		_, failed := tx.ExecContext(ctx, `UPDATE intake_held SET source = ?1 WHERE source = ?2 AND ?1 <> ?2`, to, from)
 		err = cmp.Or(err, failed)
@@ -284,9 +249,9 @@ func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record, all []re
 			moveHeld(path, former)
 			_, failed = tx.ExecContext(ctx, `UPDATE intake_sources SET name = ?, listed = 0 WHERE id = ?`, former, other.id)
 		// A missing file gets an empty record, and format 1 left one behind at each move.
-		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !claims(in.db, in.opts.Files)(other):
+		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !in.opts.Group.claims(other):
 			same = append(same, other.path)
-			_, failed = tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, other.id)
+			failed = deleteRecord(ctx, tx, other.id)
 		}
 		err = cmp.Or(err, failed)
 	}
@@ -310,7 +275,7 @@ func (in *Intake) reportExistingRows(b Batch, skipped *Row, used bool) {
 		in.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)
 	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && !used: // earlier rows were deleted, probably by outlog
 		in.notice(Fresh, "the data directory is new, but the table was used before: "+afterLoss)
-	case len(b.Rows) > 0:
+	case len(b.Rows) > 0 && in.opts.tenant == "":
 		in.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", note)
 	}
 }

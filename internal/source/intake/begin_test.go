@@ -35,7 +35,7 @@ func TestAddedFile(t *testing.T) {
 	r.open()
 	r.exec(fmt.Sprintf(table, "outbox", ""))
 	used()
-	r.reopen(appfile.Options{}, intake.Options{Files: []string{first, r.path}})
+	r.reopen(appfile.Options{}, intake.Options{Group: intake.NewGroup(r.db, []string{first, r.path})})
 	r.follow()
 	require.Equal(t, []string{`2`, `2`}, r.events())
 	require.Empty(t, r.noticed())
@@ -69,7 +69,7 @@ func TestNewFileInheritsNothing(t *testing.T) {
 		old := filepath.Join(t.TempDir(), "old.db")
 		replace := func(path string) {
 			require.NoError(t, errors.Join(r.file.Close(), r.app.Close(), os.Rename(r.path, old)))
-			_, err := intake.Unlist(t.Context(), r.db, nil)
+			_, err := intake.NewGroup(r.db, nil).Unlist(t.Context(), r.db)
 			require.NoError(t, err)
 			r.path, old = path, filepath.Join(t.TempDir(), "old.db")
 			r.open()
@@ -171,7 +171,7 @@ func TestRecognitionNeedsEvidence(t *testing.T) {
 			}
 			fill()
 			r.follow()
-			_, err := intake.Unlist(t.Context(), r.db, nil)
+			_, err := intake.NewGroup(r.db, nil).Unlist(t.Context(), r.db)
 			require.NoError(t, errors.Join(err, r.file.Close(), r.app.Close()))
 			old, kept := r.path, c.old == "renamed" || c.old == "listed again"
 			if kept && platform.FileID(old) == "" {

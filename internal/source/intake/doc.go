@@ -20,6 +20,8 @@
 //  4. A row is deleted only when a target was offered its event, that event and all earlier ones
 //     of its aggregate are finished, and that is on disk (TestRowsThatNoTargetWasOffered,
 //     TestRandomRemoval, TestRemovalWaitsForTheDisk).
+//  5. A tenant's file that begins with another file's rows is not imported until an operator
+//     accepts it (TestRandomTenants).
 //
 // Start reading at intake.go.
 //

@@ -22,6 +22,8 @@ var (
 	ErrInvalidOption = errors.New("invalid option")
 	// ErrNotHeld is returned by Redrive and Discard for an id that no invalid row has.
 	ErrNotHeld = errors.New("no such invalid row")
+	// ErrNoTenant is returned by AcceptTenants and RemoveTenants for a name that no tenant has.
+	ErrNoTenant = errors.New("no such tenant")
 	// ErrNoReason is returned by Discard without a reason, or with one that is too long.
 	ErrNoReason = errors.New("a discard needs a reason of at most 1000 bytes")
 )

@@ -20,3 +20,6 @@ func (in *Intake) Wake() {
 	in.behind, in.audit.wanted, in.removal.wanted = true, true, true
 	in.logChanged()
 }
+
+// Scan does what Run does between two pauses, without running the intakes.
+func (t *Tenants) Scan(ctx context.Context) { t.scan(ctx, Beginning) }

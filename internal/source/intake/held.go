@@ -93,10 +93,16 @@ type Progress struct {
 	Stuck int64 // rows that were held since the last of those
 }
 
-// ReadProgress returns the progress of a source. It requires the current format.
-func ReadProgress(ctx context.Context, db *store.DB, source string) (p Progress, err error) {
-	_, err = store.Found(db.Reader().QueryRowContext(ctx, `SELECT done, stuck FROM intake_sources WHERE name = ?`, source), &p.Done, &p.Stuck)
-	return p, err
+// ReadProgress returns the progress of each source that has made any, by its path. It requires the current format.
+func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error) {
+	all := map[string]Progress{}
+	_, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, p *Progress) error {
+		var source string
+		err := rows.Scan(&source, &p.Done, &p.Stuck)
+		all[source] = *p
+		return err
+	}, `SELECT name, done, stuck FROM intake_sources WHERE listed AND done + stuck > 0`)
+	return all, err
 }
 
 // Redrive asks the running intake to try an invalid row again ("" for all of them),

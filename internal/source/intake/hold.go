@@ -29,10 +29,13 @@ const heldOverhead = 300
 // heldSize counts the held rows of a source.
 type heldSize struct{ rows, bytes int64 }
 
-// roomFor reports whether a copy fits. Copies get half of Options.Room; the rest is for
+// room is the source's share of Options.Room.
+func (in *Intake) room() int64 { return in.opts.Room / in.opts.Group.size() }
+
+// roomFor reports whether a copy fits. Copies get half of the room; the rest is for
 // the entries of rows without one.
 func (t *importing) roomFor(bytes int) bool {
-	return t.opts.Room == 0 || t.held.bytes+int64(bytes) <= t.opts.Room/2
+	return t.opts.Room == 0 || t.held.bytes+int64(bytes) <= t.room()/2
 }
 
 // copyOf returns what is stored of a row: all of it if there is room.
@@ -51,7 +54,7 @@ func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 
 // hold keeps a row that is not in the log. It returns the id under which it did.
 func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) (string, error) {
-	if t.opts.Room > 0 && t.held.bytes > t.opts.Room {
+	if t.opts.Room > 0 && t.held.bytes > t.room() {
 		return "", fmt.Errorf("%d rows are invalid or wait for one that is, and max_disk has no room for more; "+
 			"`outlog intake list` shows which rows to correct or discard", t.held.rows)
 	}

@@ -73,24 +73,28 @@ func canonical(key string) (text string, global bool) {
 // identity is what makes two rows the same event: they have the same key, scope and content.
 type identity struct {
 	key     int64 // hash of the canonical key; for a row without one, of its number and time
-	scope   int64 // the source's id, or 0 for a globally unique key
+	scope   int64 // the source's id, or 0 for a globally unique key in a listed file
 	content int64
-	time    int64 // of a timed row, in ms; otherwise 0
+	time    int64 // in ms, of a timed row and of a tenant's row without a unique key; otherwise 0
+	global  bool  // the key is globally unique
 }
 
 func (s *record) identify(r *Row, content int64) identity {
 	key, global := canonical(r.KeyText)
-	switch {
-	case global:
-		return identity{hash64(key), 0, content, 0}
-	case key == "":
-		return identity{hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime)), s.id, content, 0}
-	case !r.timed():
-		return identity{hash64(key), s.id, content, 0}
-	case r.again:
-		content = hash64(strconv.FormatInt(content, 10), millis(r.CreatedAt))
+	who := identity{key: hash64(key), scope: s.id, content: content, global: global}
+	if global && s.tenant == "" {
+		who.scope = 0
 	}
-	return identity{hash64(key), s.id, content, r.CreatedAt.UnixMilli()}
+	if key == "" {
+		who.key = hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime))
+	}
+	if r.timed() || (s.tenant != "" && !global && !r.CreatedAt.IsZero()) {
+		who.time = r.CreatedAt.UnixMilli()
+	}
+	if r.again {
+		who.content = hash64(strconv.FormatInt(content, 10), millis(r.CreatedAt))
+	}
+	return who
 }
 
 // idOfKey returns the event id for a globally unique key. A ULID is kept. Any other id begins
@@ -110,7 +114,7 @@ func (s *record) idOfContent(r *Row) ulid.ULID {
 	at := time.Time{}
 	key, global := canonical(r.KeyText)
 	switch {
-	case global: // reused; a copy of the file has the same event
+	case global && s.tenant == "": // reused; a copy of the file has the same event
 		file = ""
 	case key == "": // two such rows with the same content are two events
 		number, at = strconv.FormatInt(r.Number, 10), r.IDTime

@@ -89,7 +89,7 @@ func TestEqualRowsOfTwoFiles(t *testing.T) {
 	first, second := newRig(t, store.Options{}), newRig(t, store.Options{})
 	second.db, second.log = first.db, first.log
 	for _, r := range []*rig{first, second} {
-		r.begin(intake.Options{Files: []string{first.path, second.path}})
+		r.begin(intake.Options{Group: intake.NewGroup(r.db, []string{first.path, second.path})})
 		r.keyed(1, `1`)
 		r.keyed(nil, `2`)
 		r.keyed(aUUID, `3`)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -28,16 +29,25 @@ type verdict struct {
 // usesCompared bounds the work for a key that very many rows have.
 const usesCompared = 64
 
-// findEarlierUses looks a row up among the earlier ones.
-func findEarlierUses(ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID) (v verdict, err error) {
-	uses, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
-		`SELECT event_id FROM intake_imported WHERE key = ? AND scope = ? LIMIT ?`, who.key, who.scope, usesCompared)
+// findEarlierUses looks a row up among the earlier ones. Another tenant's row is never the same event, but
+// it may have the id that a globally unique key gives.
+func (s *record) findEarlierUses(ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID) (v verdict, err error) {
+	lowest, highest := s.id, s.id // of the scopes in which the key counts
+	if who.global {
+		lowest, highest = 0, math.MaxInt64
+	}
+	uses, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error {
+		var scope int64
+		err := rows.Scan(idText{id}, &scope)
+		v.reused = v.reused || scope == lowest || scope == s.id
+		return err
+	}, `SELECT event_id, scope FROM intake_imported WHERE key = ? AND scope BETWEEN ? AND ? LIMIT ?`, who.key, lowest, highest, usesCompared)
 	if err != nil || len(uses) == 0 {
 		return v, err
 	}
-	v.repeat, err = store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`,
-		who.key, who.scope, who.content), idText{&v.eventID})
-	v.reused = !v.repeat
+	v.repeat, err = store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`,
+		who.key, lowest, s.id, who.content), idText{&v.eventID})
+	v.reused = v.reused && !v.repeat
 	v.idTaken = len(uses) == usesCompared || slices.Contains(uses, byKey.String())
 	return v, err
 }
@@ -47,7 +57,9 @@ func findEarlierUses(ctx context.Context, tx *store.Tx, who identity, byKey ulid
 func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID string) (identity, error) {
 	r.again = false
 	first := t.record.identify(r, content)
-	if first.time == 0 {
+	// A tenant's file that was replaced may be a new customer's, so the time also counts for other keys.
+	replaced := t.record.rereadAt != 0 && first.time != 0 && r.Key != ""
+	if !replaced && (!r.timed() || first.time == 0) {
 		return first, nil
 	}
 	var firstID string
@@ -64,6 +76,8 @@ func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID
 	switch {
 	case eventID != "" && firstID != "":
 		r.again = eventID != firstID
+	case !r.timed():
+		r.again = at.V != 0 && at.V < t.record.rereadAt && at.V != first.time
 	case at.V != 0:
 		r.again = at.V != first.time
 	case logged != "":

@@ -32,9 +32,9 @@ type Options struct {
 	// Remove says whether finished rows are deleted from the source. nil: they are,
 	// unless the source says that other programs may need them.
 	Remove *bool
-	// Files are the names of all sources of the log. Default: this one alone.
-	Files []string
-	// Room is how many bytes of the log the source's held rows may take. 0: any number.
+	// Group has all sources of the log. Default: this one alone.
+	Group *Group
+	// Room is how many bytes of the log held rows may take. Each source of the group gets an equal share. 0: any number.
 	Room int64
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
@@ -42,6 +42,8 @@ type Options struct {
 	Optional bool
 	// Logger receives the intake's messages. nil: none.
 	Logger *slog.Logger
+
+	tenant string // "" for a listed file
 }
 
 // Values of Options.From.
@@ -88,12 +90,12 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Intake, erro
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if len(o.Files) == 0 {
-		o.Files = []string{source.Name()}
+	if o.Group == nil {
+		o.Group = NewGroup(db, []string{source.Name()})
 	}
 	o.Logger = o.Logger.With("source", source.Name())
 	in := &Intake{db: db, log: log, source: source, opts: o, logged: map[Kind]time.Time{}}
-	in.status.Store(&Status{Source: source.Name(), Optional: o.Optional, State: Starting, Since: time.Now()})
+	in.status.Store(&Status{Source: source.Name(), Tenant: o.tenant, Optional: o.Optional, State: Starting, Since: time.Now()})
 	return in, nil
 }
 
@@ -141,10 +143,15 @@ func (in *Intake) Run(ctx context.Context) error {
 			in.logChanged()
 		default:
 		}
+		endTurn, ok := in.awaitTurn(ctx)
+		if !ok {
+			break
+		}
 		began := time.Now()
 		in.stepBegan.Store(&began)
 		idle, err := in.step(ctx)
 		in.stepBegan.Store(nil)
+		endTurn()
 		switch reported := in.recordResult(ctx, err); {
 		case err == nil && idle != 0:
 			in.waitForWork(ctx, idle, commits)
@@ -152,6 +159,9 @@ func (in *Intake) Run(ctx context.Context) error {
 			retry.Pause(ctx, 2*time.Since(began))
 		case err == nil:
 			continue
+		case errors.Is(err, errCopy), in.unused(err) && in.opts.tenant != "":
+			retry.Pause(ctx, busyEvery)
+			in.wait(ctx, -1)
 		case in.unused(err):
 			retry.Pause(ctx, retryUnused)
 			if errors.Is(err, ErrAbsent) {
@@ -167,6 +177,20 @@ func (in *Intake) Run(ctx context.Context) error {
 	return in.source.Close()
 }
 
+// awaitTurn waits until the group has room for another step, and reports false if ctx ends first. A busy
+// source takes no turn, because its steps only wait for a lock, and must not block the others.
+func (in *Intake) awaitTurn(ctx context.Context) (end func(), ok bool) {
+	if !in.busySince.IsZero() {
+		return func() {}, true
+	}
+	select {
+	case in.opts.Group.turns <- struct{}{}:
+		return func() { <-in.opts.Group.turns }, true
+	case <-ctx.Done():
+		return nil, false
+	}
+}
+
 // Drain imports the rows that are in the source now, and releases it. Rows that are committed
 // meanwhile may be imported too, but do not keep it from ending. It waits a few seconds for a
 // busy source. Errors: those of the source or the store, and *FromError.
@@ -175,7 +199,8 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 	through := int64(-1) // the source's last row at the first read
 	for ctx.Err() == nil {
 		_, err := in.step(ctx)
-		if reported := in.recordResult(ctx, err); in.unused(err) && errors.Is(err, ErrAbsent) {
+		reported := in.recordResult(ctx, err)
+		if errors.Is(err, errCopy) || (in.unused(err) && errors.Is(err, ErrAbsent)) {
 			return nil
 		} else if err != nil && reported {
 			return err
@@ -194,8 +219,12 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 	return ctx.Err()
 }
 
-// unused reports whether a step has failed only because an optional source is missing or busy.
+// unused reports whether a step has failed only because an optional source is missing or busy, or
+// because a new tenant has no table yet.
 func (in *Intake) unused(err error) bool {
+	if in.opts.tenant != "" {
+		return !in.begun && !in.required && errors.Is(err, ErrAbsent)
+	}
 	return in.opts.Optional && !in.begun && !in.required && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
 }
 
@@ -265,7 +294,7 @@ func (in *Intake) step(ctx context.Context) (idle time.Duration, err error) {
 	if in.behind || in.source.Changed() {
 		if stalled = in.follow(ctx); stalled != nil {
 			in.behind = true
-			if errors.Is(stalled, ErrAbsent) || errors.Is(stalled, ErrBusy) || in.file == "" {
+			if errors.Is(stalled, ErrAbsent) || errors.Is(stalled, ErrBusy) || errors.Is(stalled, errCopy) || in.file == "" {
 				return 0, stalled
 			}
 		}

@@ -87,7 +87,7 @@ func (in *Intake) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who ide
 		return id.String(), true, nil
 	}
 	timedByKey := id == own && id.Time() != 0
-	return "", passed || who.scope == 0 || r.Key == "" || timedByKey, nil
+	return "", passed || who.global || r.Key == "" || timedByKey, nil
 }
 
 // isLegacy reports whether format 1 gave out an id.

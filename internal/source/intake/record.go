@@ -4,13 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 
 	"outlog/internal/base/platform"
 	"outlog/store"
@@ -24,6 +24,7 @@ type record struct {
 	keep, listed                                      bool
 	cursor, timedSince                                int64
 	awaitedAt, skipThrough, legacyThrough, legacyHead int64
+	tenancy                                           // only an intake reads it
 
 	// These are not stored: the table that was read before the present one, and its last cursor.
 	formerTable  string
@@ -39,8 +40,8 @@ func (s *record) skips(number int64) bool {
 	return s.skipThrough != 0 && number <= max(s.skipThrough, 0)
 }
 
-// readRecords returns all sources of a log, the most recently used first.
-func readRecords(ctx context.Context, q store.Querier) ([]record, error) {
+// readRecords returns the sources that meet a condition, the most recently used first.
+func readRecords(ctx context.Context, q store.Querier, where string, args ...any) ([]record, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, s *record) error {
 		var layout []byte
 		err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout, &s.keep, &s.cursor,
@@ -50,7 +51,7 @@ func readRecords(ctx context.Context, q store.Querier) ([]record, error) {
 		}
 		return json.Unmarshal(layout, &s.layout)
 	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file
-		FROM intake_sources ORDER BY updated_at DESC`)
+		FROM intake_sources WHERE `+where+` ORDER BY updated_at DESC`, args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of application files: %w", err)
 	}
@@ -75,6 +76,13 @@ func (s *record) save(ctx context.Context, tx *store.Tx) error {
 			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, s.file, tx.Now().UnixMicro(), done, stuck)
 	}
 	return err
+}
+
+// deleteRecord deletes the record of a source that has no imported rows.
+func deleteRecord(ctx context.Context, tx *store.Tx, id int64) error {
+	_, err := tx.ExecContext(ctx, `DELETE FROM intake_sources WHERE id = ?`, id)
+	_, tenantErr := tx.ExecContext(ctx, `DELETE FROM intake_tenants WHERE source = ?`, id)
+	return errors.Join(err, tenantErr)
 }
 
 // relayout stores a source's current layout. It blanks those parts of the ledger that were
@@ -132,20 +140,11 @@ func (s *record) isAt(l location) bool {
 	return s.path == l.path || s.relative == l.relative || (s.relative == "" && s.path == l.resolved)
 }
 
-// claims returns a function that reports whether a record belongs to one of some files by its place. It
-// locates the files at most once, and only if a record has none of their paths.
-func claims(db *store.DB, files []string) func(record) bool {
-	paths := make(map[string]bool, len(files))
-	for _, path := range files {
-		paths[path] = true
-	}
-	locations := sync.OnceValue(func() (all []location) {
-		for _, path := range files {
-			all = append(all, locate(db, path))
-		}
-		return all
-	})
-	return func(s record) bool { return s.listed && (paths[s.path] || slices.ContainsFunc(locations(), s.isAt)) }
+// listedAt returns the listed records that were last seen at a path, in the sense of isAt.
+func listedAt(ctx context.Context, db *store.DB, path string) ([]record, error) {
+	l := locate(db, path)
+	list, err := readRecords(ctx, db.Reader(), `listed AND (name = ? OR name = ? OR relative = ?)`, l.path, l.resolved, l.relative)
+	return slices.DeleteFunc(list, func(s record) bool { return !s.isAt(l) }), err
 }
 
 // movedTo reports whether a file with the source's name is at path, and none where it was.
@@ -180,18 +179,6 @@ func relativeTo(db *store.DB, path string) string {
 	return path // on another drive
 }
 
-// labelOf returns a file's name, with as many of its folders as tell it from the other files.
-func labelOf(path string, all []string) string {
-	parts := strings.Split(filepath.ToSlash(path), "/")
-	for i := len(parts) - 1; i > 0; i-- {
-		label := strings.Join(parts[i:], "/")
-		if !slices.ContainsFunc(all, func(other string) bool { return other != path && strings.HasSuffix(filepath.ToSlash(other), "/"+label) }) {
-			return label
-		}
-	}
-	return filepath.ToSlash(path)
-}
-
 // Known is an application's file as a log remembers it.
 type Known struct {
 	// Path is where the file is, if it has kept its place relative to the data directory.
@@ -206,9 +193,13 @@ type Known struct {
 
 // KnownSources returns the files whose rows a log has imported, by path.
 func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
-	records, err := readRecords(ctx, db.Reader())
+	records, err := readRecords(ctx, db.Reader(), `true`)
+	taken := map[string]bool{} // the places of listed files
 	for _, s := range records {
-		replaced := !s.listed && slices.ContainsFunc(records, func(other record) bool { return other.listed && other.relative == s.relative })
+		taken[s.relative] = taken[s.relative] || s.listed
+	}
+	for _, s := range records {
+		replaced := !s.listed && taken[s.relative]
 		if s.layout.Table == "" || replaced { // the former was never read by this version
 			continue
 		}
@@ -220,31 +211,11 @@ func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
 	return list, err
 }
 
-// Unlist records that only these files are sources now, and returns those that were read until now
-// and no longer are. Call it when the intakes have begun.
-func Unlist(ctx context.Context, db *store.DB, files []string) (dropped []string, err error) {
-	all, err := readRecords(ctx, db.Reader())
-	for _, s := range all {
-		if err != nil || !s.listed || slices.Contains(files, s.path) {
-			continue
-		}
-		if s.wasRead() {
-			dropped = append(dropped, s.path)
-		}
-		err = db.Update(ctx, func(tx *store.Tx) error {
-			_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE id = ?`, s.id)
-			return err
-		})
-	}
-	return dropped, err
-}
-
 // WasRead reports whether a log has read the outbox table of a file, and still expects it.
 func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
 	if ok, err := Current(ctx, db); err != nil || !ok {
 		return false, err
 	}
-	all, err := readRecords(ctx, db.Reader())
-	here := locate(db, path)
-	return slices.ContainsFunc(all, func(s record) bool { return s.listed && s.wasRead() && s.isAt(here) }), err
+	here, err := listedAt(ctx, db, path)
+	return slices.ContainsFunc(here, func(s record) bool { return s.wasRead() }), err
 }

@@ -171,7 +171,7 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 	switch {
 	case err != nil:
 		return false, err
-	case who.scope != 0 && !legacy:
+	case inSource && !who.global && !legacy:
 		id = t.record.idOfContent(r).String() // the id that the corrected row would get in a new data directory
 	case !inSource && c.Partial:
 		r = &Row{Invalid: "the row was deleted from the table while it waited, and max_disk left no room for a copy"}

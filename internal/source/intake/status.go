@@ -17,18 +17,22 @@ const (
 	Starting  State = "starting"  // has not read the source yet
 	Following State = "following" // imports rows as they appear
 	Waiting   State = "waiting"   // the source is not there
-	Unused    State = "unused"    // an optional source is not there
+	Unused    State = "unused"    // an optional source, or a new tenant's table, is not there
 	Failing   State = "failing"   // the source cannot be read, or the log not written
+	Copy      State = "copy"      // a tenant's file is held, because it has rows of another file
+	Missing   State = "missing"   // a tenant's file is gone, so it has no intake
 )
 
 // Status is the state of an intake.
 type Status struct {
 	Source   string
+	Tenant   string // "" for a listed file
 	State    State
 	Since    time.Time // of the state
 	Reason   string    // for Waiting and Failing: why, and what to do
 	Full     bool      // it fails because the log has no room, or cannot be written for another reason
 	Read     bool      // the source has been read since the start
+	WasRead  bool      // by this run or an earlier one
 	Optional bool      // see Options
 	Number   int64     // of the last row imported
 	Last     int64     // highest number in the source when it was last read
@@ -94,6 +98,9 @@ const logEvery = time.Minute
 
 // notice records and logs a notice.
 func (in *Intake) notice(kind Kind, text string) {
+	if kind == Fresh && in.opts.tenant != "" && in.opts.Group.fresh.Swap(true) { // it is the same for all tenants
+		return
+	}
 	now := time.Now()
 	if kind != invalid {
 		in.update(func(s *Status) {
@@ -132,6 +139,8 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	state, reason := Following, ""
 	if in.unused(err) {
 		state, err = Unused, nil
+	} else if errors.Is(err, errCopy) {
+		state, err = Copy, nil
 	} else if err != nil {
 		state, reason = Failing, err.Error()
 		if errors.Is(err, ErrAbsent) {
@@ -147,6 +156,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = reason
+		s.WasRead = in.begun || in.required
 		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
 	return true

@@ -23,7 +23,16 @@ func (in *Intake) follow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	in.behind = b.more()
+	if s.tenant != "" {
+		if s.cursor == 0 { // or two copies could both be found to be the first
+			in.opts.Group.firstRows.Lock()
+			defer in.opts.Group.firstRows.Unlock()
+		}
+		if err := in.holdIfCopy(ctx, b); err != nil {
+			return err
+		}
+	}
+	in.behind = b.more() || (s.accepted && len(b.Rows) > 0) // the next read ends the acceptance, which covers only these rows
 	rows := b.Rows
 	if s.cursor > 0 {
 		var first *Row
@@ -89,7 +98,10 @@ func (in *Intake) readAgain(ctx context.Context, last int64) error {
 		s.cursor = 0
 		s.skipThrough = 0
 		s.legacyThrough = 0
-		return s.save(ctx, tx)
+		if s.tenant != "" {
+			s.tenancy = tenancy{tenant: s.tenant, rereadAt: tx.Now().UnixMilli()}
+		}
+		return errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx))
 	})
 	if err != nil {
 		return err
@@ -194,7 +206,7 @@ func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
 		return err
 	}
 	byKey := idOfKey(r.Key, r.IDTime)
-	v, err := findEarlierUses(ctx, t.tx, who, byKey)
+	v, err := s.findEarlierUses(ctx, t.tx, who, byKey)
 	if err == nil && v.repeat && t.how == following && r.Number > t.rereadThrough {
 		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
 	}
@@ -208,7 +220,7 @@ func (t *importing) takeRow(ctx context.Context, r *Row, p Place) error {
 		return t.link(ctx, r, p, v.eventID)
 	}
 	id := byKey
-	if who.scope != 0 || v.idTaken {
+	if !who.global || v.idTaken {
 		id = s.idOfContent(r)
 	}
 	eventID, err := t.admit(ctx, r, id.String())
@@ -271,7 +283,7 @@ func (t *importing) append(ctx context.Context, r *Row, id string) (used, reason
 	if r.Invalid != "" {
 		return id, r.Invalid, nil
 	}
-	e := outbox.Received{Event: r.Event, CreatedAt: r.CreatedAt, Origin: map[string]string{outbox.SourceRow: strconv.FormatInt(r.Number, 10)}}
+	e := outbox.Received{Event: OfTenant(r.Event, t.record.tenant), CreatedAt: r.CreatedAt, Origin: map[string]string{outbox.SourceRow: strconv.FormatInt(r.Number, 10)}}
 	if r.KeyText != "" {
 		e.Origin[outbox.SourceEventID] = validText(r.KeyText[:min(len(r.KeyText), maxKeyHeader)])
 	}

@@ -24,6 +24,8 @@ const (
 	SameID     = "Sites use one id for different events"
 	SourceDown = "Consumers read without the stream"
 	Unread     = "The application's file is not read"
+	Vanished   = "A tenant's file is gone"
+	Duplicate  = "A tenant's file is a copy"
 	Rows       = "Rows of the application cannot become events"
 	Reread     = "The application's table was read again"
 	Kept       = "Delivered rows stay in the application's table"

@@ -1,0 +1,112 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"outlog/internal/admin"
+	"outlog/internal/admin/reach"
+	"outlog/internal/base/human"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// tenantsCmd is about the files that a pattern in database matches.
+type tenantsCmd struct {
+	List   tenantsListCmd   `cmd:"" default:"withargs" help:"List the tenants. Each has its state, its events and why it is not read."`
+	Accept tenantsAcceptCmd `cmd:"" help:"Read a file that is held as a copy. All its rows are sent, unless its original is gone: then it continues where that stopped."`
+	Remove tenantsRemoveCmd `cmd:"" help:"Confirm that a tenant's file is gone for good. Its imported events are still delivered."`
+}
+
+type tenantsListCmd struct {
+	dataDir
+	jsonFlag
+	tokenFlag
+}
+
+func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+	db, err := c.log().OpenReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	stored, err := intake.ListTenants(ctx, db)
+	if err != nil {
+		return err
+	}
+	owner, err := reach.Owner(db.Path())
+	if err != nil {
+		return err
+	}
+	tenants := admin.TenantsWith(stored, reach.Reasons(ctx, owner, c.Token), func(path string) string { return hideVariables(service, path) })
+	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
+		if len(tenants) == 0 {
+			_, err := fmt.Fprintln(w, "There is no tenant. With a pattern such as tenants/*.db in database, each file is one.")
+			return err
+		}
+		if owner == nil {
+			fmt.Fprintln(out.Err, "outlog is not running, so these are the states of its last run.")
+		}
+		t := newList(w)
+		fmt.Fprintln(t, "TENANT\tSTATE\tEVENTS\tNOTE")
+		for _, tenant := range tenants {
+			fmt.Fprintf(t, "%s\t%s\t%s\t%s%s\n", human.Printable(tenant.Name), tenant.State, human.Number(tenant.Events), human.Printable(tenant.Reason),
+				alarmIf(tenant.State != intake.Following && tenant.State != intake.Waiting))
+		}
+		return t.Flush()
+	})
+}
+
+// printTenantCounts writes the line of status that says how many tenants have each state.
+func printTenantCounts(t io.Writer, counts map[intake.State]int64) {
+	var parts []string
+	for _, state := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, human.Number(counts[state])+" "+string(state))
+	}
+	if len(parts) > 0 {
+		fmt.Fprintf(t, "tenants\t%s; `outlog tenants` lists them\n", strings.Join(parts, ", "))
+	}
+}
+
+// someTenants is what the actions on tenants have in common.
+type someTenants struct {
+	dataDir
+	jsonFlag
+	Names  []string `arg:"" name:"tenant" help:"Names of the tenants, as list shows them."`
+	Reason string   `placeholder:"TEXT" help:"Why; it is kept in the history."`
+}
+
+// act runs an action, and prints result for each tenant.
+func (c *someTenants) act(ctx context.Context, out output, do func(context.Context, *store.DB, []string, string) error, result string) error {
+	db, err := c.log().OpenWriter(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	if err := do(asUser(ctx), db, c.Names, c.Reason); err != nil {
+		return err
+	}
+	return c.write(out.Out, map[string]any{"tenants": c.Names}, func(w io.Writer) error {
+		for _, name := range c.Names {
+			fmt.Fprintln(w, human.Printable(name), result)
+		}
+		return nil
+	})
+}
+
+type tenantsAcceptCmd struct{ someTenants }
+
+func (c *tenantsAcceptCmd) Run(ctx context.Context, out output) error {
+	return c.act(ctx, out, intake.AcceptTenants, "is accepted; outlog reads its file within seconds, or at its next start")
+}
+
+type tenantsRemoveCmd struct{ someTenants }
+
+func (c *tenantsRemoveCmd) Run(ctx context.Context, out output) error {
+	return c.act(ctx, out, intake.RemoveTenants, "is removed; its imported events are still delivered")
+}

@@ -1,0 +1,57 @@
+package check
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"outlog/internal/base/human"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// checkTenants adds a report on the pattern, and one on each tenant. db is nil before the first start.
+// Trouble with a tenant is a warning, because it does not prevent a start.
+func (r *Report) checkTenants(ctx context.Context, c *settings.Config, db *store.DB) (err error) {
+	if c.Pattern == nil {
+		return nil
+	}
+	var known []intake.Tenant
+	if db != nil {
+		if known, err = intake.ListTenants(ctx, db); err != nil {
+			return err
+		}
+	}
+	files, err := c.TenantFiles()
+	if err != nil {
+		r.Warnings = append(r.Warnings, "some tenants may not be found: "+err.Error())
+	}
+	r.Sources = append(r.Sources, SourceReport{Path: c.Pattern.String(), State: "matches " + human.Count(int64(len(files)), "file", "files") + "; others are read when they appear"})
+	reports := map[string]SourceReport{}
+	for _, t := range known {
+		if files[t.Name] == "" && t.State == intake.Following {
+			t.State = intake.Missing
+		}
+		missing := t.State == intake.Missing && files[t.Name] == ""
+		held := t.State == intake.Copy && files[t.Name] != ""
+		if missing || held {
+			reports[t.Name] = SourceReport{Path: t.File, State: t.Note()}
+		}
+	}
+	usable := map[string]bool{}
+	for name, path := range files {
+		if _, held := reports[name]; !held {
+			reports[name], usable[name] = checkSource(ctx, c, path)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(reports)) {
+		s := reports[name]
+		s.Tenant = name
+		r.Sources = append(r.Sources, s)
+		if !usable[name] {
+			r.Warnings = append(r.Warnings, "tenant "+name+" is not read: "+s.State)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,113 @@
+package run
+
+import (
+	"context"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"outlog/internal/base/human"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
+	"outlog/node"
+)
+
+// findPattern sets Pattern, if an item of database is one.
+func (c *Config) findPattern() error {
+	for _, path := range c.Databases {
+		p := appfile.ParsePattern(path)
+		switch {
+		case p == nil:
+			c.warnOfLiteralStar(path)
+		case c.Pattern != nil:
+			return c.Errorf("database", "there are two patterns, whose tenants could have the same name; write one that matches all files, such as */*.db")
+		case c.Dir == "":
+			return c.Errorf("database", "a pattern requires dir (--dir), because no single file can give the data directory its name")
+		case p.Within(c.Dir):
+			return c.Errorf("database", "the pattern is inside the data directory, whose files never match; set dir to a folder of its own")
+		case strings.Contains(path, "**"):
+			return c.Errorf("database", "** is not supported; write one * for each level of folders, as in tenants/*/app.db")
+		default:
+			c.Pattern = p
+		}
+	}
+	return nil
+}
+
+// warnOfLiteralStar warns of a file that has a pattern as its name, which a mistyped command easily creates.
+func (c *Config) warnOfLiteralStar(path string) {
+	if strings.Contains(filepath.Base(path), "*") {
+		c.Warnings = append(c.Warnings, c.Errorf("database", "a file has the name %s, so only that file is read; if this is meant as a pattern, remove the file", path).Error())
+	}
+}
+
+// tenantFolder is the intake.Folder of a configuration's pattern.
+type tenantFolder struct {
+	config *settings.Config
+	log    *slog.Logger
+}
+
+func (f tenantFolder) Files() (map[string]string, error)       { return f.config.TenantFiles() }
+func (f tenantFolder) Open(path string) (intake.Source, error) { return f.config.Source(path, f.log) }
+func (f tenantFolder) Capacity() int                           { return appfile.Capacity() }
+
+// beginTenants gives an intake to each file that the pattern matches, if there is a pattern.
+func (r *Runner) beginTenants(ctx context.Context) error {
+	if r.tenants == nil {
+		return nil
+	}
+	err := r.tenants.Begin(ctx)
+	if err == nil && len(r.tenants.Intakes()) == 0 {
+		r.log.Warn("no file matches the pattern yet", "pattern", r.config.Redact(r.config.Pattern.String()))
+	}
+	return err
+}
+
+// allIntakes returns those of the listed files, and those of the present tenants.
+func (r *Runner) allIntakes() []*intake.Intake {
+	if r.tenants == nil {
+		return r.intakes
+	}
+	return slices.Concat(r.intakes, r.tenants.Intakes())
+}
+
+// reportTenants reports on the pattern, and on the tenants that wait for an operator.
+func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error {
+	if r.tenants == nil {
+		return nil
+	}
+	reasons, err := r.tenantReasons(ctx)
+	report.Add(reasons...)
+	if scanned, _ := r.tenants.LastScan(); scanned || err != nil {
+		return err
+	}
+	c := r.currentConfig()
+	report.Untried(c.sourceStage(c.Pattern.String()))
+	known, err := intake.ListTenants(ctx, r.node.Store())
+	for _, t := range known {
+		report.Untried(c.sourceStage(t.File))
+	}
+	return err
+}
+
+func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err error) {
+	c := r.currentConfig()
+	if _, trouble := r.tenants.LastScan(); trouble != nil {
+		list = append(list, health.TenantsUnread.Of(c.sourceStage(c.Pattern.String()), trouble.Error(), "rows wait in their files until the cause is fixed"))
+	}
+	troubled, err := intake.TroubledTenants(ctx, r.node.Store())
+	for _, t := range troubled {
+		stage, name := c.sourceStage(t.File), human.Word(t.Name)
+		if t.State == intake.Missing {
+			list = append(list, health.TenantMissing.OfSince(stage, t.MissingSince, t.Note(),
+				"put the file back, or confirm that the tenant has left with `outlog tenants remove "+name+"`"))
+			continue
+		}
+		list = append(list, health.TenantCopied.Of(stage, human.Printable(t.Note()),
+			"move a backup out of the pattern; for a real tenant, delete the copied rows from its outbox table, or run `outlog tenants accept "+name+"`"))
+	}
+	return c.redacted(list), err
+}

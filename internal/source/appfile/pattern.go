@@ -1,0 +1,150 @@
+package appfile
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+
+	"outlog/internal/base/platform"
+)
+
+// Pattern is a path in which each * stands for one or more characters of a name. No other character is special.
+type Pattern struct {
+	text           string   // as it was given
+	root           string   // the folder before the first *
+	names          []string // the rest
+	prefix, suffix int      // how many bytes of a matching path precede and follow the tenant's name
+}
+
+// ParsePattern returns the pattern that a path is, or nil if it names one file. A * in the name of a file
+// or folder that exists is an ordinary character.
+func ParsePattern(text string) *Pattern {
+	path := platform.Absolute(text)
+	p := &Pattern{text: text, root: path}
+	for strings.Contains(p.root, "*") && p.root != filepath.Dir(p.root) {
+		if _, err := os.Lstat(p.root); err == nil {
+			break
+		}
+		p.names = slices.Insert(p.names, 0, filepath.Base(p.root))
+		p.root = filepath.Dir(p.root)
+	}
+	first := strings.Index(path[len(p.root):], "*")
+	if first < 0 {
+		return nil
+	}
+	p.prefix = len(p.root) + first
+	p.suffix = len(path) - strings.LastIndex(path, "*") - 1
+	return p
+}
+
+// String returns the pattern as it was given.
+func (p *Pattern) String() string { return p.text }
+
+// Files returns the absolute path of each matching file, by the part of it from the first * to the last.
+// It leaves out SQLite's companion files, outlog's directories, links to other matches, and the files and folders
+// of except. If a folder cannot be listed, it returns the other files and an error.
+func (p *Pattern) Files(except []string) (map[string]string, error) {
+	s := search{except: map[string]bool{}, found: map[string]string{}, links: map[string]string{}}
+	for _, path := range except {
+		s.except[platform.Resolve(platform.Absolute(path))] = true
+	}
+	s.walk(p.root, platform.Resolve(p.root), p.names, s.found)
+	maps.Copy(s.links, s.found)
+	files := make(map[string]string, len(s.links))
+	for _, path := range s.links {
+		files[filepath.ToSlash(path[p.prefix:len(path)-p.suffix])] = path
+	}
+	return files, s.err
+}
+
+// Within reports whether all matches would be in a folder.
+func (p *Pattern) Within(folder string) bool {
+	below, err := filepath.Rel(platform.Resolve(platform.Absolute(folder)), platform.Resolve(p.root))
+	return err == nil && filepath.IsLocal(below)
+}
+
+// search is one walk through the folders of a pattern. Its maps are by paths without symbolic links.
+type search struct {
+	except       map[string]bool
+	found, links map[string]string // the matches that were reached directly, and through a link
+	err          error             // the first
+}
+
+// walk adds the matches of names in a folder to into. resolved is the folder without symbolic links.
+func (s *search) walk(folder, resolved string, names []string, into map[string]string) {
+	for _, e := range s.entries(folder, names[0]) {
+		path, target := filepath.Join(folder, e.Name()), filepath.Join(resolved, e.Name())
+		kind, into := e.Type(), into
+		if kind&fs.ModeSymlink != 0 {
+			info, err := os.Stat(path)
+			if err != nil {
+				continue
+			}
+			kind = info.Mode()
+			target = platform.Resolve(path)
+			into = s.links
+		}
+		if s.except[target] {
+			continue
+		}
+		if len(names) > 1 && kind.IsDir() {
+			s.walk(path, target, names[1:], into)
+		} else if len(names) == 1 && kind.IsRegular() && into[target] == "" {
+			into[target] = path
+		}
+	}
+}
+
+// entries returns what matches one name of a pattern in a folder.
+func (s *search) entries(folder, name string) (list []fs.DirEntry) {
+	var err error
+	if parts := strings.Split(name, "*"); len(parts) > 1 {
+		list, err = os.ReadDir(folder)
+		list = slices.DeleteFunc(list, func(e fs.DirEntry) bool {
+			hidden := parts[0] == "" && strings.HasPrefix(e.Name(), ".")
+			return hidden || !matches(parts, e.Name())
+		})
+	} else {
+		var info fs.FileInfo
+		if info, err = os.Lstat(filepath.Join(folder, name)); err == nil {
+			list = append(list, fs.FileInfoToDirEntry(info))
+		}
+	}
+	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
+		s.err = cmp.Or(s.err, err)
+	}
+	return slices.DeleteFunc(list, neverMatches)
+}
+
+// matches reports whether a name consists of the parts, with at least one character between each two.
+func matches(parts []string, name string) bool {
+	rest, begins := strings.CutPrefix(name, parts[0])
+	rest, ends := strings.CutSuffix(rest, parts[len(parts)-1])
+	ok := begins && ends
+	for _, part := range parts[1 : len(parts)-1] {
+		if !ok || rest == "" {
+			return false
+		}
+		_, rest, ok = strings.Cut(rest[1:], part)
+	}
+	return ok && rest != ""
+}
+
+// superJournal matches the journal of a transaction over several files.
+var superJournal = regexp.MustCompile(`-mj[0-9A-F]{9}$`)
+
+// neverMatches reports whether an entry belongs to SQLite, outlog or the file system.
+func neverMatches(e fs.DirEntry) bool {
+	name := e.Name()
+	if e.IsDir() {
+		return strings.HasSuffix(name, DirSuffix) || name == "lost+found"
+	}
+	return databaseOf(name) != name || superJournal.MatchString(name)
+}

@@ -1,0 +1,152 @@
+package intake
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"outlog/store"
+)
+
+// stepsAtOnce bounds the connections and the rows in memory, however many files have changed.
+const stepsAtOnce = 8
+
+// Group is what the intakes of one log share during one run. It works out once what each of them needs
+// to know about all files, so that a start costs the same for each file.
+type Group struct {
+	paths   map[string]bool // of the listed files
+	endings map[string]int  // how many of those end in each sequence of names
+	// places has the relative and the resolved form of each path. Finding them takes many system calls.
+	places     func() (relative, resolved map[string]bool)
+	hasPattern bool // set before any intake begins
+
+	tenants   atomic.Int64  // that are being read
+	turns     chan struct{} // has a value for each running step
+	firstRows sync.Mutex    // held while a tenant's first rows are compared and imported
+	relays    atomic.Bool   // noteRelays has run
+	fresh     atomic.Bool   // a tenant has reported a new or restored data directory
+
+	mu      sync.Mutex
+	orphans []orphan // nil until they are read
+}
+
+// NewGroup returns the group for the absolute paths of the listed files. It does no I/O.
+func NewGroup(db *store.DB, files []string) *Group {
+	g := &Group{paths: map[string]bool{}, endings: map[string]int{}, turns: make(chan struct{}, stepsAtOnce)}
+	for _, path := range files {
+		g.paths[path] = true
+		for _, ending := range endingsOf(path) {
+			g.endings[ending]++
+		}
+	}
+	g.places = sync.OnceValues(func() (relative, resolved map[string]bool) {
+		relative, resolved = map[string]bool{}, map[string]bool{}
+		for _, path := range files {
+			l := locate(db, path)
+			relative[l.relative] = true
+			resolved[l.resolved] = true
+		}
+		return relative, resolved
+	})
+	return g
+}
+
+// endingsOf returns a file's name with none of its folders, then with one, and so on.
+func endingsOf(path string) (endings []string) {
+	parts := strings.Split(filepath.ToSlash(path), "/")
+	for i := len(parts) - 1; i > 0; i-- {
+		endings = append(endings, strings.Join(parts[i:], "/"))
+	}
+	return endings
+}
+
+// labelOf returns a listed file's name, with as many of its folders as tell it from the other files.
+func (g *Group) labelOf(path string) string {
+	for _, ending := range endingsOf(path) {
+		if g.endings[ending] <= 1 {
+			return ending
+		}
+	}
+	return filepath.ToSlash(path)
+}
+
+// size returns the number of files.
+func (g *Group) size() int64 { return max(int64(len(g.paths))+g.tenants.Load(), 1) }
+
+// claims reports whether a record belongs to one of the listed files by its place.
+func (g *Group) claims(s record) bool {
+	if !s.listed || g.paths[s.path] {
+		return s.listed
+	}
+	relative, resolved := g.places()
+	return relative[s.relative] || (s.relative == "" && resolved[s.path])
+}
+
+// unclaimed returns the records that belong neither to a listed file nor to a present tenant.
+func (g *Group) unclaimed(ctx context.Context, q store.Querier) ([]record, error) {
+	all, err := readRecords(ctx, q, `NOT (? AND listed AND id IN (SELECT source FROM intake_tenants))`, g.hasPattern)
+	return slices.DeleteFunc(all, g.claims), err
+}
+
+// orphan is an unclaimed record with imported rows. Its file may have got another name.
+type orphan struct {
+	id, cursor int64
+	file       string
+	last       entry // at the cursor
+}
+
+// readOrphans returns the orphans as of its first call. Some may have been claimed since.
+func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.orphans != nil {
+		return g.orphans, nil
+	}
+	records, err := g.unclaimed(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	orphans := []orphan{}
+	for _, s := range records {
+		entries, err := s.entries(ctx, q, s.cursor, s.cursor)
+		if err != nil {
+			return nil, err
+		}
+		if len(entries) > 0 || s.legacyThrough != 0 {
+			orphans = append(orphans, orphan{id: s.id, cursor: s.cursor, file: s.file, last: entries[s.cursor]})
+		}
+	}
+	g.orphans = orphans
+	return orphans, nil
+}
+
+// Unlist records that only the group's files are sources now, and returns those that were read until now
+// and no longer are. Call it when the intakes have begun.
+func (g *Group) Unlist(ctx context.Context, db *store.DB) (dropped []string, err error) {
+	records, err := g.unclaimed(ctx, db.Reader())
+	records = slices.DeleteFunc(records, func(s record) bool { return !s.listed })
+	if err != nil || len(records) == 0 {
+		return nil, err
+	}
+	for _, s := range records {
+		if s.wasRead() {
+			dropped = append(dropped, s.path)
+		}
+	}
+	return dropped, db.Update(ctx, func(tx *store.Tx) error {
+		for _, s := range records {
+			if err := unlist(ctx, tx, s.id); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func unlist(ctx context.Context, tx *store.Tx, id int64) error {
+	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE id = ?`, id)
+	return err
+}

@@ -1,0 +1,92 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"maps"
+
+	"outlog/internal/base/platform"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// TenantHeader is the header that has the name of an event's tenant.
+const TenantHeader = "tenant"
+
+// OfTenant returns a row's event as it is delivered for a tenant, or unchanged for "". The row's own
+// header of that name does not count, and a missing aggregate id stays missing.
+func OfTenant(e outbox.Event, tenant string) outbox.Event {
+	if tenant == "" {
+		return e
+	}
+	headers := map[string]string{}
+	maps.Copy(headers, e.Headers)
+	headers[TenantHeader] = tenant
+	e.Headers = headers
+	if e.AggregateID != "" {
+		e.AggregateID = tenant + ":" + e.AggregateID
+	}
+	return e
+}
+
+// tenancy is a source's row in intake_tenants; schema.sql explains each column. It is zero for a listed file.
+type tenancy struct {
+	tenant                 string
+	missingSince, rereadAt int64
+	wasEmpty, accepted     bool
+	copied                 evidence
+}
+
+func (s *record) readTenancy(ctx context.Context, q store.Querier) error {
+	err := q.QueryRowContext(ctx, `SELECT tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row FROM intake_tenants WHERE source = ?`, s.id).
+		Scan(&s.tenant, &s.missingSince, &s.rereadAt, &s.wasEmpty, &s.accepted, &s.copied.source, &s.copied.row)
+	if errors.Is(err, sql.ErrNoRows) {
+		return nil
+	}
+	return err
+}
+
+func (s *record) saveTenancy(ctx context.Context, tx *store.Tx) error {
+	if s.tenant == "" {
+		_, err := tx.ExecContext(ctx, `DELETE FROM intake_tenants WHERE source = ?`, s.id)
+		return err
+	}
+	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_tenants (source, tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
+		s.id, s.tenant, s.missingSince, s.rereadAt, s.wasEmpty, s.accepted, s.copied.source, s.copied.row)
+	return err
+}
+
+// Conditions on intake_sources.
+const (
+	// isNamed selects the record of the tenant whose name is the argument.
+	isNamed = `listed AND id IN (SELECT source FROM intake_tenants WHERE tenant = ?)`
+	// isVacant selects records that no present tenant has.
+	isVacant = `NOT (listed AND EXISTS (SELECT 1 FROM intake_tenants WHERE source = id AND missing_since = 0))`
+)
+
+// findTenantRecord returns the record that belongs to a tenant's file, or an empty one. Equal rows do
+// not suffice here as they do for a listed file, because no operator has chosen the file: it may be a backup.
+func (in *Intake) findTenantRecord(ctx context.Context) (record, error) {
+	q := in.db.Reader()
+	named, err := readRecords(ctx, q, isNamed, in.opts.tenant)
+	if err != nil {
+		return record{}, err
+	}
+	var vacant []record
+	if len(named) > 0 { // an accepted copy takes the place of an original that is gone
+		vacant, err = readRecords(ctx, q, isVacant+` AND id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`, named[0].id)
+	} else { // the file was renamed, or was read under other settings
+		l := locate(in.db, in.source.Name())
+		vacant, err = readRecords(ctx, q, isVacant+` AND (file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`, platform.FileID(l.path), l.path, l.relative)
+	}
+	for _, s := range vacant {
+		if !in.opts.Group.claims(s) {
+			return s, err
+		}
+	}
+	if len(named) > 0 {
+		return named[0], err
+	}
+	return record{}, err
+}

@@ -1,0 +1,261 @@
+package intake
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Folder has a file for each tenant.
+type Folder interface {
+	// Files returns the absolute path of each tenant's file, by the tenant's name. With an error, some may be left out.
+	Files() (map[string]string, error)
+	// Open returns the source for one of them. It does no I/O.
+	Open(path string) (Source, error)
+	// Capacity is how many sources may be open at once.
+	Capacity() int
+}
+
+// A scan follows the last one after a second, or later if there are so many files that scans would cost
+// more than a few thousandths of a processor.
+const (
+	scanEvery   = time.Second
+	scanPerFile = 5 * time.Millisecond
+)
+
+// Tenants keeps an intake for each file of a folder, while files come and go.
+type Tenants struct {
+	db     *store.DB
+	log    *outbox.Log
+	folder Folder
+	opts   Options
+
+	mu      sync.Mutex         // guards the following, which only the goroutine in Begin or Run changes
+	members map[string]*member // by tenant
+	scanned bool
+	trouble error // of the last scan
+}
+
+// member is the intake of one tenant.
+type member struct {
+	*Intake
+	stop func() // ends Run and waits for it; nil before Run
+}
+
+func (m *member) close() {
+	if m.stop != nil {
+		m.stop()
+	}
+	_ = m.Close() // nothing is written any more
+}
+
+// NewTenants returns the tenants of a folder. Call it before any intake of o.Group begins, which is
+// required. o.From applies only to the files of the first start. It does no I/O.
+func NewTenants(db *store.DB, log *outbox.Log, folder Folder, o Options) *Tenants {
+	o.Group.hasPattern = true
+	return &Tenants{db: db, log: log, folder: folder, opts: o, members: map[string]*member{}}
+}
+
+// Intakes returns the present intakes, in the order of their tenants' names. Safe from any goroutine.
+func (t *Tenants) Intakes() (list []*Intake) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(t.members)) {
+		list = append(list, t.members[name].Intake)
+	}
+	return list
+}
+
+// LastScan reports whether the folder has been scanned, and why some files may have no intake. Safe from any goroutine.
+func (t *Tenants) LastScan() (scanned bool, trouble error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.scanned, t.trouble
+}
+
+func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
+	source, err := t.folder.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	o := t.opts
+	o.tenant, o.From = name, from
+	return New(t.db, t.log, source, o)
+}
+
+// isFirstStart reports whether no start with a pattern has been completed.
+func (t *Tenants) isFirstStart(ctx context.Context) (first bool, err error) {
+	err = t.db.Reader().QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM intake_pattern)`).Scan(&first)
+	return first, err
+}
+
+// Check returns a *FromError if a first start must be told where to begin. No other trouble of a file prevents a start.
+func (t *Tenants) Check(ctx context.Context) error {
+	if first, err := t.isFirstStart(ctx); err != nil || !first || t.opts.From != "" {
+		return err
+	}
+	files, _ := t.folder.Files() // Begin reports that
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		in, err := t.newIntake(name, files[name], "")
+		if err != nil {
+			return err
+		}
+		if err := in.Check(ctx); errors.Is(err, ErrFrom) {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// Begin gives each present file an intake. Call it after Check. LastScan and the intakes report trouble with files.
+func (t *Tenants) Begin(ctx context.Context) error {
+	first, err := t.isFirstStart(ctx)
+	if err != nil {
+		return err
+	}
+	if !first {
+		t.scan(ctx, Beginning)
+		return ctx.Err()
+	}
+	t.scan(ctx, cmp.Or(t.opts.From, Beginning))
+	return t.db.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `INSERT INTO intake_pattern (begun_at) VALUES (?)`, tx.Now().UnixMicro())
+		return err
+	})
+}
+
+// Run runs the intakes, and follows the folder and the operators' decisions until ctx ends. Call it after Begin.
+func (t *Tenants) Run(ctx context.Context) {
+	defer t.Close()
+	for {
+		for _, m := range t.members {
+			if m.stop == nil {
+				m.stop = launch(ctx, m.Intake)
+			}
+		}
+		if !retry.Pause(ctx, max(scanEvery, time.Duration(len(t.members))*scanPerFile)) {
+			return
+		}
+		t.scan(ctx, Beginning)
+	}
+}
+
+func launch(ctx context.Context, in *Intake) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { _ = in.Run(ctx) }) // it reports errors only through its status
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// Close releases the files. Run does that itself when it ends.
+func (t *Tenants) Close() {
+	for _, m := range t.members {
+		m.close()
+	}
+}
+
+// scan makes the members agree with the folder and the log.
+func (t *Tenants) scan(ctx context.Context, from string) {
+	files, unlisted := t.folder.Files()
+	stored, err := readTenants(ctx, t.db.Reader(), `true`)
+	known := make(map[string]Tenant, len(stored))
+	for _, tenant := range stored {
+		known[tenant.Name] = tenant
+		if unlisted != nil && files[tenant.Name] == "" && !tenant.isGone() {
+			files[tenant.Name] = tenant.File
+		}
+	}
+	if err == nil { // in this order, so that a renamed file finds its record vacant
+		err = cmp.Or(t.dismiss(ctx, files, known), t.admit(ctx, files, known, from))
+	}
+	t.opts.Group.tenants.Store(int64(len(t.members)))
+	t.opts.Restored = false
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if ctx.Err() == nil {
+		t.scanned, t.trouble = true, cmp.Or(unlisted, err)
+	}
+}
+
+// dismiss ends the members whose files are gone, and those that must begin again after an operator's decision.
+func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known map[string]Tenant) error {
+	for name, m := range t.members {
+		s := m.Status()
+		removed := s.Read && known[name].id == 0
+		accepted := s.State == Copy && known[name].accepted
+		if files[name] == "" || removed || accepted {
+			m.close()
+			t.mu.Lock()
+			delete(t.members, name)
+			t.mu.Unlock()
+		}
+	}
+	var gone []string
+	for name, tenant := range known {
+		if files[name] == "" && tenant.State != Missing {
+			gone = append(gone, name)
+		}
+	}
+	if len(gone) == 0 {
+		return nil
+	}
+	return markGone(ctx, t.db, gone)
+}
+
+// admit makes a member for each file without one. The files import their first rows
+// here, one after the other, because of two files with the same rows the second counts as the copy.
+func (t *Tenants) admit(ctx context.Context, files map[string]string, known map[string]Tenant, from string) error {
+	var names []string
+	for name := range files {
+		if t.members[name] == nil {
+			names = append(names, name)
+		}
+	}
+	sortOriginalsFirst(names, files, known)
+	patience := busyPatience // for all locked files together
+	for i, name := range names {
+		if len(t.members)+len(t.opts.Group.paths) >= t.folder.Capacity() {
+			return fmt.Errorf("%d of %d files are not read, because the limit of open files is too low; raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
+		}
+		in, err := t.newIntake(name, files[name], from)
+		if err != nil {
+			return err
+		}
+		if err := in.importFirstRows(ctx, &patience); errors.Is(err, store.ErrUnavailable) || ctx.Err() != nil {
+			return errors.Join(err, in.Close())
+		}
+		t.mu.Lock()
+		t.members[name] = &member{Intake: in}
+		t.mu.Unlock()
+	}
+	return nil
+}
+
+// importFirstRows runs steps until the intake has a cursor, or finds no row.
+// It takes the time that it waits for a busy source from patience.
+func (in *Intake) importFirstRows(ctx context.Context, patience *time.Duration) error {
+	for {
+		began := time.Now()
+		_, err := in.step(ctx)
+		in.recordResult(ctx, err)
+		if err == nil && in.behind && in.record.cursor == 0 { // the table is read again
+			continue
+		}
+		if !errors.Is(err, ErrBusy) || *patience <= 0 || !retry.Pause(ctx, busyEvery) {
+			return err
+		}
+		*patience -= time.Since(began)
+	}
+}

@@ -1,0 +1,167 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// This file has what operators see of tenants, and their actions. Each is stored, and the service carries it out.
+
+// Tenant is a file that the pattern has matched, as the log knows it.
+type Tenant struct {
+	Name   string `json:"name"`
+	File   string `json:"file"`
+	State  State  `json:"state"`  // Following, Waiting, Copy or Missing
+	Events int64  `json:"events"` // imported so far
+	// CopyOf is the original's tenant, or "" if the original is a listed file.
+	CopyOf       string    `json:"copy_of,omitempty"`
+	MissingSince time.Time `json:"missing_since,omitzero"`
+
+	id, cursor int64
+	accepted   bool
+	untouched  bool // no row of it was ever imported
+}
+
+// Note says why the file is not read, or is "" if it is.
+func (t Tenant) Note() string {
+	switch {
+	case t.State == Waiting:
+		return "it has no readable outbox table yet"
+	case t.State == Missing:
+		return "its file is gone; the events that were imported are still delivered"
+	case t.State == Copy && t.CopyOf == "":
+		return "it has rows of a listed file, so it is held as a copy"
+	case t.State == Copy:
+		return "it has rows of tenant " + t.CopyOf + ", so it is held as a copy"
+	}
+	return ""
+}
+
+// isGone reports whether the file is certain to be missing, even if no scan has found that yet.
+func (t Tenant) isGone() bool {
+	_, err := os.Stat(t.File)
+	return t.State == Missing || errors.Is(err, fs.ErrNotExist)
+}
+
+// ListTenants returns the tenants in the order of their names. It returns none for a log of an earlier format.
+func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
+	if ok, err := hasTable(ctx, db, "intake_tenants"); err != nil || !ok {
+		return nil, err
+	}
+	return readTenants(ctx, db.Reader(), `true`)
+}
+
+// TroubledTenants returns the tenants that wait for an operator. It requires the current format.
+func TroubledTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
+	return readTenants(ctx, db.Reader(), `missing_since <> 0 OR copied_row <> 0 AND NOT accepted`)
+}
+
+func readTenants(ctx context.Context, q store.Querier, where string, args ...any) ([]Tenant, error) {
+	list, err := store.All(ctx, q, func(rows *sql.Rows, t *Tenant) error {
+		var missing int64
+		var held, awaited bool
+		var original string
+		err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.cursor, &t.accepted, &t.untouched, &missing, &held, &awaited, &original)
+		switch {
+		case missing != 0:
+			t.State, t.MissingSince = Missing, time.UnixMicro(missing).UTC()
+		case held:
+			t.State, t.CopyOf = Copy, original
+		case awaited:
+			t.State = Waiting
+		default:
+			t.State = Following
+		}
+		return err
+	}, `SELECT id, tenant, name, done, number, accepted, number = 0 AND reread_at = 0 AND done + stuck = 0, missing_since, copied_row <> 0 AND NOT accepted, awaited_at <> 0,
+			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), '')
+		FROM intake_tenants t CROSS JOIN intake_sources ON id = source WHERE listed AND (`+where+`) ORDER BY +tenant`, args...)
+	if err != nil {
+		return nil, fmt.Errorf("read the list of tenants: %w", err)
+	}
+	return list, nil
+}
+
+// markGone records that the files of some tenants are gone. A file that only waited, or was only a copy, leaves no trace.
+func markGone(ctx context.Context, db *store.DB, names []string) error {
+	return db.Update(ctx, func(tx *store.Tx) error {
+		for _, name := range names {
+			found, err := readTenants(ctx, tx, `tenant = ?`, name)
+			for _, t := range found {
+				if t.untouched && (t.State == Waiting || t.State == Copy) {
+					err = deleteRecord(ctx, tx, t.id)
+				} else {
+					_, err = tx.ExecContext(ctx, `UPDATE intake_tenants SET missing_since = ? WHERE source = ?`, tx.Now().UnixMicro(), t.id)
+				}
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// RemoveTenants confirms that the files of some tenants are gone for good. Their events stay. Another
+// file with such a name is a new tenant. It removes all or none.
+func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
+	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, func(tx *store.Tx, t Tenant) error {
+		if !t.isGone() {
+			return fmt.Errorf("tenant %s still has its file; delete it, or move it out of the pattern, first", t.Name)
+		}
+		return unlist(ctx, tx, t.id)
+	})
+}
+
+// AcceptTenants releases files that are held as copies. A copy whose original is gone continues where
+// that stopped. Any other is read from its first row. It accepts all or none.
+func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
+	return actOnTenants(ctx, db, names, "resumed", "accepted its file", reason, func(tx *store.Tx, t Tenant) error {
+		if t.State != Copy {
+			return fmt.Errorf("tenant %s is %s, and not held as a copy", t.Name, t.State)
+		}
+		_, err := tx.ExecContext(ctx, `UPDATE intake_tenants SET accepted = 1 WHERE source = ?`, t.id)
+		return err
+	})
+}
+
+// actOnTenants runs an operator's action on each tenant, and adds it to the history.
+func actOnTenants(ctx context.Context, db *store.DB, names []string, outcome, what, reason string, do func(*store.Tx, Tenant) error) error {
+	current, err := hasTable(ctx, db, "intake_tenants")
+	if err != nil {
+		return err
+	}
+	if !current {
+		return ErrNoTenant
+	}
+	if reason != "" {
+		what += ": " + reason
+	}
+	return db.Update(ctx, func(tx *store.Tx) error {
+		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+			found, err := readTenants(ctx, tx, `tenant = ?`, name)
+			if err != nil {
+				return err
+			}
+			if len(found) == 0 {
+				return fmt.Errorf("%w: %s; `outlog tenants` lists them", ErrNoTenant, name)
+			}
+			if err := do(tx, found[0]); err != nil {
+				return err
+			}
+			if _, err := (parked.Queue{}).NoteAction(ctx, tx, outcome, "tenant "+name+": "+what, 0); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
