@@ -38,6 +38,7 @@ type application struct {
 	habit
 	t            *testing.T
 	name, path   string // the name stays when the file moves
+	tenant       string // "" for a listed file
 	db           *sql.DB
 	wroteInvalid bool
 }

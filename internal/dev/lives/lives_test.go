@@ -43,6 +43,11 @@ func TestDeploymentLives(t *testing.T) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
 			l := newLife(t, n, rand.New(rand.NewPCG(seed, uint64(n))))
+			if n%2 == 1 {
+				l.hasPattern = true
+				l.configure()
+				l.addTenant()
+			}
 			l.start()
 			for range stepsPerLife {
 				s := l.pick()
@@ -76,6 +81,8 @@ type life struct {
 	from    string // the value of --from
 	names   int    // of folders made so far
 	story   []string
+
+	hasPattern bool // applications may be added as tenants
 }
 
 // event is what the ledger knows about a committed row or a posted event. Its payload has its
@@ -112,7 +119,11 @@ func (l *life) newName(what string) string {
 
 // configure writes outlog.yaml.
 func (l *life) configure() {
-	text := fmt.Sprintf("database: [%s, %s]\nhttp: 127.0.0.1:0\nnotify: %s\ndeliver:\n", filepath.Base(l.apps[0].path), filepath.Base(l.apps[1].path), l.pager.url)
+	text := fmt.Sprintf("database:\n  - %s\n  - %s\n", filepath.Base(l.apps[0].path), filepath.Base(l.apps[1].path))
+	if l.hasPattern {
+		text += "  - " + tenantPattern + "\ndir: data.outlog\n"
+	}
+	text += fmt.Sprintf("http: 127.0.0.1:0\nnotify: %s\ndeliver:\n", l.pager.url)
 	for _, r := range l.targets {
 		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, 1+l.random.IntN(8))
 	}
@@ -176,7 +187,8 @@ func (l *life) checkArrivals() {
 			n := a.Payload.N
 			require.True(l.t, n >= 0 && n < len(l.ledger), "%s got an event that was never committed", r.name)
 			e := l.ledger[n]
-			require.True(l.t, r.wants(e.kind) && a.Type == e.kind && a.AggregateID == e.aggregate, "%s got %+v for %+v", r.name, a, e)
+			tenant, aggregateID := e.delivered()
+			require.True(l.t, r.wants(e.kind) && a.Type == e.kind && a.AggregateID == aggregateID && a.Headers.Tenant == tenant, "%s got %+v for %+v", r.name, a, e)
 			if _, ok := idOf[n]; !ok {
 				idOf[n] = a.EventID
 			}

@@ -87,6 +87,7 @@ type arrival struct {
 	EventID       string `json:"event_id"`
 	AggregateID   string `json:"aggregate_id"`
 	Type          string
+	Headers       struct{ Tenant string }
 	Payload       struct{ N int }
 	Summary, Text string // of a notification
 	Alarm         bool

@@ -45,10 +45,14 @@ var steps = []step{
 	{"delete the data directory", 3, func(l *life) { l.restart(l.loseDirectory) }},
 	{"move", 2, (*life).move},
 	{"trim a copy", 2, (*life).trimCopy},
-	{"reorder", 2, func(l *life) { l.restart(func() { slices.Reverse(l.apps); l.configure() }) }},
+	{"reorder", 2, func(l *life) { l.restart(func() { slices.Reverse(l.apps[:listed]); l.configure() }) }},
 }
 
 func (l *life) pick() step {
+	steps := steps
+	if l.hasPattern {
+		steps = slices.Concat(steps, tenantSteps)
+	}
 	total := 0
 	for _, s := range steps {
 		total += s.weight
@@ -77,8 +81,9 @@ func (l *life) enter(app *application) (int, *event) {
 	return len(l.ledger) - 1, e
 }
 
-func (l *life) commit() {
-	app := l.app()
+func (l *life) commit() { l.commitIn(l.app()) }
+
+func (l *life) commitIn(app *application) {
 	app.exec(`BEGIN IMMEDIATE`)
 	for range 1 + l.random.IntN(8) {
 		n, e := l.enter(app)
@@ -116,10 +121,10 @@ func (l *life) resolveInvalidRows() {
 	}
 	require.NoError(l.t, json.Unmarshal([]byte(l.outlog(l.folder, "intake", "list", "--json")), &list))
 	for _, h := range list.Held {
-		app := l.apps[slices.IndexFunc(l.apps, func(a *application) bool { return filepath.Base(a.path) == filepath.Base(h.Source) })]
+		at := slices.IndexFunc(l.apps, func(a *application) bool { return filepath.Base(a.path) == filepath.Base(h.Source) }) // -1: a tenant that has gone
 		switch {
 		case h.State != "dead":
-		case len(app.column(fmt.Sprint(`SELECT id FROM outbox WHERE id = `, h.Number))) > 0:
+		case at >= 0 && len(l.apps[at].column(fmt.Sprint(`SELECT id FROM outbox WHERE id = `, h.Number))) > 0:
 			l.outlog(l.folder, "intake", "redrive", h.EventID)
 		default:
 			l.outlog(l.folder, "intake", "discard", h.EventID, "--reason", "delivered before the restore")
