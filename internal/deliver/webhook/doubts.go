@@ -67,7 +67,9 @@ func (d *doubts) ofURLs(w *Webhook) {
 func (d *doubts) ofUnusedEntries(key string, entries map[string]string, types []string) {
 	takes := typepattern.Matcher(types...)
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
-		if !strings.Contains(name, "*") && !takes(name) {
+		if strings.EqualFold(name, "default") && !slices.Contains(types, name) {
+			d.warn(key, `the entry %s applies only to events of the type %q; for all other types, write "*" with its quotes`, name, name)
+		} else if !strings.Contains(name, "*") && !takes(name) {
 			d.warn(key, "the target's types leave out %q, so that entry has no effect; check its spelling", name)
 		}
 	}

@@ -68,6 +68,9 @@ func (d *document) errorAt(at position, text string) error {
 	return &Error{File: d.file, Line: at.line, Column: at.column, Text: text}
 }
 
+// unquotedStarKey matches a line with a key that YAML takes for an alias.
+var unquotedStarKey = regexp.MustCompile(`(^|[{,])\s*\*[\w.*-]*\s*:`)
+
 // directive matches a %YAML line, which the library takes for a document.
 var directive = regexp.MustCompile(`(?m)^%YAML[ \t]+1\.[12]\b.*$`)
 
@@ -263,8 +266,9 @@ func confusing(line string) (offset int, problem string) {
 }
 
 const (
-	spaceAfterColon = "a value has a space after a colon; remove the space, as in env:NAME, or put quotes around the value"
-	starNeedsQuotes = `a value that begins with * needs quotes: "*"`
+	spaceAfterColon    = "a value has a space after a colon; remove the space, as in env:NAME, or put quotes around the value"
+	starKeyNeedsQuotes = `a key that begins with * needs quotes, as in "*": PUT`
+	starNeedsQuotes    = `a value that begins with * needs quotes: "*"`
 )
 
 // unquotedVariable matches a line on which ${NAME} stands without quotes inside { } or [ ].
@@ -283,6 +287,8 @@ func (d *document) explain(err error, file []byte) error {
 		text = "this line is indented with a tab; YAML allows only spaces"
 	case strings.Contains(text, "escape"), strings.Contains(text, "double-quoted") && bytes.Contains(line, []byte(`\`)):
 		text += "; " + backslashEscapes
+	case unquotedStarKey.Match(line):
+		text = starKeyNeedsQuotes
 	case unquotedVariable.Match(line):
 		text = `inside { } or [ ], a value with ${NAME} needs quotes: "${NAME}"`
 	case strings.Contains(text, "unexpected scalar value") || strings.Contains(text, "alias"):
