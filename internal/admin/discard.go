@@ -55,7 +55,7 @@ type Attempted struct {
 // reason stays in its history, and the next event of its aggregate continues. Resend or a
 // reset brings an event back.
 //
-// By default it selects dead events; All does not include invalid rows. An event that is named by its
+// By default it selects dead events; All and an Aggregate alone do not include invalid rows. An event that is named by its
 // id is also taken while it waits for a retry or for its time, unless it is dead at another selected
 // consumer: giving up there must not cost a delivery that may still succeed. It waits up to 3 s for
 // retries that are in flight.
@@ -90,7 +90,8 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 		s.States |= Rerunning
 	}
 	found, err := s.read(ctx, db)
-	if s.All { // a row that is given up cannot be brought back, so it must be asked for by name
+	wholeAggregate := s.Aggregate != nil && s.Consumer == ""
+	if s.All || wholeAggregate { // a row that is given up cannot be brought back, so it must be asked for by name
 		found.rows = nil
 	}
 	noneDead := errors.Is(err, ErrNotFound) || (err == nil && len(found.events)+len(found.rows) == 0)

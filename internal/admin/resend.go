@@ -51,6 +51,25 @@ func Resend(ctx context.Context, db *store.DB, name, eventID, reason string) (bo
 	return n == 1, err
 }
 
+// ResendAggregate sends those events of an aggregate again that a Replay would, in order, and returns
+// their number. Errors: those of Replay.Run.
+func ResendAggregate(ctx context.Context, db *store.DB, name string, a *Aggregate, reason string) (int, error) {
+	if err := checkResendable(ctx, db.Reader(), name); err != nil {
+		return 0, err
+	}
+	var positions []int64
+	for _, p := range a.positions {
+		offered, err := delivery.ListOffered(ctx, db.Reader(), name, p, p+1, math.MinInt64, math.MaxInt64)
+		if err != nil {
+			return 0, err
+		}
+		if len(offered) > 0 {
+			positions = append(positions, p)
+		}
+	}
+	return resend(ctx, db, name, positions, reason)
+}
+
 // Finished reports whether the event was delivered, given up, skipped by when, or overtaken.
 func (f *Fate) Finished() bool {
 	return f.State == "applied" || f.State == "discarded" || f.Filtered || f.Overtaken

@@ -16,11 +16,12 @@ import (
 	"outlog/store"
 )
 
-// Selector selects failed deliveries and invalid rows. Set exactly one of EventID, Fingerprint,
-// Consumer and All, except that Consumer may also narrow the first two. The consumer
+// Selector selects failed deliveries and invalid rows. Set exactly one of EventID, Aggregate,
+// Fingerprint, Consumer and All, except that Consumer may also narrow the first three. The consumer
 // parked.InvalidRows stands for the invalid rows.
 type Selector struct {
 	EventID     string
+	Aggregate   *Aggregate
 	Fingerprint string
 	Consumer    string
 	All         bool
@@ -81,8 +82,9 @@ func inSorted[T int64 | string](list []T, v T) bool {
 
 // Check returns ErrSelector for an empty or ambiguous selector.
 func (s Selector) Check() error {
+	onlyConsumer := s.Consumer != "" && s.EventID == "" && s.Aggregate == nil && s.Fingerprint == ""
 	n := 0
-	for _, given := range []bool{s.EventID != "", s.Fingerprint != "", s.All, s.Consumer != "" && s.EventID == "" && s.Fingerprint == ""} {
+	for _, given := range []bool{s.EventID != "", s.Aggregate != nil, s.Fingerprint != "", s.All, onlyConsumer} {
 		if given {
 			n++
 		}
@@ -151,7 +153,7 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 		return found, err
 	}
 	for _, e := range events {
-		if s.Shown.hasEvent(e.Consumer, e.Position) {
+		if s.Shown.hasEvent(e.Consumer, e.Position) && s.Aggregate.hasEvent(e.Position) {
 			found.events = append(found.events, selected{consumer: e.Consumer, eventID: e.EventID, position: e.Position, dead: e.Dead})
 		}
 	}
@@ -185,7 +187,7 @@ func (s Selector) invalidRows(ctx context.Context, db *store.DB) ([]intake.Held,
 	return slices.DeleteFunc(rows, func(h intake.Held) bool {
 		otherEvent := s.EventID != "" && h.EventID != s.EventID
 		otherError := s.Fingerprint != "" && retry.Fingerprint(0, h.Reason) != s.Fingerprint
-		return h.State != parked.Dead || otherEvent || otherError || !s.Shown.hasRow(h.EventID)
+		return h.State != parked.Dead || otherEvent || otherError || !s.Shown.hasRow(h.EventID) || !s.Aggregate.hasRow(h)
 	}), err
 }
 

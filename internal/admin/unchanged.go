@@ -23,11 +23,15 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 	switch {
 	case err != nil:
 		return "", err
+	case len(found.rows) > 0 && len(found.events) == 0 && s.Aggregate != nil:
+		return "the aggregate has an invalid row; add --target " + parked.InvalidRows + " to give that up", nil
 	case len(found.rows) > 0 && len(found.events) == 0:
 		return "--all does not give up invalid rows; use --target " + parked.InvalidRows + " for those", nil
 	case len(found.events) > 0:
 		return fmt.Sprintf("no selected event is dead, but %s; add --failing to include them",
 			human.Count(int64(len(found.events)), "is failing", "are failing")), nil
+	case s.Aggregate != nil:
+		return "no selected event is dead or waiting for a retry; `outlog explain " + human.Word(s.Aggregate.Type+"/"+s.Aggregate.ID) + "` shows their states", nil
 	case s.Fingerprint != "":
 		return "no event with this error is dead or waiting for a retry; `outlog deliveries --group` shows the errors", nil
 	}

@@ -4,17 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
+	"outlog/outbox"
 	"outlog/store"
 )
 
 type resendCmd struct {
 	dataDir
 	jsonFlag
-	EventID string   `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	EventID string   `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
 	Target  string   `required:"" predictor:"consumer" placeholder:"NAME" help:"The target that gets the events again."`
 	Since   sinceArg `placeholder:"TIME" help:"Select the delivered events that were stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
 	Until   sinceArg `placeholder:"TIME" help:"With --since, only those stored up to then."`
@@ -59,11 +61,21 @@ func (c *resendCmd) withLog(ctx context.Context, out output, do func(context.Con
 }
 
 func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
+	aggregate, err := admin.FindAggregate(ctx, db, c.EventID)
+	if err != nil {
+		return err
+	}
+	if aggregate != nil {
+		return c.aggregate(ctx, db, out, aggregate)
+	}
 	id, err := admin.OneEventID(ctx, db, c.EventID)
 	if err != nil {
 		return err
 	}
 	done, err := admin.Resend(asUser(ctx), db, c.Target, id, c.Reason)
+	if errors.Is(err, outbox.ErrNotFound) && strings.Contains(c.EventID, "/") {
+		return errNoAggregate(c.EventID)
+	}
 	n := 0
 	if done {
 		n, err = 1, noteIdleTargets(ctx, db, out, c.Dir, c.Target)
@@ -71,6 +83,20 @@ func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
 		err = noteWhyUnchanged(ctx, db, out, c.Dir, admin.Selector{EventID: id, Consumer: c.Target})
 	}
 	if err != nil {
+		return err
+	}
+	return c.say(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
+}
+
+// aggregate sends the delivered events of an aggregate again.
+func (c *resendCmd) aggregate(ctx context.Context, db *store.DB, out output, a *admin.Aggregate) error {
+	n, err := admin.ResendAggregate(asUser(ctx), db, c.Target, a, c.Reason)
+	if err != nil {
+		return err
+	}
+	if n == 0 {
+		out.note(c.Dir, "nothing changed: none of its events is delivered there; `outlog explain "+human.Word(c.EventID)+"` shows their states")
+	} else if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
 		return err
 	}
 	return c.say(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)

@@ -51,6 +51,9 @@ func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (i
 	if c.Payload == "" {
 		return admin.Redrive(ctx, db, s, c.Reason)
 	}
+	if s.Aggregate != nil {
+		return 0, errors.New("--payload is for one event: give its id, which `outlog explain` shows for an aggregate")
+	}
 	payload, err := readPayload(c.Payload)
 	if err != nil {
 		return 0, err

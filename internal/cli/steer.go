@@ -96,7 +96,7 @@ func (w *oneWord) UnmarshalText(text []byte) error {
 
 // selection says which failed deliveries a command is for.
 type selection struct {
-	EventID     oneWord `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	EventID     oneWord `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
 	Target      oneWord `predictor:"consumer" placeholder:"NAME" help:"Select the events of this target. The name intake:invalid selects the invalid rows."`
 	Fingerprint oneWord `placeholder:"HEX" help:"Select the events with this error, as \"outlog deliveries --group\" shows it."`
 	All         bool    `help:"Select the events of all targets."`
@@ -120,6 +120,12 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 	if chosen.EventID, err = admin.OneEventID(ctx, db, typed); err != nil {
 		return 0, err
 	}
+	if chosen.Aggregate, err = admin.FindAggregate(ctx, db, typed); err != nil {
+		return 0, err
+	}
+	if chosen.Aggregate != nil {
+		chosen.EventID = ""
+	}
 	if chosen.Consumer, err = storedName(ctx, db, chosen.Consumer); err != nil {
 		return 0, err
 	}
@@ -128,7 +134,7 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 	case missing && admin.CheckKnown(ctx, db.Reader(), typed) == nil:
 		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.Word(typed))
 	case missing && strings.Contains(typed, "/"):
-		return 0, fmt.Errorf("%s is not the id of an event; `outlog explain %s` shows the ids of an aggregate's events", human.Printable(typed), human.Word(typed))
+		return 0, errNoAggregate(typed)
 	case err != nil || n > 0:
 		return n, err
 	}
@@ -136,6 +142,10 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 		return 0, err
 	}
 	return 0, noteWhyUnchanged(ctx, db, out, dir, chosen)
+}
+
+func errNoAggregate(typed string) error {
+	return fmt.Errorf("the log has no event or aggregate %s; `outlog events` lists them", human.Printable(typed))
 }
 
 // deadElsewhere returns an error when --target has kept a command from finding what is dead at
