@@ -1,0 +1,118 @@
+package platform
+
+import (
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/windows"
+)
+
+// Job is a program with all processes that it starts. They end if this process is killed.
+type Job struct{ handle windows.Handle }
+
+// StartJob starts a command in a job of its own, with more creation flags. The caller must close the job.
+func StartJob(cmd *exec.Cmd, flags uint32) (Job, error) {
+	handle, err := windows.CreateJobObject(nil, nil)
+	if err != nil {
+		return Job{}, err
+	}
+	j := Job{handle}
+	if err := j.start(cmd, flags); err != nil {
+		j.Close()
+		return Job{}, err
+	}
+	return j, nil
+}
+
+func (j Job) start(cmd *exec.Cmd, flags uint32) error {
+	if err := limit(j.handle, windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE); err != nil {
+		return err
+	}
+	// The program starts suspended, so that it has no child before it is in the job.
+	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_SUSPENDED | flags}
+	if ext := strings.ToLower(filepath.Ext(cmd.Path)); ext == ".cmd" || ext == ".bat" {
+		if err := throughInterpreter(cmd); err != nil {
+			return err
+		}
+	}
+	keepQuotes(cmd)
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	if err := resumeIn(j.handle, cmd.Process.Pid); err != nil {
+		_, _ = cmd.Process.Kill(), cmd.Wait()
+		cmd.ProcessState = nil // it has not run
+		return err
+	}
+	return nil
+}
+
+// Kill ends the job's processes with status 1. If that fails, Close still ends them.
+func (j Job) Kill() { _ = windows.TerminateJobObject(j.handle, 1) }
+
+// Detach lets the job's processes outlive Close.
+func (j Job) Detach() { _ = limit(j.handle, 0) }
+
+// Close ends the processes that remain.
+func (j Job) Close() { _ = windows.CloseHandle(j.handle) }
+
+// throughInterpreter makes cmd.exe run a batch file. Windows would do that by itself, but without
+// the quotes that keep cmd.exe from acting on a character such as & in an argument.
+func throughInterpreter(cmd *exec.Cmd) error {
+	system, err := windows.GetSystemDirectory()
+	words := append([]string{cmd.Path}, cmd.Args[1:]...)
+	for i, word := range words {
+		if word == "" || strings.ContainsAny(word, " \t&|<>^()\",;=") {
+			words[i] = `"` + strings.ReplaceAll(word, `"`, `""`) + `"`
+		}
+	}
+	cmd.Path, cmd.SysProcAttr.CmdLine = filepath.Join(system, "cmd.exe"), `cmd.exe /d /s /c "`+strings.Join(words, " ")+`"`
+	return err
+}
+
+// keepQuotes passes the script of `cmd /c SCRIPT` unchanged if it has quotes. Package exec would
+// write them as \", which cmd.exe does not understand.
+func keepQuotes(cmd *exec.Cmd) {
+	args, n := cmd.Args, len(cmd.Args)
+	if n >= 3 && strings.EqualFold(filepath.Base(args[0]), "cmd.exe") && strings.EqualFold(args[n-2], "/c") && strings.Contains(args[n-1], `"`) {
+		cmd.SysProcAttr.CmdLine = windows.ComposeCommandLine(args[:n-2]) + ` /s /c "` + args[n-1] + `"`
+	}
+}
+
+// limit sets a job's flags.
+func limit(job windows.Handle, flags uint32) error {
+	var info windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
+	info.BasicLimitInformation.LimitFlags = flags
+	ok, _, err := setJob.Call(uintptr(job), windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(&info)), unsafe.Sizeof(info))
+	if ok != 0 {
+		return nil
+	}
+	return err
+}
+
+var (
+	// setJob is called directly, because package windows takes its pointer as a number, which a
+	// growing stack would invalidate.
+	setJob = windows.NewLazySystemDLL("kernel32.dll").NewProc("SetInformationJobObject")
+	// resumeProcess needs no handle of the main thread, which package os has closed.
+	resumeProcess = windows.NewLazySystemDLL("ntdll.dll").NewProc("NtResumeProcess")
+)
+
+// resumeIn puts a suspended process into a job, and lets it run.
+func resumeIn(job windows.Handle, pid int) error {
+	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE|windows.PROCESS_SUSPEND_RESUME, false, uint32(pid))
+	if err != nil {
+		return err
+	}
+	defer windows.CloseHandle(process)
+	if err := windows.AssignProcessToJobObject(job, process); err != nil {
+		return err
+	}
+	if status, _, _ := resumeProcess.Call(uintptr(process)); status != 0 {
+		return windows.NTStatus(status)
+	}
+	return nil
+}
