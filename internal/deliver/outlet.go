@@ -227,6 +227,9 @@ func (o *outlet) apply(c *client) error {
 		s.Sender = o
 		s.Receiver = c.link
 		s.Resumed = o.resumed
+		if o.set.Observe != nil {
+			s.Observe = func(a dispatch.Attempt) { o.set.Observe(o.env.Name, a) }
+		}
 		if c.link.puller() != nil {
 			p := c.link.puller()
 			s.Room = p.Room

@@ -27,6 +27,8 @@ type Set struct {
 	DueBy time.Time
 	// Secret is kind.Env.Secret for all targets. Set it before the first Apply.
 	Secret func(name string) (string, error)
+	// Observe is dispatch.Settings.Observe for all targets, or nil. Set it before the first Apply.
+	Observe func(target string, a dispatch.Attempt)
 
 	node *node.Node
 	dir  string

@@ -19,6 +19,8 @@ type Failure struct {
 	FailedAt time.Time      // when the event failed before, or zero
 	Began    time.Time      // zero if no call was made
 
+	announced *announcement // nil without an observer
+
 	first   bool          // the event had no row until this call
 	since   time.Time     // when it first failed, or zero
 	waited  time.Duration // before this call
@@ -111,6 +113,10 @@ func (p Policy) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *s
 		}
 	}
 	state, delay := p.AfterFailure(f)
+	if f.announced != nil {
+		state, delay = f.announced.state, f.announced.delay
+		log = slog.New(slog.DiscardHandler)
+	}
 	e, text := f.Event, f.Text()
 	if f.postpones() {
 		return q.Postpone(ctx, tx, e, parked.Wait{State: state, For: delay, Reason: text, Cause: parked.Later})

@@ -93,6 +93,7 @@ func (d *Dispatcher) mayCall() bool {
 func (d *Dispatcher) finish(now Now, c *call, r Result) {
 	o := d.w.finish(now, c, r)
 	d.noteTailWrite(d.tail.write(o.done))
+	d.w.observe(now, r, o)
 	for _, e := range o.sent {
 		d.o.Journal.Succeeded(1, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.Attempts + 1, Status: r.Code, Request: r.Request, Answer: r.Answer, Duration: r.Took, At: now.Stored}, o.recovered)
 	}

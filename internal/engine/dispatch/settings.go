@@ -68,6 +68,9 @@ type Settings struct {
 	// Resumed is called when an operator has resumed the consumer, before its next call. It must not
 	// block, and may be nil.
 	Resumed func()
+	// Observe is called for each event of a call that has ended, and replaces the log lines about failed
+	// events. It must not block, and may be nil.
+	Observe func(Attempt)
 	// Stopped says that no call may start.
 	Stopped bool
 }

@@ -1,0 +1,41 @@
+package dispatch
+
+import (
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+)
+
+// Attempt is how a call has ended for one event.
+type Attempt struct {
+	Result
+	Type      string
+	Aggregate outbox.Aggregate
+	Dead      bool          // no attempt follows
+	Next      time.Duration // until the next attempt after a failure, at least
+	Probing   bool          // the whole consumer backs off
+}
+
+// observe passes the outcome of a call to Settings.Observe.
+func (w *window) observe(now Now, r Result, o outcome) {
+	if w.Observe == nil || r.Verdict == Returned {
+		return
+	}
+	for _, e := range o.sent {
+		w.Observe(Attempt{Result: r, Type: e.Type, Aggregate: e.Aggregate()})
+	}
+	for _, f := range o.failed {
+		state, delay := w.AfterFailure(f)
+		f.announced = &announcement{state, delay}
+		w.Observe(Attempt{Result: r, Type: f.Event.Type, Aggregate: f.Event.Aggregate(),
+			Dead: state == parked.Dead, Next: max(delay, w.pace.wait(now.At, false)), Probing: f.held})
+	}
+}
+
+// announcement is what an observer was told about a failure. It must be stored as it is, although
+// a back-off is random.
+type announcement struct {
+	state string
+	delay time.Duration
+}
