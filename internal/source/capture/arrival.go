@@ -43,7 +43,8 @@ const manyRows = 100
 // watch looks for proof that a table is new. A file that has other tables but not this one is
 // proof. So is a table that is empty at first sight, or has few rows in a file that a program has
 // just written and locked. A file without any table is none, because a copy begins like that.
-func (a *arrival) watch(ctx context.Context, at appfile.Snapshot, table string, s fileState) {
+// An expected table needs no lock, because a short migration may have ended already.
+func (a *arrival) watch(ctx context.Context, at appfile.Snapshot, table string, s fileState, expected bool) {
 	if os.SameFile(a.decided, s.info) {
 		return
 	}
@@ -52,7 +53,7 @@ func (a *arrival) watch(ctx context.Context, at appfile.Snapshot, table string, 
 	if err == nil && d.root != 0 {
 		var rows int64
 		rows, err = countUpTo(ctx, at, table, manyRows)
-		justWritten := at.Locked && at.Modified.After(a.missedAt.Add(-time.Second)) // file times are coarse
+		justWritten := (at.Locked || expected) && at.Modified.After(a.missedAt.Add(-time.Second)) // file times are coarse
 		isNew = rows == 0 || (rows < manyRows && justWritten)
 	}
 	if err != nil { // the table's own scan reports it, and the other tables must continue

@@ -22,6 +22,8 @@ import (
 type Options struct {
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
+	// Expected says that the application is about to create the tables that were never captured.
+	Expected bool
 	// Redact removes secrets from the reason why a table waits or fails. nil: none.
 	Redact func(string) string
 	// Logger receives the messages. nil: none.
@@ -60,6 +62,7 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 		t.peers = c.tables
 		t.logger = c.logger.With("table", spec.Table)
 		t.restored = o.Restored
+		t.expected = o.Expected && r.FirstScan != done
 		t.redact = o.Redact
 		if err := t.copy.count(ctx); err != nil {
 			return nil, err
@@ -143,6 +146,9 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 		s := t.status.Load()
 		return s.State == captured.Starting || (s.State == captured.Waiting && !s.Absent)
 	}
+	c.followedAt = time.Time{}
+	c.round(ctx, func(t *table) bool { return t.scan != nil }) // Run has left these, and they may miss the last commits
+	c.round(ctx, everyTable)
 	for end := time.Now().Add(beginLimit); ctx.Err() == nil && time.Now().Before(end); retry.Pause(ctx, requestDelay) {
 		c.round(ctx, pending)
 		if !slices.ContainsFunc(c.tables, pending) {
@@ -187,7 +193,7 @@ func (c *Capture) follow(ctx context.Context) {
 			seen = fileState{at.Schema, files.Info, platform.FileID(c.file.Name())}
 			for _, t := range c.tables {
 				if t.known.Columns == nil {
-					t.arrival.watch(ctx, at, t.Table, seen)
+					t.arrival.watch(ctx, at, t.Table, seen, t.expected)
 				}
 			}
 			return c.readLog(ctx, at, files)

@@ -383,7 +383,7 @@ func TestGapsAreReported(t *testing.T) {
 	r.read = 0
 	require.Equal(t, []string{"deleted 1"}, r.start(), "the backup has the copy")
 	require.Equal(t, RestoredCopy, r.status().Gap)
-	require.Equal(t, 2, r.said.With("changes of a captured table are unknown"))
+	require.Equal(t, 1, r.said.With("changes of a captured table are unknown"), "only the restore is a warning")
 }
 
 // TestCopyIsReadOnlyWhereItDiffers damages the copy of each row that has not changed.

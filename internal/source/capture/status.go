@@ -15,13 +15,14 @@ import (
 
 // Status is the state of a captured table in the running service.
 type Status struct {
-	Table  string
-	As     string // the name of its events
-	State  captured.State
-	Since  time.Time // of the state
-	Reason string    // for Waiting, NeedsAccept and Failing, and for dropped columns
-	Absent bool      // it waits because the file or the table is missing
-	Full   bool      // it fails because the log has no room, or cannot be written for another reason
+	Table    string
+	As       string // the name of its events
+	State    captured.State
+	Since    time.Time // of the state
+	Reason   string    // for Waiting, NeedsAccept and Failing, and for dropped columns
+	Absent   bool      // it waits because the file or the table is missing
+	Expected bool      // it waits, and Options.Expected applies
+	Full     bool      // it fails because the log has no room, or cannot be written for another reason
 
 	Scans     int64 // complete ones since the start
 	ScannedAt time.Time
@@ -57,6 +58,10 @@ func (t *table) update(change func(*Status)) {
 
 func (t *table) noteGap(gap Gap) {
 	t.update(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
+	if gap == NewCopy { // nothing tells a first start from a lost data directory
+		t.logger.Info("capture begins, so earlier changes are unknown")
+		return
+	}
 	t.logger.Warn("some changes of a captured table are unknown", "reason", gap, "advice", "`outlog capture resend "+human.Word(t.Table)+"` sends every row as it is now")
 }
 
@@ -94,6 +99,7 @@ func (t *table) reportScanning() {
 	t.update(func(s *Status) {
 		s.State, s.Since = captured.Starting, time.Now()
 		s.Reason, s.Absent = "", false
+		s.Expected = false
 	})
 }
 
@@ -115,12 +121,14 @@ func (t *table) report(err error) {
 	case t.shape.dropped != nil:
 		reason = "these listed columns have left the table: " + strings.Join(t.shape.dropped, ", ")
 	}
+	t.expected = t.expected && state == captured.Waiting
 	before, reason := *t.status.Load(), t.redact(reason)
 	t.update(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = reason
+		s.Expected = t.expected
 		s.Absent = errors.Is(err, intake.ErrAbsent)
 		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
@@ -130,7 +138,7 @@ func (t *table) report(err error) {
 	switch {
 	case state == captured.Watching:
 		t.logger.Info("a table is captured")
-	case settling:
+	case settling, t.expected:
 		t.logger.Info("a captured table waits", "reason", reason)
 	case needsAccept:
 		t.logger.Warn("the deletions of a captured table are held", "reason", reason)

@@ -45,6 +45,7 @@ type table struct {
 	recounting bool          // the last scan ended with errRecount
 	failed     bool          // the last scan ended with another error than being held
 	retryAt    time.Time     // when to scan again without a change; zero: never
+	expected   bool          // see Options
 	restored   bool          // the log is a backup, and the first scan has not said so yet
 	warned     bool          // of entries of Renamed that are ignored
 

@@ -264,19 +264,19 @@ func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record) error {
 // reportExistingRows says what follows for the rows that a new source already has. used says that
 // the source joins a log with events, whose data directory must not be called new or be deleted.
 func (in *Intake) reportExistingRows(b Batch, skipped *Row, used bool) {
-	advice, note := "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning",
-		"if this data directory replaces a lost one, "+afterLoss
+	advice := "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning"
 	if used {
-		advice, note = "to deliver one of them, insert it again with a new event_id",
-			"if another data directory has read this file, its events may be sent again with the same ids"
+		advice = "to deliver one of them, insert it again with a new event_id"
 	}
 	switch {
 	case skipped != nil:
 		in.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)
 	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && !used: // earlier rows were deleted, probably by outlog
 		in.notice(Fresh, "the data directory is new, but the table was used before: "+afterLoss)
+	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && in.opts.tenant == "":
+		in.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", "if another data directory has read this file, its events may be sent again with the same ids")
 	case len(b.Rows) > 0 && in.opts.tenant == "":
-		in.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", note)
+		in.opts.Logger.Info("the rows that are already in the table will be delivered")
 	}
 }
 

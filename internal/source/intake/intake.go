@@ -38,6 +38,8 @@ type Options struct {
 	Room int64
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
+	// Expected says that the application is about to create the source, unless it has ever been read.
+	Expected bool
 	// Optional says that the source need not exist, unless it has ever been read.
 	Optional bool
 	// Logger receives the intake's messages. nil: none.
@@ -196,6 +198,8 @@ func (in *Intake) awaitTurn(ctx context.Context) (end func(), ok bool) {
 // busy source. Errors: those of the source or the store, and *FromError.
 func (in *Intake) Drain(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, in.source.Close()) }()
+	in.behind = true
+
 	through := int64(-1) // the source's last row at the first read
 	for ctx.Err() == nil {
 		_, err := in.step(ctx)

@@ -34,6 +34,7 @@ type Status struct {
 	Read     bool      // the source has been read since the start
 	WasRead  bool      // by this run or an earlier one
 	Optional bool      // see Options
+	Expected bool      // it is Waiting, and Options.Expected applies
 	Number   int64     // of the last row imported
 	Last     int64     // highest number in the source when it was last read
 
@@ -150,8 +151,14 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	if s := in.Status(); s.State == state && s.Reason == reason {
 		return true
 	}
-	in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
+	expected := state == Waiting && in.opts.Expected && !in.begun && !in.required
+	if !expected {
+		in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
+	} else if !in.Status().Expected {
+		in.opts.Logger.Info("waiting for the application to create its outbox table")
+	}
 	in.update(func(s *Status) {
+		s.Expected = expected
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
 		}

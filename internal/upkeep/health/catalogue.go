@@ -64,6 +64,9 @@ var (
 	RowOdd          = note("odd row", Odd)
 	TableReread     = note("read again", Reread)
 	DirectoryFresh  = note("new or restored", Fresh)
+	CaptureBegun    = note("first scan", Fresh, routine)
+	FileExpected    = note("file expected", Unread, routine)
+	TableExpected   = note("table expected", Uncaptured, routine)
 )
 
 // Faults of the storage and the process.

@@ -15,6 +15,7 @@ type Kind struct {
 
 	noteAtFirst bool // until its cause shows it is a note; otherwise it is left out
 	mild        bool // its Severity is Warning at any level
+	routine     bool // a correct first start has it, so it is not logged as trouble
 	hung        bool // outlog itself makes no progress, so a restart may help
 }
 
@@ -51,6 +52,7 @@ func room(k *Kind)        { k.cause.Topic = rules.Room }
 func needsProof(k *Kind)  { k.cause.Proof = true }
 func noteAtFirst(k *Kind) { k.noteAtFirst = true }
 func mild(k *Kind)        { k.mild = true }
+func routine(k *Kind)     { k.routine = true }
 func hung(k *Kind)        { k.hung = true }
 
 func after(d time.Duration) func(*Kind) { return func(k *Kind) { k.cause.After = d } }

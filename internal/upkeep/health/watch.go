@@ -189,6 +189,7 @@ func (w *Watch) Hung(now time.Time) string {
 
 // Log writes a line for each reason that is new or has become more urgent, and one for each that is over.
 func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) {
+	list = slices.DeleteFunc(slices.Clone(list), func(r Reason) bool { return r.kind != nil && r.kind.routine })
 	logged := map[key]Reason{}
 	for _, r := range list {
 		logged[r.key()] = r
