@@ -46,12 +46,16 @@ func (p environment) use(c *settings.Config) {
 // asService sets up logging and tracing, and calls run. A signal that arrives before the service
 // is ready, for example during --standby, is a normal stop.
 func asService(ctx context.Context, out output, c *settings.Config, run func(environment) error) error {
-	p := environment{latest: new(atomic.Pointer[settings.Config]), ready: func(address string) error {
+	p := environment{latest: new(atomic.Pointer[settings.Config])}
+	p.ready = func(address string) error {
 		if err := writeJSON(out.Out, readyDocument{readyEvent, address, c.Dir}); err != nil {
 			return fmt.Errorf("print the ready line on stdout: %w", err)
 		}
+		if process.IsWatched(out.Err, c) {
+			p.logger.Info("console: http://" + address + "/")
+		}
 		return nil
-	}}
+	}
 	p.logger = process.NewLogger(out.Err, c, func(text string) string { return c.Redact(p.latest.Load().Redact(text)) })
 	if q, ok := out.Err.(*process.LogQueue); ok {
 		q.OnDrop(func(lines int) {

@@ -11,27 +11,34 @@ import (
 
 	"github.com/mattn/go-isatty"
 
+	"outlog/internal/service/program"
 	"outlog/internal/service/settings"
 )
 
 // NewLogger returns the logger of a service. It passes every text and error through redact.
 // Each part of the program adds its component.
 func NewLogger(w io.Writer, c *settings.Config, redact func(string) string) *slog.Logger {
+	words := program.Embedding().Words
+	if c.Service() == settings.Run {
+		words = program.Run().Words
+	}
 	o := &slog.HandlerOptions{Level: c.Level(), ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		switch v := a.Value.Any().(type) {
 		case time.Duration:
 			return slog.String(a.Key, readableDuration(v))
 		case string, error:
-			return slog.String(a.Key, redact(fmt.Sprint(v)))
+			text := redact(fmt.Sprint(v))
+			if a.Key == slog.MessageKey || a.Key == "reason" {
+				text = words.Say(text)
+			}
+			return slog.String(a.Key, text)
 		}
 		return a
 	}}
-	out := w
-	if q, ok := w.(*LogQueue); ok {
-		out = q.out
+	if IsWatched(w, c) {
+		return slog.New(plainHandler{out: w, options: o, words: words})
 	}
-	file, isFile := out.(*os.File)
-	if c.LogFormat == "text" || (c.LogFormat == "auto" && isFile && isTerminal(file)) {
+	if c.LogFormat == "text" || (c.LogFormat == "auto" && isTerminal(w)) {
 		return slog.New(slog.NewTextHandler(w, o))
 	}
 	return slog.New(slog.NewJSONHandler(w, o))
@@ -47,6 +54,15 @@ func readableDuration(d time.Duration) string {
 	return d.Round(unit).String()
 }
 
-func isTerminal(f *os.File) bool {
-	return isatty.IsTerminal(f.Fd()) || isatty.IsCygwinTerminal(f.Fd())
+// IsWatched reports whether w is a terminal on which `outlog run` writes for a person.
+func IsWatched(w io.Writer, c *settings.Config) bool {
+	return c.Service() == settings.Run && c.LogFormat == "auto" && isTerminal(w)
+}
+
+func isTerminal(w io.Writer) bool {
+	if q, ok := w.(*LogQueue); ok {
+		w = q.out
+	}
+	f, isFile := w.(*os.File)
+	return isFile && (isatty.IsTerminal(f.Fd()) || isatty.IsCygwinTerminal(f.Fd()))
 }

@@ -21,9 +21,14 @@ type Words struct {
 	Pending func(*admin.Fate) string   // an event waits, and is in no trouble
 	Behind  func(outbox.Holder) string // a consumer keeps events from being pruned
 	Finding func(health.Reason) string // a reason with its component
+
+	phrases []phrase
+	terms   map[string]string
 }
 
 var targetWords = Words{
+	phrases:       targetPhrases,
+	terms:         targetTerms,
 	Stored:        "imported",
 	Finished:      "delivered",
 	Relay:         "(NATS stream)",

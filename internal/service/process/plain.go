@@ -1,0 +1,62 @@
+package process
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/service/program"
+)
+
+// plainHandler writes log lines for a person, between those of the application:
+//
+//	14:03:07 outlog WARN message (key: value, key: value)
+type plainHandler struct {
+	out     io.Writer // takes concurrent writes
+	options *slog.HandlerOptions
+	words   program.Words
+	attrs   []slog.Attr
+}
+
+func (h plainHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return level >= h.options.Level.Level()
+}
+
+func (h plainHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	h.attrs = slices.Concat(h.attrs, attrs)
+	return h
+}
+
+func (h plainHandler) WithGroup(string) slog.Handler { return h }
+
+func (h plainHandler) Handle(_ context.Context, r slog.Record) error {
+	line := r.Time.Format(time.TimeOnly) + " outlog "
+	if r.Level != slog.LevelInfo {
+		line += r.Level.String() + " "
+	}
+	line += h.text(slog.String(slog.MessageKey, r.Message))
+	var details []string
+	for _, a := range slices.AppendSeq(slices.Clone(h.attrs), r.Attrs) {
+		text := h.text(a)
+		if a.Key == "what" {
+			text = h.words.Term(text)
+		}
+		if text != "" && a.Key != "component" {
+			details = append(details, h.words.Term(a.Key)+": "+text)
+		}
+	}
+	if len(details) > 0 {
+		line += " (" + strings.Join(details, ", ") + ")"
+	}
+	_, err := io.WriteString(h.out, line+"\n")
+	return err
+}
+
+func (h plainHandler) text(a slog.Attr) string {
+	a.Value = a.Value.Resolve()
+	return human.Printable(h.options.ReplaceAttr(nil, a).Value.String())
+}
