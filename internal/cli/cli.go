@@ -11,6 +11,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"outlog/internal/service/child"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/process"
 	"outlog/internal/service/settings"
@@ -67,6 +68,7 @@ type commands struct {
 	Backup backupCmd `cmd:"" group:"Maintain:" help:"Copy the data directory and verify the copy. This works while the service runs."`
 	Prune  pruneCmd  `cmd:"" group:"Maintain:" help:"Delete old events that no target needs. They can be archived first."`
 	Trim   trimCmd   `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
+	Clear  clearCmd  `cmd:"" group:"Maintain:" help:"Delete the log, to start afresh during development. The signing secrets and the application's file stay."`
 	Verify verifyCmd `cmd:"" group:"Maintain:" help:"Check that the log and the deliveries are consistent. It also checks the stream, if there is one."`
 
 	Sites     sitesCmd     `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
@@ -99,10 +101,17 @@ var errReported = errors.New("failed")
 
 // Main runs the command line and returns the exit status.
 func Main(args []string, stdout, stderr io.Writer) int {
+	if len(args) > 0 && args[0] == child.KeeperArg {
+		return child.Keep(args[1:])
+	}
 	dropEmptyVariables()
 	ctx, stop := untilSignal()
 	defer stop()
-	return run(ctx, args, output{stdout, stderr})
+	status := run(ctx, args, output{stdout, stderr})
+	if ctx.Err() != nil {
+		child.DieAlike(status)
+	}
+	return status
 }
 
 func run(ctx context.Context, args []string, out output) (status int) {
@@ -134,7 +143,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	}
 	var held heldRemarks
 	remarks := out.Err
-	switch name := command.Command(); {
+	switch name := commandOf(command.Selected()); {
 	case name == "run" || name == "serve":
 		q := process.NewLogQueue(out.Err)
 		defer q.Flush()
@@ -166,6 +175,9 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	default:
 		if line := errorLine(ctx, err); line != "" {
 			fmt.Fprintf(out.Err, "outlog: %s\n", inDir(line, dirOf(command)))
+		}
+		if failure, ok := errors.AsType[*child.StartError](err); ok {
+			return failure.Status()
 		}
 		if errors.As(err, new(needsPerson)) {
 			return exitSettings
@@ -211,7 +223,11 @@ func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 	case len(args) > 0 && args[0] == "help":
 		args = append(slices.Clone(args[1:]), "--help")
 	}
-	if i := slices.Index(args, "--all"); i >= 0 && (slices.Contains(args, "--help") || slices.Contains(args, "-h")) {
+	own := args
+	if end := slices.Index(args, "--"); end >= 0 {
+		own = args[:end]
+	}
+	if i := slices.Index(own, "--all"); i >= 0 && (slices.Contains(own, "--help") || slices.Contains(own, "-h")) {
 		return slices.Delete(slices.Clone(args), i, i+1), true
 	}
 	return args, false

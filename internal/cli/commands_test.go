@@ -57,7 +57,7 @@ type sample struct {
 	asks bool
 	// finds: it prints on stdout what is wrong with a database or its owner.
 	finds bool
-	// live: it succeeds only with a running service, which its script in testdata has.
+	// live: it succeeds only with a real `outlog run`, which its script in testdata has.
 	live bool
 }
 
@@ -70,7 +70,7 @@ const (
 var samples = map[string]sample{
 	"serve":     {needs: makes, asks: true, forms: []string{"--http 127.0.0.1:0"}, wrong: []string{"--synchronous off", "--drain-timeout soon"}},
 	"init":      {needs: nothing, forms: []string{"", "--for rails", "app.db"}, wrong: []string{"--capture", "app.db --capture --for rails", "--for hibernate", "app.db surplus"}},
-	"run":       {needs: makes, asks: true, forms: []string{"--http 127.0.0.1:0"}, wrong: []string{"--from yesterday"}},
+	"run":       {needs: makes, asks: true, forms: []string{"--http 127.0.0.1:0"}, wrong: []string{"--from yesterday", "surplus", "--once -- true"}},
 	"check":     {needs: nothing, forms: []string{"--file shop.yaml"}, wrong: []string{"surplus"}},
 	"send-test": {needs: nothing, forms: []string{"mail --file shop.yaml"}, wrong: []string{"", "mail surplus"}},
 	"secret":    {needs: nothing, forms: []string{"crm --file shop.yaml"}, wrong: []string{"", "crm surplus"}},
@@ -133,6 +133,7 @@ var samples = map[string]sample{
 	"tenants accept":   {needs: settled, forms: []string{"clone"}, unknown: []string{"nobody"}, wrong: []string{""}},
 	"tenants remove":   {needs: settled, forms: []string{"clone"}, unknown: []string{"nobody"}, wrong: []string{""}},
 	"reload":           {needs: settled, live: true, forms: []string{""}, wrong: []string{"surplus"}},
+	"clear":            {needs: settled, live: true, forms: []string{"--yes"}, wrong: []string{"surplus"}},
 	"trim":             {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"backup":           {needs: settled, forms: []string{"copy"}, wrong: []string{"", "copy surplus"}},
 	"config":           {needs: nothing, forms: []string{"", "--file shop.yaml"}, wrong: []string{"--synchronous off"}},

@@ -3,11 +3,13 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
 
 	"outlog/internal/admin/reach"
+	"outlog/internal/service/child"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/process"
 	runner "outlog/internal/service/run"
@@ -21,6 +23,27 @@ type runCmd struct {
 	Once       bool `xor:"mode" help:"Import the committed rows, attempt each due delivery once, print a summary and exit. The exit status is 1 if events are failing, dead or invalid."`
 	Supervised bool `help:"Exit with 78 instead of 1 if the settings are invalid or --from is needed, so that a service manager does not try again."`
 	runFlags
+
+	Command []string `arg:"" optional:"" passthrough:"partial" help:"After --, your application's command. outlog starts it, passes on a signal to stop, and exits with its status."`
+}
+
+// Validate requires -- before a command, so that a stray word is never run.
+func (c *runCmd) Validate() error {
+	switch {
+	case len(c.Command) > 0 && c.Command[0] != "--":
+		return fmt.Errorf("unexpected argument %s; to start your application, put -- before its command", c.Command[0])
+	case c.Once && c.application() != nil:
+		return errors.New("--once takes no command; without it, outlog also exits when the command has ended")
+	}
+	return nil
+}
+
+// application returns the command line after --, or nil.
+func (c *runCmd) application() []string {
+	if len(c.Command) < 2 {
+		return nil
+	}
+	return c.Command[1:]
 }
 
 // needsPerson is an error that another start cannot fix.
@@ -47,6 +70,11 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+	if args := c.application(); args != nil {
+		if err := child.Find(args[0]); err != nil {
+			return err
+		}
+	}
 	if config.Streams() {
 		process.CollectEarly()
 	}
@@ -54,13 +82,19 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 		if err := mayRun(ctx, config.Dir); err != nil {
 			return err
 		}
-		r, err := runner.Open(ctx, config, runner.Options{From: config.From, Once: c.Once, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
+		o := runner.Options{From: config.From, Once: c.Once, Child: c.application(), Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
 			next, err := c.read()
 			if err == nil {
 				p.use(next.Config)
 			}
 			return next, err
-		}})
+		}}
+		if process.IsWatched(out.Err, config.Config) {
+			feed := process.NewFeed(p.logger)
+			defer feed.Flush()
+			o.Observe = feed.Add
+		}
+		r, err := runner.Open(ctx, config, o)
 		if c.Once {
 			err = adviseIfBusy(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
 		}
@@ -75,9 +109,15 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 			return err
 		}
 		if c.Print {
-			return errors.Join(runAndPrint(ctx, r, config.Dir, p, out), r.Close())
+			err = runAndPrint(ctx, r, config.Dir, p, out)
+		} else {
+			err = r.Run(ctx, p.ready)
 		}
-		return errors.Join(r.Run(ctx, p.ready), r.Close())
+		closeErr := r.Close()
+		if status, ok := errors.AsType[child.ExitError](err); ok && closeErr == nil {
+			return exitError(status)
+		}
+		return errors.Join(err, closeErr)
 	})
 }
 

@@ -26,11 +26,12 @@ import (
 	"outlog/store"
 )
 
-func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){
-		"outlog": func() { os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr)) },
-	})
+// programs are on the PATH of the tests.
+var programs = map[string]func(){
+	"outlog": func() { os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr)) },
 }
+
+func TestMain(m *testing.M) { testscript.Main(m, programs) }
 
 // TestScripts runs testdata/*.txtar, which also document the commands.
 func TestScripts(t *testing.T) {

@@ -11,37 +11,42 @@ import (
 
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/command"
+	"outlog/internal/service/child"
 )
 
 // untilSignal returns a context that ends with the first SIGINT or SIGTERM.
 // The second one exits at once: its sender does not want to wait.
 func untilSignal() (context.Context, func()) {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
 	// A log reader that ends must not end the service. SIGPIPE is caught rather than ignored,
 	// because commands would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	go command.ReapOrphans(ctx)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	stopWithWrapper(ctx, cancel)
+	stopWithWrapper(ctx, func() { cancel(nil) })
 	done := make(chan struct{})
 	go func() {
 		for range 2 {
 			select {
 			case <-done:
 				return
-			case <-signals:
+			case s := <-signals:
 				if ctx.Err() != nil {
 					os.Exit(exitFailed)
 				}
-				cancel()
+				if s == os.Interrupt {
+					cancel(child.ErrInterrupt)
+				} else {
+					cancel(nil)
+				}
 			}
 		}
 	}()
 	return ctx, func() {
 		signal.Stop(signals)
 		close(done)
-		cancel()
+		cancel(nil)
 	}
 }
 

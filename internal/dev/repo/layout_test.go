@@ -38,7 +38,7 @@ var layers = [][]string{
 	{"node", "internal/admin"},
 	{"outlogtest", "examples/orders", "internal/deliver", "internal/admin/reach"},
 	{"target", "internal/admin/console", "internal/service", "internal/service/settings"},
-	{"ops", "internal/service/check", "internal/service/notify", "internal/service/program", "internal/cli/terminal"},
+	{"ops", "internal/service/check", "internal/service/notify", "internal/service/program", "internal/service/child", "internal/cli/terminal"},
 	{"internal/service/run", "internal/dev/bench", "internal/dev/trial"},
 	{"internal/service/locate", "internal/service/process", "internal/service/backup"},
 	{"internal/service/status"},

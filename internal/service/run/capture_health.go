@@ -46,6 +46,8 @@ func uncaptured(s capture.Status) []node.Reason {
 	case s.State == captured.NeedsAccept:
 		kind = health.TableEmptied
 		advice = "if that was intended, `outlog capture accept " + human.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
+	case s.Expected && time.Since(s.Since) < migrationTime:
+		kind, advice = health.TableExpected, expectedAdvice
 	case s.State == captured.Waiting && s.Absent:
 		kind = health.TableAbsent
 		advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(s.As) + "`, and restart"
@@ -98,8 +100,10 @@ func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
 		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
 	}
 	advice := "`outlog capture resend " + table + "` sends every row as it is now, but no deletions"
+	kind := health.DirectoryFresh
 	if gap == capture.NewCopy {
+		kind = health.CaptureBegun
 		advice = "on a first start this needs no action; otherwise " + advice
 	}
-	return []node.Reason{health.DirectoryFresh.OfSince(component, all[0].GapAt, string(gap), advice)}
+	return []node.Reason{kind.OfSince(component, all[0].GapAt, string(gap), advice)}
 }

@@ -17,6 +17,7 @@ import (
 	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/service"
 	"outlog/internal/service/notify"
 	"outlog/internal/service/settings"
@@ -37,6 +38,11 @@ type Options struct {
 	From string
 	// Once prepares the Runner for Once instead of Run.
 	Once bool
+	// Child is the command line of an application that Run starts once it is ready, or nil. Run then
+	// ends after the application, with the error of child.Command.Run unless it has one of its own.
+	Child []string
+	// Observe is deliver.Set.Observe.
+	Observe func(target string, a dispatch.Attempt)
 	// Logger receives all messages. Required.
 	Logger *slog.Logger
 	// TracerProvider makes the node's spans. nil: none.
@@ -95,6 +101,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	}
 	r := &Runner{o: o, log: log, node: n, restored: restored, config: c, targets: deliver.NewSet(n, c.Dir), keys: &keyring{node: n, dir: c.Dir}}
 	r.targets.Secret = r.keys.text
+	r.targets.Observe = o.Observe
 	if o.Once {
 		r.targets.DueBy = n.Store().Now()
 	}
@@ -130,7 +137,7 @@ func (r *Runner) open(ctx context.Context) error {
 		return err
 	}
 	if len(c.Targets) == 0 && len(c.Databases) > 0 && c.Site == "" {
-		r.log.Warn("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; the first target gets these events, too")
+		r.log.Info("there is no target: events are only kept", "advice", "add --webhook URL, or targets to outlog.yaml; the first target gets these events, too")
 	}
 	return nil
 }
@@ -165,16 +172,21 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	access := c.Access
 	access.Scoped = scopedToken(r.targets, c.PostToken)
 	web.WarnIfShort(r.log, "post_token", c.PostToken)
-	return service.Run(ctx, r.node, service.Options{
+	o := service.Options{
 		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
 		Begin:   r.begin,
-		Tasks:   append(tasks, r.watchFilters, r.runSources, func(ctx context.Context) { reach.WatchReloads(ctx, c.Dir, r.o.Reloads) }),
+		Tasks:   append(tasks, r.watchFilters, func(ctx context.Context) { reach.WatchReloads(ctx, c.Dir, r.o.Reloads) }),
 		Ready:   ready,
 		Reloads: r.o.Reloads,
 		Reload:  func(ctx context.Context) error { return r.reloadAndAnswer(ctx, c.Dir) },
 		Release: r.targets.Release, // a stop does not wait for workers
 		Log:     r.log,
-	})
+	}
+	if r.o.Child != nil {
+		return r.runWithChild(ctx, o)
+	}
+	o.Tasks = append(o.Tasks, r.runSources)
+	return service.Run(ctx, r.node, o)
 }
 
 // Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.

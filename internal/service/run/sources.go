@@ -101,7 +101,7 @@ func (c *Config) outboxFiles() (files []string) {
 // openSources creates an intake for each application file, and a capture where there are captured tables.
 func (r *Runner) openSources(ctx context.Context) error {
 	c, log := r.config, r.o.Logger.With("component", "intake")
-	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Logger: log}
+	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Expected: r.o.Child != nil, Logger: log}
 	o.Room = c.MaxDisk / 2 // the other half stays free for events
 	o.Group = intake.NewGroup(r.node.Store(), c.outboxFiles())
 	r.group = o.Group

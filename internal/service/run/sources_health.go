@@ -89,6 +89,8 @@ func (s source) unread() []node.Reason {
 		kind, advice = health.TenantUnsettled, "put the file or the table back; outlog continues as soon as it is there"
 	case s.Tenant != "" && s.State == intake.Failing && !s.Full && !s.WasRead:
 		kind, advice = health.TenantUnsettled, "if the file is not just being copied, repair it or move it out of the pattern"
+	case s.Expected && time.Since(s.Since) < migrationTime:
+		kind, advice = health.FileExpected, expectedAdvice
 	case s.State == intake.Waiting && (s.Read || s.Optional):
 		advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
 		if s.Optional {

@@ -60,7 +60,7 @@ func (r *Runner) beginTenants(ctx context.Context) error {
 		return nil
 	}
 	err := r.tenants.Begin(ctx)
-	if err == nil && len(r.tenants.Intakes()) == 0 {
+	if err == nil && len(r.tenants.Intakes()) == 0 && r.o.Child == nil { // a child has yet to create them
 		r.log.Warn("no file matches the pattern yet", "pattern", r.config.Redact(r.config.Pattern.String()))
 	}
 	return err

@@ -1,0 +1,51 @@
+package admin
+
+import (
+	"context"
+
+	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
+	"outlog/store"
+)
+
+// Loss is what deleting a log of `outlog run` would cost.
+type Loss struct {
+	Events int64 `json:"events"` // in the log
+	// Undelivered counts the waiting, failing and dead events of each target.
+	Undelivered map[string]int64 `json:"undelivered"`
+	// Unconfirmed is how many events headquarters has yet to get from this site.
+	Unconfirmed int64 `json:"unconfirmed,omitempty"`
+	InvalidRows int64 `json:"invalid_rows,omitempty"`
+}
+
+// CountLoss reads every undelivered event.
+func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
+	l := Loss{Undelivered: map[string]int64{}}
+	s, err := ReadStatus(ctx, db)
+	if err != nil {
+		return l, err
+	}
+	for _, c := range s.Consumers {
+		types, err := delivery.CountUndelivered(ctx, db.Reader(), c.Name)
+		if err != nil {
+			return l, err
+		}
+		var n int64
+		for _, t := range types {
+			n += t.Open + t.Dead
+		}
+		l.Undelivered[c.Name] = n
+	}
+	if up := s.Upstream; up != nil {
+		l.Unconfirmed = up.LagEvents + up.Parked + up.Dead
+	}
+	held, err := intake.CountHeld(ctx, db)
+	if err != nil {
+		return l, err
+	}
+	for _, count := range held {
+		l.InvalidRows += count.Dead + count.Retried
+	}
+	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&l.Events)
+	return l, err
+}

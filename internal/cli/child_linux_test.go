@@ -1,0 +1,322 @@
+package cli_test
+
+import (
+	"database/sql"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"outlog/internal/dev/testkit"
+)
+
+func init() {
+	programs["commit"] = func() {
+		db, err := sql.Open("sqlite", "app.db?_pragma=busy_timeout(60000)&_pragma=journal_mode(wal)")
+		if err == nil {
+			_, err = db.Exec(os.Args[1])
+		}
+		if err != nil {
+			panic(err)
+		}
+		_ = db.Close()
+	}
+	// This one prints its signals, and ends half a second after the last.
+	programs["signals"] = func() {
+		caught := make(chan os.Signal, 8)
+		signal.Notify(caught, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+		fmt.Println("listening")
+		for wait := testkit.Limit; ; wait = 500 * time.Millisecond {
+			select {
+			case s := <-caught:
+				fmt.Println("caught", s)
+			case <-time.After(wait):
+				fmt.Println("done")
+				os.Exit(7)
+			}
+		}
+	}
+}
+
+// emit returns a shell command that creates the outbox table, and commits n events.
+func emit(n int) string {
+	return fmt.Sprintf(`commit "CREATE TABLE IF NOT EXISTS outbox (id INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT DEFAULT (hex(randomblob(16))),
+		aggregate_type TEXT, aggregate_id TEXT, type TEXT, payload TEXT);
+		WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %d)
+		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'OrderPlaced', '{}' FROM n"; `, n)
+}
+
+const toFile = "deliver: { crm: { command: [tee, -a, got] } }"
+
+// parent is `outlog run -- sh -c SCRIPT`. Its grace time outlasts the test.
+type parent struct {
+	*exec.Cmd
+	t   *testing.T
+	out testkit.Lines
+}
+
+func newParent(t *testing.T, settings, script string, flags ...string) *parent {
+	args := append([]string{"run", "--http", "127.0.0.1:0"}, flags...)
+	p := &parent{t: t, Cmd: exec.CommandContext(testkit.Limited(t), "outlog", append(args, "--", "sh", "-c", script)...)}
+	p.Dir = t.TempDir()
+	p.Stdout = &p.out
+	p.Stderr = &p.out
+	p.WaitDelay = 10 * time.Second
+	require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "outlog.yaml"), []byte("database: app.db\ndrain_timeout: 10m\n"+settings), 0o600))
+	return p
+}
+
+// onTerminal makes a new terminal the controlling one, and returns its keyboard.
+func (p *parent) onTerminal() io.Writer {
+	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	require.NoError(p.t, err)
+	require.NoError(p.t, unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0))
+	n, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
+	require.NoError(p.t, err)
+	tty, err := os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
+	require.NoError(p.t, err)
+	p.t.Cleanup(func() { _, _ = tty.Close(), master.Close() })
+	p.Stdin = tty
+	p.Stdout = tty
+	p.Stderr = tty
+	p.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	go func() { _, _ = io.Copy(&p.out, master) }()
+	return master
+}
+
+func (p *parent) start() {
+	if p.Process == nil {
+		require.NoError(p.t, p.Start())
+	}
+}
+
+// await returns the groups of a pattern once the output has it.
+func (p *parent) await(pattern string) []string {
+	p.t.Helper()
+	p.start()
+	re := regexp.MustCompile(pattern)
+	require.Eventually(p.t, func() bool { return re.MatchString(p.out.String()) }, testkit.Limit, 5*time.Millisecond, "%s in %s", pattern, &p.out)
+	return re.FindStringSubmatch(p.out.String())[1:]
+}
+
+func (p *parent) exits(status int) {
+	p.t.Helper()
+	p.start()
+	_ = p.Wait()
+	require.Equal(p.t, status, p.ProcessState.ExitCode(), p.out.String())
+}
+
+func (p *parent) diesOf(s syscall.Signal) {
+	p.t.Helper()
+	p.exits(-1)
+	require.Equal(p.t, s, p.ProcessState.Sys().(syscall.WaitStatus).Signal())
+}
+
+func (p *parent) signal(s os.Signal) { require.NoError(p.t, p.Process.Signal(s)) }
+
+func (p *parent) caught() []string {
+	p.await("done")
+	return regexp.MustCompile(`caught \w+`).FindAllString(p.out.String(), -1)
+}
+
+func (p *parent) delivered() int {
+	got, _ := os.ReadFile(filepath.Join(p.Dir, "got"))
+	return strings.Count(string(got), "\n")
+}
+
+func TestChildStatus(t *testing.T) {
+	for script, status := range map[string]int{"true": 0, "exit 42": 42, "kill -KILL $$": 137, "kill -TERM $$": 143} {
+		newParent(t, "", script).exits(status)
+	}
+	for program, status := range map[string]int{"no-such-program": 127, "./outlog.yaml": 126} {
+		p := newParent(t, "", "")
+		p.Args = []string{"outlog", "run", "--", program}
+		p.exits(status)
+		require.NoDirExists(t, filepath.Join(p.Dir, "app.db.outlog"))
+	}
+	p := newParent(t, "nonsense: 1", "touch ran")
+	p.exits(1)
+	require.NoFileExists(t, filepath.Join(p.Dir, "ran"))
+}
+
+func TestChildEnvironment(t *testing.T) {
+	p := newParent(t, toFile, `read line; echo "$line $MINE $0 $1 $OUTLOG_URL"; outlog status --check`)
+	p.Args = append(p.Args, "--help", "--all")
+	p.Env = append(os.Environ(), "MINE=mine", "OUTLOG_URL=stale")
+	p.Stdin = strings.NewReader("typed\n")
+	p.exits(0)
+	require.Contains(t, p.out.String(), "\ntyped mine --help --all http://"+p.await(`"http":"(.*?)"`)[0]+"\n")
+}
+
+// TestChildFirstDeployment: the child creates its file, commits and ends at once.
+func TestChildFirstDeployment(t *testing.T) {
+	p := newParent(t, toFile, emit(120))
+	p.exits(0)
+	require.Equal(t, 120, p.delivered())
+	require.NotRegexp(t, `WARN|ERROR|→`, p.out.String())
+
+	again := newParent(t, toFile, "true")
+	again.Dir = p.Dir
+	require.NoError(t, os.Remove(filepath.Join(p.Dir, "app.db")))
+	again.exits(0)
+	require.Contains(t, again.out.String(), "rows cannot be imported", "a file that was read is not expected, but lost")
+}
+
+func TestChildCreatesATenant(t *testing.T) {
+	p := newParent(t, toFile, "cd tenants; "+emit(3), "--file", "outlog.yaml", "--db", "tenants/*.db", "--dir", "log")
+	require.NoError(t, os.Mkdir(filepath.Join(p.Dir, "tenants"), 0o700))
+	p.exits(0)
+	require.Equal(t, 3, p.delivered())
+	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
+}
+
+func TestChildCapture(t *testing.T) {
+	p := newParent(t, toFile+"\ncapture: { users: { columns: [name] } }", `commit "CREATE TABLE users (id INTEGER PRIMARY KEY, name); INSERT INTO users VALUES (1, 'a')"
+		until test -s got; do sleep 0.01; done; commit "UPDATE users SET name = 'b'"`)
+	p.exits(0)
+	require.Equal(t, 2, p.delivered())
+	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
+}
+
+// TestFirstStartHasNoWarning, unless the table shows that an earlier data directory is lost.
+func TestFirstStartHasNoWarning(t *testing.T) {
+	for _, c := range []struct {
+		settings, before string
+		warns            bool
+	}{
+		{"", emit(1), false},
+		{toFile, emit(1), false},
+		{toFile + "\ncapture: { users: { columns: [name] } }", `commit "CREATE TABLE users (id INTEGER PRIMARY KEY, name)"`, false},
+		{toFile, emit(2) + `commit "DELETE FROM outbox WHERE id = 1"`, true},
+	} {
+		p := newParent(t, c.settings, "outlog status --check")
+		before := exec.Command("sh", "-c", c.before)
+		before.Dir = p.Dir
+		require.NoError(t, before.Run())
+		p.exits(0)
+		require.Equal(t, c.warns, strings.Contains(p.out.String(), "WARN"), p.out.String())
+	}
+}
+
+func TestChildWasTheReceiver(t *testing.T) {
+	down := httptest.NewServer(nil)
+	down.Close()
+	p := newParent(t, "", emit(50), "--db", "app.db", "--webhook", down.URL)
+	p.exits(0)
+	require.Regexp(t, `"msg":"target is backing off".*"consumer":"webhook"`, p.out.String())
+}
+
+func TestChildSignals(t *testing.T) {
+	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM} {
+		p := newParent(t, "", "exec signals")
+		p.await("listening")
+		p.signal(syscall.SIGHUP)
+		p.signal(s)
+		p.exits(7)
+		require.Equal(t, []string{"caught " + s.String()}, p.caught())
+	}
+	t.Run("outlog works until the child has ended", func(t *testing.T) {
+		p := newParent(t, toFile, `last() { `+emit(1)+`until test -s got; do sleep 0.01; done; exit 3; }; trap last TERM; echo listening; while sleep 0.01; do :; done`)
+		p.await("listening")
+		p.signal(syscall.SIGTERM)
+		p.exits(3)
+	})
+	t.Run("a shell does not pass it on", func(t *testing.T) {
+		p := newParent(t, "", "signals; true")
+		p.await("listening")
+		p.signal(syscall.SIGTERM)
+		p.diesOf(syscall.SIGTERM)
+		require.Regexp(t, `caught terminated\ndone\n.*the application has ended`, p.out.String())
+	})
+	t.Run("ignored", func(t *testing.T) {
+		p := newParent(t, "", "trap '' TERM; echo listening; sleep 200", "--drain-timeout", "500ms")
+		p.await("listening")
+		p.signal(syscall.SIGTERM)
+		p.exits(137)
+		p.await("drain_timeout")
+	})
+}
+
+func TestChildStopsWhenOutlogFails(t *testing.T) {
+	testkit.OnlyWhole(t)
+	p := newParent(t, toFile, "rm app.db.outlog/outlog.db; "+emit(1)+"exec signals")
+	p.exits(1)
+	require.Equal(t, []string{"caught terminated"}, p.caught())
+}
+
+func TestChildWaitsForStandby(t *testing.T) {
+	first := newParent(t, "", "signals; true")
+	first.await("listening")
+	second := newParent(t, "", "touch ran", "--standby")
+	second.Dir = first.Dir
+	second.await("standing by")
+	require.NoFileExists(t, filepath.Join(first.Dir, "ran"))
+	first.signal(syscall.SIGTERM)
+	first.diesOf(syscall.SIGTERM)
+	second.exits(0)
+	require.FileExists(t, filepath.Join(first.Dir, "ran"))
+}
+
+func TestChildDiesWithOutlog(t *testing.T) {
+	p := newParent(t, "", `trap '' TERM; sh -c 'setsid sleep 200 & echo pids $PPID $$ $!; wait'; true`)
+	pids := p.await(`pids (\d+) (\d+) (\d+)\n`)
+	p.signal(syscall.SIGKILL)
+	p.diesOf(syscall.SIGKILL) // this waits for the keeper too, which has the output
+	for _, text := range pids {
+		pid, _ := strconv.Atoi(text)
+		require.ErrorIs(t, syscall.Kill(pid, 0), syscall.ESRCH)
+	}
+}
+
+func TestChildOnTerminal(t *testing.T) {
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }))
+	defer receiver.Close()
+	p := newParent(t, `deliver: { crm: { command: [tee, -a, got] }, bad: { command: "false" }, hook: { webhook: "`+receiver.URL+`" } }`,
+		`read line; `+emit(1)+`read line; `+emit(40)+`exec signals`)
+	keyboard := p.onTerminal()
+	p.await(`console: http://127.0.0.1:\d+/`)
+	fmt.Fprint(keyboard, "\n")
+	p.await(`OrderPlaced order/1 → hook 204 \d+ ms`)
+	p.await(`WARN OrderPlaced order/1 → bad exit status 1; next attempt in \d`)
+
+	fmt.Fprint(keyboard, "\x13\n") // Ctrl-S blocks the output
+	require.Eventually(t, func() bool { return p.delivered() == 41 }, testkit.Limit, 5*time.Millisecond)
+	fmt.Fprint(keyboard, "\x11")
+	p.await("listening")
+
+	fmt.Fprint(keyboard, "\x03")
+	p.exits(7)
+	require.Equal(t, []string{"caught interrupt"}, p.caught())
+	require.NotRegexp(t, "consumer|delivery failed", p.out.String())
+}
+
+// TestChildOfProcess1: the orphans of the child and of commands are reaped, and no exit status is lost.
+func TestChildOfProcess1(t *testing.T) {
+	unshare := []string{"unshare", "--map-root-user", "--pid", "--kill-child", "--mount-proc"}
+	trial := exec.Command(unshare[0], append(unshare[1:], "true")...)
+	if err := trial.Run(); err != nil {
+		t.Skip("no PID namespace: ", err)
+	}
+	p := newParent(t, `deliver: { crm: { command: [sh, -c, "sleep 0.05 >/dev/null 2>&1 & echo $! >> got"] } }`, emit(40)+`
+		touch got; until test $(wc -l < got) = 40; do sleep 0.01; done
+		for pid in $(sleep 0.05 & echo $!) $(cat got); do while test -e /proc/$pid; do sleep 0.01; done; done
+		grep -qx outlog /proc/1/comm && kill -TERM 1 && while sleep 0.01; do :; done`)
+	p.Path = trial.Path
+	p.Args = append(unshare, p.Args...)
+	p.exits(143)
+	require.Equal(t, 40, p.delivered())
+	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
+}

@@ -1,0 +1,45 @@
+package child
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"outlog/internal/base/platform"
+)
+
+// run runs the application in a job. Windows has no signal to pass on: the console sends Ctrl-C to
+// the application itself.
+func (c Command) run(ctx context.Context) (status int, err error) {
+	cmd := attached(c.Args[0], c.Args[1:]...)
+	cmd.Env = append(os.Environ(), c.Env...)
+	job, err := platform.StartJob(cmd, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer job.Close()
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	stop := ctx.Done()
+	var deadline <-chan time.Time
+	for {
+		select {
+		case <-stop:
+			stop = nil
+			deadline = time.After(c.Grace)
+		case <-deadline:
+			job.Kill()
+		case err := <-ended:
+			if cmd.ProcessState == nil {
+				return 0, err
+			}
+			return cmd.ProcessState.ExitCode(), nil
+		}
+	}
+}
+
+// Keep returns the status for wrong usage, because Windows needs no keeper.
+func Keep([]string) int { return 2 }
+
+// DieAlike does nothing, because no process dies of a signal on Windows.
+func DieAlike(int) {}
