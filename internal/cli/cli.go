@@ -89,6 +89,7 @@ type commands struct {
 	Consumers consumersCmd `cmd:"" hidden:"" help:"Other names for targets, pause, resume and resend."`
 
 	TestRequests testRequestsCmd `cmd:"" hidden:"" help:"Print the requests that a target makes for the rows of a test's database. The clients' test helpers run this."`
+	TestResponse testResponseCmd `cmd:"" hidden:"" help:"Say why a target does not accept a response. The clients' test helpers run this."`
 }
 
 // output is where a command writes: documents to Out, messages to Err.

@@ -161,7 +161,7 @@ func TestSamplesAreAllCommands(t *testing.T) {
 	parser := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {})
 	var have, want []string
 	for _, leaf := range parser.Model.Leaves(false) {
-		if leaf.Name != "test-requests" { // testdata/test_requests.txtar
+		if leaf.Name != "test-requests" && leaf.Name != "test-response" { // testdata/test_requests.txtar
 			want = append(want, commandOf(leaf))
 		}
 	}

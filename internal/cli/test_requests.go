@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
@@ -28,6 +29,8 @@ type testRequestsCmd struct {
 	File   string   `default:"outlog.yaml" placeholder:"FILE" help:"Configuration file of the project."`
 	DB     []string `name:"db" required:"" sep:"none" placeholder:"FILE" help:"SQLite file of the test."`
 	Log    string   `required:"" placeholder:"DIR" help:"Temporary data directory, which remembers what was sent."`
+	Unsent bool     `help:"The requests go to no view, so variables of the URL, the headers and the secrets may be missing."`
+	Ahead  float64  `placeholder:"SECONDS" help:"Also send the delayed events that are due within this time."`
 }
 
 // testSecretVariable may hold a signing secret that replaces those of the target.
@@ -38,6 +41,8 @@ type testRequestsDocument struct {
 	Requests []testRequest `json:"requests"`
 	// Undelivered says which events cannot be sent and why. It is "" if there are none.
 	Undelivered string `json:"undelivered"`
+	// Judged says that test-response must decide about each response.
+	Judged bool `json:"judged,omitempty"`
 }
 
 type testRequest struct {
@@ -60,7 +65,7 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	go func() { _ = server.Serve(listener) }() // it ends with Close
 	defer server.Close()
 
-	config, captures, err := settings.LoadTest(settings.Test{File: c.File, Target: c.Target, Origin: "http://" + listener.Addr().String(), Secret: os.Getenv(testSecretVariable)})
+	config, captures, err := settings.LoadTest(settings.Test{File: c.File, Target: c.Target, Origin: "http://" + listener.Addr().String(), Secret: os.Getenv(testSecretVariable), Unsent: c.Unsent})
 	if err != nil {
 		return err
 	}
@@ -68,14 +73,25 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	config.Dir = c.Log
 	config.RemoveRows = new(false)
 	config.Synchronous = "NORMAL" // the log is temporary
-	r, err := runner.Open(ctx, &runner.Config{Config: config}, runner.Options{From: intake.Beginning, Once: true, Logger: slog.New(slog.DiscardHandler)})
+	hook := testWebhook(config)
+	judged := hook.Success != "" || hook.Outcome != "" || len(hook.Outcomes) > 0
+	hook.Success, hook.Outcome = "", "" // they are about the view's responses, and not the recorder's
+	hook.Outcomes = nil
+	if c.Ahead > 0 {
+		ahead := time.Duration(min(c.Ahead, 1e9) * float64(time.Second))
+		if err := withTestRunner(ctx, config, func(r *runner.Runner) error { return r.HurryDelayed(ctx, ahead) }); err != nil {
+			return err
+		}
+	}
+	var d testRequestsDocument
+	err = withTestRunner(ctx, config, func(r *runner.Runner) (err error) {
+		d, err = received.record(ctx, r)
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	d, err := received.record(ctx, r)
-	if err = errors.Join(err, r.Close()); err != nil {
-		return err
-	}
+	d.Judged = judged
 	if len(d.Requests) == 0 && d.Undelivered == "" {
 		if captures {
 			return fmt.Errorf("nothing was sent, but %s has captured tables, which a test helper does not read; test with a file without capture", c.File)
@@ -85,6 +101,15 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 		}
 	}
 	return writeJSON(out.Out, d)
+}
+
+// withTestRunner opens a runner for one pass.
+func withTestRunner(ctx context.Context, config *settings.Config, pass func(*runner.Runner) error) error {
+	r, err := runner.Open(ctx, &runner.Config{Config: config}, runner.Options{From: intake.Beginning, Once: true, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return err
+	}
+	return errors.Join(pass(r), r.Close())
 }
 
 // requireCommitted fails if the test may have written rows that another process cannot see yet.

@@ -1,15 +1,14 @@
 // Helpers for tests: a real outlog for the test's database, and signed requests for a route.
 import { execFile } from 'node:child_process'
 import { randomInt, randomUUID } from 'node:crypto'
-import { once } from 'node:events'
 import { existsSync, mkdtempSync, realpathSync, rmSync } from 'node:fs'
-import { createServer, type RequestListener } from 'node:http'
-import type { AddressInfo } from 'node:net'
+import type { RequestListener } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { packagedBinary } from './binary.cjs'
 import { payloadText, written } from './database.js'
 import type { Event } from './event.js'
+import { withRoute, type App, type FetchHandler } from './route.js'
 import { eventsOf, keyOf, signatureOf } from './webhook.js'
 import { outcomeOf, type Handler } from './worker.js'
 
@@ -38,6 +37,8 @@ interface RunOptions {
   config?: string
   /** How many seconds outlog or the route may take. The default is 30. */
   timeout?: number
+  /** Delayed events that are due within so many seconds are sent too. */
+  ahead?: number
 }
 
 export interface Outbox<DB> {
@@ -56,9 +57,11 @@ export interface Outbox<DB> {
    * Sends the requests that a target makes for the new events to app, and returns them. app is a
    * listener of node:http, such as an Express application, or a server's address such as
    * http://127.0.0.1:3000. Without app, the requests are only returned. secret replaces the target's
-   * secrets. It rejects after a status other than 2xx, and the next call repeats that request.
+   * secrets. It rejects after a response that the target does not accept, and the next call repeats that request.
    */
   send(target: string, app?: RequestListener | string, options?: RunOptions & { secret?: string }): Promise<SignedRequest[]>
+  /** The same for a Fetch handler, such as a route of Next.js or SvelteKit, or an application of Hono. */
+  send(target: string, app: FetchHandler | { fetch: FetchHandler }, options?: RunOptions & { secret?: string }): Promise<SignedRequest[]>
   /** Closes db, and removes the temporary files. A test's context does this by itself. */
   close(): void
 }
@@ -139,7 +142,7 @@ class Helper implements Outbox<Database | undefined> {
   }
 
   deliver: Outbox<unknown>['deliver'] = <Payload>(handler: Handler<Payload> = () => {}, { target = '', attempts = 3, ...options } = {}) =>
-    this.#drain(['deliver', target], options, (request) => eventsOf<Payload>(request.body, `the target ${target} has a \`body\`, so it sends no events; test it with send`), async (event) => {
+    this.#drain(['deliver', target], { ...options, unsent: true }, (request) => eventsOf<Payload>(request.body, `the target ${target} has a \`body\`, so it sends no events; test it with send`), async (event) => {
       for (let calls = 1, attempt = 1; ; calls++) {
         try {
           await handler({ ...event, attempt })
@@ -152,24 +155,24 @@ class Helper implements Outbox<Database | undefined> {
       }
     })
 
-  send: Outbox<unknown>['send'] = async (target, app, { secret = '', ...options } = {}) => {
-    if (typeof app === 'function') {
-      const server = createServer(app).listen(0, '127.0.0.1')
-      await once(server, 'listening')
-      const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
-      return this.send(target, url, { secret, ...options }).finally(() => server.close().closeAllConnections())
-    }
-    if (app !== undefined && (typeof app !== 'string' || !/^http:\/\/[^/]+\/?$/.test(app))) {
-      throw new TypeError('pass a listener of node:http, or an address like http://127.0.0.1:3000; the path comes from the target')
-    }
-    return this.#drain(['send', target, secret], options, (request) => [request], async ({ path, method, headers, body }) => {
-      if (app === undefined) return
-      const signal = AbortSignal.timeout(Math.ceil((options.timeout ?? 30) * 1000))
-      const response = await fetch(app.replace(/\/$/, '') + path, { method, headers, body, redirect: 'manual', signal })
-      const text = await response.text()
-      const hint = response.status === 401 && !secret ? "; if the target has no `secrets`, pass the route's secret as secret" : ''
-      if (!response.ok) throw new Error(`${method} ${path} was answered with ${response.status}${hint}\n${text.slice(0, 1000)}`)
-    })
+  send = async (target: string, app?: App, { secret = '', ...options }: RunOptions & { secret?: string } = {}): Promise<SignedRequest[]> => {
+    const { config = 'outlog.yaml', timeout = 30 } = options
+    const drain = (handle: (request: SignedRequest, judged: boolean) => Promise<void>) =>
+      this.#drain(['send', target, secret], { ...options, unsent: app === undefined }, (request) => [request], handle)
+    if (app === undefined) return drain(async () => {})
+    return withRoute(app, (call) =>
+      drain(async ({ path, method, headers, body }, judged) => {
+        const response = await call(path, { method, headers, body, signal: AbortSignal.timeout(Math.ceil(timeout * 1000)) })
+        const answer = Buffer.from(await response.arrayBuffer())
+        let refusal = response.ok ? '' : `answered with ${response.status}`
+        if (judged) {
+          const document = { method, status: response.status, headers: Object.fromEntries(response.headers), body: answer.toString('base64') }
+          refusal = await outlog(['test-response', `--file=${config}`, '--', target], timeout, secret, JSON.stringify(document))
+        }
+        const hint = response.status === 401 && !secret ? "; if the target has no `secrets`, pass the route's secret as secret" : ''
+        if (refusal) throw new Error(`${method} ${path} was ${refusal}${hint}\n${answer.toString().slice(0, 1000)}`)
+      }),
+    )
   }
 
   close = (): void => {
@@ -184,9 +187,9 @@ class Helper implements Outbox<Database | undefined> {
   /** Handles the items of a target's requests until there are no new ones. An item stays waiting if handle throws. */
   async #drain<T>(
     [method, target, secret]: [string, string, string?],
-    { config = 'outlog.yaml', timeout = 30 }: RunOptions,
+    { config = 'outlog.yaml', timeout = 30, ahead = 0, unsent }: RunOptions & { unsent: boolean },
     split: (request: SignedRequest) => T[],
-    handle: (item: T) => Promise<void>,
+    handle: (item: T, judged: boolean) => Promise<void>,
   ): Promise<T[]> {
     const key = JSON.stringify([method, target, secret, config])
     const run = this.#runs.get(key) ?? { log: join(this.#directory, `log-${this.#runs.size}`), waiting: [] }
@@ -196,14 +199,15 @@ class Helper implements Outbox<Database | undefined> {
     for (;;) {
       if (run.busy) throw new Error('another call with the same arguments is still running; await it first')
       run.busy = true
-      const args = ['test-requests', `--file=${config}`, `--log=${run.log}`, `--db=${this.database}`, '--', target]
+      const args = ['test-requests', `--file=${config}`, `--log=${run.log}`, `--db=${this.database}`, `--ahead=${ahead}`, `--unsent=${unsent}`, '--', target]
+      ahead = 0 // or a handler that schedules its next event would never end
       const output = await outlog(args, timeout, secret).finally(() => (run.busy = false))
-      const { requests, undelivered } = JSON.parse(output) as { requests: SignedRequest[]; undelivered: string }
+      const { requests, undelivered, judged = false } = JSON.parse(output) as { requests: SignedRequest[]; undelivered: string; judged?: boolean }
       for (const request of requests) waiting.push(...split({ ...request, body: Buffer.from(request.body, 'base64').toString() }))
       this.#checkRows()
       if (waiting.length === 0 && undelivered) throw new Error(undelivered)
       if (waiting.length === 0) break
-      for (; waiting.length > 0; done.push(waiting.shift()!)) await handle(waiting[0]!)
+      for (; waiting.length > 0; done.push(waiting.shift()!)) await handle(waiting[0]!, judged)
     }
     const unseen = files.find((file) => !databases.some((database) => isSameFile(file, database)))
     if (done.length === 0 && unseen !== undefined) {
@@ -225,12 +229,13 @@ function isSameFile(a: string, b: string): boolean {
 }
 
 /** Runs a command of outlog, and returns its output. */
-function outlog(args: string[], timeout = 30, secret = ''): Promise<string> {
+function outlog(args: string[], timeout = 30, secret = '', stdin = ''): Promise<string> {
   // outlog's own variables could point the test at a real installation.
   const env = { ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('OUTLOG_'))), OUTLOG_TEST_SECRET: secret }
   // The start of a process can take long on a busy machine, so it does not count against the timeout.
   const options = { env, timeout: Math.ceil((timeout + 30) * 1000), maxBuffer: Infinity }
   return new Promise((resolve, reject) => {
-    execFile(packagedBinary() ?? 'outlog', args, options, (error, stdout, stderr) => (error ? reject(new Error(stderr.trim() || error.message)) : resolve(stdout)))
+    const child = execFile(packagedBinary() ?? 'outlog', args, options, (error, stdout, stderr) => (error ? reject(new Error(stderr.trim() || error.message)) : resolve(stdout)))
+    child.stdin?.on('error', () => {}).end(stdin) // the callback reports a command that has ended early
   })
 }

@@ -7,9 +7,9 @@ import { untilSignal } from './signals.js'
 export type Handler<Payload = unknown> = (event: Event<Payload>) => unknown
 
 export interface WorkOptions {
-  /** Where outlog listens. The default is http://127.0.0.1:7117. */
+  /** Where outlog listens. The default is OUTLOG_URL, or else http://127.0.0.1:7117. */
   url?: string
-  /** The token, if outlog requires one. */
+  /** The token, if outlog requires one. The default is OUTLOG_TOKEN. */
   token?: string
   /** The length of a lease in seconds. The default is 60. */
   lease?: number
@@ -100,7 +100,7 @@ class Queue {
   readonly #headers: Record<string, string> = { 'Content-Type': 'application/json' }
   readonly #lease: number
 
-  constructor(target: string, { url = 'http://127.0.0.1:7117', token, lease = 60 }: WorkOptions) {
+  constructor(target: string, { url = process.env.OUTLOG_URL || 'http://127.0.0.1:7117', token = process.env.OUTLOG_TOKEN, lease = 60 }: WorkOptions) {
     if (!/^https?:\/\/[^@/]+(\/|$)/.test(url) || !URL.canParse(url)) {
       throw new TypeError('invalid url; write it like http://127.0.0.1:7117, and pass credentials as token')
     }

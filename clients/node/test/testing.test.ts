@@ -88,3 +88,33 @@ test('a signed request passes verify and Standard Webhooks', async () => {
   assert.deepEqual(new Webhook(secret).verify(body, headers), JSON.parse(body))
   await assert.rejects(verify({ headers } as never, secret), /unsupported request/)
 })
+
+test('send calls a Fetch handler, and the target judges its response', async (t) => {
+  const outbox = await startOutbox(t, open)
+  const config = outbox.database + '.yaml'
+  writeFileSync(config, `deliver:
+  crm: { webhook: "https://crm.invalid/hook", secrets: env:CRM_SECRET, success: .body.ok == true }
+  chat: { webhook: "env:MISSING", body: "{text: .type}" }`)
+  const next = async (request: Request) => Response.json({ ok: (await verify(request, secret)).length === 1 })
+  const svelte = ({ request }: { request: Request }) => next(request)
+  for (const route of [next, svelte, { fetch: next }]) {
+    add(outbox.db, 1)
+    assert.equal((await outbox.send('crm', route, { config })).length, 1)
+  }
+  add(outbox.db, 1)
+  const refuses = () => Response.json({ ok: false })
+  await assert.rejects(outbox.send('crm', refuses, { config }), /pass \{ fetch: handler \}/)
+  await assert.rejects(outbox.send('crm', { fetch: refuses }, { config }), /the success expression does not accept/)
+  assert.equal((await outbox.send('chat', undefined, { config }))[0]?.body, '{"text":"OrderPlaced"}')
+})
+
+test('ahead releases delayed events once', async (t) => {
+  const outbox = await startOutbox(t, open)
+  const db = outbox.db
+  db.exec('ALTER TABLE outbox ADD COLUMN headers TEXT')
+  const remind = db.transaction(() => emit(db, 'reminder', 1, 'Due', {}, { delay: 3600 }))
+  remind()
+  assert.equal((await outbox.deliver(remind, { ahead: 3000 })).length, 0)
+  assert.equal((await outbox.deliver(remind, { ahead: 3600 })).length, 1)
+  assert.equal((await outbox.deliver(remind)).length, 0)
+})

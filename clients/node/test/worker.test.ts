@@ -103,3 +103,15 @@ for (const [owner, program, end] of [
 test('a handler must be a function', async () => {
   await assert.rejects(work('jobs', undefined as never, { signal: AbortSignal.abort() }), /TypeError: invalid handler/)
 })
+
+test('the address and the token come from the environment', async (t) => {
+  t.after(() => ['OUTLOG_TOKEN', 'OUTLOG_URL'].forEach((name) => Reflect.deleteProperty(process.env, name)))
+  process.env.OUTLOG_TOKEN = 'a-token-of-sixteen-characters'
+  const service = await new Service(t, jobs).start()
+  service.emit('job')
+  process.env.OUTLOG_URL = service.url
+  const stop = new AbortController()
+  await assert.rejects(work('jobs', () => stop.abort(), { token: '', signal: stop.signal }), OutlogError)
+  await work('jobs', () => stop.abort(), { signal: stop.signal })
+  assert.ok(stop.signal.aborted)
+})

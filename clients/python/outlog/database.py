@@ -187,7 +187,10 @@ def _execute(connection: Any, statement: str, values: tuple[str, ...]) -> int:
     if hasattr(connection, "get_bind"):  # an SQLAlchemy Session
         connection = connection.connection()
     if hasattr(connection, "exec_driver_sql"):
-        driver = connection.connection.driver_connection  # of sqlite3 or aiosqlite
+        if not connection.in_transaction():
+            connection.begin()  # as the statement would, so that a hook which sends BEGIN has run
+        driver = connection.connection.driver_connection
+        driver = getattr(driver, "_conn", driver)  # aiosqlite does not pass the attribute autocommit on
         _require_transaction(not (hasattr(driver, "in_transaction") and _autocommits(driver)), "turn AUTOCOMMIT off")
         return int(connection.exec_driver_sql(statement, values).rowcount)
     raise TypeError(
@@ -198,7 +201,9 @@ def _execute(connection: Any, statement: str, values: tuple[str, ...]) -> int:
 
 def _autocommits(connection: Any) -> bool:
     """Report whether the next INSERT would be committed at once."""
-    begins_by_itself = connection.isolation_level is not None and getattr(connection, "autocommit", None) is not True
+    begins_by_itself = connection.isolation_level is not None
+    with suppress(sqlite3.ProgrammingError):  # with check_same_thread, only aiosqlite's own thread may read this
+        begins_by_itself &= getattr(connection, "autocommit", None) is not True
     return not connection.in_transaction and not begins_by_itself
 
 

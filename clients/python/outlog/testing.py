@@ -18,13 +18,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import asdict, dataclass, replace
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from importlib import metadata
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from .database import _DJANGO_MEMORY, _payload_text, _watchers
+from .database import _DJANGO_MEMORY, _payload_text, _seconds, _watchers
 from .event import Event
 from .webhook import _events, _key, _signature
 from .worker import Handler, PermanentError, RetryAfter, _Loop
@@ -89,6 +89,12 @@ class _Run(NamedTuple):
     secret: str = ""
 
 
+class _Response(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+
 class Outbox:
     """Delivers the events of a test's database with a real outlog, which runs only during a call.
 
@@ -111,6 +117,7 @@ class Outbox:
         self._known = False  # whether the application can know the database's path
         self._rows = 0
         self._targets: dict[_Run, tuple[str, deque[Any]]] = {}  # the data directory and what waits for a handler
+        self._judged: dict[_Run, bool] = {}  # whether the target has `success` or `outcome`
         self._written: set[str] = set()
         self._loop = _Loop()
         _watchers.append(self._written)
@@ -130,12 +137,14 @@ class Outbox:
         config: Path | str = "outlog.yaml",
         attempts: int = 3,
         timeout: float = 30,
+        ahead: float | timedelta = 0,
     ) -> list[Event]:
         """Pass each committed event that is not delivered yet to handler, and return these events.
 
         With target, only the events that this target of config selects are passed. Events that
         handler itself emits are included. If handler raises an exception, the event is retried at
         once; after attempts calls for one event, or after a PermanentError, the exception is raised here.
+        With ahead, delayed events that are due within so many seconds are passed too.
         """
 
         def handle(event: Event) -> Event:
@@ -157,23 +166,30 @@ class Outbox:
             except (KeyError, TypeError, ValueError) as error:
                 raise ValueError(f"the target {target} has a `body`, so it sends no events; test it with send") from error
 
-        return [handle(event) for event in self._drain(_Run("deliver", target, str(config)), timeout, split)]
+        return [handle(event) for event in self._drain(_Run("deliver", target, str(config)), timeout, split, ahead, unsent=True)]
 
     def send(
-        self, target: str, view: Any = None, *, config: Path | str = "outlog.yaml", secret: str = "", timeout: float = 30
+        self,
+        target: str,
+        view: Any = None,
+        *,
+        config: Path | str = "outlog.yaml",
+        secret: str = "",
+        timeout: float = 30,
+        ahead: float | timedelta = 0,
     ) -> list[Request]:
         """Send the requests that a target of config makes for the new events to a view, and return them.
 
         view is the test client of Django, Flask or FastAPI, or a server's address such as
         http://127.0.0.1:8000. If it is None, the requests are only returned. secret replaces the
-        target's secrets. A status other than 2xx raises AssertionError, and the next call repeats the request.
+        target's secrets. A response that the target does not accept raises AssertionError, and the next
+        call repeats the request. ahead is as for deliver.
         """
         sent = []
-        for request in self._drain(_Run("send", target, str(config), secret), timeout, lambda request: [request]):
-            status, text = (200, b"") if view is None else self._post(view, request, timeout)
-            if not 200 <= status < 300:
-                hint = "; if the target has no `secrets`, pass the view's secret as secret" if status == 401 and not secret else ""
-                raise AssertionError(f"{request.method} {request.path} was answered with {status}{hint}\n{text[:1000].decode(errors='replace')}")
+        key = _Run("send", target, str(config), secret)
+        for request in self._drain(key, timeout, lambda request: [request], ahead, unsent=view is None):
+            if view is not None:
+                self._require_accepted(key, request, self._post(view, request, timeout), timeout)
             sent.append(request)
         return sent
 
@@ -192,7 +208,17 @@ class Outbox:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _drain(self, key: _Run, timeout: float, split: Callable[[Request], list[Any]]) -> Iterator[Any]:
+    def _require_accepted(self, key: _Run, request: Request, response: _Response, timeout: float) -> None:
+        """Raise unless the target counts a response as a delivery."""
+        refusal = "" if 200 <= response.status < 300 else f"answered with {response.status}"
+        if self._judged[key]:
+            document = response._asdict() | {"method": request.method, "body": base64.b64encode(response.body).decode()}
+            refusal = _outlog(["test-response"], key, timeout, json.dumps(document))
+        if refusal:
+            hint = "; if the target has no `secrets`, pass the view's secret as secret" if response.status == 401 and not key.secret else ""
+            raise AssertionError(f"{request.method} {request.path} was {refusal}{hint}\n{response.body[:1000].decode(errors='replace')}")
+
+    def _drain(self, key: _Run, timeout: float, split: Callable[[Request], list[Any]], ahead: float | timedelta, unsent: bool) -> Iterator[Any]:
         """Yield the items of a target's requests until there are no new ones. An item stays waiting if the caller raises."""
         if key not in self._targets:
             self._targets[key] = tempfile.mkdtemp(prefix="log-", dir=self._directory), deque()
@@ -202,13 +228,10 @@ class Outbox:
         self._known |= bool(written)
         while True:
             databases = [self._database, *self._copy_django_rows()]
-            flags = [f"--file={key.config}", f"--log={log}", *(f"--db={path}" for path in databases)]
-            environment = _environment() | {"OUTLOG_TEST_SECRET": key.secret}
-            # The start of a process can take long on a busy machine, so it does not count against the timeout.
-            run = subprocess.run([binary(), "test-requests", *flags, "--", key.target], capture_output=True, env=environment, timeout=timeout + 30)
-            if run.returncode != 0:
-                raise RuntimeError(run.stderr.decode(errors="replace").strip())
-            result = json.loads(run.stdout)
+            flags = [f"--log={log}", f"--ahead={_seconds(ahead)}", f"--unsent={str(unsent).lower()}", *(f"--db={path}" for path in databases)]
+            ahead = 0  # or a handler that schedules its next event would never end
+            result = json.loads(_outlog(["test-requests", *flags], key, timeout))
+            self._judged[key] = result.get("judged", False)
             for r in result["requests"]:
                 waiting.extend(split(Request(base64.b64decode(r["body"]), r["headers"], r["path"], r["method"])))
             self._check_rows()
@@ -254,7 +277,7 @@ class Outbox:
             db.executemany(f"INSERT INTO outbox VALUES ({', '.join('?' * len(names))})", rows)
         return [copy]
 
-    def _post(self, view: Any, request: Request, timeout: float) -> tuple[int, bytes]:
+    def _post(self, view: Any, request: Request, timeout: float) -> _Response:
         if isinstance(view, str):
             url = urlsplit(view)
             if url.scheme != "http" or url.path.strip("/"):
@@ -262,7 +285,7 @@ class Outbox:
             with closing(http.client.HTTPConnection(url.netloc, timeout=timeout)) as connection:
                 connection.request(request.method, request.path, request.body, request.headers)
                 answer = connection.getresponse()
-                return answer.status, answer.read()
+                return _Response(answer.status, dict(answer.getheaders()), answer.read())
         if hasattr(view, "build_request"):  # httpx. Like outlog, it must not follow redirects.
             call = view.request(request.method, request.path, content=request.body, headers=request.headers, follow_redirects=False)
         else:  # Django or Flask
@@ -270,7 +293,19 @@ class Outbox:
             send = getattr(view, request.method.lower())
             call = send(request.path, data=request.body, content_type=request.headers.get("content-type", ""), headers=headers)
         response = self._loop.finish(call)
-        return response.status_code, response.get_data() if hasattr(response, "get_data") else getattr(response, "content", b"")
+        body = response.get_data() if hasattr(response, "get_data") else getattr(response, "content", b"")
+        return _Response(response.status_code, dict(getattr(response, "headers", {})), body)
+
+
+def _outlog(arguments: list[str], key: _Run, timeout: float, stdin: str = "") -> str:
+    """Run a command of outlog for a target, and return its output."""
+    command = [binary(), *arguments, f"--file={key.config}", "--", key.target]
+    environment = _environment() | {"OUTLOG_TEST_SECRET": key.secret}
+    # The start of a process can take long on a busy machine, so it does not count against the timeout.
+    run = subprocess.run(command, input=stdin.encode(), capture_output=True, env=environment, timeout=timeout + 30)
+    if run.returncode != 0:
+        raise RuntimeError(run.stderr.decode(errors="replace").strip())
+    return run.stdout.decode()
 
 
 def _outbox_table(db: sqlite3.Connection) -> str | None:

@@ -54,7 +54,7 @@ def work(
     target: str,
     handler: Handler,
     *,
-    url: str = "http://127.0.0.1:7117",
+    url: str | None = None,
     token: str | None = None,
     lease: float = 60,
     stop: threading.Event | None = None,
@@ -65,6 +65,8 @@ def work(
     failed attempt and retries later; see also RetryAfter and PermanentError. The event's lease (in
     seconds) is renewed while handler runs, and the worker waits for outlog if that restarts. An
     async handler runs in an event loop of the worker's own.
+
+    url defaults to OUTLOG_URL, or else http://127.0.0.1:7117. token defaults to OUTLOG_TOKEN.
 
     Setting stop ends the worker after the current event. Without stop, SIGINT and SIGTERM do
     that, and the program's own signal handlers still run. Raises OutlogError.
@@ -93,7 +95,7 @@ def work(
 
 
 async def work_async(
-    target: str, handler: Handler, *, url: str = "http://127.0.0.1:7117", token: str | None = None, lease: float = 60
+    target: str, handler: Handler, *, url: str | None = None, token: str | None = None, lease: float = 60
 ) -> None:
     """Do the same as work, with an async handler that runs in the caller's event loop.
 
@@ -166,7 +168,11 @@ class _Loop:
 class Queue:
     """The HTTP interface of one pull target."""
 
-    def __init__(self, url: str, target: str, token: str | None, lease: float) -> None:
+    def __init__(self, url: str | None, target: str, token: str | None, lease: float) -> None:
+        if url is None:
+            url = os.environ.get("OUTLOG_URL") or "http://127.0.0.1:7117"
+        if token is None:
+            token = os.environ.get("OUTLOG_TOKEN")
         self._url = urlsplit(url)
         if self._url.scheme not in ("http", "https") or not self._url.hostname or self._url.username:
             raise ValueError("invalid url; write it like http://127.0.0.1:7117, and pass credentials as token")

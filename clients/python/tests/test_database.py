@@ -1,3 +1,4 @@
+import asyncio
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
@@ -11,6 +12,7 @@ import django.conf
 import django.db
 import pytest
 import sqlalchemy
+import sqlalchemy.ext.asyncio
 import sqlalchemy.orm
 
 import outlog
@@ -80,6 +82,32 @@ def test_a_write_outside_a_transaction_is_refused(outbox: Outbox) -> None:
     with pytest.raises(TypeError, match="unsupported connection Engine"):
         outlog.emit(engine, "order", 1, "OrderPlaced", {})  # type: ignore[arg-type]
     assert outbox.deliver() == []
+
+
+def test_a_hook_may_send_begin(outbox: Outbox) -> None:
+    engine = sqlalchemy.create_engine(f"sqlite:///{outbox.database}", connect_args={"isolation_level": None})
+    sqlalchemy.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    with engine.connect() as connection:
+        for end in (connection.rollback, connection.commit):
+            outlog.emit(connection, "order", 1, "OrderPlaced", end.__name__)
+            end()
+    assert [e.payload for e in outbox.deliver()] == ["commit"]
+
+
+def test_aiosqlite_needs_a_transaction_too(outbox: Outbox) -> None:
+    async def emit(**arguments: bool) -> None:
+        engine = sqlalchemy.ext.asyncio.create_async_engine(f"sqlite+aiosqlite:///{outbox.database}", connect_args=arguments)
+        try:
+            async with engine.begin() as connection:
+                await connection.run_sync(outlog.emit, "order", 1, "OrderPlaced", {})
+        finally:
+            await engine.dispose()
+
+    with pytest.raises(RuntimeError, match="there is no transaction"):
+        asyncio.run(emit(autocommit=True))
+    asyncio.run(emit())
+    asyncio.run(emit(check_same_thread=True))
+    assert len(outbox.deliver()) == 2
 
 
 def test_emit_accepts_only_what_outlog_delivers(outbox: Outbox) -> None:

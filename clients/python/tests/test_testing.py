@@ -35,6 +35,9 @@ notify: env:MISSING
 deliver:
   crm: { webhook: "https://crm.invalid/hook?a=1", secrets: env:CRM_SECRET, when: .payload > 500, body: "{total: .payload}" }
   rest: { webhook: "https://crm.invalid/hook/{aggregate_id}", secrets: env:CRM_SECRET, method: PUT, success: .status == 201 }
+  strict: { webhook: "https://crm.invalid/hook", secrets: env:CRM_SECRET, success: .body.ok == true }
+  lenient: { webhook: "https://crm.invalid/other", secrets: env:CRM_SECRET, outcome: { 404: delivered } }
+  chat: { webhook: "env:MISSING", headers: { X-Key: "env:MISSING", X-Shop: one }, secrets: [env:MISSING], body: "{text: .type}" }
   large: { pull: true, when: .payload > 500 }
   batched: { webhook: "https://crm.invalid/hook", batch: 10 }
 """)
@@ -78,6 +81,35 @@ def test_send_runs_the_target_of_the_project(outbox: Outbox, project: None, view
 def test_send_uses_the_method_of_the_target(outbox: Outbox, project: None, view: str) -> None:
     emit(outbox.database, 1)
     assert [(r.method, r.path) for r in outbox.send("rest", view)] == [("PUT", "/hook/1")]
+
+
+def test_the_target_judges_the_response(outbox: Outbox, project: None, view: str) -> None:
+    emit(outbox.database, 1)
+    with pytest.raises(AssertionError, match="204.*the success expression does not accept"):
+        outbox.send("strict", view)
+    assert len(outbox.send("lenient", view)) == 1
+
+
+def test_only_a_view_needs_the_variables(outbox: Outbox, project: None, view: str) -> None:
+    emit(outbox.database, 1)
+    with pytest.raises(RuntimeError, match="MISSING is not set"):
+        outbox.send("chat", view)
+    assert [(r.json(), r.headers["x-shop"]) for r in outbox.send("chat")] == [({"text": "OrderPlaced"}, "one")]
+
+
+def test_ahead_releases_delayed_events_once(tmp_path: Path) -> None:
+    emit(tmp_path / "own.db")
+    with Outbox(database=tmp_path / "own.db") as outbox, closing(sqlite3.connect(outbox.database)) as db:
+
+        def remind(n: int) -> None:
+            with db:
+                outlog.emit(db, "reminder", 1, "Due", n, delay=3600)
+
+        remind(1)
+        assert outbox.deliver(ahead=3000) == []
+        assert [e.payload for e in outbox.deliver(lambda e: remind(e.payload + 1), ahead=3600)] == [1]
+        assert outbox.deliver() == []
+        assert [e.payload for e in outbox.deliver(ahead=3600)] == [2]
 
 
 def test_a_generator_is_no_handler(outbox: Outbox) -> None:

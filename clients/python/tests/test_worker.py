@@ -187,3 +187,15 @@ def test_a_handler_must_be_callable(service: Service) -> None:
         outlog.work("unknown", None, url=service.url)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="invalid handler"):
         asyncio.run(outlog.work_async("unknown", None, url=service.url))  # type: ignore[arg-type]
+
+
+def test_the_address_and_the_token_come_from_the_environment(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OUTLOG_TOKEN", "a-token-of-sixteen-characters")
+    service.start(JOBS)
+    service.emit("job")
+    monkeypatch.setenv("OUTLOG_URL", service.url)
+    stop = threading.Event()
+    with pytest.raises(outlog.OutlogError):
+        outlog.work("jobs", lambda _: stop.set(), token="", stop=stop)
+    outlog.work("jobs", lambda _: stop.set(), stop=stop)
+    assert stop.is_set()

@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/network"
+	"outlog/internal/engine/dispatch"
 )
 
 // judge decides what responses mean. At most one of its fields is set, and the defaults decide the rest.
@@ -47,6 +48,16 @@ func (w *Webhook) parseJudge() (j judge, err error) {
 		j.success, err = parseSuccess(w.Success)
 	}
 	return j, err
+}
+
+// Judge returns the result of an attempt that has got this response.
+func (w *Webhook) Judge(method string, status int, header http.Header, body []byte) (dispatch.Result, error) {
+	j, err := w.parseJudge()
+	if err != nil {
+		return dispatch.Result{}, err
+	}
+	x := exchange{response: response{Response: &http.Response{StatusCode: status, Header: header}, body: body}, method: method}
+	return j.decide(x).result(x), nil
 }
 
 var statusOrClass = regexp.MustCompile(`^[2-5](\d\d|xx)$`)

@@ -4,11 +4,42 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
 )
 
-// This file has what the clients' test helpers need to know after Once.
+// This file has what the clients' test helpers need besides Once.
+
+// HurryDelayed is Once, and then ends the waits of the delayed events that are due within a time. The
+// next Runner sends them. Setting the clock ahead instead would also release the events that handlers emit later.
+func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
+	if _, err := r.Once(ctx); err != nil {
+		return err
+	}
+	q := parked.Queue{Consumer: r.config.Targets[0].Name}
+	for after := int64(0); ; {
+		page, err := r.node.Log().Read(ctx, after, outbox.Page{Rows: 100})
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		err = r.node.Store().UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+			for i := 0; i < len(page) && err == nil; i++ {
+				if page[i].Wait(tx.Now()) <= within {
+					_, err = q.Hurry(ctx, tx, parked.Note{}, &page[i])
+				}
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		after = page[len(page)-1].Position
+	}
+}
 
 // Position returns the position of an event in the log, or 0 if there is no event with this id.
 func (r *Runner) Position(ctx context.Context, eventID string) (position int64, err error) {

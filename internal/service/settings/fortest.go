@@ -10,11 +10,11 @@ import (
 )
 
 // A test takes only these keys from a project's file: those that say how rows become events, and
-// those that say what a target's requests contain. Any other key, including one that is added
-// later, starts nothing in a test, and its variables and files need not exist.
+// those that say what a target's requests contain and which responses it accepts. Any other key,
+// including one that is added later, starts nothing in a test, and its variables and files need not exist.
 var (
 	testKeys       = []string{"table", "columns"}
-	testTargetKeys = []string{"types", "when", "body", "batch", "batch_body", "method", "headers", "secrets"}
+	testTargetKeys = []string{"types", "when", "body", "batch", "batch_body", "method", "headers", "secrets", "success", "outcome"}
 )
 
 // Test selects one target of a project for the test helpers of the clients.
@@ -26,6 +26,9 @@ type Test struct {
 	Origin string
 	// Secret replaces the target's secrets, unless it is "".
 	Secret string
+	// Unsent says that the requests reach no view. A URL, header or secret is then left out if its
+	// variable or file is missing.
+	Unsent bool
 }
 
 // LoadTest returns the default settings of run with the one target of a test. It reads no flags
@@ -38,6 +41,9 @@ func LoadTest(t Test) (c *Config, captures bool, err error) {
 		if root, target, err = findTarget(t.File, t.Target); err != nil {
 			return nil, false, err
 		}
+	}
+	if t.Unsent {
+		c.dropUnavailable(target, "webhook", "headers", "secrets")
 	}
 	name, kept := cmp.Or(t.Target, "test"), only(target, testTargetKeys)
 	url, err := c.webhookAt(t.Origin, name, target.get("webhook"))
@@ -56,6 +62,28 @@ func LoadTest(t Test) (c *Config, captures bool, err error) {
 	}
 	errs = append(errs, c.readTargets([]pair{{key: name, value: kept}}))
 	return c, root.get(captureKey) != nil, errors.Join(errs...)
+}
+
+// dropUnavailable removes those of some keys whose values need a variable or a file that is missing.
+// Of headers, it removes only the entries that do.
+func (c *Config) dropUnavailable(target *value, keys ...string) {
+	if headers := target.get("headers"); headers != nil {
+		headers.pairs = slices.DeleteFunc(headers.pairs, func(p pair) bool { return c.isUnavailable(p.value) })
+	}
+	target.pairs = slices.DeleteFunc(target.pairs, func(p pair) bool { return slices.Contains(keys, p.key) && c.isUnavailable(p.value) })
+}
+
+// isUnavailable reports whether any part of a value needs a variable or a file that is missing. The host
+// of a URL does not count, because a test replaces it.
+func (c *Config) isUnavailable(v *value) bool {
+	d := &reader{Config: c, inFile: true}
+	read := d.expand
+	if isReference(v.text) {
+		read = d.resolve
+	}
+	_, err := read(urlOrigin.ReplaceAllString(v.text, ""))
+	return errors.As(err, new(unavailableError)) || slices.ContainsFunc(v.items, c.isUnavailable) ||
+		slices.ContainsFunc(v.pairs, func(p pair) bool { return c.isUnavailable(p.value) })
 }
 
 // findTarget parses a file, and returns it with the keys of one of its targets.
