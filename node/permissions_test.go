@@ -12,7 +12,7 @@ import (
 	"outlog/node"
 )
 
-// narrow are the permissions that docs/reference/nats.md lists for one log.
+// narrow are the permissions that docs/fleet/nats.md lists for one log.
 func narrow(name, subject string) *server.Permissions {
 	stream := "OUTLOG_" + name
 	return &server.Permissions{

@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: "The stream did not match the log and was rebuilt; remote consumers start over on it"
 
-      # At headquarters (docs/reference/fleet.md). Shops may be closed on Sundays.
+      # At headquarters (docs/fleet/sites.md). Shops may be closed on Sundays.
       - alert: OutlogSiteSilent
         expr: outlog_site_unseen_seconds > 2 * 86400
         labels: {severity: warning}

@@ -26,7 +26,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 	own := func() error { return withStream(ctx, dir, nats, asOwner) }
 	return reach.OwnOrAsk(dir.log().Database(), own, func(owner platform.Owner) error {
 		if owner.Address == "" {
-			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/reference/embedding.md", dir.Dir, owner.PID)
+			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
 		}
 		return ask(reach.Peer{Address: owner.Address, Token: token})
 	})

@@ -185,7 +185,7 @@ func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 	case http.StatusUnauthorized:
 		return fmt.Errorf("the node at %s answers %s; --token or OUTLOG_TOKEN gives its token", p.Address, resp.Status)
 	case http.StatusNotFound:
-		return fmt.Errorf("the server at %s does not offer this command; see docs/reference/embedding.md", p.Address)
+		return fmt.Errorf("the server at %s does not offer this command; see docs/go/embedding.md", p.Address)
 	default:
 		return fmt.Errorf("the node at %s answers %s: %s", p.Address, resp.Status, web.ProblemDetail(body))
 	}

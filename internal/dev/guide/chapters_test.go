@@ -31,12 +31,12 @@ func TestGuide(t *testing.T) {
 	}
 	pages, err := filepath.Glob(root + "/docs/guide/*.md")
 	require.NoError(t, err)
-	require.Len(t, pages, 10)
+	require.Len(t, pages, 8)
 	client, err := filepath.Abs(root + "/clients/python")
 	require.NoError(t, err)
 	parent, console := t.TempDir(), freePort(t)
 	ports := strings.NewReplacer("7117", console, "7118", freePort(t), "3000", freePort(t), "8443", freePort(t))
-	for _, page := range append(pages, root+"/README.md") {
+	for _, page := range append(pages, root+"/docs/fleet/quickstart.md", root+"/README.md") {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			if strings.HasSuffix(page, "node.md") {
 				modules := os.Getenv("OUTLOG_TEST_NODE_MODULES")

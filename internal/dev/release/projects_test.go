@@ -81,7 +81,7 @@ func newPythonWalk(t *testing.T, release, python string) *walk {
 	if python == "" {
 		t.Skip("OUTLOG_TEST_FRAMEWORKS is not set")
 	}
-	w, venv := newWalk(t, release, "8000", "reference/django.md", "reference/fastapi.md", "guide/03-python.md"), t.TempDir()
+	w, venv := newWalk(t, release, "8000", "tutorials/django.md", "tutorials/fastapi.md", "guide/03-python.md"), t.TempDir()
 	w.env = []string{"PIP_NO_INDEX=1", "PATH=" + venv + "/bin:" + filepath.Dir(python) + ":" + os.Getenv("PATH")}
 	w.run(python + " -m venv --system-site-packages " + venv)
 	w.run(w.find(`(?m)^(pip install \./dist.*)$`))
@@ -93,7 +93,7 @@ func newNodeWalk(t *testing.T, release, modules string) *walk {
 	if modules == "" {
 		t.Skip("OUTLOG_TEST_PROJECT_MODULES is not set")
 	}
-	w := newWalk(t, release, "3000", "reference/express.md", "reference/prisma.md", "guide/04-node.md")
+	w := newWalk(t, release, "3000", "tutorials/express.md", "tutorials/prisma.md", "guide/04-node.md")
 	require.NoError(t, os.Symlink(modules, filepath.Join(filepath.Dir(w.dir), "node_modules")))
 	// With the last two, Prisma neither reports its use nor downloads an engine.
 	w.env = []string{"npm_config_yes=false", "npm_config_audit=false", "npm_config_prefer_offline=true", "NO_COLOR=1", "CHECKPOINT_DISABLE=1", "PRISMA_SCHEMA_ENGINE_BINARY=/bin/false"}

@@ -70,23 +70,23 @@ func goFiles(t *testing.T) []string {
 func TestGuideIsTheQuickstart(t *testing.T) {
 	program, err := os.ReadFile("examples/quickstart/main.go")
 	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/guide/10-go.md"], -1)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/go/quickstart.md"], -1)
 	require.Len(t, blocks, 1)
-	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into docs/guide/10-go.md")
+	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into docs/go/quickstart.md")
 	require.LessOrEqual(t, strings.Count(string(program), "\n"), 56, "the guide's program must stay short")
 	tables, err := os.ReadFile("examples/quickstart/00001_shop.sql")
 	require.NoError(t, err)
-	require.Contains(t, documents(t)["docs/guide/10-go.md"], string(tables))
+	require.Contains(t, documents(t)["docs/go/quickstart.md"], string(tables))
 }
 
-// TestTestingIsTheExample: the tests in docs/reference/testing.md are those that
+// TestTestingIsTheExample: the tests in docs/go/testing.md are those that
 // outlogtest runs.
 func TestTestingIsTheExample(t *testing.T) {
 	tests, err := os.ReadFile("outlogtest/example_test.go")
 	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/reference/testing.md"], -1)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/go/testing.md"], -1)
 	require.Len(t, blocks, 1)
-	require.Equal(t, string(tests), blocks[0][1], "copy outlogtest/example_test.go into docs/reference/testing.md")
+	require.Equal(t, string(tests), blocks[0][1], "copy outlogtest/example_test.go into docs/go/testing.md")
 }
 
 // TestCodeInManualRuns: each block of Go in README.md and the manual is part of an example
@@ -140,7 +140,7 @@ func TestNamedTestsExist(t *testing.T) {
 	schema, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)
 	texts["schema.sql"] = string(schema)
-	for _, page := range []string{"docs/reference/python.md", "docs/reference/django.md", "docs/reference/fastapi.md"} {
+	for _, page := range []string{"docs/reference/python.md", "docs/tutorials/django.md", "docs/tutorials/fastapi.md"} {
 		texts[page] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts[page]) // classes of Django and FastAPI
 	}
 	for name, text := range texts {
@@ -166,13 +166,20 @@ func TestPromisesHaveTests(t *testing.T) {
 	}
 }
 
-// TestIndexListsEveryPage: a reader can reach each page of the manual from docs/README.md.
+// TestIndexListsEveryPage: a reader can reach each page of the manual from docs/README.md, directly
+// or through the index of the page's folder.
 func TestIndexListsEveryPage(t *testing.T) {
 	texts := documents(t)
 	for page := range texts {
-		if name, ok := strings.CutPrefix(page, "docs/"); ok && name != "README.md" {
-			assert.True(t, strings.Contains(texts["docs/README.md"], "]("+name+")"), "add %s to docs/README.md", page)
+		if !strings.HasPrefix(page, "docs/") || page == "docs/README.md" {
+			continue
 		}
+		index := filepath.Join(filepath.Dir(page), "README.md")
+		if index == page || texts[index] == "" {
+			index = "docs/README.md"
+		}
+		link := strings.TrimPrefix(page, filepath.Dir(index)+"/")
+		assert.True(t, strings.Contains(texts[index], "]("+link+")"), "add %s to %s", page, index)
 	}
 }
 
@@ -304,7 +311,7 @@ type setting struct{ option, unit, def, rng string }
 
 func settings(t *testing.T) (rows []setting) {
 	t.Helper()
-	for line := range strings.Lines(documents(t)["docs/reference/options.md"]) {
+	for line := range strings.Lines(documents(t)["docs/go/options.md"]) {
 		cells := strings.Split(line, "|")
 		if len(cells) != 6 || strings.Contains(line, "---") || strings.HasPrefix(line, "| option ") {
 			continue
@@ -374,7 +381,7 @@ func TestOptionsInConfiguration(t *testing.T) {
 			name := typ.Field(i).Name
 			option := strings.TrimSuffix(pkg, "."+typ.Name()) + "." + typ.Name() + "." + name
 			s, ok := listed[option]
-			require.True(t, ok, "%s is not in docs/reference/options.md", option)
+			require.True(t, ok, "%s is not in docs/go/options.md", option)
 			delete(listed, option)
 			if comment := comments[name]; !slices.Contains([]string{"0", "0s", "none", "required", "off", "the node's"}, s.def) {
 				require.Contains(t, compact(comment), compact(s.def), "default of %s", option)

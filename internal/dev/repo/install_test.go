@@ -20,7 +20,7 @@ import (
 func TestInstallAsGuideSays(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	lines := regexp.MustCompile(`(?m)^go (?:mod edit|get) .*$`).FindAllString(documents(t)["docs/guide/10-go.md"], -1)
+	lines := regexp.MustCompile(`(?m)^go (?:mod edit|get) .*$`).FindAllString(documents(t)["docs/go/quickstart.md"], -1)
 	require.Len(t, lines, 2)
 	// A host of its own for each run, because all runs share the module cache.
 	host := strings.ToLower(ulid.Make().String()) + ".example.com"

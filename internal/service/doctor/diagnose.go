@@ -38,7 +38,7 @@ func diagnoseProcess(s *status.Document, start string) []health.Reason {
 	case s.Owner.Address == "":
 		command := fmt.Sprintf(platform.ByShell("`ps -p %d`", "`tasklist /fi \"pid eq %d\"`"), s.Owner.PID)
 		return []health.Reason{health.ServesNoHTTP.Of(health.ProcessStage, fmt.Sprintf("process %d owns the directory, and serves no HTTP", s.Owner.PID),
-			command+" shows the process; a program of your own answers with ops.Serve, see docs/reference/embedding.md")}
+			command+" shows the process; a program of your own answers with ops.Serve, see docs/go/embedding.md")}
 	case s.Running == nil:
 		return []health.Reason{health.NotAnswering.Of(health.ProcessStage, s.RunningError, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log")}
 	}

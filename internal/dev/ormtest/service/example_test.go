@@ -1,4 +1,4 @@
-// Package service is the code of docs/reference/adding.md: a service that has its own database,
+// Package service is the code of docs/go/adding.md: a service that has its own database,
 // migrations, ORM and HTTP server, and adds outlog to them.
 package service
 

@@ -1,4 +1,4 @@
-// Runs with Node 22 in the Prisma project of docs/reference/prisma.md.
+// Runs with Node 22 in the Prisma project of docs/tutorials/prisma.md.
 import assert from 'node:assert/strict'
 import { DatabaseSync } from 'node:sqlite'
 import { test } from 'node:test'
