@@ -148,7 +148,8 @@ type Options struct {
 	// spans are created, but the trace context is still passed on. The global provider is
 	// never used.
 	TracerProvider trace.TracerProvider
-	// Now returns the current time, for timestamps. Defaults to time.Now.
+	// Now returns the current time, for timestamps and for deciding which retries and delayed
+	// events are due. With a clock that stands still, no retry comes. Defaults to time.Now.
 	Now func() time.Time
 	// Failpoint is for tests only. If set, it is called at named points of all write
 	// paths.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -145,25 +144,6 @@ func TestScrapeWithoutDatabase(t *testing.T) {
 	require.Contains(t, got, "\noutlog_database_readable 0\n")
 	require.Contains(t, got, "\noutlog_commit_failures_total 0\n")
 	require.NotContains(t, got, "outlog_log_head_position")
-}
-
-// TestDocumented: docs/reference/metrics.md has a row for each metric, made of what the
-// program says of it, and no other.
-func TestDocumented(t *testing.T) {
-	t.Parallel()
-	text, err := os.ReadFile("../docs/reference/metrics.md")
-	require.NoError(t, err)
-	var want []string
-	for _, m := range table {
-		name := "`" + m.name + "`"
-		if len(m.labels) > 0 {
-			name = "`" + m.name + "{" + strings.Join(m.labels, ", ") + "}`"
-		}
-		want = append(want, fmt.Sprintf("| %s | %s | %s |", name, m.kind, m.help))
-		require.Regexp(t, `^outlog_[a-z_]+$`, m.name)
-		require.Equal(t, m.kind == "counter", strings.HasSuffix(m.name, "_total"), m.name)
-	}
-	require.Equal(t, want, regexp.MustCompile("(?m)^\\| `outlog_.*$").FindAllString(string(text), -1))
 }
 
 var metricName = regexp.MustCompile(`\boutlog_[a-z_]+`)

@@ -54,7 +54,8 @@ type Options struct {
 	Migrations []Migrations
 	// Logger receives the store's messages. If nil, they are discarded.
 	Logger *slog.Logger
-	// Now returns the current time, for timestamps. Defaults to time.Now.
+	// Now returns the current time, for timestamps and for deciding which retries and delayed
+	// events are due. With a clock that stands still, no retry comes. Defaults to time.Now.
 	Now func() time.Time
 	// Failpoint is for tests only. If set, it is called at named points of the write path,
 	// and an error from it makes that step fail.
