@@ -21,7 +21,7 @@ import (
 //   - console: run each line that begins with $, and compare its output with the lines below it;
 //   - text: find these lines in the output of a program that is running;
 //   - sh, go: nothing. These install outlog, which the tests of internal/dev/release and
-//     repo.TestInstallAsGuideSays do;
+//     repo.TestInstallAsGuideSays do, or they need Docker;
 //   - any other: save it in the file that its first line names.
 func TestGuide(t *testing.T) {
 	for _, program := range []string{"sqlite3", "python3", "curl", "openssl"} {
@@ -31,7 +31,7 @@ func TestGuide(t *testing.T) {
 	}
 	pages, err := filepath.Glob(root + "/docs/guide/*.md")
 	require.NoError(t, err)
-	require.Len(t, pages, 8)
+	require.Len(t, pages, 10)
 	client, err := filepath.Abs(root + "/clients/python")
 	require.NoError(t, err)
 	parent, console := t.TempDir(), freePort(t)

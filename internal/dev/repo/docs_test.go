@@ -125,8 +125,8 @@ func TestNamedTestsExist(t *testing.T) {
 	schema, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)
 	texts["schema.sql"] = string(schema)
-	for _, page := range []string{"docs/reference/python.md", "docs/tutorials/django.md", "docs/tutorials/fastapi.md"} {
-		texts[page] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts[page]) // classes of Django and FastAPI
+	for _, page := range []string{"docs/guide/08-tests.md", "docs/reference/python.md", "docs/tutorials/django.md", "docs/tutorials/fastapi.md"} {
+		texts[page] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts[page]) // classes of unittest, Django and FastAPI
 	}
 	for name, text := range texts {
 		for _, m := range regexp.MustCompile(`(?:\b([a-z]+)\.)?\b((?:Test|Fuzz|Benchmark)[A-Z]\w+)`).FindAllStringSubmatch(text, -1) {
