@@ -193,7 +193,7 @@ func HasValidPort(u *url.URL) bool {
 // It also says what "EOF" means, and what to do where other programs can connect and outlog cannot.
 func PlainError(err error) error {
 	if dns, ok := errors.AsType[*net.DNSError](err); ok && strings.HasSuffix(strings.ToLower(strings.TrimSuffix(dns.Name, ".")), ".local") {
-		return fmt.Errorf("lookup %s: not found, and outlog cannot use mDNS; write the address instead, or add the name to the hosts file", dns.Name)
+		return fmt.Errorf("lookup %s: not found, and outlog cannot use mDNS on Linux; write the address instead, or add the name to the hosts file", dns.Name)
 	}
 	if name, ok := errors.AsType[x509.HostnameError](err); ok && len(name.Certificate.DNSNames)+len(name.Certificate.IPAddresses) == 0 {
 		return fmt.Errorf("the server's certificate has no subjectAltName, and outlog does not read its Common Name; have it issued with one for %s, or use a command target with curl", name.Host)

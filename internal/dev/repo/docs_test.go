@@ -240,7 +240,7 @@ func TestLimitsInManual(t *testing.T) {
 		"aggregate id":                    fmt.Sprintf("%d bytes", outbox.MaxAggregateIDBytes),
 		"aggregate type, event type, content type, header name": fmt.Sprintf("%d bytes", outbox.MaxNameBytes),
 	} {
-		require.Contains(t, documents(t)["docs/reference/limits.md"], fmt.Sprintf("| %s | %s |", row, limit))
+		require.Contains(t, documents(t)["docs/reference/guarantees.md"], fmt.Sprintf("| %s | %s |", row, limit))
 	}
 }
 
@@ -266,10 +266,10 @@ func TestLogLinesAreLogged(t *testing.T) {
 			logged["WARN `"+string(m[1])+"`"], logged["INFO `"+string(m[2])+"`"] = true, true
 		}
 	}
-	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/reference/messages.md"], -1)
+	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/reference/messages.md"]+documents(t)["docs/fleet/messages.md"], -1)
 	require.Greater(t, len(explained), 15)
 	for _, m := range explained {
-		assert.True(t, logged[m[1]], "docs/reference/messages.md explains %s, which the code does not log", m[1])
+		assert.True(t, logged[m[1]], "messages.md explains %s, which the code does not log", m[1])
 	}
 }
 

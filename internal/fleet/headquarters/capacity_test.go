@@ -60,7 +60,7 @@ func residentKiB(t *testing.T) string {
 }
 
 // TestCapacity measures headquarters, in a process of its own, with simulated sites: the
-// table in docs/reference/benchmarks.md.
+// table in docs/fleet/benchmarks.md.
 func TestCapacity(t *testing.T) {
 	sites := *simulated
 	if sites == 0 {
