@@ -191,8 +191,8 @@ func TestOutageIsOneSpell(t *testing.T) {
 			r.append(fmt.Sprint("a", i))
 			time.Sleep(250 * time.Millisecond)
 		}
-		require.Equal(t, 1, strings.Count(out.String(), "consumer is backing off"))
-		require.NotContains(t, out.String(), "consumer resumed")
+		require.Equal(t, 1, strings.Count(out.String(), "backing off after failures"))
+		require.NotContains(t, out.String(), "work has resumed")
 	})
 }
 

@@ -223,7 +223,7 @@ func TestStormPausesTheConsumer(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		require.Zero(t, c.Status().PausedSince)
 		r.eventually("40", `SELECT count(*) FROM effects`)
-		require.Equal(t, 1, strings.Count(out.String(), "consumer is backing off"), "one line at its start")
+		require.Equal(t, 1, strings.Count(out.String(), "backing off after failures"), "one line at its start")
 		require.Contains(t, out.String(), "paused_for=")
 	})
 }
@@ -245,7 +245,7 @@ func TestPermanentFailuresAreNoStorm(t *testing.T) {
 				o.Routes, o.Logger = []consumer.Route{route}, slog.New(slog.NewTextHandler(&out, nil))
 				r.run(down{}, o)
 				r.eventually("40", `SELECT count(*) FROM outlog_parked WHERE state = 'dead'`)
-				require.NotContains(t, out.String(), "consumer is backing off")
+				require.NotContains(t, out.String(), "backing off after failures")
 			})
 		})
 	}

@@ -58,7 +58,7 @@ func (c *Consumer) admit(ctx context.Context, tx *store.Tx, patterns string, fou
 			return overtaken{}, err
 		}
 		if c.opts.Routes[0].target == nil {
-			c.opts.Logger.Info("consumer skips earlier events of a new type", "type", name, "events", t.events, "through", s.position)
+			c.opts.Logger.Info("earlier events of a new type are skipped", "type", name, "events", t.events, "through", s.position)
 		} else {
 			c.opts.Logger.Warn("earlier events of a new type are left out, because the target had already passed them",
 				"type", name, "events", t.events, "advice", parked.ResetAdvice(c.opts.Name, t.first))

@@ -223,7 +223,7 @@ func (c *Consumer) signal() {
 // long to wait.
 func (c *Consumer) inTrouble(err error) time.Duration {
 	if c.trouble.Fail(err) {
-		c.opts.Logger.Warn("consumer is blocked by the database", "position", c.state.position, "error", err)
+		c.opts.Logger.Warn("work is blocked by the database", "position", c.state.position, "error", err)
 	}
 	return c.trouble.Delay(5*time.Millisecond, time.Second) + time.Millisecond
 }
@@ -231,7 +231,7 @@ func (c *Consumer) inTrouble(err error) time.Duration {
 // setState takes over the consumer's row, and ends trouble of the database.
 func (c *Consumer) setState(s state) {
 	if after, was := c.trouble.End(); was {
-		c.opts.Logger.Info("consumer resumed", "held_up_for", after)
+		c.opts.Logger.Info("work has resumed", "held_up_for", after)
 	}
 	resumed := c.state.paused && !s.paused
 	restarted := s.generation != c.state.generation || resumed

@@ -29,9 +29,9 @@ type Holder struct {
 func (h Holder) String() string {
 	switch {
 	case h.Kind == "consumer":
-		return fmt.Sprintf("consumer %s has not read past position %d", h.Name, h.Position)
+		return fmt.Sprintf("%s has not read past position %d", h.Name, h.Position)
 	case h.Kind == "parked":
-		return fmt.Sprintf("the event at position %d is parked at %s", h.Position+1, h.Name)
+		return fmt.Sprintf("the event at position %d is unfinished at %s", h.Position+1, h.Name)
 	case h.Kind == "unoffered":
 		return fmt.Sprintf("no target has had the events after position %d", h.Position)
 	case h.Kind == "stream":

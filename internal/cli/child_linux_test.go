@@ -183,6 +183,17 @@ func TestChildCreatesATenant(t *testing.T) {
 	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
 }
 
+// TestChildWithManyTargets: each gets the last rows, although their results are stored late.
+func TestChildWithManyTargets(t *testing.T) {
+	settings := "deliver:\n"
+	for i := range 30 {
+		settings += fmt.Sprintf("  t%d: { command: [tee, -a, got] }\n", i)
+	}
+	p := newParent(t, settings, emit(2))
+	p.exits(0)
+	require.Equal(t, 60, p.delivered())
+}
+
 func TestChildCapture(t *testing.T) {
 	p := newParent(t, toFile+"\ncapture: { users: { columns: [name] } }", `commit "CREATE TABLE users (id INTEGER PRIMARY KEY, name); INSERT INTO users VALUES (1, 'a')"
 		until test -s got; do sleep 0.01; done; commit "UPDATE users SET name = 'b'"`)
@@ -216,7 +227,7 @@ func TestChildWasTheReceiver(t *testing.T) {
 	down.Close()
 	p := newParent(t, "", emit(50), "--db", "app.db", "--webhook", down.URL)
 	p.exits(0)
-	require.Regexp(t, `"msg":"target is backing off".*"consumer":"webhook"`, p.out.String())
+	require.Regexp(t, `"msg":"backing off after failures".*"consumer":"webhook"`, p.out.String())
 }
 
 func TestChildSignals(t *testing.T) {
@@ -300,7 +311,7 @@ func TestChildOnTerminal(t *testing.T) {
 	fmt.Fprint(keyboard, "\x03")
 	p.exits(7)
 	require.Equal(t, []string{"caught interrupt"}, p.caught())
-	require.NotRegexp(t, "consumer|delivery failed", p.out.String())
+	require.NotRegexp(t, "consumer|event failed", p.out.String())
 }
 
 // TestChildOfProcess1: the orphans of the child and of commands are reaped, and no exit status is lost.

@@ -337,7 +337,7 @@ func (d *Dispatcher) cutOff() (again bool) {
 	d.cut()
 	switch {
 	case again:
-		d.o.Logger.Warn("external effects did not end in time; they are cut off and called again at the next start", "events", ids)
+		d.o.Logger.Warn("deliveries did not end in time; they are cut off and repeated at the next start", "events", ids)
 	case len(ids) > 0:
 		d.o.Logger.Error("a handler ignores its context and is left behind", "events", ids)
 	}

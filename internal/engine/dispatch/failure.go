@@ -128,7 +128,7 @@ func (p Policy) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *s
 	case state == parked.Dead:
 		log.Error("event is dead", "attempt", f.Attempt, "error", retry.FirstLine(text))
 	case f.Counts():
-		log.Warn("event failed and is parked", "attempt", f.Attempt, "error", retry.FirstLine(text), "next_in", delay.Round(time.Millisecond))
+		log.Warn("event failed and will be retried", "attempt", f.Attempt, "error", retry.FirstLine(text), "next_in", delay.Round(time.Millisecond))
 	}
 	return q.Fail(ctx, tx, e, parked.Failure{Attempt: f.Attempt, Excused: !f.Counts(), Dead: state == parked.Dead, Retry: delay, Cause: f.cause(),
 		Error: text, Stack: f.Stack, Status: f.Code, Group: f.Group, Answered: f.Answer != "", Request: f.Request, Duration: f.Took})

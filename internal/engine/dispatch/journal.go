@@ -175,9 +175,9 @@ func (j *Journal) Paced(side Side, s PaceState) {
 	switch was, is := before.Gap > 0 || !before.Since.IsZero(), s.Gap > 0 || !s.Since.IsZero(); {
 	case is && !was:
 		j.slowed[side] = time.Now()
-		j.log.Warn("consumer is backing off", "reason", s.Reason)
+		j.log.Warn("backing off after failures", "reason", s.Reason)
 	case was && !is:
-		j.log.Info("consumer resumed", "paused_for", time.Since(j.slowed[side]).Round(time.Millisecond))
+		j.log.Info("work has resumed", "paused_for", time.Since(j.slowed[side]).Round(time.Millisecond))
 	}
 }
 

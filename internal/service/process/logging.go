@@ -18,25 +18,17 @@ import (
 // NewLogger returns the logger of a service. It passes every text and error through redact.
 // Each part of the program adds its component.
 func NewLogger(w io.Writer, c *settings.Config, redact func(string) string) *slog.Logger {
-	words := program.Embedding().Words
-	if c.Service() == settings.Run {
-		words = program.Run().Words
-	}
 	o := &slog.HandlerOptions{Level: c.Level(), ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		switch v := a.Value.Any().(type) {
 		case time.Duration:
 			return slog.String(a.Key, readableDuration(v))
 		case string, error:
-			text := redact(fmt.Sprint(v))
-			if a.Key == slog.MessageKey || a.Key == "reason" {
-				text = words.Say(text)
-			}
-			return slog.String(a.Key, text)
+			return slog.String(a.Key, redact(fmt.Sprint(v)))
 		}
 		return a
 	}}
 	if IsWatched(w, c) {
-		return slog.New(plainHandler{out: w, options: o, words: words})
+		return slog.New(plainHandler{out: w, options: o, words: program.Run().Words})
 	}
 	if c.LogFormat == "text" || (c.LogFormat == "auto" && isTerminal(w)) {
 		return slog.New(slog.NewTextHandler(w, o))

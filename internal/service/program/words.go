@@ -1,6 +1,7 @@
 package program
 
 import (
+	"cmp"
 	"fmt"
 
 	"outlog/internal/admin"
@@ -22,12 +23,20 @@ type Words struct {
 	Behind  func(outbox.Holder) string // a consumer keeps events from being pruned
 	Finding func(health.Reason) string // a reason with its component
 
-	phrases []phrase
-	terms   map[string]string
+	terms map[string]string
+}
+
+// Term returns the words for one of the engine's keys or values. Output that programs read keeps the original.
+func (w Words) Term(name string) string { return cmp.Or(w.terms[name], name) }
+
+var targetTerms = map[string]string{
+	"consumer":     "target",
+	"redriven":     "retried",
+	health.Still:   "A target does not move",
+	health.Untaken: "No target takes an event type",
 }
 
 var targetWords = Words{
-	phrases:       targetPhrases,
 	terms:         targetTerms,
 	Stored:        "imported",
 	Finished:      "delivered",

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/service"
 	"outlog/internal/service/child"
 	"outlog/internal/upkeep/delivery"
@@ -63,7 +64,7 @@ func (r *Runner) runChild(ctx, serving context.Context, address string) error {
 	defer stop()
 	release := context.AfterFunc(serving, stop)
 	defer release()
-	err := child.Command{Args: r.o.Child, Env: []string{"OUTLOG_URL=http://" + address}, Grace: r.current().DrainTimeout}.Run(ctx)
+	err := child.Command{Args: r.o.Child, Env: []string{"OUTLOG_URL=http://" + address}, Grace: r.currentConfig().DrainTimeout}.Run(ctx)
 	status, failed := errors.AsType[child.ExitError](err)
 	if status == child.Killed && ctx.Err() != nil {
 		r.log.Warn("the application was killed during its stop", "advice", "raise drain_timeout if it needs more time")
@@ -73,23 +74,17 @@ func (r *Runner) runChild(ctx, serving context.Context, address string) error {
 	return err
 }
 
-// current returns the configuration of the last reload.
-func (r *Runner) current() *Config {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.config
-}
-
 // deliverLast imports the application's last changes and waits for their deliveries, within
 // drain_timeout. The next start does what remains.
 func (r *Runner) deliverLast(ctx context.Context) {
-	c := r.current()
+	c := r.currentConfig()
 	ctx, cancel := context.WithTimeout(ctx, c.DrainTimeout)
 	defer cancel()
 	r.drainSources(ctx)
 	for _, t := range c.Targets {
 		for !t.Describe().Pulled && r.isDelivering(ctx, t.Name) {
-			retry.Pause(ctx, 5*time.Millisecond)
+			dispatch.Flush(ctx, r.node.Store()) // many targets would store their results only after seconds
+			retry.Pause(ctx, 20*time.Millisecond)
 		}
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {

@@ -61,7 +61,7 @@ func (f *Facts) reportPublishing(r *Report, stage string) {
 	}
 	r.Flow(stage, facts)
 	if s := f.Source; !s.Since.IsZero() {
-		r.Add(StreamUnread.OfSince(StreamStage, s.Since, "the consumers read the log without it: "+s.Why,
+		r.Add(StreamUnread.OfSince(StreamStage, s.Since, "events are read from the log without it: "+s.Why,
 			"deliveries continue, more slowly; `"+platform.ByShell("ls -lR", "icacls /t")+"` of jetstream/ shows files of another owner"))
 	}
 }

@@ -200,7 +200,7 @@ func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) {
 	w.mu.Unlock()
 	for _, r := range list {
 		if before, ok := was[r.key()]; !ok || r.Level() > before.Level() {
-			about := []any{"reason", r.String(), "advice", r.Advice, "not_ready", r.NotReady}
+			about := []any{"reason", ByName(r.Component, r.String()), "advice", r.Advice, "not_ready", r.NotReady}
 			if r.Severity == Problem {
 				log.Error("trouble found", about...)
 			} else {
@@ -215,7 +215,7 @@ func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) {
 		if !ended || unproven {
 			continue
 		}
-		about := []any{"reason", r.String()}
+		about := []any{"reason", ByName(r.Component, r.String())}
 		if r.Since != nil {
 			about = append(about, "after", now.Sub(*r.Since).Round(time.Second))
 		}
