@@ -189,7 +189,8 @@ func (p *Pace) Weigh(f *Failure) {
 }
 
 // noteResult applies the rule of the limit to a call that was weighed. Without a named delay, a 5xx and
-// an event's own refusal lengthen the gap only if they follow another refusal.
+// an event's own refusal lengthen the gap only if they follow another refusal. An event that others have
+// overtaken does so at most once between two successes, or a hopeless one would slow an idle consumer more and more.
 func (p *Pace) noteResult(now time.Time, f *Failure) {
 	again := p.refused
 	p.refused = f.refused()
@@ -198,6 +199,9 @@ func (p *Pace) noteResult(now time.Time, f *Failure) {
 	}
 	if f.Limit {
 		p.prove(now, f.Code)
+	}
+	if f.Verdict == Failed && p.overtaken(f) && !f.own {
+		return
 	}
 	f.inRow = again && p.slowed()
 	doubtful := f.Verdict != Throttled && (f.own || f.Code >= http.StatusInternalServerError)
@@ -253,11 +257,13 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 // whenever nothing else is left to send.
 func (p *Pace) isEvidence(f *Failure) bool {
 	if f.refused() {
-		overtaken := !f.since.IsZero() && p.ProvenAt.After(f.since)
-		return !f.own && (!overtaken || p.explains(f))
+		return !f.own && (!p.overtaken(f) || p.explains(f))
 	}
 	return !f.own && (f.Verdict == Failed || f.Verdict == Abandoned)
 }
+
+// overtaken reports whether a call has succeeded since the event first failed.
+func (p *Pace) overtaken(f *Failure) bool { return !f.since.IsZero() && p.ProvenAt.After(f.since) }
 
 // probe begins probing, or adapts it to the latest failure.
 func (p *Pace) probe(now time.Time, f *Failure) {
