@@ -2,8 +2,10 @@ package reach
 
 import (
 	"context"
+	"errors"
 	"time"
 
+	"outlog/internal/engine/dispatch"
 	"outlog/store"
 )
 
@@ -11,10 +13,22 @@ import (
 // interrupt a handler that hangs (platform.AskOwner).
 const databaseWait = 15 * time.Second
 
-// OpenTables opens a log's database for a command's changes, whether or not a service is running.
+// OpenTables opens a log's database for a command's changes, whether or not a service is running. It first
+// stores the successes that a killed service has left in its tail files.
 func OpenTables(ctx context.Context, database string) (*store.DB, error) {
 	// While a service runs, checkpoints are left to it or to its external checkpointer.
 	owner, err := Owner(database)
-	return store.Open(ctx, store.Options{Path: database, NoMigrate: true, Readers: 2, CacheMiB: 8,
+	db, err := store.Open(ctx, store.Options{Path: database, NoMigrate: true, Readers: 2, CacheMiB: 8,
 		ExternalCheckpoint: owner != nil || err != nil, BusyTimeout: databaseWait})
+	if err != nil {
+		return nil, err
+	}
+	err = dispatch.RecoverStopped(ctx, db, func() bool {
+		owner, err := Owner(database)
+		return owner != nil || err != nil
+	})
+	if err != nil && !store.IsFull(err) { // prune must still be able to make room
+		return nil, errors.Join(err, db.Close())
+	}
+	return db, nil
 }

@@ -13,6 +13,7 @@ import (
 	"os"
 
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -98,34 +99,80 @@ func (t *tail) checkpoint() (int64, error) {
 // Recover stores the successes that the consumer's last run has left in its tail, and deletes the file.
 // Call it before anything else relies on what the consumer has sent.
 func Recover(ctx context.Context, db *store.DB, q parked.Queue, log *slog.Logger) error {
-	row, err := q.Cursor(ctx, db)
-	if err != nil {
-		return err
-	}
 	t := tail{path: tailPath(db, q.Consumer)}
-	t.begin(row)
 	content, err := os.ReadFile(t.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		log.Warn("the file with the last results of the previous run cannot be read, so some events may be sent again", "error", err)
 	}
-	c, err := t.replay(ctx, db, content)
-	if err == nil && len(c.done) > 0 {
-		err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
-			if err := finish(ctx, tx, q, c.done); err != nil {
-				return err
-			}
-			for _, a := range c.lines {
-				if _, err := q.Next(ctx, tx, a); err != nil {
-					return err
-				}
-			}
-			return q.Advance(ctx, tx, row.Position, max(row.Ahead, c.ahead), t.number)
-		})
-	}
+	err = storeTail(ctx, db, q, content, func(*store.Tx) (bool, error) { return false, nil })
 	if err == nil {
 		_ = t.remove() // if the file cannot be written either, noteTailWrite reports that
 	}
 	return err
+}
+
+// RecoverStopped stores the tails of all consumers that do not run, for a command that is about to act on
+// their deliveries. owned reports whether a process owns the log. The files stay, because a consumer may start meanwhile.
+func RecoverStopped(ctx context.Context, db *store.DB, owned func() bool) error {
+	names, err := stored.Names(ctx, db.Reader())
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		runs := func(from store.Querier) (marked bool, err error) {
+			_, err = store.Found(from.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &marked)
+			return marked && owned(), err
+		}
+		if running, err := runs(db.Reader()); err != nil {
+			return err
+		} else if running {
+			continue
+		}
+		q, err := parked.Of(ctx, db.Reader(), name)
+		if err != nil {
+			return err
+		}
+		content, _ := os.ReadFile(tailPath(db, name)) // the next start reports a file that cannot be read
+		if err := storeTail(ctx, db, q, content, func(tx *store.Tx) (bool, error) { return runs(tx) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeTail stores the successes in a tail's content, unless another process has done that, or the consumer runs.
+func storeTail(ctx context.Context, db *store.DB, q parked.Queue, content []byte, runs func(*store.Tx) (bool, error)) error {
+	if len(content) == 0 {
+		return nil
+	}
+	row, err := q.Cursor(ctx, db)
+	if err != nil {
+		return err
+	}
+	var t tail
+	t.begin(row)
+	c, err := t.replay(ctx, db, content)
+	if err != nil || len(c.done) == 0 {
+		return err
+	}
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		if running, err := runs(tx); running || err != nil {
+			return err
+		}
+		now, err := q.Cursor(ctx, tx)
+		if err != nil || now.Checkpoint != row.Checkpoint || now.Generation != row.Generation {
+			return err
+		}
+		if err := finish(ctx, tx, q, c.done); err != nil {
+			return err
+		}
+		for _, a := range c.lines {
+			if _, err := q.Next(ctx, tx, a); err != nil {
+				return err
+			}
+		}
+		return q.Advance(ctx, tx, now.Position, max(now.Ahead, c.ahead), t.number)
+	})
 }
 
 // replay returns the successes in a tail's content that are not stored, as changes.
