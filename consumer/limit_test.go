@@ -80,7 +80,7 @@ func eachRefusal(t *testing.T, name any, history func(*testing.T, *rand.Rand, di
 
 // TestRandomLimitKeepsBatchesFull: a limit on calls is used for many events each.
 func TestRandomLimitKeepsBatchesFull(t *testing.T) {
-	for _, every := range []time.Duration{time.Second, 5 * time.Second, 30 * time.Second} {
+	for _, every := range testkit.Sample([]time.Duration{time.Second, 5 * time.Second, 30 * time.Second}) {
 		eachRefusal(t, every, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
 			const batch = 20
 			r, events := newRig(t, store.Options{}), 300+random.IntN(200)
@@ -189,7 +189,7 @@ func TestRandomOutageLeavesBatchesLarge(t *testing.T) {
 // TestRandomLimitOfFewAggregates: they are too few to slow the target down, and still get full batches.
 // A single event uses up attempts here, so it has a target's default number.
 func TestRandomLimitOfFewAggregates(t *testing.T) {
-	for _, aggregates := range []int{1, 4} {
+	for _, aggregates := range testkit.Sample([]int{1, 4}) {
 		eachRefusal(t, aggregates, func(t *testing.T, random *rand.Rand, refusal dispatch.Result) {
 			const events, batch = 600, 20
 			r := newRig(t, store.Options{})
@@ -203,7 +203,7 @@ func TestRandomLimitOfFewAggregates(t *testing.T) {
 
 // TestRefusalsAtALimitUseNoAttempts: whichever event meets the limit is not to blame for it.
 func TestRefusalsAtALimitUseNoAttempts(t *testing.T) {
-	for _, code := range []int{429, 502, 503} {
+	for _, code := range testkit.Sample([]int{429, 502, 503}) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, store.Options{})
 			l := newLimitedReceiver(dispatch.Result{Busy: true, Code: code}, oneCallIn(30*time.Second))

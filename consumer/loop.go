@@ -274,7 +274,7 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 	case len(p.page) > 0: // parked events took the time; or there is an outage
 		return did.done > 0, false, nil
 	}
-	// Those that fail may be due again and again.
+	// A failing event may be due again at once, and must not keep the suspects waiting.
 	return false, did.done == 0 || did.again, nil
 }
 

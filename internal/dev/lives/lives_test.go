@@ -19,7 +19,7 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-var lives = flag.Int("lives", testkit.Sized(2, 6), "how many lives TestDeploymentLives runs; TestConfigurationLives and TestCaptureLives run up to 4, or a third and a tenth")
+var lives = flag.Int("lives", testkit.Sized(1, 6), "how many lives TestDeploymentLives runs; TestConfigurationLives and TestCaptureLives run up to 4, or a third and a tenth")
 
 // stepsPerLife is the length of a life.
 const stepsPerLife = 40

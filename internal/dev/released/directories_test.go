@@ -25,7 +25,7 @@ import (
 	"outlog/store"
 )
 
-// versions are the released versions, by their directories in testdata.
+// versions are the released versions, by their directories in testdata. A short run takes only one.
 func versions(t *testing.T) []string {
 	t.Helper()
 	entries, err := os.ReadDir("testdata")
@@ -35,7 +35,7 @@ func versions(t *testing.T) []string {
 		names = append(names, filepath.Join("testdata", e.Name()))
 	}
 	require.NotEmpty(t, names)
-	return names
+	return testkit.Sized(names[len(names)-1:], names)
 }
 
 // eachVersion runs a test for each released version.
