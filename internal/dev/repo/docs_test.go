@@ -19,7 +19,7 @@ import (
 // package's README.md, is found without a change to this file.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
-	names := []string{"README.md", "ARCHITECTURE.md"}
+	names := []string{"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"}
 	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
 		found, err := filepath.Glob(pattern)
 		require.NoError(t, err)
@@ -138,16 +138,16 @@ func TestNamedTestsExist(t *testing.T) {
 	}
 }
 
-// TestPromisesHaveTests: each promise of docs/reference/guarantees.md has a section in ARCHITECTURE.md
+// TestPromisesHaveTests: each promise of docs/reference/guarantees.md has a section in internal/dev/README.md
 // that names its tests.
 func TestPromisesHaveTests(t *testing.T) {
 	texts := documents(t)
 	promises := regexp.MustCompile(`(?m)^\| \*\*(G\d [^*]+)\*\*`).FindAllStringSubmatch(texts["docs/reference/guarantees.md"], -1)
 	require.Len(t, promises, 5)
 	for _, m := range promises {
-		_, section, _ := strings.Cut(texts["ARCHITECTURE.md"], "\n### "+m[1]+"\n")
+		_, section, _ := strings.Cut(texts["internal/dev/README.md"], "\n## "+m[1]+"\n")
 		section, _, _ = strings.Cut(section, "\n#")
-		assert.Regexp(t, `[a-z]+\.Test[A-Z]\w+`, section, "ARCHITECTURE.md names no test for %s", m[1])
+		assert.Regexp(t, `[a-z]+\.Test[A-Z]\w+`, section, "internal/dev/README.md names no test for %s", m[1])
 	}
 }
 
