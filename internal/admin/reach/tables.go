@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/stored"
 	"outlog/store"
 )
 
@@ -23,7 +24,8 @@ func OpenTables(ctx context.Context, database string) (*store.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = dispatch.RecoverStopped(ctx, db, func() bool {
+	names, _ := stored.Names(ctx, db.Reader()) // the command itself reports a log that cannot be read
+	err = dispatch.RecoverStopped(ctx, db, names, func() bool {
 		owner, err := Owner(database)
 		return owner != nil || err != nil
 	})

@@ -13,7 +13,6 @@ import (
 	"os"
 
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -111,13 +110,9 @@ func Recover(ctx context.Context, db *store.DB, q parked.Queue, log *slog.Logger
 	return err
 }
 
-// RecoverStopped stores the tails of all consumers that do not run, for a command that is about to act on
+// RecoverStopped stores the tails of the named consumers that do not run, for a command that is about to act on
 // their deliveries. owned reports whether a process owns the log. The files stay, because a consumer may start meanwhile.
-func RecoverStopped(ctx context.Context, db *store.DB, owned func() bool) error {
-	names, err := stored.Names(ctx, db.Reader())
-	if err != nil {
-		return err
-	}
+func RecoverStopped(ctx context.Context, db *store.DB, names []string, owned func() bool) error {
 	for _, name := range names {
 		runs := func(from store.Querier) (marked bool, err error) {
 			_, err = store.Found(from.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &marked)
